@@ -434,12 +434,14 @@ pub(crate) fn broken(
 
 /// Sets either side back, until one restore goes wrong.
 fn restored(cluster: &mut Cluster, dir: &Path, options: &Options, interrupted: &AtomicBool) -> Row {
-    let (mut restores, mut count) = (Restores::new(cluster, dir, &options.program), 0);
+    let mut restores = Restores::new(cluster, dir, &options.program);
+    let mut count = 0;
     let mut rounds = restores::rounds(options.seed, options.time)
         .into_iter()
         .take_while(|_| !interrupted.load(Ordering::Relaxed));
     let finding = rounds.find_map(|round| {
-        let (begun, result) = (Instant::now(), restores.run(round));
+        let begun = Instant::now();
+        let result = restores.run(round);
         println!("{round}: {:.1} s", begun.elapsed().as_secs_f64());
         count += 1;
         result.err().map(|e| format!("{round}: {e:#}"))
@@ -456,7 +458,8 @@ fn start_clients(
     runtime: &Runtime,
     nodes: usize,
 ) -> Vec<tokio::task::JoinHandle<()>> {
-    let (keys, values) = (Arc::new(AtomicI64::new(1)), Arc::new(AtomicI64::new(1)));
+    let keys = Arc::new(AtomicI64::new(1));
+    let values = Arc::new(AtomicI64::new(1));
     let elements = Arc::new(AtomicI64::new(1));
     let mut clients = Vec::new();
     let mut part = 0;
@@ -467,7 +470,9 @@ fn start_clients(
     for _ in 0..GROUPS {
         let group = Arc::new(register::Group::new(keys.clone(), values.clone()));
         for i in 0..PER_GROUP {
-            let (shared, group, rng) = (shared.clone(), group.clone(), rng());
+            let shared = shared.clone();
+            let group = group.clone();
+            let rng = rng();
             clients.push(
                 runtime
                     .spawn(async move { register::client(&shared, &group, i % nodes, rng).await }),
@@ -475,17 +480,22 @@ fn start_clients(
         }
     }
     for host in 0..nodes {
-        let (s, elements, r) = (shared.clone(), elements.clone(), rng());
+        let s = shared.clone();
+        let elements = elements.clone();
+        let r = rng();
         clients.push(runtime.spawn(async move { set::adder(&s, &elements, host, r).await }));
-        let (s, r) = (shared.clone(), rng());
+        let s = shared.clone();
+        let r = rng();
         clients.push(runtime.spawn(async move { set::reader(&s, host, r).await }));
     }
     for source in sync::sources(shared) {
-        let (s, r) = (shared.clone(), rng());
+        let s = shared.clone();
+        let r = rng();
         clients.push(runtime.spawn(async move { sync::writer(&s, &source, r).await }));
     }
     for (host, source) in sync::viewers(shared) {
-        let (s, r) = (shared.clone(), rng());
+        let s = shared.clone();
+        let r = rng();
         clients.push(runtime.spawn(async move { sync::reader(&s, host, &source, r).await }));
     }
     clients
@@ -501,7 +511,8 @@ fn start_watchers(
     for host in 0..nodes.max(2) {
         let view = watch::View::default();
         views.push(view.clone());
-        let (shared, rng) = (shared.clone(), shared.rng.fork(1000 + host as u64));
+        let rng = shared.rng.fork(1000 + host as u64);
+        let shared = shared.clone();
         let number = i64::try_from(host).unwrap_or(0);
         watchers.push(
             runtime.spawn(

@@ -35,10 +35,14 @@ impl App {
         let port = listener.local_addr()?.port();
         let requests = Arc::new(AtomicU64::new(0));
         let status = Arc::new(AtomicU16::new(200));
-        let (counter, answer, name) = (requests.clone(), status.clone(), name.to_owned());
+        let counter = requests.clone();
+        let answer = status.clone();
+        let name = name.to_owned();
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (counter, answer, name) = (counter.clone(), answer.clone(), name.clone());
+                let counter = counter.clone();
+                let answer = answer.clone();
+                let name = name.clone();
                 tokio::spawn(async move { connection(stream, &name, &counter, &answer).await });
             }
         });

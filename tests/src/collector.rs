@@ -49,7 +49,9 @@ impl Collector {
             "there is no collector at {}: run `make test-tools`",
             program.display()
         );
-        let (grpc, http, datadog) = (free_port()?, free_port()?, free_port()?);
+        let grpc = free_port()?;
+        let http = free_port()?;
+        let datadog = free_port()?;
         let mut command = Command::new(program);
         command.args(
             format!(

@@ -164,8 +164,10 @@ impl ControlPlane {
     }
     /// Starts it and does not wait.
     pub fn launch(dir: &Path, env: &[(&str, &str)], args: &[&str]) -> Result<ControlPlane> {
-        let (http, dp_port, diagnostics_port, peer_port) =
-            (free_port()?, free_port()?, free_port()?, free_port()?);
+        let http = free_port()?;
+        let dp_port = free_port()?;
+        let diagnostics_port = free_port()?;
+        let peer_port = free_port()?;
         let mads_port = free_port()?;
         let mut all: Vec<(String, String)> = vec![
             ("KUMA_API_SERVER_HTTP_PORT".into(), http.to_string()),
@@ -393,10 +395,8 @@ impl Api {
                 .unwrap_or("")
                 .to_owned()
         };
-        let (revision, content_type) = (
-            header("ikada-revision").parse().unwrap_or(0),
-            header("content-type"),
-        );
+        let revision = header("ikada-revision").parse().unwrap_or(0);
+        let content_type = header("content-type");
         Ok(ApiAnswer {
             status: response.status().as_u16(),
             revision,
@@ -493,10 +493,8 @@ impl Dataplane {
             .collect();
         let workdir = dir.join(name);
         fs::create_dir_all(&workdir)?;
-        let (resource, token) = (
-            dir.join(format!("{name}.yaml")),
-            dir.join(format!("{name}.token")),
-        );
+        let resource = dir.join(format!("{name}.yaml"));
+        let token = dir.join(format!("{name}.token"));
         fs::write(&resource, yaml)?;
         fs::write(&token, token_text)?;
         let mut command = Command::new(program("ikada-dp")?);

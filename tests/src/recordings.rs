@@ -115,7 +115,8 @@ pub fn compare_configs(what: &str, ours: &Value, recorded: &Value, differences: 
             .cloned()
             .unwrap_or_else(|| empty.clone())
     };
-    let (a, b) = (types(ours), types(recorded));
+    let a = types(ours);
+    let b = types(recorded);
     let mut urls: Vec<&String> = a.keys().chain(b.keys()).collect();
     urls.sort();
     urls.dedup();
@@ -126,7 +127,8 @@ pub fn compare_configs(what: &str, ours: &Value, recorded: &Value, differences: 
                 .cloned()
                 .unwrap_or_default()
         };
-        let (a, b) = (of(&a), of(&b));
+        let a = of(&a);
+        let b = of(&b);
         let mut names: Vec<&String> = a.keys().chain(b.keys()).collect();
         names.sort();
         names.dedup();

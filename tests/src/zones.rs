@@ -379,7 +379,8 @@ pub async fn answers(
     in_a_row: usize,
     wanted: impl Fn(&apps::Answer) -> bool,
 ) -> Result<()> {
-    let (start, mut good) = (std::time::Instant::now(), 0);
+    let start = std::time::Instant::now();
+    let mut good = 0;
     while good < in_a_row {
         let answer = apps::get(port, "/").await;
         good = if answer.as_ref().is_ok_and(&wanted) {
@@ -408,7 +409,8 @@ impl Traffic {
         let stop = CancellationToken::new();
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
-            let (mut sent, mut failed) = (0, Vec::new());
+            let mut sent = 0;
+            let mut failed = Vec::new();
             while sent == 0 || !stopped.is_cancelled() {
                 sent += 1;
                 match apps::get(port, "/").await {

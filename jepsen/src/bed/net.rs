@@ -40,7 +40,8 @@ impl Net {
         ip("-n sw link add br0 type bridge")?;
         ip("-n sw link set br0 up")?;
         for host in 0..hosts {
-            let (n, a) = (name(host), address(host));
+            let n = name(host);
+            let a = address(host);
             ip(&format!("netns add {n}"))?;
             ip(&format!("-n {n} link set lo up"))?;
             ip(&format!(

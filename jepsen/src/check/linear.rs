@@ -108,7 +108,8 @@ impl Entries {
         }
     }
     fn unlink(&mut self, entry: usize) {
-        let (p, n) = (self.prev[entry], self.next[entry]);
+        let p = self.prev[entry];
+        let n = self.next[entry];
         if p == NONE {
             self.head = n
         } else {
@@ -120,7 +121,8 @@ impl Entries {
     }
     /// Undoes the latest [`Entries::unlink`] that is not undone yet, which must be of this entry.
     fn relink(&mut self, entry: usize) {
-        let (p, n) = (self.prev[entry], self.next[entry]);
+        let p = self.prev[entry];
+        let n = self.next[entry];
         if p == NONE {
             self.head = entry
         } else {
@@ -147,7 +149,8 @@ pub fn search<M: Model>(
     let mut seen: HashSet<(Box<[u64]>, M::State)> = HashSet::new();
     let mut stack: Vec<(usize, M::State)> = Vec::new();
     let mut cursor = entries.head;
-    let (mut placed, mut stuck) = (0, 0);
+    let mut placed = 0;
+    let mut stuck = 0;
     let mut steps = 0u32;
     while missing > 0 {
         steps = steps.wrapping_add(1);
@@ -179,7 +182,8 @@ pub fn search<M: Model>(
             continue;
         }
         if stack.len() >= placed {
-            (placed, stuck) = (stack.len(), op);
+            placed = stack.len();
+            stuck = op;
         }
         let Some((entry, before)) = stack.pop() else {
             return Search::Impossible { placed, stuck };

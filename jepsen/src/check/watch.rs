@@ -177,7 +177,8 @@ fn session(
     summary: &mut Summary,
     findings: &mut Vec<String>,
 ) -> Result<()> {
-    let (from, to) = (int(value, "from", op)?, int(value, "to", op)?);
+    let from = int(value, "from", op)?;
+    let to = int(value, "to", op)?;
     if matches!(value.get("resync"), Some(Edn::Bool(true))) {
         summary.resyncs += 1;
         // What it knew counts no more; a list follows.

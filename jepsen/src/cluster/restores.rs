@@ -116,10 +116,8 @@ fn is_success(answer: &Answer) -> bool {
 impl<'a> Restores<'a> {
     /// `dir`: of the run. `ikadactl` has to be beside `program`.
     pub fn new(cluster: &'a mut Cluster, dir: &'a Path, program: &Path) -> Self {
-        let (global, zones) = (
-            cluster.shared.topology.main.clone(),
-            cluster.shared.topology.zones.clone(),
-        );
+        let global = cluster.shared.topology.main.clone();
+        let zones = cluster.shared.topology.zones.clone();
         Restores {
             cluster,
             dir,

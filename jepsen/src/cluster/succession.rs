@@ -40,7 +40,8 @@ impl Cluster {
     }
 
     fn wait_for_stop(&mut self, host: usize) -> Result<()> {
-        let (node, end) = (&mut self.nodes[host], Instant::now() + READY);
+        let node = &mut self.nodes[host];
+        let end = Instant::now() + READY;
         loop {
             if let Some(status) = node.ended() {
                 node.wanted = false;
@@ -65,10 +66,8 @@ impl Cluster {
     /// Returns what happened.
     pub fn outlive_majority(&mut self, seed: u64, program: &Path) -> Result<&'static str> {
         let site = self.shared.topology.main.clone();
-        let (survivor, is_partition) = (
-            site.after(site.hosts.start, usize::try_from(seed % 64)?),
-            seed.is_multiple_of(2),
-        );
+        let survivor = site.after(site.hosts.start, usize::try_from(seed % 64)?);
+        let is_partition = seed.is_multiple_of(2);
         let (old, others): (Vec<usize>, Vec<usize>) =
             (0..self.nodes.len()).partition(|host| site.hosts.contains(host) && *host != survivor);
         self.until(survivor, READY, &put(MESH, NAME, 1), |answer| {

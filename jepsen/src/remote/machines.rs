@@ -130,7 +130,8 @@ impl Machines {
             findings: Vec::new(),
             dropped: None,
         };
-        let (count, mut cluster) = (shells.len(), None);
+        let count = shells.len();
+        let mut cluster = None;
         for (host, shell) in shells.into_iter().enumerate() {
             let node = shell.node.clone();
             let answer = found.ask(host, &Ask::get("/cluster"))?;
@@ -463,7 +464,8 @@ impl Testbed for Machines {
     }
     fn heal(&mut self) -> Result<()> {
         // One machine that cannot be reached must not leave the others broken.
-        let (mut results, count) = (Vec::new(), self.all.len());
+        let mut results = Vec::new();
+        let count = self.all.len();
         for host in (0..count).filter(|&host| self.all[host].state == State::PoweredOff) {
             self.shared.boots[host].fetch_add(1, Ordering::Relaxed);
             results.push(self.power(host, self.args.power_on.as_deref()));

@@ -124,7 +124,8 @@ pub fn run(args: &RemoteArgs, seed: u64) -> Result<Report> {
         .collect();
     let routes = runtime.block_on(routes(args, &shells))?;
     let (dir, _lock) = run::directory(&args.out, seed)?;
-    let (rng, topology) = (Rng::new(seed), Topology::alone(shells.len()));
+    let rng = Rng::new(seed);
+    let topology = Topology::alone(shells.len());
     let shared = Shared::new(
         &dir.join("history.edn"),
         topology.clone(),

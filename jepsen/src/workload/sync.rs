@@ -49,7 +49,8 @@ impl Source {
 
 /// None without zones.
 pub fn sources(shared: &Shared) -> Vec<Source> {
-    let (global, zones) = (&shared.topology.main, &shared.topology.zones);
+    let global = &shared.topology.main;
+    let zones = &shared.topology.zones;
     let of_zones = zones
         .iter()
         .flat_map(|zone| [(zone, Cargo::Dataplanes), (zone, Cargo::Services)]);
@@ -196,7 +197,8 @@ async fn slots(
         Cargo::Dataplanes => &["dataplanes"],
         Cargo::Services => &["meshservices"],
     };
-    let (mut state, mut revisions) = (State::new(), Vec::new());
+    let mut state = State::new();
+    let mut revisions = Vec::new();
     for kind in kinds {
         // A mesh that has vanished has no slots, which the checker notices.
         let answer = connections
@@ -303,10 +305,8 @@ pub async fn last_reads(shared: &Shared) {
     let mut actor = Actor::new(&shared.recorder, "sync");
     let end = Instant::now() + CATCH_UP;
     for (host, source) in viewers(shared) {
-        let (mut here, mut there) = (
-            Connections::new(shared, host),
-            Connections::new(shared, source.site.hosts.start),
-        );
+        let mut here = Connections::new(shared, host);
+        let mut there = Connections::new(shared, source.site.hosts.start);
         actor.invoke("see-last", Edn::Nil);
         let read = loop {
             let read = slots(&mut here, &source, true).await;

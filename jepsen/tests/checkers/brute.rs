@@ -127,7 +127,8 @@ fn both_verdicts_are_common_among_the_generated() {
 #[test]
 fn a_long_history_of_a_real_register_is_quick() {
     // 8 clients on one register, 400 operations; every tenth has no answer.
-    let (mut state, mut ops) = (None, Vec::new());
+    let mut state = None;
+    let mut ops = Vec::new();
     for i in 0..400i64 {
         let call = match i % 3 {
             0 => Call::Write(i),

@@ -99,12 +99,12 @@ async fn story(dir: &Path, envoy: &Path) -> Result<()> {
     ));
 
     step("2. A client in east calls a server in west");
-    let (in_west, in_east, own) = (
-        App::start("west").await?,
-        App::start("east").await?,
-        App::start("client").await?,
-    );
-    let (port, to_west, to_nearest) = (free_port()?, free_port()?, free_port()?);
+    let in_west = App::start("west").await?;
+    let in_east = App::start("east").await?;
+    let own = App::start("client").await?;
+    let port = free_port()?;
+    let to_west = free_port()?;
+    let to_nearest = free_port()?;
     let web = json!({"kuma.io/display-name": "web"});
     let nearest = json!({
         "port": to_nearest,
@@ -175,7 +175,8 @@ async fn story(dir: &Path, envoy: &Path) -> Result<()> {
         "a MeshMultiZoneService joins the two; {SETTLED} of {SETTLED} requests stay in the \
          client's own zone"
     ));
-    let (traffic, start) = (Traffic::to(to_nearest), Instant::now());
+    let traffic = Traffic::to(to_nearest);
+    let start = Instant::now();
     second.process.kill();
     answers(to_nearest, 1, from("west")).await?;
     fact(&format!(

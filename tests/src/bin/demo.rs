@@ -128,12 +128,13 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
     );
 
     step("2. A client and two versions of a server, each beside a real Envoy");
-    let (v1, v2, own) = (
-        App::start("server-v1").await?,
-        App::start("server-v2").await?,
-        App::start("client").await?,
-    );
-    let (p1, p2, pc, out) = (free_port()?, free_port()?, free_port()?, free_port()?);
+    let v1 = App::start("server-v1").await?;
+    let v2 = App::start("server-v2").await?;
+    let own = App::start("client").await?;
+    let p1 = free_port()?;
+    let p2 = free_port()?;
+    let pc = free_port()?;
+    let out = free_port()?;
     let start = Instant::now();
     let _server1 = Dataplane::start(
         &cp,
@@ -241,7 +242,8 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
 
     step("5. The control plane is killed with -9 while requests go on");
     cp.process.kill();
-    let (mut sent, mut failed) = (0u32, 0u32);
+    let mut sent = 0u32;
+    let mut failed = 0u32;
     let end = Instant::now() + OUTAGE;
     while Instant::now() < end {
         sent += 1;

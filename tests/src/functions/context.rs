@@ -22,11 +22,9 @@ const BYSTANDER: &str = "bystander";
 
 /// `context-changed`.
 pub fn changed(case: &Case) -> Result<Value> {
-    let (mut resources, change, mesh) = (
-        case.resources("resources")?,
-        case.resources("change")?,
-        case.param("mesh"),
-    );
+    let mut resources = case.resources("resources")?;
+    let change = case.resources("change")?;
+    let mesh = case.param("mesh");
     resources.push(Resource::new(
         Key::new(Kind::Mesh, "", BYSTANDER),
         Json::from_value(&json!({})),
@@ -98,11 +96,9 @@ fn generated(
     let dataplane = world
         .get(&id.key())
         .with_context(|| format!("{id} is gone"))?;
-    let (metadata, settings, secrets) = (
-        ProxyMetadata::from_json(&json!({})),
-        Settings::default(),
-        ProxySecrets::dummy(),
-    );
+    let metadata = ProxyMetadata::from_json(&json!({}));
+    let settings = Settings::default();
+    let secrets = ProxySecrets::dummy();
     let context = ProxyContext {
         world,
         dataplane,
@@ -133,11 +129,9 @@ fn generated(
 /// Whom the planner wakes when all proxies are connected. An error if one is out of date
 /// afterwards.
 fn woken(before: &World, after: &World) -> Result<BTreeSet<ProxyId>> {
-    let (mut planner, memo, mut proxies) = (
-        Planner::new(Arc::new(before.clone())),
-        Memo::default(),
-        Vec::new(),
-    );
+    let mut planner = Planner::new(Arc::new(before.clone()));
+    let memo = Memo::default();
+    let mut proxies = Vec::new();
     for id in [Kind::Dataplane, Kind::ZoneIngress, Kind::ZoneEgress]
         .into_iter()
         .flat_map(|kind| before.list(kind))

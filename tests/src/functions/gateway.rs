@@ -23,10 +23,8 @@ pub fn snapshot(case: &Case) -> Result<Value> {
         .find(Kind::Dataplane, text("mesh"), text("name"))
         .context("the case has no such proxy")?;
     let secrets = ProxySecrets::dummy();
-    let (metadata, internal) = (
-        ProxyMetadata::from_json(&json!({})),
-        ["127.0.0.1/32", "::1/128"].map(str::to_owned),
-    );
+    let metadata = ProxyMetadata::from_json(&json!({}));
+    let internal = ["127.0.0.1/32", "::1/128"].map(str::to_owned);
     let settings = Settings {
         zone: case.field("zone").to_owned(),
         known_internal_cidrs: internal.into(),

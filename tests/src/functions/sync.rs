@@ -36,13 +36,11 @@ fn stream(
     from: &mut World,
     to: &mut World,
 ) -> Result<()> {
-    let (own, name) = (
-        Introduction {
-            version: json!({"version": "2.14.3"}),
-            ..Introduction::default()
-        },
-        || zone.to_owned(),
-    );
+    let own = Introduction {
+        version: json!({"version": "2.14.3"}),
+        ..Introduction::default()
+    };
+    let name = || zone.to_owned();
     let end = End {
         direction,
         zone: name(),
@@ -64,11 +62,9 @@ fn stream(
     } else {
         (end, global)
     };
-    let (mut sender, mut receiver, mut catalog) = (
-        protocol.sender(sending),
-        protocol.receiver(receiving),
-        Catalog::new(direction, zone, Vec::new()),
-    );
+    let mut sender = protocol.sender(sending);
+    let mut receiver = protocol.receiver(receiving);
+    let mut catalog = Catalog::new(direction, zone, Vec::new());
     catalog.advance(from);
     loop {
         match receiver.step(to)? {
@@ -144,10 +140,8 @@ fn synced(case: &Case, protocol: Protocol) -> Result<Vec<(String, Vec<Value>)>> 
 }
 
 pub fn full_sync(case: &Case) -> Result<Value> {
-    let (kuma, ikada) = (
-        synced(case, Protocol::Kuma)?,
-        synced(case, Protocol::Ikada)?,
-    );
+    let kuma = synced(case, Protocol::Kuma)?;
+    let ikada = synced(case, Protocol::Ikada)?;
     ensure!(
         kuma == ikada,
         "the two protocols lead to different stores:\n{kuma:?}\n{ikada:?}"

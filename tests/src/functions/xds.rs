@@ -58,7 +58,8 @@ pub fn part(case: &Case) -> Result<Value, EvalError> {
         admin_ca: Some(text("ca")),
         ..ProxySecrets::dummy()
     };
-    let (metadata, settings) = (metadata(case), settings(case));
+    let metadata = metadata(case);
+    let settings = settings(case);
     let context = ProxyContext {
         world: &world,
         dataplane: &dataplane,
@@ -233,7 +234,8 @@ fn metadata(case: &Case) -> ProxyMetadata {
             .and_then(Value::as_object)
             .unwrap_or(&nothing)
     };
-    let (context, params) = (of("context"), of("params"));
+    let context = of("context");
+    let params = of("params");
     let flags = params
         .get("features")
         .or_else(|| params.get("dataplaneMeta")?.get("Features"))

@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 /// The case's settings over the defaults. Kuma has a default for the image, and Ikada has none.
 fn settings(case: &Case) -> anyhow::Result<Settings> {
-    let (file, given) = (tempfile::NamedTempFile::new()?, &case.settings);
+    let file = tempfile::NamedTempFile::new()?;
+    let given = &case.settings;
     let experimental = json!({"deltaXds": given["experimental"]["deltaXds"]});
     std::fs::write(
         &file,
@@ -31,7 +32,8 @@ fn settings(case: &Case) -> anyhow::Result<Settings> {
 }
 
 pub fn inject(case: &Case) -> anyhow::Result<Value> {
-    let (pod, system_namespace) = (&case.input["pod"], case.zone().system_namespace);
+    let pod = &case.input["pod"];
+    let system_namespace = case.zone().system_namespace;
     let service = case.settings["runtime"]["kubernetes"]["controlPlaneServiceName"]
         .as_str()
         .unwrap_or("kuma-control-plane");

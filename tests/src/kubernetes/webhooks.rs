@@ -12,7 +12,9 @@ pub fn default(case: &Case) -> Result<Value> {
 }
 
 pub fn validate(case: &Case) -> Result<Value> {
-    let (zone, world, request) = (case.zone(), case.world(), &case.input["request"]);
+    let zone = case.zone();
+    let world = case.world();
+    let request = &case.input["request"];
     let cx = Context {
         settings: &zone.admission,
         world: &world,

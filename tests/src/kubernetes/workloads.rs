@@ -90,7 +90,8 @@ pub fn owner_name(case: &Case) -> anyhow::Result<Value> {
 }
 
 fn is_subject(case: &Case, object: &Value) -> bool {
-    let (subject, meta) = (&case.input["subject"], &object["metadata"]);
+    let subject = &case.input["subject"];
+    let meta = &object["metadata"];
     meta["namespace"] == subject["namespace"]
         && [&meta["name"], &meta["labels"][labels::SERVICE_NAME]].contains(&&subject["name"])
 }
@@ -124,13 +125,13 @@ pub fn of_service(case: &Case) -> anyhow::Result<Value> {
     } else {
         Kind::MeshZoneAddress
     };
-    let (given, pods) = (
-        case.objects()
-            .iter()
-            .filter(|o| o["kind"] != "Service" || is_subject(case, o)),
-        omitted_pods(case),
-    );
-    let (world, cache) = (case.world(), cache(case, given.chain(&pods)));
+    let given = case
+        .objects()
+        .iter()
+        .filter(|o| o["kind"] != "Service" || is_subject(case, o));
+    let pods = omitted_pods(case);
+    let world = case.world();
+    let cache = cache(case, given.chain(&pods));
     let mut items: Vec<Value> = case
         .objects()
         .iter()
@@ -177,7 +178,8 @@ pub fn workload(case: &Case) -> anyhow::Result<Value> {
 }
 
 pub fn bypass(case: &Case) -> anyhow::Result<Value> {
-    let (server, world) = (&case.input["apiServer"], case.world());
+    let server = &case.input["apiServer"];
+    let world = case.world();
     let api_server = SocketAddr::new(
         text(&server["address"]).parse()?,
         server["port"].as_u64().context("no port")?.try_into()?,
@@ -189,10 +191,8 @@ pub fn bypass(case: &Case) -> anyhow::Result<Value> {
     let of_pod = Labels::from([(labels::KUBERNETES_UID.to_owned(), "1".to_owned())]);
     let dataplane =
         Resource::new(Key::new(Kind::Dataplane, "default", "pod"), spec).with_labels(of_pod);
-    let (metadata, secrets) = (
-        ProxyMetadata::from_json(&json!({"features": case.input["features"]})),
-        ProxySecrets::dummy(),
-    );
+    let metadata = ProxyMetadata::from_json(&json!({"features": case.input["features"]}));
+    let secrets = ProxySecrets::dummy();
     let generated = |api_server| {
         let settings = ikada_envoy::Settings {
             api_server,
@@ -207,7 +207,8 @@ pub fn bypass(case: &Case) -> anyhow::Result<Value> {
             include_shadow: false,
         })
     };
-    let (without, mut resources) = (generated(None)?, Vec::new());
+    let without = generated(None)?;
+    let mut resources = Vec::new();
     for added in generated(Some(api_server))?
         .into_iter()
         .filter(|resource| !without.contains(resource))

@@ -26,7 +26,8 @@ impl Line {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 while connections.try_join_next().is_some() {}
-                let (mut state, backends) = (state.clone(), backends.clone());
+                let mut state = state.clone();
+                let backends = backends.clone();
                 connections.spawn(async move {
                     tokio::select! {
                         biased;

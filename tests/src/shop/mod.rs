@@ -58,7 +58,8 @@ impl Shop {
         progress: impl Fn(&str),
     ) -> Result<Shop> {
         progress("Starting a global of three nodes");
-        let (global, ports) = (start_global(dir).await?, Ports::find()?);
+        let global = start_global(dir).await?;
+        let ports = Ports::find()?;
         let mut shop = Shop {
             tasks: JoinSet::new(),
             proxies: Vec::new(),
@@ -116,10 +117,8 @@ impl Shop {
         let mut nodes: Vec<u16> = self.global.iter().map(|node| node.kds_port).collect();
         nodes.rotate_left(first_node);
         let line = Line::open(nodes).await?;
-        let (address, node) = (
-            format!("grpcs://localhost:{}", line.port),
-            format!("{name}-1"),
-        );
+        let address = format!("grpcs://localhost:{}", line.port);
+        let node = format!("{name}-1");
         let own = [
             ("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", address.as_str()),
             ("IKADA_RAFT_NAME", node.as_str()),
@@ -330,10 +329,8 @@ async fn start_global(dir: &Path) -> Result<Vec<Global>> {
         )
         .await?,
     )?;
-    let (peer, token) = (
-        format!("127.0.0.1:{}", first.cp.peer_port),
-        token.display().to_string(),
-    );
+    let peer = format!("127.0.0.1:{}", first.cp.peer_port);
+    let token = token.display().to_string();
     let mut nodes = vec![first];
     for name in ["global-2", "global-3"] {
         let env = [&SETTINGS[..], &[("IKADA_RAFT_NAME", name)][..]].concat();

@@ -57,7 +57,8 @@ pub struct Application {
 impl Application {
     /// Answers HTTP/1.1 requests without a body.
     pub async fn serve(self, listener: TcpListener) {
-        let (application, mut connections) = (Arc::new(self), JoinSet::new());
+        let application = Arc::new(self);
+        let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
             while connections.try_join_next().is_some() {}
             connections.spawn(application.clone().connection(stream));
@@ -65,10 +66,12 @@ impl Application {
     }
 
     async fn connection(self: Arc<Self>, stream: TcpStream) -> std::io::Result<()> {
-        let (mut stream, mut line) = (BufReader::new(stream), String::new());
+        let mut stream = BufReader::new(stream);
+        let mut line = String::new();
         while stream.read_line(&mut line).await? > 0 {
             if std::mem::take(&mut line) == "\r\n" {
-                let (status, name) = (self.work().await, self.service.name);
+                let status = self.work().await;
+                let name = self.service.name;
                 stream
                     .write_all(
                         format!(

@@ -109,7 +109,8 @@ fn sync(resource: &Value, kind: Kind) -> Answer {
     } else {
         Direction::ToZone
     };
-    let (mut from, mut to) = (World::empty(), World::empty());
+    let mut from = World::empty();
+    let mut to = World::empty();
     let stored = [
         &json!({"type": "Config", "name": "kuma-cluster-id", "config": "id"}),
         &json!({"type": "Mesh", "name": "default"}),
@@ -129,7 +130,9 @@ fn sync(resource: &Value, kind: Kind) -> Answer {
             version: json!({"version": "2.14.3"}),
             config: String::new(),
         };
-        let (zone, cluster, session) = ("east".to_owned(), name.to_owned(), name.to_owned());
+        let zone = "east".to_owned();
+        let cluster = name.to_owned();
+        let session = name.to_owned();
         End {
             direction,
             zone,
@@ -142,10 +145,8 @@ fn sync(resource: &Value, kind: Kind) -> Answer {
             capabilities: Default::default(),
         }
     };
-    let (mut sender, mut receiver) = (
-        Protocol::Kuma.sender(end("sender")),
-        Protocol::Kuma.receiver(end("receiver")),
-    );
+    let mut sender = Protocol::Kuma.sender(end("sender"));
+    let mut receiver = Protocol::Kuma.receiver(end("receiver"));
     loop {
         match receiver.step(&to).unwrap() {
             Step::Propose(ops) => {
@@ -298,10 +299,8 @@ impl Bed {
 
     /// The answer of a route, or `None` if no resource of this kind takes it.
     async fn send(&self, route: Route, resource: &Value) -> Option<Answer> {
-        let (zone, key) = (
-            &self.zone,
-            &rest::from_value_verbatim(resource).unwrap().key,
-        );
+        let zone = &self.zone;
+        let key = &rest::from_value_verbatim(resource).unwrap().key;
         let answer = match route {
             RestPut => self.put(resource).await,
             Batch => post(zone, "/_batch", json!({"resources": [resource]})).await,
@@ -365,10 +364,8 @@ fn timeout(default: Value) -> Value {
 }
 
 fn dataplane(name: &str, service: &str, labels: Value) -> Value {
-    let (inbound, outbound) = (
-        json!({"port": 80, "tags": {"kuma.io/service": service}}),
-        json!({"port": 81, "tags": {"kuma.io/service": "web"}}),
-    );
+    let inbound = json!({"port": 80, "tags": {"kuma.io/service": service}});
+    let outbound = json!({"port": 81, "tags": {"kuma.io/service": "web"}});
     json!({"type": "Dataplane", "mesh": "default", "name": name, "labels": labels,
         "networking": {"address": "192.0.2.1", "inbound": [inbound], "outbound": [outbound]}})
 }
@@ -416,11 +413,9 @@ async fn every_route_gives_the_same_errors_and_warnings() {
         .await
         .unwrap();
 
-    let (none, copies, offline) = (
-        &[][..],
-        &COPIES[..],
-        &[&COPIES[..], &[Validate]].concat()[..],
-    );
+    let none = &[][..];
+    let copies = &COPIES[..];
+    let offline = &[&COPIES[..], &[Validate]].concat()[..];
     let patch = json!({
         "default": {
             "appendModifications": [{
@@ -480,10 +475,8 @@ async fn every_route_gives_the_same_errors_and_warnings() {
         "destinations": service("web"),
         "conf": {"destination": {"kuma.io/service": "web"}},
     });
-    let (not_in_body, too_slow) = (
-        &[Rollback, RollbackPreview, Kds, Import, Restore][..],
-        &[offline, &[RestPut]].concat()[..],
-    );
+    let not_in_body = &[Rollback, RollbackPreview, Kds, Import, Restore][..];
+    let too_slow = &[offline, &[RestPut]].concat()[..];
     let doubtful = [
         (
             timeout(json!({"idleTimeout": "1s", "idelTimeout": "1s"})),
@@ -504,7 +497,8 @@ async fn every_route_gives_the_same_errors_and_warnings() {
         ),
     ];
 
-    let (mut taken, mut wrong) = (Vec::new(), Vec::new());
+    let mut taken = Vec::new();
+    let mut wrong = Vec::new();
     for (is_bad, (resource, text, exempt)) in bad
         .iter()
         .map(|case| (true, case))

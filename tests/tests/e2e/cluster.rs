@@ -511,13 +511,12 @@ async fn a_copy_becomes_a_new_cluster_with_the_same_resources() {
         "/zones",
     ];
     for list in lists {
-        let (before, after) = (
-            cp.api.get(list).await.unwrap().json().unwrap(),
-            restored.api.get(list).await.unwrap().json().unwrap(),
-        );
+        let before = cp.api.get(list).await.unwrap().json().unwrap();
+        let after = restored.api.get(list).await.unwrap().json().unwrap();
         assert_eq!(before["items"], after["items"], "{list}");
     }
-    let (old, new) = (status(cp).await, status(&restored).await);
+    let old = status(cp).await;
+    let new = status(&restored).await;
     assert_ne!(old["cluster"], new["cluster"], "it is another cluster");
     assert_eq!(
         (&new["health"]["healthy"], &new["health"]["voters"]),

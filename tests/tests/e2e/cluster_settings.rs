@@ -19,10 +19,8 @@ async fn member(
     env: &[(&str, &str)],
 ) -> Result<ControlPlane> {
     fs::create_dir_all(dir.join(name))?;
-    let (token, peer) = (
-        ikadactl(first, &["cluster", "join-token", "create"]).await?,
-        format!("127.0.0.1:{}", first.peer_port),
-    );
+    let token = ikadactl(first, &["cluster", "join-token", "create"]).await?;
+    let peer = format!("127.0.0.1:{}", first.peer_port);
     let env = [env, &[("IKADA_RAFT_NAME", name)], &super::cluster::TIMES].concat();
     ControlPlane::launch(
         &dir.join(name),
@@ -125,10 +123,8 @@ async fn a_leader_without_address_ca_and_token_syncs_with_those_of_the_others() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_of_the_global_without_the_setting_requires_tokens_too() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (global, port) = (
-        Global::start(dir.path(), &[]).await?,
-        free_port()?.to_string(),
-    );
+    let global = Global::start(dir.path(), &[]).await?;
+    let port = free_port()?.to_string();
     let mut lax = member(
         dir.path(),
         "lax",
@@ -140,7 +136,8 @@ async fn a_node_of_the_global_without_the_setting_requires_tokens_too() -> Resul
     )
     .await?;
     lax.ready().await?;
-    let (address, ca) = (format!("grpcs://localhost:{port}"), global.ca_file().await?);
+    let address = format!("grpcs://localhost:{port}");
+    let ca = global.ca_file().await?;
     let link = [
         ("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", address.as_str()),
         ("KUMA_MULTIZONE_ZONE_KDS_ROOT_CA_FILE", &ca),

@@ -185,7 +185,8 @@ async fn edit_reopens_a_rejected_resource_and_loses_nobodys_change() {
 
 #[tokio::test]
 async fn an_export_validates_and_applies_to_the_same_state() {
-    let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
     let cp = start(dir.path()).await;
     let exported = done(Some(&cp), &["export"]).await;
     assert!(
@@ -255,10 +256,8 @@ async fn export_and_diff_show_no_key_and_a_skipped_directory_is_named() {
         })
     };
     cp.api.apply(&patch("hunter2")).await.unwrap();
-    let (folder, exported) = (
-        dir.path().join("policies"),
-        done(Some(&cp), &["export"]).await,
-    );
+    let folder = dir.path().join("policies");
+    let exported = done(Some(&cp), &["export"]).await;
     assert!(
         exported.contains("MeshProxyPatch") && !exported.contains("hunter2"),
         "{exported}"

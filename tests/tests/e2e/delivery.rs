@@ -46,10 +46,8 @@ async fn recovers(cp: &ControlPlane, envoy: &Path, dir: &Path, mesh: &str, featu
         .await
         .unwrap();
     // Without mTLS the servers need no proxies. The database accepts connections and never answers.
-    let (app, database) = (
-        App::start("web").await.unwrap(),
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let app = App::start("web").await.unwrap();
+    let database = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent = database.local_addr().unwrap().port();
     for (name, port) in [("web", app.port), ("cart", app.port), ("db", silent)] {
         cp.api

@@ -23,12 +23,10 @@ async fn every_node_shows_the_envoys_of_a_zone() {
     let dir = tempfile::tempdir().unwrap();
     let global = Global::start(dir.path(), &[]).await.unwrap();
     global.cp.api.apply(&zones::mesh()).await.unwrap();
-    let (token, peer) = (
-        ikadactl(&global.cp, &["cluster", "join-token", "create"])
-            .await
-            .unwrap(),
-        format!("127.0.0.1:{}", global.cp.peer_port),
-    );
+    let token = ikadactl(&global.cp, &["cluster", "join-token", "create"])
+        .await
+        .unwrap();
+    let peer = format!("127.0.0.1:{}", global.cp.peer_port);
     let joining = [
         ("IKADA_RAFT_JOIN_ADDRESSES", &*peer),
         ("IKADA_RAFT_JOIN_TOKEN", token.trim()),
@@ -37,15 +35,14 @@ async fn every_node_shows_the_envoys_of_a_zone() {
         .await
         .unwrap();
     let mut west = global.zone(dir.path(), "west", &[]).await.unwrap();
-    let (app, port) = (App::start("web").await.unwrap(), free_port().unwrap());
+    let app = App::start("web").await.unwrap();
+    let port = free_port().unwrap();
     let _web = west
         .sidecar(&envoy, &dataplane("web", port, app.port, &[]).unwrap())
         .await
         .unwrap();
-    let (_ingress, _egress) = (
-        west.ingress(&global, &envoy, "in").await.unwrap(),
-        west.egress(&global, &envoy, "out").await.unwrap(),
-    );
+    let _ingress = west.ingress(&global, &envoy, "in").await.unwrap();
+    let _egress = west.egress(&global, &envoy, "out").await.unwrap();
 
     for cp in [&west.cp, &global.cp, &without_link.cp] {
         for (kind, list, name) in [
@@ -102,8 +99,8 @@ async fn every_node_shows_the_envoys_of_a_zone() {
         .unwrap();
     let networking =
         serde_json::from_str::<serde_json::Value>(&networking.text).unwrap()["networking"].take();
-    (other["networking"]["address"], other["networking"]["admin"]) =
-        (networking["address"].clone(), networking["admin"].clone());
+    other["networking"]["address"] = networking["address"].clone();
+    other["networking"]["admin"] = networking["admin"].clone();
     west.cp.api.apply(&other).await.unwrap();
     let refused = west
         .cp
@@ -152,12 +149,11 @@ async fn what_cannot_be_shown_says_why() {
     )
     .await
     .unwrap();
-    let (api, app) = (&zone.cp.api, App::start("confidential").await.unwrap());
+    let api = &zone.cp.api;
+    let app = App::start("confidential").await.unwrap();
     let mut web = dataplane("web", 8080, 80, &[]).unwrap();
-    (
-        web["networking"]["address"],
-        web["networking"]["admin"]["port"],
-    ) = (json!("127.0.0.1"), json!(app.port));
+    web["networking"]["address"] = json!("127.0.0.1");
+    web["networking"]["admin"]["port"] = json!(app.port);
     api.apply(&web).await.unwrap();
     let networking = json!({"address": "127.0.0.1", "port": 10001, "admin": {"port": app.port}});
     api.apply(

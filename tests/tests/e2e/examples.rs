@@ -43,12 +43,10 @@ struct Machines {
 
 impl Machines {
     fn new() -> Machines {
-        let (dir, names) = (
-            tempfile::tempdir().unwrap(),
-            [
-                "global-1", "global-2", "global-3", "dc-1", "dc-2", "dc-3", "cloud-1",
-            ],
-        );
+        let dir = tempfile::tempdir().unwrap();
+        let names = [
+            "global-1", "global-2", "global-3", "dc-1", "dc-2", "dc-3", "cloud-1",
+        ];
         names
             .iter()
             .for_each(|name| fs::create_dir_all(dir.path().join(name).join("etc/ikada")).unwrap());
@@ -66,7 +64,8 @@ impl Machines {
     }
 
     async fn start(&mut self, name: &str) {
-        let (home, (peer, kds)) = (self.home(name), self.ports[name]);
+        let home = self.home(name);
+        let (peer, kds) = self.ports[name];
         let mut config = example(&format!("{name}.yaml"));
         for (host, (peer, kds)) in &self.ports {
             config = config.replace(
@@ -123,7 +122,8 @@ impl Machines {
 
 #[tokio::test]
 async fn on_prem_and_cloud_works_as_written() {
-    let (mut machines, readme) = (Machines::new(), example("README.md"));
+    let mut machines = Machines::new();
+    let readme = example("README.md");
     let mut on = "";
     for line in readme.lines() {
         match line.strip_prefix("# on ") {

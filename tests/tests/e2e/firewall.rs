@@ -21,10 +21,8 @@ async fn the_rules_survive_a_flush_and_dns_survives_the_sidecar() -> Result<()> 
     };
     let shared = shared_directory(&envoy)?;
     let dir = shared.path();
-    let (web, outside) = (
-        Machine::start(dir, "web-1", 3).await?,
-        Machine::start(dir, "outside", 9).await?,
-    );
+    let web = Machine::start(dir, "web-1", 3).await?;
+    let outside = Machine::start(dir, "outside", 9).await?;
     let is_closed = || {
         outside
             .get("http://10.77.0.3")
@@ -162,10 +160,8 @@ async fn a_published_port_is_served_by_the_sidecar_only(
     };
     let shared = shared_directory(&envoy)?;
     let dir = shared.path();
-    let (web, outside) = (
-        Machine::start(dir, "web-1", 3).await?,
-        Machine::start(dir, "outside", 9).await?,
-    );
+    let web = Machine::start(dir, "web-1", 3).await?;
+    let outside = Machine::start(dir, "outside", 9).await?;
     let answers = |caller: &Machine, url: &str| {
         caller
             .run(&format!("curl -qgsf --max-time 1 '{url}'"))

@@ -25,10 +25,8 @@ const HOST: &str = "shop.example.test";
 
 /// A new CA, and its certificate for the gateway.
 fn certificate() -> (String, PemPair) {
-    let (ca, now) = (
-        ikada_pki::server_ca("outside", SystemTime::now()).unwrap(),
-        SystemTime::now(),
-    );
+    let ca = ikada_pki::server_ca("outside", SystemTime::now()).unwrap();
+    let now = SystemTime::now();
     let own = Ca::from_pair(&ca)
         .unwrap()
         .server_certificate(&[HOST.to_owned()], &[], Duration::from_secs(3600), now)
@@ -83,11 +81,16 @@ async fn responds(port: u16, ca: &str, path: &str, wanted: &[&str]) {
 
 #[tokio::test]
 async fn a_gateway_terminates_tls_for_another_zone_and_serves_another_mesh() {
-    let (envoy, dir) = (envoy(), tempfile::tempdir().unwrap());
+    let envoy = envoy();
+    let dir = tempfile::tempdir().unwrap();
     let global = Global::start(dir.path(), &[]).await.unwrap();
-    let ((ca, own), (outside, across)) = (certificate(), (port(), port()));
-    let (mut guest, tags) = (mesh(), json!({"kuma.io/service": "edge"}));
-    (guest["name"], guest["meshServices"]["mode"]) = ("guest".into(), "Disabled".into());
+    let (ca, own) = certificate();
+    let outside = port();
+    let across = port();
+    let mut guest = mesh();
+    let tags = json!({"kuma.io/service": "edge"});
+    guest["name"] = "guest".into();
+    guest["meshServices"]["mode"] = "Disabled".into();
     let listeners = json!([
         {
             "port": outside,
@@ -112,7 +115,8 @@ async fn a_gateway_terminates_tls_for_another_zone_and_serves_another_mesh() {
         global.zone(dir.path(), "west", &[])
     )
     .unwrap();
-    let (app, web) = (App::start("in-the-west").await.unwrap(), port());
+    let app = App::start("in-the-west").await.unwrap();
+    let web = port();
     let _web = west
         .sidecar(&envoy, &dataplane("web", web, app.port, &[]).unwrap())
         .await
@@ -183,7 +187,8 @@ async fn a_gateway_terminates_tls_for_another_zone_and_serves_another_mesh() {
     responds(outside, &new_ca, "/", &["200 OK"]).await;
 
     // A client of another mesh in the west reaches the gateway through the ingress of the east.
-    let (_to_east, out) = (east.ingress(&global, &envoy, "in").await.unwrap(), port());
+    let _to_east = east.ingress(&global, &envoy, "in").await.unwrap();
+    let out = port();
     let outbound =
         json!({"port": out, "tags": {"kuma.io/service": "edge", "kuma.io/mesh": "default"}});
     let mut visitor = dataplane("visitor", port(), app.port, &[outbound]).unwrap();

@@ -18,9 +18,12 @@ fn timeout(idle: &str) -> Value {
 
 #[tokio::test]
 async fn a_wait_follows_the_proxies_of_other_nodes() {
-    let (cluster, dir) = (Cluster::start(3).await, tempfile::tempdir().unwrap());
-    let (writer, server) = (&cluster.nodes[0], &cluster.nodes[1]);
-    let (own, outbound) = (free_port().unwrap(), free_port().unwrap());
+    let cluster = Cluster::start(3).await;
+    let dir = tempfile::tempdir().unwrap();
+    let writer = &cluster.nodes[0];
+    let server = &cluster.nodes[1];
+    let own = free_port().unwrap();
+    let outbound = free_port().unwrap();
     let dataplane = json!({"type": "Dataplane", "mesh": "default", "name": "web-1", "networking": {
         "address": "127.0.0.1",
         "inbound": [{"port": own, "servicePort": 9, "tags": {"kuma.io/service": "web"}}],

@@ -57,7 +57,8 @@ async fn probes_decide_about_the_state_of_inbounds() {
     let cp = ControlPlane::start(dir.path(), &SETTINGS, &[])
         .await
         .unwrap();
-    let (app, other) = (free_port().unwrap(), free_port().unwrap());
+    let app = free_port().unwrap();
+    let other = free_port().unwrap();
     let inbound = |port: u16, app: u16, probe: bool| {
         let mut i = json!({
             "port": port,
@@ -133,10 +134,8 @@ async fn probes_decide_about_the_state_of_inbounds() {
             .unwrap()["modificationTime"]
             .clone()
     };
-    let (written, reports) = (
-        version().await,
-        stat(&proxy, "hds_delegate.responses").await,
-    );
+    let written = version().await;
+    let reports = stat(&proxy, "hds_delegate.responses").await;
     eventually("more reports", LIMIT, || async {
         stat(&proxy, "hds_delegate.responses").await > reports + 2
     })

@@ -217,7 +217,8 @@ async fn thousands_of_streams_with_wrong_tokens_are_each_refused() {
     for round in 0..20 {
         let tasks: Vec<_> = (0..100)
             .map(|n| {
-                let (channel, token) = (channel.clone(), token.clone());
+                let channel = channel.clone();
+                let token = token.clone();
                 // A token of somebody else, or none at all; meshes that do not exist.
                 let mut dp = dataplane(&format!("bad-{n}"));
                 if n % 3 == 0 {
@@ -275,7 +276,9 @@ async fn clients_that_say_nothing_or_little_hold_no_connection() {
     .await
     .unwrap();
     let end = Duration::from_secs(20);
-    let (mut a, mut b, mut c) = (Vec::new(), Vec::new(), [0; 12]);
+    let mut a = Vec::new();
+    let mut b = Vec::new();
+    let mut c = [0; 12];
     let (silent, half_open, slow) = tokio::join!(
         tokio::time::timeout(end, silent.read_to_end(&mut a)),
         tokio::time::timeout(end, half_open.read_to_end(&mut b)),

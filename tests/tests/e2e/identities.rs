@@ -49,11 +49,10 @@ pub struct Traffic {
 
 impl Traffic {
     pub fn through(port: u16) -> Traffic {
-        let (stop, asked) = (
-            Arc::new(AtomicBool::new(false)),
-            Arc::new(AtomicU64::new(0)),
-        );
-        let (ended, count) = (stop.clone(), asked.clone());
+        let stop = Arc::new(AtomicBool::new(false));
+        let asked = Arc::new(AtomicU64::new(0));
+        let ended = stop.clone();
+        let count = asked.clone();
         let task = tokio::spawn(async move {
             let mut failed = Vec::new();
             while !ended.load(Ordering::Relaxed) {
@@ -93,17 +92,17 @@ async fn a_live_mesh_moves_to_identities_and_back() {
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     cp.api.apply(&mesh("default")).await.unwrap();
     cp.api.apply(&permission()).await.unwrap();
-    let (app, server) = (App::start("web").await.unwrap(), free_port().unwrap());
-    let (mut sidecars, mut outs) = (Vec::new(), Vec::new());
+    let app = App::start("web").await.unwrap();
+    let server = free_port().unwrap();
+    let mut sidecars = Vec::new();
+    let mut outs = Vec::new();
     for name in ["web", "cli", "other"] {
-        let (port, out) = (
-            if name == "web" {
-                server
-            } else {
-                free_port().unwrap()
-            },
-            free_port().unwrap(),
-        );
+        let port = if name == "web" {
+            server
+        } else {
+            free_port().unwrap()
+        };
+        let out = free_port().unwrap();
         let mut own = with_outbound(dataplane(name, port, app.port), out, "web", server);
         own["labels"] = json!({ "app": name });
         let token = cp.api.dataplane_token("default", name).await.unwrap();
@@ -121,7 +120,8 @@ async fn a_live_mesh_moves_to_identities_and_back() {
         );
         outs.push(out);
     }
-    let (cli, other) = (outs[1], outs[2]);
+    let cli = outs[1];
+    let other = outs[2];
     let answers = |port: u16, status: u16| async move {
         apps::get(port, "/").await.is_ok_and(|a| a.status == status)
     };

@@ -151,13 +151,13 @@ struct Mesh {
 impl Mesh {
     async fn start(dir: &Path, client_flags: &str) -> Result<Mesh> {
         init();
-        let (node, server, client) = (
-            Host::new(dir, "cp-1")?,
-            Host::new(dir, "web-1")?,
-            Host::new(dir, "app-1")?,
-        );
+        let node = Host::new(dir, "cp-1")?;
+        let server = Host::new(dir, "web-1")?;
+        let client = Host::new(dir, "app-1")?;
         let join_node = node.run("ikada-cp init").await?.stdout;
-        let (app, inbound, port) = (App::start("web").await?, free_port()?, free_port()?);
+        let app = App::start("web").await?;
+        let inbound = free_port()?;
+        let port = free_port()?;
         let token = node
             .run(&format!(
                 "ikadactl enroll web --port {inbound} --protocol tcp"
@@ -215,11 +215,9 @@ impl Mesh {
 async fn sidecars_outlive_the_only_node_that_their_token_names() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mesh = Mesh::start(dir.path(), "").await?;
-    let (first, second, third) = (
-        &mesh.node,
-        Host::new(dir.path(), "cp-2")?,
-        Host::new(dir.path(), "cp-3")?,
-    );
+    let first = &mesh.node;
+    let second = Host::new(dir.path(), "cp-2")?;
+    let third = Host::new(dir.path(), "cp-3")?;
     let api = Api::new(first.variables["KUMA_API_SERVER_HTTP_PORT"].parse()?)?;
     assert_eq!(
         api.get("/meshes").await?.status,
@@ -341,9 +339,8 @@ async fn request_on(connection: &mut TcpStream) -> Result<()> {
 async fn a_token_is_renewed_for_one_name_until_its_id_is_revoked() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mesh = Mesh::start(dir.path(), " --renew-for 100s").await?;
-    let (joined, renewed) = (mesh.client.read("etc/ikada/dp/app.token"), || {
-        mesh.client.read("var/lib/ikada-dp/app/token")
-    });
+    let joined = mesh.client.read("etc/ikada/dp/app.token");
+    let renewed = || mesh.client.read("var/lib/ikada-dp/app/token");
     eventually("the token is renewed", TIMEOUT, || async {
         !renewed().is_empty()
     })
@@ -383,7 +380,8 @@ async fn a_token_is_renewed_for_one_name_until_its_id_is_revoked() -> Result<()>
         .run("ikadactl generate dataplane-token --name app-1 --valid-for 1h")
         .await?
         .stdout;
-    let (token, altered) = (renewed(), format!("{}AAAA", renewed()));
+    let token = renewed();
+    let altered = format!("{}AAAA", renewed());
     let statuses = [
         renew(&token, "app-1").await,
         renew(&token, "app-2").await,
@@ -418,11 +416,9 @@ async fn a_token_is_renewed_for_one_name_until_its_id_is_revoked() -> Result<()>
 async fn a_zone_enrolls_its_own_zone_proxies_and_a_name_needs_the_certificate() -> Result<()> {
     init();
     let dir = tempfile::tempdir()?;
-    let (global, west, edge) = (
-        Host::new(dir.path(), "global-1")?,
-        Host::new(dir.path(), "west-1")?,
-        Host::new(dir.path(), "edge-1")?,
-    );
+    let global = Host::new(dir.path(), "global-1")?;
+    let west = Host::new(dir.path(), "west-1")?;
+    let edge = Host::new(dir.path(), "edge-1")?;
     global.run("ikada-cp init --global").await?;
     assert!(global.read("etc/ikada/cp.yaml").contains("zoneToken"));
     global
@@ -485,10 +481,8 @@ async fn a_zone_enrolls_its_own_zone_proxies_and_a_name_needs_the_certificate() 
 async fn a_joining_node_does_not_lock_out_the_zones_and_users_of_its_cluster() -> Result<()> {
     init();
     let dir = tempfile::tempdir()?;
-    let (first, second) = (
-        Host::new(dir.path(), "global-1")?,
-        Host::new(dir.path(), "global-2")?,
-    );
+    let first = Host::new(dir.path(), "global-1")?;
+    let second = Host::new(dir.path(), "global-2")?;
     let settings = json!({
         "apiServer": {"authn": {"anonymousAccess": "read"}},
         "multizone": {"global": {"kds": {"auth": {"type": "none"}}}},
@@ -519,19 +513,15 @@ async fn a_joining_node_does_not_lock_out_the_zones_and_users_of_its_cluster() -
 async fn joining_again_keeps_an_edited_definition_and_replaces_no_other_proxy() -> Result<()> {
     init();
     let dir = tempfile::tempdir()?;
-    let (node, host) = (
-        Host::new(dir.path(), "cp-1")?,
-        Host::new(dir.path(), "web-1")?,
-    );
+    let node = Host::new(dir.path(), "cp-1")?;
+    let host = Host::new(dir.path(), "web-1")?;
     node.run("ikada-cp init").await?;
     let token = node
         .run(&format!("ikadactl enroll web --port {}", free_port()?))
         .await?
         .stdout;
-    let (join, file) = (
-        format!("ikada-dp join {token} --name web-1 --address 127.0.0.1 --service-port 1"),
-        host.root.join("etc/ikada/dp/web.yaml"),
-    );
+    let join = format!("ikada-dp join {token} --name web-1 --address 127.0.0.1 --service-port 1");
+    let file = host.root.join("etc/ikada/dp/web.yaml");
     fs::create_dir_all(host.root.join("etc/ikada/dp"))?;
     fs::write(&file, "{type: Dataplane, mesh: other}")?;
     host.fails(&join, "has the mesh \"other\"").await;

@@ -62,11 +62,9 @@ impl Shop {
                 "{path}"
             );
         }
-        let (v1, v2, outside) = (
-            App::start("v1").await.unwrap(),
-            App::start("v2").await.unwrap(),
-            App::start("pay").await.unwrap(),
-        );
+        let v1 = App::start("v1").await.unwrap();
+        let v2 = App::start("v2").await.unwrap();
+        let outside = App::start("pay").await.unwrap();
         let external = json!({
             "type": "ExternalService",
             "mesh": "default",
@@ -75,16 +73,15 @@ impl Shop {
             "networking": {"address": format!("127.0.0.1:{}", outside.port)},
         });
         cp.api.apply(&external).await.unwrap();
-        let (web, pay) = (free_port().unwrap(), free_port().unwrap());
+        let web = free_port().unwrap();
+        let pay = free_port().unwrap();
         let mut cli = dataplane("cli", free_port().unwrap(), v1.port);
         cli["networking"]["outbound"] =
             json!([{"port": web, "tags": service("web")}, {"port": pay, "tags": service("pay")}]);
         let instance = |name: &str, app: &App| {
             let mut web = dataplane("web", free_port().unwrap(), app.port);
-            (
-                web["name"],
-                web["networking"]["inbound"][0]["tags"]["version"],
-            ) = (name.into(), name.into());
+            web["name"] = name.into();
+            web["networking"]["inbound"][0]["tags"]["version"] = name.into();
             web
         };
         let mut sidecars = Vec::new();
@@ -116,10 +113,8 @@ impl Shop {
 
     /// Writes a policy from `cli` to a service. It is named after the service.
     async fn apply(&self, kind: &str, to: &str, conf: Value) {
-        let (sources, destinations) = (
-            json!([{"match": service("cli")}]),
-            json!([{"match": service(to)}]),
-        );
+        let sources = json!([{"match": service("cli")}]);
+        let destinations = json!([{"match": service(to)}]);
         let name = to.replace('*', "all");
         let policy = json!({
             "type": kind,

@@ -15,7 +15,8 @@ const CA: &str = "/meshes/default/secrets/default.ca-builtin-cert-ca-1";
 const SIGNING_KEY: &str = "/meshes/default/secrets/dataplane-token-signing-key-default-1";
 
 async fn join(zone: &Zone, global: &Global, flags: &[&str]) -> Result<String> {
-    let (url, ca) = (api_url(&global.cp), global.ca_file().await?);
+    let url = api_url(&global.cp);
+    let ca = global.ca_file().await?;
     ikadactl(
         &zone.cp,
         &[
@@ -68,11 +69,9 @@ async fn a_zone_joins_loses_its_global_and_seeds_another_without_a_failed_reques
     ] {
         zone.cp.api.apply(&resource).await.unwrap();
     }
-    let (app, port, out) = (
-        App::start("web").await.unwrap(),
-        free_port().unwrap(),
-        free_port().unwrap(),
-    );
+    let app = App::start("web").await.unwrap();
+    let port = free_port().unwrap();
+    let out = free_port().unwrap();
     let _web = zone
         .sidecar(&envoy, &dataplane("web", port, app.port, &[]).unwrap())
         .await
@@ -223,7 +222,8 @@ async fn a_zone_with_another_ca_waits_for_consent() {
         }))
         .await
         .unwrap();
-    let (own_key, their_ca) = (get(&zone.cp, SIGNING_KEY).await, get(&global.cp, CA).await);
+    let own_key = get(&zone.cp, SIGNING_KEY).await;
+    let their_ca = get(&global.cp, CA).await;
     zone.cp.process.kill();
     global
         .link(dir.path(), "west")

@@ -174,15 +174,11 @@ async fn two_stock_sidecars(dir: &Path, envoy: &Path, features: Features) {
     let mut cp = ControlPlane::start(dir, &[], &[]).await.unwrap();
     cp.api.apply(&mesh("default")).await.unwrap();
     cp.api.apply(&permission("Allow")).await.unwrap();
-    let (app, own) = (
-        App::start("web").await.unwrap(),
-        App::start("cli").await.unwrap(),
-    );
-    let (web_port, cli_port, out) = (
-        free_port().unwrap(),
-        free_port().unwrap(),
-        free_port().unwrap(),
-    );
+    let app = App::start("web").await.unwrap();
+    let own = App::start("cli").await.unwrap();
+    let web_port = free_port().unwrap();
+    let cli_port = free_port().unwrap();
+    let out = free_port().unwrap();
     let web_dp = dataplane("web", web_port, app.port);
     let cli_dp = with_outbound(dataplane("cli", cli_port, own.port), out, "web", web_port);
     let token = cp.api.dataplane_token("default", "web").await.unwrap();
@@ -359,7 +355,8 @@ async fn too_many_requests_are_refused_and_clients_told_apart() {
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     cp.api.apply(&mesh("default")).await.unwrap();
     cp.api.apply(&permission("Allow")).await.unwrap();
-    let (app, port) = (App::start("web").await.unwrap(), free_port().unwrap());
+    let app = App::start("web").await.unwrap();
+    let port = free_port().unwrap();
     let mut sidecars = Vec::new();
     let mut ports = Vec::new();
     for name in ["web", "cli", "other"] {
@@ -471,7 +468,8 @@ async fn launcher_waits_drains_and_restarts() {
     cp.api.apply(&mesh("default")).await.unwrap();
     cp.api.apply(&permission("Allow")).await.unwrap();
     let app = App::start("web").await.unwrap();
-    let (port, out) = (free_port().unwrap(), free_port().unwrap());
+    let port = free_port().unwrap();
+    let out = free_port().unwrap();
     let yaml = with_outbound(dataplane("web", port, app.port), out, "web", port).to_string();
     // The launcher starts before the control plane: it waits.
     let mut dp = {
@@ -516,7 +514,8 @@ async fn a_dns_name_is_an_address() {
     cp.api.apply(&mesh("default")).await.unwrap();
     cp.api.apply(&permission("Allow")).await.unwrap();
     let app = App::start("web").await.unwrap();
-    let (port, out) = (free_port().unwrap(), free_port().unwrap());
+    let port = free_port().unwrap();
+    let out = free_port().unwrap();
     let mut dp = with_outbound(dataplane("web", port, app.port), out, "web", port);
     dp["networking"]["address"] = "localhost".into();
     let token = cp.api.dataplane_token("default", "web").await.unwrap();
@@ -560,7 +559,8 @@ async fn certificates_of_a_few_seconds_are_replaced_under_traffic() {
     cp.api.apply(&short).await.unwrap();
     cp.api.apply(&permission("Allow")).await.unwrap();
     let app = App::start("web").await.unwrap();
-    let (port, out) = (free_port().unwrap(), free_port().unwrap());
+    let port = free_port().unwrap();
+    let out = free_port().unwrap();
     let web = with_outbound(dataplane("web", port, app.port), out, "web", port);
     let token = cp.api.dataplane_token("default", "web").await.unwrap();
     let proxy = StockEnvoy::start(

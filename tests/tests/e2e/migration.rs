@@ -82,22 +82,19 @@ fn is_online(insight: &Value) -> bool {
 
 #[tokio::test]
 async fn running_proxies_move_without_a_failed_request() {
-    let (dir, envoy) = (tempfile::tempdir().unwrap(), envoy());
+    let dir = tempfile::tempdir().unwrap();
+    let envoy = envoy();
     let certificate = server_certificate(dir.path());
     let env: Vec<(&str, &str)> = certificate
         .iter()
         .map(|(name, value)| (*name, value.as_str()))
         .collect();
-    let (mut old, mut new) = (
-        start(dir.path(), "old", &env).await,
-        start(dir.path(), "new", &env).await,
-    );
+    let mut old = start(dir.path(), "old", &env).await;
+    let mut new = start(dir.path(), "new", &env).await;
     old.api.apply(&zones::mesh()).await.unwrap();
     old.api.apply(&zones::permission("Allow")).await.unwrap();
-    let (app, [web_port, cli_port, out]) = (
-        App::start("web").await.unwrap(),
-        [(); 3].map(|()| free_port().unwrap()),
-    );
+    let app = App::start("web").await.unwrap();
+    let [web_port, cli_port, out] = [(); 3].map(|()| free_port().unwrap());
     let web = zones::dataplane("web", web_port, app.port, &[]).unwrap();
     let cli = zones::dataplane(
         "cli",
@@ -123,7 +120,8 @@ async fn running_proxies_move_without_a_failed_request() {
     answers(out, 5, |answer| answer.status == 200)
         .await
         .unwrap();
-    let (traffic, from) = (Traffic::to(out), api_url(&old));
+    let traffic = Traffic::to(out);
+    let from = api_url(&old);
 
     assert!(changes(&migrate(&from, &new, &["--dry-run"]).await) > 0);
     assert_eq!(
@@ -167,7 +165,8 @@ async fn running_proxies_move_without_a_failed_request() {
     }
     // A proxy that starts now has a token of the old control plane, and a certificate of the new
     // one.
-    let (late_port, late_out) = (free_port().unwrap(), free_port().unwrap());
+    let late_port = free_port().unwrap();
+    let late_out = free_port().unwrap();
     let late = zones::dataplane(
         "late",
         late_port,
@@ -218,10 +217,8 @@ async fn a_global_and_then_its_zone_are_replaced() {
         .collect();
     let mut old = Global::start(&dir.path().join("old"), &env).await.unwrap();
     let mut new = Global::start(&dir.path().join("new"), &env).await.unwrap();
-    let (token, address) = (
-        dir.path().join("west.token"),
-        format!("grpcs://localhost:{}", old.kds_port),
-    );
+    let token = dir.path().join("west.token");
+    let address = format!("grpcs://localhost:{}", old.kds_port);
     fs::write(&token, old.token("west", "cp").await.unwrap()).unwrap();
     let link = [
         ("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", address.as_str()),
@@ -345,10 +342,8 @@ pub async fn replay(bodies: BTreeMap<String, Value>) -> String {
                     .split('&')
                     .find_map(|pair| pair.strip_prefix(name)?.parse::<usize>().ok())
             };
-            let (offset, size) = (
-                number("offset=").unwrap_or(0),
-                number("size=").unwrap_or(100).min(100),
-            );
+            let offset = number("offset=").unwrap_or(0);
+            let size = number("size=").unwrap_or(100).min(100);
             let (status, body) = match bodies
                 .get(path)
                 .map(|body| (body, body["items"].as_array()))
@@ -631,10 +626,8 @@ async fn host_names_keep_their_virtual_ips() {
 #[tokio::test]
 #[ignore = "needs shared"]
 async fn the_recorded_kuma_is_copied_and_answers_the_same() {
-    let (dir, recorded) = (
-        tempfile::tempdir().unwrap(),
-        ikada_testkit::shared("live").join("01-defaults/rest"),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let recorded = ikada_testkit::shared("live").join("01-defaults/rest");
     let mut bodies = BTreeMap::new();
     for file in fs::read_dir(recorded).unwrap() {
         let recording = Recording::read(&file.unwrap().path()).unwrap();
@@ -663,10 +656,8 @@ async fn the_recorded_kuma_is_copied_and_answers_the_same() {
     ]) {
         secret["data"] = STANDARD.encode(pem).into();
     }
-    let (from, cp) = (
-        replay(bodies.clone()).await,
-        start(dir.path(), "new", &[]).await,
-    );
+    let from = replay(bodies.clone()).await;
+    let cp = start(dir.path(), "new", &[]).await;
 
     let report = migrate(&from, &cp, &["--keep-extra"]).await;
     let subjects: Vec<&Value> = report["differences"]

@@ -57,7 +57,8 @@ fn text(path: &Path) -> &str {
 
 #[tokio::test]
 async fn a_node_without_quorum_is_checked_and_backed_up() {
-    let (mut cluster, dir) = (Cluster::start(3).await, tempfile::tempdir().unwrap());
+    let mut cluster = Cluster::start(3).await;
+    let dir = tempfile::tempdir().unwrap();
     // Each node reports its own open ports, so this shows that the third was asked.
     check_shows(&cluster.nodes[0], 1, "ports", "(cp-3)").await;
     check_shows(
@@ -183,7 +184,8 @@ async fn a_node_without_quorum_is_checked_and_backed_up() {
 #[tokio::test]
 async fn encrypted_backups_recover_from_a_failure_and_restore() {
     let dir = tempfile::tempdir().unwrap();
-    let (keys, folder) = (dir.path().join("keys"), dir.path().join("backups"));
+    let keys = dir.path().join("keys");
+    let folder = dir.path().join("backups");
     fs::write(&keys, done(None, &["generate", "encryption-key"]).await).unwrap();
     fs::write(&folder, "a file is in the way").unwrap();
     let key_file = ("IKADA_STORE_ENCRYPTION_KEY_FILE", text(&keys));
@@ -434,10 +436,8 @@ async fn a_support_bundle_holds_none_of_the_planted_secrets() {
         .await,
         done(Some(&cp), &["enroll", "web", "--port", "8080"]).await,
     ];
-    let (log, bundle) = (
-        dir.path().join("sidecar.log"),
-        dir.path().join("bundle.tar.gz"),
-    );
+    let log = dir.path().join("sidecar.log");
+    let bundle = dir.path().join("bundle.tar.gz");
     fs::write(
         &log,
         format!("visible-line\n{}\n{}", tokens.join("\n"), ca.key_pem),

@@ -81,11 +81,10 @@ fn client() -> Value {
 
 #[tokio::test]
 async fn they_act_on_real_traffic() {
-    let (dir, mut mesh) = (tempfile::tempdir().unwrap(), mesh());
-    let (zone, app) = (
-        Zone::start(dir.path(), "east", &[]).await.unwrap(),
-        App::start("web").await.unwrap(),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let mut mesh = mesh();
+    let zone = Zone::start(dir.path(), "east", &[]).await.unwrap();
+    let app = App::start("web").await.unwrap();
     let api = &zone.cp.api;
     mesh["skipCreatingInitialPolicies"] = json!(["*"]);
     api.apply(&mesh).await.unwrap();
@@ -99,10 +98,8 @@ async fn they_act_on_real_traffic() {
         ("chat", echo_server().await, "http"),
         ("raw", app.port, "tcp"),
     ] {
-        let (inbound, tags) = (
-            port(),
-            json!({"kuma.io/service": "server", "kuma.io/protocol": protocol}),
-        );
+        let inbound = port();
+        let tags = json!({"kuma.io/service": "server", "kuma.io/protocol": protocol});
         inbounds.push(json!({
             "port": inbound,
             "servicePort": app,
@@ -173,7 +170,8 @@ async fn they_act_on_real_traffic() {
     })
     .await
     .unwrap();
-    let (mut socket, mut echo) = (upgrade().await.1, [0; 4]);
+    let mut socket = upgrade().await.1;
+    let mut echo = [0; 4];
     socket.write_all(b"ping").await.unwrap();
     socket.read_exact(&mut echo).await.unwrap();
     assert_eq!(&echo, b"ping");

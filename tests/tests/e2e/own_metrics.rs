@@ -201,7 +201,8 @@ async fn metrics_count_what_happened_and_are_in_the_manual() -> Result<()> {
                 .await?;
         }
     }
-    let (of_global, of_zone) = (Scrape::of(&global.cp).await?, Scrape::of(&zone.cp).await?);
+    let of_global = Scrape::of(&global.cp).await?;
+    let of_zone = Scrape::of(&zone.cp).await?;
     assert!(
         !of_global.0.contains("odd-"),
         "a client has added a label:\n{}",
@@ -267,10 +268,8 @@ async fn metrics_count_what_happened_and_are_in_the_manual() -> Result<()> {
 #[ignore = "needs shared"]
 async fn each_family_of_kumas_dashboard_has_its_type_and_labels_or_a_reason_in_the_manual()
 -> Result<()> {
-    let (dir, recorded) = (
-        tempfile::tempdir()?,
-        ikada_testkit::shared("recorded").join("monitoring"),
-    );
+    let dir = tempfile::tempdir()?;
+    let recorded = ikada_testkit::shared("recorded").join("monitoring");
     let (global, zone, _proxy) = start(dir.path()).await?;
     let scrapes = [
         ("global", Scrape::of(&global.cp).await?),
@@ -294,7 +293,8 @@ async fn each_family_of_kumas_dashboard_has_its_type_and_labels_or_a_reason_in_t
             .any(|dashboard| dashboard == "control-plane")
     };
 
-    let (mut problems, mut compared) = (Vec::new(), 0);
+    let mut problems = Vec::new();
+    let mut compared = 0;
     for row in fs::read_to_string(recorded.join("metrics-control-plane.tsv"))?
         .lines()
         .skip(1)

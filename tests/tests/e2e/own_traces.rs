@@ -46,10 +46,8 @@ impl Span {
 }
 
 async fn spans(collector: &Collector, trace: u128) -> Result<Vec<Span>> {
-    let (received, id) = (
-        collector.received("traces").await?,
-        STANDARD.encode(trace.to_be_bytes()),
-    );
+    let received = collector.received("traces").await?;
+    let id = STANDARD.encode(trace.to_be_bytes());
     let mut found = Vec::new();
     for process in items(&received).flat_map(|request| items(&request["resource_spans"])) {
         let of_trace = items(&process["scope_spans"])
@@ -130,10 +128,8 @@ fn timeout(seconds: u128) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_trace_leads_from_a_write_to_the_last_ack() -> Result<()> {
-    let (dir, ports) = (
-        tempfile::tempdir()?,
-        [free_port()?, free_port()?, free_port()?],
-    );
+    let dir = tempfile::tempdir()?;
+    let ports = [free_port()?, free_port()?, free_port()?];
     let collector = Collector::start(dir.path())?;
     eventually("the collector answers", WAIT_LIMIT, || async {
         collector.received("traces").await.is_ok()
@@ -156,7 +152,8 @@ async fn one_trace_leads_from_a_write_to_the_last_ack() -> Result<()> {
     ];
     let global =
         super::sync::three(dir.path(), &[&common[..], &of_global[..]].concat(), ports).await?;
-    let (api, address) = (&global[1].api, format!("grpc://127.0.0.1:{}", ports[2]));
+    let api = &global[1].api;
+    let address = format!("grpc://127.0.0.1:{}", ports[2]);
     api.apply(&mesh()).await?;
     let of_zone = [
         ("KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", address.as_str()),

@@ -29,11 +29,9 @@ impl Pair {
         let cp = ControlPlane::start(dir, &[], &[]).await.unwrap();
         cp.api.apply(&mesh("default")).await.unwrap();
         cp.api.apply(&permission("Allow")).await.unwrap();
-        let (app, server, out) = (
-            App::start("web").await.unwrap(),
-            free_port().unwrap(),
-            free_port().unwrap(),
-        );
+        let app = App::start("web").await.unwrap();
+        let server = free_port().unwrap();
+        let out = free_port().unwrap();
         let web = dataplane("web", server, app.port);
         let cli = with_outbound(
             dataplane("cli", free_port().unwrap(), app.port),
@@ -235,7 +233,8 @@ async fn strangers_are_reached_as_a_policy_says() {
 
     // The names `localhost` and `*.localhost` resolve to 127.0.0.1. No name server is reachable for
     // the others.
-    let (mail, secure) = (greeter().await, greeter().await);
+    let mail = greeter().await;
+    let secure = greeter().await;
     let domain = |name: &str, protocol: &str, port: u16| {
         json!({
             "type": "Domain",
@@ -301,11 +300,9 @@ async fn strangers_are_reached_as_a_policy_says() {
         ),
     );
     policy(json!({"passthroughMode": "Matched", "appendMatch": allowed})).await;
-    let (other_app, other_server, hello) = (
-        App::start("other").await.unwrap(),
-        greeter().await,
-        client_hello("any.localhost"),
-    );
+    let other_app = App::start("other").await.unwrap();
+    let other_server = greeter().await;
+    let hello = client_hello("any.localhost");
     eventually("a name keeps the port", LIMIT, || async {
         elsewhere(other_app.port, "any.localhost").await == Some(200)
     })
@@ -430,7 +427,8 @@ async fn requests_with_the_same_header_meet_the_same_instance() {
     let pair = Pair::start(dir.path(), &envoy).await;
     let another = App::start("another").await.unwrap();
     let mut web = dataplane("web", pair.server, another.port);
-    (web["name"], web["networking"]["address"]) = ("web-2".into(), "127.0.0.2".into());
+    web["name"] = "web-2".into();
+    web["networking"]["address"] = "127.0.0.2".into();
     let token = pair
         .cp
         .api

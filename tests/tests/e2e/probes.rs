@@ -16,10 +16,8 @@ async fn probes_pass_without_mtls_and_their_status_decides() {
         .await
         .unwrap();
     cp.api.apply(&mesh("default")).await.unwrap();
-    let (app, other) = (
-        App::start("web").await.unwrap(),
-        App::start("other").await.unwrap(),
-    );
+    let app = App::start("web").await.unwrap();
+    let other = App::start("other").await.unwrap();
     let [port, probes, second] = [(); 3].map(|()| free_port().unwrap());
     let mut web = dataplane("web", port, app.port);
     web["probes"] = json!({

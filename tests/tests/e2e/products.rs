@@ -30,7 +30,9 @@ fn list(count: usize, item: impl Fn(usize) -> Value) -> Vec<Value> {
 }
 
 fn resource(kind: &str, name: &str, mut fields: Value) -> Value {
-    (fields["type"], fields["mesh"], fields["name"]) = (kind.into(), "big".into(), name.into());
+    fields["type"] = kind.into();
+    fields["mesh"] = "big".into();
+    fields["name"] = name.into();
     fields
 }
 
@@ -52,10 +54,8 @@ const PRODUCTS: usize = 6;
 /// Resources of a few megabytes, which would take gigabytes or hours if each part were combined
 /// with each other.
 fn product(number: usize, dice: &mut Dice) -> Vec<Value> {
-    let (any, note) = (
-        json!([{"match": {SERVICE: "*"}}]),
-        "n".repeat(dice.about(900_000)),
-    );
+    let any = json!([{"match": {SERVICE: "*"}}]);
+    let note = "n".repeat(dice.about(900_000));
     let services = |count, note: &str| {
         dataplane(
             "wide",
@@ -223,11 +223,9 @@ async fn findings(cp: &ControlPlane) -> String {
 }
 
 async fn survives(seed: u64, products: &[usize]) {
-    let (dir, mut dice, case) = (
-        tempfile::tempdir().unwrap(),
-        Dice(seed),
-        format!("seed {seed}, products {products:?}"),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let mut dice = Dice(seed);
+    let case = format!("seed {seed}, products {products:?}");
     let env = [
         ("KUMA_EXPERIMENTAL_AUTO_REACHABLE_SERVICES", "true"),
         ("TOKIO_WORKER_THREADS", "2"),

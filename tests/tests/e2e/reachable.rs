@@ -82,7 +82,8 @@ async fn a_client_gets_the_permitted_services_and_then_only_those_that_it_called
     ];
     let cp = ControlPlane::start(dir.path(), &env, &[]).await?;
     cp.api.apply(&mesh("default")).await?;
-    let (app, ports) = (App::start("backend").await?, [free_port()?, free_port()?]);
+    let app = App::start("backend").await?;
+    let ports = [free_port()?, free_port()?];
     let _backend = Dataplane::start(
         &cp,
         &envoy(),
@@ -97,10 +98,8 @@ async fn a_client_gets_the_permitted_services_and_then_only_those_that_it_called
         .await?;
     cp.api.apply(&allow("unused")).await?;
     let _client = start_client(&cp, dir.path()).await?;
-    let (backend, unused) = (
-        address_of(&cp, "backend", ports[0]).await?,
-        address_of(&cp, "unused", ports[1]).await?,
-    );
+    let backend = address_of(&cp, "backend", ports[0]).await?;
+    let unused = address_of(&cp, "unused", ports[1]).await?;
     let listens = async |address: &String| TcpStream::connect(address).await.is_ok();
     let answers = || async {
         reqwest::get(format!("http://{backend}/"))

@@ -35,11 +35,9 @@ async fn stop(node: &mut ControlPlane) {
 
 #[tokio::test]
 async fn proxies_spread_after_a_rolling_restart_and_no_request_fails() {
-    let (envoy, dir, app) = (
-        envoy(),
-        tempfile::tempdir().unwrap(),
-        App::start("web").await.unwrap(),
-    );
+    let envoy = envoy();
+    let dir = tempfile::tempdir().unwrap();
+    let app = App::start("web").await.unwrap();
     let mut c = Cluster::start(3).await;
     let api = c.nodes[0].api.clone();
     let mtls = json!({"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]});
@@ -62,9 +60,11 @@ async fn proxies_spread_after_a_rolling_restart_and_no_request_fails() {
     .unwrap();
 
     // Each proxy calls the next one, so each is the only client and the only server of one call.
-    let (mut outbounds, mut sidecars) = (Vec::new(), Vec::new());
+    let mut outbounds = Vec::new();
+    let mut sidecars = Vec::new();
     for n in 0..PROXIES {
-        let (name, outbound) = (format!("s{n}"), free_port().unwrap());
+        let name = format!("s{n}");
+        let outbound = free_port().unwrap();
         let networking = json!({
             "address": "127.0.0.1",
             "admin": {"port": free_port().unwrap()},
@@ -81,10 +81,8 @@ async fn proxies_spread_after_a_rolling_restart_and_no_request_fails() {
         let dataplane =
             json!({"type": "Dataplane", "mesh": "default", "name": name, "networking": networking})
                 .to_string();
-        let (nodes, token) = (
-            Vec::from_iter(&c.nodes),
-            api.dataplane_token("default", &name).await.unwrap(),
-        );
+        let nodes = Vec::from_iter(&c.nodes);
+        let token = api.dataplane_token("default", &name).await.unwrap();
         sidecars.push(
             Dataplane::start_on_nodes(&nodes, &envoy, dir.path(), &name, &dataplane, &token)
                 .await

@@ -41,7 +41,8 @@ const SCENARIOS: [(&str, &[&str]); 10] = [
 #[tokio::test]
 #[ignore = "needs shared"]
 async fn a_stock_control_plane_answered_the_same() {
-    let (envoy, live) = (envoy(), ikada_testkit::shared("live"));
+    let envoy = envoy();
+    let live = ikada_testkit::shared("live");
     let dir = tempfile::tempdir().unwrap();
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     cp.api
@@ -149,10 +150,8 @@ async fn a_stock_control_plane_answered_the_same() {
             ));
         }
         if recording.content_type == "application/json" {
-            let (ours, theirs) = (
-                masked(&answer.json().unwrap()),
-                masked(&serde_json::from_str(&recording.body).unwrap()),
-            );
+            let ours = masked(&answer.json().unwrap());
+            let theirs = masked(&serde_json::from_str(&recording.body).unwrap());
             if ours != theirs {
                 differences.push(format!("{name}:\n ours     {ours}\n recorded {theirs}"));
             }
@@ -289,7 +288,8 @@ async fn the_dp_server_answers_as_stock() {
         let (status, text) = bootstrap(&cp, &request(features)).await.unwrap();
         assert_eq!(status, recording.status, "{text}");
         let read = |t: &str| ikada_model::yaml::parse_documents(t).unwrap().remove(0);
-        let (mut ours, mut theirs) = (read(&text), read(&recording.body));
+        let mut ours = read(&text);
+        let mut theirs = read(&recording.body);
         for side in [&mut ours, &mut theirs] {
             // What the request decides (its versions, features, resource text) and what the machine
             // decides.
@@ -311,10 +311,8 @@ async fn the_dp_server_answers_as_stock() {
                 }
             }
         }
-        let (ours, theirs) = (
-            ikada_tests::recordings::bootstrap_masked(&ours),
-            ikada_tests::recordings::bootstrap_masked(&theirs),
-        );
+        let ours = ikada_tests::recordings::bootstrap_masked(&ours);
+        let theirs = ikada_tests::recordings::bootstrap_masked(&theirs);
         assert_eq!(
             ours,
             exceptions::expected(&format!("live/01-defaults/{file}"), &theirs, &ours),

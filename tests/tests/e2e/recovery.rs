@@ -70,10 +70,8 @@ async fn a_global_is_restored_from_a_frozen_zone_with_its_meshes_keys_and_polici
         .api
         .apply(&json!({"type": "Secret", "mesh": "default", "name": "retired", "data": "AAAA"}))
         .await?;
-    let (backup, data) = (
-        dir.path().join("backup").display().to_string(),
-        global.cp.data().display().to_string(),
-    );
+    let backup = dir.path().join("backup").display().to_string();
+    let data = global.cp.data().display().to_string();
     ikadactl(&global.cp, &["cluster", "snapshot", "save", &backup]).await?;
     let mut shop = mesh();
     shop["name"] = "shop".into();

@@ -56,7 +56,8 @@ async fn answered(pair: &Pair, what: &str, path: &str, expected: &[(&str, u16)])
 async fn second_instance(pair: &Pair, dir: &Path, envoy: &Path) -> (App, StockEnvoy) {
     let app = App::start("second").await.unwrap();
     let mut web = dataplane("web", pair.server, app.port);
-    (web["name"], web["networking"]["address"]) = ("web-2".into(), "127.0.0.2".into());
+    web["name"] = "web-2".into();
+    web["networking"]["address"] = "127.0.0.2".into();
     web["networking"]["inbound"][0]["tags"]["rack"] = "b".into();
     let token = pair
         .cp
@@ -245,10 +246,8 @@ async fn older_policies_guard_an_inbound() {
     let dir = tempfile::tempdir().unwrap();
     let pair = Pair::start(dir.path(), &envoy).await;
     let apply = async |kind: &str, source: &str, conf: Value| {
-        let (from, to) = (
-            json!([{"match": {"kuma.io/service": source}}]),
-            json!([{"match": {"kuma.io/service": "web", "kuma.io/protocol": "http"}}]),
-        );
+        let from = json!([{"match": {"kuma.io/service": source}}]);
+        let to = json!([{"match": {"kuma.io/service": "web", "kuma.io/protocol": "http"}}]);
         pair.cp
             .api
             .apply(&json!({

@@ -50,10 +50,8 @@ async fn a_ca_is_replaced_without_a_failed_request() {
     provided["mtls"]["backends"][0] = json!({"name": "ca-1", "type": "provided", "conf": conf});
     cp.api.apply(&provided).await.unwrap();
     cp.api.apply(&permission("Allow")).await.unwrap();
-    let (app, [server, client, out]) = (
-        App::start("web").await.unwrap(),
-        [(); 3].map(|()| free_port().unwrap()),
-    );
+    let app = App::start("web").await.unwrap();
+    let [server, client, out] = [(); 3].map(|()| free_port().unwrap());
     let start = async |name: &str, spec: Value| {
         let token = cp.api.dataplane_token("default", name).await.unwrap();
         StockEnvoy::start(

@@ -56,12 +56,11 @@ async fn recover(cp: &mut ControlPlane) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sidecar_goes_back_to_old_data_only_after_a_recovery_of_it() -> Result<()> {
-    let (dir, envoy) = (tempfile::tempdir()?, envoy());
+    let dir = tempfile::tempdir()?;
+    let envoy = envoy();
     let mut old = Zone::start(dir.path(), "default", &[]).await?.cp;
-    let (token, web) = (
-        old.api.dataplane_token("default", "web").await?,
-        dataplane("web", free_port()?, 80, &[])?.to_string(),
-    );
+    let token = old.api.dataplane_token("default", "web").await?;
+    let web = dataplane("web", free_port()?, 80, &[])?.to_string();
     restore(&old, &dir.path().join("new"), &[]).await?;
     old.process.kill();
     let mut new = ControlPlane::start(&dir.path().join("new"), &[], &[]).await?;

@@ -77,10 +77,8 @@ async fn metrics(cp: &ControlPlane) -> Result<String> {
 /// Kuma.
 async fn as_kuma(global: &Global) -> Result<(String, AbortOnDropHandle<()>)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let (address, channel) = (
-        plain(listener.local_addr()?.port()),
-        Endpoint::new(format!("http://127.0.0.1:{}", global.kds_port))?.connect_lazy(),
-    );
+    let address = plain(listener.local_addr()?.port());
+    let channel = Endpoint::new(format!("http://127.0.0.1:{}", global.kds_port))?.connect_lazy();
     let pass = move |mut request: Request<Incoming>| {
         assert_eq!(request.headers()["grpc-encoding"], "gzip");
         request.headers_mut().remove("ikada-cluster");
@@ -105,7 +103,8 @@ async fn as_kuma(global: &Global) -> Result<(String, AbortOnDropHandle<()>)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zone_appears_is_disabled_replaced_renamed_and_deleted() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (dir, second) = (dir.path(), dir.path().join("second"));
+    let second = dir.path().join("second");
+    let dir = dir.path();
     let global = Global::start(dir, &[]).await?;
     global.cp.api.apply(&mesh()).await?;
     let (east, mut west) =
@@ -179,10 +178,8 @@ async fn a_zone_appears_is_disabled_replaced_renamed_and_deleted() -> Result<()>
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revocation_ends_the_link_and_the_next_token_is_read_without_a_restart() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (global, file) = (
-        Global::start(dir.path(), &[]).await?,
-        dir.path().join("east.token"),
-    );
+    let global = Global::start(dir.path(), &[]).await?;
+    let file = dir.path().join("east.token");
     let east = global.zone(dir.path(), "east", &[]).await?;
     let claims: Value = serde_json::from_slice(
         &URL_SAFE_NO_PAD.decode(fs::read_to_string(&file)?.split('.').nth(1).unwrap())?,
@@ -215,13 +212,12 @@ async fn a_revocation_ends_the_link_and_the_next_token_is_read_without_a_restart
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zone_outlives_its_first_token_and_a_restart_until_the_id_is_revoked() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (global, file) = (
-        Global::start(dir.path(), &[]).await?,
-        dir.path().join("east.token"),
-    );
+    let global = Global::start(dir.path(), &[]).await?;
+    let file = dir.path().join("east.token");
     let mut east = global.zone(dir.path(), "east", &[]).await?;
     let request = json!({"type": "zone", "name": "east", "validFor": "4s", "renewFor": "1h"});
-    let (mut claims, start) = (Value::Null, Instant::now());
+    let mut claims = Value::Null;
+    let start = Instant::now();
     // On a slow machine a token can expire before the zone has used it.
     while !east
         .cp
@@ -282,7 +278,8 @@ async fn a_kuma_gets_its_zone_back_with_an_exemption_and_a_confirmation() -> Res
     let mut kuma = Zone::start(&dir.path().join("kuma"), "west", &[(ADDRESS, &address)]).await?;
     follows(&global.cp, &kuma.cp, "Allow").await?;
     let mut ikada = Zone::start(dir.path(), "west", &[]).await?;
-    let (kuma_api, global_api) = (api_url(&kuma.cp), api_url(&global.cp));
+    let kuma_api = api_url(&kuma.cp);
+    let global_api = api_url(&global.cp);
     ikadactl(&ikada.cp, &["migrate", "--from", &kuma_api, "--prune"]).await?;
     kuma.cp.process.kill();
     let is_offline = |insight: &Value| {
@@ -394,10 +391,8 @@ async fn a_restored_global_sends_kuma_nothing_until_it_is_confirmed() -> Result<
     has(&east.cp, "/meshes", 1).await?;
     east.cp.api.apply(&dataplane("web", 80, 8080, &[])?).await?;
     has(&global.cp, "/dataplanes", 1).await?;
-    let (backup, data) = (
-        dir.path().join("backup").display().to_string(),
-        global.cp.data().display().to_string(),
-    );
+    let backup = dir.path().join("backup").display().to_string();
+    let data = global.cp.data().display().to_string();
     ikadactl(&global.cp, &["cluster", "snapshot", "save", &backup]).await?;
     follows(&global.cp, &east.cp, "Allow").await?;
 
@@ -442,14 +437,14 @@ pub(super) async fn three(
 ) -> Result<Vec<ControlPlane>> {
     let mut nodes: Vec<ControlPlane> = Vec::new();
     for (n, port) in ports.iter().enumerate() {
-        let (name, port) = (format!("cp-{n}"), port.to_string());
+        let name = format!("cp-{n}");
+        let port = port.to_string();
         fs::create_dir_all(dir.join(&name))?;
-        let (mut token, mut first) = (String::new(), String::new());
+        let mut token = String::new();
+        let mut first = String::new();
         if let Some(node) = nodes.first() {
-            (token, first) = (
-                ikadactl(node, &["cluster", "join-token", "create"]).await?,
-                format!("127.0.0.1:{}", node.peer_port),
-            );
+            token = ikadactl(node, &["cluster", "join-token", "create"]).await?;
+            first = format!("127.0.0.1:{}", node.peer_port);
         }
         let own = [
             ("IKADA_RAFT_NAME", name.as_str()),
@@ -495,15 +490,11 @@ async fn holder(nodes: &mut Vec<ControlPlane>) -> Result<ControlPlane> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_link_moves_when_either_of_its_nodes_is_lost() -> Result<()> {
-    let (dirs, ports) = (
-        [tempfile::tempdir()?, tempfile::tempdir()?],
-        [free_port()?, free_port()?, free_port()?],
-    );
+    let dirs = [tempfile::tempdir()?, tempfile::tempdir()?];
+    let ports = [free_port()?, free_port()?, free_port()?];
     let addresses = ports.map(plain).join(",");
-    let (of_global, of_zone) = (
-        [("KUMA_MODE", "global"), OPEN[0]],
-        [(ADDRESS, addresses.as_str())],
-    );
+    let of_global = [("KUMA_MODE", "global"), OPEN[0]];
+    let of_zone = [(ADDRESS, addresses.as_str())];
     let (mut global, mut zone) = tokio::try_join!(
         three(dirs[0].path(), &of_global, ports),
         three(dirs[1].path(), &of_zone, [0; 3])
@@ -544,7 +535,9 @@ async fn a_zone_without_its_majority_keeps_its_proxies_and_catches_up() -> Resul
         dir: dir.path().to_owned(),
     };
     follows(&global.cp, &zone.cp, "Allow").await?;
-    let (app, port, out) = (App::start("web").await?, free_port()?, free_port()?);
+    let app = App::start("web").await?;
+    let port = free_port()?;
+    let out = free_port()?;
     let _web = zone
         .sidecar(&envoy, &dataplane("web", port, app.port, &[])?)
         .await?;

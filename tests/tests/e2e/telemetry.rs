@@ -38,7 +38,9 @@ impl Service {
         let cp = ControlPlane::start(dir, &[], &[]).await?;
         cp.api.apply(&mesh).await?;
         cp.api.apply(&permission("Allow")).await?;
-        let (app, port, out) = (App::start("web").await?, free_port()?, free_port()?);
+        let app = App::start("web").await?;
+        let port = free_port()?;
+        let out = free_port()?;
         let mut web = with_outbound(dataplane("web", port, app.port), out, "web", port);
         web["metrics"] = metrics;
         let flags = format!(
@@ -251,7 +253,9 @@ fn families(text: &str) -> BTreeSet<&str> {
 #[tokio::test]
 async fn a_scrape_has_just_the_metrics_asked_for() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (app, old_port, port) = (application_with_metrics().await, free_port()?, free_port()?);
+    let app = application_with_metrics().await;
+    let old_port = free_port()?;
+    let port = free_port()?;
     let mut mesh = mesh("default");
     let conf = json!({
         "path": "/old",
@@ -380,10 +384,8 @@ async fn a_scrape_has_just_the_metrics_asked_for() -> Result<()> {
 async fn a_request_is_logged_in_a_file_and_over_tcp() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let service = Service::start(dir.path(), mesh("default"), Value::Null, &[]).await?;
-    let (file, sink) = (
-        dir.path().join("access.log"),
-        TcpListener::bind("127.0.0.1:0").await?,
-    );
+    let file = dir.path().join("access.log");
+    let sink = TcpListener::bind("127.0.0.1:0").await?;
     let plain = json!({
         "type": "Plain",
         "plain": "%KUMA_TRAFFIC_DIRECTION% %REQ(:PATH)% %RESPONSE_CODE% %REQ(x-filler)%",

@@ -61,16 +61,15 @@ pub async fn is_greeted(from: &str, to: &str, port: u16, first_bytes: &[u8]) -> 
 /// Starts an HTTP server that answers the first request for `/ID/NAME/VALUE` with that header, and
 /// later ones with the body `again`.
 async fn fails_once() -> u16 {
-    let (listener, seen) = (
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        Arc::new(Mutex::new(HashSet::new())),
-    );
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let seen = Arc::new(Mutex::new(HashSet::new()));
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let seen = seen.clone();
             tokio::spawn(async move {
-                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                let mut stream = BufReader::new(stream);
+                let mut head = String::new();
                 while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await? > 0 {}
                 let path = head.split(' ').nth(1).unwrap_or_default().to_owned();
                 let is_first = seen.lock().unwrap().insert(path.clone());
@@ -138,7 +137,8 @@ impl Setup {
 #[tokio::test]
 async fn policies_do_what_they_say() {
     let envoy = envoy();
-    let (dir, mut mesh) = (tempfile::tempdir().unwrap(), mesh());
+    let dir = tempfile::tempdir().unwrap();
+    let mut mesh = mesh();
     let setup = Setup {
         zone: Zone::start(dir.path(), "east", &[]).await.unwrap(),
         ports: OUTBOUNDS.map(|_| port()),
@@ -150,7 +150,8 @@ async fn policies_do_what_they_say() {
     mesh["skipCreatingInitialPolicies"] = json!(["*"]);
     api.apply(&mesh).await.unwrap();
     api.apply(&permission("Allow")).await.unwrap();
-    let (app, web) = (App::start("web").await.unwrap(), port());
+    let app = App::start("web").await.unwrap();
+    let web = port();
     for (name, target, protocol) in [
         ("web", web, "http"),
         ("ledger", setup.flaky, "grpc"),
@@ -378,10 +379,8 @@ async fn retries_follow_their_conditions(setup: &Setup) {
 }
 
 async fn external_services_fail_over_by_priority(setup: &Setup) {
-    let (standby, last) = (
-        App::start("standby").await.unwrap(),
-        App::start("last").await.unwrap(),
-    );
+    let standby = App::start("standby").await.unwrap();
+    let last = App::start("last").await.unwrap();
     let endpoint = |port: u16, priority: u32| {
         json!({
             "address": "127.0.0.1",
@@ -422,10 +421,8 @@ async fn external_services_fail_over_by_priority(setup: &Setup) {
 }
 
 async fn external_servers_get_tls_13_and_their_own_host(setup: &Setup) {
-    let (app, hosts) = (
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        Arc::new(Mutex::new(BTreeSet::new())),
-    );
+    let app = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let hosts = Arc::new(Mutex::new(BTreeSet::new()));
     let (server, ca) =
         behind_tls(app.local_addr().unwrap().port(), &[&rustls::version::TLS13]).await;
     let seen = hosts.clone();

@@ -43,11 +43,9 @@ async fn redirected_by(firewall: &str, web_address: Option<&str>) -> Result<()> 
     };
     let shared = shared_directory(&envoy)?;
     let dir = shared.path();
-    let (cli, web, outside) = (
-        Machine::start(dir, "cli-1", 2).await?,
-        Machine::start(dir, "web-1", 3).await?,
-        Machine::start(dir, "outside", 9).await?,
-    );
+    let cli = Machine::start(dir, "cli-1", 2).await?;
+    let web = Machine::start(dir, "web-1", 3).await?;
+    let outside = Machine::start(dir, "outside", 9).await?;
     let guest = cli.guest().await?;
     let cp = ControlPlane::start(dir, &[], &[]).await?;
     let mut mesh = mesh("default");
@@ -78,7 +76,8 @@ async fn redirected_by(firewall: &str, web_address: Option<&str>) -> Result<()> 
         "{INSTALL} --firewall {firewall} --user {PROXY_USER} --redirect-all-dns-traffic \
          --exclude-inbound-ports 22,2222"
     ))?;
-    let (mut client, mut server) = (dataplane("cli"), dataplane("web"));
+    let mut client = dataplane("cli");
+    let mut server = dataplane("web");
     client["networking"]["transparentProxying"] =
         json!({"directAccessServices": ["dataplane-metrics"]});
     if let Some(address) = web_address {
@@ -384,10 +383,8 @@ async fn bound_outbounds_need_no_firewall() -> Result<()> {
     cp.api.apply(&mesh("default")).await?;
     cp.api.apply(&permission("Allow")).await?;
     let mut web = dataplane("web");
-    (
-        web["networking"]["inbound"][0]["port"],
-        web["networking"]["inbound"][0]["servicePort"],
-    ) = (8080.into(), 80.into());
+    web["networking"]["inbound"][0]["port"] = 8080.into();
+    web["networking"]["inbound"][0]["servicePort"] = 80.into();
     let _sidecar = machine
         .sidecar(
             &cp,
@@ -416,11 +413,9 @@ async fn a_service_of_another_zone_is_called_by_its_name() -> Result<()> {
     };
     let shared = shared_directory(&envoy)?;
     let dir = shared.path();
-    let (cli, web, _outside) = (
-        Machine::start(dir, "cli-1", 2).await?,
-        Machine::start(dir, "web-1", 3).await?,
-        Machine::start(dir, "outside", 9).await?,
-    );
+    let cli = Machine::start(dir, "cli-1", 2).await?;
+    let web = Machine::start(dir, "web-1", 3).await?;
+    let _outside = Machine::start(dir, "outside", 9).await?;
     let global = Global::start(dir, &[]).await?;
     global.cp.api.apply(&mesh("default")).await?;
     global.cp.api.apply(&permission("Allow")).await?;

@@ -61,11 +61,9 @@ async fn a_zone_that_loses_its_exemption_or_signing_key_is_shown_as_down_with_a_
         ],
     )
     .await?;
-    let (address, ca, token) = (
-        format!("grpcs://127.0.0.1:{}", global.kds_port),
-        global.ca_file().await?,
-        dir.path().join("token"),
-    );
+    let address = format!("grpcs://127.0.0.1:{}", global.kds_port);
+    let ca = global.ca_file().await?;
+    let token = dir.path().join("token");
     fs::write(&token, "")?;
     let env = [
         (ADDRESS, address.as_str()),
@@ -154,10 +152,8 @@ async fn a_zone_that_loses_its_exemption_or_signing_key_is_shown_as_down_with_a_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_mistake_in_the_way_to_the_global_is_named() -> Result<()> {
-    let (dir, plain) = (
-        tempfile::tempdir()?,
-        [("KUMA_MULTIZONE_GLOBAL_KDS_TLS_ENABLED", "false")],
-    );
+    let dir = tempfile::tempdir()?;
+    let plain = [("KUMA_MULTIZONE_GLOBAL_KDS_TLS_ENABLED", "false")];
     let second = dir.path().join("second");
     let (global, other, zone) = tokio::try_join!(
         Global::start(dir.path(), &[]),
@@ -175,14 +171,10 @@ async fn each_mistake_in_the_way_to_the_global_is_named() -> Result<()> {
         zone_ca.exists()
     })
     .await?;
-    let (ca, other_ca) = (
-        fs::read_to_string(global.ca_file().await?)?,
-        fs::read_to_string(zone_ca)?,
-    );
-    let (token, other_token) = (
-        global.token("west", "cp").await?,
-        other.token("west", "cp").await?,
-    );
+    let ca = fs::read_to_string(global.ca_file().await?)?;
+    let other_ca = fs::read_to_string(zone_ca)?;
+    let token = global.token("west", "cp").await?;
+    let other_token = other.token("west", "cp").await?;
     for (scheme, port, ca, token, wanted) in [
         (
             "grpc",
@@ -244,8 +236,10 @@ async fn a_policy_that_is_not_sent_is_named_at_the_write_and_by_its_zone() -> Re
     let dir = tempfile::tempdir()?;
     let global = Global::start(dir.path(), &[]).await?;
     let zone = global.zone(dir.path(), "west", &[]).await?;
-    let (mut copy, file) = (permission("Deny"), dir.path().join("copy.yaml"));
-    (copy["name"], copy["labels"]) = ("copy".into(), json!({"kuma.io/display-name": "all"}));
+    let mut copy = permission("Deny");
+    let file = dir.path().join("copy.yaml");
+    copy["name"] = "copy".into();
+    copy["labels"] = json!({"kuma.io/display-name": "all"});
     fs::write(&file, copy.to_string())?;
     global.cp.api.apply(&permission("Allow")).await?;
     let mut apply = tokio::process::Command::new(program("ikadactl")?);
@@ -347,10 +341,8 @@ async fn an_upload_that_takes_longer_than_every_timeout_arrives_on_one_connectio
     };
     for i in 0..40 {
         let mut proxy = dataplane("web", 80, 8080, &[])?;
-        (proxy["name"], proxy["labels"]) = (
-            format!("web-{i}").into(),
-            (0..50).map(|_| (text(), text())).collect(),
-        );
+        proxy["name"] = format!("web-{i}").into();
+        proxy["labels"] = (0..50).map(|_| (text(), text())).collect();
         zone.cp.api.apply(&proxy).await?;
     }
     let _relay = AbortOnDropHandle::new(tokio::spawn(relay_slowly(listener, global.kds_port)));

@@ -108,13 +108,11 @@ async fn own_zone_first_then_others_and_never_a_dead_ingress() {
     let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();
     let (mut global, mut east, mut west) = two_zones(dir.path(), &mesh()).await;
-    let (near, far, web, to_west, to_any) = (
-        App::start("east").await.unwrap(),
-        App::start("west").await.unwrap(),
-        port(),
-        port(),
-        port(),
-    );
+    let near = App::start("east").await.unwrap();
+    let far = App::start("west").await.unwrap();
+    let web = port();
+    let to_west = port();
+    let to_any = port();
     let named = json!({"kuma.io/display-name": "web"});
     let everywhere = json!({
         "selector": {"meshService": {"matchLabels": named}},
@@ -200,15 +198,14 @@ async fn own_zone_first_then_others_and_never_a_dead_ingress() {
 #[tokio::test]
 async fn services_by_tags_cross_zones_with_and_without_an_egress() {
     let envoy = envoy();
-    let (dir, mut mesh) = (tempfile::tempdir().unwrap(), mesh());
+    let dir = tempfile::tempdir().unwrap();
+    let mut mesh = mesh();
     mesh["meshServices"]["mode"] = "Disabled".into();
     let (global, east, west) = two_zones(dir.path(), &mesh).await;
-    let (v1, v2, to_web, to_outside) = (
-        App::start("v1").await.unwrap(),
-        App::start("v2").await.unwrap(),
-        port(),
-        port(),
-    );
+    let v1 = App::start("v1").await.unwrap();
+    let v2 = App::start("v2").await.unwrap();
+    let to_web = port();
+    let to_outside = port();
     let mut web = dataplane("web", port(), v1.port, &[]).unwrap();
     let mut second =
         dataplane("web", port(), v2.port, &[]).unwrap()["networking"]["inbound"][0].take();
@@ -338,18 +335,14 @@ pub async fn behind_tls(
             SystemTime::now(),
         )
         .unwrap();
-    let (chain, key) = (
-        CertificateDer::from_pem_slice(own.cert_pem.as_bytes()).unwrap(),
-        PrivateKeyDer::from_pem_slice(own.key_pem.as_bytes()).unwrap(),
-    );
+    let chain = CertificateDer::from_pem_slice(own.cert_pem.as_bytes()).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(own.key_pem.as_bytes()).unwrap();
     let config = rustls::ServerConfig::builder_with_protocol_versions(versions)
         .with_no_client_auth()
         .with_single_cert(vec![chain], key)
         .unwrap();
-    let (acceptor, listener) = (
-        tokio_rustls::TlsAcceptor::from(Arc::new(config)),
-        TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -369,12 +362,14 @@ pub async fn behind_tls(
 #[tokio::test]
 async fn an_egress_calls_a_mesh_external_service() {
     let envoy = envoy();
-    let (dir, mut mesh) = (tempfile::tempdir().unwrap(), mesh());
+    let dir = tempfile::tempdir().unwrap();
+    let mut mesh = mesh();
     let zone = Zone::start(dir.path(), "east", &[]).await.unwrap();
     let apply = async |resource: &Value| zone.cp.api.apply(resource).await.unwrap();
     mesh["mtls"]["backends"][0]["dpCert"] = json!({"rotation": {"expiration": "5s"}});
     apply(&mesh).await;
-    let (app, out) = (App::start("outside").await.unwrap(), port());
+    let app = App::start("outside").await.unwrap();
+    let out = port();
     let (server, ca) = behind_tls(app.port, rustls::ALL_VERSIONS).await;
     let service = |verification: Value| {
         let spec = json!({
@@ -478,11 +473,9 @@ async fn an_ingress_needs_its_token_and_leaves_with_its_stream() {
     let zone = Zone::start(dir.path(), "east", &QUICK_DEPARTURE)
         .await
         .unwrap();
-    let (own, mut foreign, token) = (
-        ingress("in"),
-        ingress("in"),
-        own_token(&zone, "east", "ingress").await,
-    );
+    let own = ingress("in");
+    let mut foreign = ingress("in");
+    let token = own_token(&zone, "east", "ingress").await;
     foreign["zone"] = "west".into();
     let is_gone = || async { zone.cp.api.get("/zoneingresses/in").await.unwrap().status == 404 };
     for (resource, token, reason) in [

@@ -50,11 +50,9 @@ fn gate(kind: &str, port: u16) -> Result<Value> {
 #[tokio::test]
 async fn zones_trust_each_other_and_dataplanes_are_their_proxies() -> Result<()> {
     let envoy = envoy();
-    let (dir, app, outside) = (
-        tempfile::tempdir()?,
-        App::start("web").await?,
-        App::start("outside").await?,
-    );
+    let dir = tempfile::tempdir()?;
+    let app = App::start("web").await?;
+    let outside = App::start("outside").await?;
     let [server, ingress, egress, to_web, to_any, to_outside] =
         [(); 6].map(|()| free_port().unwrap());
     let global = Global::start(dir.path(), &[]).await?;
@@ -85,10 +83,8 @@ async fn zones_trust_each_other_and_dataplanes_are_their_proxies() -> Result<()>
     ] {
         global.cp.api.apply(&written).await?;
     }
-    let (east, west) = (
-        global.zone(dir.path(), "east", &[]).await?,
-        global.zone(dir.path(), "west", &[]).await?,
-    );
+    let east = global.zone(dir.path(), "east", &[]).await?;
+    let west = global.zone(dir.path(), "west", &[]).await?;
     let outbounds = [
         outbound(to_web, "west", "web", server),
         calls(to_any, "MeshMultiZoneService", "any", server),
@@ -167,16 +163,15 @@ async fn zones_trust_each_other_and_dataplanes_are_their_proxies() -> Result<()>
 #[tokio::test]
 async fn the_global_replaces_the_ca_of_all_zones() -> Result<()> {
     let envoy = envoy();
-    let (dir, app) = (tempfile::tempdir()?, App::start("web").await?);
+    let dir = tempfile::tempdir()?;
+    let app = App::start("web").await?;
     let [server, to_web, to_outside] = [(); 3].map(|()| free_port().unwrap());
     let global = Global::start(dir.path(), &[]).await?;
     for written in [mesh(), permission("Allow"), external("tcp", &app)] {
         global.cp.api.apply(&written).await?;
     }
-    let (east, mut west) = (
-        global.zone(dir.path(), "east", &[]).await?,
-        global.zone(dir.path(), "west", &[]).await?,
-    );
+    let east = global.zone(dir.path(), "east", &[]).await?;
+    let mut west = global.zone(dir.path(), "west", &[]).await?;
     let outbounds = [
         outbound(to_web, "west", "web", server),
         calls(to_outside, "MeshExternalService", "outside", 80),

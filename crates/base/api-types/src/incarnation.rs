@@ -50,10 +50,8 @@ impl Incarnation {
             (1..=MAX_ID).contains(&id.len())
                 && id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
         };
-        let (lineage, cluster) = (
-            parts.next().filter(is_id)?.to_owned(),
-            parts.next().filter(is_id)?.to_owned(),
-        );
+        let lineage = parts.next().filter(is_id)?.to_owned();
+        let cluster = parts.next().filter(is_id)?.to_owned();
         Some(Incarnation {
             lineage,
             cluster,

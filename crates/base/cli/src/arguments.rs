@@ -13,7 +13,8 @@ pub fn parse_arguments(
     command: Command,
     args: impl IntoIterator<Item = OsString>,
 ) -> Result<ArgMatches, clap::Error> {
-    let (command, mut args) = (command.args_override_self(true), Vec::from_iter(args));
+    let command = command.args_override_self(true);
+    let mut args = Vec::from_iter(args);
     let error = match command.clone().try_get_matches_from(&args) {
         Err(error) if error.kind() == ErrorKind::UnknownArgument => error,
         result => return result,
@@ -43,7 +44,8 @@ pub fn parse_arguments(
 /// Removes these long flags where their value is empty. In Kuma an empty path means "not set", and
 /// units pass such values from unset variables.
 pub fn without_empty(flags: &[&str], args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
-    let (mut kept, mut args) = (Vec::new(), args.into_iter().peekable());
+    let mut kept = Vec::new();
+    let mut args = args.into_iter().peekable();
     while let Some(arg) = args.next() {
         let name = arg
             .to_str()

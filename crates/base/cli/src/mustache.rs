@@ -126,7 +126,8 @@ fn standalone(template: &str, start: usize, end: usize) -> Option<(usize, usize)
 }
 
 fn parse(template: &str) -> Result<Vec<Node<'_>>, MustacheError> {
-    let (mut open, mut close) = ("{{", "}}");
+    let mut open = "{{";
+    let mut close = "}}";
     let mut nodes: Vec<Node<'_>> = Vec::new();
     let mut stack: Vec<Open<'_>> = Vec::new();
     let mut pos = 0;
@@ -179,7 +180,10 @@ fn parse(template: &str) -> Result<Vec<Node<'_>>, MustacheError> {
         if set {
             let mut parts = trimmed.split_whitespace();
             match (parts.next(), parts.next(), parts.next()) {
-                (Some(o), Some(c), None) => (open, close) = (o, c),
+                (Some(o), Some(c), None) => {
+                    open = o;
+                    close = c;
+                }
                 _ => {
                     return Err(fail(
                         start,

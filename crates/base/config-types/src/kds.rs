@@ -27,7 +27,8 @@ impl FromStr for Exemption {
 
     fn from_str(text: &str) -> Result<Self, InvalidExemption> {
         let parse = |(zone, sources): (&str, &str)| {
-            let (zone, sources) = (zone.trim(), sources.trim());
+            let zone = zone.trim();
+            let sources = sources.trim();
             let sources = sources
                 .parse::<IpNet>()
                 .or_else(|_| sources.parse::<IpAddr>().map(IpNet::from))
@@ -102,7 +103,8 @@ impl Dialing {
     /// Each part from the first source that has it: this node's configuration, that of the other
     /// nodes, `joined`.
     pub fn over(&self, joined: GlobalAccess) -> Result<GlobalAccess, UnreadableFile> {
-        let (own, others) = (self.configured()?, self.inherited.clone());
+        let own = self.configured()?;
+        let others = self.inherited.clone();
         let has_configured_ca = self.ca_file.is_some() || !others.ca_pem.is_empty();
         let first = |all: [String; 2]| {
             all.into_iter()

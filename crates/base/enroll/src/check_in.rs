@@ -83,10 +83,8 @@ mod tests {
 
     #[test]
     fn a_token_reaches_only_the_clones_of_its_proxy() {
-        let (first, second) = (
-            clone_name("db-1", "a"),
-            clone_name(&clone_name("db-1", "a"), "b"),
-        );
+        let first = clone_name("db-1", "a");
+        let second = clone_name(&clone_name("db-1", "a"), "b");
         assert!(first != second && first.len() == second.len() && original_name(&second) == "db-1");
         assert!(
             may_renew_as("db-1", "db-1")

@@ -161,10 +161,8 @@ impl Invitation {
         let packed = URL_SAFE_NO_PAD
             .decode(body)
             .map_err(|_| InvitationError::Damaged)?;
-        let (mut inflater, mut json) = (
-            flate2::Decompress::new(true),
-            Vec::with_capacity(MAX_BYTES as usize),
-        );
+        let mut inflater = flate2::Decompress::new(true);
+        let mut json = Vec::with_capacity(MAX_BYTES as usize);
         match inflater.decompress_vec(&packed, &mut json, flate2::FlushDecompress::Finish) {
             Ok(flate2::Status::StreamEnd) => {
                 serde_json::from_slice(&json).map_err(|_| InvitationError::Newer)

@@ -204,10 +204,8 @@ impl Machine {
     }
 
     fn spawn(&self, unit: &str, command: &mut Command) -> Result<(), SetupError> {
-        let (log, pid_file) = (
-            self.path(&format!("/var/log/{unit}.log")),
-            self.path(&format!("/run/{unit}.pid")),
-        );
+        let log = self.path(&format!("/var/log/{unit}.log"));
+        let pid_file = self.path(&format!("/run/{unit}.pid"));
         create_parent(&log)?;
         let open = || {
             fs::OpenOptions::new()
@@ -319,7 +317,9 @@ impl Wait<'_> {
     /// Sleeps for a moment, and reports what is waited for. Fails, after showing the service's log,
     /// if it has exited or the time is over.
     pub fn pause(&mut self, reason: &str) -> Result<(), SetupError> {
-        let (machine, unit, reason) = (self.machine, self.unit, reason.trim());
+        let machine = self.machine;
+        let unit = self.unit;
+        let reason = reason.trim();
         std::thread::sleep(POLL);
         // A unit whose start is still queued does not run either.
         let has_exited = match machine.has_systemd {

@@ -160,7 +160,8 @@ pub fn format_duration(nanos: i64) -> String {
 pub fn format_proto_duration(nanos: i64) -> String {
     let sign = if nanos < 0 { "-" } else { "" };
     let magnitude = nanos.unsigned_abs();
-    let (seconds, fraction) = (magnitude / 1_000_000_000, magnitude % 1_000_000_000);
+    let seconds = magnitude / 1_000_000_000;
+    let fraction = magnitude % 1_000_000_000;
     match fraction {
         0 => format!("{sign}{seconds}s"),
         f if f % 1_000_000 == 0 => format!("{sign}{seconds}.{:03}s", f / 1_000_000),

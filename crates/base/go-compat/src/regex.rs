@@ -108,7 +108,8 @@ impl Group {
     }
 
     fn advance(&mut self, item: Option<Size>) {
-        (self.earlier, self.last) = (self.total(), item);
+        self.earlier = self.total();
+        self.last = item;
     }
 }
 
@@ -226,7 +227,8 @@ impl<'a> Reader<'a> {
 
     /// Anything but a repetition.
     fn item(&mut self, pattern: &str) -> Result<(), String> {
-        let (start, flags) = (self.rest, self.group.flags);
+        let start = self.rest;
+        let flags = self.group.flags;
         let mut members = String::new();
         if let Some(bytes) = self.named_class(&mut members)? {
             self.write(&members, bytes, true);
@@ -313,7 +315,8 @@ impl<'a> Reader<'a> {
             }
         } else if self.eat("?") {
             opening = "(?:";
-            let (mut on, mut previous) = (true, None);
+            let mut on = true;
+            let mut previous = None;
             loop {
                 let next = self.next();
                 match next {
@@ -492,7 +495,8 @@ impl<'a> Reader<'a> {
     /// What follows `\x`: two digits, or one or more in braces.
     fn hexadecimal(&mut self) -> Option<u32> {
         if !self.eat("{") {
-            let (high, low) = (self.next()?, self.next()?);
+            let high = self.next()?;
+            let low = self.next()?;
             return Some(high.to_digit(16)? * 16 + low.to_digit(16)?);
         }
         let mut code = self.next()?.to_digit(16)?;

@@ -33,17 +33,13 @@ pub struct Commits<'a> {
 pub fn health(members: &[MemberInfo], commits: &Commits<'_>, warnings: usize) -> Health {
     let voters = || members.iter().filter(|member| member.voter);
     let takes = |member: &&MemberInfo| !commits.unwritable.contains_key(&member.id);
-    let (count, reachable_voters) = (
-        voters().count(),
-        voters().filter(|member| member.reachable).count(),
-    );
-    let (quorum, taking) = (
-        count / 2 + 1,
-        voters()
-            .filter(|member| member.reachable)
-            .filter(takes)
-            .count(),
-    );
+    let count = voters().count();
+    let reachable_voters = voters().filter(|member| member.reachable).count();
+    let quorum = count / 2 + 1;
+    let taking = voters()
+        .filter(|member| member.reachable)
+        .filter(takes)
+        .count();
     // The leader may reach members that this node does not, and then those count too.
     let has_room =
         taking >= quorum || (reachable_voters < quorum && voters().filter(takes).count() >= quorum);

@@ -64,8 +64,10 @@ impl<'w> Rollout<'w> {
     /// A NACK does not say which policy caused it. A proxy that has sent one keeps the policies
     /// that it had ACKed, and lacks all later versions.
     pub fn policy(&self, policy: &Resource, selects: impl Fn(&Resource) -> bool) -> HealthStatus {
-        let (mut lacking, mut first_error, mut doubt, mut is_applied) =
-            (0_usize, None, None, false);
+        let mut lacking = 0_usize;
+        let mut first_error = None;
+        let mut doubt = None;
+        let mut is_applied = false;
         for (proxy, health) in self.in_doubt.iter().filter(|(proxy, _)| selects(proxy)) {
             match health {
                 ProxyHealth::Rejects {
@@ -84,7 +86,8 @@ impl<'w> Rollout<'w> {
         }
         // A zone has its own policies, whatever the global sends it.
         let global = self.global.filter(|_| policy.label(ORIGIN) != Some("zone"));
-        let (mut missing, mut unconfirmed) = (None, None);
+        let mut missing = None;
+        let mut unconfirmed = None;
         for (zone, proxy) in self.in_sync.iter().filter_map(|(zone, proxies)| {
             Some((zone, proxies.iter().find(|proxy| selects(proxy))?))
         }) {

@@ -45,7 +45,8 @@ struct Tally<'w> {
 impl Tally<'_> {
     /// Adds a proxy with its inbounds for this service. A gateway has none.
     fn add<'i>(&mut self, health: &ProxyHealth, inbounds: impl Iterator<Item = &'i Inbound>) {
-        let (mut total, mut ready) = (0, 0);
+        let mut total = 0;
+        let mut ready = 0;
         for inbound in inbounds.filter(|inbound| inbound.state != State::Ignored) {
             total += 1;
             ready += usize::from(inbound.is_healthy());
@@ -197,10 +198,8 @@ fn add_mesh_services<'w>(
         }
         by_name.extend(has_references.then(|| ((member.zone, full_name(member.resource)), member)));
     }
-    let (everyone, mut steps) = (
-        Vec::from_iter(0..members.len()),
-        BASE_STEPS + STEPS_EACH * (members.len() + services.len()),
-    );
+    let everyone = Vec::from_iter(0..members.len());
+    let mut steps = BASE_STEPS + STEPS_EACH * (members.len() + services.len());
     for &(zone, resource, spec) in services {
         let mut tally = Tally {
             mesh_service: Some(resource.name()),
@@ -241,7 +240,9 @@ fn add_mesh_services<'w>(
 
 /// The `kuma.io/service` names, and the names of MeshServices, that connected proxies list.
 fn listed<'w>(members: &[Member<'w>]) -> (HashSet<&'w str>, HashSet<&'w str>) {
-    let (mut tags, mut resources, mut seen) = (HashSet::new(), HashSet::new(), HashSet::new());
+    let mut tags = HashSet::new();
+    let mut resources = HashSet::new();
+    let mut seen = HashSet::new();
     for networking in members
         .iter()
         .filter(|member| member.health.is_connected())

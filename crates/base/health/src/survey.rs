@@ -75,10 +75,8 @@ impl MeshSurvey {
 impl Survey {
     /// It reads every proxy, so call it off the async runtime.
     pub fn of(world: &World, vantage: Vantage) -> Survey {
-        let (mut meshes, mut zones) = (
-            BTreeMap::<String, MeshSurvey>::new(),
-            BTreeMap::<&str, ZoneProxies>::new(),
-        );
+        let mut meshes = BTreeMap::<String, MeshSurvey>::new();
+        let mut zones = BTreeMap::<&str, ZoneProxies>::new();
         for mesh in world.list(Kind::Mesh) {
             let dataplanes = world
                 .list_in(Kind::Dataplane, mesh.name())

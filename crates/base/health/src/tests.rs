@@ -164,14 +164,12 @@ fn a_proxy_and_its_service_follow_the_connection_and_the_recorded_faults() {
 
 #[test]
 fn what_a_node_cannot_know_is_unknown() {
-    let (world, global) = (
-        world(sidecar("web-1", "Ready", stream("cp-1"))),
-        Vantage {
-            zone: None,
-            instances: None,
-            ..east()
-        },
-    );
+    let world = world(sidecar("web-1", "Ready", stream("cp-1")));
+    let global = Vantage {
+        zone: None,
+        instances: None,
+        ..east()
+    };
     let cases = [
         (
             Vantage {

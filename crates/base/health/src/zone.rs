@@ -43,13 +43,11 @@ impl<'w> ZoneHealth<'w> {
         let insight = world
             .find(Kind::ZoneInsight, "", zone)
             .map_or(&Value::Null, |insight| insight.spec.value());
-        let (stream, sync) = (
-            insight["subscriptions"]
-                .as_array()
-                .and_then(|all| all.last())
-                .unwrap_or(&Value::Null),
-            &insight["sync"],
-        );
+        let stream = insight["subscriptions"]
+            .as_array()
+            .and_then(|all| all.last())
+            .unwrap_or(&Value::Null);
+        let sync = &insight["sync"];
         ZoneHealth {
             is_connected: stream.is_object() && stream["disconnectTime"].is_null(),
             disconnected_at: stream["disconnectTime"]
@@ -111,7 +109,8 @@ impl<'w> ZoneHealth<'w> {
             return Some(Gap::Missing("it has the label kuma.io/kds-sync: disabled"));
         }
         let namespace = Some(policy.namespace()).filter(|namespace| !namespace.is_empty());
-        let (kind, stored) = (policy.kind().name(), policy.key.to_string());
+        let kind = policy.kind().name();
+        let stored = policy.key.to_string();
         let synced = format!(
             "{:?}",
             synced_name(

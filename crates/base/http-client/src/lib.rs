@@ -119,7 +119,8 @@ pub fn gunzip(
     limit: usize,
     on_chunk: impl Fn(usize) -> anyhow::Result<()>,
 ) -> anyhow::Result<Vec<u8>> {
-    let (mut decoder, mut out) = (flate2::read::MultiGzDecoder::new(bytes), Vec::new());
+    let mut decoder = flate2::read::MultiGzDecoder::new(bytes);
+    let mut out = Vec::new();
     loop {
         match decoder
             .by_ref()

@@ -87,7 +87,8 @@ pub(crate) async fn trial_leaf(
     external: &External,
     root: &str,
 ) -> Result<(), IssueError> {
-    let ((uris, tags), lifetime) = (external.trial_names(), mesh_ca::lifetime(&external.backend));
+    let (uris, tags) = external.trial_names();
+    let lifetime = mesh_ca::lifetime(&external.backend);
     leaf(
         ca,
         &LeafRequest {
@@ -133,11 +134,9 @@ pub(crate) async fn intermediate(
         }),
     )
     .await?;
-    let (chain, now, uris) = (
-        ikada_model::pem::certificates(&answer),
-        SystemTime::now(),
-        external.trial_names().0,
-    );
+    let chain = ikada_model::pem::certificates(&answer);
+    let now = SystemTime::now();
+    let uris = external.trial_names().0;
     if ca.limits_path_length() && ikada_pki::path_length(&chain) != Some(0) {
         return Err(IssueError::Unusable(
             "the intermediate that the CA has signed lacks the path length 0".to_owned(),

@@ -142,7 +142,8 @@ impl CertManager {
                 &[],
             )));
         }
-        let (mut chain, root) = (pem(&status["certificate"]), pem(&status["ca"]));
+        let mut chain = pem(&status["certificate"]);
+        let root = pem(&status["ca"]);
         // Some issuers return only the certificate itself, and `caCert` has the CAs above it.
         let above = self
             .ca_cert

@@ -101,10 +101,8 @@ impl Link {
         external: External,
         client: Result<Arc<dyn ExternalCa>, String>,
     ) -> Link {
-        let (fingerprint, failure) = (
-            external.fingerprint(world),
-            Mutex::new(client.as_ref().err().cloned()),
-        );
+        let fingerprint = external.fingerprint(world);
+        let failure = Mutex::new(client.as_ref().err().cloned());
         Link {
             external,
             fingerprint,
@@ -153,8 +151,9 @@ impl Link {
     }
 
     async fn keep(&self, node: &Node, ca: &dyn ExternalCa) {
-        let (mut memory, mut leadership, mut led) =
-            (Memory::default(), node.store.leadership(), false);
+        let mut memory = Memory::default();
+        let mut leadership = node.store.leadership();
+        let mut led = false;
         loop {
             let leads = *leadership.borrow_and_update();
             if std::mem::replace(&mut led, leads) != leads {
@@ -179,7 +178,8 @@ impl Link {
     ) -> Instant {
         let usable = self.external.usable_root(&node.store.world());
         if memory.usable != usable {
-            (memory.usable, memory.prepare.not_before) = (usable, None);
+            memory.usable = usable;
+            memory.prepare.not_before = None;
             self.queue.resume();
         }
         if memory.poll.is_due() {
@@ -192,11 +192,9 @@ impl Link {
                 .prepare
                 .record(self.prepare(node, ca, leads).await.map(|()| None));
         }
-        let (mesh, name, error) = (
-            self.external.mesh(),
-            self.external.name(),
-            memory.prepare.error.as_ref().or(memory.poll.error.as_ref()),
-        );
+        let mesh = self.external.mesh();
+        let name = self.external.name();
+        let error = memory.prepare.error.as_ref().or(memory.poll.error.as_ref());
         let before = std::mem::replace(&mut *self.failure.lock(), error.cloned());
         match (before, error) {
             (None, Some(error)) => tracing::warn!(
@@ -232,11 +230,9 @@ impl Link {
         leads: bool,
         seen: &mut Option<String>,
     ) -> Result<Duration, IssueError> {
-        let (external, limit, intermediate) = (
-            &self.external,
-            calls::timeout(&self.external),
-            self.external.backend.intermediate(),
-        );
+        let external = &self.external;
+        let limit = calls::timeout(&self.external);
+        let intermediate = self.external.backend.intermediate();
         let (lifetime, keeps_roots) = {
             let world = node.store.world();
             (
@@ -263,7 +259,8 @@ impl Link {
 
     /// Takes one step towards the root that the CA has. Returns whether more are to come.
     async fn follow_root(&self, node: &Node, memory: &mut Memory) -> bool {
-        let (external, world) = (&self.external, node.store.world());
+        let external = &self.external;
+        let world = node.store.world();
         let mode = ikada_zone_state::zones::mode(node.mode, &world);
         let Some(seen) = memory
             .seen
@@ -291,15 +288,14 @@ impl Link {
             return roots.receipt().is_some();
         }
         if let Some(stored) = stored.filter(|stored| stored.current() != roots.current()) {
-            let (mesh, name, unaware) = (
-                external.mesh(),
-                external.name(),
-                external.unaware(&world, mode, &stored),
-            );
+            let mesh = external.mesh();
+            let name = external.name();
+            let unaware = external.unaware(&world, mode, &stored);
             if unaware.count == 0 {
                 tracing::info!(mesh, ca = name, "an external CA has a new root");
             } else {
-                let (count, names) = (unaware.count, unaware.names.join(", "));
+                let count = unaware.count;
+                let names = unaware.names.join(", ");
                 tracing::warn!(
                     mesh,
                     ca = name,
@@ -325,7 +321,8 @@ impl Link {
         ca: &dyn ExternalCa,
         leads: bool,
     ) -> Result<(), IssueError> {
-        let (external, world) = (&self.external, node.store.world());
+        let external = &self.external;
+        let world = node.store.world();
         let Some(root) = external
             .usable_root(&world)
             .filter(|_| node.mode != Mode::Global)
@@ -339,7 +336,8 @@ impl Link {
         {
             return Ok(());
         }
-        let (stored, is_idle) = (external.intermediate(&world), external.is_idle(&world));
+        let stored = external.intermediate(&world);
+        let is_idle = external.is_idle(&world);
         drop(world);
         let is_current = stored.is_some_and(|i| {
             i.root == root && i.configuration == external.configuration() && i.renew_at() > now()

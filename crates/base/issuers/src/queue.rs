@@ -116,22 +116,22 @@ impl State {
     ) -> Option<Arc<Order>> {
         match &answer {
             Ok(_) => {
-                (
-                    self.outage,
-                    self.refusals,
-                    self.paused_until,
-                    self.is_working,
-                ) = (None, 0, None, true)
+                self.outage = None;
+                self.refusals = 0;
+                self.paused_until = None;
+                self.is_working = true;
             }
             Err(error @ (IssueError::Refused(_) | IssueError::Unusable(_))) => {
-                (self.outage, self.refusals) = (None, self.refusals.saturating_add(1));
+                self.outage = None;
+                self.refusals = self.refusals.saturating_add(1);
                 if self.refusals >= MANY_REFUSALS {
                     let pause = if matches!(error, IssueError::Refused(_)) {
                         REFUSAL_PAUSE
                     } else {
                         backoff(self.refusals - MANY_REFUSALS)
                     };
-                    (self.paused_until, self.is_working) = (Some(now + pause), false);
+                    self.paused_until = Some(now + pause);
+                    self.is_working = false;
                 }
             }
             Err(IssueError::Unavailable(_))
@@ -141,17 +141,16 @@ impl State {
                     .outage
                     .as_ref()
                     .map_or(1, |(failures, _)| failures.saturating_add(1));
-                (self.outage, self.paused_until, self.is_working) = (
-                    Some((failures, why.clone())),
-                    Some(now + backoff(failures)),
-                    false,
-                );
+                self.outage = Some((failures, why.clone()));
+                self.paused_until = Some(now + backoff(failures));
+                self.is_working = false;
             }
         }
         let entry = self.entries.get_mut(&id)?;
         let is_news = match answer {
             Ok(leaf) => {
-                (entry.issued, entry.refusal) = (Some((leaf, SystemTime::now())), None);
+                entry.issued = Some((leaf, SystemTime::now()));
+                entry.refusal = None;
                 true
             }
             Err(error) => {
@@ -230,16 +229,14 @@ impl Queue {
     pub fn order(self: &Arc<Self>, order: Order) -> Ticket {
         let mut state = self.state.lock();
         state.last_id += 1;
-        let (id, entry) = (
-            state.last_id,
-            Entry {
-                order: Arc::new(order),
-                failures: 0,
-                refusal: None,
-                issued: None,
-                deferred_until: None,
-            },
-        );
+        let id = state.last_id;
+        let entry = Entry {
+            order: Arc::new(order),
+            failures: 0,
+            refusal: None,
+            issued: None,
+            deferred_until: None,
+        };
         state.waiting.insert(entry.rank(id));
         state.entries.insert(id, entry);
         self.wake.notify_one();
@@ -358,14 +355,12 @@ mod tests {
         orders: impl Iterator<Item = (String, u64)>,
     ) -> (Arc<Remote>, Arc<Queue>, Vec<Ticket>) {
         let root = ikada_pki::identity_ca("m", SystemTime::now()).unwrap();
-        let (remote, queue) = (
-            Arc::new(Remote {
-                root,
-                error: Mutex::new(error),
-                calls: Mutex::default(),
-            }),
-            Arc::<Queue>::default(),
-        );
+        let remote = Arc::new(Remote {
+            root,
+            error: Mutex::new(error),
+            calls: Mutex::default(),
+        });
+        let queue = Arc::<Queue>::default();
         let order = |(name, at): (String, u64)| {
             let request = LeafRequest {
                 uris: vec![format!("spiffe://m/{name}")],
@@ -380,7 +375,9 @@ mod tests {
                 notify: Box::new(|| ()),
             })
         };
-        let (tickets, ca, running) = (orders.map(order).collect(), remote.clone(), queue.clone());
+        let tickets = orders.map(order).collect();
+        let ca = remote.clone();
+        let running = queue.clone();
         tokio::spawn(async move { running.run(ca, Duration::from_secs(10)).await });
         (remote, queue, tickets)
     }

@@ -127,8 +127,8 @@ impl Rotator {
     /// # Errors
     /// The file cannot be renamed.
     pub fn rotate(&self) -> io::Result<()> {
-        let ((prefix, suffix), mut time) =
-            (self.naming.affixes(&self.path), OffsetDateTime::now_utc());
+        let (prefix, suffix) = self.naming.affixes(&self.path);
+        let mut time = OffsetDateTime::now_utc();
         loop {
             let rotated = self
                 .path
@@ -203,10 +203,8 @@ mod tests {
 
     #[test]
     fn quick_rotations_lose_no_file_and_only_expired_files_of_this_naming_are_deleted() {
-        let (until, dated) = (
-            "a.log.until-978307200000000",
-            "a-2001-01-01T00-00-00.000.log",
-        );
+        let until = "a.log.until-978307200000000";
+        let dated = "a-2001-01-01T00-00-00.000.log";
         for (naming, own, other) in [(Naming::Until, until, dated), (Naming::Dated, dated, until)] {
             let directory = tempfile::tempdir().unwrap();
             let rotator = Rotator {

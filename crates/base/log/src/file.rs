@@ -35,7 +35,8 @@ impl LogFile {
     }
 
     fn maintain(&mut self, incoming: usize) -> io::Result<()> {
-        let (open, path) = (self.file.metadata()?, &self.rotator.path);
+        let open = self.file.metadata()?;
+        let path = &self.rotator.path;
         if is_moved(path, &open) {
             self.file = append_to(path)?;
         } else if self.rotator.is_due(&open, incoming) {

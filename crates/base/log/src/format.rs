@@ -173,7 +173,8 @@ fn line<S>(
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {
-    let (mut time, mut fields) = (String::new(), String::new());
+    let mut time = String::new();
+    let mut fields = String::new();
     SystemTime.format_time(&mut Writer::new(&mut time))?;
     context
         .field_format()

@@ -158,7 +158,8 @@ mod tests {
         assert_eq!(lost_lines(), 2);
 
         let (reader, writer) = io::pipe().unwrap();
-        let (stalled, line) = (Sink::new(writer), format!("{}\n", "x".repeat(1 << 20)));
+        let stalled = Sink::new(writer);
+        let line = format!("{}\n", "x".repeat(1 << 20));
         (0..20).for_each(|_| stalled.send(line.as_bytes()));
         assert_eq!(lost_lines(), 2 + 12);
         let mut lines = BufReader::new(reader).lines();

@@ -30,7 +30,8 @@ pub fn derive(input: &DeriveInput) -> Result<TokenStream> {
         .type_params_mut()
         .for_each(|p| p.bounds.push(parse_quote!(crate::protobuf::Proto)));
     let (parameters, arguments, bounds) = generics.split_for_impl();
-    let (name, about) = (&input.ident, description(&input.attrs));
+    let name = &input.ident;
+    let about = description(&input.attrs);
     Ok(quote! {
         impl #parameters crate::protobuf::Proto for #name #arguments #bounds {
             const TYPE: crate::protobuf::Type = #ty;
@@ -51,11 +52,9 @@ fn literal(attributes: &[Attribute]) -> Option<TokenTree> {
 fn field(input: &DeriveInput, field: &Field) -> Result<TokenStream> {
     let number = literal(&field.attrs)
         .ok_or_else(|| Error::new_spanned(field, "the field needs #[proto(NUMBER)]"))?;
-    let (json, about, rust) = (
-        field_name(&input.attrs, field)?,
-        description(&field.attrs),
-        &field.ty,
-    );
+    let json = field_name(&input.attrs, field)?;
+    let about = description(&field.attrs);
+    let rust = &field.ty;
     let oneof = value(&field.attrs, "proto", "oneof");
     let inferred = if oneof.is_some() {
         quote!(IN_ONEOF)
@@ -71,7 +70,8 @@ fn field(input: &DeriveInput, field: &Field) -> Result<TokenStream> {
 }
 
 fn values(input: &DeriveInput, data: &DataEnum) -> Result<Vec<TokenStream>> {
-    let (mut values, mut number) = (Vec::new(), 0_i32);
+    let mut values = Vec::new();
+    let mut number = 0_i32;
     for variant in data
         .variants
         .iter()

@@ -31,7 +31,8 @@ pub fn derive(input: &DeriveInput) -> Result<TokenStream> {
         .type_params_mut()
         .for_each(|p| p.bounds.push(parse_quote!(crate::schema::Describe)));
     let (parameters, arguments, bounds) = generics.split_for_impl();
-    let (name, about) = (&input.ident, description(&input.attrs));
+    let name = &input.ident;
+    let about = description(&input.attrs);
     Ok(quote! {
         impl #parameters crate::schema::Describe for #name #arguments #bounds {
             fn schema() -> crate::schema::Schema {
@@ -48,7 +49,8 @@ fn property(input: &DeriveInput, field: &Field) -> Result<TokenStream> {
     if serde_has(&field.attrs, "flatten") {
         return Ok(quote!(.with_fields_of(#schema)));
     }
-    let (name, about) = (field_name(&input.attrs, field)?, description(&field.attrs));
+    let name = field_name(&input.attrs, field)?;
+    let about = description(&field.attrs);
     let is_option =
         matches!(ty, Type::Path(p) if p.path.segments.last().is_some_and(|s| s.ident == "Option"));
     let is_optional =

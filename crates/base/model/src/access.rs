@@ -50,11 +50,9 @@ mod tests {
 
     #[test]
     fn by_mode() {
-        let (global, federated, alone) = (
-            Mode::Global,
-            Mode::Zone { federated: true },
-            Mode::Zone { federated: false },
-        );
+        let global = Mode::Global;
+        let federated = Mode::Zone { federated: true };
+        let alone = Mode::Zone { federated: false };
         // Which kinds Kuma lets users write on a global and in a federated zone.
         for (kind, on_global, on_federated) in [
             (Kind::Mesh, true, false),

@@ -40,7 +40,8 @@ fn alone(steps: &[Step<'_>], value: Value) -> Value {
 /// The smallest part of a body that is refused by itself as the whole is, and its path.
 fn culprit(kind: Kind, body: &Value) -> Option<(Path, &Value)> {
     let whole = fault(kind, body)?;
-    let (mut steps, mut at) = (Vec::new(), body);
+    let mut steps = Vec::new();
+    let mut at = body;
     let fails = |steps: &[Step<'_>], value: Value| {
         fault(kind, &alone(steps, value)).is_some_and(|text| text == whole)
     };

@@ -105,7 +105,8 @@ fn consume(kind: Kind, body: Value) -> Result<Decoded, DecodeError> {
     if !misspelled.is_empty() && (result.is_ok() || kind.is_access_control()) {
         return Err(DecodeError::Invalid(misspelled));
     }
-    let (decoded, mut out) = (result?, Violations::new());
+    let decoded = result?;
+    let mut out = Violations::new();
     (known.validate_write)(decoded.spec.value(), &mut out);
     if out.is_empty() {
         Ok(decoded)
@@ -117,11 +118,9 @@ fn consume(kind: Kind, body: Value) -> Result<Decoded, DecodeError> {
 }
 
 fn read(kind: Kind, body: Value, unknown: Unknown) -> Result<Decoded, DecodeError> {
-    let (known, meta, mut unheeded) = (
-        kinds::spec_of(kind),
-        Meta::read(&body),
-        unknown.into_texts(),
-    );
+    let known = kinds::spec_of(kind);
+    let meta = Meta::read(&body);
+    let mut unheeded = unknown.into_texts();
     let spec = known.read(body)?;
     // What the schema says about meta data comes first.
     let meta = meta.map_err(|e| known.malformed(&e))?;
@@ -293,7 +292,8 @@ mod tests {
 
     #[test]
     fn real_meta() {
-        let (none, empty) = (Labels::new(), json!({}));
+        let none = Labels::new();
+        let empty = json!({});
         // CA backends are looked at when the name is known.
         let spec = json!({"mtls": {"backends": [{"name": "b", "type": "unknown"}]}});
         assert!(validate(Kind::Mesh, "", "", &none, &spec).is_empty());

@@ -171,7 +171,8 @@ pub fn service_warnings(
     ctx: &ValidateContext<'_>,
     sections: impl Iterator<Item = String>,
 ) -> Vec<String> {
-    let (name, none) = (ctx.display_name(), Labels::new());
+    let name = ctx.display_name();
+    let none = Labels::new();
     if name.is_empty() {
         return Vec::new();
     }

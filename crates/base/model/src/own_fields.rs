@@ -526,14 +526,10 @@ mod tests {
 
     #[test]
     fn a_permission_without_its_conditions_is_valid_and_allows_no_more() {
-        let (web, kind) = (
-            json!({"type": "Exact", "value": "spiffe://default/web"}),
-            Kind::MeshTrafficPermission,
-        );
-        let (plain, narrow) = (
-            json!({"spiffeID": web}),
-            json!({"spiffeID": web, "method": "GET"}),
-        );
+        let web = json!({"type": "Exact", "value": "spiffe://default/web"});
+        let kind = Kind::MeshTrafficPermission;
+        let plain = json!({"spiffeID": web});
+        let narrow = json!({"spiffeID": web, "method": "GET"});
         let spec = |allow: &Value, deny: &Value| {
             json!({
                 "rules": [{
@@ -579,10 +575,8 @@ mod tests {
             field.kind == Kind::MeshTrafficPermission && !field.id.ends_with("Conditions")
         });
         later.for_each(|field| field.fall_back(&mut sent));
-        let (nobody, client) = (
-            json!({"spiffeID": {"type": "Exact", "value": NOBODY}}),
-            json!({"spiffeID": items[0]["spiffeID"]}),
-        );
+        let nobody = json!({"spiffeID": {"type": "Exact", "value": NOBODY}});
+        let client = json!({"spiffeID": items[0]["spiffeID"]});
         assert_eq!(
             sent["rules"][0]["default"],
             json!({
@@ -613,10 +607,8 @@ mod tests {
         let mut strict =
             json!({"port": 443, "protocol": "HTTPS", "hostname": "admin.test", "tls": tls});
         strict["tls"]["frontendValidation"] = json!({"caCertificateRefs": [{"secret": "ca"}]});
-        let (plain, proxied) = (
-            json!({"port": 80, "protocol": "HTTP"}),
-            json!({"port": 81, "protocol": "TCP", "proxyProtocol": true}),
-        );
+        let plain = json!({"port": 80, "protocol": "HTTP"});
+        let proxied = json!({"port": 81, "protocol": "TCP", "proxyProtocol": true});
         let gateway = |listeners: Value| {
             json!({
                 "selectors": [{"match": {"kuma.io/service": "edge"}}],
@@ -721,10 +713,8 @@ mod tests {
                 &json!({"default": {"appendPolicies": items}}),
             )
         };
-        let (plain, shadow) = (
-            json!({"rego": {"secret": "a"}}),
-            json!({"rego": {"secret": "a"}, "shadow": true}),
-        );
+        let plain = json!({"rego": {"secret": "a"}});
+        let shadow = json!({"rego": {"secret": "a"}, "shadow": true});
         assert!(
             closes(json!([shadow, plain]))
                 && closes(json!([]))

@@ -53,7 +53,8 @@ pub enum Flaw {
 /// # Errors
 /// There is one.
 pub fn check_certificates(text: &str) -> Result<(), Flaw> {
-    let (mut count, mut unread) = (0, None);
+    let mut count = 0;
+    let mut unread = None;
     for (label, data) in blocks(text) {
         count += 1;
         let data = data.ok_or(Flaw::Format)?;

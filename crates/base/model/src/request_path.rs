@@ -27,7 +27,8 @@ fn escaped(text: &[u8]) -> Option<u8> {
 
 /// Decodes unreserved bytes and escaped slashes. Encodes the bytes that are not printable ASCII.
 fn recode(path: &str) -> String {
-    let (mut out, mut rest) = (String::with_capacity(path.len()), path.as_bytes());
+    let mut out = String::with_capacity(path.len());
+    let mut rest = path.as_bytes();
     while let Some(&first) = rest.first() {
         let decoded = escaped(rest).filter(|byte| is_unreserved(*byte) || b"/\\".contains(byte));
         match decoded.unwrap_or(first) {

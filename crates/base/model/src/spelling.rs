@@ -9,7 +9,8 @@ pub fn closest<T: AsRef<str>>(given: &str, known: impl IntoIterator<Item = T>) -
     if given.len() > MAX_BYTES {
         return None;
     }
-    let (given, most) = (given.to_lowercase(), ((given.len() + 2) / 5).min(3));
+    let most = ((given.len() + 2) / 5).min(3);
+    let given = given.to_lowercase();
     let similar = known
         .into_iter()
         .filter(|name| name.as_ref().len().abs_diff(given.len()) <= most);

@@ -270,7 +270,8 @@ impl<'a> Reader<'a> {
                 self.budget
                     .charge(*size)
                     .map_err(|message| error(span, message))?;
-                let (value, nodes) = (value.clone(), size.nodes);
+                let value = value.clone();
+                let nodes = size.nodes;
                 self.count(nodes, span)?;
                 return Ok(value);
             }

@@ -106,8 +106,9 @@ impl Client {
             .encode(message)
             .await
             .map_err(ExportError::Compression)?;
-        let (mut backoff, mut next, mut last_error) =
-            (FIRST_BACKOFF, Instant::now(), ExportError::Paused);
+        let mut backoff = FIRST_BACKOFF;
+        let mut next = Instant::now();
+        let mut last_error = ExportError::Paused;
         loop {
             next = next.max(self.state.lock().paused_until.unwrap_or(next));
             if next > deadline.retry_until.max(Instant::now()) {
@@ -218,10 +219,8 @@ impl Client {
         let Destination {
             is_grpc, is_gzip, ..
         } = self.destination;
-        let (mut url, mut headers) = (
-            self.destination.url.clone(),
-            self.destination.headers.clone(),
-        );
+        let mut url = self.destination.url.clone();
+        let mut headers = self.destination.headers.clone();
         if is_grpc {
             url.set_path(self.signal.method());
             url.set_query(None);
@@ -251,7 +250,8 @@ impl Client {
     /// The HTTP client is rebuilt when a certificate or key file changes, so that renewed ones are
     /// used.
     fn http(&self) -> Result<reqwest::Client, ExportError> {
-        let (to, file_times) = (&self.destination, self.destination.file_times());
+        let to = &self.destination;
+        let file_times = self.destination.file_times();
         let mut state = self.state.lock();
         if let Some((http, _)) = state
             .http

@@ -85,10 +85,8 @@ impl Destination {
         config.alpn_protocols = vec![if self.is_grpc { "h2" } else { "http/1.1" }.into()];
         match (&self.client_certificate, &self.client_key) {
             (Some(certificate), Some(key)) => {
-                let (chain, key) = (
-                    load(open_file, certificate, certificates_der)?,
-                    load(open_file, key, private_key_der)?,
-                );
+                let chain = load(open_file, certificate, certificates_der)?;
+                let key = load(open_file, key, private_key_der)?;
                 let identity = CertifiedKey::from_der(chain, key, config.crypto_provider())
                     .map_err(TlsError::Identity)?;
                 config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));

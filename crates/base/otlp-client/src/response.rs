@@ -85,10 +85,8 @@ fn partial_success(message: &[u8]) -> Option<PartialSuccess> {
     let partial = ExportTraceServiceResponse::decode(message)
         .ok()?
         .partial_success?;
-    let (rejected, detail) = (
-        u64::try_from(partial.rejected_spans).unwrap_or(0),
-        partial.error_message,
-    );
+    let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0);
+    let detail = partial.error_message;
     (rejected > 0 || !detail.is_empty()).then_some(PartialSuccess { rejected, detail })
 }
 

@@ -36,7 +36,8 @@ fn bound(options: Options) -> (TcpSocket, Client) {
 
 /// Gives these replies in order. Returns the paths that were requested.
 fn listen(socket: TcpSocket, replies: &'static [Reply]) -> Paths {
-    let (listener, paths) = (socket.listen(16).unwrap(), Paths::default());
+    let listener = socket.listen(16).unwrap();
+    let paths = Paths::default();
     let seen = paths.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
         let seen = seen.clone();
@@ -46,10 +47,8 @@ fn listen(socket: TcpSocket, replies: &'static [Reply]) -> Paths {
             let mut seen = seen.lock();
             let (status, headers, body) = replies[seen.len()];
             seen.push(head.uri.path().to_owned());
-            let (response, host) = (
-                http::Response::builder().status(status),
-                head.headers["host"].to_str().unwrap(),
-            );
+            let response = http::Response::builder().status(status);
+            let host = head.headers["host"].to_str().unwrap();
             let response = headers.iter().fold(response, |response, (name, value)| {
                 response.header(*name, value.replace("HOST", host))
             });
@@ -87,7 +86,8 @@ async fn a_collector_with_tls_is_checked() {
     let dir = tempfile::tempdir().unwrap();
     let pair =
         || self_signed_server(&[], &[[127, 0, 0, 1].into()], std::time::SystemTime::now()).unwrap();
-    let (own, other) = (pair(), pair());
+    let own = pair();
+    let other = pair();
     let config = rustls::ServerConfig::builder().with_no_client_auth();
     let config = config
         .with_single_cert(
@@ -95,10 +95,8 @@ async fn a_collector_with_tls_is_checked() {
             private_key_der(&own.key_pem).unwrap(),
         )
         .unwrap();
-    let (acceptor, listener) = (
-        tokio_rustls::TlsAcceptor::from(Arc::new(config)),
-        tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(),
-    );
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("https://{}/v1/logs", listener.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -194,7 +192,8 @@ async fn retry_after_holds_back_other_requests_too() {
 #[tokio::test]
 async fn a_collector_that_starts_late_gets_the_request() {
     let (socket, client) = bound(OPTIONS);
-    let (mut socket, mut paths) = (Some(socket), Vec::new());
+    let mut socket = Some(socket);
+    let mut paths = Vec::new();
     let sent = client
         .send("span".into(), retrying_for(60), |_| {
             paths.extend(

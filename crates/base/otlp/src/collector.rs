@@ -108,7 +108,8 @@ impl Health {
             .warned_at
             .is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
         {
-            (self.warned_at, self.is_failing) = (Some(Instant::now()), true);
+            self.warned_at = Some(Instant::now());
+            self.is_failing = true;
             tracing::warn!(
                 collector = %self.address,
                 error = error.to_string(),

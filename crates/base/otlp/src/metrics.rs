@@ -40,7 +40,8 @@ struct Sample<'a> {
 
 /// Reads a label's value up to its closing quote, and returns the rest of the line.
 fn quoted(text: &str) -> Option<(String, &str)> {
-    let (mut value, mut chars) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut chars = text.chars();
     loop {
         match chars.next()? {
             '"' => return Some((value, chars.as_str())),
@@ -56,7 +57,8 @@ fn quoted(text: &str) -> Option<(String, &str)> {
 
 fn sample(line: &str) -> Option<Sample<'_>> {
     let (name, mut rest) = line.split_at(line.find(['{', ' '])?);
-    let (mut attributes, mut bound) = (Vec::new(), None);
+    let mut attributes = Vec::new();
+    let mut bound = None;
     while let Some((key, after)) = rest
         .strip_prefix(['{', ','])
         .and_then(|labels| labels.split_once("=\""))
@@ -169,7 +171,8 @@ fn convert(text: &str, period: Period) -> Vec<Metric> {
 }
 
 fn requests(resource: &Resource, metrics: Vec<Metric>) -> Vec<Vec<u8>> {
-    let (mut groups, mut size) = (Vec::<Vec<Metric>>::new(), 0);
+    let mut groups = Vec::<Vec<Metric>>::new();
+    let mut size = 0;
     for metric in metrics {
         let length = metric.encoded_len();
         match groups.last_mut().filter(|_| size + length <= REQUEST_BYTES) {
@@ -208,16 +211,15 @@ pub async fn export_metrics(
     failures: Counter,
     stop: CancellationToken,
 ) {
-    let (mut collector, start) = (
-        Collector::new(Signal::Metrics, settings.destination, failures),
-        unix_nanos(SystemTime::now()),
-    );
+    let mut collector = Collector::new(Signal::Metrics, settings.destination, failures);
+    let start = unix_nanos(SystemTime::now());
     loop {
         let is_last = stop
             .run_until_cancelled(sleep(settings.interval))
             .await
             .is_none();
-        let (scrape, resource) = (scrape.clone(), resource.clone());
+        let scrape = scrape.clone();
+        let resource = resource.clone();
         let read = move || {
             requests(
                 &resource,
@@ -276,7 +278,8 @@ mod tests {
 
     #[test]
     fn counters_and_histograms_are_cumulative_and_buckets_are_not() {
-        let (mut registry, counter) = (Registry::default(), Counter::<u64>::default());
+        let mut registry = Registry::default();
+        let counter = Counter::<u64>::default();
         let family = Family::<[(&str, &str); 1], _>::new_with_constructor(
             (|| histogram::Histogram::new([1.0, 10.0])) as fn() -> histogram::Histogram,
         );
@@ -343,10 +346,8 @@ mod tests {
             let value: String = (0..random.random_range(1..8))
                 .map(|_| *pieces.choose(&mut random).unwrap())
                 .collect();
-            let (mut registry, family) = (
-                Registry::default(),
-                Family::<[(&str, String); 2], gauge::Gauge>::default(),
-            );
+            let mut registry = Registry::default();
+            let family = Family::<[(&str, String); 2], gauge::Gauge>::default();
             registry.register("clients", "Clients", family.clone());
             family
                 .get_or_create(&[("version", value.clone()), ("tenant", String::new())])

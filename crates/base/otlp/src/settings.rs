@@ -431,13 +431,11 @@ pub(crate) mod tests {
     #[test]
     fn traces_need_their_setting_and_metrics_need_an_endpoint() {
         let is_on = |settings: Settings| (settings.traces.is_some(), settings.metrics.is_some());
-        let (defaults, endpoint) = (
-            Switches {
-                traces: false,
-                ..BOTH
-            },
-            ("~ENDPOINT", "http://collector:4317"),
-        );
+        let defaults = Switches {
+            traces: false,
+            ..BOTH
+        };
+        let endpoint = ("~ENDPOINT", "http://collector:4317");
         assert_eq!(is_on(read_with(defaults, &[])), (false, false));
         assert_eq!(is_on(read_with(defaults, &[endpoint])), (false, true));
         assert_eq!(

@@ -93,7 +93,8 @@ impl Exporter {
             ..ResourceSpans::default()
         }];
         let message = ExportTraceServiceRequest { resource_spans }.encode_to_vec();
-        let (count, end) = (self.batch.len() as u64, Instant::now() + limit);
+        let count = self.batch.len() as u64;
+        let end = Instant::now() + limit;
         let rejected = self
             .collector
             .send(

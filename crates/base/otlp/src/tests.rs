@@ -37,13 +37,12 @@ struct Setup {
 async fn start(answers: &[Answer], variables: &[(&str, &str)]) -> Setup {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let (answers, requests) = (
-        Arc::new(Mutex::new(VecDeque::from(answers.to_vec()))),
-        Arc::<Mutex<Vec<usize>>>::default(),
-    );
+    let answers = Arc::new(Mutex::new(VecDeque::from(answers.to_vec())));
+    let requests = Arc::<Mutex<Vec<usize>>>::default();
     let seen = requests.clone();
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        let (answer, seen) = (answers.lock().pop_front(), seen.clone());
+        let answer = answers.lock().pop_front();
+        let seen = seen.clone();
         async move {
             let request = ExportTraceServiceRequest::decode(
                 request.into_body().collect().await.unwrap().to_bytes(),
@@ -91,7 +90,8 @@ async fn start(answers: &[Answer], variables: &[(&str, &str)]) -> Setup {
     )
     .traces
     .unwrap();
-    let (counters, stop) = (SpanCounters::default(), CancellationToken::new());
+    let counters = SpanCounters::default();
+    let stop = CancellationToken::new();
     let (tracer, queue) = Tracer::new(settings.sampler, settings.queue, counters.dropped.clone());
     let exporter = tokio::spawn(export_spans(
         settings,

@@ -449,7 +449,8 @@ impl Ca {
             .filter(|end| seconds(*end).is_ok())
             .unwrap_or(self.info.not_after);
         validity(&mut params, now, CLOCK_SKEW, end)?;
-        let (not_before, not_after) = (instant(params.not_before), instant(params.not_after));
+        let not_before = instant(params.not_before);
+        let not_after = instant(params.not_after);
         for uri in uris {
             params.subject_alt_names.push(SanType::URI(ascii(uri)?));
         }

@@ -29,7 +29,8 @@ pub fn signing_request_with_dns(
     uris: &[String],
     dns_names: &[String],
 ) -> Result<(String, String)> {
-    let (mut params, key) = (empty_params(), key::p256()?);
+    let mut params = empty_params();
+    let key = key::p256()?;
     if !common_name.is_empty() {
         params
             .distinguished_name

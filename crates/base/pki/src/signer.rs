@@ -153,13 +153,15 @@ mod tests {
     /// A CA with this subject. Its own signature is not valid, which no verifier checks in a trust
     /// anchor.
     fn ca_named(subject: &[u8]) -> PemPair {
-        let (mut params, key) = (empty_params(), key::p256().unwrap());
+        let mut params = empty_params();
+        let key = key::p256().unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let draft = params.self_signed(&key).unwrap();
         let parts = elements(draft.der()).unwrap();
         let mut fields = elements(parts[0]).unwrap();
-        (fields[ISSUER_FIELD], fields[ISSUER_FIELD + 2]) = (subject, subject);
+        fields[ISSUER_FIELD] = subject;
+        fields[ISSUER_FIELD + 2] = subject;
         let der = encode(SEQUENCE, &[&encode(SEQUENCE, &fields), parts[1], parts[2]]);
         PemPair {
             cert_pem: pem::encode("CERTIFICATE", &der),
@@ -182,7 +184,8 @@ mod tests {
         ] {
             let pair = ca_named(&subject);
             assert_eq!(validate_provided(&pair.cert_pem, &pair.key_pem), []);
-            let (ca, now) = (Ca::from_pair(&pair).unwrap(), SystemTime::now());
+            let ca = Ca::from_pair(&pair).unwrap();
+            let now = SystemTime::now();
             let workload = ca
                 .identity_certificate("spiffe://m/web", Duration::from_secs(60), now)
                 .unwrap()

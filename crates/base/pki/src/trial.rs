@@ -24,14 +24,13 @@ pub fn verify_trial_certificate(cert_pem: &str, key_pem: &str, mesh: &str) -> Re
         day,
         SystemTime::UNIX_EPOCH + day,
     )?;
-    let (leaves, authorities) = (
-        certificates_der(&trial.chain_pem)?,
-        certificates_der(cert_pem)?,
-    );
+    let leaves = certificates_der(&trial.chain_pem)?;
+    let authorities = certificates_der(cert_pem)?;
     let (Some(leaf_der), Some(ca_der)) = (leaves.first(), authorities.first()) else {
         return Err(Error::NoPem("certificate"));
     };
-    let (leaf, ca) = (parse(leaf_der)?, parse(ca_der)?);
+    let leaf = parse(leaf_der)?;
+    let ca = parse(ca_der)?;
     if leaf.issuer().as_raw() != ca.subject().as_raw() {
         return Err(Error::Trial(
             "its issuer is not the subject of the CA".to_owned(),
@@ -48,10 +47,8 @@ pub fn verify_trial_certificate(cert_pem: &str, key_pem: &str, mesh: &str) -> Re
     else {
         return Ok(());
     };
-    let (permitted, excluded) = (
-        uri_hosts(&constraints.value.permitted_subtrees),
-        uri_hosts(&constraints.value.excluded_subtrees),
-    );
+    let permitted = uri_hosts(&constraints.value.permitted_subtrees);
+    let excluded = uri_hosts(&constraints.value.excluded_subtrees);
     for uri in crate::parse_certificate(leaf_der)?.uris {
         let host = uri.split('/').nth(2).unwrap_or_default();
         let is_covered = |subtrees: &[&str]| subtrees.iter().any(|subtree| covers(subtree, host));
@@ -87,7 +84,8 @@ fn uri_hosts<'a>(subtrees: &Option<Vec<GeneralSubtree<'a>>>) -> Vec<&'a str> {
 /// A constraint with a leading dot covers the hosts below it; any other covers exactly one host
 /// (RFC 5280, section 4.2.1.10).
 fn covers(subtree: &str, host: &str) -> bool {
-    let (subtree, host) = (subtree.to_ascii_lowercase(), host.to_ascii_lowercase());
+    let subtree = subtree.to_ascii_lowercase();
+    let host = host.to_ascii_lowercase();
     if subtree.starts_with('.') {
         host.len() > subtree.len() && host.ends_with(&subtree)
     } else {
@@ -114,7 +112,8 @@ mod tests {
             .iter()
             .flat_map(|(kind, name)| der(0x30, &der(*kind, name.as_bytes())))
             .collect();
-        let (mut params, key) = (empty_params(), key::p256().unwrap());
+        let mut params = empty_params();
+        let key = key::p256().unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params
             .custom_extensions

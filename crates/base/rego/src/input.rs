@@ -136,10 +136,8 @@ impl From<Request> for Input {
             () => Some(Value::Null),
         };
         let (bare, query) = path.split_once('?').unwrap_or((&path, ""));
-        let (parsed_path, parsed_query) = (
-            Value::from_iter(decoded(bare).trim_start_matches('/').split('/')),
-            form(query),
-        );
+        let parsed_path = Value::from_iter(decoded(bare).trim_start_matches('/').split('/'));
+        let parsed_query = form(query);
         let body = if is_raw {
             ("rawBody", BASE64.encode(&body).into())
         } else {

@@ -119,7 +119,8 @@ pub fn isolated<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
             THREADS.fetch_sub(1, Ordering::Relaxed);
         }
     }
-    let (running, turn) = (THREADS.fetch_add(1, Ordering::Relaxed), Turn);
+    let running = THREADS.fetch_add(1, Ordering::Relaxed);
+    let turn = Turn;
     if running >= MAX_THREADS {
         return Err("too many modules are being compiled or evaluated; try again".to_owned());
     }

@@ -288,12 +288,10 @@ fn public_keys_come_from_pem_and_jwks_and_are_no_secrets() {
     ];
     for (kind, read, algorithms) in kinds {
         let pair = rcgen::KeyPair::generate_for(kind).unwrap();
-        let (key, certificate) = (
-            read(pair.serialize_pem().as_bytes()).unwrap(),
-            rcgen::CertificateParams::default()
-                .self_signed(&pair)
-                .unwrap(),
-        );
+        let key = read(pair.serialize_pem().as_bytes()).unwrap();
+        let certificate = rcgen::CertificateParams::default()
+            .self_signed(&pair)
+            .unwrap();
         for &algorithm in algorithms {
             let token = jsonwebtoken::encode(&Header::new(algorithm), &json!({}), &key).unwrap();
             let jwks = json!({
@@ -309,10 +307,8 @@ fn public_keys_come_from_pem_and_jwks_and_are_no_secrets() {
                     &EncodingKey::from_secret(cert.as_bytes()),
                 )
                 .unwrap();
-                let (cert, altered) = (
-                    json!({"cert": cert}),
-                    token.replacen(".e30.", ".eyJhIjoxfQ.", 1),
-                );
+                let cert = json!({"cert": cert});
+                let altered = token.replacen(".e30.", ".eyJhIjoxfQ.", 1);
                 assert_eq!(
                     [&token, &forged, &altered].map(|token| verifies(token, &cert)),
                     [true, false, false],

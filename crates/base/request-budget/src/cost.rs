@@ -99,7 +99,8 @@ pub(crate) mod tests {
 
     /// A length-delimited field.
     pub(crate) fn field(number: u8, payload: &[u8]) -> Vec<u8> {
-        let (mut out, mut len) = (vec![number << 3 | 2], payload.len());
+        let mut out = vec![number << 3 | 2];
+        let mut len = payload.len();
         while len >= 0x80 {
             out.push(len as u8 | 0x80);
             len >>= 7;

@@ -211,9 +211,13 @@ mod tests {
         let load = Load::default();
         let large: Arc<Vec<u8>> = Arc::new([b"[0", ",0".repeat(4 << 20).as_bytes(), b"]"].concat());
         assert!(cost::of_json(&large) > WORK);
-        let (now, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let now = Arc::new(AtomicUsize::new(0));
+        let most = Arc::new(AtomicUsize::new(0));
         let all = (0..6).map(|_| {
-            let (load, large, now, most) = (load.clone(), large.clone(), now.clone(), most.clone());
+            let load = load.clone();
+            let large = large.clone();
+            let now = now.clone();
+            let most = most.clone();
             tokio::spawn(async move {
                 let work = async move {
                     most.fetch_max(now.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
@@ -244,10 +248,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_body_keeps_its_room_until_others_want_it() {
-        let (load, within) = (Load::default(), Duration::from_secs(10));
+        let load = Load::default();
+        let within = Duration::from_secs(10);
         let held = load.room(READ, WAIT).await.unwrap();
         tokio::time::advance(Duration::from_secs(7)).await;
-        let (now, half) = (Duration::ZERO, READ / 2);
+        let now = Duration::ZERO;
+        let half = READ / 2;
         assert!(!held.blocks_others(GRACE * 2, 0, Some(within)));
         let other = tokio::spawn({
             let load = load.clone();

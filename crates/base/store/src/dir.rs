@@ -402,7 +402,8 @@ mod tests {
             .replace("program ", "program 9.");
         let newer = format!("{body}crc32c {:08x}\n", crc32c::crc32c(body.as_bytes()));
         fs::write(&file, &newer).unwrap();
-        let (this, message) = (env!("CARGO_PKG_VERSION"), refused(tmp.path()));
+        let this = env!("CARGO_PKG_VERSION");
+        let message = refused(tmp.path());
         let expected = format!(
             "has format 7, written by ikada 9.{this}, this is ikada {this}, which reads up to \
              {FORMAT_VERSION}: install"

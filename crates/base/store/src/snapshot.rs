@@ -537,7 +537,10 @@ impl SnapshotReader {
     pub fn next_record(&mut self) -> Result<Option<Vec<u8>>> {
         if self.next >= self.chunk.len() {
             match self.frame()? {
-                (CHUNK, chunk) => (self.chunk, self.next) = (chunk, 0),
+                (CHUNK, chunk) => {
+                    self.chunk = chunk;
+                    self.next = 0;
+                }
                 (END, end) => {
                     let mut expected = self.records.to_le_bytes().to_vec();
                     expected.extend(self.chain.to_le_bytes());

@@ -151,7 +151,8 @@ fn changed_and_swapped_frames_of_a_sealed_snapshot_are_noticed() {
         w.finish().unwrap();
         std::fs::read(tmp.path().join(name(meta(index).mark))).unwrap()
     };
-    let (good, other) = (fill(5), fill(6));
+    let good = fill(5);
+    let other = fill(6);
     assert!(
         !good.windows(64).any(|w| w == [1; 64]),
         "a record can be read in the file"
@@ -192,10 +193,8 @@ fn changed_and_swapped_frames_of_a_sealed_snapshot_are_noticed() {
     fix(&mut bad, chunk);
     noticed(&bad, "another kind");
     let mut bad = good.clone();
-    let (one, two) = (
-        good[chunk..next].to_vec(),
-        good[next..2 * next - chunk].to_vec(),
-    );
+    let one = good[chunk..next].to_vec();
+    let two = good[next..2 * next - chunk].to_vec();
     bad[chunk..next].copy_from_slice(&two);
     bad[next..2 * next - chunk].copy_from_slice(&one);
     noticed(&bad, "two chunks in another order");

@@ -23,10 +23,8 @@ pub async fn connect(target: impl ToSocketAddrs) -> io::Result<TcpStream> {
 
 async fn first_success<T>(attempts: Vec<impl Future<Output = io::Result<T>>>) -> io::Result<T> {
     let mut waiting = attempts.into_iter();
-    let (mut running, mut error) = (
-        FuturesUnordered::new(),
-        io::Error::other("the name has no address"),
-    );
+    let mut running = FuturesUnordered::new();
+    let mut error = io::Error::other("the name has no address");
     loop {
         running.extend(waiting.next());
         match tokio::time::timeout(ATTEMPT_DELAY, running.next()).await {

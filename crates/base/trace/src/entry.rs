@@ -221,7 +221,8 @@ mod tests {
     /// A store that takes commands of up to `limit` operations.
     fn store(limit: usize, capacity: usize, dropped: &Counter) -> (Store, mpsc::Receiver<Span>) {
         let (tracer, spans) = Tracer::new(Sampler::default(), capacity, dropped.clone());
-        let (replicator, observer) = (FakeStore::new(), tracer.clone());
+        let replicator = FakeStore::new();
+        let observer = tracer.clone();
         replicator.conditions().max_ops = limit;
         replicator.observe(move |command, changes| observer.applied(command, changes));
         (Store { replicator, tracer }, spans)
@@ -268,7 +269,8 @@ mod tests {
             [OpResult::Created]
         );
         assert_eq!(store.replicator.world().len(), 1);
-        let (spans, entries) = (finished(&mut spans), store.tracer.entries(0, 1));
+        let spans = finished(&mut spans);
+        let entries = store.tracer.entries(0, 1);
         for trace_id in 1..=3 {
             let named = |name: &str| {
                 spans

@@ -435,7 +435,8 @@ mod tests {
     /// stay as they are.
     #[test]
     fn in_place_is_the_same() {
-        let (mut each, mut together) = (World::empty(), World::empty());
+        let mut each = World::empty();
+        let mut together = World::empty();
         let mut seen = Vec::new();
         let mut rejected = 0;
         for n in 1u64..3000 {

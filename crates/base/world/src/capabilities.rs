@@ -113,10 +113,8 @@ pub enum Capability {
 impl Capability {
     /// All that this build has.
     pub fn all() -> impl Iterator<Item = Capability> {
-        let (fields, operations) = (
-            own_fields::ALL.iter().map(Capability::Field),
-            OPERATIONS.iter().copied().map(Capability::Operation),
-        );
+        let fields = own_fields::ALL.iter().map(Capability::Field);
+        let operations = OPERATIONS.iter().copied().map(Capability::Operation);
         Kind::all()
             .map(Capability::Kind)
             .chain(fields)
@@ -485,7 +483,8 @@ mod tests {
                 .check(world, &[put(Kind::Mesh, json!({})), op])
                 .map_err(|e| format!("{}: {}", e.member, e.capability))
         };
-        let (empty, role) = (World::empty(), Key::new(Kind::AccessRole, "", "a"));
+        let empty = World::empty();
+        let role = Key::new(Kind::AccessRole, "", "a");
         let web_sockets = put(Kind::Mesh, json!({"networking": {"webSockets": true}}));
         let owned = Op::Put(Put {
             owner: Some(role.clone()),
@@ -523,10 +522,8 @@ mod tests {
 
     #[test]
     fn a_rejected_command_leaves_its_kind_in_the_state() {
-        let (role, key) = (
-            Capability::Kind(Kind::AccessRole),
-            Key::new(Kind::AccessRole, "", "a"),
-        );
+        let role = Capability::Kind(Kind::AccessRole);
+        let key = Key::new(Kind::AccessRole, "", "a");
         let world = applied(
             &World::empty(),
             Op::Delete {

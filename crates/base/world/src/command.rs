@@ -179,7 +179,8 @@ pub struct Rejection {
 
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (k, m) = (&self.key, &self.key.mesh);
+        let k = &self.key;
+        let m = &self.key.mesh;
         match self.reason {
             Reason::Conflict => write!(
                 f,

@@ -224,15 +224,9 @@ pub fn as_version(resource: &Resource) -> Resource {
     }
     let mut version = Resource::new(resource.key.clone(), spec);
     version.labels = resource.labels.share();
-    (
-        version.creation_time,
-        version.modification_time,
-        version.version,
-    ) = (
-        resource.creation_time,
-        resource.modification_time,
-        resource.version,
-    );
+    version.creation_time = resource.creation_time;
+    version.modification_time = resource.modification_time;
+    version.version = resource.version;
     version
 }
 
@@ -244,10 +238,8 @@ fn replaced(changes: &[Change]) -> impl Iterator<Item = (&Key, Option<&Resource>
         let Some(key) = change.key().filter(|key| is_versioned_kind(key.kind)) else {
             continue;
         };
-        let (before, after) = (
-            change.before.as_deref().filter(|r| is_versioned(r)),
-            change.after.as_deref().filter(|r| is_versioned(r)),
-        );
+        let before = change.before.as_deref().filter(|r| is_versioned(r));
+        let after = change.after.as_deref().filter(|r| is_versioned(r));
         // By the kind's name, because the order of kinds differs between releases.
         net.entry((key.kind.name(), key))
             .or_insert((before, after))

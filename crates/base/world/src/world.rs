@@ -143,7 +143,8 @@ impl World {
             name: Arc::default(),
         };
         let is_listed = |key: &Key| key.kind == kind && mesh.is_none_or(|mesh| *key.mesh == *mesh);
-        let (mut total, mut page) = (0, Vec::new());
+        let mut total = 0;
+        let mut page = Vec::new();
         for (start, count) in self
             .stripes
             .from(least)
@@ -215,7 +216,8 @@ impl World {
         mesh: &str,
         value: &str,
     ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
-        let (m, s): (Arc<str>, Arc<str>) = (mesh.into(), value.into());
+        let m: Arc<str> = mesh.into();
+        let s: Arc<str> = value.into();
         let from = (m.clone(), s.clone(), Arc::<str>::from(""));
         index
             .range(from..)

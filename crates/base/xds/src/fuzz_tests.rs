@@ -276,7 +276,8 @@ proptest! {
         let bytes: Vec<u8> = messages.iter().flat_map(|m| frame(m)).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let show = |r: Result<usize, Status>| r.map_err(|s| s.message().to_owned());
-        let (a, b) = (runtime.block_on(read::<Delta>(&bytes, piece)), runtime.block_on(read::<Delta>(&bytes, usize::MAX)));
+        let a = runtime.block_on(read::<Delta>(&bytes, piece));
+        let b = runtime.block_on(read::<Delta>(&bytes, usize::MAX));
         prop_assert_eq!(show(a), show(b));
     }
 }

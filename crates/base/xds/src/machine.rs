@@ -550,7 +550,8 @@ impl Machine {
         let t = self.types.get_mut(at)?;
         match (release, &mut t.diff) {
             (Release::Only(upserts), Some(diff)) => {
-                (diff.upserts, diff.undecided) = (upserts, true)
+                diff.upserts = upserts;
+                diff.undecided = true;
             }
             _ => t.waiting_since = None,
         }
@@ -558,7 +559,8 @@ impl Machine {
         if &*out.type_url == CLUSTER {
             // A client that answers nothing is found out however often its clusters change.
             if let Some((pending, replaced)) = t.pending.as_mut().zip(replaced) {
-                (pending.sent_at, pending.overdue_told) = (replaced.sent_at, replaced.overdue_told);
+                pending.sent_at = replaced.sent_at;
+                pending.overdue_told = replaced.overdue_told;
             }
             self.replace_clusters_at = Some(now + self.limits.warming_grace);
             self.has_newer_clusters = false;

@@ -360,15 +360,13 @@ impl Interner {
     /// The resource under a version of the wire: the one that is there, else a new one.
     pub(crate) fn encoded(&self, resource: &Resource, version: u64) -> Arc<Encoded> {
         // Not all of the name: versions come from the content, which mostly has it.
-        let (len, end) = (
-            resource.name.len(),
-            resource
-                .name
-                .as_bytes()
-                .rchunks(8)
-                .next()
-                .unwrap_or_default(),
-        );
+        let len = resource.name.len();
+        let end = resource
+            .name
+            .as_bytes()
+            .rchunks(8)
+            .next()
+            .unwrap_or_default();
         let key = end.iter().fold(mix(version, len as u64), |k, b| {
             k.rotate_left(8) ^ u64::from(*b)
         });

@@ -104,7 +104,8 @@ mod tests {
             let extensions = vec![envoy_core::Extension { name: cluster.clone(), ..Default::default() }; 3];
             let sent_node = Some(envoy_core::Node { id: id.clone(), cluster, metadata: metadata.clone(), extensions, ..Default::default() });
             let sent_error = Some(rpc::Status { code: 3, message: error.clone(), ..Default::default() });
-            let (node, error_detail) = (Some(Node { id, metadata }), Some(ErrorDetail { message: error }));
+            let node = Some(Node { id, metadata });
+            let error_detail = Some(ErrorDetail { message: error });
 
             let delta = DeltaDiscoveryRequest {
                 node: sent_node.clone(),

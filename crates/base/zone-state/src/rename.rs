@@ -82,7 +82,8 @@ fn relabelled(r: &Resource, former: Option<&str>, name: &str) -> Option<Put> {
 /// Without `former` it finds only the resources that an earlier version left with another zone
 /// label.
 pub fn next_command(world: &World, former: Option<&str>, name: &str) -> Vec<Op> {
-    let (mut ops, mut bytes) = (Vec::new(), 0);
+    let mut ops = Vec::new();
+    let mut bytes = 0;
     for put in resources(world).filter_map(|r| relabelled(r, former, name)) {
         bytes += 256
             + put.spec.text().len()

@@ -39,10 +39,8 @@ impl Aws {
 
     /// The address of a service, and the region for which its requests are signed.
     pub fn global(&self, service: Global) -> Result<(Url, &'static str)> {
-        let (is_china, is_government) = (
-            self.region().starts_with("cn-"),
-            self.region().starts_with("us-gov-"),
-        );
+        let is_china = self.region().starts_with("cn-");
+        let is_government = self.region().starts_with("us-gov-");
         let (host, region) = match service {
             Global::Iam if is_china => ("iam.cn-north-1.amazonaws.com.cn", "cn-north-1"),
             Global::Iam if is_government => ("iam.us-gov.amazonaws.com", "us-gov-west-1"),

@@ -51,7 +51,8 @@ impl Throttle {
         } else {
             2
         };
-        let (mut debts, keys) = (self.debts.lock(), [Some(source), None]);
+        let mut debts = self.debts.lock();
+        let keys = [Some(source), None];
         debts.retain(|_, until| *until > now);
         let next = [0, 1].map(|at| *debts.get(&keys[at]).unwrap_or(&now) + INTERVALS[at]);
         if (0..limits).any(|at| next[at] > now + INTERVALS[at] * BURSTS[at]) {
@@ -93,7 +94,8 @@ mod tests {
 
     #[test]
     fn failures_stop_their_address_first_and_successes_stop_nobody() {
-        let (throttle, now) = (Throttle::default(), Instant::now());
+        let throttle = Throttle::default();
+        let now = Instant::now();
         let admit = |host: u8, now| throttle.admit(Some([10, 0, 0, host].into()), now);
         (0..1000).for_each(|_| admit(0, now).unwrap().refund());
         assert_eq!((0..1000).filter_map(|_| admit(1, now)).count(), 20);

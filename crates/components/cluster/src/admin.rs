@@ -168,7 +168,8 @@ impl NodeContext {
             ))
             .into());
         }
-        let (a, b) = (self.randomness.bytes16(), self.randomness.bytes16());
+        let a = self.randomness.bytes16();
+        let b = self.randomness.bytes16();
         let mut secret = [0; 32];
         secret
             .iter_mut()

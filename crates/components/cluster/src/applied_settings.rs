@@ -96,7 +96,8 @@ mod tests {
 
     #[test]
     fn what_a_node_has_of_its_own_stays() {
-        let (lan, wan) = (Settings::lan(), Settings::wan());
+        let lan = Settings::lan();
+        let wan = Settings::wan();
         let of = |s: &Settings| Tuned::of(ClusterId([1; 16]), s);
         assert_eq!(
             of(&wan).over(&lan, &lan),

@@ -43,7 +43,8 @@ impl NodeContext {
     /// One warning for each capability that a stored resource needs and a member lacks. That
     /// happens when the member goes back to an older release.
     pub(crate) fn capability_warnings(&self) -> Vec<String> {
-        let (world, members) = (self.store.world(), self.store.member_capabilities());
+        let world = self.store.world();
+        let members = self.store.member_capabilities();
         let used = members.missing().filter_map(|(member, capability)| {
             Some((member, capability, capability.first_use(&world)?))
         });

@@ -397,7 +397,8 @@ fn summarize(
         .filter(|m| !m.voter && m.wants_vote && m.reachable)
         .map(|m| m.id)
         .collect();
-    let (next, ready) = (next_voters(&voters, &waiting), voters.len());
+    let next = next_voters(&voters, &waiting);
+    let ready = voters.len();
     let label = |m: &MemberInfo| match m.name.as_str() {
         "" => format!("node {} ({})", m.id, m.address),
         name => format!("node {} ({name}, {})", m.id, m.address),
@@ -671,14 +672,12 @@ mod tests {
                 .iter_mut()
                 .filter(|progress| progress.node != 1)
                 .for_each(|progress| progress.last_ack_ms = Some(last_ack_ms));
-            let (status, answers) = (
-                status(&[1, 2, 3], &[]),
-                BTreeMap::from([
-                    (1, Ok((leader, None))),
-                    (2, Err(error.into())),
-                    (3, Err(error.into())),
-                ]),
-            );
+            let status = status(&[1, 2, 3], &[]);
+            let answers = BTreeMap::from([
+                (1, Ok((leader, None))),
+                (2, Err(error.into())),
+                (3, Err(error.into())),
+            ]);
             let leader = has_quorum(&status, 1, &answers, ANSWER).then_some(1);
             let health = summarize(
                 &status,

@@ -126,7 +126,9 @@ impl NodeContext {
         }
         let world = self.store.world();
         let caller = |io: Io| {
-            let (tls, world, cluster) = (self.tls.clone(), world.clone(), self.cluster());
+            let tls = self.tls.clone();
+            let world = world.clone();
+            let cluster = self.cluster();
             async move {
                 tls.accept(io)
                     .await

@@ -95,7 +95,8 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
             tls.set(&found).map_err(StartError::Identity)?;
         }
         if let Some(join) = &o.join {
-            let (dir, told) = (o.raft.data_dir.display(), join.addresses.join(", "));
+            let dir = o.raft.data_dir.display();
+            let told = join.addresses.join(", ");
             tracing::info!(
                 "{dir} already belongs to a cluster member, so this node does not join again; it \
                  uses {told} only if it cannot find its peers"
@@ -153,8 +154,10 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
         settings = tuned;
         o.raft.profile = Profile::Custom(settings.clone());
     }
-    let (clock, randomness) = (o.raft.clock.clone(), o.raft.randomness.clone());
-    let (started, data_dir) = (clock.now(), o.raft.data_dir.clone());
+    let clock = o.raft.clock.clone();
+    let randomness = o.raft.randomness.clone();
+    let started = clock.now();
+    let data_dir = o.raft.data_dir.clone();
     let store = RaftStore::open(o.raft).await?;
     let shared = Arc::new(NodeContext {
         store: store.clone(),
@@ -230,7 +233,8 @@ impl ClusterNode {
     }
 
     fn run(&self, socket: Box<dyn Accept>) {
-        let (shared, stop) = (&self.shared, || self.stop.clone());
+        let shared = &self.shared;
+        let stop = || self.stop.clone();
         self.tasks
             .spawn(Listener::new(shared.clone()).run(socket, stop()));
         self.tasks.spawn(shared.clone().run_certificates(stop()));

@@ -143,13 +143,15 @@ impl NodeContext {
     /// this node was started with `--join`.
     pub(crate) async fn run_places(self: Arc<Self>, stop: CancellationToken) {
         let lines = LogLimit::default();
-        let (mut lonely, mut changes) = (None::<Instant>, self.store.watch_status());
+        let mut lonely = None::<Instant>;
+        let mut changes = self.store.watch_status();
         let mut missing: BTreeSet<u64> = if self.told.is_empty() {
             BTreeSet::new()
         } else {
             self.others().0.into_keys().collect()
         };
-        let (mut backoff, mut due) = (PAUSE, Instant::now());
+        let mut backoff = PAUSE;
+        let mut due = Instant::now();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -170,10 +172,8 @@ impl NodeContext {
                         return;
                     };
                     missing.retain(|node| !met.contains(node));
-                    (due, backoff) = (
-                        Instant::now() + backoff,
-                        (backoff * 2).min(PAUSE_WITH_LEADER),
-                    );
+                    due = Instant::now() + backoff;
+                    backoff = (backoff * 2).min(PAUSE_WITH_LEADER);
                 }
                 continue;
             }

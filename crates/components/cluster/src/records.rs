@@ -254,7 +254,9 @@ mod tests {
         assert!(first && !second);
         assert_eq!(ca(&world).unwrap(), pair("a"));
 
-        let (us, them, id) = (ClusterId([1; 16]), ClusterId([2; 16]), TokenId([5; 8]));
+        let us = ClusterId([1; 16]);
+        let them = ClusterId([2; 16]);
+        let id = TokenId([5; 8]);
         let record = TokenRecord {
             cluster: us.to_string(),
             secret_hash: "00".repeat(32),

@@ -83,7 +83,8 @@ impl ClusterNode {
                 .map(|m| m.member)
                 .filter(|m| m.id != self.shared.node())
             {
-                let (shared, question) = (self.shared.clone(), question.to_vec());
+                let shared = self.shared.clone();
+                let question = question.to_vec();
                 calls.spawn(async move {
                     shared
                         .call(&member.address, member.id)

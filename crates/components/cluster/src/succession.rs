@@ -162,10 +162,8 @@ impl NodeContext {
 
     /// Since when this node has been in contact with a quorum, or 0.
     fn observe_quorum(&self) -> u64 {
-        let (now, gap) = (
-            self.millis(),
-            self.settings.derived().worst_failover + STALL,
-        );
+        let now = self.millis();
+        let gap = self.settings.derived().worst_failover + STALL;
         let mut quorum = self.succession.quorum.lock();
         *quorum =
             quorum.filter(|(_, last)| Duration::from_millis(now.saturating_sub(*last)) <= gap);
@@ -357,7 +355,8 @@ impl NodeContext {
             }
         };
         let looking = async {
-            let (mut last, mut had_quorum) = (Instant::now(), false);
+            let mut last = Instant::now();
+            let mut had_quorum = false;
             loop {
                 sleep(MEMBERS_INTERVAL).await;
                 let has_quorum = self.observe_quorum() > 0;
@@ -415,7 +414,9 @@ mod tests {
             overruled: vec![OURS.to_string()],
             ..with(100, 0)
         };
-        let (down, returned, running) = (with(0, 0), with(0, 150), with(0, 50));
+        let down = with(0, 0);
+        let returned = with(0, 150);
+        let running = with(0, 50);
         for (own, answers, expected) in [
             (&down, vec![answer(THEIRS, true, &restored)], "stop"),
             (&returned, vec![answer(THEIRS, true, &restored)], "stop"),

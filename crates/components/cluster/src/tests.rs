@@ -86,7 +86,8 @@ impl Lab {
         let mut raft = ikada_raft::Options::new(self.dir(name));
         raft.clock = self.clock.clone();
         if let Some(disk) = self.disks.get(name) {
-            (raft.disk, raft.simulated) = (Arc::new(disk.clone()), true);
+            raft.disk = Arc::new(disk.clone());
+            raft.simulated = true;
             raft.profile = Profile::Custom(Settings {
                 segment_bytes: 64 << 10,
                 ..Settings::lan()

@@ -133,7 +133,9 @@ pub(crate) async fn tune(
             .map(|(s, _)| s)
     };
     let mut measured = Vec::new();
-    let (mut median_trip, mut slowest_trip, mut slowest_sync) = (0, 0, 0);
+    let mut median_trip = 0;
+    let mut slowest_trip = 0;
+    let mut slowest_sync = 0;
     for m in &status.members {
         let id = m.member.id;
         let trips: Vec<Percentiles> = status
@@ -171,7 +173,8 @@ pub(crate) async fn tune(
             "no voter has measured its disk; try again when the cluster accepts writes".to_owned(),
         ));
     }
-    let (trip, sync) = (duration(slowest_trip), duration(slowest_sync));
+    let trip = duration(slowest_trip);
+    let sync = duration(slowest_sync);
     let trips = (duration(median_trip), trip);
     let proposed = Settings::propose(trips, sync);
     let settings = table(&shared.settings, &proposed);

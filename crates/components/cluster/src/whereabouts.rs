@@ -66,7 +66,8 @@ impl NodeContext {
         let mut changed = self.store.watch_status();
         let mut leaderless = None::<Instant>;
         let mut asked = None::<Instant>;
-        let (silence, failures) = (LogLimit::default(), LogLimit::default());
+        let silence = LogLimit::default();
+        let failures = LogLimit::default();
         loop {
             let status = self.store.status();
             let now = Instant::now();

@@ -70,7 +70,10 @@ impl Watch {
             .chain(of_services.map(|warning| warning.message))
             .collect();
         let news = all.difference(&self.said).cloned().collect();
-        (self.period, self.versions, self.issuers, self.said) = (period, versions, issuers, all);
+        self.period = period;
+        self.versions = versions;
+        self.issuers = issuers;
+        self.said = all;
         news
     }
 }
@@ -83,7 +86,8 @@ pub async fn run(store: Arc<dyn Replicator>, mode: Mode, stop: CancellationToken
         .await
         .is_some()
     {
-        let (world, leads) = (store.world(), *store.leadership().borrow());
+        let world = store.world();
+        let leads = *store.leadership().borrow();
         if !leads {
             watch = Watch::default();
         } else if !watch.is_current(&world, now()) {
@@ -106,7 +110,9 @@ mod tests {
 
     #[test]
     fn trouble_is_said_when_it_begins_and_then_once_an_hour() {
-        let (mut watch, mut world, began) = (Watch::default(), World::empty(), now());
+        let mut watch = Watch::default();
+        let mut world = World::empty();
+        let began = now();
         let mut said_after = |ops, hours: i64| {
             world = apply(&world, ops);
             watch

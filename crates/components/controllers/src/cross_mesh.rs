@@ -187,10 +187,8 @@ pub fn admit(
     }
     // An entry without ports has just been imported.
     let has_it = |offer: &Offer<'_>| {
-        let (entry, prefix) = (
-            stored.get(&format!("{NAME}{}", offer.entrance.host)),
-            offer.origin_prefix(),
-        );
+        let entry = stored.get(&format!("{NAME}{}", offer.entrance.host));
+        let prefix = offer.origin_prefix();
         entry.is_some_and(|entry| {
             entry.outbounds.is_empty()
                 || entry
@@ -202,8 +200,10 @@ pub fn admit(
     offers.sort_by_cached_key(|offer| !has_it(offer));
     let (mut holders, mut reported): (HashMap<String, &str>, BTreeSet<_>) = Default::default();
     for offer in offers {
-        let (gateway, host) = (offer.gateway, &offer.entrance.host);
-        let (from, contested) = (gateway.mesh(), format!("{CONTESTED}{host}"));
+        let gateway = offer.gateway;
+        let host = &offer.entrance.host;
+        let from = gateway.mesh();
+        let contested = format!("{CONTESTED}{host}");
         let has_consent = match mesh.label(&format!("{CONSENT}{from}")) {
             Some("false") => continue,
             label => label == Some("true"),

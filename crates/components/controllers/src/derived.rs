@@ -56,7 +56,8 @@ const KINDS: [Kind; 4] = [
 /// The resource to look at because of a change, if there is any.
 pub fn concerned(change: &Change) -> Option<Key> {
     let key = change.key()?;
-    let (before, after) = (change.before.as_deref(), change.after.as_deref());
+    let before = change.before.as_deref();
+    let after = change.after.as_deref();
     let labelled = |r: Option<&Resource>| r.is_some_and(|r| workload_of(r).is_some());
     let concerns = match key.kind {
         Kind::MeshExternalService | Kind::MeshMultiZoneService | Kind::Workload => true,
@@ -166,7 +167,8 @@ impl Derived {
             }
         };
         let generators = hostnames::generators(world);
-        let (mut services, mut workloads) = (BTreeSet::new(), BTreeSet::new());
+        let mut services = BTreeSet::new();
+        let mut workloads = BTreeSet::new();
         let (of_collectors, others): (Vec<&Key>, Vec<&Key>) = touched
             .iter()
             .partition(|key| collectors::KINDS.contains(&key.kind));
@@ -329,7 +331,8 @@ mod tests {
         }
         /// What is written because of a change.
         fn change(&mut self, ops: Vec<Op>) -> Vec<Key> {
-            let (mut written, mut ops) = (Vec::new(), ops);
+            let mut written = Vec::new();
+            let mut ops = ops;
             while !ops.is_empty() {
                 let (world, changes) = changed(&self.world, ops);
                 self.world = world;

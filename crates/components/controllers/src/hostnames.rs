@@ -143,7 +143,8 @@ impl Names {
 
     /// `status.addresses` and `status.hostnameGenerators` of a service.
     pub fn status(&self, kind: Kind, service: &str) -> (Vec<Address>, Vec<GeneratorStatus>) {
-        let (mut addresses, mut conditions) = (Vec::new(), Vec::new());
+        let mut addresses = Vec::new();
+        let mut conditions = Vec::new();
         for (generator, name) in self.requests.get(service).iter().flat_map(|w| &w.names) {
             let reference = GeneratorRef {
                 core_name: generator.clone(),
@@ -245,7 +246,8 @@ mod tests {
                 reasons,
             )
         };
-        let (web, other): (Arc<str>, Arc<str>) = ("web".into(), "other".into());
+        let web: Arc<str> = "web".into();
+        let other: Arc<str> = "other".into();
         assert_eq!(
             names.set(&other, request("other", 2)),
             [other.clone()].into()

@@ -633,7 +633,8 @@ impl Subject<'_> {
 
     /// Everybody who has a certificate knows the next terms, as far as they can be waited for.
     fn is_known(&self, terms: &Terms, memory: &mut Memory, plan: &mut Plan) -> bool {
-        let ((at, now), notice) = (self.now, notice(terms));
+        let (at, now) = self.now;
+        let notice = notice(terms);
         let has_zones = self.concerns_other_zones();
         if self.awaits_global(terms) {
             // However long it takes: other zones would refuse its certificates.

@@ -280,7 +280,8 @@ fn fit(
     let mut is_kept = vec![false; services.len()];
     for (meshes_left, (mesh, mut all)) in (1..=by_mesh.len()).rev().zip(by_mesh) {
         all.sort_by_cached_key(|at| !published.contains(&(mesh, &services[*at].tags)));
-        let (share, mut used) = (room / meshes_left, 0);
+        let share = room / meshes_left;
+        let mut used = 0;
         for at in &all {
             is_kept[*at] = used + sizes[*at] <= share;
             used += if is_kept[*at] { sizes[*at] } else { 0 };
@@ -360,11 +361,10 @@ pub async fn run_ingresses(
     settings: ZoneProxies,
     stop: CancellationToken,
 ) {
-    let (mut offers, mut leads) = (
-        Offers::new(&zone, &settings.tag_filters),
-        store.leadership(),
-    );
-    let (mut numbers_due, mut told) = (Instant::now(), Vec::new());
+    let mut offers = Offers::new(&zone, &settings.tag_filters);
+    let mut leads = store.leadership();
+    let mut numbers_due = Instant::now();
+    let mut told = Vec::new();
     let run = async {
         loop {
             if !*leads.borrow() {
@@ -373,11 +373,11 @@ pub async fn run_ingresses(
             if leads.wait_for(|leads| *leads).await.is_err() {
                 return;
             }
-            let (mut bus, began) = (store.subscribe(), Instant::now());
-            let (world, mut planner) = (
-                store.world(),
-                std::mem::replace(&mut offers, Offers::new(&zone, &settings.tag_filters)),
-            );
+            let mut bus = store.subscribe();
+            let began = Instant::now();
+            let world = store.world();
+            let mut planner =
+                std::mem::replace(&mut offers, Offers::new(&zone, &settings.tag_filters));
             let planned =
                 tokio::task::spawn_blocking(move || (planner.plan(&world), planner, world)).await;
             let Ok((mut update, planner, world)) = planned else {
@@ -458,7 +458,8 @@ mod tests {
 
     #[test]
     fn a_mesh_with_large_tags_leaves_room_for_the_others() {
-        let (offers, world) = (&mut Offers::new("east", &[]), &mut World::empty());
+        let offers = &mut Offers::new("east", &[]);
+        let world = &mut World::empty();
         let large = |n: usize| {
             let inbound = json!({
                 "port": 1,
@@ -504,10 +505,8 @@ mod tests {
 
     #[test]
     fn an_ingress_offers_what_lives_in_its_zone() {
-        let (offers, world) = (
-            &mut Offers::new("east", &["team".to_owned()]),
-            &mut World::empty(),
-        );
+        let offers = &mut Offers::new("east", &["team".to_owned()]);
+        let world = &mut World::empty();
         let external = |zone: &str| {
             put(
                 Kind::ExternalService,

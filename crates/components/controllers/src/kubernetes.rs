@@ -16,7 +16,8 @@ pub const UNIVERSAL_GENERATOR: &str = "local-universal-mesh-service";
 
 /// The name by which a VM, which cannot ask the cluster's DNS, calls a Service.
 pub fn address(service: &Resource, spec: &MeshService) -> Option<Address> {
-    let (name, namespace) = (service.label(labels::SERVICE_NAME)?, service.namespace());
+    let name = service.label(labels::SERVICE_NAME)?;
+    let namespace = service.namespace();
     let hostname = match &spec.selector.dataplane_ref {
         Some(pod) => format!(
             "{}.{name}.{namespace}.svc.mesh.local",

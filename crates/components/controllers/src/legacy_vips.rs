@@ -142,7 +142,9 @@ impl LegacyVips {
         {
             return None;
         }
-        let (mut plan, mut table, mut hashes) = (Plan::default(), Entries::new(), HashMap::new());
+        let mut plan = Plan::default();
+        let mut table = Entries::new();
+        let mut hashes = HashMap::new();
         let mut sizes = HashMap::new();
         for service in offers.services() {
             let claims = offers.claims(&service, &mut plan.notes);
@@ -254,7 +256,8 @@ fn add(
     plan: &mut Plan,
 ) {
     for claim in claims {
-        let (bytes, Claim { key, port }) = (claim.bytes(), claim);
+        let bytes = claim.bytes();
+        let Claim { key, port } = claim;
         let ports = table.get(&key).map_or(&[][..], |entry| &entry.outbounds);
         match ports.binary_search_by_key(&port.port, |known| known.port) {
             Err(at) => {
@@ -450,7 +453,8 @@ impl<'w> Offers<'w> {
             .instances(service)
             .chain(external.first().map(|_| &whole))
             .collect();
-        let (mut seen, most) = (BTreeSet::new(), all.len() + MAX_NAMES);
+        let mut seen = BTreeSet::new();
+        let most = all.len() + MAX_NAMES;
         budget::for_kind(Kind::VirtualOutbound, || {
             for tags in instances {
                 budget::steps(self.steps_to_match);

@@ -393,11 +393,10 @@ impl Memory {
         } else {
             part.clone()
         };
-        let (mut plan, mut problems) = (
-            Plan::default(),
-            self.problems.remove(mesh).unwrap_or_default(),
-        );
-        let (limits, resource) = (stages::limits(world, mesh, self.budget), world.mesh(mesh));
+        let mut plan = Plan::default();
+        let mut problems = self.problems.remove(mesh).unwrap_or_default();
+        let limits = stages::limits(world, mesh, self.budget);
+        let resource = world.mesh(mesh);
         if let Some(touched) = &part.services {
             problems.run(Stage::MeshServices, limits, &mut plan, || {
                 Some(self.plan_services(world, mesh, touched, options))
@@ -587,7 +586,9 @@ pub async fn run_services(
                 continue;
             }
             let began = Instant::now();
-            let (of, given, planned_in) = (mesh.clone(), options.clone(), world.clone());
+            let of = mesh.clone();
+            let given = options.clone();
+            let planned_in = world.clone();
             let planned = tokio::task::spawn_blocking(move || {
                 (memory.plan(&planned_in, &of, &part, &given), memory)
             })
@@ -771,10 +772,8 @@ mod tests {
         for step in 0..steps {
             let key = |kind, n: u64| Key::new(kind, "m", &format!("{n}"));
             let service = ["web", "db", "api", "not_a_label"][below(4) as usize];
-            let (few, team) = (
-                ["a", "b", "c"][below(3) as usize],
-                ["x", "y"][below(2) as usize],
-            );
+            let few = ["a", "b", "c"][below(3) as usize];
+            let team = ["x", "y"][below(2) as usize];
             let op = match below(33) {
                 28..30 => {
                     let backend =
@@ -916,7 +915,8 @@ mod tests {
                     }),
                 ),
             };
-            let (mut ops, mut dirty) = (vec![op], Dirty::default());
+            let mut ops = vec![op];
+            let mut dirty = Dirty::default();
             // What the controller writes is a change as well.
             for _ in 0..5 {
                 let (next, changes) = testing::changed(&world, ops);

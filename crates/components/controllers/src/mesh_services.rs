@@ -838,10 +838,8 @@ fn write(
         let Ok(spec) = serde_json::to_value(&w.spec) else {
             continue;
         };
-        let (spec, status) = (
-            Json::from_value(&spec),
-            Json::from_value(&Value::Object(status)),
-        );
+        let spec = Json::from_value(&spec);
+        let status = Json::from_value(&Value::Object(status));
         let same = w
             .existing
             .as_ref()

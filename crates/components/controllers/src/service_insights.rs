@@ -48,13 +48,17 @@ pub async fn run_service_insights(
     metrics: Arc<Metrics>,
     stop: CancellationToken,
 ) {
-    let (mut counted, mut rest, mut idle_since) = (None, REST, Instant::now());
+    let mut counted = None;
+    let mut rest = REST;
+    let mut idle_since = Instant::now();
     while stop
         .run_until_cancelled(tokio::time::sleep(rest))
         .await
         .is_some()
     {
-        let (world, began, is_resync) = (store.world(), Instant::now(), counted.is_none());
+        let world = store.world();
+        let began = Instant::now();
+        let is_resync = counted.is_none();
         if !*store.leadership().borrow() || counted.replace(world.index()) == Some(world.index()) {
             continue;
         }

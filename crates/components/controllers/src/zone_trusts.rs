@@ -141,7 +141,8 @@ fn copy_key(mesh: &str, zone: &str, domain: &str) -> Key {
 
 /// What is to be copied, by the key of the copy, and why the rest is not.
 fn published(world: &World) -> (BTreeMap<Key, Published<'_>>, BTreeSet<String>) {
-    let (mut all, mut objections) = (BTreeMap::new(), BTreeSet::new());
+    let mut all = BTreeMap::new();
+    let mut objections = BTreeSet::new();
     let mut object = |mesh: &str, zone: &str, domain: &str, why: &str| {
         if objections.len() < MOST_OBJECTIONS {
             objections.insert(format!(
@@ -163,11 +164,9 @@ fn published(world: &World) -> (BTreeMap<Key, Published<'_>>, BTreeSet<String>) 
         let Some(trust) = resource.view::<MeshTrust>() else {
             continue;
         };
-        let (mesh, zone, domain) = (
-            resource.mesh(),
-            resource.zone(),
-            trust.trust_domain.as_str(),
-        );
+        let mesh = resource.mesh();
+        let zone = resource.zone();
+        let domain = trust.trust_domain.as_str();
         let key = copy_key(mesh, zone, domain);
         let allowed = match right(world, mesh, zone, domain) {
             Some(Right::Any) => trust.authorities().to_owned(),
@@ -257,7 +256,8 @@ fn plan(
     orphans: &mut HashMap<(Key, String), Instant>,
     now: Instant,
 ) -> (Vec<Op>, BTreeSet<String>) {
-    let ((mut wanted, objections), before) = (published(world), std::mem::take(orphans));
+    let (mut wanted, objections) = published(world);
+    let before = std::mem::take(orphans);
     for copy in world.list(Kind::MeshTrust).filter(|r| !is_of_zone(r)) {
         let Some((zone, trust)) = copy.label(TRUST_OF_ZONE).zip(copy.view::<MeshTrust>()) else {
             continue;
@@ -309,9 +309,12 @@ async fn news(bus: &mut Receiver<Arc<ChangeSet>>) -> bool {
 
 /// Keeps the copies as they should be, while this node leads.
 pub async fn run(store: Arc<dyn Replicator>, stop: CancellationToken) {
-    let (mut leads, mut orphans, mut said) = (store.leadership(), HashMap::new(), BTreeSet::new());
+    let mut leads = store.leadership();
+    let mut orphans = HashMap::new();
+    let mut said = BTreeSet::new();
     loop {
-        let (mut bus, mut failed) = (store.subscribe(), false);
+        let mut bus = store.subscribe();
+        let mut failed = false;
         let (ops, objections) = if *leads.borrow_and_update() {
             plan(&store.world(), &mut orphans, Instant::now())
         } else {
@@ -389,7 +392,8 @@ mod tests {
 
     #[test]
     fn a_zone_is_trusted_for_its_own_domains_while_it_is_enabled() {
-        let (mut orphans, began) = (HashMap::new(), Instant::now());
+        let mut orphans = HashMap::new();
+        let began = Instant::now();
         let mut world = apply(
             &World::empty(),
             vec![
@@ -520,8 +524,9 @@ mod tests {
 
     #[test]
     fn each_certificate_leaves_a_copy_after_its_grace() {
-        let (mut global, domain, [old, new]) =
-            (Global::with(Vec::new()), "m.east.mesh.local", [ca(), ca()]);
+        let mut global = Global::with(Vec::new());
+        let domain = "m.east.mesh.local";
+        let [old, new] = [ca(), ca()];
         global.publish(domain, &old);
         assert_eq!(global.publish(domain, &new), (format!("{new}{old}"), false));
         global.now += GRACE;

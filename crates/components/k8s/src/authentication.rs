@@ -183,12 +183,11 @@ impl ServiceAccounts {
     }
 
     async fn read_keys(&self) -> Result<(), ApiError> {
-        let (discovery, set) = (
-            self.api
-                .get_path("/.well-known/openid-configuration")
-                .await?,
-            self.api.get_path("/openid/v1/jwks").await?,
-        );
+        let discovery = self
+            .api
+            .get_path("/.well-known/openid-configuration")
+            .await?;
+        let set = self.api.get_path("/openid/v1/jwks").await?;
         let mut state = self.state.lock();
         state.keys = Arc::new(
             set["keys"]
@@ -266,10 +265,8 @@ impl PodAuthenticator for ServiceAccounts {
             .elapsed()
             .unwrap_or_default()
             .as_secs();
-        let (claims, hash) = (
-            unverified_claims(token).unwrap_or_default(),
-            ikada_pki::sha256(token.as_bytes()),
-        );
+        let claims = unverified_claims(token).unwrap_or_default();
+        let hash = ikada_pki::sha256(token.as_bytes());
         let claimed = claimed_pod(&claims, now)
             .map_err(|reason| AuthError::ServiceAccount(reason.to_owned()))?;
         let (keys, are_old, is_for_api_server) = {
@@ -354,7 +351,8 @@ mod tests {
 
     #[test]
     fn unsigned_tokens_get_a_limited_rate_of_reviews() {
-        let (mut state, now) = (State::default(), Instant::now());
+        let mut state = State::default();
+        let now = Instant::now();
         let mut allowed = |at: Instant| (0..1000).filter(|_| state.may_review_unsigned(at)).count();
         assert_eq!(
             (allowed(now), allowed(now + Duration::from_secs(1))),

@@ -58,11 +58,9 @@ impl Drop for Pending<'_> {
                 "cert-manager has not finished a CertificateRequest"
             );
         }
-        let (api, namespace, name) = (
-            self.client.api.clone(),
-            self.client.namespace.clone(),
-            self.name.clone(),
-        );
+        let api = self.client.api.clone();
+        let namespace = self.client.namespace.clone();
+        let name = self.name.clone();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { api.delete(REQUESTS, &namespace, &name).await });
         }
@@ -133,13 +131,12 @@ impl Requests for Client {
             "metadata": metadata,
             "spec": spec,
         });
-        let (mut request, mut pause) = (
-            self.api
-                .create(REQUESTS, &self.namespace, &request)
-                .await
-                .map_err(failure)?,
-            FIRST_PAUSE,
-        );
+        let mut request = self
+            .api
+            .create(REQUESTS, &self.namespace, &request)
+            .await
+            .map_err(failure)?;
+        let mut pause = FIRST_PAUSE;
         while !is_final(&request["status"]) {
             pending.waits_for = Some(pending_reason(&request["status"]));
             tokio::time::sleep(pause).await;

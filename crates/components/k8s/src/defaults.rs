@@ -24,7 +24,8 @@ async fn create_mesh(leader: &Leader) -> Result<(), String> {
     leader
         .until(|guard| guard.is_open() && guard.has_policies)
         .await;
-    let (runtime, world) = (&leader.runtime, leader.runtime.store.world());
+    let runtime = &leader.runtime;
+    let world = leader.runtime.store.world();
     let Some(mut record) = Record::of(&world).filter(|record| !record.has_default_mesh) else {
         return Ok(());
     };

@@ -261,7 +261,9 @@ impl Formation {
     pub async fn lead(self, node: Arc<ClusterNode>, ca_pem: impl Fn() -> Option<String>) {
         let store = node.store();
         let mut leads = store.leadership();
-        let (mut checked, mut unpublished, mut logged) = (None::<Instant>, None, String::new());
+        let mut checked = None::<Instant>;
+        let mut unpublished = None;
+        let mut logged = String::new();
         loop {
             if !*leads.borrow_and_update() {
                 checked = None;

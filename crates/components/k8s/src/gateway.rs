@@ -100,11 +100,9 @@ impl Controller {
 
     /// Returns `None` unless every list has come, and from the zone's own cluster.
     async fn plan(&mut self, leader: &Leader) -> Option<Plan> {
-        let (world, zone, injector) = (
-            leader.runtime.store.world(),
-            leader.zone.clone(),
-            leader.runtime.injector()?,
-        );
+        let world = leader.runtime.store.world();
+        let zone = leader.zone.clone();
+        let injector = leader.runtime.injector()?;
         let known = Record::of(&world)?.uid;
         if self.lists.len() < Type::ALL.len()
             || self
@@ -140,7 +138,8 @@ impl Controller {
     /// Writes what differs, and returns the failures. One object that is refused does not hold up
     /// the others.
     async fn carry_out(&mut self, leader: &Leader, plan: Plan) -> Vec<(Id, ApiError)> {
-        let (api, mut failures) = (&leader.runtime.api, Vec::new());
+        let api = &leader.runtime.api;
+        let mut failures = Vec::new();
         self.applied.retain(|id, _| plan.wanted.contains_key(id));
         for (id, wanted) in plan.wanted {
             let stored = self.objects.get(&id).map(version);
@@ -241,10 +240,8 @@ impl Controller {
 /// Gives each MeshGatewayInstance one Event. No webhook has warned of those that Kuma has left.
 async fn warn_instances(leader: &Leader) {
     let of = collection(Type::Instance);
-    let (mut updates, mut warned) = (
-        watch::start(&leader.runtime.api, [Watch::all(of)]),
-        BTreeSet::new(),
-    );
+    let mut updates = watch::start(&leader.runtime.api, [Watch::all(of)]);
+    let mut warned = BTreeSet::new();
     while let Some((_, update)) = updates.recv().await {
         leader.until(Guard::is_open).await;
         let objects = match update {
@@ -276,8 +273,10 @@ pub async fn run(leader: &Leader) {
         &runtime.api,
         Type::ALL.map(|of| watch_of(of, &leader.zone.system_namespace)),
     );
-    let (mut changes, mut controller) = (runtime.store.subscribe(), Controller::default());
-    let (mut due, mut backoff) = (None::<Instant>, FIRST_BACKOFF);
+    let mut changes = runtime.store.subscribe();
+    let mut controller = Controller::default();
+    let mut due = None::<Instant>;
+    let mut backoff = FIRST_BACKOFF;
     loop {
         let is_changed = tokio::select! {
             update = updates.recv() => {

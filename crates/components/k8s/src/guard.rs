@@ -198,10 +198,8 @@ async fn decide(
     listed: String,
     replaces: Option<String>,
 ) -> Result<(), ProposeError> {
-    let (store, system) = (
-        &*leader.runtime.store,
-        &leader.runtime.settings.system_namespace,
-    );
+    let store = &*leader.runtime.store;
+    let system = &leader.runtime.settings.system_namespace;
     match Record::of(&*store.linearizable().await?) {
         Some(record) if record.uid == listed => {}
         Some(Record { uid, .. }) if replaces.as_ref() != Some(&uid) => {

@@ -45,13 +45,15 @@ pub async fn retry<E: Display, F: Future<Output = Result<(), E>>>(
     what: &str,
     call: impl Fn() -> F,
 ) {
-    let (mut backoff, mut logged) = (FIRST_BACKOFF, String::new());
+    let mut backoff = FIRST_BACKOFF;
+    let mut logged = String::new();
     while let Err(error) = call().await.map_err(|error| error.to_string()) {
         if error != logged {
             tracing::warn!("cannot {what}, trying again: {error}");
         }
         tokio::time::sleep(backoff).await;
-        (backoff, logged) = (MAX_BACKOFF.min(backoff * 2), error);
+        backoff = MAX_BACKOFF.min(backoff * 2);
+        logged = error;
     }
 }
 
@@ -111,10 +113,8 @@ impl Leader {
 
 /// Returns if the tasks have to start again.
 pub async fn lead(runtime: &Arc<Runtime>) {
-    let (of_users, of_pods) = (
-        custom::watches(&runtime.settings.system_namespace),
-        pods::watches(runtime),
-    );
+    let of_users = custom::watches(&runtime.settings.system_namespace);
+    let of_pods = pods::watches(runtime);
     let leader = Arc::new(Leader {
         runtime: runtime.clone(),
         zone: runtime.zone(),
@@ -130,10 +130,8 @@ pub async fn lead(runtime: &Arc<Runtime>) {
         sidecars: Mutex::default(),
     });
     *runtime.leader.lock() = Arc::downgrade(&leader);
-    let (users, pods) = (
-        custom::CustomResources::new(leader.clone()),
-        pods::Pods::new(leader.clone()),
-    );
+    let users = custom::CustomResources::new(leader.clone());
+    let pods = pods::Pods::new(leader.clone());
     tokio::select! {
         () = source::run(leader.clone(), Box::new(users), watch::start(&runtime.api, of_users)) => {}
         () = source::run(leader.clone(), Box::new(pods), watch::start(&runtime.api, of_pods)) => {}

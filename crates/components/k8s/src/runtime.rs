@@ -110,10 +110,8 @@ impl Runtime {
 
     /// Returns `None` until the DP server has a certificate.
     pub(crate) fn injector(&self) -> Option<Injector> {
-        let (system_namespace, control_plane_url) = (
-            self.settings.system_namespace.clone(),
-            self.settings.control_plane_url.clone(),
-        );
+        let system_namespace = self.settings.system_namespace.clone();
+        let control_plane_url = self.settings.control_plane_url.clone();
         Some(Injector {
             settings: self.injection.clone(),
             system_namespace,

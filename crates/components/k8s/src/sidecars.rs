@@ -60,14 +60,12 @@ impl Sidecars {
     }
 
     pub fn problems(self, injector: &Injector) -> Vec<PodProblem> {
-        let (mut context, mut problems) = (
-            Context {
-                patches: self.patches,
-                redirect_config: self.redirect_config,
-                ..Context::default()
-            },
-            Vec::new(),
-        );
+        let mut context = Context {
+            patches: self.patches,
+            redirect_config: self.redirect_config,
+            ..Context::default()
+        };
+        let mut problems = Vec::new();
         for (name, pods) in &self.pods {
             let Some(namespace) = self.namespaces.get(name) else {
                 continue;

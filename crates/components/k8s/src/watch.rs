@@ -157,7 +157,8 @@ async fn follow(api: &Api, watch: &Watch, updates: &Updates) -> ApiError {
         timeout: Some(RENEWAL),
         ..watcher::Config::default()
     };
-    let (mut events, mut listed) = (watcher::watcher(objects, config).boxed(), Vec::new());
+    let mut events = watcher::watcher(objects, config).boxed();
+    let mut listed = Vec::new();
     loop {
         let update = match events.next().await {
             Some(Ok(Event::Init)) => {

@@ -50,7 +50,8 @@ mod tests {
     #[test]
     fn streams_share_one_total() {
         const LIMIT: usize = 256 << 20;
-        let (mut first, mut second) = (Backlog::default(), Backlog::default());
+        let mut first = Backlog::default();
+        let mut second = Backlog::default();
         first.add(LIMIT, LIMIT).unwrap();
         assert!(
             second

@@ -168,7 +168,8 @@ impl Catalog {
     pub fn advance(&mut self, world: &World) -> bool {
         let changes = world.changes_since(&self.world);
         let before = self.snapshot.entries.clone();
-        let (mut touched, mut switched) = (BTreeSet::new(), false);
+        let mut touched = BTreeSet::new();
+        let mut switched = false;
         for change in changes.policy.iter().chain(&changes.status) {
             if self.exporter.direction == Direction::ToZone {
                 let total = self.snapshot.zone_bytes + zone_bytes(change.after.as_deref());

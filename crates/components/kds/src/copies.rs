@@ -71,7 +71,8 @@ pub(crate) fn warn_of_orphans(world: &World, mesh: &Key) {
         own_resources(world, mesh).next(),
         own_resources(world, mesh).count(),
     ) {
-        let (mesh, example) = (&*mesh.name, example.key.to_string());
+        let mesh = &*mesh.name;
+        let example = example.key.to_string();
         tracing::warn!(
             mesh,
             count,

@@ -135,7 +135,8 @@ fn is_producer(r: &Resource, spec: &Value) -> bool {
 }
 
 fn audience(world: &World, r: &Resource, spec: &Value) -> Option<Audience> {
-    let (kind, mut audience) = (r.kind(), Audience::default());
+    let kind = r.kind();
+    let mut audience = Audience::default();
     if kind.is_target_ref_policy() && spec["targetRef"].is_null() {
         audience.features.push(OPTIONAL_TARGET);
     }
@@ -243,7 +244,8 @@ impl Exporter {
 
     /// `None`: it stays here.
     pub fn entry(&self, world: &World, r: &Resource) -> Option<Entry> {
-        let (kind, is_zone) = (r.kind(), self.direction == Direction::ToGlobal);
+        let kind = r.kind();
+        let is_zone = self.direction == Direction::ToGlobal;
         if r.label(SYNC_LABEL) == Some("disabled")
             || (is_zone
                 && r.label(labels::ORIGIN)

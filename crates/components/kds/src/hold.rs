@@ -194,7 +194,10 @@ impl Hold {
         let was_frozen = known.hold.filter(|reason| reason.freezes());
         match self.direction {
             _ if self.is_judged => {}
-            _ if is_new_global => (next.hold, next.confirmed) = (None, false),
+            _ if is_new_global => {
+                next.hold = None;
+                next.confirmed = false;
+            }
             Direction::ToZone if is_first => {
                 next.hold = zones::membership(world).map(|_| HoldReason::AwaitingZones)
             }
@@ -223,7 +226,8 @@ impl Hold {
                 next.confirmed &= !is_set_back && known.stranger.is_empty();
             }
             Direction::ToGlobal if is_other_cluster && !known.lineage.contains(&source.cluster) => {
-                (next.hold, next.confirmed) = (Some(HoldReason::Restored), false);
+                next.hold = Some(HoldReason::Restored);
+                next.confirmed = false;
             }
             Direction::ToGlobal => {}
         }
@@ -235,7 +239,8 @@ impl Hold {
                 .any(|(key, item)| key.kind == Kind::Mesh && item.is_none() && is_in_use(key))
         };
         if source.cluster.is_empty() && !is_first && was_frozen.is_none() && lacks_mesh() {
-            (next.hold, next.confirmed) = (Some(HoldReason::Incomplete), false);
+            next.hold = Some(HoldReason::Incomplete);
+            next.confirmed = false;
         }
         // Without histories, a stale disk also claims that its zones have synced.
         if next.hold == Some(HoldReason::StaleDisk)
@@ -247,7 +252,8 @@ impl Hold {
         if !source.deployment.is_empty() {
             next.deployment.clone_from(&source.deployment);
         }
-        (next.cluster, next.stranger) = (source.cluster.clone(), String::new());
+        next.cluster = source.cluster.clone();
+        next.stranger = String::new();
         self.reason = next.hold.filter(|_| !(next.confirmed && self.is_complete));
         next
     }
@@ -307,7 +313,8 @@ impl Hold {
             } else if self.is_frozen() && !waiting.iter().any(differs) {
                 self.reason = Some(HoldReason::AwaitingZones);
             }
-            (record.hold, record.confirmed) = (self.reason, false);
+            record.hold = self.reason;
+            record.confirmed = false;
         }
         self.waiting = waiting;
         released

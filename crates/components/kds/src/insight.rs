@@ -195,7 +195,8 @@ impl Insight {
         }
         self.fields
             .retain(|_, part| part.as_object().is_none_or(|part| !part.is_empty()));
-        let (spec, stored) = (Json::from_value(&self.fields.into()), world.get(&self.key));
+        let spec = Json::from_value(&self.fields.into());
+        let stored = world.get(&self.key);
         let zone = create_zone(world, &self.key.name).filter(|_| appears);
         if zone.is_none() && stored.map_or(spec.is_empty(), |r| r.spec == spec) {
             return Vec::new();

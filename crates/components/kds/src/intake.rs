@@ -350,10 +350,8 @@ impl Intake {
     /// Takes out of the queue what has to wait, and puts back what may go on. Gives the record as
     /// it has to be now.
     fn review(&mut self, world: &World, known: &Peer) -> Peer {
-        let (mut hold, mut queue) = (
-            std::mem::replace(&mut self.hold, Hold::new(self.end.direction)),
-            std::mem::take(&mut self.queue),
-        );
+        let mut hold = std::mem::replace(&mut self.hold, Hold::new(self.end.direction));
+        let mut queue = std::mem::take(&mut self.queue);
         let mut next = hold.judge(world, known, &Peer::key(self.sender()));
         let would_change = |key: &Key, item: &Option<Item>| match (world.get(key), item) {
             (Some(stored), Some(item)) => {
@@ -386,7 +384,8 @@ impl Intake {
                 item,
             );
         }
-        (self.hold, self.queue) = (hold, queue);
+        self.hold = hold;
+        self.queue = queue;
         next
     }
 
@@ -466,7 +465,8 @@ impl Intake {
     }
 
     fn write(&mut self, world: &World, item: &Item) -> Option<Op> {
-        let (key, stored) = (&item.key, world.get(&item.key));
+        let key = &item.key;
+        let stored = world.get(&item.key);
         if let Some(own) = stored.filter(|r| !self.may_replace(r, item)) {
             self.defer(item, Obstacle::NameTaken);
             let spec = self.merged(world, item)?;
@@ -541,7 +541,9 @@ impl Intake {
             stored: *self.stored_bytes.get_or_insert_with(count),
             room: self.room,
         };
-        let (queue, mut ops, mut bytes) = (std::mem::take(&mut self.queue), Vec::new(), 0);
+        let queue = std::mem::take(&mut self.queue);
+        let mut ops = Vec::new();
+        let mut bytes = 0;
         'queue: for ((_, key), item) in &queue {
             let is_deleted_mesh =
                 item.is_none() && key.kind == Kind::Mesh && self.sender().is_none();
@@ -667,7 +669,8 @@ impl Intake {
         for _ in 0..std::mem::take(&mut self.proposed.queued) {
             self.queue.pop_first();
         }
-        (self.stored_bytes, self.queued_bytes) = (Some(self.proposed.stored), Default::default());
+        self.stored_bytes = Some(self.proposed.stored);
+        self.queued_bytes = Default::default();
         self.room = self.proposed.room;
         self.position.committed();
         self.hold.committed();

@@ -227,10 +227,8 @@ impl KdsMetrics {
                 is_changed,
                 took,
             } => {
-                let (reason, result) = (
-                    if is_resync { "resync" } else { "event" },
-                    if is_changed { "changed" } else { "no_changes" },
-                );
+                let reason = if is_resync { "resync" } else { "event" };
+                let result = if is_changed { "changed" } else { "no_changes" };
                 self.generation
                     .get_or_create(&labels([
                         ("reason", reason),

@@ -43,10 +43,8 @@ impl Origin {
         changes: &ChangeSet,
         published: impl Iterator<Item = Published<'a>>,
     ) -> bool {
-        let (since, last_change) = (
-            std::mem::replace(&mut self.index, world.index()),
-            self.last_change(),
-        );
+        let since = std::mem::replace(&mut self.index, world.index());
+        let last_change = self.last_change();
         let written = changes
             .policy
             .iter()
@@ -227,10 +225,8 @@ impl Tracker {
         applying: Applying,
         has_changes: bool,
     ) -> Option<Op> {
-        let (reached, before) = (
-            self.reached.as_ref()?,
-            read(world, record).and_then(|stored| stored.last_change),
-        );
+        let reached = self.reached.as_ref()?;
+        let before = read(world, record).and_then(|stored| stored.last_change);
         let later = |mark: &Option<Mark>| {
             Some(
                 before

@@ -73,7 +73,8 @@ impl Projection {
     }
 
     fn adapt(&self, item: &Item) -> Adapted {
-        let (key, to_zone) = (&item.key, self.direction == Direction::ToZone);
+        let key = &item.key;
+        let to_zone = self.direction == Direction::ToZone;
         if !self.peer.has(Capability::Kind(key.kind)) {
             let spec = if key.kind.guards_inbounds() {
                 item.spec.parsed()

@@ -46,7 +46,8 @@ impl Catalog {
         if self.revision != Some(world.revision()) {
             self.update(world);
         }
-        let (client, meshes) = (self.known(client), &self.meshes);
+        let client = self.known(client);
+        let meshes = &self.meshes;
         let build = || {
             let all = meshes
                 .values()
@@ -78,7 +79,8 @@ impl Catalog {
     }
 
     fn update(&mut self, world: &World) {
-        let (mut before, mut has_changed) = (std::mem::take(&mut self.meshes), false);
+        let mut before = std::mem::take(&mut self.meshes);
+        let mut has_changed = false;
         for mesh in world.list(Kind::Mesh) {
             let mut targets = before.remove(mesh.name()).unwrap_or_default();
             has_changed |= targets.update(world, mesh.name());
@@ -107,7 +109,8 @@ impl MeshTargets {
             has_changed = clients != self.clients;
             self.clients = clients;
         }
-        let (mut finder, mut count) = (None, 0);
+        let mut finder = None;
+        let mut count = 0;
         for dataplane in world.list_in(Kind::Dataplane, mesh) {
             count += 1;
             let known = self.proxies.get(dataplane.name());

@@ -21,7 +21,8 @@ pub struct Assignment {
 
 impl Assignment {
     pub fn new(dataplane: &Resource, target: &Target) -> Assignment {
-        let (mesh, name) = (dataplane.mesh(), dataplane.name());
+        let mesh = dataplane.mesh();
+        let name = dataplane.name();
         let service = dataplane
             .view::<Dataplane>()
             .and_then(|view| view.identities(&dataplane.labels).pop_first());
@@ -123,10 +124,8 @@ impl List {
     }
 
     fn response<'a>(&self, assignments: impl Iterator<Item = &'a Arc<Assignment>>) -> Bytes {
-        let (version, all) = (
-            &self.version,
-            array(assignments.map(|assignment| assignment.mads.as_str())),
-        );
+        let version = &self.version;
+        let all = array(assignments.map(|assignment| assignment.mads.as_str()));
         let resources = if all == "[]" {
             String::new()
         } else {

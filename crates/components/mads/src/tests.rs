@@ -93,14 +93,12 @@ struct Client {
 
 impl Client {
     fn of(store: &Store) -> Client {
-        let (options, stop) = (
-            Options {
-                refresh_interval: Duration::ZERO,
-                default_fetch_timeout: 10 * DEADLINE,
-                waiters: 3,
-            },
-            CancellationToken::new(),
-        );
+        let options = Options {
+            refresh_interval: Duration::ZERO,
+            default_fetch_timeout: 10 * DEADLINE,
+            waiters: 3,
+        };
+        let stop = CancellationToken::new();
         Client {
             server: Arc::new(Server::new(
                 store.0.clone(),
@@ -144,7 +142,8 @@ impl Client {
     }
 
     fn poll(&self, version: &Value) -> JoinHandle<(u16, Value)> {
-        let (client, body) = (self.clone(), json!({"version_info": version}));
+        let client = self.clone();
+        let body = json!({"version_info": version});
         tokio::spawn(async move { client.fetch("", body).await })
     }
 }
@@ -370,7 +369,8 @@ async fn waiters_and_bodies_are_bounded() {
 
 #[test]
 fn changes_that_affect_no_target_keep_the_list() {
-    let (store, mut catalog) = (Store::new(), Catalog::default());
+    let store = Store::new();
+    let mut catalog = Catalog::default();
     store.mesh_with_metrics("m", &json!({}));
     store.dataplane("m", "a", "10.0.0.1");
     let before = catalog.list(&store.0.world(), "");
@@ -393,9 +393,11 @@ proptest! {
 
     #[test]
     fn an_updated_catalog_equals_a_new_one(steps in prop::collection::vec((0..10u8, 0..2usize, 0..3usize, 1..4u16, any::<bool>()), 1..40)) {
-        let (store, mut catalog) = (Store::new(), Catalog::default());
+        let store = Store::new();
+        let mut catalog = Catalog::default();
         for (action, mesh, name, n, is_asked) in steps {
-            let (mesh, name) = (["m", "n"][mesh], ["a", "b", "*"][name]);
+            let mesh = ["m", "n"][mesh];
+            let name = ["a", "b", "*"][name];
             match action {
                 0 => store.mesh_with_metrics(mesh, &json!({"port": n})),
                 1 => store.put(Kind::Mesh, "", mesh, &json!({})),
@@ -406,7 +408,8 @@ proptest! {
                 _ => store.delete(Kind::MeshMetric, mesh, name),
             }
             for client in ["", "team"].into_iter().filter(|_| is_asked) {
-                let (updated, new) = (catalog.list(&store.0.world(), client), Catalog::default().list(&store.0.world(), client));
+                let updated = catalog.list(&store.0.world(), client);
+                let new = Catalog::default().list(&store.0.world(), client);
                 prop_assert_eq!((&updated.version, updated.http_sd()), (&new.version, new.http_sd()));
             }
         }

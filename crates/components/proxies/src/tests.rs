@@ -273,7 +273,8 @@ async fn a_certificate_is_renewed_without_any_other_change() {
         (time(1), time(2))
     };
     eventually("the first certificate", LIMIT, || certificate().is_some()).await;
-    let (first, (issued, end)) = (certificate(), times());
+    let first = certificate();
+    let (issued, end) = times();
     let index = b.store.world().index();
     eventually("another one", LIMIT, || certificate() != first).await;
     assert!(
@@ -386,7 +387,8 @@ async fn the_way_of_a_change_is_reported() {
     b.mesh(rotating("1h")).await;
     let stop = CancellationToken::new();
     let reconcile = tokio::spawn(b.proxies.clone().run_reconcile(stop.clone()));
-    let (web, api) = (b.connect("web").await, b.connect("api").await);
+    let web = b.connect("web").await;
+    let api = b.connect("api").await;
     let digest =
         |session: &session::ProxySession| session.snapshots().borrow().as_ref().map(|s| s.digest());
     let settled = || {
@@ -401,7 +403,9 @@ async fn the_way_of_a_change_is_reported() {
     for session in [&web, &api] {
         session.on_synced(digest(session).unwrap());
     }
-    let (before, of_web, of_api) = (b.store.world().index(), digest(&web), digest(&api));
+    let before = b.store.world().index();
+    let of_web = digest(&web);
+    let of_api = digest(&api);
     b.apply(vec![Op::Put(Put::new(
         Key::new(Kind::Mesh, "", "default"),
         Labels::new(),
@@ -416,7 +420,8 @@ async fn the_way_of_a_change_is_reported() {
     assert!(b.proxies.sync_report(before).synced && !b.proxies.sync_report(revision).synced);
 
     let sent = |session: &session::ProxySession| {
-        let (type_url, snapshot) = (type_url::SECRET, digest(session).unwrap());
+        let type_url = type_url::SECRET;
+        let snapshot = digest(session).unwrap();
         session.on_sent(&ikada_xds::Sent {
             type_url,
             nonce: "1",
@@ -819,10 +824,8 @@ async fn a_proxy_that_died_unseen_is_found_once_others_have_been_connected_for_a
         session.closed(&client_left());
     }
     b.proxies.flush_insights().await;
-    let (mut absences, start) = (
-        crate::connect::abandoned::Absences::default(),
-        std::time::Instant::now(),
-    );
+    let mut absences = crate::connect::abandoned::Absences::default();
+    let start = std::time::Instant::now();
     let mut found =
         |rounds: u32| absences.abandoned(&b.store.world(), start + TIMEOUT * rounds, TIMEOUT);
     assert!(
@@ -903,7 +906,8 @@ async fn a_registration_that_nobody_waits_for_is_undone() {
 async fn a_stop_closes_every_subscription_and_deregisters_nobody() {
     let b = Bench::new(Duration::ZERO).await;
     b.mesh(json!({})).await;
-    let (one, _two) = (b.connect("one").await, b.connect("two").await);
+    let one = b.connect("one").await;
+    let _two = b.connect("two").await;
     let stop = CancellationToken::new();
     stop.cancel();
     b.proxies.begin_stop();
@@ -929,7 +933,8 @@ async fn a_stop_closes_every_subscription_and_deregisters_nobody() {
 async fn insights_of_a_control_plane_that_is_gone_are_closed() {
     let b = Bench::new(Duration::ZERO).await;
     b.mesh(json!({})).await;
-    let (_one, _two) = (b.connect("one").await, b.connect("two").await);
+    let _one = b.connect("one").await;
+    let _two = b.connect("two").await;
     b.proxies.flush_insights().await;
     // A crash: nothing was closed. One of the proxies comes back.
     let insights = ikada_config::Insights {

@@ -99,8 +99,9 @@ fn edit_key((revision, position): (u64, u32)) -> Vec<u8> {
 /// Returns the edits that are new or different since an earlier world, and the keys of those that
 /// were dropped.
 fn changed_edits<'a>(before: &World, world: &'a World) -> (Vec<PlacedEdit<'a>>, Vec<Vec<u8>>) {
-    let (mut earlier, mut changed, mut dropped) =
-        (placed_edits(before).peekable(), Vec::new(), Vec::new());
+    let mut earlier = placed_edits(before).peekable();
+    let mut changed = Vec::new();
+    let mut dropped = Vec::new();
     for (place, edit) in placed_edits(world) {
         dropped.extend(
             std::iter::from_fn(|| earlier.next_if(|(at, _)| *at < place))
@@ -132,7 +133,8 @@ impl Pending {
         match &mut *self.newest.lock() {
             Newest::Off => return,
             Newest::At(world, at, membership) => {
-                (*world, *at) = (position.world.clone(), last);
+                *world = position.world.clone();
+                *at = last;
                 // It seldom changes, and is not small.
                 if membership.log_id() != position.membership.log_id() {
                     *membership = position.membership.clone();
@@ -322,7 +324,8 @@ fn write<'a>(
         meta: record::encode_cache(owner, meta.meta).map_err(|e| text(&e))?,
     };
     // In parts: sled needs several times the memory of what it is given at once.
-    let (mut part, mut sent) = (WriteChunk::default(), 0);
+    let mut part = WriteChunk::default();
+    let mut sent = 0;
     for (is_status, key, resource) in resources {
         let key = resource_key(is_status, key);
         match resource {
@@ -416,13 +419,11 @@ mod tests {
     #[test]
     fn a_bloated_cache_is_written_anew() {
         let tmp = tempfile::tempdir().unwrap();
-        let (owner, dir) = (
-            Identity {
-                cluster: ClusterId([7; 16]),
-                node: 1,
-            },
-            tmp.path().join("state"),
-        );
+        let owner = Identity {
+            cluster: ClusterId([7; 16]),
+            node: 1,
+        };
+        let dir = tmp.path().join("state");
         let pending = Arc::new(Pending::for_cache());
         let mut writer = CacheWriter {
             store: None,
@@ -433,7 +434,9 @@ mod tests {
             written: None,
             bloat: 2 << 20,
         };
-        let (mut world, mut index, mut sizes) = (World::empty(), 0, vec![0]);
+        let mut world = World::empty();
+        let mut index = 0;
+        let mut sizes = vec![0];
         while sizes.len() < 20 {
             let names = (0..100).map(|n| Key::new(Kind::MeshTimeout, "m", &format!("n{n}")));
             // So many bytes that do not compress to nothing and are others each time.

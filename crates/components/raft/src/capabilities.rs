@@ -131,7 +131,8 @@ impl RaftStore {
     /// rule of eviction that they all know.
     pub(crate) fn check_readable(&self, command: &Command) -> Result<Eviction, ProposeError> {
         // The joining node is looked at first: it is in the membership before it stops being that.
-        let (joining, world) = (self.announcements.joining.lock().clone(), self.world());
+        let joining = self.announcements.joining.lock().clone();
+        let world = self.world();
         joining
             .into_iter()
             .chain([self.capabilities_in(&world)])
@@ -151,7 +152,8 @@ impl RaftStore {
     /// answer keeps its entry.
     pub async fn refresh_capabilities(&self) -> Result<(), ProposeError> {
         // The record is read before the answers arrive, so an answer never replaces a newer one.
-        let (world, members) = (self.world(), self.status().members);
+        let world = self.world();
+        let members = self.status().members;
         let others = members
             .iter()
             .map(|m| m.member.id)
@@ -291,7 +293,8 @@ impl RaftStore {
             .ok_or_else(|| io::Error::other("the store is shutting down"))?;
         let state = log.get_log_state().await?;
         let after = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
-        let (mut next, end) = (after(state.last_purged_log_id), after(state.last_log_id));
+        let mut next = after(state.last_purged_log_id);
+        let end = after(state.last_log_id);
         while next < end {
             let entries = log.limited_get_log_entries(next, end).await?;
             next = entries

@@ -93,15 +93,14 @@ pub async fn serve_connection(
     } else {
         MAX_ANONYMOUS_MESSAGE
     };
-    let (intake, routes) = (
-        Intake::new(Load::default(), max_message).with_max_depth(MESSAGE_DEPTH),
-        routes.prepare(),
-    );
+    let intake = Intake::new(Load::default(), max_message).with_max_depth(MESSAGE_DEPTH);
+    let routes = routes.prepare();
     let service = tower::service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
         if let Some(peer) = peer {
             request.extensions_mut().insert(peer);
         }
-        let (accepted, routes) = (intake.accept(request), routes.clone());
+        let accepted = intake.accept(request);
+        let routes = routes.clone();
         async move {
             match accepted {
                 Ok(request) => {

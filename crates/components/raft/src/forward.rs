@@ -434,7 +434,8 @@ impl RaftStore {
         if let Some(why) = self.in_vain() {
             return vec![Written::Unavailable(why); commands.len()];
         }
-        let (_write, time) = (self.announcements.begin_write().await, self.clock.now());
+        let _write = self.announcements.begin_write().await;
+        let time = self.clock.now();
         let mut outcomes = Vec::with_capacity(commands.len());
         let mut proposals = Vec::with_capacity(commands.len());
         for bytes in commands {
@@ -497,7 +498,8 @@ mod tests {
             Duration::from_secs(1),
         );
         let forwarder = Forwarder::new(peers, Duration::from_secs(1));
-        let (mut waiting, mut results) = (Vec::new(), Vec::new());
+        let mut waiting = Vec::new();
+        let mut results = Vec::new();
         for n in 0..3u8 {
             let (answer, result) = oneshot::channel();
             waiting.push(Waiting {

@@ -267,11 +267,9 @@ impl RaftLog {
                     .filter(|first| *first > next)
                     .unwrap_or(u64::MAX)
             };
-            let (log, range, room) = (
-                self.shared.log.clone(),
-                next..end.min(in_memory_from),
-                max_bytes.saturating_sub(size),
-            );
+            let log = self.shared.log.clone();
+            let range = next..end.min(in_memory_from);
+            let room = max_bytes.saturating_sub(size);
             let read = move || log.read(range, room);
             let found = if self.blocking {
                 tokio::task::spawn_blocking(read)
@@ -358,7 +356,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (mut records, mut promises) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut promises = Vec::new();
         {
             let mut recent = self.shared.recent.lock();
             for entry in entries {

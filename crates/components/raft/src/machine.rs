@@ -62,7 +62,8 @@ pub(crate) struct Published {
 
 impl Published {
     pub(crate) fn new(position: &Position) -> Self {
-        let (world, terms) = (ArcSwap::new(position.world.clone()), Terms::default());
+        let world = ArcSwap::new(position.world.clone());
+        let terms = Terms::default();
         position.last.iter().for_each(|last| terms.note(mark(last)));
         let (bus, first) = broadcast::channel(BUS_CAPACITY);
         let from_start = Mutex::new(Some((position.world.clone(), first)));
@@ -174,7 +175,8 @@ type Responder = ApplyResponder<TypeConfig>;
 
 impl Step {
     fn after(position: &Position) -> Self {
-        let (world, last) = (World::clone(&position.world), position.last);
+        let world = World::clone(&position.world);
+        let last = position.last;
         Step {
             world,
             last,
@@ -502,11 +504,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             return Err(io::Error::other("nothing was applied yet"));
         };
         loop {
-            let (snapshots, world, membership) = (
-                self.snapshots.clone(),
-                self.world.clone(),
-                self.membership.clone(),
-            );
+            let snapshots = self.snapshots.clone();
+            let world = self.world.clone();
+            let membership = self.membership.clone();
             let write = move || write_snapshot(&snapshots, &world, &last, &membership);
             let turn = self.snapshot_turn.clone().lock_owned().await;
             let done = if self.blocking {

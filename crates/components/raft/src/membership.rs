@@ -259,7 +259,8 @@ impl Members {
     pub(crate) fn start(raft: &RaftNode, closing: &watch::Sender<bool>) -> Members {
         let changed = watch::channel(()).0;
         tokio::spawn(change::finish_changes(raft.clone(), closing.subscribe()));
-        let (mut server, tell) = (raft.server_metrics(), changed.clone());
+        let mut server = raft.server_metrics();
+        let tell = changed.clone();
         tokio::spawn(async move {
             while server.changed().await.is_ok() {
                 tell.send_replace(());
@@ -324,10 +325,8 @@ impl RaftStore {
             Some(progress) => progress.last_ack.is_none_or(|ago| ago >= self.deadline),
             None => self.peers.is_unreachable(m.member.id),
         };
-        let (count, missing) = (
-            voters().count(),
-            Vec::from_iter(voters().filter(is_silent).map(|m| m.member.to_string())),
-        );
+        let count = voters().count();
+        let missing = Vec::from_iter(voters().filter(is_silent).map(|m| m.member.to_string()));
         let needed = format!("{} of {count} voters must reach each other", count / 2 + 1);
         ProposeError::Unavailable(if count > 0 && count - missing.len() <= count / 2 {
             format!(

@@ -178,7 +178,8 @@ impl Peer {
         rpc: AppendEntriesRequest<TypeConfig>,
         limit: Duration,
     ) -> Answer {
-        let (prev, last) = (rpc.prev_log_id, last_of(&rpc));
+        let prev = rpc.prev_log_id;
+        let last = last_of(&rpc);
         let request =
             convert::to_append(rpc, self.peers.target(self.node)).map_err(Self::malformed)?;
         // A stream that is not put back is closed.

@@ -464,7 +464,8 @@ mod tests {
     #[tokio::test]
     async fn a_directory_that_had_a_log_is_refused_without_it() {
         let tmp = tempfile::tempdir().unwrap();
-        let (whole, dir) = (tmp.path().join("whole"), tmp.path().join("dir"));
+        let whole = tmp.path().join("whole");
+        let dir = tmp.path().join("dir");
         let profile = |path: &Path| {
             let sizes = Settings {
                 segment_bytes: 1 << 10,
@@ -483,7 +484,9 @@ mod tests {
         segments.retain(|name| name.to_string_lossy().ends_with(".log"));
         segments.sort();
         assert!(segments.len() > 2);
-        let (first, middle, last) = (&segments[0], &segments[1], segments.last().unwrap());
+        let first = &segments[0];
+        let middle = &segments[1];
+        let last = segments.last().unwrap();
         // What is removed of the log, what else is, and whether the directory is of a program that
         // did not note its log.
         let all = segments.iter().collect::<Vec<_>>();
@@ -571,7 +574,8 @@ mod tests {
         assert_eq!(found(&options), (true, truth.clone()));
 
         // The cache of another cluster.
-        let (a, b) = (tmp.path().join("a"), tmp.path().join("b"));
+        let a = tmp.path().join("a");
+        let b = tmp.path().join("b");
         fill(&Options::new(&b), 0, 60).await;
         std::fs::remove_dir_all(a.join("state")).unwrap();
         std::fs::rename(b.join("state"), a.join("state")).unwrap();
@@ -592,11 +596,9 @@ mod tests {
     #[tokio::test]
     async fn a_log_that_lost_its_end_is_refused_and_left_as_it_is() {
         let tmp = tempfile::tempdir().unwrap();
-        let (whole, dir, segment) = (
-            tmp.path().join("whole"),
-            tmp.path().join("dir"),
-            "log/0000000000000000.log",
-        );
+        let whole = tmp.path().join("whole");
+        let dir = tmp.path().join("dir");
+        let segment = "log/0000000000000000.log";
         let options = |path: &Path| {
             let sizes = Settings {
                 segment_bytes: 64 << 10,

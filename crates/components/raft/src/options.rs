@@ -90,7 +90,8 @@ impl Options {
 
     /// The keys, with the source of their salts.
     pub fn keyring(&self) -> Option<Arc<Keyring>> {
-        let (keys, randomness) = (self.encryption.clone()?, self.randomness.clone());
+        let keys = self.encryption.clone()?;
+        let randomness = self.randomness.clone();
         Some(Keyring::new(keys, Arc::new(move || randomness.bytes16())))
     }
 }

@@ -73,7 +73,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn it_grows_to_a_bound_and_stays_while_answers_are_slow() {
-        let (mut patience, ms) = (Patience::default(), Duration::from_millis);
+        let mut patience = Patience::default();
+        let ms = Duration::from_millis;
         assert_eq!(patience.limit(Instant::now(), BUDGET), ms(300));
         (0..100).for_each(|_| patience.ran_out(2, ms(300)));
         let begun = Instant::now();

@@ -131,10 +131,13 @@ impl Reads {
 
     /// Asks the leader.
     async fn ask(&self) -> Round {
-        let (peers, leader, limit) = (self.peers.clone(), self.leader.clone(), self.limit);
+        let peers = self.peers.clone();
+        let leader = self.leader.clone();
+        let limit = self.limit;
         self.there
             .join(move || {
-                let (peers, leader) = (peers.clone(), *leader.borrow());
+                let peers = peers.clone();
+                let leader = *leader.borrow();
                 Box::pin(async move {
                     let Some(leader) = leader else {
                         return Err("there is no leader at the moment".to_owned());

@@ -396,7 +396,8 @@ pub(crate) struct Description {
 
 pub(crate) fn encode_archive(d: &Description, meta: SnapshotMeta) -> Result<Vec<u8>, CodecError> {
     let Identity { cluster, node } = d.identity;
-    let (at, meta) = ((meta.mark.index, meta.mark.term), meta.meta);
+    let at = (meta.mark.index, meta.mark.term);
+    let meta = meta.meta;
     let program = d.program.clone();
     codec::encode(
         ARCHIVE,

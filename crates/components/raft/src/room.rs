@@ -63,7 +63,8 @@ mod tests {
         let room = Arc::new(Room::default());
         assert!(room.take(1).is_none());
         room.set(10);
-        let (a, b) = (room.take(6).unwrap(), room.take(4).unwrap());
+        let a = room.take(6).unwrap();
+        let b = room.take(4).unwrap();
         assert!(room.take(1).is_none());
         // Written, and then dropped: its room is given back once.
         room.set(4);

@@ -22,10 +22,8 @@ pub(crate) fn config(settings: &Settings) -> Result<Config, SettingsError> {
     let derived = settings.derived();
     // A peer that does not answer is tried again soon, then less and less often, at least every two
     // leases.
-    let (first, last) = (
-        millis(settings.heartbeat),
-        millis(settings.election.1.saturating_mul(2)),
-    );
+    let first = millis(settings.heartbeat);
+    let last = millis(settings.election.1.saturating_mul(2));
     Config {
         cluster_name: "ikada".to_owned(),
         heartbeat_interval: millis(settings.heartbeat),
@@ -82,7 +80,8 @@ mod tests {
     proptest! {
         #[test]
         fn openraft_accepts_what_is_proposed(rtt in 0u64..2_000_000, part in 1u32..20, fsync in 0u64..1_000_000) {
-            let (rtt, fsync) = (Duration::from_micros(rtt), Duration::from_micros(fsync));
+            let rtt = Duration::from_micros(rtt);
+            let fsync = Duration::from_micros(fsync);
             prop_assert_eq!(config(&Settings::propose((rtt / part, rtt), fsync)).map(drop), Ok(()));
         }
     }

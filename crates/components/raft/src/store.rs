@@ -118,7 +118,8 @@ impl RaftStore {
         let opened = if options.simulated {
             open_dir(&options, &settings)?
         } else {
-            let (options, settings) = (options.clone(), settings.clone());
+            let options = options.clone();
+            let settings = settings.clone();
             tokio::task::spawn_blocking(move || open_dir(&options, &settings))
                 .await
                 .map_err(|e| OpenError::Raft(e.to_string()))??
@@ -151,7 +152,8 @@ impl RaftStore {
         let cache = match cache {
             Cache::Off => None,
             Cache::On(store) => {
-                let (keyring, pending) = (keyring.clone(), pending.clone());
+                let keyring = keyring.clone();
+                let pending = pending.clone();
                 let writer = CacheWriter {
                     store,
                     dir: state_dir,
@@ -338,8 +340,11 @@ impl RaftStore {
     fn watch_raft(&self) {
         let mut server = self.raft.server_metrics();
         let metrics = self.raft.metrics();
-        let (leads, leader, peers) = (self.leads.clone(), self.leader.clone(), self.peers.clone());
-        let (fatal, closing) = (self.fatal.clone(), self.closing.subscribe());
+        let leads = self.leads.clone();
+        let leader = self.leader.clone();
+        let peers = self.peers.clone();
+        let fatal = self.fatal.clone();
+        let closing = self.closing.subscribe();
         let mut failed = self.fatal.subscribe();
         let raft = self.raft.clone();
         tokio::spawn(async move {
@@ -404,11 +409,9 @@ impl RaftStore {
     /// Follows whether this node serves: it knows a leader and has what the leader had when it was
     /// asked.
     fn watch_readiness(self: &Arc<Self>, every: Duration) {
-        let (store, mut leader, mut closing) = (
-            Arc::downgrade(self),
-            self.leader.subscribe(),
-            self.closing.subscribe(),
-        );
+        let store = Arc::downgrade(self);
+        let mut leader = self.leader.subscribe();
+        let mut closing = self.closing.subscribe();
         tokio::spawn(async move {
             loop {
                 let known = leader.borrow_and_update().is_some();
@@ -432,7 +435,8 @@ impl RaftStore {
 
     /// Has a snapshot written when the log has grown by so many bytes. Raft itself counts entries.
     fn watch_growth(&self, due: Arc<Notify>) {
-        let (raft, mut closing) = (self.raft.clone(), self.closing.subscribe());
+        let raft = self.raft.clone();
+        let mut closing = self.closing.subscribe();
         tokio::spawn(async move {
             loop {
                 tokio::select! {
@@ -457,11 +461,9 @@ impl RaftStore {
         (entries, bytes): (u64, u64),
     ) {
         let snapshots = self.snapshots.clone();
-        let (raft, log, mut closing) = (
-            self.raft.clone(),
-            self.log.lock().clone(),
-            self.closing.subscribe(),
-        );
+        let raft = self.raft.clone();
+        let log = self.log.lock().clone();
+        let mut closing = self.closing.subscribe();
         let Some(log) = log else { return };
         tokio::spawn(async move {
             loop {
@@ -501,16 +503,12 @@ impl RaftStore {
                 .and(now.last_log_index)
                 .map(|last| (last, now.local_committed.map_or(0, |at| at.index)))
         }
-        let (raft, heard, mut closing) = (
-            self.raft.clone(),
-            self.heard.clone(),
-            self.closing.subscribe(),
-        );
-        let (standstill, mut metrics, me) = (
-            self.standstill.clone(),
-            self.raft.metrics(),
-            self.identity.node,
-        );
+        let raft = self.raft.clone();
+        let heard = self.heard.clone();
+        let mut closing = self.closing.subscribe();
+        let standstill = self.standstill.clone();
+        let mut metrics = self.raft.metrics();
+        let me = self.identity.node;
         tokio::spawn(async move {
             while let Ok(at) = raft
                 .with_raft_state(|state| state.vote_last_modified())

@@ -224,7 +224,8 @@ pub(crate) async fn measure(
             continue;
         }
         let ping = |node: u64| {
-            let (peers, recorder) = (&peers, &recorder);
+            let peers = &peers;
+            let recorder = &recorder;
             async move {
                 if let Ok(Ok(took)) =
                     tokio::time::timeout(MEASURE_LIMIT, peers.ping(node, MEASURE_LIMIT)).await

@@ -54,7 +54,8 @@ fn users<'a>(world: &'a World, secret: &'a Key) -> impl Iterator<Item = &'a Reso
 
 /// Why a user of a Secret, which works now, would not work with the new spec.
 pub(crate) fn broken_user(cx: Context<'_>, stored: &Resource, spec: &Json) -> Option<String> {
-    let (world, key) = (cx.world, &stored.key);
+    let world = cx.world;
+    let key = &stored.key;
     let backend = enabled_backend(world, &key.mesh)
         .filter(|b| b.secrets(&key.mesh).iter().any(|name| **name == *key.name));
     if backend.is_none() {
@@ -86,7 +87,8 @@ pub(crate) fn broken_user(cx: Context<'_>, stored: &Resource, spec: &Json) -> Op
     };
     // A certificate and a key in two Secrets cannot match while they are replaced one after the
     // other.
-    let (old, new) = (of_secret(stored), of_secret(after.get(key)?));
+    let old = of_secret(stored);
+    let new = of_secret(after.get(key)?);
     let is_half_of_a_pair = old == new && old[0] != old[1];
     let flaw = |world, r: &Resource| match r.kind() {
         Kind::MeshGateway => {
@@ -123,7 +125,9 @@ pub(crate) fn of_write(
     key: &Key,
     spec: &Json,
 ) -> Vec<String> {
-    let (world, mode, now) = (cx.world, cx.settings.mode, cx.now);
+    let world = cx.world;
+    let mode = cx.settings.mode;
+    let now = cx.now;
     let is_concerned = matches!(key.kind, Kind::Mesh | Kind::Secret | Kind::MeshGateway)
         || SERVICES.contains(&key.kind);
     let Some(after) = is_concerned
@@ -214,10 +218,8 @@ mod tests {
     }
 
     fn write(world: &mut World, kind: Kind, name: &str, spec: &Value) -> String {
-        let (key, spec) = (
-            Key::new(kind, if kind == Kind::Mesh { "" } else { "m" }, name),
-            Json::from_value(spec),
-        );
+        let key = Key::new(kind, if kind == Kind::Mesh { "" } else { "m" }, name);
+        let spec = Json::from_value(spec);
         let said = of_write(
             Context {
                 world,
@@ -258,7 +260,9 @@ mod tests {
 
     #[test]
     fn another_ca_under_the_same_name_is_warned_of() {
-        let (world, first, second) = (&mut World::empty(), pair(), pair());
+        let world = &mut World::empty();
+        let first = pair();
+        let second = pair();
         assert_eq!(
             mesh(
                 world,
@@ -294,7 +298,8 @@ mod tests {
 
     #[test]
     fn a_key_with_which_the_ca_cannot_issue_is_warned_of() {
-        let (world, own) = (&mut World::empty(), pair());
+        let world = &mut World::empty();
+        let own = pair();
         let backend = json!({
             "name": "ca",
             "type": "provided",
@@ -387,13 +392,11 @@ mod tests {
             json!({"networking": {"tls": sources}}),
         ];
         for (kind, spec) in SERVICES.into_iter().zip(specs) {
-            let (world, own) = (
-                &mut World::empty(),
-                ikada_pki::Ca::from_pair(&pair())
-                    .unwrap()
-                    .admin_client_certificate(NOW.system_time())
-                    .unwrap(),
-            );
+            let world = &mut World::empty();
+            let own = ikada_pki::Ca::from_pair(&pair())
+                .unwrap()
+                .admin_client_certificate(NOW.system_time())
+                .unwrap();
             write(world, Kind::Mesh, "m", &json!({}));
             assert!(
                 write(world, kind, "db", &spec).contains("clientCert: there is no Secret \"cert\"")

@@ -28,7 +28,8 @@ pub fn check_membership(name: &str, mesh: &Mesh, spec: &Value) -> Result<(), Str
             })
             .collect()
     };
-    let (requirements, restrictions) = (list("requirements"), list("restrictions"));
+    let requirements = list("requirements");
+    let restrictions = list("restrictions");
     let text = |tags: &Tags| {
         tags.iter()
             .map(|(k, v)| format!("{k}={v}"))
@@ -45,7 +46,8 @@ pub fn check_membership(name: &str, mesh: &Mesh, spec: &Value) -> Result<(), Str
             ));
         }
         if let Some(r) = restrictions.iter().find(|r| matches(r, tags)) {
-            let (has, not) = (text(tags), text(r));
+            let has = text(tags);
+            let not = text(r);
             return Err(format!(
                 "dataplane cannot be a member of mesh {name:?} because its tags {has:?} matches \
                  restricted tags {not:?} defined on the Mesh"

@@ -99,7 +99,8 @@ pub(crate) fn secret_is_unused(cx: &Context<'_>, r: &Resource, out: &mut Violati
              finish` or `abort`",
         );
     } else if let Some(backend) = secret_user(cx.world, r) {
-        let (s, m) = (r.name(), r.mesh());
+        let s = r.name();
+        let m = r.mesh();
         let reason = format!(
             "The secret {s:?} that you are trying to remove is currently in use in Mesh {m:?} in \
              mTLS backend {backend:?}. Please remove the reference from the {backend:?} backend \

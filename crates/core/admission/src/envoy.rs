@@ -60,7 +60,8 @@ pub(crate) async fn check(kind: Kind, spec: &Json) -> Result<(), AdmissionError>
     if !is_needed(kind, spec) {
         return Ok(());
     }
-    let (turn, spec) = (WRITES.acquire().await, spec.clone());
+    let turn = WRITES.acquire().await;
+    let spec = spec.clone();
     let work = move || {
         // The turn lasts as long as the work, also when the client has gone.
         let _turn = turn;

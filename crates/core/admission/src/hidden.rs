@@ -44,7 +44,8 @@ pub(crate) fn restore(spec: &mut Value, stored: Option<Value>) -> Result<(), Vec
             keys.insert((field(path), stand_in(key)), key.clone());
         });
     }
-    let (mut restored, mut unknown) = (BTreeSet::new(), Vec::new());
+    let mut restored = BTreeSet::new();
+    let mut unknown = Vec::new();
     replace(spec, &mut String::new(), &keys, &mut restored, &mut unknown);
     // The `value` of a JSON Patch operation is secret because of its `path`, which the writer may
     // have changed.
@@ -171,10 +172,8 @@ mod tests {
                 "conf": {"cert": {"inline": "Y2VydA=="}, "key": key},
             })
         };
-        let (a, b) = (
-            backend("a", json!({"inline": "a2V5LWE="})),
-            backend("b", json!({"inlineString": "key-b"})),
-        );
+        let a = backend("a", json!({"inline": "a2V5LWE="}));
+        let b = backend("b", json!({"inlineString": "key-b"}));
         let stored = json!({"backends": [a, b]});
         let read = shown(&stored);
         let text = read.to_string();

@@ -55,7 +55,8 @@ pub(crate) async fn companions(
         now,
         ..
     } = cx;
-    let (name, mesh) = (owner.name.to_string(), view(spec.value()));
+    let name = owner.name.to_string();
+    let mesh = view(spec.value());
     let mut ops = ca_secrets(world, &name, &mesh, now).await?;
     if world.get(owner).is_some() {
         // A rotation ends with mTLS: its CAs must not be accepted again with a backend of the same
@@ -104,7 +105,8 @@ pub(crate) fn check_enabled_backend(
     stored: &Resource,
     new: &Value,
 ) -> Result<(), Violation> {
-    let (old, new) = (view(stored.spec.value()), view(new));
+    let old = view(stored.spec.value());
+    let new = view(new);
     let Some((from, to)) = old
         .enabled_backend()
         .zip(new.enabled_backend())
@@ -160,7 +162,8 @@ async fn ca_secrets(
             name,
             &builtin_ca_key_secret(name, &backend.name),
         );
-        let (has_cert, has_key) = (world.get(&cert), world.get(&key));
+        let has_cert = world.get(&cert);
+        let has_key = world.get(&key);
         if has_cert.is_some() && has_key.is_some() {
             continue;
         }
@@ -499,11 +502,9 @@ mod tests {
     }
 
     async fn write(world: &World, spec: Value) -> Result<World, AdmissionError> {
-        let (key, labels, spec) = (
-            Key::new(Kind::Mesh, "", "m"),
-            Labels::new(),
-            Json::from(spec),
-        );
+        let key = Key::new(Kind::Mesh, "", "m");
+        let labels = Labels::new();
+        let spec = Json::from(spec);
         let admitted = admit(
             Context {
                 world,

@@ -81,7 +81,8 @@ impl Piece<'_> {
 
 fn modification<'s>(at: &Path, item: &'s Value, found: &mut Vec<(Path, Piece<'s>)>) {
     for (part, message) in PARTS {
-        let (change, at) = (&item[part], at.field(part));
+        let change = &item[part];
+        let at = at.field(part);
         match (
             change["operation"]
                 .as_str()

@@ -80,7 +80,8 @@ fn trials_of<'w>(
             format!("must have at most {MAX_MODULES} modules"),
         ));
     }
-    let (mut all, mut present): (Vec<(usize, Module)>, _) = (Vec::new(), Vec::new());
+    let mut all: Vec<(usize, Module)> = Vec::new();
+    let mut present = Vec::new();
     for (at, item) in conf
         .items()
         .iter()
@@ -179,10 +180,8 @@ pub(crate) fn trials(
     }
     let mut all = Vec::new();
     for (policy, conf) in users(world, key).into_iter().take(MAX_TRIALS) {
-        let (written, at) = (
-            Resource::new(key.clone(), spec.clone()),
-            format!("data (for the {} {:?})", policy.kind(), policy.name()),
-        );
+        let written = Resource::new(key.clone(), spec.clone());
+        let at = format!("data (for the {} {:?})", policy.kind(), policy.name());
         let find = |name: &str| {
             if name == &*key.name {
                 Some(&written)
@@ -310,13 +309,15 @@ pub(crate) fn of_modules(world: &World, policy: &Resource, conf: &Conf) -> Vec<S
 
 /// What the proxies that a policy selects will not do as it says.
 pub(crate) fn of_proxies(world: &World, policy: &Resource, conf: &Conf) -> Vec<String> {
-    let (mesh, is_legacy) = (policy.mesh(), policy.kind() == Kind::OPAPolicy);
+    let mesh = policy.mesh();
+    let is_legacy = policy.kind() == Kind::OPAPolicy;
     let selects = |other: &Resource, proxy: &Resource| !selection(world, proxy, other).is_empty();
-    let (mut stock, mut tcp, mut displaced, mut combinations) =
-        (Vec::new(), Vec::new(), Vec::new(), BTreeSet::new());
-    let (selectors, confs) = (legacy::Selectors::of(policy), |other: &Resource| {
-        Conf::of(other.kind(), other.spec.value())
-    });
+    let mut stock = Vec::new();
+    let mut tcp = Vec::new();
+    let mut displaced = Vec::new();
+    let mut combinations = BTreeSet::new();
+    let selectors = legacy::Selectors::of(policy);
+    let confs = |other: &Resource| Conf::of(other.kind(), other.spec.value());
     let others = world
         .list_in(Kind::MeshOPA, mesh)
         .filter(|other| other.key != policy.key && !ikada_policy::spec::is_shadow(other));

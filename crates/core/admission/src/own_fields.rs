@@ -182,7 +182,8 @@ mod tests {
 
     #[test]
     fn the_zones_that_lack_a_field_or_a_kind_are_named() {
-        let (world, (key, spec)) = (global(), permission());
+        let world = global();
+        let (key, spec) = permission();
         assert!(
             warnings(&world, &key, spec.value())
                 .concat()
@@ -199,7 +200,8 @@ mod tests {
 
     #[test]
     fn a_write_waits_for_a_member_that_cannot_read_or_adapt_it() {
-        let (world, (key, spec)) = (global(), permission());
+        let world = global();
+        let (key, spec) = permission();
         let with = |member: Capabilities| {
             refusal(
                 &world,

@@ -135,7 +135,8 @@ impl Draft<'_> {
     }
 
     pub(crate) fn set_spec(&mut self, spec: Value) {
-        (self.spec, self.encoded) = (Cow::Owned(spec), OnceLock::new());
+        self.spec = Cow::Owned(spec);
+        self.encoded = OnceLock::new();
     }
 
     /// The spec as it is stored.
@@ -149,7 +150,8 @@ impl Draft<'_> {
     }
 
     fn run(&mut self, rules: &[Rule]) -> Result<(), AdmissionError> {
-        let (origin, mut violations) = (self.request.origin, Violations::new());
+        let origin = self.request.origin;
+        let mut violations = Violations::new();
         for rule in rules {
             match *rule {
                 Rule::Collect(exempt, _) | Rule::Require(exempt, _) | Rule::Complete(exempt, _)

@@ -39,7 +39,8 @@ fn is_skipped(label: &str, skip_prefixes: &[String]) -> bool {
 fn listed(r: &Resource, is_global: bool, skip_prefixes: &[String]) -> SyncedResource {
     let mut all = Labels::clone(&r.labels);
     all.retain(|label, _| label != labels::ORIGIN && !is_skipped(label, skip_prefixes));
-    let (mut name, mut name_in_zones) = (r.name().to_owned(), r.name().to_owned());
+    let mut name = r.name().to_owned();
+    let mut name_in_zones = r.name().to_owned();
     if !keeps_name(r.kind()) {
         let shown = r
             .label(labels::DISPLAY_NAME)
@@ -144,7 +145,8 @@ pub fn operations(
         },
         &change.name,
     );
-    let (stored, mut all) = (cx.world.get(&key), change.labels);
+    let stored = cx.world.get(&key);
+    let mut all = change.labels;
     if !is_restorable(&key, &all) || stored.is_some_and(|r| !is_restorable(&key, &r.labels)) {
         return Err(RestoreError::NotSynced(key));
     }

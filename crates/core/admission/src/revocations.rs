@@ -108,14 +108,16 @@ pub(crate) fn check(key: &Key, spec: &Value) -> Result<(), Violation> {
 /// `own` is no revocation list, lacks nothing, or would become too large.
 pub fn merged(own: &Resource, other: &Json) -> Option<Json> {
     scope_of(&own.key).ok()??;
-    let (mut all, added) = (data(&own.spec.parsed()), data(&other.parsed()));
+    let mut all = data(&own.spec.parsed());
+    let added = data(&other.parsed());
     let entries = |list: &[u8]| -> BTreeSet<Vec<u8>> {
         list.split(|byte| *byte == b',' || byte.is_ascii_whitespace())
             .filter(|entry| !entry.is_empty())
             .map(<[u8]>::to_vec)
             .collect()
     };
-    let (known, before) = (entries(&all), all.len());
+    let known = entries(&all);
+    let before = all.len();
     for entry in entries(&added).difference(&known) {
         all.push(b',');
         all.extend(entry);

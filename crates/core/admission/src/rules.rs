@@ -68,7 +68,9 @@ fn written_names<'d>(draft: &'d Draft<'_>) -> (&'d str, &'d str) {
 /// The body matches its path, and a zone can prefix the name with its own. Kuma lists the
 /// violations in this order.
 pub(crate) fn path_and_name_length(draft: &Draft<'_>, out: &mut Violations) {
-    let (key, settings, (mesh, name)) = (draft.key, draft.cx.settings, written_names(draft));
+    let key = draft.key;
+    let settings = draft.cx.settings;
+    let (mesh, name) = written_names(draft);
     if *name != *key.name {
         out.add("name", "name from the URL has to be the same as in body");
     }
@@ -151,7 +153,8 @@ pub(crate) fn decode_copy(draft: &mut Draft<'_>) -> Outcome {
 }
 
 pub(crate) fn compute_labels(draft: &mut Draft<'_>) -> Outcome {
-    let (settings, key) = (draft.cx.settings, draft.key);
+    let settings = draft.cx.settings;
+    let key = draft.key;
     labels::compute(
         settings.mode,
         &settings.zone,
@@ -212,9 +215,8 @@ pub(crate) fn fill_defaults(draft: &mut Draft<'_>) -> Outcome {
 
 /// Older resources, and those that control planes generate, have `_` and capitals in their names.
 pub(crate) fn lenient_names(draft: &Draft<'_>, out: &mut Violations) {
-    let (key, is_plain) = (draft.key, |b: u8| {
-        b.is_ascii_alphanumeric() || b"-_.:".contains(&b)
-    });
+    let key = draft.key;
+    let is_plain = |b: u8| b.is_ascii_alphanumeric() || b"-_.:".contains(&b);
     if key.name.len() > ident::MAX_LEN
         || !key.name.bytes().all(is_plain)
         || key.name.bytes().all(|b| b == b'.')
@@ -308,7 +310,8 @@ fn mesh_of_dataplane<'a>(draft: &Draft<'a>) -> Option<&'a Mesh> {
 }
 
 pub(crate) fn complete_dataplane(draft: &mut Draft<'_>) -> Outcome {
-    let (settings, is_new) = (draft.cx.settings, draft.current.is_none());
+    let settings = draft.cx.settings;
+    let is_new = draft.current.is_none();
     if let Some(mesh) = mesh_of_dataplane(draft)
         .filter(|_| settings.complete_dataplanes && matches!(settings.mode, Mode::Zone { .. }))
     {

@@ -90,7 +90,8 @@ fn no_other_crate_calls_a_single_rule() {
         ),
         ["labels::validate", "trial::check"]
     );
-    let (mut own, mut foreign) = (Vec::new(), Vec::new());
+    let mut own = Vec::new();
+    let mut foreign = Vec::new();
     for dir in ikada_testkit::crate_folders() {
         if !OWNERS.iter().any(|owner| dir.ends_with(owner)) {
             scan(
@@ -142,10 +143,8 @@ fn only_a_kds_peer_may_write_what_a_member_cannot_read() {
         .into_iter()
         .collect();
     let allowed = json!({"spiffeID": {"type": "Prefix", "value": "spiffe://m"}, "method": "GET"});
-    let (key, spec) = (
-        Key::new(Kind::MeshTrafficPermission, "m", "p"),
-        Json::from(json!({"rules": [{"default": {"allow": [allowed]}}]})),
-    );
+    let key = Key::new(Kind::MeshTrafficPermission, "m", "p");
+    let spec = Json::from(json!({"rules": [{"default": {"allow": [allowed]}}]}));
     let error = |origin| {
         admit_blocking(
             Context {
@@ -178,7 +177,8 @@ fn a_secret_that_works_is_not_replaced_by_one_that_breaks_its_user() {
         )
         .unwrap()
     };
-    let (old, new) = (pair(), pair());
+    let old = pair();
+    let new = pair();
     let secret = |name: &str, text: &str| {
         (
             Key::new(Kind::Secret, "m", name),

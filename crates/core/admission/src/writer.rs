@@ -32,10 +32,8 @@ fn other_writer(draft: &Draft<'_>, stored: &Resource) -> Option<&'static str> {
 }
 
 pub(crate) fn one_writer(draft: &Draft<'_>) -> Result<(), AdmissionError> {
-    let (label, has_label) = (
-        Path::of("labels").key(labels::KUBERNETES_UID),
-        draft.labels.contains_key(labels::KUBERNETES_UID),
-    );
+    let label = Path::of("labels").key(labels::KUBERNETES_UID);
+    let has_label = draft.labels.contains_key(labels::KUBERNETES_UID);
     let violation = match (draft.request.origin, draft.current) {
         (Origin::Kubernetes, _) if !has_label => {
             Some(Violation::new(label.as_str(), "must be defined"))

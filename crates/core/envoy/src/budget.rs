@@ -86,7 +86,8 @@ pub(crate) fn within<T>(
 /// The largest policies of a kind that apply to the proxy. Merged confs do not tell which policy a
 /// part came from, so size decides.
 fn largest(context: &ProxyContext<'_>, kind: Kind) -> Vec<String> {
-    let (world, proxy) = (context.world, context.dataplane);
+    let world = context.world;
+    let proxy = context.dataplane;
     let mut all: Vec<&Resource> = if proxy.kind() == Kind::Dataplane {
         let applies = |policy: &&Resource| {
             !kind.is_target_ref_policy() || !selection(world, proxy, policy).is_empty()

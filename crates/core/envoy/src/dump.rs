@@ -30,10 +30,8 @@ const MAX_STRING: usize = 1 << 20;
 /// The dump is not JSON, or the result would be much larger than the dump.
 pub fn redact(dump: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
     let limit = dump.len() + dump.len() / 4 + 4096;
-    let (mut out, mut reader) = (
-        Vec::with_capacity(limit),
-        serde_json::Deserializer::from_slice(dump),
-    );
+    let mut out = Vec::with_capacity(limit);
+    let mut reader = serde_json::Deserializer::from_slice(dump);
     Copier {
         out: &mut out,
         limit,
@@ -133,7 +131,9 @@ impl<'de> Visitor<'de> for Copier<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<bool, A::Error> {
-        let (position, mut is_credential, mut value) = (self.position, false, None);
+        let position = self.position;
+        let mut is_credential = false;
+        let mut value = None;
         self.out.push(b'{');
         while let Some(name) = fields.next_key::<String>()? {
             self.write::<A::Error>(&name)?;

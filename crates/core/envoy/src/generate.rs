@@ -104,7 +104,9 @@ pub fn generate_traced(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
         Ok(proxy) => proxy,
         Err(e) => return failed(e),
     };
-    let (mut protocols, mut assigned, mut first_use) = (None, None, None);
+    let mut protocols = None;
+    let mut assigned = None;
+    let mut first_use = None;
     let resources = budget::within(context, || {
         sidecar::generate(&proxy, &mut protocols, &mut assigned, &mut first_use)
             .inspect(|all| budget::deliver(all))

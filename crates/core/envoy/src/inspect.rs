@@ -58,13 +58,13 @@ fn diff(path: &str, before: &Value, after: &Value, out: &mut Vec<Value>) {
 }
 
 fn diff_lists(path: &str, a: &[Value], b: &[Value], out: &mut Vec<Value>) {
-    let (mut i, mut j, mut index) = (0, 0, 0);
+    let mut i = 0;
+    let mut j = 0;
+    let mut index = 0;
     // The ends close the last gap.
     for (next_i, next_j) in common(a, b).into_iter().chain([(a.len(), b.len())]) {
-        let (gap_a, gap_b) = (
-            a.get(i..next_i).unwrap_or_default(),
-            b.get(j..next_j).unwrap_or_default(),
-        );
+        let gap_a = a.get(i..next_i).unwrap_or_default();
+        let gap_b = b.get(j..next_j).unwrap_or_default();
         let pairs = gap_a
             .iter()
             .zip(gap_b)
@@ -82,7 +82,8 @@ fn diff_lists(path: &str, a: &[Value], b: &[Value], out: &mut Vec<Value>) {
             .rev()
             .for_each(|w| add(&at, w, out));
         index += gap_b.len() - pairs + 1;
-        (i, j) = (next_i + 1, next_j + 1);
+        i = next_i + 1;
+        j = next_j + 1;
     }
 }
 
@@ -114,11 +115,14 @@ fn common(a: &[Value], b: &[Value]) -> Vec<(usize, usize)> {
             };
         }
     }
-    let (mut i, mut j, mut out) = (0, 0, Vec::new());
+    let mut i = 0;
+    let mut j = 0;
+    let mut out = Vec::new();
     while i < a.len() && j < b.len() {
         if a[i] == b[j] {
             out.push((i, j));
-            (i, j) = (i + 1, j + 1);
+            i = i + 1;
+            j = j + 1;
         } else if longest[(i + 1) * width + j] >= longest[i * width + j + 1] {
             i += 1;
         } else {

@@ -136,13 +136,11 @@ pub fn sections(
 ) -> Result<Option<Vec<Section>>, GenerateError> {
     with_view(context, memo, |proxy| {
         let matched = matched(proxy);
-        let (ports, sections) = (
-            list(proxy, &matched)?,
-            Sections {
-                proxy,
-                matched: &matched,
-            },
-        );
+        let ports = list(proxy, &matched)?;
+        let sections = Sections {
+            proxy,
+            matched: &matched,
+        };
         Ok(match port {
             Some(name) => ports
                 .all
@@ -159,16 +157,15 @@ fn matched(proxy: &ProxyView<'_>) -> Matched {
 }
 
 fn list(proxy: &ProxyView<'_>, matched: &Matched) -> Result<Ports, GenerateError> {
-    let (networking, mut all) = (&proxy.dataplane.networking, Vec::new());
+    let networking = &proxy.dataplane.networking;
+    let mut all = Vec::new();
     for found in inbounds(proxy)? {
         let address = InboundKey {
             address: networking.inbound_address(found.inbound).to_owned(),
             port: found.inbound.port,
         };
-        let (service, tags) = (
-            found.inbound.service().unwrap_or_default().to_owned(),
-            found.inbound.tags.clone(),
-        );
+        let service = found.inbound.service().unwrap_or_default().to_owned();
+        let tags = found.inbound.tags.clone();
         all.push(Port {
             service,
             tags,

@@ -109,7 +109,8 @@ impl<'a> Finder<'a> {
     }
 
     fn find(&mut self, resource: &Resource) -> Option<BTreeMap<String, Target>> {
-        let (world, index) = (self.world, &self.index);
+        let world = self.world;
+        let index = &self.index;
         let proxy = Proxy::new(world, resource)?;
         let classes = index
             .selections(world, &proxy)

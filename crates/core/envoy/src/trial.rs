@@ -73,13 +73,11 @@ pub fn check(kind: Kind, spec: &Value) -> Result<(), Limit> {
     let Some(dataplane) = world.find(Kind::Dataplane, NAME, NAME) else {
         return Ok(());
     };
-    let (metadata, settings) = (
-        ProxyMetadata::default(),
-        Settings {
-            budget: Limits::POLICY,
-            ..Settings::default()
-        },
-    );
+    let metadata = ProxyMetadata::default();
+    let settings = Settings {
+        budget: Limits::POLICY,
+        ..Settings::default()
+    };
     let context = ProxyContext {
         world: &world,
         dataplane,

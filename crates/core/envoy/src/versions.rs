@@ -89,7 +89,8 @@ pub fn version_warnings(context: &ProxyContext<'_>, memo: &Memo) -> Vec<String> 
                 .flat_map(|list| items(&spec[list]))
                 .any(is_used)
             {
-                let (kind, name) = (policy.kind(), policy.name());
+                let kind = policy.kind();
+                let name = policy.name();
                 warnings.push(format!(
                     "{kind} {name:?} needs Envoy 1.{since} or newer, and this proxy runs \
                      1.{minor}: {consequence}"

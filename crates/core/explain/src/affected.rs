@@ -33,7 +33,9 @@ fn parts(
     impact: &Impact,
     directory: &Directory,
 ) -> Parts {
-    let (mut inbounds, mut clusters, mut listeners) = (false, BTreeSet::new(), Vec::new());
+    let mut inbounds = false;
+    let mut clusters = BTreeSet::new();
+    let mut listeners = Vec::new();
     for change in proxy.changes.iter().map(|index| &impact.changes[*index]) {
         match change.kind.as_str() {
             _ if ["inbound:", "self_inbound", "localhost:"]
@@ -111,16 +113,12 @@ impl Explainer {
             .filter(|proxy| proxy.id.mesh == mesh)
             .map(|proxy| ((proxy.zone.as_str(), proxy.id.name.as_str()), proxy))
             .collect();
-        let (mut zones, mut groups, deadline) = (
-            HashMap::new(),
-            HashMap::new(),
-            Instant::now() + self.time_limit,
-        );
+        let mut zones = HashMap::new();
+        let mut groups = HashMap::new();
+        let deadline = Instant::now() + self.time_limit;
         for (index, stored) in directory.proxies.iter().enumerate() {
-            let (zone, key) = (
-                self.zone_of(&stored.resource),
-                self.key_in_zone(&stored.resource),
-            );
+            let zone = self.zone_of(&stored.resource);
+            let key = self.key_in_zone(&stored.resource);
             let Some(proxy) = changed.get(&(zone, &*key.name)).copied() else {
                 continue;
             };

@@ -113,10 +113,8 @@ impl Names<'_> {
                 ..all
             },
         };
-        let (kind, note) = (
-            section.kind.name().to_owned(),
-            section.note.map(str::to_owned),
-        );
+        let kind = section.kind.name().to_owned();
+        let note = section.note.map(str::to_owned);
         EffectiveSection {
             kind,
             when,
@@ -183,12 +181,10 @@ impl Explainer {
 
     /// Lists the inbounds and outbounds of a Dataplane, with the names that Envoy has for them.
     pub fn ports(&self, world: &World, proxy: &Resource) -> Result<ProxyPorts, EffectiveError> {
-        let ((zone, proxy), names) = (
-            self.locate(world, proxy)?,
-            Names {
-                global: self.is_global.then_some(world),
-            },
-        );
+        let (zone, proxy) = self.locate(world, proxy)?;
+        let names = Names {
+            global: self.is_global.then_some(world),
+        };
         let found = zone.with_context(&proxy, ports::ports)?;
         let generated = zone.generate(&proxy);
         let configuration = Configuration::new(generated.as_deref().unwrap_or_default());
@@ -211,12 +207,10 @@ impl Explainer {
         proxy: &Resource,
         port: Option<&str>,
     ) -> Result<EffectiveConfig, EffectiveError> {
-        let ((zone, proxy), names) = (
-            self.locate(world, proxy)?,
-            Names {
-                global: self.is_global.then_some(world),
-            },
-        );
+        let (zone, proxy) = self.locate(world, proxy)?;
+        let names = Names {
+            global: self.is_global.then_some(world),
+        };
         let sections_of = |port: Option<&str>| -> Result<Vec<Section>, EffectiveError> {
             let found =
                 zone.with_context(&proxy, |context, memo| ports::sections(context, memo, port))?;

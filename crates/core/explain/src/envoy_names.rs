@@ -82,7 +82,8 @@ impl<'a> Configuration<'a> {
     }
 
     pub(crate) fn of_listener(&self, name: &str) -> EnvoyNames {
-        let (listener, mut names) = (self.read(type_urls::LISTENER, name), EnvoyNames::default());
+        let listener = self.read(type_urls::LISTENER, name);
+        let mut names = EnvoyNames::default();
         if listener.is_null() {
             return names;
         }

@@ -183,7 +183,8 @@ pub(crate) fn string(matcher: &Value, text: &str) -> Holds {
     if kind == "safeRegex" {
         return regex(wanted, text);
     }
-    let (text, wanted) = (fold(text), fold(wanted.as_str()?));
+    let text = fold(text);
+    let wanted = fold(wanted.as_str()?);
     match kind.as_str() {
         "exact" => Some(text == wanted),
         "prefix" => Some(text.starts_with(&wanted)),

@@ -83,7 +83,8 @@ fn first(text: &[u8]) -> Option<(u8, usize)> {
 
 /// Decodes unreserved bytes, encodes unsafe ones, and turns backslashes into slashes.
 fn recode(path: &str) -> String {
-    let (mut out, mut rest) = (String::with_capacity(path.len()), path.as_bytes());
+    let mut out = String::with_capacity(path.len());
+    let mut rest = path.as_bytes();
     let digit = |text: &[u8]| {
         first(text)
             .filter(|(byte, _)| byte.is_ascii_hexdigit())

@@ -147,7 +147,8 @@ fn first<'a>(
     candidates: impl Iterator<Item = (Holds, Decision<'a>)>,
     otherwise: Decision<'a>,
 ) -> Decision<'a> {
-    let (mut possible, mut certain) = (Vec::new(), otherwise);
+    let mut possible = Vec::new();
+    let mut certain = otherwise;
     for (holds, decision) in candidates {
         match holds {
             Some(false) => {}

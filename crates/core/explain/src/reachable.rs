@@ -35,7 +35,9 @@ impl Explainer {
         mesh: &str,
         workloads: &[ObservedWorkload],
     ) -> Vec<ReachableProposal> {
-        let (started, mut zones, mut all) = (Instant::now(), HashMap::new(), Vec::new());
+        let started = Instant::now();
+        let mut zones = HashMap::new();
+        let mut all = Vec::new();
         for workload in workloads {
             let proposal = self.propose(
                 world,
@@ -243,7 +245,8 @@ impl Called {
 
 /// A string as protobuf encodes it. Its length keeps `web` from being found in `web-2`.
 fn encoded(text: &str) -> Vec<u8> {
-    let (mut bytes, mut length) = (Vec::new(), text.len());
+    let mut bytes = Vec::new();
+    let mut length = text.len();
     while length >= 0x80 {
         bytes.push(length as u8 | 0x80);
         length >>= 7;

@@ -164,10 +164,8 @@ pub(crate) fn describe(
 
 /// A `RegexMatchAndSubstitute`.
 fn substituted(rewrite: &Value, subject: &str) -> Option<String> {
-    let (mut replacement, mut given) = (
-        String::new(),
-        rewrite["substitution"].as_str().unwrap_or_default().chars(),
-    );
+    let mut replacement = String::new();
+    let mut given = rewrite["substitution"].as_str().unwrap_or_default().chars();
     while let Some(character) = given.next() {
         match character {
             '$' => replacement.push_str("$$"),
@@ -209,19 +207,18 @@ fn rewritten(route: &Value, action: &Value, target: &str) -> Option<String> {
 /// The request that a route sends on. `levels` are the weighted cluster, the route, its virtual
 /// host and its configuration, which change the headers in that order.
 pub(crate) fn forwarded(route: &Value, levels: [&Value; 4], request: &Request) -> Option<Request> {
-    let (action, mut sent) = (&route["route"], request.clone());
+    let action = &route["route"];
+    let mut sent = request.clone();
     for level in levels {
         items(&level["requestHeadersToRemove"])
             .filter_map(Value::as_str)
             .for_each(|name| sent.remove(name));
         for option in items(&level["requestHeadersToAdd"]) {
-            let (name, value) = (
-                option["header"]["key"].as_str()?,
-                option["header"]["value"]
-                    .as_str()
-                    .unwrap_or_default()
-                    .replace("%%", "%"),
-            );
+            let name = option["header"]["key"].as_str()?;
+            let value = option["header"]["value"]
+                .as_str()
+                .unwrap_or_default()
+                .replace("%%", "%");
             if option["appendAction"].is_null() && option["append"] != false {
                 sent.headers.push((name.to_owned(), value))
             } else {

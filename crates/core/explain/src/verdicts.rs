@@ -52,7 +52,8 @@ impl Permissions<'_> {
     }
 
     fn zone_of(&mut self, proxy: &Resource) -> Rc<Zone> {
-        let (name, started) = (self.explainer.zone_of(proxy), Instant::now());
+        let name = self.explainer.zone_of(proxy);
+        let started = Instant::now();
         let zone = self
             .zones
             .entry(name.to_owned())
@@ -63,7 +64,8 @@ impl Permissions<'_> {
 
     /// The names in a proxy's certificate. There are none without mTLS.
     pub(crate) fn identities(&mut self, proxy: &Resource) -> Rc<[String]> {
-        let (explainer, zone) = (self.explainer, self.zone_of(proxy));
+        let explainer = self.explainer;
+        let zone = self.zone_of(proxy);
         let names = || {
             zone.world
                 .get(&explainer.key_in_zone(proxy))
@@ -110,7 +112,8 @@ impl Permissions<'_> {
         server: &Resource,
         inbound: usize,
     ) -> Verdict {
-        let (explainer, server_zone) = (self.explainer, self.zone_of(server));
+        let explainer = self.explainer;
+        let server_zone = self.zone_of(server);
         let listener = self
             .listeners
             .entry((server.key.clone(), inbound))

@@ -175,11 +175,9 @@ fn copy(resource: &Resource, name: &str) -> Resource {
     )
     .with_labels(resource.labels.clone());
     copy.status = resource.status.clone();
-    (copy.creation_time, copy.modification_time, copy.version) = (
-        resource.creation_time,
-        resource.modification_time,
-        resource.version,
-    );
+    copy.creation_time = resource.creation_time;
+    copy.modification_time = resource.modification_time;
+    copy.version = resource.version;
     copy
 }
 
@@ -303,7 +301,8 @@ impl Zone {
                 .map(|mesh| (mesh.name().to_owned(), secrets.clone()))
                 .collect();
         }
-        let (world, settings) = (&self.world, &self.settings);
+        let world = &self.world;
+        let settings = &self.settings;
         work(
             &ProxyContext {
                 world,

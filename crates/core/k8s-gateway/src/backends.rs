@@ -147,12 +147,10 @@ impl<'a> Port<'a> {
 
     /// The `targetRef`s under which its clients know it.
     pub(crate) fn targets(&self, input: Input<'_>, mesh: &str) -> Vec<Value> {
-        let (mode, section) = (
-            self.mode(input, mesh),
-            self.spec["name"]
-                .as_str()
-                .map_or_else(|| self.number().to_string(), str::to_owned),
-        );
+        let mode = self.mode(input, mesh);
+        let section = self.spec["name"]
+            .as_str()
+            .map_or_else(|| self.number().to_string(), str::to_owned);
         let real = json!({
             "kind": "MeshService",
             "name": self.service.name,

@@ -138,10 +138,8 @@ pub(crate) fn mesh_gateway(gateway: &Id) -> Id {
 
 pub(crate) fn read<'a>(input: Input<'a>, classes: &Classes<'a>) -> Gateways<'a> {
     let gateway = |(id, object): (&'a Id, &'a Value)| {
-        let (spec, mesh) = (
-            &object["spec"],
-            mesh_of(object, input.objects.namespace(&id.namespace)),
-        );
+        let spec = &object["spec"];
+        let mesh = mesh_of(object, input.objects.namespace(&id.namespace));
         let class = classes.get(text(spec, "gatewayClassName"))?;
         let config = class.as_ref().map_or(&Value::Null, |config| *config);
         let read = |listener| {
@@ -191,7 +189,8 @@ impl Gateway<'_> {
     }
 
     fn generate(&self, input: Input<'_>, plan: &mut Plan) {
-        let (id, is_cross_mesh) = (self.id, self.config["crossMesh"] == true);
+        let id = self.id;
+        let is_cross_mesh = self.config["crossMesh"] == true;
         let served: Vec<&Listener<'_>> = self
             .listeners
             .iter()
@@ -213,10 +212,8 @@ impl Gateway<'_> {
                 &certificate.name,
             );
             let mut secret = generated(&copy, &certificate.source, &self.mesh);
-            (secret["type"], secret["data"]) = (
-                SECRET_TYPE.into(),
-                json!({"value": STANDARD.encode(&certificate.pem)}),
-            );
+            secret["type"] = SECRET_TYPE.into();
+            secret["data"] = json!({"value": STANDARD.encode(&certificate.pem)});
             plan.wanted.insert(copy, secret);
         }
         let listeners: Vec<Value> = served
@@ -251,10 +248,8 @@ impl Gateway<'_> {
                 .filter(|listener| test(listener))
                 .count()
         };
-        let (accepted, programmed) = (
-            count(|listener| listener.is_accepted()),
-            count(|listener| listener.is_programmed()),
-        );
+        let accepted = count(|listener| listener.is_accepted());
+        let programmed = count(|listener| listener.is_programmed());
         match &self.rejected {
             None if programmed < self.listeners.len() => conditions.add(
                 "Accepted",

@@ -80,10 +80,8 @@ impl<'a> Instance<'a> {
             }
         }
         let mesh = mesh_of(object, input.objects.namespace(&id.namespace));
-        let (tags, zone) = (
-            with(&object["spec"]["tags"], &[(TAG_SERVICE, &service_tag(id))]),
-            [(ZONE, input.zone.admission.zone.as_str())],
-        );
+        let tags = with(&object["spec"]["tags"], &[(TAG_SERVICE, &service_tag(id))]);
+        let zone = [(ZONE, input.zone.admission.zone.as_str())];
         let spec = json!({
             "networking": {"gateway": {"type": "BUILTIN", "tags": with(&json!(tags), &zone)}},
         });
@@ -132,11 +130,10 @@ impl<'a> Instance<'a> {
     }
 
     fn service(&self) -> (Id, Value) {
-        let (spec, (id, mut service)) = (&self.object["spec"], self.owned(Type::Service));
-        let (template, kind) = (
-            &spec["serviceTemplate"],
-            text_or(spec, "serviceType", "LoadBalancer"),
-        );
+        let spec = &self.object["spec"];
+        let (id, mut service) = self.owned(Type::Service);
+        let template = &spec["serviceTemplate"];
+        let kind = text_or(spec, "serviceType", "LoadBalancer");
         service["metadata"]["labels"] = json!(with(&template["metadata"]["labels"], &[]));
         service["metadata"]["annotations"] = json!(with(
             &template["metadata"]["annotations"],
@@ -171,15 +168,11 @@ impl<'a> Instance<'a> {
     }
 
     fn deployment(&self) -> (Id, Value) {
-        let (spec, (id, mut deployment), mut container) = (
-            &self.object["spec"],
-            self.owned(Type::Deployment),
-            self.container.clone(),
-        );
-        let (metadata, given) = (
-            &spec["podTemplate"]["metadata"],
-            &spec["podTemplate"]["spec"],
-        );
+        let spec = &self.object["spec"];
+        let (id, mut deployment) = self.owned(Type::Deployment);
+        let mut container = self.container.clone();
+        let metadata = &spec["podTemplate"]["metadata"];
+        let given = &spec["podTemplate"]["spec"];
         container["name"] = CONTAINER.into();
         container["volumeMounts"] = json!([{"name": "tmp", "mountPath": "/tmp"}]);
         container["securityContext"]["capabilities"]["add"] = json!(["NET_BIND_SERVICE"]);

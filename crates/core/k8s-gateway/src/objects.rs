@@ -209,7 +209,8 @@ pub struct Objects {
 impl Objects {
     /// Adds or replaces an object, and tells whether a plan could differ now.
     pub fn apply(&mut self, of: Type, object: Value) -> bool {
-        let (id, object) = (Id::of(of, &object), pruned(of, object));
+        let id = Id::of(of, &object);
+        let object = pruned(of, object);
         let is_changed = self.all.get(&id) != Some(&object);
         self.all.insert(id, object);
         is_changed

@@ -63,10 +63,8 @@ fn matcher(of: Type, given: &Value) -> Value {
     if of == Type::GrpcRoute {
         all.insert("path".to_owned(), grpc_path(&given["method"]));
     } else {
-        let (kind, path) = (
-            text_or(&given["path"], "type", "PathPrefix"),
-            text_or(&given["path"], "value", "/"),
-        );
+        let kind = text_or(&given["path"], "type", "PathPrefix");
+        let path = text_or(&given["path"], "value", "/");
         let path = if kind == "PathPrefix" {
             Some(path.trim_end_matches('/'))
                 .filter(|path| !path.is_empty())
@@ -137,10 +135,8 @@ fn for_whole_prefix(rule: &Value) -> Option<Value> {
         filter["urlRewrite"]["hostname"].is_string()
             && filter["urlRewrite"]["path"]["type"] == "ReplacePrefixMatch"
     };
-    let (at, mut exact) = (
-        list(&rule["default"], "filters").iter().position(is_both)?,
-        rule.clone(),
-    );
+    let at = list(&rule["default"], "filters").iter().position(is_both)?;
+    let mut exact = rule.clone();
     let path = &mut exact["default"]["filters"][at]["urlRewrite"]["path"];
     let replaced = Some(text(path, "replacePrefixMatch").trim_end_matches('/'))
         .filter(|path| !path.is_empty())
@@ -273,7 +269,9 @@ impl Rules {
     }
 
     fn conf(&mut self, scope: Scope<'_>, rule: &Value) -> Result<Value, String> {
-        let (mut filters, mut backends, mut has_web_sockets) = (Vec::new(), Vec::new(), false);
+        let mut filters = Vec::new();
+        let mut backends = Vec::new();
+        let mut has_web_sockets = false;
         for filter in list(rule, "filters") {
             filters.extend(self.filter(scope, filter)?);
         }
@@ -281,10 +279,8 @@ impl Rules {
             if !list(reference, "filters").is_empty() {
                 return Err("filters of a backend are not supported".to_owned());
             }
-            let (port, weight) = (
-                self.port(scope, reference),
-                reference["weight"].as_u64().unwrap_or(1),
-            );
+            let port = self.port(scope, reference);
+            let weight = reference["weight"].as_u64().unwrap_or(1);
             has_web_sockets |= port
                 .as_ref()
                 .is_some_and(|port| port.protocol() == "kubernetes.io/ws");

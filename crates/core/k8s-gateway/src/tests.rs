@@ -52,7 +52,8 @@ fn cluster() -> Vec<(Type, Value)> {
 }
 
 fn planned(objects: &Objects, stored: &[Value]) -> Plan {
-    let (zone, now) = (Zone::default(), Timestamp::from_millis(1500));
+    let zone = Zone::default();
+    let now = Timestamp::from_millis(1500);
     let world = with_objects(&zone, &World::empty(), stored);
     plan(Input {
         zone: &zone,
@@ -79,7 +80,8 @@ fn listed(all: &[(Type, Value)]) -> Objects {
 /// Carries out plans as an API server would, until no status changes. Returns the objects and the
 /// last plan.
 fn settled(all: &[(Type, Value)]) -> (Objects, Plan) {
-    let (mut objects, mut stored) = (listed(all), Vec::new());
+    let mut objects = listed(all);
+    let mut stored = Vec::new();
     for round in 0..6 {
         let plan = planned(&objects, &stored);
         if round > 2 && plan.statuses.is_empty() && plan.deleted.is_empty() {

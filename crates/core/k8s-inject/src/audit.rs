@@ -102,7 +102,8 @@ fn workload(metadata: &Value) -> Option<String> {
     let owner = list(&metadata["ownerReferences"])
         .iter()
         .find(|owner| owner["controller"] == true)?;
-    let (kind, name) = (owner["kind"].as_str()?, owner["name"].as_str()?);
+    let kind = owner["kind"].as_str()?;
+    let name = owner["name"].as_str()?;
     let hash = metadata["labels"]["pod-template-hash"]
         .as_str()
         .filter(|_| kind == "ReplicaSet");
@@ -126,7 +127,8 @@ impl RunningPod {
         {
             return None;
         }
-        let (name, sidecar) = (metadata["name"].as_str()?, find_sidecar(pod));
+        let name = metadata["name"].as_str()?;
+        let sidecar = find_sidecar(pod);
         let record = sidecar.and_then(|sidecar| {
             list(&sidecar["env"])
                 .iter()

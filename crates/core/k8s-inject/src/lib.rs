@@ -205,10 +205,8 @@ impl Injector {
             .unwrap_or("default")
             .to_owned();
         let given = Annotations(given);
-        let (patches, probing) = (
-            patches::find(&self.settings, given, &context.patches)?,
-            Probing::read(&self.settings, given)?,
-        );
+        let patches = patches::find(&self.settings, given, &context.patches)?;
+        let probing = Probing::read(&self.settings, given)?;
         let temporary = |name: &str| json!({"name": name, "emptyDir": {"sizeLimit": "10M"}});
         let mut plan = Plan {
             annotations: probing.annotations(),

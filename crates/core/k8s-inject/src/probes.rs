@@ -25,10 +25,8 @@ pub struct Probing {
 impl Probing {
     pub fn read(settings: &Settings, given: Annotations<'_>) -> Result<Probing, String> {
         let unable = |key: &'static str| move |e: String| format!("unable to set {key}: {e}");
-        let (is_virtual, is_gateway) = (
-            given.switch(VIRTUAL).map_err(unable(VIRTUAL))?,
-            given.switch(GATEWAY).map_err(unable(VIRTUAL))? == Some(true),
-        );
+        let is_virtual = given.switch(VIRTUAL).map_err(unable(VIRTUAL))?;
+        let is_gateway = given.switch(GATEWAY).map_err(unable(VIRTUAL))? == Some(true);
         let virtual_port = given
             .number(VIRTUAL_PORT)
             .map_err(unable(VIRTUAL_PORT))?

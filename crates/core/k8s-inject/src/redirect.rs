@@ -282,11 +282,10 @@ impl Injector {
         given: Annotations<'_>,
         has_inbound: bool,
     ) -> Result<Arguments, String> {
-        let (settings, sidecar) = (&self.settings, &self.settings.sidecar_container);
-        let (inbound, outbound) = (
-            sidecar.redirect_port_inbound,
-            sidecar.redirect_port_outbound,
-        );
+        let settings = &self.settings;
+        let sidecar = &self.settings.sidecar_container;
+        let inbound = sidecar.redirect_port_inbound;
+        let outbound = sidecar.redirect_port_outbound;
         let mode = given_mode(given)?.unwrap_or(family_mode(&sidecar.ip_family_mode)?);
         let probe_port = plan.probing.proxy_port;
         let mut set = |key: &str, value: &dyn ToString| {
@@ -384,7 +383,8 @@ impl Injector {
         has_inbound: bool,
         probe_port: u16,
     ) -> Result<Value, String> {
-        let (settings, sidecar) = (&self.settings, &self.settings.sidecar_container);
+        let settings = &self.settings;
+        let sidecar = &self.settings.sidecar_container;
         let base = config.clone();
         // A default is left out, and replaces what the ConfigMap has.
         let mut set = |path: &[&str], value: Value, default: Value| {
@@ -552,10 +552,8 @@ impl Injector {
             .into_iter()
             .chain(own)
         {
-            let (name, directory) = (
-                format!("transparent-proxy-{layer}"),
-                format!("/tmp/transparent-proxy/{layer}"),
-            );
+            let name = format!("transparent-proxy-{layer}");
+            let directory = format!("/tmp/transparent-proxy/{layer}");
             plan.volumes.push(json!({"name": name, kind: source}));
             arguments
                 .mounts

@@ -67,11 +67,10 @@ impl Injector {
         given: Annotations<'_>,
         probe_port: u16,
     ) -> Result<Vec<Value>, String> {
-        let (settings, dns) = (&self.settings, &self.settings.dns);
-        let (text, when) = (
-            |key| given.text(key).map(str::to_owned),
-            |is_set: bool, value: &dyn ToString| is_set.then(|| value.to_string()),
-        );
+        let settings = &self.settings;
+        let dns = &self.settings.dns;
+        let text = |key| given.text(key).map(str::to_owned);
+        let when = |is_set: bool, value: &dyn ToString| is_set.then(|| value.to_string());
         let drain_time = given
             .duration("kuma.io/sidecar-drain-time")?
             .map(|time| time.to_string());
@@ -186,7 +185,8 @@ impl Injector {
         namespace: &Value,
         probe_port: u16,
     ) -> Result<Value, String> {
-        let (sidecar, port) = (&self.settings.sidecar_container, self.probed_port(given)?);
+        let sidecar = &self.settings.sidecar_container;
+        let port = self.probed_port(given)?;
         if sidecar.image.is_empty() {
             return Err("the control plane has no image for proxies: set \
                         runtime.kubernetes.injector.sidecarContainer.image"

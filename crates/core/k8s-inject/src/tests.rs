@@ -19,8 +19,8 @@ fn settings(variables: &[(&str, &str)]) -> Result<Settings, String> {
 }
 
 fn injector(variables: &[(&str, &str)]) -> Injector {
-    let (system_namespace, control_plane_url) =
-        ("kuma-system".to_owned(), "https://cp.test:5678".to_owned());
+    let system_namespace = "kuma-system".to_owned();
+    let control_plane_url = "https://cp.test:5678".to_owned();
     Injector {
         settings: settings(variables).unwrap(),
         system_namespace,
@@ -76,11 +76,11 @@ fn sidecar_of(annotations: Value, context: &Context) -> Result<Value, String> {
 
 #[test]
 fn the_patch_gives_the_injected_pod_and_keeps_unknown_fields() {
-    let (injector, context, mut pod) = (injector(&[]), context(json!({})), pod(json!({})));
-    let (injected, patch) = (
-        injector.inject(&pod, &context).unwrap().unwrap(),
-        injector.patch(&pod, &context).unwrap().unwrap(),
-    );
+    let injector = injector(&[]);
+    let context = context(json!({}));
+    let mut pod = pod(json!({}));
+    let injected = injector.inject(&pod, &context).unwrap().unwrap();
+    let patch = injector.patch(&pod, &context).unwrap().unwrap();
     json_patch::patch(
         &mut pod,
         &serde_json::from_value::<json_patch::Patch>(patch).unwrap(),
@@ -218,13 +218,11 @@ fn what_could_not_start_or_would_bypass_the_mesh_is_rejected() {
 
 #[test]
 fn only_a_zone_proxy_that_names_its_mesh_starts_before_it() {
-    let (context, mut pod) = (
-        Context {
-            mesh_exists: false,
-            ..context(json!({}))
-        },
-        pod(json!({MESH: "edge"})),
-    );
+    let context = Context {
+        mesh_exists: false,
+        ..context(json!({}))
+    };
+    let mut pod = pod(json!({MESH: "edge"}));
     assert_eq!(
         injector(&[]).inject(&pod, &context).unwrap_err(),
         "Mesh.kuma.io \"edge\" not found"
@@ -342,14 +340,13 @@ fn with_the_cni_plugin_a_pod_stays_restricted_and_checks_its_rules() {
 
 #[test]
 fn a_sidecar_is_outdated_only_by_what_would_change_it() {
-    let (before, plain) = (injector(&[]), context(json!({})));
+    let before = injector(&[]);
+    let plain = context(json!({}));
     let running = |annotations| {
         RunningPod::of(&before.inject(&pod(annotations), &plain).unwrap().unwrap()).unwrap()
     };
-    let (usual, with_own_port) = (
-        running(json!({})),
-        running(json!({"kuma.io/application-probe-proxy-port": "9100"})),
-    );
+    let usual = running(json!({}));
+    let with_own_port = running(json!({"kuma.io/application-probe-proxy-port": "9100"}));
     let is_outdated = |injector: &Injector, pod: &RunningPod, context: &Context| {
         matches!(injector.audit(pod, context), Some(Drift::Outdated(_)))
     };

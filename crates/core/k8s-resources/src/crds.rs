@@ -62,7 +62,8 @@ fn columns(kind: Kind) -> &'static [(&'static str, &'static str)] {
 }
 
 fn definition(kind: &str, is_namespaced: bool, about: &Value, spec: Value) -> Value {
-    let (plural, text) = (plural_of(kind), json!({"type": "string"}));
+    let plural = plural_of(kind);
+    let text = json!({"type": "string"});
     let status = free_form("The state that the control plane has observed.");
     let properties = json!({
         "apiVersion": text,
@@ -103,7 +104,8 @@ fn with_mesh_field(mut definition: Value) -> Value {
 }
 
 fn of_kind(kind: Kind) -> Value {
-    let (descriptor, schema) = (kind.descriptor(), kind.json_schema());
+    let descriptor = kind.descriptor();
+    let schema = kind.json_schema();
     let given = &schema["properties"]["spec"];
     // Protobuf's JSON has several spellings of each field and value, which no structural schema can
     // describe.
@@ -231,7 +233,8 @@ pub fn all() -> Vec<Value> {
 /// than half the size.
 pub fn yaml() -> String {
     let document = |crd: Value| {
-        let (name, spec) = (&crd["metadata"]["name"], &crd["spec"]);
+        let name = &crd["metadata"]["name"];
+        let spec = &crd["spec"];
         format!(
             "---\napiVersion: apiextensions.k8s.io/v1\nkind: \
              CustomResourceDefinition\nmetadata:\n  name: {name}\nspec: {spec}\n"

@@ -126,10 +126,8 @@ fn check_mesh(kind: Kind, object: &Value) -> Result<(), Refusal> {
 /// products have a Mesh, a MeshService and kinds with the names of legacy policies.
 fn is_foreign(object: &Value) -> bool {
     let name = text(object, "kind");
-    let (is_known, is_distinctive) = (
-        custom_kinds().any(|kind| kind.name() == name),
-        !matches!(name.strip_prefix("Mesh"), None | Some("" | "Service")),
-    );
+    let is_known = custom_kinds().any(|kind| kind.name() == name);
+    let is_distinctive = !matches!(name.strip_prefix("Mesh"), None | Some("" | "Service"));
     match text(object, "apiVersion").split_once('/') {
         Some((GROUP, _)) => crds::KUBERNETES_ONLY.contains(&name),
         Some((group, _)) => {
@@ -157,13 +155,11 @@ pub fn to_rest(zone: &Zone, is_on_kubernetes: bool, object: &Value) -> Result<Fi
     check_strings(object)?;
     check_fields(kind, object)?;
     check_mesh(kind, object)?;
-    let (mut place, spec) = (
-        Place {
-            mesh: named_mesh(kind, object),
-            ..Place::of(kind, object)
-        },
-        spec_of(kind, object),
-    );
+    let mut place = Place {
+        mesh: named_mesh(kind, object),
+        ..Place::of(kind, object)
+    };
+    let spec = spec_of(kind, object);
     if secret_type(kind).is_some() && text(&spec, "data").is_empty() {
         return Err(Refusal::invalid("data.value", "cannot be empty"));
     }

@@ -53,9 +53,8 @@ pub(crate) fn role(zone: &Zone, namespace: &str, spec: &Value) -> Result<&'stati
     if namespace.is_empty() || namespace == zone.system_namespace {
         return Ok("system");
     }
-    let (to, has) = (list(spec, "to"), |field: &str| {
-        !list(spec, field).is_empty()
-    });
+    let to = list(spec, "to");
+    let has = |field: &str| !list(spec, field).is_empty();
     if has("to") && has("from") {
         return Err(Refusal::Forbidden(
             "it's not allowed to mix 'to' and 'from' arrays in the same policy".to_owned(),
@@ -95,15 +94,13 @@ pub(crate) fn complete(
     spec: &Value,
     all: &mut Labels,
 ) -> Result<(), Refusal> {
-    let (
-        Place {
-            kind,
-            mesh,
-            name,
-            namespace,
-        },
-        mode,
-    ) = (place, zone.admission.mode);
+    let Place {
+        kind,
+        mesh,
+        name,
+        namespace,
+    } = place;
+    let mode = zone.admission.mode;
     let is_local = all.get(ORIGIN).is_none_or(|origin| origin == mode.as_str());
     let has_environment = mode != Mode::Global && kind.descriptor().has(kds::PROVIDED_BY_ZONE);
     let wanted = [

@@ -70,10 +70,8 @@ impl Default for Zone {
 impl Zone {
     /// The settings in a control plane's configuration, as `GET /config` has it.
     pub fn of_config(config: &serde_json::Value) -> Zone {
-        let (zone, runtime) = (
-            &config["multizone"]["zone"],
-            &config["runtime"]["kubernetes"],
-        );
+        let zone = &config["multizone"]["zone"];
+        let runtime = &config["runtime"]["kubernetes"];
         let text = |value: &serde_json::Value| {
             value
                 .as_str()

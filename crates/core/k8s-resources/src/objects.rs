@@ -180,17 +180,13 @@ pub fn from_rest(kind: Kind, resource: Value, namespace: &str) -> Value {
         Map::new()
     };
     let mut take = |field: &str| fields.remove(field).unwrap_or_default();
-    let (name, mesh, mut all) = (
-        take("name"),
-        take("mesh"),
-        serde_json::from_value::<Labels>(take("labels")).unwrap_or_default(),
-    );
+    let name = take("name");
+    let mesh = take("mesh");
+    let mut all = serde_json::from_value::<Labels>(take("labels")).unwrap_or_default();
     fields.retain(|field, _| !META_KEYS.contains(&field.as_str()));
 
-    let (name, mesh) = (
-        name.as_str().unwrap_or_default(),
-        mesh.as_str().filter(|_| kind.is_mesh_scoped()),
-    );
+    let name = name.as_str().unwrap_or_default();
+    let mesh = mesh.as_str().filter(|_| kind.is_mesh_scoped());
     let is_own = |own: &str| {
         all.get(labels::NAMESPACE).is_some_and(|label| label == own)
             && all.get(ORIGIN).is_none_or(|origin| origin != "global")
@@ -231,7 +227,8 @@ pub fn from_rest(kind: Kind, resource: Value, namespace: &str) -> Value {
                 Kind::DataplaneInsight => json!({"status": fields}),
                 _ => json!({"spec": fields}),
             };
-            (object["apiVersion"], object["kind"]) = (API_VERSION.into(), kind.name().into());
+            object["apiVersion"] = API_VERSION.into();
+            object["kind"] = kind.name().into();
             object
         }
     };

@@ -53,7 +53,8 @@ pub(crate) fn decoded(key: &Key, spec: Value, decode: Decode) -> Result<Decoded,
 }
 
 pub(crate) fn required_kind(object: &Value) -> Result<Kind, Refusal> {
-    let (version, kind) = (text(object, "apiVersion"), text(object, "kind"));
+    let version = text(object, "apiVersion");
+    let kind = text(object, "kind");
     kind_of(object).ok_or_else(|| {
         Refusal::Malformed(format!("there is no kind {kind:.64?} in {version:.64?}"))
     })
@@ -93,7 +94,8 @@ fn wanted(
 /// # Errors
 /// It may not be written in its place, or it is not valid by itself.
 pub fn read(zone: &Zone, object: &Value) -> Result<Wanted, Refusal> {
-    let (kind, metadata) = (required_kind(object)?, &object["metadata"]);
+    let kind = required_kind(object)?;
+    let metadata = &object["metadata"];
     if scope(kind) != Scope::Cluster {
         // Without a namespace, a policy would have the role `system`.
         let namespace = Some(text(metadata, "namespace")).filter(|namespace| !namespace.is_empty());

@@ -139,10 +139,8 @@ pub(crate) fn metrics(pod: &Meta) -> Result<Value, String> {
         .collect();
     let aggregate = |name: &str| {
         let key = |field: &str| format!("{METRICS}aggregate-{name}-{field}");
-        let (enabled, port) = (
-            pod.switch(&key("enabled"))?.unwrap_or(true),
-            pod.number(&key("port"))?,
-        );
+        let enabled = pod.switch(&key("enabled"))?.unwrap_or(true);
+        let port = pod.number(&key("port"))?;
         if enabled && port.is_none() {
             return Err("port needs to be specified for metrics scraping".to_owned());
         }
@@ -159,11 +157,10 @@ pub(crate) fn metrics(pod: &Meta) -> Result<Value, String> {
         .into_iter()
         .map(aggregate)
         .collect::<Result<Vec<_>, String>>()?;
-    let (port, path) = (
-        pod.number(&format!("{METRICS}port"))?,
-        pod.annotation(&format!("{METRICS}path"))
-            .filter(|path| !path.is_empty()),
-    );
+    let port = pod.number(&format!("{METRICS}port"))?;
+    let path = pod
+        .annotation(&format!("{METRICS}path"))
+        .filter(|path| !path.is_empty());
     if port.is_none() && path.is_none() && aggregate.is_empty() {
         return Ok(Value::Null);
     }

@@ -261,10 +261,8 @@ impl Cache {
             return self.set_node(name, object);
         }
         let within = if kind == "Namespace" { name } else { within };
-        let (namespace, dirty) = (
-            self.namespaces.entry(within.clone()).or_default(),
-            &mut self.dirty,
-        );
+        let namespace = self.namespaces.entry(within.clone()).or_default();
+        let dirty = &mut self.dirty;
         let named = |name: &String| (within.clone(), name.clone());
         match kind {
             "Namespace" => {
@@ -402,7 +400,8 @@ impl Cache {
                 ))
             })
             .collect();
-        let (mut keys, mut events) = (BTreeSet::new(), Vec::new());
+        let mut keys = BTreeSet::new();
+        let mut events = Vec::new();
         if self.meshes != meshes {
             self.meshes = meshes;
             self.dirty
@@ -429,7 +428,8 @@ impl Cache {
                 .chain(outcome.keys.iter().cloned())
                 .collect::<BTreeSet<_>>()
             {
-                let (draft, place) = (drafts.remove(&key), (key, source.clone()));
+                let draft = drafts.remove(&key);
+                let place = (key, source.clone());
                 let workload = draft
                     .as_ref()
                     .and_then(|draft| workload_of(draft.as_deref()?));
@@ -580,10 +580,8 @@ impl Cache {
         namespace: &'a Namespace,
         service: &'a Service,
     ) -> services::Subject<'a> {
-        let (mesh, mut slices) = (
-            namespace.mesh_of(&service.meta),
-            Vec::from_iter(namespace.slices_of(service)),
-        );
+        let mesh = namespace.mesh_of(&service.meta);
+        let mut slices = Vec::from_iter(namespace.slices_of(service));
         slices.sort_by_key(|slice| slice.is_ipv6);
         services::Subject {
             settings: &self.settings,
@@ -650,11 +648,9 @@ impl Cache {
         pod: &Value,
         services: &[Value],
     ) -> Result<Draft, String> {
-        let (pod, services, empty) = (
-            Pod::read(pod),
-            Vec::from_iter(services.iter().map(Service::read)),
-            Namespace::default(),
-        );
+        let pod = Pod::read(pod);
+        let services = Vec::from_iter(services.iter().map(Service::read));
+        let empty = Namespace::default();
         let subject = self.pod_subject(
             self.namespaces.get(&pod.meta.namespace).unwrap_or(&empty),
             &pod,

@@ -52,7 +52,8 @@ impl Subject<'_> {
         kind: ProxyKind,
         events: &mut Vec<Event>,
     ) -> Result<Draft, String> {
-        let (pod, mut all) = (self.pod, Labels::clone(&self.pod.meta.labels));
+        let pod = self.pod;
+        let mut all = Labels::clone(&self.pod.meta.labels);
         // Identities and permissions rely on these two.
         all.retain(|key, _| key != labels::SERVICE_ACCOUNT && key != labels::WORKLOAD);
         let mut set = |key: &str, value: &str| {
@@ -165,7 +166,8 @@ impl Subject<'_> {
     }
 
     fn sidecar(&self, events: &mut Vec<Event>) -> Result<Value, String> {
-        let (pod, is_exclusive) = (self.pod, self.mode == Some(MeshServicesMode::Exclusive));
+        let pod = self.pod;
+        let is_exclusive = self.mode == Some(MeshServicesMode::Exclusive);
         let mut networking = json!({
             "address": pod.address,
             "transparentProxying": annotations::transparent_proxying(&pod.meta)?,

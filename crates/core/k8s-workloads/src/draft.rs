@@ -158,7 +158,8 @@ impl Draft {
 
     /// With the fields that the controllers have written into the stored spec.
     fn derived(&self, stored: Option<&Resource>) -> Derived<'_> {
-        let (kind, mut spec) = (self.key.kind, self.spec.parsed());
+        let kind = self.key.kind;
+        let mut spec = self.spec.parsed();
         let of_controllers: &[&str] = match kind {
             Kind::MeshService => &["state", "identities"],
             Kind::ZoneIngress => &["availableServices"],

@@ -118,7 +118,8 @@ impl Subject<'_> {
         let (number, name, state) = target(self.pod, service, port)?;
         let is_ignored = !service.matches(self.pod, &[])
             && service.matches(self.pod, &self.settings.ignored_service_selector_labels);
-        let (protocol, service_port) = (protocol_of(service, port), port.port.to_string());
+        let protocol = protocol_of(service, port);
+        let service_port = port.port.to_string();
         let legacy_name = format!(
             "{}_{}_svc_{service_port}",
             service.meta.name, service.meta.namespace
@@ -203,7 +204,8 @@ pub(crate) fn one_for_each_port(all: Vec<Inbound>) -> Vec<Inbound> {
 
 /// `networking.listeners`, from the Services that have the label of a zone proxy.
 pub(crate) fn listeners(pod: &Pod, services: &[&Service]) -> Result<Vec<Value>, String> {
-    let (mut all, mut by_port) = (Vec::new(), BTreeMap::new());
+    let mut all = Vec::new();
+    let mut by_port = BTreeMap::new();
     for service in services {
         let name = &service.meta.name;
         let kind = match service.meta.label(ZONE_PROXY_TYPE).unwrap_or_default() {

@@ -180,7 +180,8 @@ pub(crate) struct Pod {
 
 impl Pod {
     pub fn read(object: &Value) -> Pod {
-        let (spec, status) = (&object["spec"], &object["status"]);
+        let spec = &object["spec"];
+        let status = &object["status"];
         let is_unready = |name: &Value| {
             let mut all = items(&status["containerStatuses"])
                 .iter()
@@ -268,10 +269,8 @@ pub(crate) struct Service {
 
 impl Service {
     pub fn read(object: &Value) -> Service {
-        let (spec, balancer) = (
-            &object["spec"],
-            &object["status"]["loadBalancer"]["ingress"][0],
-        );
+        let spec = &object["spec"];
+        let balancer = &object["status"]["loadBalancer"]["ingress"][0];
         let port = |port: &Value| ServicePort {
             name: text(&port["name"]),
             port: number(&port["port"]),

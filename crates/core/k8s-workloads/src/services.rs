@@ -86,7 +86,8 @@ impl Subject<'_> {
     }
 
     fn is_in_mesh(&self) -> bool {
-        let (service, meta) = (self.service, &self.service.meta);
+        let service = self.service;
+        let meta = &self.service.meta;
         let first_pod = self.slices.iter().flat_map(|slice| slice.pods()).next();
         let is_gateway = meta.annotation(GATEWAY).is_some()
             || first_pod
@@ -144,7 +145,8 @@ impl Subject<'_> {
     }
 
     fn of_cluster_ip(&self) -> Draft {
-        let (service, mut wanted) = (self.service, self.service.selector.clone());
+        let service = self.service;
+        let mut wanted = self.service.selector.clone();
         wanted.insert(labels::NAMESPACE.to_owned(), service.meta.namespace.clone());
         let selector = if self.settings.inbound_tags_disabled {
             json!({"dataplaneLabels": {"matchLabels": wanted}})
@@ -207,7 +209,8 @@ impl Subject<'_> {
     }
 
     fn zone_address(&self, events: &mut Vec<Event>) -> Option<Draft> {
-        let (service, meta) = (self.service, &self.service.meta);
+        let service = self.service;
+        let meta = &self.service.meta;
         if !self.slices.iter().any(|slice| slice.has_ready_endpoint) {
             return None;
         }

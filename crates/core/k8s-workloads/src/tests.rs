@@ -132,10 +132,8 @@ fn inbounds(objects: &[Value]) -> Value {
 
 #[test]
 fn a_pod_has_inbounds_for_the_services_that_select_it_or_name_it() {
-    let (mut ignored, mut alias) = (
-        service("ignored", json!({"app": "web"}), 1),
-        service("alias", json!({"app": "web"}), 2),
-    );
+    let mut ignored = service("ignored", json!({"app": "web"}), 1);
+    let mut alias = service("alias", json!({"app": "web"}), 2);
     ignored["metadata"]["annotations"] = json!({"kuma.io/ignore": "true"});
     alias["spec"]["type"] = "ExternalName".into();
     let all = [
@@ -214,10 +212,8 @@ fn a_pod_cannot_choose_the_labels_that_the_control_plane_believes() {
 #[test]
 fn a_builtin_gateway_cannot_take_the_identity_of_another_namespace() {
     let is_converted = |service: &str, namespace: &str| {
-        let (mut gateway, tags) = (
-            pod("edge", json!({})),
-            json!({labels::TAG_SERVICE: service, labels::NAMESPACE: namespace}),
-        );
+        let mut gateway = pod("edge", json!({}));
+        let tags = json!({labels::TAG_SERVICE: service, labels::NAMESPACE: namespace});
         gateway["metadata"]["annotations"] =
             json!({"kuma.io/gateway": "builtin", "kuma.io/tags": tags.to_string()});
         wanted(&[gateway], Kind::Dataplane, "edge").is_some()
@@ -231,7 +227,8 @@ fn a_builtin_gateway_cannot_take_the_identity_of_another_namespace() {
 
 #[test]
 fn a_failure_keeps_the_stored_version_and_is_reported_once() {
-    let (world, mut web) = (world(&[("default", "Exclusive")]), pod("web", json!({})));
+    let world = world(&[("default", "Exclusive")]);
+    let mut web = pod("web", json!({}));
     web["metadata"]["annotations"]["kuma.io/envoy-admin-port"] = "many".into();
     let (mut cache, changes) = loaded([&web], &world);
     assert!(matches!(&changes.events[..], [event] if event.message.contains("envoy-admin-port")));
@@ -243,10 +240,8 @@ fn a_failure_keeps_the_stored_version_and_is_reported_once() {
 
 #[test]
 fn the_stored_version_goes_when_it_no_longer_stands_for_the_failing_pod() {
-    let (good, key) = (
-        pod("web", json!({})),
-        Key::new(Kind::Dataplane, "default", "web.kuma-system"),
-    );
+    let good = pod("web", json!({}));
+    let key = Key::new(Kind::Dataplane, "default", "web.kuma-system");
     let world = world(&[("default", "Exclusive")]).with_resource(
         wanted(std::slice::from_ref(&good), Kind::Dataplane, "web")
             .unwrap()
@@ -311,11 +306,9 @@ fn only_the_system_namespace_has_zone_proxies() {
 
 #[test]
 fn an_endpoint_slice_can_name_only_the_addresses_of_its_pods() {
-    let (world, mut db, mut headless) = (
-        world(&[("default", "Exclusive")]),
-        pod("db", json!({})),
-        service("db", json!({}), 8080),
-    );
+    let world = world(&[("default", "Exclusive")]);
+    let mut db = pod("db", json!({}));
+    let mut headless = service("db", json!({}), 8080);
     db["status"]["podIPs"] = json!([{"ip": "10.1.0.1"}, {"ip": "fd00::1"}]);
     headless["spec"]["clusterIP"] = "None".into();
     let vips = |pod: &str, addresses: Value| {
@@ -349,10 +342,8 @@ fn an_endpoint_slice_can_name_only_the_addresses_of_its_pods() {
 
 #[test]
 fn a_change_of_one_pod_names_only_its_dataplane() {
-    let (world, mut web) = (
-        world(&[("default", "Exclusive")]),
-        pod("web", json!({"app": "web"})),
-    );
+    let world = world(&[("default", "Exclusive")]);
+    let mut web = pod("web", json!({"app": "web"}));
     let (mut cache, _) = loaded(
         [
             &web,
@@ -399,10 +390,8 @@ fn a_recorded_cluster_gives_what_kuma_has_derived_from_it() {
         "cluster/Node",
         "inputs/01-namespaces",
     ];
-    let (mut settings, world) = (
-        Settings::read(Zone::default(), &Value::Null),
-        world(&[("default", "Exclusive"), ("old", "Disabled")]),
-    );
+    let mut settings = Settings::read(Zone::default(), &Value::Null);
+    let world = world(&[("default", "Exclusive"), ("old", "Disabled")]);
     settings.zone.admission.zone = "east".into();
     let mut cache = Cache::new(settings);
     for mut object in pods
@@ -426,7 +415,8 @@ fn a_recorded_cluster_gives_what_kuma_has_derived_from_it() {
             let Target::Present(ours) = cache.get(&kuma.key, &world) else {
                 panic!("{} is missing", kuma.key)
             };
-            let (mut wanted, mut spec) = (ours.wanted.unwrap(), kuma.spec.parsed());
+            let mut wanted = ours.wanted.unwrap();
+            let mut spec = kuma.spec.parsed();
             wanted.labels.retain(|key, _| !key.contains("ikada.io/"));
             assert_eq!(wanted.labels, *kuma.labels, "{}", kuma.key);
             assert_eq!(
@@ -457,7 +447,8 @@ fn a_recorded_cluster_gives_what_kuma_has_derived_from_it() {
 
 /// An object whose every choice is among few, so that objects often refer to each other.
 fn random(kind: &str, [a, b, c, d, e, f]: [usize; 6]) -> Value {
-    let (name, other) = (["a", "b", "c"][a % 3], ["a", "b", "c"][b % 3]);
+    let name = ["a", "b", "c"][a % 3];
+    let other = ["a", "b", "c"][b % 3];
     match kind {
         "Namespace" => {
             let labels = json!({
@@ -548,8 +539,10 @@ proptest! {
         steps in prop::collection::vec((0..12_usize, 0..10_u8, prop::array::uniform6(0..8_usize)), 60),
     ) {
         let worlds = [world(&[("default", "Exclusive"), ("other", "Everywhere")]), world(&[("default", "Disabled")])];
-        let (mut cache, mut current) = (Cache::new(settings()), &worlds[0]);
-        let (mut cluster, mut stored) = (BTreeMap::<(&str, String), Value>::new(), BTreeMap::new());
+        let mut cache = Cache::new(settings());
+        let mut current = &worlds[0];
+        let mut cluster = BTreeMap::<(&str, String), Value>::new();
+        let mut stored = BTreeMap::new();
         for (kind, action, choices) in steps {
             let kind = KINDS.get(kind).copied().unwrap_or(KINDS[2 + kind % 3]);
             let object = random(kind, choices);

@@ -10,11 +10,9 @@ impl Service {
         prefers_host_name: bool,
         node: Option<&'a str>,
     ) -> Option<(&'a str, u32)> {
-        let (port, ip, host) = (
-            self.ports.first()?,
-            self.balancer_ip.as_str(),
-            self.balancer_host.as_str(),
-        );
+        let port = self.ports.first()?;
+        let ip = self.balancer_ip.as_str();
+        let host = self.balancer_host.as_str();
         match self.kind.as_str() {
             "LoadBalancer" => {
                 let preferred = if prefers_host_name {
@@ -67,7 +65,8 @@ impl Subject<'_> {
     }
 
     pub(crate) fn zone_ingress(&self) -> Result<Value, String> {
-        let ((mut networking, service), meta) = (self.zone_proxy("ingress")?, &self.pod.meta);
+        let (mut networking, service) = self.zone_proxy("ingress")?;
+        let meta = &self.pod.meta;
         let advertised = match (
             meta.annotation("kuma.io/ingress-public-address"),
             meta.number("kuma.io/ingress-public-port")?,

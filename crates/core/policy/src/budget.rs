@@ -116,7 +116,8 @@ thread_local! {
 impl Meter {
     fn charge(&mut self, cost: Cost, kind: Option<(usize, usize)>) -> Option<Exceeded> {
         let peak = self.held.saturating_add(cost.peak);
-        (self.peak, self.held) = (self.peak.max(peak), self.held.saturating_add(cost.kept));
+        self.peak = self.peak.max(peak);
+        self.held = self.held.saturating_add(cost.kept);
         self.steps = self.steps.saturating_add(cost.steps);
         if let Some((kind, steps)) = kind.or_else(|| Some((self.kind? as usize, cost.steps)))
             && let Some(total) = self.steps_by_kind.get_mut(kind)

@@ -63,7 +63,8 @@ pub fn distribute<T>(items: Vec<Item<T>>, first_bytes: usize) -> Vec<Vec<T>> {
     for mut item in unplaced {
         let mut number = item.record.map_or(0, |number| number + 1);
         while let Some(rejected) = add(number, item) {
-            (item, number) = (rejected, number + 1);
+            item = rejected;
+            number = number + 1;
         }
     }
     records.into_iter().map(|(_, values)| values).collect()
@@ -80,9 +81,11 @@ pub fn write_records(
     let stored: Vec<&Arc<Resource>> = (0..)
         .map_while(|number| world.get(&key_of(number)))
         .collect();
-    let (mut unchanged, mut ops) = (Vec::new(), Vec::new());
+    let mut unchanged = Vec::new();
+    let mut ops = Vec::new();
     for number in (stored.len()..specs.len()).chain((0..stored.len()).rev()) {
-        let (key, before) = (key_of(number), stored.get(number));
+        let key = key_of(number);
+        let before = stored.get(number);
         let expect = before.map_or(Expect::Absent, |record| Expect::Version(record.version));
         match specs.get(number) {
             Some(spec) if before.is_some_and(|record| record.spec == *spec) => {

@@ -51,7 +51,8 @@ pub enum Idle {
 /// Why a targetRef policy does nothing; `None` when it does something. A shadow policy is judged as
 /// if it were in force.
 pub fn idle(world: &World, policy: &Resource) -> Option<Idle> {
-    let (kind, spec) = (policy.kind(), policy.view::<PolicySpec>()?);
+    let kind = policy.kind();
+    let spec = policy.view::<PolicySpec>()?;
     let mesh = world.mesh(policy.mesh())?.view::<Mesh>()?;
     let has = |kind| world.list_in(kind, policy.mesh()).next().is_some();
     if matches!(kind, Kind::MeshTLS | Kind::MeshTrafficPermission)
@@ -91,7 +92,9 @@ pub fn idle(world: &World, policy: &Resource) -> Option<Idle> {
     };
     let exists =
         |tag: &SubsetTag| any_tag || tag.not || tag.key != TAG_SERVICE || is_known(&tag.value);
-    let (mut seen, mut stronger, mut budget) = (HashSet::new(), BTreeSet::new(), BUDGET);
+    let mut seen = HashSet::new();
+    let mut stronger = BTreeSet::new();
+    let mut budget = BUDGET;
     let proxies = world
         .list_in(Kind::Dataplane, policy.mesh())
         .filter_map(|r| Proxy::new(world, r));
@@ -375,10 +378,8 @@ mod tests {
                 "to": spec["to"],
             })
         };
-        let (one, two) = (
-            json!({"http": {"requestTimeout": "1s"}}),
-            json!({"http": {"requestTimeout": "2s", "streamIdleTimeout": "2s"}}),
-        );
+        let one = json!({"http": {"requestTimeout": "1s"}});
+        let two = json!({"http": {"requestTimeout": "2s", "streamIdleTimeout": "2s"}});
         for (a, b, expected) in [
             (to("web", &two), to("web", &one), lost()),
             (to("web", &one), to("web", &two), None),

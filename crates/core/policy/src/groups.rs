@@ -41,7 +41,8 @@ impl Budget {
     /// Subsets of a group with this many values for each of its keys, when a look at each subset
     /// takes this much.
     fn group(&mut self, values: impl Iterator<Item = usize>, look: usize) -> Option<()> {
-        let (mut subsets, mut tags) = (1usize, 0usize);
+        let mut subsets = 1usize;
+        let mut tags = 0usize;
         for n in values {
             subsets = subsets.checked_mul(n + 1).filter(|s| *s <= MAX_SUBSETS)?;
             tags += 1;
@@ -77,7 +78,8 @@ pub(crate) struct Subset<'a> {
 }
 
 fn consistent(a: &[Tag], b: &[Tag]) -> bool {
-    let (mut a, mut b) = (a.iter().peekable(), b.iter().peekable());
+    let mut a = a.iter().peekable();
+    let mut b = b.iter().peekable();
     while let (Some(x), Some(y)) = (a.peek(), b.peek()) {
         match x.0.cmp(&y.0) {
             std::cmp::Ordering::Less => drop(a.next()),

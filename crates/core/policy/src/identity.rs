@@ -302,7 +302,9 @@ mod tests {
         let mut mtls = open.clone();
         mtls["mtls"] =
             json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});
-        let (all, a, ab) = (json!({}), json!({"a": "1"}), json!({"a": "1", "b": "2"}));
+        let all = json!({});
+        let a = json!({"a": "1"});
+        let ab = json!({"a": "1", "b": "2"});
         let three = |narrowest: bool| {
             [
                 ("x", all.clone(), true),
@@ -381,7 +383,8 @@ mod tests {
             spec["ca"] = ca.into();
             spec
         };
-        let (old, new) = (spec("/old", json!({})), spec("/new", json!({"a": "2"})));
+        let old = spec("/old", json!({}));
+        let new = spec("/new", json!({"a": "2"}));
         let w = told(
             new.clone(),
             json!({"inUse": with(old.clone(), "1\n"), "next": with(new, "2\n")}),

@@ -78,7 +78,8 @@ pub fn match_policies(world: &World, dataplane: &Resource, options: &MatchOption
 /// [`match_policies`] of a proxy that was read before. The rules are for display: a kind whose
 /// rules are too large to build or to show has its policies, a warning and no rules.
 pub fn match_proxy(world: &World, proxy: &Proxy<'_>, options: &MatchOptions) -> Matched {
-    let (mut matched, mut spent) = (Matched::default(), Vec::new());
+    let mut matched = Matched::default();
+    let mut spent = Vec::new();
     for kind in Kind::all().filter(|k| k.is_target_ref_policy()) {
         let once = Once {
             build: Build { world, options },

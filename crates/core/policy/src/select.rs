@@ -453,7 +453,8 @@ mod tests {
             json!({"networking": {"gateway": {"type": "BUILTIN", "tags": edge}}}),
             Some("east"),
         );
-        let (own, other) = (Some("east"), Some("west"));
+        let own = Some("east");
+        let other = Some("west");
         for (of_gateway, of_policy, applies) in [
             (None, None, true),
             (None, own, true),

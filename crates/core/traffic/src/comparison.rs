@@ -60,10 +60,8 @@ impl Affected {
         destination: &Destination,
         target: &Target,
     ) -> bool {
-        let (from, to) = (
-            &directory.nodes[directory.proxies[client].node],
-            &directory.nodes[target.node],
-        );
+        let from = &directory.nodes[directory.proxies[client].node];
+        let to = &directory.nodes[target.node];
         self.changes_outbound(client, destination)
             || target
                 .inbounds
@@ -133,10 +131,8 @@ fn counts(cluster: &ClusterStats) -> CallCounts {
     let counters = &cluster.counters;
     if cluster.is_http {
         // Envoy counts its own answer to a failed gRPC call in both ways.
-        let (errors, denials) = (
-            counters.server_errors.max(counters.grpc_errors),
-            counters.forbidden.max(counters.grpc_denials),
-        );
+        let errors = counters.server_errors.max(counters.grpc_errors);
+        let denials = counters.forbidden.max(counters.grpc_denials);
         return CallCounts {
             calls: counters.requests,
             errors,
@@ -153,10 +149,8 @@ fn counts(cluster: &ClusterStats) -> CallCounts {
 }
 
 fn add(sum: &mut CallCounts, more: CallCounts) {
-    let (calls, errors) = (
-        sum.calls.saturating_add(more.calls),
-        sum.errors.saturating_add(more.errors),
-    );
+    let calls = sum.calls.saturating_add(more.calls);
+    let errors = sum.errors.saturating_add(more.errors);
     *sum = CallCounts {
         calls,
         errors,
@@ -167,10 +161,8 @@ fn add(sum: &mut CallCounts, more: CallCounts) {
 /// What was counted between two readings. It is nothing if a counter has fallen, because a cluster
 /// was removed.
 fn between(earlier: CallCounts, later: CallCounts) -> Option<CallCounts> {
-    let (calls, errors) = (
-        later.calls.checked_sub(earlier.calls)?,
-        later.errors.checked_sub(earlier.errors)?,
-    );
+    let calls = later.calls.checked_sub(earlier.calls)?;
+    let errors = later.errors.checked_sub(earlier.errors)?;
     Some(CallCounts {
         calls,
         errors,
@@ -290,7 +282,8 @@ impl Comparison {
         if self.has_changed && !self.compares(client) {
             return;
         }
-        let (directory, mut totals) = (&self.directory, BTreeMap::<Edge, CallCounts>::new());
+        let directory = &self.directory;
+        let mut totals = BTreeMap::<Edge, CallCounts>::new();
         for (name, cluster) in &stats.clusters {
             let Some((destination, target)) = directory
                 .destinations(name)

@@ -166,7 +166,8 @@ fn selections<'w>(
     services: &[&'w Resource],
     proxies: &[&'w Arc<Resource>],
 ) -> Vec<Selection> {
-    let (mut postings, mut by_name) = (Postings::default(), HashMap::new());
+    let mut postings = Postings::default();
+    let mut by_name = HashMap::new();
     for (index, proxy) in proxies.iter().copied().enumerate() {
         postings.add(
             index,
@@ -178,7 +179,8 @@ fn selections<'w>(
         by_name.insert((place.zone_of(proxy), full_name(proxy)), index);
     }
     let select = |resource: &'w Resource| -> Option<Selection> {
-        let (service, zone) = (resource.view::<MeshService>()?, place.zone_of(resource));
+        let service = resource.view::<MeshService>()?;
+        let zone = place.zone_of(resource);
         let selector = &service.selector;
         let candidates = match (
             &selector.dataplane_tags,
@@ -223,7 +225,8 @@ fn selections<'w>(
 impl Directory {
     /// Reads a mesh. `own_zone` is `None` on a global.
     pub fn of(world: &World, mesh: &str, own_zone: Option<&str>) -> Directory {
-        let (mut directory, place) = (Directory::default(), Place(own_zone));
+        let mut directory = Directory::default();
+        let place = Place(own_zone);
         // A Dataplane with only zone listeners forwards the calls of others.
         let is_zone_proxy =
             |d: &Dataplane| !d.networking.listeners.is_empty() && d.networking.inbound.is_empty();
@@ -348,10 +351,8 @@ impl Directory {
             }
         }
         for (index, resource) in proxies.iter().copied().enumerate() {
-            let (zone, workload) = (
-                place.zone_of(resource),
-                resource.label(WORKLOAD).unwrap_or(resource.display_name()),
-            );
+            let zone = place.zone_of(resource);
+            let workload = resource.label(WORKLOAD).unwrap_or(resource.display_name());
             let mut inbound_nodes = Vec::new();
             for (position, inbound) in inbounds(resource).iter().enumerate() {
                 // On Kubernetes the tag also has the namespace and the port, and so is never the
@@ -527,10 +528,8 @@ impl Directory {
                 .filter(|service| selector.selects(&service.labels))
                 .map(Kri::of)
                 .collect();
-            let (node, mut members) = (
-                self.node_of_resource("multi-zone", "", resource, NodeKind::MultiZone),
-                BTreeSet::new(),
-            );
+            let node = self.node_of_resource("multi-zone", "", resource, NodeKind::MultiZone);
+            let mut members = BTreeSet::new();
             for (port, _) in ports(resource) {
                 let behind: Vec<&Target> = selected
                     .iter()
@@ -594,7 +593,8 @@ impl Directory {
             .flat_map(|kind| world.list_in(kind, mesh))
             .map(|r| &**r)
             .collect();
-        let (mut postings, mut by_name) = (Postings::default(), HashMap::<&str, Vec<usize>>::new());
+        let mut postings = Postings::default();
+        let mut by_name = HashMap::<&str, Vec<usize>>::new();
         for (index, resource) in all.iter().copied().enumerate() {
             postings.add(index, resource.labels.iter());
             by_name

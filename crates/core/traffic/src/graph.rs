@@ -111,7 +111,8 @@ impl Graph {
         max_edges: usize,
     ) -> Graph {
         let mut nodes = directory.nodes.clone();
-        let (mut online, mut measured) = (vec![0.0_f64; nodes.len()], vec![0.0_f64; nodes.len()]);
+        let mut online = vec![0.0_f64; nodes.len()];
+        let mut measured = vec![0.0_f64; nodes.len()];
         for (index, proxy) in directory.proxies.iter().enumerate() {
             for node in nodes_of(proxy) {
                 let counts = &mut nodes[node].proxies;
@@ -127,10 +128,8 @@ impl Graph {
         let mut all: BTreeMap<(usize, usize), Calls> = BTreeMap::new();
         for (index, proxy) in directory.proxies.iter().enumerate() {
             let Some(meter) = meters[index] else { continue };
-            let (scale, inbounds) = (
-                (online[proxy.node] / measured[proxy.node].max(1.0)).max(1.0),
-                inbound_clusters(proxy),
-            );
+            let scale = (online[proxy.node] / measured[proxy.node].max(1.0)).max(1.0);
+            let inbounds = inbound_clusters(proxy);
             nodes_of(proxy)
                 .into_iter()
                 .filter(|_| meter.has_rates())
@@ -189,7 +188,8 @@ impl Graph {
             .zip(&sums)
             .for_each(|(node, sum)| node.traffic = sum.traffic());
         let edge = |((from, to), calls): ((usize, usize), Calls)| {
-            let (from, to) = (nodes[from].id.clone(), nodes[to].id.clone());
+            let from = nodes[from].id.clone();
+            let to = nodes[to].id.clone();
             (
                 MapEdge {
                     from,

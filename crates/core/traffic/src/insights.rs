@@ -26,7 +26,8 @@ pub enum State {
 /// As clients work it out from a proxy's overview.
 pub fn state_of(dp: &Dataplane, insight: Option<&DataplaneInsight>) -> State {
     let online = insight.is_some_and(DataplaneInsight::is_online);
-    let (inbounds, listeners) = (&dp.networking.inbound, &dp.networking.listeners);
+    let inbounds = &dp.networking.inbound;
+    let listeners = &dp.networking.listeners;
     let ready = inbounds.iter().filter(|i| i.is_healthy()).count()
         + listeners
             .iter()

@@ -12,14 +12,17 @@ impl Quantiles {
     /// Reads the first values of `P0(interval,total) P25(interval,total) …`. They are `nan` if the
     /// interval had no request.
     pub(crate) fn parse(text: &str) -> Option<Quantiles> {
-        let (mut values, mut parts, mut least) = ([0.0; 10], text.split(' '), 0.0);
+        let mut values = [0.0; 10];
+        let mut parts = text.split(' ');
+        let mut least = 0.0;
         for (value, percent) in values.iter_mut().zip(PERCENTS) {
             let (name, numbers) = parts.next()?.strip_prefix('P')?.split_once('(')?;
             let interval = numbers.split_once(',')?.0.parse::<f32>().ok()?;
             if name.parse::<f32>().ok()? != percent || !interval.is_finite() || interval < least {
                 return None;
             }
-            (*value, least) = (interval, interval);
+            *value = interval;
+            least = interval;
         }
         Some(Quantiles(values))
     }
@@ -42,13 +45,11 @@ impl Quantiles {
 /// A quantile of all requests of several distributions, each with its number of requests.
 pub(crate) fn combined(parts: &[(f64, Quantiles)], percent: f64) -> Option<f64> {
     let total: f64 = parts.iter().map(|(weight, _)| weight).sum();
-    let (mut low, mut high) = (
-        0.0,
-        parts
-            .iter()
-            .map(|(_, quantiles)| quantiles.0[9])
-            .fold(0.0, f32::max),
-    );
+    let mut low = 0.0;
+    let mut high = parts
+        .iter()
+        .map(|(_, quantiles)| quantiles.0[9])
+        .fold(0.0, f32::max);
     for _ in 0..24 {
         let middle = low + (high - low) / 2.0;
         let within: f64 = parts

@@ -89,7 +89,9 @@ impl Meter {
                 self.intervals.pop_front();
             }
         }
-        (self.last, self.read_at, self.is_truncated) = (stats, read_at, is_truncated);
+        self.last = stats;
+        self.read_at = read_at;
+        self.is_truncated = is_truncated;
     }
 
     /// A counter that has fallen was reset, and has counted from zero since.

@@ -119,10 +119,8 @@ pub fn names(wanted: &str, target: &Value) -> impl Iterator<Item = String> {
             }
         })
         .collect();
-    let (stem, text) = (
-        plain[..plain.len().min(MAX_NAME - 9)].to_owned(),
-        format!("{wanted}{target}"),
-    );
+    let stem = plain[..plain.len().min(MAX_NAME - 9)].to_owned();
+    let text = format!("{wanted}{target}");
     let hashed = (0_u32..).map(move |attempt| {
         // This is FNV-1a, because the standard library's hash may change between releases.
         let hash = text.bytes().fold(0x811c_9dc5 ^ attempt, |hash, byte| {

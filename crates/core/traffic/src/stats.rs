@@ -140,7 +140,10 @@ impl ProxyStats {
             return Some(());
         }
         let set: fn(&mut ClusterStats, u64) = match stat {
-            "upstream_rq_completed" => |c, n| (c.counters.requests, c.is_http) = (n, true),
+            "upstream_rq_completed" => |c, n| {
+                c.counters.requests = n;
+                c.is_http = true;
+            },
             "upstream_rq_5xx" => |c, n| c.counters.server_errors = n,
             "upstream_rq_4xx" => |c, n| c.counters.client_errors = n,
             "upstream_rq_403" => |c, n| c.counters.forbidden = n,

@@ -96,10 +96,8 @@ impl Planner {
         if differs {
             wake.slots.extend(self.slots.get(&id));
         }
-        let (before, after) = (
-            Offer::of(change.before.as_ref()),
-            Offer::of(change.after.as_ref()),
-        );
+        let before = Offer::of(change.before.as_ref());
+        let after = Offer::of(change.after.as_ref());
         if before.inbounds.is_empty() && after.inbounds.is_empty() || before == after {
             if differs && scraped_at(change.before.as_ref()) != scraped_at(change.after.as_ref()) {
                 wake.add(

@@ -75,7 +75,8 @@ fn differs(before: &Resource, after: &Resource) -> bool {
 
 impl Planner {
     pub(crate) fn destination(&self, wake: &mut Wake<'_>, key: &Key) {
-        let (before, after) = (wake.before.get(key), wake.after.get(key));
+        let before = wake.before.get(key);
+        let after = wake.after.get(key);
         let changed = match (before, after) {
             (None, None) => return,
             (Some(b), Some(a)) => !Arc::ptr_eq(b, a) && differs(b, a),

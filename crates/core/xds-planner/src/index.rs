@@ -225,7 +225,9 @@ mod tests {
     #[test]
     fn facts_come_and_go() {
         let mesh: Arc<str> = "m".into();
-        let (mut index, mut one, mut two) = (Index::default(), Vec::new(), Vec::new());
+        let mut index = Index::default();
+        let mut one = Vec::new();
+        let mut two = Vec::new();
         let service = |s: &str| Fact::Read(mesh.clone(), Read::Service(s.into()));
         let labels = Fact::Read(
             mesh.clone(),

@@ -190,7 +190,8 @@ impl Planner {
             side.as_ref()
                 .and_then(|r| r.spec.value().get("services")?.as_object().cloned())
         };
-        let (before, after) = (services(&change.before), services(&change.after));
+        let before = services(&change.before);
+        let after = services(&change.after);
         let changed = different(before.as_ref(), after.as_ref());
         if changed.is_empty() {
             return;

@@ -156,7 +156,8 @@ fn changed_items<'a>(before: Side<'a>, after: Side<'a>) -> (Vec<&'a Item>, Vec<&
             .flat_map(|(_, spec)| &spec.to)
             .collect::<Vec<_>>()
     };
-    let (b, a) = (all(before), all(after));
+    let b = all(before);
+    let a = all(after);
     match (before, after) {
         (Some((bp, bs)), Some((ap, as_)))
             if bp.labels == ap.labels && bs.target_ref == as_.target_ref && b.len() == a.len() =>
@@ -215,7 +216,8 @@ impl Planner {
             wake.add(self.index.of(&Fact::Mesh(mesh.clone())));
             return;
         }
-        let (before, after) = (side(change.before.as_ref()), side(change.after.as_ref()));
+        let before = side(change.before.as_ref());
+        let after = side(change.after.as_ref());
         let reaching = self.reaching_targets(wake, key, before, after);
         for (world, side) in [(wake.before, before), (wake.after, after)] {
             self.selected(wake, world, side, reaching.as_ref());
@@ -304,10 +306,8 @@ impl Planner {
 
     /// Tags of a gateway's listeners are not among the facts.
     fn with_gateways(&self, mesh: &Arc<str>, fact: Fact) -> Cow<'_, BTreeSet<Slot>> {
-        let (tagged, gateways) = (
-            self.index.of(&fact),
-            self.index.of(&Fact::Gateway(mesh.clone())),
-        );
+        let tagged = self.index.of(&fact);
+        let gateways = self.index.of(&Fact::Gateway(mesh.clone()));
         if gateways.is_empty() {
             Cow::Borrowed(tagged)
         } else {
@@ -320,7 +320,8 @@ impl Planner {
     fn on_route(&self, wake: &mut Wake<'_>, change: &Change) {
         let mut seen: BTreeSet<&Key> = change.key().into_iter().collect();
         let mut todo: Vec<&Arc<Resource>> = change.before.iter().chain(&change.after).collect();
-        let (before, after) = (wake.before, wake.after);
+        let before = wake.before;
+        let after = wake.after;
         while let Some(route) = todo.pop() {
             let at = (route.key.mesh.clone(), route.display_name().to_owned());
             for key in self

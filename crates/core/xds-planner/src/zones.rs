@@ -42,7 +42,8 @@ fn concerns_egress(kind: Kind) -> bool {
 impl Planner {
     /// Of a change of policy state.
     pub(crate) fn zones(&self, wake: &mut Wake<'_>, key: &Key, change: &Change) {
-        let (moved, offers) = (moves_zone_proxy(change), changed_offers(change));
+        let moved = moves_zone_proxy(change);
+        let offers = changed_offers(change);
         let by_egress = || {
             wake.after
                 .mesh(&key.mesh)

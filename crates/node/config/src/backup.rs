@@ -18,7 +18,8 @@ pub struct Backup {
 impl Backup {
     /// `None` if no directory is set.
     pub(super) fn read(v: &Values) -> Result<Option<Backup>> {
-        let (interval, keep) = (v.duration("backup.interval")?, v.number("backup.keep")?);
+        let interval = v.duration("backup.interval")?;
+        let keep = v.number("backup.keep")?;
         if interval < Duration::from_secs(1) {
             bail!(
                 "backup.interval{}: must be at least 1s; to turn backups off, leave \

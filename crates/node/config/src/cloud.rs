@@ -111,10 +111,8 @@ fn issuers(v: &Values) -> Result<Vec<Arc<WorkloadIssuer>>> {
 }
 
 fn route53(v: &Values) -> Result<Route53> {
-    let (id, owner) = (
-        v.text("runtime.aws.route53.hostedZoneId"),
-        v.optional("runtime.aws.route53.owner"),
-    );
+    let id = v.text("runtime.aws.route53.hostedZoneId");
+    let owner = v.optional("runtime.aws.route53.owner");
     let hosted_zone_id = id.trim_start_matches("/hostedzone/").to_owned();
     ensure!(
         consists_of(&hosted_zone_id, ""),
@@ -212,10 +210,8 @@ mod tests {
                 && !config.cloud.aws_zone_proxies
                 && config.cloud.route53.is_some()
         );
-        let (usual, open) = (
-            load("", &[]).unwrap(),
-            load("dpServer: {authn: {dpProxy: {type: none}}}", &[]).unwrap(),
-        );
+        let usual = load("", &[]).unwrap();
+        let open = load("dpServer: {authn: {dpProxy: {type: none}}}", &[]).unwrap();
         assert!(
             !config
                 .strictest(&[&usual.shared_values()])

@@ -40,10 +40,8 @@ mod tests {
             )
             .unwrap()
         };
-        let (file, credential) = (
-            tmp.path().join("keys"),
-            tmp.path().join("ikada-encryption-keys"),
-        );
+        let file = tmp.path().join("keys");
+        let credential = tmp.path().join("ikada-encryption-keys");
         let directory = (
             "CREDENTIALS_DIRECTORY".to_owned(),
             tmp.path().display().to_string(),

@@ -113,7 +113,8 @@ impl Config {
     }
 
     fn open_api(&self) -> Option<OpenPort> {
-        let (api, access) = (&self.api, &self.access);
+        let api = &self.api;
+        let access = &self.access;
         let ports = self.reachable_api_ports();
         let anonymous = User::anonymous();
         let issues_tokens = [
@@ -178,10 +179,8 @@ mod tests {
                 && global.contains("on port 5685 zones need no token"),
             "{global}"
         );
-        let (read, none) = (
-            ("API_SERVER_AUTHN_ANONYMOUS_ACCESS", "read"),
-            ("API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none"),
-        );
+        let read = ("API_SERVER_AUTHN_ANONYMOUS_ACCESS", "read");
+        let none = ("API_SERVER_AUTHN_ANONYMOUS_ACCESS", "none");
         let plain_is_local = ("API_SERVER_HTTP_INTERFACE", "127.0.0.1");
         assert!(warning(&[plain_is_local]).contains("on port 5682 anybody can change"));
         assert!(

@@ -79,7 +79,8 @@ impl Config {
     /// # Errors
     /// The defaults cannot be loaded.
     pub fn unusual_values(&self) -> Result<SharedValues> {
-        let (usual, mut values) = (usual(self.mode == Mode::Global)?, self.shared_values());
+        let usual = usual(self.mode == Mode::Global)?;
+        let mut values = self.shared_values();
         values.retain(|key, value| usual.get(key).is_some_and(|usual| usual != value));
         Ok(values)
     }
@@ -132,7 +133,8 @@ impl Config {
         unusual: &SharedValues,
         certificates: &BTreeMap<String, String>,
     ) -> Result<BTreeMap<String, String>> {
-        let (usual, mut found) = (usual(self.mode == Mode::Global)?, BTreeMap::new());
+        let usual = usual(self.mode == Mode::Global)?;
+        let mut found = BTreeMap::new();
         for (key, own) in self.shared_values() {
             if let Some(theirs) = unusual
                 .get(&key)

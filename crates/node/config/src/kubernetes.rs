@@ -89,10 +89,8 @@ impl Kubernetes {
 
         let system_namespace = name(v, "store.kubernetes.systemNamespace")?;
         let service_name = name(v, "runtime.kubernetes.controlPlaneServiceName")?;
-        let (address_key, port) = (
-            format!("{SERVER}.address"),
-            v.number(&format!("{SERVER}.port"))?,
-        );
+        let address_key = format!("{SERVER}.address");
+        let port = v.number(&format!("{SERVER}.port"))?;
         let admission_address = match v.optional(&address_key) {
             Some(ip) => SocketAddr::new(
                 ip.parse().ok().with_context(|| {
@@ -105,10 +103,8 @@ impl Kubernetes {
             ),
             None => crate::everywhere(port),
         };
-        let (admission_url, control_plane_url) = (
-            https_url(v, &format!("{SERVER}.url"))?,
-            https_url(v, "runtime.kubernetes.controlPlaneUrl")?,
-        );
+        let admission_url = https_url(v, &format!("{SERVER}.url"))?;
+        let control_plane_url = https_url(v, "runtime.kubernetes.controlPlaneUrl")?;
         ensure!(
             admission_url.is_none() || control_plane_url.is_some(),
             "{SERVER}.url needs runtime.kubernetes.controlPlaneUrl, the URL at which Pods reach \
@@ -146,7 +142,8 @@ impl Kubernetes {
 
     /// The names by which the API server and Pods know the control plane.
     pub fn server_names(&self) -> Vec<String> {
-        let (service, namespace) = (&self.service_name, &self.system_namespace);
+        let service = &self.service_name;
+        let namespace = &self.system_namespace;
         let of_service = ["", ".svc", ".svc.cluster.local"]
             .map(|suffix| format!("{service}.{namespace}{suffix}"));
         let urls = self.admission_url.iter().chain([&self.control_plane_url]);

@@ -130,10 +130,8 @@ fn dialing(v: &mut Values) -> Result<Dialing> {
         v.warnings
             .push(format!("{ADDRESS}{}: {error}", v.origin(ADDRESS)));
     }
-    let (token, token_file) = (
-        v.optional(TOKEN_INLINE),
-        v.optional(TOKEN_PATH).map(PathBuf::from),
-    );
+    let token = v.optional(TOKEN_INLINE);
+    let token_file = v.optional(TOKEN_PATH).map(PathBuf::from);
     if token.is_some() && token_file.is_some() {
         bail!(
             "{TOKEN_INLINE}{} and {TOKEN_PATH}{}: set only one of them",
@@ -157,8 +155,10 @@ fn dialing(v: &mut Values) -> Result<Dialing> {
 impl Multizone {
     pub(super) fn read(v: &mut Values, mode: Mode) -> Result<Multizone> {
         let key = |name: &str| format!("multizone.{}.kds.{name}", mode.as_str());
-        let (size, timeout) = (key("maxMsgSize"), key("msgSendTimeout"));
-        let (max_message, send_timeout) = (v.number(&size)?, v.duration(&timeout)?);
+        let size = key("maxMsgSize");
+        let timeout = key("msgSendTimeout");
+        let max_message = v.number(&size)?;
+        let send_timeout = v.duration(&timeout)?;
         if max_message < LEAST_MESSAGE {
             bail!(
                 "{size}{}: must be at least {LEAST_MESSAGE}",

@@ -161,10 +161,8 @@ fn join(v: &Values) -> Result<Option<Join>> {
             v.origin("raft.join.addresses")
         );
     }
-    let (text, file) = (
-        v.optional("raft.join.token"),
-        v.optional("raft.join.tokenFile"),
-    );
+    let text = v.optional("raft.join.token");
+    let file = v.optional("raft.join.tokenFile");
     let token = match (text, file) {
         (None, None) if addresses.is_empty() => return Ok(None),
         _ if addresses.is_empty() => Err("a join token is given, but no address of a member \
@@ -176,7 +174,8 @@ fn join(v: &Values) -> Result<Option<Join>> {
             v.origin("raft.join.addresses")
         )),
         (Some(_), Some(_)) => {
-            let (text, file) = (v.origin("raft.join.token"), v.origin("raft.join.tokenFile"));
+            let text = v.origin("raft.join.token");
+            let file = v.origin("raft.join.tokenFile");
             Err(format!(
                 "raft.join.token{text} and raft.join.tokenFile{file}: give one of them"
             ))

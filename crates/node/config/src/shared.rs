@@ -67,7 +67,8 @@ const STRICTEST: &[(&str, Merge, Apply)] = &[
     ("apiServer.authn.tokens.enableIssuer", Merge::Off, |c, v| c.api.user_token_issuer = v == true),
     ("apiServer.authn.tokens.validator.useSecrets", Merge::Off, |c, v| c.api.token_keys.secrets = v == true),
     ("dpServer.authn.dpProxy.type", Merge::FirstOf(&["dpToken", AWS_IAM]), |c, v| {
-        (c.bootstrap.dp_token_required, c.cloud.aws_dataplanes) = (true, c.cloud.aws_dataplanes && v == AWS_IAM);
+        c.bootstrap.dp_token_required = true;
+        c.cloud.aws_dataplanes = c.cloud.aws_dataplanes && v == AWS_IAM;
         dp(c, |dp| dp.dp_auth = ProxyAuth::Token);
     }),
     ("dpServer.authn.dpProxy.dpToken.enableIssuer", Merge::Off, |c, v| {
@@ -76,7 +77,8 @@ const STRICTEST: &[(&str, Merge, Apply)] = &[
     }),
     ("dpServer.authn.dpProxy.dpToken.validator.useSecrets", Merge::Off, |c, v| dp(c, |dp| dp.token_keys.secrets = v == true)),
     ("dpServer.authn.zoneProxy.type", Merge::FirstOf(&["zoneToken", AWS_IAM]), |c, v| {
-        (c.bootstrap.zone_token_required, c.zone_proxies.require_token) = (true, true);
+        c.bootstrap.zone_token_required = true;
+        c.zone_proxies.require_token = true;
         c.cloud.aws_zone_proxies &= v == AWS_IAM;
     }),
     ("dpServer.authn.zoneProxy.zoneToken.enableIssuer", Merge::Off, |c, v| {
@@ -181,7 +183,8 @@ impl Config {
     /// This node's values of the settings that must agree, in a form in which equal meanings are
     /// equal. None of them is secret.
     pub fn shared_values(&self) -> SharedValues {
-        let (all, is_global) = (self.effective(), self.mode == Mode::Global);
+        let all = self.effective();
+        let is_global = self.mode == Mode::Global;
         let requires_token = !matches!(
             all["multizone"]["global"]["kds"]["auth"]["type"].as_str(),
             Some("" | "none")
@@ -233,7 +236,8 @@ impl Config {
 
     /// This configuration with the strictest of its own values and those of the other nodes.
     pub fn strictest(&self, others: &[&SharedValues]) -> Config {
-        let (own, mut config) = (self.shared_values(), self.clone());
+        let own = self.shared_values();
+        let mut config = self.clone();
         let keys: BTreeSet<&String> = others.iter().flat_map(|values| values.keys()).collect();
         for key in keys {
             let all: Vec<&Value> = others
@@ -342,7 +346,8 @@ mod tests {
             } else {
                 "zone"
             };
-            let (strict, lax) = (with(mode, key, strict), with(mode, key, lax));
+            let strict = with(mode, key, strict);
+            let lax = with(mode, key, lax);
             assert_ne!(behaviour(&lax), behaviour(&strict), "{key}");
             assert_eq!(
                 behaviour(&lax.strictest(&[&strict.shared_values()])),
@@ -374,10 +379,8 @@ mod tests {
                  exemptZones: {list}}}}}}}}}}}"
             ))
         };
-        let (wide, narrow) = (
-            exempt("[kube=10.0.0.0/8, edge=192.0.2.0/24]"),
-            exempt("[kube=10.8.0.0/16]"),
-        );
+        let wide = exempt("[kube=10.0.0.0/8, edge=192.0.2.0/24]");
+        let narrow = exempt("[kube=10.8.0.0/16]");
         for node in [&wide, &narrow, &load("mode: global")] {
             let server = node
                 .strictest(&[&wide.shared_values(), &narrow.shared_values()])

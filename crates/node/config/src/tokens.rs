@@ -79,10 +79,8 @@ fn key(item: &Value, with_mesh: bool) -> Result<StaticKey> {
 impl TokenKeys {
     /// Of the settings below `section`.
     pub(super) fn read(v: &mut Values, section: &str, with_mesh: bool) -> Result<TokenKeys> {
-        let (use_secrets, public_keys) = (
-            format!("{section}.validator.useSecrets"),
-            format!("{section}.validator.publicKeys"),
-        );
+        let use_secrets = format!("{section}.validator.useSecrets");
+        let public_keys = format!("{section}.validator.publicKeys");
         let of = |(i, item): (usize, &Value)| {
             key(item, with_mesh)
                 .with_context(|| format!("{public_keys}[{i}]{}", v.origin(&public_keys)))
@@ -132,10 +130,8 @@ mod tests {
     #[test]
     fn keys_are_read_and_checked_at_start() {
         let tmp = tempfile::tempdir().unwrap();
-        let (path, pem) = (
-            tmp.path().join("key.pem"),
-            ikada_pki::token::generate_signing_key().unwrap(),
-        );
+        let path = tmp.path().join("key.pem");
+        let pem = ikada_pki::token::generate_signing_key().unwrap();
         std::fs::write(&path, &pem).unwrap();
         let (config, warnings) = load(&format!(
             "dpServer: {{authn: {{dpProxy: {{dpToken: {{validator: {{useSecrets: false, \

@@ -279,7 +279,8 @@ mod tests {
 
     #[test]
     fn a_vanished_service_is_reported_for_an_hour_and_the_series_are_bounded() {
-        let (metrics, start) = (Metrics::default(), Instant::now());
+        let metrics = Metrics::default();
+        let start = Instant::now();
         let down = |survey: Survey, seconds| {
             metrics.health.observe(
                 &survey,

@@ -3,7 +3,8 @@
 /// The samples stay as they are. A counter's `# HELP` and `# TYPE` get its full name, and a
 /// [`Plain`](crate::plain::Plain) gets its true type.
 pub fn from_open_metrics(open_metrics: &str) -> String {
-    let (mut text, mut help) = (String::with_capacity(open_metrics.len()), "");
+    let mut text = String::with_capacity(open_metrics.len());
+    let mut help = "";
     for line in open_metrics.split_inclusive('\n') {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             help = rest.split_once(' ').map_or("\n", |(_, help)| help);

@@ -72,10 +72,8 @@ impl ZoneMetrics {
         self.frozen.clear();
         self.unsynced.clear();
         for name in names {
-            let (health, zone) = (
-                ZoneHealth::of(world, name),
-                [("zone_name", name.to_owned())],
-            );
+            let health = ZoneHealth::of(world, name);
+            let zone = [("zone_name", name.to_owned())];
             self.connected
                 .get_or_create(&zone)
                 .set((has_quorum && health.is_connected).into());

@@ -121,7 +121,8 @@ impl Folder {
             .strip_prefix(&self.prefix)?
             .strip_suffix(".ikada")?
             .split_once('-')?;
-        let (time, index) = (parse_compact(time)?, index.parse().ok()?);
+        let time = parse_compact(time)?;
+        let index = index.parse().ok()?;
         (name == self.name(time, index) && entry.file_type().ok()?.is_file()).then(|| BackupFile {
             index,
             time,
@@ -173,10 +174,8 @@ impl Folder {
         if let Some(keys) = &self.keys {
             bytes = ikada_raft::encrypt_backup(keys, &bytes)?;
         }
-        let ((free, total), needed) = (
-            disk_space(directory).map_err(failed("read", directory))?,
-            bytes.len() as u64,
-        );
+        let (free, total) = disk_space(directory).map_err(failed("read", directory))?;
+        let needed = bytes.len() as u64;
         let needed = needed.saturating_add(RESERVE.min(total / 10));
         // Some network file systems report no size at all.
         if total > 0 && free < needed {
@@ -321,7 +320,8 @@ mod tests {
                     .ok();
             }
         }
-        let (dir, small) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let small = tempfile::tempdir().unwrap();
         assert!(
             std::process::Command::new("mount")
                 .args(["-t", "tmpfs", "-o", "size=64k", "tmpfs"])
@@ -331,12 +331,10 @@ mod tests {
                 .success()
         );
         let mounted = Mounted(small.path().to_owned());
-        let (store, folder) = (
-            RaftStore::open(Options::new(dir.path().join("data")))
-                .await
-                .unwrap(),
-            Folder::new(&mounted.0, CLUSTER, 1, None),
-        );
+        let store = RaftStore::open(Options::new(dir.path().join("data")))
+            .await
+            .unwrap();
+        let folder = Folder::new(&mounted.0, CLUSTER, 1, None);
         let archive = next_archive(&store).await;
         let (written, error) = (0..100)
             .find_map(|n| Some((n as usize, folder.write(&archive, day(n)).err()?)))

@@ -105,7 +105,8 @@ impl Backups {
 
     /// The time and the size in bytes of the newest verified backup.
     pub fn newest(&self) -> Option<(Timestamp, u64)> {
-        let (seconds, bytes) = (self.metrics.last_success.get(), self.metrics.bytes.get());
+        let seconds = self.metrics.last_success.get();
+        let bytes = self.metrics.bytes.get();
         (seconds > 0).then(|| {
             (
                 Timestamp(seconds.saturating_mul(1_000_000_000)),
@@ -199,7 +200,8 @@ impl Backups {
             "wrote and verified a backup"
         );
         self.succeeded(file.clone(), size, self.settings.interval);
-        let (folder, keep) = (self.folder.clone(), self.settings.keep);
+        let folder = self.folder.clone();
+        let keep = self.settings.keep;
         detached(move || folder.prune(&file, keep)).await
     }
 }
@@ -210,10 +212,8 @@ mod tests {
 
     #[test]
     fn a_restart_keeps_the_schedule_unless_the_clock_went_back() {
-        let (at, hour) = (
-            |minutes: i64| Timestamp(minutes * 60_000_000_000),
-            Duration::from_secs(3600),
-        );
+        let at = |minutes: i64| Timestamp(minutes * 60_000_000_000);
+        let hour = Duration::from_secs(3600);
         assert_eq!(
             time_until_due(at(100), at(115), hour),
             Duration::from_secs(45 * 60)

@@ -61,7 +61,8 @@ fn label(member: &MemberInfo) -> String {
 
 /// Quorum, alarms and versions.
 fn members(status: &ClusterStatus, max_lag: u64, now: Timestamp) -> Vec<Finding> {
-    let (mut all, health) = (Vec::new(), &status.health);
+    let mut all = Vec::new();
+    let health = &status.health;
     if !health.writable {
         let (cause, fix) = if status.leader.is_some() {
             (
@@ -195,8 +196,11 @@ fn reports(
     own: NodeReport,
     mut others: BTreeMap<u64, MemberReport>,
 ) -> Vec<Finding> {
-    let (mut all, mut has_backups, mut is_complete) = (Vec::new(), own.has_backups, true);
-    let (has_kubernetes, mut has_source) = (own.kubernetes.is_some(), false);
+    let mut all = Vec::new();
+    let mut has_backups = own.has_backups;
+    let mut is_complete = true;
+    let has_kubernetes = own.kubernetes.is_some();
+    let mut has_source = false;
     let mut named =
         |mut findings: Vec<Finding>, kubernetes: Option<KubernetesReport>, node: String| {
             has_source |= kubernetes

@@ -84,10 +84,8 @@ pub fn report(
         .into_iter()
         .filter(|_| is_stale)
     {
-        let (message, fix) = (
-            "it has no quorum, so its state may be old",
-            "Restore the quorum, or check another node with --address.",
-        );
+        let message = "it has no quorum, so its state may be old";
+        let fix = "Restore the quorum, or check another node with --address.";
         report.add(
             topic,
             &[Finding {

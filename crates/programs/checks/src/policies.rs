@@ -76,7 +76,9 @@ fn workload(resource: &Resource) -> Option<(&str, &str, String)> {
 }
 
 pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
-    let (mut all, mut faultless, start) = (Vec::new(), HashSet::new(), Instant::now());
+    let mut all = Vec::new();
+    let mut faultless = HashSet::new();
+    let start = Instant::now();
     let checked = Kind::all().filter(|kind| {
         kind.descriptor().policy.is_some()
             || no_effect::is_checked(*kind)

@@ -89,10 +89,8 @@ impl RateLimitCalls {
                 .filter_map(|line| line.rsplit_once(name)?.1.parse::<u64>().ok())
                 .fold(0, u64::saturating_add)
         };
-        let (answered, failed) = (
-            sum(".ratelimit.ok: ").saturating_add(sum(".ratelimit.over_limit: ")),
-            sum(".ratelimit.error: "),
-        );
+        let answered = sum(".ratelimit.ok: ").saturating_add(sum(".ratelimit.over_limit: "));
+        let failed = sum(".ratelimit.error: ");
         let before = if answered < self.answered || failed < self.failed {
             Self::default()
         } else {

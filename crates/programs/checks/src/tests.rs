@@ -59,7 +59,8 @@ fn the_notice_before_an_expiry_fits_the_lifetime() {
     let severity = |life: i64, left: i64| {
         of(Purpose::ProxyToken, left - life, left).map(|finding| finding.severity)
     };
-    let (warning, critical) = (Some(Severity::Warning), Some(Severity::Critical));
+    let warning = Some(Severity::Warning);
+    let critical = Some(Severity::Critical);
     assert_eq!(
         [31, 29, 6, -1].map(|days| severity(3650 * DAY, days * DAY)),
         [None, warning, critical, critical]
@@ -112,7 +113,8 @@ fn a_disk_is_reported_before_it_is_full() {
 #[test]
 fn a_failed_backup_becomes_critical_when_the_newest_is_old() {
     let severity = |error: Option<&str>, overdue| {
-        let (interval, overdue) = (Duration::from_secs(3600), Duration::from_secs(overdue));
+        let interval = Duration::from_secs(3600);
+        let overdue = Duration::from_secs(overdue);
         node::backup(&BackupFacts {
             directory: "/b".into(),
             interval,
@@ -142,7 +144,8 @@ fn a_node_reports_slow_syncs_and_lists_the_token_that_expires_first_at_the_top()
             until: days * DAY,
         },
     };
-    let (server, proxy) = (Purpose::Server("the DP server"), Purpose::ProxyToken);
+    let server = Purpose::Server("the DP server");
+    let proxy = Purpose::ProxyToken;
     let facts = |syncs| NodeFacts {
         syncs,
         median_sync: Duration::from_millis(80),
@@ -397,10 +400,8 @@ fn each_instance_is_judged_by_what_it_calls_and_each_service_by_what_it_selects(
 
 #[test]
 fn a_rate_limit_service_that_fails_now_and_then_is_reported() {
-    let (mut calls, key) = (
-        RateLimitCalls::default(),
-        Key::new(Kind::Dataplane, "m", "web"),
-    );
+    let mut calls = RateLimitCalls::default();
+    let key = Key::new(Kind::Dataplane, "m", "web");
     let states = [(10, 3), (20, 3), (900, 4), (950, 4)].map(|(ok, error)| {
         calls.read(&format!(
             "cluster.a.ratelimit.ok: {ok}\ncluster.a.ratelimit.error: {error}"

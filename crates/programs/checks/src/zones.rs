@@ -43,7 +43,9 @@ pub(super) fn findings(world: &World, mode: Mode, own_zone: &str, now: Timestamp
 }
 
 fn of_zone(zone: &str, health: &ZoneHealth<'_>, now: Timestamp) -> Vec<Finding> {
-    let (mut all, subject, sync) = (Vec::new(), format!("zone {zone:?}"), health.sync);
+    let mut all = Vec::new();
+    let subject = format!("zone {zone:?}");
+    let sync = health.sync;
     let age = |time: Timestamp| now.seconds().saturating_sub(time.seconds()).max(0);
     let behind_since = sync["behindSince"]
         .as_str()

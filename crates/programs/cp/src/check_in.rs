@@ -115,10 +115,8 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
     };
     let renewed = match request {
         Ok(request) => {
-            let (token, limit) = (
-                token.unwrap_or_default(),
-                agreement.current().access_control.token_lifetimes.renew_for,
-            );
+            let token = token.unwrap_or_default();
+            let limit = agreement.current().access_control.token_lifetimes.renew_for;
             request
                 .renew_as
                 .or_else(|| proxies.name_to_renew(token))

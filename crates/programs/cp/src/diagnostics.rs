@@ -96,7 +96,8 @@ async fn source(request: &Parts) -> Option<IpAddr> {
 impl Diagnostics {
     /// Of a node that starts. `zone` is a label of the metrics.
     pub fn new(zone: &str, debug: Option<DebugEndpoints>) -> Arc<Self> {
-        let (mut metrics, raft_metrics) = (Metrics::new(zone), RaftMetrics::default());
+        let mut metrics = Metrics::new(zone);
+        let raft_metrics = RaftMetrics::default();
         let kds_metrics = Arc::new(KdsMetrics::new(&mut metrics));
         raft_metrics.register(metrics.registry());
         Arc::new(Diagnostics {

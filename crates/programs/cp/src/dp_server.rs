@@ -137,7 +137,8 @@ impl DpServer {
         let body = received.bytes.clone();
         let authority = parts.uri.authority().map(|a| a.as_str().to_owned());
         self.await_pod(&body).await;
-        let (me, of) = (self.clone(), body.clone());
+        let me = self.clone();
+        let of = body.clone();
         match self
             .load
             .work(&body, async move {

@@ -143,7 +143,8 @@ mod tests {
     #[test]
     fn proxies_that_dial_an_address_are_no_warning() {
         // Clients of rustls do not send an address as the name, Envoy does.
-        let (name, address) = (b"127x0x0x1", b"127.0.0.1");
+        let name = b"127x0x0x1";
+        let address = b"127.0.0.1";
         let mut hello = hello("127x0x0x1");
         let at = hello.windows(name.len()).position(|w| w == name).unwrap();
         hello.splice(at..at + name.len(), address.iter().copied());

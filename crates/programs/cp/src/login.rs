@@ -102,10 +102,8 @@ impl Logins {
     }
 
     async fn log_in(&self, proof: Proof, peer: Option<SocketAddr>) -> Result<Value, Failure> {
-        let (config, certificate) = (
-            self.agreement.current(),
-            self.identity.current().ok_or(Failure::Busy)?,
-        );
+        let config = self.agreement.current();
+        let certificate = self.identity.current().ok_or(Failure::Busy)?;
         let audience = audience(self.agreement.cluster_id(), certificate.leaf());
         let (principal, claims) = self
             .verifier

@@ -135,7 +135,8 @@ async fn run_with(
     );
     let mut listeners = Listeners::bind(&config)?;
     let hostname = hostname();
-    let (connections, certificates) = (listen::connection_budget(), Certificates::new(&config));
+    let connections = listen::connection_budget();
+    let certificates = Certificates::new(&config);
     let outside = Outside {
         tracker: TaskTracker::new(),
         stop: CancellationToken::new(),
@@ -286,7 +287,8 @@ impl Services<'_> {
 impl Node {
     /// Why the node has to end by itself, if it ever has.
     async fn ended(&self) -> anyhow::Error {
-        let (mut fatal, mut removed) = (self.store.fatal(), self.cluster.ended());
+        let mut fatal = self.store.fatal();
+        let mut removed = self.cluster.ended();
         tokio::select! {
             fault = fatal.wait_for(Option::is_some) => match fault.ok().and_then(|f| f.clone()) {
                 Some(fault) => anyhow!("the store left service: {fault}"),
@@ -315,7 +317,8 @@ impl Node {
 
     /// Until the store has caught up with a leader.
     async fn caught_up(&self, diagnostics: &Diagnostics) -> Result<()> {
-        let (mut ready, mut changes) = (self.store.ready(), self.store.watch_status());
+        let mut ready = self.store.ready();
+        let mut changes = self.store.watch_status();
         let mut said = String::new();
         loop {
             if *ready.borrow_and_update() {

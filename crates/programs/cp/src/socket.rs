@@ -123,7 +123,9 @@ where
         };
         match accepted {
             Ok((stream, _)) => {
-                let (handler, stop, forced) = (handler.clone(), stop.clone(), forced.clone());
+                let handler = handler.clone();
+                let stop = stop.clone();
+                let forced = forced.clone();
                 tasks.spawn(async move {
                     tokio::select! {
                         () = forced.cancelled() => {}

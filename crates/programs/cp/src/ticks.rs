@@ -22,7 +22,8 @@ mod tests {
 
     #[test]
     fn timers_that_start_at_different_times_end_together() {
-        let (origin, ms) = (Instant::now(), Duration::from_millis);
+        let origin = Instant::now();
+        let ms = Duration::from_millis;
         for (now, period, expected) in [
             (0, 500, 500),
             (1501, 500, 2000),

@@ -296,8 +296,12 @@ pub async fn gather(
         [] => Value::Null,
         given => variables(Pairs::all(given)),
     };
-    let (mut ready, mut number, mut failed) = (Vec::new(), 0, false);
-    let (mut aliases, mut destination, mut skipped) = (AliasBudget::default(), None, Vec::new());
+    let mut ready = Vec::new();
+    let mut number = 0;
+    let mut failed = false;
+    let mut aliases = AliasBudget::default();
+    let mut destination = None;
+    let mut skipped = Vec::new();
     for written in &all {
         let first = written.document.first_line();
         let mut complain = |number: usize, line: usize, item: &str, text: &str| {
@@ -704,7 +708,8 @@ mod tests {
                 .err()
                 .map(|e| e.text)
         };
-        let (none, some) = (Value::Null, variables([("team", "shop")]));
+        let none = Value::Null;
+        let some = variables([("team", "shop")]);
         for vars in [&none, &some] {
             assert!(
                 read("{type: MeshTrafficPermission, name: '{{ teem }}'}", vars)

@@ -110,7 +110,9 @@ impl Conversion {
 /// Converts the policies of the mesh that are in the files. Their Mesh is taken to be empty unless
 /// it is there too.
 async fn of_files(args: &Convert) -> Result<Conversion> {
-    let (mut all, mut has_objects, mut others) = (Vec::new(), false, BTreeSet::new());
+    let mut all = Vec::new();
+    let mut has_objects = false;
+    let mut others = BTreeSet::new();
     for ready in apply::gather(None, &args.file, &[], &args.mesh).await? {
         let decoded = decode::decode(ready.kind, &ready.body)?;
         let resource = Resource::new(Key::new(ready.kind, &ready.mesh, &ready.name), decoded.spec)

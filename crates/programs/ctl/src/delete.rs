@@ -134,10 +134,8 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     let name =
         name.context("name a resource, as in `delete meshtimeout slow`, or a file with -f")?;
     let client = Client::new(root)?;
-    let (key, path) = (
-        Key::new(kind, &args.mesh, name),
-        locate(&client, kind, &args.mesh, name).await?,
-    );
+    let key = Key::new(kind, &args.mesh, name);
+    let path = locate(&client, kind, &args.mesh, name).await?;
     if args.dry_run || args.write.wait || args.write.message.is_some() {
         return args.together(&client, vec![(key, path)]).await;
     }

@@ -199,7 +199,8 @@ fn resource_diff(
             .as_ref()
             .map_or(Ok(String::new()), output::resource_yaml)
     };
-    let (before, after) = (yaml(before)?, yaml(after)?);
+    let before = yaml(before)?;
+    let after = yaml(after)?;
     let diff = TextDiff::configure()
         .timeout(std::time::Duration::from_secs(2))
         .diff_lines(&before, &after);

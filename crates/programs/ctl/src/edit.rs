@@ -106,7 +106,8 @@ fn parse(text: &str, original: &Value) -> Result<Option<Value>> {
 /// The resource cannot be read or written. Changes that were not written stay in a file, which the
 /// error names.
 pub async fn run(root: &Root, args: &Edit) -> Result<()> {
-    let (kind, client) = (kind(&args.kind)?, Client::new(root)?);
+    let kind = kind(&args.kind)?;
+    let client = Client::new(root)?;
     let path = locate_existing(&client, kind, &args.mesh, &args.name).await?;
     let response = client
         .stream(&path)
@@ -140,7 +141,8 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
         .tempdir()
         .context("cannot create a temporary directory")?;
     let file = directory.path().join("resource.yaml");
-    let (mut text, mut rejection) = (output::resource_yaml(&original)?, None::<anyhow::Error>);
+    let mut text = output::resource_yaml(&original)?;
+    let mut rejection = None::<anyhow::Error>;
     let failure = loop {
         let notes = rejection.as_ref().map_or_else(
             || "Save and quit to apply. An empty or unchanged file cancels.".to_owned(),
@@ -172,8 +174,8 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
         let is_invalid = answer.status == StatusCode::BAD_REQUEST;
         match answer.ok() {
             Ok(answer) => {
-                let (body, (lasting, deferred)) =
-                    (answer.json().unwrap_or_default(), split_warnings(&answer));
+                let body = answer.json().unwrap_or_default();
+                let (lasting, deferred) = split_warnings(&answer);
                 body["warnings"]
                     .as_array()
                     .into_iter()

@@ -132,7 +132,8 @@ fn explain(path: &str, recursive: bool) -> Result<String> {
         .map(|name| name.split('[').next().unwrap_or(name));
     let kind = kind(names.next().unwrap_or_default())?;
     let root = kind.json_schema();
-    let (mut schema, mut at) = (&root, kind.name().to_owned());
+    let mut schema = &root;
+    let mut at = kind.name().to_owned();
     for name in names {
         let (found, field) = fields(schema)
             .find(|(field, _)| field.eq_ignore_ascii_case(name))
@@ -147,7 +148,8 @@ fn explain(path: &str, recursive: bool) -> Result<String> {
                     }
                 )
             })?;
-        (schema, at) = (field, format!("{at}.{found}"));
+        schema = field;
+        at = format!("{at}.{found}");
     }
     let mut out = format!("{at} ({})\n", type_name(schema));
     wrap(&description(schema), 4, &mut out);

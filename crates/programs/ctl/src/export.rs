@@ -86,10 +86,8 @@ pub async fn run(root: &Root, args: &Export) -> Result<()> {
     let is_global = client.get("/config").await?.ok()?.json()?["mode"] == "global";
     let synced = if is_global { "zone" } else { "global" };
     let is_wanted = |kind: &Kind| {
-        let (known, is_secret) = (
-            kind.descriptor(),
-            matches!(kind, Kind::Secret | Kind::GlobalSecret),
-        );
+        let known = kind.descriptor();
+        let is_secret = matches!(kind, Kind::Secret | Kind::GlobalSecret);
         let is_in_scope = args.mesh.is_none() || kind.is_mesh_scoped() || *kind == Kind::Mesh;
         is_copied(*kind)
             && *kind != Kind::Zone

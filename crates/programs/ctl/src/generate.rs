@@ -34,10 +34,8 @@ pub async fn run(root: &Root, args: &Generate) -> anyhow::Result<()> {
             workload,
             life,
         } => {
-            let (tags, labels) = (
-                values_by_name(tag),
-                (*bind_labels || !label.is_empty()).then(|| values_by_name(label)),
-            );
+            let tags = values_by_name(tag);
+            let labels = (*bind_labels || !label.is_empty()).then(|| values_by_name(label));
             let body = DataplaneTokenRequest {
                 name: name.clone(),
                 mesh: mesh.clone(),
@@ -232,10 +230,8 @@ mod tests {
 
     #[test]
     fn the_store_takes_an_encryption_key() {
-        let (a, b) = (
-            encryption_key(None).unwrap(),
-            encryption_key(Some("2027-01")).unwrap(),
-        );
+        let a = encryption_key(None).unwrap();
+        let b = encryption_key(Some("2027-01")).unwrap();
         assert_ne!(a, encryption_key(None).unwrap());
         let keys = ikada_store::Keys::parse(&format!("{b}\n{a}\n")).unwrap();
         assert_eq!(keys.ids(), ["2027-01", a.split(':').next().unwrap()]);

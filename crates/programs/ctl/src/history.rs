@@ -102,10 +102,8 @@ fn row(entry: &HistoryEntry) -> Vec<String> {
         .time
         .split_once('.')
         .map_or_else(|| entry.time.clone(), |(seconds, _)| format!("{seconds}Z"));
-    let (change, id) = (
-        format!("{:?}", entry.change).to_lowercase(),
-        entry.id.clone(),
-    );
+    let change = format!("{:?}", entry.change).to_lowercase();
+    let id = entry.id.clone();
     vec![
         entry.revision.to_string(),
         seconds,

@@ -71,7 +71,9 @@ fn problems(key: &Key, resource: &Ready) -> Result<(Vec<String>, Vec<String>)> {
 /// A source cannot be read, or a resource is invalid.
 pub async fn run(args: &Validate) -> Result<()> {
     let resources = gather(None, &args.file, &args.vars, &args.mesh).await?;
-    let (mut seen, mut failed, mut warned) = (BTreeSet::new(), 0, 0);
+    let mut seen = BTreeSet::new();
+    let mut failed = 0;
+    let mut warned = 0;
     for resource in &resources {
         let key = Key::new(resource.kind, &resource.mesh, &resource.name);
         let (mut errors, warnings) = problems(&key, resource)?;

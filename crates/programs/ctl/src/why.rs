@@ -267,13 +267,11 @@ fn route_rows(route: &CallRoute) -> Vec<(&'static str, String)> {
             .map(|policy| format!(" (set by {} {})", policy.kind, policy.name))
             .unwrap_or_default()
     };
-    let (on, each) = (
-        route.retry_on.as_ref().map(|on| format!(" on {on}")),
-        route
-            .per_try_timeout
-            .as_ref()
-            .map(|t| format!(", {t} for each attempt")),
-    );
+    let on = route.retry_on.as_ref().map(|on| format!(" on {on}"));
+    let each = route
+        .per_try_timeout
+        .as_ref()
+        .map(|t| format!(", {t} for each attempt"));
     let rows = [
         (
             "Route",

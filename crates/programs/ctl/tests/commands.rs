@@ -43,7 +43,8 @@ async fn serve(app: App) -> Server {
 
 /// Runs the program away from the test's threads, which serve its requests.
 async fn ikadactl(dir: &Path, args: &[String]) -> Output {
-    let (dir, args) = (dir.to_owned(), args.to_vec());
+    let dir = dir.to_owned();
+    let args = args.to_vec();
     let run = move || {
         let mut command = Command::new(env!("CARGO_BIN_EXE_ikadactl"));
         command
@@ -89,10 +90,8 @@ fn with_meshes(mut resources: Vec<Resource>, argv: &[String]) -> Vec<Resource> {
 
 /// Lines with single spaces and without ages; rows of lists in one order.
 fn table(text: &str, list: bool) -> Vec<String> {
-    let (spaces, ages) = (
-        Regex::new(r"\s+").unwrap(),
-        Regex::new(r"\b(never|\d+[smhdy])\b").unwrap(),
-    );
+    let spaces = Regex::new(r"\s+").unwrap();
+    let ages = Regex::new(r"\b(never|\d+[smhdy])\b").unwrap();
     let mut lines: Vec<String> = text
         .trim()
         .lines()
@@ -192,7 +191,9 @@ fn argv(case: &Value, server: &Server) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs shared"]
 async fn corpus_get() {
-    let (mut passed, mut unsupported, mut failed) = (0, 0, Vec::new());
+    let mut passed = 0;
+    let mut unsupported = 0;
+    let mut failed = Vec::new();
     for (name, dir, case) in cases("kumactl-get") {
         let server = serve(App::new(ApiOptions::default())).await;
         let args = argv(&case, &server);
@@ -209,15 +210,14 @@ async fn corpus_get() {
             continue;
         }
         let expect = case["expect"].as_str().unwrap();
-        let (want, have, list) = (
-            read(&dir.join(expect)),
-            text(&output.stdout),
-            name.starts_with("list-"),
-        );
+        let want = read(&dir.join(expect));
+        let have = text(&output.stdout);
+        let list = name.starts_with("list-");
         let difference = if !output.status.success() {
             Some(stderr)
         } else if expect.ends_with(".txt") {
-            let (want, have) = (table(&want, list), table(&have, list));
+            let want = table(&want, list);
+            let have = table(&have, list);
             (want != have).then(|| format!("want {want:#?} got {have:#?}"))
         } else {
             let json = expect.ends_with(".json");
@@ -522,10 +522,8 @@ async fn a_tour() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_policy_that_does_nothing_says_so() {
-    let (server, dir) = (
-        serve(App::started(ApiOptions::default()).await).await,
-        tempfile::tempdir().unwrap(),
-    );
+    let server = serve(App::started(ApiOptions::default()).await).await;
+    let dir = tempfile::tempdir().unwrap();
     let run = async |line: &str| {
         let args: Vec<String> = line
             .split(' ')
@@ -585,10 +583,8 @@ async fn a_policy_that_does_nothing_says_so() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rate_limit_that_is_shown_on_an_outbound_says_where_it_acts() {
-    let (server, dir) = (
-        serve(App::started(ApiOptions::default()).await).await,
-        tempfile::tempdir().unwrap(),
-    );
+    let server = serve(App::started(ApiOptions::default()).await).await;
+    let dir = tempfile::tempdir().unwrap();
     let run = async |line: &str| {
         let args: Vec<String> = line
             .split(' ')
@@ -776,10 +772,8 @@ fn a_usage_error_has_an_exit_code_that_no_result_has() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_habits_of_kubectl_work_and_mistakes_get_suggestions() {
-    let (server, dir) = (
-        serve(App::started(ApiOptions::default()).await).await,
-        tempfile::tempdir().unwrap(),
-    );
+    let server = serve(App::started(ApiOptions::default()).await).await;
+    let dir = tempfile::tempdir().unwrap();
     let check = async |line: &str, succeeds: bool, wanted: &str| {
         let args: Vec<String> = line
             .split(' ')

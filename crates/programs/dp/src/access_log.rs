@@ -139,12 +139,12 @@ impl Streamer {
 
     /// Streams until dropped.
     pub async fn run(mut self) {
-        let (mut queues, all_queues) = (
-            HashMap::<String, Queue>::new(),
-            Arc::new(Semaphore::new(ALL_QUEUES_BYTES)),
-        );
+        let mut queues = HashMap::<String, Queue>::new();
+        let all_queues = Arc::new(Semaphore::new(ALL_QUEUES_BYTES));
         let mut reader = BufReader::with_capacity(MAX_LINE, &mut self.receiver);
-        let (mut line, mut is_cut, warning) = (Vec::new(), false, ThrottledWarning::default());
+        let mut line = Vec::new();
+        let mut is_cut = false;
+        let warning = ThrottledWarning::default();
         loop {
             line.clear();
             match tokio::io::AsyncReadExt::take(&mut reader, MAX_LINE as u64)
@@ -196,7 +196,8 @@ impl Streamer {
 /// Writes the lines of one address over one connection. While its receiver is away they wait; after
 /// a long silence or outage this ends, and the next line starts a new task.
 async fn stream(address: String, mut lines: mpsc::Receiver<Queued>) {
-    let (mut connection, warning) = (None, ThrottledWarning::default());
+    let mut connection = None;
+    let warning = ThrottledWarning::default();
     while let Ok(Some(line)) = timeout(GIVE_UP_AFTER, lines.recv()).await {
         let start = Instant::now();
         while let Err(e) = within(SEND_TIMEOUT, send(&address, &mut connection, &line.text)).await {

@@ -94,7 +94,8 @@ impl Request {
         let (dataplane_token, dataplane_token_path) = token
             .map(|token| (token.current(), token.copy.display().to_string()))
             .unwrap_or_default();
-        let (identity, ipv6_enabled) = (&proxy.identity, args.ipv6_enabled && host::has_ipv6());
+        let identity = &proxy.identity;
+        let ipv6_enabled = args.ipv6_enabled && host::has_ipv6();
         let text = |given: &Option<String>| given.clone().unwrap_or_default();
         let memory = if args.max_memory_bytes > 0 {
             args.max_memory_bytes
@@ -290,7 +291,9 @@ pub async fn fetch(
     let mut told: Option<(String, Instant)> = None;
     let mut failures = 0;
     loop {
-        let (urls, mut reasons, mut untrusted) = (nodes.in_order(failures), Vec::new(), 0);
+        let urls = nodes.in_order(failures);
+        let mut reasons = Vec::new();
+        let mut untrusted = 0;
         anyhow::ensure!(!urls.is_empty(), "--cp-address is empty");
         for url in &urls {
             let builder = client_builder(url, trust, TIMEOUT)

@@ -428,10 +428,8 @@ pub struct Unused {
 impl Unused {
     /// Logs a warning for each one that is set.
     pub fn warn(&self) {
-        let (no_coredns, work_dir) = (
-            "ikada-dp serves DNS itself, without CoreDNS",
-            "use --work-dir",
-        );
+        let no_coredns = "ikada-dp serves DNS itself, without CoreDNS";
+        let work_dir = "use --work-dir";
         for (value, name, why) in [
             (&self.dns_envoy_port, "--dns-envoy-port", no_coredns),
             (&self.dns_coredns_path, "--dns-coredns-path", no_coredns),

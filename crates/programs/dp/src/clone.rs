@@ -89,7 +89,8 @@ impl Facts {
             .parse::<IpAddr>()
             .is_ok_and(|ip| !host::has_address(ip))
         {
-            let (urls, timeout) = (args.cp_address.clone(), args.retry_max_duration);
+            let urls = args.cp_address.clone();
+            let timeout = args.retry_max_duration;
             address = tokio::task::spawn_blocking(move || host::address_towards(&urls, timeout))
                 .await?
                 .map_or(address, |ip| ip.to_string());
@@ -172,11 +173,9 @@ pub fn recorded_name(text: &str) -> Option<String> {
 
 /// Tries all nodes until one answers, or `--retry-max-duration` is over.
 async fn ask(args: &Run, token: &Token, request: &Request) -> anyhow::Result<Response> {
-    let (trust, start, warning) = (
-        crate::plan::trust(args)?,
-        Instant::now(),
-        ThrottledWarning::default(),
-    );
+    let trust = crate::plan::trust(args)?;
+    let start = Instant::now();
+    let warning = ThrottledWarning::default();
     loop {
         let mut reasons = Vec::new();
         for url in Nodes::new(args).in_order(0) {
@@ -284,7 +283,8 @@ pub async fn settle(
     let Some(bound) = bound.filter(|bound| is_own(bound)) else {
         return Ok(false);
     };
-    let (file, now) = (dir.join(RECORD_FILE), Facts::read(args, identity).await?);
+    let file = dir.join(RECORD_FILE);
+    let now = Facts::read(args, identity).await?;
     let stored = read_record(&file).filter(|record| is_own(&record.name));
     let mut record = stored.clone().unwrap_or_else(|| Record {
         name: bound.clone(),

@@ -33,7 +33,9 @@ impl Source {
         let (sender, latest) = watch::channel(None);
         let source = self.clone();
         tasks.spawn(async move {
-            let (mut etag, mut has_failed, warning) = (None, false, ThrottledWarning::default());
+            let mut etag = None;
+            let mut has_failed = false;
+            let warning = ThrottledWarning::default();
             loop {
                 let failure = source.refresh(path, &mut etag, &sender).await.err();
                 // A single broken connection is an Envoy that stops, or closes the listener.

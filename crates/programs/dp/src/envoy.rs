@@ -62,11 +62,9 @@ impl EnvoyVersion {
 
     /// Says so if this program is not tested with this version.
     pub fn warning(&self) -> Option<String> {
-        let (relation, first, last) = (
-            if self.is_too_old() { "older" } else { "newer" },
-            COMPATIBLE.start(),
-            COMPATIBLE.end(),
-        );
+        let relation = if self.is_too_old() { "older" } else { "newer" };
+        let first = COMPATIBLE.start();
+        let last = COMPATIBLE.end();
         (!self.kuma_dp_compatible).then(|| {
             format!(
                 "Envoy {} is {relation} than the tested versions, 1.{first} to 1.{last}",
@@ -199,14 +197,12 @@ pub async fn validate(binary: &Path, config: &Path) -> anyhow::Result<()> {
 pub async fn try_out(binary: &Path, work_dir: &Path) -> anyhow::Result<()> {
     const TIME: Duration = Duration::from_secs(5);
     let work_dir = &work_dir.join("try");
-    let (config, alone) = (
-        work_dir.join("empty.yaml"),
-        HotRestart {
-            work_dir,
-            epoch: 0,
-            linger: TIME,
-        },
-    );
+    let config = work_dir.join("empty.yaml");
+    let alone = HotRestart {
+        work_dir,
+        epoch: 0,
+        linger: TIME,
+    };
     fs::create_dir_all(work_dir)
         .and_then(|()| fs::write(&config, "{}"))
         .with_context(|| format!("cannot write {}", config.display()))?;
@@ -288,13 +284,11 @@ impl HotRestart<'_> {
     pub fn forget_failed_start(&self) -> anyhow::Result<()> {
         const WORD: usize = size_of::<u64>();
         let clear = || {
-            let (file, mut word) = (
-                fs::OpenOptions::new()
-                    .read(true)
-                    .write(true)
-                    .open(self.shared_memory())?,
-                [0; WORD],
-            );
+            let file = fs::OpenOptions::new()
+                .read(true)
+                .write(true)
+                .open(self.shared_memory())?;
+            let mut word = [0; WORD];
             file.read_exact_at(&mut word, 0)?;
             let size = file.metadata()?.len();
             if u64::from_ne_bytes(word) == size {
@@ -378,7 +372,8 @@ impl Launch<'_> {
             .stdin(Stdio::null())
             .process_group(0);
         let pipe = || io::pipe().context("cannot create a pipe for Envoy's output");
-        let (stdout, stderr) = (pipe()?, pipe()?);
+        let stdout = pipe()?;
+        let stderr = pipe()?;
         command.stdout(stdout.1).stderr(stderr.1);
         #[cfg(target_os = "linux")]
         bind_to_parent(&mut command);

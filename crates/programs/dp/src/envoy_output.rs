@@ -26,11 +26,9 @@ pub fn forward_from(
 }
 
 fn forward(from: impl Read, mut send: impl FnMut(&str)) {
-    let (mut reader, mut line, mut batch) = (
-        BufReader::with_capacity(64 << 10, from),
-        Vec::new(),
-        String::new(),
-    );
+    let mut reader = BufReader::with_capacity(64 << 10, from);
+    let mut line = Vec::new();
+    let mut batch = String::new();
     while reader
         .by_ref()
         .take(PIECE as u64)
@@ -93,9 +91,8 @@ mod tests {
     #[test]
     fn a_json_line_keeps_its_meaning() {
         let line = "{\"agent\":\"\u{9b}2J\u{202e}\"}\n";
-        let (escaped, value) = (forwarded(line.as_bytes()), |text: &str| {
-            serde_json::from_str::<serde_json::Value>(text).unwrap()
-        });
+        let escaped = forwarded(line.as_bytes());
+        let value = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
         assert!(
             escaped.is_ascii() && value(&escaped) == value(line),
             "{escaped}"

@@ -134,7 +134,8 @@ pub fn address_towards(urls: &str, timeout: Duration) -> anyhow::Result<IpAddr> 
             .reduce(Result::or)
             .unwrap_or_else(|| Err(anyhow::anyhow!("no address is given")))
     };
-    let (start, warning) = (Instant::now(), ThrottledWarning::default());
+    let start = Instant::now();
+    let warning = ThrottledWarning::default();
     loop {
         match source().with_context(|| {
             format!(

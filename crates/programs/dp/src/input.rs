@@ -98,10 +98,8 @@ fn copy(path: &Path, directory: &Path) -> anyhow::Result<()> {
         let _ = std::fs::remove_file(copy_of(path, directory));
         return Ok(());
     };
-    let (owner, mut file) = (
-        directory.metadata()?,
-        tempfile::NamedTempFile::new_in(directory)?,
-    );
+    let owner = directory.metadata()?;
+    let mut file = tempfile::NamedTempFile::new_in(directory)?;
     file.write_all(text.as_bytes())?;
     fchown(file.as_file(), Some(owner.uid()), Some(owner.gid()))?;
     Ok(file.persist(copy_of(path, directory)).map(drop)?)
@@ -114,7 +112,8 @@ mod tests {
     #[test]
     fn the_copy_is_read_only_when_the_file_cannot_be() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, copies) = (dir.path().join("web.token"), || Some(dir.path().to_owned()));
+        let path = dir.path().join("web.token");
+        let copies = || Some(dir.path().to_owned());
         std::fs::write(&path, "old").unwrap();
         copy(&path, dir.path()).unwrap();
         std::fs::write(&path, "new").unwrap();

@@ -7,10 +7,8 @@ use std::time::{Duration, Instant};
 
 /// Starts logging. Fails if the log file cannot be opened or `--log-filter` is invalid.
 pub fn init(args: &LogArgs) -> anyhow::Result<()> {
-    let (level, more) = (
-        args.log_level.name(),
-        args.log_filter.as_deref().unwrap_or_default(),
-    );
+    let level = args.log_level.name();
+    let more = args.log_filter.as_deref().unwrap_or_default();
     let libraries = if matches!(args.log_level, LogLevel::Off | LogLevel::Error) {
         level
     } else {

@@ -89,13 +89,11 @@ async fn name_taken(
     let Some(token) = token.as_ref().filter(|_| plan.identity.may_be_copy) else {
         return std::future::pending().await;
     };
-    let (args, own) = (
-        Run {
-            retry_max_duration: Duration::ZERO,
-            ..args.clone()
-        },
-        Vec::from_iter(plan.identity.address.as_deref()),
-    );
+    let args = Run {
+        retry_max_duration: Duration::ZERO,
+        ..args.clone()
+    };
+    let own = Vec::from_iter(plan.identity.address.as_deref());
     loop {
         sleep(HOLDER_INTERVAL).await;
         // The control plane is asked only while it turns Envoy away.

@@ -75,7 +75,8 @@ impl Plan {
                     .as_bytes(),
             )?;
         }
-        let (token, serving) = (Token::load(args, dir)?, serving.map(|plan| &plan.identity));
+        let token = Token::load(args, dir)?;
+        let serving = serving.map(|plan| &plan.identity);
         let version = envoy::version(binary).await?;
         if let Some(warning) = version.warning() {
             tracing::warn!("{warning}");
@@ -93,7 +94,8 @@ impl Plan {
         }
         proxy.identity.may_be_copy =
             clone::settle(args, &mut proxy.identity, token.as_ref(), serving).await?;
-        let (trust, has_ipv6) = (trust(args)?, host::has_ipv6());
+        let trust = trust(args)?;
+        let has_ipv6 = host::has_ipv6();
         let request = Request::new(
             args,
             &proxy,
@@ -151,7 +153,8 @@ impl Plan {
     /// Whether the definition has changed, while the one that is `serving` still fits the machine
     /// and the token.
     pub fn is_edit_of(&self, serving: &Plan) -> bool {
-        let (new, old) = (&self.identity, &serving.identity);
+        let new = &self.identity;
+        let old = &serving.identity;
         new.resource != old.resource
             && (&new.name, &new.mesh, &new.address, &self.token_id)
                 == (&old.name, &old.mesh, &old.address, &serving.token_id)
@@ -159,7 +162,8 @@ impl Plan {
 
     /// Whether the machine has lost the address or the name of the plan that is `serving`.
     pub fn ends_outage_of(&self, serving: &Plan) -> bool {
-        let (new, old) = (&self.identity, &serving.identity);
+        let new = &self.identity;
+        let old = &serving.identity;
         (old.has_hosts_address && new.address != old.address)
             || (old.may_be_copy && new.name != old.name)
     }

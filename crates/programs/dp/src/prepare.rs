@@ -73,10 +73,8 @@ pub async fn check_reload(
     dir: &WorkDir,
     state: &handover::State,
 ) -> anyhow::Result<()> {
-    let (running, new) = (
-        &state.hot_restart_version,
-        envoy::hot_restart_version(binary).await?,
-    );
+    let running = &state.hot_restart_version;
+    let new = envoy::hot_restart_version(binary).await?;
     ensure!(
         *running == new,
         "the running Envoy has the hot restart version {running:?}, and the new one {new:?}: \
@@ -164,32 +162,32 @@ fn start_relays(
         }
     };
     let new_relay = || Relay::new(nodes(), token.clone(), &rerouted.ca_pem);
-    let (relay, earlier) = (Arc::new(new_relay()?), |by: u32| {
-        epoch.checked_sub(by).map(|epoch| relay_socket(dir, epoch))
-    });
-    let (mut session, mut previous_session) = (None, None);
+    let relay = Arc::new(new_relay()?);
+    let earlier = |by: u32| epoch.checked_sub(by).map(|epoch| relay_socket(dir, epoch));
+    let mut session = None;
+    let mut previous_session = None;
     if first_use::applies_to(&bootstrap.yaml) {
         let (own, previous) = services.loader.start(
             args.state_dir.as_deref().unwrap_or(dir.path()),
             epoch,
             saved,
         );
-        (session, previous_session) = (Some(own), previous);
+        session = Some(own);
+        previous_session = previous;
         services.tasks.spawn(services.loader.clone().run());
         services.tasks.spawn(first_use::hold(
             listen_for_questions(dir, HOLD_SOCKET)?,
             services.loader.clone(),
         ));
     }
-    let (listener, own) = (listen_privately(&relay_socket(dir, epoch))?, relay.clone());
+    let listener = listen_privately(&relay_socket(dir, epoch))?;
+    let own = relay.clone();
     services
         .tasks
         .spawn(async move { first_use::serve(&listener, own, session).await });
     if let Some(socket) = earlier(1) {
-        let (listener, previous) = (
-            listen_privately(&socket)?,
-            Arc::new(new_relay()?.yielding_to(relay.clone())),
-        );
+        let listener = listen_privately(&socket)?;
+        let previous = Arc::new(new_relay()?.yielding_to(relay.clone()));
         services.tasks.spawn(async move {
             tokio::select! {
                 biased;
@@ -226,7 +224,8 @@ pub async fn prepare(
     let hint = proxy.check_user()?;
     let give_hint = || hint.iter().for_each(|hint| tracing::warn!("{hint}"));
     give_hint();
-    let (mut services, start) = (Services::start(args, &proxy, dir), Instant::now());
+    let mut services = Services::start(args, &proxy, dir);
+    let start = Instant::now();
     let plan = match plan {
         Some(plan) => plan,
         None => Plan::make(args, proxy.clone(), binary, dir, None)
@@ -234,8 +233,9 @@ pub async fn prepare(
             .inspect_err(|_| give_hint())?,
     };
     proxy.identity = plan.identity.clone();
-    let (identity, bootstrap, token) =
-        (&proxy.identity, plan.bootstrap()?, Token::load(args, dir)?);
+    let identity = &proxy.identity;
+    let bootstrap = plan.bootstrap()?;
+    let token = Token::load(args, dir)?;
     let (predecessor, replaced) = oneshot::channel();
     let is_renewable = token
         .as_ref()

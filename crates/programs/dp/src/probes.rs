@@ -249,13 +249,11 @@ impl Prober {
         .await?;
         let mut driver = JoinSet::new();
         driver.spawn(connection);
-        let (message, mut frame) = (
-            HealthCheckRequest {
-                service: service.to_owned(),
-            }
-            .encode_to_vec(),
-            vec![0],
-        );
+        let message = HealthCheckRequest {
+            service: service.to_owned(),
+        }
+        .encode_to_vec();
+        let mut frame = vec![0];
         frame.put_u32(message.len().try_into()?);
         frame.extend(message);
         let request = Request::post(format!(
@@ -327,7 +325,8 @@ mod tests {
     ) -> Result<Response<impl hyper::body::Body<Data = Bytes, Error = Infallible>>, Infallible>
     {
         let (head, body) = request.into_parts();
-        let (mut response, mut frames) = (Response::builder(), Vec::new());
+        let mut response = Response::builder();
+        let mut frames = Vec::new();
         match head.uri.path() {
             "/grpc.health.v1.Health/Check" => {
                 let asked =
@@ -366,8 +365,9 @@ mod tests {
 
     #[tokio::test]
     async fn it_makes_the_listed_probes_and_no_others() {
-        let ((app, port), (proxy, proxy_port), (_silent, silent)) =
-            (listen().await, listen().await, listen().await);
+        let (app, port) = listen().await;
+        let (proxy, proxy_port) = listen().await;
+        let (_silent, silent) = listen().await;
         tokio::spawn(async move {
             while let Ok((stream, from)) = app.accept().await {
                 assert_eq!(from.ip(), Family::V4.passing_source());

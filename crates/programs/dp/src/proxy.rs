@@ -85,10 +85,8 @@ impl Proxy {
     /// A hint where the firewall's rules are probably for another user; an error where they are
     /// said to be.
     pub fn check_user(&self) -> anyhow::Result<Option<String>> {
-        let (named, own) = (
-            self.redirect.as_ref().map_or("", |config| &config.user),
-            nix::unistd::geteuid().as_raw(),
-        );
+        let named = self.redirect.as_ref().map_or("", |config| &config.user);
+        let own = nix::unistd::geteuid().as_raw();
         let Some(user) = redirect::proxy_user(named).ok().filter(|user| {
             self.is_transparent() && (!self.is_injected || !named.is_empty()) && *user != own
         }) else {

@@ -32,10 +32,8 @@ pub fn start(
         .map(read_redis_url)
         .transpose()?
         .map(|(_, redis)| redis);
-    let (limiter, listener) = (
-        Arc::new(Limiter::new(redis)),
-        listen_privately(&dir.socket(SOCKET))?,
-    );
+    let limiter = Arc::new(Limiter::new(redis));
+    let listener = listen_privately(&dir.socket(SOCKET))?;
     let served = limiter.clone();
     tasks.spawn(async move {
         tokio::join!(

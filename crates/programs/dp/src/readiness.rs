@@ -184,7 +184,8 @@ pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
 /// counts of `/services`.
 pub async fn serve(listener: TcpListener, readiness: Arc<Readiness>, loader: Arc<Loader>) {
     let serve = |stream| {
-        let (readiness, loader) = (readiness.clone(), loader.clone());
+        let readiness = readiness.clone();
+        let loader = loader.clone();
         serve_http(stream, move |request| {
             answer(request.uri().clone(), readiness.clone(), loader.clone())
         })

@@ -69,7 +69,8 @@ impl Identity {
                 }
             }
         }
-        (self.address, self.has_hosts_address) = (Some(address.to_owned()), true);
+        self.address = Some(address.to_owned());
+        self.has_hosts_address = true;
         self.set("/networking/address", address);
     }
 

@@ -158,7 +158,8 @@ impl Runner<'_> {
             let end = match came {
                 Came::StayedToStop => Ok(End::Stop { is_drained: false }),
                 _ => {
-                    let (args, handover) = (self.args, self.handover.as_ref());
+                    let args = self.args;
+                    let handover = self.handover.as_ref();
                     let supervision = Supervision {
                         args,
                         binary: &self.binary,
@@ -231,8 +232,8 @@ impl Runner<'_> {
                 {
                     // With services on first use this program has the whole configuration, which an
                     // exit would lose.
-                    (self.saved, last_crash) =
-                        (prepared.services.loader.save(), Some(Instant::now()));
+                    self.saved = prepared.services.loader.save();
+                    last_crash = Some(Instant::now());
                     if self.saved.is_some() {
                         tracing::error!(
                             "{failure}; it is started again with the configuration that ikada-dp \

@@ -95,7 +95,8 @@ impl Services {
             self.loader.clone(),
             args.dns.dns_enable_logging,
         );
-        let (is_transparent, is_resumed) = (proxy.is_transparent(), args.reload_step.is_some());
+        let is_transparent = proxy.is_transparent();
+        let is_resumed = args.reload_step.is_some();
         self.tasks.spawn(async move {
             // After a hot restart the previous Envoy has the names, and queries wait in the
             // inherited socket meanwhile.
@@ -121,7 +122,8 @@ impl Services {
         bootstrap: &Bootstrap,
         dir: &WorkDir,
     ) -> anyhow::Result<()> {
-        let (name, mesh) = (&proxy.identity.name, &proxy.identity.mesh);
+        let name = &proxy.identity.name;
+        let mesh = &proxy.identity.mesh;
         self.tasks
             .spawn(Streamer::create(&dir.socket(&format!("kuma-al-{name}-{mesh}")))?.run());
         let policy = self
@@ -151,10 +153,8 @@ impl Services {
             dir: dir.path().to_owned(),
         });
         if proxy.otel.is_some() {
-            let (backends, collectors) = (
-                self.source.follow("/otel", &mut self.tasks),
-                collectors.clone(),
-            );
+            let backends = self.source.follow("/otel", &mut self.tasks);
+            let collectors = collectors.clone();
             self.tasks
                 .spawn(dynamic::for_each(backends, move |document, tasks| {
                     collectors.start_backends(document, tasks)

@@ -110,21 +110,20 @@ impl Supervision<'_> {
         signals: &mut Signals,
         pause: Duration,
     ) -> anyhow::Result<End> {
-        let (
-            Signals {
-                exit,
-                user1,
-                user2,
-                hangup,
-            },
-            args,
-            pid,
-        ) = (signals, self.args, envoy.pid());
+        let Signals {
+            exit,
+            user1,
+            user2,
+            hangup,
+        } = signals;
+        let args = self.args;
+        let pid = envoy.pid();
         let admin = &self.prepared.admin;
         let mut hang = std::pin::pin!(watchdog::hang(admin.as_ref(), pid, args.envoy_hang_timeout));
         let watch =
             |pause| machine::change(args, self.prepared, pause, !self.can_reload()).boxed_local();
-        let (mut changed, mut is_drained) = (watch(pause), false);
+        let mut changed = watch(pause);
+        let mut is_drained = false;
         let mut replacing = None::<LocalBoxFuture<'_, anyhow::Result<Plan>>>;
         loop {
             let mut reason = None;
@@ -157,7 +156,8 @@ impl Supervision<'_> {
                         Ok(plan) => return Ok(End::Restart(Box::new(plan))),
                         Err(error) => Handover::report(self.dir.path(), Err(error)),
                     }
-                    (replacing, changed) = (None, watch(RETRY));
+                    replacing = None;
+                    changed = watch(RETRY);
                 }
             }
             if let Some(change) = reason.filter(|_| replacing.is_none()) {

@@ -68,11 +68,9 @@ pub async fn hang(admin: Option<&AdminAddress>, envoy: Pid, limit: Duration) {
             || e.downcast_ref::<io::Error>()
                 .is_some_and(|e| e.kind() == io::ErrorKind::WouldBlock)
     };
-    let (mut silence, turn, mut time) = (
-        Silence::default(),
-        limit / QUESTIONS,
-        main_thread_time(envoy.as_raw()),
-    );
+    let mut silence = Silence::default();
+    let turn = limit / QUESTIONS;
+    let mut time = main_thread_time(envoy.as_raw());
     loop {
         let (answer, ()) = tokio::join!(
             admin::call(admin, http::Method::GET, "/ready", turn),

@@ -54,7 +54,8 @@ fn control_plane(listener: TcpListener, answers: Answers) -> ControlPlane {
             private_key_der(&pair.key_pem).unwrap(),
         )
         .unwrap();
-    let (config, requests) = (Arc::new(config), Arc::new(Mutex::new(Vec::new())));
+    let config = Arc::new(config);
+    let requests = Arc::new(Mutex::new(Vec::new()));
     let seen = requests.clone();
     std::thread::spawn(move || {
         let mut answers = answers.into_iter();
@@ -91,7 +92,8 @@ fn control_plane(listener: TcpListener, answers: Answers) -> ControlPlane {
 
 fn read_request(stream: &mut impl Read) -> Option<Value> {
     let mut reader = BufReader::new(stream);
-    let (mut length, mut line) = (0, String::new());
+    let mut length = 0;
+    let mut line = String::new();
     loop {
         line.clear();
         reader.read_line(&mut line).ok().filter(|n| *n > 0)?;
@@ -187,8 +189,10 @@ impl Launcher {
             .stdout(Stdio::null())
             .stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        let (log, (sender, lines)) = (Arc::new(Mutex::new(String::new())), mpsc::channel());
-        let (stderr, all) = (child.stderr.take().unwrap(), log.clone());
+        let log = Arc::new(Mutex::new(String::new()));
+        let (sender, lines) = mpsc::channel();
+        let stderr = child.stderr.take().unwrap();
+        let all = log.clone();
         std::thread::spawn(move || {
             for line in BufReader::new(stderr).lines().map_while(Result::ok) {
                 all.lock().unwrap().push_str(&format!("{line}\n"));
@@ -596,10 +600,8 @@ fn a_new_proxy_is_not_ready_until_envoy_accepts_its_listeners() {
         body["bootstrap"] = STANDARD.encode(yaml).into();
         (200, body.to_string())
     };
-    let (cp, port) = (
-        control_plane(free(), vec![Box::new(with_listeners)]),
-        free_port(),
-    );
+    let cp = control_plane(free(), vec![Box::new(with_listeners)]);
+    let port = free_port();
     let args = [
         "--binary-path",
         envoy.to_str().unwrap(),
@@ -628,10 +630,8 @@ fn a_silent_envoy_is_killed_only_when_it_stops_working() {
         &format!("{work}\nexec '{}' \"$@\"", envoy.display()),
     );
     fs::write(&wrapper, script).unwrap();
-    let (cp, port) = (
-        control_plane(free(), vec![Box::new(ok)]),
-        free_port().to_string(),
-    );
+    let cp = control_plane(free(), vec![Box::new(ok)]);
+    let port = free_port().to_string();
     let mut dp = Launcher::start(
         scratch.path(),
         &cp,
@@ -661,14 +661,10 @@ fn a_silent_envoy_is_killed_only_when_it_stops_working() {
 #[test]
 fn a_taken_port_of_dns_is_waited_for() {
     let scratch = tempfile::tempdir().unwrap();
-    let (envoy, port) = (
-        fake_envoy(scratch.path(), true).display().to_string(),
-        free_port(),
-    );
-    let (cp, taken) = (
-        control_plane(free(), vec![Box::new(ok)]),
-        TcpListener::bind(("127.0.0.1", port)).unwrap(),
-    );
+    let envoy = fake_envoy(scratch.path(), true).display().to_string();
+    let port = free_port();
+    let cp = control_plane(free(), vec![Box::new(ok)]);
+    let taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
     let flags = format!(
         "--readiness-port {} --transparent-proxy --dns-coredns-port {port} --dns-coredns-path \
          coredns --binary-path",
@@ -779,7 +775,8 @@ fn a_log_that_is_full_or_stalled_stops_neither_envoy_nor_the_launcher() {
                 flooded.display()
             ),
         );
-        let (cp, port) = (control_plane(free(), vec![Box::new(ok)]), free_port());
+        let cp = control_plane(free(), vec![Box::new(ok)]);
+        let port = free_port();
         let flags = format!(
             "run --name web-1 --skip-verify --drain-time 0s --cp-address {} --readiness-port \
              {port} --binary-path {envoy}",

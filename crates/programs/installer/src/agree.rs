@@ -26,7 +26,8 @@ impl Node {
                     .is_some_and(|value| !value.is_empty())
             })
         };
-        let (mut missing, has_credential) = (BTreeMap::new(), self.has_key_credential());
+        let mut missing = BTreeMap::new();
+        let has_credential = self.has_key_credential();
         for (key, path) in &settings.files {
             if self.file.get(key).is_some()
                 || has_variable(key)
@@ -120,11 +121,9 @@ mod tests {
         let file = tempfile::NamedTempFile::new()?;
         std::fs::write(&file, yaml)?;
         let config = Config::load(Some(file.path()), [], &Flags::default())?.0;
-        let (shared, files, certificates) = (
-            config.unusual_values()?,
-            config.shared_files(),
-            config.shared_certificates()?,
-        );
+        let shared = config.unusual_values()?;
+        let files = config.shared_files();
+        let certificates = config.shared_certificates()?;
         Ok(ClusterSettings {
             is_global: config.dp.is_none(),
             shared,

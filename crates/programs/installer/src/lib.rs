@@ -203,7 +203,8 @@ impl Node {
 
     /// Writes the files, starts the node, and waits until it is ready.
     async fn start(&self) -> Result<LocalApi> {
-        let (machine, api) = (&self.machine, LocalApi::new(&self.config()?)?);
+        let machine = &self.machine;
+        let api = LocalApi::new(&self.config()?)?;
         machine.create_users(USERS, DIRECTORIES)?;
         machine.install_unit(UNIT, UNIT_FILE, "/usr/bin/ikada-cp")?;
         self.keep_comments()?;
@@ -286,12 +287,11 @@ impl Node {
         let is_synced = |status: &Value| {
             status["state"] == "member" && status["globalClusterId"] == zone.global_id
         };
-        let (stored, status) = (fingerprint(&zone.token), api.get("/zone").await?);
-        let (is_member, was_joining) = (
-            is_synced(&status),
-            status["state"] == "member"
-                && self.machine.read(ZONE_TOKEN_STORED)?.as_ref() == Some(&stored),
-        );
+        let stored = fingerprint(&zone.token);
+        let status = api.get("/zone").await?;
+        let is_member = is_synced(&status);
+        let was_joining = status["state"] == "member"
+            && self.machine.read(ZONE_TOKEN_STORED)?.as_ref() == Some(&stored);
         if is_member && was_joining {
             return Ok(());
         }
@@ -374,7 +374,8 @@ pub async fn init(args: &Init) -> Result<()> {
         .as_ref()
         .map(|zone| zone.zone.clone())
         .or_else(|| args.zone.clone());
-    let (tls_names, profile) = (args.tls_name.clone(), args.profile.clone());
+    let tls_names = args.tls_name.clone();
+    let profile = args.profile.clone();
     let settings = ClusterSettings {
         is_global: args.global,
         zone: name,
@@ -387,7 +388,8 @@ pub async fn init(args: &Init) -> Result<()> {
     if !node.has_data() {
         node.machine.mark(UNFINISHED)?;
     }
-    let (api, is_unfinished) = (node.start().await?, node.machine.path(UNFINISHED).exists());
+    let api = node.start().await?;
+    let is_unfinished = node.machine.path(UNFINISHED).exists();
     ensure!(node.has_data(), OTHER_DATA);
     if let Some(zone) = &zone {
         node.connect_to_global(&api, zone).await?;

@@ -74,10 +74,8 @@ impl LocalApi {
             .await
             .map_err(reqwest::Error::without_url)
             .context("the node's API does not answer")?;
-        let (status, answer) = (
-            response.status(),
-            response.json::<Value>().await.unwrap_or_default(),
-        );
+        let status = response.status();
+        let answer = response.json::<Value>().await.unwrap_or_default();
         let reasons = answer["invalid_parameters"]
             .as_array()
             .into_iter()

@@ -231,7 +231,8 @@ impl Profiler {
             }
         };
         attachment("heap", move || {
-            let (_permit, _sampling) = (permit, sampling);
+            let _permit = permit;
+            let _sampling = sampling;
             heap::profile(wait.unwrap_or_default())
         })
         .await

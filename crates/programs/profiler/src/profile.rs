@@ -210,14 +210,12 @@ impl Builder {
             return *id;
         }
         let id = number(&self.functions);
-        let (name, filename) = (
-            self.string(if symbol.name.is_empty() {
-                "[unknown]"
-            } else {
-                &symbol.name
-            }),
-            self.string(&symbol.file),
-        );
+        let name = self.string(if symbol.name.is_empty() {
+            "[unknown]"
+        } else {
+            &symbol.name
+        });
+        let filename = self.string(&symbol.file);
         self.profile.function.push(Function {
             id,
             name,

@@ -128,10 +128,8 @@ impl Question {
             if question.counters.is_empty() {
                 let id = owner(caller, value(&descriptor, TAG_SERVICE).unwrap_or_default())
                     .ok_or("the caller has no SPIFFE ID")?;
-                (question.owner, question.is_shadow) = (
-                    hash(0, [id.as_bytes()].into_iter()),
-                    value(&descriptor, SHADOW_ENTRY).is_some(),
-                );
+                question.owner = hash(0, [id.as_bytes()].into_iter());
+                question.is_shadow = value(&descriptor, SHADOW_ENTRY).is_some();
             }
             let shared = descriptor
                 .entries

@@ -106,7 +106,8 @@ impl Redis {
             match self.connect().await {
                 Ok(connected) => {
                     tracing::info!("the rate limit service counts in Redis");
-                    (*self.connected.lock(), is_reported) = (Some(connected), false);
+                    *self.connected.lock() = Some(connected);
+                    is_reported = false;
                     self.lost.notified().await;
                 }
                 Err(e) => {

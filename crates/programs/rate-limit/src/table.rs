@@ -61,7 +61,8 @@ impl Table {
     /// Counts a request against all its limits, or against none if one denies it. A client that
     /// finds no room gets the common key, and then the second value is true.
     pub fn count(&mut self, question: &mut Question, now: u64) -> (Vec<Verdict>, bool) {
-        let (owned, mut has_overflowed) = (self.owners.entry(question.owner).or_default(), false);
+        let owned = self.owners.entry(question.owner).or_default();
+        let mut has_overflowed = false;
         let is_full = owned.entries.len() - owned.common
             >= if self.len < CLIENTS {
                 CLIENTS_OF_OWNER
@@ -71,7 +72,8 @@ impl Table {
         for counter in &mut question.counters {
             if is_full && counter.key != counter.common && !owned.entries.contains_key(&counter.key)
             {
-                (counter.key, has_overflowed) = (counter.common, true);
+                counter.key = counter.common;
+                has_overflowed = true;
             }
             // The entry is made also for a denied request, because Redis may allow that.
             if !owned.entries.contains_key(&counter.key) {
@@ -86,8 +88,8 @@ impl Table {
                             is_common,
                         },
                     );
-                    (owned.common, self.len) =
-                        (owned.common + usize::from(is_common), self.len + 1);
+                    owned.common = owned.common + usize::from(is_common);
+                    self.len = self.len + 1;
                 }
             }
         }
@@ -186,7 +188,9 @@ mod tests {
     #[test]
     fn a_client_that_waits_as_long_as_it_is_told_is_allowed() {
         for limit in ["7/1000/fixed", "7/1000/sliding", "1/333/sliding"] {
-            let (mut table, counters, mut now) = (Table::default(), [counter(limit, 1, 1)], 123);
+            let mut table = Table::default();
+            let counters = [counter(limit, 1, 1)];
+            let mut now = 123;
             for _ in 0..200 {
                 let verdict = ask(&mut table, 0, &counters, now);
                 if !verdict.is_allowed {
@@ -202,11 +206,9 @@ mod tests {
 
     #[test]
     fn a_denied_request_spends_no_limit_and_an_earlier_clock_resets_none() {
-        let (mut table, wide, narrow) = (
-            Table::default(),
-            counter("10/1000/fixed", 1, 1),
-            counter("2/1000/fixed", 2, 2),
-        );
+        let mut table = Table::default();
+        let wide = counter("10/1000/fixed", 1, 1);
+        let narrow = counter("2/1000/fixed", 2, 2);
         assert_eq!(allowed(&mut table, &[wide, narrow], 5000..5100), 2);
         assert_eq!(allowed(&mut table, &[wide], 5100..5200), 8);
         assert_eq!(allowed(&mut table, &[wide], 4000..4100), 0);
@@ -214,9 +216,8 @@ mod tests {
 
     #[test]
     fn clients_beyond_the_bound_share_a_counter_and_other_owners_keep_theirs() {
-        let (mut table, client) = (Table::default(), |key: usize| {
-            [counter("1/1000/fixed", 0, key as Key)]
-        });
+        let mut table = Table::default();
+        let client = |key: usize| [counter("1/1000/fixed", 0, key as Key)];
         let passed = (1..CLIENTS_OF_OWNER + 100)
             .filter(|key| ask(&mut table, 0, &client(*key), 0).is_allowed)
             .count();

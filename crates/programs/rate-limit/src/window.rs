@@ -57,10 +57,8 @@ impl Limit {
             u64::try_from(u128::from(value) * u128::from(by) / u128::from(over.max(1)))
                 .unwrap_or(u64::MAX)
         };
-        let (left, previous) = (
-            self.interval - now % self.interval,
-            if self.is_sliding { counts.previous } else { 0 },
-        );
+        let left = self.interval - now % self.interval;
+        let previous = if self.is_sliding { counts.previous } else { 0 };
         let used = scale(previous, left, self.interval) + u64::from(counts.current);
         let free = u32::try_from(used).map_or(0, |used| self.num.saturating_sub(used));
         let reset = match self.num.saturating_sub(counts.current) {

@@ -65,7 +65,8 @@ pub async fn handle(state: Arc<ApiState>, request: Request) -> Response {
 
 async fn guarded(state: Arc<ApiState>, request: Request) -> Response {
     let replicator = state.replicator.clone();
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let method = request.method().clone();
+    let path = request.uri().path().to_owned();
     // A read, which may wait for long, ends with its client.
     let only_reads = method.is_safe()
         || method == Method::POST
@@ -158,15 +159,13 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
     // These answers contain only the secrets that the caller may read.
     let reads_secrets = matches!(endpoint.permission, Permission::Get | Permission::List)
         && target.kind.descriptor().admin_only;
-    let (is_audited, mesh) = (
-        state.audit.is_some(),
-        if target.kind == Kind::Mesh {
-            target.name()
-        } else {
-            target.mesh()
-        }
-        .to_owned(),
-    );
+    let is_audited = state.audit.is_some();
+    let mesh = if target.kind == Kind::Mesh {
+        target.name()
+    } else {
+        target.mesh()
+    }
+    .to_owned();
     let query = Query::parse(parts.uri.query().unwrap_or(""));
     let compresses = !is_confidential && compress::is_wanted(endpoint, &parts);
     let call = Call {
@@ -228,7 +227,8 @@ fn while_allowed(caller: Caller, action: Action<'static>, response: Response) ->
 
 /// Checks the permission, then waits or reads the body, and then calls the handler.
 async fn serve(mut call: Call, body: Body) -> Result<Response, ApiError> {
-    let (endpoint, caller) = (call.endpoint, call.caller.clone());
+    let endpoint = call.endpoint;
+    let caller = call.caller.clone();
     if endpoint.method == Method::GET {
         call.reading = Reading::parse(&call.parts.headers, &call.query)?;
         if call.reading.index.is_some() && matches!(endpoint.watches, Watches::Nothing) {
@@ -311,7 +311,9 @@ async fn identify(
 /// Serves a request that reads the world: at its level, and after what it waits for. An error also
 /// says at which revision it is true.
 async fn read(mut call: Call, interest: Interest) -> Result<Response, ApiError> {
-    let (endpoint, state, reading) = (call.endpoint, call.state.clone(), call.reading.clone());
+    let endpoint = call.endpoint;
+    let state = call.state.clone();
+    let reading = call.reading.clone();
     if reading.index.is_some() {
         (endpoint.validate)(&call)?;
     }
@@ -324,14 +326,13 @@ async fn read(mut call: Call, interest: Interest) -> Result<Response, ApiError> 
             }
             let revision = interest.revision(&world);
             call.awaited = Some(world);
-            let (observer, kind, began) = (
-                call.parts
-                    .extensions
-                    .get::<Arc<dyn RequestObserver>>()
-                    .cloned(),
-                call.target.kind,
-                Instant::now(),
-            );
+            let observer = call
+                .parts
+                .extensions
+                .get::<Arc<dyn RequestObserver>>()
+                .cloned();
+            let kind = call.target.kind;
+            let began = Instant::now();
             let answered = (endpoint.handler)(call, Bytes::new()).await;
             if let Some(observer) = observer
                 .filter(|_| matches!(endpoint.permission, Permission::Get | Permission::List))

@@ -20,7 +20,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Cargo would run this script in every build if it watched a missing path, so `dist` is in the
     // repository.
     println!("cargo::rerun-if-changed=dist");
-    let (site, mut names) = (Path::new("dist/site"), Vec::new());
+    let site = Path::new("dist/site");
+    let mut names = Vec::new();
     if site.join("index.html").is_file() {
         list(site, "", &mut names)?;
     }

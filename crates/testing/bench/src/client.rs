@@ -133,7 +133,9 @@ pub async fn run(args: ClientArgs) -> Result<Figures> {
             Operation::Get => "/etcdserverpb.KV/Range",
         };
         let mut kv = Unary::open(&args.address, method).await?;
-        let (barrier, value, args) = (barrier.clone(), value.clone(), args.clone());
+        let barrier = barrier.clone();
+        let value = value.clone();
+        let args = args.clone();
         tasks.push(tokio::spawn(async move {
             barrier.wait().await;
             let begin = Instant::now();
@@ -165,7 +167,8 @@ pub async fn run(args: ClientArgs) -> Result<Figures> {
             }
         }));
     }
-    let (mut times, mut longest) = (Vec::new(), Duration::ZERO);
+    let mut times = Vec::new();
+    let mut longest = Duration::ZERO;
     for task in tasks {
         let (t, took) = task.await??;
         times.extend(t);

@@ -151,10 +151,8 @@ impl ControlPlane {
             free_port()?,
             free_port()?,
         ];
-        let (own, log) = (
-            std::path::absolute(dir.join(name))?,
-            dir.join(format!("{name}.log")),
-        );
+        let own = std::path::absolute(dir.join(name))?;
+        let log = dir.join(format!("{name}.log"));
         fs::create_dir_all(&own).with_context(|| format!("cannot create {}", own.display()))?;
         let launch = Launch {
             program: program.clone(),

@@ -39,10 +39,8 @@ impl Etcd {
             .collect();
         let mut members = Vec::new();
         for (name, port, peer) in &names {
-            let (client_url, peer_url) = (
-                format!("http://127.0.0.1:{port}"),
-                format!("http://127.0.0.1:{peer}"),
-            );
+            let client_url = format!("http://127.0.0.1:{port}");
+            let peer_url = format!("http://127.0.0.1:{peer}");
             let mut command = Command::new(binary);
             command
                 .args(["--name", name, "--data-dir"])

@@ -165,7 +165,8 @@ fn size_of_files(dir: &Path) -> Result<u64> {
 
 /// The size of the history after many writes, and after a restart.
 pub async fn bound(dir: &Path, writes: usize) -> Result<Vec<Row>> {
-    let (data, retention) = (dir.join("data"), Retention::default());
+    let data = dir.join("data");
+    let retention = Retention::default();
     let store = open(&data, retention).await?;
     let start = Instant::now();
     let largest = churn(&store, writes).await?;
@@ -178,10 +179,8 @@ pub async fn bound(dir: &Path, writes: usize) -> Result<Vec<Row>> {
         "the history is different after a restart"
     );
     store.shutdown().await?;
-    let (cache, snapshots) = (
-        size_of_files(&data.join("state"))? as f64 / MIB,
-        size_of_files(&data.join("snapshots"))? as f64 / MIB,
-    );
+    let cache = size_of_files(&data.join("state"))? as f64 / MIB;
+    let snapshots = size_of_files(&data.join("snapshots"))? as f64 / MIB;
     Ok(vec![Row {
         what: format!(
             "the history during {writes} writes ({:.0}/s)",

@@ -193,12 +193,11 @@ async fn measure(options: Options) -> Result<Vec<Row>> {
     .await?;
     store.shutdown().await?;
     let row = |what: &str, times: &[f64], target: &str, limit: f64| {
-        let (p50, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
-        let (what, ours, target) = (
-            what.to_owned(),
-            format!("p50 {p50:.0} µs, p99 {p99:.0} µs"),
-            target.to_owned(),
-        );
+        let p50 = times[times.len() / 2];
+        let p99 = times[times.len() * 99 / 100];
+        let what = what.to_owned();
+        let ours = format!("p50 {p50:.0} µs, p99 {p99:.0} µs");
+        let target = target.to_owned();
         Row {
             what,
             ours,

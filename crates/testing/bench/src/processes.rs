@@ -91,11 +91,14 @@ pub struct Ours {
 impl Ours {
     /// Starts `count` nodes below `dir`, and waits until they all vote and one leads.
     pub async fn start(dir: &Path, count: usize) -> Result<Ours> {
-        let (mut nodes, mut addresses, mut dirs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut addresses = Vec::new();
+        let mut dirs = Vec::new();
         let first_peer = free_port()?;
         let token = dir.join("join-token");
         for i in 0..count {
-            let (kv, peer) = (free_port()?, if i == 0 { first_peer } else { free_port()? });
+            let kv = free_port()?;
+            let peer = if i == 0 { first_peer } else { free_port()? };
             let data = dir.join(format!("n{i}"));
             let mut command = Command::new(std::env::current_exe()?);
             command.args([

@@ -141,7 +141,8 @@ async fn measure(options: Options) -> Result<Vec<Row>> {
         times[change % 2].push(micros);
     }
     store.shutdown().await?;
-    let (without, with) = (median(&times[0]), median(&times[1]));
+    let without = median(&times[0]);
+    let with = median(&times[1]);
     Ok(vec![Row {
         what: format!(
             "policy PUT with RBAC, {BINDINGS} bindings and a `when` condition, inside of the \

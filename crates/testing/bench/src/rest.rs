@@ -68,7 +68,8 @@ pub async fn run(args: RestArgs) -> Result<Figures> {
     let mut tasks = Vec::new();
     for n in 0..args.clients as u64 {
         let mut connection = Connection::open(&args.address).await?;
-        let (barrier, args) = (barrier.clone(), args.clone());
+        let barrier = barrier.clone();
+        let args = args.clone();
         tasks.push(tokio::spawn(async move {
             barrier.wait().await;
             let begin = Instant::now();
@@ -117,7 +118,8 @@ pub async fn run(args: RestArgs) -> Result<Figures> {
             }
         }));
     }
-    let (mut times, mut longest) = (Vec::new(), Duration::ZERO);
+    let mut times = Vec::new();
+    let mut longest = Duration::ZERO;
     for task in tasks {
         let (t, took) = task.await??;
         times.extend(t);

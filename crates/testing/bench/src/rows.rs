@@ -59,7 +59,8 @@ pub fn propagation(what: String, report: &Report, p50: Option<f64>, p99: f64, ta
 
 /// Both percentiles, from before the request and from its answer.
 pub fn times(p: &Propagation) -> String {
-    let (r, a) = (&p.request, &p.answer);
+    let r = &p.request;
+    let a = &p.answer;
     format!(
         "p50 {:.1} ms, p99 {:.1} ms, worst {:.1} ms after the request ({:.1}, {:.1}, {:.1} after \
          its answer)",

@@ -85,7 +85,8 @@ async fn alternate(
     what: Operation,
     clients: usize,
 ) -> Result<(Vec<Figures>, Vec<Figures>)> {
-    let (mut a, mut b) = (Vec::new(), Vec::new());
+    let mut a = Vec::new();
+    let mut b = Vec::new();
     for run in 0..args.runs {
         a.push(processes::client(&ours.leader().await?, what, clients, args.seconds, &[]).await?);
         if let Some(etcd) = peer {
@@ -129,7 +130,9 @@ pub async fn compare(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
 
     let (a, b) = alternate(args, &ours, peer.as_ref(), Operation::Put, 1).await?;
     syncs.push(fdatasync_p50(dir)?);
-    let (x, y, sync) = (p50(&a), p50(&b), median(&syncs));
+    let x = p50(&a);
+    let y = p50(&b);
+    let sync = median(&syncs);
     let what = "3 nodes, 256-byte writes, 1 client: p50";
     let figure = format!(
         "{} ms = {:.1} × fdatasync ({sync:.3} ms)",
@@ -148,7 +151,8 @@ pub async fn compare(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
     ));
 
     let (a, b) = alternate(args, &ours, peer.as_ref(), Operation::Put, 64).await?;
-    let (x, y) = (rate(&a), rate(&b));
+    let x = rate(&a);
+    let y = rate(&b);
     let what = "3 nodes, 256-byte writes, 64 clients: throughput";
     rows.push(compared(
         what,
@@ -182,7 +186,8 @@ pub async fn compare(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
         .await?;
     }
     let (a, b) = alternate(args, &ours, peer.as_ref(), Operation::Get, 64).await?;
-    let (x, y) = (rate(&a), rate(&b));
+    let x = rate(&a);
+    let y = rate(&b);
     let what = "3 nodes, linearizable reads, 64 clients: throughput";
     rows.push(compared(
         what,
@@ -237,7 +242,9 @@ pub async fn rest_rows(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
         &["--count", "1000"],
     )
     .await?;
-    let (mut one, mut many, mut reads) = (Vec::new(), Vec::new(), Vec::new());
+    let mut one = Vec::new();
+    let mut many = Vec::new();
+    let mut reads = Vec::new();
     for run in 0..args.runs {
         one.push(
             processes::rest(&cp.api, RestOperation::Put, 1, args.seconds, &[])
@@ -353,16 +360,19 @@ pub async fn memory_read(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
 /// from the third all the time.
 pub async fn failover(args: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
     let mut nodes = cluster::start(&Program::built()?, dir, 0).await?;
-    let (mut gaps, mut silence) = (Vec::new(), Vec::new());
+    let mut gaps = Vec::new();
+    let mut silence = Vec::new();
     for round in 0..args.runs.max(9) {
         let leader = leader_of(&nodes).await?;
-        let (writer, reader) = ((leader + 1) % 3, (leader + 2) % 3);
+        let writer = (leader + 1) % 3;
+        let reader = (leader + 2) % 3;
         let mut write = Connection::open(&nodes[writer].api).await?;
         let read_from = nodes[reader].api.clone();
         let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
         let reads = tokio::spawn(async move {
             let mut read = Connection::open(&read_from).await?;
-            let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+            let mut last = Instant::now();
+            let mut longest = Duration::ZERO;
             while stopped.try_recv().is_err() {
                 let (status, _) = read
                     .ask(
@@ -538,8 +548,10 @@ pub async fn disk(_: &StoreArgs, dir: &Path) -> Result<Vec<Row>> {
         let figures =
             processes::client(&ours.leader().await?, Operation::Put, 100, 3.0, &extra).await?;
         let size = |name: &str| anyhow::Ok(disk_usage(&data.join(name))? as f64 / 1e6);
-        let (total, log) = (disk_usage(data)? as f64 / 1e6, size("log")?);
-        let (snapshots, state) = (size("snapshots")?, size("state")?);
+        let total = disk_usage(data)? as f64 / 1e6;
+        let log = size("log")?;
+        let snapshots = size("snapshots")?;
+        let state = size("state")?;
         eprintln!(
             "  {part}00000 overwrites, {:.0}/s; on the disk of a node {total:.0} MB: log \
              {log:.0}, snapshots {snapshots:.0}, state cache {state:.0}",

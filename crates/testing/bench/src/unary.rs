@@ -69,7 +69,8 @@ impl Unary {
         frame(&mut hello, SETTINGS, 0, 0, &[]);
         stream.write_all(&hello).await?;
         // POST and http are in the static table.
-        let (mut first, post_http) = (vec![0x83, 0x86], [0x83, 0x86]);
+        let mut first = vec![0x83, 0x86];
+        let post_http = [0x83, 0x86];
         remembered(&mut first, 4, method);
         remembered(&mut first, 1, address);
         remembered(&mut first, 31, "application/grpc");
@@ -148,7 +149,8 @@ impl Unary {
 
     /// Takes the frames that are there. Says whether the answer on `stream` has ended.
     fn take(&mut self, stream: u32) -> Result<bool> {
-        let (mut at, mut ended) = (0, false);
+        let mut at = 0;
+        let mut ended = false;
         while let Some((head, rest)) = self
             .read
             .get(at..)

@@ -164,7 +164,8 @@ impl FakeStore {
     }
 
     fn accept(&self, command: &Command) -> Result<Retention, ProposeError> {
-        let (world, mut conditions) = (self.world(), self.conditions());
+        let world = self.world();
+        let mut conditions = self.conditions();
         conditions
             .members
             .check(&world, &command.ops)
@@ -210,7 +211,8 @@ impl FakeStore {
         self.proposals.fetch_add(1, Ordering::Relaxed);
         // As with Raft, other tasks run before the command is applied, and it is applied also if
         // its proposer has gone.
-        let (machine, stall) = (self.machine.clone(), self.stall.clone());
+        let machine = self.machine.clone();
+        let stall = self.stall.clone();
         let applied = tokio::spawn(async move {
             drop(stall.read().await);
             machine.apply(&command, Some(&stamp)).1

@@ -132,7 +132,9 @@ impl<'a> Response<'a> {
     /// # Errors
     /// It is not a message.
     pub fn read(variant: Variant, body: &'a [u8]) -> Result<Option<Response<'a>>, Malformed> {
-        let (mut url, mut nonce, mut version_info) = ("", "", "");
+        let mut url = "";
+        let mut nonce = "";
+        let mut version_info = "";
         for field in wire::fields(body) {
             match field? {
                 (4, Value::Bytes(b)) => url = std::str::from_utf8(b).map_err(|_| Malformed)?,
@@ -205,7 +207,8 @@ impl Client {
         self.cold.clear();
         for kind in &mut self.kinds {
             // Nothing need be sent to a proxy that has everything.
-            (kind.asked, kind.answered) = (false, resume && kind.answered);
+            kind.asked = false;
+            kind.answered = resume && kind.answered;
             kind.version_info.clear();
             kind.nonce.clear();
         }
@@ -358,8 +361,10 @@ impl Client {
     fn apply(&mut self, response: &Response<'_>, invalid: Option<&str>) -> Outcome {
         let t = response.kind;
         let mut out = Outcome::default();
-        let (mut endpoints, mut secrets, mut routes, mut dropped) =
-            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut endpoints = Vec::new();
+        let mut secrets = Vec::new();
+        let mut routes = Vec::new();
+        let mut dropped = Vec::new();
         let sotw = self.variant == Variant::Sotw;
         let mut present = HashSet::new();
         for (name, version, body) in response.entries() {

@@ -72,10 +72,8 @@ impl Fleet {
     pub async fn new(scenario: &Scenario, target: Target) -> Result<Fleet> {
         scenario.check()?;
         let topology = Topology::new(scenario);
-        let (n, per_connection) = (
-            topology.sidecars() + scenario.first_use,
-            scenario.proxies_per_connection,
-        );
+        let n = topology.sidecars() + scenario.first_use;
+        let per_connection = scenario.proxies_per_connection;
         let connections = topology.sidecars().div_ceil(per_connection);
         descriptors(connections + scenario.first_use)?;
         set_up(scenario, &target.api).await?;
@@ -198,7 +196,8 @@ impl Fleet {
     /// Starts more instances of each service, waits until all proxies have their endpoints, and
     /// returns the numbers of the new ones.
     pub(crate) async fn grow(&self, instances: usize, limit: Duration) -> Result<Range<usize>> {
-        let (end, services) = (Instant::now() + limit, self.topology.services());
+        let end = Instant::now() + limit;
+        let services = self.topology.services();
         let running = self.proxies[self.sidecars()]
             .iter()
             .filter(|p| p.wanted.load(Ordering::Acquire))
@@ -299,12 +298,14 @@ impl Fleet {
     /// Waits until nothing was sent for so long.
     pub async fn quiet(&self, silence: Duration, limit: Duration) {
         let end = Instant::now() + limit;
-        let (mut before, mut since) = (self.sent().1, Instant::now());
+        let mut before = self.sent().1;
+        let mut since = Instant::now();
         while Instant::now() < end && since.elapsed() < silence {
             tokio::time::sleep(Duration::from_millis(50)).await;
             let now = self.sent().1;
             if now != before {
-                (before, since) = (now, Instant::now());
+                before = now;
+                since = Instant::now();
             }
         }
     }

@@ -12,10 +12,8 @@ fn the_committed_code_is_up_to_date() {
         .map(Result::unwrap)
         .collect();
     for file in &generated {
-        let (code, path) = (
-            fs::read(file.path()).unwrap(),
-            committed.join(file.file_name()),
-        );
+        let code = fs::read(file.path()).unwrap();
+        let path = committed.join(file.file_name());
         let is_current = || fs::read(&path).is_ok_and(|text| text == code);
         if !is_current() && std::env::var_os("IKADA_WRITE_PROTO").is_some() {
             fs::write(&path, &code).unwrap();

@@ -140,7 +140,8 @@ fn differing_resources(a: &Value, b: &Value) -> Vec<String> {
     let escape = |key: &str| key.replace('~', "~0").replace('/', "~1");
     let mut pointers = Vec::new();
     for kind in keys(a, b) {
-        let (a, b) = (&a[&kind], &b[&kind]);
+        let a = &a[&kind];
+        let b = &b[&kind];
         pointers.extend(
             keys(a, b)
                 .iter()

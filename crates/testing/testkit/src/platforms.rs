@@ -60,7 +60,8 @@ fn the_manual_lists_all_cryptography_outside_the_fips_module() {
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    let (mut libraries, mut uses) = (BTreeSet::new(), BTreeSet::new());
+    let mut libraries = BTreeSet::new();
+    let mut uses = BTreeSet::new();
     for cells in page
         .lines()
         .filter(|line| line.starts_with("| `"))
@@ -108,7 +109,9 @@ fn the_manual_lists_all_cryptography_outside_the_fips_module() {
 #[test]
 fn ikadactl_has_no_code_that_only_linux_compiles() {
     let members = members();
-    let (mut todo, mut seen, mut found) = (vec!["ikadactl"], BTreeSet::new(), Vec::new());
+    let mut todo = vec!["ikadactl"];
+    let mut seen = BTreeSet::new();
+    let mut found = Vec::new();
     while let Some(member) = todo.pop() {
         // Its manifest names `enroll` for Linux only.
         let dependencies = members[member]

@@ -175,10 +175,8 @@ impl Browser {
     /// Gets an ID token from the provider, as another application does.
     pub async fn id_token(&mut self, issuer: &str, client: &str, login: &str) -> String {
         // The example of RFC 7636.
-        let (verifier, challenge) = (
-            "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk",
-            "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM",
-        );
+        let verifier = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";
+        let challenge = "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM";
         let redirect = format!("{ROOT_URL}/auth/callback");
         let query = format!(
             "response_type=code&scope=openid+email+profile&code_challenge_method=S256&\

@@ -190,10 +190,8 @@ fn random_write(dice: &mut Dice, pools: &[Vec<Value>], in_zone: bool) -> Value {
             *selectors = json!([{"match": {"kuma.io/service": "web"}}]);
         }
     }
-    (resource["mesh"], resource["name"]) = (
-        json!(dice.pick(&["shop", "shop", "lab"])),
-        json!(dice.pick(&NAMES)),
-    );
+    resource["mesh"] = json!(dice.pick(&["shop", "shop", "lab"]));
+    resource["name"] = json!(dice.pick(&NAMES));
     resource["labels"] = if in_zone {
         json!({"kuma.io/origin": "zone"})
     } else {
@@ -284,7 +282,9 @@ async fn outside(zone: &ControlPlane, proxies: &[Value]) -> BTreeMap<String, Val
 
 /// `top` has the meshes and policies. It is the zone itself, or its global.
 async fn stays_the_same(top: &ControlPlane, zone: &ControlPlane, seed: u64, rounds: usize) {
-    let (mut dice, mut markers, is_federated) = (Dice(seed), 0, top.api.port != zone.api.port);
+    let mut dice = Dice(seed);
+    let mut markers = 0;
+    let is_federated = top.api.port != zone.api.port;
     let mut writers = Vec::new();
     for cp in if is_federated {
         vec![top, zone]
@@ -314,7 +314,8 @@ async fn stays_the_same(top: &ControlPlane, zone: &ControlPlane, seed: u64, roun
         .into_iter()
         .filter(|resource| resource["type"] == "Dataplane")
         .collect();
-    let (channel, mut open) = (streams::connect(zone.dp_port).await.unwrap(), Vec::new());
+    let channel = streams::connect(zone.dp_port).await.unwrap();
+    let mut open = Vec::new();
     for proxy in &proxies {
         open.push(
             Proxy::new(proxy, &[("dataplane.dns.port", "15053")], &[])

@@ -168,12 +168,11 @@ async fn ikadactl_logs_in(nodes: &[ControlPlane], config: &Path, has_browser: bo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_log_in_on_any_node_through_key_rotations_and_outages_of_the_provider() {
-    let (dir, port) = (tempfile::tempdir().unwrap(), free_port().unwrap());
-    let (issuer, secret, config) = (
-        format!("http://127.0.0.1:{port}"),
-        dir.path().join("secret"),
-        dir.path().join("ikadactl.yaml"),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_port().unwrap();
+    let issuer = format!("http://127.0.0.1:{port}");
+    let secret = dir.path().join("secret");
+    let config = dir.path().join("ikadactl.yaml");
     fs::write(&secret, format!("{CLIENT_SECRET}\n")).unwrap();
     let env = [
         ("IKADA_API_SERVER_ROOT_URL", ROOT_URL),

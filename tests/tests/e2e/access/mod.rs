@@ -57,7 +57,8 @@ fn audit_file(node: &ControlPlane) -> PathBuf {
 
 /// Starts three voters with RBAC, a closed API, an audit file each, and [`ROLES`].
 async fn start_cluster(dir: &Path, more: &[(&str, &str)]) -> Vec<ControlPlane> {
-    let (mut nodes, mut join): (Vec<ControlPlane>, Vec<String>) = (Vec::new(), Vec::new());
+    let mut nodes: Vec<ControlPlane> = Vec::new();
+    let mut join: Vec<String> = Vec::new();
     for name in ["cp-1", "cp-2", "cp-3"] {
         let home = dir.join(name);
         fs::create_dir_all(&home).unwrap();

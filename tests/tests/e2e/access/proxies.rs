@@ -208,7 +208,8 @@ async fn no_path_through_a_proxy_leads_to_the_administrator_and_tokens_are_limit
             .lines()
             .any(|line| parts.iter().all(|part| line.contains(part)))
     };
-    let (proxy, address) = ("mesh-system:proxy", r#""address":"127.0.0.1""#);
+    let proxy = "mesh-system:proxy";
+    let address = r#""address":"127.0.0.1""#;
     let records: [&[&str]; 6] = [
         &["CREATE", "Dataplane", proxy],
         &["LOGIN", "allowed", r#""name":"web""#, "address"],

@@ -45,7 +45,8 @@ async fn a_team_changes_only_its_own_policies_and_rolls_back_a_predicted_outage(
     };
 
     let app = App::start("web").await.unwrap();
-    let (port, outbound) = (free_port().unwrap(), free_port().unwrap());
+    let port = free_port().unwrap();
+    let outbound = free_port().unwrap();
     let to_web = json!({
         "port": outbound,
         "backendRef": {"kind": "MeshService", "name": "web", "port": port},

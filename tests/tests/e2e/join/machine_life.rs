@@ -52,9 +52,8 @@ impl Host {
 async fn the_old_envoy_serves_until_a_new_one_has_accepted_everything() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mesh = Mesh::start(dir.path(), "").await?;
-    let (server, log) = (&mesh.server, || {
-        mesh.server.read("var/log/ikada-dp@web.service.log")
-    });
+    let server = &mesh.server;
+    let log = || mesh.server.read("var/log/ikada-dp@web.service.log");
     let mut connection = TcpStream::connect(("127.0.0.1", mesh.port)).await?;
     request_on(&mut connection).await?;
     let reloads = async {
@@ -100,7 +99,8 @@ async fn the_old_envoy_serves_until_a_new_one_has_accepted_everything() -> Resul
         })
         .await?;
         // Nobody sees an edit whose reload fails.
-        let (definition, outbound) = (server.read("etc/ikada/dp/web.yaml"), free_port()?);
+        let definition = server.read("etc/ikada/dp/web.yaml");
+        let outbound = free_port()?;
         let add_outbound = |port: u16| {
             let added = format!(
                 "networking:\n  outbound: [{{port: {port}, backendRef: {{kind: MeshService, name: \
@@ -191,10 +191,8 @@ async fn the_old_envoy_serves_until_a_new_one_has_accepted_everything() -> Resul
 async fn joining_again_repairs_what_the_control_plane_does_not_accept() -> Result<()> {
     init();
     let dir = tempfile::tempdir()?;
-    let (node, host) = (
-        Host::new(dir.path(), "cp-1")?,
-        Host::new(dir.path(), "web-1")?,
-    );
+    let node = Host::new(dir.path(), "cp-1")?;
+    let host = Host::new(dir.path(), "web-1")?;
     node.run("ikada-cp init").await?;
     let token = node
         .run(&format!("ikadactl enroll web --port {}", free_port()?))
@@ -207,12 +205,11 @@ async fn joining_again_repairs_what_the_control_plane_does_not_accept() -> Resul
         )
     };
     host.run(&join("web-1")).await?;
-    let (token_file, ca_file, renewed_file) = (
-        "etc/ikada/dp/web.token",
-        "etc/ikada/dp/web.ca.pem",
-        "var/lib/ikada-dp/web/token",
-    );
-    let (good, ca) = (host.read(token_file), host.read(ca_file));
+    let token_file = "etc/ikada/dp/web.token";
+    let ca_file = "etc/ikada/dp/web.ca.pem";
+    let renewed_file = "var/lib/ikada-dp/web/token";
+    let good = host.read(token_file);
+    let ca = host.read(ca_file);
     // The claims of a token that has lost its end are still right.
     fs::write(host.root.join(token_file), &good[..good.len() - 20])?;
     fs::write(host.root.join(ca_file), &ca[..ca.len() / 2])?;

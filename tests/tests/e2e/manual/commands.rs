@@ -178,11 +178,9 @@ impl Machines<'_> {
 /// Returns the lines of a sample that are not in the output. Runs of spaces may differ, and so may
 /// numbers that are no part of a name or a version. `…` stands for any text.
 fn not_printed<'a>(sample: &'a str, output: &str) -> Vec<&'a str> {
-    let (address, version, number) = (
-        r"[0-9]+(?:\\\.[0-9]+){3}",
-        r"[0-9]+(?:\\\.[0-9]+){2}",
-        r"[0-9]+(?:\\\.[0-9]+)?",
-    );
+    let address = r"[0-9]+(?:\\\.[0-9]+){3}";
+    let version = r"[0-9]+(?:\\\.[0-9]+){2}";
+    let number = r"[0-9]+(?:\\\.[0-9]+)?";
     let variable = Regex::new(&format!(r"[a-z](?:\\-)?[0-9]+|(?<address>{address})|{version}|(?<number>{number})|(?<spaces> +)|(?<any>…)")).unwrap();
     let is_printed = |line: &str| {
         let literal = regex::escape(line.trim());

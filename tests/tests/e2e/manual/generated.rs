@@ -84,7 +84,8 @@ fn default_of(setting: &Setting, lan: &Value, wan: &Value) -> String {
 
 #[test]
 fn the_settings_page_is_up_to_date() {
-    let (lan, wan) = (effective("lan"), effective("wan"));
+    let lan = effective("lan");
+    let wan = effective("wan");
     let row = |setting: &Setting| {
         format!(
             "| `{}` | {} | {} |",

@@ -88,7 +88,8 @@ impl Page {
             headings: Vec::new(),
             blocks: Vec::new(),
         };
-        let (mut lines, mut previous) = (text.lines().zip(1..), "");
+        let mut lines = text.lines().zip(1..);
+        let mut previous = "";
         while let Some((line, number)) = lines.next() {
             if let Some(language) = line.trim_start().strip_prefix("```") {
                 let indent = line.len() - line.trim_start().len();

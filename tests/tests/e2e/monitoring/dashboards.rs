@@ -187,7 +187,8 @@ fn panels_are_described_and_do_not_overlap() {
         ]
     );
     for dashboard in &dashboards {
-        let (mut ids, mut cells) = (BTreeSet::new(), BTreeSet::new());
+        let mut ids = BTreeSet::new();
+        let mut cells = BTreeSet::new();
         for panel in panels(dashboard) {
             let [x, y, w, h] =
                 ["x", "y", "w", "h"].map(|key| panel["gridPos"][key].as_u64().unwrap());
@@ -240,13 +241,11 @@ async fn every_query_returns_data_on_the_demo_mesh() {
     .await;
 
     let dashboards = dashboards();
-    let (mut pending, mut round): (Vec<Vec<&str>>, u32) = (
-        dashboards
-            .iter()
-            .map(|dashboard| queries(dashboard).collect())
-            .collect(),
-        0,
-    );
+    let mut pending: Vec<Vec<&str>> = dashboards
+        .iter()
+        .map(|dashboard| queries(dashboard).collect())
+        .collect();
+    let mut round: u32 = 0;
     until_complete(async || {
         // The latencies of writes, of KDS and of xDS have values only while something changes.
         round += 1;
@@ -295,10 +294,8 @@ async fn every_query_returns_data_on_the_demo_mesh() {
         .map(|selector| metric(selector))
         .collect();
     // A counter of the control plane that has labels appears with its first failure.
-    let (names, reference) = (
-        prometheus.get("label/__name__/values", &[]).await,
-        workspace().join("docs/reference/metrics.md"),
-    );
+    let names = prometheus.get("label/__name__/values", &[]).await;
+    let reference = workspace().join("docs/reference/metrics.md");
     let reference = fs::read_to_string(reference).unwrap();
     let is_counter = |name: &str| {
         reference

@@ -42,7 +42,8 @@ async fn has_targets(prometheus: &Prometheus, expected: &[String]) {
             };
             targets.map(entry).collect()
         };
-        let (mads, http) = (of_job("mads"), of_job("http"));
+        let mads = of_job("mads");
+        let http = of_job("http");
         if mads == http && mads.keys().eq(expected) {
             Vec::new()
         } else {
@@ -57,11 +58,9 @@ async fn has_targets(prometheus: &Prometheus, expected: &[String]) {
 #[tokio::test]
 #[ignore = "needs kuma_sd"]
 async fn prometheus_follows_changes_through_both_discoveries() {
-    let (dir, old_port, new_port) = (
-        tempfile::tempdir().unwrap(),
-        free_port().unwrap(),
-        free_port().unwrap(),
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let old_port = free_port().unwrap();
+    let new_port = free_port().unwrap();
     let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
     cp.api.apply(&mesh(old_port)).await.unwrap();
     let web = dataplane("web", free_port().unwrap(), free_port().unwrap(), &[]).unwrap();

@@ -51,7 +51,8 @@ pub struct Prometheus {
 impl Prometheus {
     pub async fn start(program: &str, dir: &Path, config: &str) -> Prometheus {
         init();
-        let (file, port) = (dir.join("prometheus.yml"), free_port().unwrap());
+        let file = dir.join("prometheus.yml");
+        let port = free_port().unwrap();
         fs::write(&file, config).unwrap();
         let mut command = Command::new(tool(program));
         command

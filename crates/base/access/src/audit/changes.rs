@@ -197,7 +197,8 @@ mod tests {
             backends: vec![backend.clone()],
         };
         let audit = Audit::open(&options, "cp-1").unwrap().unwrap();
-        let (mut world, mut current) = (World::empty(), Rules::new());
+        let mut world = World::empty();
+        let mut current = Rules::new();
         for (index, op) in (1u64..).zip(
             [put(
                 Kind::AccessAudit,

@@ -140,7 +140,8 @@ impl AuditFile {
             file = open(&self.path)?;
         }
         file.write_all(lines.as_bytes())?;
-        (self.file, self.is_dirty) = (Some(file), true);
+        self.file = Some(file);
+        self.is_dirty = true;
         Ok(())
     }
 

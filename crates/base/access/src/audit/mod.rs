@@ -107,8 +107,10 @@ impl Audit {
             .iter()
             .map(open)
             .collect::<Result<Vec<_>, _>>()?;
-        let ((queue, messages), dropped) = (mpsc::sync_channel(QUEUE), Arc::new(AtomicU64::new(0)));
-        let (counter, name) = (dropped.clone(), node.to_owned());
+        let (queue, messages) = mpsc::sync_channel(QUEUE);
+        let dropped = Arc::new(AtomicU64::new(0));
+        let counter = dropped.clone();
+        let name = node.to_owned();
         std::thread::Builder::new()
             .name("audit".to_owned())
             .spawn(move || write(files, &messages, &counter, &name))

@@ -62,10 +62,8 @@ fn share(mut sizes: Vec<u64>, mut capacity: u64) -> u64 {
 /// Moves records from the files that are about to be deleted, and drops the retained ones that are
 /// too old.
 pub(super) fn update(rotator: &Rotator) -> io::Result<()> {
-    let (retained, next) = (
-        rotator.path.with_added_extension("retained"),
-        rotator.path.with_added_extension("retaining"),
-    );
+    let retained = rotator.path.with_added_extension("retained");
+    let next = rotator.path.with_added_extension("retaining");
     let files: Vec<PathBuf> = Some(retained.clone())
         .filter(|path| path.exists())
         .into_iter()

@@ -178,7 +178,8 @@ impl<'a> Claims<'a> {
 
     /// The user, if the settings admit them.
     pub(super) fn identity(&self) -> Result<Identity, LoginError> {
-        let (name, groups) = (self.name()?, self.groups()?);
+        let name = self.name()?;
+        let groups = self.groups()?;
         for (claim, wanted) in &self.options.required_claims {
             let text = |value: &Value| {
                 value

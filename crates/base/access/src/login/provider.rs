@@ -200,9 +200,8 @@ impl Provider {
         metadata: &Metadata,
         form: &[(&str, &str)],
     ) -> Result<Answer, LoginError> {
-        let (id, post) = (self.options.client_id.as_str(), || {
-            self.issuer.http.post(&metadata.token_endpoint)
-        });
+        let id = self.options.client_id.as_str();
+        let post = || self.issuer.http.post(&metadata.token_endpoint);
         let Some(secret) = self.options.client_secret.as_deref() else {
             return Answer::to(post().form(&[form, &[("client_id", id)]].concat())).await;
         };

@@ -81,7 +81,9 @@ pub fn start(
         .map(|(key, stored)| (key, stored.map(|stored| stored.user)))
         .collect();
     others.sort_by_key(|(_, other)| Reverse(other.as_ref().map(|other| other.expires)));
-    let (mut kept, mut own, mut ops) = (1, 1, Vec::new());
+    let mut kept = 1;
+    let mut own = 1;
+    let mut ops = Vec::new();
     for (key, other) in others {
         let live = other.filter(|other| other.expires > now);
         own += usize::from(live.as_ref().is_some_and(|other| other.name == user.name));

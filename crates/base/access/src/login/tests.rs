@@ -141,10 +141,8 @@ const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 impl Idp {
     async fn start() -> Idp {
-        let (listener, pages) = (
-            tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(),
-            Pages::default(),
-        );
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let pages = Pages::default();
         let issuer = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(
             axum::serve(
@@ -345,11 +343,9 @@ async fn the_settings_decide_who_is_admitted() {
         assert!(idp.both(&claims, changes).await.contains("requiredClaims"));
     }
     let groups = idp.client(|o| {
-        (o.groups_claim, o.groups_prefix, o.required_groups) = (
-            "https://a.example/g".into(),
-            "x:".into(),
-            vec!["x:sre".into()],
-        )
+        o.groups_claim = "https://a.example/g".into();
+        o.groups_prefix = "x:".into();
+        o.required_groups = vec!["x:sre".into()];
     });
     assert_eq!(
         idp.both(&groups, json!({"https://a.example/g": "sre"}))
@@ -362,12 +358,11 @@ async fn the_settings_decide_who_is_admitted() {
             .contains("requiredGroups")
     );
 
-    let (programs, of_ci) = (
-        idp.client(|o| {
-            (o.audiences, o.authorized_parties) = (vec!["api".into()], vec!["ci".into()])
-        }),
-        json!({"azp": "ci"}),
-    );
+    let programs = idp.client(|o| {
+        o.audiences = vec!["api".into()];
+        o.authorized_parties = vec!["ci".into()];
+    });
+    let of_ci = json!({"azp": "ci"});
     let program = idp
         .bearer(
             &programs,
@@ -394,7 +389,8 @@ async fn the_settings_decide_who_is_admitted() {
 #[tokio::test]
 async fn a_login_fails_if_its_groups_could_not_be_read() {
     let idp = Idp::start().await;
-    let (client, info) = (idp.client(|_| {}), json!({"sub": "u7", "groups": ["dba"]}));
+    let client = idp.client(|_| {});
+    let info = json!({"sub": "u7", "groups": ["dba"]});
     for (status, body, said) in [
         (200, info.to_string(), "in [dba]"),
         (200, idp.signer.token(&info), "in [dba]"),

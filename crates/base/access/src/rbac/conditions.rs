@@ -57,10 +57,8 @@ pub fn accept_resource(conditions: &[&Qualifier], resource: &Resource) -> bool {
             &accepting(&conditions, &to, |q, item| accepts_peer(&q.to, item)),
         );
     }
-    let (sources, destinations) = (
-        tags(spec, "sources", "match"),
-        tags(spec, "destinations", "match"),
-    );
+    let sources = tags(spec, "sources", "match");
+    let destinations = tags(spec, "destinations", "match");
     if !sources.is_empty() && !destinations.is_empty() {
         let conditions = selected(&|q| q.sources.is_some() || q.destinations.is_some());
         let sources = accepting(&conditions, &sources, |q, item| {
@@ -100,7 +98,8 @@ pub fn accept_resource(conditions: &[&Qualifier], resource: &Resource) -> bool {
 /// workload and Kubernetes' tags instead give the proxy an identity, so the condition must allow
 /// them. A service's own name is always allowed as its workload.
 pub fn accepts_token(condition: &Qualifier, claims: &DataplaneClaims) -> bool {
-    let (claimed, workload) = (&claims.tags, claims.workload.as_str());
+    let claimed = &claims.tags;
+    let workload = claims.workload.as_str();
     const WORKLOAD: &str = "kuma.io/workload";
     let Some(token) = &condition.dp_token else {
         return false;

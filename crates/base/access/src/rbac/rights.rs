@@ -387,7 +387,8 @@ impl<'w> Rights<'w> {
     /// Zones, host names and references know a resource by its display name. The user needs the
     /// right to that name, and to whatever has it.
     fn check_display_name(&self, access: Access, new: &Resource) -> Result<(), Denial> {
-        let (key, shown) = (&new.key, new.display_name());
+        let key = &new.key;
+        let shown = new.display_name();
         if self.all(
             Access::Update,
             Scope {
@@ -446,9 +447,8 @@ impl<'w> Rights<'w> {
         else {
             return Ok(());
         };
-        let (services, stored) = (dataplane.services(), || {
-            self.world.list_in(Kind::Dataplane, new.mesh())
-        });
+        let services = dataplane.services();
+        let stored = || self.world.list_in(Kind::Dataplane, new.mesh());
         let owns_any = |is_member: &dyn Fn(&Resource) -> bool| {
             stored().any(|other| is_member(other) && self.allows(Access::Update, other))
         };

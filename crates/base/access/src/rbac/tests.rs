@@ -105,11 +105,9 @@ fn an_update_must_meet_the_conditions_before_and_after() {
                     json!({"targetRef": {"kind": "Dataplane", "labels": labels}}),
                 )
             };
-            let (web, narrower, db) = (
-                policy("m", json!({"app": "web"})),
-                policy("m", json!({"app": "web", "v": "2"})),
-                policy("m", json!({"app": "db"})),
-            );
+            let web = policy("m", json!({"app": "web"}));
+            let narrower = policy("m", json!({"app": "web", "v": "2"}));
+            let db = policy("m", json!({"app": "db"}));
             assert_eq!(
                 rights.check_write(&web.key, Some(&web), Some(&narrower)),
                 Ok(())
@@ -259,12 +257,10 @@ fn the_first_and_the_last_traffic_route_need_the_right_to_all_services() {
         ];
         ops.push(put(unchecked(Kind::Mesh, "", "m", json!({}))));
         ops.extend(has_another.then(|| put(route("other"))));
-        let (world, groups, rbac, own) = (
-            try_apply(&with_defaults(), ops).unwrap(),
-            ["team".to_owned()],
-            Rbac::default(),
-            route("own"),
-        );
+        let world = try_apply(&with_defaults(), ops).unwrap();
+        let groups = ["team".to_owned()];
+        let rbac = Rbac::default();
+        let own = route("own");
         let rights = rbac.rights(&world, "ann", &groups);
         assert_eq!(create(&rights, &own), expected);
         assert_eq!(rights.check_write(&own.key, Some(&own), None), expected);
@@ -464,7 +460,8 @@ fn only_who_may_read_a_credential_chooses_where_it_is_sent() {
     let writes_meshes = json!({"types": ["Mesh"], "access": WRITE});
     let reads_keys =
         json!({"mesh": "m", "types": ["Secret"], "access": ["READ", "GENERATE_DATAPLANE_TOKEN"]});
-    let (token, role) = (json!({"token": {"inlineString": "t"}}), json!({"aws": {}}));
+    let token = json!({"token": {"inlineString": "t"}});
+    let role = json!({"aws": {}});
     for (rules, auth, moved) in [
         (json!([writes_meshes]), &token, Err(Denial::ExternalCa)),
         (json!([writes_meshes, reads_keys]), &token, Ok(())),
@@ -555,10 +552,8 @@ fn a_display_name_needs_the_right_to_that_name_and_to_whatever_has_it() {
         retry("of-db", "db"),
         retry("of-web", "web"),
     ];
-    let (world, groups) = (
-        try_apply(&with_defaults(), stored.map(put).into()).unwrap(),
-        ["team".to_owned()],
-    );
+    let world = try_apply(&with_defaults(), stored.map(put).into()).unwrap();
+    let groups = ["team".to_owned()];
     let rights = Rbac::default().rights(&world, "ann", &groups);
     let allows = |new: Resource, shown: &str| {
         create(
@@ -757,7 +752,8 @@ fn a_user_hands_on_only_what_the_user_has() {
 
 #[test]
 fn no_write_and_no_race_removes_the_last_administrator() {
-    let (rbac, world) = (Rbac::default(), with_defaults());
+    let rbac = Rbac::default();
+    let world = with_defaults();
     let checked =
         |world: &World, mut ops: Vec<Op>| rbac.keep_an_administrator(world, &mut ops).map(|()| ops);
     let weaker = put(role("admin", json!([{"mesh": "m", "access": WRITE}])));
@@ -805,7 +801,8 @@ fn no_write_and_no_race_removes_the_last_administrator() {
 
 #[test]
 fn without_an_administrator_the_default_subjects_are_administrators() {
-    let (rbac, world) = (Rbac::default(), World::empty());
+    let rbac = Rbac::default();
+    let world = World::empty();
     assert!(
         rbac.rights(&world, "x", &[ADMIN.into()]).is_administrator()
             && !rbac

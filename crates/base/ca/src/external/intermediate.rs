@@ -47,7 +47,8 @@ impl External {
     /// Replaces the intermediate of this very world.
     pub fn store_intermediate(&self, world: &World, intermediate: &Intermediate) -> Op {
         let key = self.intermediate_key();
-        let (owner, expect) = (Some(self.owner.clone()), as_stored(world, &key));
+        let owner = Some(self.owner.clone());
+        let expect = as_stored(world, &key);
         Op::Put(Put {
             owner,
             expect,

@@ -49,7 +49,8 @@ impl External {
     /// The CA of a MeshIdentity in a zone, if it is external and the identity has a trust domain.
     pub fn of_identity(identity: &Resource, zone: &str) -> Option<External> {
         let spec = identity.view::<MeshIdentity>()?;
-        let (backend, domain) = (spec.external()?, spec.trust_domain(identity, zone).ok()?);
+        let backend = spec.external()?;
+        let domain = spec.trust_domain(identity, zone).ok()?;
         let labels = [labels::WORKLOAD, labels::TAG_SERVICE]
             .map(|label| (label.to_owned(), TRIAL.to_owned()));
         let dataplane = Resource::new(

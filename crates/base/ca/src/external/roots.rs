@@ -118,19 +118,18 @@ impl External {
 
     /// Replaces the roots of this very world.
     pub fn store_roots(&self, world: &World, roots: &Roots) -> Op {
-        let (key, record) = (self.roots_key(), json!(roots));
+        let key = self.roots_key();
+        let record = json!(roots);
         let spec = if key.kind == Kind::Secret {
             secrets::spec(record.to_string().as_bytes())
         } else {
             Json::from_value(&record)
         };
-        let (labels, expect) = (
-            world
-                .get(&key)
-                .map(|r| r.labels.clone())
-                .unwrap_or_default(),
-            as_stored(world, &key),
-        );
+        let labels = world
+            .get(&key)
+            .map(|r| r.labels.clone())
+            .unwrap_or_default();
+        let expect = as_stored(world, &key);
         Op::Put(Put {
             owner: Some(self.owner.clone()),
             expect,

@@ -154,7 +154,8 @@ impl<'w> SecuredMesh<'w> {
                 Err(invalid("step", "no rotation is under way"))
             };
         };
-        let (old, new) = (&rotation.old.name, &rotation.new.name);
+        let old = &rotation.old.name;
+        let new = &rotation.new.name;
         match (request.step, *new == self.issuer.name) {
             (Step::Start, _) => Err(invalid(
                 "step",
@@ -192,7 +193,8 @@ impl<'w> SecuredMesh<'w> {
             Step::SwitchBack => (&rotation.old, "abort"),
             _ => return None,
         };
-        let (mesh, Authority { name, kind, .. }) = (self.name(), next);
+        let mesh = self.name();
+        let Authority { name, kind, .. } = next;
         // Any other conf may hold a key or a credential.
         let conf = match &next.conf {
             None => "no conf".to_owned(),
@@ -238,11 +240,10 @@ impl<'w> SecuredMesh<'w> {
 
     fn record(&self, rotation: Rotation) -> Op {
         let step = format!("{:08x}", uuid::Uuid::new_v4().as_fields().0);
-        let (key, data) = (
-            Rotation::key(self.name()),
-            json!(Rotation { step, ..rotation }).to_string(),
-        );
-        let (owner, expect) = (Some(self.resource.key.clone()), self.as_stored(&key));
+        let key = Rotation::key(self.name());
+        let data = json!(Rotation { step, ..rotation }).to_string();
+        let owner = Some(self.resource.key.clone());
+        let expect = self.as_stored(&key);
         Op::Put(Put {
             owner,
             expect,

@@ -133,11 +133,9 @@ pub(super) fn progress(
     rotation: &Rotation,
     issuer: &str,
 ) -> RotationProgress {
-    let (old, new, receipt) = (
-        rotation.old.name.clone(),
-        rotation.new.name.clone(),
-        rotation.receipt(issuer),
-    );
+    let old = rotation.old.name.clone();
+    let new = rotation.new.name.clone();
+    let receipt = rotation.receipt(issuer);
     let mut progress = RotationProgress {
         switched: new == issuer,
         old,

@@ -59,7 +59,8 @@ impl Settings {
     /// numbers.
     pub fn propose((rtt_p50, rtt_p99): (Duration, Duration), fsync_p99: Duration) -> Settings {
         let longest = ms(60_000);
-        let (rtt_p99, fsync_p99) = (rtt_p99.min(longest), fsync_p99.min(longest));
+        let rtt_p99 = rtt_p99.min(longest);
+        let fsync_p99 = fsync_p99.min(longest);
         let base = if rtt_p50 >= SITES_APART {
             Settings::wan()
         } else {
@@ -85,7 +86,8 @@ impl Settings {
     /// Why [`Settings::propose`] gives what it gives, one line each.
     pub fn reasons((rtt_p50, rtt_p99): (Duration, Duration), fsync_p99: Duration) -> Vec<String> {
         let proposed = Settings::propose((rtt_p50, rtt_p99), fsync_p99);
-        let (rtt, append) = (Text(rtt_p99), slow_append(rtt_p99, fsync_p99));
+        let rtt = Text(rtt_p99);
+        let append = slow_append(rtt_p99, fsync_p99);
         let mut reasons = vec![
             format!(
                 "heartbeat {}: a slow append takes {} (round trip {rtt}, sync up to {}, transfer \

@@ -8,7 +8,8 @@ fn profiles_are_valid_and_without_doubts() {
         settings.validate().unwrap();
         assert_eq!(settings.doubts(), Vec::<String>::new(), "{profile}");
     }
-    let (ms, us) = (Duration::from_millis, Duration::from_micros);
+    let ms = Duration::from_millis;
+    let us = Duration::from_micros;
     assert_eq!(
         Settings::lan().warnings(us(500), ms(5)),
         Vec::<String>::new()
@@ -148,7 +149,8 @@ fn what_is_too_tight_is_said() {
 
 #[test]
 fn proposals_for_known_networks() {
-    let (ms, us) = (Duration::from_millis, Duration::from_micros);
+    let ms = Duration::from_millis;
+    let us = Duration::from_micros;
     assert_eq!(
         Settings::propose((us(300), us(300)), ms(2)),
         Settings::lan()
@@ -183,7 +185,8 @@ proptest! {
     /// for.
     #[test]
     fn proposals_are_usable(rtt in 0u64..30_000_000, part in 1u32..20, fsync in 0u64..5_000_000) {
-        let (rtt, fsync) = (Duration::from_micros(rtt), Duration::from_micros(fsync));
+        let rtt = Duration::from_micros(rtt);
+        let fsync = Duration::from_micros(fsync);
         let trip = (rtt / part, rtt);
         let settings = Settings::propose(trip, fsync);
         if rtt < Duration::from_secs(2) && fsync < Duration::from_secs(1) {

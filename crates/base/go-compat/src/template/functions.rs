@@ -164,7 +164,8 @@ fn slice(all: &[Value]) -> Result<Value, String> {
             .get(i)
             .map_or(Ok(otherwise), |value| position(value, text))
     };
-    let (from, to) = (at(0, 0)?, at(1, text.len())?);
+    let from = at(0, 0)?;
+    let to = at(1, text.len())?;
     if from > to {
         return Err(format!("invalid slice index: {from} > {to}"));
     }

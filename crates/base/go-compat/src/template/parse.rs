@@ -119,7 +119,9 @@ impl<'a> Parser<'a> {
 
     /// From after `if` or `with` to its `end`.
     fn choice(&mut self, keyword: &str) -> Result<Node, String> {
-        let (sets_dot, had_dot, known) = (keyword == "with", self.has_dot, self.variables.len());
+        let sets_dot = keyword == "with";
+        let had_dot = self.has_dot;
+        let known = self.variables.len();
         self.uses.branches = true;
         let mut arms = Vec::new();
         let (otherwise, stop) = loop {

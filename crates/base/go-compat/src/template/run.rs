@@ -60,7 +60,8 @@ impl<'a> Run<'a> {
                     arms,
                     otherwise,
                 } => {
-                    let (dot, known) = (self.dot.clone(), self.variables.len());
+                    let dot = self.dot.clone();
+                    let known = self.variables.len();
                     let mut chosen = otherwise;
                     for (condition, body) in arms {
                         let value = self.pipeline(condition, true)?;

@@ -104,10 +104,8 @@ impl Session {
     /// extended. Returns when to look again.
     pub async fn keep_alive(&self) -> Result<Option<Duration>, IssueError> {
         let (token, data) = self.call(LOOKUP, None).await?;
-        let (mut left, full) = (
-            data["ttl"].as_u64().unwrap_or(0),
-            data["creation_ttl"].as_u64().unwrap_or(0),
-        );
+        let mut left = data["ttl"].as_u64().unwrap_or(0);
+        let full = data["creation_ttl"].as_u64().unwrap_or(0);
         if full == 0 || token.is_empty() {
             return Ok(None);
         }

@@ -186,7 +186,9 @@ fn are_options(options: &str, choices: &[&[&str]]) -> bool {
 /// Finds the usual slips in an expression of CEL: none at all, an open bracket or string, an
 /// operator at the end. It is not parsed.
 fn is_complete_expression(expression: &str) -> bool {
-    let (mut open, mut quote, mut escaped) = (Vec::new(), None, false);
+    let mut open = Vec::new();
+    let mut quote = None;
+    let mut escaped = false;
     for c in expression.chars() {
         match (quote, c) {
             _ if escaped => escaped = false,

@@ -128,7 +128,8 @@ pub fn check(kind: Kind, spec: &Value, out: &mut Violations) {
 
 /// Removes from a spec the parts that Envoy would reject, and describes the first few.
 pub fn repair(kind: Kind, spec: &mut Value) -> Vec<String> {
-    let (mut parts, mut reasons) = (BTreeSet::new(), Vec::new());
+    let mut parts = BTreeSet::new();
+    let mut reasons = Vec::new();
     flaws(kind, spec, |steps, marked, why| {
         let Some(part) = marked.and_then(|length| steps.get(..length)) else {
             return;

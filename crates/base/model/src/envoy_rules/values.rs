@@ -97,7 +97,8 @@ pub fn regex(pattern: &str) -> Result<(), String> {
     if pattern.is_empty() {
         return Err(invalid("it is empty"));
     }
-    let (mut for_go, mut rest) = (String::with_capacity(pattern.len()), pattern);
+    let mut for_go = String::with_capacity(pattern.len());
+    let mut rest = pattern;
     while let Some((before, after)) = rest.split_once('\\') {
         let length = match after.chars().next() {
             Some('Q') => after.find(r"\E").map_or(after.len(), |end| end + 2),

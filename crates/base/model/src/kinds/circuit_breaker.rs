@@ -216,7 +216,8 @@ fn conf(at: &Path, conf: &Value, out: &mut Violations) {
         conf.get(name)
             .map(|section| section.as_object().is_some_and(|fields| !fields.is_empty()))
     };
-    let (detectors, thresholds) = (section("detectors"), section("thresholds"));
+    let detectors = section("detectors");
+    let thresholds = section("thresholds");
     if detectors != Some(true) && thresholds != Some(true) {
         return out.add(
             at,

@@ -95,7 +95,9 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else {
         return;
     };
-    let (to, from, rules) = (spec.to(), spec.from(), spec.rules());
+    let to = spec.to();
+    let from = spec.from();
+    let rules = spec.rules();
     let root = Path::of("spec");
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, spec.is_inbound(), out);
     if !rules.is_empty() && !from.is_empty() {

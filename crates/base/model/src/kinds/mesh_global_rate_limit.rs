@@ -317,10 +317,8 @@ fn validate_conf(conf: &Conf, at: &Path, out: &mut Violations) {
         at,
         out,
     );
-    let (service, at_service) = (
-        conf.service(),
-        at.field("backend").field("rateLimitService"),
-    );
+    let service = conf.service();
+    let at_service = at.field("backend").field("rateLimitService");
     if service.server().is_none() {
         out.add(
             at_service.field("url"),

@@ -136,7 +136,9 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let Some(spec) = common::read::<PolicySpec<Conf>>(spec, out) else {
         return;
     };
-    let (to, from, rules) = (spec.to(), spec.from(), spec.rules());
+    let to = spec.to();
+    let from = spec.from();
+    let rules = spec.rules();
     let root = Path::of("spec");
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, spec.is_inbound(), out);
     if !rules.is_empty() && to.len() + from.len() > 0 {
@@ -226,7 +228,8 @@ fn validate_conf(conf: &Conf, at: &Path, by_client: bool, out: &mut Violations) 
     }
     if let Some(http) = &local.http {
         let at = at.field("http");
-        let (rate, answer) = (http.request_rate.as_ref(), http.on_rate_limit.as_ref());
+        let rate = http.request_rate.as_ref();
+        let answer = http.on_rate_limit.as_ref();
         common::at_least_one(
             &[
                 ("disabled", http.disabled.is_some()),

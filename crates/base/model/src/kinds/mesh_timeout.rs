@@ -84,7 +84,9 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         return;
     };
     let top = spec.target_ref.as_ref().map_or(K::Mesh, |r| r.kind);
-    let (to, from, rules) = (spec.to(), spec.from(), spec.rules());
+    let to = spec.to();
+    let from = spec.from();
+    let rules = spec.rules();
     let root = Path::of("spec");
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, spec.is_inbound(), out);
     common::to_from_rules(to.len(), from.len(), rules.len(), out);

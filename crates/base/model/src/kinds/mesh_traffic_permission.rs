@@ -161,7 +161,8 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     };
     let root = Path::of("spec");
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, spec.is_inbound(), out);
-    let (from, rules) = (spec.from(), spec.rules());
+    let from = spec.from();
+    let rules = spec.rules();
     if !rules.is_empty() && !from.is_empty() {
         out.add(&root, "field 'from' must be empty when 'rules' is defined");
     }

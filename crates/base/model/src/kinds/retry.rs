@@ -279,7 +279,9 @@ pub static KIND: KindSpec = KindSpec {
 };
 
 fn conf(at: &Path, conf: &Value, out: &mut Violations) {
-    let (http, grpc, tcp) = (conf.get("http"), conf.get("grpc"), conf.get("tcp"));
+    let http = conf.get("http");
+    let grpc = conf.get("grpc");
+    let tcp = conf.get("tcp");
     if http.or(grpc).or(tcp).is_none() {
         out.add(at, "missing protocol [grpc|http|tcp] configuration");
     }

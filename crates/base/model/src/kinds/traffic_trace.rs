@@ -79,7 +79,8 @@ impl Conf {
             }
             "datadog" => {
                 let conf = canonicalize(&DATADOG_CONF, backend.conf.as_ref()?).ok()?;
-                let (host, port) = (text(&conf, "address"), number(&conf, "port"));
+                let host = text(&conf, "address");
+                let port = number(&conf, "port");
                 let url = if host.contains(':') {
                     format!("http://[{host}]:{port}")
                 } else {

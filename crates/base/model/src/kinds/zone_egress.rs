@@ -63,7 +63,8 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
 /// What an ingress and an egress have in common: a port, an address that may be missing, and
 /// Envoy's admin port on the loopback beside them.
 pub(super) fn networking(networking: &Value, at: &Path, out: &mut Violations) {
-    let (address, port) = (text(networking, "address"), number(networking, "port"));
+    let address = text(networking, "address");
+    let port = number(networking, "port");
     let on_loopback =
         checks::ip(address).is_some_and(|ip| ip.is_unspecified() || ip == Ipv4Addr::LOCALHOST);
     if on_loopback

@@ -170,11 +170,10 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let networking = spec.get("networking").unwrap_or(&Value::Null);
     let at = Path::of("networking");
     zone_egress::networking(networking, &at, out);
-    let (address, port) = (
-        text(networking, "advertisedAddress"),
-        number(networking, "advertisedPort"),
-    );
-    let (at_address, at_port) = (at.field("advertisedAddress"), at.field("advertisedPort"));
+    let address = text(networking, "advertisedAddress");
+    let port = number(networking, "advertisedPort");
+    let at_address = at.field("advertisedAddress");
+    let at_port = at.field("advertisedPort");
     match (address.is_empty(), port) {
         (true, 0) => {}
         (true, _) => out.add(&at_address, "has to be defined with advertisedPort"),

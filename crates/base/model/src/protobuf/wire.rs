@@ -590,7 +590,8 @@ mod tests {
 
     /// `levels` objects and lists in turns, the innermost with a number.
     fn nested(levels: usize) -> String {
-        let (mut text, mut end) = (r#"{"conf":"#.to_owned(), "}".to_owned());
+        let mut text = r#"{"conf":"#.to_owned();
+        let mut end = "}".to_owned();
         for level in 1..levels {
             let (open, close) = if level % 2 == 1 {
                 (r#"{"a":"#, '}')

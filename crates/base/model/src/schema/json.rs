@@ -43,8 +43,9 @@ struct Writer {
 
 impl Writer {
     fn resource(self, kind: Kind) -> Value {
-        let (known, mut properties, mut required) =
-            (kinds::spec_of(kind), self.meta(kind), vec!["type", "name"]);
+        let known = kinds::spec_of(kind);
+        let mut properties = self.meta(kind);
+        let mut required = vec!["type", "name"];
         let about = match known.shape {
             Shape::Flat(message) => {
                 properties.extend(self.fields(message));

@@ -50,13 +50,12 @@ impl Lines {
     /// not there, the line of what lacks it.
     pub fn of(&self, text: &str) -> usize {
         // Some rules name fields without `spec`.
-        let (mut at, mut rest) = (
-            self.field("spec")
-                .filter(|_| self.step(text).is_none())
-                .filter(|s| s.step(text).is_some())
-                .unwrap_or(self),
-            text,
-        );
+        let mut at = self
+            .field("spec")
+            .filter(|_| self.step(text).is_none())
+            .filter(|s| s.step(text).is_some())
+            .unwrap_or(self);
+        let mut rest = text;
         while let Some(next) = at.step(rest) {
             (at, rest) = next;
         }

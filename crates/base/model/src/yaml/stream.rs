@@ -83,7 +83,9 @@ impl Document {
     fn objects(&self) -> Option<Result<Vec<Document>, YamlError>> {
         let mut stream = serde_json::Deserializer::from_str(&self.text)
             .into_iter::<BTreeMap<String, IgnoredAny>>();
-        let (mut all, mut line, mut start) = (Vec::new(), self.line, 0);
+        let mut all = Vec::new();
+        let mut line = self.line;
+        let mut start = 0;
         while let Some(object) = stream.next() {
             match object {
                 Ok(_) => {
@@ -92,7 +94,8 @@ impl Document {
                         line,
                         text: text.to_owned(),
                     });
-                    (line, start) = (line + text.matches('\n').count(), stream.byte_offset());
+                    line = line + text.matches('\n').count();
+                    start = stream.byte_offset();
                 }
                 Err(_)
                     if all.is_empty()
@@ -201,10 +204,8 @@ mod tests {
 
     #[test]
     fn resources_have_their_lines() {
-        let (a, b) = (
-            json!({"type": "Mesh", "name": "a"}),
-            json!({"type": "Mesh", "name": "b"}),
-        );
+        let a = json!({"type": "Mesh", "name": "a"});
+        let b = json!({"type": "Mesh", "name": "b"});
         for (text, lines) in [
             (json!([a, b]).to_string(), [10, 10]),
             (

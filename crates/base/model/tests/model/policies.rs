@@ -139,10 +139,8 @@ fn denial(conditions: &Value) -> Value {
 
 #[test]
 fn a_condition_on_requests_works_or_is_rejected() {
-    let (kind, path) = (
-        Kind::MeshTrafficPermission,
-        |value| json!({"path": {"type": "Exact", "value": value}}),
-    );
+    let kind = Kind::MeshTrafficPermission;
+    let path = |value| json!({"path": {"type": "Exact", "value": value}});
     for good in [
         path("/teams/{team}/{*}/{**}"),
         path("/a%2fb"),
@@ -228,8 +226,9 @@ fn rules_for_new_writes_leave_stored_resources_readable() {
             "probes.port: must differ",
         ),
     ] {
-        (body["type"], body["mesh"], body["name"]) =
-            (kind.name().into(), "default".into(), "x".into());
+        body["type"] = kind.name().into();
+        body["mesh"] = "default".into();
+        body["name"] = "x".into();
         let error = decode::decode(kind, &body).unwrap_err().to_string();
         assert!(error.contains(said), "{body}: {error}");
         decode::stored(kind, &body).unwrap();

@@ -129,11 +129,9 @@ mod members {
     #[test]
     fn a_chain_ends_in_a_trusted_root() {
         let now = SystemTime::now();
-        let (root, other, below) = (
-            identity_ca("root", now).unwrap(),
-            identity_ca("m", now).unwrap(),
-            server_ca("below", now).unwrap(),
-        );
+        let root = identity_ca("root", now).unwrap();
+        let other = identity_ca("m", now).unwrap();
+        let below = server_ca("below", now).unwrap();
         let link = Ca::from_pair(&root)
             .unwrap()
             .vouch_for(&below, now)

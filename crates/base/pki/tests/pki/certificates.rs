@@ -339,7 +339,8 @@ fn certificates_of_identities() {
 #[test]
 fn workloads_handshake_and_strangers_do_not() {
     let ca = Ca::from_pair(ca_pair()).unwrap();
-    let (server, client) = (backend(&ca), backend(&ca));
+    let server = backend(&ca);
+    let client = backend(&ca);
     mtls(&server, &client, ca_pair(), "spiffe://default/backend").unwrap();
     assert!(
         mtls(&server, &client, ca_pair(), "spiffe://default/other")
@@ -633,7 +634,8 @@ fn provided_ca_with_ec_key_issues() {
     let pair = self_signed_server(&["ca".to_owned()], &[], now()).unwrap();
     assert_eq!(validate_provided(&pair.cert_pem, &pair.key_pem), []);
     let leaf = backend(&Ca::from_pair(&pair).unwrap());
-    let (leaf, root) = (der(&leaf.chain_pem), der(&pair.cert_pem));
+    let leaf = der(&leaf.chain_pem);
+    let root = der(&pair.cert_pem);
     let (_, root) = X509Certificate::from_der(&root).unwrap();
     X509Certificate::from_der(&leaf)
         .unwrap()
@@ -662,7 +664,8 @@ fn a_wrong_key_or_damaged_text_is_an_error() {
 #[test]
 fn leaves_are_cheap() {
     let ca = Ca::from_pair(ca_pair()).unwrap();
-    let (start, count) = (Instant::now(), 200u32);
+    let start = Instant::now();
+    let count = 200u32;
     for _ in 0..count {
         backend(&ca);
     }

@@ -145,17 +145,15 @@ pub(super) fn add_all(engine: &mut Engine) -> anyhow::Result<()> {
         let Some(&(function, count)) = BUILTINS.get(target) else {
             continue;
         };
-        let (span, params) = (
-            span.clone(),
-            vec![
-                Ref::new(Expr::Null {
-                    span: span.clone(),
-                    value: Value::Null,
-                    eidx: 0
-                });
-                count.into()
-            ],
-        );
+        let params = vec![
+            Ref::new(Expr::Null {
+                span: span.clone(),
+                value: Value::Null,
+                eidx: 0
+            });
+            count.into()
+        ];
+        let span = span.clone();
         let charged = move |args: Vec<Value>| {
             if let Some(bytes) = estimate(&args).filter(|bytes| *bytes > MAX_MEMORY / 4) {
                 limits::exceed();

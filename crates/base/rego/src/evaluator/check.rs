@@ -259,14 +259,12 @@ impl Rules {
             .iter()
             .map(|module| [vec!["data".to_owned()], path_of(&module.package.refr)].concat())
             .collect();
-        let (mut all, mut own) = (
-            Rules {
-                packages,
-                places: BTreeMap::new(),
-                nodes: Vec::new(),
-            },
-            Vec::new(),
-        );
+        let mut all = Rules {
+            packages,
+            places: BTreeMap::new(),
+            nodes: Vec::new(),
+        };
+        let mut own = Vec::new();
         for (at, module) in modules.iter().enumerate() {
             for rule in &module.policy {
                 own.push(all.add(at, rule)?);
@@ -319,9 +317,11 @@ impl Rules {
 
     fn add(&mut self, module: usize, rule: &Rule) -> Result<usize> {
         let (name, arguments) = head_of(rule);
-        let (path, mut at) = ([self.packages[module].clone(), path_of(name)].concat(), 0);
+        let path = [self.packages[module].clone(), path_of(name)].concat();
+        let mut at = 0;
         for length in 1..=path.len() {
-            let (parent, new) = (at, self.nodes.len());
+            let parent = at;
+            let new = self.nodes.len();
             at = *self.places.entry(path[..length].to_vec()).or_insert(new);
             if at == new {
                 self.nodes.push(Node::default());
@@ -331,18 +331,17 @@ impl Rules {
                 self.nodes[parent].needs.push((at, rule.span().clone()));
             }
         }
-        let (node, is_default) = (&mut self.nodes[at], matches!(rule, Rule::Default { .. }));
+        let node = &mut self.nodes[at];
+        let is_default = matches!(rule, Rule::Default { .. });
         if is_default && node.has_default {
             return Err(rule.span().error(&format!(
                 "{} has a second default rule",
                 path[1..].join(".")
             )));
         }
-        (node.is_rule, node.has_default, node.arguments) = (
-            true,
-            node.has_default || is_default,
-            node.arguments.or(arguments),
-        );
+        node.is_rule = true;
+        node.has_default = node.has_default || is_default;
+        node.arguments = node.arguments.or(arguments);
         node.has_parts |= constant(name).is_some_and(|(_, is_whole)| !is_whole);
         Ok(at)
     }
@@ -363,10 +362,8 @@ impl Rules {
                 .filter(|_| reference.is_whole)
                 .or_else(|| above.find(|node| self.nodes[*node].is_rule)));
         };
-        let (name, function) = (
-            reference.path.join("."),
-            exact.and_then(|node| self.nodes[node].arguments),
-        );
+        let name = reference.path.join(".");
+        let function = exact.and_then(|node| self.nodes[node].arguments);
         let Some(expected) = function
             .map(|count| count..=count + 1)
             .or_else(|| builtins::arguments(&name))
@@ -416,12 +413,13 @@ impl Rules {
     }
 
     fn reject_cycles(&self) -> Result<()> {
-        let (mut is_open, mut is_seen) =
-            (vec![false; self.nodes.len()], vec![false; self.nodes.len()]);
+        let mut is_open = vec![false; self.nodes.len()];
+        let mut is_seen = vec![false; self.nodes.len()];
         // All nodes are below the first, which is `data`.
         let mut stack = Vec::from_iter(self.nodes.first().map(|root| (0, root.needs.iter())));
         while let Some((node, rest)) = stack.last_mut() {
-            (is_open[*node], is_seen[*node]) = (true, true);
+            is_open[*node] = true;
+            is_seen[*node] = true;
             match rest.next() {
                 Some((next, span)) if is_open[*next] => {
                     return Err(span.error("the rule depends on itself, and Rego has no recursion"));

@@ -80,9 +80,8 @@ fn instant(args: &[Value]) -> Option<OffsetDateTime> {
 
 /// As in Go, a day beyond the end of a month falls into the next one.
 fn add_date(args: &[Value]) -> Option<Value> {
-    let (at, amount) = (instant(args)?, |at: usize| {
-        args.get(at)?.as_i32().ok().map(i64::from)
-    });
+    let amount = |at: usize| args.get(at)?.as_i32().ok().map(i64::from);
+    let at = instant(args)?;
     let months =
         (i64::from(at.year()) + amount(1)?) * 12 + i64::from(u8::from(at.month())) - 1 + amount(2)?;
     let first = Date::from_calendar_date(

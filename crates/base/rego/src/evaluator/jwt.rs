@@ -150,7 +150,8 @@ impl<'a> Token<'a> {
     }
 
     fn is_signed(&self, algorithm_name: &str, keys: &[Key]) -> bool {
-        let (message, signature) = (self.message, self.signature.as_slice());
+        let message = self.message;
+        let signature = self.signature.as_slice();
         keys.iter()
             .any(|key| match (algorithm(algorithm_name), key) {
                 (Some(Algorithm::Mac(mac)), Key::Secret(secret)) => {
@@ -189,7 +190,8 @@ fn decode(args: &[Value]) -> Option<Value> {
 }
 
 fn verify(algorithm: &str, args: &[Value]) -> Option<Value> {
-    let (token, key) = (Token::parse(text(args, 0)?)?, text(args, 1)?);
+    let token = Token::parse(text(args, 0)?)?;
+    let key = text(args, 1)?;
     let keys = if algorithm.starts_with("HS") {
         vec![Key::Secret(key.into())]
     } else {
@@ -199,8 +201,10 @@ fn verify(algorithm: &str, args: &[Value]) -> Option<Value> {
 }
 
 fn decode_verify(args: &[Value]) -> Option<Value> {
-    let (token, constraints) = (Token::parse(text(args, 0)?)?, args.get(1)?);
-    let (mut texts, mut now) = (std::collections::BTreeMap::new(), clock::now() as f64);
+    let token = Token::parse(text(args, 0)?)?;
+    let constraints = args.get(1)?;
+    let mut texts = std::collections::BTreeMap::new();
+    let mut now = clock::now() as f64;
     for (name, value) in constraints.as_object().ok()?.iter() {
         match &**name.as_string().ok()? {
             "time" => {

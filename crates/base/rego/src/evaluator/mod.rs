@@ -204,14 +204,13 @@ impl Program {
         }
         let input = Value::from(input.document.clone());
         clock::start();
-        let (deadline, shared) = (Instant::now() + MAX_TIME, self.shared.clone());
-        let (mut all, mut failure) = (
-            Decision {
-                allowed: !shared.packages.is_empty(),
-                ..Decision::denial(403)
-            },
-            None,
-        );
+        let deadline = Instant::now() + MAX_TIME;
+        let shared = self.shared.clone();
+        let mut all = Decision {
+            allowed: !shared.packages.is_empty(),
+            ..Decision::denial(403)
+        };
+        let mut failure = None;
         for package in &shared.packages {
             match self.ask(package, &input, deadline) {
                 Ok(decision) if decision.allowed => all.add(decision),

@@ -66,7 +66,8 @@ pub(super) const ESTIMATES: &[(&str, Estimate)] = &[
 /// About the bytes of a value in which every shared part is copied. Counting ends soon after
 /// `most`.
 pub(super) fn weight(value: &Value, most: usize) -> usize {
-    let (mut bytes, mut todo) = (ITEM, vec![value]);
+    let mut bytes = ITEM;
+    let mut todo = vec![value];
     while let Some(value) = todo.pop().filter(|_| bytes <= most) {
         let before = todo.len();
         match value {
@@ -86,14 +87,23 @@ pub(super) fn weight(value: &Value, most: usize) -> usize {
 /// The line of the first number with an exponent of more than three digits, outside strings and
 /// comments. regorus would compute all its digits.
 pub(super) fn huge_number(code: &str) -> Option<usize> {
-    let (bytes, mut end, mut is_escaped, mut in_name) = (code.as_bytes(), None, false, false);
+    let bytes = code.as_bytes();
+    let mut end = None;
+    let mut is_escaped = false;
+    let mut in_name = false;
     for (at, &byte) in bytes.iter().enumerate() {
         match (end, byte) {
             (Some(b'"'), _) if std::mem::take(&mut is_escaped) => {}
             (Some(b'"'), b'\\') => is_escaped = true,
             (Some(closing), _) => end = end.filter(|_| byte != closing),
-            (None, b'"' | b'`') => (end, in_name) = (Some(byte), false),
-            (None, b'#') => (end, in_name) = (Some(b'\n'), false),
+            (None, b'"' | b'`') => {
+                end = Some(byte);
+                in_name = false;
+            }
+            (None, b'#') => {
+                end = Some(b'\n');
+                in_name = false;
+            }
             (None, b'e' | b'E')
                 if !in_name
                     && at > 0

@@ -112,7 +112,8 @@ impl Intake {
         let mut cost = size.saturating_mul(cost::COPIES);
         loop {
             let charge = self.load.charge(cost, WAIT).await?;
-            let (intake, packed) = (self.clone(), packed.clone());
+            let intake = self.clone();
+            let packed = packed.clone();
             let inflated =
                 tokio::task::spawn_blocking(move || intake.inflate_within(&packed, size, charge));
             match inflated

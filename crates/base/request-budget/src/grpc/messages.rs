@@ -117,7 +117,8 @@ impl<B> Messages<B> {
         if let Some(Stage::Reading { room, last_data }) = self.stage.as_deref()
             && room.blocks_others(last_data.elapsed(), self.buffer.len(), None)
         {
-            (self.stage, self.buffer) = (None, BytesMut::new());
+            self.stage = None;
+            self.buffer = BytesMut::new();
             return Err(Busy.into());
         }
         Ok(())
@@ -171,7 +172,8 @@ where
             }
             match self.announced()? {
                 Some((is_compressed, len)) if self.buffer.len() >= PREFIX + len => {
-                    let (message, room) = (self.take(len), self.stage.take());
+                    let message = self.take(len);
+                    let room = self.stage.take();
                     if !is_compressed && len <= TINY_MESSAGE {
                         return Ok(Some(message));
                     }

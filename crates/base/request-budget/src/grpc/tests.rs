@@ -117,7 +117,8 @@ async fn a_gzip_trailer_that_understates_the_size_is_rejected() {
 
 #[tokio::test]
 async fn streams_share_the_budget_until_their_messages_are_dropped() {
-    let (load, bytes) = (Load::default(), framed(1, &gzip(&expensive())));
+    let load = Load::default();
+    let bytes = framed(1, &gzip(&expensive()));
     let first = stream_of(&load, &bytes)
         .message()
         .await
@@ -187,7 +188,8 @@ async fn callers_without_a_credential_send_one_small_message_and_take_turns() {
         "nothing is decompressed"
     );
     assert_eq!(first(&[0, 1, 0, 0, 0]).await, Err(Code::ResourceExhausted));
-    let (small, mut held) = (framed(0, b"\x0a\x00"), Vec::new());
+    let small = framed(0, b"\x0a\x00");
+    let mut held = Vec::new();
     while let Ok(message) = first(&small).await {
         held.push(message);
         assert!(held.len() < 100);
@@ -243,9 +245,8 @@ fn headers_are_checked() {
 
 #[tokio::test]
 async fn the_status_of_a_response_is_read_from_headers_or_trailers() {
-    let (intake, denied) = (intake(&Load::default()), || {
-        Status::permission_denied("no").into_http::<()>()
-    });
+    let intake = intake(&Load::default());
+    let denied = || Status::permission_denied("no").into_http::<()>();
     assert_eq!(
         intake.response(denied()).err().unwrap().code(),
         Code::PermissionDenied

@@ -88,10 +88,8 @@ impl IdentityFile {
     /// refused from then on.
     pub(crate) fn note_log(&self, segment: u64, records: u64) -> Result<()> {
         self.change(|contents| {
-            (contents.segment, contents.records) = (
-                contents.segment.max(Some(segment)),
-                contents.records.max(records),
-            )
+            contents.segment = contents.segment.max(Some(segment));
+            contents.records = contents.records.max(records);
         })
     }
 }

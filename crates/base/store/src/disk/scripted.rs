@@ -198,10 +198,8 @@ impl ScriptedDisk {
             .collect();
         let mut names = BTreeMap::new();
         for path in paths {
-            let (new, old) = (
-                state.names.get(&path).copied(),
-                state.durable_names.get(&path).copied(),
-            );
+            let new = state.names.get(&path).copied();
+            let old = state.durable_names.get(&path).copied();
             if let Some(id) = if new == old || state.coin() { new } else { old } {
                 names.insert(path, id);
             }

@@ -288,7 +288,8 @@ impl FileLog {
             segment_header(self.identity, number, inner.seq, self.keyring.is_some()).to_vec();
         let (seal, block) = self.new_seal(&head)?;
         head.extend(block);
-        let (first_seq, mut seq) = (inner.seq, inner.seq);
+        let first_seq = inner.seq;
+        let mut seq = inner.seq;
         let facts = [
             inner.hard.map(Kind::Hard),
             inner.purged.map(Kind::Purge),
@@ -328,8 +329,10 @@ impl FileLog {
             seal,
             first_seq,
         });
-        (inner.tail, inner.capacity) = (head.len() as u64, capacity);
-        (inner.seq, inner.synced) = (seq, seq);
+        inner.tail = head.len() as u64;
+        inner.capacity = capacity;
+        inner.seq = seq;
+        inner.synced = seq;
         // Without it the segment is not missed when it is gone; that is no reason to refuse a
         // write.
         if let Some(Err(e)) = self.noted.get().map(|file| file.note_log(number, seq)) {

@@ -300,7 +300,8 @@ pub(super) fn parse_record(bytes: &[u8], seed: u32) -> Option<Parsed> {
     if u32_at(bytes, 40)? != crc || bytes.len() < total || padding.into_iter().any(|b| *b != 0) {
         return None;
     }
-    let (index, term) = (u64_at(bytes, 24)?, u64_at(bytes, 32)?);
+    let index = u64_at(bytes, 24)?;
+    let term = u64_at(bytes, 32)?;
     let mark = Mark { index, term };
     let kind = match bytes.get(1)? {
         1 => Kind::Entry(mark),

@@ -311,7 +311,8 @@ impl FileLog {
             seal: seal.map(Arc::new),
             first_seq,
         });
-        (inner.tail, inner.capacity) = (at as u64, len);
+        inner.tail = at as u64;
+        inner.capacity = len;
         let from = unproven.front().map_or(at, |(_, at)| *at);
         let unproven = if is_last {
             bytes.get(from..at).unwrap_or_default().to_vec()

@@ -72,7 +72,8 @@ impl FileLog {
         else {
             return Ok(());
         };
-        let (path, old_seal) = (path.clone(), seal.clone());
+        let path = path.clone();
+        let old_seal = seal.clone();
         let len = file
             .len()
             .map_err(|e| StoreError::io("read", &path, e))?
@@ -86,7 +87,8 @@ impl FileLog {
         let mut out = segment_header(self.identity, number, head.first_seq, true).to_vec();
         let (seal, block) = self.new_seal(&out)?;
         out.extend(block);
-        let (mut at, mut seq) = (head.bytes(), head.first_seq);
+        let mut at = head.bytes();
+        let mut seq = head.first_seq;
         // Old to new offset and stored length of the entries.
         let mut moved = BTreeMap::new();
         while seq < after {
@@ -135,11 +137,13 @@ impl FileLog {
             .map_err(|e| StoreError::io("sync", &self.dir, e))?;
         for slot in inner.slots.iter_mut().filter(|s| s.segment == number) {
             if let Some((offset, payload_len)) = moved.get(&slot.offset) {
-                (slot.offset, slot.payload_len) = (*offset, *payload_len);
+                slot.offset = *offset;
+                slot.payload_len = *payload_len;
             }
         }
         if let Some(segment) = inner.segments.iter_mut().find(|s| s.number == number) {
-            (segment.file, segment.seal) = (file, seal);
+            segment.file = file;
+            segment.seal = seal;
         }
         Ok(())
     }

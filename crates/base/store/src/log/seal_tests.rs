@@ -36,7 +36,8 @@ fn fill(log: &FileLog, range: Range<u64>) {
 
 /// Offsets and lengths of the records of a segment.
 fn records(bytes: &[u8]) -> Vec<Range<usize>> {
-    let (mut at, mut found) = (HEADER_BYTES + 128, Vec::new());
+    let mut at = HEADER_BYTES + 128;
+    let mut found = Vec::new();
     while let Some(record) = parse_record(&bytes[at..], seed(id())) {
         found.push(at..at + record.total);
         at += record.total;
@@ -176,7 +177,8 @@ fn a_segment_of_another_place_is_refused() {
     fill(&log, 0..60);
     drop(log);
     let second = "/log/0000000000000001.log";
-    let (first, good) = (bytes_of(&disk, SEGMENT), bytes_of(&disk, second));
+    let first = bytes_of(&disk, SEGMENT);
+    let good = bytes_of(&disk, second);
     // Records of one segment behind the header of another, as an attacker would join them.
     let mut bad = good.clone();
     bad[..HEADER_BYTES].copy_from_slice(&first[..HEADER_BYTES]);
@@ -258,7 +260,8 @@ fn encryption_is_turned_on_and_keys_rotate() {
         let mut mixed = old.clone();
         mixed.insert(Some(ids[0].to_owned()));
         assert_eq!(log.key_ids(), mixed);
-        let (entries, state) = (all(&log), log.state());
+        let entries = all(&log);
+        let state = log.state();
         assert_eq!(entries.len() as u64, next);
         assert_eq!(
             log.reseal().unwrap() > 0,
@@ -298,7 +301,8 @@ fn a_rotation_that_loses_power_at_any_operation_loses_nothing_and_is_done_by_the
             fill(&log, 0..30);
             log.purge_to(Mark { index: 3, term: 1 }).unwrap();
             log.sync().unwrap();
-            let (entries, state) = (all(&log), log.state());
+            let entries = all(&log);
+            let state = log.state();
             drop(log);
             disk.lose_power_after(stop);
             let keys: Vec<&str> = [&["b"], from].concat();
@@ -364,7 +368,8 @@ fn a_place_that_is_written_twice_gets_two_nonces() {
     let other = open_with(&empty, ring).unwrap();
     other.append(&[text(1)]).unwrap();
     other.sync().unwrap();
-    let (one, two) = (bytes_of(&disk, SEGMENT), bytes_of(&empty, SEGMENT));
+    let one = bytes_of(&disk, SEGMENT);
+    let two = bytes_of(&empty, SEGMENT);
     let at = records(&one)[2].clone();
     assert_eq!(records(&two)[2], at);
     assert_eq!(

@@ -114,7 +114,8 @@ impl Versions {
 impl World {
     /// Puts back which revisions the history covers.
     pub fn restore_versions(&mut self, VersionsRecordV2 { head, incomplete }: VersionsRecordV2) {
-        (self.versions.floor, self.versions.gaps) = (Some(head.floor), head.gaps.into());
+        self.versions.floor = Some(head.floor);
+        self.versions.gaps = head.gaps.into();
         self.versions.incomplete = incomplete.into_iter().collect();
     }
 

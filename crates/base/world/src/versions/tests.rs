@@ -58,13 +58,15 @@ fn spec(version: Option<&Arc<Resource>>) -> Option<String> {
 /// kept to compare with.
 #[test]
 fn the_history_gives_exactly_the_earlier_worlds_or_refuses() {
-    let (stamp, mut world) = (stamp(u64::MAX, 20_000), World::empty());
+    let stamp = stamp(u64::MAX, 20_000);
+    let mut world = World::empty();
     let mut worlds = vec![world.clone()];
     for n in 1u64..=600 {
         let x = n.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20;
         let op = |i: u64| {
             let y = x >> (7 * i);
-            let (key, owner) = (key(&format!("n{}", y % 7)), key("n0"));
+            let owner = key("n0");
+            let key = key(&format!("n{}", y % 7));
             match y % 9 {
                 0 | 1 => Op::Delete {
                     key,
@@ -126,7 +128,8 @@ fn a_history_with_dropped_revisions_never_gives_a_wrong_version() {
             (0..4).map(move |n| Key::new(Kind::MeshTimeout, mesh, &format!("n{n}")))
         })
     };
-    let (keys, mut worlds): (Vec<Key>, _) = (keys().collect(), vec![World::empty()]);
+    let keys: Vec<Key> = keys().collect();
+    let mut worlds = vec![World::empty()];
     for n in 1u64..=400 {
         let x = n.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20;
         let (writer, padding) = [
@@ -286,7 +289,8 @@ fn the_rule_of_older_members_drops_the_oldest_revisions() {
 
 #[test]
 fn a_version_expires_some_time_after_it_was_replaced() {
-    let (stamp, mut world) = (stamp(5, 1 << 20), World::empty());
+    let stamp = stamp(5, 1 << 20);
+    let mut world = World::empty();
     for n in 1..=2 {
         write(
             &mut world,
@@ -355,7 +359,8 @@ fn a_change_that_is_not_recorded_ends_what_is_covered() {
 
 #[test]
 fn secrets_inline_keys_and_generated_resources_are_left_out() {
-    let (stamp, mut world) = (stamp(100, 1 << 20), World::empty());
+    let stamp = stamp(100, 1 << 20);
+    let mut world = World::empty();
     let generated = Labels::from([(
         labels::MANAGED_BY.to_owned(),
         "meshservice-generator".to_owned(),
@@ -403,11 +408,9 @@ fn secrets_inline_keys_and_generated_resources_are_left_out() {
 
 #[test]
 fn what_controllers_derive_in_a_service_is_no_change() {
-    let (stamp, mut world, key) = (
-        stamp(100, 1 << 20),
-        World::empty(),
-        Key::new(Kind::MeshService, "m", "web"),
-    );
+    let stamp = stamp(100, 1 << 20);
+    let mut world = World::empty();
+    let key = Key::new(Kind::MeshService, "m", "web");
     for (port, state) in [(80, "Unavailable"), (80, "Available"), (81, "Available")] {
         write(
             &mut world,
@@ -434,7 +437,8 @@ fn what_controllers_derive_in_a_service_is_no_change() {
 
 #[test]
 fn revisions_after_the_backup_of_a_restored_cluster_are_lost() {
-    let (stamp, mut world) = (stamp(u64::MAX, 1 << 20), World::empty());
+    let stamp = stamp(u64::MAX, 1 << 20);
+    let mut world = World::empty();
     write(
         &mut world,
         Some(&stamp),

@@ -231,7 +231,8 @@ impl Sim {
         let Some(out) = self.to_client.pop_front() else {
             return Ok(());
         };
-        let (url, nonce) = (out.type_url.clone(), out.nonce.to_string());
+        let url = out.type_url.clone();
+        let nonce = out.nonce.to_string();
         self.nonces.insert(url.clone(), nonce.clone());
         let bad: Vec<String> = out
             .resources

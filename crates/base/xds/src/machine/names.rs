@@ -34,7 +34,10 @@ impl Slot {
     }
     pub fn set_known(&mut self, version: Option<u64>) {
         match version {
-            Some(v) => (self.version, self.flags) = (v, self.flags | KNOWN),
+            Some(v) => {
+                self.version = v;
+                self.flags = self.flags | KNOWN;
+            }
             None => self.flags &= !KNOWN,
         }
     }
@@ -190,7 +193,8 @@ pub(super) fn walk<'s, 't>(
     target: &'t [Arc<Encoded>],
     mut with: impl FnMut(Pair<'s, 't>),
 ) {
-    let (mut slots, mut target) = (slots.iter_mut().peekable(), target.iter().peekable());
+    let mut slots = slots.iter_mut().peekable();
+    let mut target = target.iter().peekable();
     loop {
         let order = match (slots.peek(), target.peek()) {
             (None, None) => return,

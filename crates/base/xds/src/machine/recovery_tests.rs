@@ -295,7 +295,8 @@ fn a_warming_cluster_does_not_hold_back_other_clusters() {
         let mut client = Client::synced(variant, &[(CLUSTER, "web", "tls1.2")]);
         client.settle();
         client.publish(&[(CLUSTER, "db", "db"), (CLUSTER, "web", "tls1.2")]);
-        let (warming, first_sent) = (client.receive("").unwrap(), client.now);
+        let warming = client.receive("").unwrap();
+        let first_sent = client.now;
         client.publish(&[(CLUSTER, "db", "db"), (CLUSTER, "web", "tls1.3")]);
         assert_eq!(client.sleep(), Duration::from_secs(1));
         let newer = client.receive("").unwrap();

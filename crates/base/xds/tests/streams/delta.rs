@@ -208,7 +208,8 @@ async fn resume_sends_only_what_changed() {
     drop(c);
     fake.heard("closed closed by the client").await;
 
-    let (cv, ev) = (versions(&clusters), versions(&endpoints));
+    let cv = versions(&clusters);
+    let ev = versions(&endpoints);
     let pairs = |v: &'_ [(String, String)]| {
         v.iter()
             .map(|(n, v)| (n.clone(), v.clone()))

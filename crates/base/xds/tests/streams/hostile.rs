@@ -93,7 +93,8 @@ async fn nonsense_is_answered_with_a_status_and_disturbs_nobody() {
             .unwrap();
     tokio::spawn(connection);
     let mut n = Numbers(7);
-    let (mut ended, mut refused) = (0, 0);
+    let mut ended = 0;
+    let mut refused = 0;
     for case in 0..400 {
         let bytes = nonsense(&mut n, case);
         let size = 1 + n.below(500);

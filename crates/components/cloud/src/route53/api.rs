@@ -146,7 +146,8 @@ impl HostedZone<'_> {
     }
 
     pub async fn records(&self) -> Result<Vec<Record>> {
-        let (mut all, mut query) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut query = Vec::new();
         for _ in 0..MAX_PAGES {
             let page: Page = self
                 .call(Method::GET, "/rrset", &query, String::new())

@@ -30,7 +30,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// The names of all meshes, and those that are left out because they have several addresses. A
 /// proxy of one mesh may have bound another service to the address of the other mesh.
 fn names(world: &World, legacy_domain: &str) -> (Names, BTreeSet<String>) {
-    let (mut all, mut ambiguous) = (Names::new(), BTreeSet::new());
+    let mut all = Names::new();
+    let mut ambiguous = BTreeSet::new();
     let mut add = |name: &str, address: &str| {
         if let Ok(address) = address.parse()
             && *all.entry(name.to_ascii_lowercase()).or_insert(address) != address
@@ -109,7 +110,8 @@ impl Writer {
         settings: &Route53,
     ) -> Result<()> {
         // A leader that was deposed must not write what it last knew.
-        let (world, domain) = (store.linearizable().await?, config.dns_domain.clone());
+        let world = store.linearizable().await?;
+        let domain = config.dns_domain.clone();
         let cluster = world
             .find(Kind::Config, "", CLUSTER_ID)
             .and_then(|id| id.spec.value()["config"].as_str());
@@ -164,11 +166,13 @@ pub async fn run(store: Arc<dyn Replicator>, config: Arc<Config>, failures: Arc<
     let Some(settings) = &config.cloud.route53 else {
         return;
     };
-    let (mut writer, mut pause) = (Writer::default(), settings.refresh_interval);
+    let mut writer = Writer::default();
+    let mut pause = settings.refresh_interval;
     loop {
         tokio::time::sleep(pause).await;
         if !*store.leadership().borrow() {
-            (writer.written, pause) = (None, settings.refresh_interval);
+            writer.written = None;
+            pause = settings.refresh_interval;
             failures.record(TASK, None);
             continue;
         }

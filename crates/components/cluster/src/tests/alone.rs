@@ -135,7 +135,8 @@ async fn the_cluster_is_measured() {
 #[tokio::test]
 async fn applied_settings_are_there_for_the_next_start_and_for_joiners() {
     let mut lab = Lab::new();
-    let (lan, wan) = (Settings::lan(), Settings::wan());
+    let lan = Settings::lan();
+    let wan = Settings::wan();
     let times = |s: &Settings| (s.heartbeat, s.election);
     let node = lab.start("a").await;
     let e = node.untune().await.unwrap_err();
@@ -145,11 +146,12 @@ async fn applied_settings_are_there_for_the_next_start_and_for_joiners() {
         .propose(vec![records::put_tuned(Some(&Tuned::of(cluster, &wan)))])
         .await
         .unwrap();
-    let (dir, next) = (lab.peer_dir("a"), |dir: &PeerDir, cluster| {
+    let next = |dir: &PeerDir, cluster| {
         crate::applied_settings::tuned(dir, cluster, &lan, &lan)
             .unwrap()
             .map(|s| times(&s))
-    });
+    };
+    let dir = lab.peer_dir("a");
     eventually("a copy", || async { next(&dir, cluster).is_some() }).await;
     assert_eq!(
         (next(&dir, cluster), next(&dir, ClusterId([9; 16]))),

@@ -63,10 +63,8 @@ async fn a_write_that_a_member_cannot_read_is_rejected_until_it_restarts_with_a_
         .await
         .unwrap();
     let old = run(&mut lab, "old", &token, older()).await.unwrap();
-    let (id, kind) = (
-        old.store().node_id(),
-        Key::new(Kind::MeshTLS, "default", "strict"),
-    );
+    let id = old.store().node_id();
+    let kind = Key::new(Kind::MeshTLS, "default", "strict");
     eventually("b is ready", || async {
         b.store().linearizable().await.is_ok()
     })

@@ -90,7 +90,9 @@ async fn three_nodes_write_restart_and_go_on() {
 
     stop_all(&nodes).await;
     drop(nodes);
-    let (a, b, c) = (lab.options("a"), lab.options("b"), lab.options("c"));
+    let a = lab.options("a");
+    let b = lab.options("b");
+    let c = lab.options("c");
     let (a, b, c) = tokio::join!(start(a), start(b), start(c));
     let nodes = [a.unwrap(), b.unwrap(), c.unwrap()];
     let again = status_is(&nodes[1], "a whole cluster", |s| s.health.healthy).await;
@@ -356,15 +358,14 @@ async fn a_node_moves_to_another_address() {
     let nodes = three(&mut lab).await;
     let s = nodes[0].status().await.unwrap();
     let moves = follower(&nodes, &s).clone();
-    let (id, name) = (
-        moves.store().node_id(),
-        s.members
-            .iter()
-            .find(|m| m.id == moves.store().node_id())
-            .unwrap()
-            .name
-            .clone(),
-    );
+    let id = moves.store().node_id();
+    let name = s
+        .members
+        .iter()
+        .find(|m| m.id == moves.store().node_id())
+        .unwrap()
+        .name
+        .clone();
     moves.shutdown().await.unwrap();
     let rest: Vec<_> = nodes
         .iter()
@@ -417,7 +418,9 @@ async fn certificates_are_renewed_while_all_run_and_after_all_have_expired() {
     drop(nodes);
     lab.life = crate::CERTIFICATE_LIFE;
     lab.clock.forward(crate::CERTIFICATE_LIFE * 3);
-    let (a, b, c) = (lab.options("a"), lab.options("b"), lab.options("c"));
+    let a = lab.options("a");
+    let b = lab.options("b");
+    let c = lab.options("c");
     let (a, b, c) = tokio::join!(start(a), start(b), start(c));
     let nodes = [a.unwrap(), b.unwrap(), c.unwrap()];
     status_is(&nodes[0], "a whole cluster", |s| {
@@ -525,7 +528,8 @@ async fn calls_do_not_push_out_the_connections_of_raft() {
     let mut lab = Lab::new();
     let a = lab.start("a").await;
     let b = lab.join("b", &token(&a, 1).await).await;
-    let (address, id) = (b.listening().to_string(), b.store().node_id());
+    let address = b.listening().to_string();
+    let id = b.store().node_id();
     let mut open = Vec::new();
     while let Ok(peer) =
         tokio::time::timeout(Duration::from_secs(2), a.shared.call(&address, id)).await

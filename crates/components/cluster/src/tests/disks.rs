@@ -63,7 +63,8 @@ async fn a_node_that_its_cluster_counts_on_makes_no_second_one() {
 async fn who_wants_to_join_or_knocks_does_not_keep_a_cluster_from_being_made() {
     let mut lab = Lab::new();
     let options = lab.options("a");
-    let (address, clock) = (options.advertise.clone(), options.raft.clock.clone());
+    let address = options.advertise.clone();
+    let clock = options.raft.clock.clone();
     let knocking = tokio::spawn(async move {
         loop {
             crate::tls::connect_pinned(&Tcp, clock.clone(), ClusterId([1; 16]), [2; 32], &address)

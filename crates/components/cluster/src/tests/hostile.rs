@@ -38,7 +38,8 @@ pub(super) async fn asks(
 async fn only_certificates_of_this_cluster_are_heard() {
     let mut lab = Lab::new();
     let a = lab.start("a").await;
-    let (ca, id) = (own_ca(&a), a.store().cluster_id());
+    let ca = own_ca(&a);
+    let id = a.store().cluster_id();
     asks(&credentials(&ca, id, 7), &a, 1).await.unwrap();
     let e = asks(&credentials(&ca, id, 7), &a, 2).await.unwrap_err();
     assert!(e.contains("node 1 answers there"), "{e}");

@@ -121,7 +121,8 @@ async fn tokens_that_are_wrong_say_so() {
 #[tokio::test]
 async fn a_token_leads_to_its_own_cluster_only() {
     let mut lab = Lab::new();
-    let (a, other) = (lab.start("a").await, lab.start("other").await);
+    let a = lab.start("a").await;
+    let other = lab.start("other").await;
     let mine = token(&a, 1).await;
     let elsewhere = token(&other, 1).await;
     // The right token and the wrong machine: nothing of the token is shown to it.
@@ -129,7 +130,9 @@ async fn a_token_leads_to_its_own_cluster_only() {
     let mut parsed = crate::token::JoinToken::parse(&mine.token).unwrap();
     let wire: Arc<dyn Wire> = Arc::new(Tcp);
     let connect = |t: crate::token::JoinToken| {
-        let (clock, wire, to) = (clock.clone(), wire.clone(), elsewhere.addresses[0].clone());
+        let clock = clock.clone();
+        let wire = wire.clone();
+        let to = elsewhere.addresses[0].clone();
         async move {
             crate::tls::connect_pinned(&*wire, clock, t.cluster, t.ca_hash, &to)
                 .await
@@ -182,7 +185,9 @@ async fn a_program_that_is_too_old_is_refused() {
     };
     let clock: Arc<dyn Clock> = lab.clock.clone();
     let call = |request: crate::proto::JoinRequest| {
-        let (clock, to, parsed) = (clock.clone(), made.addresses[0].clone(), parsed.clone());
+        let clock = clock.clone();
+        let to = made.addresses[0].clone();
+        let parsed = parsed.clone();
         async move {
             let shown =
                 crate::tls::connect_pinned(&Tcp, clock, parsed.cluster, parsed.ca_hash, &to)

@@ -72,7 +72,9 @@ async fn members_that_have_moved_at_once_find_each_other() {
     let mut nodes = three(&mut lab).await;
     let first = NAMES.map(|name| lab.ports[name]);
     let fresh = || [free_port(), free_port(), free_port()];
-    let (second, third, fourth) = (fresh(), fresh(), fresh());
+    let second = fresh();
+    let third = fresh();
+    let fourth = fresh();
     let nothing: [&[usize]; 3] = [&[], &[], &[]];
     for (n, (what, host, ports, told)) in [
         (

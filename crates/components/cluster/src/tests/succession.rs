@@ -37,13 +37,15 @@ async fn end_of(started: Result<Arc<ClusterNode>, StartError>) -> String {
 async fn old_nodes_stop_for_good_when_they_meet_their_successor() {
     let mut lab = Lab::new();
     let nodes = three(&mut lab).await;
-    let (saved, first) = (backup(&nodes[0]).await, nodes[0].incarnation().unwrap());
+    let saved = backup(&nodes[0]).await;
+    let first = nodes[0].incarnation().unwrap();
     stop_all(&nodes).await;
     drop(nodes);
     restore(&mut lab, "c", &saved);
 
     // The old nodes return first, and have a quorum when the restored one starts.
-    let (a, b) = (lab.start("a").await, lab.start("b").await);
+    let a = lab.start("a").await;
+    let b = lab.start("b").await;
     status_is(&a, "a leader", |s| s.health.writable).await;
     let c = lab.start("c").await;
     let second = c.incarnation().unwrap();
@@ -91,7 +93,8 @@ async fn a_restore_beside_a_running_cluster_never_stops_it() {
     );
 
     // A restarted node learns for how long its cluster has been running.
-    let (mut nodes, restarted) = (nodes, u64::try_from(lab.clock.now().0 / 1_000_000).unwrap());
+    let mut nodes = nodes;
+    let restarted = u64::try_from(lab.clock.now().0 / 1_000_000).unwrap();
     stop_all(&nodes.split_off(2)).await;
     nodes.push(lab.start("c").await);
     let since = |node: &Arc<ClusterNode>| node.shared.own_lineage().quorum_since;

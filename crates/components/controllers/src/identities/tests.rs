@@ -479,11 +479,9 @@ fn with_other_zones_a_ca_waits_until_the_global_has_passed_it_on() {
 fn a_ca_that_ends_is_not_ready_any_more() {
     let mut leader = Leader::new();
     let w = leader.ready(world(generated()));
-    let (end, mesh, mut found) = (
-        leader.look(&w).next.unwrap(),
-        w.mesh("m").unwrap(),
-        Plan::default(),
-    );
+    let end = leader.look(&w).next.unwrap();
+    let mesh = w.mesh("m").unwrap();
+    let mut found = Plan::default();
     plan(
         &w,
         (mesh, mesh.view().unwrap()),

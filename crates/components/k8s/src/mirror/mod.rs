@@ -312,10 +312,12 @@ impl Mirror {
 
 /// Marks what changes in the store.
 async fn follow_store(leader: &Leader) {
-    let (store, mirror) = (&leader.runtime.store, &leader.mirror);
+    let store = &leader.runtime.store;
+    let mirror = &leader.mirror;
     let is_relevant = |kind: Kind| !kind.descriptor().insight && kind != Kind::Config;
     loop {
-        let (mut changes, world) = (store.subscribe(), store.world());
+        let mut changes = store.subscribe();
+        let world = store.world();
         mirror.edit(|state| {
             let stored = Kind::all()
                 .filter(|&kind| is_relevant(kind))
@@ -343,15 +345,18 @@ async fn follow_store(leader: &Leader) {
 }
 
 async fn write(leader: &Leader) {
-    let (runtime, mirror) = (&leader.runtime, &leader.mirror);
+    let runtime = &leader.runtime;
+    let mirror = &leader.mirror;
     let mut rate = interval(
         (Duration::from_secs(1) / runtime.settings.mirror_rate).max(Duration::from_micros(1)),
     );
     rate.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // The objects whose call has failed wait apart, so that the quota of one namespace does not
     // delay the others.
-    let (mut failed, mut retry_at, mut backoff, mut has_backlog) =
-        (BTreeSet::new(), Instant::now(), Duration::ZERO, false);
+    let mut failed = BTreeSet::new();
+    let mut retry_at = Instant::now();
+    let mut backoff = Duration::ZERO;
+    let mut has_backlog = false;
     loop {
         if !has_backlog {
             tokio::select! {

@@ -143,10 +143,8 @@ mod tests {
 
     #[test]
     fn a_merge_patch_also_removes_fields() {
-        let (mut seen, wanted) = (
-            json!({"conditions": [1], "tls": {"status": "Ready", "old": 1}}),
-            json!({"tls": {"status": "NotReady"}, "vips": []}),
-        );
+        let mut seen = json!({"conditions": [1], "tls": {"status": "Ready", "old": 1}});
+        let wanted = json!({"tls": {"status": "NotReady"}, "vips": []});
         let patch = merge_patch(&seen, &wanted);
         json_patch::merge(&mut seen, &patch);
         assert_eq!(seen, wanted);

@@ -73,7 +73,8 @@ fn with_stored_fields(mut wanted: Wanted, world: &World) -> Wanted {
         .get(&wanted.key)
         .filter(|stored| stored.kind() == Kind::MeshService)
     {
-        let (mut spec, stored) = (wanted.spec.parsed(), stored.spec.parsed());
+        let mut spec = wanted.spec.parsed();
+        let stored = stored.spec.parsed();
         if let Some(fields) = spec.as_object_mut() {
             for field in ["state", "identities"] {
                 fields.remove(field);

@@ -117,10 +117,8 @@ pub async fn run(
 
 impl Follower {
     async fn run(mut self, mut updates: Receiver<(Collection, Update)>) {
-        let (mut changes, mut guard) = (
-            self.leader.runtime.store.subscribe(),
-            self.leader.guard.subscribe(),
-        );
+        let mut changes = self.leader.runtime.store.subscribe();
+        let mut guard = self.leader.guard.subscribe();
         loop {
             let may_write = {
                 let guard = guard.borrow_and_update();

@@ -72,7 +72,8 @@ impl Follower {
 
         // A command has one kind, so each kind is admitted on a world that has the earlier ones,
         // and a conflict delays only its own.
-        let (mut absent, mut is_done) = (Vec::new(), true);
+        let mut absent = Vec::new();
+        let mut is_done = true;
         for batch in keys
             .chunk_by(|a, b| a.kind == b.kind)
             .flat_map(|kind| kind.chunks(BATCH_KEYS))
@@ -81,7 +82,8 @@ impl Follower {
                 self.dirty.extend(batch.iter().cloned());
                 continue;
             }
-            let (world, mut writes) = (store.world(), Vec::new());
+            let world = store.world();
+            let mut writes = Vec::new();
             for key in batch {
                 match self.source.target(key, &world) {
                     Target::Present(present) => {
@@ -215,7 +217,8 @@ impl Follower {
 
     /// Returns whether none of the writes has to be tried again.
     async fn commit(&mut self, writes: Vec<Write>) -> bool {
-        let (mut pending, mut is_done) = (vec![&writes[..]], true);
+        let mut pending = vec![&writes[..]];
+        let mut is_done = true;
         while let Some(batch) = pending.pop().filter(|batch| !batch.is_empty()) {
             let bytes: usize = batch.iter().map(Write::bytes).sum();
             let result = match batch.len() > 1 && bytes > BATCH_BYTES {

@@ -61,7 +61,8 @@ fn denied(code: u16, message: &str) -> Value {
 /// The answer about an object of the mirror, if the request is about one. It may be deleted, since
 /// its namespace or its owner may be.
 fn about_mirror(request: &Value) -> Option<Value> {
-    let (new, old) = (&request["object"], &request["oldObject"]);
+    let new = &request["object"];
+    let old = &request["oldObject"];
     let is_mirror = |object: &Value| object["metadata"]["labels"].get(MIRROR).is_some();
     if !is_mirror(if new.is_null() { old } else { new }) {
         return None;
@@ -163,7 +164,8 @@ impl Runtime {
         zone: &Zone,
         request: &Value,
     ) -> Result<Value, ApiError> {
-        let (mut world, mut fetched) = (self.store.world(), Vec::new());
+        let mut world = self.store.world();
+        let mut fetched = Vec::new();
         if let Some(mesh) = webhooks::missing_mesh(zone, &world, request) {
             fetched.extend(self.fetch(MESHES, "", &mesh).await?);
         }
@@ -208,7 +210,8 @@ impl Runtime {
                 "the control plane has no certificate for sidecars yet",
             ));
         };
-        let (pod, system) = (&request["object"], &self.settings.system_namespace);
+        let pod = &request["object"];
+        let system = &self.settings.system_namespace;
         let mut context = ikada_k8s_inject::Context {
             namespace: self.namespace(request).await?,
             ..Default::default()

@@ -50,10 +50,8 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: &Value) -> Ve
         "NotIn",
         &["kube-system", system],
     );
-    let (on, off) = (
-        label(INJECTION, "In", &["enabled", "true"]),
-        label(INJECTION, "NotIn", &["enabled", "true"]),
-    );
+    let on = label(INJECTION, "In", &["enabled", "true"]);
+    let off = label(INJECTION, "NotIn", &["enabled", "true"]);
     let not_own = format!("request.userInfo.username != {user}");
     let hook = |name: &str,
                 webhook: Webhook,
@@ -85,11 +83,9 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: &Value) -> Ve
             ),
         })
     };
-    let (create, write, all) = (
-        &["CREATE"],
-        &["CREATE", "UPDATE"],
-        &["CREATE", "UPDATE", "DELETE"],
-    );
+    let create = &["CREATE"];
+    let write = &["CREATE", "UPDATE"];
+    let all = &["CREATE", "UPDATE", "DELETE"];
     if collection == MUTATING {
         let zone_proxy = [
             &on,
@@ -176,7 +172,8 @@ async fn pem(anchor: &Anchor) -> String {
 }
 
 async fn register(leader: &Leader, collection: Collection) -> Result<(), ApiError> {
-    let (api, settings) = (&leader.runtime.api, &leader.runtime.settings);
+    let api = &leader.runtime.api;
+    let settings = &leader.runtime.settings;
     let name = &settings.webhook_configuration;
     if settings.admission_url.is_some() {
         // A wrong kubeconfig must not take over the webhooks of another cluster.

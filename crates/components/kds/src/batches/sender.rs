@@ -77,10 +77,8 @@ fn named(key: &Key) -> Resource {
 fn encoded(entry: &Entry) -> Bytes {
     let item = &entry.item;
     let encode = || {
-        let (spec, status) = (
-            item.spec.text().to_owned(),
-            item.status.as_ref().map_or("", Json::text).to_owned(),
-        );
+        let spec = item.spec.text().to_owned();
+        let status = item.status.as_ref().map_or("", Json::text).to_owned();
         Resource {
             labels: item.labels.clone(),
             spec,
@@ -325,7 +323,8 @@ impl BatchSender {
     }
 
     fn begin(&mut self, changes: &[(Key, Option<Arc<Entry>>)], first_piece: Batch) {
-        let (mut piece, mut size) = (first_piece, 0);
+        let mut piece = first_piece;
+        let mut size = 0;
         let mut by_kind: BTreeMap<Kind, usize> = BTreeMap::new();
         for (key, entry) in changes {
             if size >= PIECE.min(self.end.max_message / 2) {
@@ -389,7 +388,8 @@ impl Sender for BatchSender {
         self.latest = snapshot.clone();
         match &mut self.state {
             State::Offers(offer, applied) => {
-                let (offer, applied) = (std::mem::take(offer), *applied);
+                let offer = std::mem::take(offer);
+                let applied = *applied;
                 return Some(self.offer(offer, applied));
             }
             State::Idle => {
@@ -397,10 +397,8 @@ impl Sender for BatchSender {
                     .heard(&self.end.cluster)
                     .filter(|zone| self.report.held.is_some() && !self.heard.contains(*zone));
                 let newly_heard: BTreeSet<String> = heard.map(str::to_owned).collect();
-                let (changes, is_later) = (
-                    self.news(snapshot, &newly_heard),
-                    snapshot.last_change() != self.sent.last_change(),
-                );
+                let changes = self.news(snapshot, &newly_heard);
+                let is_later = snapshot.last_change() != self.sent.last_change();
                 self.sent = snapshot.clone();
                 if !changes.is_empty() || !newly_heard.is_empty() || is_later {
                     self.heard.extend(newly_heard.iter().cloned());

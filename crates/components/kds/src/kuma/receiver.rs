@@ -42,7 +42,8 @@ pub(crate) struct DeltaReceiver {
 
 impl DeltaReceiver {
     pub fn new(end: End) -> Self {
-        let (unasked, unanswered) = (end.kinds().collect(), end.kinds().collect());
+        let unasked = end.kinds().collect();
+        let unanswered = end.kinds().collect();
         DeltaReceiver {
             intake: Intake::new(end),
             unasked,
@@ -138,10 +139,8 @@ impl Receiver for DeltaReceiver {
         }
         let Some(kind) = self.intake.kind(&response.type_url)? else {
             let why = self.intake.pass_over(&response.type_url);
-            let (node, kind) = (
-                json!({"id": self.intake.end.zone}),
-                shortened(&response.type_url),
-            );
+            let node = json!({"id": self.intake.end.zone});
+            let kind = shortened(&response.type_url);
             self.declined = Some(json!({
                 "node": node,
                 "typeUrl": kind,

@@ -187,10 +187,8 @@ impl DeltaSender {
         let resources = entries()
             .map(|entry| encoded(entry))
             .collect::<Result<Vec<_>, _>>()?;
-        let (size, limit) = (
-            ENVELOPE + resources.iter().map(|r| r.len() + FRAME).sum::<usize>(),
-            self.end.max_message,
-        );
+        let size = ENVELOPE + resources.iter().map(|r| r.len() + FRAME).sum::<usize>();
+        let limit = self.end.max_message;
         if size > limit {
             return Err(format!(
                 "{kind} is not synced: Kuma needs all in one message, of {size} bytes; raise \
@@ -208,7 +206,9 @@ impl DeltaSender {
 
     /// As many of the changes as fit.
     fn later(&mut self, changed: &mut BTreeSet<Key>) -> (Response, Vec<Key>) {
-        let (mut response, mut keys, mut size) = (Response::default(), Vec::new(), ENVELOPE);
+        let mut response = Response::default();
+        let mut keys = Vec::new();
+        let mut size = ENVELOPE;
         while let Some(key) = changed.pop_first() {
             self.refused.remove(&key);
             let resource = self
@@ -257,17 +257,16 @@ impl DeltaSender {
                 .ok()?
         };
         self.nonce += 1;
-        (
-            subscription.is_begun,
-            subscription.obstacle,
-            subscription.awaited,
-        ) = (true, None, Some((self.nonce, keys)));
+        subscription.is_begun = true;
+        subscription.obstacle = None;
+        subscription.awaited = Some((self.nonce, keys));
         let identifier = if self.end.direction == Direction::ToZone {
             "global".to_owned()
         } else {
             self.end.zone.clone()
         };
-        let (type_url, nonce) = (kind.name().to_owned(), self.nonce.to_string());
+        let type_url = kind.name().to_owned();
+        let nonce = self.nonce.to_string();
         let bytes = Response {
             type_url,
             nonce,

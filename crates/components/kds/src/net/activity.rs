@@ -69,7 +69,8 @@ impl Activity {
         limit: Duration,
         future: impl Future<Output = T>,
     ) -> Option<T> {
-        let (mut future, mut left) = (std::pin::pin!(future), limit);
+        let mut future = std::pin::pin!(future);
+        let mut left = limit;
         loop {
             if let Ok(done) = timeout(left, &mut future).await {
                 return Some(done);
@@ -127,7 +128,8 @@ mod tests {
 
     /// Reads a message of 100 bytes, of which `sent` arrive, one every five seconds.
     async fn read_trickle(sent: usize) -> (bool, Activity) {
-        let ((mut far, near), activity) = (duplex(64), Activity::default());
+        let (mut far, near) = duplex(64);
+        let activity = Activity::default();
         let mut socket = Metered(near, activity.clone());
         tokio::spawn(async move {
             for _ in 0..sent {

@@ -102,13 +102,11 @@ async fn closed_early(address: &str, detail: &str) -> LinkError {
         port,
     }) = parse_address(address)
     {
-        let (host, access) = (
-            host.trim_matches(['[', ']']),
-            GlobalAccess {
-                skip_verify: true,
-                ..GlobalAccess::default()
-            },
-        );
+        let host = host.trim_matches(['[', ']']);
+        let access = GlobalAccess {
+            skip_verify: true,
+            ..GlobalAccess::default()
+        };
         if let Ok(tcp) = ikada_tcp_connect::connect((host, port)).await
             && secure(Metered(tcp, Activity::default()), host, &access)
                 .await
@@ -352,7 +350,8 @@ impl Connection {
         mpsc::Sender<Bytes>,
         BoxFuture<'static, Result<Messages, Status>>,
     ) {
-        let ((tx, messages), channel) = (mpsc::channel(OUTGOING), self.channel.clone());
+        let (tx, messages) = mpsc::channel(OUTGOING);
+        let channel = self.channel.clone();
         let body = EncodeBody::new_client(
             Raw,
             ReceiverStream::new(messages).map(Ok),
@@ -362,15 +361,9 @@ impl Connection {
         // The call is made without tonic's client, which would decompress and buffer the responses
         // outside the memory budget.
         let mut request = http::Request::new(tonic::body::Body::new(body));
-        (
-            *request.method_mut(),
-            *request.uri_mut(),
-            *request.version_mut(),
-        ) = (
-            http::Method::POST,
-            Uri::from_static(path),
-            http::Version::HTTP_2,
-        );
+        *request.method_mut() = http::Method::POST;
+        *request.uri_mut() = Uri::from_static(path);
+        *request.version_mut() = http::Version::HTTP_2;
         *request.headers_mut() = self.metadata.lock().clone().into_headers();
         for (name, value) in [
             ("te", "trailers"),

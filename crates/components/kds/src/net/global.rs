@@ -186,14 +186,12 @@ impl Global {
     }
 
     async fn finalize(&self, living: &(impl Fn(&World) -> BTreeSet<String> + Sync)) {
-        let (
-            Options {
-                store,
-                introduction,
-                ..
-            },
-            mut ticks,
-        ) = (&self.node.options, ticks());
+        let Options {
+            store,
+            introduction,
+            ..
+        } = &self.node.options;
+        let mut ticks = ticks();
         // Seen so twice: a new leader has not heard everybody yet, and a new process is not
         // announced at once.
         let mut suspects = BTreeSet::new();
@@ -201,11 +199,13 @@ impl Global {
             for _ in 0..LONELY_TICKS {
                 ticks.tick().await;
             }
-            let (world, leads) = (store.world(), *store.leadership().borrow());
+            let world = store.world();
+            let leads = *store.leadership().borrow();
             let living = living(&world);
             let orphan = |zone: &str| {
                 let open = insight::open_subscription(&world, zone)?;
-                let (id, instance) = (open["id"].as_str()?, open["globalInstanceId"].as_str()?);
+                let id = open["id"].as_str()?;
+                let instance = open["globalInstanceId"].as_str()?;
                 let is_gone = if instance == introduction.instance {
                     !self.served.lock().contains(id)
                 } else {
@@ -270,7 +270,8 @@ impl Global {
         if let Some(reason) = ident::zone_error(zone) {
             return Err(Status::invalid_argument(format!("\"client-id\" {reason}")));
         }
-        let (store, opened) = (&self.node.options.store, SystemTime::now());
+        let store = &self.node.options.store;
+        let opened = SystemTime::now();
         let world = store.world();
         if !store.contact().is_recent() || rules::deployment(&world).is_empty() {
             return Err(Status::unavailable(NO_QUORUM));
@@ -323,14 +324,12 @@ impl Global {
 
     /// Makes the Zone, and notes the call in its insight, unless another cluster has that name.
     async fn enter(&self, call: &Call, method: Option<Method>) -> Result<(), Status> {
-        let (
-            Call { zone, caller, .. },
-            Options {
-                store,
-                introduction,
-                ..
-            },
-        ) = (call, &self.node.options);
+        let Call { zone, caller, .. } = call;
+        let Options {
+            store,
+            introduction,
+            ..
+        } = &self.node.options;
         let _turn = call.turn.insight.lock().await;
         let former = method
             .is_none()
@@ -390,10 +389,8 @@ impl Global {
     }
 
     fn renew_token(&self, call: &Call) -> Result<String, Status> {
-        let (deciding, token) = (
-            tokens::deciding(&self.node.options.store.world()),
-            call.token.as_deref().unwrap_or_default(),
-        );
+        let deciding = tokens::deciding(&self.node.options.store.world());
+        let token = call.token.as_deref().unwrap_or_default();
         let renewed = self
             .tokens
             .borrow()
@@ -411,7 +408,8 @@ impl Global {
 
     /// Logs a rejected call. If a known zone of that name is offline, its insight gets the reason.
     async fn report_rejection(&self, zone: &str, address: IpAddr, status: &Status) {
-        let (world, reason) = (self.node.options.store.world(), status.message());
+        let world = self.node.options.store.world();
+        let reason = status.message();
         let is_known = world.find(Kind::Zone, "", zone).is_some();
         if !self.rejections.is_due(is_known.then_some(zone), reason) {
             return;
@@ -480,10 +478,8 @@ impl Global {
             activity.record(frame.data_ref().map_or(0, Bytes::len));
             frame
         }));
-        let (gzip, request) = (
-            CompressionEncoding::Gzip,
-            http::Request::from_parts(head, body),
-        );
+        let gzip = CompressionEncoding::Gzip;
+        let request = http::Request::from_parts(head, body);
         let request = match self.node.options.intake().accept(request) {
             Ok(request) => request,
             Err(rejection) => return rejection.into_http(),
@@ -538,8 +534,9 @@ impl Global {
         method: Method,
         mut rx: Messages,
     ) -> BoxStream<'static, Result<Bytes, Status>> {
-        let ((tx, messages), (ended, why), global) =
-            (mpsc::channel(OUTGOING), oneshot::channel(), self.clone());
+        let (tx, messages) = mpsc::channel(OUTGOING);
+        let (ended, why) = oneshot::channel();
+        let global = self.clone();
         let mut rejection = rx.rejection();
         self.tasks.spawn(async move {
             let status = global.serve(&call, method, Pipe { tx, rx }).await;
@@ -558,7 +555,8 @@ impl Global {
     }
 
     async fn serve(&self, call: &Call, method: Method, pipe: Pipe) -> Status {
-        let (node, zone) = (&self.node, &call.zone);
+        let node = &self.node;
+        let zone = &call.zone;
         let wire = |protocol, pipe: Pipe| {
             Wire::new(
                 protocol,
@@ -634,8 +632,10 @@ impl Global {
 
     /// Until the token is revoked, or this node is cut off.
     async fn objection(&self, call: &Call) -> Status {
-        let (store, mut ticks) = (&self.node.options.store, ticks());
-        let (mut checked, mut lonely) = (None, 0);
+        let store = &self.node.options.store;
+        let mut ticks = ticks();
+        let mut checked = None;
+        let mut lonely = 0;
         while lonely < LONELY_TICKS {
             ticks.tick().await;
             let deciding = (

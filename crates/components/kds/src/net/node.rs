@@ -142,10 +142,8 @@ impl Node {
             .then(|| Histories::read(&self.options.store.world()))
             .flatten();
         let lineage = own.map(|histories| histories.lineage).unwrap_or_default();
-        let (session, capabilities) = (
-            uuid::Uuid::new_v4().to_string(),
-            self.options.store.member_capabilities().common(),
-        );
+        let session = uuid::Uuid::new_v4().to_string();
+        let capabilities = self.options.store.member_capabilities().common();
         End {
             direction,
             zone: zone.to_owned(),
@@ -181,11 +179,9 @@ impl Node {
 
     async fn refresh(&self) -> Result<(), LinkError> {
         for _ in 0..ATTEMPTS {
-            let (store, snapshots, began) = (
-                self.options.store.clone(),
-                self.snapshots.clone(),
-                Instant::now(),
-            );
+            let store = self.options.store.clone();
+            let snapshots = self.snapshots.clone();
+            let began = Instant::now();
             let global =
                 (self.direction == Direction::ToZone).then(|| self.options.cluster.clone());
             let advance = move |catalog: &mut Catalog| {
@@ -285,10 +281,8 @@ impl Node {
         ops: Vec<Op>,
         traces: &[SpanContext],
     ) -> Result<bool, LinkError> {
-        let (store, author) = (
-            &*self.options.store,
-            ikada_world::Author::peer(self.peer_name(zone)),
-        );
+        let store = &*self.options.store;
+        let author = ikada_world::Author::peer(self.peer_name(zone));
         Self::was_applied(
             self.options
                 .tracer

@@ -33,11 +33,13 @@ async fn settle(
     wire: &Wire,
     mut incoming: Option<Bytes>,
 ) -> Result<(), LinkError> {
-    let (mut lost, mut traces) = (0, ReceivedTraces::new(&node.options.tracer));
+    let mut lost = 0;
+    let mut traces = ReceivedTraces::new(&node.options.tracer);
     while lost < ATTEMPTS {
         let room = node.room().await?;
         receiver.lock().set_room(room);
-        let (world, received) = (node.options.store.world(), incoming.take());
+        let world = node.options.store.world();
+        let received = incoming.take();
         // The message holds its share of the memory budget until the step is done.
         let step = blocking(receiver, move |r| {
             received
@@ -78,7 +80,8 @@ async fn tell(
     report: &Report,
     before: Option<&Report>,
 ) -> Result<(), LinkError> {
-    let (zone, sender) = (&end.zone, end.direction.origin());
+    let zone = &end.zone;
+    let sender = end.direction.origin();
     for refusal in report
         .refused
         .iter()
@@ -125,9 +128,13 @@ pub(super) async fn receive(
 ) -> Result<Infallible, LinkError> {
     let _counted = node.counted(&end);
     let receiver: LockedReceiver = Arc::new(Mutex::new(protocol.receiver(end.clone())));
-    let (mut ticks, mut told, mut complete) = (ticks(), None, Some(complete));
+    let mut ticks = ticks();
+    let mut told = None;
+    let mut complete = Some(complete);
     let mut identified = Some(identified);
-    let (mut first_heard, mut last_heard, mut incoming) = (None::<Instant>, Instant::now(), None);
+    let mut first_heard = None::<Instant>;
+    let mut last_heard = Instant::now();
+    let mut incoming = None;
     // A zone of Kuma that has nothing says nothing.
     let may_be_silent = protocol == Protocol::Kuma && end.direction == Direction::ToGlobal;
     loop {
@@ -140,7 +147,8 @@ pub(super) async fn receive(
         }
         tokio::select! {
             message = wire.message() => {
-                (incoming, last_heard) = (Some(message?), Instant::now());
+                incoming = Some(message?);
+                last_heard = Instant::now();
                 first_heard.get_or_insert(last_heard);
                 continue;
             }
@@ -215,10 +223,8 @@ mod tests {
             tracer: Default::default(),
             admin: None,
         };
-        let (node, (tx, mut sent)) = (
-            Node::new(options, Direction::ToGlobal, "east"),
-            mpsc::channel(4),
-        );
+        let node = Node::new(options, Direction::ToGlobal, "east");
+        let (tx, mut sent) = mpsc::channel(4);
         // The global never answers. A wire of Kuma's protocol waits for that without heartbeats.
         let wire = Wire::new(
             Protocol::Kuma,

@@ -17,7 +17,8 @@ impl Rejections {
     /// Whether to report this rejection. `zone` is `None` for all names that the global does not
     /// know, so callers cannot grow the table.
     pub fn is_due(&self, zone: Option<&str>, reason: &str) -> bool {
-        let (mut reported, key) = (self.0.lock(), zone.map(str::to_owned));
+        let mut reported = self.0.lock();
+        let key = zone.map(str::to_owned);
         if reported.get(&key).is_some_and(|(at, last)| {
             at.elapsed()
                 < if last == reason {

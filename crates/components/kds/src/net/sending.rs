@@ -171,16 +171,16 @@ impl<'a> Sending<'a> {
 
     /// Until the stream has to end. Then call [`Sending::close`].
     pub async fn run(&self, mut wire: Wire) -> Result<Infallible, LinkError> {
-        let (node, zone, options) = (self.node, &self.end.zone, &self.node.options);
+        let node = self.node;
+        let zone = &self.end.zone;
+        let options = &self.node.options;
         let _counted = node.counted(&self.end);
         let first = tokio::time::timeout(options.patience, wire.message())
             .await
             .map_err(|_| node.stalled(zone, "a new stream"))??;
         let mut snapshots = node.snapshots().await?;
-        let (sender, world) = (
-            Arc::new(Mutex::new(self.protocol.sender(self.end.clone()))),
-            options.store.world(),
-        );
+        let sender = Arc::new(Mutex::new(self.protocol.sender(self.end.clone())));
+        let world = options.store.world();
         let peer = blocking(&sender, move |s| {
             s.receive(first.clone(), &world)
                 .map(|()| s.peer().cloned().unwrap_or_default())
@@ -197,7 +197,8 @@ impl<'a> Sending<'a> {
         .await?
         .map_err(LinkError)?;
         let exchange = async {
-            let (mut incoming, mut pause) = (None::<bytes::Bytes>, RETRY[0]);
+            let mut incoming = None::<bytes::Bytes>;
+            let mut pause = RETRY[0];
             let mut retry_at = tokio::time::Instant::now() + pause;
             let mut traces = SentTraces::new(
                 &options.tracer,
@@ -205,13 +206,13 @@ impl<'a> Sending<'a> {
                 self.protocol,
                 node.peer_name(zone),
             );
-            let (mut offered, mut was_idle, mut has_news) = (None, false, false);
+            let mut offered = None;
+            let mut was_idle = false;
+            let mut has_news = false;
             loop {
-                let (snapshot, world, received) = (
-                    snapshots.borrow_and_update().clone(),
-                    options.store.world(),
-                    incoming.take(),
-                );
+                let snapshot = snapshots.borrow_and_update().clone();
+                let world = options.store.world();
+                let received = incoming.take();
                 let index = snapshot.index();
                 let (message, took, progress, events) = blocking(&sender, move |s| {
                     let began = Instant::now();
@@ -278,8 +279,10 @@ impl<'a> Sending<'a> {
 
     /// Tells how far the other side is, and ends a stream that does not get on.
     async fn watch(&self) -> Result<Infallible, LinkError> {
-        let (node, zone) = (self.node, &self.end.zone);
-        let (mut ticks, mut written) = (ticks(), None::<(Instant, Counts, SyncStatus)>);
+        let node = self.node;
+        let zone = &self.end.zone;
+        let mut ticks = ticks();
+        let mut written = None::<(Instant, Counts, SyncStatus)>;
         ticks.reset();
         loop {
             ticks.tick().await;

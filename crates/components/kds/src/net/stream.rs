@@ -238,11 +238,9 @@ impl Wire {
         tx: mpsc::Sender<Bytes>,
         opened: impl Future<Output = Result<Messages, Status>> + Send + 'static,
     ) -> Wire {
-        let ((to, rx), beats, has_heartbeats) = (
-            mpsc::channel(INCOMING),
-            tx.clone(),
-            protocol == Protocol::Ikada,
-        );
+        let (to, rx) = mpsc::channel(INCOMING);
+        let beats = tx.clone();
+        let has_heartbeats = protocol == Protocol::Ikada;
         let watched = activity.clone();
         let reader = tokio::spawn(async move {
             let ended = tokio::select! {

@@ -34,7 +34,8 @@ pub struct ZoneTokens {
 
 /// The secrets that decide about tokens.
 pub(super) fn deciding(world: &World) -> Vec<Arc<Resource>> {
-    let (keys, revocations) = (KeyScope::Zone.prefix(), KeyScope::Zone.revocations_name());
+    let keys = KeyScope::Zone.prefix();
+    let revocations = KeyScope::Zone.revocations_name();
     world
         .list(Kind::GlobalSecret)
         .filter(|r| r.name().starts_with(&keys) || r.name() == revocations)
@@ -76,13 +77,12 @@ pub(super) fn with_advice(reason: &str, zone: &str) -> String {
 impl ZoneTokens {
     fn check_without_token(&self, zone: &str, source: IpAddr) -> Result<(), String> {
         const SETTING: &str = "multizone.global.kds.auth.exemptZones";
-        let (source, mut exemptions) = (
-            source.to_canonical(),
-            self.exemptions
-                .iter()
-                .filter(|exemption| exemption.zone == zone)
-                .peekable(),
-        );
+        let source = source.to_canonical();
+        let mut exemptions = self
+            .exemptions
+            .iter()
+            .filter(|exemption| exemption.zone == zone)
+            .peekable();
         let is_listed = exemptions.peek().is_some();
         if !self.required || exemptions.any(|exemption| exemption.sources.contains(&source)) {
             return Ok(());
@@ -311,7 +311,8 @@ mod tests {
 
     #[test]
     fn only_a_valid_renewable_token_is_renewed_and_one_revocation_ends_all_versions() {
-        let (pem, start) = (generate_signing_key().unwrap(), SystemTime::now());
+        let pem = generate_signing_key().unwrap();
+        let start = SystemTime::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let secret = |name: &str, data: &str| {
             Arc::new(Resource::new(
@@ -342,7 +343,8 @@ mod tests {
             public_keys: Vec::new(),
             longest_renewal,
         };
-        let (first, source) = (token(Some(9000)), ("west", IpAddr::from([127, 0, 0, 1])));
+        let first = token(Some(9000));
+        let source = ("west", IpAddr::from([127, 0, 0, 1]));
         let second = tokens.renew(&keys, "west", &first, at(50)).unwrap();
         assert!(
             is_renewal(&second, &first)

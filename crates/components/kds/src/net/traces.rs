@@ -98,7 +98,8 @@ impl<'a> SentTraces<'a> {
 
     /// An entry is in a message if the message has one of the kinds that the entry changed.
     fn start_spans(&mut self, index: u64, kinds: &BTreeSet<Kind>) -> Vec<SpanContext> {
-        let (entries, mut contexts) = (self.tracer.entries(self.covered, index), Vec::new());
+        let entries = self.tracer.entries(self.covered, index);
+        let mut contexts = Vec::new();
         self.sent
             .retain(|sent| entries.first().is_some_and(|oldest| *sent >= oldest.index));
         for entry in entries {
@@ -234,7 +235,9 @@ mod tests {
     }
 
     fn end() -> End {
-        let (zone, cluster, session) = ("east".to_owned(), String::new(), String::new());
+        let zone = "east".to_owned();
+        let cluster = String::new();
+        let session = String::new();
         End {
             direction: Direction::ToZone,
             zone,
@@ -274,11 +277,9 @@ mod tests {
 
     #[test]
     fn a_batch_continues_each_trace_that_it_carries_once() {
-        let ((tracer, mut spans), end, mut world) = (
-            Tracer::new(Sampler::default(), 1000, Default::default()),
-            end(),
-            World::empty(),
-        );
+        let (tracer, mut spans) = Tracer::new(Sampler::default(), 1000, Default::default());
+        let end = end();
+        let mut world = World::empty();
         write(&mut world, &tracer, Kind::MeshTimeout, Author::default());
         write(&mut world, &tracer, Kind::Dataplane, Author::default());
         write(
@@ -297,10 +298,8 @@ mod tests {
             write(&mut world, &tracer, Kind::MeshTimeout, Author::default());
         }
         let mut sent = SentTraces::new(&tracer, &end, Protocol::Ikada, "zone east".to_owned());
-        let (sends, answer) = (
-            Event::Sent(Kind::MeshTimeout, 1),
-            Event::Answered(Kind::MeshTimeout, true),
-        );
+        let sends = Event::Sent(Kind::MeshTimeout, 1);
+        let answer = Event::Answered(Kind::MeshTimeout, true);
         assert_eq!(
             traces_in(sent.polled(4, &[sends], false, Some(batch()))),
             [1, 4]
@@ -319,16 +318,12 @@ mod tests {
 
     #[test]
     fn kuma_gets_its_messages_unchanged() {
-        let ((tracer, mut spans), end, mut world) = (
-            Tracer::new(Sampler::default(), 10, Default::default()),
-            end(),
-            World::empty(),
-        );
+        let (tracer, mut spans) = Tracer::new(Sampler::default(), 10, Default::default());
+        let end = end();
+        let mut world = World::empty();
         write(&mut world, &tracer, Kind::MeshTimeout, Author::default());
-        let (mut sent, message) = (
-            SentTraces::new(&tracer, &end, Protocol::Kuma, "zone east".to_owned()),
-            Bytes::from_static(b"delta"),
-        );
+        let mut sent = SentTraces::new(&tracer, &end, Protocol::Kuma, "zone east".to_owned());
+        let message = Bytes::from_static(b"delta");
         for kind in [Kind::Mesh, Kind::MeshTimeout] {
             assert_eq!(
                 sent.polled(1, &[Event::Sent(kind, 5)], false, Some(message.clone())),

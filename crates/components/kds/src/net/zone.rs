@@ -141,7 +141,8 @@ impl Zone<'_> {
     /// Until it has another standing.
     async fn leaves(&self, standing: Standing) {
         let store = &self.node.options.store;
-        let (mut changes, mut dialing) = (store.subscribe(), self.dialing.clone());
+        let mut changes = store.subscribe();
+        let mut dialing = self.dialing.clone();
         while self.standing(&store.world()) == standing {
             let is_closed = tokio::select! {
                 change = timeout(RECHECK, changes.recv()) => matches!(
@@ -203,7 +204,9 @@ impl Zone<'_> {
 
     async fn keep_linked(&self) {
         // Zones spread over the nodes of the global.
-        let (first, mut pause, mut said) = (random(), PAUSES[0], (String::new(), Instant::now()));
+        let first = random();
+        let mut pause = PAUSES[0];
+        let mut said = (String::new(), Instant::now());
         loop {
             let began = Instant::now();
             let (why, was_steady) = self
@@ -233,7 +236,8 @@ impl Zone<'_> {
 
     /// Links to each address in turn. Gives why they ended, and whether one had lasted.
     async fn round(&self, first: usize, limit: Duration) -> (String, bool) {
-        let (mut reasons, mut was_steady) = (Vec::new(), false);
+        let mut reasons = Vec::new();
+        let mut was_steady = false;
         loop {
             let access = match self.access() {
                 Ok(access) if access.addresses.is_empty() => {
@@ -281,10 +285,8 @@ impl Zone<'_> {
         access: &GlobalAccess,
     ) -> Result<(Connection, (Protocol, Bytes)), LinkError> {
         begin_history(&*self.node.options.store, &self.node.options.cluster).await?;
-        let (end, own) = (
-            self.node.end(Direction::ToGlobal, self.name),
-            (self.node.options.incarnation)(),
-        );
+        let end = self.node.end(Direction::ToGlobal, self.name);
+        let own = (self.node.options.incarnation)();
         let mut connection = Connection::open(address, access, &end, own).await?;
         let health = match connection.check_health().await {
             Ok(health) => health,
@@ -308,7 +310,8 @@ impl Zone<'_> {
         connection: &Connection,
         (protocol, health): (Protocol, Bytes),
     ) -> LinkError {
-        let (node, known) = (&self.node, Notify::new());
+        let node = &self.node;
+        let known = Notify::new();
         let wire = |direction| {
             let (tx, opened) = connection.stream(protocol.path(direction), node.options.intake());
             Wire::new(protocol, connection.activity.clone(), tx, opened)
@@ -397,7 +400,9 @@ impl Zone<'_> {
         connection: &Connection,
         mut token: String,
     ) -> Result<Infallible, LinkError> {
-        let (mut ticks, mut warned, mut failed) = (ticks(), None::<Instant>, None::<Instant>);
+        let mut ticks = ticks();
+        let mut warned = None::<Instant>;
+        let mut failed = None::<Instant>;
         loop {
             ticks.tick().await;
             ticks.reset_after(PAUSES[1]);
@@ -413,7 +418,10 @@ impl Zone<'_> {
             if tokens::renewal_interval(&token, now().seconds().unsigned_abs()).is_some_and(is_due)
             {
                 match self.renew_token(connection, &token).await {
-                    Ok(renewed) => (token, failed) = (renewed, None),
+                    Ok(renewed) => {
+                        token = renewed;
+                        failed = None;
+                    }
                     Err(why) => {
                         tracing::warn!("cannot renew the zone's token, trying again: {why}");
                         failed = Some(Instant::now());

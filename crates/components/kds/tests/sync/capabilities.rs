@@ -79,15 +79,11 @@ fn stored_permission(site: &Site) -> Value {
 
 /// Whether the inbound of a proxy begins with an RBAC filter that allows nobody.
 fn is_closed(site: &Site, name: &str) -> bool {
-    let (world, metadata) = (
-        &site.world,
-        ProxyMetadata::from_json(&json!({"workdir": "."})),
-    );
-    let (dataplane, settings, secrets) = (
-        world.find(Kind::Dataplane, "default", name).unwrap(),
-        Settings::default(),
-        ProxySecrets::dummy(),
-    );
+    let world = &site.world;
+    let metadata = ProxyMetadata::from_json(&json!({"workdir": "."}));
+    let dataplane = world.find(Kind::Dataplane, "default", name).unwrap();
+    let settings = Settings::default();
+    let secrets = ProxySecrets::dummy();
     let context = ProxyContext {
         world,
         dataplane,
@@ -133,7 +129,8 @@ fn silent(protocol: Protocol, message: Bytes, settings: &Value) -> Bytes {
     }
     let mut message = FromReceiver::decode(message).unwrap();
     if let Some(Said::Hello(hello)) = &mut message.said {
-        (hello.capabilities, hello.config) = (Vec::new(), settings.to_string());
+        hello.capabilities = Vec::new();
+        hello.config = settings.to_string();
     }
     message.encode_to_vec().into()
 }
@@ -166,10 +163,8 @@ fn a_zone_that_lacks_the_external_ca_of_a_mesh_is_named() {
         .iter()
         .filter(|field| field.id == "externalCa")
         .map(Capability::Field);
-    let (mut global, mut east) = (
-        Site::global(),
-        lacking("east", Capabilities::default().without(field)),
-    );
+    let mut global = Site::global();
+    let mut east = lacking("east", Capabilities::default().without(field));
     let backend = json!({
         "name": "ca",
         "type": "acmpca",
@@ -200,10 +195,8 @@ fn a_zone_that_lacks_the_external_ca_of_a_mesh_is_named() {
 #[test]
 fn a_zone_that_lacks_a_security_kind_denies_the_selected_proxies_until_it_is_upgraded() {
     for protocol in PROTOCOLS {
-        let (mut global, mut east) = (
-            Site::global(),
-            lacking("east", without(&[Kind::MeshTLS, Kind::MeshTimeout])),
-        );
+        let mut global = Site::global();
+        let mut east = lacking("east", without(&[Kind::MeshTLS, Kind::MeshTimeout]));
         global.put([strict("web"), policy("timeouts", 1)]);
         let mut stream = Stream::open(protocol, &mut global, &mut east);
         east.put([dataplane("web", 80), dataplane("db", 81)]);
@@ -269,13 +262,12 @@ fn a_zone_that_lacks_a_security_kind_denies_the_selected_proxies_until_it_is_upg
 #[test]
 fn a_zone_that_announces_nothing_gets_conditions_only_if_its_release_has_them() {
     for protocol in PROTOCOLS {
-        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
         global.put([permission()]);
-        let (kuma, format_2, format_3) = (
-            json!({}),
-            json!({"raft": {}}),
-            json!({"raft": {"newCluster": false}}),
-        );
+        let kuma = json!({});
+        let format_2 = json!({"raft": {}});
+        let format_3 = json!({"raft": {"newCluster": false}});
         for (settings, expected) in [
             (kuma, closed()),
             (format_3, written()),
@@ -302,7 +294,8 @@ fn a_zone_that_announces_nothing_gets_conditions_only_if_its_release_has_them() 
 #[test]
 fn a_zone_with_an_old_member_closes_what_a_global_sends_unadapted() {
     for protocol in PROTOCOLS {
-        let (mut global, mut east) = (Site::global(), lacking("east", Capabilities::of_format(2)));
+        let mut global = Site::global();
+        let mut east = lacking("east", Capabilities::of_format(2));
         global.put([permission()]);
         let stream = sync_as(protocol, &mut global, &mut east, |message| {
             silent(protocol, message, &json!({"raft": {"newCluster": false}}))
@@ -317,7 +310,8 @@ fn a_zone_with_an_old_member_closes_what_a_global_sends_unadapted() {
 #[test]
 fn a_global_is_sent_only_what_it_reads_and_no_stand_in() {
     for protocol in PROTOCOLS {
-        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
         global.capabilities = Capabilities::of_format(2).without([Capability::Kind(Kind::MeshTLS)]);
         east.put([strict("web"), permission()]);
         let stream = Stream::open(protocol, &mut east, &mut global);

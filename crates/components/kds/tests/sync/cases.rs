@@ -10,8 +10,9 @@ use serde_json::json;
 #[test]
 fn a_reconnect_writes_nothing_and_an_update_keeps_the_status_of_the_zone() {
     for protocol in PROTOCOLS {
-        let (mut global, mut east, mut west) =
-            (Site::global(), Site::new("east"), Site::new("west"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
+        let mut west = Site::new("west");
         west.put([
             service("web", 80),
             dataplane("web", 80),
@@ -32,20 +33,16 @@ fn a_reconnect_writes_nothing_and_an_update_keeps_the_status_of_the_zone() {
                 .value()["zone"],
             "west"
         );
-        let (web, status) = (
-            east.world.list(Kind::MeshService).next().unwrap().clone(),
-            Json::from_value(&json!({"vips": [{"ip": "241.0.0.7"}]})),
-        );
+        let web = east.world.list(Kind::MeshService).next().unwrap().clone();
+        let status = Json::from_value(&json!({"vips": [{"ip": "241.0.0.7"}]}));
         east.apply(vec![Op::Put(Put {
             status: Some(status.clone()),
             ..Put::new(web.key.clone(), web.labels.clone(), web.spec.clone())
         })]);
 
         let before = [global.world.clone(), east.world.clone()];
-        let (mut up, mut down) = (
-            Stream::open(protocol, &mut west, &mut global),
-            Stream::open(protocol, &mut global, &mut east),
-        );
+        let mut up = Stream::open(protocol, &mut west, &mut global);
+        let mut down = Stream::open(protocol, &mut global, &mut east);
         for (site, before) in [&global, &east].into_iter().zip(before) {
             assert!(
                 site.world
@@ -68,7 +65,8 @@ fn a_reconnect_writes_nothing_and_an_update_keeps_the_status_of_the_zone() {
 
 #[test]
 fn a_reconnect_takes_less_than_a_hundredth_of_the_full_state() {
-    let (mut global, mut zone) = (Site::global(), Site::new("east"));
+    let mut global = Site::global();
+    let mut zone = Site::new("east");
     zone.put((1..=5000).map(|i| dataplane(&format!("web-{i}"), i)));
     let full = Stream::open(Kuma, &mut zone, &mut global).bytes();
     Stream::open(Ikada, &mut zone, &mut global);
@@ -89,7 +87,8 @@ fn a_reconnect_takes_less_than_a_hundredth_of_the_full_state() {
 #[test]
 fn a_global_from_a_backup_or_an_old_disk_deletes_nothing() {
     for (is_new_cluster, writes_since) in [(true, 0), (false, 0), (false, 20)] {
-        let (mut global, mut zone) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut zone = Site::new("east");
         let mut old = if is_new_cluster {
             global.restored()
         } else {
@@ -128,7 +127,8 @@ fn a_global_from_a_backup_or_an_old_disk_deletes_nothing() {
 
 #[test]
 fn a_copy_that_is_deleted_in_a_zone_comes_back() {
-    let (mut global, mut zone) = (Site::global(), Site::new("east"));
+    let mut global = Site::global();
+    let mut zone = Site::new("east");
     global.put([secret("key", 1)]);
     let mut stream = Stream::open(Ikada, &mut global, &mut zone);
     zone.delete(Kind::Secret, "key");
@@ -146,7 +146,8 @@ fn a_copy_that_is_deleted_in_a_zone_comes_back() {
 #[test]
 fn joining_and_leaving() {
     for protocol in PROTOCOLS {
-        let (mut global, mut zone) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut zone = Site::new("east");
         assert!(zones::may_sync(&zone.world));
         zone.put([
             json!({"type": "Mesh", "name": "own"}),
@@ -199,7 +200,9 @@ fn joining_and_leaving() {
 
 #[test]
 fn of_the_policies_of_zones_only_those_of_producers_cross() {
-    let (mut global, mut east, mut west) = (Site::global(), Site::new("east"), Site::new("west"));
+    let mut global = Site::global();
+    let mut east = Site::new("east");
+    let mut west = Site::new("west");
     let labelled = |name, namespace: &str| {
         let mut policy = policy(name, 1);
         policy["labels"] =
@@ -226,7 +229,8 @@ fn of_the_policies_of_zones_only_those_of_producers_cross() {
 
 #[test]
 fn kuma_gets_changes_in_pieces_but_never_a_part_for_the_whole() {
-    let (mut global, mut zone) = (Site::global(), Site::new("east"));
+    let mut global = Site::global();
+    let mut zone = Site::new("east");
     global.max_message = 4000;
     let mut stream = Stream::open(Kuma, &mut global, &mut zone);
     global.put((0..50).map(|i| policy(&format!("p{i}"), i)));
@@ -245,7 +249,8 @@ fn kuma_gets_changes_in_pieces_but_never_a_part_for_the_whole() {
 #[test]
 fn a_sender_names_what_it_waits_for() {
     for protocol in PROTOCOLS {
-        let (mut global, mut zone) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut zone = Site::new("east");
         let mut sender = Stream::open(protocol, &mut global, &mut zone).sender;
         assert_eq!(sender.progress().waiting, None);
         for (name, is_sent) in [("lost", true), ("next", false)] {

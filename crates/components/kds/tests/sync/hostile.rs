@@ -19,13 +19,11 @@ fn push(
     let mut receiver = Protocol::Kuma.receiver(to.end(direction, "evil"));
     to.serve(&mut *receiver)?;
     let r = rest::from_value_verbatim(body).unwrap();
-    let (type_url, removed_resources) = (
-        r.kind().name().to_owned(),
-        removed
-            .iter()
-            .map(|name| format!("{name}.default"))
-            .collect(),
-    );
+    let type_url = r.kind().name().to_owned();
+    let removed_resources = removed
+        .iter()
+        .map(|name| format!("{name}.default"))
+        .collect();
     let resources = vec![
         codec::encode_resource(&Item {
             key: r.key,
@@ -55,7 +53,8 @@ fn push(
 
 #[test]
 fn a_zone_changes_only_what_is_its_own() {
-    let (mut global, mut west) = (Site::global(), Site::new("west"));
+    let mut global = Site::global();
+    let mut west = Site::new("west");
     let name = synced_name("default", "web", Some("west"), None);
     let up = |global: &mut Site, body: Value, removed: &[&str]| {
         push(global, Direction::ToGlobal, &body, removed)
@@ -142,7 +141,8 @@ fn the_keys_of_a_cluster_are_neither_sent_nor_taken() {
         "labels": {"kuma.io/kds-sync": "enabled"},
     }));
     for protocol in PROTOCOLS {
-        let (mut global, mut zone) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut zone = Site::new("east");
         global.put(own.clone());
         assert_eq!(
             Stream::open(protocol, &mut global, &mut zone)
@@ -172,7 +172,8 @@ fn after_damaged_messages_a_new_link_mends_all() {
     let mut zone = Site::new("east");
     zone.put([service("web", 80), dataplane("web", 80), policy("p", 1)]);
     for (seed, protocol) in (0..200).zip(PROTOCOLS.into_iter().cycle()) {
-        let (mut random, mut global) = (StdRng::seed_from_u64(seed), Site::global());
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut global = Site::global();
         let rate = if protocol == Protocol::Kuma {
             0.05
         } else {

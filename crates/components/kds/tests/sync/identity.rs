@@ -16,7 +16,9 @@ fn a_zone_takes_nothing_from_another_global_until_an_operator_accepts_it() {
         .into_iter()
         .flat_map(|before| PROTOCOLS.map(|after| (before, after)))
     {
-        let (mut global, mut other, mut zone) = (Site::global(), Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut other = Site::global();
+        let mut zone = Site::new("east");
         global.put([secret("key", 1), policy("p", 1)]);
         other.put([
             secret("key", 2),
@@ -24,7 +26,8 @@ fn a_zone_takes_nothing_from_another_global_until_an_operator_accepts_it() {
             json!({"type": "Mesh", "name": "other"}),
         ]);
         Stream::open(before, &mut global, &mut zone);
-        let (world, mut stream) = (zone.world.clone(), Stream::new(after, &other, &zone));
+        let world = zone.world.clone();
+        let mut stream = Stream::new(after, &other, &zone);
         let error = stream.settle(&mut other, &mut zone).unwrap_err();
         assert!(
             error.0.contains("another global") && !stream.receiver.is_identified(),
@@ -67,7 +70,9 @@ fn a_zone_takes_nothing_from_another_global_until_an_operator_accepts_it() {
 
 #[test]
 fn a_name_belongs_to_one_lineage_until_it_is_moved() {
-    let (mut global, mut west, mut other) = (Site::global(), Site::new("west"), Site::new("west"));
+    let mut global = Site::global();
+    let mut west = Site::new("west");
+    let mut other = Site::new("west");
     let mut early_backup = west.restored().restored();
     west.put([service("real", 1)]);
     other.put([service("copy", 1)]);
@@ -115,7 +120,8 @@ fn a_name_belongs_to_one_lineage_until_it_is_moved() {
 fn a_zone_without_a_lineage_that_is_replaced_deletes_nothing_until_it_has_caught_up_or_somebody_confirms()
  {
     for catches_up in [true, false] {
-        let (mut global, mut zone) = (Site::global(), Site::new("east").without_histories());
+        let mut global = Site::global();
+        let mut zone = Site::new("east").without_histories();
         zone.put([service("a", 1), service("b", 1), service("c", 1)]);
         Stream::open(Ikada, &mut zone, &mut global);
         let mut zone = Site::new("east").without_histories();
@@ -147,7 +153,8 @@ fn a_zone_without_a_lineage_that_is_replaced_deletes_nothing_until_it_has_caught
 #[test]
 fn a_rollout_while_the_link_is_down_is_no_loss() {
     for protocol in PROTOCOLS {
-        let (mut global, mut zone) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut zone = Site::new("east");
         zone.put((0..6).map(|n| dataplane(&format!("old-{n}"), 80)));
         Stream::open(protocol, &mut zone, &mut global);
         (0..6).for_each(|n| zone.delete(Kind::Dataplane, &format!("old-{n}")));
@@ -173,7 +180,8 @@ fn a_deleted_mesh_leaves_the_zones_own_resources_however_many_they_are() {
         other => other,
     };
     for protocol in PROTOCOLS {
-        let (mut global, mut zone) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut zone = Site::new("east");
         global.put([policy("theirs", 1)]);
         let mut stream = Stream::open(protocol, &mut global, &mut zone);
         let mut generated = service("generated", 80);
@@ -257,7 +265,8 @@ fn holds_that_earlier_versions_stored_as_sentences_are_read() {
 
 #[test]
 fn a_zone_that_has_never_synced_may_give_to_a_kuma_at_once() {
-    let (global, mut zone) = (Site::global(), Site::new("east"));
+    let global = Site::global();
+    let mut zone = Site::new("east");
     let mut stream = Stream::new(Kuma, &global, &zone);
     zone.serve(&mut *stream.receiver).unwrap();
     assert!(stream.receiver.is_identified());

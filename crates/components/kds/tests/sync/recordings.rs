@@ -45,10 +45,8 @@ fn item(kind: Kind, r: &Value) -> Item {
         }
         None => Json::from_value(&r["spec"]["json"]),
     };
-    let (key, labels) = (
-        Key::new(kind, text(&r["meta"]["mesh"]), text(&r["meta"]["name"])),
-        r["meta"]["labels"].clone(),
-    );
+    let key = Key::new(kind, text(&r["meta"]["mesh"]), text(&r["meta"]["name"]));
+    let labels = r["meta"]["labels"].clone();
     Item {
         key,
         labels: serde_json::from_value(labels).unwrap(),
@@ -72,7 +70,8 @@ fn bytes(line: &Value, kind: Kind) -> Bytes {
                 .iter()
                 .map(|name| text(name).to_owned())
                 .collect();
-            let (type_url, nonce) = (kind.name().to_owned(), text(&message["nonce"]).to_owned());
+            let type_url = kind.name().to_owned();
+            let nonce = text(&message["nonce"]).to_owned();
             Response {
                 resources,
                 removed_resources,
@@ -313,7 +312,9 @@ fn timeline<'a>(dir: &Path, zones: &[&'a str]) -> Vec<(&'a str, Value)> {
 }
 
 fn replay(dir: &Path, name: &str, zones: &[&str]) {
-    let (mut site, mut links, mut compared) = (Site::new(name), BTreeMap::<&str, Link>::new(), 0);
+    let mut site = Site::new(name);
+    let mut links = BTreeMap::<&str, Link>::new();
+    let mut compared = 0;
     let (side, sends) = if name == GLOBAL {
         ("global", Direction::ToZone)
     } else {
@@ -330,25 +331,23 @@ fn replay(dir: &Path, name: &str, zones: &[&str]) {
             Direction::ToGlobal
         };
         if line["event"] == "open" && std::mem::take(&mut is_restarting) {
-            (site, links) = (Site::new(name), BTreeMap::new());
+            site = Site::new(name);
+            links = BTreeMap::new();
         }
-        let (link, message) = (links.entry(zone).or_default(), &line["message"]);
+        let link = links.entry(zone).or_default();
+        let message = &line["message"];
         match (
             text(&line["event"]),
             Kind::by_name(text(&message["typeUrl"])),
         ) {
             ("open", _) if direction == sends => {
-                (link.sender, link.ours, link.recorded) = (
-                    Some(Protocol::Kuma.sender(site.end(direction, zone))),
-                    State::new(),
-                    State::new(),
-                );
+                link.sender = Some(Protocol::Kuma.sender(site.end(direction, zone)));
+                link.ours = State::new();
+                link.recorded = State::new();
             }
             ("open", _) => {
-                (link.receiver, link.requests) = (
-                    Some(Protocol::Kuma.receiver(site.end(direction, zone))),
-                    BTreeSet::new(),
-                )
+                link.receiver = Some(Protocol::Kuma.receiver(site.end(direction, zone)));
+                link.requests = BTreeSet::new();
             }
             ("end from global", _) if direction == sends => link.end(&format!(
                 "{name} on the link of {zone} in {dir:?} at {}",
@@ -356,7 +355,8 @@ fn replay(dir: &Path, name: &str, zones: &[&str]) {
             )),
             // The recorded control planes had their state in memory.
             ("dial failed", _) if name == GLOBAL => {
-                (site, links) = (Site::new(name), BTreeMap::new())
+                site = Site::new(name);
+                links = BTreeMap::new();
             }
             ("east restarts", _) => is_restarting = name == "east",
             (mark @ ("zone west disabled" | "zone west enabled"), _) => {

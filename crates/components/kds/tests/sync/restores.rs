@@ -25,7 +25,8 @@ fn labelled(mut body: Value, labels: Value) -> Value {
 #[test]
 fn a_zone_freezes_when_its_global_has_lost_a_write_until_an_operator_confirms() {
     for set_back in SETBACKS {
-        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
         global.put([
             policy("changed", 11),
             labelled(policy("tried", 1), json!({"kuma.io/effect": "shadow"})),
@@ -71,7 +72,8 @@ fn a_zone_freezes_when_its_global_has_lost_a_write_until_an_operator_confirms() 
 
 #[test]
 fn a_stale_disk_is_noticed_after_its_log_has_caught_up_and_every_resource_was_written_again() {
-    let (mut global, mut east) = (Site::global(), Site::new("east"));
+    let mut global = Site::global();
+    let mut east = Site::new("east");
     let mut old = global.stale_disk();
     global.put([policy("deny", 1)]);
     Stream::open(Ikada, &mut global, &mut east);
@@ -84,7 +86,8 @@ fn a_stale_disk_is_noticed_after_its_log_has_caught_up_and_every_resource_was_wr
 #[test]
 fn a_machine_that_is_set_back_with_its_memory_is_noticed() {
     for writes in [0, 5] {
-        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
         let mut old = global.copy();
         global.put([policy("deny", 1)]);
         Stream::open(Ikada, &mut global, &mut east);
@@ -107,7 +110,8 @@ fn a_machine_that_is_set_back_with_its_memory_is_noticed() {
 #[test]
 fn a_loss_that_leaves_both_sides_equal_does_not_freeze_a_later_link() {
     for set_back in SETBACKS {
-        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
         global.put([policy("p", 11)]);
         let mut old = set_back(&global);
         (1..=11).for_each(|seconds| global.put([policy("p", seconds)]));
@@ -124,7 +128,8 @@ fn a_loss_that_leaves_both_sides_equal_does_not_freeze_a_later_link() {
 #[test]
 fn a_deletion_that_the_zone_applied_before_its_upgrade_is_not_undone() {
     for set_back in SETBACKS {
-        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
         global.put([policy("allow", 1)]);
         let mut old = set_back(&global);
         global.delete(Kind::MeshTimeout, "allow");
@@ -158,7 +163,8 @@ fn a_lost_deletion_freezes_also_if_the_zone_has_only_seen_its_result() {
         .into_iter()
         .flat_map(|set_back| [(set_back, true), (set_back, false)])
     {
-        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
         global.put([policy("deleted", 1)]);
         if has_synced_before {
             Stream::open(Ikada, &mut global, &mut east);
@@ -178,8 +184,9 @@ fn a_lost_deletion_freezes_also_if_the_zone_has_only_seen_its_result() {
 #[test]
 fn a_global_that_has_lost_nothing_that_the_zone_applied_freezes_nothing() {
     for set_back in SETBACKS {
-        let (mut global, mut east, mut west) =
-            (Site::global(), Site::new("east"), Site::new("west"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
+        let mut west = Site::new("west");
         global.put([policy("kept", 11), policy("deleted", 1)]);
         let mut stream = Stream::open(Ikada, &mut global, &mut east);
         global.delete(Kind::MeshTimeout, "deleted");
@@ -202,7 +209,8 @@ fn a_global_that_has_lost_nothing_that_the_zone_applied_freezes_nothing() {
 #[test]
 fn a_first_sync_after_the_backup_is_no_reason_to_freeze() {
     for set_back in SETBACKS {
-        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
         global.put([policy("deleted", 1)]);
         global.delete(Kind::MeshTimeout, "deleted");
         let mut old = set_back(&global);
@@ -219,21 +227,24 @@ fn a_first_sync_after_the_backup_is_no_reason_to_freeze() {
 #[test]
 fn a_freeze_ends_when_the_global_is_equal_again_or_has_its_newer_data_back() {
     for set_back in SETBACKS {
-        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
         global.put([policy("p", 11)]);
         let mut old = set_back(&global);
         global.put([policy("p", 22)]);
         Stream::open(Ikada, &mut global, &mut east);
         assert!(Stream::open(Ikada, &mut old, &mut east).is_frozen());
 
-        let (mut newer, mut same_zone) = (set_back(&global), east.copy());
+        let mut newer = set_back(&global);
+        let mut same_zone = east.copy();
         newer.put([policy("p", 33)]);
         assert!(
             Stream::open(Ikada, &mut newer, &mut same_zone).held() == 0
                 && has(&same_zone, Kind::MeshTimeout, "33s")
         );
 
-        let (mut stream, mut older) = (Stream::open(Ikada, &mut old, &mut east), set_back(&old));
+        let mut stream = Stream::open(Ikada, &mut old, &mut east);
+        let mut older = set_back(&old);
         for seconds in [22, 44] {
             old.put([policy("p", seconds)]);
             stream.settle(&mut old, &mut east).unwrap();
@@ -248,7 +259,8 @@ fn a_freeze_ends_when_the_global_is_equal_again_or_has_its_newer_data_back() {
 
 #[test]
 fn a_second_older_disk_takes_nothing_back_either() {
-    let (mut global, mut east) = (Site::global(), Site::new("east"));
+    let mut global = Site::global();
+    let mut east = Site::new("east");
     global.put([policy("p", 11)]);
     let mut oldest = global.stale_disk();
     global.put([policy("p", 22), secret("retired", 1)]);
@@ -267,7 +279,8 @@ fn a_second_older_disk_takes_nothing_back_either() {
 
 #[test]
 fn a_secret_of_the_global_does_not_pass_a_freeze_when_the_zone_deletes_its_own() {
-    let (mut global, mut east) = (Site::global(), Site::new("east"));
+    let mut global = Site::global();
+    let mut east = Site::new("east");
     east.put([secret("key", 1)]);
     global.put([secret("key", 2)]);
     let mut old = global.restored();
@@ -286,7 +299,8 @@ fn a_zone_that_was_set_back_catches_up_and_is_taken_as_it_is() {
         .into_iter()
         .flat_map(|set_back| PROTOCOLS.map(|protocol| (set_back, protocol)))
     {
-        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
         global.put([policy("p", 11), secret("retired", 1)]);
         east.put([service("a", 1)]);
         Stream::open(protocol, &mut global, &mut east);
@@ -319,8 +333,9 @@ fn services_of_other_zones_only_go_forward_whoever_reconnects_first() {
             (s, false, false),
         ]
     }) {
-        let (mut global, mut east, mut west) =
-            (Site::global(), Site::new("east"), Site::new("west"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
+        let mut west = Site::new("west");
         west.put([
             service("web", 8001),
             service("back", 1),
@@ -366,7 +381,9 @@ fn services_of_other_zones_only_go_forward_whoever_reconnects_first() {
 
 #[test]
 fn an_older_disk_does_not_take_services_of_other_zones_back() {
-    let (mut global, mut east, mut west) = (Site::global(), Site::new("east"), Site::new("west"));
+    let mut global = Site::global();
+    let mut east = Site::new("east");
+    let mut west = Site::new("west");
     west.put([service("web", 8001)]);
     Stream::open(Ikada, &mut west, &mut global);
     let mut old = global.stale_disk();
@@ -389,7 +406,8 @@ fn an_older_disk_does_not_take_services_of_other_zones_back() {
 #[test]
 fn a_kuma_global_that_lacks_a_mesh_freezes_only_a_zone_with_proxies_in_it() {
     for has_proxy in [true, false] {
-        let (mut global, mut east) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
         global.put([policy("p", 11)]);
         let mut old = global.copy();
         global.put([policy("p", 22), json!({"type": "Mesh", "name": "later"})]);
@@ -415,8 +433,9 @@ fn a_kuma_global_that_lacks_a_mesh_freezes_only_a_zone_with_proxies_in_it() {
 #[test]
 fn after_a_join_only_resources_of_zones_that_have_not_synced_wait() {
     for protocol in PROTOCOLS {
-        let (mut global, mut zone, mut west) =
-            (Site::global(), Site::new("east"), Site::new("west"));
+        let mut global = Site::global();
+        let mut zone = Site::new("east");
+        let mut west = Site::new("west");
         zone.put([labelled(
             service("web", 80),
             json!({"kuma.io/origin": "global", "kuma.io/zone": "west"}),
@@ -444,7 +463,9 @@ fn after_a_join_only_resources_of_zones_that_have_not_synced_wait() {
 
 #[test]
 fn a_kuma_zone_gets_no_policies_of_a_restored_global_until_somebody_confirms() {
-    let (mut ours, mut kuma, mut west) = (Site::global(), Site::new("east"), Site::new("west"));
+    let mut ours = Site::global();
+    let mut kuma = Site::new("east");
+    let mut west = Site::new("west");
     ours.put([policy("a", 1), policy("b", 1)]);
     Stream::open(Kuma, &mut kuma, &mut ours);
     Stream::open(Ikada, &mut west, &mut ours);
@@ -513,7 +534,8 @@ fn a_kuma_that_the_backup_does_not_know_waits_too() {
 #[test]
 fn a_global_without_histories_freezes_a_zone_after_a_restore_or_a_stale_disk() {
     for is_new_cluster in [true, false] {
-        let (mut global, mut east) = (Site::global().without_histories(), Site::new("east"));
+        let mut global = Site::global().without_histories();
+        let mut east = Site::new("east");
         let mut old = global.copy();
         if is_new_cluster {
             old.cluster = "restored".to_owned();
@@ -532,7 +554,8 @@ fn a_global_without_histories_freezes_a_zone_after_a_restore_or_a_stale_disk() {
 
 #[test]
 fn a_member_that_joins_again_still_notices_a_restore() {
-    let (mut global, mut east) = (Site::global(), Site::new("east"));
+    let mut global = Site::global();
+    let mut east = Site::new("east");
     global.put([secret("retired", 1)]);
     global.snapshot();
     let mut old = global.restored();

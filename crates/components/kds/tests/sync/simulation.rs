@@ -186,8 +186,10 @@ impl Simulation {
     /// No zone goes back to older policies unless an operator has said so, and nothing is held
     /// without a loss.
     fn check_policies(&mut self, site: usize, before: &World) {
-        let (seed, world) = (self.seed, &self.sites[site].world);
-        let (old, new) = (policies(before, site), policies(world, site));
+        let seed = self.seed;
+        let world = &self.sites[site].world;
+        let old = policies(before, site);
+        let new = policies(world, site);
         if site == 0 {
             self.timelines
                 .last_mut()
@@ -364,9 +366,11 @@ impl Simulation {
 
     /// True: something has happened.
     fn run_sender(&mut self, link: &mut Link, lags: bool) -> Result<bool, LinkError> {
-        let (from, message) = (link.pair.0, link.back.pop_front());
+        let from = link.pair.0;
+        let message = link.back.pop_front();
         if link.node.is_none() && message.is_some() {
-            let (mut node, seen) = (self.sites[from].copy(), self.later(from, 0, false));
+            let mut node = self.sites[from].copy();
+            let seen = self.later(from, 0, false);
             self.follow(from, &mut node, None, seen);
             node.snapshot();
             link.node = Some((node, seen));
@@ -385,7 +389,8 @@ impl Simulation {
     }
 
     fn run_receiver(&mut self, link: &mut Link, lags: bool) -> Result<bool, LinkError> {
-        let (to, receiver) = (link.pair.1, &mut link.stream.receiver);
+        let to = link.pair.1;
+        let receiver = &mut link.stream.receiver;
         if let Some(ops) = link.proposal.take() {
             if self.commit(to, ops) {
                 receiver.committed();

@@ -179,7 +179,8 @@ impl Site {
             version,
             config: String::new(),
         };
-        let (cluster, session) = (self.cluster.clone(), next().to_string());
+        let cluster = self.cluster.clone();
+        let session = next().to_string();
         End {
             direction,
             zone: zone.to_owned(),
@@ -265,14 +266,12 @@ pub struct Stream {
 
 impl Stream {
     pub fn new(protocol: Protocol, from: &Site, to: &Site) -> Stream {
-        let (direction, zone) = (
-            direction_from(&from.name),
-            if from.name == GLOBAL {
-                &to.name
-            } else {
-                &from.name
-            },
-        );
+        let direction = direction_from(&from.name);
+        let zone = if from.name == GLOBAL {
+            &to.name
+        } else {
+            &from.name
+        };
         let lineage = if protocol == Protocol::Ikada && direction == Direction::ToGlobal {
             from.lineage()
         } else {

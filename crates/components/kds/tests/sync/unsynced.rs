@@ -21,7 +21,8 @@ fn own_secret(name: &str) -> Value {
 #[test]
 fn every_blocked_secret_is_counted_and_arrives_when_its_name_is_free() {
     for protocol in PROTOCOLS {
-        let (mut global, mut zone) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut zone = Site::new("east");
         let names: Vec<String> = (0..1200).map(|i| format!("s{i}")).collect();
         zone.put(names.iter().map(|name| own_secret(name)));
         global.put(names.iter().map(|name| secret(name, 2)));
@@ -70,7 +71,8 @@ fn a_revocation_on_the_global_reaches_a_zone_that_has_its_own_list() {
         .unwrap()
     };
     for protocol in PROTOCOLS {
-        let (mut global, mut zone) = (Site::global(), Site::new("east"));
+        let mut global = Site::global();
+        let mut zone = Site::new("east");
         zone.put([list("zone", "own")]);
         global.put([list("global", "a")]);
         let mut stream = Stream::open(protocol, &mut global, &mut zone);
@@ -95,7 +97,8 @@ fn a_revocation_on_the_global_reaches_a_zone_that_has_its_own_list() {
 
 #[test]
 fn blocked_secrets_that_do_not_fit_into_memory_come_with_a_new_stream() {
-    let (mut global, mut zone) = (Site::global(), Site::new("east"));
+    let mut global = Site::global();
+    let mut zone = Site::new("east");
     let names: Vec<String> = (0..11).map(|i| format!("s{i:02}")).collect();
     zone.put(names.iter().map(|name| own_secret(name)));
     global.put(
@@ -125,12 +128,14 @@ fn blocked_secrets_that_do_not_fit_into_memory_come_with_a_new_stream() {
 
 #[test]
 fn a_secret_that_was_nacked_is_sent_again_until_it_is_acked() {
-    let (mut global, zone) = (Site::global(), Site::new("east"));
+    let mut global = Site::global();
+    let zone = Site::new("east");
     global.put([secret("taken", 1), secret("free", 1)]);
     let mut sender = Stream::new(Kuma, &global, &zone).sender;
     let node = json!({"id": "east", "metadata": {"features": ["hash-suffix"]}});
     let mut exchange = |sender: &mut dyn ikada_kds::Sender, mut request: Value| {
-        (request["node"], request["typeUrl"]) = (node.clone(), "Secret".into());
+        request["node"] = node.clone();
+        request["typeUrl"] = "Secret".into();
         sender
             .receive(codec::encode_request(&request).unwrap(), &global.world)
             .unwrap();
@@ -191,8 +196,9 @@ fn a_resource_with_the_display_name_of_another_is_reported_on_either_side() {
 #[test]
 fn the_total_limit_defers_growth_until_another_zone_makes_room() {
     for protocol in PROTOCOLS {
-        let (mut global, mut east, mut west) =
-            (Site::global(), Site::new("east"), Site::new("west"));
+        let mut global = Site::global();
+        let mut east = Site::new("east");
+        let mut west = Site::new("west");
         east.put([dataplane("a", 80), dataplane("b", 80), dataplane("c", 80)]);
         west.put([dataplane("x", 80), dataplane("y", 80)]);
         let mut from_east = Stream::open(protocol, &mut east, &mut global);

@@ -64,7 +64,8 @@ impl Link {
         let Stream {
             sender, receiver, ..
         } = &mut self.stream;
-        let (mut said, mut heard) = (self.to.serve(&mut **receiver).unwrap(), Vec::new());
+        let mut said = self.to.serve(&mut **receiver).unwrap();
+        let mut heard = Vec::new();
         loop {
             heard.extend(said.iter().cloned());
             for message in said

@@ -54,21 +54,17 @@ impl Proxies {
         if self.authentication.audit.get().is_none() || status.code() != Code::Unauthenticated {
             return;
         }
-        let (key, claims) = (
-            id.map(ProxyId::key),
-            credential.and_then(unverified_claims).unwrap_or_default(),
-        );
+        let key = id.map(ProxyId::key);
+        let claims = credential.and_then(unverified_claims).unwrap_or_default();
         let claimed_id = claims["jti"]
             .as_str()
             .map(|id| format!(" (the token claims the id {id:?})"))
             .unwrap_or_default();
-        let (reason, mesh) = (
-            format!("{}{claimed_id}", status.message()),
-            claims["Mesh"]
-                .as_str()
-                .filter(|_| id.is_none())
-                .unwrap_or_default(),
-        );
+        let reason = format!("{}{claimed_id}", status.message());
+        let mesh = claims["Mesh"]
+            .as_str()
+            .filter(|_| id.is_none())
+            .unwrap_or_default();
         self.audit(
             peer,
             Record {
@@ -89,11 +85,9 @@ impl Proxies {
         peer: Option<SocketAddr>,
     ) {
         if self.authentication.audit.get().is_some() {
-            let (key, token, login) = (
-                id.key(),
-                credential.and_then(Token::of),
-                Record::new(Activity::Login, Outcome::Allowed),
-            );
+            let key = id.key();
+            let token = credential.and_then(Token::of);
+            let login = Record::new(Activity::Login, Outcome::Allowed);
             self.audit(
                 peer,
                 Record {

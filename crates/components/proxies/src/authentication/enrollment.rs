@@ -170,10 +170,8 @@ impl Proxies {
         let world = self.store.world();
         let claims = unverified_claims(token).ok_or(RenewalRejection::Malformed)?;
         let scope = KeyScope::of_claims(&claims).ok_or(RenewalRejection::NotForProxy)?;
-        let (tokens, attempt) = (
-            &self.authentication.tokens,
-            self.authentication.attempt(&world, Some(token)),
-        );
+        let tokens = &self.authentication.tokens;
+        let attempt = self.authentication.attempt(&world, Some(token));
         let verified = match &scope {
             KeyScope::Dataplane { mesh } => tokens
                 .dataplane_token(&attempt, &mesh.as_str().into())

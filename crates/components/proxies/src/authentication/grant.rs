@@ -138,12 +138,10 @@ impl Grant {
             };
             return Err(AuthError::ProxyType { actual, bound });
         }
-        let (wanted, stored) = (
-            Role::of(dataplane),
-            stored
-                .filter(|_| self.is_specific)
-                .map_or(Role::Sidecar, Role::of),
-        );
+        let wanted = Role::of(dataplane);
+        let stored = stored
+            .filter(|_| self.is_specific)
+            .map_or(Role::Sidecar, Role::of);
         if wanted <= self.role.max(stored) {
             return Ok(());
         }
@@ -231,10 +229,8 @@ pub fn check_namespace_tags(
             .and_then(|spec| spec.tag_set().remove(labels::NAMESPACE))
             .unwrap_or_default()
     };
-    let (known, listed) = (
-        stored.map(namespaces).unwrap_or_default(),
-        claims.tags.get(labels::NAMESPACE),
-    );
+    let known = stored.map(namespaces).unwrap_or_default();
+    let listed = claims.tags.get(labels::NAMESPACE);
     match namespaces(sent)
         .into_iter()
         .find(|value| !known.contains(value) && !listed.is_some_and(|values| has(values, value)))

@@ -95,20 +95,16 @@ mod tests {
 
     #[test]
     fn a_cached_token_is_rejected_whenever_a_new_one_would_be() {
-        let (scope, pem) = (
-            KeyScope::Dataplane {
-                mesh: "default".into(),
-            },
-            generate_signing_key().unwrap(),
-        );
+        let scope = KeyScope::Dataplane {
+            mesh: "default".into(),
+        };
+        let pem = generate_signing_key().unwrap();
         let keys = Arc::new(VerificationKeys::from_secrets(
             scope.clone(),
             [(scope.secret_name("1").as_str(), pem.as_bytes())],
         ));
-        let (now, hour) = (
-            UNIX_EPOCH + Duration::from_secs(2_000_000_000),
-            Duration::from_secs(3600),
-        );
+        let now = UNIX_EPOCH + Duration::from_secs(2_000_000_000);
+        let hour = Duration::from_secs(3600);
         let token = issue(
             &DataplaneClaims::default(),
             &SigningKey::parse("1", pem.as_bytes()).unwrap(),
@@ -116,7 +112,8 @@ mod tests {
             now,
         )
         .unwrap();
-        let (cache, none) = (TokenCache::default(), Revocations::default());
+        let cache = TokenCache::default();
+        let none = Revocations::default();
         let first = cache.validate(&token, &keys, &none, now).unwrap();
         assert!(
             Arc::ptr_eq(
@@ -130,7 +127,8 @@ mod tests {
 
         let mut revoked = Revocations::default();
         revoked.add(&first.id);
-        let (no_keys, forged) = (Arc::new(VerificationKeys::new(scope)), format!("{token}A"));
+        let no_keys = Arc::new(VerificationKeys::new(scope));
+        let forged = format!("{token}A");
         let cases = [
             ("expired", &token, &keys, &none, now + hour),
             ("not valid yet", &token, &keys, &none, now - hour),

@@ -120,10 +120,8 @@ impl TokenAuthenticator {
         attempt: &Attempt<'_>,
         mesh: &Arc<str>,
     ) -> Result<Arc<Validated<DataplaneClaims>>, AuthError> {
-        let (keys, revoked) = (
-            self.keys_of_mesh(attempt, mesh),
-            self.revocations(attempt.world, &scope(mesh)),
-        );
+        let keys = self.keys_of_mesh(attempt, mesh);
+        let revoked = self.revocations(attempt.world, &scope(mesh));
         Ok(self
             .verified
             .validate(attempt.credential, &keys, &revoked, SystemTime::now())?)
@@ -136,10 +134,8 @@ impl TokenAuthenticator {
         }: &Attempt<'_>,
         mesh: &Arc<str>,
     ) -> Arc<VerificationKeys> {
-        let (prefix, uses_secrets) = (
-            scope(mesh).prefix(),
-            self.dataplane_keys.secrets && required.dataplane_token_secrets,
-        );
+        let prefix = scope(mesh).prefix();
+        let uses_secrets = self.dataplane_keys.secrets && required.dataplane_token_secrets;
         let secrets: Vec<_> = world
             .list_in(Kind::Secret, mesh)
             .filter(|s| uses_secrets && s.name().starts_with(&prefix))
@@ -215,7 +211,8 @@ impl TokenAuthenticator {
                 .iter()
                 .filter_map(|list| secret_data(list))
                 .for_each(|data| all.add(data));
-            (*cached, *revoked) = (versions, Arc::new(all));
+            *cached = versions;
+            *revoked = Arc::new(all);
         }
         revoked.clone()
     }
@@ -223,14 +220,12 @@ impl TokenAuthenticator {
     /// Verifies a zone token. The keys of a global count even after the zone has left it, and the
     /// zone's own keys count only while it has no global. Both sets can have the same key ids.
     pub fn zone_token(&self, attempt: &Attempt<'_>) -> Result<Verified<ZoneClaims>, AuthError> {
-        let (
-            &Attempt {
-                credential,
-                world,
-                required,
-            },
-            scope,
-        ) = (attempt, KeyScope::Zone);
+        let &Attempt {
+            credential,
+            world,
+            required,
+        } = attempt;
+        let scope = KeyScope::Zone;
         let revoked = self.revocations(world, &scope);
         let verify = |keys: &VerificationKeys| {
             validate::<ZoneClaims>(credential, keys, &revoked, SystemTime::now()).map(Arc::new)

@@ -123,10 +123,8 @@ impl MeshCa {
     }
 
     fn external(world: &World, external: &External) -> Result<Self, CaError> {
-        let (link, mut cert_pem) = (
-            external.id(),
-            external.usable_root(world).ok_or(CaError::NoRoot)?,
-        );
+        let link = external.id();
+        let mut cert_pem = external.usable_root(world).ok_or(CaError::NoRoot)?;
         let signer = if external.backend.intermediate().is_none() {
             Signer::Direct {
                 link,

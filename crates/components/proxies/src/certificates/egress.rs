@@ -93,13 +93,15 @@ impl Certificates {
         };
         let state = &mut *holder.state.lock();
         let mut before = std::mem::take(&mut state.egress);
-        let (mut secrets, mut trust, mut is_early) =
-            (ProxySecrets::default(), Trust::default(), false);
+        let mut secrets = ProxySecrets::default();
+        let mut trust = Trust::default();
+        let mut is_early = false;
         for (mesh, backend) in world
             .list(Kind::Mesh)
             .filter_map(|m| Some((m.name(), m.view::<Mesh>()?.enabled_backend()?)))
         {
-            let (bundle, mut is_current) = (self.cas.trust_bundle(world, mesh, backend).ok(), true);
+            let bundle = self.cas.trust_bundle(world, mesh, backend).ok();
+            let mut is_current = true;
             if has_external(mesh) {
                 let mut of_mesh = before.0.remove(mesh).unwrap_or_default();
                 let result = self.egress_certificate(world, holder, mesh, backend, &mut of_mesh);
@@ -174,7 +176,8 @@ impl Certificates {
         backend: &CaBackend,
         own: &mut OfMesh,
     ) -> Result<(), CertificateError> {
-        let (ca, lifetime) = (self.cas.of_mesh(world, mesh, backend)?, lifetime(backend));
+        let ca = self.cas.of_mesh(world, mesh, backend)?;
+        let lifetime = lifetime(backend);
         let services = BTreeSet::from([EGRESS_SERVICE.to_owned()]);
         let tags = BTreeMap::from([(TAG_SERVICE.to_owned(), services.clone())]);
         let subject = subject(
@@ -209,7 +212,8 @@ impl Certificates {
             },
             &mut own.wait,
         )?;
-        let (renew_at, not_after) = (renew_at(issued.at, issued.not_after), issued.not_after);
+        let renew_at = renew_at(issued.at, issued.not_after);
+        let not_after = issued.not_after;
         own.certificate = Some(Certificate {
             identity: (issued.chain_pem, issued.key_pem),
             backend: backend.name.clone(),

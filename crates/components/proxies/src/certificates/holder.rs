@@ -177,10 +177,13 @@ impl Holder {
     pub fn forget_missing(&self, type_url: &str) {
         let mut state = self.state.lock();
         if type_url == type_url::SECRET {
-            (state.claim, state.claim_until, state.has_claimed) = (None, None, false);
+            state.claim = None;
+            state.claim_until = None;
+            state.has_claimed = false;
             state.identity.take_if(|identity| identity.is_held());
         } else {
-            (state.keeps_admin_listener, state.admin_listener) = (false, None);
+            state.keeps_admin_listener = false;
+            state.admin_listener = None;
         }
     }
 

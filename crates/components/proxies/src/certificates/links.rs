@@ -85,12 +85,11 @@ impl Proxies {
             zone: self.options.zone.clone(),
             changed: Notify::new(),
         });
-        let (mut changes, mut leadership, answered) = (
-            self.store.subscribe(),
-            self.store.leadership(),
-            &self.certificates.links.answered,
-        );
-        let (mut tasks, mut running) = (JoinSet::new(), HashMap::new());
+        let mut changes = self.store.subscribe();
+        let mut leadership = self.store.leadership();
+        let answered = &self.certificates.links.answered;
+        let mut tasks = JoinSet::new();
+        let mut running = HashMap::new();
         let mut is_stale = true;
         loop {
             if is_stale {
@@ -136,7 +135,8 @@ impl Proxies {
         tasks: &mut JoinSet<()>,
         running: &mut HashMap<String, Running>,
     ) -> Vec<ikada_world::Op> {
-        let (world, links) = (self.store.world(), &self.certificates.links);
+        let world = self.store.world();
+        let links = &self.certificates.links;
         let mode = ikada_zone_state::zones::mode(node.mode, &world);
         let all = External::all(&world, mode, &node.zone);
         let leftovers = External::leftovers(&world, mode, &all);
@@ -152,7 +152,8 @@ impl Proxies {
                 None => {
                     let link = Arc::new(connect(&world, external));
                     links.all.lock().insert(id.clone(), link.clone());
-                    let (own, node) = (link.clone(), node.clone());
+                    let own = link.clone();
+                    let node = node.clone();
                     (link, tasks.spawn(async move { own.run(&node).await }), None)
                 }
             };
@@ -190,14 +191,12 @@ impl Proxies {
             .values()
             .cloned()
             .collect();
-        let (world, proxies) = (
-            self.store.world(),
-            if links.is_empty() {
-                Vec::new()
-            } else {
-                self.all()
-            },
-        );
+        let world = self.store.world();
+        let proxies = if links.is_empty() {
+            Vec::new()
+        } else {
+            self.all()
+        };
         let state = |link: &Arc<Link>| {
             let external = &link.external;
             let of_identity = world

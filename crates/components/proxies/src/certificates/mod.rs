@@ -181,7 +181,8 @@ impl Certificates {
     /// Returns the proxies that have to be regenerated for their certificates now, and the time at
     /// which to ask again.
     pub fn take_due(&self) -> (Vec<ProxyId>, Option<SystemTime>) {
-        let (now, mut due) = (SystemTime::now(), Vec::new());
+        let now = SystemTime::now();
+        let mut due = Vec::new();
         while let Some(holder) = self.renewals.pop_due(now) {
             let deadline = holder.state.lock().next_deadline();
             match deadline {

@@ -55,8 +55,9 @@ impl Certificates {
         need: Need<'_>,
         wait: &mut Option<Box<Wait>>,
     ) -> Result<Issued, CertificateError> {
-        let (now, mesh, LeafRequest { uris, lifetime, .. }) =
-            (SystemTime::now(), need.mesh, &need.request);
+        let now = SystemTime::now();
+        let mesh = need.mesh;
+        let LeafRequest { uris, lifetime, .. } = &need.request;
         let signed = |signed: ikada_pki::Result<WorkloadCertificate>| {
             signed
                 .map(|c| Issued {
@@ -119,7 +120,8 @@ impl Certificates {
         };
         wait.ticket.take_if(|ticket| !ticket.is_of(&link.queue));
         let ticket = wait.ticket.get_or_insert_with(|| {
-            let (answered, proxy) = (self.links.answered.clone(), need.proxy.clone());
+            let answered = self.links.answered.clone();
+            let proxy = need.proxy.clone();
             let notify = Box::new(move || answered.add(proxy.clone()));
             link.queue.order(Order {
                 request: need.request,

@@ -62,7 +62,8 @@ pub(super) fn sign(
     issued_at: SystemTime,
     not_after: SystemTime,
 ) -> String {
-    let (issued_at, not_after) = (millis(issued_at), millis(not_after));
+    let issued_at = millis(issued_at);
+    let not_after = millis(not_after);
     let code = key.code(&signed_parts(id, subject, &times(issued_at, not_after)));
     format!("{PREFIX}{issued_at:x}-{not_after:x}-{code}")
 }
@@ -76,13 +77,16 @@ pub(super) fn verify(
     version: &str,
 ) -> Option<(SystemTime, SystemTime)> {
     let mut parts = version.strip_prefix(PREFIX)?.split('-');
-    let (issued_at, not_after, code) = (parts.next()?, parts.next()?, parts.next()?);
+    let issued_at = parts.next()?;
+    let not_after = parts.next()?;
+    let code = parts.next()?;
     let number = |text: &str| {
         u64::from_str_radix(text, 16)
             .ok()
             .filter(|n| format!("{n:x}") == text)
     };
-    let (issued_at, not_after) = (number(issued_at)?, number(not_after)?);
+    let issued_at = number(issued_at)?;
+    let not_after = number(not_after)?;
     let is_genuine = parts.next().is_none()
         && key.verify(
             &signed_parts(id, subject, &times(issued_at, not_after)),

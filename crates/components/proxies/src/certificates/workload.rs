@@ -260,12 +260,10 @@ impl Certificates {
         let Some((mut trust, action)) = self.decide(world, holder, mesh, dataplane)? else {
             let state = &mut *holder.state.lock();
             state.insight_changed |= state.identity.is_some() || state.insight.is_some();
-            (
-                state.identity,
-                state.insight,
-                state.pending_trust,
-                state.wait,
-            ) = (None, None, None, None);
+            state.identity = None;
+            state.insight = None;
+            state.pending_trust = None;
+            state.wait = None;
             state.has_claimed = false;
             return Ok(secrets);
         };
@@ -299,8 +297,8 @@ impl Certificates {
                     .as_ref()
                     .is_none_or(|identity| identity.subject == request.subject);
                 if let Some(known) = state.insight.as_ref().filter(|_| !is_current) {
-                    (trust.issuer, trust.spiffe_id) =
-                        (known.trust.issuer.clone(), known.trust.spiffe_id.clone());
+                    trust.issuer = known.trust.issuer.clone();
+                    trust.spiffe_id = known.trust.spiffe_id.clone();
                 } else if let (Some(identity), Names::SpiffeId(spiffe_id)) =
                     (&mut state.identity, request.names)
                 {
@@ -323,7 +321,8 @@ impl Certificates {
                 let insight = state
                     .insight
                     .get_or_insert_with(|| MtlsInsight::stored(world, &holder.id));
-                (insight.expiration, insight.last_regeneration) = (None, None);
+                insight.expiration = None;
+                insight.last_regeneration = None;
             }
         }
         trust.accepts.extend(
@@ -392,7 +391,8 @@ impl Certificates {
             .spec
             .spiffe_id(resource, dataplane, &self.zone)
             .map_err(|error| of_identity(IdentityError::Template(error)))?;
-        let (issuer, mesh) = (Kri::of(resource).to_string(), &holder.id.mesh);
+        let issuer = Kri::of(resource).to_string();
+        let mesh = &holder.id.mesh;
         let mut trust = Trust {
             issuer,
             accepts: trusted(world, mesh),
@@ -438,7 +438,8 @@ impl Certificates {
         backend: &CaBackend,
         dataplane: &Resource,
     ) -> Result<(Trust, Action), CertificateError> {
-        let (name, spec) = (&holder.id.mesh, spec_of(dataplane)?);
+        let name = &holder.id.mesh;
+        let spec = spec_of(dataplane)?;
         let ca = self.cas.of_mesh(world, name, backend)?;
         let mut state = holder.state.lock();
         state.known_subject.take_if(|known| {
@@ -580,7 +581,9 @@ impl Certificates {
         dataplane: &Resource,
         request: &CertificateRequest,
     ) -> Result<(), CertificateError> {
-        let (now, id, subject) = (SystemTime::now(), &holder.id, request.subject);
+        let now = SystemTime::now();
+        let id = &holder.id;
+        let subject = request.subject;
         if state
             .identity
             .as_ref()
@@ -608,7 +611,8 @@ impl Certificates {
                 }
                 None if state.claim_until.is_some_and(|until| until > now) => {
                     // The proxy keeps its certificate until its claim arrives.
-                    (state.identity, state.waits_for_claim) = (None, true);
+                    state.identity = None;
+                    state.waits_for_claim = true;
                     return Ok(());
                 }
                 due => {
@@ -662,8 +666,8 @@ impl Certificates {
         let insight = state
             .insight
             .get_or_insert_with(|| MtlsInsight::stored(world, id));
-        (insight.expiration, insight.last_regeneration) =
-            (Some(not_after.into()), Some(issued_at.into()));
+        insight.expiration = Some(not_after.into());
+        insight.last_regeneration = Some(issued_at.into());
         insight.regenerations = insight
             .regenerations
             .saturating_add(u32::from(matches!(secret, Secret::Issued(_))));

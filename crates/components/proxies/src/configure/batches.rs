@@ -266,15 +266,17 @@ impl Plan {
 
     /// Begins the batches that are due, and queues the next proxies of those that have begun.
     pub(super) fn continue_batches(&mut self) {
-        let (now, deferred) = (Instant::now(), &self.proxies.configure.deferred);
+        let now = Instant::now();
+        let deferred = &self.proxies.configure.deferred;
         self.batches.retain(|mesh, batches| {
             if batches.rest.is_empty()
                 && batches
                     .due(deferred.awaited(mesh))
                     .is_some_and(|due| due <= now)
             {
-                (batches.gathered_at, batches.covered, batches.began) =
-                    (None, deferred.last(mesh), now);
+                batches.gathered_at = None;
+                batches.covered = deferred.last(mesh);
+                batches.began = now;
                 batches.rest = self.planner.batched(mesh);
                 if batches.rest.is_empty() {
                     deferred.0.lock().remove(mesh);

@@ -78,7 +78,8 @@ impl Names {
                     .map(|r| names(r).cloned().collect::<Vec<_>>())
                     .unwrap_or_default()
             };
-            let (before, after) = (of(&change.before), of(&change.after));
+            let before = of(&change.before);
+            let after = of(&change.after);
             if before != after {
                 after.iter().for_each(|n| self.add(n));
                 before.iter().for_each(|n| self.remove(n));
@@ -134,7 +135,8 @@ impl Proxies {
         let mut bus = self.store.subscribe();
         // The bus can repeat changes that this world already has. They are skipped.
         let world = self.store.world();
-        let (mut names, mut counted) = (Names::of(&world), world.index());
+        let mut names = Names::of(&world);
+        let mut counted = world.index();
         drop(world);
         let mut due = true;
         let mut reported = BTreeSet::new();
@@ -187,7 +189,8 @@ impl Proxies {
                         Ok(_) => {}
                         Err(RecvError::Lagged(_)) => {
                             let world = self.store.world();
-                            (names, counted) = (Names::of(&world), world.index());
+                            names = Names::of(&world);
+                            counted = world.index();
                             due = true;
                             break;
                         }
@@ -206,7 +209,8 @@ impl Proxies {
         found: &BTreeMap<String, Option<String>>,
     ) -> BTreeSet<String> {
         let before = self.configure.settings.load_full();
-        let (mut hosts, mut unresolved) = (BTreeMap::new(), BTreeSet::new());
+        let mut hosts = BTreeMap::new();
+        let mut unresolved = BTreeSet::new();
         for name in wanted {
             match found
                 .get(&name)

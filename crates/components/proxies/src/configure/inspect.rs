@@ -117,7 +117,9 @@ impl Proxies {
             .acquire_owned()
             .await
             .map_err(|e| InspectError::Failed(e.to_string()))?;
-        let (proxies, mesh, name) = (self.clone(), mesh.to_owned(), name.to_owned());
+        let proxies = self.clone();
+        let mesh = mesh.to_owned();
+        let name = name.to_owned();
         let view = move || {
             let _permit = permit;
             proxies.view(&mesh, &name, shadow, include_diff)

@@ -261,7 +261,8 @@ mod tests {
 
     #[test]
     fn meshes_take_turns_and_a_busy_one_waits() {
-        let (mut queues, now) = (Queues::default(), Instant::now());
+        let mut queues = Queues::default();
+        let now = Instant::now();
         let id = |mesh: &str, n: usize| ProxyId::dataplane(mesh, n.to_string());
         (0..100).for_each(|n| queues.add(id("a", n), Priority::Many, Changed::Anything));
         (0..3).for_each(|n| queues.add(id("b", n), Priority::Few, Changed::Anything));
@@ -285,7 +286,8 @@ mod tests {
 
     #[test]
     fn each_once_and_as_early_as_it_has_to() {
-        let (mut queue, now) = (Queue::default(), Instant::now());
+        let mut queue = Queue::default();
+        let now = Instant::now();
         for n in ["a", "b", "c", "d"] {
             queue.add(id(n), Priority::Many, Changed::Others);
         }
@@ -302,7 +304,8 @@ mod tests {
 
     #[test]
     fn what_may_have_changed_is_the_most_of_all_reasons() {
-        let (mut queue, now) = (Queue::default(), Instant::now());
+        let mut queue = Queue::default();
+        let now = Instant::now();
         queue.add(id("a"), Priority::Few, Changed::Others);
         queue.add(id("b"), Priority::Few, Changed::Others);
         queue.add(id("b"), Priority::Many, Changed::Anything);
@@ -328,7 +331,8 @@ mod tests {
 
     #[test]
     fn a_storm_of_new_ones_leaves_room() {
-        let (mut queue, now) = (Queue::default(), Instant::now());
+        let mut queue = Queue::default();
+        let now = Instant::now();
         for n in 0..10 {
             queue.add(id(&format!("new{n}")), Priority::New, Changed::Others);
             queue.add(id(&format!("old{n}")), Priority::Many, Changed::Others);
@@ -346,7 +350,8 @@ mod tests {
 
     #[test]
     fn small_changes_leave_room_too() {
-        let (mut queue, now) = (Queue::default(), Instant::now());
+        let mut queue = Queue::default();
+        let now = Instant::now();
         for n in 0..20 {
             queue.add(id(&format!("few{n}")), Priority::Few, Changed::Others);
         }
@@ -364,7 +369,8 @@ mod tests {
 
     #[test]
     fn postponed_ones_come_back() {
-        let (mut queue, now) = (Queue::default(), Instant::now());
+        let mut queue = Queue::default();
+        let now = Instant::now();
         let at = now + Duration::from_secs(1);
         queue.add(id("a"), Priority::Few, Changed::Others);
         queue.postpone(id("a"), Changed::Others, at);

@@ -201,7 +201,9 @@ impl Proxies {
         let work = Arc::new((proxies, AtomicUsize::new(0)));
         let tasks: Vec<_> = (0..workers)
             .map(|_| {
-                let (me, inputs, work) = (self.clone(), inputs.clone(), work.clone());
+                let me = self.clone();
+                let inputs = inputs.clone();
+                let work = work.clone();
                 tokio::task::spawn_blocking(move || {
                     let mut outcomes = Vec::new();
                     while let Some((proxy, what)) =
@@ -429,7 +431,8 @@ impl Proxies {
             state.insight_dirty = true;
             self.progress.insight_wake.notify_one();
         }
-        (state.assignments, state.first_use) = (assignments, first_use);
+        state.assignments = assignments;
+        state.first_use = first_use;
         Ok(Some(snapshot))
     }
 }

@@ -27,11 +27,9 @@ impl Proxies {
         }
         // The semaphore is fair. The task has a weak reference, so a stream that closes meanwhile
         // is freed.
-        let (me, waiting, permits) = (
-            self.clone(),
-            Arc::downgrade(proxy),
-            self.connect.first_generations.0.clone(),
-        );
+        let me = self.clone();
+        let waiting = Arc::downgrade(proxy);
+        let permits = self.connect.first_generations.0.clone();
         tokio::spawn(async move {
             let Ok(permit) = permits.acquire_owned().await else {
                 return;

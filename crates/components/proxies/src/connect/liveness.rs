@@ -274,9 +274,8 @@ mod tests {
 
     #[test]
     fn the_proxies_behind_a_silent_load_balancer_are_not_dead() {
-        let (liveness, peer) = (Liveness::new(Duration::from_secs(15)), |machine, port| {
-            SocketAddr::from(([192, 0, 2, machine], port))
-        });
+        let liveness = Liveness::new(Duration::from_secs(15));
+        let peer = |machine, port| SocketAddr::from(([192, 0, 2, machine], port));
         (0..250)
             .map(|port| peer(1, port))
             .chain([peer(2, 0)])

@@ -117,7 +117,8 @@ mod tests {
                 DATAPLANE: name,
             })
         };
-        let (a, b) = (all.keep(sent("a")), all.keep(sent("b")));
+        let a = all.keep(sent("a"));
+        let b = all.keep(sent("b"));
         assert!(
             Arc::ptr_eq(a.shared(), b.shared())
                 && a.shared().metadata.admin_port == 9901

@@ -161,7 +161,8 @@ impl Proxies {
         sent: &str,
         peer: Option<SocketAddr>,
     ) -> Result<(), Status> {
-        let (peer, world) = (peer.map(|p| p.ip().to_canonical()), self.store.world());
+        let peer = peer.map(|p| p.ip().to_canonical());
+        let world = self.store.world();
         let conflict = match self
             .connected(id)
             .filter(|p| !p.handle.is_ended() && !self.end_if_replaced(&world, p))

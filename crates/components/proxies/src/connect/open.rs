@@ -75,7 +75,9 @@ impl Source for ProxySource {
             .unwrap_or(Value::Null);
         let metadata = ProxyMetadata::from_json(&node_metadata);
         let id = identify(&open.node.id, &node_metadata)?;
-        let (mut principal, credential, peer) = (None, open.credential.as_deref(), open.peer);
+        let mut principal = None;
+        let credential = open.credential.as_deref();
+        let peer = open.peer;
         let refused = |status: &Status| {
             tracing::info!(proxy = %id, reason = status.message(), "stream refused");
             self.0.audit_refusal(Some(&id), credential, peer, status);
@@ -91,7 +93,8 @@ impl Source for ProxySource {
                             .inspect_err(refused)?,
                     );
                 }
-                let (of, text) = (id.clone(), Arc::<str>::from(text));
+                let of = id.clone();
+                let text = Arc::<str>::from(text);
                 let read = self
                     .0
                     .options

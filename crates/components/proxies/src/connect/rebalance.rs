@@ -48,7 +48,8 @@ impl Proxies {
     /// caller is to close. Proxies that were never released come first. One that waits for its
     /// first configuration, or whose token has expired, is left alone.
     pub fn release(&self, wanted: usize) -> Vec<SocketAddr> {
-        let (mut candidates, now) = (self.all(), SystemTime::now());
+        let mut candidates = self.all();
+        let now = SystemTime::now();
         candidates.retain(|proxy| {
             proxy.snapshot.borrow().is_some() && !proxy.handle.is_ended() && proxy.can_return(now)
         });

@@ -122,7 +122,8 @@ impl Registrations {
             !std::mem::replace(&mut queue.writing, true)
         };
         if starts {
-            let (me, store) = (self.clone(), store.clone());
+            let me = self.clone();
+            let store = store.clone();
             tokio::spawn(async move { me.run(&store).await });
         }
         // The task ends only with the runtime.
@@ -188,7 +189,8 @@ mod tests {
 
     #[test]
     fn searches_for_warnings_pause_after_a_burst_and_resume() {
-        let (log, start) = (NoEffectLog::default(), Instant::now());
+        let log = NoEffectLog::default();
+        let start = Instant::now();
         log.spend(start, Duration::from_millis(900));
         assert!(log.has_time(start));
         log.spend(start, Duration::from_millis(200));

@@ -54,7 +54,8 @@ impl LatencyHistogram {
                 (16 + b % 16) << (b / 16 - 1)
             }
         };
-        let (from, to) = (of(u64::from(bucket)), of(u64::from(bucket) + 1));
+        let from = of(u64::from(bucket));
+        let to = of(u64::from(bucket) + 1);
         Duration::from_nanos(from.saturating_add(to).saturating_mul(500))
     }
     pub fn add(&mut self, d: Duration) {

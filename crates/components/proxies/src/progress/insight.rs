@@ -309,7 +309,8 @@ fn insert_by_time(list: &mut Vec<Value>, mine: Value, connected: Timestamp) {
 
 /// Splits writes into groups that fit into one entry each.
 fn by_size<T>(puts: Vec<(Op, T)>) -> Vec<Vec<(Op, T)>> {
-    let (mut groups, mut bytes) = (vec![Vec::new()], 0);
+    let mut groups = vec![Vec::new()];
+    let mut bytes = 0;
     for put in puts {
         let size = if let Op::Put(p) = &put.0 {
             p.spec.text().len()
@@ -343,7 +344,8 @@ impl Proxies {
         let mut newest = Value::Null;
         for proxy in streams {
             let state = proxy.state.lock();
-            let (mine, connected) = (&state.subscription, state.subscription.connected);
+            let mine = &state.subscription;
+            let connected = state.subscription.connected;
             if mine.disconnected.is_none() {
                 close_subscriptions(&mut spec, now(), |s| {
                     text(s, "id") != mine.id && connect_time(s).is_none_or(|t| t <= connected)
@@ -470,10 +472,8 @@ impl Proxies {
         else {
             return false;
         };
-        let (spec, own) = (
-            insight.spec.parsed(),
-            proxy.state.lock().subscription.id.clone(),
-        );
+        let spec = insight.spec.parsed();
+        let own = proxy.state.lock().subscription.id.clone();
         let previous = spec["subscriptions"]
             .as_array()
             .into_iter()
@@ -523,7 +523,9 @@ impl Proxies {
             .filter(|p| p.state.lock().insight_dirty)
             .nth(BURST)
             .is_some();
-        let (now, world, mut later) = (now(), self.store.world(), 0);
+        let now = now();
+        let world = self.store.world();
+        let mut later = 0;
         let mut all: BTreeMap<ProxyId, Vec<Arc<Proxy>>> =
             std::mem::take(&mut *self.connect.disconnected.lock())
                 .into_iter()

@@ -31,7 +31,8 @@ impl Proxies {
                 Waiting::Send | Waiting::Ack => (ProxyState::Unacknowledged, None),
                 Waiting::Rejected => (ProxyState::Rejected, rejection),
             };
-            let (mesh, name) = (proxy.id.mesh.to_string(), proxy.id.name.to_string());
+            let mesh = proxy.id.mesh.to_string();
+            let name = proxy.id.name.to_string();
             Some(PendingProxy {
                 state,
                 mesh,

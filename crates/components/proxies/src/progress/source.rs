@@ -79,7 +79,8 @@ mod tests {
     fn stale(streams: &str) -> Vec<bool> {
         let mut stored = json!({});
         let step = |stream: &str| {
-            let ((registered, source), mut spec) = (stream.split_once('<').unwrap(), json!({}));
+            let (registered, source) = stream.split_once('<').unwrap();
+            let mut spec = json!({});
             record(&mut spec, earlier(&stored), source.parse().unwrap(), || {
                 registered.parse().ok()
             });

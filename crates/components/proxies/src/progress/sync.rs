@@ -180,7 +180,8 @@ impl State {
     }
     /// Its configuration cannot be generated.
     fn failed(&mut self, settled: u64) {
-        (self.failed, self.failed_at) = (true, settled);
+        self.failed = true;
+        self.failed_at = settled;
         self.close(settled);
     }
     fn sent(&mut self, digest: u64) {

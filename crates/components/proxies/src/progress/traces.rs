@@ -88,7 +88,8 @@ fn export(
     record: &Record,
     pending: &[(ProxyId, Waiting)],
 ) {
-    let (outcome, committed) = (record.outcome(), wall_clock(record.at));
+    let outcome = record.outcome();
+    let committed = wall_clock(record.at);
     let last_ack = outcome
         .slowest
         .first()
@@ -121,7 +122,8 @@ fn export(
                     .first()
                     .map(|_| "not every proxy has acknowledged the change"),
             );
-        let (context, planned) = (rollout.context, committed + record.plan());
+        let context = rollout.context;
+        let planned = committed + record.plan();
         let push = |id: &ProxyId| {
             Span::child(context, "xds push", SpanKind::Client)
                 .since(planned)
@@ -176,7 +178,9 @@ impl Traces {
         let Ok(permit) = self.permits.clone().try_acquire_owned() else {
             return self.tracer.count_dropped(entry.spans.len());
         };
-        let (tracer, proxies, record) = (self.tracer.clone(), self.proxies.clone(), record.clone());
+        let tracer = self.tracer.clone();
+        let proxies = self.proxies.clone();
+        let record = record.clone();
         tokio::spawn(async move {
             let pending = settled(&proxies, &record).await;
             export(&tracer, &entry.spans, &record, &pending);

@@ -51,7 +51,8 @@ impl Authenticator for Gated {
 }
 
 async fn bench() -> (Bench, Arc<Gate>) {
-    let (mut b, gate) = (grants::bench().await, Arc::<Gate>::default());
+    let mut b = grants::bench().await;
+    let gate = Arc::<Gate>::default();
     let options = b.proxies.options.clone();
     b.proxies = Proxies::with_authenticator(b.store.clone(), options, Arc::default(), |tokens| {
         Arc::new(Gated {
@@ -65,7 +66,8 @@ async fn bench() -> (Bench, Arc<Gate>) {
 #[tokio::test]
 async fn a_token_that_is_revoked_during_its_verification_registers_nothing() {
     let (b, gate) = bench().await;
-    let (token, web) = (token(&b, json!({"Mesh": "default"})), resource("web"));
+    let token = token(&b, json!({"Mesh": "default"}));
+    let web = resource("web");
     let closed = gate.lock.write().await;
     let revoke = async {
         eventually("the verification waits", LIMIT, || {

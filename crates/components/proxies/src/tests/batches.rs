@@ -181,10 +181,8 @@ async fn only_those_who_use_a_service_are_regenerated_for_its_instances() {
     for service in SERVICES {
         users.push(b.client(&format!("uses-{service}"), Some(&[service])).await);
     }
-    let (all, idle) = (
-        b.client("all", None).await,
-        b.client("idle", Some(&[])).await,
-    );
+    let all = b.client("all", None).await;
+    let idle = b.client("idle", Some(&[])).await;
     for (service, user) in SERVICES.into_iter().zip(&users) {
         let revision = b.move_instance(service, "10.2.0.2").await;
         assert_eq!(b.affected_by(revision).await, 2, "{service}");
@@ -324,10 +322,8 @@ async fn a_rollout_starts_its_batch_and_waits_for_the_ack() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proxies_share_their_lists_again_whichever_worlds_each_has_skipped() {
     let (b, _running) = Bench::with_services(NEVER).await;
-    let (user, idle) = (
-        b.client("user", Some(&["by-tag"])).await,
-        b.client("idle", Some(&[])).await,
-    );
+    let user = b.client("user", Some(&["by-tag"])).await;
+    let idle = b.client("idle", Some(&[])).await;
     let is_shared = || {
         let [one, other] = [&user, &idle].map(|session| {
             session
@@ -393,7 +389,8 @@ async fn a_report_reaches_the_planner_only_with_news_or_a_question() {
     .await;
 
     // The lookups end at the limit.
-    let (names, proxy) = (SERVICES.map(cluster), b.proxy("user"));
+    let names = SERVICES.map(cluster);
+    let proxy = b.proxy("user");
     let state = proxy.state.lock();
     let assignments = state.assignments.as_ref().unwrap();
     let most = assignments

@@ -16,7 +16,8 @@ async fn a_proxy_over_budget_keeps_its_configuration_and_names_the_policy() {
             .map(|snapshot| snapshot.digest())
     };
     eventually("the first configuration", LIMIT, || digest().is_some()).await;
-    let (before, has_error) = (digest(), || b.proxy("web").state.lock().error.is_some());
+    let before = digest();
+    let has_error = || b.proxy("web").state.lock().error.is_some();
 
     // It is stored past the checks of a write, as an earlier version would have stored it.
     let key = Key::new(Kind::MeshProxyPatch, "default", "deep");

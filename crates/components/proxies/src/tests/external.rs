@@ -101,7 +101,8 @@ async fn bench(intermediate: Value, longest: u64) -> (Bench, Arc<Remote>) {
 fn node(b: &Bench, remote: &Arc<Remote>) -> Arc<Proxies> {
     let proxies = Proxies::new(b.store.clone(), b.proxies.options.clone(), Arc::default());
     tokio::spawn(proxies.clone().run_reconcile(CancellationToken::new()));
-    let (own, remote) = (proxies.clone(), remote.clone());
+    let own = proxies.clone();
+    let remote = remote.clone();
     tokio::spawn(async move {
         own.run_links(|world, external| Link::with_client(world, external, Ok(remote.clone())))
             .await
@@ -132,7 +133,8 @@ fn is_under(session: &session::ProxySession, root: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_an_outage_a_proxy_keeps_its_certificate_and_gets_other_changes() {
     let (b, remote) = bench(Value::Null, 8).await;
-    let (one, root) = (node(&b, &remote), remote.root.lock().cert_pem.clone());
+    let one = node(&b, &remote);
+    let root = remote.root.lock().cert_pem.clone();
     let web = b.connect_to(&one, "web").await;
     eventually("a certificate", LIMIT, || is_under(&web, &root)).await;
     let version = secret(&web, IDENTITY).unwrap().version_text().to_owned();
@@ -216,7 +218,8 @@ async fn in_an_outage_a_proxy_keeps_its_certificate_and_gets_other_changes() {
     );
 
     let digest = || web.snapshots().borrow().as_ref().unwrap().digest();
-    let (before, mut spec) = (digest(), b.dataplane("web").unwrap().spec.parsed());
+    let before = digest();
+    let mut spec = b.dataplane("web").unwrap().spec.parsed();
     spec["networking"]["inbound"][0]["servicePort"] = 81.into();
     b.apply(vec![Op::Put(Put::new(
         b.id("web").key(),
@@ -248,7 +251,8 @@ async fn in_an_outage_a_proxy_keeps_its_certificate_and_gets_other_changes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_intermediate_is_signed_once_and_serves_all_nodes() {
     let (b, remote) = bench(json!({}), 3600).await;
-    let (one, root) = (node(&b, &remote), remote.root.lock().cert_pem.clone());
+    let one = node(&b, &remote);
+    let root = remote.root.lock().cert_pem.clone();
     let web = b.connect_to(&one, "web").await;
     eventually("a certificate", LIMIT, || is_under(&web, &root)).await;
     remote.is_sealed.store(true, Ordering::Relaxed);
@@ -280,11 +284,9 @@ async fn an_intermediate_is_signed_once_and_serves_all_nodes() {
 async fn a_new_root_is_trusted_before_it_is_used() {
     for intermediate in [Value::Null, json!({})] {
         let (b, remote) = bench(intermediate, 3600).await;
-        let (one, old, new) = (
-            node(&b, &remote),
-            remote.root.lock().cert_pem.clone(),
-            root(),
-        );
+        let one = node(&b, &remote);
+        let old = remote.root.lock().cert_pem.clone();
+        let new = root();
         let web = b.connect_to(&one, "web").await;
         eventually("a certificate", LIMIT, || is_under(&web, &old)).await;
         let insight = |accepts: Vec<String>| {
@@ -319,10 +321,8 @@ async fn a_new_root_is_trusted_before_it_is_used() {
                 && !is_under(&late, &new.cert_pem)
         );
 
-        let (receipt, proxy) = (
-            external.roots(&world).unwrap().receipt().unwrap(),
-            one.connected(&b.id("web")).unwrap(),
-        );
+        let receipt = external.roots(&world).unwrap().receipt().unwrap();
+        let proxy = one.connected(&b.id("web")).unwrap();
         let accepts = || {
             let digest = web.snapshots().borrow().as_ref().unwrap().digest();
             web.on_synced(digest);
@@ -372,16 +372,15 @@ async fn an_egress_that_reconnects_in_an_outage_keeps_its_configuration() {
     .await;
     remote.is_sealed.store(true, Ordering::Relaxed);
 
-    let (world, key) = (b.store.world(), Key::new(Kind::ZoneEgress, "", "egress"));
+    let world = b.store.world();
+    let key = Key::new(Kind::ZoneEgress, "", "egress");
     let id = ProxyId {
         kind: ikada_model::ProxyKind::Egress,
         mesh: "".into(),
         name: "egress".into(),
     };
-    let (holder, resource) = (
-        certificates::Holder::new(id, 100, true, true),
-        world.get(&key).unwrap(),
-    );
+    let holder = certificates::Holder::new(id, 100, true, true);
+    let resource = world.get(&key).unwrap();
     let of_mesh = || {
         one.certificates
             .secrets(&world, &holder, resource, false)

@@ -23,12 +23,10 @@ pub(super) async fn bench() -> Bench {
 }
 
 pub(super) fn token(b: &Bench, claims: Value) -> String {
-    let (scope, all) = (
-        KeyScope::Dataplane {
-            mesh: "default".into(),
-        },
-        secrets::all(&b.store.world(), "default"),
-    );
+    let scope = KeyScope::Dataplane {
+        mesh: "default".into(),
+    };
+    let all = secrets::all(&b.store.world(), "default");
     let key = SigningKey::latest(
         &scope,
         all.iter()
@@ -63,10 +61,8 @@ pub(super) async fn connect(
         }),
         ..Node::default()
     };
-    let (stream_id, credential) = (
-        b.streams.fetch_add(1, Ordering::Relaxed) as u64 + 1,
-        Some(token.to_owned()),
-    );
+    let stream_id = b.streams.fetch_add(1, Ordering::Relaxed) as u64 + 1;
+    let credential = Some(token.to_owned());
     let open = StreamOpen {
         stream_id,
         node,
@@ -108,10 +104,8 @@ async fn store(b: &Bench, dataplane: &Value) {
 async fn a_token_binds_the_type_and_the_labels_of_its_proxy() {
     let b = bench().await;
     let dataplane = |n: usize, is_gateway: bool, labels: &Value, more: &Value| {
-        let (mut dataplane, mut tags) = (
-            with_labels(&format!("proxy-{n}"), labels.clone()),
-            more.clone(),
-        );
+        let mut dataplane = with_labels(&format!("proxy-{n}"), labels.clone());
+        let mut tags = more.clone();
         tags["kuma.io/service"] = "web".into();
         dataplane["networking"] = match is_gateway {
             true => json!({"address": "192.0.2.1", "gateway": {"type": "BUILTIN", "tags": tags}}),
@@ -119,11 +113,9 @@ async fn a_token_binds_the_type_and_the_labels_of_its_proxy() {
         };
         dataplane
     };
-    let (none, web, bound) = (
-        json!({}),
-        json!({"app": "web"}),
-        json!({"app": ["web"], "rack": ["*"]}),
-    );
+    let none = json!({});
+    let web = json!({"app": "web"});
+    let bound = json!({"app": ["web"], "rack": ["*"]});
     let cases = [
         (
             "dataplane",
@@ -236,7 +228,8 @@ async fn a_token_binds_the_type_and_the_labels_of_its_proxy() {
         );
     }
     // The first case has stored a Dataplane with app=payments.
-    let (id, token) = (b.id("proxy-0"), token(&b, json!({"Labels": bound})));
+    let id = b.id("proxy-0");
+    let token = token(&b, json!({"Labels": bound}));
     let principal = b.proxies.authenticate(&id, Some(&token)).await.unwrap();
     assert!(
         b.proxies

@@ -67,7 +67,8 @@ impl Bench {
 async fn a_replaced_ca_issues_nothing_until_it_is_accepted() {
     let b = Bench::new(Duration::from_secs(3600)).await;
     b.mesh(exclusive()).await;
-    let (old, new) = (pair(), pair());
+    let old = pair();
+    let new = pair();
     b.apply(ca(&old)).await;
     b.apply(vec![identity("/all", &old.cert_pem)]).await;
     let _web = b.connect_with("web", &metadata("web", json!({}))).await;

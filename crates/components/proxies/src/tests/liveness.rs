@@ -16,7 +16,8 @@ fn address(machine: u8) -> SocketAddr {
 
 /// A node with the proxies `p0`, `p1` and so on, each on a machine of its own.
 async fn node(machines: u8) -> (Bench, Vec<session::ProxySession>) {
-    let (b, mut sessions) = (Bench::new(DELAY).await, Vec::new());
+    let b = Bench::new(DELAY).await;
+    let mut sessions = Vec::new();
     b.mesh(json!({})).await;
     for machine in 0..machines {
         let name = format!("p{machine}");

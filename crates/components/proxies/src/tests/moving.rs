@@ -118,7 +118,8 @@ async fn comes(b: &Bench, node: &Node, mark: &str) -> session::ProxySession {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_that_moves_keeps_its_certificates() {
     let b = bench("1h").await;
-    let (one, two) = (Node::start(&b, "one"), Node::start(&b, "two"));
+    let one = Node::start(&b, "one");
+    let two = Node::start(&b, "two");
     let first = b
         .connect_as(&one.proxies, "web", &metadata("web"), false)
         .await;
@@ -146,7 +147,8 @@ async fn a_proxy_that_moves_keeps_its_certificates() {
                 )
             })
     };
-    let (there, here) = (insight(&one).unwrap(), insight(&two).unwrap());
+    let there = insight(&one).unwrap();
+    let here = insight(&two).unwrap();
     // To the millisecond that the version carries.
     assert!(
         there.0 == here.0 && (there.1.0 - here.1.0).abs() < 1_000_000,
@@ -326,7 +328,8 @@ async fn what_was_not_issued_for_just_this_is_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_kept_certificate_is_renewed_in_time_and_an_expired_one_is_not_kept() {
     let b = bench("4s").await;
-    let (one, two) = (Node::start(&b, "one"), Node::start(&b, "two"));
+    let one = Node::start(&b, "one");
+    let two = Node::start(&b, "two");
     let first = b
         .connect_as(&one.proxies, "web", &metadata("web"), false)
         .await;

@@ -19,7 +19,8 @@ fn address(b: &Bench) -> String {
 async fn the_one_that_was_started_last_keeps_the_name() {
     let b = Bench::new(Duration::from_secs(3600)).await;
     b.mesh(json!({})).await;
-    let (one, two) = (metadata("10.0.0.1"), metadata("10.0.0.2"));
+    let one = metadata("10.0.0.1");
+    let two = metadata("10.0.0.2");
     let _first = b.connect_with("web", &one).await;
     let second = b.connect_with("web", &two).await;
     assert_eq!(address(&b), "10.0.0.2");
@@ -100,15 +101,11 @@ async fn the_rule_holds_across_nodes_and_nobody_gets_the_others_configuration() 
         (metadata("10.0.0.2"), false),
         (other_port, true),
     ] {
-        let (b, stop) = (
-            Bench::new(Duration::from_secs(3600)).await,
-            CancellationToken::new(),
-        );
+        let b = Bench::new(Duration::from_secs(3600)).await;
+        let stop = CancellationToken::new();
         b.mesh(json!({})).await;
-        let ([one, two, three], original) = (
-            ["one", "two", "three"].map(|name| node(&b, name, &stop)),
-            metadata("10.0.0.1"),
-        );
+        let [one, two, three] = ["one", "two", "three"].map(|name| node(&b, name, &stop));
+        let original = metadata("10.0.0.1");
         let first = b.connect_as(&one, "web", &original, false).await;
         let digest = || {
             first
@@ -121,7 +118,8 @@ async fn the_rule_holds_across_nodes_and_nobody_gets_the_others_configuration() 
         if is_written {
             one.flush_insights().await;
         }
-        let (own, stream) = (digest(), one.connected(&b.id("web")).unwrap());
+        let own = digest();
+        let stream = one.connected(&b.id("web")).unwrap();
         let second = b.connect_as(&two, "web", &copy, false).await;
         eventually("the end of the first stream", LIMIT, || {
             stream.handle.is_ended()
@@ -167,16 +165,12 @@ async fn the_rule_holds_across_nodes_and_nobody_gets_the_others_configuration() 
 
 #[tokio::test]
 async fn a_proxy_that_moves_or_restarts_is_not_locked_out_by_its_own_streams() {
-    let (b, stop) = (
-        Bench::new(Duration::from_secs(3600)).await,
-        CancellationToken::new(),
-    );
+    let b = Bench::new(Duration::from_secs(3600)).await;
+    let stop = CancellationToken::new();
     b.mesh(json!({})).await;
-    let ([one, two, three], before, after) = (
-        ["one", "two", "three"].map(|name| node(&b, name, &stop)),
-        metadata("10.0.0.1"),
-        metadata("10.0.0.7"),
-    );
+    let [one, two, three] = ["one", "two", "three"].map(|name| node(&b, name, &stop));
+    let before = metadata("10.0.0.1");
+    let after = metadata("10.0.0.7");
     // No node notices that the proxy has left it. The clock of the first is an hour ahead.
     b.connect_as(&one, "web", &before, false).await;
     one.flush_insights().await;

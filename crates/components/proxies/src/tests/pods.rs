@@ -65,10 +65,8 @@ async fn bench() -> Bench {
 async fn a_token_counts_only_for_its_own_pod_and_a_pod_takes_no_other_token() {
     let b = bench().await;
     store(&b, "vm.shop", None).await;
-    let (of_mesh, own) = (
-        token(&b, json!({"Mesh": "default"})),
-        json!({"dataplane.resource": resource("web.shop").to_string()}),
-    );
+    let of_mesh = token(&b, json!({"Mesh": "default"}));
+    let own = json!({"dataplane.resource": resource("web.shop").to_string()});
     tokio::time::pause();
     for (name, metadata, token, reason) in [
         (
@@ -115,7 +113,8 @@ async fn a_token_counts_only_for_its_own_pod_and_a_pod_takes_no_other_token() {
 
 #[tokio::test]
 async fn a_vm_joins_a_namespace_only_with_a_token_for_it() {
-    let (b, mut vm) = (bench().await, resource("vm"));
+    let b = bench().await;
+    let mut vm = resource("vm");
     vm["networking"]["inbound"][0]["tags"][NAMESPACE] = "shop".into();
     let refusal = grants::connect(&b, &vm, &token(&b, json!({"Mesh": "default"})))
         .await

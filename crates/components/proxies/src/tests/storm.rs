@@ -25,7 +25,8 @@ async fn those_who_register_at_once_share_entries_and_one_that_does_not_fit_harm
     b.mesh(json!({})).await;
     let before = b.store.world().index();
     // The first one is on its way before the others start, so all of those gather.
-    let (held, proposals) = (b.store.stall().await, b.store.proposals());
+    let held = b.store.stall().await;
+    let proposals = b.store.proposals();
     let first = tokio::spawn({
         let b = b.clone();
         async move { b.connect("first").await }

@@ -227,7 +227,10 @@ impl<'a> Reader<'a> {
         }
         while self.next >= self.chunk.len() {
             match self.frame()? {
-                (RECORDS, chunk) => (self.chunk, self.next) = (chunk, 0),
+                (RECORDS, chunk) => {
+                    self.chunk = chunk;
+                    self.next = 0;
+                }
                 (END, end) => {
                     if end != self.records.to_le_bytes() {
                         return Err(self.damaged("records are missing"));

@@ -147,10 +147,8 @@ pub(super) fn begin(
         push_bounded(&mut lineage.predecessors, predecessor);
     }
     let mut record = Resource::new(key(), lineage.spec());
-    (
-        record.version,
-        record.creation_time,
-        record.modification_time,
-    ) = (world.index(), now, now);
+    record.version = world.index();
+    record.creation_time = now;
+    record.modification_time = now;
     world.with_resource(record)
 }

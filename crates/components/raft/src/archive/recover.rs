@@ -58,7 +58,8 @@ pub struct Remains {
 /// Reads what [`recover`] would make a cluster of, and changes nothing. Refused when a process has
 /// the directory open. Blocking.
 pub fn remains(options: &Options) -> Result<Remains, ArchiveError> {
-    let (disk, path) = (&options.disk, &options.data_dir);
+    let disk = &options.disk;
+    let path = &options.data_dir;
     let (owner, _lock) = DataDir::look(&**disk, path, options.keyring().as_deref())?;
     let RecoveredState {
         position,
@@ -86,7 +87,8 @@ pub fn remains(options: &Options) -> Result<Remains, ArchiveError> {
 /// that the same call goes on with.
 pub fn recover(options: &Options) -> Result<Recovered, ArchiveError> {
     let node = first_node(options)?;
-    let (disk, path) = (&options.disk, &options.data_dir);
+    let disk = &options.disk;
+    let path = &options.data_dir;
     let refused = |what: &str| {
         ArchiveError::Store(StoreError::NotADataDir {
             path: path.clone(),
@@ -185,14 +187,16 @@ fn aside(options: &Options, names: &[String]) -> String {
 /// Copies identity, log and snapshots, the identity last: a copy that has one is whole. Gives the
 /// number of files.
 fn copy(options: &Options, to: &Path) -> Result<u64, ArchiveError> {
-    let (disk, from) = (&options.disk, &options.data_dir);
+    let disk = &options.disk;
+    let from = &options.data_dir;
     let mut copied = 0;
     let sync = |dir: &Path| {
         disk.sync_dir(dir)
             .map_err(|e| StoreError::io("sync", dir, e))
     };
     for sub in ["log", "snapshots"] {
-        let (from, to) = (from.join(sub), to.join(sub));
+        let from = from.join(sub);
+        let to = to.join(sub);
         disk.create_dir_all(&to)
             .map_err(|e| StoreError::io("create", &to, e))?;
         let names = disk
@@ -257,8 +261,10 @@ fn read_all(
     path: &Path,
     owner: Identity,
 ) -> Result<RecoveredState, ArchiveError> {
-    let (disk, keyring) = (&options.disk, options.keyring());
-    let (log, snapshots) = (path.join("log"), path.join("snapshots"));
+    let disk = &options.disk;
+    let keyring = options.keyring();
+    let log = path.join("log");
+    let snapshots = path.join("snapshots");
     let names = disk
         .list(&log)
         .map_err(|e| StoreError::io("read", &log, e))?;

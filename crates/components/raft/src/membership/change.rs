@@ -108,7 +108,8 @@ impl RaftStore {
     /// Makes a change to its end even if the caller gives up: half of a change between two sets of
     /// voters helps nobody.
     async fn change(&self, change: ChangeMembers<u64, NodeRecord>) -> Result<(), MembershipError> {
-        let (raft, turn) = (self.raft.clone(), self.members.turn.clone());
+        let raft = self.raft.clone();
+        let turn = self.members.turn.clone();
         let task = tokio::spawn(async move {
             let _turn = turn.lock().await;
             raft.change_membership(change, true).await

@@ -159,7 +159,8 @@ pub(crate) fn from_append(
             },
             entry.payload,
         )?);
-        (index, least) = (index + 1, entry.term);
+        index = index + 1;
+        least = entry.term;
     }
     Ok(AppendEntriesRequest {
         vote,

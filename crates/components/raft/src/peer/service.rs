@@ -81,7 +81,8 @@ impl Service {
         request: &Request<T>,
         target: Option<&proto::Target>,
     ) -> Result<(Arc<RaftStore>, u64), Status> {
-        let (store, peer) = (self.store()?, peer(request)?);
+        let store = self.store()?;
+        let peer = peer(request)?;
         convert::check_target(target, store.identity).map_err(Status::failed_precondition)?;
         Ok((store, peer))
     }
@@ -147,7 +148,8 @@ fn requests(
     input: Streaming<proto::AppendRequest>,
     ended: Ended,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static {
-    let (me, standstill) = (store.identity, store.standstill.clone());
+    let me = store.identity;
+    let standstill = store.standstill.clone();
     let mut known = false;
     let input = input.map(move |message| {
         let request = message?;
@@ -236,7 +238,8 @@ impl peer_server::Peer for Service {
         &self,
         request: Request<Streaming<proto::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        let (store, peer) = (self.store()?, peer(&request)?);
+        let store = self.store()?;
+        let peer = peer(&request)?;
         let ended = Ended::default();
         let requests = requests(&store, peer, request.into_inner(), ended.clone());
         let answers = store
@@ -276,7 +279,8 @@ impl peer_server::Peer for Service {
         &self,
         request: Request<Streaming<proto::SnapshotPart>>,
     ) -> Result<Response<proto::SnapshotResponse>, Status> {
-        let (store, peer) = (self.store()?, peer(&request)?);
+        let store = self.store()?;
+        let peer = peer(&request)?;
         let vote = install(&store, peer, request.into_inner()).await?;
         Ok(Response::new(proto::SnapshotResponse {
             ballot: Some(vote),

@@ -271,7 +271,8 @@ async fn a_follower_with_a_full_disk_refuses_entries_and_answers_the_rest() {
 async fn room_for_many_entries_takes_few_syncs() {
     let disk = ScriptedDisk::new(1);
     let store = RaftStore::open(on_disk(&disk)).await.unwrap();
-    let (before, mut promises) = (disk.operations(), Vec::new());
+    let before = disk.operations();
+    let mut promises = Vec::new();
     for _ in 0..1000 {
         promises.push(store.room_for(1000).await.unwrap());
     }

@@ -48,7 +48,8 @@ impl Records {
     pub(crate) fn of(world: Arc<World>) -> Records {
         let (batches, queue) = mpsc::channel(QUEUE);
         tokio::spawn(async move {
-            let (mut batch, mut size) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut size = 0;
             for encoded in record::encode_world(&world) {
                 let next = match encoded {
                     Ok(record) => {

@@ -71,7 +71,8 @@ fn child() {
         let next = Arc::new(AtomicU64::new(numbers[0]));
         let mut tasks = Vec::new();
         for _ in 0..numbers[1] {
-            let (store, next) = (store.clone(), next.clone());
+            let store = store.clone();
+            let next = next.clone();
             tasks.push(tokio::spawn(async move {
                 loop {
                     let n = next.fetch_add(1, Ordering::Relaxed);

@@ -251,7 +251,8 @@ async fn no_file_of_a_node_shows_a_secret() {
         })
     };
     let files = || {
-        let (mut todo, mut found) = (vec![tmp.path().to_path_buf()], Vec::new());
+        let mut todo = vec![tmp.path().to_path_buf()];
+        let mut found = Vec::new();
         while let Some(dir) = todo.pop() {
             for entry in std::fs::read_dir(dir).unwrap() {
                 let path = entry.unwrap().path();

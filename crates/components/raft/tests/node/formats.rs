@@ -25,7 +25,9 @@ fn data(name: &str) -> PathBuf {
 
 /// Path within the directory to contents.
 fn golden(name: &str) -> BTreeMap<PathBuf, Vec<u8>> {
-    let (root, mut todo, mut found) = (data(name), vec![data(name)], BTreeMap::new());
+    let root = data(name);
+    let mut todo = vec![data(name)];
+    let mut found = BTreeMap::new();
     while let Some(dir) = todo.pop() {
         for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
@@ -232,7 +234,8 @@ async fn data_of_a_newer_version_is_refused_and_both_versions_are_named() {
         .unwrap();
     let before = disk.contents();
     let e = open(&disk).await.map(|_| ()).unwrap_err().to_string();
-    let (next, this) = (FORMAT_VERSION + 1, env!("CARGO_PKG_VERSION"));
+    let next = FORMAT_VERSION + 1;
+    let this = env!("CARGO_PKG_VERSION");
     assert!(
         e.contains(&format!(
             "has format {next}, written by ikada 7.{this}, this is ikada {this}, which reads up \

@@ -143,7 +143,8 @@ async fn authors_and_history_reach_every_node_and_a_new_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_format_2_writes_nothing_that_an_old_member_cannot_read() {
     let cluster = Cluster::of_three_with_format(small_log(), 2).await;
-    let (ids, follower) = (cluster.ids(), cluster.follower().await);
+    let ids = cluster.ids();
+    let follower = cluster.follower().await;
     for id in &ids[..2] {
         announce(&cluster, *id, FORMAT_VERSION).await;
     }
@@ -305,7 +306,8 @@ async fn a_restored_cluster_has_the_history_up_to_its_backup() {
     let store = RaftStore::open(Options::new(tmp.path().join("old")))
         .await
         .unwrap();
-    let (first, last) = (write(&store, 0).await, write(&store, 3).await);
+    let first = write(&store, 0).await;
+    let last = write(&store, 3).await;
     let saved = backup(&store).await;
     let lost = write(&store, 6).await;
     store.shutdown().await.unwrap();

@@ -168,7 +168,8 @@ async fn learners_follow_and_only_odd_numbers_vote() {
 async fn a_voter_that_does_not_answer_or_lacks_entries_is_refused() {
     let mut cluster = Cluster::of_three(settings()).await;
     let leader = cluster.leader().await;
-    let (fourth, fifth) = (cluster.add().await, cluster.add().await);
+    let fourth = cluster.add().await;
+    let fifth = cluster.add().await;
     let all: BTreeSet<u64> = cluster.ids().into_iter().collect();
     cluster.stop(fourth).await;
     // Within the lease it counts as one that answers.
@@ -311,19 +312,15 @@ async fn a_wiped_disk_comes_back_as_another_node() {
 async fn all_nodes_are_replaced_and_no_acknowledged_write_is_lost() {
     let mut cluster = Cluster::of_three(settings()).await;
     let target = Arc::new(parking_lot::Mutex::new(cluster.leader().await));
-    let (stop, acknowledged) = (
-        Arc::new(AtomicBool::new(false)),
-        Arc::new(parking_lot::Mutex::new(Vec::new())),
-    );
+    let stop = Arc::new(AtomicBool::new(false));
+    let acknowledged = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let tried = Arc::new(AtomicU64::new(0));
     let writers: Vec<_> = (0..4)
         .map(|_| {
-            let (target, stop, acknowledged, tried) = (
-                target.clone(),
-                stop.clone(),
-                acknowledged.clone(),
-                tried.clone(),
-            );
+            let target = target.clone();
+            let stop = stop.clone();
+            let acknowledged = acknowledged.clone();
+            let tried = tried.clone();
             tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     let store = target.lock().clone();
@@ -341,7 +338,8 @@ async fn all_nodes_are_replaced_and_no_acknowledged_write_is_lost() {
         *target.lock() = cluster.store(new);
         let voting: BTreeSet<u64> = cluster.ids().into_iter().filter(|id| *id != old).collect();
         until("the new one votes for the old one", || {
-            let (cluster, voting) = (&cluster, voting.clone());
+            let cluster = &cluster;
+            let voting = voting.clone();
             async move {
                 cluster
                     .leader()
@@ -377,10 +375,8 @@ async fn one_node_of_three_becomes_a_cluster_of_its_own() {
     for n in 0..30 {
         last = write(&cluster.leader().await, n).await.unwrap();
     }
-    let (former, survivor) = (
-        cluster.leader().await.cluster_id(),
-        cluster.follower().await.node_id(),
-    );
+    let former = cluster.leader().await.cluster_id();
+    let survivor = cluster.follower().await.node_id();
     cluster.applied(survivor, last).await;
     for id in cluster.ids() {
         cluster.stop(id).await;
@@ -447,7 +443,8 @@ async fn a_restored_cluster_grows_and_moves() {
     cluster.restart(1).await;
     assert!(restored.cluster == cluster.leader().await.cluster_id() && restored.cluster != former);
     // The log begins after the archive: whoever joins gets a snapshot.
-    let (second, third) = (cluster.add().await, cluster.add().await);
+    let second = cluster.add().await;
+    let third = cluster.add().await;
     assert!(second > last && third > second);
     let index = write(&cluster.store(second), 30).await.unwrap();
     for id in cluster.ids() {

@@ -132,7 +132,8 @@ impl Client {
     fn command(&mut self, world: &World) -> Command {
         let id = self.random.bytes16();
         self.writes += 1;
-        let (n, random) = (self.number, &mut self.random);
+        let n = self.number;
+        let random = &mut self.random;
         let mut ops = Vec::new();
         match random.below(10) {
             // Counters: each adds one to what it read, if nobody was faster.
@@ -185,7 +186,8 @@ impl Client {
                 }
             }
             7 => {
-                let (owner, child) = (random.below(3), random.below(4));
+                let owner = random.below(3);
+                let child = random.below(4);
                 let mut p = put(&format!("k-{owner}-{child}"), "{}", Expect::Any);
                 p.owner = Some(key(&format!("o-{owner}")));
                 let mut grandchild = put(&format!("k-{owner}-{child}-g"), "{}", Expect::Any);
@@ -290,7 +292,8 @@ impl Client {
     async fn read(&mut self) {
         let Some(host) = self.some_host() else { return };
         let floor = self.shared.judge.borrow().floor();
-        let (h, s) = (host.clone(), self.shared.clone());
+        let h = host.clone();
+        let s = self.shared.clone();
         let asked = host.ask(move |store| {
             Box::pin(async move {
                 match store.linearizable().await {
@@ -316,7 +319,9 @@ impl Client {
 /// One proposal by one node. Whether it was answered for good.
 pub async fn propose(shared: &Rc<Shared>, host: &Rc<Host>, command: &Command) -> bool {
     shared.judge.borrow_mut().proposing(command);
-    let (s, c, id) = (shared.clone(), command.clone(), command.id);
+    let s = shared.clone();
+    let c = command.clone();
+    let id = command.id;
     let name = host.name.clone();
     let asked = host.ask(move |store| {
         Box::pin(async move {

@@ -232,7 +232,8 @@ pub async fn run(host: Rc<Host>, trace: Rc<Trace>) -> turmoil::Result {
             },
             accept = listener.accept() => {
                 let (mut stream, _) = accept?;
-                let (store, stop) = (store.clone(), stop.clone());
+                let store = store.clone();
+                let stop = stop.clone();
                 tokio::task::spawn_local(async move {
                     if let Ok(node) = accepted(&mut stream, store.node_id()).await {
                         let routes = store.peer_routes();

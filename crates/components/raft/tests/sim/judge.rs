@@ -205,7 +205,8 @@ impl Judge {
 
     /// A proposal begins.
     pub fn proposing(&mut self, command: &Command) {
-        let (frontier, floor) = (self.frontier, self.floor);
+        let frontier = self.frontier;
+        let floor = self.floor;
         self.proposed.entry(command.id).or_insert_with(|| Proposed {
             command: command.clone(),
             frontier,
@@ -261,7 +262,8 @@ impl Judge {
 
     /// A local read.
     pub fn read_local(&mut self, host: &Host, world: Arc<World>) {
-        let (index, before) = (world.index(), host.local_floor.get());
+        let index = world.index();
+        let before = host.local_floor.get();
         self.trace.check(index >= before, || {
             format!(
                 "{}: local reads went from {before} back to {index}",
@@ -293,7 +295,8 @@ impl Judge {
         let world = store.world();
         if !w.looked || !Arc::ptr_eq(&world, &w.seen) {
             w.looked = true;
-            let (from, to) = (w.seen.index(), world.index());
+            let from = w.seen.index();
+            let to = world.index();
             self.trace.check(to >= from, || {
                 format!("{}: the world went from {from} back to {to}", host.name)
             });
@@ -450,7 +453,8 @@ impl Judge {
         for later in std::mem::take(&mut self.later) {
             match later {
                 Later::Read(world, host) => {
-                    let (index, known) = (world.index(), self.frontier);
+                    let index = world.index();
+                    let known = self.frontier;
                     if index <= known {
                         let same = digest(&world) == self.at(index).1;
                         self.trace.check(same, || {
@@ -543,7 +547,8 @@ impl Judge {
     pub fn ready(&mut self, host: &Host, store: &RaftStore) {
         let ready = *store.ready().borrow();
         if ready && !host.was_ready.get() {
-            let (at, shown) = (store.world().index(), host.shown.get());
+            let at = store.world().index();
+            let shown = host.shown.get();
             self.trace.check(at >= shown, || {
                 format!(
                     "{}: ready at {at}, before it was stopped it showed {shown}",
@@ -593,7 +598,8 @@ impl Judge {
             });
         }
         if let Some(hard) = state.hard {
-            let (term, voted) = (hard.term, hard.voted_for);
+            let term = hard.term;
+            let voted = hard.voted_for;
             // A vote that a majority has given is the leader's, whoever else this node had voted
             // for.
             let votes = if hard.committed {
@@ -626,7 +632,8 @@ impl Judge {
                 Err(e) => return self.trace.fail(format!("{}: {e}", host.name)),
             };
             for record in records {
-                let (index, term) = (record.mark.index, record.mark.term);
+                let index = record.mark.index;
+                let term = record.mark.term;
                 let mut h = DefaultHasher::new();
                 record.payload.hash(&mut h);
                 let found = (h.finish(), before.filter(|_| index > 0));

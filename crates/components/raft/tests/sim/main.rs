@@ -176,7 +176,8 @@ fn run_apart(seed: u64, is_short: bool) -> Said {
 #[test]
 fn a_run_is_repeated_by_its_seed() {
     for seed in [3, 5, 9] {
-        let (a, b) = (run_apart(seed, true), run_apart(seed, true));
+        let a = run_apart(seed, true);
+        let b = run_apart(seed, true);
         assert_eq!(a.hash.len(), 16, "{}", a.output);
         assert_eq!(a.hash, b.hash, "seed {seed}");
         assert_eq!(a.counts, b.counts, "seed {seed}");
@@ -216,14 +217,12 @@ fn short_runs() {
 /// Runs seeds on all cores, and returns the sums of their counts. A failing seed is named with the
 /// command that repeats it.
 fn run_seeds(seeds: u64, is_short: bool) -> BTreeMap<String, u64> {
-    let (from, repeat) = (
-        number(FROM).unwrap_or(ikada_testkit::seed() + 1),
-        if is_short {
-            "make sim SHORT=1"
-        } else {
-            "make sim"
-        },
-    );
+    let from = number(FROM).unwrap_or(ikada_testkit::seed() + 1);
+    let repeat = if is_short {
+        "make sim SHORT=1"
+    } else {
+        "make sim"
+    };
     let next = AtomicU64::new(from);
     let done = Mutex::new((
         0u64,

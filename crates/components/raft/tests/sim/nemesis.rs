@@ -276,7 +276,8 @@ impl Nemesis {
             let block =
                 self.blocked.contains(&(a, b)) || self.dark.contains(&a) || self.dark.contains(&b);
             if self.told.insert((a, b), block).unwrap_or(false) != block {
-                let (from, to) = (self.name(a), self.name(b));
+                let from = self.name(a);
+                let to = self.name(b);
                 if block {
                     sim.partition_oneway(from, to)
                 } else {
@@ -416,8 +417,10 @@ impl Nemesis {
                 let host = self.host(i);
                 host.open_store()?;
                 trace.line(format_args!("stop {}", host.name));
-                let (down, wishes) = (self.ms(0, 500), self.shared.clone());
-                let (h, now) = (host.clone(), now);
+                let down = self.ms(0, 500);
+                let wishes = self.shared.clone();
+                let h = host.clone();
+                let now = now;
                 drop(host.ask(move |store| {
                     Box::pin(async move {
                         // Whatever it answers, the process then ends.

@@ -168,7 +168,8 @@ pub fn run(seed: u64, plan: &Plan, verbose: bool) -> Outcome {
         .enable_random_order()
         .build();
     for host in &shared.hosts {
-        let (host, trace) = (host.clone(), trace.clone());
+        let host = host.clone();
+        let trace = trace.clone();
         sim.host(host.name.clone(), move || {
             host_software(host.clone(), trace.clone())
         });
@@ -329,7 +330,8 @@ impl Run {
     fn probe(&mut self, seed: u64) {
         let mut random = Random::new(seed);
         for (number, host) in members(&self.shared).into_iter().enumerate() {
-            let (shared, command) = (self.shared.clone(), probe(number as u64, &mut random));
+            let shared = self.shared.clone();
+            let command = probe(number as u64, &mut random);
             let busy = Busy::new(&shared);
             host.clone().ask_detached(async move {
                 while !propose(&shared, &host, &command).await {

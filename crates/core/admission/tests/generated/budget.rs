@@ -163,7 +163,8 @@ fn stay_near_the_budget(is_chosen: impl Fn(usize, usize) -> bool) -> BTreeSet<Ki
     );
     generate(&base, BUDGET, &Memo::default()).unwrap();
     ikada_envoy::json::pool();
-    let (mut failures, mut stopped) = (Vec::new(), BTreeSet::new());
+    let mut failures = Vec::new();
+    let mut stopped = BTreeSet::new();
     for example in examples() {
         let lists = collections(&example);
         let base = match kind(&example) {
@@ -274,11 +275,9 @@ fn a_policy_that_alone_exceeds_the_budget_is_rejected_at_write_and_at_sync() {
 
 #[test]
 fn policies_that_add_up_are_named_and_the_cache_does_not_change_the_outcome() {
-    let (names, ports, memo) = (
-        passthrough("names", 100, 0),
-        passthrough("ports", 0, 100),
-        Memo::default(),
-    );
+    let names = passthrough("names", 100, 0);
+    let ports = passthrough("ports", 0, 100);
+    let memo = Memo::default();
     let world = with(&mesh::mesh(1), &names);
     let before = generate(&world, BUDGET, &memo).unwrap();
     let both = with(&world, &ports);
@@ -295,7 +294,8 @@ fn policies_that_add_up_are_named_and_the_cache_does_not_change_the_outcome() {
 
     // Each attempt leaves more of the outbounds in the cache. That must not let a later attempt
     // through.
-    let (large, memo) = (mesh::mesh(40), Memo::default());
+    let large = mesh::mesh(40);
+    let memo = Memo::default();
     let fits = |steps| {
         generate(
             &large,

@@ -37,14 +37,13 @@ impl Batch {
             .iter()
             .filter(|r| r.type_url != type_urls::SECRET && self.seen.insert(r.version))
         {
-            let (mut value, n) = (
-                to_value(resource.type_url, &resource.bytes).unwrap(),
-                self.resources.len(),
-            );
+            let mut value = to_value(resource.type_url, &resource.bytes).unwrap();
+            let n = self.resources.len();
             let mut type_url = resource.type_url;
             if type_url == type_urls::ENDPOINT {
                 // Envoy validates endpoints only as part of a cluster.
-                (type_url, value) = (type_urls::CLUSTER, json!({ "loadAssignment": value }));
+                type_url = type_urls::CLUSTER;
+                value = json!({ "loadAssignment": value });
             } else if type_url == type_urls::CLUSTER {
                 self.cluster_names.insert(resource.name.to_string());
             } else if let Some(address) = value.pointer_mut("/address/socketAddress/address") {
@@ -211,7 +210,8 @@ fn variations(example: &Value) -> Vec<(String, Value)> {
             *changed.pointer_mut(&pointer).unwrap() = odd;
             all.push((case, changed));
         }
-        let (mut changed, (parent, field)) = (example.clone(), pointer.rsplit_once('/').unwrap());
+        let mut changed = example.clone();
+        let (parent, field) = pointer.rsplit_once('/').unwrap();
         if changed
             .pointer_mut(parent)
             .and_then(Value::as_object_mut)
@@ -245,7 +245,9 @@ fn envoy_accepts_all_variations() {
 fn check_variations(share: f64) {
     let seed = ikada_testkit::seed();
     let mut rng = StdRng::seed_from_u64(seed);
-    let (base, mut batch, mut tried) = (mesh::mesh(1), Batch::default(), 0);
+    let base = mesh::mesh(1);
+    let mut batch = Batch::default();
+    let mut tried = 0;
     for example in policies() {
         let base = if mesh::follows_routes(kind(&example)) {
             mesh::routed(&base)
@@ -278,7 +280,8 @@ fn check_variations(share: f64) {
 
 #[test]
 fn envoy_accepts_what_policies_add_up_to() {
-    let (base, mut batch) = (mesh::mesh(1), Batch::default());
+    let base = mesh::mesh(1);
+    let mut batch = Batch::default();
     let named = |(i, mut policy): (usize, Value)| {
         policy["name"] = format!("p{i}").into();
         policy

@@ -8,7 +8,8 @@ use serde_json::{Map, Value, json};
 /// The greatest size at which a resource is still accepted, to within `step`, must be accepted by
 /// sync with all that sync adds.
 fn largest_is_synced(step: usize, mut too_large: usize, resource: impl Fn(usize) -> Value) {
-    let (world, mut fits) = (mesh::mesh(1), 1);
+    let world = mesh::mesh(1);
+    let mut fits = 1;
     assert!(write(&world, &resource(too_large)).is_err());
     while too_large - fits > step {
         let middle = fits.midpoint(too_large);

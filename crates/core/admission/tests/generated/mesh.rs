@@ -264,13 +264,11 @@ pub fn generate(
     let dataplane = world.find(Kind::Dataplane, "default", "proxy").unwrap();
     let metadata =
         ProxyMetadata::from_json(&json!({"workdir": ".", "dataplane.dns.port": "15054"}));
-    let (settings, secrets) = (
-        Settings {
-            budget,
-            ..Settings::default()
-        },
-        ProxySecrets::dummy(),
-    );
+    let settings = Settings {
+        budget,
+        ..Settings::default()
+    };
+    let secrets = ProxySecrets::dummy();
     generate_shared(
         &ProxyContext {
             world,

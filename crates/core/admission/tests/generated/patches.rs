@@ -32,7 +32,9 @@ fn cluster_add(path: &str, value: Value) -> Value {
 
 /// A resource of the proxy after these modifications, which the write and Envoy have accepted.
 fn patched(type_url: &str, name: &str, modifications: Value) -> Value {
-    let (base, policy, mut batch) = (mesh::mesh(1), policy(modifications), Batch::default());
+    let base = mesh::mesh(1);
+    let policy = policy(modifications);
+    let mut batch = Batch::default();
     write(&base, &policy).unwrap();
     let world = with(&base, &policy);
     batch.add("the patch", &world);
@@ -71,10 +73,8 @@ fn durations_of_go_and_unknown_fields_are_accepted() {
             .contains(r#""idleTimeout":"5400s""#),
         "{cluster}"
     );
-    let (key, spec) = (
-        Key::new(Kind::MeshProxyPatch, "default", "example"),
-        Json::from_value(&policy(modifications)["spec"]),
-    );
+    let key = Key::new(Kind::MeshProxyPatch, "default", "example");
+    let spec = Json::from_value(&policy(modifications)["spec"]);
     let all = ikada_admission::warnings(
         Context::offline(),
         WriteRequest::new(Origin::File, &key, &Labels::new(), &spec),

@@ -77,14 +77,16 @@ impl Shop {
     }
 
     fn put(&mut self, kind: Kind, name: &str, spec: Value) {
-        let (key, spec) = (key(kind, "m", name), Json::from(spec));
+        let key = key(kind, "m", name);
+        let spec = Json::from(spec);
         // The labels that a write computes decide which policy wins.
         let labels = Labels::clone(
             &WriteRequest::new(Origin::Rest, &key, &Labels::new(), &spec)
                 .resource(&Default::default())
                 .labels,
         );
-        let (index, put) = (self.0.index() + 1, Put::new(key, labels, spec));
+        let index = self.0.index() + 1;
+        let put = Put::new(key, labels, spec);
         let command = Command {
             id: u128::from(index).to_be_bytes(),
             ops: vec![Op::Put(put)],
@@ -141,10 +143,8 @@ impl Shop {
 #[test]
 fn the_first_route_of_a_gateway_names_the_routes_that_it_switches_off() {
     let mut shop = Shop::new();
-    let (route, old) = (
-        http_route(edge(), json!({"kind": "Mesh"})),
-        json!({"selectors": selecting("edge"), "conf": {"http": {"rules": []}}}),
-    );
+    let route = http_route(edge(), json!({"kind": "Mesh"}));
+    let old = json!({"selectors": selecting("edge"), "conf": {"http": {"rules": []}}});
     shop.new_one(Kind::MeshHTTPRoute, route.clone(), &[]);
     shop.new_one(Kind::MeshGatewayRoute, old.clone(), &[]);
     shop.put(Kind::MeshGatewayRoute, "private", old.clone());
@@ -245,10 +245,8 @@ fn other_writes_name_what_they_switch_off() {
 fn a_switch_to_newer_forms_names_the_older_ones_that_stop_working() {
     let mut shop = Shop::new();
     let with = |field: &str, value: Value| json!({"mtls": mtls()["mtls"], field: value});
-    let (mesh, exclusive) = (
-        key(Kind::Mesh, "", "m"),
-        with("meshServices", json!({"mode": "Exclusive"})),
-    );
+    let mesh = key(Kind::Mesh, "", "m");
+    let exclusive = with("meshServices", json!({"mode": "Exclusive"}));
     shop.expect(
         &mesh,
         with("routing", json!({"zoneEgress": true})),
@@ -359,10 +357,8 @@ fn faults_on_different_inbounds_do_not_override_each_other() {
 #[test]
 fn a_timeout_names_the_policy_that_ends_a_request_sooner() {
     let mut shop = Shop::new();
-    let (web, timeout) = (
-        json!({"kind": "Dataplane", "labels": {}}),
-        |target: &Value, http: Value| to_mesh(target, json!({ "http": http })),
-    );
+    let web = json!({"kind": "Dataplane", "labels": {}});
+    let timeout = |target: &Value, http: Value| to_mesh(target, json!({ "http": http }));
     let long = json!({"requestTimeout": "1m", "streamIdleTimeout": "1m"});
     let cut = "MeshRetry \"mesh-retry-all-m\" has http.perTryTimeout of 16s";
     shop.new_one(Kind::MeshTimeout, timeout(&edge(), long.clone()), &[cut]);
@@ -487,7 +483,8 @@ fn what_cannot_act_where_it_stands_is_named() {
 
 #[test]
 fn only_a_wrong_cross_mesh_outbound_is_named_and_only_to_a_reader_of_that_mesh() {
-    let (shop, client) = (Shop::new(), key(Kind::Dataplane, "other", "client"));
+    let shop = Shop::new();
+    let client = key(Kind::Dataplane, "other", "client");
     let calling = |service: &str, mesh: &str| {
         json!({
             "networking": {"outbound": [{"port": 1, "tags": {SERVICE: service, "kuma.io/mesh": mesh}}]},

@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn order_and_texts() {
-        let (params, server) = (BootstrapParams::default(), server());
+        let params = BootstrapParams::default();
+        let server = server();
         let other = ServerCertificate {
             names_host: false,
             ..server.clone()

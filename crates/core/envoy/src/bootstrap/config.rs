@@ -176,7 +176,8 @@ impl<'a> Generator<'a> {
 
     fn node(&self) -> Value {
         let r = self.request;
-        let (dp, envoy) = (&r.version.kuma_dp, &r.version.envoy);
+        let dp = &r.version.kuma_dp;
+        let envoy = &r.version.envoy;
         let mut envoy_version = json!({"version": envoy.version, "build": envoy.build});
         if envoy.kuma_dp_compatible {
             envoy_version["kumaDpCompatible"] = json!(true);
@@ -495,7 +496,8 @@ fn stats_config() -> Value {
 
 /// A duration in protobuf JSON: seconds with 0, 3, 6 or 9 decimals.
 fn duration(d: Duration) -> String {
-    let (s, n) = (d.as_secs(), d.subsec_nanos());
+    let s = d.as_secs();
+    let n = d.subsec_nanos();
     match n {
         0 => format!("{s}s"),
         n if n % 1_000_000 == 0 => format!("{s}.{:03}s", n / 1_000_000),

@@ -150,7 +150,9 @@ impl Assignments {
         endpoints: MadeList,
         others: Vec<Arc<Trace>>,
     ) -> Self {
-        let (naming, membership, ipv6) = (proxy.naming, proxy.membership.clone(), proxy.ipv6);
+        let naming = proxy.naming;
+        let membership = proxy.membership.clone();
+        let ipv6 = proxy.ipv6;
         Assignments {
             naming,
             membership,

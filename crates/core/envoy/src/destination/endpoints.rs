@@ -176,7 +176,8 @@ fn inbounds<'a>(
     service: &Resource,
     spec: &MeshService,
 ) -> Vec<(&'a Arc<Resource>, &'a Dataplane, &'a Inbound)> {
-    let (mesh_name, selector) = (service.mesh(), &spec.selector);
+    let mesh_name = service.mesh();
+    let selector = &spec.selector;
     let selected: Vec<&Arc<Resource>> = if let Some(wanted) = &selector.dataplane_tags {
         mesh_view.world.dataplanes_for_tags(mesh_name, wanted)
     } else if let Some(named) = &selector.dataplane_ref {
@@ -260,7 +261,8 @@ fn add_of_named_mesh(
     service: &str,
     wanted: &Tags,
 ) {
-    let (own_tags, is_own) = (cross_mesh::without_mesh(wanted), mesh == client.mesh_name);
+    let own_tags = cross_mesh::without_mesh(wanted);
+    let is_own = mesh == client.mesh_name;
     if is_own {
         add_legacy(out, client, service, &own_tags);
     }

@@ -66,13 +66,12 @@ impl Destination {
 }
 
 fn find_egresses(mesh_view: &MeshView<'_>) -> Egresses {
-    let (world, zone) = (&mesh_view.world, &mesh_view.world.settings().zone);
+    let world = &mesh_view.world;
+    let zone = &mesh_view.world.settings().zone;
     world.reader.read(Read::MeshGates);
     world.note(Input::All(Kind::MeshIdentity, mesh_view.mesh_name.into()));
-    let (label, mut found) = (
-        Tags::from([(LISTENER_ZONE_EGRESS.to_owned(), "enabled".to_owned())]),
-        Egresses::default(),
-    );
+    let label = Tags::from([(LISTENER_ZONE_EGRESS.to_owned(), "enabled".to_owned())]);
+    let mut found = Egresses::default();
     for resource in world.dataplanes_with_labels(mesh_view.mesh_name, &label) {
         let Selected::Identity(identity, terms) =
             selected_identity(world.unrecorded(), mesh_view.mesh, resource, zone, true)

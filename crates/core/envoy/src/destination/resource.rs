@@ -77,7 +77,8 @@ pub(crate) fn members<'a>(
     let Some(spec) = resource.view::<MeshMultiZoneService>() else {
         return with_spec(resource).into_iter().collect();
     };
-    let (selector, world) = (&spec.selector.mesh_service, &mesh_view.world);
+    let selector = &spec.selector.mesh_service;
+    let world = &mesh_view.world;
     world.reader.read(crate::Read::Labelled(
         Kind::MeshService,
         selector.match_labels.clone(),

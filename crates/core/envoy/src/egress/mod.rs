@@ -41,7 +41,8 @@ pub(crate) fn role<'a>(context: &ProxyContext<'a>) -> Option<Role<'a>> {
 }
 
 fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
-    let (mesh, mut all) = (proxy.mesh_name, Vec::new());
+    let mesh = proxy.mesh_name;
+    let mut all = Vec::new();
     if proxy.mtls().is_none() {
         return all;
     }
@@ -93,11 +94,9 @@ fn mesh_tag(proxy: &ProxyView<'_>) -> Tags {
 
 fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
     let name = format!("{}:{service}", proxy.mesh_name);
-    let (offers, mut localities, mut cluster) = (
-        gates::offers(proxy, service),
-        Localities::new(),
-        eds_cluster(&name),
-    );
+    let offers = gates::offers(proxy, service);
+    let mut localities = Localities::new();
+    let mut cluster = eds_cluster(&name);
     for (gate, offer) in &offers {
         let tags = offer
             .tags

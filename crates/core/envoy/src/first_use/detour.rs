@@ -205,7 +205,8 @@ fn hold_cluster_ips(
         .as_ref()
         .and_then(socket_of)
         .is_some_and(|address| address.is_ipv6());
-    let ((ranges, ports), filters) = (matched(&listener), filters());
+    let (ranges, ports) = matched(&listener);
+    let filters = filters();
     let alone = |address: &SocketAddr| Range::new(address.ip(), u32::MAX);
     let held: BTreeSet<SocketAddr> = all
         .iter()

@@ -133,7 +133,8 @@ pub(super) fn mark_shared(
             resources,
             listeners,
         } = mark(memo, shared, around);
-        let (clusters, endpoints) = (resources.clusters.clone(), shared.endpoints.clone());
+        let clusters = resources.clusters.clone();
+        let endpoints = shared.endpoints.clone();
         let resources = SharedResources {
             clusters,
             endpoints,
@@ -199,7 +200,8 @@ fn mark_all(memo: &Memo, shared: &SharedResources, around: &Surroundings) -> Mar
             },
         )
     };
-    let (mut listeners, mut count) = (Vec::with_capacity(shared.listeners.len()), 0);
+    let mut listeners = Vec::with_capacity(shared.listeners.len());
+    let mut count = 0;
     for listener in &shared.listeners {
         let clusters: Vec<&str> = named_in(listener, &shared.clusters)
             .into_iter()
@@ -211,10 +213,8 @@ fn mark_all(memo: &Memo, shared: &SharedResources, around: &Surroundings) -> Mar
             .filter(|_| clusters.iter().all(|name| !slow.contains(name)))
         {
             Some(address) => {
-                let (addresses, clusters) = (
-                    vec![address.to_string()],
-                    clusters.into_iter().map(str::to_owned).collect(),
-                );
+                let addresses = vec![address.to_string()];
+                let clusters = clusters.into_iter().map(str::to_owned).collect();
                 listeners.push(marked(
                     listener,
                     Needs {

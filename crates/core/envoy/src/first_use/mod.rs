@@ -121,7 +121,9 @@ fn split(
     generated: &SharedResources,
     all: Vec<Generated>,
 ) -> (Arc<SharedResources>, Vec<Generated>) {
-    let (mut clusters, mut listeners, mut own) = (Vec::new(), Vec::new(), Vec::new());
+    let mut clusters = Vec::new();
+    let mut listeners = Vec::new();
+    let mut own = Vec::new();
     for resource in all {
         match resource.type_url {
             type_urls::CLUSTER if find(&generated.clusters, resource.name.as_bytes()).is_some() => {

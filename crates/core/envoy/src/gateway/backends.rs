@@ -342,10 +342,8 @@ impl Backend {
         matched: &Matched,
         destination: &Destination,
     ) -> EncodedCluster {
-        let (protocol, said) = (
-            self.protocol(destination),
-            BackendPolicies::of(proxy.mesh_name, matched, &self.listener, destination),
-        );
+        let protocol = self.protocol(destination);
+        let said = BackendPolicies::of(proxy.mesh_name, matched, &self.listener, destination);
         let spread = said.spread(proxy, matched, destination).map(Arc::new);
         let outside = self.outside(proxy, destination, protocol, spread.as_deref());
         let is_direct = outside.is_some();

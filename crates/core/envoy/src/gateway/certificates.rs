@@ -55,7 +55,8 @@ impl Certificates {
         gateway: &Resource,
         listener: &Listener<'_>,
     ) -> Result<TransportSocket, Refusal> {
-        let (port, hostname) = (listener.spec.port, &listener.key.hostname);
+        let port = listener.spec.port;
+        let hostname = &listener.key.hostname;
         let invalid = |why: String| {
             let message =
                 format!("the listener for {hostname:?} on port {port} cannot terminate TLS: {why}");

@@ -55,7 +55,8 @@ pub(super) fn routes(mut route: Route, of: &Match, conf: &Cors) -> Vec<Route> {
             .map(|rest| RouteMatch { headers, ..rest })
     };
     let any_of = Vec::from_iter(origins(conf).map(|origin| expression(&origin))).join("|");
-    let (mut all, is_forwarded) = (Vec::new(), matches!(route.action, Some(Action::Route(_))));
+    let mut all = Vec::new();
+    let is_forwarded = matches!(route.action, Some(Action::Route(_)));
     if !is_forwarded
         || of.method.is_some()
         || of
@@ -205,10 +206,8 @@ fn announces(name: &str, is_announced: bool) -> HeaderMatcher {
 /// allows.
 fn preflight(of: &Match, origins: &str) -> Vec<HeaderMatcher> {
     let announced = |condition: &HeaderMatch| {
-        let (name, is_absent) = (
-            condition.name.as_str(),
-            condition.match_type() == HeaderMatchType::Absent,
-        );
+        let name = condition.name.as_str();
+        let is_absent = condition.match_type() == HeaderMatchType::Absent;
         if SHARED_HEADERS.contains(&name) || name.starts_with("x-forwarded-") {
             header(condition)
         } else if UNANNOUNCED_HEADERS.contains(&name) && !is_absent && !origins.is_empty() {

@@ -86,7 +86,8 @@ impl Remembered for FrontKey {
 
 impl FrontKey {
     fn of(proxy: &ProxyView<'_>, matched: &Matched) -> FrontKey {
-        let (resource, metadata) = (proxy.context.dataplane, proxy.context.metadata);
+        let resource = proxy.context.dataplane;
+        let metadata = proxy.context.metadata;
         let kinds = || POLICIES.iter().map(|policy| matched.of(policy.kind));
         let to = kinds().flat_map(|m| {
             [&m.to]
@@ -193,7 +194,8 @@ fn front(proxy: &ProxyView<'_>, matched: &Matched) -> Result<Front, Refusal> {
         certificates: Certificates::default(),
         resources: Vec::new(),
     };
-    let (mut limits, mut is_cross_mesh) = (Struct::default(), false);
+    let mut limits = Struct::default();
+    let mut is_cross_mesh = false;
     if let Some(gateway) = selected_gateway(
         proxy.world.unrecorded(),
         proxy.context.dataplane,

@@ -450,10 +450,12 @@ fn rewrite(action: &mut RouteAction, conf: &UrlRewrite, entry: &Entry<'_>) {
     // Envoy rejects a route that has both, so the last filter wins.
     match conf.path.as_ref().map(|path| new_path(path, entry)) {
         Some(PathRewriteSpecifier::PrefixRewrite(prefix)) => {
-            (action.prefix_rewrite, action.regex_rewrite) = (prefix, None)
+            action.prefix_rewrite = prefix;
+            action.regex_rewrite = None;
         }
         Some(PathRewriteSpecifier::RegexRewrite(whole)) => {
-            (action.prefix_rewrite, action.regex_rewrite) = (String::new(), Some(whole))
+            action.prefix_rewrite = String::new();
+            action.regex_rewrite = Some(whole);
         }
         _ => {}
     }

@@ -31,12 +31,11 @@ impl<'p> Unrouted<'p> {
         hosts: &[Host<'_>],
     ) -> Self {
         let routed: BTreeSet<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
-        let (mut not_found, mut misdirected) = (Vec::new(), Vec::new());
+        let mut not_found = Vec::new();
+        let mut misdirected = Vec::new();
         if let ([listener], true) = (listeners, port.has_server_names()) {
-            let (own, is_large) = (
-                listener.key.hostname.as_str(),
-                port.listeners.len() > MAX_NAMED,
-            );
+            let own = listener.key.hostname.as_str();
+            let is_large = port.listeners.len() > MAX_NAMED;
             budget::steps(port.listeners.len() / 8);
             let others = port
                 .listeners

@@ -105,17 +105,16 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
 /// To the instances of a legacy service, or to the egress that calls it.
 fn to_service(proxy: &ProxyView<'_>, service: &str) -> Passage {
     let name = format!("{}:{service}", proxy.mesh_name);
-    let (tags, mut localities) = (
-        Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]),
-        Localities::new(),
-    );
+    let tags = Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]);
+    let mut localities = Localities::new();
     if gates::is_external(proxy, service) {
         endpoints::add_external_services(&mut localities, proxy, service, &tags);
     } else {
         endpoints::add_inbounds(&mut localities, proxy, &tags, 1);
         cross_mesh::add_listeners(&mut localities, proxy, &tags, 1);
     }
-    let (mut cluster, endpoints) = (eds_cluster(&name), endpoints::assignment(&name, localities));
+    let mut cluster = eds_cluster(&name);
+    let endpoints = endpoints::assignment(&name, localities);
     let chains = subsets::divide(proxy, service, &mut cluster, &endpoints)
         .into_iter()
         .map(|(sni, subset)| pass(sni, &name, &subset))

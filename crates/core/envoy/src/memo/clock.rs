@@ -51,16 +51,15 @@ impl Clock {
 
     fn note_changes(&mut self, world: &World, settings: &Settings) {
         let changes = world.changes_since(&self.world);
-        let (policy, status) = (
-            changes.policy.iter().map(|c| (c, false)),
-            changes.status.iter().map(|c| (c, true)),
-        );
+        let policy = changes.policy.iter().map(|c| (c, false));
+        let status = changes.status.iter().map(|c| (c, true));
         for (change, status) in policy.chain(status) {
             for input in Input::changed_by(change, status) {
                 self.changed.insert(input, self.now);
             }
         }
-        let (before, after) = (&self.settings.hosts, &settings.hosts);
+        let before = &self.settings.hosts;
+        let after = &settings.hosts;
         for name in before
             .keys()
             .chain(after.keys())

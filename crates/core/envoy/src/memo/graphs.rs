@@ -24,7 +24,8 @@ pub(crate) struct Graphs(Mutex<HashMap<GraphKey, (u64, Slot)>>);
 impl Graphs {
     /// The services of the proxy's mesh in its world.
     pub(crate) fn table(&self, context: &ProxyContext<'_>, tick: u64) -> Arc<Table> {
-        let (mesh, zone) = (&context.dataplane.key.mesh, &context.settings.zone);
+        let mesh = &context.dataplane.key.mesh;
+        let zone = &context.settings.zone;
         let slot = {
             let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             all.retain(|_, (used, _)| tick.saturating_sub(*used) < MAX_IDLE_TICKS);

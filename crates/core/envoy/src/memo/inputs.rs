@@ -288,7 +288,8 @@ impl<'a> Tracked<'a> {
     }
     /// What has been read at this tick; to be asked at the end.
     pub(crate) fn trace(&self, tick: u64) -> Arc<Trace> {
-        let (mut inputs, mut parts) = (self.inputs.take(), self.others.take());
+        let mut inputs = self.inputs.take();
+        let mut parts = self.others.take();
         inputs.sort_unstable();
         inputs.dedup();
         parts.sort_unstable_by_key(Arc::as_ptr);

@@ -108,14 +108,12 @@ pub fn check_at(message: Option<&str>, path: &str, value: &Value) -> Result<Find
     {
         return Err(rules::TOO_DEEP.to_owned());
     }
-    let (tokens, any) = (
-        json_patch::tokens(path)?,
-        Complete {
-            itself: false,
-            elements: false,
-            packed: false,
-        },
-    );
+    let tokens = json_patch::tokens(path)?;
+    let any = Complete {
+        itself: false,
+        elements: false,
+        packed: false,
+    };
     let Some(mut message) = message.and_then(|name| json::descriptor(name).ok()) else {
         return Ok(Findings::default());
     };
@@ -145,7 +143,8 @@ pub fn check_at(message: Option<&str>, path: &str, value: &Value) -> Result<Find
         };
         match kind {
             Kind::Message(inner) if !lenient::is_well_known(&inner) => {
-                (message, path) = (inner, below)
+                message = inner;
+                path = below;
             }
             Kind::Message(inner) if inner.name() == "Struct" => {
                 let too_deep = MAX_STRUCT_DEPTH

@@ -73,10 +73,8 @@ fn filters(proxy: &ProxyView<'_>) -> [Box<Filter>; 2] {
         action.prefix_rewrite = prefix.to_owned();
         prefix_route(prefix, action)
     };
-    let (admin, ready) = (
-        proxy.naming.admin(),
-        to("/ready", &proxy.naming.readiness()),
-    );
+    let admin = proxy.naming.admin();
+    let ready = to("/ready", &proxy.naming.readiness());
     [vec![ready.clone()], vec![ready, to("/", &admin)]].map(|routes| {
         Box::new(http(manager(&admin, &proxy.loopback(), "", &admin, routes)).finish())
     })
@@ -90,7 +88,9 @@ pub(crate) fn generate(
     set: &mut ResourceSet,
     counts: bool,
 ) -> Result<(), GenerateError> {
-    let (context, meta, naming) = (proxy.context, proxy.context.metadata, proxy.naming);
+    let context = proxy.context;
+    let meta = proxy.context.metadata;
+    let naming = proxy.naming;
     if meta.admin_port == 0 {
         return Ok(());
     }

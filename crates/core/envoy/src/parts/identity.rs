@@ -41,7 +41,8 @@ pub(crate) fn membership(
     mesh: &Mesh,
     naming: Naming,
 ) -> Result<Membership, GenerateError> {
-    let (world, dataplane) = (context.world, context.dataplane);
+    let world = context.world;
+    let dataplane = context.dataplane;
     let name = dataplane.mesh();
     let bundles = if has_identities(mesh) {
         trust_bundles(world, name)
@@ -108,7 +109,8 @@ fn of_agent(
                        without one (KUMA_DATAPLANE_RUNTIME_SPIRE_SUPPORTED)";
         return Err(invalid(resource, message.to_owned()));
     }
-    let (zone, identity) = (&context.settings.zone, &terms.spec);
+    let zone = &context.settings.zone;
+    let identity = &terms.spec;
     let id = identity
         .spiffe_id(resource, context.dataplane, zone)
         .map_err(|e| invalid(resource, e))?;
@@ -125,7 +127,8 @@ pub(crate) fn add_agent(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     if proxy.membership.issuer != Issuer::Agent {
         return;
     }
-    let (context, mesh) = (proxy.context, proxy.mesh);
+    let context = proxy.context;
+    let mesh = proxy.mesh;
     let is_bound = !context.secrets.unbound;
     let Selected::Identity(_, terms) = selected_identity(
         context.world,

@@ -174,8 +174,10 @@ fn add_cluster(
     );
     if is_limiter {
         // Envoy's default would let a burst of requests pass uncounted.
-        let (limits, most) = (item.thresholds(), crate::wire::proto::u32v(65_536));
-        (limits.max_requests, limits.max_pending_requests) = (most, most);
+        let limits = item.thresholds();
+        let most = crate::wire::proto::u32v(65_536);
+        limits.max_requests = most;
+        limits.max_pending_requests = most;
     }
     item.cluster.connect_timeout = seconds(CONNECT);
     if i.protocol.is_http() {

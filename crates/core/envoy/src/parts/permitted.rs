@@ -26,7 +26,8 @@ impl Permissions {
     /// It is `None` if the setting is off, if lists decide everything, or if the proxy has no
     /// certificate to be judged by.
     pub(crate) fn of(proxy: &ProxyView<'_>, lists: &TransparentProxying) -> Option<Permissions> {
-        let (context, mode) = (proxy.context, proxy.mesh.mesh_services.mode);
+        let context = proxy.context;
+        let mode = proxy.mesh.mesh_services.mode;
         if !context.settings.auto_reachable_services
             || !lists.reachable_services.is_empty()
             || proxy.dataplane.is_builtin_gateway()
@@ -39,14 +40,12 @@ impl Permissions {
         if !for_legacy && !for_resources {
             return None;
         }
-        let (select, zone) = (
-            if context.secrets.redacted {
-                shown_identity
-            } else {
-                selected_identity
-            },
-            &context.settings.zone,
-        );
+        let select = if context.secrets.redacted {
+            shown_identity
+        } else {
+            selected_identity
+        };
+        let zone = &context.settings.zone;
         let names = match select(
             context.world,
             proxy.mesh,

@@ -181,7 +181,8 @@ pub(crate) fn is_taken(dataplane: &Dataplane, port: u32) -> bool {
 
 /// Adds the listener that Prometheus asks, and the way to the sidecar behind it.
 pub(crate) fn generate(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
-    let (meta, resource) = (proxy.context.metadata, proxy.context.dataplane);
+    let meta = proxy.context.metadata;
+    let resource = proxy.context.dataplane;
     let Some(endpoint) = Endpoint::of_mesh(proxy).map(|of_mesh| of_mesh.of(resource)) else {
         return;
     };

@@ -120,10 +120,8 @@ impl Relays {
             .filter_map(|scope| inventory[scope].as_object())
             .flatten();
         let has_input = flags.any(|(flag, value)| flag.ends_with("Present") && *value == true);
-        let (overrides, missing) = (
-            inventory[signal]["overrideKinds"].as_array(),
-            missing_fields(inventory, signal),
-        );
+        let overrides = inventory[signal]["overrideKinds"].as_array();
+        let missing = missing_fields(inventory, signal);
         let takers = self
             .0
             .values()

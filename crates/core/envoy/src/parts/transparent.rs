@@ -67,7 +67,8 @@ pub(crate) struct Transparent {
 impl Transparent {
     /// `None`: traffic is not redirected.
     pub(crate) fn of(proxy: &ProxyView<'_>) -> Result<Option<Transparent>, GenerateError> {
-        let (meta, networking) = (proxy.context.metadata, &proxy.dataplane.networking);
+        let meta = proxy.context.metadata;
+        let networking = &proxy.dataplane.networking;
         let found = if meta.has_feature("feature-transparent-proxy-in-dataplane-metadata") {
             match &meta.transparent_proxy {
                 Some(t) => Transparent {
@@ -363,8 +364,10 @@ pub(crate) fn virtual_outbounds(
     key: &VirtualKey,
     permissions: Option<&Permissions>,
 ) -> (Vec<Outbound>, Domains) {
-    let (mut out, mut domains) = (Vec::new(), Domains::new());
-    let (reach, binds) = (&key.lists, key.binds);
+    let mut out = Vec::new();
+    let mut domains = Domains::new();
+    let reach = &key.lists;
+    let binds = key.binds;
     let permitted = permissions.map(Permissions::services);
     let reads_each = read_virtual(mesh_view, reach, permitted.as_ref());
     // Two headless Services have the address of a Pod that both select, and a ClusterIP can also
@@ -522,7 +525,8 @@ fn read_virtual(
     reach: &TransparentProxying,
     permitted: Option<&Permitted<'_>>,
 ) -> bool {
-    let (reader, mode) = (&mesh_view.world.reader, mesh_view.mesh.mesh_services.mode);
+    let reader = &mesh_view.world.reader;
+    let mode = mesh_view.mesh.mesh_services.mode;
     reader.read(Read::VirtualAddresses);
     let few = permitted.and_then(Permitted::few);
     let reads_each = few.is_some();
@@ -612,20 +616,16 @@ fn legacy_vips(mesh_view: &MeshView<'_>) -> Arc<LegacyVips> {
 }
 
 fn read_legacy_vips(mesh_view: &MeshView<'_>) -> LegacyVips {
-    let (records, settings) = (
-        addresses::records(mesh_view.mesh_name, |name| {
-            mesh_view.world.find(Kind::Config, "", name)
-        }),
-        mesh_view.world.settings(),
-    );
+    let records = addresses::records(mesh_view.mesh_name, |name| {
+        mesh_view.world.find(Kind::Config, "", name)
+    });
+    let settings = mesh_view.world.settings();
     let mut entries = addresses::Entries::new();
     records
         .into_iter()
         .for_each(|record| entries.extend(addresses::entries(record)));
-    let (all, mut by_service) = (
-        addresses::addresses(entries, &settings.dns_domain, settings.service_vip_port),
-        HashMap::<_, Vec<_>>::new(),
-    );
+    let all = addresses::addresses(entries, &settings.dns_domain, settings.service_vip_port);
+    let mut by_service = HashMap::<_, Vec<_>>::new();
     for (position, address) in all.iter().enumerate() {
         for service in address
             .ports

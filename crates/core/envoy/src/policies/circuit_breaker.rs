@@ -106,10 +106,8 @@ fn outlier_detection(conf: &mesh_circuit_breaker::OutlierDetection) -> OutlierDe
     let enforce = |configured: bool| u32v(if configured { 100 } else { 0 });
     let detectors = conf.detectors.clone().unwrap_or_default();
     let consecutive = |d: &Option<Consecutive>| wrapped(d.as_ref().and_then(|d| d.consecutive));
-    let (total, gateway) = (
-        consecutive(&detectors.total_failures),
-        consecutive(&detectors.gateway_failures),
-    );
+    let total = consecutive(&detectors.total_failures);
+    let gateway = consecutive(&detectors.gateway_failures);
     let local = consecutive(&detectors.local_origin_failures);
     let mut out = OutlierDetection {
         interval: duration(conf.interval),

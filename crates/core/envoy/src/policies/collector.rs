@@ -89,23 +89,17 @@ pub(super) fn resolve(proxy: &ProxyView<'_>, given: &Collector) -> Option<Target
             .unwrap_or("127.0.0.1")
             .to_owned()
     };
-    let (port, http) = (
-        if endpoint.port == 0 {
-            OTLP
-        } else {
-            endpoint.port
-        },
-        backend.protocol == Protocol::Http,
-    );
-    let (name, tls, path) = (
-        resource.display_name().to_owned(),
-        http && port == 443,
-        endpoint.path.unwrap_or_default(),
-    );
-    let (host, meta) = (
-        endpoint.address.filter(|a| !a.is_empty()),
-        proxy.context.metadata,
-    );
+    let port = if endpoint.port == 0 {
+        OTLP
+    } else {
+        endpoint.port
+    };
+    let http = backend.protocol == Protocol::Http;
+    let name = resource.display_name().to_owned();
+    let tls = http && port == 443;
+    let path = endpoint.path.unwrap_or_default();
+    let host = endpoint.address.filter(|a| !a.is_empty());
+    let meta = proxy.context.metadata;
     let is_own = meta.has_feature(relay::OWN_FEATURE);
     if !is_own && !meta.has_feature(relay::FEATURE) {
         return Some(Target {
@@ -118,10 +112,8 @@ pub(super) fn resolve(proxy: &ProxyView<'_>, given: &Collector) -> Option<Target
             relay: None,
         });
     }
-    let (socket, endpoint) = (
-        socket_path(&meta.workdir, &format!("kuma-otel-{name}")),
-        host_port(&host.unwrap_or_default(), port),
-    );
+    let socket = socket_path(&meta.workdir, &format!("kuma-otel-{name}"));
+    let endpoint = host_port(&host.unwrap_or_default(), port);
     let authority = if is_own { "localhost" } else { "" };
     let relay = Relay {
         name: name.clone(),

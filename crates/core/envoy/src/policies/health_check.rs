@@ -194,10 +194,8 @@ pub(super) fn of_http(conf: &Http, protocol: Protocol, client: &str) -> HealthCh
         CodecClientType::Http1
     };
     // Envoy takes the host in a field of its own, and rejects it among the headers.
-    let (mut others, mut host) = (
-        conf.request_headers_to_add.clone().unwrap_or_default(),
-        None,
-    );
+    let mut others = conf.request_headers_to_add.clone().unwrap_or_default();
+    let mut host = None;
     for list in others.add.iter_mut().chain(&mut others.set) {
         host = list
             .extract_if(.., |header| header.name.eq_ignore_ascii_case("host"))

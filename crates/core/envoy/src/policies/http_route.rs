@@ -563,9 +563,13 @@ fn apply_filter(
                 match rewrite(conf.path.as_ref(), form) {
                     Rewrite::None => {}
                     // Envoy rejects a route that has both, so the last filter wins.
-                    Rewrite::Prefix(p) => (action.prefix_rewrite, action.regex_rewrite) = (p, None),
+                    Rewrite::Prefix(p) => {
+                        action.prefix_rewrite = p;
+                        action.regex_rewrite = None;
+                    }
                     Rewrite::Whole(w) => {
-                        (action.prefix_rewrite, action.regex_rewrite) = (String::new(), Some(w))
+                        action.prefix_rewrite = String::new();
+                        action.regex_rewrite = Some(w);
                     }
                 }
             }

@@ -90,7 +90,8 @@ pub(super) fn add(proxy: &ProxyView<'_>, to: &mut Added<'_>, rules: &TypedMatch)
     if given.is_empty() {
         return prometheus::generate(proxy, to.set);
     }
-    let (mut backends, mut clients) = (Vec::new(), BTreeMap::new());
+    let mut backends = Vec::new();
+    let mut clients = BTreeMap::new();
     for prometheus in given
         .iter()
         .filter(|b| b.backend_type == BackendType::Prometheus)
@@ -142,7 +143,8 @@ pub(super) fn add(proxy: &ProxyView<'_>, to: &mut Added<'_>, rules: &TypedMatch)
 
 /// A listener that Prometheus asks; the sidecar answers behind it.
 fn add_prometheus(proxy: &ProxyView<'_>, to: &mut Added<'_>, given: &Prometheus) {
-    let (meta, resource) = (proxy.context.metadata, proxy.context.dataplane);
+    let meta = proxy.context.metadata;
+    let resource = proxy.context.dataplane;
     // Envoy would reject one of the two listeners, and that might be the inbound.
     if given.port == meta.admin_port || prometheus::is_taken(proxy.dataplane, given.port) {
         return;

@@ -102,10 +102,8 @@ fn applied<'a>(proxy: &ProxyView<'a>, rules: &TypedMatch) -> Option<Applied<'a>>
 /// Without an evaluator nobody answers. The proxy then denies every request, whatever
 /// `onAgentFailure` says.
 fn filter(proxy: &ProxyView<'_>, conf: &Conf) -> Option<ExtAuthz> {
-    let (has_evaluator, auth) = (
-        proxy.context.metadata.has_feature(FEATURE),
-        conf.auth_config.clone().unwrap_or_default(),
-    );
+    let has_evaluator = proxy.context.metadata.has_feature(FEATURE);
+    let auth = conf.auth_config.clone().unwrap_or_default();
     let body = auth.request_body.clone().unwrap_or_default();
     let target = EnvoyGrpc {
         cluster_name: CLUSTER.to_owned(),

@@ -192,15 +192,13 @@ impl OutboundPolicies {
     pub(crate) fn of(proxy: &ProxyView<'_>, matched: &Matched) -> Self {
         let lists = Arc::new(Lists::of(matched));
         let marked = |kind| proxy.world.list_in(kind, proxy.mesh_name).next().is_some();
-        let (to_destinations, in_requests) = (
-            lists.names_client(),
-            POLICIES
-                .iter()
-                .filter(|p| p.marks_requests)
-                .map(|p| p.kind)
-                .chain(legacy::rows().filter(|p| p.marks_requests).map(|p| p.kind))
-                .any(marked),
-        );
+        let to_destinations = lists.names_client();
+        let in_requests = POLICIES
+            .iter()
+            .filter(|p| p.marks_requests)
+            .map(|p| p.kind)
+            .chain(legacy::rows().filter(|p| p.marks_requests).map(|p| p.kind))
+            .any(marked);
         let tags: Arc<str> = if to_destinations || in_requests {
             crate::wire::naming::sender(proxy.dataplane).into()
         } else {
@@ -211,7 +209,8 @@ impl OutboundPolicies {
         let rules = proxy.memo.intern(lists.clone(), || {
             Arc::new(OutboundRules::new(lists, proxy.memo))
         });
-        let (logs, traces) = (matched.of(Kind::MeshAccessLog), matched.of(Kind::MeshTrace));
+        let logs = matched.of(Kind::MeshAccessLog);
+        let traces = matched.of(Kind::MeshTrace);
         let reports = !logs.to.is_empty() || traces.single.is_some();
         let reporter = reports.then(|| Arc::new(Reporter::new(proxy, logs, traces)));
         let whereabouts = spread::whereabouts(proxy, matched.of(Kind::MeshLoadBalancingStrategy));
@@ -389,7 +388,8 @@ impl OutboundRules {
         };
         Effective {
             confs: array::from_fn(|i| {
-                let (rules, lookup) = (self.lists.at(i), POLICIES[i].lookup()?);
+                let rules = self.lists.at(i);
+                let lookup = POLICIES[i].lookup()?;
                 budget::for_kind(POLICIES[i].kind, || {
                     let conf = destination
                         .section_kri

@@ -428,7 +428,8 @@ fn place(m: &Match) -> Option<Place> {
         MatchType::Ip => m.value.parse().ok().map(Place::Address),
         MatchType::Cidr => {
             let (address, length) = m.value.split_once('/')?;
-            let (address, length): (IpAddr, u32) = (address.parse().ok()?, length.parse().ok()?);
+            let address: IpAddr = address.parse().ok()?;
+            let length: u32 = length.parse().ok()?;
             (length <= if address.is_ipv6() { 128 } else { 32 })
                 .then_some(Place::Range { length, address })
         }

@@ -72,7 +72,8 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
         };
         let common = InboundRule::all_traffic(rules);
         let conf: Conf = common.as_deref().map(conf::read).unwrap_or_default();
-        let (http, tcp) = (http_limit(&conf), tcp_limit(&conf));
+        let http = http_limit(&conf);
+        let tcp = tcp_limit(&conf);
         for chain in &mut item.chains {
             if let Some(limit) = &http {
                 let config = pack(limit);

@@ -71,10 +71,8 @@ impl Reporter {
     /// What a TrafficLog says of a proxy. It has no zone or workload, and prefers the advertised
     /// address.
     pub(crate) fn of_legacy(proxy: &ProxyView<'_>) -> Reporter {
-        let (nothing, advertised) = (
-            TypedMatch::default(),
-            &proxy.dataplane.networking.advertised_address,
-        );
+        let nothing = TypedMatch::default();
+        let advertised = &proxy.dataplane.networking.advertised_address;
         let mut reporter = Reporter {
             zone: String::new(),
             workload: String::new(),

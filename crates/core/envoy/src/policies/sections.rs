@@ -304,7 +304,8 @@ impl Sections<'_, '_> {
 
     /// The settings of the Mesh, and the policies that have no `to`, `from` or `rules`.
     pub(crate) fn of_proxy(&self, is_transparent: bool) -> Vec<Section> {
-        let (proxy, mut all) = (self.proxy, Vec::from_iter(self.of_mesh()));
+        let proxy = self.proxy;
+        let mut all = Vec::from_iter(self.of_mesh());
         for policy in POLICIES {
             let layers = self
                 .matched
@@ -435,14 +436,14 @@ impl Sections<'_, '_> {
     }
 
     fn of_inbound(&self, key: &InboundKey, port: &Port) -> Vec<Section> {
-        let (proxy, mut all) = (self.proxy, Vec::new());
+        let proxy = self.proxy;
+        let mut all = Vec::new();
         let tls = proxy.inbound_tls();
         for policy in POLICIES.iter().filter(|policy| policy.edits_own()) {
-            let (kind, rules) = (policy.kind, self.inbound_rules(policy.kind, key));
-            let (mut sections, by_tags) = (
-                inbound_sections(kind, rules),
-                self.by_client_tags(kind, key),
-            );
+            let kind = policy.kind;
+            let rules = self.inbound_rules(policy.kind, key);
+            let mut sections = inbound_sections(kind, rules);
+            let by_tags = self.by_client_tags(kind, key);
             let tags_note = match kind {
                 Kind::MeshTrafficPermission => (!rules.is_empty()
                     || proxy.membership.has_identity())
@@ -501,10 +502,8 @@ impl Sections<'_, '_> {
                 }
                 _ => {}
             }
-            let (inactive, replaced) = (
-                (policy.needs_mtls && tls.is_none()).then_some(NEEDS_MTLS),
-                (!legacy.is_empty()).then_some(HAS_PREDECESSOR),
-            );
+            let inactive = (policy.needs_mtls && tls.is_none()).then_some(NEEDS_MTLS);
+            let replaced = (!legacy.is_empty()).then_some(HAS_PREDECESSOR);
             all.extend(sections.into_iter().map(|section| Section {
                 note: inactive.or(replaced).or(section.note),
                 ..section
@@ -517,7 +516,8 @@ impl Sections<'_, '_> {
     }
 
     fn of_gateway_listener(&self, key: &InboundKey, protocol: Protocol) -> Vec<Section> {
-        let (mut all, everything) = (Vec::new(), Tags::new());
+        let mut all = Vec::new();
+        let everything = Tags::new();
         for kind in POLICIES
             .iter()
             .filter(|policy| policy.gateway.listener.is_some())
@@ -556,7 +556,8 @@ impl Sections<'_, '_> {
     }
 
     fn of_outbound(&self, destination: &Destination) -> Vec<Section> {
-        let (mesh, protocol) = (self.proxy.mesh_name, destination.protocol);
+        let mesh = self.proxy.mesh_name;
+        let protocol = destination.protocol;
         let legacy = service_of(destination).zip(LegacyClient::of(self.proxy, self.matched));
         let legacy = legacy
             .map(|(service, client)| client.policies_of(service))
@@ -593,7 +594,8 @@ impl Sections<'_, '_> {
             let OnOutbounds::Edits { found, chain, .. } = &policy.outbound else {
                 continue;
             };
-            let (kind, rules) = (policy.kind, &self.matched.of(policy.kind).to);
+            let kind = policy.kind;
+            let rules = &self.matched.of(policy.kind).to;
             let layers = layers_to(
                 rules,
                 *found,

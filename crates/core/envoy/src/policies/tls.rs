@@ -77,7 +77,8 @@ fn mode(rules: &TypedMatch, inbound: &InboundKey) -> Option<Mode> {
 /// The ports of the inbounds that take mTLS alone. Plain text would get around them by way of a
 /// port that nobody declared.
 fn strict_ports(proxy: &ProxyView<'_>, rules: &TypedMatch) -> BTreeSet<u32> {
-    let (networking, mesh) = (&proxy.dataplane.networking, proxy.inbound_tls());
+    let networking = &proxy.dataplane.networking;
+    let mesh = proxy.inbound_tls();
     let keys = networking.inbound.iter().map(|i| InboundKey {
         address: networking.inbound_address(i).to_owned(),
         port: i.port,

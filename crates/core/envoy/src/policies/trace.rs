@@ -141,10 +141,8 @@ pub(super) fn zone_listener(
     _: &InboundKey,
     rules: &TypedMatch,
 ) {
-    let (mut reporter, resource) = (
-        Reporter::new(proxy, &TypedMatch::default(), rules),
-        proxy.context.dataplane,
-    );
+    let mut reporter = Reporter::new(proxy, &TypedMatch::default(), rules);
+    let resource = proxy.context.dataplane;
     if proxy.dataplane.networking.inbound.is_empty() {
         reporter.service = resource
             .label(WORKLOAD)

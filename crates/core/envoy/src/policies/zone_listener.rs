@@ -87,10 +87,8 @@ pub(super) fn of_chain<'m>(
     key: &InboundKey,
     chain: &Chain,
 ) -> Option<Cow<'m, TypedMatch>> {
-    let (all, names) = (
-        matched.inbound.get(key)?,
-        &chain.filter_chain_match.as_ref()?.server_names,
-    );
+    let all = matched.inbound.get(key)?;
+    let names = &chain.filter_chain_match.as_ref()?.server_names;
     budget::steps(2 * all.len());
     let mut rules: Vec<InboundRule> = all
         .iter()

@@ -56,11 +56,9 @@ impl Remembered for LocalResourcesKey {
 fn content(proxy: &ProxyView<'_>) -> u64 {
     static STATE: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     let mut h = STATE.build_hasher();
-    let (dataplane, meta, secrets) = (
-        proxy.context.dataplane,
-        proxy.context.metadata,
-        proxy.context.secrets,
-    );
+    let dataplane = proxy.context.dataplane;
+    let meta = proxy.context.metadata;
+    let secrets = proxy.context.secrets;
     (dataplane.spec.text(), &dataplane.labels).hash(&mut h);
     (
         &meta.features,
@@ -81,7 +79,8 @@ fn content(proxy: &ProxyView<'_>) -> u64 {
 }
 
 fn key(proxy: &ProxyView<'_>, transparent: bool, matched: &Matched) -> LocalResourcesKey {
-    let (mut inbound, mut from) = (Vec::new(), Vec::new());
+    let mut inbound = Vec::new();
+    let mut from = Vec::new();
     for (i, policy) in POLICIES.iter().enumerate().filter(|(_, p)| p.edits_own()) {
         let rules = matched.of(policy.kind);
         inbound.extend(

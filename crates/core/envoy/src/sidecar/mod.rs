@@ -132,7 +132,8 @@ struct Base {
 
 /// Outbounds, and what redirected traffic needs.
 fn base(proxy: &ProxyView<'_>) -> Result<Base, GenerateError> {
-    let (mut set, mut dynamic) = (ResourceSet::default(), DynamicConfig::default());
+    let mut set = ResourceSet::default();
+    let mut dynamic = DynamicConfig::default();
     let transparent = Transparent::of(proxy)?;
     let outbounds = match transparent {
         // Virtual addresses are the machine's own, and nothing is redirected to get there.

@@ -203,8 +203,10 @@ fn make_way(
     legacy: Option<&LegacyOutbound>,
 ) -> Result<Arc<TrafficPath>, Refusal> {
     let destination = &outbound.destination;
-    let (mut needed, mut hops, mut chain, mut sender) =
-        (Vec::new(), Vec::new(), None, &*said.client.sender);
+    let mut needed = Vec::new();
+    let mut hops = Vec::new();
+    let mut chain = None;
+    let mut sender = &*said.client.sender;
     let applies = |kind| legacy.is_none_or(|legacy| legacy.gives_way_to(kind));
     if applies(Kind::MeshHTTPRoute) {
         chain = budget::for_kind(Kind::MeshHTTPRoute, || {
@@ -226,7 +228,8 @@ fn make_way(
         // outbound's own service.
         let is_http = routed.hcms_mut().next().is_some();
         skipped = (is_http != destination.protocol.is_http()).then_some(Kind::MeshTimeout);
-        (chain, sender) = (Some(routed), tags.unwrap_or(sender));
+        chain = Some(routed);
+        sender = tags.unwrap_or(sender);
     }
     let chains = chain.map(|mut chain| {
         policies::edit_chain(

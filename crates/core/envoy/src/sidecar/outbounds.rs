@@ -71,14 +71,12 @@ impl Virtual {
             .transparent_proxying
             .clone()
             .unwrap_or_default();
-        let (key, mut own) = (
-            VirtualKey {
-                lists,
-                binds,
-                taken: BTreeSet::new(),
-            },
-            own_ports(proxy),
-        );
+        let key = VirtualKey {
+            lists,
+            binds,
+            taken: BTreeSet::new(),
+        };
+        let mut own = own_ports(proxy);
         // A key would keep the permissions of the whole mesh alive.
         if let Some(permissions) = Permissions::of(proxy, &key.lists) {
             return Virtual::new(proxy, &VirtualKey { taken: own, ..key }, Some(&permissions));
@@ -254,7 +252,8 @@ impl Outbounds {
         taken: &BTreeSet<String>,
     ) -> Result<(Arc<SharedResources>, MadeList), Refusal> {
         let make = |mesh_view: &MeshView<'_>| {
-            let (mut set, mut assigned) = (ResourceSet::default(), Vec::new());
+            let mut set = ResourceSet::default();
+            let mut assigned = Vec::new();
             outbound::add_all(mesh_view, &mut set, (said, taken), &self.all, &mut assigned)?;
             Ok((
                 Arc::new(set.into_shared()),

@@ -114,13 +114,18 @@ fn walk(all: &[Shape], shape: &Shape, bytes: &mut [u8], depth: usize) -> Option<
         return Some(());
     }
     // Of the map that is being read; its entries are adjacent in prost's output.
-    let (mut at, mut map, mut first, mut entries) = (0, 0, 0, 0);
+    let mut at = 0;
+    let mut map = 0;
+    let mut first = 0;
+    let mut entries = 0;
     while at < bytes.len() {
         let start = at;
         let (number, content) = field(bytes, &mut at)?;
         if number != map {
             order(&mut bytes[first..start], entries)?;
-            (map, first, entries) = (number, start, 0);
+            map = number;
+            first = start;
+            entries = 0;
         }
         if let Some((content, (child, is_map))) = content.zip(shape.get(&number)) {
             if let Some(child) = child {
@@ -137,7 +142,9 @@ fn order(bytes: &mut [u8], count: usize) -> Option<()> {
     if count < 2 {
         return Some(());
     }
-    let (copy, mut at, mut entries) = (bytes.to_vec(), 0, Vec::with_capacity(count));
+    let copy = bytes.to_vec();
+    let mut at = 0;
+    let mut entries = Vec::with_capacity(count);
     while at < copy.len() {
         let start = at;
         let content = field(&copy, &mut at)?.1?;
@@ -167,7 +174,8 @@ pub fn canonical(full_name: &str, mut bytes: Vec<u8>) -> Vec<u8> {
 /// and which `rest` has not.
 pub(crate) fn joined(rest: &[u8], part: &[u8]) -> Vec<u8> {
     let own = field(part, &mut 0).map_or(0, |(number, _)| number);
-    let (mut at, mut split) = (0, 0);
+    let mut at = 0;
+    let mut split = 0;
     while field(rest, &mut at).is_some_and(|(number, _)| number < own) {
         split = at;
     }
@@ -260,7 +268,8 @@ mod tests {
             m
         };
         // Each HashMap has its own seed, so raw encodings of equal maps differ.
-        let (a, b) = (make(false), make(true));
+        let a = make(false);
+        let b = make(true);
         assert_ne!(a.encode_to_vec(), b.encode_to_vec());
         assert_eq!(encode(&a), encode(&b));
         assert_eq!(Metadata::decode(encode(&a).as_slice()).unwrap(), a);

@@ -59,7 +59,8 @@ pub(crate) fn packed(any: &DynamicMessage) -> (String, Vec<u8>) {
 }
 
 fn merge_packed(into: &mut DynamicMessage, patch: DynamicMessage) -> Result<(), JsonError> {
-    let ((old_type, old), (new_type, new)) = (packed(into), packed(&patch));
+    let (old_type, old) = packed(into);
+    let (new_type, new) = packed(&patch);
     if old_type != new_type {
         *into = patch;
         return Ok(());

@@ -136,7 +136,8 @@ fn ways<'a>(
     served: impl Fn(&Resource) -> bool,
 ) -> Vec<ServedPort<'a>> {
     proxy.world.reader.read(Read::Labelled(kind, Tags::new()));
-    let (mut all, mut taken) = (Vec::new(), BTreeSet::new());
+    let mut all = Vec::new();
+    let mut taken = BTreeSet::new();
     for resource in proxy
         .world
         .list_in(kind, proxy.mesh_name)
@@ -144,10 +145,8 @@ fn ways<'a>(
     {
         proxy.world.reader.found(resource);
         for port in ports(resource).unwrap_or_default().iter() {
-            let (sni, kri) = (
-                kri_form(resource, &port.section()),
-                Kri::of(resource).with_section(port.section()).to_string(),
-            );
+            let sni = kri_form(resource, &port.section());
+            let kri = Kri::of(resource).with_section(port.section()).to_string();
             // With unified naming an outbound of this proxy may have the name, for a cluster that
             // speaks mTLS.
             let cluster = if set.has_endpoints(&kri) {

@@ -67,7 +67,8 @@ pub(crate) fn generate(
         context,
         dataplane: &dataplane,
     };
-    let (mut set, mut chains) = (ResourceSet::default(), Vec::new());
+    let mut set = ResourceSet::default();
+    let mut chains = Vec::new();
     admin::generate(&proxy, &mut set, false)?;
     for (mesh_name, mesh) in context
         .world

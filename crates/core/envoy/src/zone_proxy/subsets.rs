@@ -164,7 +164,8 @@ pub(crate) fn divide(
     cluster: &mut ClusterItem,
     endpoints: &ClusterLoadAssignment,
 ) -> Vec<(String, Tags)> {
-    let (all, whole) = (selections(mesh_view), Tags::new());
+    let all = selections(mesh_view);
+    let whole = Tags::new();
     let endpoints: Vec<&LbEndpoint> = endpoints
         .endpoints
         .iter()
@@ -188,7 +189,8 @@ pub(crate) fn divide(
             );
             budget::steps(tags.len() * endpoints.len());
         });
-        let (mut named, mut choosing) = (tags.clone(), tags.clone());
+        let mut named = tags.clone();
+        let mut choosing = tags.clone();
         named.insert(TAG_SERVICE.to_owned(), service.to_owned());
         choosing.retain(|key, value| !is_at_every_address(&endpoints, key, value));
         (legacy_sni(&named, mesh_view.mesh_name), choosing)

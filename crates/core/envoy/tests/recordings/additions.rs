@@ -32,7 +32,8 @@ fn merged(what: &str, value: Value) -> Value {
 
 /// The configuration of a proxy, once Envoy has accepted it.
 fn accepted(w: &Filler, proxy: &str) -> Value {
-    let (xds, dir) = (of(w, proxy), tempfile::tempdir().unwrap());
+    let xds = of(w, proxy);
+    let dir = tempfile::tempdir().unwrap();
     validate(
         &ikada_testkit::envoy(),
         &dir.path().join("envoy.json"),

@@ -34,7 +34,9 @@ fn resource(document: &Value) -> Resource {
             .and_then(|v| v.as_str().map(str::to_owned))
             .unwrap_or_default()
     };
-    let (kind, mesh, name) = (take("type"), take("mesh"), take("name"));
+    let kind = take("type");
+    let mesh = take("mesh");
+    let name = take("name");
     Resource::new(
         Key::new(Kind::by_name(&kind).unwrap(), &mesh, &name),
         Json::from_value(&Value::Object(spec)),

@@ -33,7 +33,8 @@ fn one(path: &Path) -> Value {
 
 /// Node metadata from `context` and `params` of an xds-part case.
 fn metadata(case: &Value) -> ProxyMetadata {
-    let (context, params) = (&case["context"], &case["params"]);
+    let context = &case["context"];
+    let params = &case["params"];
     let flags = [params, &params["dataplaneMeta"]]
         .into_iter()
         .find_map(|p| p.get("features").or(p.get("Features"))?.as_object());
@@ -145,7 +146,8 @@ fn check_part(case: &Path, world: Filler) {
         admin_ca: Some(text(&admin["ca"])),
         ..Default::default()
     };
-    let (metadata, settings) = (metadata(&spec), settings(&spec));
+    let metadata = metadata(&spec);
+    let settings = settings(&spec);
     let context = ProxyContext {
         world: &world,
         dataplane: &dp,
@@ -158,10 +160,8 @@ fn check_part(case: &Path, world: Filler) {
     let expected = one(&case.join("expected.yaml"));
     let mut wrong = Vec::new();
     for want in expected["resources"].as_array().into_iter().flatten() {
-        let (name, type_url) = (
-            want["name"].as_str().unwrap(),
-            want["resource"]["@type"].as_str().unwrap(),
-        );
+        let name = want["name"].as_str().unwrap();
+        let type_url = want["resource"]["@type"].as_str().unwrap();
         let mut resource = want["resource"].clone();
         resource.as_object_mut().unwrap().remove("@type");
         let found: Option<&Generated> = got
@@ -323,13 +323,11 @@ fn sidecar(world: &World, dp: &Arc<Resource>, include_shadow: bool) -> Value {
         "dataplane.readinessReporter.port": "9902",
         "dataplane.dns.port": "15054",
     }));
-    let (settings, secrets) = (
-        Settings {
-            zone: ZONE.into(),
-            ..Default::default()
-        },
-        ProxySecrets::dummy(),
-    );
+    let settings = Settings {
+        zone: ZONE.into(),
+        ..Default::default()
+    };
+    let secrets = ProxySecrets::dummy();
     let context = ProxyContext {
         world,
         dataplane: dp,
@@ -446,7 +444,8 @@ impl Normalizer {
 #[test]
 #[ignore = "needs shared"]
 fn envoyconfig_sidecars() {
-    let (mut answered, mut left_out) = (Vec::new(), Vec::new());
+    let mut answered = Vec::new();
+    let mut left_out = Vec::new();
     let mut wrong = Vec::new();
     let normalizer = Normalizer::new();
     for case in cases("envoyconfig-sidecars") {
@@ -471,7 +470,8 @@ fn envoyconfig_sidecars() {
         let world = world.world();
         for proxy in ["demo-client", "test-server"] {
             let dp = world.find(Kind::Dataplane, MESH, proxy).unwrap();
-            let (running, shadow) = (sidecar(&world, dp, false), sidecar(&world, dp, true));
+            let running = sidecar(&world, dp, false);
+            let shadow = sidecar(&world, dp, true);
             let diff = Value::Array(json_patch_diff(&running["xds"], &shadow["xds"]));
             let got = normalizer.config(&shadow["xds"], &diff);
             let mut want = recorded(&case.join(format!("expected.{proxy}.json")));

@@ -19,7 +19,9 @@ fn generated(w: &Filler, memo: &Memo, features: &[&str]) -> (Vec<Generated>, Opt
     let metadata = ProxyMetadata::from_json(
         &json!({"features": features, "dataplane.dns.port": "15054", "workdir": "/tmp"}),
     );
-    let (world, settings, secrets) = (&w.world, Settings::default(), ProxySecrets::dummy());
+    let world = &w.world;
+    let settings = Settings::default();
+    let secrets = ProxySecrets::dummy();
     let dataplane = world.find(Kind::Dataplane, "default", "web").unwrap();
     let context = ProxyContext {
         world,
@@ -54,8 +56,8 @@ struct Marks {
 /// Also checks that Envoy would get the bytes that it gets without the feature, and that no
 /// resource lacks a cluster that its JSON names.
 fn marks(w: &Filler, memo: &Memo) -> Marks {
-    let ((all, none), (resources, summary)) =
-        (generated(w, memo, &[]), generated(w, memo, &[FEATURE]));
+    let (all, none) = generated(w, memo, &[]);
+    let (resources, summary) = generated(w, memo, &[FEATURE]);
     assert!(none.is_none() && all.iter().all(|r| unmark(&r.bytes).is_none()));
     assert_eq!(resources, generated(w, &Memo::default(), &[FEATURE]).0);
     assert_eq!(all.len(), resources.len());
@@ -158,7 +160,8 @@ fn clusters<const N: usize>(services: [&str; N]) -> Vec<String> {
 
 #[test]
 fn each_cluster_ip_is_held_by_a_chain_of_its_own_and_the_address_of_a_pod_is_not() {
-    let (mut w, memo) = (four_services(), Memo::default());
+    let mut w = four_services();
+    let memo = Memo::default();
     let mut derived = |name: &str, ip: &str, selector: Value| {
         let labels =
             json!({"kuma.io/managed-by": "k8s-controller", "ikada.io/kubernetes-uid": "1"});
@@ -209,7 +212,8 @@ fn each_cluster_ip_is_held_by_a_chain_of_its_own_and_the_address_of_a_pod_is_not
 
 #[test]
 fn a_listener_needs_the_clusters_of_its_splits_and_mirrors() {
-    let (mut w, memo) = (four_services(), Memo::default());
+    let mut w = four_services();
+    let memo = Memo::default();
     let to = |name: &str| json!({"kind": "MeshService", "name": name, "port": 80});
     let default = json!({
         "backendRefs": [to("a"), to("b")],
@@ -278,7 +282,8 @@ fn a_listener_needs_the_clusters_of_its_splits_and_mirrors() {
 
 #[test]
 fn a_listener_whose_connections_may_go_elsewhere_is_loaded_at_once() {
-    let (mut w, memo) = (four_services(), Memo::default());
+    let mut w = four_services();
+    let memo = Memo::default();
     service(&mut w, "outside-the-pools", "10.96.0.1", 80);
     service(&mut w, "like-the-metrics", "241.0.0.9", 5670);
     policy(
@@ -327,7 +332,8 @@ fn a_listener_whose_connections_may_go_elsewhere_is_loaded_at_once() {
 
 #[test]
 fn a_patch_adds_the_clusters_that_it_names_or_prevents_all_marks() {
-    let (mut w, memo) = (four_services(), Memo::default());
+    let mut w = four_services();
+    let memo = Memo::default();
     let mut patched = |modification: Value| {
         policy(
             &mut w,
@@ -413,7 +419,8 @@ fn a_patch_adds_the_clusters_that_it_names_or_prevents_all_marks() {
 
 #[test]
 fn envoy_accepts_the_detour_beside_every_policy() {
-    let (mut w, memo) = (real_envoy::world("STRICT"), Memo::default());
+    let mut w = real_envoy::world("STRICT");
+    let memo = Memo::default();
     let file = json!({"backends": [{"type": "File", "file": {"path": "/dev/null"}}]});
     policy(
         &mut w,

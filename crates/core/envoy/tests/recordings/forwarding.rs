@@ -25,7 +25,8 @@ fn a_tcp_inbound_reaches_the_api_from_the_forwarding_address() {
         &json!({"address": "10.0.0.1", "inbound": [inbound(80, 5681), inbound(81, 8080)]}),
     ));
     let world = w.world();
-    let (metadata, secrets) = (ProxyMetadata::default(), ProxySecrets::default());
+    let metadata = ProxyMetadata::default();
+    let secrets = ProxySecrets::default();
     let settings = Settings {
         control_plane_ports: vec![5681],
         ..Settings::default()

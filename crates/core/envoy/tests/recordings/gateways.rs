@@ -32,7 +32,8 @@ fn instance(n: usize) -> Value {
 
 /// A mesh with the HTTP service `web`, and the gateway `edge` with these listeners.
 fn mesh(listeners: Value) -> Filler {
-    let (mut w, tags) = (Filler::default(), json!({"kuma.io/service": "edge"}));
+    let mut w = Filler::default();
+    let tags = json!({"kuma.io/service": "edge"});
     w.put(&json!({"type": "Mesh", "name": "default"}));
     w.put(&instance(1));
     w.put(&json!({
@@ -72,14 +73,12 @@ fn rules(prefix: &str, service: &str) -> Value {
 }
 
 fn generation(w: &Filler, memo: &Memo, settings: &Settings, redacted: bool) -> Generation {
-    let (world, metadata, secrets) = (
-        &w.world,
-        &ProxyMetadata::default(),
-        &ProxySecrets {
-            redacted,
-            ..ProxySecrets::dummy()
-        },
-    );
+    let world = &w.world;
+    let metadata = &ProxyMetadata::default();
+    let secrets = &ProxySecrets {
+        redacted,
+        ..ProxySecrets::dummy()
+    };
     let dataplane = world.find(Kind::Dataplane, "default", "edge").unwrap();
     generate_traced(
         &ProxyContext {
@@ -281,7 +280,8 @@ fn a_certificate_is_checked_and_its_key_is_never_shown() {
             .to_string()
             .ends_with("tls.certificates[0]: there is no Secret \"tls\"")
     );
-    let (own, other) = (certificate(), certificate());
+    let own = certificate();
+    let other = certificate();
     for (pem, flaw) in [
         (own.key_pem.clone(), "no server certificate"),
         (own.cert_pem.clone(), "exactly one unencrypted private key"),
@@ -305,7 +305,8 @@ fn a_certificate_is_checked_and_its_key_is_never_shown() {
     }
     w.put(&secret("tls", &(own.key_pem.clone() + &own.cert_pem)));
     // What Envoy gets and what people see share one memo.
-    let (memo, key) = (Memo::default(), own.key_pem.lines().nth(1).unwrap());
+    let memo = Memo::default();
+    let key = own.key_pem.lines().nth(1).unwrap();
     for redacted in [false, true, false] {
         let shown = config_view(
             &generation(&w, &memo, &Settings::default(), redacted)
@@ -341,11 +342,9 @@ fn two_ports_keep_their_own_certificates_for_one_host() {
 
 #[test]
 fn a_changed_instance_regenerates_only_its_endpoints() {
-    let (mut w, memo, settings) = (
-        mesh(json!([{"port": 80, "protocol": "HTTP"}])),
-        Memo::default(),
-        Settings::default(),
-    );
+    let mut w = mesh(json!([{"port": 80, "protocol": "HTTP"}]));
+    let memo = Memo::default();
+    let settings = Settings::default();
     for n in 0..50 {
         w.put(&policy(
             "MeshHTTPRoute",
@@ -376,10 +375,8 @@ fn a_changed_instance_regenerates_only_its_endpoints() {
         [type_urls::ENDPOINT]
     );
     // A whole generation takes everything else from the memo, too.
-    let (before, after) = (
-        resources.unwrap(),
-        generation(&w, &memo, &settings, false).resources.unwrap(),
-    );
+    let before = resources.unwrap();
+    let after = generation(&w, &memo, &settings, false).resources.unwrap();
     assert!(after.len() > 100);
     assert_eq!(
         after

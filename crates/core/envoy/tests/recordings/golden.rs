@@ -146,10 +146,8 @@ fn a_proxy_without_an_evaluator_denies_requests_and_gets_no_modules() {
     yaml(&input("policies/MeshOPA.yaml"))
         .iter()
         .for_each(|policy| zone.put_in_zone(policy, ZONE));
-    let (own, stock) = (
-        generated(&zone, "shop").to_string(),
-        configuration(&zone.world, ZONE, "shop", &ProxyMetadata::default()).to_string(),
-    );
+    let own = generated(&zone, "shop").to_string();
+    let stock = configuration(&zone.world, ZONE, "shop", &ProxyMetadata::default()).to_string();
     assert!(own.contains("failureModeAllow") && own.contains("package reads"));
     assert!(
         stock.contains("ExtAuthz")
@@ -168,7 +166,8 @@ fn a_mesh_health_check_replaces_a_health_check() {
             .for_each(|policy| zone.put_in_zone(&policy, ZONE));
         generated(&zone, "shop")[ikada_envoy::type_urls::CLUSTER]["stock"]["healthChecks"].clone()
     };
-    let (old, new) = ("legacy/HealthCheck.yaml", "policies/MeshHealthCheck.yaml");
+    let old = "legacy/HealthCheck.yaml";
+    let new = "policies/MeshHealthCheck.yaml";
     assert!(with(&[old]).is_array() && with(&[old]) != with(&[new]));
     assert_eq!(with(&[old, new]), with(&[new]));
 }
@@ -308,7 +307,8 @@ fn a_gateway_and_its_policies() {
             "(new for each run)".into();
         xds
     };
-    let (plain, edited) = (with("gateway.yaml"), with("gateway-policies.yaml"));
+    let plain = with("gateway.yaml");
+    let edited = with("gateway-policies.yaml");
     assert_golden("proxy-gateway", &plain);
     assert_golden("gateway-policies", &changes(&plain, &edited).unwrap());
 }

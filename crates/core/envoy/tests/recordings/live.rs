@@ -75,13 +75,11 @@ fn dataplane(world: &World, name: &str) -> Arc<Resource> {
 /// `redacted`: as `_config` shows it, from which the recordings are.
 fn view(world: &World, name: &str, metadata: &ProxyMetadata, redacted: bool) -> Value {
     let dp = dataplane(world, name);
-    let (settings, secrets) = (
-        Settings::default(),
-        ProxySecrets {
-            redacted,
-            ..ProxySecrets::dummy()
-        },
-    );
+    let settings = Settings::default();
+    let secrets = ProxySecrets {
+        redacted,
+        ..ProxySecrets::dummy()
+    };
     let context = ProxyContext {
         world,
         dataplane: &dp,

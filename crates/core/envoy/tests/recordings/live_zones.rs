@@ -35,13 +35,15 @@ fn stored(kind: &str, sent: &Value, is_own: bool) -> Value {
 /// The world of a zone so many milliseconds into the recording, and what its proxies said of
 /// themselves.
 fn zone_at(talk: &Path, until: u64) -> (World, BTreeMap<String, ProxyMetadata>) {
-    let (mut resources, mut said) = (BTreeMap::new(), BTreeMap::new());
+    let mut resources = BTreeMap::new();
+    let mut said = BTreeMap::new();
     for line in fs::read_to_string(talk)
         .unwrap()
         .lines()
         .map(|line| serde_json::from_str::<Value>(line).unwrap())
     {
-        let (message, in_time) = (&line["message"], line["ms"].as_u64().unwrap() <= until);
+        let message = &line["message"];
+        let in_time = line["ms"].as_u64().unwrap() <= until;
         let Some(kind) = message["typeUrl"]
             .as_str()
             .or(message["type_url"].as_str())
@@ -85,16 +87,14 @@ pub fn configuration(world: &World, zone: &str, name: &str, metadata: &ProxyMeta
         .list(Kind::Mesh)
         .map(|mesh| (mesh.name().to_owned(), ProxySecrets::dummy()))
         .collect();
-    let (settings, secrets) = (
-        Settings {
-            zone: zone.to_owned(),
-            ..Settings::default()
-        },
-        ProxySecrets {
-            meshes,
-            ..ProxySecrets::dummy()
-        },
-    );
+    let settings = Settings {
+        zone: zone.to_owned(),
+        ..Settings::default()
+    };
+    let secrets = ProxySecrets {
+        meshes,
+        ..ProxySecrets::dummy()
+    };
     let context = ProxyContext {
         world,
         dataplane,
@@ -154,13 +154,12 @@ fn of_dump(dump: &Value) -> Value {
 /// Each case: zone, proxy, time and file.
 fn compare(recording: &str, cases: &[(&str, &str, u64, &str)]) {
     let live = ikada_testkit::shared("live");
-    let (dir, mut wrong) = (live.join(recording), Vec::new());
+    let dir = live.join(recording);
+    let mut wrong = Vec::new();
     for (zone, proxy, until, file) in cases {
         let (world, said) = zone_at(&dir.join(format!("{zone}.jsonl")), *until);
-        let (mut got, mut want) = (
-            configuration(&world, zone, proxy, &said[*proxy]),
-            recorded(&dir.join(file)),
-        );
+        let mut got = configuration(&world, zone, proxy, &said[*proxy]);
+        let mut want = recorded(&dir.join(file));
         strip(&mut got);
         strip(&mut want);
         let want = want.get("xds").cloned().unwrap_or_else(|| {

@@ -242,15 +242,12 @@ fn direct_access_leaves_out_the_address_of_a_listed_outbound() {
 #[test]
 fn an_old_envoy_gets_a_warning_for_each_policy_that_needs_a_newer_one() {
     let warnings = |version: &str, resources: &[Value]| {
-        let (world, metadata) = (
-            mesh(resources).world(),
-            ProxyMetadata::from_json(&json!({"version": {"envoy": {"version": version}}})),
-        );
-        let (dataplane, settings, secrets) = (
-            world.find(Kind::Dataplane, "default", "web").unwrap(),
-            Settings::default(),
-            ProxySecrets::dummy(),
-        );
+        let world = mesh(resources).world();
+        let metadata =
+            ProxyMetadata::from_json(&json!({"version": {"envoy": {"version": version}}}));
+        let dataplane = world.find(Kind::Dataplane, "default", "web").unwrap();
+        let settings = Settings::default();
+        let secrets = ProxySecrets::dummy();
         let context = ProxyContext {
             world: &world,
             dataplane,

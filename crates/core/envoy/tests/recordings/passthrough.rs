@@ -139,9 +139,8 @@ fn chains_come_in_the_order_of_a_stock_control_plane() {
         all.iter().map(name).collect::<Vec<_>>()
     };
     let any = ["8443", "3306", "443", "81", "80", "*"];
-    let (without_443, names) = (["8443", "3306", "81", "80", "*"], |port: &str| {
-        format!("tls_any.example.com_{port}")
-    });
+    let without_443 = ["8443", "3306", "81", "80", "*"];
+    let names = |port: &str| format!("tls_any.example.com_{port}");
     let tls: Vec<String> = ["8443", "3306"]
         .map(names)
         .into_iter()
@@ -327,10 +326,8 @@ fn inspectors_run_only_where_a_match_needs_them_and_do_not_block_silent_clients(
         port.into_iter().for_each(|port| to["port"] = port.into());
         to
     };
-    let (smtp, https) = (
-        to("192.0.2.1", "tcp", Some(25)),
-        to("a.example", "tls", Some(443)),
-    );
+    let smtp = to("192.0.2.1", "tcp", Some(25));
+    let https = to("a.example", "tls", Some(443));
     for (matches, inspectors, gives_up) in [
         (json!([smtp, to("a.example", "http", Some(80))]), 0, false),
         (json!([smtp, https]), 1, false),

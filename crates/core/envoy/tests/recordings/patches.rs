@@ -15,7 +15,8 @@ fn resources() -> Vec<Generated> {
         "features": ["feature-transparent-proxy-in-dataplane-metadata"],
         "dataplane.dns.port": "15054",
     }));
-    let (settings, secrets) = (Settings::default(), ProxySecrets::dummy());
+    let settings = Settings::default();
+    let secrets = ProxySecrets::dummy();
     let context = ProxyContext {
         world: &world,
         dataplane,

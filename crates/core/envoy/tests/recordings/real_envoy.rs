@@ -267,10 +267,8 @@ pub fn world(mode: &str) -> Filler {
             {"responseBandwidth": {"limit": "5 Mbps", "percentage": "0.001"}},
         ],
     });
-    let (id, sni) = (
-        json!({"type": "Exact", "value": "spiffe://default/web"}),
-        json!({"type": "Exact", "value": "s"}),
-    );
+    let id = json!({"type": "Exact", "value": "spiffe://default/web"});
+    let sni = json!({"type": "Exact", "value": "s"});
     let rules = json!([
         {"default": faults},
         {"matches": [{"spiffeID": id}, {"spiffeID": id, "sni": sni}], "default": faults},
@@ -495,7 +493,8 @@ fn bootstrap(xds: &Value) -> Value {
 fn accepts(envoy: &Path, file: &Path, world: &World, metadata: &Value) {
     let dp = world.find(Kind::Dataplane, "default", "web").unwrap();
     let metadata = ProxyMetadata::from_json(metadata);
-    let (settings, secrets) = (Settings::default(), ProxySecrets::dummy());
+    let settings = Settings::default();
+    let secrets = ProxySecrets::dummy();
     let context = ProxyContext {
         world,
         dataplane: dp,
@@ -603,10 +602,8 @@ fn envoy_accepts_logs_traces_metrics_and_identities() {
                 "endpoint": {"address": "otel.example", "port": 443, "path": "/in"},
             },
         }));
-        let (file, tcp) = (
-            json!({"type": "File", "file": {"path": "/dev/null"}}),
-            json!({"type": "Tcp", "tcp": {"address": "127.0.0.1:1"}}),
-        );
+        let file = json!({"type": "File", "file": {"path": "/dev/null"}});
+        let tcp = json!({"type": "Tcp", "tcp": {"address": "127.0.0.1:1"}});
         let fields = json!({
             "type": "Json",
             "json": [{"key": "zone", "value": "%KUMA_ZONE% %START_TIME%"}],

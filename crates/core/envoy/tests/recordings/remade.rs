@@ -38,15 +38,11 @@ fn generate(w: &Filler, memo: &Memo, features: &[&str]) -> Vec<Generated> {
 }
 
 fn generate_for(name: &str, w: &Filler, memo: &Memo, features: &[&str]) -> Vec<Generated> {
-    let (world, metadata) = (
-        &w.world,
-        &ProxyMetadata::from_json(&json!({"features": features})),
-    );
-    let (dataplane, settings, secrets) = (
-        world.find(Kind::Dataplane, "default", name).unwrap(),
-        &Settings::default(),
-        &ProxySecrets::dummy(),
-    );
+    let world = &w.world;
+    let metadata = &ProxyMetadata::from_json(&json!({"features": features}));
+    let dataplane = world.find(Kind::Dataplane, "default", name).unwrap();
+    let settings = &Settings::default();
+    let secrets = &ProxySecrets::dummy();
     generate_shared(
         &ProxyContext {
             world,
@@ -63,7 +59,8 @@ fn generate_for(name: &str, w: &Filler, memo: &Memo, features: &[&str]) -> Vec<G
 
 #[test]
 fn a_policy_makes_anew_only_what_it_speaks_about() {
-    let (mut w, memo) = (mesh(), Memo::default());
+    let mut w = mesh();
+    let memo = Memo::default();
     let mut remade = |kind: &str, service: &str, mut item: Value| {
         let before = generate(&w, &memo, &[]);
         item["targetRef"] = json!({"kind": "MeshService", "name": service});
@@ -75,7 +72,8 @@ fn a_policy_makes_anew_only_what_it_speaks_about() {
         });
         new.map(|r| r.name.to_string()).collect::<Vec<_>>()
     };
-    let (cluster, listener) = ("default_a___msvc_80", "outbound:127.0.0.1:1");
+    let cluster = "default_a___msvc_80";
+    let listener = "outbound:127.0.0.1:1";
     let backend = json!({"backendRefs": [{"kind": "MeshService", "name": "a", "port": 80}]});
     let rules = json!({"rules": [{"matches": [{"method": "PUT"}], "default": backend}]});
     assert_eq!(
@@ -160,10 +158,8 @@ fn twins(service: &str, inbounds: [Value; 2]) -> Filler {
 
 #[test]
 fn a_service_that_is_called_like_a_cluster_of_one_proxy_stays_a_service_for_the_other() {
-    let (w, memo) = (
-        twins("localhost:80", [json!({"port": 80}), json!({"port": 81})]),
-        Memo::default(),
-    );
+    let w = twins("localhost:80", [json!({"port": 80}), json!({"port": 81})]);
+    let memo = Memo::default();
     for (name, discovery) in [("one", "STATIC"), ("two", "EDS"), ("one", "STATIC")] {
         let all = generate_for(name, &w, &memo, &[]);
         let xds = &config_view(&all).unwrap()["xds"];
@@ -189,10 +185,8 @@ fn proxies_with_the_same_outbounds_prefer_each_its_own_rack() {
             "tags": {"kuma.io/service": "web", "rack": rack},
         })
     };
-    let (mut w, memo) = (
-        twins("web", [inbound(80, "left"), inbound(81, "right")]),
-        Memo::default(),
-    );
+    let mut w = twins("web", [inbound(80, "left"), inbound(81, "right")]);
+    let memo = Memo::default();
     let near = json!({"localityAwareness": {"localZone": {"affinityTags": [{"key": "rack"}]}}});
     w.put(&json!({
         "type": "MeshLoadBalancingStrategy",

@@ -18,7 +18,8 @@ fn run(
     shared: &Memo,
 ) -> Result<Vec<Generated>, ikada_envoy::GenerateError> {
     let dp = world.find(Kind::Dataplane, "default", name).unwrap();
-    let (settings, secrets) = (Settings::default(), ProxySecrets::dummy());
+    let settings = Settings::default();
+    let secrets = ProxySecrets::dummy();
     let context = ProxyContext {
         world,
         dataplane: dp,
@@ -374,7 +375,8 @@ fn the_same_in_another_process() {
     let metadata = ProxyMetadata::from_json(
         &json!({"dataplane.admin.port": "9901", "dataplane.readinessReporter.port": "9902"}),
     );
-    let (settings, secrets) = (Settings::default(), ProxySecrets::dummy());
+    let settings = Settings::default();
+    let secrets = ProxySecrets::dummy();
     let context = ProxyContext {
         world: &world,
         dataplane: dp,

@@ -43,11 +43,9 @@ fn listeners(policies: &[Value]) -> Value {
     policies.iter().for_each(|p| w.put(p));
     let world = w.world();
     let dp = world.find(Kind::Dataplane, "default", "cli").unwrap();
-    let (metadata, settings, secrets) = (
-        ProxyMetadata::default(),
-        Settings::default(),
-        ProxySecrets::default(),
-    );
+    let metadata = ProxyMetadata::default();
+    let settings = Settings::default();
+    let secrets = ProxySecrets::default();
     let context = ProxyContext {
         world: &world,
         dataplane: dp,
@@ -70,11 +68,9 @@ pub fn configured(mesh: &Value, resources: &[Value], metadata: &Value) -> Value 
     resources.iter().for_each(|r| w.put(r));
     let world = w.world();
     let dp = world.find(Kind::Dataplane, "default", "cli").unwrap();
-    let (metadata, settings, secrets) = (
-        ProxyMetadata::from_json(metadata),
-        Settings::default(),
-        ProxySecrets::dummy(),
-    );
+    let metadata = ProxyMetadata::from_json(metadata);
+    let settings = Settings::default();
+    let secrets = ProxySecrets::dummy();
     let context = ProxyContext {
         world: &world,
         dataplane: dp,
@@ -196,11 +192,9 @@ fn what_is_not_built_is_refused_and_named() {
         extra.iter().for_each(|e| w.put(e));
         let world = w.world();
         let dp = world.find(Kind::Dataplane, "default", "x").unwrap();
-        let (metadata, settings, secrets) = (
-            ProxyMetadata::default(),
-            Settings::default(),
-            ProxySecrets::default(),
-        );
+        let metadata = ProxyMetadata::default();
+        let settings = Settings::default();
+        let secrets = ProxySecrets::default();
         let context = ProxyContext {
             world: &world,
             dataplane: dp,
@@ -522,10 +516,8 @@ fn policies_on_a_route_hold_for_outbounds_by_tags() {
             "spec": {"targetRef": target, "to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]},
         })
     };
-    let (on_route, on_mesh) = (
-        json!({"kind": "MeshHTTPRoute", "name": "h"}),
-        json!({"kind": "Mesh"}),
-    );
+    let on_route = json!({"kind": "MeshHTTPRoute", "name": "h"});
+    let on_mesh = json!({"kind": "Mesh"});
     let times = |route: &Value| {
         let action = &route["route"];
         (

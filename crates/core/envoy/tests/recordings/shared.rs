@@ -298,8 +298,11 @@ fn a_shared_outbound_never_takes_the_address_of_an_inbound() {
     ]
     .iter()
     .for_each(|body| filler.put(body));
-    let (world, memo, metadata) = (filler.world(), Memo::default(), ProxyMetadata::default());
-    let (settings, secrets) = (Settings::default(), ProxySecrets::dummy());
+    let world = filler.world();
+    let memo = Memo::default();
+    let metadata = ProxyMetadata::default();
+    let settings = Settings::default();
+    let secrets = ProxySecrets::dummy();
     let has_outbound = |name: &str| {
         let dataplane = world.find(Kind::Dataplane, "default", name).unwrap();
         let context = ProxyContext {
@@ -342,17 +345,20 @@ proptest! {
             "ipv6Enabled": false,
         }), dns("/a"), dns("/b"),
             json!({"features": ["feature-bind-outbounds"]})].map(|m| ProxyMetadata::from_json(&m));
-        let (secrets, shared) = (ProxySecrets::dummy(), Memo::default());
+        let secrets = ProxySecrets::dummy();
+        let shared = Memo::default();
         let mut filler = Filler::default();
         filler.put(&start);
-        let (mut settings, mut history) = (Settings::default(), Vec::<World>::new());
+        let mut settings = Settings::default();
+        let mut history = Vec::<World>::new();
         for step in steps {
             let mut world = None;
             match step {
                 Step::Put(body) => filler.put(&body),
                 Step::Twins(mut body, version, app) => {
                     filler.put(&body);
-                    (body["name"], body["labels"]) = (json!("twin"), json!({ "app": app }));
+                    body["name"] = json!("twin");
+                    body["labels"] = json!({ "app": app });
                     body["networking"]["inbound"] = json!([{
                         "port": 80,
                         "tags": {"kuma.io/service": "web", "version": version},
@@ -371,7 +377,8 @@ proptest! {
                 let variants = if dataplane.label("kuma.io/workload").is_some() { &metadata[1..] } else { &metadata[..2] };
                 for (metadata, include_shadow) in variants.iter().zip([true, false, false, false]) {
                     let context = ProxyContext { world: &world, dataplane, metadata, settings: &settings, secrets: &secrets, include_shadow };
-                    let (fresh, traced) = (generate_traced(&context, &Memo::default()), generate_traced(&context, &shared));
+                    let fresh = generate_traced(&context, &Memo::default());
+                    let traced = generate_traced(&context, &shared);
                     prop_assert_eq!(&fresh.resources, &traced.resources);
                     prop_assert_eq!(fresh.reach.unknown, traced.reach.unknown);
                     if !fresh.reach.unknown {

@@ -69,7 +69,9 @@ fn configuration(policies: &[Value]) -> Value {
         },
     }));
     policies.iter().for_each(|policy| w.put(policy));
-    let (world, settings, secrets) = (&w.world(), &Settings::default(), &ProxySecrets::dummy());
+    let world = &w.world();
+    let settings = &Settings::default();
+    let secrets = &ProxySecrets::dummy();
     let metadata =
         &ProxyMetadata::from_json(&json!({"features": ["feature-unified-resource-naming"]}));
     let dataplane = world.find(Kind::Dataplane, "default", "gate").unwrap();
@@ -146,10 +148,8 @@ fn a_rule_with_an_sni_is_for_that_chain_alone() {
         .unwrap();
     assert_eq!(chains.len(), 2);
     for chain in chains {
-        let (proxy, is_api) = (
-            &chain["filters"][0]["typedConfig"],
-            chain["filterChainMatch"]["serverNames"][0] == api[0]["sni"]["value"],
-        );
+        let proxy = &chain["filters"][0]["typedConfig"];
+        let is_api = chain["filterChainMatch"]["serverNames"][0] == api[0]["sni"]["value"];
         assert_eq!(proxy["idleTimeout"], if is_api { "7s" } else { "9s" });
         assert!(
             proxy["accessLog"].is_array()

@@ -119,7 +119,8 @@ pub fn of(w: &Filler, proxy: &str) -> Value {
 
 /// Port, priority and weight, in the order of ports.
 fn endpoints(w: &Filler, proxy: &str, cluster: &str) -> Vec<[u64; 3]> {
-    let (all, mut found) = (of(w, proxy), Vec::new());
+    let all = of(w, proxy);
+    let mut found = Vec::new();
     assert!(all[CLUSTER][cluster].is_object(), "{cluster}");
     for locality in all[ENDPOINT][cluster]["endpoints"]
         .as_array()
@@ -466,10 +467,8 @@ fn with_service_of_global(zone: &str) -> Filler {
 
 #[test]
 fn only_the_egress_of_its_own_zone_calls_a_bound_external_service() {
-    let (w, cluster) = (
-        with_service_of_global("west"),
-        "default_pay__west_extsvc_80",
-    );
+    let w = with_service_of_global("west");
+    let cluster = "default_pay__west_extsvc_80";
     assert_eq!(
         endpoints(&w, "cli", cluster),
         [[1, 0, 1], [2, 0, 1]],
@@ -480,10 +479,8 @@ fn only_the_egress_of_its_own_zone_calls_a_bound_external_service() {
             .iter()
             .all(|proxy| of(&w, proxy)[CLUSTER][cluster].is_null())
     );
-    let (w, cluster) = (
-        with_service_of_global("east"),
-        "default_pay__east_extsvc_80",
-    );
+    let w = with_service_of_global("east");
+    let cluster = "default_pay__east_extsvc_80";
     assert_eq!(
         [endpoints(&w, "cli", cluster), endpoints(&w, "own", cluster)],
         [[[9, 0, 1]]; 2],

@@ -56,7 +56,8 @@ fn may_share_paths(a: &Value, b: &Value) -> bool {
         }
         (_, text) => text.to_owned(),
     };
-    let (a, b) = (start(a), start(b));
+    let a = start(a);
+    let b = start(b);
     a.starts_with(&b) || b.starts_with(&a)
 }
 
@@ -103,7 +104,8 @@ pub(super) fn keep(drafts: &mut [&mut Draft]) {
             })
             .collect();
         let precedes = |a: Place, b: Place| {
-            let (first, second) = (matcher(drafts, a), matcher(drafts, b));
+            let first = matcher(drafts, a);
+            let second = matcher(drafts, b);
             // Rules with equal matches are merged. That is harmless only for the last ones, which
             // have nothing but backends.
             if first == second {

@@ -112,7 +112,8 @@ impl Plan {
 
     /// The same, but the kinds in `held` stay for the reasons given there.
     pub(super) fn without(mesh: &Mesh, all: &[Resource], held: &BTreeMap<Kind, String>) -> Plan {
-        let (input, mut plan) = (Input { mesh, all }, Plan::default());
+        let input = Input { mesh, all };
+        let mut plan = Plan::default();
         for (kind, successor) in SUCCESSORS.into_iter().filter(|(kind, _)| input.has(*kind)) {
             let obstacle = plan
                 .obstacle(&input, kind)
@@ -241,8 +242,8 @@ impl Plan {
         kind: Kind,
         successor: Kind,
     ) -> Result<(), (&'a Resource, Unconvertible)> {
-        let (mut drafts, mut notes): (Vec<(&'a Resource, Draft)>, _) =
-            (Vec::new(), BTreeSet::new());
+        let mut drafts: Vec<(&'a Resource, Draft)> = Vec::new();
+        let mut notes = BTreeSet::new();
         for policy in input.of_kind(kind) {
             drafts.extend(
                 drafts_of(input, policy, successor, &mut notes)
@@ -274,7 +275,8 @@ impl Plan {
         let mut all: Vec<&mut Draft> = drafts.iter_mut().map(|(_, draft)| draft).collect();
         order::keep(&mut all);
         merging::separate(&mut all).map_err(|(at, why)| (drafts[at].0, why))?;
-        let (width, mut created) = (drafts.len().to_string().len(), Vec::new());
+        let width = drafts.len().to_string().len();
+        let mut created = Vec::new();
         for (place, (policy, draft)) in drafts.iter().enumerate() {
             let name = format!(
                 "legacy-{:0width$}-{}",

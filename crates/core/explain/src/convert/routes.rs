@@ -125,10 +125,8 @@ fn http_rules(conf: &Conf, outbound: &Tags) -> Result<Vec<Value>, Unconvertible>
         .iter()
         .filter(|http| http.is_usable() && http.shares().next().is_some())
     {
-        let (mut default, filters) = (
-            json!({"backendRefs": backends(http.shares(), outbound)}),
-            filters(http)?,
-        );
+        let mut default = json!({"backendRefs": backends(http.shares(), outbound)});
+        let filters = filters(http)?;
         if !filters.is_empty() {
             default["filters"] = filters.into();
         }
@@ -229,7 +227,8 @@ fn header_changes(headers: &Headers) -> Option<Value> {
 }
 
 fn filters(http: &Http) -> Result<Vec<Value>, Unconvertible> {
-    let (path, host) = (http.modify.path.as_ref(), http.modify.host.as_ref());
+    let path = http.modify.path.as_ref();
+    let host = http.modify.host.as_ref();
     if path.is_some_and(|path| path.regex.is_some())
         || host.is_some_and(|host| host.from_path.is_some())
     {

@@ -116,7 +116,8 @@ fn split<'a, K: Hash + Eq>(
     proxies: Group<'a>,
     key: impl Fn(&'a Arc<Resource>) -> K,
 ) -> Vec<Group<'a>> {
-    let (mut places, mut groups) = (HashMap::new(), Vec::<Group<'a>>::new());
+    let mut places = HashMap::new();
+    let mut groups = Vec::<Group<'a>>::new();
     for proxy in proxies {
         let at = *places.entry(key(proxy)).or_insert(groups.len());
         match groups.get_mut(at) {
@@ -150,8 +151,8 @@ pub(super) fn affected<'a>(
         [&before.world, &after.world],
         &after.world.changes_since(&before.world).policy,
     );
-    let (mut planner, mut unaffected) =
-        (Planner::new(Arc::new(before.world.clone())), HashSet::new());
+    let mut planner = Planner::new(Arc::new(before.world.clone()));
+    let mut unaffected = HashSet::new();
     for proxy in groups.iter().map(|group| group[0]) {
         if let Some((id, reads)) = ProxyId::of(&proxy.key).zip(routes.reads(
             &before.world,
@@ -232,7 +233,9 @@ impl<'w> Routes<'w> {
         let dataplane = proxy
             .view::<Dataplane>()
             .filter(|it| !it.is_builtin_gateway() && it.networking.listeners.is_empty())?;
-        let (mesh, networking, no_labels) = (proxy.mesh(), &dataplane.networking, Tags::new());
+        let mesh = proxy.mesh();
+        let networking = &dataplane.networking;
+        let no_labels = Tags::new();
         let mut called: Vec<(&str, &str, &Tags)> = Vec::new();
         for outbound in networking.outbound.iter() {
             called.extend(

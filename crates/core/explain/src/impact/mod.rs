@@ -90,10 +90,8 @@ fn is_patch(kind: Kind) -> bool {
 impl Explainer {
     /// Compares the proxies of two worlds.
     pub fn impact(&self, before: &World, after: &World, scope: &Scope<'_>) -> Impact {
-        let (changes, deadline) = (
-            after.changes_since(before).policy,
-            Instant::now() + self.time_limit,
-        );
+        let changes = after.changes_since(before).policy;
+        let deadline = Instant::now() + self.time_limit;
         let keys: Vec<&Key> = changes.iter().filter_map(Change::key).collect();
         if keys.is_empty() {
             return Impact::default().concluded();
@@ -135,7 +133,8 @@ impl Explainer {
             field_bytes: 0,
             permissions: Permissions::new(&zones, &changes, meshes.is_some(), deadline),
         };
-        let (patched, mut skipped) = (with_patches_only(before, after, &changes), 0);
+        let patched = with_patches_only(before, after, &changes);
+        let mut skipped = 0;
         for pair in &zones {
             let proxies: Group<'_> = pair[1]
                 .proxies(&wanted)
@@ -241,12 +240,11 @@ impl Comparison<'_> {
     /// Compares the first proxy of a group, and reports the result for all of them.
     fn compare(&mut self, zones: &[Zone; 2], patched: Option<&Zone>, group: &Group<'_>) {
         self.impact.evaluated += 1;
-        let ([before, after], proxy) = (zones, &**group[0]);
+        let [before, after] = zones;
+        let proxy = &**group[0];
         let stored = before.world.get(&proxy.key);
-        let (old, new) = (
-            stored.map_or(Ok(Vec::new()), |stored| before.generate(stored)),
-            after.generate(proxy),
-        );
+        let old = stored.map_or(Ok(Vec::new()), |stored| before.generate(stored));
+        let new = after.generate(proxy);
         if let Some(error) = new.as_ref().err().or(old.as_ref().err()) {
             // The proxy runs a configuration that was generated from some earlier state.
             self.permissions.unknown.insert(format!(
@@ -371,14 +369,17 @@ impl Comparison<'_> {
                 [_, None] => EnvoyOutcome::Removed,
                 _ => EnvoyOutcome::Changed,
             };
-            let (kind, name) = (short_type(pair.type_url).to_owned(), pair.name.to_owned());
+            let kind = short_type(pair.type_url).to_owned();
+            let name = pair.name.to_owned();
             let mut traffic = self
                 .compares_traffic
                 .then(|| traffic::differences(pair, self.deadline))
                 .flatten();
             if !shows_content || self.field_bytes >= MAX_FIELD_BYTES {
                 let bare = |change: &mut TrafficChange| {
-                    (change.request, change.before, change.after) = (String::new(), None, None)
+                    change.request = String::new();
+                    change.before = None;
+                    change.after = None;
                 };
                 traffic.iter_mut().flatten().for_each(bare);
             }
@@ -417,10 +418,8 @@ fn changed_fields(old: &Value, new: &Value) -> Vec<FieldChange> {
         .into_iter()
         .filter(|step| step["op"] != "test")
     {
-        let (path, value) = (
-            step["path"].as_str().unwrap_or_default().to_owned(),
-            Some(step["value"].take()),
-        );
+        let path = step["path"].as_str().unwrap_or_default().to_owned();
+        let value = Some(step["value"].take());
         match fields.last_mut() {
             _ if step["op"] == "remove" => fields.push(FieldChange {
                 path,

@@ -419,7 +419,8 @@ impl<'a> Permissions<'a> {
         {
             return;
         }
-        let (clients, mut is_changed) = (self.clients(server.mesh), false);
+        let clients = self.clients(server.mesh);
+        let mut is_changed = false;
         for (client, proxy) in clients
             .all
             .iter()
@@ -511,13 +512,15 @@ impl<'a> Permissions<'a> {
             );
             return false;
         }
-        let (old, new) = (guards[0].access(names[0]), guards[1].access(names[1]));
+        let old = guards[0].access(names[0]);
+        let new = guards[1].access(names[1]);
         if old == new {
             return false;
         }
         let formulas = [old.allows, new.allows];
         let verdicts = formulas.each_ref().map(verdict);
-        let (paths, deadline) = (&self.paths, self.deadline);
+        let paths = &self.paths;
+        let deadline = self.deadline;
         let example = verdicts.contains(&Verdict::Depends).then(|| {
             self.examples
                 .entry(formulas)
@@ -539,12 +542,11 @@ impl<'a> Permissions<'a> {
         [before, after]: [Verdict; 2],
         example: Option<ChangedRequest>,
     ) -> &mut PermissionChange {
-        let (mesh, client, service) = (
-            server.mesh.to_owned(),
-            client.to_owned(),
-            server.service.to_owned(),
-        );
-        let (client_proxy, inbound) = (proxy.to_owned(), server.inbound.clone());
+        let mesh = server.mesh.to_owned();
+        let client = client.to_owned();
+        let service = server.service.to_owned();
+        let client_proxy = proxy.to_owned();
+        let inbound = server.inbound.clone();
         let call = (mesh.clone(), client.clone(), service.clone(), before, after);
         self.found.entry(call).or_insert(PermissionChange {
             mesh,

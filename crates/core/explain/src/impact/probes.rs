@@ -241,10 +241,8 @@ pub(super) fn probes(lists: [&[&Value]; 2], deadline: Instant) -> Option<Vec<Pro
         };
         return Some(lists[0].iter().enumerate().map(probe).collect());
     }
-    let (mut all_paths, mut single) = (
-        BTreeSet::from(["/".to_owned()]),
-        BTreeSet::from([Conditions::new()]),
-    );
+    let mut all_paths = BTreeSet::from(["/".to_owned()]);
+    let mut single = BTreeSet::from([Conditions::new()]);
     for matcher in lists.into_iter().flatten() {
         all_paths.extend(paths(matcher)?);
         single.insert(conditions(matcher)?);
@@ -271,7 +269,9 @@ pub(super) fn probes(lists: [&[&Value]; 2], deadline: Instant) -> Option<Vec<Pro
     let [Some(old), Some(new)] = by_path else {
         return None;
     };
-    let (by_path, mut all, mut seen) = ([old, new], Vec::new(), BTreeSet::new());
+    let by_path = [old, new];
+    let mut all = Vec::new();
+    let mut seen = BTreeSet::new();
     for request in combined.iter().map(request) {
         let accepted = lists.map(|list| {
             list.iter()

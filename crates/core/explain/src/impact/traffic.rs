@@ -236,10 +236,8 @@ impl Differences {
                 } else {
                     format!(" for {name}")
                 };
-                let (request, answers) = (
-                    format!("{}{host}", probe.description),
-                    [&old, &new].map(answer),
-                );
+                let request = format!("{}{host}", probe.description);
+                let answers = [&old, &new].map(answer);
                 if answers[0] == answers[1] {
                     self.compare(&request, "", &old, &new);
                 } else {
@@ -336,10 +334,8 @@ fn take_http(chain: &mut Value) -> Option<Http> {
 /// Replaces the cluster or the weighted clusters of a route action or a TCP proxy with the
 /// percentage that each cluster gets.
 fn add_shares(action: &mut Map<String, Value>) {
-    let (one, weighted) = (
-        action.remove("cluster"),
-        action.remove("weightedClusters").unwrap_or_default(),
-    );
+    let one = action.remove("cluster");
+    let weighted = action.remove("weightedClusters").unwrap_or_default();
     let weights = items(&weighted["clusters"]).map(|cluster| {
         (
             &cluster["name"],

@@ -85,7 +85,8 @@ fn clients_named(directory: &Directory, name: &str) -> Vec<usize> {
     {
         return vec![proxy];
     }
-    let (nodes, mut seen) = (nodes_named(directory, name), BTreeSet::new());
+    let nodes = nodes_named(directory, name);
+    let mut seen = BTreeSet::new();
     let proxies = directory.proxies.iter().enumerate().filter(|(_, proxy)| {
         nodes.contains(&proxy.node) && seen.insert((proxy.node, proxy.variant))
     });
@@ -104,11 +105,10 @@ impl Explainer {
         client: &str,
         service: &str,
     ) -> Result<Edits, AllowError> {
-        let (directory, mut now) = (subject.directory, self.permissions(subject.world));
-        let (clients, nodes) = (
-            clients_named(directory, client),
-            nodes_named(directory, service),
-        );
+        let directory = subject.directory;
+        let mut now = self.permissions(subject.world);
+        let clients = clients_named(directory, client);
+        let nodes = nodes_named(directory, service);
         let client_name = clients
             .first()
             .map(|first| &directory.nodes[directory.proxies[*first].node].name);
@@ -117,10 +117,8 @@ impl Explainer {
             return Err(AllowError::NotFound(service.to_owned()));
         }
         let resource = |proxy: usize| &*directory.proxies[proxy].resource;
-        let (selectors, mut groups) = (
-            Selectors::new(directory),
-            BTreeMap::<String, (Selector, Vec<Server>)>::new(),
-        );
+        let selectors = Selectors::new(directory);
+        let mut groups = BTreeMap::<String, (Selector, Vec<Server>)>::new();
         // A selector also selects the service's instances in other zones, whose form matters too.
         for server in distinct(directory, all_inbounds(directory)) {
             let selector = selectors.of(server);
@@ -151,7 +149,8 @@ impl Explainer {
                 Form::Rules
             };
 
-        let (mut edits, mut denied) = (Edits::new(), Vec::new());
+        let mut edits = Edits::new();
+        let mut denied = Vec::new();
         for (selector, servers) in groups.values() {
             let mut ids = BTreeSet::new();
             for (client, server) in clients.iter().flat_map(|client| {

@@ -173,26 +173,23 @@ impl Calls {
         now: &mut Permissions<'_>,
         deadline: Instant,
     ) -> Calls {
-        let (directory, selectors, mut calls) = (
-            subject.directory,
-            Selectors::new(subject.directory),
-            Calls::default(),
-        );
+        let directory = subject.directory;
+        let selectors = Selectors::new(subject.directory);
+        let mut calls = Calls::default();
         let mut open = OpenInbounds {
             directory,
             replaced: replaced.keys().map(ResourceId::from).collect(),
             governing: HashMap::new(),
         };
-        let (mut called, mut covered) = (BTreeSet::<Server>::new(), BTreeSet::<Server>::new());
+        let mut called = BTreeSet::<Server>::new();
+        let mut covered = BTreeSet::<Server>::new();
         let selected = selected(subject, &selectors, replaced);
         for (destination, clients) in &observed.calls {
             let Some(target) = directory.target(destination) else {
                 continue;
             };
-            let (node, servers) = (
-                &directory.nodes[target.node],
-                distinct(directory, target.inbounds.iter().copied()),
-            );
+            let node = &directory.nodes[target.node];
+            let servers = distinct(directory, target.inbounds.iter().copied());
             if servers.is_empty() && node.kind == NodeKind::Service && !node.remote {
                 calls.without_proxies.insert(target.node);
             }
@@ -220,7 +217,8 @@ impl Calls {
                             .map(|decider| (decider.verdict(directory, client, now), decider))
                             .collect()
                     });
-                let (mut is_proposed, mut widens) = (false, BTreeMap::new());
+                let mut is_proposed = false;
+                let mut widens = BTreeMap::new();
                 for (verdict, decider) in verdicts.iter().flatten().filter(|_| !identity.is_empty())
                 {
                     if let (Decider::Inbound(server), Verdict::Allowed | Verdict::Depends) =
@@ -296,7 +294,8 @@ impl Calls {
                 .map(|server| node_of(&server))
                 .collect()
         };
-        (calls.without_known_client, calls.never_called) = (open_nodes(served), open_nodes(idle));
+        calls.without_known_client = open_nodes(served);
+        calls.never_called = open_nodes(idle);
         let active: BTreeSet<usize> = called.iter().chain(&observed.served).map(node_of).collect();
         calls.never_called.retain(|node| !active.contains(node));
         calls
@@ -332,14 +331,10 @@ impl Calls {
                 .as_ref()
                 .filter(|_| Instant::now() < deadline)
                 .and_then(|verdicts| verdicts.iter().map(status_of).min());
-            let (proxy, status) = (
-                &directory.proxies[call.client],
-                status.unwrap_or(CallStatus::Unknown),
-            );
-            let (client, service) = (
-                &directory.nodes[proxy.node].name,
-                &directory.nodes[call.service].name,
-            );
+            let proxy = &directory.proxies[call.client];
+            let status = status.unwrap_or(CallStatus::Unknown);
+            let client = &directory.nodes[proxy.node].name;
+            let service = &directory.nodes[call.service].name;
             self.widened
                 .extend(is_widened.then(|| format!("{client} to {service}")));
             let entry = merged

@@ -257,8 +257,8 @@ impl Subject<'_> {
             ) else {
                 continue;
             };
-            let (mut spec, mut labels) =
-                (permission.spec.parsed(), Labels::clone(&permission.labels));
+            let mut spec = permission.spec.parsed();
+            let mut labels = Labels::clone(&permission.labels);
             allow_by_rules(&mut spec, clients);
             if !is_proposed(&permission) {
                 labels.extend(
@@ -322,10 +322,8 @@ impl Explainer {
         }) {
             return Err(PlanError::UnknownPermission(name.clone()));
         }
-        let (mut now, deadline) = (
-            self.permissions(subject.world),
-            Instant::now() + self.time_limit,
-        );
+        let mut now = self.permissions(subject.world);
+        let deadline = Instant::now() + self.time_limit;
         let trust_domains = subject.trust_domains(&mut now);
         if trust_domains.is_empty() && !subject.directory.proxies.is_empty() {
             return Err(PlanError::NoMtls);

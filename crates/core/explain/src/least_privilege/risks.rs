@@ -34,11 +34,10 @@ fn proxies(directory: &Directory, observed: &Observed) -> Vec<ObservedProxy> {
             .get(&index)
             .cloned()
             .unwrap_or_else(|| Err("the time ran out before it was asked".to_owned()));
-        let (name, node) = (
-            proxy.resource.name().to_owned(),
-            &directory.nodes[proxy.node],
-        );
-        let (observed_seconds, error) = (reading.as_ref().ok().copied(), reading.err());
+        let name = proxy.resource.name().to_owned();
+        let node = &directory.nodes[proxy.node];
+        let observed_seconds = reading.as_ref().ok().copied();
+        let error = reading.err();
         all.push(ObservedProxy {
             name,
             service: node.name.clone(),

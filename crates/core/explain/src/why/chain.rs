@@ -544,7 +544,8 @@ impl<'c> Passage<'c> {
                     caller.identities.first(),
                     flight.is_http2,
                 )?;
-                (edits, self.remark) = (passed.decision, passed.remark);
+                edits = passed.decision;
+                self.remark = passed.remark;
             } else if is(&filter["typedConfig"], ".cors.v3.Cors") {
                 let has = |name: &str| request.header(name).is_some_and(|value| !value.is_empty());
                 let has_policy = chosen["typedPerFilterConfig"]

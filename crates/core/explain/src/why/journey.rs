@@ -86,10 +86,8 @@ fn endpoints(assignment: &Value) -> Vec<Endpoint<'_>> {
     let mut all = Vec::new();
     for locality in items(&assignment["endpoints"]) {
         for endpoint in items(&locality["lbEndpoints"]) {
-            let (zone, priority) = (
-                text(&locality["locality"]["zone"]).unwrap_or_default(),
-                locality["priority"].as_u64().unwrap_or_default(),
-            );
+            let zone = text(&locality["locality"]["zone"]).unwrap_or_default();
+            let priority = locality["priority"].as_u64().unwrap_or_default();
             let address = route::address(&endpoint["endpoint"]["address"]);
             all.push((
                 CallEndpoint {
@@ -191,7 +189,8 @@ impl Hop<'_> {
         mut passage: Passage<'_>,
         onward: Result<Vec<Onward>, Stop>,
     ) -> (Vec<CallBackend>, Vec<PermissionDecision>) {
-        let (mut backends, mut decisions) = (Vec::new(), Vec::new());
+        let mut backends = Vec::new();
+        let mut decisions = Vec::new();
         match onward {
             Err(stop) => decisions.push(self.stopped(stop, flight, &passage)),
             Ok(all) => {
@@ -231,7 +230,8 @@ impl Hop<'_> {
                     self.proxy.name(),
                     decision.reason
                 );
-                (decision.verdict, decision.reason) = (Verdict::Unknown, reason);
+                decision.verdict = Verdict::Unknown;
+                decision.reason = reason;
             }
         }
         (backends, decisions)
@@ -293,15 +293,9 @@ impl Hop<'_> {
                 ..endpoint.clone()
             }
         });
-        (
-            backend.connect_timeout,
-            backend.total_endpoints,
-            backend.endpoints,
-        ) = (
-            text(&cluster["connectTimeout"]),
-            all.len(),
-            listed.collect(),
-        );
+        backend.connect_timeout = text(&cluster["connectTimeout"]);
+        backend.total_endpoints = all.len();
+        backend.endpoints = listed.collect();
 
         let options = &cluster["typedExtensionProtocolOptions"]["envoy.extensions.upstreams.http.v3.HttpProtocolOptions"];
         let timeouts = passage
@@ -393,10 +387,8 @@ impl Hop<'_> {
             .as_ref()
             .and_then(|route| route.timeout.clone())
             .filter(|timeout| self.number > 0 && timeout != "0s");
-        let (path, host) = (
-            Some(sent.request.path.clone()),
-            sent.request.header("host").map(str::to_owned),
-        );
+        let path = Some(sent.request.path.clone());
+        let host = sent.request.header("host").map(str::to_owned);
         let end = if sent.is_http {
             CallEnd {
                 path,
@@ -433,10 +425,8 @@ impl Hop<'_> {
     /// Finds the proxy behind an endpoint. That of another zone is its ingress, which only a global
     /// knows.
     fn locate(&self, endpoint: &CallEndpoint) -> Result<(Rc<Site>, Port), String> {
-        let (here, found) = (
-            self.site.zone.name(),
-            self.site.ports().get(&endpoint.address),
-        );
+        let here = self.site.zone.name();
+        let found = self.site.ports().get(&endpoint.address);
         let zone = match found.map(|port| (port, port.other_zone(here))) {
             Some((port, None)) => return Ok((Rc::clone(self.site), port.clone())),
             Some((_, Some(zone))) => zone,

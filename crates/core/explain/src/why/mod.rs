@@ -196,10 +196,8 @@ impl Explainer {
         stored: &Resource,
         question: &Question,
     ) -> Result<Why, WhyError> {
-        let (inquiry, site) = (
-            self.inquiry(world),
-            Site::new(Rc::clone(zone), &question.mesh, self.settings.clone()),
-        );
+        let inquiry = self.inquiry(world);
+        let site = Site::new(Rc::clone(zone), &question.mesh, self.settings.clone());
         inquiry.sites.borrow_mut().insert(
             (zone.name().to_owned(), question.mesh.clone()),
             Rc::new(site),
@@ -255,17 +253,13 @@ impl Inquiry<'_> {
             .world
             .get(&self.explainer.key_in_zone(stored))
             .ok_or_else(|| question.no_client())?;
-        let (configuration, identities, request) = (
-            site.configuration(client)?,
-            site.zone.identities(client),
-            question.request.as_sent(),
-        );
-        let (has_identity, is_planned) = (
-            !identities.is_empty(),
-            !self
-                .health(&site, client)
-                .is_ok_and(|health| health.is_connected()),
-        );
+        let configuration = site.configuration(client)?;
+        let identities = site.zone.identities(client);
+        let request = question.request.as_sent();
+        let has_identity = !identities.is_empty();
+        let is_planned = !self
+            .health(&site, client)
+            .is_ok_and(|health| health.is_connected());
         let hop = Hop {
             inquiry: self,
             site: &site,
@@ -451,7 +445,8 @@ impl Investigation<'_> {
             ..
         } = self.hop;
         let (passage, onward) = Passage::of(configuration, listener, flight, |_| Ok(()));
-        let (mut route, mut policies) = (passage.route.clone(), Vec::new());
+        let mut route = passage.route.clone();
+        let mut policies = Vec::new();
         if let Some(route) = &mut route {
             (route.policy, policies) = sources::policies(
                 site,
@@ -486,7 +481,8 @@ impl Investigation<'_> {
                  one: {}",
                 decision.reason
             );
-            (decision.verdict, decision.reason) = (Verdict::Unknown, reason);
+            decision.verdict = Verdict::Unknown;
+            decision.reason = reason;
         }
         let (verdict, mut reason) = conclusion(&permissions);
         if crate::matchers::items(&listener["listenerFilters"])
@@ -515,15 +511,13 @@ impl Investigation<'_> {
 
     /// Whether the mesh has the service with the port that was asked about.
     fn exists(&self) -> bool {
-        let (
-            world,
-            Question {
-                mesh,
-                service,
-                port,
-                ..
-            },
-        ) = (self.hop.inquiry.world, self.question);
+        let world = self.hop.inquiry.world;
+        let Question {
+            mesh,
+            service,
+            port,
+            ..
+        } = self.question;
         let resources = DESTINATION_KINDS
             .into_iter()
             .flat_map(|kind| world.list_in(kind, mesh))
@@ -553,16 +547,14 @@ impl Investigation<'_> {
 
     /// The permission is still of interest, because it is what the user needs next.
     fn without_outbound(&self) -> Result<CallPath, WhyError> {
-        let (
-            inquiry,
-            Question {
-                mesh,
-                service,
-                port,
-                listener,
-                ..
-            },
-        ) = (self.hop.inquiry, self.question);
+        let inquiry = self.hop.inquiry;
+        let Question {
+            mesh,
+            service,
+            port,
+            listener,
+            ..
+        } = self.question;
         let mut permissions = Vec::new();
         for zone in inquiry.explainer.zone_names(inquiry.world) {
             self.of_instances(&inquiry.site(&zone, mesh))
@@ -619,15 +611,13 @@ impl Investigation<'_> {
 
     /// What the permissions of the service's first instances in one zone would decide.
     fn of_instances(&self, site: &Site) -> Vec<PermissionDecision> {
-        let (
-            zone,
-            Question {
-                mesh,
-                service,
-                port,
-                ..
-            },
-        ) = (&site.zone, self.question);
+        let zone = &site.zone;
+        let Question {
+            mesh,
+            service,
+            port,
+            ..
+        } = self.question;
         let mut named = zone
             .world
             .list_in(Kind::MeshService, mesh)

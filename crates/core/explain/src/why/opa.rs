@@ -115,7 +115,8 @@ fn document(configuration: &Configuration) -> Option<Document> {
 
 fn input(request: &Request, [client, server]: [Option<&String>; 2], is_http2: bool) -> Input {
     let header = |name: &str| request.header(name).unwrap_or_default().to_owned();
-    let (host, scheme) = (header("host"), header("x-forwarded-proto"));
+    let host = header("host");
+    let scheme = header("x-forwarded-proto");
     let pseudo = [
         (":authority", &host),
         (":method", &request.method),

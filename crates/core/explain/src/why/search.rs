@@ -41,7 +41,8 @@ fn arriving(listener: &Value, request: &Request) -> Flight {
 
 impl Investigation<'_> {
     fn wanted(&self) -> Wanted {
-        let (question, world) = (self.question, &self.hop.site.zone.world);
+        let question = self.question;
+        let world = &self.hop.site.zone.world;
         let resources = DESTINATION_KINDS
             .into_iter()
             .flat_map(|kind| world.list_in(kind, &question.mesh))
@@ -166,7 +167,8 @@ impl Investigation<'_> {
     /// request goes instead.
     pub(super) fn behind_routes(&self) -> Vec<CallPath> {
         let wanted = self.wanted();
-        let (mut leading, mut others) = (Vec::new(), Vec::new());
+        let mut leading = Vec::new();
+        let mut others = Vec::new();
         for listener in self.candidates(&wanted) {
             let destination_of = |request: &Request| {
                 let (_, onward) = Passage::of(
@@ -201,7 +203,8 @@ impl Investigation<'_> {
             }
         }
         let follow = |(destination, listener, request): (Option<String>, Rc<Value>, Request)| {
-            let (is_elsewhere, service) = (destination.is_none(), &self.question.service);
+            let is_elsewhere = destination.is_none();
+            let service = &self.question.service;
             let mut call = self.follow(
                 destination.unwrap_or_else(|| service.clone()),
                 &listener,
@@ -218,10 +221,8 @@ impl Investigation<'_> {
                 .is_none_or(|route| route.matches.is_some())
                 .then(|| format!("{} {target}", request.method));
             if is_elsewhere && !call.backends.is_empty() && call.verdict != Verdict::Unknown {
-                (call.verdict, call.reason) = (
-                    Verdict::Unreachable,
-                    format!("The route of this request does not lead to {service}."),
-                );
+                call.verdict = Verdict::Unreachable;
+                call.reason = format!("The route of this request does not lead to {service}.");
             }
             call
         };

@@ -184,11 +184,9 @@ impl Site {
         if let Some(known) = all.get(&proxy.key) {
             return Ok(Rc::clone(known));
         }
-        let (zone, mesh, identity) = (
-            Rc::clone(&self.zone),
-            self.mesh.clone(),
-            self.zone.identities(proxy).into_iter().next(),
-        );
+        let zone = Rc::clone(&self.zone);
+        let mesh = self.mesh.clone();
+        let identity = self.zone.identities(proxy).into_iter().next();
         let new = Rc::new(Configuration {
             resources: self.zone.generate(proxy)?,
             zone,
@@ -205,7 +203,8 @@ impl Site {
     /// The ports of the mesh's Dataplanes and of zone proxies, by the address that clients use.
     pub(super) fn ports(&self) -> &BTreeMap<String, Port> {
         self.ports.get_or_init(|| {
-            let (world, mut found) = (&self.zone.world, BTreeMap::new());
+            let world = &self.zone.world;
+            let mut found = BTreeMap::new();
             let mut add = |host: &str, advertised: u64, port: Port| {
                 found.insert(
                     host_and_port(

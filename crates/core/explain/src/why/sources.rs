@@ -76,7 +76,8 @@ impl Tracer {
     }
 
     fn marking(site: &Site, marks_off: bool) -> Tracer {
-        let (mut ops, mut settings) = (Vec::new(), Vec::new());
+        let mut ops = Vec::new();
+        let mut settings = Vec::new();
         let kinds = [
             Kind::MeshTimeout,
             Kind::Timeout,
@@ -201,7 +202,8 @@ fn of_outbound(
     Outbound { kri, service }: &Outbound,
     passage: &Passage<'_>,
 ) -> Found {
-    let (route_name, mesh) = (passage.place.0.as_str(), site.mesh.as_str());
+    let route_name = passage.place.0.as_str();
+    let mesh = site.mesh.as_str();
     let origins = |rules: &ToRules, route: Option<&Kri>| -> Vec<Arc<Resource>> {
         match kri {
             Some(kri) => {
@@ -286,11 +288,9 @@ fn of_gateway(
     listener: &Value,
     passage: &Passage<'_>,
 ) -> Option<Found> {
-    let (world, dataplane, (name, host_name, position)) = (
-        &site.zone.world,
-        client.view::<Dataplane>()?,
-        &passage.place,
-    );
+    let world = &site.zone.world;
+    let dataplane = client.view::<Dataplane>()?;
+    let (name, host_name, position) = &passage.place;
     let gateway = selected_gateway(world, client, dataplane)?.view::<MeshGateway>()?;
     let port = ports(gateway, dataplane)
         .into_iter()

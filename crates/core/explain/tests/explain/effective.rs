@@ -98,7 +98,8 @@ fn each_value_of_an_outbound_names_its_policy_or_default() {
             ),
         ),
     ];
-    let (explainer, world) = (Explainer::default(), with(&shop(true), policies));
+    let explainer = Explainer::default();
+    let world = with(&shop(true), policies);
     let config = effective(&explainer, &world, "web-1", PortRole::Outbound);
     let timeout = sections(&config, "MeshTimeout")[0];
     assert_eq!(
@@ -178,7 +179,8 @@ fn an_inbound_shows_the_mesh_and_its_clients() {
 
 #[test]
 fn ports_name_their_clusters_and_statistics() {
-    let (explainer, world) = (Explainer::default(), shop(true));
+    let explainer = Explainer::default();
+    let world = shop(true);
     let [inbound, outbound]: [ProxyPort; 2] =
         ports(&explainer, &world, "web-1").try_into().unwrap();
     assert_eq!(
@@ -303,10 +305,8 @@ fn a_gateway_lists_its_routes_in_the_order_in_which_they_match() {
     let route = json!({"type": "MeshGatewayRoute", "name": "shop", "selectors": [{"match": tags}],
         "conf": {"http": {"rules": [rule("/", "web"), rule("/api", "backend")]}}});
     let world = with(&shop(true), [gateway, proxy, route]);
-    let (gateway, proxy) = (
-        world.find(Kind::MeshGateway, "default", "edge").unwrap(),
-        world.find(Kind::Dataplane, "default", "edge-1").unwrap(),
-    );
+    let gateway = world.find(Kind::MeshGateway, "default", "edge").unwrap();
+    let proxy = world.find(Kind::Dataplane, "default", "edge-1").unwrap();
     let listeners = gateway_routes(&world, gateway, proxy).unwrap().listeners;
     let routes: Vec<Value> = listeners[0]
         .routes

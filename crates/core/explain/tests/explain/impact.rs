@@ -193,11 +193,9 @@ fn under(path: &str) -> Value {
 
 #[test]
 fn a_change_of_paths_or_methods_is_listed_with_a_request_that_shows_it() {
-    let (everything, get, put) = (
-        json!({}),
-        json!({"method": "GET"}),
-        json!({"method": "PUT"}),
-    );
+    let everything = json!({});
+    let get = json!({"method": "GET"});
+    let put = json!({"method": "PUT"});
     for (old, new, expected) in [
         (
             rules("p", &[under("/public")], &[]),
@@ -346,7 +344,8 @@ fn lua_and_patches_make_the_permissions_unknown() {
     let lua = patch(json!({"httpFilter": {"operation": "AddFirst", "value": filter.to_string()}}));
     let of_clusters =
         |value: &str| patch(json!({"cluster": {"operation": "Patch", "value": value}}));
-    let (plain, scripted) = (shop(true), with(&shop(true), [lua.clone()]));
+    let plain = shop(true);
+    let scripted = with(&shop(true), [lua.clone()]);
     for (before, change, expected) in [
         (&plain, lua, PermissionsOutcome::Unknown),
         (
@@ -399,7 +398,8 @@ fn a_proxy_over_its_budget_makes_the_permissions_unknown() {
 /// to `s0`.
 fn ring() -> World {
     let instance = |n: usize| {
-        let (service, next) = (format!("s{}", n % 12), format!("s{}", (n + 1) % 12));
+        let service = format!("s{}", n % 12);
+        let next = format!("s{}", (n + 1) % 12);
         json!({
             "type": "Dataplane",
             "name": format!("{service}-{}", n / 12),

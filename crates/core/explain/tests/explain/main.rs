@@ -135,10 +135,8 @@ fn two_zones() -> World {
         "networking": networking,
         "availableServices": [offered],
     });
-    let (web, backend) = (
-        synced(sidecar("web-1", "web", 1), "east"),
-        synced(sidecar("backend-1", "backend", 3), "west"),
-    );
+    let web = synced(sidecar("web-1", "web", 1), "east");
+    let backend = synced(sidecar("backend-1", "backend", 3), "west");
     with(
         &World::empty(),
         [mesh(true), web, backend, synced(ingress, "west")],

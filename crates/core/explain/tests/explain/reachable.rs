@@ -64,17 +64,13 @@ fn outbounds(
     is_automatic: bool,
     memo: &Memo,
 ) -> BTreeSet<(Option<Kind>, String)> {
-    let (dataplane, settings) = (
-        world.find(Kind::Dataplane, "default", proxy).unwrap(),
-        explainer(is_automatic).settings,
-    );
-    let (metadata, secrets) = (
-        ProxyMetadata::default(),
-        ProxySecrets {
-            redacted: true,
-            ..ProxySecrets::dummy()
-        },
-    );
+    let dataplane = world.find(Kind::Dataplane, "default", proxy).unwrap();
+    let settings = explainer(is_automatic).settings;
+    let metadata = ProxyMetadata::default();
+    let secrets = ProxySecrets {
+        redacted: true,
+        ..ProxySecrets::dummy()
+    };
     let context = ProxyContext {
         world,
         dataplane,
@@ -147,10 +143,8 @@ fn route(service: &str, conf: Value) -> Value {
 #[test]
 fn a_client_keeps_the_services_that_may_allow_it() {
     const ALL: &str = "backend cron db web";
-    let (everywhere, db) = (
-        json!({"kind": "Mesh"}),
-        json!({"kind": "MeshService", "name": "db"}),
-    );
+    let everywhere = json!({"kind": "Mesh"});
+    let db = json!({"kind": "MeshService", "name": "db"});
     let allow_all = from("all", everywhere.clone(), &[("", "Allow")]);
     let mut on_path = id("Exact", "/web");
     on_path["path"] = json!({"type": "PathPrefix", "value": "/admin"});
@@ -352,13 +346,11 @@ fn services_whose_permissions_are_unknown_are_kept_and_lists_win() {
 
 #[test]
 fn why_and_diff_name_the_missing_permission_and_the_new_listener() {
-    let (before, question) = (
-        shop("Exclusive", []),
-        Question {
-            service: "backend".into(),
-            ..asking("web-1")
-        },
-    );
+    let before = shop("Exclusive", []);
+    let question = Question {
+        service: "backend".into(),
+        ..asking("web-1")
+    };
     let call = explainer(true)
         .why(&before, &question)
         .unwrap()
@@ -429,7 +421,8 @@ impl Random {
     }
 
     fn by_tags(&mut self) -> Value {
-        let (service, version) = (self.one(&SERVICES), self.one(&["v1", "v2"]));
+        let service = self.one(&SERVICES);
+        let version = self.one(&["v1", "v2"]);
         match self.below(6) {
             0 | 1 => json!({"kind": "Mesh"}),
             2 => json!({"kind": "MeshSubset", "tags": {"version": version}}),
@@ -622,7 +615,8 @@ fn check(seeds: std::ops::Range<u64>) {
         path: p.into(),
         headers: Vec::new(),
     });
-    let (mut lost, mut kept) = (0, 0);
+    let mut lost = 0;
+    let mut kept = 0;
     // The cache of the automatic side lasts, so its graph is also updated from one random world to
     // the next.
     let memos = [Memo::default(), Memo::default()];
@@ -630,10 +624,8 @@ fn check(seeds: std::ops::Range<u64>) {
         let mut random = Random(StdRng::seed_from_u64(seed));
         let world = random.world();
         let client = format!("{}-1", random.one(&SERVICES));
-        let (all, left) = (
-            outbounds(&world, &client, false, &memos[0]),
-            outbounds(&world, &client, true, &memos[1]),
-        );
+        let all = outbounds(&world, &client, false, &memos[0]);
+        let left = outbounds(&world, &client, true, &memos[1]);
         assert!(left.is_subset(&all), "seed {seed}");
         kept += left.len();
         for (_, service) in all.difference(&left) {

@@ -95,7 +95,9 @@ fn a_path_is_judged_in_every_spelling() {
     ];
     deny[2]["methods"] = json!(["PUT", "GET"]);
     // The verdicts where slashes are normalized, and where they are rejected.
-    let (yes, no, if_merged) = ([true, true], [false, false], [true, false]);
+    let yes = [true, true];
+    let no = [false, false];
+    let if_merged = [true, false];
     let requests = [
         ("GET /shop?next=//a%2F", yes),
         ("GET /x/../%73hop/1/cost", yes),

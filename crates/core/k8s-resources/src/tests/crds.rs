@@ -73,7 +73,9 @@ fn lacks(kuma: &Value, ours: &Value, path: &str, found: &mut Vec<String>) {
 fn the_crds_replace_those_of_kuma() {
     let text =
         fs::read_to_string(ikada_testkit::shared("recorded").join("kubernetes/crds.yaml")).unwrap();
-    let (recorded, all, mut found) = (yaml::documents(&text), crds::all(), Vec::new());
+    let recorded = yaml::documents(&text);
+    let all = crds::all();
+    let mut found = Vec::new();
     assert_eq!(recorded.len(), 54);
     for kuma in recorded.iter().map(|document| document.parse().unwrap()) {
         let name = kuma["metadata"]["name"].as_str().unwrap();

@@ -69,10 +69,8 @@ fn request(operation: &str, object: &Value) -> Value {
     } else {
         object
     };
-    let (namespace, user) = (
-        &object["metadata"]["namespace"],
-        json!({"username": "alice"}),
-    );
+    let namespace = &object["metadata"]["namespace"];
+    let user = json!({"username": "alice"});
     json!({
         "uid": "r",
         "operation": operation,
@@ -122,9 +120,8 @@ fn the_role_follows_from_the_namespace_and_the_spec() {
 
 #[test]
 fn a_namespace_has_no_say_in_others() {
-    let (zone, legacy) = (Zone::default(), |name: &str| {
-        timeout("evil", &[&format!("{{kind: MeshService, name: {name}}}")])
-    });
+    let zone = Zone::default();
+    let legacy = |name: &str| timeout("evil", &[&format!("{{kind: MeshService, name: {name}}}")]);
     let stored = |object: &Value| Arc::new(read(&zone, object).unwrap().resource());
     assert_eq!(
         stored(&legacy("web_shop_svc_80")).label(labels::POLICY_ROLE),
@@ -192,8 +189,10 @@ fn no_computed_label_of_an_object_is_believed() {
 
 #[tokio::test]
 async fn each_resource_has_one_writer() {
-    let (zone, policy) = (Zone::default(), timeout("shop", &[OWN]));
-    let (wanted, empty) = (read(&zone, &policy).unwrap(), world());
+    let zone = Zone::default();
+    let policy = timeout("shop", &[OWN]);
+    let wanted = read(&zone, &policy).unwrap();
+    let empty = world();
     let stored = with_objects(&zone, &empty, &[policy]);
     assert!(wanted.is_stored(&stored) && wanted.admit(context(&zone, &stored)).await.is_ok());
     for origin in [
@@ -266,10 +265,8 @@ async fn each_resource_has_one_writer() {
 
 #[tokio::test]
 async fn a_mesh_keeps_the_secrets_before_it_and_gets_its_policies_as_objects() {
-    let (zone, mesh) = (
-        Zone::default(),
-        object("Mesh", "", "{skipCreatingInitialPolicies: [MeshRetry]}"),
-    );
+    let zone = Zone::default();
+    let mesh = object("Mesh", "", "{skipCreatingInitialPolicies: [MeshRetry]}");
     let metadata = json!({
         "name": "dataplane-token-signing-key-a-1",
         "namespace": "kuma-system",
@@ -319,7 +316,8 @@ async fn a_mesh_keeps_the_secrets_before_it_and_gets_its_policies_as_objects() {
 
 #[tokio::test]
 async fn a_webhook_names_the_fields_of_the_object() {
-    let (zone, world) = (Zone::default(), world());
+    let zone = Zone::default();
+    let world = world();
     let message = async |request: &Value| {
         webhooks::validate(&zone, context(&zone, &world), request).await["status"]["message"]
             .clone()
@@ -356,13 +354,11 @@ async fn a_webhook_names_the_fields_of_the_object() {
     );
 
     // An object that no webhook has seen can get its status, and can be deleted.
-    let (stored, zone) = (
-        timeout("shop", &[OWN, OTHER]),
-        Zone {
-            allowed_users: vec!["alice".to_owned()],
-            ..Zone::default()
-        },
-    );
+    let stored = timeout("shop", &[OWN, OTHER]);
+    let zone = Zone {
+        allowed_users: vec!["alice".to_owned()],
+        ..Zone::default()
+    };
     assert_eq!(
         webhooks::validate(&zone, context(&zone, &world), &request("UPDATE", &stored)).await["allowed"],
         true
@@ -376,13 +372,11 @@ async fn a_webhook_names_the_fields_of_the_object() {
 
 #[test]
 fn defaults_leave_what_the_user_wrote_and_are_added_once() {
-    let (zone, mut mesh) = (
-        Zone::default(),
-        object(
-            "Mesh",
-            "",
-            "{constraint: {}, metrics: {backends: [{name: p, type: prometheus}]}}",
-        ),
+    let zone = Zone::default();
+    let mut mesh = object(
+        "Mesh",
+        "",
+        "{constraint: {}, metrics: {backends: [{name: p, type: prometheus}]}}",
     );
     let response = webhooks::default(&zone, &request("CREATE", &mesh));
     let patch: Vec<Value> = serde_json::from_slice(
@@ -466,11 +460,9 @@ fn damage(value: &mut Value, random: &mut StdRng) {
 
 #[tokio::test]
 async fn a_damaged_request_gets_an_answer() {
-    let (mut random, zone, world) = (
-        StdRng::seed_from_u64(ikada_testkit::seed()),
-        Zone::default(),
-        world(),
-    );
+    let mut random = StdRng::seed_from_u64(ikada_testkit::seed());
+    let zone = Zone::default();
+    let world = world();
     let metadata =
         json!({"name": "s", "namespace": "kuma-system", "labels": {}, "annotations": {}});
     let secret = json!({
@@ -496,10 +488,8 @@ async fn a_damaged_request_gets_an_answer() {
         );
         (0..3).for_each(|_| damage(&mut request["object"], &mut random));
         let cx = context(&zone, &world);
-        let (resource, secret) = (
-            webhooks::validate(&zone, cx, &request).await,
-            webhooks::validate_secret(&zone, cx, &request).await,
-        );
+        let resource = webhooks::validate(&zone, cx, &request).await;
+        let secret = webhooks::validate_secret(&zone, cx, &request).await;
         for response in [
             resource,
             secret,

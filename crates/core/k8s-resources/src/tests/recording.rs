@@ -30,7 +30,8 @@ fn objects_have_the_names_and_labels_that_they_have_in_kuma_and_on_its_global() 
         Dataplane, HostnameGenerator, MeshGateway, MeshHTTPRoute, MeshService, MeshTimeout,
         Workload, ZoneEgress, ZoneIngress,
     };
-    let (zone, mut compared) = (federated(), 0);
+    let zone = federated();
+    let mut compared = 0;
     for kind in [
         Dataplane,
         HostnameGenerator,
@@ -42,7 +43,8 @@ fn objects_have_the_names_and_labels_that_they_have_in_kuma_and_on_its_global() 
         ZoneEgress,
         ZoneIngress,
     ] {
-        let (in_zone, on_global) = (resources("zone-api", kind), resources("global", kind));
+        let in_zone = resources("zone-api", kind);
+        let on_global = resources("global", kind);
         for object in documents(&format!("cluster/{kind}.yaml")) {
             let key = key_of(&object).unwrap();
             let kuma = in_zone

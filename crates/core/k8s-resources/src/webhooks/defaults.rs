@@ -41,7 +41,8 @@ fn add_defaults(target: &mut Value, before: &Value, after: &Value) {
 /// The user may not write it in this place.
 pub fn defaulted(zone: &Zone, request: &Value) -> Result<Value, Refusal> {
     let request = Request(request);
-    let (given, mut object) = (request.object(), request.object().clone());
+    let given = request.object();
+    let mut object = request.object().clone();
     // The control plane writes the status of objects that it has refused, and they stay as they
     // are.
     let is_left_alone = request.is("DELETE")
@@ -80,7 +81,8 @@ pub fn defaulted(zone: &Zone, request: &Value) -> Result<Value, Refusal> {
 
 /// Answers `/default-kuma-io-v1alpha1-mesh`.
 pub fn default(zone: &Zone, request: &Value) -> Value {
-    let (object, request) = (defaulted(zone, request), Request(request));
+    let object = defaulted(zone, request);
+    let request = Request(request);
     let changed = |path: &str| {
         let value = object
             .as_ref()
@@ -95,10 +97,8 @@ pub fn default(zone: &Zone, request: &Value) -> Value {
         .collect();
     let mut response = request.respond(object.map(|_| Vec::new()));
     if !patch.is_empty() {
-        (response["patchType"], response["patch"]) = (
-            "JSONPatch".into(),
-            STANDARD.encode(Value::from(patch).to_string()).into(),
-        );
+        response["patchType"] = "JSONPatch".into();
+        response["patch"] = STANDARD.encode(Value::from(patch).to_string()).into();
     }
     response
 }

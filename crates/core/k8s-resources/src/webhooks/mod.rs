@@ -84,7 +84,9 @@ impl<'a> Request<'a> {
             return Ok(());
         }
         // What has been stored in a wrong place or with a wrong role can be deleted.
-        let (object, settings, is_written) = (self.object(), &zone.admission, !self.is("DELETE"));
+        let object = self.object();
+        let settings = &zone.admission;
+        let is_written = !self.is("DELETE");
         if is_written {
             zone.check_namespace(kind, self.namespace())?;
         }
@@ -95,10 +97,8 @@ impl<'a> Request<'a> {
         if !kind.descriptor().is_plugin() {
             return Ok(());
         }
-        let (origin, checks_origin) = (
-            label(object, labels::ORIGIN),
-            !settings.disable_origin_validation,
-        );
+        let origin = label(object, labels::ORIGIN);
+        let checks_origin = !settings.disable_origin_validation;
         let wrong = |name: &str, wanted: &str, got: &str| {
             Err(Refusal::Forbidden(format!(
                 "Operation not allowed. '{name}' label should have '{wanted}' value, got '{got}'"

@@ -50,10 +50,8 @@ pub(super) fn gateway_instance(zone: &Zone, request: Request<'_>) -> Result<(), 
                       plane.";
         return Err(Refusal::Forbidden(reason.to_owned()));
     }
-    let (tags, mut found) = (
-        text_map(&request.object()["spec"], "tags"),
-        Violations::new(),
-    );
+    let tags = text_map(&request.object()["spec"], "tags");
+    let mut found = Violations::new();
     if tags.iter().any(|(name, _)| *name == labels::TAG_SERVICE) {
         found.add(
             "tags",

@@ -54,7 +54,8 @@ async fn check_write(
         return Ok(Vec::new());
     }
     let object = request.placed_object();
-    let (place, mut found) = (Place::of(kind, &object), Violations::new());
+    let place = Place::of(kind, &object);
+    let mut found = Violations::new();
     if kind.is_mesh_scoped() {
         ident::validate_mesh(place.mesh, &mut found);
     }
@@ -69,7 +70,8 @@ async fn check_write(
     if !found.is_empty() {
         return Err(Refusal::Invalid(found.into_vec()));
     }
-    let (key, mut shown) = (place.key(), labels::given(&object));
+    let key = place.key();
+    let mut shown = labels::given(&object);
     let spec = if request.is_privileged(zone) || is_copy(zone, &object) {
         // A copy may be older than the rules for new writes, and the stored resources may be ahead
         // of it.
@@ -184,12 +186,10 @@ pub fn missing_mesh(zone: &Zone, world: &World, request: &Value) -> Option<Strin
 pub fn with_objects(zone: &Zone, world: &World, objects: &[Value]) -> World {
     let resource = |object: &Value| {
         let kind = kind_of(object)?;
-        let (place, spec) = (
-            Place::of(kind, object),
-            kinds::spec_of(kind)
-                .canonical(&spec_of(kind, object))
-                .ok()?,
-        );
+        let place = Place::of(kind, object);
+        let spec = kinds::spec_of(kind)
+            .canonical(&spec_of(kind, object))
+            .ok()?;
         let all = owned(
             labels::computed(zone, place, &spec, labels::given(object)).ok()?,
             text(&object["metadata"], "uid"),

@@ -120,10 +120,8 @@ impl Entry<'_> {
             PathMatchType::RegularExpression => 2,
         };
         let m = self.matcher;
-        let (headers, parameters) = (
-            m.headers.as_ref().map_or(0, Vec::len),
-            m.query_params.as_ref().map_or(0, Vec::len),
-        );
+        let headers = m.headers.as_ref().map_or(0, Vec::len);
+        let parameters = m.query_params.as_ref().map_or(0, Vec::len);
         (
             class,
             Reverse(self.path.len()),

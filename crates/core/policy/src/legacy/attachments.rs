@@ -161,7 +161,8 @@ impl<'a> OlderPolicies<'a> {
         name: &str,
         dataplane: &Dataplane,
     ) -> Vec<(Attachment, &'a Resource)> {
-        let (world, networking) = (self.world, &dataplane.networking);
+        let world = self.world;
+        let networking = &dataplane.networking;
         let all = || world.list_in(kind, self.mesh);
         if all().next().is_none() {
             return Vec::new();

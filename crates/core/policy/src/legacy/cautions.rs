@@ -341,10 +341,8 @@ mod tests {
             "pay",
             json!({"networking": {"address": "pay.test:80"}, "tags": {TAG_SERVICE: "pay"}}),
         );
-        let (route, permission) = (
-            between(Kind::TrafficRoute, "*", json!({})),
-            between(Kind::TrafficPermission, "pay", json!({})),
-        );
+        let route = between(Kind::TrafficRoute, "*", json!({}));
+        let permission = between(Kind::TrafficPermission, "pay", json!({}));
         assert!(warnings(&[], &pay).contains("every sidecar may reach it"));
         assert!(
             warnings(&[&pay], &permission)
@@ -363,10 +361,8 @@ mod tests {
 
     #[test]
     fn the_first_route_should_cover_everything() {
-        let (all, web) = (
-            between(Kind::TrafficRoute, "*", json!({})),
-            between(Kind::TrafficRoute, "web", json!({})),
-        );
+        let all = between(Kind::TrafficRoute, "*", json!({}));
+        let web = between(Kind::TrafficRoute, "web", json!({}));
         assert!(warnings(&[], &web).contains("closes its connections"));
         assert_eq!([warnings(&[], &all), warnings(&[&all], &web)], ["", ""]);
     }

@@ -50,10 +50,8 @@ impl Connections {
                 .filter(|tags| tags.len() == 1)
                 .filter_map(|tags| Some((tags, tags.get(TAG_SERVICE)?)))
             {
-                let (best, rank) = (
-                    all.0.entry(policy.kind()).or_default(),
-                    source + rank(selector),
-                );
+                let best = all.0.entry(policy.kind()).or_default();
+                let rank = source + rank(selector);
                 if best.get(service).is_none_or(|(other_rank, other)| {
                     is_better((rank, policy), (*other_rank, other))
                 }) {
@@ -173,7 +171,8 @@ mod tests {
         let timeout = |name: &str, created: i64, source: Value, service: &str| {
             policy(Kind::Timeout, name, created, source, service, json!({}))
         };
-        let (any, cli) = (|| json!({TAG_SERVICE: "*"}), || json!({TAG_SERVICE: "cli"}));
+        let any = || json!({TAG_SERVICE: "*"});
+        let cli = || json!({TAG_SERVICE: "cli"});
         let all = [
             timeout("more-tags", 1, json!({TAG_SERVICE: "*", "team": "*"}), "a"),
             timeout("exact", 2, cli(), "a"),

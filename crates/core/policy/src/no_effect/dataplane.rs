@@ -141,13 +141,11 @@ fn reachable(check: &Check<'_>, r: &ReachableRef) -> Result<(), String> {
     let Some(kind) = Kind::by_name(&r.kind) else {
         return Ok(());
     };
-    let (any_port, mut first) = (
-        ReachableRef {
-            port: None,
-            ..r.clone()
-        },
-        None,
-    );
+    let any_port = ReachableRef {
+        port: None,
+        ..r.clone()
+    };
+    let mut first = None;
     let direct = check.find(kind, &r.name);
     for service in direct
         .into_iter()

@@ -164,7 +164,8 @@ pub(super) fn protocols<'a>(
     check: &Check<'a>,
     target: &TargetRef,
 ) -> Result<BTreeSet<&'a str>, String> {
-    let (world, policy) = (check.world, check.resource);
+    let world = check.world;
+    let policy = check.resource;
     let Some(kind) = target.kind.resource().filter(|kind| *kind != Kind::Mesh) else {
         return Ok(BTreeSet::new());
     };
@@ -180,10 +181,8 @@ pub(super) fn protocols<'a>(
         .collect();
     let mut exists = !resolved.is_empty();
     if target.kind == TargetRefKind::MeshService && !target.name.is_empty() {
-        let (is_exclusive, tags) = (
-            check.mesh.mesh_services.mode == MeshServicesMode::Exclusive,
-            service_tag(&target.name),
-        );
+        let is_exclusive = check.mesh.mesh_services.mode == MeshServicesMode::Exclusive;
+        let tags = service_tag(&target.name);
         let by_tag = if is_exclusive {
             BTreeSet::new()
         } else {

@@ -193,8 +193,8 @@ fn selects(check: &Check<'_>, proxy: &Proxy<'_>, policy: &Resource) -> bool {
 
 /// Names the losers that no policy of this kind had displaced before.
 fn as_winner(check: &Check<'_>, before: &World, rivalry: &Rivalry) {
-    let (mut left, mut displaced): (Vec<&Arc<Resource>>, Vec<&Arc<Resource>>) =
-        (check.all(rivalry.loser).collect(), Vec::new());
+    let mut left: Vec<&Arc<Resource>> = check.all(rivalry.loser).collect();
+    let mut displaced: Vec<&Arc<Resource>> = Vec::new();
     if left.is_empty() {
         return;
     }
@@ -425,11 +425,12 @@ fn identity(check: &Check<'_>, before: &World) {
         .all(Kind::MeshTrafficPermission)
         .filter(|policy| allows_by_tags(policy))
         .collect();
-    let (mut displaced, stored) = (Vec::new(), || {
+    let mut displaced = Vec::new();
+    let stored = || {
         before
             .list_in(Kind::MeshIdentity, check.mesh_name)
             .map(|identity| &**identity)
-    });
+    };
     for proxy in check
         .all(Kind::Dataplane)
         .filter_map(|r| Proxy::served_by(r, None))
@@ -493,7 +494,8 @@ fn forms_of_faults(check: &Check<'_>) {
     let others = check
         .all(Kind::MeshFaultInjection)
         .filter(|other| other.key != check.resource.key && has_rules(other) == Some(!own));
-    let (mut left, mut met): (Vec<_>, Vec<_>) = (others.collect(), Vec::new());
+    let mut left: Vec<_> = others.collect();
+    let mut met: Vec<_> = Vec::new();
     for proxy in
         proxies(check, !left.is_empty()).filter(|proxy| !proxy.dataplane.is_builtin_gateway())
     {

@@ -253,10 +253,8 @@ fn affinity_tag(check: &Check<'_>, path: &str, tag: &Value) {
 }
 
 fn collector(check: &Check<'_>, path: &str, reference: &Value) {
-    let (kind, labels) = (
-        Kind::MeshOpenTelemetryBackend,
-        Tags::deserialize(&reference["labels"]).unwrap_or_default(),
-    );
+    let kind = Kind::MeshOpenTelemetryBackend;
+    let labels = Tags::deserialize(&reference["labels"]).unwrap_or_default();
     if oldest_with_labels(check.all(kind), &labels).is_none() {
         check.warn(
             path,

@@ -44,7 +44,8 @@ impl<'a> Check<'a> {
     /// The builtin gateways that a MeshGateway's selectors match. Of those with the same zone and
     /// tags, one stands for all.
     pub(super) fn gateways_for(&self, gateway: &Resource) -> Vec<Proxy<'a>> {
-        let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut found = Vec::new();
+        let mut seen = BTreeSet::new();
         for selector in gateway
             .view::<MeshGateway>()
             .into_iter()
@@ -117,7 +118,8 @@ impl<'a> Check<'a> {
         self.sources
             .borrow_mut()
             .extend([Kind::Dataplane, Kind::MeshGateway].map(|kind| (kind, mesh.clone())));
-        let (mut wanted, service) = (tags.clone(), tags.get(TAG_SERVICE)?);
+        let mut wanted = tags.clone();
+        let service = tags.get(TAG_SERVICE)?;
         wanted.remove(labels::MESH);
         let dataplanes = self
             .world

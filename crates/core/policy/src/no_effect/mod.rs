@@ -131,8 +131,9 @@ impl<'a> Check<'a> {
         } else {
             world.mesh(resource.mesh())?
         };
-        let (steps, sources, warnings) =
-            (Cell::new(MAX_STEPS), RefCell::default(), RefCell::default());
+        let steps = Cell::new(MAX_STEPS);
+        let sources = RefCell::default();
+        let warnings = RefCell::default();
         Some(Check {
             world,
             mode,
@@ -169,7 +170,8 @@ impl<'a> Check<'a> {
 
     /// Warns of something that was found, which is true however the search goes on.
     fn tell(&self, path: &str, message: &str) {
-        let (mut warnings, text) = (self.warnings.borrow_mut(), format!("{path}: {message}"));
+        let mut warnings = self.warnings.borrow_mut();
+        let text = format!("{path}: {message}");
         if warnings.len() < MAX_WARNINGS && warnings.iter().all(|known| known.text != text) {
             warnings.push(Finding {
                 text,

@@ -205,7 +205,8 @@ fn why_none_is_selected(check: &Check<'_>, spec: &PolicySpec) -> String {
 }
 
 fn inbound_items(check: &Check<'_>, spec: &PolicySpec) {
-    let (kind, written) = (check.resource.kind(), check.resource.spec.value());
+    let kind = check.resource.kind();
+    let written = check.resource.spec.value();
     let is_zone_proxy = |proxy: &Proxy<'_>| !proxy.dataplane.networking.listeners.is_empty();
     let has_http = std::cell::LazyCell::new(|| {
         selected(check, spec, |proxy, ports| {

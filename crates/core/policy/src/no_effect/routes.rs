@@ -86,10 +86,8 @@ fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule
             );
         }
     }
-    let (filters, refs) = (
-        rule.default.filters.as_deref().unwrap_or_default(),
-        rule.default.backend_refs.as_deref().unwrap_or_default(),
-    );
+    let filters = rule.default.filters.as_deref().unwrap_or_default();
+    let refs = rule.default.backend_refs.as_deref().unwrap_or_default();
     let redirect = filters
         .iter()
         .rposition(|filter| filter.filter_type == FilterType::RequestRedirect);
@@ -204,7 +202,9 @@ fn backends(check: &Check<'_>, path: &str, refs: &[BackendRef], needs_http: bool
 
 /// The error says why the reference leads nowhere.
 fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), String> {
-    let (world, policy, target) = (check.world, check.resource, &r.target_ref);
+    let world = check.world;
+    let policy = check.resource;
+    let target = &r.target_ref;
     let kind = target.kind.resource().unwrap_or(Kind::MeshService);
     if is_real(r) && !check.pay_for_lookup(kind, target) {
         return Ok(());

@@ -164,7 +164,8 @@ impl<'a> Search<'_, 'a> {
     /// A few proxies that the policy selects together with a rival of this kind that passes the
     /// test.
     fn proxies(&self, kind: Kind, test: impl Fn(&PolicySpec) -> bool) -> Vec<Proxy<'a>> {
-        let (check, world) = (self.check, self.check.world);
+        let check = self.check;
+        let world = self.check.world;
         let rivals = check
             .all(kind)
             .filter(|policy| self.is_rival(policy))
@@ -345,11 +346,9 @@ impl<'a> Search<'_, 'a> {
             .zip(limit(own.value))
             .is_some_and(|(shorter, longer)| shorter < longer)
         {
-            let (kind, name, time) = (
-                rival.policy.kind(),
-                rival.policy.display_name(),
-                rival.value.as_str().unwrap_or_default(),
-            );
+            let kind = rival.policy.kind();
+            let name = rival.policy.display_name();
+            let time = rival.value.as_str().unwrap_or_default();
             self.tell(
                 own.conf,
                 pointer,
@@ -417,14 +416,12 @@ impl<'a> Search<'_, 'a> {
             }
             // The timeout of a gateway's route replaces that of its listener.
             for (key, rules) in own.gateway.by_listener.iter().take(DESTINATIONS) {
-                let (listener, route) = (
-                    incoming(
-                        own.inbound
-                            .get(key)
-                            .map_or(&[][..], |rules| rules.as_slice()),
-                    ),
-                    by_tags(Some(&**rules), &Tags::new()),
+                let listener = incoming(
+                    own.inbound
+                        .get(key)
+                        .map_or(&[][..], |rules| rules.as_slice()),
                 );
+                let route = by_tags(Some(&**rules), &Tags::new());
                 self.compare(
                     setting(&listener, STREAM_IDLE),
                     STREAM_IDLE,
@@ -466,11 +463,9 @@ impl<'a> Search<'_, 'a> {
     /// Names the values that lose the merge to a default policy. One that loses all of them on
     /// sidecars is left to [`crate::effect::idle`].
     fn overridden(&self) {
-        let (kind, mut lost, mut is_told) = (
-            self.own.kind(),
-            Vec::<(Arc<Value>, String, String)>::new(),
-            false,
-        );
+        let kind = self.own.kind();
+        let mut lost = Vec::<(Arc<Value>, String, String)>::new();
+        let mut is_told = false;
         let is_own =
             |source: &Source| matches!(source, Source::Resource(policy) if self.is_own(policy));
         for proxy in self.proxies(kind, |_| true) {

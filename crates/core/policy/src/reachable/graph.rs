@@ -386,7 +386,8 @@ impl Graph {
             }
         }
         self.add_routed(world, &mut stale);
-        let (mut changed, mut known) = (Vec::new(), HashMap::new());
+        let mut changed = Vec::new();
+        let mut known = HashMap::new();
         for (service, reason) in stale.services {
             let audience = self.audience(world, &service, &mut known);
             if self.audiences.get(&service) != audience.as_ref() {
@@ -408,13 +409,15 @@ impl Graph {
                 .flatten()
                 .find_map(|backend| stale.services.get(backend).copied())
         };
-        let (mut all, mut routed) = (None, Vec::new());
+        let mut all = None;
+        let mut routed = Vec::new();
         if let Some(reason) = stale.routes {
             let before = std::mem::replace(
                 &mut self.routes,
                 Routes::new(world, &self.mesh, self.include_shadow),
             );
-            let (old, new) = (&before.of_service, &self.routes.of_service);
+            let old = &before.of_service;
+            let new = &self.routes.of_service;
             routed.extend(
                 old.keys()
                     .chain(new.keys())

@@ -56,7 +56,8 @@ pub(super) struct Permission {
 
 impl Permission {
     pub(super) fn new(source: &Arc<Resource>) -> Permission {
-        let (mesh, mut items) = (source.mesh(), Vec::new());
+        let mesh = source.mesh();
+        let mut items = Vec::new();
         if source.kind() == Kind::TrafficPermission {
             items.extend(
                 sources(source).map(|tags| (with_tags(mesh, tags), Effect::From { allows: true })),

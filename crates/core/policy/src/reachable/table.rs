@@ -49,8 +49,9 @@ impl Table {
     pub(super) fn new<'a>(
         services: impl IntoIterator<Item = (&'a Service, &'a Audience)>,
     ) -> Table {
-        let (mut table, mut guards, mut permissions) =
-            (Table::default(), HashMap::new(), HashMap::new());
+        let mut table = Table::default();
+        let mut guards = HashMap::new();
+        let mut permissions = HashMap::new();
         for (service, audience) in services {
             table
                 .open
@@ -143,7 +144,9 @@ impl Table {
         let mut by_guard: HashMap<usize, Matches> = HashMap::new();
         for items in client.items.chunk_by(|a, b| a.0 == b.0) {
             let (permission, guards) = &self.permissions[items[0].0];
-            let (mut from, mut allowed, mut denied) = (None, false, false);
+            let mut from = None;
+            let mut allowed = false;
+            let mut denied = false;
             for (_, item) in items {
                 match permission.items[*item].1 {
                     Effect::From { allows } => from = Some(allows),

@@ -143,10 +143,8 @@ fn a_sample_is_scaled_up_and_a_slow_proxy_shows_in_the_tail() {
         &web_and_api(6),
         &[("web-0", &reading(90, 10)), ("web-1", &reading(10, 800))],
     );
-    let (traffic, proxies) = (
-        http(&graph.edges[0].0),
-        node(&graph, "service/east/web").proxies,
-    );
+    let traffic = http(&graph.edges[0].0);
+    let proxies = node(&graph, "service/east/web").proxies;
     assert_eq!(
         (traffic.requests, proxies.online, proxies.read),
         (60.0, 6, 2)

@@ -18,10 +18,8 @@ fn only_what_allows_a_whole_trust_domain_of_the_mesh_is_removed() {
     let rules = |conf: Value| json!({"rules": [{"default": conf}]});
     let from =
         |target: Value, action: &str| json!({"targetRef": target, "default": {"action": action}});
-    let (all, some) = (
-        json!({"kind": "Mesh"}),
-        json!({"kind": "MeshSubset", "tags": {"team": "a"}}),
-    );
+    let all = json!({"kind": "Mesh"});
+    let some = json!({"kind": "MeshSubset", "tags": {"team": "a"}});
     let mut health = prefix("spiffe://m");
     health["method"] = "GET".into();
     for (spec, wanted) in [

@@ -35,7 +35,8 @@ fn only_called_clusters_are_read_and_each_request_counts_once() {
         Vec::from_iter(stats.clusters.keys().map(String::as_str)),
         ["none", "web"]
     );
-    let (web, none) = (&stats.clusters["web"], &stats.clusters["none"]);
+    let web = &stats.clusters["web"];
+    let none = &stats.clusters["none"];
     assert_eq!(
         web.counters,
         Counters {

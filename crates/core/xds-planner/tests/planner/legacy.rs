@@ -28,7 +28,8 @@ pub fn route_all() -> Op {
 impl Random<'_> {
     /// Gives a Mesh the backends that TrafficLogs and TrafficTraces name.
     pub fn add_backends(&mut self, mesh: &mut Value) {
-        let (path, port) = (format!("/log/{}", self.number(2)), 80 + self.number(2));
+        let path = format!("/log/{}", self.number(2));
+        let port = 80 + self.number(2);
         mesh["logging"] = json!({
             "backends": [{
                 "name": self.one(&["a", "a", "b"]),
@@ -58,7 +59,8 @@ impl Random<'_> {
     }
 
     fn legacy_conf(&mut self, kind: Kind) -> Value {
-        let (n, time) = (1 + self.number(3), format!("{}s", 1 + self.number(3)));
+        let n = 1 + self.number(3);
+        let time = format!("{}s", 1 + self.number(3));
         match kind {
             Kind::TrafficRoute => {
                 let rules = self.several(
@@ -137,7 +139,8 @@ impl Random<'_> {
     }
 
     pub fn legacy_operation(&mut self) -> Op {
-        let (mesh, name) = (MESHES[0], self.one(&["x", "y"]));
+        let mesh = MESHES[0];
+        let name = self.one(&["x", "y"]);
         match self.number(12) {
             0 => put(
                 Kind::Secret,

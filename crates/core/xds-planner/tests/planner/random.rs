@@ -581,11 +581,9 @@ impl Random<'_> {
 
     /// Identities, whom their certificates are accepted by, and their CAs.
     fn identity(&mut self, mesh: &str) -> Op {
-        let (name, domain, n) = (
-            self.one(&["i", "j"]),
-            self.one(&["one", "two"]),
-            self.number(3),
-        );
+        let name = self.one(&["i", "j"]);
+        let domain = self.one(&["one", "two"]);
+        let n = self.number(3);
         match self.number(10) {
             0..3 => delete(Kind::MeshIdentity, mesh, name),
             3..7 => {

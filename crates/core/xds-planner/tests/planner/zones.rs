@@ -136,7 +136,8 @@ impl Random<'_> {
     }
 
     fn outside(&mut self, mesh: &str, name: &str, app: (&str, &str)) -> Op {
-        let (ca, enabled) = (json!({"secret": "outside"}), self.chance(50));
+        let ca = json!({"secret": "outside"});
+        let enabled = self.chance(50);
         let selector =
             |r: &mut Self| json!([{"match": {"kuma.io/service": r.one(&["*", "web", "db"])}}]);
         match self.number(6) {
@@ -191,11 +192,9 @@ impl Random<'_> {
     }
 
     pub fn zone_operation(&mut self) -> Op {
-        let (mesh, name, app) = (
-            self.mesh_name(),
-            self.one(&["web", "db"]),
-            ("app", self.one(&["a", "b"])),
-        );
+        let mesh = self.mesh_name();
+        let name = self.one(&["web", "db"]);
+        let app = ("app", self.one(&["a", "b"]));
         let ports: Value = json!([{"port": 80, "appProtocol": "http"}]);
         let op = match self.number(25) {
             20.. => self.mesh_gate(),

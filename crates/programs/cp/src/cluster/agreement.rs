@@ -152,7 +152,8 @@ fn differences(members: &[Member]) -> Vec<String> {
 impl Agreement {
     /// Starts with this node's own configuration.
     pub fn new(store: Arc<RaftStore>, own: Arc<Config>, instance: String) -> Arc<Agreement> {
-        let (cluster, identity) = (store.cluster_id().to_string(), Identity::of(&own));
+        let cluster = store.cluster_id().to_string();
+        let identity = Identity::of(&own);
         let client_url = super::enrollment::client_url(&own);
         let record = Record {
             instance,
@@ -254,7 +255,8 @@ impl Agreement {
     /// Applies what the members have published by now.
     pub fn refresh(&self) {
         let mut state = self.state.lock();
-        let (world, node) = (self.store.world(), self.store.node_id());
+        let world = self.store.world();
+        let node = self.store.node_id();
         let mut members = self.members(&world);
         members
             .iter_mut()
@@ -314,15 +316,14 @@ impl Agreement {
             .iter()
             .filter(|line| !known.contains(line))
             .for_each(|line| tracing::warn!("{line}"));
-        (state.differences, state.inputs) = (found, Some(inputs));
+        state.differences = found;
+        state.inputs = Some(inputs);
     }
 
     /// Follows the records of the members until `stop`.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
-        let (mut changes, mut tick) = (
-            self.store.subscribe(),
-            std::pin::pin!(crate::ticks::next(REFRESH)),
-        );
+        let mut changes = self.store.subscribe();
+        let mut tick = std::pin::pin!(crate::ticks::next(REFRESH));
         self.refresh();
         loop {
             tokio::select! {
@@ -343,7 +344,8 @@ impl Agreement {
     /// Keeps this node's record up to date until `stop`. Call it when the node has caught up. The
     /// token of a zone can be renewed without a restart.
     pub async fn publish(self: Arc<Self>, stop: CancellationToken) {
-        let (node, mut record) = (self.store.node_id(), self.record.clone());
+        let node = self.store.node_id();
+        let mut record = self.record.clone();
         let publishing = async {
             loop {
                 // A file that cannot be read is reported by the KDS client. The others keep what
@@ -451,7 +453,8 @@ mod tests {
                 },
             )
         };
-        let (a, b) = (access("a", true), access("b", false));
+        let a = access("a", true);
+        let b = access("b", false);
         let all = inherited(&[], &[&a, &b]);
         assert_eq!(
             (all.addresses, all.token, all.skip_verify),

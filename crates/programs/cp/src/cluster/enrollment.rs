@@ -127,13 +127,12 @@ impl Enrollments {
         valid_for: Duration,
         uses: u32,
     ) -> Result<(Invitation, String), ClusterError> {
-        let (made, config) = (
-            self.cluster
-                .create_join_token(valid_for, true, uses)
-                .await
-                .map_err(admin::error)?,
-            self.agreement.current(),
-        );
+        let made = self
+            .cluster
+            .create_join_token(valid_for, true, uses)
+            .await
+            .map_err(admin::error)?;
+        let config = self.agreement.current();
         let is_global = config.mode == Mode::Global;
         let settings = ClusterSettings {
             is_global,
@@ -202,10 +201,8 @@ impl Enrollments {
         let global_id = world
             .find(Kind::Config, "", CLUSTER_ID)
             .and_then(|r| r.spec.value().get("config")?.as_str().map(str::to_owned));
-        let (id, global_id) = (
-            id_of(&token),
-            global_id.ok_or_else(|| unavailable("the global has no id yet"))?,
-        );
+        let id = id_of(&token);
+        let global_id = global_id.ok_or_else(|| unavailable("the global has no id yet"))?;
         Ok((
             Invitation::Zone(ZoneInvitation {
                 zone: claims.zone.clone(),
@@ -232,11 +229,9 @@ impl Enrollments {
                 EnrollmentError::Store(_) => unavailable(e),
                 _ => ClusterError::Invalid(e.to_string()),
             })?;
-        let (id, follows_nodes, role) = (
-            id_of(&token),
-            approved.request.addresses.is_empty(),
-            role(&approved.request),
-        );
+        let id = id_of(&token);
+        let follows_nodes = approved.request.addresses.is_empty();
+        let role = role(&approved.request);
         Ok((
             Invitation::Proxy(ProxyInvitation {
                 addresses,

@@ -289,7 +289,8 @@ mod tests {
 
     #[test]
     fn a_zone_is_renamed_only_when_every_member_has_the_new_name() {
-        let (mut world, west) = (earlier_zone(), Some(zone("west")));
+        let mut world = earlier_zone();
+        let west = Some(zone("west"));
         for third in [Some(zone("default")), Some(zone("east")), None] {
             let step = zone("west").step(&world, 1, &members(&[west.clone(), west.clone(), third]));
             assert!(

@@ -67,10 +67,8 @@ impl Monitor {
         agreement: Arc<Agreement>,
         metrics: Arc<Metrics>,
     ) -> Arc<Monitor> {
-        let (rejections, asked) = (
-            Rejections::new(metrics.clone()),
-            tokio::sync::Mutex::default(),
-        );
+        let rejections = Rejections::new(metrics.clone());
+        let asked = tokio::sync::Mutex::default();
         let monitor = Arc::new(Monitor {
             cluster,
             agreement,
@@ -94,10 +92,8 @@ impl Monitor {
     fn own_view(&self) -> Option<LeaderView> {
         let status =
             Some(self.cluster.store().status()).filter(|status| status.role == Role::Leader)?;
-        let (has_quorum, silence) = (
-            self.leader().is_some(),
-            self.cluster.settings().derived().silence.max(MIN_SILENCE),
-        );
+        let has_quorum = self.leader().is_some();
+        let silence = self.cluster.settings().derived().silence.max(MIN_SILENCE);
         // A member that has not answered this leader yet is silent only if it cannot be connected
         // to.
         let is_silent = |m: &&MemberStatus| match m.progress.and_then(|progress| progress.last_ack)
@@ -149,7 +145,8 @@ impl Monitor {
     }
 
     fn vantage(&self, world: &World) -> Vantage {
-        let (config, view) = (self.agreement.current(), self.leader_view());
+        let config = self.agreement.current();
+        let view = self.leader_view();
         let zone = (config.mode != Mode::Global).then(|| config.zone.clone());
         let members = self
             .cluster
@@ -175,7 +172,8 @@ impl Monitor {
     /// The health of all proxies and services. It blocks.
     pub fn survey(&self) -> Arc<Survey> {
         let mut latest = self.latest.lock();
-        let (world, began) = (self.cluster.store().world(), Instant::now());
+        let world = self.cluster.store().world();
+        let began = Instant::now();
         let vantage = self.vantage(&world);
         match &*latest {
             Some((survey, until))
@@ -194,7 +192,8 @@ impl Monitor {
 
     /// Sets the metrics. It blocks.
     pub fn observe(&self) {
-        let (survey, health) = (self.survey(), &self.metrics.health);
+        let survey = self.survey();
+        let health = &self.metrics.health;
         let problems = ikada_checks::of_controllers(
             &self.cluster.store().world(),
             self.agreement.current().mode,

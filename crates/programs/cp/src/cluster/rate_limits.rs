@@ -26,11 +26,10 @@ async fn read(
     proxies: Vec<Arc<Resource>>,
     deadline: Instant,
 ) -> (Vec<(Arc<Resource>, String)>, String) {
-    let (mut pages, mut reason) = (
-        Vec::new(),
-        format!("they were not read within {} s", TIME_LIMIT.as_secs()),
-    );
-    let (mut waiting, mut questions) = (proxies.into_iter(), JoinSet::new());
+    let mut pages = Vec::new();
+    let mut reason = format!("they were not read within {} s", TIME_LIMIT.as_secs());
+    let mut waiting = proxies.into_iter();
+    let mut questions = JoinSet::new();
     loop {
         for proxy in waiting.by_ref().take(AT_ONCE - questions.len()) {
             let envoys = envoys.clone();

@@ -113,7 +113,8 @@ impl Pace {
             self.wait -= 1;
             return 0;
         }
-        let (wanted, deficit) = (surplus(own, others), deficit(own, others));
+        let wanted = surplus(own, others);
+        let deficit = deficit(own, others);
         self.trial = match self.trial {
             _ if wanted == 0 => None,
             None => Some((deficit, 1)),
@@ -183,10 +184,8 @@ impl Rebalancer {
             if pace.observe(others.iter().map(|share| share.instance.clone()).collect()) {
                 self.proxies.forget_releases();
             }
-            let (own, others) = (
-                self.proxies.count(),
-                others.iter().map(|share| share.proxies).collect::<Vec<_>>(),
-            );
+            let own = self.proxies.count();
+            let others = others.iter().map(|share| share.proxies).collect::<Vec<_>>();
             let wanted = pace.round(own, &others);
             if wanted == 0 {
                 sleep(interval).await;
@@ -259,7 +258,8 @@ mod tests {
             (vec![0, 0, 0, 0, 5000], 80),
             (vec![33_000, 66_000, 0], 150),
         ] {
-            let (known, mean) = (nodes.len(), nodes.iter().sum::<usize>() / nodes.len());
+            let known = nodes.len();
+            let mean = nodes.iter().sum::<usize>() / nodes.len();
             let moves = simulate(&mut nodes, known, 1000);
             assert!(
                 moves[most_rounds..].iter().all(|n| *n == 0),
@@ -285,7 +285,8 @@ mod tests {
 
     #[test]
     fn no_more_proxies_are_released_until_the_last_ones_have_reconnected() {
-        let (mut pace, mut own) = (Pace::default(), 900);
+        let mut pace = Pace::default();
+        let mut own = 900;
         for _ in 0..1000 {
             own -= pace.round(own, &[0, 0]);
         }

@@ -116,13 +116,13 @@ impl Reporter {
             )),
             None => None,
         };
-        let (config, fsync) = (
-            self.agreement.current(),
-            self.cluster.store().timings().fsync,
-        );
+        let config = self.agreement.current();
+        let fsync = self.cluster.store().timings().fsync;
         let backups = self.backups.as_ref().map(|backups| {
-            let (settings, status) = (&backups.settings, backups.status());
-            let (directory, overdue) = (settings.directory.clone(), status.due.elapsed());
+            let settings = &backups.settings;
+            let status = backups.status();
+            let directory = settings.directory.clone();
+            let overdue = status.due.elapsed();
             BackupFacts {
                 directory,
                 interval: settings.interval,
@@ -221,7 +221,8 @@ impl Reporter {
 
     /// When each certificate and token expires, for the metrics.
     pub fn expiries(&self) -> Vec<Expiry> {
-        let (world, mut all) = (self.cluster.store().world(), self.own_credentials());
+        let world = self.cluster.store().world();
+        let mut all = self.own_credentials();
         all.extend(of_proxies(
             Purpose::ProxyCertificate,
             self.proxies.certificate_validities(),
@@ -231,7 +232,8 @@ impl Reporter {
             *stored = (world.revision(), ikada_checks::stored_credentials(&world));
         }
         let expiry = |credential: &Credential| {
-            let ((mesh, name), (warning, critical)) = (credential.labels(), credential.notice());
+            let (mesh, name) = credential.labels();
+            let (warning, critical) = credential.notice();
             Expiry {
                 kind: credential.purpose.label(),
                 mesh: mesh.to_owned(),
@@ -276,8 +278,10 @@ impl Reporter {
     }
 
     fn own_storage(&self) -> NodeStorage {
-        let (config, store) = (self.agreement.current(), self.cluster.store());
-        let (space, fsync) = (disk_space(&config.data_dir).ok(), store.timings().fsync);
+        let config = self.agreement.current();
+        let store = self.cluster.store();
+        let space = disk_space(&config.data_dir).ok();
+        let fsync = store.timings().fsync;
         let ms = |time: Duration| (fsync.count > 0).then_some(time.as_secs_f64() * 1000.0);
         let backups = self.backups.as_ref().map(|backups| {
             let newest = backups.newest();
@@ -366,7 +370,8 @@ impl ikada_api::Checker for Reporter {
         };
         findings.extend(ikada_checks::of_settings(self.agreement.differences()));
 
-        let (world, config) = (self.cluster.store().world(), self.agreement.current());
+        let world = self.cluster.store().world();
+        let config = self.agreement.current();
         let is_stale = survey
             .as_ref()
             .is_some_and(|survey| !survey.vantage.is_current);

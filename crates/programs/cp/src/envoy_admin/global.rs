@@ -170,11 +170,9 @@ impl Envoys for RemoteEnvoys {
             .as_array()
             .and_then(|all| all.last())
             .unwrap_or(&Value::Null);
-        let (kind, name, mesh) = (
-            proxy.kind().to_string(),
-            name_in_zone(proxy, subscription),
-            proxy.mesh().to_owned(),
-        );
+        let kind = proxy.kind().to_string();
+        let name = name_in_zone(proxy, subscription);
+        let mesh = proxy.mesh().to_owned();
         let request = AdminRequest {
             kind,
             name,

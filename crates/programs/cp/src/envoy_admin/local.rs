@@ -226,10 +226,8 @@ impl LocalEnvoys {
         target: &str,
     ) -> Result<Bytes> {
         if host != "127.0.0.1" {
-            let (connector, name) = (
-                self.connector(&self.store.world())?,
-                ServerName::try_from(host.to_owned())?,
-            );
+            let connector = self.connector(&self.store.world())?;
+            let name = ServerName::try_from(host.to_owned())?;
             let tls = connector
                 .connect(name, TcpStream::connect((host, port)).await?)
                 .await?;

@@ -60,10 +60,8 @@ impl AdminRequest {
     /// What it asks when it comes on the stream of a page.
     pub fn question(&self, page: EnvoyPage) -> EnvoyQuestion {
         let dump = page == EnvoyPage::ConfigDump;
-        let (json, endpoints) = (
-            dump || self.endpoints_or_json,
-            dump && self.endpoints_or_json,
-        );
+        let json = dump || self.endpoints_or_json;
+        let endpoints = dump && self.endpoints_or_json;
         EnvoyQuestion {
             page,
             json,

@@ -31,7 +31,8 @@ impl LocalEnvoys {
             if open.len() == OPEN_REQUESTS {
                 open.join_next().await;
             }
-            let (envoys, responses) = (self.clone(), pipe.tx.clone());
+            let envoys = self.clone();
+            let responses = pipe.tx.clone();
             open.spawn(async move {
                 let result = envoys.asked(page, &request).await;
                 responses

@@ -49,7 +49,8 @@ impl LocalClient {
 
     /// It is found out once for each connection.
     pub async fn opener(&self) -> Opener {
-        let (client, server) = (self.client, self.server);
+        let client = self.client;
+        let server = self.server;
         let find = async || {
             tokio::task::spawn_blocking(move || opener(client, server))
                 .await
@@ -62,7 +63,9 @@ impl LocalClient {
 fn opener(client: SocketAddr, server: SocketAddr) -> Opener {
     // The proxies' sockets are listed first. A socket that is still open afterwards was therefore
     // open while they were listed.
-    let (mut sockets, mut users, pids) = (HashSet::new(), HashSet::new(), proxy_processes());
+    let mut sockets = HashSet::new();
+    let mut users = HashSet::new();
+    let pids = proxy_processes();
     for pid in &pids {
         match fs::read_dir(format!("/proc/{pid}/fd")).and_then(|files| {
             files
@@ -217,7 +220,9 @@ fn owner(client: SocketAddr, server: SocketAddr) -> io::Result<Owner> {
         &[0; 8],
     ]
     .concat();
-    let (any_state, any_interface, no_cookie) = ([0xff; 4], [0; 4], [0xff; 8]);
+    let any_state = [0xff; 4];
+    let any_interface = [0; 4];
+    let no_cookie = [0xff; 8];
     let ends = [
         &client.port().to_be_bytes()[..],
         &server.port().to_be_bytes(),

@@ -200,13 +200,11 @@ pub async fn serve<F, Fut>(
                     }
                 };
                 let served = permit.clone();
-                let (options, handler, stop, forced, handshakes) = (
-                    options.clone(),
-                    handler.clone(),
-                    stop.clone(),
-                    forced.clone(),
-                    handshakes.clone(),
-                );
+                let options = options.clone();
+                let handler = handler.clone();
+                let stop = stop.clone();
+                let forced = forced.clone();
+                let handshakes = handshakes.clone();
                 let task = tasks.spawn(async move {
                     tokio::select! {
                         () = forced.cancelled() => {}
@@ -251,10 +249,8 @@ async fn connection<F, Fut>(
 {
     stream.set_nodelay(true).ok();
     keep_alive(&stream);
-    let (idle, requests) = (
-        options.timeouts.map_or(IDLE, |timeouts| timeouts.idle),
-        options.timeouts.map(|_| Requests::new()),
-    );
+    let idle = options.timeouts.map_or(IDLE, |timeouts| timeouts.idle);
+    let requests = options.timeouts.map(|_| Requests::new());
     let local = stream
         .local_addr()
         .ok()
@@ -262,7 +258,8 @@ async fn connection<F, Fut>(
         .map(|server| LocalClient::new(address, server));
     let service = |tls: bool, several: bool| {
         let local = local.clone();
-        let (permit, requests) = (permit.clone(), requests.clone().filter(|_| several));
+        let permit = permit.clone();
+        let requests = requests.clone().filter(|_| several);
         hyper::service::service_fn(move |mut request: Request<Incoming>| {
             permit.request_started();
             request.extensions_mut().insert(Peer { address, tls });
@@ -321,10 +318,8 @@ async fn connection<F, Fut>(
             ))))
         }
         Some((timeouts, requests)) => {
-            let (io, stop) = (
-                TokioIo::new(WriteTimeout::new(stream, options.timeouts)),
-                stop.child_token(),
-            );
+            let io = TokioIo::new(WriteTimeout::new(stream, options.timeouts));
+            let stop = stop.child_token();
             Box::pin(until_idle(
                 http2(io, service, stop.clone()),
                 requests,

@@ -80,7 +80,8 @@ struct Answers {
 #[expect(unsafe_code, reason = "nix has no wrapper for TCP_INFO")]
 fn answers(stream: &TcpStream) -> Option<Answers> {
     let mut length = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
-    let (socket, mut queued): (_, libc::c_int) = (stream.as_raw_fd(), 0);
+    let socket = stream.as_raw_fd();
+    let mut queued: libc::c_int = 0;
     // SAFETY: `tcp_info` has only integers, so zeroes are valid. The kernel writes at most `length`
     // bytes and one `int`, and the stream keeps the socket open.
     let (results, info) = unsafe {
@@ -341,10 +342,8 @@ mod tests {
         machine: u8,
         bytes: usize,
     ) -> (TcpStream, JoinHandle<io::Error>) {
-        let (listener, socket) = (
-            TcpListener::bind("127.0.0.1:0").await.unwrap(),
-            TcpSocket::new_v4().unwrap(),
-        );
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpSocket::new_v4().unwrap();
         socket
             .bind(SocketAddr::from(([127, 0, 0, machine], 0)))
             .unwrap();
@@ -370,10 +369,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_machine_that_stays_silent_while_another_is_heard_is_dead() {
         let liveness = Arc::new(Liveness::new(TIMEOUT));
-        let (idle, busy) = (
-            connect(&liveness, 2, 0).await,
-            connect(&liveness, 3, 1).await,
-        );
+        let idle = connect(&liveness, 2, 0).await;
+        let busy = connect(&liveness, 3, 1).await;
         cut(&idle.0);
         cut(&busy.0);
         sleep(TIMEOUT).await;

@@ -242,7 +242,8 @@ mod tests {
     }
 
     fn decode(bytes: &[u8]) -> Vec<Frame> {
-        let (mut rest, mut frames) = (bytes.strip_prefix(&[b'P'; PREFACE]).unwrap(), Vec::new());
+        let mut rest = bytes.strip_prefix(&[b'P'; PREFACE]).unwrap();
+        let mut frames = Vec::new();
         while let Some(header) = rest.split_off(..HEADER) {
             assert_eq!(header[5..], STREAM);
             let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
@@ -261,8 +262,9 @@ mod tests {
         let (mut client, server) = tokio::io::duplex(arriving);
         let write = async move { client.write_all(bytes).await };
         let read = async move {
-            let (mut server, mut all, mut piece) =
-                (SmallFrames::new(server), Vec::new(), vec![0; reading]);
+            let mut server = SmallFrames::new(server);
+            let mut all = Vec::new();
+            let mut piece = vec![0; reading];
             loop {
                 match server.read(&mut piece).await? {
                     0 => return Ok::<_, io::Error>(all),
@@ -289,7 +291,8 @@ mod tests {
                 (END_STREAM, 4096, 5),
                 (END_STREAM, 1 << 20, 1 << 16),
             ] {
-                let (data, ping) = (frame(DATA, flags, length), frame(6, 0, 8));
+                let data = frame(DATA, flags, length);
+                let ping = frame(6, 0, 8);
                 let mut parts = decode(
                     &pass(&encode(&[data.clone(), ping.clone()]), arriving, reading)
                         .await
@@ -321,10 +324,8 @@ mod tests {
     fn a_burst_of_frames_is_passed_on_in_turns() {
         let frames = vec![frame(DATA, 0, 100); 2 * usize::from(FRAMES_PER_TURN) + 1];
         let bytes = encode(&frames);
-        let (mut server, mut cx) = (
-            SmallFrames::new(&bytes[..]),
-            Context::from_waker(std::task::Waker::noop()),
-        );
+        let mut server = SmallFrames::new(&bytes[..]);
+        let mut cx = Context::from_waker(std::task::Waker::noop());
         let mut room = vec![0; 2 * bytes.len()];
         let mut read = ReadBuf::new(&mut room);
         for turn in 1..=2 {
@@ -365,10 +366,8 @@ mod tests {
                 .kind(),
             io::ErrorKind::UnexpectedEof
         );
-        let (whole, cut) = (
-            pass(&bytes, 64, 64).await.unwrap(),
-            pass(&bytes[..bytes.len() - 1], 64, 64).await.unwrap(),
-        );
+        let whole = pass(&bytes, 64, 64).await.unwrap();
+        let cut = pass(&bytes[..bytes.len() - 1], 64, 64).await.unwrap();
         assert_eq!(cut, whole[..whole.len() - 1]);
     }
 }

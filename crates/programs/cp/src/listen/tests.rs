@@ -10,7 +10,8 @@ const HEAD: Duration = Duration::from_millis(300);
 /// A listener with this connection limit, on which a head may take so long.
 async fn listener(connections: usize, head: Duration) -> (SocketAddr, CancellationToken) {
     let listener = bind("127.0.0.1:0".parse().unwrap(), "test", "nothing").unwrap();
-    let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
+    let address = listener.local_addr().unwrap();
+    let stop = CancellationToken::new();
     let options = Options {
         name: "test",
         tls: None,

@@ -164,16 +164,14 @@ mod tests {
         );
 
         let (server, mut client) = tokio::io::duplex(4);
-        let (mut server, mut read) = (
-            WriteTimeout::new(
-                server,
-                Some(Timeouts {
-                    idle: LONG,
-                    write: LONG,
-                }),
-            ),
-            [0; 64],
+        let mut server = WriteTimeout::new(
+            server,
+            Some(Timeouts {
+                idle: LONG,
+                write: LONG,
+            }),
         );
+        let mut read = [0; 64];
         tokio::try_join!(server.write_all(&[7; 64]), client.read_exact(&mut read)).unwrap();
         assert_eq!(read, [7; 64]);
     }

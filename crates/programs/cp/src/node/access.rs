@@ -18,10 +18,8 @@ const DEFAULTS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of RBAC, if it is on.
 pub(super) fn rbac(config: &Config) -> Option<Rbac> {
-    let (access, anonymous_writes) = (
-        &config.access_control,
-        config.api.anonymous_access == AnonymousAccess::Write,
-    );
+    let access = &config.access_control;
+    let anonymous_writes = config.api.anonymous_access == AnonymousAccess::Write;
     access.uses_rbac.then(|| Rbac {
         anonymous_writes,
         ..access.rbac.clone()
@@ -57,7 +55,8 @@ impl Recording {
             );
         }
         // The subscription is taken in any case, because it holds change sets in memory.
-        let (from_start, stop) = (store.changes_from_start(), CancellationToken::new());
+        let from_start = store.changes_from_start();
+        let stop = CancellationToken::new();
         let task = audit.zip(from_start).map(|(audit, (world, changes))| {
             let stop = stop.clone();
             tokio::spawn(tasks.named("audit", async move {

@@ -25,16 +25,15 @@ use std::sync::Arc;
 impl Node {
     /// Serves the API on its HTTP port, its Unix socket and its HTTPS port.
     pub(super) fn serve_api(&self, listeners: ApiListeners, services: &Services<'_>) -> Result<()> {
-        let (c, tasks) = (&self.config.api, services.tasks());
+        let c = &self.config.api;
+        let tasks = services.tasks();
         let identity = listeners
             .https
             .as_ref()
             .map(|_| services.outside.certificates.of(c.tls.as_ref()))
             .transpose()?;
-        let (state, telemetry) = (
-            self.api_state(identity.as_ref(), services)?,
-            self.telemetry.clone(),
-        );
+        let state = self.api_state(identity.as_ref(), services)?;
+        let telemetry = self.telemetry.clone();
         let handler = move |request: Request<Incoming>| {
             api_request(state.load_full(), telemetry.clone(), request)
         };
@@ -98,15 +97,13 @@ impl Node {
         identity: Option<&Identity>,
         services: &Services<'_>,
     ) -> Result<Arc<ArcSwap<ApiState>>> {
-        let (
-            c,
-            Services {
-                proxies,
-                envoys,
-                outside,
-                ..
-            },
-        ) = (&self.config, services);
+        let c = &self.config;
+        let Services {
+            proxies,
+            envoys,
+            outside,
+            ..
+        } = services;
         let shown_names = identity
             .into_iter()
             .flat_map(Identity::names)
@@ -114,11 +111,9 @@ impl Node {
         let names: Vec<String> = shown_names.chain(known_as(c, &self.hostname)).collect();
         // Only half of the API's connections may wait for changes, so that there is always room for
         // other requests.
-        let (node, complete_dataplanes, waiters) = (
-            self.clone(),
-            !services.api_only,
-            (outside.connections / 8).min(4096),
-        );
+        let node = self.clone();
+        let complete_dataplanes = !services.api_only;
+        let waiters = (outside.connections / 8).min(4096);
         let options = move || ApiOptions {
             names: names.clone(),
             complete_dataplanes,

@@ -33,7 +33,8 @@ impl Node {
                 return;
             }
         }
-        let (node, stop) = (self.clone(), self.stop.clone());
+        let node = self.clone();
+        let stop = self.stop.clone();
         self.tracker.spawn(async move {
             let made = async {
                 loop {

@@ -23,7 +23,8 @@ impl Node {
         listener: Option<TcpListener>,
         services: &Services<'_>,
     ) -> Result<()> {
-        let (c, metrics) = (&self.config, services.diagnostics.metrics.clone());
+        let c = &self.config;
+        let metrics = services.diagnostics.metrics.clone();
         let Some((listener, dp)) = listener.zip(c.dp.as_ref()) else {
             return Ok(());
         };
@@ -54,7 +55,8 @@ impl Node {
                 self.cloud_failures.clone(),
             ),
         ));
-        let (is_open, cluster) = (services.is_open.clone(), self.cluster.clone());
+        let is_open = services.is_open.clone();
+        let cluster = self.cluster.clone();
         let handler = move |request: Request<Incoming>| {
             let server = is_open.load(Ordering::Relaxed).then(|| server.clone());
             let measured = DpRequest::begin(&metrics, &request);

@@ -20,18 +20,14 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 impl Node {
     /// Returns when this node is configured with its cluster's mode and zone name.
     pub(super) async fn agree_on_identity(&self, diagnostics: &Diagnostics) {
-        let (own, node, start) = (
-            Identity::of(&self.config),
-            self.store.node_id(),
-            Instant::now(),
-        );
+        let own = Identity::of(&self.config);
+        let node = self.store.node_id();
+        let start = Instant::now();
         while !self.agreement.is_published() && start.elapsed() < PUBLISH_TIMEOUT {
             sleep(Duration::from_millis(2)).await;
         }
-        let (before, mut reported) = (
-            Identity::of_cluster(&self.store.world(), &own, node),
-            String::new(),
-        );
+        let before = Identity::of_cluster(&self.store.world(), &own, node);
+        let mut reported = String::new();
         loop {
             let world = self.store.world();
             match own.step(&world, node, &self.agreement.members(&world)) {
@@ -90,7 +86,8 @@ impl Node {
         if !*self.store.leadership().borrow() {
             return;
         }
-        let (world, node) = (self.store.world(), self.store.node_id());
+        let world = self.store.world();
+        let node = self.store.node_id();
         let cluster = Identity::of_cluster(&world, &Identity::of(&self.config), node);
         let serving =
             self.agreement.members(&world).into_iter().filter(|m| {

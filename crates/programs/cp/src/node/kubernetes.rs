@@ -93,7 +93,8 @@ impl WebhookServer {
         let Ok(Ok(_turn)) = timeout(REVIEW_TIMEOUT, self.reviews.acquire()).await else {
             return busy();
         };
-        let (runtime, body) = (self.runtime.clone(), received.bytes.clone());
+        let runtime = self.runtime.clone();
+        let body = received.bytes.clone();
         let reviewed = async move {
             Some(
                 runtime
@@ -136,7 +137,8 @@ impl Node {
         else {
             return Ok(());
         };
-        let (outside, tasks) = (services.outside, services.tasks());
+        let outside = services.outside;
+        let tasks = services.tasks();
         let api = Api::connect(settings.kubeconfig.as_deref()).await?;
         let identity = outside.certificates.of(None)?;
         let options = Options {
@@ -153,7 +155,8 @@ impl Node {
         };
         let runtime = Runtime::new(&self.config, options).map_err(Error::msg)?;
 
-        let (accounts, stop) = (ServiceAccounts::new(api.clone()), self.stop.clone());
+        let accounts = ServiceAccounts::new(api.clone());
+        let stop = self.stop.clone();
         services.proxies.authenticate_pods(accounts.clone());
         self.tracker
             .spawn(tasks.named("keys of service accounts", async move {
@@ -168,20 +171,16 @@ impl Node {
                 .map(|runtime| runtime.facts())
                 .unwrap_or_default()
         }));
-        let (leading, prepared, stop) = (
-            runtime.clone(),
-            services.prepared.clone(),
-            self.stop.clone(),
-        );
+        let leading = runtime.clone();
+        let prepared = services.prepared.clone();
+        let stop = self.stop.clone();
         self.tracker.spawn(tasks.named("Kubernetes", async move {
             stop.run_until_cancelled(prepared.cancelled()).await;
             stop.run_until_cancelled(Box::pin(leading.run())).await;
         }));
 
-        let (handing_over, stop) = (
-            runtime.clone().hand_over_when_cut_off(self.cluster.clone()),
-            self.stop.clone(),
-        );
+        let handing_over = runtime.clone().hand_over_when_cut_off(self.cluster.clone());
+        let stop = self.stop.clone();
         self.tracker
             .spawn(tasks.named("hand-over without Kubernetes", async move {
                 stop.run_until_cancelled(Box::pin(handing_over)).await;

@@ -58,7 +58,8 @@ impl Node {
         let Some((listener, mads)) = listener.zip(self.config.mads.as_ref()) else {
             return Ok(());
         };
-        let (outside, is_open) = (services.outside, services.is_open.clone());
+        let outside = services.outside;
+        let is_open = services.is_open.clone();
         let identity = mads
             .tls_rules
             .as_ref()
@@ -72,10 +73,8 @@ impl Node {
         // The port has no authentication, so its clients get a share of their own and cannot take
         // connections from proxies or the API.
         let connections = (outside.connections / 16).clamp(8, 256);
-        let (limiter, limit_setting) = (
-            ConnectionLimiter::new(connections, None),
-            "the MADS limits in docs/reference/limits.md",
-        );
+        let limiter = ConnectionLimiter::new(connections, None);
+        let limit_setting = "the MADS limits in docs/reference/limits.md";
         let options = listen::Options {
             name: "mads",
             tls,
@@ -99,16 +98,15 @@ impl Node {
             self.load.clone(),
             self.stop.clone(),
         ));
-        let (metrics, agreement) = (services.diagnostics.metrics.clone(), self.agreement.clone());
+        let metrics = services.diagnostics.metrics.clone();
+        let agreement = self.agreement.clone();
         let handler = move |request: Request<Incoming>| {
             let server = is_open.load(Ordering::Relaxed).then(|| server.clone());
             let path = [MADS_PATH, HTTP_SD_PATH]
                 .into_iter()
                 .find(|path| *path == request.uri().path());
-            let (measured, method) = (
-                path.map(|path| metrics.mads_server.begin(path)),
-                request.method().clone(),
-            );
+            let measured = path.map(|path| metrics.mads_server.begin(path));
+            let method = request.method().clone();
             let allowed = is_allowed(&agreement.current(), request.extensions().get::<Peer>());
             async move {
                 let Some(server) = server else {

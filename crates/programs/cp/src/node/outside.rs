@@ -237,10 +237,8 @@ impl Outside {
             .transpose()?;
         // Few, and of their own: a probe must get through when clients of the API have taken all of
         // theirs.
-        let (limiter, limit_setting) = (
-            ConnectionLimiter::new((self.connections / 16).clamp(8, 256), None),
-            "no setting: probes need few",
-        );
+        let limiter = ConnectionLimiter::new((self.connections / 16).clamp(8, 256), None);
+        let limit_setting = "no setting: probes need few";
         let options = listen::Options {
             name: "diagnostics",
             tls: server,

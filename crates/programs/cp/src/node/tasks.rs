@@ -40,14 +40,13 @@ impl Node {
     /// Every node looks after the proxies that are connected to it.
     pub(super) fn run_proxy_tasks(&self, tasks: &Tasks, proxies: &Arc<Proxies>) {
         self.name_older_policies();
-        let (reconcile, lost) = (
-            proxies.clone().run_reconcile(self.stop.clone()),
-            self.lost.clone().drop_guard(),
-        );
+        let reconcile = proxies.clone().run_reconcile(self.stop.clone());
+        let lost = self.lost.clone().drop_guard();
         // A global configures no proxies. The names in its Dataplanes are chosen by zones, and mean
         // something only in their networks.
         let has_proxies = self.config.mode != Mode::Global;
-        let (waiting, stop) = (proxies.clone(), self.stop.clone());
+        let waiting = proxies.clone();
+        let stop = self.stop.clone();
         self.tracker.spawn(tasks.named("reconcile", async move {
             if has_proxies {
                 stop.run_until_cancelled(waiting.first_lookups()).await;
@@ -90,11 +89,9 @@ impl Node {
         connections: Arc<ConnectionLimiter>,
         interval: Duration,
     ) {
-        let (cluster, proxies, instance) = (
-            self.cluster.clone(),
-            proxies.clone(),
-            self.agreement.instance().to_owned(),
-        );
+        let cluster = self.cluster.clone();
+        let proxies = proxies.clone();
+        let instance = self.agreement.instance().to_owned();
         let rebalancer = Arc::new(Rebalancer {
             cluster,
             proxies,
@@ -118,10 +115,8 @@ impl Node {
         monitor: Arc<Monitor>,
         serving: CancellationToken,
     ) -> Arc<Reporter> {
-        let (keys, metrics) = (
-            self.config.encryption.clone(),
-            diagnostics.metrics.backups.clone(),
-        );
+        let keys = self.config.encryption.clone();
+        let metrics = diagnostics.metrics.backups.clone();
         let backups = self
             .config
             .backup
@@ -255,14 +250,12 @@ impl Node {
         self.tracker
             .spawn(tasks.named("clean-up", proxies.clone().run_cleanup(self.stop.clone())));
         if c.cloud.route53.is_some() {
-            let (records, stop) = (
-                ikada_cloud::route53::run(
-                    self.store.clone(),
-                    self.agreement.current(),
-                    self.cloud_failures.clone(),
-                ),
-                self.stop.clone(),
+            let records = ikada_cloud::route53::run(
+                self.store.clone(),
+                self.agreement.current(),
+                self.cloud_failures.clone(),
             );
+            let stop = self.stop.clone();
             self.tracker.spawn(tasks.named("Route 53", async move {
                 stop.run_until_cancelled(records).await;
             }));

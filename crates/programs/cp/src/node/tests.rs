@@ -55,10 +55,8 @@ async fn with_node(
             .chain(more)
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned())),
     );
-    let (args, stop) = (
-        RunArgs::parse_from(["run", "--data-dir", data.to_str().unwrap()]),
-        CancellationToken::new(),
-    );
+    let args = RunArgs::parse_from(["run", "--data-dir", data.to_str().unwrap()]);
+    let stop = CancellationToken::new();
     let client = async {
         while status(api, "GET", "/meshes/default", "").await != Some(200) {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -76,10 +74,8 @@ async fn with_node(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_cluster_keeps_existing_data_and_still_detects_a_lost_store() {
-    let (dir, new) = (
-        tempfile::tempdir().unwrap(),
-        [("IKADA_RAFT_NEW_CLUSTER", "true")],
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let new = [("IKADA_RAFT_NEW_CLUSTER", "true")];
     let put = async |api| {
         assert_eq!(
             status(

@@ -64,10 +64,8 @@ impl GlobalProber for Node {
         offered: GlobalAccess,
         may_register: bool,
     ) -> Result<Vec<ProbeResult>, ProbeError> {
-        let (c, options) = (
-            self.agreement.current(),
-            self.sync_options(Arc::new(|_, _| ()), None),
-        );
+        let c = self.agreement.current();
+        let options = self.sync_options(Arc::new(|_, _| ()), None);
         ikada_kds::probe(
             options,
             &c.zone,
@@ -98,7 +96,9 @@ impl Node {
     }
 
     fn sync_options(&self, observer: Observer, admin: Option<Arc<dyn AdminStreams>>) -> Options {
-        let (c, agreement, cluster) = (&self.config, self.agreement.clone(), self.cluster.clone());
+        let c = &self.config;
+        let agreement = self.agreement.clone();
+        let cluster = self.cluster.clone();
         Options {
             store: self.store.clone(),
             cluster: self.store.cluster_id().to_string(),
@@ -128,7 +128,8 @@ impl Node {
         diagnostics: &Diagnostics,
         admin: Arc<EnvoyAdmin>,
     ) -> Result<()> {
-        let (c, metrics) = (&self.config, diagnostics.kds_metrics.clone());
+        let c = &self.config;
+        let metrics = diagnostics.kds_metrics.clone();
         let is_global = c.mode == Mode::Global;
         let options = self.sync_options(
             Arc::new(move |zone, event| metrics.observe(is_global, zone, event)),
@@ -216,16 +217,15 @@ impl Node {
     }
 
     fn audit_renewals(&self) -> ikada_kds::RenewalObserver {
-        let (audit, store) = (self.audit.clone(), self.store.clone());
+        let audit = self.audit.clone();
+        let store = self.store.clone();
         Box::new(move |token, address| {
             let Some(audit) = &audit else { return };
-            let (user, address) = (
-                Some(Actor {
-                    name: "mesh-system:zone",
-                    groups: &[],
-                }),
-                address.to_canonical().to_string(),
-            );
+            let user = Some(Actor {
+                name: "mesh-system:zone",
+                groups: &[],
+            });
+            let address = address.to_canonical().to_string();
             let issued = Record::new(
                 Activity::Access(Access::GenerateZoneToken),
                 Outcome::Allowed,
@@ -255,10 +255,8 @@ impl Node {
         let tokens = self.watched(zone_tokens(&self.config, server), |c| {
             Some(zone_tokens(c, c.multizone.server.as_ref()?))
         });
-        let (global, instances) = (
-            Global::new(options, tokens, self.audit_renewals(), self.stop.clone()),
-            Instances(self.store.clone()),
-        );
+        let global = Global::new(options, tokens, self.audit_renewals(), self.stop.clone());
+        let instances = Instances(self.store.clone());
         self.tracker.spawn(
             tasks.named(
                 "sync of zones",
@@ -278,10 +276,8 @@ impl Node {
             .zip(server.tls_rules.as_ref())
             .map(|(identity, rules)| identity.server(rules))
             .transpose()?;
-        let (limiter, limit_setting) = (
-            ConnectionLimiter::new(outside.connections / 2, None),
-            "no setting: a zone needs one",
-        );
+        let limiter = ConnectionLimiter::new(outside.connections / 2, None);
+        let limit_setting = "no setting: a zone needs one";
         let service = global.clone();
         let grpc = self.telemetry.metrics.grpc.clone();
         let handler = move |request: Request<Incoming>| {
@@ -289,7 +285,8 @@ impl Node {
                 .extensions()
                 .get::<Peer>()
                 .map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip());
-            let (counts, global) = (grpc.method(request.uri().path()), service.clone());
+            let counts = grpc.method(request.uri().path());
+            let global = service.clone();
             let response = count_call(
                 counts,
                 request.map(tonic::body::Body::new),

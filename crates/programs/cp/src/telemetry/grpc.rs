@@ -87,7 +87,8 @@ mod tests {
         };
         let body = lengths.map(message).concat();
         for size in (1..20).chain([4096, body.len()]) {
-            let (mut splitter, mut messages) = (Splitter::default(), 0);
+            let mut splitter = Splitter::default();
+            let mut messages = 0;
             body.chunks(size)
                 .for_each(|piece| splitter.feed(piece, || messages += 1));
             assert_eq!(messages, lengths.len(), "pieces of {size} bytes");

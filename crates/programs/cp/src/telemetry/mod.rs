@@ -61,7 +61,8 @@ impl Telemetry {
             ),
         ];
         let resource = Resource::new(&defaults, &settings.attributes);
-        let (metrics, tasks) = (diagnostics.metrics.clone(), &diagnostics.debug.tasks);
+        let metrics = diagnostics.metrics.clone();
+        let tasks = &diagnostics.debug.tasks;
         let otlp = &metrics.otlp;
         if let Some(settings) = settings.metrics {
             let source = diagnostics.clone();

@@ -49,7 +49,8 @@ impl Directory {
     }
 
     fn pair(&self, name: &str) -> Result<Option<PemPair>> {
-        let (cert_pem, key_pem) = (self.read(name, "crt")?, self.read(name, "key")?);
+        let cert_pem = self.read(name, "crt")?;
+        let key_pem = self.read(name, "key")?;
         Ok(cert_pem
             .zip(key_pem)
             .map(|(cert_pem, key_pem)| PemPair { cert_pem, key_pem }))
@@ -107,7 +108,8 @@ impl Directory {
 
     /// Replaced as a whole, or not at all.
     fn replace(&self, name: &str, kind: &str, text: &str) -> Result<()> {
-        let (path, aside) = (self.path(name, kind), self.path(name, "tmp"));
+        let path = self.path(name, kind);
+        let aside = self.path(name, "tmp");
         let write = || {
             fs::DirBuilder::new()
                 .recursive(true)

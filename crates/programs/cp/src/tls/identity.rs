@@ -75,7 +75,8 @@ impl Identity {
     }
     /// From files of the operator. Errors name them.
     pub fn from_files(files: &TlsFiles) -> Result<Identity> {
-        let (cert, key) = (read(&files.cert)?, read(&files.key)?);
+        let cert = read(&files.cert)?;
+        let key = read(&files.key)?;
         let what = || {
             format!(
                 "certificate {} with key {}",

@@ -81,10 +81,8 @@ fn issue(
     addresses: &BTreeSet<IpAddr>,
     now: SystemTime,
 ) -> Result<Certificate> {
-    let (names, addresses): (Vec<String>, Vec<IpAddr>) = (
-        names.iter().cloned().collect(),
-        addresses.iter().copied().collect(),
-    );
+    let names: Vec<String> = names.iter().cloned().collect();
+    let addresses: Vec<IpAddr> = addresses.iter().copied().collect();
     let leaf = Ca::from_pair(ca)?.server_certificate(&names, &addresses, LIFE, now)?;
     let vouched = earlier.and_then(|pair| {
         let vouched = Ca::from_pair(pair).and_then(|earlier| earlier.vouch_for(ca, now));
@@ -200,8 +198,8 @@ impl Issuer {
     /// What the certificate is for. Who knows this node by a name of its earlier certificate goes
     /// on to do so.
     fn names(&self, earlier: Option<&PemPair>) -> (BTreeSet<String>, BTreeSet<IpAddr>) {
-        let (mut names, mut addresses) =
-            (BTreeSet::from(["localhost".to_owned()]), local_addresses());
+        let mut names = BTreeSet::from(["localhost".to_owned()]);
+        let mut addresses = local_addresses();
         for name in self
             .known_as
             .iter()

@@ -49,10 +49,8 @@ impl Destination {
             Refusal::Invalid(all) => all.iter().map(ToString::to_string).collect(),
             other => vec![other.to_string()],
         };
-        let (metadata, converted) = (
-            &object["metadata"],
-            to_rest(&self.zone, self.is_on_kubernetes, object).map_err(lines)?,
-        );
+        let metadata = &object["metadata"];
+        let converted = to_rest(&self.zone, self.is_on_kubernetes, object).map_err(lines)?;
         let FileObject::Resource(resource) = converted else {
             return Ok(Converted::Skipped(format!(
                 "{} {:?}",

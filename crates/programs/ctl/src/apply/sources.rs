@@ -135,7 +135,8 @@ pub fn check_complete(sources: &[String]) -> Result<(), Unread> {
         .map(PathBuf::from)
         .filter(|path| path.is_dir())
         .collect();
-    let (mut visited, mut entries) = (BTreeSet::new(), 0);
+    let mut visited = BTreeSet::new();
+    let mut entries = 0;
     while let Some(directory) = directories.pop() {
         let failed = |e| Unread::Failed(directory.clone(), e);
         let real = std::fs::canonicalize(&directory).map_err(failed)?;

@@ -124,7 +124,8 @@ pub async fn run(
         .slow_call(Method::POST, "/_batch/watch", Some(&body), PREVIEW_TIME)
         .await
         .context("cannot start the watch")?;
-    let (mut buffer, mut last) = (Vec::new(), WatchedWrite::default());
+    let mut buffer = Vec::new();
+    let mut last = WatchedWrite::default();
     while let Ok(Ok(Some(chunk))) = tokio::time::timeout(SILENCE, response.chunk()).await {
         buffer.extend_from_slice(&chunk);
         ensure!(

@@ -187,11 +187,9 @@ pub async fn login(root: &Root, args: &Login) -> anyhow::Result<()> {
     if root.no_config {
         bail!("the login is saved in the configuration file: leave --no-config out");
     }
-    let (path, mut saved, mut api) = (
-        config::path(root)?,
-        config::in_use(root)?,
-        config::target(root)?,
-    );
+    let path = config::path(root)?;
+    let mut saved = config::in_use(root)?;
+    let mut api = config::target(root)?;
     let known = saved_name(root, &saved, &api);
     // With --address alone, the saved CA and headers of that address still apply.
     if let Some(entry) = known.as_deref().and_then(|name| saved.control_plane(name)) {

@@ -268,10 +268,8 @@ impl CanI {
             .iter()
             .map(|(name, allowed)| vec![name.clone(), word(*allowed).to_owned()])
             .collect();
-        let (types, actions) = (
-            table::render(&["TYPE", "READ", "CREATE", "UPDATE", "DELETE"], &types),
-            table::render(&["ACTION", "ALLOWED"], &actions),
-        );
+        let types = table::render(&["TYPE", "READ", "CREATE", "UPDATE", "DELETE"], &types);
+        let actions = table::render(&["ACTION", "ALLOWED"], &actions);
         output::write(format!("{}\n\n{types}\n{actions}", describe(&all.user)).as_bytes())
     }
 }

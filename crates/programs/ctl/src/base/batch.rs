@@ -255,8 +255,11 @@ fn outstanding(rollout: &Rollout) -> String {
 }
 
 async fn wait(client: &Client, result: &BatchResult, timeout: Duration) -> anyhow::Result<()> {
-    let (path, revision, start) = (rollout_path(result), result.revision, Instant::now());
-    let (mut pause, mut next_note) = (Duration::from_millis(20), PROGRESS);
+    let path = rollout_path(result);
+    let revision = result.revision;
+    let start = Instant::now();
+    let mut pause = Duration::from_millis(20);
+    let mut next_note = PROGRESS;
     loop {
         let answer = call::<Rollout>(client, Method::GET, &path, None).await;
         let is_late = start.elapsed() >= timeout;

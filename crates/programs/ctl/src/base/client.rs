@@ -373,10 +373,8 @@ impl Client {
     fn past_expiry(&self) -> Option<String> {
         let expiry = ikada_pki::token::unverified_claims(self.api.auth_conf.get("token")?)?["exp"]
             .as_i64()?;
-        let (then, now) = (
-            OffsetDateTime::from_unix_timestamp(expiry).ok()?,
-            OffsetDateTime::now_utc(),
-        );
+        let then = OffsetDateTime::from_unix_timestamp(expiry).ok()?;
+        let now = OffsetDateTime::now_utc();
         (then < now).then(|| super::table::age(then.format(&Rfc3339).ok().as_deref(), now))
     }
 

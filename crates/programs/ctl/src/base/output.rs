@@ -58,7 +58,8 @@ pub fn line(text: &str) -> anyhow::Result<()> {
 pub fn pretty_json(json: &str) -> String {
     let mut out = String::with_capacity(json.len() * 2);
     let mut depth = 0usize;
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     let mut chars = json
         .chars()
         .filter(|c| !matches!(c, '\n' | '\r' | '\t'))

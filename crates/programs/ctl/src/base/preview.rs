@@ -62,7 +62,8 @@ pub fn hide_keys_of(impact: &mut Impact) {
 /// # Errors
 /// Writing to a string does not fail.
 pub fn impact_text(impact: &Impact, full: bool) -> Result<String, std::fmt::Error> {
-    let (limit, mut out) = (if full { usize::MAX } else { SHOWN }, String::new());
+    let limit = if full { usize::MAX } else { SHOWN };
+    let mut out = String::new();
     writeln!(
         out,
         "The configuration of {} of {} proxies would change.",

@@ -155,10 +155,8 @@ mod tests {
 
     #[test]
     fn no_text_panics() {
-        let (mut random, parts) = (
-            StdRng::seed_from_u64(ikada_testkit::seed()),
-            ["a", "ä", "=", "!", ",", "(", ")", " ", "in", "notin", "/"],
-        );
+        let mut random = StdRng::seed_from_u64(ikada_testkit::seed());
+        let parts = ["a", "ä", "=", "!", ",", "(", ")", " ", "in", "notin", "/"];
         for _ in 0..5000 {
             let text: String = (0..random.random_range(0..9))
                 .map(|_| parts[random.random_range(0..parts.len())])

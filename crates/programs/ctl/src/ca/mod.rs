@@ -173,7 +173,8 @@ impl MeshCa {
             provided: None,
             external: None,
         };
-        let (began, mut said) = (Instant::now(), String::new());
+        let began = Instant::now();
+        let mut said = String::new();
         loop {
             let answer = self.client.post(&self.path, &request).await?;
             if answer.status != StatusCode::CONFLICT {
@@ -187,7 +188,8 @@ impl MeshCa {
             }
             let why = shown(&answer.decode::<ErrorBody>()?.detail);
             if began.elapsed() >= wait.timeout {
-                let (step, mesh) = (command(step), &self.mesh);
+                let step = command(step);
+                let mesh = &self.mesh;
                 bail!(
                     "{why}. Both CAs stay trusted. Continue with `ikadactl ca {step} --mesh \
                      {mesh}`; its --skip-offline and --force do not wait for these"
@@ -204,14 +206,12 @@ impl MeshCa {
 
 fn described(status: &CaStatus, mesh: &str) -> String {
     let row = |ca: &CaSummary| {
-        let (role, about) = (
-            if ca.issues { "issues" } else { "accepted" },
-            if ca.error.is_empty() {
-                &ca.subject
-            } else {
-                &ca.error
-            },
-        );
+        let role = if ca.issues { "issues" } else { "accepted" };
+        let about = if ca.error.is_empty() {
+            &ca.subject
+        } else {
+            &ca.error
+        };
         vec![
             shown(&ca.name),
             shown(&ca.kind),

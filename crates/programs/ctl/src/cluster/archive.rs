@@ -222,7 +222,8 @@ fn keys(file: Option<&Path>) -> anyhow::Result<Option<Keys>> {
 /// The archive in a backup file, decrypted if need be.
 fn read_backup(file: &Path, keys: Option<&Keys>) -> anyhow::Result<Vec<u8>> {
     let failed = || format!("cannot read {}", file.display());
-    let (mut input, mut bytes) = (File::open(file).with_context(failed)?, Vec::new());
+    let mut input = File::open(file).with_context(failed)?;
+    let mut bytes = Vec::new();
     // A large file that is no backup is rejected by its first bytes.
     Read::by_ref(&mut input)
         .take(5)

@@ -61,7 +61,8 @@ mod tests {
     #[ignore = "needs root"]
     async fn new_files_go_to_the_owner_of_the_directory_and_linked_files_stay_roots() {
         let top = tempfile::tempdir().unwrap();
-        let (data, outside) = (top.path().join("data"), top.path().join("outside"));
+        let data = top.path().join("data");
+        let outside = top.path().join("outside");
         fs::create_dir(&data).unwrap();
         fs::write(&outside, "").unwrap();
         lchown(&data, Some(4321), Some(1234)).unwrap();

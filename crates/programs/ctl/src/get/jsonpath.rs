@@ -55,7 +55,8 @@ pub enum TemplateError {
 
 /// Splits at the first `end` outside of quotes.
 fn until(text: &str, end: char) -> Result<(&str, &str), TemplateError> {
-    let (mut quote, mut is_escaped) = (None, false);
+    let mut quote = None;
+    let mut is_escaped = false;
     for (at, c) in text.char_indices() {
         match c {
             _ if is_escaped => is_escaped = false,
@@ -94,7 +95,8 @@ fn filter(text: &str) -> Option<Step> {
 }
 
 fn path(text: &str) -> Result<Vec<Step>, TemplateError> {
-    let (mut steps, mut rest) = (Vec::new(), text.strip_prefix(['$', '@']).unwrap_or(text));
+    let mut steps = Vec::new();
+    let mut rest = text.strip_prefix(['$', '@']).unwrap_or(text);
     while !rest.is_empty() {
         if let Some(inside) = rest.strip_prefix("[?(") {
             let (condition, after) = until(inside, ')')?;
@@ -143,7 +145,8 @@ impl FromStr for Template {
         if !text.contains('{') {
             return Err(TemplateError::NoPath);
         }
-        let (mut parts, mut outer) = (Vec::new(), Vec::<(Vec<Step>, Vec<Part>)>::new());
+        let mut parts = Vec::new();
+        let mut outer = Vec::<(Vec<Step>, Vec<Part>)>::new();
         while let Some((before, rest)) = text.split_once('{') {
             parts.push(Part::Text(before.to_owned()));
             let (action, after) = until(rest, '}')?;

@@ -101,7 +101,8 @@ impl Tracker {
 
 /// `is_first`: a table gets its header.
 fn print(kind: Kind, args: &Get, changes: &[Change], is_first: bool) -> Result<()> {
-    let (format, mut out) = (&args.output, String::new());
+    let format = &args.output;
+    let mut out = String::new();
     if format.is_table() {
         let resources: Vec<Value> = changes
             .iter()
@@ -156,9 +157,13 @@ pub async fn run(client: &Client, kind: Kind, name: Option<&str>, args: &Get) ->
         .stream(&path)
         .await
         .context("cannot watch (Kuma has no watches)")?;
-    let (mut tracker, mut changes, mut is_first) = (Tracker::default(), Vec::new(), true);
+    let mut tracker = Tracker::default();
+    let mut changes = Vec::new();
+    let mut is_first = true;
     loop {
-        let (mut buffer, mut event, mut is_synced) = (Vec::new(), String::new(), false);
+        let mut buffer = Vec::new();
+        let mut event = String::new();
+        let mut is_synced = false;
         tracker.synced.clear();
         while let Ok(Ok(Some(chunk))) = tokio::time::timeout(SILENCE, response.chunk()).await {
             buffer.extend_from_slice(&chunk);

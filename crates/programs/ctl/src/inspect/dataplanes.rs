@@ -41,11 +41,14 @@ fn or_dash(text: &str) -> String {
 /// Status and notes: a gateway is online with its stream; others count their ready inbounds and
 /// listeners.
 fn status(overview: &Overview) -> (&'static str, Vec<String>) {
-    let (networking, online) = (&overview.dataplane.networking, overview.insight.is_online());
+    let networking = &overview.dataplane.networking;
+    let online = overview.insight.is_online();
     if networking.gateway.is_some() {
         return (if online { "Online" } else { "Offline" }, Vec::new());
     }
-    let (inbounds, listeners, mut notes) = (&networking.inbound, &networking.listeners, Vec::new());
+    let inbounds = &networking.inbound;
+    let listeners = &networking.listeners;
+    let mut notes = Vec::new();
     for inbound in inbounds.iter().filter(|i| {
         i.state == State::NotReady || i.health.as_ref().is_some_and(|health| !health.ready)
     }) {
@@ -99,7 +102,8 @@ fn tags(networking: &Networking) -> String {
 }
 
 fn row(overview: &Overview, now: OffsetDateTime) -> Vec<String> {
-    let (insight, mtls) = (&overview.insight, &overview.insight.mtls);
+    let insight = &overview.insight;
+    let mtls = &overview.insight.mtls;
     let version = connections::last(insight).version;
     let [connected, updated, updates, errors] = connections::cells(insight, now);
     let expiration = mtls

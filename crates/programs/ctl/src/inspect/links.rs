@@ -87,7 +87,9 @@ fn row(zone: &Overview, sync: &ZoneSync) -> Vec<String> {
 }
 
 fn held_back(zone: &str, held: &HeldChanges, side: &str) -> Vec<String> {
-    let (count, reason, examples) = (held.count, &held.reason, &held.examples);
+    let count = held.count;
+    let reason = &held.reason;
+    let examples = &held.examples;
     let frozen = if held.frozen == Some(true) {
         "FROZEN: the zone takes no meshes, keys or policies from the global. "
     } else {

@@ -213,7 +213,8 @@ impl Templates {
 
     /// Runs nodes with further variables, which end with them.
     fn run(&self, nodes: &[Node], scope: &mut Scope, further: Scope) -> Result<String> {
-        let (outer, mut out) = (scope.len(), String::new());
+        let outer = scope.len();
+        let mut out = String::new();
         scope.extend(further);
         for node in nodes {
             match node {

@@ -21,7 +21,8 @@ pub fn merge(values: &mut Value, over: Value) {
 
 /// Splits at each `separator` that is neither escaped by a backslash nor in braces.
 fn split(text: &str, separator: char) -> Vec<&str> {
-    let (mut is_escaped, mut is_in_list) = (false, false);
+    let mut is_escaped = false;
+    let mut is_in_list = false;
     let splits = |c: char| {
         let is_plain = !std::mem::replace(&mut is_escaped, false);
         match c {

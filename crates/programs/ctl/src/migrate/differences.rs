@@ -41,12 +41,11 @@ fn denials(spec: &Value) -> usize {
 /// The deliberate differences that can change which traffic is allowed or where it goes, as far as
 /// a resource shows that it meets them. docs/start/coming-from-kuma.md lists all.
 fn deliberate(world: &World, resource: &Resource) -> Vec<&'static str> {
-    let (kind, spec) = (resource.kind(), resource.spec.value());
+    let kind = resource.kind();
+    let spec = resource.spec.value();
     let has = |wanted: &dyn Fn(&Value) -> bool| any(spec, wanted);
-    let (is_route, is_permission) = (
-        matches!(kind, Kind::MeshHTTPRoute | Kind::MeshTCPRoute),
-        kind == Kind::MeshTrafficPermission,
-    );
+    let is_route = matches!(kind, Kind::MeshHTTPRoute | Kind::MeshTCPRoute);
+    let is_permission = kind == Kind::MeshTrafficPermission;
     let in_mesh = |kind| world.list_in(kind, resource.mesh());
     let is_missing = |backend: &Value| {
         let kind = backend["kind"]
@@ -243,7 +242,8 @@ fn of_resource(world: &World, resource: &Resource, document: &Value) -> Vec<Stri
 
 /// The state that the target would have.
 pub fn world(plan: &Plan, mode: Mode) -> anyhow::Result<World> {
-    let (empty, time) = (World::empty(), ikada_model::now());
+    let empty = World::empty();
+    let time = ikada_model::now();
     let ops = Import {
         resources: plan.valid.clone(),
         ..Import::default()

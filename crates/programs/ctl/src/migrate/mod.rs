@@ -131,10 +131,8 @@ fn check_roles(source: &Side, target: &Side) -> Result<()> {
         mode(source),
         mode(target)
     );
-    let (theirs, ours) = (
-        source.setting("multizone.zone.name"),
-        target.setting("multizone.zone.name"),
-    );
+    let theirs = source.setting("multizone.zone.name");
+    let ours = target.setting("multizone.zone.name");
     let is_unnamed = theirs.as_str().is_none_or(str::is_empty);
     ensure!(
         source.is_global() || is_unnamed || theirs == ours,
@@ -216,7 +214,8 @@ impl Report {
 /// # Errors
 /// A side cannot be read, the sides do not fit, an obstacle needs a flag, or a write fails.
 pub async fn run(root: &Root, args: &Migrate) -> Result<()> {
-    let (from, to) = (source_client(root, args)?, Client::new(root)?);
+    let from = source_client(root, args)?;
+    let to = Client::new(root)?;
     let as_admin = "cannot read the source (it needs an administrator: see --from-token-file)";
     let mut source = Side::open(&from).await.context(as_admin)?;
     let mut target = Side::open(&to).await.context("cannot read the target")?;

@@ -41,7 +41,8 @@ fn is_generated(document: &Value) -> bool {
 /// What must be equal on both sides. It leaves out what each control plane computes from its own
 /// proxies.
 fn essence(resource: &Resource) -> (Labels, Value, Option<String>) {
-    let (mut labels, mut spec) = (Labels::clone(&resource.labels), resource.spec.parsed());
+    let mut labels = Labels::clone(&resource.labels);
+    let mut spec = resource.spec.parsed();
     labels.remove(labels::GRACE_PERIOD);
     let computed: &[&str] = match resource.kind() {
         Kind::MeshService => &["state", "identities"],
@@ -134,8 +135,9 @@ impl Plan {
             .chain(&self.insights)
             .collect();
         writes.sort_by_key(|key| write_order(key.kind));
-        let (mut requests, mut last, mut bytes) =
-            (Vec::<ImportRequest>::new(), ImportRequest::default(), 0);
+        let mut requests = Vec::<ImportRequest>::new();
+        let mut last = ImportRequest::default();
+        let mut bytes = 0;
         for (key, document) in writes
             .into_iter()
             .filter_map(|key| source.documents.get_key_value(key))

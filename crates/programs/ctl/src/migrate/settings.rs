@@ -64,14 +64,10 @@ pub fn differences(source: &Side, target: &Side) -> Vec<Difference> {
         .iter()
         .filter(|s| (s.sharing == Sharing::Value || LOCAL.contains(&s.key)) && !is_left_out(s.key))
     {
-        let (default, stated) = (
-            find(&defaults, setting.key).unwrap_or(&Value::Null),
-            find(&source.config, setting.key),
-        );
-        let (theirs, ours) = (
-            stated.unwrap_or(default),
-            find(&target.config, setting.key).unwrap_or(default),
-        );
+        let default = find(&defaults, setting.key).unwrap_or(&Value::Null);
+        let stated = find(&source.config, setting.key);
+        let theirs = stated.unwrap_or(default);
+        let ours = find(&target.config, setting.key).unwrap_or(default);
         if normal(theirs, setting.kind) != normal(ours, setting.kind) {
             let message = match stated {
                 Some(_) => {

@@ -246,15 +246,14 @@ impl Side {
             .flat_map(|listener| dns_records(listener))
             .collect();
         let named: BTreeSet<Ipv4Addr> = records.values().copied().collect();
-        let (mut of_services, mut of_listeners) = (BTreeSet::new(), BTreeSet::new());
+        let mut of_services = BTreeSet::new();
+        let mut of_listeners = BTreeSet::new();
         // An outbound listener that does not bind is one on a virtual IP.
         for listener in listeners.into_iter().filter(|listener| {
             listener["trafficDirection"] == "OUTBOUND" && listener["bindToPort"] == false
         }) {
-            let (address, tags) = (
-                &listener["address"]["socketAddress"],
-                &listener["metadata"]["filterMetadata"]["io.kuma.tags"],
-            );
+            let address = &listener["address"]["socketAddress"];
+            let tags = &listener["metadata"]["filterMetadata"]["io.kuma.tags"];
             let Some((ip, service)) =
                 ipv4(&address["address"]).zip(tags[labels::TAG_SERVICE].as_str())
             else {

@@ -225,10 +225,8 @@ pub async fn run(client: &Client, tune: &Tune, args: &Permissions) -> Result<Exi
         .into_iter()
         .find(|(_, is)| *is)
         .map_or("shadow", |(step, _)| step);
-    let (mesh, time_limit) = (
-        tune.mesh.as_deref().unwrap_or("default"),
-        tune.time_limit.min(MAX_TIME_LIMIT),
-    );
+    let mesh = tune.mesh.as_deref().unwrap_or("default");
+    let time_limit = tune.time_limit.min(MAX_TIME_LIMIT);
     names::require_mesh(client, mesh).await?;
     let path = format!(
         "/meshes/{}/_permissions?step={step}&minObserved={}&timeLimit={}&acceptRisks={}{}",
@@ -288,10 +286,8 @@ pub async fn run(client: &Client, tune: &Tune, args: &Permissions) -> Result<Exi
     match &args.output_dir {
         Some(folder) => save(folder, &request)?,
         None => {
-            (request.dry_run, request.message) = (
-                args.dry_run,
-                args.write.message.clone().unwrap_or(request.message),
-            );
+            request.dry_run = args.dry_run;
+            request.message = args.write.message.clone().unwrap_or(request.message);
             batch::write(client, "/_batch", &request, args.dry_run, &args.write).await?;
         }
     }

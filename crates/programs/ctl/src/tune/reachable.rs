@@ -260,18 +260,18 @@ impl Report {
         let pending: Vec<usize> = (0..entries.len())
             .filter(|at| entries[*at].withheld.is_none())
             .collect();
-        let (mut done, mut progress) = (0, Progress::new());
+        let mut done = 0;
+        let mut progress = Progress::new();
         while let Some(first) = pending.get(done) {
-            let (mesh, mut request, mut names) =
-                (&workloads[*first].mesh, ReachableRequest::default(), 0);
+            let mesh = &workloads[*first].mesh;
+            let mut request = ReachableRequest::default();
+            let mut names = 0;
             for at in pending[done..]
                 .iter()
                 .take_while(|at| workloads[**at].mesh == *mesh)
             {
-                let (dataplanes, clusters) = (
-                    entries[*at].dataplanes.clone(),
-                    Vec::from_iter(workloads[*at].clusters.iter().cloned()),
-                );
+                let dataplanes = entries[*at].dataplanes.clone();
+                let clusters = Vec::from_iter(workloads[*at].clusters.iter().cloned());
                 names += dataplanes.len() + clusters.len();
                 request.workloads.push(ObservedWorkload {
                     dataplanes,
@@ -304,8 +304,8 @@ impl Report {
                     after: item.after,
                     estimated_memory_saving_bytes,
                 };
-                (entry.proposal, entry.withheld) =
-                    (item.error.is_none().then_some(proposal), item.error);
+                entry.proposal = item.error.is_none().then_some(proposal);
+                entry.withheld = item.error;
                 done += 1;
             }
             progress.report("Computing lists", done, pending.len());
@@ -368,10 +368,8 @@ impl Report {
                         .fold(0, u64::saturating_add),
                 )
             };
-            let (bytes, memory) = (
-                total(Entry::configuration_saving),
-                total(Entry::memory_saving),
-            );
+            let bytes = total(Entry::configuration_saving);
+            let memory = total(Entry::memory_saving);
             writeln!(
                 out,
                 "In all, the lists save up to {bytes} of configuration and about {memory} of \
@@ -420,7 +418,9 @@ impl Report {
     /// Prints the Dataplanes as they are stored now, with their lists. All that is not YAML goes to
     /// standard error.
     pub async fn print_dataplanes(&self, client: &Client) -> Result<()> {
-        let (mut text, mut done, mut progress) = (String::new(), 0, Progress::new());
+        let mut text = String::new();
+        let mut done = 0;
+        let mut progress = Progress::new();
         let total = self
             .workloads
             .iter()

@@ -139,7 +139,9 @@ pub async fn workloads(client: &Client, meshes: &[String]) -> Result<Vec<Workloa
 /// a deletion between two of them would hide another proxy. Each page must therefore begin among
 /// the names that were read already.
 async fn proxies(client: &Client, mesh: &str) -> Result<BTreeMap<String, (String, String, Proxy)>> {
-    let (mut all, mut offset, mut progress) = (BTreeMap::<String, _>::new(), 0, Progress::new());
+    let mut all = BTreeMap::<String, _>::new();
+    let mut offset = 0;
+    let mut progress = Progress::new();
     let mut steps_back = 0;
     loop {
         let path = format!(
@@ -161,7 +163,8 @@ async fn proxies(client: &Client, mesh: &str) -> Result<BTreeMap<String, (String
             offset -= offset.min(PAGE - OVERLAP);
             continue;
         }
-        let (end, is_full) = (offset + found.len(), found.len() == PAGE);
+        let end = offset + found.len();
+        let is_full = found.len() == PAGE;
         all.extend(found.into_iter().map(|entry| (entry.2.name.clone(), entry)));
         if !is_full || end >= page.total {
             return Ok(all);
@@ -173,7 +176,8 @@ async fn proxies(client: &Client, mesh: &str) -> Result<BTreeMap<String, (String
 
 fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
     let overview: Overview = crate::base::typed::decode(value)?;
-    let (dataplane, metadata) = (&overview.dataplane, &value["dataplaneInsight"]["metadata"]);
+    let dataplane = &overview.dataplane;
+    let metadata = &value["dataplaneInsight"]["metadata"];
     let label = |name: &str| {
         value["labels"][name]
             .as_str()
@@ -241,7 +245,9 @@ pub async fn ask(client: &Client, workloads: &mut [Workload], time_limit: Durati
             ));
         }
     }
-    let (total, mut done, mut progress) = (questions.len(), 0, Progress::new());
+    let total = questions.len();
+    let mut done = 0;
+    let mut progress = Progress::new();
     let asked = questions
         .into_iter()
         .map(|(at, position, path)| async move { (at, position, read(client, &path).await) });

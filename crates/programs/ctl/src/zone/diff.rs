@@ -243,7 +243,8 @@ mod tests {
             item("Secret", "m", "own", json!({"data": "PRIVATE"})),
             item("MeshRetry", "m", "equal", json!({})),
         ];
-        let (zone, global) = (zone.map(example), global.map(example));
+        let zone = zone.map(example);
+        let global = global.map(example);
         let all = compare(&zone, &global);
         let text = render(&all);
         assert!(

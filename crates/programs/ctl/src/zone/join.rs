@@ -104,7 +104,8 @@ pub fn global_api(root: &Root, args: &GlobalApi) -> Result<ApiServer> {
             .clone()
     };
     if let Some(file) = &args.global_ca_cert_file {
-        (api.ca_cert_file, api.skip_verify) = (file.display().to_string(), false);
+        api.ca_cert_file = file.display().to_string();
+        api.skip_verify = false;
     }
     if let Some(file) = &args.global_token_file {
         api.auth_type = "tokens".to_owned();
@@ -126,7 +127,8 @@ fn sync_addresses(args: &Join, api: &ApiServer, config: &Value) -> Result<Vec<St
     if !args.sync_address.is_empty() {
         return Ok(args.sync_address.clone());
     }
-    let (url, kds) = (Url::parse(&api.url)?, &config["multizone"]["global"]["kds"]);
+    let url = Url::parse(&api.url)?;
+    let kds = &config["multizone"]["global"]["kds"];
     let (host, port) = url
         .host_str()
         .zip(kds["grpcPort"].as_u64())
@@ -147,7 +149,8 @@ async fn compare(
     without_keys: &[Item],
     global: &Client,
 ) -> Result<(Plan, OwnPolicies)> {
-    let (mut theirs, mut in_use) = (Vec::new(), BTreeSet::new());
+    let mut theirs = Vec::new();
+    let mut in_use = BTreeSet::new();
     let sent =
         |kind: &Kind| kind.descriptor().has(kds::CONSUMED_BY_ZONE) && !kind.descriptor().read_only;
     for kind in Kind::all()

@@ -202,7 +202,8 @@ mod tests {
 
     #[test]
     fn an_older_copy_of_the_same_name_does_not_count_as_the_moved_policy() {
-        let (deny, allow) = (&json!("Deny"), &json!("Allow"));
+        let deny = &json!("Deny");
+        let allow = &json!("Allow");
         assert!(!has_arrived(deny, None, None) && !has_arrived(deny, Some(allow), Some(allow)));
         assert!(
             [None, Some(allow), Some(deny)]

@@ -38,11 +38,9 @@ impl Item {
             .and_then(|labels| serde_json::from_value(labels).ok())
             .unwrap_or_default();
         let mut take = |field: &str| content.remove(field)?.as_str().map(str::to_owned);
-        let (kind, mesh, name) = (
-            Kind::by_name(&take("type")?)?,
-            take("mesh").unwrap_or_default(),
-            take("name")?,
-        );
+        let kind = Kind::by_name(&take("type")?)?;
+        let mesh = take("mesh").unwrap_or_default();
+        let name = take("name")?;
         content.retain(|field, _| {
             ![
                 "creationTime",
@@ -85,8 +83,9 @@ impl Item {
             .contains(&label.as_str())
         });
         let mut body = Value::Object(self.content.clone());
-        (body["type"], body["name"], body["labels"]) =
-            (json!(self.kind.name()), json!(self.name), json!(labels));
+        body["type"] = json!(self.kind.name());
+        body["name"] = json!(self.name);
+        body["labels"] = json!(labels);
         if self.kind == Kind::Mesh {
             body[SKIP_POLICIES] = json!(["*"]);
         } else if self.kind.is_mesh_scoped() {
@@ -399,7 +398,9 @@ mod tests {
     use super::*;
 
     fn item(kind: &str, name: &str, mut fields: Value) -> Item {
-        (fields["type"], fields["mesh"], fields["name"]) = (json!(kind), json!("m"), json!(name));
+        fields["type"] = json!(kind);
+        fields["mesh"] = json!("m");
+        fields["name"] = json!(name);
         Item::of(fields).unwrap()
     }
 

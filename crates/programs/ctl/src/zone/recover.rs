@@ -50,7 +50,8 @@ async fn synced(client: &Client) -> Result<SyncedResources> {
 impl Sides {
     async fn read(root: &Root, zone: &Client, api: &GlobalApi) -> Result<Sides> {
         let global = Client::to(join::global_api(root, api)?, root.api_timeout)?;
-        let (of_zone, of_global) = (synced(zone).await?, synced(&global).await?);
+        let of_zone = synced(zone).await?;
+        let of_global = synced(&global).await?;
         ensure!(
             !of_zone.is_global,
             "{} is a global: run this against a zone (--address, --context)",
@@ -99,7 +100,9 @@ pub async fn show_diff(root: &Root, zone: &Client, api: &GlobalApi) -> Result<()
 
 /// Splits changes into requests, in their order.
 fn requests(changes: Vec<RestoreChange>) -> Vec<Vec<RestoreChange>> {
-    let (mut all, mut current, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut current = Vec::new();
+    let mut bytes = 0;
     for change in changes {
         let size = serde_json::to_vec(&change).map_or(0, |text| text.len());
         if !current.is_empty() && bytes + size > REQUEST_BYTES {
@@ -134,10 +137,8 @@ pub async fn restore_global(root: &Root, zone: &Client, args: &RestoreGlobal) ->
         .iter()
         .filter(|difference| difference.is_only_on_global())
         .count();
-    let (written, deleted) = (
-        all.len() - only_on_global,
-        if args.keep_new { 0 } else { only_on_global },
-    );
+    let written = all.len() - only_on_global;
+    let deleted = if args.keep_new { 0 } else { only_on_global };
     all.retain(|difference| !(args.keep_new && difference.is_only_on_global()));
     args.consent.ask(&format!(
         "Restore the global from zone {:?}? This writes {written} resources there and deletes \
@@ -158,14 +159,12 @@ pub async fn restore_global(root: &Root, zone: &Client, args: &RestoreGlobal) ->
     output::line(&format!(
         "Restored the global: {written} resources written, {deleted} deleted."
     ))?;
-    let (began, wait) = (
-        Instant::now(),
-        if deleted < only_on_global {
-            Duration::ZERO
-        } else {
-            args.wait
-        },
-    );
+    let began = Instant::now();
+    let wait = if deleted < only_on_global {
+        Duration::ZERO
+    } else {
+        args.wait
+    };
     while is_frozen(&join::status(zone).await?) {
         if began.elapsed() >= wait {
             return output::line(
@@ -198,8 +197,10 @@ pub async fn confirm(client: &Client, zone: Option<&str>, consent: Consent) -> R
             .trim_start()
             .as_bytes(),
     )?;
-    let (name, sync) = (overview.name, overview.insight.sync.unwrap_or_default());
-    let (is_withheld, mut effects) = (sync.withheld.is_some(), Vec::new());
+    let name = overview.name;
+    let sync = overview.insight.sync.unwrap_or_default();
+    let is_withheld = sync.withheld.is_some();
+    let mut effects = Vec::new();
     // The control plane compares the hold with its own, so it goes back exactly as it came.
     let seen = shown["zoneInsight"]["sync"]["held"].clone();
     let request = ConfirmRequest {

@@ -40,10 +40,8 @@ async fn run(dir: &Path, server: &Server, command: &str, file: &str) -> (bool, S
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn objects_are_read_outside_kubernetes() {
-    let (dir, server) = (
-        tempfile::tempdir().unwrap(),
-        serve(App::new(ApiOptions::default())).await,
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let server = serve(App::new(ApiOptions::default())).await;
     server.app.store.preload(vec![mesh("default")]).await;
     let check = async |command: &str, file: &str, succeeds: bool, parts: &[&str]| {
         let (succeeded, printed) = run(dir.path(), &server, command, file).await;
@@ -167,7 +165,8 @@ async fn what_kubernetes_owns_is_compared_but_not_written() {
         config: Arc::new(json!({"environment": "kubernetes"})),
         ..ApiOptions::default()
     };
-    let (dir, server) = (tempfile::tempdir().unwrap(), serve(App::new(options)).await);
+    let dir = tempfile::tempdir().unwrap();
+    let server = serve(App::new(options)).await;
     server
         .app
         .store
@@ -183,7 +182,8 @@ async fn what_kubernetes_owns_is_compared_but_not_written() {
             "{command}: {printed}"
         );
     };
-    let (changed, refusal) = (POLICY.replace("7s", "8s"), "Kubernetes owns this resource");
+    let changed = POLICY.replace("7s", "8s");
+    let refusal = "Kubernetes owns this resource";
     check("diff -f f.yaml", POLICY, true, &["Nothing would change"]).await;
     check(
         "diff -f f.yaml",

@@ -28,10 +28,8 @@ impl Credentials {
             std::fs::read_to_string(format!("{ACCOUNT}/{name}"))
                 .with_context(|| format!("cannot read {ACCOUNT}/{name}"))
         };
-        let (host, port) = (
-            variable("KUBERNETES_SERVICE_HOST")?,
-            variable("KUBERNETES_SERVICE_PORT")?,
-        );
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let port = variable("KUBERNETES_SERVICE_PORT")?;
         let server = if host.contains(':') {
             format!("https://[{host}]:{port}")
         } else {

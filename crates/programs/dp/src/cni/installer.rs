@@ -75,7 +75,8 @@ impl Installer {
             );
             return Ok(());
         }
-        let (mut signals, warning) = (Signals::listen(false)?, ThrottledWarning::default());
+        let mut signals = Signals::listen(false)?;
+        let warning = ThrottledWarning::default();
         self.copy_program()?;
         loop {
             if let Err(e) = self.repair() {

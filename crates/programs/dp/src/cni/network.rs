@@ -26,7 +26,8 @@ struct List<'a> {
 /// Returns the text of a list without this plugin, and with `entry` as its last one.
 fn spliced(text: &str, entry: Option<&Value>) -> anyhow::Result<String> {
     let list: List<'_> = serde_json::from_str(text)?;
-    let (mut result, mut previous_end) = (String::new(), None);
+    let mut result = String::new();
+    let mut previous_end = None;
     for plugin in list.plugins {
         let json = plugin.get();
         let end = json.as_ptr().addr() - text.as_ptr().addr() + json.len();
@@ -236,10 +237,8 @@ mod tests {
 
     #[test]
     fn the_plugin_is_added_once_and_its_removal_restores_every_byte() {
-        let (old, new) = (
-            json!({"type": PLUGIN, "old": true}),
-            json!({"type": PLUGIN}),
-        );
+        let old = json!({"type": PLUGIN, "old": true});
+        let new = json!({"type": PLUGIN});
         let chained = spliced(&spliced(LIST, Some(&old)).unwrap(), Some(&new)).unwrap();
         assert_eq!(chained, spliced(LIST, Some(&new)).unwrap());
         assert_eq!(spliced(&chained, None).unwrap(), LIST);
@@ -250,7 +249,8 @@ mod tests {
 
     #[test]
     fn a_wrong_directory_of_programs_is_noticed_and_a_later_plugin_stays_last() {
-        let (temporary, entry) = (tempfile::tempdir().unwrap(), json!({"type": PLUGIN}));
+        let temporary = tempfile::tempdir().unwrap();
+        let entry = json!({"type": PLUGIN});
         let directory = temporary.path();
         fs::write(
             directory.join("pods.conflist"),
@@ -270,12 +270,11 @@ mod tests {
 
     #[test]
     fn the_plugin_follows_the_file_that_the_runtime_uses() {
-        let (temporary, entry) = (tempfile::tempdir().unwrap(), json!({"type": PLUGIN}));
+        let temporary = tempfile::tempdir().unwrap();
+        let entry = json!({"type": PLUGIN});
         let directory = temporary.path();
-        let (list, single) = (
-            directory.join("20-list.conflist"),
-            directory.join("10-single.conf"),
-        );
+        let list = directory.join("20-list.conflist");
+        let single = directory.join("10-single.conf");
         assert!(
             chain(directory, &entry)
                 .unwrap_err()

@@ -93,7 +93,8 @@ impl Relay {
         let mut tls = client_config(Trust::Bundle(ca_pem))
             .context("the control plane's CA cannot be used")?;
         tls.alpn_protocols = vec![b"h2".to_vec()];
-        let (tls, connected) = (Arc::new(tls).into(), Notify::new());
+        let tls = Arc::new(tls).into();
+        let connected = Notify::new();
         Ok(Relay {
             nodes,
             token,
@@ -224,7 +225,8 @@ impl Relay {
             .host_str()
             .zip(url.port_or_known_default())
             .context("the address has no host")?;
-        let (authority, host) = (format!("{host}:{port}"), host.trim_matches(['[', ']']));
+        let authority = format!("{host}:{port}");
+        let host = host.trim_matches(['[', ']']);
         let addresses = within(CONNECT_TIMEOUT, async {
             Ok(tokio::net::lookup_host((host, port))
                 .await?

@@ -22,7 +22,8 @@ pub struct Rerouted {
 fn address_of(cluster: &Value) -> Option<String> {
     let address = cluster
         .pointer("/loadAssignment/endpoints/0/lbEndpoints/0/endpoint/address/socketAddress")?;
-    let (host, port) = (address["address"].as_str()?, address["portValue"].as_u64()?);
+    let host = address["address"].as_str()?;
+    let port = address["portValue"].as_u64()?;
     Some(if host.contains(':') {
         format!("[{host}]:{port}")
     } else {
@@ -168,10 +169,8 @@ mod tests {
             },
         });
         for (service, clusters) in [(own, json!([cluster])), (google, json!([]))] {
-            let (api, secrets) = (
-                json!({"grpcServices": [service]}),
-                json!([{"validationContext": {"trustedCa": ca}}]),
-            );
+            let api = json!({"grpcServices": [service]});
+            let secrets = json!([{"validationContext": {"trustedCa": ca}}]);
             let config = json!({
                 "dynamicResources": {"adsConfig": api},
                 "hdsConfig": api,

@@ -139,8 +139,9 @@ impl Server {
             let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
                 continue;
             };
-            let (server, socket, question) =
-                (self.clone(), socket.clone(), buffer[..length].to_vec());
+            let server = self.clone();
+            let socket = socket.clone();
+            let question = buffer[..length].to_vec();
             tokio::spawn(async move {
                 if let Some(answer) = server.answer(&question, Transport::Udp).await {
                     // A client that gets nothing asks again.

@@ -98,11 +98,9 @@ impl Upstream {
         question: &[u8],
         transport: Transport,
     ) -> Option<Vec<u8>> {
-        let (start, servers, mut failure) = (
-            Instant::now(),
-            &servers[..servers.len().min(MAX_SERVERS)],
-            None,
-        );
+        let start = Instant::now();
+        let servers = &servers[..servers.len().min(MAX_SERVERS)];
+        let mut failure = None;
         for (place, server) in servers.iter().enumerate() {
             let left = self.timeout.saturating_sub(start.elapsed());
             let limit = match (
@@ -136,7 +134,8 @@ impl Upstream {
         if !self.health.lock().probing.insert(server) {
             return;
         }
-        let (health, limit) = (self.health.clone(), self.timeout);
+        let health = self.health.clone();
+        let limit = self.timeout;
         tokio::spawn(async move {
             let is_up = matches!(
                 timeout(limit, exchange(server, PROBE, Transport::Udp)).await,
@@ -279,10 +278,8 @@ mod tests {
             ),
             (Some(1), 0)
         );
-        let (nxdomain, refusing) = (
-            server(3, 3, |_| Some(Duration::ZERO)).await,
-            server(5, 5, |_| Some(Duration::ZERO)).await,
-        );
+        let nxdomain = server(3, 3, |_| Some(Duration::ZERO)).await;
+        let refusing = server(5, 5, |_| Some(Duration::ZERO)).await;
         assert_eq!(mark(&upstream, &[nxdomain, public]).await, Some(3));
         assert_eq!(mark(&upstream, &[refusing, public]).await, Some(2));
         assert_eq!(mark(&upstream, &[refusing]).await, Some(5));

@@ -75,7 +75,9 @@ impl Machine {
     pub fn new(in_use: BTreeSet<IpAddr>, saved: Vec<Response>) -> Machine {
         let [clusters, endpoints, secrets, listeners] =
             [CLUSTER, ENDPOINTS, SECRET, LISTENER].map(Resources::new);
-        let (others, by_address, node) = (Vec::new(), BTreeMap::new(), Bytes::new());
+        let others = Vec::new();
+        let by_address = BTreeMap::new();
+        let node = Bytes::new();
         let mut machine = Machine {
             clusters,
             endpoints,
@@ -235,10 +237,8 @@ impl Machine {
     }
 
     fn listeners_at(&self, ip: IpAddr, port: Option<u16>) -> impl Iterator<Item = &Name> {
-        let (first, last) = (
-            SocketAddr::new(ip, port.unwrap_or(0)),
-            SocketAddr::new(ip, port.unwrap_or(u16::MAX)),
-        );
+        let first = SocketAddr::new(ip, port.unwrap_or(0));
+        let last = SocketAddr::new(ip, port.unwrap_or(u16::MAX));
         self.by_address.range(first..=last).map(|(_, name)| name)
     }
 
@@ -368,7 +368,8 @@ impl Machine {
             .filter(|upstream| !upstream.has_node)
             .zip(to_control_plane.first_mut())
         {
-            (first.node, upstream.has_node) = (self.node.clone(), true);
+            first.node = self.node.clone();
+            upstream.has_node = true;
         }
         Output {
             to_envoy,

@@ -70,10 +70,8 @@ pub fn is_asked_for(args: &Run, proxy: &Proxy) -> bool {
 
 /// Whether the Envoy of this bootstrap configuration gets marked resources over delta xDS.
 pub fn applies_to(bootstrap: &str) -> bool {
-    let (is_announced, is_delta) = (
-        bootstrap.contains(ikada_first_use::FEATURE),
-        bootstrap.contains("DELTA_GRPC"),
-    );
+    let is_announced = bootstrap.contains(ikada_first_use::FEATURE);
+    let is_delta = bootstrap.contains("DELTA_GRPC");
     if is_announced && !is_delta {
         say_all_is_loaded("the control plane does not use delta xDS");
     }
@@ -240,7 +238,8 @@ impl Loader {
 
     /// Loads the service of a held connection, and returns whether Envoy has a listener for it.
     async fn load_for_connection(&self, destination: SocketAddr) -> bool {
-        let (ip, port) = (destination.ip().to_canonical(), Some(destination.port()));
+        let ip = destination.ip().to_canonical();
+        let port = Some(destination.port());
         if !self.note_use(ip, port, &self.loads_by_connection) {
             return false;
         }

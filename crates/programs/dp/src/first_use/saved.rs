@@ -119,9 +119,8 @@ mod tests {
     #[test]
     fn the_addresses_in_use_survive_a_restart_and_a_damaged_file() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, read) = (dir.path().join(IN_USE_FILE), || {
-            InUse::read(dir.path(), None)
-        });
+        let file = dir.path().join(IN_USE_FILE);
+        let read = || InUse::read(dir.path(), None);
         let [first, second] = ["241.0.0.1", "fd00::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
         assert!(read().insert(first) && !read().insert(first));
         assert_eq!(

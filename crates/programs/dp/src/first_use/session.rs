@@ -90,9 +90,11 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
     };
     let (opened, mut streams) = mpsc::unbounded();
     let serve = |stream| {
-        let (relay, opened) = (relay.clone(), opened.clone());
+        let relay = relay.clone();
+        let opened = opened.clone();
         let service = service_fn(move |request: Request<Incoming>| {
-            let (relay, opened) = (relay.clone(), opened.clone());
+            let relay = relay.clone();
+            let opened = opened.clone();
             async move {
                 if request.uri().path() != PATH {
                     return relay.forward(request).await;
@@ -181,7 +183,8 @@ impl Session {
         let mut state = self.state.lock();
         if state.machine.may_be_batched() {
             state.questions += 1;
-            let (nonce, report) = (state.questions.to_string(), Some(state.machine.report()));
+            let nonce = state.questions.to_string();
+            let report = Some(state.machine.report());
             let request = wire::Request {
                 type_url: REPORT_TYPE.to_owned(),
                 nonce,
@@ -210,7 +213,9 @@ impl Session {
 
     fn close_upstream(&self) {
         let mut state = self.state.lock();
-        (state.control_plane, state.is_connected, state.question) = (None, false, None);
+        state.control_plane = None;
+        state.is_connected = false;
+        state.question = None;
         state.machine.on_upstream_closed();
     }
 
@@ -230,11 +235,13 @@ impl Session {
 
     /// Keeps a stream to the control plane open, until dropped.
     async fn follow_control_plane(&self, relay: &Relay) {
-        let (mut limit, mut last_status, mut warning) =
-            (BACKOFF.0, String::new(), ThrottledWarning::default());
+        let mut limit = BACKOFF.0;
+        let mut last_status = String::new();
+        let mut warning = ThrottledWarning::default();
         loop {
             relay.turn().await;
-            let (start, mut has_responded) = (Instant::now(), false);
+            let start = Instant::now();
+            let mut has_responded = false;
             let end = self.stream(relay, &mut has_responded).await;
             let has_lasted = self.is_connected() && start.elapsed() > BACKOFF.1;
             self.close_upstream();
@@ -283,7 +290,8 @@ impl Session {
         if knows_feature {
             self.step(Machine::on_feature_known);
         }
-        let (mut responses, mut report) = (Messages::new(body), std::pin::pin!(self.report()));
+        let mut responses = Messages::new(body);
+        let mut report = std::pin::pin!(self.report());
         loop {
             let response: wire::Response = tokio::select! {
                 response = responses.next() => response?,
@@ -311,7 +319,9 @@ impl Session {
 
     /// Tells the control plane what is loaded, until dropped.
     async fn report(&self) {
-        let (mut changes, mut revision, mut last) = (self.changed.subscribe(), None, None);
+        let mut changes = self.changed.subscribe();
+        let mut revision = None;
+        let mut last = None;
         loop {
             let report = self.read(|machine| {
                 let is_new = machine.can_report()

@@ -61,7 +61,8 @@ fn outbound(outbound: &Outbound) -> Value {
         }
         None => json!({"name": outbound.service}),
     };
-    (backend["kind"], backend["port"]) = (json!("MeshService"), json!(outbound.port));
+    backend["kind"] = json!("MeshService");
+    backend["port"] = json!(outbound.port);
     json!({"port": outbound.local_port, "backendRef": backend})
 }
 

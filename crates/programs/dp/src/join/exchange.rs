@@ -165,11 +165,9 @@ pub async fn exchange(
     stored: &Stored,
     warn: impl Fn(&str),
 ) -> anyhow::Result<Credentials> {
-    let (tokens, mut reasons, mut is_other_cluster) = (
-        Candidates::new(invitation, name, stored),
-        String::new(),
-        false,
-    );
+    let tokens = Candidates::new(invitation, name, stored);
+    let mut reasons = String::new();
+    let mut is_other_cluster = false;
     for url in &invitation.addresses {
         match with_node(
             url,

@@ -113,9 +113,8 @@ impl Instance<'_> {
 
     /// What the unit runs, for a machine without systemd.
     fn command(&self, environment: &Environment) -> anyhow::Result<Command> {
-        let (mut command, path) = (Command::new(std::env::current_exe()?), |path: String| {
-            self.machine.path(&path)
-        });
+        let mut command = Command::new(std::env::current_exe()?);
+        let path = |path: String| self.machine.path(&path);
         command
             .args(["run", "--hot-restart"])
             .envs(environment.variables());
@@ -275,7 +274,8 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         Some(other) => bail!(other.wrong_command()),
         None => cloud::invitation(args, given_ca.as_deref()).await?,
     };
-    let (role, machine) = (&invitation.role, &Machine::open(&args.machine)?);
+    let role = &invitation.role;
+    let machine = &Machine::open(&args.machine)?;
     let instance = Instance {
         machine,
         name: definition::instance(role),
@@ -317,10 +317,8 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
          first"
     );
 
-    let (name, urls) = (
-        proxy_name(args, instance.name)?,
-        invitation.addresses.join(","),
-    );
+    let name = proxy_name(args, instance.name)?;
+    let urls = invitation.addresses.join(",");
     let binary = find_envoy(machine, args, &environment).await?;
     let readiness_port = args
         .readiness_port
@@ -335,7 +333,8 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         .admin_port
         .or((readiness_port != FIRST_READINESS_PORT).then(|| readiness_port - 1));
     let definition = definition::build(role, args, &name, address, admin_port)?;
-    let (previous, text) = (machine.read(&instance.file("yaml"))?, to_yaml(&definition)?);
+    let previous = machine.read(&instance.file("yaml"))?;
+    let text = to_yaml(&definition)?;
     let present = previous
         .as_deref()
         .and_then(|text| ikada_cli::parse_yaml(text).ok())

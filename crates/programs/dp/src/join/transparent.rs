@@ -21,10 +21,8 @@ const CONTROL_PLANE_PORTS: [&str; 7] = ["5676", "5678", "5680", "5681", "5682", 
 /// The port in a line of sshd's configuration, or of its socket unit.
 fn listening_port(line: &str) -> Option<u16> {
     let mut words = line.split([' ', '\t', '=']).filter(|word| !word.is_empty());
-    let (keyword, value) = (
-        words.next()?.to_ascii_lowercase(),
-        words.next()?.trim_matches('"'),
-    );
+    let keyword = words.next()?.to_ascii_lowercase();
+    let value = words.next()?.trim_matches('"');
     let has_port = ["port", "listenaddress", "listenstream"].contains(&keyword.as_str())
         && value.parse::<IpAddr>().is_err();
     value

@@ -97,10 +97,8 @@ pub async fn fetch(auth: &Auth) -> anyhow::Result<String> {
             )?
         }
         Some(AuthType::Github) => {
-            let (url, bearer) = (
-                url(variable("ACTIONS_ID_TOKEN_REQUEST_URL"))?,
-                format!("Bearer {}", variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")?),
-            );
+            let url = url(variable("ACTIONS_ID_TOKEN_REQUEST_URL"))?;
+            let bearer = format!("Bearer {}", variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")?);
             field(
                 &get(url, &[("audience", audience)], ("authorization", &bearer)).await?,
                 "value",

@@ -83,10 +83,8 @@ impl Login {
         if args.auth.auth_type.is_none() {
             return Ok(None);
         }
-        let (login, args) = (
-            Login::new(&args.auth, &args.cp_address, crate::plan::trust(args)?)?,
-            args.clone(),
-        );
+        let login = Login::new(&args.auth, &args.cp_address, crate::plan::trust(args)?)?;
+        let args = args.clone();
         // The relay may save another list of nodes at any time.
         Ok(Some(Login {
             nodes: Box::new(move || Nodes::new(&args)),
@@ -129,7 +127,8 @@ impl Login {
         }
         let credentials = self.aws.credentials().await?;
         let response = send(client.get(&url)).await?;
-        let (shown, challenge) = (certificate(&response), read::<Challenge>(response).await?);
+        let shown = certificate(&response);
+        let challenge = read::<Challenge>(response).await?;
         let audience = audience(&challenge.cluster, &shown);
         // Only the host is taken from the control plane, so it cannot have another request signed.
         let request = Request::form(
@@ -191,8 +190,9 @@ impl Login {
 
     /// Tries until it is refused, or `limit` is over.
     pub async fn token_within(&self, limit: Duration) -> anyhow::Result<String> {
-        let (start, warning, mut pause) =
-            (Instant::now(), ThrottledWarning::default(), SHORTEST_PAUSE);
+        let start = Instant::now();
+        let warning = ThrottledWarning::default();
+        let mut pause = SHORTEST_PAUSE;
         loop {
             match self.token().await {
                 Err(e) if !e.is::<Refused>() && start.elapsed() < limit => {
@@ -219,10 +219,12 @@ impl Login {
 
     /// Logs in again after a quarter of the token's remaining life, until dropped.
     pub async fn repeat(self, token: Token) {
-        let (warning, mut longest) = (ThrottledWarning::default(), Duration::MAX);
+        let warning = ThrottledWarning::default();
+        let mut longest = Duration::MAX;
         loop {
             // The wall clock counts, because timers stand still while a machine is suspended.
-            let (since, left) = (SystemTime::now(), time_left(&token.current()));
+            let since = SystemTime::now();
+            let left = time_left(&token.current());
             let pause = if left.is_zero() {
                 LONGEST_RETRY / 3
             } else {

@@ -141,10 +141,8 @@ impl Metrics {
             timeout,
             slot,
         };
-        let (scopes, mut labels) = (
-            self.scraper.scrape(&wanted).await,
-            conf.extra_labels.clone().unwrap_or_default(),
-        );
+        let scopes = self.scraper.scrape(&wanted).await;
+        let mut labels = conf.extra_labels.clone().unwrap_or_default();
         let series = scopes
             .iter()
             .flat_map(|scope| scope.families.values())
@@ -304,7 +302,8 @@ impl Metrics {
 /// it removed any.
 fn shorten(labels: &mut Labels, series: usize) -> bool {
     let size = |(name, value): &(String, String)| name.len() + value.len() + 4;
-    let (count, mut room) = (labels.len(), MAX_LABEL_BYTES / series.max(1));
+    let count = labels.len();
+    let mut room = MAX_LABEL_BYTES / series.max(1);
     let mut all: Vec<_> = std::mem::take(labels).into_iter().collect();
     all.sort_by_key(size);
     for label in all {
@@ -543,7 +542,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_push_waits_for_work_that_was_given_up() {
-        let (metrics, mut ends) = (without_envoy(), Vec::new());
+        let metrics = without_envoy();
+        let mut ends = Vec::new();
         for _ in 0..MAX_SCRAPES {
             let (end, ended) = std::sync::mpsc::channel::<()>();
             drop(beside(&metrics.slot().await.unwrap(), move || ended.recv()));

@@ -81,7 +81,8 @@ fn distributions(
 fn in_pieces<M: Message>(messages: impl Iterator<Item = M>) -> impl Iterator<Item = Vec<M>> {
     let mut messages = messages.fuse();
     std::iter::from_fn(move || {
-        let (mut piece, mut size) = (Vec::new(), 0);
+        let mut piece = Vec::new();
+        let mut size = 0;
         while size < REQUEST_SIZE {
             let Some(message) = messages.next() else {
                 break;
@@ -208,7 +209,8 @@ impl Export<'_> {
 
     /// A bucket of Prometheus includes those below it, one of OpenTelemetry does not.
     fn histogram(&self, (labels, lines): (Packed, Distribution)) -> HistogramDataPoint {
-        let (mut count, mut bucket_counts) = (0, Vec::new());
+        let mut count = 0;
+        let mut bucket_counts = Vec::new();
         for up_to_here in lines.steps.iter().map(|step| step.1).chain([lines.count]) {
             bucket_counts.push((up_to_here as u64).saturating_sub(count));
             count = count.max(up_to_here as u64);

@@ -223,7 +223,8 @@ impl Scraper {
                 ..Sample::default()
             }]
         };
-        let (lost, status) = (single(ikada_log::lost_lines()), self.loader.status());
+        let lost = single(ikada_log::lost_lines());
+        let status = self.loader.status();
         let loads = [
             ("dns", status.loads_by_dns),
             ("connection", status.loads_by_connection),
@@ -364,14 +365,12 @@ impl Scraper {
         slot: &Slot,
         budget: &Budget,
     ) -> anyhow::Result<Families> {
-        let (host, port) = (
-            if application.address.is_empty() {
-                &self.address
-            } else {
-                &application.address
-            },
-            u16::try_from(application.port)?,
-        );
+        let host = if application.address.is_empty() {
+            &self.address
+        } else {
+            &application.address
+        };
+        let port = u16::try_from(application.port)?;
         let authority = if host.contains(':') {
             format!("[{host}]:{port}")
         } else {
@@ -416,7 +415,8 @@ impl Scraper {
             ikada_http_client::read_body(&mut response, MAX_RESPONSE, |bytes| budget.charge(bytes))
                 .await?;
         // Every series gets the application's name as a label.
-        let (budget, line_cost) = (budget.clone(), LINE_OVERHEAD + application.title().len());
+        let budget = budget.clone();
+        let line_cost = LINE_OVERHEAD + application.title().len();
         let read = move || {
             let body = if is_gzip {
                 ikada_http_client::gunzip(&body, MAX_RESPONSE, |bytes| budget.charge(bytes))?.into()

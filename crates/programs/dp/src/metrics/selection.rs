@@ -177,10 +177,8 @@ fn service_of_subset(cluster: &str) -> Option<&str> {
 }
 
 fn sums(samples: Vec<Sample>) -> Vec<Sample> {
-    let (mut sums, mut places) = (
-        Vec::<Sample>::new(),
-        HashMap::<(&str, Packed), usize>::new(),
-    );
+    let mut sums = Vec::<Sample>::new();
+    let mut places = HashMap::<(&str, Packed), usize>::new();
     for sample in samples {
         match places.entry((sample.suffix, sample.labels.clone())) {
             Entry::Occupied(place) => sums[*place.get()].value += sample.value,

@@ -161,7 +161,8 @@ fn sample(line: &str, is_open_metrics: bool) -> Option<(&str, Sample)> {
         .next()?
         .split_whitespace()
         .map(str::parse::<f64>);
-    let (value, time) = (numbers.next()?.ok()?, numbers.next().transpose().ok()?);
+    let value = numbers.next()?.ok()?;
+    let time = numbers.next().transpose().ok()?;
     let time = time.map(|time| if is_open_metrics { time * 1000.0 } else { time } as i64);
     Some((
         name,

@@ -213,7 +213,8 @@ impl Authorizer {
         request: Request<Incoming>,
     ) -> anyhow::Result<Option<Decision>> {
         let frame = collect(request.into_body(), MAX_QUESTION).await?.to_bytes();
-        let (policy, (sender, decision)) = (self.policy().await?, oneshot::channel());
+        let policy = self.policy().await?;
+        let (sender, decision) = oneshot::channel();
         let job = move || {
             let question = frame
                 .get(5..)

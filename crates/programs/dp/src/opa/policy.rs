@@ -97,13 +97,9 @@ impl Policy {
 /// The headers and the body of a result are left out, because a module may copy credentials into
 /// them.
 fn log(input: &Input, outcome: &Result<Decision, String>, shadow: bool) {
-    let (decision, error) = (
-        outcome.as_ref().ok(),
-        outcome.as_ref().err().map(String::as_str),
-    );
-    let (allowed, package) = (
-        decision.is_some_and(|decision| decision.allowed),
-        decision.and_then(|decision| decision.package.as_deref()),
-    );
+    let decision = outcome.as_ref().ok();
+    let error = outcome.as_ref().err().map(String::as_str);
+    let allowed = decision.is_some_and(|decision| decision.allowed);
+    let package = decision.and_then(|decision| decision.package.as_deref());
     tracing::info!(allowed, shadow, package, error, input = %input.masked(), "OPA decision");
 }

@@ -164,7 +164,8 @@ impl From<CheckRequest> for Request {
             },
         );
         let Arrival { time, http } = request.unwrap_or_default();
-        let (time, http) = (time.unwrap_or_default(), http.unwrap_or_default());
+        let time = time.unwrap_or_default();
+        let http = http.unwrap_or_default();
         let is_raw = !http.raw_body.is_empty();
         Request {
             source,
@@ -242,10 +243,8 @@ impl From<Decision> for CheckResponse {
             header: Some(pair(header)),
             append: Some(Number { value: 1 }),
         };
-        let (response_headers, query) = (
-            response_headers.into_iter().map(added).collect(),
-            query.into_iter().map(pair).collect(),
-        );
+        let response_headers = response_headers.into_iter().map(added).collect();
+        let query = query.into_iter().map(pair).collect();
         let allowed = Allowed {
             headers,
             headers_to_remove,

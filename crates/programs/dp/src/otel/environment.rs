@@ -86,10 +86,9 @@ impl Environment {
             }
             layer
         };
-        let (shared, signals) = (
-            layer("shared", ""),
-            Signal::ALL.map(|signal| layer(signal.name(), &format!("{}_", signal.name()))),
-        );
+        let shared = layer("shared", "");
+        let signals =
+            Signal::ALL.map(|signal| layer(signal.name(), &format!("{}_", signal.name())));
         Environment {
             shared,
             signals,

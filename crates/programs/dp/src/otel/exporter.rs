@@ -67,7 +67,8 @@ impl Exporter {
 
     /// Sends a message, with retries until `retry_until`.
     pub async fn send(&self, message: Bytes, retry_until: Instant) {
-        let (signal, address) = (self.signal().name(), &self.address);
+        let signal = self.signal().name();
+        let address = &self.address;
         let on_failure = |Failure {
                               error,
                               is_retryable,

@@ -57,10 +57,8 @@ pub async fn relay(listener: UnixListener, exporters: Vec<Exporter>) {
 
 impl Relay {
     fn new(exporters: Vec<Exporter>) -> Relay {
-        let (exporters, queue) = (
-            exporters.into_iter().map(Arc::new).collect(),
-            Arc::new(Semaphore::new(QUEUE_BYTES)),
-        );
+        let exporters = exporters.into_iter().map(Arc::new).collect();
+        let queue = Arc::new(Semaphore::new(QUEUE_BYTES));
         Relay {
             exporters,
             reads: Semaphore::new(MAX_READS),

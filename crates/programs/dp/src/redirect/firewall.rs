@@ -27,10 +27,8 @@ pub struct Step {
 
 /// The `PATH` of users and of cron lacks the directories of these programs.
 pub fn find(command: &str) -> Option<PathBuf> {
-    let (program, path) = (
-        command.split(' ').next()?,
-        std::env::var_os("PATH").unwrap_or_default(),
-    );
+    let program = command.split(' ').next()?;
+    let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = std::env::split_paths(&path)
         .filter(|dir| dir.is_absolute())
         .chain(["/usr/sbin", "/sbin"].map(PathBuf::from));

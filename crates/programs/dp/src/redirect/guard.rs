@@ -173,10 +173,13 @@ pub async fn guard(args: &Guard) -> anyhow::Result<()> {
         resolver_user: super::user_named("systemd-resolve"),
         ..Machine::default()
     };
-    let (mut holder, mut may_hold) = (None::<Holder>, firewall == Firewall::Nftables);
-    let (mut installed_for, mut listed, warning) =
-        (None, Instant::now(), ThrottledWarning::default());
-    let (mut interfaces, mut preceding) = (Vec::new(), None);
+    let mut holder = None::<Holder>;
+    let mut may_hold = firewall == Firewall::Nftables;
+    let mut installed_for = None;
+    let mut listed = Instant::now();
+    let warning = ThrottledWarning::default();
+    let mut interfaces = Vec::new();
+    let mut preceding = None;
     let mut terminate = signal(SignalKind::terminate())?;
     loop {
         machine.name_servers = name_servers(&config);

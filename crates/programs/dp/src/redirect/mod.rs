@@ -281,7 +281,8 @@ pub fn proxy_user(given: &str) -> anyhow::Result<u32> {
 }
 
 fn machine(config: &Config) -> anyhow::Result<Machine> {
-    let (dns, proxy_user) = (&config.redirect.dns, proxy_user(&config.user)?);
+    let dns = &config.redirect.dns;
+    let proxy_user = proxy_user(&config.user)?;
     if proxy_user == 0 {
         tracing::warn!("the proxy's user is root, so all of root's traffic bypasses the mesh");
     }

@@ -33,10 +33,8 @@ pub const HELD: &str = "ikada_held";
 
 /// Creates or replaces that table. Only the process that runs this script can change or flush it.
 pub fn held(family: Family, chains: &[Chain]) -> String {
-    let (table, chains) = (
-        format!("table {} {HELD}", word(family)),
-        chains.iter().map(|c| chain(family, c)).collect::<String>(),
-    );
+    let table = format!("table {} {HELD}", word(family));
+    let chains = chains.iter().map(|c| chain(family, c)).collect::<String>();
     format!(
         "add {table} {{ flags owner; }}\ndelete {table}\n{table} {{\n  flags owner\n{chains}}}\n"
     )

@@ -85,7 +85,9 @@ fn in_iptables(saved: &str, ours: Firewall) -> Vec<&str> {
 /// Reads the output of `nft list ruleset`, and returns whole NAT chains and single rules that turn
 /// off connection tracking.
 fn in_nftables(ruleset: &str, ours: Firewall) -> Vec<String> {
-    let (mut table, mut chain, mut found) = ("", "", Vec::new());
+    let mut table = "";
+    let mut chain = "";
+    let mut found = Vec::new();
     for line in ruleset.lines().map(str::trim) {
         match line.split([' ', ';']).collect::<Vec<_>>()[..] {
             ["table", _, name, ..] => table = name,

@@ -395,7 +395,8 @@ fn inbound_rules(config: &Config) -> Vec<Rule> {
 }
 
 fn arriving_rules(config: &Config) -> Vec<Rule> {
-    let (outbound, dns) = (&config.redirect.outbound, &config.redirect.dns);
+    let outbound = &config.redirect.outbound;
+    let dns = &config.redirect.dns;
     let mut rules = Vec::new();
     for guests in &config.redirect.vnet.networks.0 {
         let with = |test| {
@@ -433,7 +434,8 @@ fn arriving_rules(config: &Config) -> Vec<Rule> {
 }
 
 fn leaving_rules(config: &Config, machine: &Machine, family: Family) -> Vec<Rule> {
-    let (outbound, proxy) = (&config.redirect.outbound, user(machine.proxy_user));
+    let outbound = &config.redirect.outbound;
+    let proxy = user(machine.proxy_user);
     let own = IpNet::from(Family::V4.passing_source());
     let mut rules = vec![
         // By this one `watch` tells that the rules are there.
@@ -562,7 +564,8 @@ mod tests {
         };
         let rules = chains(&config, &machine, Family::V4).remove(2).rules;
         assert!(!format!("{rules:?}").contains("fd00"));
-        let ([tcp, udp], far) = (Protocol::BOTH, "192.0.2.1");
+        let [tcp, udp] = Protocol::BOTH;
+        let far = "192.0.2.1";
         for packet in [(1, tcp, far, 443), (9, tcp, far, 80)] {
             assert_eq!(fate(&rules, packet), Some(15001), "{packet:?}");
         }

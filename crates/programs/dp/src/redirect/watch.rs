@@ -49,7 +49,8 @@ fn obstacles() -> Vec<String> {
 
 /// Logs every change, until dropped.
 pub async fn watch() {
-    let (mut before, mut reported) = (None, Vec::<String>::new());
+    let mut before = None;
+    let mut reported = Vec::<String>::new();
     loop {
         match within(INTERVAL, are_in_force())
             .await

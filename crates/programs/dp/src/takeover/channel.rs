@@ -134,12 +134,10 @@ impl Channel {
             hot_restart.socket("parent", hot_restart.epoch.saturating_sub(1)),
             "hot_old",
         )?;
-        let (new, started) = (
-            hot_restart.socket("child", hot_restart.epoch),
-            SystemTime::now()
-                .checked_sub(uptime)
-                .unwrap_or_else(SystemTime::now),
-        );
+        let new = hot_restart.socket("child", hot_restart.epoch);
+        let started = SystemTime::now()
+            .checked_sub(uptime)
+            .unwrap_or_else(SystemTime::now);
         Ok(Channel {
             socket: bind(&old.home)?,
             old,
@@ -167,7 +165,8 @@ impl Channel {
 
     /// Answers the new Envoy until it has accepted connections for [`PROBATION`].
     pub async fn until_proven(&mut self) -> io::Result<()> {
-        let (mut buffer, mut end) = (vec![0; MAX_DATAGRAM], None);
+        let mut buffer = vec![0; MAX_DATAGRAM];
+        let mut end = None;
         loop {
             let received = self.socket.recv(&mut buffer);
             let length = match end {

@@ -43,11 +43,9 @@ async fn routes(mut is_open: watch::Receiver<bool>) -> Response<Full<Bytes>> {
 
 impl Gate {
     pub fn close(dir: &WorkDir) -> anyhow::Result<Gate> {
-        let (server, (is_open, seen), mut task) = (
-            dir.socket("kuma-gate-rds"),
-            watch::channel(false),
-            JoinSet::new(),
-        );
+        let server = dir.socket("kuma-gate-rds");
+        let (is_open, seen) = watch::channel(false);
+        let mut task = JoinSet::new();
         let socket = listen_at(&server)?;
         task.spawn(async move {
             let serve = |stream: tokio::net::UnixStream| {

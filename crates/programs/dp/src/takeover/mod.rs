@@ -95,7 +95,8 @@ impl Takeover<'_> {
         self.hot_restart.forget_failed_start()?;
         let mut envoy = self.launch.start(&config, Some(&self.hot_restart))?;
 
-        let (pid, awaited) = (envoy.pid(), Cell::new("its admin API".to_owned()));
+        let pid = envoy.pid();
+        let awaited = Cell::new("its admin API".to_owned());
         let verify = async {
             if let Some(admin) = &admin
                 && let Err(rejected) = acceptance::wait(

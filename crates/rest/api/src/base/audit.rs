@@ -51,7 +51,8 @@ pub fn describe<'a>(world: &World, action: &Action<'a>, result: Outcome) -> Reco
             mesh,
             name,
         } => {
-            let (mesh, name) = (mesh.unwrap_or_default(), name.unwrap_or_default());
+            let mesh = mesh.unwrap_or_default();
+            let name = name.unwrap_or_default();
             let access = match verb {
                 Verb::Get | Verb::List | Verb::ListAll => Access::Read,
                 Verb::Put if world.find(kind, mesh, name).is_some() => Access::Update,

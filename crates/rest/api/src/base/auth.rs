@@ -253,7 +253,8 @@ mod tests {
     #[test]
     fn static_access() {
         let a = StaticAccess::default();
-        let (world, nobody) = (World::empty(), User::anonymous());
+        let world = World::empty();
+        let nobody = User::anonymous();
         let secret = Action::get(Kind::Secret, "default", "s");
         assert_eq!(
             a.check(&world, &nobody, &Action::list(Kind::Mesh, None)),

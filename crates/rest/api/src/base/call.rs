@@ -60,7 +60,8 @@ impl Call {
     /// The scheme, host and path of the request, for links. Behind a reverse proxy they follow from
     /// `apiServer.rootUrl`.
     pub fn url(&self) -> String {
-        let (parts, options) = (&self.parts, &self.state.options);
+        let parts = &self.parts;
+        let options = &self.state.options;
         if let Some(root) = &options.root_url {
             let path = parts.uri.path().trim_start_matches('/');
             return format!(

@@ -163,10 +163,8 @@ impl Caller {
         let Some(audit) = &self.state.audit else {
             return;
         };
-        let (request, address) = (
-            format!("{} {}", self.request.method, self.request.uri.path()),
-            self.address(),
-        );
+        let request = format!("{} {}", self.request.method, self.request.uri.path());
+        let address = self.address();
         let user = Some(Actor {
             name: &self.user.name,
             groups: &self.user.groups,

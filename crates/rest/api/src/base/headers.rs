@@ -29,7 +29,8 @@ pub fn warning_value(warnings: &[String]) -> Option<HeaderValue> {
             c.escape_default().collect()
         }
     };
-    let (mut items, mut room) = (Vec::new(), MAX_WARNING);
+    let mut items = Vec::new();
+    let mut room = MAX_WARNING;
     for warning in warnings {
         let mut item = warning
             .chars()

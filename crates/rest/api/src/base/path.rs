@@ -102,7 +102,8 @@ pub fn decode(text: &str) -> Option<String> {
     while let Some(b) = bytes.next() {
         if b == b'%' {
             let hex = |b: u8| char::from(b).to_digit(16);
-            let (hi, lo) = (hex(bytes.next()?)?, hex(bytes.next()?)?);
+            let hi = hex(bytes.next()?)?;
+            let lo = hex(bytes.next()?)?;
             out.push(u8::try_from(hi * 16 + lo).ok()?);
         } else {
             out.push(b);

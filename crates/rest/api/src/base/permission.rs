@@ -73,7 +73,8 @@ impl Permission {
     }
 
     pub(crate) fn require(self, call: &Call) -> Result<(), ApiError> {
-        let (caller, target) = (&call.caller, &call.target);
+        let caller = &call.caller;
+        let target = &call.target;
         let (kind, mesh, name) = target.id();
         let read = |action| {
             // As in Kuma, a missing mesh is reported before the refusal to show its Secrets.

@@ -58,7 +58,8 @@ impl ApiState {
         options: ApiOptions,
     ) -> Self {
         let feed = Feed::start(replicator.clone(), options.waiters);
-        let (turns, stop) = (Arc::new(Turns::new()), CancellationToken::new());
+        let turns = Arc::new(Turns::new());
+        let stop = CancellationToken::new();
         ApiState {
             replicator,
             inspector,

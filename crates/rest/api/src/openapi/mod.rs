@@ -75,7 +75,8 @@ fn responses(forms: &[Content]) -> Value {
 /// One operation of a row. `kind` is given if the row has an operation for each kind.
 fn operation(area: &str, row: &Endpoint, kind: Option<Kind>, generators: &mut Generators) -> Value {
     for schemas in [&mut generators.requests, &mut generators.responses] {
-        (schemas.kind, schemas.method) = (kind.or(row.fixed_kind), row.method.clone());
+        schemas.kind = kind.or(row.fixed_kind);
+        schemas.method = row.method.clone();
     }
     let fill = |text: &str| text.replace("{Kind}", kind.map_or("", Kind::name));
     let description = fill(row.description);

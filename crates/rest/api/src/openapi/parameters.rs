@@ -47,7 +47,8 @@ fn parameter(place: &str, param: &Param) -> Value {
         "schema": schema(param.values),
     });
     if param.values == Values::Map {
-        (shown["style"], shown["explode"]) = ("deepObject".into(), true.into());
+        shown["style"] = "deepObject".into();
+        shown["explode"] = true.into();
     }
     shown
 }

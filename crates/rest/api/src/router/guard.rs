@@ -90,7 +90,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_write_outlives_its_client() {
         for goes_on in [true, false] {
-            let ((go, wait), (end, ended)) = (oneshot::channel::<()>(), oneshot::channel());
+            let (go, wait) = oneshot::channel::<()>();
+            let (end, ended) = oneshot::channel();
             let work = async move {
                 let _ = wait.await;
                 let _ = end.send(());

@@ -16,10 +16,8 @@ pub async fn read_body(
     body: Body,
     limit: usize,
 ) -> Result<Received, ApiError> {
-    let (limit, within) = (
-        limit.min(state.options.max_body),
-        state.options.read_timeout,
-    );
+    let limit = limit.min(state.options.max_body);
+    let within = state.options.read_timeout;
     ikada_request_budget::read_body(&state.load, &parts.headers, body, limit, within)
         .await
         .map_err(|e| match e {

@@ -36,7 +36,8 @@ pub async fn response(
         return response;
     }
     let (head, body) = response.into_parts();
-    let (mut redactor, mut on_shown) = (Redactor::default(), Some(on_shown));
+    let mut redactor = Redactor::default();
+    let mut on_shown = Some(on_shown);
     let mut push = move |piece: Bytes| {
         redactor.shows_keys = sees_keys();
         let out = redactor.push(&piece);

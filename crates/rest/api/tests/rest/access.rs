@@ -170,10 +170,8 @@ async fn secrets_of_a_patch_are_shown_only_to_callers_who_may_read_secrets() {
             }),
         ),
     ]);
-    let (user, admin) = (
-        format!("Bearer {}", user_token(&app, "ops").await),
-        format!("Bearer {}", user_token(&app, "mesh-system:admin").await),
-    );
+    let user = format!("Bearer {}", user_token(&app, "ops").await);
+    let admin = format!("Bearer {}", user_token(&app, "mesh-system:admin").await);
     for path in [
         "meshproxypatches",
         "meshproxypatches/tls",
@@ -310,7 +308,8 @@ async fn a_revocation_takes_effect_or_the_answer_says_why_not() {
 #[tokio::test]
 async fn a_signing_key_that_does_not_work_gets_a_warning() {
     let pem = ikada_pki::token::generate_signing_key().unwrap();
-    let (named, valued) = ("replaces no key", "no RSA private key");
+    let named = "replaces no key";
+    let valued = "no RSA private key";
     for (name, data, expected) in [
         ("user-token-signing-key-1", pem.as_str(), ""),
         ("user-token-signing-key-1", "no key", valued),
@@ -372,13 +371,11 @@ async fn a_signing_key_that_does_not_work_gets_a_warning() {
         );
     }
     for mode in [Mode::Global, Mode::Zone { federated: true }] {
-        let (app, mut key) = (
-            App::new(ApiOptions {
-                mode,
-                ..ApiOptions::default()
-            }),
-            list("zone-token-signing-key-1", &pem),
-        );
+        let app = App::new(ApiOptions {
+            mode,
+            ..ApiOptions::default()
+        });
+        let mut key = list("zone-token-signing-key-1", &pem);
         key["labels"] = json!({"kuma.io/origin": mode.as_str()});
         let answer = app
             .put("/global-secrets/zone-token-signing-key-1", &key)

@@ -123,7 +123,8 @@ async fn run(dir: &Path) -> Outcome {
 
 async fn steps(dir: &Path, case: &Value, app: &App) -> Outcome {
     for (i, step) in case["steps"].as_array().unwrap().iter().enumerate() {
-        let (method, path) = (text(step, "method"), text(step, "path").replace(' ', "%20"));
+        let method = text(step, "method");
+        let path = text(step, "path").replace(' ', "%20");
         let body = step
             .get("body")
             .and_then(Value::as_str)

@@ -163,7 +163,8 @@ async fn a_batch_writes_only_while_its_preconditions_hold() {
 #[tokio::test]
 async fn a_batch_with_any_mistake_writes_nothing_and_names_each() {
     let app = App::started(ApiOptions::default()).await;
-    let (good, before) = (timeout("default", "good", "1s"), app.store.world().index());
+    let good = timeout("default", "good", "1s");
+    let before = app.store.world().index();
     let id = |kind: &str, mesh: &str, name: &str| json!({"type": kind, "mesh": mesh, "name": name});
     for (request, status, texts) in [
         (
@@ -260,10 +261,8 @@ async fn concurrent_batches_never_mix() {
     let both = |idle| [timeout("default", "a", idle), timeout("default", "b", idle)];
     apply(&app, &both("1s")).await;
     // The second would leave `b` alone, and has to notice that the first has changed it.
-    let (first, second) = (
-        both("2s"),
-        [timeout("default", "a", "3s"), timeout("default", "b", "1s")],
-    );
+    let first = both("2s");
+    let second = [timeout("default", "a", "3s"), timeout("default", "b", "1s")];
     let revisions = tokio::join!(apply(&app, &first), apply(&app, &second));
     let winner = if revisions.0 > revisions.1 {
         first
@@ -500,10 +499,8 @@ async fn a_mesh_returns_to_a_revision_in_one_write_even_after_its_deletion() {
     app.send("DELETE", "/meshes/default/meshtimeouts/deleted", None)
         .await;
 
-    let (request, before) = (
-        json!({"mesh": "default", "revision": good}),
-        app.store.world().index(),
-    );
+    let request = json!({"mesh": "default", "revision": good});
+    let before = app.store.world().index();
     let dry = post(
         &app,
         "/_rollback",
@@ -569,10 +566,8 @@ async fn a_rollback_is_refused_rather_than_partial() {
         &[timeout("default", "t", "2s"), service("second-key")],
     )
     .await;
-    let (expected, resource) = (
-        content(&app),
-        json!({"type": "MeshTimeout", "mesh": "default", "name": "t"}),
-    );
+    let expected = content(&app);
+    let resource = json!({"type": "MeshTimeout", "mesh": "default", "name": "t"});
     assert!(
         !app.get("/_history?content=true")
             .await

@@ -69,7 +69,8 @@ async fn policies_of_a_proxy_and_proxies_of_a_policy() {
     );
     store_policies(&app).await;
     let found = app.get(&format!("{path}/policies")).await.json();
-    let (item, policies) = (&found["items"][0], &found["items"][0]["matchedPolicies"]);
+    let item = &found["items"][0];
+    let policies = &found["items"][0]["matchedPolicies"];
     assert_eq!(
         (&found["total"], &item["type"], &item["name"]),
         (&json!(1), &json!("dataplane"), &Value::Null)
@@ -247,7 +248,8 @@ async fn no_path_that_kumactl_calls_is_unknown() {
         .clone();
     assert!(all.len() > 30);
     for r in &all {
-        let (path, global) = (r["path"].as_str().unwrap(), r["scope"] == "Global");
+        let path = r["path"].as_str().unwrap();
+        let global = r["scope"] == "Global";
         for list in if global {
             vec![format!("/{path}")]
         } else {

@@ -213,8 +213,8 @@ async fn answers_of_stock_kuma() {
             _ if status >= 400 => (a.text.trim_end() != want.trim_end())
                 .then(|| format!("want {want}\ngot {}", a.text)),
             _ => {
-                let (mut have, mut want) =
-                    (a.json(), serde_json::from_str::<Value>(&want).unwrap());
+                let mut have = a.json();
+                let mut want = serde_json::from_str::<Value>(&want).unwrap();
                 mask(&mut have);
                 mask(&mut want);
                 if name == "index" {

@@ -163,10 +163,8 @@ async fn a_resource_has_a_kubernetes_form() {
 
 /// The resource that a recorded Kubernetes object was made from.
 fn universal(object: &Value) -> Resource {
-    let (kind, metadata) = (
-        Kind::by_name(object["kind"].as_str().unwrap()).unwrap(),
-        &object["metadata"],
-    );
+    let kind = Kind::by_name(object["kind"].as_str().unwrap()).unwrap();
+    let metadata = &object["metadata"];
     let mut resource = match kind {
         Kind::Secret => json!({"data": object["data"]["value"]}),
         _ if kind.descriptor().is_plugin() => json!({"spec": object["spec"]}),
@@ -197,15 +195,14 @@ async fn kubernetes_forms_are_those_of_kuma() {
         .skip(1)
         .filter_map(|exchange| exchange.split_once('\n'))
     {
-        let (path, mut expected): (_, Value) = (
-            request.split(' ').next().unwrap(),
-            serde_json::from_str(body).unwrap(),
-        );
+        let path = request.split(' ').next().unwrap();
+        let mut expected: Value = serde_json::from_str(body).unwrap();
         // A MeshInsight is counted, so it cannot be stored.
         if expected.get("apiVersion").is_none() || expected["kind"] == "MeshInsight" {
             continue;
         }
-        let (app, resource) = (App::new(ApiOptions::default()), universal(&expected));
+        let app = App::new(ApiOptions::default());
+        let resource = universal(&expected);
         let mesh = (!resource.mesh().is_empty()).then(|| {
             rest::from_value_verbatim(&json!({"type": "Mesh", "name": resource.mesh()})).unwrap()
         });
@@ -271,7 +268,8 @@ async fn only_allowed_sites_may_read_responses_and_none_is_an_administrator() {
         app.request(method, path, &headers, Vec::new(), crate::common::LOCAL)
             .await
     };
-    let (portal, other) = ("https://portal.example.com", "https://other.example.com");
+    let portal = "https://portal.example.com";
+    let other = "https://other.example.com";
     let preflight = from(portal, "OPTIONS", "/meshes/default").await;
     assert_eq!(
         (

@@ -183,10 +183,8 @@ async fn lists_are_searched_and_sorted_before_paging() {
 
 #[tokio::test]
 async fn only_complete_answers_without_secrets_are_compressed() {
-    let (app, list) = (
-        App::started(ApiOptions::default()).await,
-        "/meshes/default/meshtimeouts",
-    );
+    let app = App::started(ApiOptions::default()).await;
+    let list = "/meshes/default/meshtimeouts";
     let get = async |path: &str, site: &str| {
         let request = http::Request::get(path)
             .header("host", HOST)
@@ -198,12 +196,10 @@ async fn only_complete_answers_without_secrets_are_compressed() {
             .unwrap();
         app.router.clone().oneshot(request).await.unwrap()
     };
-    let (bytes, mut text) = (
-        axum::body::to_bytes(get(list, "same-origin").await.into_body(), usize::MAX)
-            .await
-            .unwrap(),
-        String::new(),
-    );
+    let bytes = axum::body::to_bytes(get(list, "same-origin").await.into_body(), usize::MAX)
+        .await
+        .unwrap();
+    let mut text = String::new();
     flate2::read::GzDecoder::new(&bytes[..])
         .read_to_string(&mut text)
         .unwrap();

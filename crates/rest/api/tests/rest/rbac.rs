@@ -263,7 +263,8 @@ async fn no_endpoint_shows_what_a_user_may_not_read() {
             .store(&path(&policy("web", None)), &policy("web", Some(app)))
             .await;
     }
-    let (mut answered, mut shown_to_admin) = (0, 0);
+    let mut answered = 0;
+    let mut shown_to_admin = 0;
     for endpoint in ikada_api::endpoints::all()
         .filter(|endpoint| endpoint.method == Method::GET && endpoint.path != "/_watch")
     {
@@ -824,7 +825,8 @@ async fn a_closed_api_records_anonymous_writes_and_tokens_under_their_own_action
 
 #[tokio::test]
 async fn the_audit_log_has_denials_and_tokens_but_no_secrets() {
-    let (mut team, directory) = (Team::start().await, tempfile::tempdir().unwrap());
+    let mut team = Team::start().await;
+    let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("audit.log");
     let audit = audited(&mut team.app, &file);
 
@@ -883,11 +885,10 @@ async fn the_audit_log_has_denials_and_tokens_but_no_secrets() {
 #[tokio::test]
 async fn a_pasted_token_becomes_a_cookie_that_other_pages_cannot_use() {
     let team = Team::start().await;
-    let (app, token) = (&team.app, team.bearer.trim_start_matches("Bearer "));
-    let (json, script) = (
-        ("content-type", "application/json"),
-        ("x-requested-with", "fetch"),
-    );
+    let app = &team.app;
+    let token = team.bearer.trim_start_matches("Bearer ");
+    let json = ("content-type", "application/json");
+    let script = ("x-requested-with", "fetch");
     let paste = async |token: &str, headers: &[(&str, &str)]| {
         app.request(
             "POST",

@@ -638,7 +638,8 @@ async fn inline_keys_are_stored_and_shown_only_to_administrators() {
         )
         .unwrap()
     };
-    let (a, b) = (pair("a"), pair("b"));
+    let a = pair("a");
+    let b = pair("b");
     for (mesh, pair, source) in [
         ("m", &a, json!({"inline": STANDARD.encode(&a.key_pem)})),
         ("n", &b, json!({"inlineString": b.key_pem})),
@@ -1505,7 +1506,8 @@ async fn an_answer_to_head_has_the_length_and_no_body() {
         let (parts, body) = ikada_api::handle(state.clone(), request).await.into_parts();
         (parts, axum::body::to_bytes(body, usize::MAX).await.unwrap())
     };
-    let ((get, text), (head, nothing)) = (ask("GET").await, ask("HEAD").await);
+    let (get, text) = ask("GET").await;
+    let (head, nothing) = ask("HEAD").await;
     assert!(get.status == head.status && !text.is_empty() && nothing.is_empty());
     assert_eq!(head.headers["content-length"], text.len().to_string());
 }

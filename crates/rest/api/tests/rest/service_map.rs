@@ -304,7 +304,8 @@ async fn the_map_the_services_and_the_policies_show_one_health() {
         )
     };
     let mut nack = connected();
-    (nack["lastError"], nack["ackedRevision"]) = ("a port is in use".into(), 0.into());
+    nack["lastError"] = "a port is in use".into();
+    nack["ackedRevision"] = 0.into();
     let insight = |name: &str, spec| put(Kind::DataplaneInsight, name, Labels::new(), spec);
     app.store.apply(vec![
         timeout("of-web", "web"),
@@ -322,10 +323,8 @@ async fn the_map_the_services_and_the_policies_show_one_health() {
                 .map(|item| json!([item["name"], item["health"]["state"]])),
         )
     };
-    let (health, policies) = (
-        app.get("/meshes/default/_health").await.json(),
-        app.get("/meshes/default/_policy-health").await.json(),
-    );
+    let health = app.get("/meshes/default/_health").await.json();
+    let policies = app.get("/meshes/default/_policy-health").await.json();
     assert_eq!(
         states(&health["services"]),
         json!([["api", "failing"], ["web", "degraded"]])

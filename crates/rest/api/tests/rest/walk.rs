@@ -301,7 +301,8 @@ async fn a_closed_api_refuses_anonymous_callers_and_users_without_the_permission
         ..ApiOptions::default()
     })
     .await;
-    let (stranger, before) = (token(&app, "strangers").await, app.store.world().index());
+    let stranger = token(&app, "strangers").await;
+    let before = app.store.world().index();
     let mut wrong = Vec::new();
     for probe in probes(&app)
         .iter()
@@ -353,11 +354,9 @@ async fn no_response_shows_a_key_to_a_caller_who_may_not_read_secrets() {
         ..ApiOptions::default()
     })
     .await;
-    let (user, admin, world) = (
-        token(&app, "operators").await,
-        token(&app, "mesh-system:admin").await,
-        app.store.world(),
-    );
+    let user = token(&app, "operators").await;
+    let admin = token(&app, "mesh-system:admin").await;
+    let world = app.store.world();
     let stored = world
         .list(Kind::Secret)
         .chain(world.list(Kind::GlobalSecret))
@@ -373,7 +372,8 @@ async fn no_response_shows_a_key_to_a_caller_who_may_not_read_secrets() {
     secrets.extend(["hunter2", "aHVudGVyMg", "PRIVATE KEY-----"]);
     let has_secret = |text: &str| secrets.iter().any(|secret| text.contains(secret));
 
-    let (mut leaks, mut shown_to_admin) = (Vec::new(), BTreeSet::new());
+    let mut leaks = Vec::new();
+    let mut shown_to_admin = BTreeSet::new();
     for probe in probes(&app) {
         if probe.row.method == Method::GET && has_secret(&probe.send(&app, Some(&admin)).await.1) {
             shown_to_admin.insert(probe.row.id);

@@ -516,7 +516,8 @@ fn random_op(r: &mut Random, meshes: &[&str]) -> Op {
 
 #[tokio::test]
 async fn whoever_comes_back_at_random_sees_exactly_what_is() {
-    let (mut resumed, mut resyncs) = (0, 0);
+    let mut resumed = 0;
+    let mut resyncs = 0;
     for seed in 0..30 {
         let mut r = Random(seed);
         let app = app();

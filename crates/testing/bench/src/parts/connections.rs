@@ -249,7 +249,8 @@ async fn clients(args: &[String]) -> Result<(), Failure> {
     let [_, address, stage, n] = args else {
         return Err("arguments".into());
     };
-    let (address, n): (SocketAddr, usize) = (address.parse()?, n.parse()?);
+    let address: SocketAddr = address.parse()?;
+    let n: usize = n.parse()?;
     let mut config = ClientConfig::builder()
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Any))
@@ -259,7 +260,9 @@ async fn clients(args: &[String]) -> Result<(), Failure> {
     let at_a_time = Arc::new(Semaphore::new(64));
     let mut tasks = Vec::new();
     for i in 0..n {
-        let (tls, stage, at_a_time) = (tls.clone(), stage.clone(), at_a_time.clone());
+        let tls = tls.clone();
+        let stage = stage.clone();
+        let at_a_time = at_a_time.clone();
         tasks.push(tokio::spawn(async move {
             let _permit = at_a_time.acquire().await?;
             client(i, address, &stage, tls).await

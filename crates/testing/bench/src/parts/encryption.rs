@@ -52,8 +52,10 @@ pub fn run(dir: Option<String>) -> Result<()> {
                     keyring.clone(),
                 )
             };
-            let (log, payload) = (open()?, vec![7u8; size]);
-            let (mut index, mut times) = (0, Vec::new());
+            let log = open()?;
+            let payload = vec![7u8; size];
+            let mut index = 0;
+            let mut times = Vec::new();
             for _ in 0..ROUNDS {
                 let start = Instant::now();
                 for _ in 0..BATCHES {

@@ -95,7 +95,8 @@ pub fn run(dir: Option<String>) -> Result<()> {
     let base = dir
         .map_or_else(|| PathBuf::from("."), PathBuf::from)
         .join(format!("log-engines-{}", std::process::id()));
-    let (a, b) = (base.join("files"), base.join("sled"));
+    let a = base.join("files");
+    let b = base.join("sled");
     fs::create_dir_all(&a)?;
     let id = Identity {
         cluster: ClusterId([1; 16]),

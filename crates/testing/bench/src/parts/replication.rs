@@ -108,7 +108,8 @@ async fn measure<F>(
     let tasks: Vec<_> = (0..clients)
         .filter_map(|i| stores.get(i % stores.len()).cloned())
         .map(|store| {
-            let (next, work) = (next.clone(), work.clone());
+            let next = next.clone();
+            let work = work.clone();
             tokio::spawn(async move {
                 let mut times = Vec::new();
                 while start.elapsed() < time {

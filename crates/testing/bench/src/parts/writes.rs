@@ -57,7 +57,9 @@ async fn writes(store: &Arc<RaftStore>, writers: usize, time: Duration) -> Resul
     let until = Instant::now() + time;
     let mut tasks = Vec::new();
     for _ in 0..writers {
-        let (store, next, spec) = (store.clone(), next.clone(), spec.clone());
+        let store = store.clone();
+        let next = next.clone();
+        let spec = spec.clone();
         tasks.push(tokio::spawn(async move {
             let mut times = Vec::new();
             while Instant::now() < until {
@@ -137,7 +139,8 @@ pub async fn run(args: Vec<String>) -> Result<()> {
     for (writers, mut times, spent) in measured {
         times.sort_unstable();
         let rate = times.len() as f64 / spent.as_secs_f64();
-        let (p50, p99) = (percentile(&times, 0.5), percentile(&times, 0.99));
+        let p50 = percentile(&times, 0.5);
+        let p99 = percentile(&times, 0.99);
         let multiple = p50.as_secs_f64() / percentile(&raw, 0.5).as_secs_f64();
         println!(
             "{writers} writers: p50 {p50:?} ({multiple:.2} x fdatasync) p99 {p99:?} {rate:.0} \

@@ -16,15 +16,14 @@ const TIMES: usize = 15;
 const MOST_GROWTH: f64 = 15.0;
 
 fn mesh(kind: &str, routes: usize) -> Result<Builder> {
-    let (mut mesh, tags) = (Builder::mesh()?, json!({"kuma.io/service": "edge"}));
+    let mut mesh = Builder::mesh()?;
+    let tags = json!({"kuma.io/service": "edge"});
     let networking = json!({"address": "192.0.2.1", "gateway": {"type": "BUILTIN", "tags": tags}});
     mesh.put(
         json!({"type": "Dataplane", "mesh": "default", "name": "edge", "networking": networking}),
     )?;
-    let (selectors, listeners) = (
-        json!([{"match": tags}]),
-        json!([{"port": 8080, "protocol": "HTTP"}]),
-    );
+    let selectors = json!([{"match": tags}]);
+    let listeners = json!([{"port": 8080, "protocol": "HTTP"}]);
     mesh.put(json!({
         "type": "MeshGateway",
         "mesh": "default",
@@ -35,7 +34,8 @@ fn mesh(kind: &str, routes: usize) -> Result<Builder> {
     for s in 0..routes {
         mesh.service(s)?;
         mesh.dataplane(s, 0, Value::Null)?;
-        let (name, hostnames) = (format!("s{s}"), [format!("s{s}.example.com")]);
+        let name = format!("s{s}");
+        let hostnames = [format!("s{s}.example.com")];
         if kind == "MeshHTTPRoute" {
             let backends = json!([{"kind": "MeshService", "name": name, "port": 80}]);
             let rules = json!([{
@@ -93,7 +93,8 @@ pub fn rows() -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for kind in ["MeshHTTPRoute", "MeshGatewayRoute"] {
         let mut large = mesh(kind, 1000)?;
-        let (few, many) = (cold(&mesh(kind, 100)?, 100)?, cold(&large, 1000)?);
+        let few = cold(&mesh(kind, 100)?, 100)?;
+        let many = cold(&large, 1000)?;
         let ours = format!(
             "{:.1} ms and {:.1} ms: {:.1} times",
             few / 1e3,
@@ -109,12 +110,10 @@ pub fn rows() -> Result<Vec<Row>> {
 
         let fleet = Fleet::new();
         let first = generate_traced(&fleet.context(&large.world, "edge")?, &fleet.memo);
-        let (before, mut assignments) = (
-            first.resources?,
-            first
-                .assignments
-                .context("the gateway cannot renew its endpoints")?,
-        );
+        let before = first.resources?;
+        let mut assignments = first
+            .assignments
+            .context("the gateway cannot renew its endpoints")?;
         large.dataplane(0, 1, Value::Null)?;
         large.commit()?;
         let settings = fleet.context(&large.world, "edge")?.settings;

@@ -93,7 +93,8 @@ pub fn cold() -> Result<Vec<Row>> {
 
 /// Others have been generated before.
 pub fn shared() -> Result<Vec<Row>> {
-    let ((mesh, clients), fleet) = (under_fifty_policies()?, Fleet::new());
+    let (mesh, clients) = under_fifty_policies()?;
+    let fleet = Fleet::new();
     let first = measured(
         &format!("{SIDECAR}: for the first time, its inputs shared"),
         &fleet.each(&mesh.world, &clients)?,
@@ -112,7 +113,8 @@ fn services(
     instances: usize,
     networking: impl Fn(usize) -> Value,
 ) -> Result<(Builder, Vec<String>)> {
-    let (mut mesh, mut names) = (Builder::mesh()?, Vec::new());
+    let mut mesh = Builder::mesh()?;
+    let mut names = Vec::new();
     (0..SERVICES).try_for_each(|s| mesh.service(s))?;
     for n in 0..SERVICES * instances {
         names.push(mesh.dataplane(n % SERVICES, n / SERVICES, networking(n % SERVICES))?);
@@ -126,7 +128,8 @@ fn services(
 pub fn matching() -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for (what, selecting) in [("one selects it", 1), ("all select it", SERVICES)] {
-        let ((mut mesh, names), fleet) = (services(1, |_| Value::Null)?, Fleet::new());
+        let (mut mesh, names) = services(1, |_| Value::Null)?;
+        let fleet = Fleet::new();
         for s in 0..SERVICES {
             let mut spec = to_service(s, json!({"idleTimeout": format!("{s}s")}));
             if selecting == 1 {
@@ -170,7 +173,8 @@ pub fn made_anew(before: &[Generated], after: &[Generated]) -> usize {
 
 /// 1000 services of 10 sidecars.
 pub fn changes() -> Result<Vec<Row>> {
-    let ((mut mesh, names), fleet) = (services(10, |s| outbounds(SERVICES, s))?, Fleet::new());
+    let (mut mesh, names) = services(10, |s| outbounds(SERVICES, s))?;
+    let fleet = Fleet::new();
     let first = fleet.all(&mesh.world, &names)?;
     let mut rows = vec![row(
         "10 000 sidecars: generated for the first time",
@@ -222,7 +226,8 @@ pub fn changes() -> Result<Vec<Row>> {
 
 /// The impact of one more policy on 1000 services of 10 sidecars.
 pub fn diff() -> Result<Vec<Row>> {
-    let ((mut mesh, _), mut rows) = (services(10, |s| outbounds(SERVICES, s))?, Vec::new());
+    let (mut mesh, _) = services(10, |s| outbounds(SERVICES, s))?;
+    let mut rows = Vec::new();
     let denial = json!([{
         "targetRef": {"kind": "MeshSubset", "tags": {"kuma.io/service": "s1"}},
         "default": {"action": "Deny"},
@@ -295,10 +300,8 @@ pub fn reachable() -> Result<Vec<Row>> {
         let fleet = Fleet::new();
         fleet.each(&mesh.world, &names)?;
         let all = fleet.generate(&mesh.world, names.first().context("no proxies")?)?;
-        let (time, bytes) = (
-            median(&fleet.each(&mesh.world, &names)?),
-            all.iter().map(|r| r.bytes.len()).sum::<usize>(),
-        );
+        let time = median(&fleet.each(&mesh.world, &names)?);
+        let bytes = all.iter().map(|r| r.bytes.len()).sum::<usize>();
         rows.push(row(
             &format!("a transparent proxy, {what}"),
             format!("{time:.0} µs, {} resources, {bytes} bytes", all.len()),

@@ -43,7 +43,8 @@ impl Pair {
         dir: &Path,
         measure: impl AsyncFn(&Program, &Path) -> Result<T>,
     ) -> Result<(Vec<T>, Vec<T>)> {
-        let (mut base, mut new) = (Vec::new(), Vec::new());
+        let mut base = Vec::new();
+        let mut new = Vec::new();
         for run in 1..=self.runs {
             for (name, program, results) in [
                 ("base", &self.base, &mut base),

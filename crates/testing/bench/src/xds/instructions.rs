@@ -73,7 +73,8 @@ pub async fn measure(program: &Program, dir: &Path) -> Result<Vec<(&'static str,
         &mesh(SIZE.services, SIZE.sidecars)?,
     )
     .await?;
-    let (mut counter, mut counts) = (Counter::default(), Vec::new());
+    let mut counter = Counter::default();
+    let mut counts = Vec::new();
     counter.take(&bed).await?;
     bed.connect().await?;
     bed.settle().await;

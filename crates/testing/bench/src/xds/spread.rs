@@ -113,7 +113,8 @@ pub async fn run(sidecars: usize, dir: &Path) -> Result<Vec<Row>> {
         node.restart()?;
         node.serves().await?;
     }
-    let (start, mut now) = (Instant::now(), shares(&nodes).await?);
+    let start = Instant::now();
+    let mut now = shares(&nodes).await?;
     rows.push(row(
         named("proxies per node right after a rolling restart"),
         list(&now, usize::to_string),

@@ -15,8 +15,10 @@ const TIME: Duration = Duration::from_secs(5);
 
 /// Changes one policy again and again until `end`, and returns how often.
 async fn write(address: String, client: u32, end: Instant) -> Result<u32> {
-    let (mut connection, name) = (Connection::open(&address).await?, format!("bench-{client}"));
-    let (path, mut written) = (format!("/meshes/default/meshtimeouts/{name}"), 0);
+    let mut connection = Connection::open(&address).await?;
+    let name = format!("bench-{client}");
+    let path = format!("/meshes/default/meshtimeouts/{name}");
+    let mut written = 0;
     while Instant::now() < end {
         let to = json!([{
             "targetRef": {"kind": "Mesh"},

@@ -118,10 +118,8 @@ pub async fn new_services(dir: PathBuf) -> Result<Vec<Row>> {
     let global = Global::start(&dir, &[]).await?;
     global.cp.api.apply(&zones::mesh()).await?;
     global.cp.api.apply(&zones::permission("Allow")).await?;
-    let (east, west) = (
-        global.zone(&dir, "east", &[]).await?,
-        global.zone(&dir, "west", &[]).await?,
-    );
+    let east = global.zone(&dir, "east", &[]).await?;
+    let west = global.zone(&dir, "west", &[]).await?;
     let app = App::start("server").await?;
     let services = (0..=CHANGES)
         .map(|n| Ok((format!("web-{n}"), free_port()?, free_port()?)))

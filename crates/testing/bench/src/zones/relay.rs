@@ -49,10 +49,12 @@ impl Link {
         let mut far = TcpStream::connect(("127.0.0.1", to)).await?;
         near.set_nodelay(true)?;
         far.set_nodelay(true)?;
-        let (bytes, mut task) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
+        let bytes = Arc::new(AtomicU64::new(0));
+        let mut task = JoinSet::new();
         let counted = bytes.clone();
         task.spawn(async move {
-            let (near, far) = (near.split(), far.split());
+            let near = near.split();
+            let far = far.split();
             tokio::select! {
                 () = carry(near.0, far.1, &counted) => {}
                 () = carry(far.0, near.1, &counted) => {}

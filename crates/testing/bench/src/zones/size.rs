@@ -29,7 +29,8 @@ async fn fill(zone: &Zone, topology: &Topology, dataplanes: usize) -> Result<()>
     shows(&zone.cp, "/meshes", |page| page["total"] == 1).await?;
     let mut writers = JoinSet::new();
     for first in 0..WRITERS {
-        let (api, topology) = (Api::new(zone.cp.api.port)?, topology.clone());
+        let api = Api::new(zone.cp.api.port)?;
+        let topology = topology.clone();
         writers.spawn(async move {
             for n in (first..dataplanes).step_by(WRITERS) {
                 api.apply(&topology.dataplane(n)).await?;
@@ -117,7 +118,8 @@ pub async fn rows(dir: PathBuf, zones: usize, dataplanes: usize) -> Result<Vec<R
     }
     has(&global, zones * dataplanes).await?;
     sleep(SETTLE).await;
-    let (before, start) = (usage::of(global.cp.process.id())?, Instant::now());
+    let before = usage::of(global.cp.process.id())?;
+    let start = Instant::now();
     let mut pace = tokio::time::interval(Duration::from_millis(10));
     let apis = all
         .iter()
@@ -126,7 +128,8 @@ pub async fn rows(dir: PathBuf, zones: usize, dataplanes: usize) -> Result<Vec<R
     let mut writes = JoinSet::new();
     for (n, api) in apis.iter().cycle().take(CHANGES).enumerate() {
         pace.tick().await;
-        let (api, dataplane) = (api.clone(), topology.extra(n, n % topology.services()));
+        let api = api.clone();
+        let dataplane = topology.extra(n, n % topology.services());
         writes.spawn(async move { api.apply(&dataplane).await.map(drop) });
     }
     writes
@@ -135,11 +138,10 @@ pub async fn rows(dir: PathBuf, zones: usize, dataplanes: usize) -> Result<Vec<R
         .into_iter()
         .collect::<Result<()>>()?;
     has(&global, zones * dataplanes + CHANGES).await?;
-    let (after, seconds) = (
-        usage::of(global.cp.process.id())?,
-        start.elapsed().as_secs_f64(),
-    );
-    let (cores, rate) = ((after.cpu - before.cpu) / seconds, CHANGES as f64 / seconds);
+    let after = usage::of(global.cp.process.id())?;
+    let seconds = start.elapsed().as_secs_f64();
+    let cores = (after.cpu - before.cpu) / seconds;
+    let rate = CHANGES as f64 / seconds;
     let what = |what: &str| {
         format!("{zones} zones × {dataplanes} Dataplanes without insights: {what} of the global")
     };

@@ -126,7 +126,8 @@ fn items<'a>(
     is_required: bool,
     out: &mut Violations,
 ) -> Vec<(Path, &'a Value)> {
-    let (at, all) = (at.field(field), list(parent, field));
+    let at = at.field(field);
+    let all = list(parent, field);
     if is_required && all.is_empty() {
         out.add(&at, "must have at least one element");
     }

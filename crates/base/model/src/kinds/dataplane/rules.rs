@@ -142,12 +142,14 @@ fn admin(at: &Path, net: &Value, out: &mut Violations) {
 }
 
 fn inbound(at: &Path, inbound: &Value, dataplane_address: &str, out: &mut Violations) {
-    let (port, service_port) = (number(inbound, "port"), number(inbound, "servicePort"));
+    let port = number(inbound, "port");
+    let service_port = number(inbound, "servicePort");
     checks::port(&at.field("port"), port, out);
     if service_port != 0 {
         checks::port(&at.field("servicePort"), service_port, out);
     }
-    let (address, service_address) = (text(inbound, "address"), text(inbound, "serviceAddress"));
+    let address = text(inbound, "address");
+    let service_address = text(inbound, "serviceAddress");
     if !service_address.is_empty() {
         let at = at.field("serviceAddress");
         if checks::ip(service_address).is_none() {
@@ -256,11 +258,9 @@ fn reachable(at: &Path, reference: &Value, out: &mut Violations) {
     if !REF_KINDS.contains(&text(reference, "kind")) {
         out.add(at.field("kind"), REF_KIND);
     }
-    let (name, namespace, labels) = (
-        text(reference, "name"),
-        text(reference, "namespace"),
-        text_map(reference, "labels"),
-    );
+    let name = text(reference, "name");
+    let namespace = text(reference, "namespace");
+    let labels = text_map(reference, "labels");
     let at_name = at.field("name");
     match (name.is_empty(), namespace.is_empty()) {
         (false, _) => ident::validate_reference(&at_name, name, out),
@@ -302,11 +302,9 @@ fn listeners(at: &Path, net: &Value, out: &mut Violations) {
         if !matches!(kind, "ZoneIngress" | "ZoneEgress") {
             out.add(at.field("type"), "type must be ZoneIngress or ZoneEgress");
         }
-        let (address, port, name) = (
-            text(listener, "address"),
-            number(listener, "port"),
-            text(listener, "name"),
-        );
+        let address = text(listener, "address");
+        let port = number(listener, "port");
+        let name = text(listener, "name");
         checks::address(&at, address, out);
         checks::port(&at.field("port"), port, out);
         if !name.is_empty() && !names.insert(name) {

@@ -475,7 +475,8 @@ fn decode<T: DeserializeOwned>(conf: &Value, at: &Path, out: &mut Violations) ->
         return None;
     }
     let report = |e: serde_path_to_error::Error<serde_json::Error>| {
-        let (path, text) = (e.path().to_string(), e.inner().to_string());
+        let path = e.path().to_string();
+        let text = e.inner().to_string();
         let message = match text.split_once("expected ") {
             _ if text.starts_with("missing field") => text.clone(),
             Some((_, known)) if text.starts_with("unknown field") => {
@@ -551,10 +552,8 @@ mod tests {
 
     #[test]
     fn every_inline_credential_is_hidden() {
-        let (secret, public) = (
-            json!({"inlineString": "hunter2"}),
-            json!({"secret": "public"}),
-        );
+        let secret = json!({"inlineString": "hunter2"});
+        let public = json!({"secret": "public"});
         let keys = json!({"awsCredentials": {"accessKey": secret, "accessKeySecret": secret}});
         for (kind, conf) in [
             ("vault", vault(json!({"token": secret}))),

@@ -56,7 +56,8 @@ fn listener(l: &Listener, at: &Path, out: &mut Violations) {
     }
     checks::port(&at.field("port"), l.port.into(), out);
     selectors::own_tags(&l.tags, &at.field("tags"), out);
-    let (at_protocol, at_tls) = (at.field("protocol"), at.field("tls"));
+    let at_protocol = at.field("protocol");
+    let at_tls = at.field("tls");
     match l.protocol {
         Protocol::None => out.add(at_protocol, EMPTY),
         Protocol::Https if l.cross_mesh => {
@@ -305,7 +306,8 @@ mod tests {
                 "hsts.disabled",
             ),
         ] {
-            (listener["port"], listener["protocol"]) = (json!(1), json!(protocol));
+            listener["port"] = json!(1);
+            listener["protocol"] = json!(protocol);
             let found = with(json!([listener]));
             assert!(
                 found.len() == 1 && found[0].starts_with(&format!("[0].{field}: ")),
@@ -319,11 +321,9 @@ mod tests {
                 "tls": {"mode": "TERMINATE", "certificates": [{"secret": "s"}]},
             });
             let mut other = plain.clone();
-            (
-                other["hostname"],
-                other["proxyProtocol"],
-                other["escapedSlashesAction"],
-            ) = (json!("a"), json!(true), json!("KEEP_UNCHANGED"));
+            other["hostname"] = json!("a");
+            other["proxyProtocol"] = json!(true);
+            other["escapedSlashesAction"] = json!("KEEP_UNCHANGED");
             with(json!([plain, other])).len()
         };
         assert_eq!((pair("HTTP"), pair("HTTPS")), (2, 1));

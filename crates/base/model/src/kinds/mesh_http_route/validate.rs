@@ -254,10 +254,8 @@ fn validate_modifier(modifier: Option<&HeaderModifier>, at: &Path, out: &mut Vio
     let Some(m) = modifier else {
         return out.add(at, "must be defined");
     };
-    let (set, add) = (
-        m.set.as_deref().unwrap_or_default(),
-        m.add.as_deref().unwrap_or_default(),
-    );
+    let set = m.set.as_deref().unwrap_or_default();
+    let add = m.add.as_deref().unwrap_or_default();
     let remove = m.remove.as_deref().unwrap_or_default();
     common::at_least_one(
         &[

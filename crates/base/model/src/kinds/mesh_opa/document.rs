@@ -98,7 +98,8 @@ impl Document {
                 .iter()
                 .filter(move |item| item.is_shadow() == shadow)
         }) {
-            let (shadow, name) = (item.is_shadow(), item.rego.secret());
+            let shadow = item.is_shadow();
+            let name = item.rego.secret();
             let read = || {
                 if document.modules.len() >= MAX_MODULES || bytes > MAX_TOTAL_BYTES {
                     return Err(too_many());
@@ -126,7 +127,8 @@ impl Document {
                     continue;
                 }
             };
-            let (is_legacy, length) = (kind == Kind::OPAPolicy && !shadow, text.len());
+            let is_legacy = kind == Kind::OPAPolicy && !shadow;
+            let length = text.len();
             let decides = item.decides() && (!is_legacy || package_of(&text) == Some(PACKAGE));
             let ignores_deny = is_legacy && decides && names_deny(&text);
             let module = match name {

@@ -316,11 +316,9 @@ impl Http {
     /// False if Envoy would reject the listener for this rule. Only a policy that was stored
     /// without that check has such a one.
     pub fn is_usable(&self) -> bool {
-        let (matching, path, host) = (
-            &self.matching,
-            self.modify.path.as_ref(),
-            self.modify.host.as_ref(),
-        );
+        let matching = &self.matching;
+        let path = self.modify.path.as_ref();
+        let host = self.modify.host.as_ref();
         let matchers = matching
             .path
             .iter()

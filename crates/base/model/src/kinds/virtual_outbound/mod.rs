@@ -217,7 +217,8 @@ fn parameters<'a>(at: &Path, parameters: &'a [Value], out: &mut Violations) -> H
     let mut names = HashSet::new();
     for (i, parameter) in parameters.iter().enumerate() {
         let at = at.index(i);
-        let (name, tag) = (text(parameter, "name"), text(parameter, "tagKey"));
+        let name = text(parameter, "name");
+        let tag = text(parameter, "tagKey");
         if !names.insert(name) {
             out.add(at.field("name"), "name is already used");
         }

@@ -53,8 +53,8 @@ pub struct Mesh {
 /// The same stream, of which so many bytes a second can be read.
 fn narrowed(mesh: Arc<Mesh>, io: DuplexStream, per_second: u32) -> DuplexStream {
     let (outer, inner) = tokio::io::duplex(1 << 16);
-    let ((mut from, mut back), (mut answers, mut to)) =
-        (tokio::io::split(io), tokio::io::split(inner));
+    let (mut from, mut back) = tokio::io::split(io);
+    let (mut answers, mut to) = tokio::io::split(inner);
     tokio::spawn(async move {
         let forth = async {
             let mut part = vec![0; 1 << 15];

@@ -45,7 +45,8 @@ impl Credentials {
             text(source, secret).map_err(|why| format!("{field}: {why}"))
         };
         if let (Some(certificate), Some(key)) = (&wanted.client_cert, &wanted.client_key) {
-            let (cert_pem, key_pem) = (read("clientCert", certificate)?, read("clientKey", key)?);
+            let cert_pem = read("clientCert", certificate)?;
+            let key_pem = read("clientKey", key)?;
             parse_chain(&cert_pem)
                 .map_err(|_| "clientCert: cannot be read as certificates in PEM")?;
             let unusable = "clientKey: must be an unencrypted key in PEM: RSA of 2048 bits or \

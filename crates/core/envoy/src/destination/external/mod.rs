@@ -50,10 +50,8 @@ pub(crate) struct Caller {
 
 impl Caller {
     pub(crate) fn of(proxy: &ProxyView<'_>) -> Caller {
-        let (has_ipv6_address, context) = (
-            proxy.dataplane.networking.address.contains(':'),
-            proxy.context,
-        );
+        let has_ipv6_address = proxy.dataplane.networking.address.contains(':');
+        let context = proxy.context;
         Caller {
             has_ipv6_address,
             system_ca: context.metadata.system_ca.clone(),
@@ -103,7 +101,8 @@ impl<'a> Server<'a> {
     /// The server of an ExternalService, at priority 0.
     pub(crate) fn of_legacy(resource: &'a Resource) -> Option<Server<'a>> {
         let spec = resource.view::<ExternalService>()?;
-        let ((host, port), settings) = (spec.host_and_port()?, &spec.networking.tls);
+        let (host, port) = spec.host_and_port()?;
+        let settings = &spec.networking.tls;
         let place = (
             spec.tags.get(labels::ZONE).cloned().unwrap_or_default(),
             String::new(),
@@ -142,7 +141,8 @@ pub(crate) fn direct_services<'a>(
     if gates::by_egress(mesh_view) {
         return Vec::new();
     }
-    let (world, mesh) = (mesh_view.world.unrecorded(), mesh_view.mesh_name);
+    let world = mesh_view.world.unrecorded();
+    let mesh = mesh_view.mesh_name;
     let offered = || Input::Offered(mesh.into(), service.into());
     if world.list_in(Kind::ExternalService, mesh).next().is_none() {
         mesh_view.world.note(offered());
@@ -295,7 +295,8 @@ fn cluster<'a>(
     more: &Tags,
 ) -> ClusterItem {
     let mut places: BTreeMap<_, Vec<LbEndpoint>> = BTreeMap::new();
-    let (mut sockets, mut by_name) = (BTreeMap::new(), false);
+    let mut sockets = BTreeMap::new();
+    let mut by_name = false;
     // The servers of a MeshExternalService have the same, and the check of an RSA key takes a
     // while.
     let mut loaded: Option<(Tls, Option<Credentials>)> = None;

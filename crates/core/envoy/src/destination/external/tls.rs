@@ -80,7 +80,8 @@ pub(super) fn upstream(
     };
     let source = |pem: &str| source(caller, style, pem);
     if let Some(client) = &credentials.client {
-        let (certificate_chain, private_key) = (source(&client.cert_pem), source(&client.key_pem));
+        let certificate_chain = source(&client.cert_pem);
+        let private_key = source(&client.key_pem);
         common.tls_certificates.push(TlsCertificate {
             certificate_chain,
             private_key,

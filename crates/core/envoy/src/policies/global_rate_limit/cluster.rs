@@ -80,15 +80,9 @@ pub(crate) fn add_clusters(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched
             };
             item.speak(HttpVersion::Two);
             let limits = item.thresholds();
-            (
-                limits.max_requests,
-                limits.max_pending_requests,
-                limits.max_retries,
-            ) = (
-                u32v(MAX_QUESTIONS),
-                u32v(MAX_QUESTIONS),
-                u32v(MAX_QUESTIONS),
-            );
+            limits.max_requests = u32v(MAX_QUESTIONS);
+            limits.max_pending_requests = u32v(MAX_QUESTIONS);
+            limits.max_retries = u32v(MAX_QUESTIONS);
             set.add_cluster(item);
         }
     });

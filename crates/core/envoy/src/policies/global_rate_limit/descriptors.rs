@@ -157,7 +157,8 @@ fn has_value(name: &str, value: &str) -> ActionSpecifier {
         header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(matcher)),
         ..Default::default()
     };
-    let (descriptor_key, descriptor_value) = (format!("header:{name}"), literal(value));
+    let descriptor_key = format!("header:{name}");
+    let descriptor_value = literal(value);
     ActionSpecifier::HeaderValueMatch(HeaderValueMatch {
         descriptor_key,
         descriptor_value,
@@ -242,7 +243,8 @@ pub(super) fn overrides(limited: &Limited) -> Option<HttpFilter> {
     if matches!(limited.server, Server::Mesh(_)) {
         return None;
     }
-    let (value, mut seen) = (|kind| Value { kind: Some(kind) }, BTreeSet::new());
+    let value = |kind| Value { kind: Some(kind) };
+    let mut seen = BTreeSet::new();
     let fields = limits(limited)
         .filter(|(rate, _)| seen.insert(metadata_name(rate)))
         .map(|(rate, _)| {

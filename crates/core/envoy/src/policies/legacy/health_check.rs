@@ -36,13 +36,10 @@ pub(crate) fn cluster(item: &mut ClusterItem, policy: Option<&Resource>, protoco
     let mut checker = match converted.http.as_ref().filter(|_| has_path) {
         Some(http) => successor::of_http(http, protocol, ""),
         None => {
-            let (tcp, payload) = (conf.tcp.clone().unwrap_or_default(), |text: &String| {
-                successor::payload(&Tcp::bytes(text))
-            });
-            let (send, receive) = (
-                tcp.send.as_ref().and_then(payload),
-                tcp.receive.iter().filter_map(payload).collect(),
-            );
+            let tcp = conf.tcp.clone().unwrap_or_default();
+            let payload = |text: &String| successor::payload(&Tcp::bytes(text));
+            let send = tcp.send.as_ref().and_then(payload);
+            let receive = tcp.receive.iter().filter_map(payload).collect();
             HealthChecker::TcpHealthCheck(TcpHealthCheck {
                 send,
                 receive,

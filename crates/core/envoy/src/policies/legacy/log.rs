@@ -55,10 +55,8 @@ pub(crate) fn pass_through(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     else {
         return;
     };
-    let (reporter, passthrough) = (
-        Reporter::of_legacy(proxy),
-        ["ipv4", "ipv6"].map(|family| proxy.naming.passthrough("outbound", family)),
-    );
+    let reporter = Reporter::of_legacy(proxy);
+    let passthrough = ["ipv4", "ipv6"].map(|family| proxy.naming.passthrough("outbound", family));
     for (name, item) in &mut set.listeners {
         let (destination, direction) = match name {
             name if passthrough.contains(name) => ("external", "UNSPECIFIED"),

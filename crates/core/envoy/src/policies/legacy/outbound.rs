@@ -94,7 +94,8 @@ impl LegacyClient {
             .world
             .list_in(Kind::TrafficRoute, proxy.mesh_name)
             .next()?;
-        let (policies, trace) = (connections(proxy), trace::policy(proxy).cloned().map(ByPtr));
+        let policies = connections(proxy);
+        let trace = trace::policy(proxy).cloned().map(ByPtr);
         let reporter = if policies.has(Kind::TrafficLog) {
             Some(Reporter::of_legacy(proxy))
         } else {
@@ -298,14 +299,12 @@ impl LegacyOutbound {
         hops: &mut Vec<Hop>,
     ) -> (Chain, Option<&str>) {
         let rules = budget::for_kind(Kind::TrafficRoute, || self.rules(mesh_view, own, hops));
-        let (service, protocol) = (
-            own.label(),
-            Protocol::shared(
-                rules
-                    .iter()
-                    .flat_map(|rule| &rule.split.found)
-                    .map(|(to, _)| to.protocol),
-            ),
+        let service = own.label();
+        let protocol = Protocol::shared(
+            rules
+                .iter()
+                .flat_map(|rule| &rule.split.found)
+                .map(|(to, _)| to.protocol),
         );
         let mut chain = budget::for_kind(Kind::TrafficRoute, || {
             if !protocol.is_http() {
@@ -326,7 +325,8 @@ impl LegacyOutbound {
             }
         });
         let is_external: Vec<bool> = rules.iter().map(|rule| rule.is_external).collect();
-        let (by_egress, reporter) = (gates::by_egress(mesh_view), self.source.reporter.as_ref());
+        let by_egress = gates::by_egress(mesh_view);
+        let reporter = self.source.reporter.as_ref();
         let call = Call {
             mesh: mesh_view.mesh,
             service,

@@ -41,7 +41,8 @@ pub(crate) fn of_request(policy: &Resource) -> Option<Duration> {
 }
 
 fn chain(chain: &mut Chain, policy: Option<&Resource>, call: &Call<'_>) {
-    let (conf, request) = (conf(policy), policy.and_then(of_request).or(or_off(None)));
+    let conf = conf(policy);
+    let request = policy.and_then(of_request).or(or_off(None));
     for hcm in chain.hcms_mut() {
         hcm.manager
             .common_http_protocol_options

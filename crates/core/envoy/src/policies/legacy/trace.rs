@@ -52,10 +52,8 @@ impl Collector {
             .as_ref()
             .map(|zipkin| &zipkin.url)
             .or(backend.datadog.as_ref().map(|datadog| &datadog.url))?;
-        let (cluster, target) = (
-            format!("{CLUSTER_PREFIX}{}", conf.backend(mesh)?.name),
-            successor::target_at(url)?,
-        );
+        let cluster = format!("{CLUSTER_PREFIX}{}", conf.backend(mesh)?.name);
+        let target = successor::target_at(url)?;
         Some(Collector {
             cluster,
             target,

@@ -71,7 +71,8 @@ pub(crate) fn patch(
     if rules.single.is_none() && template.is_none() {
         return set.finish();
     }
-    let (of_outbounds, mut resources) = (set.shared(), set.finish()?);
+    let of_outbounds = set.shared();
+    let mut resources = set.finish()?;
     let origins = Origins::of(proxy, outbounds, &of_outbounds, &resources)?;
     if let Some(rule) = rules
         .single
@@ -116,11 +117,9 @@ fn modify(
         let Some(generated) = &item.generated else {
             return item.modify(modifications, settle::settle);
         };
-        let (origin, name, bytes) = (
-            item.origin.clone(),
-            item.name.clone(),
-            generated.bytes.clone(),
-        );
+        let origin = item.origin.clone();
+        let name = item.name.clone();
+        let bytes = generated.bytes.clone();
         let key = PatchedKey {
             policies: identities.clone(),
             type_url: item.type_url,
@@ -194,7 +193,8 @@ fn apply_with(
     let mut out = Vec::with_capacity(resources.len());
     for (origin, generated) in resources {
         if matches!(generated.type_url, type_urls::CLUSTER | type_urls::LISTENER) {
-            let (type_url, name) = (generated.type_url, generated.name.clone());
+            let type_url = generated.type_url;
+            let name = generated.name.clone();
             let item = Item {
                 origin,
                 type_url,

@@ -77,7 +77,8 @@ fn is_shadow(conf: &Value) -> bool {
 /// Who gets in where there are no `rules`. Nobody allowed = an empty policy set, which denies.
 /// `room`: principals.
 pub(super) fn allowed(mesh: &str, from: &ClientRules, room: usize) -> Clients {
-    let (mut allowed, mut shadowed) = (Vec::new(), Vec::new());
+    let mut allowed = Vec::new();
+    let mut shadowed = Vec::new();
     if adds_up(from) {
         let of = |wanted: fn(&Value) -> bool| {
             from.subsets
@@ -219,7 +220,8 @@ fn of_runs(runs: &[Run], room: &mut usize) -> Result<Option<Principal>, TooMany>
                     size(client) * size_of::<Principal>() + prost::Message::encoded_len(client),
                 )
             });
-            let (before, after) = (of_runs(early, room)?, of_runs(late, room)?);
+            let before = of_runs(early, room)?;
+            let after = of_runs(late, room)?;
             let others: Vec<Principal> = others().cloned().collect();
             let before = before.map(|b| {
                 if others.is_empty() {

@@ -249,7 +249,9 @@ fn one_of_names(mesh: &str, name: MatchPattern) -> Vec<MatchPattern> {
     };
     match &name {
         MatchPattern::Exact(id) if of_mesh(id) => {
-            let (first, middle, last) = (format!("{id},"), format!(",{id},"), format!(",{id}"));
+            let first = format!("{id},");
+            let middle = format!(",{id},");
+            let last = format!(",{id}");
             vec![
                 name,
                 MatchPattern::Prefix(first),

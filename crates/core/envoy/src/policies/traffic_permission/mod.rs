@@ -112,7 +112,8 @@ fn access(
     room: usize,
     is_http: bool,
 ) -> Access {
-    let (mesh, membership) = (proxy.mesh_name, proxy.membership);
+    let mesh = proxy.mesh_name;
+    let membership = proxy.membership;
     if rules.is_empty() && !membership.has_identity() {
         let clients = clients::allowed(mesh, from, room);
         return Access {

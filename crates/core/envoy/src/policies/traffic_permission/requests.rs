@@ -105,10 +105,8 @@ fn path_matches(regex: String) -> Predicate {
 /// The regular expression for a path. That of a denial also covers a trailing slash, and parameters
 /// in any segment.
 fn pattern(PathMatch { kind, value }: &PathMatch, denies: bool) -> String {
-    let (mut parts, is_prefix) = (
-        request_path::template(value),
-        *kind == PathMatchType::PathPrefix,
-    );
+    let mut parts = request_path::template(value);
+    let is_prefix = *kind == PathMatchType::PathPrefix;
     if is_prefix || denies {
         parts.pop_if(|last| *last == Part::Byte(b'/'));
     }
@@ -134,10 +132,8 @@ fn pattern(PathMatch { kind, value }: &PathMatch, denies: bool) -> String {
 /// The regular expression for one byte of a normalized path. Envoy has decoded only the unreserved
 /// bytes.
 fn spellings(byte: u8) -> String {
-    let (plain, encoded) = (
-        regex::escape(char::from(byte).encode_utf8(&mut [0; 4])),
-        format!("(?i:%{byte:02X})"),
-    );
+    let plain = regex::escape(char::from(byte).encode_utf8(&mut [0; 4]));
+    let encoded = format!("(?i:%{byte:02X})");
     match byte {
         _ if byte == b'/' || request_path::is_unreserved(byte) => plain,
         _ if byte != b'?' && byte.is_ascii_graphic() => format!("(?:{plain}|{encoded})"),

@@ -195,10 +195,8 @@ impl Control {
     }
 
     fn certificate(&mut self, world: &World, mesh: &Mesh, proxy: &Resource) -> (String, String) {
-        let (now, egress) = (
-            SystemTime::now(),
-            BTreeSet::from([EGRESS_SERVICE.to_owned()]),
-        );
+        let now = SystemTime::now();
+        let egress = BTreeSet::from([EGRESS_SERVICE.to_owned()]);
         let (services, tags) = match proxy
             .view::<Dataplane>()
             .filter(|_| proxy.kind() == Kind::Dataplane)

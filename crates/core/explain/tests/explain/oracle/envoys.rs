@@ -133,7 +133,8 @@ fn get(port: u16, path: &str, end: &[u8]) -> Option<String> {
     connection
         .write_all(format!("GET {path} HTTP/1.1\r\nhost: admin\r\n\r\n").as_bytes())
         .unwrap();
-    let (mut page, mut chunk) = (Vec::new(), [0; 4096]);
+    let mut page = Vec::new();
+    let mut chunk = [0; 4096];
     while !page.trim_ascii_end().ends_with(end) {
         let length = connection.read(&mut chunk).unwrap();
         assert!(length > 0, "the connection for {path} has closed");
@@ -155,8 +156,8 @@ impl Envoy {
     }
 
     fn start(name: &str, xds_port: u16, feed: Arc<Feed>) -> Envoy {
-        let (mut command, admin_port) =
-            (Command::new(ikada_testkit::envoy()), free_port().unwrap());
+        let mut command = Command::new(ikada_testkit::envoy());
+        let admin_port = free_port().unwrap();
         command.args([
             "--concurrency",
             "1",
@@ -216,14 +217,13 @@ impl Envoy {
 
     /// Waits until requests meet the published configuration. The error is Envoy's NACK.
     fn settle(&mut self) -> Result<(), String> {
-        let (deadline, digest) = (
-            Instant::now() + TIMEOUT,
-            self.feed
-                .snapshot
-                .borrow()
-                .as_ref()
-                .map(|snapshot| snapshot.digest()),
-        );
+        let deadline = Instant::now() + TIMEOUT;
+        let digest = self
+            .feed
+            .snapshot
+            .borrow()
+            .as_ref()
+            .map(|snapshot| snapshot.digest());
         let is_pending = |answer: &mut Option<Result<u64, String>>| {
             answer
                 .as_ref()
@@ -282,11 +282,9 @@ impl Envoys {
             )
         };
         let feeds: HashMap<_, _> = PROXIES.into_iter().chain([SIDECAR]).map(feed).collect();
-        let (dir, admin_port, status_port) = (
-            TempDir::new().unwrap(),
-            free_port().unwrap(),
-            free_port().unwrap(),
-        );
+        let dir = TempDir::new().unwrap();
+        let admin_port = free_port().unwrap();
+        let status_port = free_port().unwrap();
         let (port, command) = runtime.block_on(async {
             let options = Options {
                 warming_grace: TIMEOUT,

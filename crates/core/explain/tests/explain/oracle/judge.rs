@@ -208,7 +208,8 @@ fn check_sources(world: &World, route: &CallRoute) -> Result<(), Difference> {
 
 impl Oracle {
     pub fn start() -> Oracle {
-        let (ports, envoys) = (Ports::claim(), Envoys::start());
+        let ports = Ports::claim();
+        let envoys = Envoys::start();
         Oracle {
             counts: BTreeMap::new(),
             control: Control::new(),
@@ -282,7 +283,8 @@ impl Oracle {
             text,
         })?;
         let explainer = self.control.explainer.clone();
-        let (inquiry, mut observed) = (explainer.inquiry(world), Vec::new());
+        let inquiry = explainer.inquiry(world);
+        let mut observed = Vec::new();
         for probe in &case.probes {
             let request = Request {
                 method: probe.method.to_owned(),
@@ -290,11 +292,9 @@ impl Oracle {
                 headers: probe.headers.clone(),
             };
             let is_redirected = case.mode == Mode::OnFirstUse && probe.client == CLIENT;
-            let (client, service, listener) = (
-                probe.client.to_owned(),
-                probe.service.to_owned(),
-                (!is_redirected).then_some(probe.port.into()),
-            );
+            let client = probe.client.to_owned();
+            let service = probe.service.to_owned();
+            let listener = (!is_redirected).then_some(probe.port.into());
             let why = inquiry.why(&Question {
                 mesh: "default".to_owned(),
                 client,
@@ -414,7 +414,8 @@ impl Oracle {
             .copied()
             .filter(|(decision, _)| !may_hide(decision))
             .collect();
-        let (mut ends, mut sends) = (BTreeSet::new(), 0);
+        let mut ends = BTreeSet::new();
+        let mut sends = 0;
         while sends < 2 || !missing.is_empty() && sends < MAX_SENDS {
             let seen = self.traffic.send(probe);
             require!(
@@ -497,7 +498,8 @@ impl Oracle {
                 .collect::<Vec<_>>()
         };
         for (at, name) in PROXIES.into_iter().enumerate() {
-            let (old, new) = (&before.configurations[at], &after.configurations[at]);
+            let old = &before.configurations[at];
+            let new = &after.configurations[at];
             let is_listed = impact.proxies.iter().any(|proxy| proxy.id.name == name);
             require!(
                 is_listed || public(old) == public(new),
@@ -555,7 +557,8 @@ impl Oracle {
                     }
                 )
             });
-            let (reached_before, reached_after) = (old.applications(), new.applications());
+            let reached_before = old.applications();
+            let reached_after = new.applications();
             for application in reached_before
                 .symmetric_difference(&reached_after)
                 .filter(|_| is_of_permissions)
@@ -638,7 +641,9 @@ impl Oracle {
                 .iter()
                 .filter(|difference| difference.proxies.iter().any(is_on_way))
                 .map(|difference| &difference.change);
-            let (mut has_timeouts, mut has_retries, mut has_more) = (false, false, false);
+            let mut has_timeouts = false;
+            let mut has_retries = false;
+            let mut has_more = false;
             for change in listed.filter(|change| !change.minor) {
                 let path = change.path.to_lowercase();
                 has_timeouts |= path.contains("timeout");

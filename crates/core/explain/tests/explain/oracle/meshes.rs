@@ -42,11 +42,9 @@ pub struct Ports {
 impl Ports {
     pub fn claim() -> Ports {
         let port = |_| free_port().unwrap();
-        let (outbounds, gateway, applications) = (
-            std::array::from_fn(port),
-            std::array::from_fn(port),
-            std::array::from_fn(port),
-        );
+        let outbounds = std::array::from_fn(port);
+        let gateway = std::array::from_fn(port);
+        let applications = std::array::from_fn(port);
         Ports {
             http: port(0),
             tcp: port(0),
@@ -277,7 +275,8 @@ fn outbounds(dice: &mut Dice, shape: Shape, ports: &Ports) -> Vec<(&'static str,
 /// The MeshGateway, and its ports with whether each has TLS.
 fn gateway(dice: &mut Dice, ports: &Ports) -> (Value, Vec<(u16, bool)>) {
     let [http, https, tcp] = ports.gateway;
-    let (mut listeners, mut open) = (Vec::new(), vec![(http, false); 3]);
+    let mut listeners = Vec::new();
+    let mut open = vec![(http, false); 3];
     for (at, hostname) in dice
         .one(&[
             &["*"][..],
@@ -299,10 +298,8 @@ fn gateway(dice: &mut Dice, ports: &Ports) -> (Value, Vec<(u16, bool)>) {
         let slashes = dice.one(&["KEEP_UNCHANGED", "UNESCAPE_AND_FORWARD", "REJECT_REQUEST"]);
         let underscores = dice.one(&["ALLOW", "DROP_HEADER"]);
         for listener in &mut listeners {
-            (
-                listener["escapedSlashesAction"],
-                listener["headersWithUnderscoresAction"],
-            ) = (slashes.into(), underscores.into());
+            listener["escapedSlashesAction"] = slashes.into();
+            listener["headersWithUnderscoresAction"] = underscores.into();
             listener["grpcWeb"] = true.into();
         }
     }
@@ -473,10 +470,8 @@ pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
             "Exclusive",
         ]),
     };
-    let (has_identity, has_gateway) = (
-        services == "Exclusive" && dice.percent(55),
-        dice.percent(55),
-    );
+    let has_identity = services == "Exclusive" && dice.percent(55);
+    let has_gateway = dice.percent(55);
     let kind = if services == "Disabled" {
         "ExternalService"
     } else {
@@ -638,7 +633,8 @@ pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
         count: 0,
     };
     let policies = make.initial();
-    let (mut written, mut deleted) = (Vec::new(), Vec::new());
+    let mut written = Vec::new();
+    let mut deleted = Vec::new();
     // A case has a conversion or another change.
     let converts = style != Style::TargetRef && make.dice.percent(65);
     match make.dice.below(10) {

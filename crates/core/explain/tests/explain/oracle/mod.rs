@@ -55,7 +55,9 @@ fn mode(seed: u64) -> Mode {
 }
 
 fn run(seeds: &[u64]) {
-    let (mut oracle, started, mut failed) = (Oracle::start(), Instant::now(), Vec::new());
+    let mut oracle = Oracle::start();
+    let started = Instant::now();
+    let mut failed = Vec::new();
     let goes_on = env::var_os("IKADA_ORACLE_GO_ON").is_some();
     for (done, &seed) in (1..).zip(seeds) {
         let case = meshes::case(seed, mode(seed), &oracle.ports);

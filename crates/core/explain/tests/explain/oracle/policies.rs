@@ -83,12 +83,10 @@ impl Policies<'_> {
 
     /// The policies with which most calls work, then random ones.
     pub fn initial(&mut self) -> Vec<Value> {
-        let (
-            Shape {
-                style, has_gateway, ..
-            },
-            mut all,
-        ) = (self.shape, Vec::new());
+        let Shape {
+            style, has_gateway, ..
+        } = self.shape;
+        let mut all = Vec::new();
         let everything = || (service("*"), service("*"));
         if self.dice.percent(85) && style != Style::Legacy || self.dice.percent(25) {
             // As in a new mesh, inbounds have no timeout. The application then sees that of the
@@ -398,13 +396,11 @@ impl Policies<'_> {
 
     /// A policy for the calls that clients or the gateway make.
     fn outgoing(&mut self, at_gateway: bool, mut default: impl FnMut(&mut Self) -> Value) -> Value {
-        let (mesh, route) = (
-            json!({"kind": "Mesh"}),
-            json!({
-                "kind": "MeshHTTPRoute",
-                "name": self.dice.one(&["a-route", "m-route", "z-route"]),
-            }),
-        );
+        let mesh = json!({"kind": "Mesh"});
+        let route = json!({
+            "kind": "MeshHTTPRoute",
+            "name": self.dice.one(&["a-route", "m-route", "z-route"]),
+        });
         match self.dice.below(10) {
             _ if at_gateway => {
                 json!({
@@ -479,25 +475,21 @@ impl Policies<'_> {
                 self.ports.http
             });
         } else if self.dice.percent(40) {
-            (backend["kind"], backend["tags"]) = (
-                json!("MeshServiceSubset"),
-                json!({"version": self.dice.one(&["v1", "v1", "v2"])}),
-            );
+            backend["kind"] = json!("MeshServiceSubset");
+            backend["tags"] = json!({"version": self.dice.one(&["v1", "v1", "v2"])});
         }
         backend
     }
 
     fn rule(&mut self, at_gateway: bool) -> Value {
-        let (mut one, kind) = (
-            json!({}),
-            self.dice.one(&[
-                "PathPrefix",
-                "PathPrefix",
-                "PathPrefix",
-                "Exact",
-                "RegularExpression",
-            ]),
-        );
+        let mut one = json!({});
+        let kind = self.dice.one(&[
+            "PathPrefix",
+            "PathPrefix",
+            "PathPrefix",
+            "Exact",
+            "RegularExpression",
+        ]);
         let value = if kind == "RegularExpression" {
             self.dice.one(&EXPRESSIONS)
         } else {
@@ -644,14 +636,12 @@ impl Policies<'_> {
                     }],
                 });
             }
-            let (mut rule, how) = (
-                json!({"matches": [one], "backends": p.weighted(&names)}),
-                if kind == "PREFIX" {
-                    "replacePrefixMatch"
-                } else {
-                    "replaceFull"
-                },
-            );
+            let mut rule = json!({"matches": [one], "backends": p.weighted(&names)});
+            let how = if kind == "PREFIX" {
+                "replacePrefixMatch"
+            } else {
+                "replaceFull"
+            };
             p.maybe(
                 25,
                 &mut rule,
@@ -681,10 +671,8 @@ impl Policies<'_> {
     }
 
     fn legacy_rule(&mut self) -> Value {
-        let (mut matching, kind) = (
-            json!({}),
-            self.dice.one(&["prefix", "prefix", "exact", "regex"]),
-        );
+        let mut matching = json!({});
+        let kind = self.dice.one(&["prefix", "prefix", "exact", "regex"]);
         self.maybe(35, &mut matching, "headers", |p| {
             json!({
                 "x-canary": p.dice.one(

@@ -80,7 +80,8 @@ pub fn shrink(
     mut case: Case,
     mut difference: Difference,
 ) -> (Case, Difference) {
-    let (mut position, mut has_shrunk) = (0, false);
+    let mut position = 0;
+    let mut has_shrunk = false;
     for _ in 0..MAX_RUNS {
         let Some(candidate) = smaller(&case).into_iter().nth(position) else {
             if !std::mem::take(&mut has_shrunk) {
@@ -96,7 +97,9 @@ pub fn shrink(
                 } else {
                     position
                 };
-                (case, difference, has_shrunk) = (candidate, found, true);
+                case = candidate;
+                difference = found;
+                has_shrunk = true;
             }
             _ => position += 1,
         }

@@ -112,10 +112,8 @@ impl Traffic {
     pub fn start(ports: &Ports, entrance: PathBuf) -> Traffic {
         let received = Arc::new(AtomicU64::new(0));
         for (name, port) in APPLICATIONS.into_iter().zip(ports.applications) {
-            let (listener, received) = (
-                TcpListener::bind(("127.0.0.1", port)).unwrap(),
-                received.clone(),
-            );
+            let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
+            let received = received.clone();
             thread::spawn(move || {
                 for connection in listener.incoming().flatten() {
                     let received = received.clone();
@@ -124,7 +122,8 @@ impl Traffic {
             });
         }
         let mut tls = client_config(Trust::Anything).unwrap();
-        (tls.alpn_protocols, tls.resumption) = (Vec::new(), rustls::client::Resumption::disabled());
+        tls.alpn_protocols = Vec::new();
+        tls.resumption = rustls::client::Resumption::disabled();
         Traffic {
             received,
             tls: Arc::new(tls),

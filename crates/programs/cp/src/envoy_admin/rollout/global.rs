@@ -174,7 +174,8 @@ fn add(
             "it is frozen until you run `ikadactl zone confirm`",
         ),
         Ok(Answer::Applied(mut own)) => {
-            let (acknowledged, pending) = (own.acknowledged, own.pending);
+            let acknowledged = own.acknowledged;
+            let pending = own.pending;
             own.proxies
                 .iter_mut()
                 .for_each(|proxy| name.clone_into(&mut proxy.zone));
@@ -196,8 +197,9 @@ impl RolloutSource for GlobalRollouts {
     async fn rollout(&self, revision: u64, meshes: Vec<String>) -> Rollout {
         let is_sent = self.may_sync(revision).await;
         let question = serde_json::to_vec(&Question { revision, meshes }).unwrap_or_default();
-        let (world, mut rollout, mut calls) =
-            (self.store.world(), Rollout::default(), JoinSet::new());
+        let world = self.store.world();
+        let mut rollout = Rollout::default();
+        let mut calls = JoinSet::new();
         for zone in world.list(Kind::Zone) {
             let name = zone.name().to_owned();
             let insight = world
@@ -211,12 +213,10 @@ impl RolloutSource for GlobalRollouts {
                     "it runs Kuma, which does not report rollouts",
                 ));
             } else if is_sent && is_online(&insight) {
-                let (zones, turns, question, warning) = (
-                    self.zones.clone(),
-                    self.turns.clone(),
-                    question.clone(),
-                    unsynced(&insight),
-                );
+                let zones = self.zones.clone();
+                let turns = self.turns.clone();
+                let question = question.clone();
+                let warning = unsynced(&insight);
                 let request = AdminRequest {
                     rollout: question,
                     ..AdminRequest::default()

@@ -85,7 +85,8 @@ impl ZoneRollouts {
         loop {
             let mut changes = self.store.subscribe();
             let world = self.store.world();
-            let (start, applied) = (world.index(), ikada_kds::applied_index(&world).unwrap_or(0));
+            let start = world.index();
+            let applied = ikada_kds::applied_index(&world).unwrap_or(0);
             drop(world);
             self.batches.lock().push(applied, None);
             loop {

@@ -70,11 +70,9 @@ fn file(dir: &Path) -> String {
 #[tokio::test]
 async fn the_file_of_one_node_opens_every_other_one() {
     let tmp = tempfile::tempdir().unwrap();
-    let (first, second, later) = (
-        tmp.path().join("1"),
-        tmp.path().join("2"),
-        tmp.path().join("3"),
-    );
+    let first = tmp.path().join("1");
+    let second = tmp.path().join("2");
+    let later = tmp.path().join("3");
     let store = RaftStore::open(Options::new(tmp.path().join("data")))
         .await
         .unwrap();

@@ -398,8 +398,9 @@ impl Resources {
     }
 
     pub fn on_response(&mut self, response: Response) {
-        (self.is_complete, self.system_version, self.control_plane) =
-            (true, response.system_version, response.control_plane);
+        self.is_complete = true;
+        self.system_version = response.system_version;
+        self.control_plane = response.control_plane;
         let mut names = Vec::new();
         for name in response.removed {
             self.held.remove(&*name);

@@ -145,10 +145,8 @@ impl ControlPlane {
             own.names.remove(&name);
         }
         if is_first {
-            (own.awaits_first, own.known) = (
-                request.initial_versions.is_empty() && own.names.is_empty(),
-                request.initial_versions,
-            );
+            own.awaits_first = request.initial_versions.is_empty() && own.names.is_empty();
+            own.known = request.initial_versions;
         }
         if let Some(response) = own
             .unanswered
@@ -165,10 +163,8 @@ impl ControlPlane {
     }
 
     fn respond(&mut self, type_url: &str) -> Option<Response> {
-        let (all, is_wildcard) = (
-            self.resources(type_url),
-            matches!(type_url, CLUSTER | LISTENER),
-        );
+        let all = self.resources(type_url);
+        let is_wildcard = matches!(type_url, CLUSTER | LISTENER);
         let own = self
             .stream
             .as_mut()?
@@ -334,7 +330,8 @@ impl Envoy {
         } else {
             self.out.push_back(answer)
         }
-        let (endpoints, has_ca) = (self.of(ENDPOINTS).clone(), self.of(SECRET).contains_key(CA));
+        let endpoints = self.of(ENDPOINTS).clone();
+        let has_ca = self.of(SECRET).contains_key(CA);
         self.warming.retain(|name, is_health_checked| {
             *is_health_checked || !has_ca || !endpoints.contains_key(name)
         });
@@ -384,11 +381,9 @@ struct Bed {
 
 impl Bed {
     fn new(events: impl IntoIterator<Item = Event>) -> Bed {
-        let (machine, envoy, server) = (
-            Machine::new(BTreeSet::new(), Vec::new()),
-            Envoy::default(),
-            ControlPlane::default(),
-        );
+        let machine = Machine::new(BTreeSet::new(), Vec::new());
+        let envoy = Envoy::default();
+        let server = ControlPlane::default();
         let (to_envoy, to_server, from_server, used, allowed) = Default::default();
         let mut bed = Bed {
             machine,
@@ -650,7 +645,8 @@ proptest! {
         prop_assert!(bed.envoy.has_accepted_listeners);
         prop_assert!(bed.server.stream.iter().flatten().all(|(_, own)| own.unanswered.is_none()), "a response is never answered");
         for (n, (service, version)) in bed.server.services.clone() {
-            let (has, version) = (bed.envoy.of(LISTENER).get(&format!("l{n}")).cloned(), version.to_string());
+            let has = bed.envoy.of(LISTENER).get(&format!("l{n}")).cloned();
+            let version = version.to_string();
             prop_assert!(has.map_or(service.is_marked && !bed.used.contains(&ip(n)), |has| has == version), "l{n} is missing or old");
         }
 
@@ -719,10 +715,8 @@ fn a_rejection_without_a_name_spares_the_services_that_were_loaded_with_it() {
         },
         PLAIN,
     ]);
-    (
-        bed.envoy.rejects_whole_responses,
-        bed.envoy.names_no_culprit,
-    ) = (true, true);
+    bed.envoy.rejects_whole_responses = true;
+    bed.envoy.names_no_culprit = true;
     // The health check makes the three listeners wait for each other.
     bed.play([
         Event::Put(

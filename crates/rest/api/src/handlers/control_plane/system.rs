@@ -44,7 +44,8 @@ pub async fn config(call: Call) -> Result<Prepared<Json<Map<String, Value>>>, Ap
 }
 
 fn describe(state: &ApiState, world: &World) -> ServerInfo {
-    let (i, gui) = (&state.options.index, &state.options.gui);
+    let i = &state.options.index;
+    let gui = &state.options.gui;
     let cluster_id = world
         .find(Kind::Config, "", CLUSTER_ID)
         .and_then(|r| r.spec.value().get("config")?.as_str().map(str::to_owned));
@@ -168,7 +169,8 @@ pub async fn policies(call: Call) -> Result<Json<PolicyKindList>, ApiError> {
             singular_display_name: d.display.to_owned(),
         })
     };
-    let (kuma, world) = (Capabilities::of_format(2), call.world());
+    let kuma = Capabilities::of_format(2);
+    let world = call.world();
     let is_listed =
         |d: &&Descriptor| kuma.has(Capability::Kind(d.kind)) || world.list(d.kind).next().is_some();
     Ok(Json(PolicyKindList {

@@ -46,15 +46,14 @@ fn attachment(at: &Attachment) -> Value {
 /// `GET …/dataplanes/{name}/policies`: the policies that select a proxy. TargetRef policies belong
 /// to the proxy as a whole.
 pub fn of_dataplane(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
-    let (r, mesh) = (find(call, world)?, call.target.mesh());
+    let r = find(call, world)?;
+    let mesh = call.target.mesh();
     if let Some(gateway) = Gateway::of(world, r) {
         return Ok(Json(gateway.policies()));
     }
     let matched = match_policies(world, r, &MatchOptions::default());
-    let (older, unset) = (
-        OlderPolicies::of(world, mesh, call.state.options.service_names.1),
-        Dataplane::default(),
-    );
+    let older = OlderPolicies::of(world, mesh, call.state.options.service_names.1);
+    let unset = Dataplane::default();
     let of_older = OlderPolicies::KINDS
         .into_iter()
         .flat_map(|kind| older.attached(kind, r.name(), r.view().unwrap_or(&unset)));
@@ -141,7 +140,8 @@ pub fn of_policy(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
 
 /// `GET …/meshgateways/{name}/dataplanes`: the proxies that serve a builtin gateway.
 pub fn of_gateway(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
-    let (gateway, mesh) = (find(call, world)?, call.target.mesh());
+    let gateway = find(call, world)?;
+    let mesh = call.target.mesh();
     let serves = |dp: &&Arc<Resource>| {
         let found = dp
             .view::<Dataplane>()
@@ -282,7 +282,8 @@ pub fn rules(call: &Call, world: &World) -> Result<Json<Value>, ApiError> {
     let unset = Dataplane::default();
     let dataplane = r.view::<Dataplane>().unwrap_or(&unset);
     let older = OlderPolicies::of(world, r.mesh(), call.state.options.service_names.1);
-    let (n, outbounds) = (&dataplane.networking, older.outbounds(r.name(), dataplane));
+    let n = &dataplane.networking;
+    let outbounds = older.outbounds(r.name(), dataplane);
     let mut items = Vec::new();
     let matched = match_policies(world, r, &MatchOptions::default());
     let by_clients: usize = matched

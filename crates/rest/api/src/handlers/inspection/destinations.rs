@@ -140,7 +140,8 @@ fn spiffe_id(state: &ApiState, world: &World, mesh: &Mesh, dataplane: &Resource)
 /// `GET …/dataplanes/{name}/_layout`: inbounds, zone listeners and reachable destinations, with the
 /// names of their Envoy resources.
 pub fn layout(call: &Call, world: &World) -> Result<Json<Layout>, ApiError> {
-    let (r, mesh) = (find(call, world)?, call.target.mesh());
+    let r = find(call, world)?;
+    let mesh = call.target.mesh();
     let Some(of_mesh) = world
         .mesh(mesh)
         .and_then(|m| m.view::<Mesh>())

@@ -63,7 +63,8 @@ pub async fn of_mesh(call: Call) -> Result<Json<IneffectivePolicies>, ApiError> 
 fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectivePolicies {
     kinds.retain(|kind| no_effect::is_checked(*kind));
     kinds.sort_by_key(|kind| kind.name());
-    let (start, mut list) = (Instant::now(), IneffectivePolicies::default());
+    let start = Instant::now();
+    let mut list = IneffectivePolicies::default();
     for policy in kinds
         .into_iter()
         .flat_map(|kind| world.list_in(kind, call.target.mesh()))
@@ -76,11 +77,9 @@ fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectiveP
         list.checked += 1;
         let effect = effect(call, world, policy);
         if effect != Effect::default() {
-            let (kind, mesh, name) = (
-                policy.kind().name().to_owned(),
-                policy.mesh().to_owned(),
-                policy.name().to_owned(),
-            );
+            let kind = policy.kind().name().to_owned();
+            let mesh = policy.mesh().to_owned();
+            let name = policy.name().to_owned();
             list.items.push(IneffectivePolicy {
                 policy: ResourceMeta {
                     labels: Labels::clone(&policy.labels),

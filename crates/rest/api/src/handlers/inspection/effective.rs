@@ -35,13 +35,12 @@ pub async fn ports(call: Call) -> Result<Json<ProxyPorts>, ApiError> {
 
 /// `GET …/dataplanes/{name}/_effective`
 pub async fn configuration(call: Call) -> Result<Json<EffectiveConfig>, ApiError> {
-    let (world, port) = (
-        call.world(),
-        call.query
-            .get("port")
-            .filter(|port| !port.is_empty())
-            .map(str::to_owned),
-    );
+    let world = call.world();
+    let port = call
+        .query
+        .get("port")
+        .filter(|port| !port.is_empty())
+        .map(str::to_owned);
     let proxy = find(&call, &world)?.clone();
     compute(call, move |_, explainer| {
         explainer.effective(&world, &proxy, port.as_deref())

@@ -36,10 +36,8 @@ pub async fn unknown_page(_: Call) -> Result<Prepared<AdminPage>, ApiError> {
 /// Asks the Envoy of the path's proxy.
 pub async fn ask(call: Call, page: EnvoyPage) -> Result<Prepared<AdminPage>, ApiError> {
     let json = page == EnvoyPage::ConfigDump || call.query.get("format") == Some("json");
-    let (endpoints, used_only) = (
-        call.flag("include_eds", false)?,
-        call.flag("usedonly", true)?,
-    );
+    let endpoints = call.flag("include_eds", false)?;
+    let used_only = call.flag("usedonly", true)?;
     let traffic_only = page == EnvoyPage::Stats && !json && call.flag("traffic", false)?;
     let bytes = read(
         &call,
@@ -66,7 +64,8 @@ pub async fn ask(call: Call, page: EnvoyPage) -> Result<Prepared<AdminPage>, Api
 
 /// Reads a page from the Envoy of the path's proxy.
 pub(super) async fn read(call: &Call, question: EnvoyQuestion) -> Result<Vec<u8>, ApiError> {
-    let (state, key) = (&call.state, &call.target.key());
+    let state = &call.state;
+    let key = &call.target.key();
     // As this node has it: people look at Envoys also when the cluster has no leader.
     let proxy = state
         .replicator

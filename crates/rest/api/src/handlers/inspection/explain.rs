@@ -74,7 +74,8 @@ pub async fn preview(
     call: Call,
     body: Unparsed<Json<PreviewRequest>>,
 ) -> Result<Json<Preview>, ApiError> {
-    let (state, bytes) = (call.state.clone(), body.0.clone());
+    let state = call.state.clone();
+    let bytes = body.0.clone();
     let check = Box::pin(async move {
         let before = call.fresh_world().await?;
         let Json(PreviewRequest {
@@ -125,16 +126,15 @@ fn impact(
             mesh: Some(mesh).filter(|mesh| !mesh.is_empty()),
         })
     };
-    let (hides_meshes, hides_zone_proxies) = (Cell::new(false), Cell::new(false));
+    let hides_meshes = Cell::new(false);
+    let hides_zone_proxies = Cell::new(false);
     let includes = |proxy: &Key| {
-        let (is_allowed, is_hiding) = (
-            may_inspect(&proxy.mesh),
-            if proxy.mesh.is_empty() {
-                &hides_zone_proxies
-            } else {
-                &hides_meshes
-            },
-        );
+        let is_allowed = may_inspect(&proxy.mesh);
+        let is_hiding = if proxy.mesh.is_empty() {
+            &hides_zone_proxies
+        } else {
+            &hides_meshes
+        };
         is_hiding.set(is_hiding.get() || !is_allowed);
         is_allowed && proxy.name.contains(name) && !abandoned.is_cancelled()
     };
@@ -209,7 +209,8 @@ pub fn permission(target: &Target) -> Vec<Action<'_>> {
 
 /// `GET /meshes/{mesh}/_why`
 pub async fn why(call: Call) -> Result<Json<Why>, ApiError> {
-    let (world, question) = (call.world(), question(&call)?);
+    let world = call.world();
+    let question = question(&call)?;
     require_mesh(&world, Kind::Dataplane, &question.mesh)?;
     let vantage = Some(health::survey(&call).await?.vantage.clone());
     let why = move |explainer: &Explainer| {
@@ -242,7 +243,8 @@ pub async fn reachable(
     call: Call,
     Json(request): Json<ReachableRequest>,
 ) -> Result<Json<ReachableProposals>, ApiError> {
-    let (world, mesh) = (call.world(), call.target.mesh().to_owned());
+    let world = call.world();
+    let mesh = call.target.mesh().to_owned();
     require_mesh(&world, Kind::Dataplane, &mesh)?;
     compute(call, move |_, explainer| ReachableProposals {
         items: explainer.reachable(&world, &mesh, &request.workloads),
@@ -270,7 +272,9 @@ fn question(call: &Call) -> Result<Question, ApiError> {
             })
             .transpose()
     };
-    let (port, listener, any_path) = (number("port")?, number("listener")?, text("path").is_none());
+    let port = number("port")?;
+    let listener = number("listener")?;
+    let any_path = text("path").is_none();
     let header = |header: &str| {
         header
             .split_once(':')
@@ -280,10 +284,8 @@ fn question(call: &Call) -> Result<Question, ApiError> {
         header(h).ok_or_else(|| invalid(format!("the header {h:?} must have the form NAME:VALUE")))
     });
     let Request { method, path, .. } = Request::default();
-    let (method, path) = (
-        text("method").unwrap_or(method).to_uppercase(),
-        text("path").unwrap_or(path),
-    );
+    let method = text("method").unwrap_or(method).to_uppercase();
+    let path = text("path").unwrap_or(path);
     if !path.starts_with('/') {
         return Err(invalid(format!(
             "the path {path:?} must begin with a slash"
@@ -294,10 +296,8 @@ fn question(call: &Call) -> Result<Question, ApiError> {
         path,
         headers: headers.collect::<Result<_, _>>()?,
     };
-    let (mesh, zone) = (
-        call.target.mesh().to_owned(),
-        text("zone").unwrap_or_default(),
-    );
+    let mesh = call.target.mesh().to_owned();
+    let zone = text("zone").unwrap_or_default();
     let service_zone = text("serviceZone").unwrap_or_default();
     Ok(Question {
         mesh,

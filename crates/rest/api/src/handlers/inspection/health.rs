@@ -99,16 +99,16 @@ pub async fn of_policies(call: Call) -> Result<Json<PolicyHealth>, ApiError> {
     require_mesh(&call.world(), Kind::Dataplane, call.target.mesh())?;
     let survey = survey(&call).await?;
     let answer = QUEUE.run(call.caller.queue_name(), move |abandoned| {
-        let (world, mesh, start) = (call.world(), call.target.mesh(), Instant::now());
+        let world = call.world();
+        let mesh = call.target.mesh();
+        let start = Instant::now();
         let is_wanted = |parameter: &str, value: &str| {
             call.query
                 .get(parameter)
                 .is_none_or(|wanted| wanted.is_empty() || wanted == value)
         };
-        let (rollout, older) = (
-            Rollout::of(&world, &survey.vantage, mesh),
-            OlderPolicies::of(&world, mesh, call.state.options.service_names.1),
-        );
+        let rollout = Rollout::of(&world, &survey.vantage, mesh);
+        let older = OlderPolicies::of(&world, mesh, call.state.options.service_names.1);
         let kinds = Kind::all()
             .filter(|kind| kind.descriptor().policy.is_some() && is_wanted("type", kind.name()));
         let is_late = || start.elapsed() > LIST_TIME || abandoned.is_cancelled();

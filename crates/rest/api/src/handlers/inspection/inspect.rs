@@ -47,7 +47,8 @@ pub(crate) fn find<'a>(call: &Call, world: &'a World) -> Result<&'a Arc<Resource
 /// `GET …/{policies or meshservices}/{name}/_resources/dataplanes`: the dataplanes that a policy or
 /// MeshService selects.
 pub fn dataplanes(call: &Call, world: &World) -> Result<Json<SelectedDataplanes>, ApiError> {
-    let (r, query) = (find(call, world)?, &call.query);
+    let r = find(call, world)?;
+    let query = &call.query;
     let page = Page::parse(query)?;
     let name = query.get("name").unwrap_or("");
     let older = (!r.kind().is_target_ref_policy()).then(|| Selectors::of(r));
@@ -63,14 +64,16 @@ pub fn dataplanes(call: &Call, world: &World) -> Result<Json<SelectedDataplanes>
                 },
             }
     };
-    let (mut total, mut items) = (0usize, Vec::new());
+    let mut total = 0usize;
+    let mut items = Vec::new();
     for dp in world
         .list_in(Kind::Dataplane, r.mesh())
         .filter(selected)
         .filter(|dp| call.caller.reads(&dp.key))
     {
         if page.holds(total) {
-            let (mesh, name) = (dp.mesh().to_owned(), dp.name().to_owned());
+            let mesh = dp.mesh().to_owned();
+            let name = dp.name().to_owned();
             items.push(ResourceMeta {
                 labels: Labels::clone(&dp.labels),
                 mesh,
@@ -230,10 +233,8 @@ pub fn routes_of_outbound(call: &Call, world: &World) -> Result<Json<OutboundRou
 /// `GET …/_outbounds/{outbound}/_routes/{route}/_policies`
 pub fn of_route(call: &Call, world: &World) -> Result<Json<MergedPolicies>, ApiError> {
     let (r, matched) = matched(call, world)?;
-    let (outbound, route) = (
-        parse_kri(call.target.param("outbound"))?,
-        parse_kri(call.target.param("route"))?,
-    );
+    let outbound = parse_kri(call.target.param("outbound"))?;
+    let route = parse_kri(call.target.param("route"))?;
     let kinds = matched.iter().filter(|(kind, _)| !is_route(*kind));
     let policies = kinds.filter_map(|(kind, t)| {
         Some(merged(

@@ -114,7 +114,8 @@ pub async fn answer(call: Call) -> Result<Json<LoadedListeners>, ApiError> {
             "Envoy's configuration dump cannot be read",
         )
     })?;
-    let (world, key) = (call.state.replicator.world(), call.target.key());
+    let world = call.state.replicator.world();
+    let key = call.target.key();
     let first_use = world
         .find(Kind::DataplaneInsight, &key.mesh, &key.name)
         .map(|insight| insight.spec.parsed()["firstUse"].clone())

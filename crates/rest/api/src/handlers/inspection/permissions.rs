@@ -160,8 +160,9 @@ async fn observe(
         .envoys
         .as_ref()
         .ok_or_else(|| ApiError::not_implemented(title::GET, "Envoy's statistics"))?;
-    let (survey, mut observed, mut connected) =
-        (health::survey(call).await?, Observed::default(), Vec::new());
+    let survey = health::survey(call).await?;
+    let mut observed = Observed::default();
+    let mut connected = Vec::new();
     for (index, proxy) in directory.proxies.iter().enumerate() {
         if survey
             .vantage
@@ -217,13 +218,15 @@ async fn zone_risks(state: &ApiState, mesh: &str) -> Vec<String> {
 
 /// `GET /meshes/{mesh}/_permissions`
 pub async fn plan(call: Call) -> Result<Json<PermissionPlan>, ApiError> {
-    let (mut options, time_limit) = (
-        options(&call)?,
-        Duration::from_secs(seconds(&call, "timeLimit", READ_SECONDS)?.clamp(1, MAX_READ_SECONDS)),
-    );
-    let (world, mesh) = (call.fresh_world().await?, call.target.mesh().to_owned());
+    let mut options = options(&call)?;
+    let time_limit =
+        Duration::from_secs(seconds(&call, "timeLimit", READ_SECONDS)?.clamp(1, MAX_READ_SECONDS));
+    let world = call.fresh_world().await?;
+    let mesh = call.target.mesh().to_owned();
     require_mesh(&world, Kind::Dataplane, &mesh)?;
-    let (state, resources, name) = (call.state.clone(), Arc::clone(&world), mesh.clone());
+    let state = call.state.clone();
+    let resources = Arc::clone(&world);
+    let name = mesh.clone();
     let directory = explain::queued(&call, move |_| directory(&state, &resources, &name)).await?;
     let mut observed = Observed::default();
     if options.step != PermissionStep::Rollback {
@@ -292,8 +295,10 @@ pub async fn allow(call: Call) -> Result<Json<CallPermission>, ApiError> {
             ))
         })
     };
-    let (client, service) = (required("client")?, required("service")?);
-    let (world, mesh) = (call.fresh_world().await?, call.target.mesh().to_owned());
+    let client = required("client")?;
+    let service = required("service")?;
+    let world = call.fresh_world().await?;
+    let mesh = call.target.mesh().to_owned();
     require_mesh(&world, Kind::Dataplane, &mesh)?;
     let answer = move |call: &Call, explainer: &Explainer| {
         let is_local = |resource: &Resource| is_local(&call.state, resource);

@@ -429,10 +429,8 @@ mod tests {
             .iter()
             .map(|p| (p.as_ptr().addr(), p.len()))
             .collect();
-        let (kept, sent) = (
-            distinct.values().sum::<usize>(),
-            pieces.iter().map(Bytes::len).sum::<usize>(),
-        );
+        let kept = distinct.values().sum::<usize>();
+        let sent = pieces.iter().map(Bytes::len).sum::<usize>();
         assert!(kept * 50 < sent, "{kept} of {sent}");
         let answer: Value = serde_json::from_slice(&pieces.concat()).unwrap();
         assert_eq!(
@@ -454,7 +452,8 @@ mod tests {
             warnings: vec!["too large".to_owned()],
             ..TypedMatch::default()
         };
-        let (dp, texts) = (Dataplane::default(), Texts::new());
+        let dp = Dataplane::default();
+        let texts = Texts::new();
         assert_eq!(
             Entry::new(Kind::MeshAccessLog, &left_out, &dp, false, &texts)
                 .unwrap()

@@ -134,14 +134,10 @@ fn mesh_insight(world: &World, mesh: &Resource) -> Ordered {
     let mut m = meta(mesh, Kind::MeshInsight, name);
     let mut proxies = Proxies::default();
     let mut by_type: [Proxies; 4] = Default::default();
-    let (mut sidecars, mut envoys) = (
-        BTreeMap::<String, Proxies>::new(),
-        BTreeMap::<String, Proxies>::new(),
-    );
-    let (mut issued, mut supported) = (
-        BTreeMap::<String, Proxies>::new(),
-        BTreeMap::<String, Proxies>::new(),
-    );
+    let mut sidecars = BTreeMap::<String, Proxies>::new();
+    let mut envoys = BTreeMap::<String, Proxies>::new();
+    let mut issued = BTreeMap::<String, Proxies>::new();
+    let mut supported = BTreeMap::<String, Proxies>::new();
     for r in world.list_in(Kind::Dataplane, name) {
         let Some(dp) = r.view::<Dataplane>() else {
             continue;
@@ -284,12 +280,10 @@ fn count_one(
 
 /// A page of them.
 pub fn list(call: &Call, world: &World) -> Result<Prepared<ResourcePage>, ApiError> {
-    let (state, query, kind, one_mesh) = (
-        &*call.state,
-        &call.query,
-        call.target.kind,
-        call.target.one_mesh(),
-    );
+    let state = &*call.state;
+    let query = &call.query;
+    let kind = call.target.kind;
+    let one_mesh = call.target.one_mesh();
     if let Some(mesh) = one_mesh {
         require_mesh(world, kind, mesh)?;
     }
@@ -297,7 +291,8 @@ pub fn list(call: &Call, world: &World) -> Result<Prepared<ResourcePage>, ApiErr
     let is_readable =
         |mesh: &str, name: &str| reads_all || call.caller.reads(&Key::new(kind, mesh, name));
     let page = Page::parse(query)?;
-    let (mut total, mut items) = (0, Vec::new());
+    let mut total = 0;
+    let mut items = Vec::new();
     let mut take = |make: &dyn Fn() -> Ordered| {
         if page.holds(total) {
             items.push(make());

@@ -106,7 +106,8 @@ fn overview(kind: Kind, schemas: &mut Schemas) -> Option<(String, Value)> {
         all.into_iter()
             .partition::<Map<String, Value>, _>(|(field, _)| is_meta(field))
     };
-    let ((mut properties, spec), (_, observed)) = (split(kind), split(insight));
+    let (mut properties, spec) = split(kind);
+    let (_, observed) = split(insight);
     properties.insert(
         "type".into(),
         json!({"type": "string", "enum": [name], "description": "The kind of the overview."}),

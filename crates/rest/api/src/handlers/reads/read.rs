@@ -207,7 +207,8 @@ fn page_of(
     proxies: &ProxyFilter<'_>,
     show: fn(&World, &Resource) -> Ordered,
 ) -> Result<Response, ApiError> {
-    let (kind, mesh) = (call.target.kind, call.target.one_mesh());
+    let kind = call.target.kind;
+    let mesh = call.target.one_mesh();
     if let Some(mesh) = mesh.filter(|_| earlier.is_none_or(<[_]>::is_empty)) {
         require_mesh(world, kind, mesh)?;
     }

@@ -31,10 +31,8 @@ impl Words {
         name: &str,
         resource: Option<&Resource>,
     ) -> Option<usize> {
-        let (name, display_name) = (
-            name.to_lowercase(),
-            resource.and_then(|resource| resource.label(DISPLAY_NAME)),
-        );
+        let name = name.to_lowercase();
+        let display_name = resource.and_then(|resource| resource.label(DISPLAY_NAME));
         let rank = |word: &String| -> Option<usize> {
             match word.split_once('=') {
                 Some((key, value)) => (resource?.label(key) == Some(value)).then_some(0),
@@ -107,7 +105,8 @@ pub fn answer(call: &Call, world: &World) -> Result<Json<SearchResult>, ApiError
         }
     }
     for kind in kinds {
-        let (kind_name, reads_all) = (kind.name().to_lowercase(), caller.reads_all(kind, None));
+        let kind_name = kind.name().to_lowercase();
+        let reads_all = caller.reads_all(kind, None);
         for resource in world.list(kind) {
             let rank = words.rank(
                 &kind_name,

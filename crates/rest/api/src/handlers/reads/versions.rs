@@ -99,7 +99,8 @@ pub fn requested_list(call: &Call, world: &World) -> Result<Option<Vec<Arc<Resou
     let Some(revision) = revision_param(call, "revision")? else {
         return Ok(None);
     };
-    let (kind, mesh) = (call.target.kind, call.target.one_mesh());
+    let kind = call.target.kind;
+    let mesh = call.target.one_mesh();
     require_versioned_kind(kind)?;
     let is_listed = |key: &Key| key.kind == kind && mesh.is_none_or(|mesh| *mesh == *key.mesh);
     let mut versions = world
@@ -224,7 +225,8 @@ impl<'a> Filter<'a> {
 pub fn list(call: &Call, world: &World) -> Result<Json<HistoryPage>, ApiError> {
     let filter = Filter::parse(call)?;
     filter.require_access(call)?;
-    let (size, with_content) = (Page::parse(&call.query)?.size, call.flag("content", false)?);
+    let size = Page::parse(&call.query)?.size;
+    let with_content = call.flag("content", false)?;
     let before = revision_param(call, "before")?.unwrap_or(u64::MAX);
     let mut page = HistoryPage {
         items: Vec::new(),

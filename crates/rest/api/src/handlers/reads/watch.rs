@@ -121,7 +121,9 @@ impl Describe for Events {
 /// The stream of events. `Last-Event-ID` goes before `index`: browsers come back with the address
 /// of their first request.
 pub async fn answer(call: Call) -> Result<Prepared<Events>, ApiError> {
-    let (state, headers, reading) = (&*call.state, &call.parts.headers, &call.reading);
+    let state = &*call.state;
+    let headers = &call.parts.headers;
+    let reading = &call.reading;
     let is_summary = call.flag("summary", false)?;
     let interest = Arc::new(wanted(&call.caller, &call.query, is_summary)?);
     let bad_id = || {
@@ -136,11 +138,9 @@ pub async fn answer(call: Call) -> Result<Prepared<Events>, ApiError> {
     let world = reading.fresh(state, TITLE).await?;
     let index = world.index();
     let (out, pieces) = mpsc::channel(CHUNKS);
-    let (replicator, feed, stop) = (
-        state.replicator.clone(),
-        state.feed.clone(),
-        state.stop.clone(),
-    );
+    let replicator = state.replicator.clone();
+    let feed = state.feed.clone();
+    let stop = state.stop.clone();
     let is_filtered = interest
         .kinds()
         .any(|kind| !call.caller.reads_all(kind, interest.mesh()));

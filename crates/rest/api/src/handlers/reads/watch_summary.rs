@@ -31,12 +31,14 @@ impl Summary {
     /// Streams what happens after this entry. It returns when the client has left or is too slow.
     pub async fn run(self, mut at: u64) -> Option<()> {
         self.send("synced", json!({"revision": at})).await?;
-        let (mut had_quorum, mut next_beat) = (None, Instant::now());
+        let mut had_quorum = None;
+        let mut next_beat = Instant::now();
         loop {
             let has_quorum = self.replicator.contact().is_recent();
             if had_quorum != Some(has_quorum) || Instant::now() >= next_beat {
                 self.send("status", json!({"quorum": has_quorum})).await?;
-                (had_quorum, next_beat) = (Some(has_quorum), Instant::now() + self.heartbeat);
+                had_quorum = Some(has_quorum);
+                next_beat = Instant::now() + self.heartbeat;
             }
             let has_changed =
                 tokio::time::timeout(CONTACT_CHECK, self.feed.changed(at, &self.interest))

@@ -90,7 +90,8 @@ impl Asker<'_> {
     }
 
     fn on_resources(&self, access: Access, scope: Scope<'_>) -> Verdict {
-        let (Scope { kind, mesh, name }, is_read) = (scope, access == Access::Read);
+        let Scope { kind, mesh, name } = scope;
+        let is_read = access == Access::Read;
         if !is_read && !self.is_writable(kind) {
             return Verdict::No;
         }
@@ -249,7 +250,8 @@ pub async fn answer(
     if let Some(body) = &question.resource {
         return asker.on_body(body).map(Json);
     }
-    let (mesh, name) = (question.mesh.as_deref(), question.name.as_deref());
+    let mesh = question.mesh.as_deref();
+    let name = question.name.as_deref();
     let allowed = match Access::ALL
         .into_iter()
         .find(|access| access.as_str() == question.access && access.is_for_resources())
@@ -281,10 +283,8 @@ pub async fn permissions(call: Call) -> Result<Json<Permissions>, ApiError> {
         name: name.to_owned(),
         groups: call.query.all("asGroup").map(str::to_owned).collect(),
     });
-    let (asker, mesh) = (
-        Asker::new(&call, other).await?,
-        call.query.get("mesh").filter(|mesh| !mesh.is_empty()),
-    );
+    let asker = Asker::new(&call, other).await?;
+    let mesh = call.query.get("mesh").filter(|mesh| !mesh.is_empty());
     let of_kind = |kind: Kind| {
         let on = |access| {
             asker.on_resources(

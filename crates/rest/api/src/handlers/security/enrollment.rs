@@ -56,7 +56,8 @@ fn lifetime(
 
 fn violations(request: &EnrollmentRequest, mode: Mode) -> Vec<Parameter> {
     use Enrollee::{Egress, Gateway, Ingress, Node, Sidecar, Zone};
-    let (r, mut found) = (request, Vec::new());
+    let r = request;
+    let mut found = Vec::new();
     let mut require = |holds: bool, field: &str, reason: &str| {
         found.extend((!holds).then(|| Parameter::new(field, reason)))
     };
@@ -212,14 +213,12 @@ pub async fn create(
         .map_err(|e| ApiError::from_store(TITLE, &e))?;
     call.caller.require(action)?;
     let mut found = violations(&request, call.state.options.mode);
-    let (limits, usual) = (
-        call.state.options.token_lifetimes,
-        Duration::from_hours(if request.enrollee == Enrollee::Zone {
-            8760
-        } else {
-            1
-        }),
-    );
+    let limits = call.state.options.token_lifetimes;
+    let usual = Duration::from_hours(if request.enrollee == Enrollee::Zone {
+        8760
+    } else {
+        1
+    });
     let valid_for = lifetime(
         "validFor",
         request.valid_for.as_deref(),

@@ -134,10 +134,8 @@ pub async fn methods(call: Call) -> Result<Json<LoginMethods>, ApiError> {
 
 /// `GET /auth/login`
 pub async fn start(call: Call) -> Result<Prepared<Redirect>, ApiError> {
-    let (provider, url) = (
-        provider(&call)?,
-        PublicUrl::of(&call.state.options, &call.parts),
-    );
+    let provider = provider(&call)?;
+    let url = PublicUrl::of(&call.state.options, &call.parts);
     let next = call
         .query
         .get("next")
@@ -214,9 +212,8 @@ pub async fn callback(call: Call) -> Result<Prepared<Redirect>, ApiError> {
 
 /// Redeems the provider's code, stores the session, and hands it to the browser or to `ikadactl`.
 async fn finish(call: &Call, url: &PublicUrl, attempt: Attempt) -> Result<Response, ApiError> {
-    let (provider, text) = (provider(call)?, |name: &str| {
-        call.query.get(name).unwrap_or_default()
-    });
+    let provider = provider(call)?;
+    let text = |name: &str| call.query.get(name).unwrap_or_default();
     let Some(code) = call.query.get("code") else {
         return Err(login_error(&LoginError::Rejected(format!(
             "the provider rejected the login: {} {}",
@@ -228,9 +225,11 @@ async fn finish(call: &Call, url: &PublicUrl, attempt: Attempt) -> Result<Respon
         .redeem(code, &url.join(CALLBACK), &attempt.verifier)
         .await
         .map_err(|e| login_error(&e))?;
-    let (options, now) = (provider.options(), seconds());
+    let options = provider.options();
+    let now = seconds();
     identity.expires = now.saturating_add(options.session_lifetime.as_secs());
-    let (verifier, code) = (random_secret(), random_secret());
+    let verifier = random_secret();
+    let code = random_secret();
     let client_half = attempt
         .challenge
         .clone()

@@ -140,7 +140,8 @@ where
             .await
         {
             Ok(applied) => {
-                (result.written, result.revision) = (true, applied.index);
+                result.written = true;
+                result.revision = applied.index;
                 return Ok(result);
             }
             Err(e) if is_race(&e) && attempt < ATTEMPTS => {}
@@ -154,10 +155,12 @@ pub async fn post(
     call: Call,
     body: Unparsed<Json<BatchRequest>>,
 ) -> Result<Json<BatchResult>, ApiError> {
-    let (state, bytes) = (call.state.clone(), body.0.clone());
+    let state = call.state.clone();
+    let bytes = body.0.clone();
     let work = Box::pin(async move {
         let Json(request) = Json::<BatchRequest>::read(body.0, title::PROCESS)?;
-        let (call, request) = (&call, &request);
+        let call = &call;
+        let request = &request;
         commit(
             call,
             request.dry_run,

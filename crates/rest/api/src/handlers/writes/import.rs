@@ -96,7 +96,8 @@ pub(crate) async fn answer(
             access::read_only_message(mode),
         ));
     }
-    let (admission, world) = (Admission::of(&call.state), call.state.replicator.world());
+    let admission = Admission::of(&call.state);
+    let world = call.state.replicator.world();
     let read = move || validate(admission.context(&world), request);
     let import = tokio::task::spawn_blocking(read)
         .await

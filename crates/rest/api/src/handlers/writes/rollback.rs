@@ -137,15 +137,14 @@ pub async fn check(
             ));
         }
     };
-    let (mut plan, mut skipped) = (
-        Plan {
-            to_revision: Some(revision),
-            ..Plan::default()
-        },
-        Vec::new(),
-    );
+    let mut plan = Plan {
+        to_revision: Some(revision),
+        ..Plan::default()
+    };
+    let mut skipped = Vec::new();
     for (key, target) in targets {
-        let (id, current) = (ResourceId::from(&key), world.current_version(&key));
+        let id = ResourceId::from(&key);
+        let current = world.current_version(&key);
         if target.as_ref().map(|r| (&r.spec, &*r.labels))
             == current.as_ref().map(|r| (&r.spec, &*r.labels))
         {
@@ -207,7 +206,8 @@ pub async fn post(
     call: Call,
     Json(request): Json<RollbackRequest>,
 ) -> Result<Json<BatchResult>, ApiError> {
-    let (call, request) = (&call, &request);
+    let call = &call;
+    let request = &request;
     batch::commit(
         call,
         request.dry_run,

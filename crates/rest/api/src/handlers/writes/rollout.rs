@@ -57,7 +57,9 @@ pub(super) fn hide_unreadable(caller: &Caller, rollout: &mut Rollout) {
             .iter()
             .all(|kind| caller.reads(&Key::new(*kind, &proxy.mesh, &proxy.name)))
         {
-            (proxy.mesh, proxy.name, proxy.reason) = (String::new(), "(hidden)".to_owned(), None);
+            proxy.mesh = String::new();
+            proxy.name = "(hidden)".to_owned();
+            proxy.reason = None;
         }
     }
     for zone in rollout

@@ -275,7 +275,9 @@ pub async fn delete(call: Call) -> Result<Prepared<Written>, ApiError> {
 
 /// Writes the body, or deletes the resource if there is none.
 async fn change(call: Call, body: Option<Bytes>) -> Result<Prepared<Written>, ApiError> {
-    let (state, key, parts) = (call.state.clone(), call.target.key(), &call.parts);
+    let state = call.state.clone();
+    let key = call.target.key();
+    let parts = &call.parts;
     let bytes = body.clone().unwrap_or_default();
     let wanted = Precondition::parse(&parts.headers)?;
     let header = parts
@@ -327,9 +329,11 @@ async fn store(
     ids: &Ids,
     wanted: Precondition,
 ) -> Result<Response, ApiError> {
-    let (state, caller) = (&*call.state, &call.caller);
+    let state = &*call.state;
+    let caller = &call.caller;
     let _turn = state.turns.of(key).await;
-    let (admission, mut world) = (Admission::of(state), fresh(state, title::FIND).await?);
+    let admission = Admission::of(state);
+    let mut world = fresh(state, title::FIND).await?;
     // Also when what it needed, or what it made, is gone by now.
     if let Some(applied) = ids.check(&world)? {
         // The first request was allowed with this body, and nothing is written now.
@@ -380,7 +384,8 @@ async fn store(
         .map_err(|e| rejected(title, e))?;
         let strict = wanted.expect(current.as_deref());
         admitted.put.expect = strict.unwrap_or(admitted.put.expect);
-        let (warnings, ops) = (std::mem::take(&mut admitted.warnings), admitted.into_ops());
+        let warnings = std::mem::take(&mut admitted.warnings);
+        let ops = admitted.into_ops();
         caller.check_lock_out(&world, &ops)?;
         // Writes that wait for the store keep no old worlds alive.
         drop((world, current));
@@ -405,7 +410,8 @@ async fn remove(
     ids: &Ids,
     wanted: Precondition,
 ) -> Result<Response, ApiError> {
-    let (state, caller) = (&*call.state, &call.caller);
+    let state = &*call.state;
+    let caller = &call.caller;
     let _turn = state.turns.of(key).await;
     for attempt in 0.. {
         let world = fresh(state, title::DELETE).await?;

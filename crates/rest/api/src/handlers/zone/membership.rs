@@ -310,7 +310,8 @@ async fn ensure_signing_key(call: &Call, world: &World) -> Result<(), ApiError> 
             .max()
             .unwrap_or(0)
     };
-    let (own, of_global) = (last(SIGNING_KEY), last(PUBLIC_KEY));
+    let own = last(SIGNING_KEY);
+    let of_global = last(PUBLIC_KEY);
     if own > of_global {
         return Ok(());
     }

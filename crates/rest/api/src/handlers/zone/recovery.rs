@@ -97,7 +97,8 @@ fn skip_prefixes(state: &ApiState) -> Vec<String> {
 
 /// The meshes, keys and policies of the global, as this control plane has them.
 pub async fn synced(state: &ApiState, world: Arc<World>) -> Result<SyncedResources, ApiError> {
-    let (is_global, skipped) = (state.options.mode == Mode::Global, skip_prefixes(state));
+    let is_global = state.options.mode == Mode::Global;
+    let skipped = skip_prefixes(state);
     let list = move || SyncedResources {
         is_global,
         global_cluster_id: global_id(&world).to_owned(),
@@ -124,7 +125,8 @@ pub async fn restore(
             "the zone has its copies from another global than this one",
         ));
     }
-    let (admission, skipped) = (Admission::of(state), skip_prefixes(state));
+    let admission = Admission::of(state);
+    let skipped = skip_prefixes(state);
     let build = move || {
         let cx = admission.context(&world);
         request

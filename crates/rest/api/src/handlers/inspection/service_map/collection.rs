@@ -209,8 +209,10 @@ impl Collection {
     async fn run(mut self, sender: watch::Sender<Latest>) -> Option<()> {
         let maps = self.state.handler_state::<ServiceMaps>();
         loop {
-            let (started, wants_statistics) = (Instant::now(), maps.wants_statistics(&self.mesh)?);
-            let (is_first, publish) = (self.revision.is_none(), sender.clone());
+            let started = Instant::now();
+            let wants_statistics = maps.wants_statistics(&self.mesh)?;
+            let is_first = self.revision.is_none();
+            let publish = sender.clone();
             self.survey = Some(self.state.survey().await?);
             let prepare = move |collection: &mut Collection| {
                 collection.refresh(wants_statistics);
@@ -265,7 +267,8 @@ impl Collection {
     /// Takes the current resources, and chooses the proxies to read.
     fn refresh(&mut self, wants_statistics: bool) {
         self.world = self.state.replicator.world();
-        let (world, options) = (&self.world, &self.state.options);
+        let world = &self.world;
+        let options = &self.state.options;
         let is_global = options.mode == Mode::Global;
         if self.revision.replace(world.revision()) != Some(world.revision()) {
             self.directory = Arc::new(permissions::directory(&self.state, world, &self.mesh));
@@ -320,10 +323,8 @@ impl Collection {
             .collect();
         let mut graph = Graph::new(&self.directory, &self.is_online, &meters, MAX_EDGES);
         if with_verdicts {
-            let (explainer, turns) = (
-                crate::handlers::inspection::explain::explainer(&self.state),
-                self.state.handler_state::<ServiceMaps>().evaluating.clone(),
-            );
+            let explainer = crate::handlers::inspection::explain::explainer(&self.state);
+            let turns = self.state.handler_state::<ServiceMaps>().evaluating.clone();
             self.verdicts.update(
                 explainer,
                 self.world.clone(),

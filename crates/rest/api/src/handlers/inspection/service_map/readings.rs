@@ -161,7 +161,8 @@ impl Readings {
             .count()
             .min(READS_PER_ROUND);
         let mut unproven = (READS_PER_ROUND - working).max(MIN_TRIES_PER_ROUND);
-        let (mut queues, mut positions) = (Vec::<Queue>::new(), BTreeMap::<&str, usize>::new());
+        let mut queues = Vec::<Queue>::new();
+        let mut positions = BTreeMap::<&str, usize>::new();
         for (reading, _, (proxy, zone)) in waiting {
             let position = *positions.entry(zone.as_str()).or_insert_with(|| {
                 queues.push(Queue::default());
@@ -211,7 +212,8 @@ impl Readings {
             meter: None,
             error: None,
         });
-        (reading.asked_at, reading.error) = (at, result.as_ref().err().map(ToString::to_string));
+        reading.asked_at = at;
+        reading.error = result.as_ref().err().map(ToString::to_string);
         match (result, &mut reading.meter) {
             (Ok(stats), Some(meter)) => meter.add(stats, at.into_std(), max_clusters),
             (Ok(stats), meter) => *meter = Some(Meter::new(stats, at.into_std(), max_clusters)),

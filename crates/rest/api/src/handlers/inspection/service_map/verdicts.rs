@@ -59,10 +59,8 @@ fn evaluate(permissions: &mut Permissions<'_>, directory: &Directory, route: &Ro
     let Some(target) = directory.target(&route.destination) else {
         return Verdict::Unknown;
     };
-    let (client, node) = (
-        &directory.proxies[route.client].resource,
-        &directory.nodes[target.node],
-    );
+    let client = &directory.proxies[route.client].resource;
+    let node = &directory.nodes[target.node];
     if node.kind == NodeKind::External {
         return permissions.of_call(client, route.destination.name());
     }
@@ -101,10 +99,13 @@ impl Verdicts {
         let Ok(turn) = turns.try_acquire_owned() else {
             return;
         };
-        let ((sender, results), paused_until) = (mpsc::channel(), Arc::new(OnceLock::new()));
-        (self.running, self.paused_until) = (Some(results), Arc::clone(&paused_until));
+        let (sender, results) = mpsc::channel();
+        let paused_until = Arc::new(OnceLock::new());
+        self.running = Some(results);
+        self.paused_until = Arc::clone(&paused_until);
         tokio::task::spawn_blocking(move || {
-            let (started, mut permissions) = (Instant::now(), explainer.permissions(&world));
+            let started = Instant::now();
+            let mut permissions = explainer.permissions(&world);
             for route in stale {
                 let evaluated = (
                     world.revision(),
@@ -185,12 +186,10 @@ impl Verdicts {
             else {
                 continue;
             };
-            let (service, called) = (
-                route.destination.name(),
-                directory
-                    .target(&route.destination)
-                    .map(|target| &directory.nodes[target.node]),
-            );
+            let service = route.destination.name();
+            let called = directory
+                .target(&route.destination)
+                .map(|target| &directory.nodes[target.node]);
             edge.client = Some(directory.proxies[route.client].resource.name().to_owned());
             edge.service = called
                 .filter(|node| node.name != service)

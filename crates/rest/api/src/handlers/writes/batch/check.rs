@@ -326,7 +326,8 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
             "bad request: one batch creates at most {MAX_NEW_MESHES} meshes"
         )));
     }
-    let (mut puts, mut deletes) = (Vec::from_iter(&plan.puts), Vec::from_iter(&plan.deletes));
+    let mut puts = Vec::from_iter(&plan.puts);
+    let mut deletes = Vec::from_iter(&plan.deletes);
     puts.sort_by_key(|(key, _)| rank(key.kind));
     deletes.sort_by_key(|key| std::cmp::Reverse(rank(key.kind)));
 
@@ -338,7 +339,8 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
         ops: Vec::new(),
         touched: BTreeSet::new(),
     };
-    let (mut outcomes, mut mistakes) = (Vec::new(), Mistakes::default());
+    let mut outcomes = Vec::new();
+    let mut mistakes = Mistakes::default();
     for (key, decoded) in puts {
         match draft.put(key, decoded, &plan).await {
             Ok(outcome) => outcomes.push((key, outcome, Vec::new())),
@@ -373,7 +375,8 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, TITLE, detail));
     }
 
-    let (mut items, start) = (Vec::new(), Instant::now());
+    let mut items = Vec::new();
+    let start = Instant::now();
     for (key, outcome, mut warnings) in outcomes {
         if let Some(decoded) = plan.puts.get(key) {
             let origin = if start.elapsed() < IDLE_SEARCH_TIME {

@@ -123,7 +123,8 @@ fn decode_resource(body: &Value) -> Result<(Key, Decoded), ApiError> {
 /// Whether this control plane owns a resource, as opposed to holding a copy that KDS or Kubernetes
 /// keeps up to date.
 pub fn is_local(state: &ApiState, resource: &Resource) -> bool {
-    let (origin, zone) = (resource.label(labels::ORIGIN), resource.label(labels::ZONE));
+    let origin = resource.label(labels::ORIGIN);
+    let zone = resource.label(labels::ZONE);
     let is_copy = match state.options.mode {
         Mode::Global => origin == Some("zone"),
         Mode::Zone { federated: true } => {
@@ -186,7 +187,8 @@ impl Plan {
             // Otherwise the permission for each resource is asked for.
             call.caller.require(Action::list(Kind::Mesh, None))?;
         }
-        let (mut plan, mut mistakes) = (Plan::default(), Mistakes::default());
+        let mut plan = Plan::default();
+        let mut mistakes = Mistakes::default();
         let twice = || ApiError::bad_request("the batch names this resource twice");
         for (i, body) in request.resources.iter().enumerate() {
             match decode_resource(body) {

@@ -64,11 +64,9 @@ impl Calls {
                 item.id.mesh
             }
         });
-        let (written, state, survey) = (
-            written.collect::<BTreeSet<String>>(),
-            call.state.clone(),
-            health::survey(call).await?,
-        );
+        let written = written.collect::<BTreeSet<String>>();
+        let state = call.state.clone();
+        let survey = health::survey(call).await?;
         let preview = move |explainer: &Explainer| {
             let impact = explainer.impact(
                 &before,
@@ -213,10 +211,8 @@ impl Calls {
 
     /// Why affected calls may be missing from the comparison.
     pub(super) fn gap(&self, state: &ApiState) -> Option<String> {
-        let (sampled, compared) = (
-            self.sum(|mesh| mesh.sample.len()),
-            self.sum(|mesh| mesh.compared),
-        );
+        let sampled = self.sum(|mesh| mesh.sample.len());
+        let compared = self.sum(|mesh| mesh.compared);
         let has_remote_clients = state.options.mode == Mode::Zone { federated: true }
             && self
                 .meshes
@@ -242,10 +238,8 @@ impl Calls {
 
     /// What else to know about the comparison.
     pub(super) fn notes(&self, state: &ApiState, revision: u64) -> Vec<String> {
-        let (sampled, connected) = (
-            self.sum(|mesh| mesh.sample.len()),
-            self.sum(|mesh| mesh.connected),
-        );
+        let sampled = self.sum(|mesh| mesh.sample.len());
+        let connected = self.sum(|mesh| mesh.connected);
         let world = state.replicator.world();
         let later = world
             .versions()

@@ -182,8 +182,10 @@ impl Watch {
         };
         calls.truncate(MAX_CALLS);
         self.state.send_modify(|all| {
-            (all.state, all.summary, all.seconds_left, all.calls) =
-                (state, summary, seconds_left, calls)
+            all.state = state;
+            all.summary = summary;
+            all.seconds_left = seconds_left;
+            all.calls = calls;
         });
     }
 
@@ -322,7 +324,8 @@ impl Watch {
 
     /// Watches a stored write to the end, and returns how far it has reached the proxies by then.
     async fn watch(&mut self, revision: u64) -> Result<Rollout, Harm> {
-        let (deadline, mut is_complete) = (Instant::now() + self.timeout, false);
+        let deadline = Instant::now() + self.timeout;
+        let mut is_complete = false;
         // Calls are compared from the start, because one slow proxy must not prolong an outage.
         while !is_complete && Instant::now() < deadline {
             self.publish(
@@ -427,7 +430,8 @@ impl Watch {
                 );
             }
         };
-        let (undone_by, end) = (result.revision, Instant::now() + ROLLBACK_TIMEOUT);
+        let undone_by = result.revision;
+        let end = Instant::now() + ROLLBACK_TIMEOUT;
         self.state.send_modify(|all| all.rollback = Some(result));
         while !self.is_acknowledged(&self.rollout(undone_by).await) {
             if Instant::now() >= end {
@@ -450,7 +454,9 @@ impl Watch {
             () = self.measure() => {}
             () = client.closed() => return (WatchState::WriteFailed, "The client left before the write.".to_owned()),
         }
-        let (call, request, undo) = (&self.call, &request, &Mutex::new(Undo::default()));
+        let call = &self.call;
+        let request = &request;
+        let undo = &Mutex::new(Undo::default());
         let check = |world: World| async move {
             let checked = batch::check(call, &world, request, false).await?;
             *undo.lock() = Undo::of(&world, &checked);
@@ -465,11 +471,9 @@ impl Watch {
                 );
             }
         };
-        let (revision, is_written, undo) = (
-            result.revision,
-            result.written,
-            std::mem::take(&mut *undo.lock()),
-        );
+        let revision = result.revision;
+        let is_written = result.written;
+        let undo = std::mem::take(&mut *undo.lock());
         self.state.send_modify(|all| all.result = Some(result));
         if !is_written {
             return (
@@ -508,7 +512,8 @@ pub async fn post(
     call: Call,
     body: Unparsed<Json<WatchRequest>>,
 ) -> Result<Prepared<States>, ApiError> {
-    let (state, bytes) = (call.state.clone(), body.0.clone());
+    let state = call.state.clone();
+    let bytes = body.0.clone();
     let check = Box::pin(async move {
         let Json(request) = Json::<WatchRequest>::read(body.0, title::PROCESS)?;
         let before = call.fresh_world().await?;
