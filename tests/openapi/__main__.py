@@ -104,7 +104,9 @@ def store_examples(url: str, paths: dict[str, str]) -> None:
     """
     resources = {
         resource["type"]: resource
-        for resource in yaml.safe_load_all((ROOT / "crates/rest/api/tests/rest/walk.yaml").read_text())
+        for resource in yaml.safe_load_all(
+            (ROOT / "crates/rest/api/tests/rest/walk.yaml").read_text()
+        )
     }
     policies = (
         (ROOT / "crates/core/admission/tests/generated/examples.yaml")

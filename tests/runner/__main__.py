@@ -22,13 +22,7 @@ import tempfile
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from . import jobs
-from . import packaged
-from . import prerequisites
-from . import rust
-from . import suites
-from . import targets
-from . import tools
+from . import jobs, packaged, prerequisites, rust, suites, targets, tools
 from .jobs import Job
 from .prerequisites import ROOT, Need
 from .report import Report
@@ -299,7 +293,13 @@ class Run:
         self.queue(todo + (gui_jobs() if "ikada-cp" in packages else []))
 
     def test(self) -> None:
-        own = Job("runner", [sys.executable, "-m", "pytest", "tests/runner"], ROOT, estimate=(10, 8), proof=" passed")
+        own = Job(
+            "runner",
+            [sys.executable, "-m", "pytest", "tests/runner"],
+            ROOT,
+            estimate=(10, 8),
+            proof=" passed",
+        )
         rows = Job(
             "every alert and finding has a row in the fault matrix",
             [sys.executable, "tests/faults", "--list"],

@@ -16,8 +16,7 @@ import subprocess
 import sys
 from dataclasses import dataclass
 
-from . import suites
-from . import tools
+from . import suites, tools
 from .prerequisites import (
     CHROMIUM,
     FIPS_TOOLS,

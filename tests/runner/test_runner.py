@@ -14,11 +14,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from . import jobs
-from . import packaged
-from . import rust
-from . import targets
-from . import workspace_hack
+from . import jobs, packaged, rust, targets, workspace_hack
 from .jobs import Job
 from .prerequisites import ROOT
 from .report import Report

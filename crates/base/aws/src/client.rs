@@ -81,7 +81,7 @@ impl Client {
                 }
             };
         let config = client_config(bundle.as_deref().map_or(Trust::Anything, Trust::Bundle))?;
-        let client = ikada_http_client::builder(config, "ikada", |_| false)
+        let client = ikada_net::http_client::builder(config, "ikada", |_| false)
             .timeout(TIMEOUT)
             .build()?;
         Ok(cell.get_or_init(|| client))
@@ -107,7 +107,7 @@ impl Client {
             .await
             .map_err(reqwest::Error::without_url)
             .with_context(failed)?;
-        let body = ikada_http_client::read_body(&mut response, MAX_RESPONSE, |_| Ok(()))
+        let body = ikada_net::http_client::read_body(&mut response, MAX_RESPONSE, |_| Ok(()))
             .await
             .with_context(failed)?;
         Ok(Response {

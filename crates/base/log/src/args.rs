@@ -2,7 +2,7 @@
 //! command.
 
 use clap::{Args, ValueEnum};
-use ikada_log_rotation::Rotation;
+use ikada_fs::rotation::Rotation;
 use std::time::Duration;
 
 /// The log flags.

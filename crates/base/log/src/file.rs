@@ -1,6 +1,6 @@
 //! The log file and its rotation.
 
-use ikada_log_rotation::{Naming, Rotation, Rotator, is_moved};
+use ikada_fs::rotation::{Naming, Rotation, Rotator, is_moved};
 use std::{
     fs::{self, File},
     io::{self, Write},

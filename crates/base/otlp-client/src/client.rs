@@ -155,7 +155,7 @@ impl Client {
             is_grpc, is_gzip, ..
         } = self.destination;
         let body = if is_gzip {
-            tokio::task::spawn_blocking(move || ikada_http_client::gzip(&message))
+            tokio::task::spawn_blocking(move || ikada_net::http_client::gzip(&message))
                 .await??
                 .into()
         } else {
@@ -267,12 +267,12 @@ impl Client {
                 StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT
             )
         };
-        let builder = ikada_http_client::builder(
+        let builder = ikada_net::http_client::builder(
             to.tls(self.options.open_file)?,
             self.options.user_agent,
             follows,
         );
-        let builder = ikada_http_client::after_failures(builder, state.failures)
+        let builder = ikada_net::http_client::after_failures(builder, state.failures)
             .connect_timeout(to.timeout / 5 * 3)
             .pool_idle_timeout(MAX_IDLE_TIME);
         let mut builder = if to.is_grpc {

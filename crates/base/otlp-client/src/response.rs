@@ -71,7 +71,7 @@ fn header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 /// empty.
 fn decompressed(body: &[u8], is_gzip: bool) -> Cow<'_, [u8]> {
     if is_gzip {
-        ikada_http_client::gunzip(body, MAX_RESPONSE, |_| Ok(()))
+        ikada_net::http_client::gunzip(body, MAX_RESPONSE, |_| Ok(()))
             .unwrap_or_default()
             .into()
     } else {
@@ -208,7 +208,7 @@ mod tests {
                 rejected_spans: 2,
                 error_message: "x".repeat(length),
             });
-            let body = ikada_http_client::gzip(
+            let body = ikada_net::http_client::gzip(
                 &ExportTraceServiceResponse { partial_success }.encode_to_vec(),
             )
             .unwrap();

@@ -15,7 +15,7 @@ use crate::{
     wire::Accept,
 };
 use axum::Router;
-use ikada_connection_limiter::{ConnectionLimiter, Permit};
+use ikada_net::connection_limiter::{ConnectionLimiter, Permit};
 use ikada_raft::connection::{Io, PeerIdentity, serve_connection};
 use parking_lot::Mutex;
 use std::{

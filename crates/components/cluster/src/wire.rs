@@ -35,7 +35,7 @@ struct TcpAccept(TcpListener);
 #[async_trait]
 impl Wire for Tcp {
     async fn connect(&self, address: &str) -> io::Result<Io> {
-        let stream = ikada_tcp_connect::connect(address).await?;
+        let stream = ikada_net::tcp::connect(address).await?;
         stream.set_nodelay(true)?;
         Ok(Box::new(stream))
     }

@@ -222,7 +222,7 @@ async fn send(address: &str, kept: &mut Option<TcpStream>, text: &str) -> anyhow
     };
     let mut stream = match kept.take().filter(is_open) {
         Some(stream) => stream,
-        None => ikada_tcp_connect::connect(address).await?,
+        None => ikada_net::tcp::connect(address).await?,
     };
     stream.write_all(text.as_bytes()).await?;
     *kept = Some(stream);

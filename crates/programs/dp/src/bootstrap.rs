@@ -298,7 +298,7 @@ pub async fn fetch(
         for url in &urls {
             let builder = client_builder(url, trust, TIMEOUT)
                 .context("cannot connect to the control plane")?;
-            let client = ikada_http_client::after_failures(builder, failures)
+            let client = ikada_net::http_client::after_failures(builder, failures)
                 .build()
                 .context("cannot create an HTTP client")?;
             let reason = match call(&client, url, request).await {

@@ -2,8 +2,7 @@
 //! may import.
 
 use crate::workspace;
-use Layer::{Base, Components, Core, Node, Programs, Rest, TestSupport};
-use serde_json::Value;
+use serde::Deserialize;
 use std::{
     collections::BTreeMap,
     fs,
@@ -11,68 +10,72 @@ use std::{
     process::Command,
 };
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Layer {
-    /// Resources, the `World`, plain types and self-contained libraries.
-    Base,
-    /// A node's settings and metrics. They compile beside the core.
-    Node,
-    /// Computes configuration and admits writes, without I/O.
-    Core,
-    /// The parts of a running node.
-    Components,
-    /// The REST API. It compiles beside the components, and reaches them through traits.
-    Rest,
-    /// Programs, and what only they use.
-    Programs,
-    /// Only tests and test programs use these crates.
-    TestSupport,
-}
-
-/// Each layer, the other layers that it may depend on, and its crates without the prefix `ikada-`.
-const LAYERS: [(Layer, &[Layer], &str); 7] = [
+/// Each folder of `crates/`, and the other folders that its crates may depend on. ARCHITECTURE.md
+/// says what belongs in each.
+const LAYERS: [(&str, &[&str]); 7] = [
+    ("base", &[]),
+    ("node", &["base"]),
+    ("core", &["base"]),
+    ("components", &["base", "node", "core"]),
+    // The API reaches the components through traits, so that it compiles beside them.
+    ("rest", &["base", "core"]),
+    ("programs", &["base", "node", "core", "components", "rest"]),
     (
-        Base,
-        &[],
-        "access api-types aws base2histogram ca cli config-types connection-limiter enroll \
-         first-use go-compat health http-client issuers log log-rotation model model-derive otlp \
-         otlp-client pki portable-fs rego request-budget store tcp-connect trace world xds \
-         zone-state",
-    ),
-    (Node, &[Base], "config metrics"),
-    (
-        Core,
-        &[Base],
-        "admission envoy explain k8s-gateway k8s-inject k8s-resources k8s-workloads policy \
-         traffic xds-planner",
-    ),
-    (
-        Components,
-        &[Base, Node, Core],
-        "cloud cluster controllers k8s kds mads proxies raft",
-    ),
-    (Rest, &[Base, Core], "api gui"),
-    (
-        Programs,
-        &[Base, Node, Core, Components, Rest],
-        "backup checks cp dp ikadactl installer profiler rate-limit",
-    ),
-    (
-        TestSupport,
-        &[Base, Node, Core, Components, Rest, Programs],
-        "bench fake-store jepsen loadgen protogen testkit tests workspace-hack",
+        "testing",
+        &["base", "node", "core", "components", "rest", "programs"],
     ),
 ];
 
 /// Folders, and the top-level modules of their crate that they may import.
 const FOLDERS: [(&str, &[&str]); 3] = [
-    ("api/src/base", &["base"]),
-    ("api/src/handlers", &["base", "handlers"]),
-    ("ctl/src/base", &["base"]),
+    ("rest/api/src/base", &["base"]),
+    ("rest/api/src/handlers", &["base", "handlers"]),
+    ("programs/ctl/src/base", &["base"]),
 ];
 
-/// The members of the workspace, with their dependencies other than those of tests.
-pub(crate) fn members() -> BTreeMap<String, Vec<String>> {
+#[derive(Deserialize)]
+struct Metadata {
+    packages: Vec<Member>,
+}
+
+/// A crate of the workspace.
+#[derive(Deserialize)]
+pub(crate) struct Member {
+    name: String,
+    description: Option<String>,
+    manifest_path: PathBuf,
+    dependencies: Vec<Dependency>,
+}
+
+#[derive(Deserialize)]
+struct Dependency {
+    name: String,
+    kind: Option<String>,
+}
+
+impl Member {
+    pub(crate) fn folder(&self) -> &Path {
+        self.manifest_path.parent().unwrap()
+    }
+
+    /// The crates in `tests/` and `jepsen/` belong to the layer `testing`.
+    pub(crate) fn layer(&self) -> &str {
+        match self.folder().strip_prefix(workspace().join("crates")) {
+            Ok(path) => path.iter().next().unwrap().to_str().unwrap(),
+            Err(_) => "testing",
+        }
+    }
+
+    /// The names of its dependencies, other than those of its tests.
+    pub(crate) fn dependencies(&self) -> impl Iterator<Item = &str> {
+        self.dependencies
+            .iter()
+            .filter(|dependency| dependency.kind.as_deref() != Some("dev"))
+            .map(|dependency| dependency.name.as_str())
+    }
+}
+
+pub(crate) fn members() -> BTreeMap<String, Member> {
     let arguments = ["metadata", "--no-deps", "--offline", "--format-version=1"];
     let output = Command::new(env!("CARGO"))
         .args(arguments)
@@ -84,58 +87,29 @@ pub(crate) fn members() -> BTreeMap<String, Vec<String>> {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let name = |item: &Value| item["name"].as_str().unwrap().to_owned();
-    let dependencies = |package: &Value| {
-        package["dependencies"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .filter(|d| d["kind"] != "dev")
-            .map(name)
-            .collect()
-    };
-    metadata["packages"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|package| (name(package), dependencies(package)))
+    let metadata: Metadata = serde_json::from_slice(&output.stdout).unwrap();
+    metadata
+        .packages
+        .into_iter()
+        .map(|member| (member.name.clone(), member))
         .collect()
-}
-
-fn short(package: &str) -> &str {
-    package.trim_start_matches("ikada-")
 }
 
 #[test]
 fn crates_depend_only_on_the_layers_below_them() {
     let members = members();
-    let mut listed: Vec<&str> = LAYERS
-        .iter()
-        .flat_map(|(.., crates)| crates.split(' '))
-        .collect();
-    let mut existing: Vec<&str> = members.keys().map(|package| short(package)).collect();
-    listed.sort_unstable();
-    existing.sort_unstable();
-    assert_eq!(listed, existing, "each crate must be in one row of LAYERS");
-
-    let row = |package: &str| {
-        LAYERS
-            .iter()
-            .find(|(.., crates)| crates.split(' ').any(|name| name == short(package)))
-            .unwrap()
-    };
     let mut violations = Vec::new();
-    for (package, dependencies) in &members {
-        let (layer, below, _) = row(package);
-        for dependency in dependencies
-            .iter()
-            .filter(|dependency| members.contains_key(*dependency))
-        {
-            let (other, ..) = row(dependency);
-            if other != layer && !below.contains(other) {
+    for (name, member) in &members {
+        let layer = member.layer();
+        let Some((_, below)) = LAYERS.iter().find(|(folder, _)| *folder == layer) else {
+            panic!("{name} is in crates/{layer}, which is not a layer");
+        };
+        for dependency in member.dependencies().filter_map(|name| members.get(name)) {
+            let other = dependency.layer();
+            if other != layer && !below.contains(&other) {
                 violations.push(format!(
-                    "{package} ({layer:?}) depends on {dependency} ({other:?})"
+                    "{name} ({layer}) depends on {} ({other})",
+                    dependency.name
                 ));
             }
         }
@@ -144,12 +118,21 @@ fn crates_depend_only_on_the_layers_below_them() {
 }
 
 #[test]
+fn every_crate_has_a_description() {
+    let mut lacking = members();
+    lacking.retain(|_, member| member.description.is_none());
+    assert!(lacking.is_empty(), "{:?}", lacking.keys());
+}
+
+#[test]
 fn only_raft_depends_on_openraft() {
     let mut users = members();
     // The hack has no code. It names packages only to unify their features.
-    users.retain(|package, dependencies| {
-        package != "ikada-workspace-hack"
-            && dependencies.iter().any(|name| name.starts_with("openraft"))
+    users.remove("ikada-workspace-hack");
+    users.retain(|_, member| {
+        member
+            .dependencies()
+            .any(|name| name.starts_with("openraft"))
     });
     assert_eq!(Vec::from_iter(users.keys()), ["ikada-raft"]);
 }

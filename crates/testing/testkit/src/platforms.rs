@@ -88,15 +88,15 @@ fn the_manual_lists_all_cryptography_outside_the_fips_module() {
         "{advice}"
     );
     let mut found = BTreeSet::new();
-    for (member, dependencies) in members()
+    for (user, member) in members()
         .iter()
         .filter(|(member, _)| linked.contains(*member))
     {
         found.extend(
-            dependencies
-                .iter()
-                .filter_map(|name| family(name))
-                .map(|name| format!("{} uses {name}", member.trim_start_matches("ikada-"))),
+            member
+                .dependencies()
+                .filter_map(family)
+                .map(|name| format!("{} uses {name}", user.trim_start_matches("ikada-"))),
         );
     }
     assert_eq!(
@@ -115,16 +115,16 @@ fn ikadactl_has_no_code_that_only_linux_compiles() {
     while let Some(member) = todo.pop() {
         // Its manifest names `enroll` for Linux only.
         let dependencies = members[member]
-            .iter()
-            .filter(|name| (member, name.as_str()) != ("ikadactl", "ikada-enroll"));
-        for name in dependencies.filter(|name| seen.insert(name.as_str())) {
+            .dependencies()
+            .filter(|name| (member, *name) != ("ikadactl", "ikada-enroll"));
+        for name in dependencies.filter(|name| seen.insert(*name)) {
             if members.contains_key(name) {
                 todo.push(name);
-            } else if ["libc", "nix", "pprof", "sd-notify"].contains(&name.as_str()) {
+            } else if ["libc", "nix", "pprof", "sd-notify"].contains(&name) {
                 found.push(format!("{member} depends on {name}"));
             }
         }
-        let folder = layers::members()[member.as_str()].folder.join("src");
+        let folder = members[member].folder().join("src");
         for file in files(&folder)
             .into_iter()
             .filter(|file| !file.ends_with("tests.rs") && !file.ends_with("cluster/owner.rs"))
@@ -157,6 +157,6 @@ fn ikadactl_has_no_code_that_only_linux_compiles() {
     }
     assert!(
         found.is_empty(),
-        "use ikada-portable-fs, or put #[cfg(unix)] directly above: {found:#?}"
+        "use ikada_fs::portable, or put #[cfg(unix)] directly above: {found:#?}"
     );
 }

@@ -2,9 +2,9 @@
 //! `audit-2021-06-07T09-15-18.265.log` beside `audit.log`.
 
 use super::{Activity, Outcome, Position, Record, now};
-use ikada_log_rotation::{Naming, Rotation, Rotator, is_moved};
+use ikada_fs::portable::{FileExt, OpenOptionsExt};
+use ikada_fs::rotation::{Naming, Rotation, Rotator, is_moved};
 use ikada_model::Timestamp;
-use ikada_portable_fs::{FileExt, OpenOptionsExt};
 use serde::Deserialize;
 use std::{
     fs::{self, File, OpenOptions},

@@ -10,7 +10,7 @@ mod record;
 mod retained;
 
 pub use file::FileBackend;
-pub use ikada_log_rotation::Rotation;
+pub use ikada_fs::rotation::Rotation;
 pub use record::{Activity, Actor, Outcome, Record, ResourceId, Token};
 
 use file::AuditFile;

@@ -4,9 +4,9 @@
 //! They move to `audit.log.retained`, which is as large as one rotated file. A user loses records
 //! there only while holding as much as any other.
 
-use ikada_log_rotation::Rotator;
+use ikada_fs::portable::OpenOptionsExt;
+use ikada_fs::rotation::Rotator;
 use ikada_model::{Timestamp, now};
-use ikada_portable_fs::OpenOptionsExt;
 use serde::Deserialize;
 use std::{
     collections::HashMap,

@@ -135,7 +135,7 @@ impl Transport {
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(pair));
         }
         let mut builder =
-            ikada_http_client::builder(config, "ikada-cp", |_| false).timeout(TIMEOUT);
+            ikada_net::http_client::builder(config, "ikada-cp", |_| false).timeout(TIMEOUT);
         if !self.server_name.is_empty() {
             builder = builder.dns_resolver(Arc::new(FixedHost(
                 self.address
@@ -186,7 +186,8 @@ impl Transport {
             request = request.json(body);
         }
         let mut response = request.send().await.map_err(reqwest::Error::without_url)?;
-        let text = ikada_http_client::read_body(&mut response, MAX_RESPONSE, |_| Ok(())).await?;
+        let text =
+            ikada_net::http_client::read_body(&mut response, MAX_RESPONSE, |_| Ok(())).await?;
         Ok((
             response.status(),
             String::from_utf8_lossy(&text).into_owned(),

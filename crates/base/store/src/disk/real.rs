@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use ikada_portable_fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use ikada_fs::portable::{DirBuilderExt, FileExt, OpenOptionsExt};
 
 use super::{Disk, DiskFile, DiskLock, OpenMode};
 
@@ -72,7 +72,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        ikada_portable_fs::sync_dir(dir)
+        ikada_fs::portable::sync_dir(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn DiskLock>>> {

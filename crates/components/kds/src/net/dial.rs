@@ -107,7 +107,7 @@ async fn closed_early(address: &str, detail: &str) -> LinkError {
             skip_verify: true,
             ..GlobalAccess::default()
         };
-        if let Ok(tcp) = ikada_tcp_connect::connect((host, port)).await
+        if let Ok(tcp) = ikada_net::tcp::connect((host, port)).await
             && secure(Metered(tcp, Activity::default()), host, &access)
                 .await
                 .is_ok()
@@ -195,7 +195,7 @@ impl Connection {
         } = parse_address(address).map_err(|e| LinkError(e.to_string()))?;
         let failed = |e: &dyn fmt::Display| LinkError(format!("cannot connect: {e}"));
         let bare = host.trim_matches(['[', ']']);
-        let tcp = ikada_tcp_connect::connect((bare, port))
+        let tcp = ikada_net::tcp::connect((bare, port))
             .await
             .map_err(|e| diagnosis::of_tcp(&e))?;
         tcp.set_nodelay(true).ok();

@@ -4,7 +4,7 @@
 
 use super::timeouts::OpenRequest;
 use hyper::body::{Body, Frame, SizeHint};
-use ikada_connection_limiter::{Permit, Stage};
+use ikada_net::connection_limiter::{Permit, Stage};
 use std::{
     io,
     pin::Pin,

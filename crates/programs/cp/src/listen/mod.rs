@@ -9,7 +9,7 @@ mod silence;
 mod small_frames;
 mod timeouts;
 
-pub use ikada_connection_limiter::ConnectionLimiter;
+pub use ikada_net::connection_limiter::ConnectionLimiter;
 pub use local_client::{LocalClient, Opener, is_proxy_process};
 pub use rejections::Rejections;
 pub use timeouts::Timeouts;
@@ -23,7 +23,7 @@ use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use ikada_connection_limiter::{AddressLimitReached, Permit, Stage};
+use ikada_net::connection_limiter::{AddressLimitReached, Permit, Stage};
 use ikada_proxies::Liveness;
 use silence::Watched;
 use small_frames::SmallFrames;

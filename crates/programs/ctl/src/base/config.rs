@@ -205,7 +205,7 @@ fn parse(text: &str) -> Result<Configuration, SyntaxError> {
 /// # Errors
 /// It cannot be written.
 pub fn save(path: &Path, config: &Configuration) -> anyhow::Result<()> {
-    use ikada_portable_fs::{DirBuilderExt, OpenOptionsExt};
+    use ikada_fs::portable::{DirBuilderExt, OpenOptionsExt};
     let failed = || format!("cannot write the configuration file {}", path.display());
     if let Some(dir) = path.parent().filter(|d| !d.as_os_str().is_empty()) {
         fs::DirBuilder::new()

@@ -3,7 +3,7 @@
 use super::args::Node;
 use crate::base::client::Client;
 use anyhow::{Context, anyhow, bail};
-use ikada_portable_fs::OpenOptionsExt;
+use ikada_fs::portable::OpenOptionsExt;
 use ikada_raft::{Keys, Options, Start};
 use serde_json::{Value, json};
 use std::{
@@ -114,7 +114,7 @@ impl Beside {
             .parent()
             .filter(|d| !d.as_os_str().is_empty())
             .unwrap_or(Path::new("."));
-        ikada_portable_fs::sync_dir(dir).map_err(to)
+        ikada_fs::portable::sync_dir(dir).map_err(to)
     }
 }
 

@@ -14,8 +14,8 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use flate2::{Compression, write::GzEncoder};
+use ikada_fs::portable::OpenOptionsExt;
 use ikada_model::Kind;
-use ikada_portable_fs::OpenOptionsExt;
 use serde_json::Value;
 use std::{
     fs::File,

@@ -45,7 +45,7 @@ impl Credentials {
     /// Returns `None` if the API server answers that the object does not exist, or that this
     /// account may not read it.
     pub async fn get(&self, path: &str) -> anyhow::Result<Option<Value>> {
-        let client = ikada_http_client::builder(
+        let client = ikada_net::http_client::builder(
             client_config(Trust::Bundle(&self.ca))?,
             crate::USER_AGENT,
             |_| false,
@@ -60,9 +60,12 @@ impl Credentials {
         if matches!(response.status().as_u16(), 401 | 403 | 404) {
             return Ok(None);
         }
-        let body =
-            ikada_http_client::read_body(&mut response.error_for_status()?, MAX_OBJECT, |_| Ok(()))
-                .await?;
+        let body = ikada_net::http_client::read_body(
+            &mut response.error_for_status()?,
+            MAX_OBJECT,
+            |_| Ok(()),
+        )
+        .await?;
         Ok(Some(serde_json::from_slice(&body)?))
     }
 }

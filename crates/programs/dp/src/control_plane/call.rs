@@ -4,7 +4,7 @@ use super::check_in::MAX_RESPONSE;
 use anyhow::bail;
 use ikada_cli::{ServerTrust, http_client};
 use ikada_enroll::check_in::{PATH, Request, Response};
-use ikada_http_client::read_body;
+use ikada_net::http_client::read_body;
 use reqwest::{RequestBuilder, StatusCode};
 use std::time::Duration;
 

@@ -234,7 +234,7 @@ impl Relay {
         })
         .await?;
         let mut last_error = anyhow!("the name has no address");
-        for address in ikada_http_client::rotated(addresses, turn) {
+        for address in ikada_net::http_client::rotated(addresses, turn) {
             match within(CONNECT_TIMEOUT, self.handshake(address, host, &authority)).await {
                 Ok(sender) => {
                     return Ok(Connection {

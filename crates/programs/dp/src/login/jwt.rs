@@ -4,7 +4,7 @@ use super::{Auth, AuthType};
 use crate::input::read_file;
 use anyhow::{Context, ensure};
 use ikada_cli::{ServerTrust, client_builder};
-use ikada_http_client::read_body;
+use ikada_net::http_client::read_body;
 use reqwest::{Url, redirect::Policy};
 use serde_json::Value;
 use std::time::Duration;

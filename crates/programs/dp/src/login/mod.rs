@@ -18,7 +18,7 @@ use ikada_cli::{ServerTrust, client_builder};
 use ikada_enroll::login::{
     AUDIENCE_HEADER, AwsProof, Challenge, GET_CALLER_IDENTITY, PATH, Proof, Response, audience,
 };
-use ikada_http_client::read_body;
+use ikada_net::http_client::read_body;
 use ikada_pki::token::unverified_validity;
 use reqwest::{RequestBuilder, StatusCode, redirect::Policy, tls::TlsInfo};
 use serde::de::DeserializeOwned;

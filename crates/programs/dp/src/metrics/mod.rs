@@ -213,7 +213,7 @@ impl Metrics {
             return Ok((text.into(), false));
         }
         Ok((
-            beside(&slot, move || ikada_http_client::gzip(text.as_bytes())).await??,
+            beside(&slot, move || ikada_net::http_client::gzip(text.as_bytes())).await??,
             true,
         ))
     }
@@ -472,7 +472,7 @@ mod tests {
                 .0;
             let (body, is_gzip) = without_envoy().body(&request).await.unwrap();
             let text = if is_gzip {
-                ikada_http_client::gunzip(&body, 1 << 20, |_| Ok(())).unwrap()
+                ikada_net::http_client::gunzip(&body, 1 << 20, |_| Ok(())).unwrap()
             } else {
                 body
             };

@@ -381,12 +381,13 @@ impl Scraper {
             .with_context(|| format!("cannot resolve {host}"))?
             .collect();
         // Applications are scraped over plain HTTP, so the TLS configuration is never used.
-        let client =
-            ikada_http_client::builder(client_config(Trust::Anything)?, crate::USER_AGENT, |_| {
-                true
-            })
-            .resolve_to_addrs(host, &targets)
-            .local_address(source_for(&targets));
+        let client = ikada_net::http_client::builder(
+            client_config(Trust::Anything)?,
+            crate::USER_AGENT,
+            |_| true,
+        )
+        .resolve_to_addrs(host, &targets)
+        .local_address(source_for(&targets));
         let path = if application.path.is_empty() {
             "metrics"
         } else {
@@ -411,15 +412,17 @@ impl Scraper {
             .headers()
             .get("content-encoding")
             .is_some_and(|coding| coding.as_bytes().eq_ignore_ascii_case(b"gzip"));
-        let body =
-            ikada_http_client::read_body(&mut response, MAX_RESPONSE, |bytes| budget.charge(bytes))
-                .await?;
+        let body = ikada_net::http_client::read_body(&mut response, MAX_RESPONSE, |bytes| {
+            budget.charge(bytes)
+        })
+        .await?;
         // Every series gets the application's name as a label.
         let budget = budget.clone();
         let line_cost = LINE_OVERHEAD + application.title().len();
         let read = move || {
             let body = if is_gzip {
-                ikada_http_client::gunzip(&body, MAX_RESPONSE, |bytes| budget.charge(bytes))?.into()
+                ikada_net::http_client::gunzip(&body, MAX_RESPONSE, |bytes| budget.charge(bytes))?
+                    .into()
             } else {
                 body
             };
@@ -472,7 +475,7 @@ mod tests {
         let packed = |text: &[u8]| {
             http::Response::builder()
                 .header("content-encoding", "gzip")
-                .body(ikada_http_client::gzip(text).unwrap().into())
+                .body(ikada_net::http_client::gzip(text).unwrap().into())
         };
         match path {
             "/moved" => redirect(301, "again"),

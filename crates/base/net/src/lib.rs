@@ -1,0 +1,5 @@
+//! What the clients and servers of all programs share.
+
+pub mod connection_limiter;
+pub mod http_client;
+pub mod tcp;
