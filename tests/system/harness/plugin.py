@@ -16,10 +16,16 @@ import pytest
 from _pytest.runner import runtestprotocol
 
 from . import process
+from .programs import ROOT
 from .sandbox import fork_sandbox
 
 # Whether a test has failed in this process. The fixture `folder` then keeps its files.
 HAS_FAILED = pytest.StashKey[bool]()
+
+# A failed `assert` in a suite's helper module shows its values, as one in a test does.
+for package in ROOT.glob("tests/system/*/__init__.py"):
+    if package.parent.name != "harness":
+        pytest.register_assert_rewrite(f"tests.system.{package.parent.name}")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
