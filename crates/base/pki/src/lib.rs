@@ -13,6 +13,7 @@ mod cert;
 mod cluster;
 mod error;
 mod external;
+pub mod jwt;
 mod key;
 mod library;
 mod listener;

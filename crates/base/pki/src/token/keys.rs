@@ -1,7 +1,7 @@
 //! Signing keys: their resources, serial numbers, and parsed forms.
 
-use crate::{Error, Result, key};
-use jsonwebtoken::{DecodingKey, EncodingKey};
+use crate::{Error, Result, jwt, key};
+use jsonwebtoken::EncodingKey;
 use std::{collections::BTreeMap, fmt};
 use x509_parser::{asn1_rs::FromDer, x509::SubjectPublicKeyInfo};
 
@@ -158,8 +158,8 @@ impl SigningKey {
 #[derive(Clone)]
 pub struct VerificationKeys {
     scope: KeyScope,
-    fixed: BTreeMap<String, DecodingKey>,
-    stored: BTreeMap<String, DecodingKey>,
+    fixed: BTreeMap<String, jwt::Key>,
+    stored: BTreeMap<String, jwt::Key>,
     legacy: Option<Vec<u8>>,
 }
 
@@ -246,7 +246,7 @@ impl VerificationKeys {
                 keys.legacy = Some(data.to_vec());
             }
             if let Ok(der) = public_der(data) {
-                keys.stored.insert(kid, DecodingKey::from_rsa_der(&der));
+                keys.stored.insert(kid, jwt::Key::Public(der));
             }
         }
         keys
@@ -257,17 +257,17 @@ impl VerificationKeys {
     /// Not an RSA key in PEM.
     pub fn add_static(&mut self, kid: &str, pem: &[u8]) -> Result<()> {
         self.fixed
-            .insert(kid.to_owned(), DecodingKey::from_rsa_der(&public_der(pem)?));
+            .insert(kid.to_owned(), jwt::Key::Public(public_der(pem)?));
         Ok(())
     }
     /// Whose keys these are.
     pub fn scope(&self) -> &KeyScope {
         &self.scope
     }
-    pub(crate) fn rsa(&self, kid: &str) -> Option<&DecodingKey> {
+    pub(crate) fn rsa(&self, kid: &str) -> Option<&jwt::Key> {
         self.fixed.get(kid).or_else(|| self.stored.get(kid))
     }
-    pub(crate) fn legacy(&self) -> Option<DecodingKey> {
-        self.legacy.as_deref().map(DecodingKey::from_secret)
+    pub(crate) fn legacy(&self) -> Option<jwt::Key> {
+        self.legacy.clone().map(jwt::Key::Secret)
     }
 }

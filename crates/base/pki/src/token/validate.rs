@@ -1,11 +1,17 @@
 //! Issuing and validating.
 
 use super::{Claims, KeyScope, Revocations, SigningKey, VerificationKeys};
-use crate::{Error, Result};
+use crate::{
+    Error, Result,
+    jwt::{self, Segments},
+};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use jsonwebtoken::{Algorithm, Header, Validation, errors::ErrorKind};
+use jsonwebtoken::{Algorithm, Header};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::time::{Duration, SystemTime};
+use std::{
+    fmt,
+    time::{Duration, SystemTime},
+};
 
 /// `iat` and `nbf` lie this far before the moment of issuing, against skewed clocks.
 pub const CLOCK_SKEW: Duration = Duration::from_secs(5);
@@ -143,9 +149,7 @@ pub fn unverified_claims(token: &str) -> Option<serde_json::Value> {
         .split('.')
         .nth(1)
         .filter(|_| token.len() <= MAX_TOKEN_BYTES)?;
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload.trim_end_matches('=')).ok()?)
-        .ok()
-        .filter(serde_json::Value::is_object)
+    jwt::decode_object(payload)
 }
 
 /// The start and the end of a token's life in seconds since 1970, without a check of its signature.
@@ -155,16 +159,8 @@ pub fn unverified_validity(token: &str) -> Option<(i64, i64)> {
     Some((claims["iat"].as_i64().unwrap_or(0), claims["exp"].as_i64()?))
 }
 
-fn reason(error: &jsonwebtoken::errors::Error) -> String {
-    match error.kind() {
-        ErrorKind::InvalidSignature => {
-            "token signature is invalid: crypto/rsa: verification error".to_owned()
-        }
-        ErrorKind::InvalidToken => {
-            "token is malformed: token contains an invalid number of segments".to_owned()
-        }
-        _ => format!("token is malformed: {error}"),
-    }
+fn malformed(reason: impl fmt::Display) -> TokenError {
+    TokenError::Parse(format!("token is malformed: {reason}"))
 }
 
 /// Checks signature, `exp` and `nbf` against `now`, then the revocation list, and gives the claims.
@@ -186,12 +182,9 @@ pub fn validate<C: Claims>(
             "token is malformed: longer than {MAX_TOKEN_BYTES} bytes"
         )));
     }
-    if token.split('.').count() != 3 {
-        return Err(parse(
-            "token is malformed: token contains an invalid number of segments",
-        ));
-    }
-    let header = jsonwebtoken::decode_header(token).map_err(|e| TokenError::Parse(reason(&e)))?;
+    let segments = Segments::split(token)
+        .ok_or_else(|| malformed("token contains an invalid number of segments"))?;
+    let header = jsonwebtoken::decode_header(token).map_err(malformed)?;
     let no_kid = || {
         parse(
             "token is unverifiable: error while executing keyfunc: JWT token must have kid header",
@@ -201,10 +194,10 @@ pub fn validate<C: Claims>(
     let payload: serde_json::Value = match header.alg {
         Algorithm::RS256 => {
             let kid = header.kid.as_deref().ok_or_else(no_kid)?;
-            verified(
-                token,
+            verified_payload(
+                &segments,
                 keys.rsa(kid).ok_or_else(|| missing(kid))?,
-                Algorithm::RS256,
+                jwt::Algorithm::RS256,
             )?
         }
         Algorithm::HS256 => {
@@ -215,10 +208,10 @@ pub fn validate<C: Claims>(
                      HS256 must have key id 0, not {kid}"
                 )));
             }
-            verified(
-                token,
+            verified_payload(
+                &segments,
                 &keys.legacy().ok_or_else(|| missing(kid))?,
-                Algorithm::HS256,
+                jwt::Algorithm::HS256,
             )?
         }
         other => {
@@ -258,18 +251,23 @@ fn claims<T: DeserializeOwned>(payload: &serde_json::Value) -> Result<T, TokenEr
     })
 }
 
-fn verified(
-    token: &str,
-    key: &jsonwebtoken::DecodingKey,
-    algorithm: Algorithm,
+/// Unlike the tokens of other issuers, Ikada's own must not have padded Base64, as in Kuma.
+fn verified_payload(
+    segments: &Segments<'_>,
+    key: &jwt::Key,
+    algorithm: jwt::Algorithm,
 ) -> Result<serde_json::Value, TokenError> {
-    let mut rules = Validation::new(algorithm);
-    // Times are checked by the caller against the clock that was passed in.
-    rules.validate_exp = false;
-    rules.validate_nbf = false;
-    rules.validate_aud = false;
-    rules.required_spec_claims.clear();
-    jsonwebtoken::decode(token, key, &rules)
-        .map(|data| data.claims)
-        .map_err(|e| TokenError::Parse(reason(&e)))
+    let decode = |segment: &str| {
+        URL_SAFE_NO_PAD
+            .decode(segment)
+            .map_err(|error| malformed(format!("Base64 error: {error}")))
+    };
+    if !key.verifies(algorithm, segments.message, &decode(segments.signature)?) {
+        return Err(TokenError::Parse(
+            "token signature is invalid: crypto/rsa: verification error".to_owned(),
+        ));
+    }
+    serde_json::from_slice(&decode(segments.payload)?)
+        .map(serde_json::Value::Object)
+        .map_err(|error| malformed(format!("JSON error: {error}")))
 }
