@@ -2,6 +2,7 @@
 //! pause for all while the CA fails.
 
 use crate::{ExternalCa, IssueError, LeafRequest, calls};
+use ikada_net::backoff::Backoff;
 use ikada_pki::ExternalLeaf;
 use parking_lot::Mutex;
 use std::{
@@ -27,7 +28,7 @@ pub(crate) fn backoff(failures: u32) -> Duration {
     doubled(failures, LONGEST_PAUSE)
 }
 
-/// The same before one request is repeated, after this error.
+/// Returns the pause before a request that failed with this error is repeated.
 pub(crate) fn backoff_after(error: &IssueError, failures: u32) -> Duration {
     doubled(
         failures,
@@ -40,10 +41,9 @@ pub(crate) fn backoff_after(error: &IssueError, failures: u32) -> Duration {
 }
 
 fn doubled(failures: u32, longest: Duration) -> Duration {
-    FIRST_PAUSE
-        .saturating_mul(1 << failures.saturating_sub(1).min(16))
-        .min(longest)
-        .mul_f64(rand::random_range(0.75..=1.0))
+    Backoff::new(FIRST_PAUSE, longest)
+        .with_jitter(0.75..=1.0)
+        .nth_delay(failures.saturating_sub(1))
 }
 
 /// A certificate that a proxy waits for.

@@ -1,5 +1,6 @@
 //! What the clients and servers of all programs share.
 
+pub mod backoff;
 pub mod connection_limiter;
 pub mod http_client;
 pub mod tcp;

@@ -9,13 +9,9 @@ use crate::{
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use ikada_net::backoff::Backoff;
 use parking_lot::Mutex;
-use std::{
-    fs::File,
-    io,
-    path::Path,
-    time::{Duration, SystemTime},
-};
+use std::{fs::File, io, path::Path, time::Duration};
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep_until, timeout, timeout_at},
@@ -106,7 +102,7 @@ impl Client {
             .encode(message)
             .await
             .map_err(ExportError::Compression)?;
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF).with_jitter(0.75..=1.25);
         let mut next = Instant::now();
         let mut last_error = ExportError::Paused;
         loop {
@@ -137,16 +133,7 @@ impl Client {
                 self.state.lock().paused_until = Some(Instant::now() + pause.min(LONGEST_PAUSE));
             }
             last_error = failure.error;
-            // The jitter keeps the proxies of a mesh from retrying in step.
-            let jitter = f64::from(
-                SystemTime::UNIX_EPOCH
-                    .elapsed()
-                    .unwrap_or_default()
-                    .subsec_micros()
-                    % 1000,
-            ) / 2000.0;
-            next = Instant::now() + backoff.mul_f64(0.75 + jitter);
-            backoff = (backoff * 2).min(LONGEST_BACKOFF);
+            next = Instant::now() + backoff.next_delay();
         }
     }
 

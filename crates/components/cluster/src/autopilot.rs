@@ -20,8 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Consecutive looks at which a learner must have been up to date.
 const STABLE: u32 = 4;
-/// Shortest and longest time between two looks; two heartbeats in between.
-const LOOK: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// The autopilot checks the members every two heartbeats, within these bounds.
+const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// Time between two tries to hand over because of a full disk.
 const HAND_OVER_AGAIN: Duration = Duration::from_secs(10);
 
@@ -92,7 +92,7 @@ impl NodeContext {
             .settings
             .heartbeat
             .saturating_mul(2)
-            .clamp(LOOK.0, LOOK.1);
+            .clamp(CHECK_INTERVAL.0, CHECK_INTERVAL.1);
         let failures = LogLimit::default();
         loop {
             tokio::select! {
@@ -116,7 +116,7 @@ impl NodeContext {
                         () = stop.cancelled() => return,
                         changed = changes.changed() => if changed.is_err() { return },
                         // The notice may come before the status has the new member.
-                        () = tokio::time::sleep(LOOK.1) => {}
+                        () = tokio::time::sleep(CHECK_INTERVAL.1) => {}
                     }
                     stability = Stability::default();
                     continue;

@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 /// Attempts to make the CA when a node starts.
 const CA_ATTEMPTS: usize = 5;
-/// Longest and shortest time between two looks at the certificate.
-const LOOK: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(60));
+/// The bounds of the interval at which a node checks whether to renew its certificate.
+const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(60));
 
 fn identity(e: impl std::fmt::Display) -> StartError {
     StartError::Identity(e.to_string())
@@ -127,7 +127,7 @@ impl NodeContext {
     /// Renews the certificate when two thirds of its life are over, and makes the CA when a cluster
     /// that has none gets its first leader.
     pub(crate) async fn run_certificates(self: Arc<Self>, stop: CancellationToken) {
-        let every = (self.certificate_life / 20).clamp(LOOK.0, LOOK.1);
+        let every = (self.certificate_life / 20).clamp(CHECK_INTERVAL.0, CHECK_INTERVAL.1);
         let mut leads = self.store.leadership();
         loop {
             tokio::select! {

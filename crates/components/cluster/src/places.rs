@@ -20,6 +20,7 @@ use crate::{
     proto::{Place, Places},
 };
 use futures::future::join_all;
+use ikada_net::backoff::Backoff;
 use ikada_world::Replicator;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -150,7 +151,7 @@ impl NodeContext {
         } else {
             self.others().0.into_keys().collect()
         };
-        let mut backoff = PAUSE;
+        let mut backoff = Backoff::new(PAUSE, PAUSE_WITH_LEADER);
         let mut due = Instant::now();
         loop {
             tokio::select! {
@@ -172,8 +173,7 @@ impl NodeContext {
                         return;
                     };
                     missing.retain(|node| !met.contains(node));
-                    due = Instant::now() + backoff;
-                    backoff = (backoff * 2).min(PAUSE_WITH_LEADER);
+                    due = Instant::now() + backoff.next_delay();
                 }
                 continue;
             }

@@ -15,8 +15,8 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Time between two looks.
-const LOOK: Duration = Duration::from_secs(2);
+/// How often a node checks its own entry in the membership.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Out of contact with a leader for so long, a node asks the others whether it is a member still.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long another node may take to answer.
@@ -118,7 +118,7 @@ impl NodeContext {
             tokio::select! {
                 () = stop.cancelled() => return,
                 more = changed.changed() => if more.is_err() { return },
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
             }
         }
     }

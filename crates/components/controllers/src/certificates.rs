@@ -13,15 +13,15 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Between two looks.
+/// The interval between two checks of the certificates.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Seconds after which what still holds is said again.
+/// A warning that still applies is logged again after this many seconds.
 const REMINDER: i64 = 3600;
 
 #[derive(Default)]
 struct Watch {
-    /// Of the last look: which period of reminders, the revision, and the versions of what was
-    /// read.
+    /// The reminder period of the last check. The next fields have its revision, and the versions
+    /// of the resources that it read.
     period: i64,
     revision: u64,
     versions: Vec<u64>,

@@ -31,6 +31,7 @@ pub use settle::settle;
 use derived::Derived;
 use ikada_metrics::{Component, Metrics};
 use ikada_model::{Dataplane, Key, Kind, Mesh, Resource, Timestamp, mesh::MeshServicesMode, now};
+use ikada_net::backoff::Backoff;
 use ikada_policy::{
     budget::{self, Limits},
     gateway::cross_mesh::is_offered,
@@ -509,7 +510,7 @@ pub async fn run_services(
     };
     let mut deadlines: HashMap<Arc<str>, Timestamp> = HashMap::new();
     let mut noted: BTreeSet<String> = BTreeSet::new();
-    let mut retry = RETRY;
+    let mut backoff = Backoff::new(RETRY, LONGEST_RETRY);
     // A stopped mesh is not planned again before this time, so that its attempts do not delay the
     // others.
     let mut backoffs: HashMap<Arc<str>, Timestamp> = HashMap::new();
@@ -652,12 +653,12 @@ pub async fn run_services(
         }
         gathered = tokio::time::Instant::now() + (took * SHARE).clamp(GATHER, LONGEST_GATHER);
         if failed.is_empty() {
-            retry = RETRY;
+            backoff.reset();
         } else {
             dirty = failed;
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(retry) => retry = (retry * 2).min(LONGEST_RETRY),
+                () = backoff.wait() => {}
             }
         }
     }

@@ -61,7 +61,7 @@ pub struct Context<'a> {
 pub struct Plan {
     /// Operations of one command.
     pub ops: Vec<Op>,
-    /// Time of the next look.
+    /// When the controller must run again.
     pub next: Option<Timestamp>,
     /// Lines for the log, once each.
     pub notes: Vec<String>,
@@ -338,7 +338,7 @@ impl Wanted {
     }
 }
 
-/// The service that a selector names: its dataplanes are found without a look at the others.
+/// The service that a selector names: its dataplanes are found without reading the others.
 fn service_of(selector: &Selector) -> Option<&String> {
     selector
         .dataplane_tags
@@ -346,7 +346,7 @@ fn service_of(selector: &Selector) -> Option<&String> {
         .and_then(|tags| tags.get(TAG_SERVICE))
 }
 
-/// The Dataplanes that a selector may select, if they can be found without a look at the others.
+/// The Dataplanes that a selector may select, if they can be found without reading the others.
 fn indexed<'w>(
     world: &'w World,
     mesh: &str,

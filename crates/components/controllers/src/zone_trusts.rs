@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 /// A copied certificate outlives its source by so long: a zone that changes its CA or trust domain
 /// needs up to a minute until nobody uses the old one.
 const GRACE: Duration = Duration::from_secs(180);
-/// Between two looks while something is left to do.
+/// The controller runs again after this long while it has unfinished work.
 const AGAIN: Duration = Duration::from_secs(2);
 /// Bytes of certificates in a copy, and as many again of those that are leaving it: every proxy of
 /// every zone gets them.

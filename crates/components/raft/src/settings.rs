@@ -38,8 +38,8 @@ pub(crate) fn config(settings: &Settings) -> Result<Config, SettingsError> {
         // `RaftStore::shorten_log` purges.
         max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(4096),
-        api_batch_capacity: 1024,
-        api_batch_linger_ms: millis(settings.batch_linger),
+        api_batch_capacity: Some(1024),
+        api_batch_linger_ms: Some(millis(settings.batch_linger)),
         state_machine_channel_size: Some(1024),
         // Time for the notice of its removal to reach the others.
         removed_leader_step_down: StepDownPolicy::After(millis(
@@ -54,11 +54,11 @@ pub(crate) fn config(settings: &Settings) -> Result<Config, SettingsError> {
         // A member whose disk was rolled back gets everything anew; `network` says so. Otherwise it
         // would count as up to date for ever.
         allow_log_reversion: Some(true),
-        backoff: format!(
+        backoff: Some(format!(
             "{first}ms {}ms ...{}ms",
             first.saturating_mul(2),
             last.max(first.saturating_mul(3))
-        ),
+        )),
         ..Config::default()
     }
     .validate()

@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use api::HostedZone;
 use ikada_config::{Config, Route53};
 use ikada_model::Kind;
+use ikada_net::backoff::Backoff;
 use ikada_policy::legacy::addresses::{self, Table};
 use ikada_world::{Replicator, World};
 use ikada_zone_state::CLUSTER_ID;
@@ -167,29 +168,26 @@ pub async fn run(store: Arc<dyn Replicator>, config: Arc<Config>, failures: Arc<
         return;
     };
     let mut writer = Writer::default();
-    let mut pause = settings.refresh_interval;
+    let interval = settings.refresh_interval;
+    let mut backoff = Backoff::new(interval, MAX_BACKOFF.max(interval));
     loop {
-        tokio::time::sleep(pause).await;
+        backoff.wait().await;
         if !*store.leadership().borrow() {
             writer.written = None;
-            pause = settings.refresh_interval;
+            backoff.reset();
             failures.record(TASK, None);
             continue;
         }
         let outcome = writer.update(&*store, &config, settings).await;
         failures.record(TASK, outcome.as_ref().err().map(|e| format!("{e:#}")));
-        pause = match outcome {
-            Ok(()) => settings.refresh_interval,
+        match outcome {
+            Ok(()) => backoff.reset(),
             Err(e) => {
                 tracing::warn!(
                     hosted_zone = settings.hosted_zone_id,
                     "cannot update Route 53, trying again: {e:#}"
                 );
-                pause
-                    .saturating_mul(2)
-                    .min(MAX_BACKOFF)
-                    .max(settings.refresh_interval)
             }
-        };
+        }
     }
 }

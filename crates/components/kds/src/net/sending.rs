@@ -13,6 +13,7 @@ use crate::{
     protocol::Protocol,
 };
 use ikada_model::Timestamp;
+use ikada_net::backoff::Backoff;
 use ikada_world::Capabilities;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -28,7 +29,7 @@ const WITHHELD: &str = "this global was restored or recovered, and sends nothing
 
 /// The pause before NACKed resources are sent again. It doubles from the first value to the second
 /// while the peer keeps rejecting them.
-const RETRY: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(300)];
+const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 
 /// The zone of a stream.
 #[derive(Clone, Default)]
@@ -198,8 +199,8 @@ impl<'a> Sending<'a> {
         .map_err(LinkError)?;
         let exchange = async {
             let mut incoming = None::<bytes::Bytes>;
-            let mut pause = RETRY[0];
-            let mut retry_at = tokio::time::Instant::now() + pause;
+            let mut backoff = RETRY;
+            let mut retry_at = tokio::time::Instant::now() + backoff.next_delay();
             let mut traces = SentTraces::new(
                 &options.tracer,
                 &self.end,
@@ -264,8 +265,10 @@ impl<'a> Sending<'a> {
                         message = wire.message() => incoming = Some(message?),
                         Ok(()) = snapshots.changed() => has_news = true,
                         () = tokio::time::sleep_until(retry_at) => {
-                            pause = if sender.lock().retry() { (pause * 2).min(RETRY[1]) } else { RETRY[0] };
-                            retry_at = tokio::time::Instant::now() + pause;
+                            if !sender.lock().retry() {
+                                backoff.reset();
+                            }
+                            retry_at = tokio::time::Instant::now() + backoff.next_delay();
                         }
                     },
                 }

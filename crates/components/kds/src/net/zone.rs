@@ -22,6 +22,7 @@ use ikada_model::{
     GoDuration, Timestamp,
     protobuf::{Message, Type, field, wire},
 };
+use ikada_net::backoff::Backoff;
 use ikada_world::World;
 use ikada_zone_state::zones::{self, GlobalAccess, Membership, Peer};
 use std::{
@@ -38,7 +39,8 @@ use tonic::Code;
 /// How long one address may take to answer: at first, and when none has for several rounds.
 const CONNECT: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(8)];
 /// The pause after a round over all addresses: it doubles from the first to the last.
-const PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// How often a zone checks its standing although neither the store nor its settings have changed.
 const RECHECK: Duration = Duration::from_secs(10);
 /// A link that has lasted so long was a success.
@@ -157,7 +159,7 @@ impl Zone<'_> {
                 std::future::pending::<()>().await;
             }
             // A busy store is not followed entry by entry.
-            sleep(PAUSES[0]).await;
+            sleep(FIRST_PAUSE).await;
             changes = changes.resubscribe();
         }
     }
@@ -205,12 +207,12 @@ impl Zone<'_> {
     async fn keep_linked(&self) {
         // Zones spread over the nodes of the global.
         let first = random();
-        let mut pause = PAUSES[0];
+        let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE).with_jitter(0.5..=1.5);
         let mut said = (String::new(), Instant::now());
         loop {
             let began = Instant::now();
             let (why, was_steady) = self
-                .round(first, CONNECT[usize::from(pause == PAUSES[1])])
+                .round(first, CONNECT[usize::from(backoff.has_reached_limit())])
                 .await;
             if !was_steady && (why != said.0 || said.1.elapsed() > REMINDER) {
                 tracing::warn!(
@@ -220,21 +222,15 @@ impl Zone<'_> {
                 said = (why.clone(), Instant::now());
             }
             self.note_offline(&why).await;
-            pause = if was_steady {
-                PAUSES[0]
-            } else {
-                (pause * 2).min(PAUSES[1])
-            };
-            sleep(
-                pause
-                    .mul_f64(0.5 + (random() % 100) as f64 / 100.0)
-                    .saturating_sub(began.elapsed()),
-            )
-            .await;
+            if was_steady {
+                backoff.reset();
+            }
+            sleep(backoff.next_delay().saturating_sub(began.elapsed())).await;
         }
     }
 
-    /// Links to each address in turn. Gives why they ended, and whether one had lasted.
+    /// Connects to each address in turn. Returns why the connections closed, and whether one of
+    /// them had been steady.
     async fn round(&self, first: usize, limit: Duration) -> (String, bool) {
         let mut reasons = Vec::new();
         let mut was_steady = false;
@@ -370,7 +366,7 @@ impl Zone<'_> {
                     status.message()
                 ),
             }
-            sleep(PAUSES[1]).await;
+            sleep(LONGEST_PAUSE).await;
         }
         std::future::pending().await
     }
@@ -405,7 +401,7 @@ impl Zone<'_> {
         let mut failed = None::<Instant>;
         loop {
             ticks.tick().await;
-            ticks.reset_after(PAUSES[1]);
+            ticks.reset_after(LONGEST_PAUSE);
             if self.access().is_ok_and(|access| {
                 !access.token.is_empty()
                     && access.token != token

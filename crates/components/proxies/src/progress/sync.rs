@@ -9,6 +9,7 @@ use crate::{
 };
 pub use ikada_api_types::propagation::Waiting;
 use ikada_metrics::Metrics;
+use ikada_net::backoff::Backoff;
 use ikada_world::ChangeSet;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -511,10 +512,9 @@ impl Proxies {
     /// Waits until all connected proxies have a revision, at most `wait`.
     pub async fn wait_synced(&self, revision: u64, wait: Duration) -> SyncReport {
         let end = Instant::now() + wait;
-        let mut pause = Duration::from_millis(1);
+        let mut backoff = Backoff::new(Duration::from_millis(1), LONGEST_PAUSE);
         while Instant::now() < end && !self.all_synced(revision) {
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            backoff.wait().await;
         }
         self.sync_report(revision)
     }

@@ -9,6 +9,7 @@ use crate::{
     progress::{changes::Record, sync::Waiting},
 };
 use ikada_metrics::Stage;
+use ikada_net::backoff::Backoff;
 use ikada_trace::{Span, SpanContext, SpanKind, Tracer, wall_clock};
 use std::{
     sync::{Arc, Weak},
@@ -20,7 +21,7 @@ use tokio::sync::Semaphore;
 const MAX_FOLLOWED: usize = 1024;
 /// The most pending proxies that get a span.
 const MAX_PENDING: usize = 5;
-/// The pauses between two looks at a change double up to this one, so a change is followed for
+/// The pauses between two polls of a change double up to this one, so a change is followed for
 /// about a minute. The times in the spans do not depend on the pauses.
 const LAST_PAUSE: Duration = Duration::from_secs(32);
 const FIRST_PAUSE: Duration = Duration::from_micros(15_625);
@@ -59,8 +60,9 @@ async fn settled(proxies: &Weak<Proxies>, record: &Record) -> Vec<(ProxyId, Wait
             .map(|(_, waiting, _)| waiting);
         Some((proxy.id.clone(), waiting?))
     };
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = Backoff::new(FIRST_PAUSE, LAST_PAUSE);
     loop {
+        let pause = backoff.next_delay();
         tokio::time::sleep(pause).await;
         if record.outcome().pending() == 0 {
             return Vec::new();
@@ -78,7 +80,6 @@ async fn settled(proxies: &Weak<Proxies>, record: &Record) -> Vec<(ProxyId, Wait
                 return pending;
             }
         }
-        pause *= 2;
     }
 }
 

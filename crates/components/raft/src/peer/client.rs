@@ -10,6 +10,7 @@ use hyper::{
     client::conn::http2::{Builder, SendRequest},
 };
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use ikada_net::backoff::Backoff;
 use ikada_store::Identity;
 use ikada_world::Capabilities;
 use parking_lot::Mutex;
@@ -295,11 +296,9 @@ impl Peers {
             }
             Err(e) => {
                 self.unreachable.lock().insert(node);
-                let pause = FIRST_PAUSE
-                    .saturating_mul(1 << slot.failures.min(8))
-                    .min(LAST_PAUSE);
+                let pause = Backoff::new(FIRST_PAUSE, LAST_PAUSE).nth_delay(slot.failures);
                 slot.failures = slot.failures.saturating_add(1);
-                // From its beginning: an attempt that met silence has paused enough.
+                // The pause counts from the start of the attempt, so a timeout is part of it.
                 slot.not_before = Some(begun + pause);
                 slot.last_error.clone_from(&e);
                 Err(PeerError::Unreachable(e))

@@ -23,7 +23,7 @@ use turmoil::Sim;
 const MADE_WITHIN: Duration = Duration::from_secs(60);
 /// After the repair of everything, the nodes must agree and take writes within this.
 const SETTLED_WITHIN: Duration = Duration::from_secs(60);
-/// Between two looks at the log files.
+/// The interval at which the log files are checked.
 const LOGS_EVERY: u64 = 400;
 
 /// What a run is like.
@@ -217,7 +217,7 @@ pub fn run(seed: u64, plan: &Plan, verbose: bool) -> Outcome {
 }
 
 impl Run {
-    /// One tick of everything, and a look at everything. False when the run has failed.
+    /// Advances all hosts by one tick, and checks them. Returns false if the run has failed.
     fn step(&mut self) -> bool {
         let Run {
             sim,
