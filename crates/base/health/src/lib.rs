@@ -2,7 +2,7 @@
 //! API, the GUI and the metrics only present it.
 //!
 //! It computes from Raft's own state, from connections and from NACKs, and does no I/O. What a node
-//! cannot know is unknown, and never healthy. A [`Vantage`] says what the node can know, and a
+//! cannot know is unknown, and never healthy. A [`Visibility`] says what the node can know, and a
 //! [`Survey`] has the result for all proxies and services.
 
 pub mod cluster;
@@ -14,5 +14,5 @@ mod survey;
 mod tests;
 pub mod zone;
 
-pub use proxy::{Blind, ProxyHealth, Vantage};
+pub use proxy::{ProxyHealth, UnknownReason, Visibility};
 pub use survey::{MeshSurvey, Survey, ZoneProxies};

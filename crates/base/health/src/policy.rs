@@ -2,7 +2,7 @@
 //! of admission's warnings.
 
 use crate::{
-    proxy::{ProxyHealth, Vantage, insight_of, recorded_error},
+    proxy::{ProxyHealth, Visibility, insight_of, recorded_error},
     zone::{Gap, ZoneHealth},
 };
 use ikada_api_types::health::{HealthState, HealthStatus};
@@ -22,14 +22,14 @@ pub struct Rollout<'w> {
 
 impl<'w> Rollout<'w> {
     /// It reads every proxy of the mesh, so call it off the async runtime.
-    pub fn of(world: &'w World, vantage: &'w Vantage, mesh: &str) -> Self {
+    pub fn of(world: &'w World, visibility: &'w Visibility, mesh: &str) -> Self {
         let mut rollout = Rollout {
             in_sync: BTreeMap::new(),
             in_doubt: Vec::new(),
-            global: vantage.zone.is_none().then_some(world),
+            global: visibility.zone.is_none().then_some(world),
         };
         for proxy in world.list_in(Kind::Dataplane, mesh) {
-            let health = vantage.proxy(world, proxy);
+            let health = visibility.proxy(world, proxy);
             if !health.is_connected() {
                 rollout.in_doubt.extend(
                     matches!(health, ProxyHealth::Unknown(_)).then_some((&**proxy, health)),
@@ -38,7 +38,7 @@ impl<'w> Rollout<'w> {
             }
             match insight_of(world, proxy).and_then(recorded_error) {
                 // The revisions of a zone are not those of its global.
-                Some(ProxyHealth::Rejects { error, .. }) if vantage.zone.is_none() => {
+                Some(ProxyHealth::Rejects { error, .. }) if visibility.zone.is_none() => {
                     rollout.in_doubt.push((
                         proxy,
                         ProxyHealth::Rejects {
@@ -51,7 +51,7 @@ impl<'w> Rollout<'w> {
                 Some(fault) => rollout.in_doubt.push((proxy, fault)),
                 None => rollout
                     .in_sync
-                    .entry(vantage.zone_of(proxy))
+                    .entry(visibility.zone_of(proxy))
                     .or_default()
                     .push(proxy),
             }

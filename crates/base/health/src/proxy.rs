@@ -24,7 +24,7 @@ const DUPLICATE_NAME: &str = "two proxies are called";
 
 /// What a node can know about proxies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Vantage {
+pub struct Visibility {
     /// The node's zone, or `None` on a global.
     pub zone: Option<String>,
     /// The node is in contact with a leader that has a quorum, so its state is current.
@@ -38,18 +38,18 @@ pub struct Vantage {
 
 /// Why a node cannot know the health of a zone's proxies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Blind {
+pub enum UnknownReason {
     NoQuorum,
     NoInsights,
     ZoneOffline,
 }
 
-impl fmt::Display for Blind {
+impl fmt::Display for UnknownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Blind::NoQuorum => "this node has no quorum, so its state may be old",
-            Blind::NoInsights => "the control plane writes no insights",
-            Blind::ZoneOffline => "the zone is not connected to the global",
+            UnknownReason::NoQuorum => "this node has no quorum, so its state may be old",
+            UnknownReason::NoInsights => "the control plane writes no insights",
+            UnknownReason::ZoneOffline => "the zone is not connected to the global",
         })
     }
 }
@@ -58,7 +58,7 @@ impl fmt::Display for Blind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProxyHealth {
     Healthy,
-    Unknown(Blind),
+    Unknown(UnknownReason),
     NeverConnected,
     Disconnected,
     /// The process that it was connected to has ended or is cut off, and it has not connected to
@@ -206,7 +206,7 @@ fn readiness(proxy: &Resource) -> Option<ProxyHealth> {
     (ready < total).then_some(ProxyHealth::NotReady { ready, total })
 }
 
-impl Vantage {
+impl Visibility {
     /// The zone of a proxy or of a MeshService. A zone owns what it has not been sent by the
     /// global, also under an earlier name of its own.
     pub fn zone_of<'a>(&'a self, resource: &'a Resource) -> &'a str {
@@ -231,11 +231,13 @@ impl Vantage {
     }
 
     /// Why the health of a zone's proxies is unknown, if it is.
-    pub fn blind(&self, world: &World, zone: &str) -> Option<Blind> {
+    pub fn unknown_reason(&self, world: &World, zone: &str) -> Option<UnknownReason> {
         match self.zone {
-            _ if !self.is_current => Some(Blind::NoQuorum),
-            Some(_) => (!self.has_insights).then_some(Blind::NoInsights),
-            None => (!ZoneHealth::of(world, zone).is_connected).then_some(Blind::ZoneOffline),
+            _ if !self.is_current => Some(UnknownReason::NoQuorum),
+            Some(_) => (!self.has_insights).then_some(UnknownReason::NoInsights),
+            None => {
+                (!ZoneHealth::of(world, zone).is_connected).then_some(UnknownReason::ZoneOffline)
+            }
         }
     }
 
@@ -250,7 +252,7 @@ impl Vantage {
 
     /// The health of a Dataplane, ZoneIngress or ZoneEgress.
     pub fn proxy(&self, world: &World, proxy: &Resource) -> ProxyHealth {
-        self.blind(world, self.zone_of(proxy))
+        self.unknown_reason(world, self.zone_of(proxy))
             .map_or_else(|| self.last_report(world, proxy), ProxyHealth::Unknown)
     }
 

@@ -1,6 +1,6 @@
 //! The health of a mesh's services, from that of their proxies.
 
-use crate::proxy::{ProxyHealth, Vantage};
+use crate::proxy::{ProxyHealth, Visibility};
 use ikada_api_types::health::{HealthState, HealthStatus, ServiceHealth};
 use ikada_model::{
     Dataplane, Kind, Mesh, MeshService, Resource,
@@ -306,10 +306,10 @@ fn add_missing<'w>(
     );
 }
 
-/// The services that the vantage covers, by zone and name.
+/// The services that this node can see, by zone and name.
 pub(crate) fn of_mesh<'w>(
     world: &'w World,
-    vantage: &'w Vantage,
+    visibility: &'w Visibility,
     mesh: &'w Resource,
     members: &[Member<'w>],
 ) -> Vec<ServiceHealth> {
@@ -319,9 +319,9 @@ pub(crate) fn of_mesh<'w>(
     let mut all = by_tag(members, is_exclusive);
     let services = world
         .list_in(Kind::MeshService, mesh.name())
-        .filter_map(|r| Some((vantage.zone_of(r), &**r, r.view::<MeshService>()?)));
+        .filter_map(|r| Some((visibility.zone_of(r), &**r, r.view::<MeshService>()?)));
     let services: Vec<_> = services
-        .filter(|(zone, ..)| !zone.is_empty() && vantage.covers(zone))
+        .filter(|(zone, ..)| !zone.is_empty() && visibility.covers(zone))
         .collect();
     if !services.is_empty() {
         add_mesh_services(&mut all, &services, members);
@@ -332,13 +332,13 @@ pub(crate) fn of_mesh<'w>(
             &mut all,
             world,
             mesh.name(),
-            vantage.zone.as_deref().unwrap_or_default(),
+            visibility.zone.as_deref().unwrap_or_default(),
             &tags,
         );
     }
     let describe = |((zone, name), tally): ((&str, String), Tally<'_>)| ServiceHealth {
-        health: match vantage
-            .blind(world, zone)
+        health: match visibility
+            .unknown_reason(world, zone)
             .filter(|_| !zone.is_empty() || tally.proxies > 0)
         {
             Some(why) => HealthState::Unknown.because(why.to_string()),

@@ -2,7 +2,7 @@
 //! that are not healthy.
 
 use crate::{
-    proxy::{Blind, ProxyHealth, Vantage},
+    proxy::{ProxyHealth, UnknownReason, Visibility},
     service::{self, Member},
 };
 use ikada_api_types::health::ServiceHealth;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// The health of everything at one index of the log.
 pub struct Survey {
     /// What the node could know.
-    pub vantage: Vantage,
+    pub visibility: Visibility,
     /// The index of the world.
     pub index: u64,
     /// The meshes by name. The zone ingresses and egresses are under the empty name.
@@ -41,7 +41,7 @@ pub struct ZoneProxies {
     /// Those that were connected once, and are not now.
     pub lost: usize,
     /// Why their health is unknown.
-    pub blind: Option<Blind>,
+    pub unknown_reason: Option<UnknownReason>,
 }
 
 impl MeshSurvey {
@@ -64,7 +64,7 @@ impl MeshSurvey {
                 self.healthy += 1;
                 return;
             }
-            ProxyHealth::Unknown(why) => zone.blind = Some(why),
+            ProxyHealth::Unknown(why) => zone.unknown_reason = Some(why),
             ProxyHealth::Disconnected | ProxyHealth::NodeLost => zone.lost += 1,
             _ => {}
         }
@@ -74,7 +74,7 @@ impl MeshSurvey {
 
 impl Survey {
     /// It reads every proxy, so call it off the async runtime.
-    pub fn of(world: &World, vantage: Vantage) -> Survey {
+    pub fn of(world: &World, visibility: Visibility) -> Survey {
         let mut meshes = BTreeMap::<String, MeshSurvey>::new();
         let mut zones = BTreeMap::<&str, ZoneProxies>::new();
         for mesh in world.list(Kind::Mesh) {
@@ -85,12 +85,12 @@ impl Survey {
                 .map(|(resource, dataplane)| Member {
                     resource,
                     dataplane,
-                    zone: vantage.zone_of(resource),
-                    health: vantage.proxy(world, resource),
+                    zone: visibility.zone_of(resource),
+                    health: visibility.proxy(world, resource),
                 })
                 .collect();
             let mut survey = MeshSurvey {
-                services: service::of_mesh(world, &vantage, mesh, &members),
+                services: service::of_mesh(world, &visibility, mesh, &members),
                 ..MeshSurvey::default()
             };
             for member in members {
@@ -105,12 +105,12 @@ impl Survey {
         for proxy in world
             .list(Kind::ZoneIngress)
             .chain(world.list(Kind::ZoneEgress))
-            .filter(|proxy| vantage.covers(vantage.zone_of(proxy)))
+            .filter(|proxy| visibility.covers(visibility.zone_of(proxy)))
         {
             meshes.entry(String::new()).or_default().add(
-                zones.entry(vantage.zone_of(proxy)).or_default(),
+                zones.entry(visibility.zone_of(proxy)).or_default(),
                 &proxy.key,
-                vantage.proxy(world, proxy),
+                visibility.proxy(world, proxy),
             );
         }
         let zones = zones
@@ -118,7 +118,7 @@ impl Survey {
             .map(|(name, proxies)| (name.to_owned(), proxies))
             .collect();
         Survey {
-            vantage,
+            visibility,
             index: world.index(),
             meshes,
             zones,

@@ -1,4 +1,4 @@
-use crate::{Blind, ProxyHealth, Survey, Vantage, policy::Rollout};
+use crate::{ProxyHealth, Survey, UnknownReason, Visibility, policy::Rollout};
 use ikada_api_types::health::HealthState::{self, Degraded, Failing, Healthy, Unknown};
 use ikada_model::{Json, Key, Kind, kri::synced_name, now};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
@@ -33,8 +33,8 @@ fn world(ops: impl IntoIterator<Item = Op>) -> World {
     )
 }
 
-fn east() -> Vantage {
-    Vantage {
+fn east() -> Visibility {
+    Visibility {
         zone: Some("east".to_owned()),
         is_current: true,
         has_insights: true,
@@ -75,8 +75,8 @@ fn mesh_service(name: &str, selector: Value) -> Op {
     )
 }
 
-fn services(world: &World, vantage: Vantage) -> Vec<(String, HealthState)> {
-    Survey::of(world, vantage).meshes["m"]
+fn services(world: &World, visibility: Visibility) -> Vec<(String, HealthState)> {
+    Survey::of(world, visibility).meshes["m"]
         .services
         .iter()
         .map(|service| (service.name.clone(), service.health.state))
@@ -84,9 +84,9 @@ fn services(world: &World, vantage: Vantage) -> Vec<(String, HealthState)> {
 }
 
 #[track_caller]
-fn assert_services(world: &World, vantage: Vantage, expected: &[(&str, HealthState)]) {
+fn assert_services(world: &World, visibility: Visibility, expected: &[(&str, HealthState)]) {
     assert_eq!(
-        services(world, vantage),
+        services(world, visibility),
         Vec::from_iter(
             expected
                 .iter()
@@ -165,34 +165,34 @@ fn a_proxy_and_its_service_follow_the_connection_and_the_recorded_faults() {
 #[test]
 fn what_a_node_cannot_know_is_unknown() {
     let world = world(sidecar("web-1", "Ready", stream("cp-1")));
-    let global = Vantage {
+    let global = Visibility {
         zone: None,
         instances: None,
         ..east()
     };
     let cases = [
         (
-            Vantage {
+            Visibility {
                 is_current: false,
                 ..east()
             },
-            Blind::NoQuorum,
+            UnknownReason::NoQuorum,
         ),
         (
-            Vantage {
+            Visibility {
                 has_insights: false,
                 ..east()
             },
-            Blind::NoInsights,
+            UnknownReason::NoInsights,
         ),
-        (global.clone(), Blind::ZoneOffline),
+        (global.clone(), UnknownReason::ZoneOffline),
     ];
-    for (vantage, why) in cases {
+    for (visibility, why) in cases {
         assert_eq!(
-            Survey::of(&world, vantage.clone()).zones["east"].blind,
+            Survey::of(&world, visibility.clone()).zones["east"].unknown_reason,
             Some(why)
         );
-        assert_services(&world, vantage, &[("web", Unknown)]);
+        assert_services(&world, visibility, &[("web", Unknown)]);
     }
     assert_services(
         &apply(
@@ -305,8 +305,8 @@ fn a_nack_counts_against_the_policies_that_came_after_the_last_ack() {
             .into_iter()
             .chain([put(Kind::MeshTimeout, "new", "east", json!({}))]),
     );
-    let vantage = east();
-    let rollout = Rollout::of(&world, &vantage, "m");
+    let visibility = east();
+    let rollout = Rollout::of(&world, &visibility, "m");
     let state = |policy: &str, selected: &[&str]| {
         rollout
             .policy(
@@ -338,9 +338,9 @@ fn a_nack_counts_against_the_policies_that_came_after_the_last_ack() {
     );
 }
 
-fn of_policy(world: &World, vantage: &Vantage) -> HealthState {
+fn of_policy(world: &World, visibility: &Visibility) -> HealthState {
     let world = apply(world, [put(Kind::MeshTimeout, "new", "", json!({}))]);
-    Rollout::of(&world, vantage, "m")
+    Rollout::of(&world, visibility, "m")
         .policy(world.find(Kind::MeshTimeout, "m", "new").unwrap(), |_| true)
         .state
 }
@@ -369,7 +369,7 @@ fn a_global_knows_whether_a_zone_has_its_policy() {
         |kind, name| Key::new(kind, "m", &synced_name("m", name, Some(""), None)).to_string();
     let refused =
         |count: usize, text: String| json!({"refusedCountByPeer": count, "refusedByPeer": [text]});
-    let global = Vantage {
+    let global = Visibility {
         zone: None,
         instances: None,
         ..east()

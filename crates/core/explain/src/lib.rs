@@ -24,7 +24,7 @@ mod zone;
 pub use effective::EffectiveError;
 pub use gateway::gateway_routes;
 pub use ikada_envoy::Settings;
-pub use ikada_health::Vantage;
+pub use ikada_health::Visibility;
 pub use impact::Scope;
 pub use matchers::Request;
 pub use verdicts::Permissions;
@@ -51,7 +51,7 @@ pub struct Explainer {
     pub time_limit: Duration,
     /// What the node knows about proxies and zones. Without it, the stored insights are taken as
     /// current.
-    pub vantage: Option<Vantage>,
+    pub visibility: Option<Visibility>,
 }
 
 impl Default for Explainer {
@@ -61,7 +61,7 @@ impl Default for Explainer {
             settle: Arc::new(|world, _| world),
             is_global: false,
             time_limit: Duration::from_secs(20),
-            vantage: None,
+            visibility: None,
         }
     }
 }

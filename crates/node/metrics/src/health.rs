@@ -232,7 +232,7 @@ impl HealthMetrics {
         };
         seen.keys()
             .filter(is_gone)
-            .take(if survey.vantage.is_current {
+            .take(if survey.visibility.is_current {
                 MOST_LABELS
             } else {
                 0
@@ -247,7 +247,7 @@ mod tests {
     use super::*;
     use crate::Metrics;
     use ikada_api_types::health::HealthStatus;
-    use ikada_health::{MeshSurvey, Vantage};
+    use ikada_health::{MeshSurvey, Visibility};
 
     fn survey(services: impl Iterator<Item = String>, health: &HealthStatus) -> Survey {
         let service = |name| ServiceHealth {
@@ -263,14 +263,14 @@ mod tests {
             services: services.map(service).collect(),
             ..MeshSurvey::default()
         };
-        let vantage = Vantage {
+        let visibility = Visibility {
             zone: None,
             is_current: true,
             has_insights: true,
             instances: None,
         };
         Survey {
-            vantage,
+            visibility,
             index: 1,
             meshes: [("m".to_owned(), mesh)].into(),
             zones: BTreeMap::new(),

@@ -12,7 +12,7 @@ use ikada_api_types::{
     },
     health::{HealthState, ServiceHealth},
 };
-use ikada_health::{Blind, ProxyHealth, Survey, ZoneProxies};
+use ikada_health::{ProxyHealth, Survey, UnknownReason, ZoneProxies};
 use ikada_model::{Key, Kind, ProxyId, ProxyKind, Timestamp};
 use ikada_world::World;
 use serde::Deserialize;
@@ -43,7 +43,7 @@ pub(super) fn findings(world: &World, survey: &Survey, now: Timestamp) -> Vec<Fi
     {
         let insight = ProxyId::of(&proxy.key).and_then(|id| world.get(&id.insight()));
         if let Some(insight) =
-            insight.filter(|_| survey.vantage.last_report(world, proxy).is_connected())
+            insight.filter(|_| survey.visibility.last_report(world, proxy).is_connected())
         {
             all.extend(of_insight(
                 &proxy.key,
@@ -57,13 +57,13 @@ pub(super) fn findings(world: &World, survey: &Survey, now: Timestamp) -> Vec<Fi
 
 fn of_zone(zone: &str, proxies: &ZoneProxies) -> Option<Finding> {
     let subject = format!("zone {zone:?}");
-    let fix = match proxies.blind {
+    let fix = match proxies.unknown_reason {
         // The report says so for all of the node's state.
-        Some(Blind::NoQuorum) => return None,
-        Some(Blind::NoInsights) => {
+        Some(UnknownReason::NoQuorum) => return None,
+        Some(UnknownReason::NoInsights) => {
             "Set metrics.dataplane.subscriptionLimit above 0 on all nodes, and restart them."
         }
-        Some(Blind::ZoneOffline) => {
+        Some(UnknownReason::ZoneOffline) => {
             "Run `ikadactl check` in the zone. If the zone is retired, delete it on the global."
         }
         None => {
@@ -80,7 +80,7 @@ fn of_zone(zone: &str, proxies: &ZoneProxies) -> Option<Finding> {
         subject,
         format!(
             "the health of its {} proxies is unknown: {}",
-            proxies.total, proxies.blind?
+            proxies.total, proxies.unknown_reason?
         ),
         fix,
     ))
@@ -117,11 +117,11 @@ fn of_service(mesh: &str, service: &ServiceHealth, survey: &Survey) -> Option<Fi
             fix,
         )),
         HealthState::Unknown
-            if survey.vantage.is_current
+            if survey.visibility.is_current
                 && survey
                     .zones
                     .get(&service.zone)
-                    .is_some_and(|zone| zone.blind.is_none()) =>
+                    .is_some_and(|zone| zone.unknown_reason.is_none()) =>
         {
             Some(Cause::ProxiesUnknown.finding(
                 Warning,

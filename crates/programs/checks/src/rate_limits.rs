@@ -37,7 +37,7 @@ pub fn limited_proxies(world: &World, survey: &Survey) -> Vec<Arc<Resource>> {
             .filter(|proxy| Proxy::new(world, proxy).is_some_and(is_selected));
         all.extend(
             selected
-                .filter(|proxy| survey.vantage.proxy(world, proxy).is_connected())
+                .filter(|proxy| survey.visibility.proxy(world, proxy).is_connected())
                 .cloned(),
         );
     }

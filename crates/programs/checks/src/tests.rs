@@ -258,13 +258,13 @@ fn an_offline_proxy_is_reported_without_its_earlier_faults() {
             (Kind::Dataplane, "m", "web", gateway),
             (Kind::DataplaneInsight, "m", "web", insight),
         ]);
-        let vantage = ikada_health::Vantage {
+        let visibility = ikada_health::Visibility {
             zone: Some("east".to_owned()),
             is_current: true,
             has_insights: true,
             instances: None,
         };
-        proxies::findings(&world, &Survey::of(&world, vantage), now())
+        proxies::findings(&world, &Survey::of(&world, visibility), now())
     };
     let expected = [
         (Severity::Critical, "none of its 1 proxies"),

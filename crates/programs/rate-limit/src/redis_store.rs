@@ -17,20 +17,20 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// It counts a request against all keys or against none, by the clock of Redis. Each key has three
-/// arguments: the limit, the interval, and the afterlife. It returns the time, and then the two
+/// arguments: the limit, the interval, and the retention. It returns the time, and then the two
 /// counts of each key before the request.
 const SCRIPT: &str = "
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local result, windows, allowed = {now}, {}, true
 for i, key in ipairs(KEYS) do
-  local num, interval, afterlife = tonumber(ARGV[3 * i - 2]), tonumber(ARGV[3 * i - 1]), \
+  local num, interval, retention = tonumber(ARGV[3 * i - 2]), tonumber(ARGV[3 * i - 1]), \
                       tonumber(ARGV[3 * i])
   local window, stored = math.floor(now / interval), redis.call('HMGET', key, 'w', 'c', 'p')
   local last, current, previous = tonumber(stored[1]) or -2, 0, 0
   if last >= window then
     window, current, previous = last, tonumber(stored[2]), tonumber(stored[3])
-  elseif last == window - 1 and afterlife > 0 then
+  elseif last == window - 1 and retention > 0 then
     previous = tonumber(stored[2])
   end
   allowed = allowed and math.floor(previous * (interval - now % interval) / interval) + current < \
@@ -136,7 +136,7 @@ impl Redis {
             command
                 .arg(limit.num)
                 .arg(limit.interval)
-                .arg(limit.afterlife());
+                .arg(limit.retention());
         }
         let answer =
             tokio::time::timeout(TIMEOUT, command.query_async::<Vec<u64>>(&mut connection))

@@ -37,7 +37,7 @@ pub struct Table {
 }
 
 fn expiry(limit: Limit, now: u64) -> u64 {
-    now - now % limit.interval + limit.interval + limit.afterlife()
+    now - now % limit.interval + limit.interval + limit.retention()
 }
 
 /// The counts as seen from the window of `now`. After the clock was set back, those of the later

@@ -47,7 +47,7 @@ impl Limit {
     }
 
     /// For how long a window's count matters after the window has ended.
-    pub fn afterlife(self) -> u64 {
+    pub fn retention(self) -> u64 {
         if self.is_sliding { self.interval } else { 0 }
     }
 

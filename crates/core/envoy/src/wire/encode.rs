@@ -15,7 +15,7 @@ use ikada_policy::budget;
 use prost::{Message, Name};
 use std::sync::OnceLock;
 
-/// Names and numbers of fields are the same in every process, and a look at one must be quick.
+/// Names and numbers of fields are the same in every process, and a lookup must be quick.
 type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::FixedState>;
 
 /// A type URL is this and the full name of the type.

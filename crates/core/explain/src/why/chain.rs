@@ -41,7 +41,7 @@ pub(super) struct Tls {
 
 /// A call between two proxies.
 #[derive(Clone, Default)]
-pub(super) struct Flight {
+pub(super) struct ProxiedCall {
     pub(super) request: Request,
     pub(super) tls: Option<Tls>,
     /// An earlier proxy has read the request, and answers with a status if the call fails.
@@ -100,7 +100,7 @@ impl Stop {
 }
 
 /// A cluster to which a listener sends a share of the calls.
-pub(super) struct Onward {
+pub(super) struct Upstream {
     pub(super) cluster: String,
     pub(super) weight: u64,
     pub(super) request: Request,
@@ -220,9 +220,9 @@ impl<'c> Passage<'c> {
     pub(super) fn of(
         configuration: &Configuration,
         listener: &'c Value,
-        flight: &Flight,
+        proxied: &ProxiedCall,
         handshake: impl FnOnce(&Value) -> Result<(), Stop>,
-    ) -> (Passage<'c>, Result<Vec<Onward>, Stop>) {
+    ) -> (Passage<'c>, Result<Vec<Upstream>, Stop>) {
         let mut passage = Passage {
             chain: &Value::Null,
             is_http: false,
@@ -236,22 +236,22 @@ impl<'c> Passage<'c> {
                 text(&listener["name"]).unwrap_or_default(),
             )],
         };
-        let onward = select(listener, flight.tls.as_ref()).and_then(|chain| {
+        let upstreams = select(listener, proxied.tls.as_ref()).and_then(|chain| {
             passage.chain = chain;
             handshake(chain)?;
-            passage.network_filters(configuration, flight)
+            passage.network_filters(configuration, proxied)
         });
-        (passage, onward)
+        (passage, upstreams)
     }
 
     /// What the chain knows about the client. It sees a certificate only if it terminates TLS.
-    pub(super) fn caller<'f>(&self, flight: &'f Flight) -> Caller<'f> {
-        let terminated = flight
+    pub(super) fn caller<'f>(&self, proxied: &'f ProxiedCall) -> Caller<'f> {
+        let terminated = proxied
             .tls
             .as_ref()
             .filter(|_| self.chain.get("transportSocket").is_some());
         let server_name = Some(
-            flight
+            proxied
                 .tls
                 .as_ref()
                 .map_or("", |tls| tls.server_name.as_str()),
@@ -268,13 +268,13 @@ impl<'c> Passage<'c> {
     fn network_filters(
         &mut self,
         configuration: &Configuration,
-        flight: &Flight,
-    ) -> Result<Vec<Onward>, Stop> {
+        proxied: &ProxiedCall,
+    ) -> Result<Vec<Upstream>, Stop> {
         let chain = self.chain;
         for filter in items(&chain["filters"]) {
             let config = &filter["typedConfig"];
             if is(config, ".HttpConnectionManager") {
-                return self.manager(configuration, config, flight);
+                return self.manager(configuration, config, proxied);
             }
             if is(config, ".TcpProxy") {
                 let retries = config["maxConnectAttempts"]
@@ -286,17 +286,17 @@ impl<'c> Passage<'c> {
                     retries,
                     ..CallRoute::default()
                 });
-                let onward = |(cluster, weight, _): (&str, u64, &Value)| Onward {
+                let upstream = |(cluster, weight, _): (&str, u64, &Value)| Upstream {
                     cluster: cluster.to_owned(),
                     weight,
-                    request: flight.request.clone(),
+                    request: proxied.request.clone(),
                     subset: config["metadataMatch"]["filterMetadata"]["envoy.lb"].clone(),
                     status_if_missing: 503,
                 };
-                return Ok(route::clusters(config).map(onward).collect());
+                return Ok(route::clusters(config).map(upstream).collect());
             }
-            let caller = self.caller(flight);
-            self.filter(filter, caller, flight)?;
+            let caller = self.caller(proxied);
+            self.filter(filter, caller, proxied)?;
         }
         Err(Stop::Closed(
             "The listener has no backend, and closes the connection.".to_owned(),
@@ -308,7 +308,7 @@ impl<'c> Passage<'c> {
         &mut self,
         filter: &'c Value,
         caller: Caller<'_>,
-        flight: &Flight,
+        proxied: &ProxiedCall,
     ) -> Result<(), Stop> {
         let config = &filter["typedConfig"];
         let unknown = || {
@@ -346,13 +346,13 @@ impl<'c> Passage<'c> {
                     return Ok(());
                 }
             }
-            self.filter(&config["extensionConfig"], caller, flight)
+            self.filter(&config["extensionConfig"], caller, proxied)
         } else if is(config, ".HTTPFault") {
             let applies = caller.request.and_then(|request| {
                 all(items(&config["headers"]).map(|wanted| header(wanted, request)))
             });
             if applies.ok_or_else(unknown)? {
-                self.fault(config, flight)
+                self.fault(config, proxied)
             } else {
                 Ok(())
             }
@@ -367,10 +367,10 @@ impl<'c> Passage<'c> {
         }
     }
 
-    fn fault(&mut self, config: &Value, flight: &Flight) -> Result<(), Stop> {
+    fn fault(&mut self, config: &Value, proxied: &ProxiedCall) -> Result<(), Stop> {
         let delay = config["delay"]["fixedDelay"].as_str().and_then(seconds);
         let is_late = delay
-            .zip(flight.time_limit)
+            .zip(proxied.time_limit)
             .is_some_and(|(delay, limit)| delay >= limit);
         let status = config["abort"]["httpStatus"]
             .as_u64()
@@ -420,14 +420,14 @@ impl<'c> Passage<'c> {
     }
 
     /// The request as the filters of a connection manager receive it.
-    fn received(&self, manager: &Value, flight: &Flight) -> Result<Request, Stop> {
-        let mut request = flight.request.clone();
+    fn received(&self, manager: &Value, proxied: &ProxiedCall) -> Result<Request, Stop> {
+        let mut request = proxied.request.clone();
         if request.method == "CONNECT" {
             return Err(Stop::unknown("A CONNECT request"));
         }
         // Such headers can replace the timeout and the retries of the route, depending on the
         // address of the client.
-        if let Some((name, _)) = flight
+        if let Some((name, _)) = proxied
             .request
             .headers
             .iter()
@@ -467,8 +467,8 @@ impl<'c> Passage<'c> {
         &mut self,
         configuration: &Configuration,
         manager: &'c Value,
-        flight: &Flight,
-    ) -> Result<Vec<Onward>, Stop> {
+        proxied: &ProxiedCall,
+    ) -> Result<Vec<Upstream>, Stop> {
         self.is_http = true;
         let name = text(&manager["rds"]["routeConfigName"]);
         self.used
@@ -478,10 +478,10 @@ impl<'c> Passage<'c> {
         if routes.is_null() {
             return Err(Stop::too_large());
         }
-        let request = self.received(manager, flight)?;
+        let request = self.received(manager, proxied)?;
         let caller = Caller {
             request: Some(&request),
-            ..self.caller(flight)
+            ..self.caller(proxied)
         };
         let host = route::virtual_host(routes, &request).unwrap_or(&Value::Null);
         if host["requireTls"] == "ALL" && request.header("x-forwarded-proto") != Some("https") {
@@ -542,7 +542,7 @@ impl<'c> Passage<'c> {
                     &filter["typedConfig"],
                     &request,
                     caller.identities.first(),
-                    flight.is_http2,
+                    proxied.is_http2,
                 )?;
                 edits = passed.decision;
                 self.remark = passed.remark;
@@ -569,7 +569,7 @@ impl<'c> Passage<'c> {
                     return Err(Stop::unknown("The translation of a gRPC-Web request"));
                 }
             } else {
-                self.filter(filter, caller, flight)?;
+                self.filter(filter, caller, proxied)?;
             }
         }
         if !edits.query.is_empty() || !edits.query_to_remove.is_empty() {
@@ -616,8 +616,8 @@ impl<'c> Passage<'c> {
         let action = chosen
             .get("route")
             .ok_or_else(|| Stop::answer(404, "No route matches the request"))?;
-        let onward = route::clusters(action).map(|(cluster, weight, entry)| {
-            Ok(Onward {
+        let upstreams = route::clusters(action).map(|(cluster, weight, entry)| {
+            Ok(Upstream {
                 cluster: cluster.to_owned(),
                 weight,
                 request: route::forwarded(chosen, [entry, chosen, host, routes], &request)
@@ -632,11 +632,11 @@ impl<'c> Passage<'c> {
                 },
             })
         });
-        let onward: Vec<Onward> = onward.collect::<Result<_, Stop>>()?;
-        if onward.is_empty() {
+        let upstreams: Vec<Upstream> = upstreams.collect::<Result<_, Stop>>()?;
+        if upstreams.is_empty() {
             Err(Stop::unknown("The route's choice of a cluster"))
         } else {
-            Ok(onward)
+            Ok(upstreams)
         }
     }
 }

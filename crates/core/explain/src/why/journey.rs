@@ -2,7 +2,7 @@
 
 use super::{
     Inquiry,
-    chain::{Flight, Onward, Passage, Stop, Tls},
+    chain::{Passage, ProxiedCall, Stop, Tls, Upstream},
     site::{Configuration, Port, Site},
     sources,
 };
@@ -125,15 +125,20 @@ impl Hop<'_> {
 
     /// The end of a call that this proxy stops. If it closes the connection, an earlier proxy may
     /// answer for it.
-    fn stopped(&self, stop: Stop, flight: &Flight, passage: &Passage<'_>) -> PermissionDecision {
-        let closed = flight.is_http.then_some(503);
+    fn stopped(
+        &self,
+        stop: Stop,
+        proxied: &ProxiedCall,
+        passage: &Passage<'_>,
+    ) -> PermissionDecision {
+        let closed = proxied.is_http.then_some(503);
         let (decision, status, location) = match stop {
             Stop::Unknown(reason) => return self.unknown(reason),
             Stop::Permission if passage.permission.verdict != Verdict::Denied => {
-                return self.permission(flight, passage);
+                return self.permission(proxied, passage);
             }
             Stop::Permission => (
-                self.permission(flight, passage),
+                self.permission(proxied, passage),
                 if passage.is_http { Some(403) } else { closed },
                 None,
             ),
@@ -170,14 +175,14 @@ impl Hop<'_> {
         }
     }
 
-    fn permission(&self, flight: &Flight, passage: &Passage<'_>) -> PermissionDecision {
+    fn permission(&self, proxied: &ProxiedCall, passage: &Passage<'_>) -> PermissionDecision {
         permission::explained(
             &self.site.zone,
             self.proxy,
             self.inbound,
             passage.chain,
             passage.permission,
-            passage.caller(flight),
+            passage.caller(proxied),
         )
     }
 
@@ -185,26 +190,26 @@ impl Hop<'_> {
     /// can end.
     pub(super) fn leave(
         &self,
-        flight: &Flight,
+        proxied: &ProxiedCall,
         mut passage: Passage<'_>,
-        onward: Result<Vec<Onward>, Stop>,
+        upstreams: Result<Vec<Upstream>, Stop>,
     ) -> (Vec<CallBackend>, Vec<PermissionDecision>) {
         let mut backends = Vec::new();
         let mut decisions = Vec::new();
-        match onward {
-            Err(stop) => decisions.push(self.stopped(stop, flight, &passage)),
+        match upstreams {
+            Err(stop) => decisions.push(self.stopped(stop, proxied, &passage)),
             Ok(all) => {
-                for onward in all {
+                for upstream in all {
                     passage.used.extend(
                         [type_urls::CLUSTER, type_urls::ENDPOINT]
-                            .map(|type_url| (type_url, onward.cluster.clone())),
+                            .map(|type_url| (type_url, upstream.cluster.clone())),
                     );
-                    backends.push(self.forward(flight, &passage, onward, &mut decisions));
+                    backends.push(self.forward(proxied, &passage, upstream, &mut decisions));
                 }
             }
         }
         for fault in std::mem::take(&mut passage.faults) {
-            combine(&mut decisions, self.stopped(fault, flight, &passage));
+            combine(&mut decisions, self.stopped(fault, proxied, &passage));
         }
         let mut health = self.inquiry.health(self.site, self.proxy);
         if health == Ok(ProxyHealth::NeverConnected) && !self.is_planned {
@@ -240,18 +245,18 @@ impl Hop<'_> {
     /// Sends a call to each endpoint of a cluster.
     fn forward(
         &self,
-        received: &Flight,
+        received: &ProxiedCall,
         passage: &Passage<'_>,
-        onward: Onward,
+        upstream: Upstream,
         decisions: &mut Vec<PermissionDecision>,
     ) -> CallBackend {
-        let Onward {
+        let Upstream {
             cluster: name,
             weight,
             request,
             subset,
             status_if_missing,
-        } = onward;
+        } = upstream;
         let fails = |status: u16, reason: &str| {
             let stop = if passage.is_http {
                 Stop::answer(status, reason)
@@ -303,7 +308,7 @@ impl Hop<'_> {
             .iter()
             .flat_map(|route| [&route.timeout, &route.per_try_timeout])
             .flatten();
-        let sent = Flight {
+        let sent = ProxiedCall {
             request,
             tls: received
                 .tls
@@ -355,11 +360,11 @@ impl Hop<'_> {
                         identities: identities.clone(),
                         context: context["commonTlsContext"].clone(),
                     });
-                let flight = Flight {
+                let proxied = ProxiedCall {
                     tls: own.or_else(|| sent.tls.clone()),
                     ..sent.clone()
                 };
-                self.connect(endpoint, &flight)
+                self.connect(endpoint, &proxied)
                     .into_iter()
                     .for_each(|decision| combine(decisions, decision));
             }
@@ -371,9 +376,9 @@ impl Hop<'_> {
     /// mesh.
     fn delivered(
         &self,
-        received: &Flight,
+        received: &ProxiedCall,
         passage: &Passage<'_>,
-        sent: &Flight,
+        sent: &ProxiedCall,
     ) -> PermissionDecision {
         if self.inbound.is_some() && sent.is_http2 && !passage.is_http {
             return self.unknown(
@@ -457,7 +462,7 @@ impl Hop<'_> {
     }
 
     /// All ways in which a call to an endpoint can end.
-    fn connect(&self, endpoint: &CallEndpoint, flight: &Flight) -> Vec<PermissionDecision> {
+    fn connect(&self, endpoint: &CallEndpoint, proxied: &ProxiedCall) -> Vec<PermissionDecision> {
         let (site, port) = match self.locate(endpoint) {
             Ok(_) if self.number >= MAX_HOPS => {
                 return vec![
@@ -495,7 +500,7 @@ impl Hop<'_> {
         let Some(listener) = configuration.listener_of(&port) else {
             let reason = format!("The proxy has no listener on port {}.", port.number);
             let end = CallEnd {
-                status: flight.is_http.then_some(503),
+                status: proxied.is_http.then_some(503),
                 ..CallEnd::default()
             };
             return vec![next.doubt_about_listeners().unwrap_or(PermissionDecision {
@@ -503,10 +508,10 @@ impl Hop<'_> {
                 ..plain(&port.proxy, Verdict::Unreachable, reason)
             })];
         };
-        let (passage, onward) = Passage::of(&configuration, &listener, flight, |chain| {
-            next.handshake(chain, flight)
+        let (passage, upstreams) = Passage::of(&configuration, &listener, proxied, |chain| {
+            next.handshake(chain, proxied)
         });
-        next.leave(flight, passage, onward).1
+        next.leave(proxied, passage, upstreams).1
     }
 
     /// Why a listener or route that was not found may exist all the same, or may be missing only
@@ -532,13 +537,13 @@ impl Hop<'_> {
 
     /// Checks that both sides use TLS or neither does, and that each accepts the other's
     /// certificate.
-    fn handshake(&self, chain: &Value, flight: &Flight) -> Result<(), Stop> {
+    fn handshake(&self, chain: &Value, proxied: &ProxiedCall) -> Result<(), Stop> {
         let own = self.site.zone.identities(self.proxy);
         let reason = match (
             chain
                 .get("transportSocket")
                 .map(|socket| &socket["typedConfig"]["commonTlsContext"]),
-            &flight.tls,
+            &proxied.tls,
         ) {
             (None, Some(_)) if self.inbound.is_some() => {
                 "The client's proxy uses mTLS, and the inbound does not."

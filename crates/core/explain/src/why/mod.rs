@@ -18,7 +18,7 @@ use crate::{
     route,
     zone::{Zone, listeners},
 };
-use chain::{Flight, Passage};
+use chain::{Passage, ProxiedCall};
 use ikada_api_types::explain::{CallPath, PermissionDecision, Verdict, Why};
 use ikada_envoy::GenerateError;
 use ikada_health::ProxyHealth;
@@ -326,16 +326,16 @@ impl Inquiry<'_> {
 
 impl Investigation<'_> {
     fn calls(&self) -> Result<Vec<CallPath>, WhyError> {
-        let flight = Flight {
+        let proxied = ProxiedCall {
             request: self.request.clone(),
-            ..Flight::default()
+            ..ProxiedCall::default()
         };
         let outbounds = self
             .outbounds(self.hop.configuration)
             .into_iter()
             .take(MAX_CALLS + 1);
         let mut calls: Vec<CallPath> = outbounds
-            .map(|(destination, listener)| self.follow(destination, &listener, &flight))
+            .map(|(destination, listener)| self.follow(destination, &listener, &proxied))
             .collect();
         if calls.is_empty() {
             calls = self.behind_routes();
@@ -436,7 +436,7 @@ impl Investigation<'_> {
     }
 
     /// Follows a call that arrives at a listener of the client.
-    fn follow(&self, destination: String, listener: &Value, flight: &Flight) -> CallPath {
+    fn follow(&self, destination: String, listener: &Value, proxied: &ProxiedCall) -> CallPath {
         let Hop {
             inquiry,
             site,
@@ -444,7 +444,7 @@ impl Investigation<'_> {
             configuration,
             ..
         } = self.hop;
-        let (passage, onward) = Passage::of(configuration, listener, flight, |_| Ok(()));
+        let (passage, upstreams) = Passage::of(configuration, listener, proxied, |_| Ok(()));
         let mut route = passage.route.clone();
         let mut policies = Vec::new();
         if let Some(route) = &mut route {
@@ -456,7 +456,7 @@ impl Investigation<'_> {
             );
             inquiry
                 .tracer(site)
-                .complete(site, route, proxy, listener, flight);
+                .complete(site, route, proxy, listener, proxied);
         }
         let cas = &passage.chain["transportSocket"]["typedConfig"]["commonTlsContext"]["validationContextSdsSecretConfig"]
             ["name"];
@@ -465,12 +465,12 @@ impl Investigation<'_> {
             .is_some_and(|name| name.starts_with(ikada_envoy::CLIENT_CA_PREFIX));
         // A gateway that passes the client's TLS through sends it inside its own.
         let (backends, mut permissions) = self.hop.leave(
-            &Flight {
+            &ProxiedCall {
                 tls: None,
-                ..flight.clone()
+                ..proxied.clone()
             },
             passage,
-            onward,
+            upstreams,
         );
         for decision in permissions
             .iter_mut()

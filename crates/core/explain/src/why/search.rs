@@ -3,7 +3,7 @@
 
 use super::{
     DESTINATION_KINDS, Investigation, MAX_CALLS,
-    chain::{Flight, Passage, Tls},
+    chain::{Passage, ProxiedCall, Tls},
 };
 use crate::{
     matchers::{Request, items},
@@ -25,17 +25,17 @@ const MAX_EXAMPLES: usize = 8;
 type Wanted = BTreeMap<String, String>;
 
 /// The call of a client outside of the mesh. It uses TLS if the listener expects that.
-fn arriving(listener: &Value, request: &Request) -> Flight {
+fn arriving(listener: &Value, request: &Request) -> ProxiedCall {
     let expected = &listener["filterChains"][0]["filterChainMatch"];
     let tls = (expected["transportProtocol"] == "tls").then(|| Tls {
         server_name: without_port(request.header("host").unwrap_or_default()).to_owned(),
         identities: Vec::new(),
         context: json!({"alpnProtocols": expected["applicationProtocols"]}),
     });
-    Flight {
+    ProxiedCall {
         request: request.clone(),
         tls,
-        ..Flight::default()
+        ..ProxiedCall::default()
     }
 }
 
@@ -171,16 +171,16 @@ impl Investigation<'_> {
         let mut others = Vec::new();
         for listener in self.candidates(&wanted) {
             let destination_of = |request: &Request| {
-                let (_, onward) = Passage::of(
+                let (_, upstreams) = Passage::of(
                     self.hop.configuration,
                     &listener,
                     &arriving(&listener, request),
                     |_| Ok(()),
                 );
-                onward
+                upstreams
                     .ok()?
                     .iter()
-                    .find_map(|onward| wanted.get(&onward.cluster))
+                    .find_map(|upstream| wanted.get(&upstream.cluster))
                     .cloned()
             };
             for group in self.requests(&listener, &wanted) {

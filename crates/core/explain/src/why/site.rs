@@ -7,7 +7,7 @@ use crate::{
     zone::{Zone, listeners, read},
 };
 use ikada_envoy::{GenerateError, Generated, Settings};
-use ikada_health::{ProxyHealth, Vantage};
+use ikada_health::{ProxyHealth, Visibility};
 use ikada_model::{Dataplane, Key, Kind, Resource, dataplane::Inbound};
 use ikada_policy::{MatchOptions, Proxy, legacy, match_kind};
 use ikada_world::{Expect, Op, World};
@@ -39,16 +39,16 @@ impl Explainer {
         own: &World,
         proxy: &Resource,
     ) -> Result<ProxyHealth, String> {
-        let health = match &self.vantage {
-            Some(vantage) => match (
-                vantage.blind(stored, zone),
-                vantage.out_of_sync(stored, zone, mesh),
+        let health = match &self.visibility {
+            Some(visibility) => match (
+                visibility.unknown_reason(stored, zone),
+                visibility.out_of_sync(stored, zone, mesh),
             ) {
-                (Some(blind), _) => ProxyHealth::Unknown(blind),
+                (Some(unknown_reason), _) => ProxyHealth::Unknown(unknown_reason),
                 (None, Some(why)) => return Err(why.to_owned()),
-                (None, None) => vantage.last_report(own, proxy),
+                (None, None) => visibility.last_report(own, proxy),
             },
-            None => Vantage {
+            None => Visibility {
                 zone: None,
                 is_current: true,
                 has_insights: true,

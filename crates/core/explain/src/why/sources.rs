@@ -2,7 +2,7 @@
 
 use super::{
     Outbound,
-    chain::{Flight, Passage},
+    chain::{Passage, ProxiedCall},
     site::Site,
 };
 use crate::{matchers::items, permission::port_of, route::seconds};
@@ -115,13 +115,13 @@ impl Tracer {
         route: &mut CallRoute,
         client: &Resource,
         listener: &Value,
-        flight: &Flight,
+        proxied: &ProxiedCall,
     ) {
         let are_off = [
             route.timeout.as_deref().and_then(seconds).is_none(),
             route.retries == 0,
         ];
-        let mut found = self.deciding(client, listener, flight);
+        let mut found = self.deciding(client, listener, proxied);
         if found
             .iter()
             .zip(are_off)
@@ -130,7 +130,7 @@ impl Tracer {
             let others = self
                 .fallback
                 .get_or_init(|| Box::new(Tracer::marking(site, false)))
-                .deciding(client, listener, flight);
+                .deciding(client, listener, proxied);
             found = [0, 1].map(|at| if are_off[at] { found[at] } else { others[at] });
         }
         [route.timeout_policy, route.retry_policy] = [0, 1].map(|at| {
@@ -145,9 +145,9 @@ impl Tracer {
         &self,
         client: &Resource,
         listener: &Value,
-        flight: &Flight,
+        proxied: &ProxiedCall,
     ) -> [Option<&(Key, bool)>; 2] {
-        let marked = self.route(client, listener, flight).unwrap_or_default();
+        let marked = self.route(client, listener, proxied).unwrap_or_default();
         let timeout = marked
             .timeout
             .as_deref()
@@ -156,13 +156,18 @@ impl Tracer {
             .map(|mark| self.settings.get(mark?.checked_sub(FIRST_MARK)?))
     }
 
-    fn route(&self, client: &Resource, listener: &Value, flight: &Flight) -> Option<CallRoute> {
+    fn route(
+        &self,
+        client: &Resource,
+        listener: &Value,
+        proxied: &ProxiedCall,
+    ) -> Option<CallRoute> {
         if self.settings.is_empty() {
             return None;
         }
         let configuration = self.site.configuration(client).ok()?;
         let listener = configuration.read(type_urls::LISTENER, listener["name"].as_str()?)?;
-        let (passage, _) = Passage::of(&configuration, &listener, flight, |_| Ok(()));
+        let (passage, _) = Passage::of(&configuration, &listener, proxied, |_| Ok(()));
         passage.route
     }
 }

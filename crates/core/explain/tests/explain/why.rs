@@ -1,7 +1,7 @@
 use crate::{mesh, permission, policy, shop, sidecar, synced, two_zones, with};
 use ikada_api_types::explain::{CallPath, Verdict};
 use ikada_controllers::{ServiceOptions, settle};
-use ikada_explain::{Explainer, Question, Request, Vantage};
+use ikada_explain::{Explainer, Question, Request, Visibility};
 use ikada_model::{Json, Key, Kind};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use serde_json::{Value, json};
@@ -787,13 +787,13 @@ fn the_answer_follows_what_the_node_knows_about_proxies_and_zones() {
             )
             .0
     };
-    let running = |id: &str| Vantage {
+    let running = |id: &str| Visibility {
         zone: Some("default".into()),
         is_current: true,
         has_insights: true,
         instances: Some([id.to_owned()].into()),
     };
-    let global = Vantage {
+    let global = Visibility {
         zone: None,
         instances: None,
         ..running("")
@@ -812,7 +812,7 @@ fn the_answer_follows_what_the_node_knows_about_proxies_and_zones() {
             "refusedByPeer": [format!("{}: it is invalid", Key::new(Kind::MeshTLS, mesh, "tls"))],
         })
     };
-    for (vantage, world, verdict, cause) in [
+    for (visibility, world, verdict, cause) in [
         (
             running("cp-1"),
             shop(false),
@@ -832,7 +832,7 @@ fn the_answer_follows_what_the_node_knows_about_proxies_and_zones() {
             "its node has stopped",
         ),
         (
-            Vantage {
+            Visibility {
                 is_current: false,
                 ..running("cp-1")
             },
@@ -878,8 +878,8 @@ fn the_answer_follows_what_the_node_knows_about_proxies_and_zones() {
         ),
     ] {
         let explainer = Explainer {
-            is_global: vantage.zone.is_none(),
-            vantage: Some(vantage),
+            is_global: visibility.zone.is_none(),
+            visibility: Some(visibility),
             ..Explainer::default()
         };
         let call = explainer

@@ -7,7 +7,7 @@ use super::{agreement::Agreement, instances};
 use crate::listen::Rejections;
 use async_trait::async_trait;
 use ikada_cluster::{ClusterNode, Relay};
-use ikada_health::{Survey, Vantage};
+use ikada_health::{Survey, Visibility};
 use ikada_metrics::{Metrics, number};
 use ikada_model::{Mode, now};
 use ikada_raft::{MemberStatus, Role};
@@ -144,7 +144,7 @@ impl Monitor {
         *asked = Some(Instant::now());
     }
 
-    fn vantage(&self, world: &World) -> Vantage {
+    fn visibility(&self, world: &World) -> Visibility {
         let config = self.agreement.current();
         let view = self.leader_view();
         let zone = (config.mode != Mode::Global).then(|| config.zone.clone());
@@ -157,7 +157,7 @@ impl Monitor {
             .map(|m| m.member.id);
         let running =
             members.filter(|id| view.as_ref().is_none_or(|view| !view.silent.contains(id)));
-        Vantage {
+        Visibility {
             instances: zone.is_some().then(|| {
                 running
                     .filter_map(|id| instances::instance(world, id))
@@ -174,16 +174,16 @@ impl Monitor {
         let mut latest = self.latest.lock();
         let world = self.cluster.store().world();
         let began = Instant::now();
-        let vantage = self.vantage(&world);
+        let visibility = self.visibility(&world);
         match &*latest {
             Some((survey, until))
-                if survey.vantage == vantage
+                if survey.visibility == visibility
                     && (survey.index == world.index() || began < *until) =>
             {
                 survey.clone()
             }
             _ => {
-                let survey = Arc::new(Survey::of(&world, vantage));
+                let survey = Arc::new(Survey::of(&world, visibility));
                 *latest = Some((survey.clone(), began + began.elapsed() * REUSE));
                 survey
             }
@@ -210,8 +210,9 @@ impl Monitor {
             .other_nodes
             .set(number(self.cluster.abandoned().len()));
         health.writable.set(
-            (survey.vantage.is_current && self.leader_view().is_none_or(|view| view.is_writable))
-                .into(),
+            (survey.visibility.is_current
+                && self.leader_view().is_none_or(|view| view.is_writable))
+            .into(),
         );
     }
 

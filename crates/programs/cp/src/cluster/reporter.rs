@@ -374,7 +374,7 @@ impl ikada_api::Checker for Reporter {
         let config = self.agreement.current();
         let is_stale = survey
             .as_ref()
-            .is_some_and(|survey| !survey.vantage.is_current);
+            .is_some_and(|survey| !survey.visibility.is_current);
         if let Some((envoys, survey)) = self.envoys.get().zip(survey.clone()) {
             let world = world.clone();
             let limited =

@@ -11,7 +11,7 @@ use ikada_zone_state::rename;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The pause between two looks at the other members.
+/// The interval at which a starting node polls the other members.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long a start waits until the other members have this node's settings. A cluster that cannot
 /// write must not keep a node from serving.

@@ -23,9 +23,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Life of a certificate. It is renewed when a third is left.
 const LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
-/// Time between two looks at the addresses of this machine and the end of the certificate, and
-/// after a failure.
-const LOOK: Duration = Duration::from_secs(60);
+/// How often the node checks this machine's addresses and the certificate's expiry. A failed
+/// renewal is retried after the same time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Where the certificate of this node comes from.
@@ -245,7 +245,11 @@ impl Issuer {
             if !error.is_empty() && error != said {
                 tracing::warn!("{error}, trying again");
             }
-            let pause = if error.is_empty() { LOOK } else { RETRY };
+            let pause = if error.is_empty() {
+                CHECK_INTERVAL
+            } else {
+                RETRY
+            };
             said = error;
             let next = async {
                 tokio::select! {

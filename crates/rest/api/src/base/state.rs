@@ -9,7 +9,7 @@ use crate::base::{
 };
 use http::Extensions;
 use ikada_access::audit::Audit;
-use ikada_health::{Survey, Vantage};
+use ikada_health::{Survey, Visibility};
 use ikada_model::Mode;
 use ikada_request_budget::Load;
 use ikada_world::Replicator;
@@ -101,14 +101,14 @@ impl ApiState {
             Some(checker) => checker.survey().await,
             None => Some(Arc::new(Survey::of(
                 &self.replicator.world(),
-                self.own_vantage(),
+                self.own_visibility(),
             ))),
         }
     }
     /// What the store alone says. It knows nothing about the other members' processes.
-    pub(crate) fn own_vantage(&self) -> Vantage {
+    pub(crate) fn own_visibility(&self) -> Visibility {
         let zone = (self.options.mode != Mode::Global).then(|| self.options.zone.clone());
-        Vantage {
+        Visibility {
             zone,
             is_current: ikada_health::cluster::leader(&self.replicator.contact()).is_some(),
             has_insights: true,

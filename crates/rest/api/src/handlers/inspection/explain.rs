@@ -212,10 +212,10 @@ pub async fn why(call: Call) -> Result<Json<Why>, ApiError> {
     let world = call.world();
     let question = question(&call)?;
     require_mesh(&world, Kind::Dataplane, &question.mesh)?;
-    let vantage = Some(health::survey(&call).await?.vantage.clone());
+    let visibility = Some(health::survey(&call).await?.visibility.clone());
     let why = move |explainer: &Explainer| {
         Explainer {
-            vantage,
+            visibility,
             ..explainer.clone()
         }
         .why(&world, &question)

@@ -107,7 +107,7 @@ pub async fn of_policies(call: Call) -> Result<Json<PolicyHealth>, ApiError> {
                 .get(parameter)
                 .is_none_or(|wanted| wanted.is_empty() || wanted == value)
         };
-        let rollout = Rollout::of(&world, &survey.vantage, mesh);
+        let rollout = Rollout::of(&world, &survey.visibility, mesh);
         let older = OlderPolicies::of(&world, mesh, call.state.options.service_names.1);
         let kinds = Kind::all()
             .filter(|kind| kind.descriptor().policy.is_some() && is_wanted("type", kind.name()));

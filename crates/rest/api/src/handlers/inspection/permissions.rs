@@ -165,7 +165,7 @@ async fn observe(
     let mut connected = Vec::new();
     for (index, proxy) in directory.proxies.iter().enumerate() {
         if survey
-            .vantage
+            .visibility
             .last_report(world, &proxy.resource)
             .is_connected()
         {

@@ -6,7 +6,7 @@ use crate::base::{
     call::Call,
     error::{ApiError, Parameter, title},
 };
-use ikada_health::{ProxyHealth, Vantage};
+use ikada_health::{ProxyHealth, Visibility};
 use ikada_model::{
     Dataplane, DataplaneInsight, Kind, MeshService, Resource,
     labels::{ORIGIN, TAG_SERVICE},
@@ -19,7 +19,7 @@ enum Status {
     Is(State),
     /// It is connected, and lacks its current configuration, has a stale address or shares its
     /// name.
-    Failing(Vantage),
+    Failing(Visibility),
 }
 
 /// Which proxies of a list are wanted. The default accepts every resource.
@@ -48,7 +48,7 @@ impl<'a> ProxyFilter<'a> {
             Some("online") => Some(Status::Is(State::Online)),
             Some("degraded") => Some(Status::Is(State::PartiallyDegraded)),
             Some("offline") => Some(Status::Is(State::Offline)),
-            Some("failing") => Some(Status::Failing(call.state.own_vantage())),
+            Some("failing") => Some(Status::Failing(call.state.own_visibility())),
             Some(_) => {
                 return Err(invalid(
                     "status",
@@ -157,9 +157,9 @@ fn has_status(world: &World, proxy: &Resource, dataplane: &Dataplane, status: &S
                 .and_then(|insight| insight.view::<DataplaneInsight>());
             state_of(dataplane, insight) == *state
         }
-        Status::Failing(vantage) => {
+        Status::Failing(visibility) => {
             matches!(
-                vantage.last_report(world, proxy),
+                visibility.last_report(world, proxy),
                 ProxyHealth::Rejects { .. }
                     | ProxyHealth::DuplicateName(_)
                     | ProxyHealth::StaleAddress(_)

@@ -276,7 +276,7 @@ impl Collection {
         let is_online = |proxy: &Proxy| {
             self.survey.as_ref().is_some_and(|survey| {
                 survey
-                    .vantage
+                    .visibility
                     .last_report(world, &proxy.resource)
                     .is_connected()
             })

@@ -98,7 +98,7 @@ impl Calls {
                 let is_candidate = |(index, proxy): (usize, &Proxy)| {
                     (affected.reaches_any_client() || affected.clients.contains_key(&index))
                         && survey
-                            .vantage
+                            .visibility
                             .last_report(&after, &proxy.resource)
                             .is_connected()
                 };
