@@ -14,6 +14,7 @@ pub mod forwarding;
 pub mod hidden;
 pub mod hostname;
 pub mod ident;
+mod json_ext;
 pub mod kind;
 pub mod kinds;
 pub mod kri;
@@ -47,6 +48,7 @@ pub use duration::GoDuration;
 pub use ikada_go_compat::{
     self as go, json as go_json, regex as go_regex, template as go_template,
 };
+pub use json_ext::JsonExt;
 pub use kind::{Kind, Scope};
 pub use kinds::{dataplane, dataplane_insight, mesh, mesh_service};
 pub use kri::Kri;
