@@ -1,12 +1,8 @@
-//! Code that the end-to-end tests and the demos share: it starts real programs and reads the
-//! conformance corpus.
+//! Code that the end-to-end tests and the demos share. It starts real programs.
 
 pub mod apps;
 pub mod collector;
-pub mod corpus;
 pub mod demo;
-pub mod functions;
-pub mod kubernetes;
 pub mod machines;
 pub mod process;
 pub mod recordings;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
 const EXAMPLES: &str =
-    include_str!("../../../../crates/core/admission/tests/generated/examples.yaml");
+    include_str!("../../../crates/core/admission/tests/generated/examples.yaml");
 const SETTINGS: [(&str, &str); 2] = [
     ("KUMA_ACCESS_TYPE", "rbac"),
     ("KUMA_DP_SERVER_AUTHN_DP_PROXY_TYPE", "none"),

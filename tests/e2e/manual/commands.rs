@@ -259,7 +259,7 @@ async fn run(scenario: &[&str]) {
         ports: BTreeMap::new(),
     };
     let mut script =
-        fs::read_to_string(workspace().join("tests/tests/e2e/manual/machines.sh")).unwrap();
+        fs::read_to_string(workspace().join("tests/e2e/manual/machines.sh")).unwrap();
     for (page, block) in blocks {
         for (machine, commands) in by_machine(&block.text) {
             script += &format!(

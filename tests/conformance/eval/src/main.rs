@@ -5,12 +5,12 @@
 //! Exit status: 0 printed, 77 the function is not built yet, 2 the case cannot be evaluated (the
 //! reason is on stderr).
 
-use ikada_model::Kind;
-use ikada_tests::{
+use ikada_conformance_eval::{
     corpus::Case,
     functions::{EvalError, evaluate},
     kubernetes,
 };
+use ikada_model::Kind;
 use std::{io::Write, path::Path, process::ExitCode};
 
 const UNSUPPORTED: u8 = 77;
