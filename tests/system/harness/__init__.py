@@ -34,32 +34,40 @@ Conventions:
 Run tests from the repository's root: `.venv/bin/pytest tests/system/gateway -m short`.
 """
 
+from .certificates import IS_CA, IS_NOT_CA, KeyPair, new_certificate
 from .cluster import Cluster
 from .http import Response, fetch, fetch_json, request
 from .node import Node
 from .ports import free_port
-from .process import Process, paused
+from .process import Process, cpu_seconds, memory_bytes, paused
 from .programs import ENVOY, PROGRAMS, ROOT, ip, run
 from .resources import Json, allow_all, dataplane, inbound, mtls_mesh, resource, secret
 from .sandbox import enter_sandbox
+from .server import Request, Server
 from .sidecar import Sidecar
 from .waiting import TIMEOUT, Failure, wait_until, wait_until_equal
 from .zones import Zones
 
 __all__ = [
     "ENVOY",
+    "IS_CA",
+    "IS_NOT_CA",
     "PROGRAMS",
     "ROOT",
     "TIMEOUT",
     "Cluster",
     "Failure",
     "Json",
+    "KeyPair",
     "Node",
     "Process",
+    "Request",
     "Response",
+    "Server",
     "Sidecar",
     "Zones",
     "allow_all",
+    "cpu_seconds",
     "dataplane",
     "enter_sandbox",
     "fetch",
@@ -67,7 +75,9 @@ __all__ = [
     "free_port",
     "inbound",
     "ip",
+    "memory_bytes",
     "mtls_mesh",
+    "new_certificate",
     "paused",
     "request",
     "resource",

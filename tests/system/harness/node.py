@@ -73,11 +73,15 @@ class Node(Process):
         self.start()
 
     def ctl(
-        self, *arguments: object, env: Mapping[str, str] | None = None, check: bool = True
+        self,
+        *arguments: object,
+        env: Mapping[str, str] | None = None,
+        check: bool = True,
+        with_stderr: bool = False,
     ) -> str:
         """Runs ikadactl against this node, and returns its standard output."""
         command = [PROGRAMS / "ikadactl", "--no-config", "--address", self.api, *arguments]
-        return run(*command, env=env, check=check)
+        return run(*command, env=env, check=check, with_stderr=with_stderr)
 
     def fetch(self, path: str, method: str = "GET", body: object = None) -> str:
         return fetch(self.api + path, method, body)
@@ -87,6 +91,10 @@ class Node(Process):
 
     def metrics(self) -> str:
         return fetch(f"{self.diagnostics}/metrics")
+
+    def is_leader(self) -> bool:
+        status = self.get("/cluster")
+        return bool(status["node"] == status.get("leader"))
 
     def write_resources(self, *resources: Json) -> Path:
         """Returns a file for `ikadactl apply`."""
@@ -104,9 +112,10 @@ class Node(Process):
 
         wait_until(is_applied, "the resources are applied")
 
-    def apply_and_wait(self, *resources: Json, timeout: float = 60) -> None:
-        """Applies once, and waits until the affected proxies have ACKed the change."""
-        self.ctl("apply", "-f", self.write_resources(*resources), "--wait", f"--timeout={timeout}s")
+    def apply_and_wait(self, *resources: Json, timeout: float = 60) -> str:
+        """Applies once, waits for the ACKs of the affected proxies, and returns all output."""
+        file = self.write_resources(*resources)
+        return self.ctl("apply", "-f", file, "--wait", f"--timeout={timeout}s", with_stderr=True)
 
     def delete(self, *resources: Json) -> None:
         for one in resources:

@@ -19,6 +19,8 @@ from . import process
 from .programs import ROOT
 from .sandbox import fork_sandbox
 
+pytest_plugins = ["tests.system.harness.verdicts"]
+
 # Whether a test has failed in this process. The fixture `folder` then keeps its files.
 HAS_FAILED = pytest.StashKey[bool]()
 
@@ -108,6 +110,7 @@ class Sandbox:
 
     def __init__(self, group: Group) -> None:
         self.group = group
+        self.has_failed = False
         self.pipe, sender = Pipe(duplex=False)
         self.pid = fork_sandbox()
         if not self.pid:
@@ -129,7 +132,9 @@ class Sandbox:
     def finish(self) -> None:
         self.pipe.close()
         status = os.waitpid(self.pid, 0)[1]
-        if status and self.group.items:
+        is_renewed = self.group.renew_after_failure and self.has_failed
+        # Even with the exit code 0, the process must not end before its tests do.
+        if self.group.items and (status or not is_renewed):
             item = self.group.items[0]
             reason = "The sandbox could not be created, or its process has died."
             self.report(
@@ -138,6 +143,7 @@ class Sandbox:
 
     def report(self, reports: list[pytest.TestReport]) -> None:
         item = self.group.items.pop(0)
+        self.has_failed = any(report.failed for report in reports)
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
         for report in reports:
             item.ihook.pytest_runtest_logreport(report=report)

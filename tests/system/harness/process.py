@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -117,3 +118,15 @@ def paused(pid: int) -> Iterator[None]:
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
+
+
+def cpu_seconds(pid: int) -> float:
+    """Returns the user and system time of a process, without that of its children."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def memory_bytes(file: str, field: str) -> int:
+    """Reads a size from /proc, such as `VmRSS` in /proc/1/status. A zombie's sizes are 0."""
+    found = re.search(rf"^{field}:\s+(\d+) kB", Path(file).read_text(), re.MULTILINE)
+    return int(found[1]) << 10 if found else 0

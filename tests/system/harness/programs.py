@@ -20,10 +20,11 @@ def run(
     cwd: Path | None = None,
     timeout: float | None = None,
     check: bool = True,
+    with_stderr: bool = False,
 ) -> str:
     """Returns the standard output. With `check`, an exit code other than 0 raises a `Failure`.
 
-    `env` is added to this process's environment.
+    `env` is added to this process's environment. `with_stderr` appends the standard error.
     """
     words = [str(word) for word in command]
     done = subprocess.run(
@@ -36,10 +37,10 @@ def run(
         text=True,
         check=False,
     )
+    output = done.stdout + done.stderr
     if check and done.returncode:
-        output = done.stdout + done.stderr
         raise Failure(f"{shlex.join(words)}: exit code {done.returncode}: {output}")
-    return done.stdout
+    return output if with_stderr else done.stdout
 
 
 def ip(*commands: str) -> None:

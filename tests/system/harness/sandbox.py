@@ -74,6 +74,14 @@ def enter_sandbox() -> Path:
     sys.exit(code)
 
 
+def hide_cloud_credentials(home: Path) -> None:
+    """Keeps the programs of this sandbox from finding the user's or the machine's credentials."""
+    for name in [name for name in os.environ if name.startswith(("AWS_", "VAULT_", "ACTIONS_"))]:
+        del os.environ[name]
+    os.environ["HOME"] = str(home)
+    os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+
+
 def _unshare() -> None:
     user = os.geteuid()
     group = os.getegid()
