@@ -121,8 +121,8 @@ fn common(a: &[Value], b: &[Value]) -> Vec<(usize, usize)> {
     while i < a.len() && j < b.len() {
         if a[i] == b[j] {
             out.push((i, j));
-            i = i + 1;
-            j = j + 1;
+            i += 1;
+            j += 1;
         } else if longest[(i + 1) * width + j] >= longest[i * width + j + 1] {
             i += 1;
         } else {

@@ -64,7 +64,7 @@ pub fn distribute<T>(items: Vec<Item<T>>, first_bytes: usize) -> Vec<Vec<T>> {
         let mut number = item.record.map_or(0, |number| number + 1);
         while let Some(rejected) = add(number, item) {
             item = rejected;
-            number = number + 1;
+            number += 1;
         }
     }
     records.into_iter().map(|(_, values)| values).collect()

@@ -88,8 +88,8 @@ impl Table {
                             is_common,
                         },
                     );
-                    owned.common = owned.common + usize::from(is_common);
-                    self.len = self.len + 1;
+                    owned.common += usize::from(is_common);
+                    self.len += 1;
                 }
             }
         }

@@ -94,7 +94,7 @@ impl Document {
                         line,
                         text: text.to_owned(),
                     });
-                    line = line + text.matches('\n').count();
+                    line += text.matches('\n').count();
                     start = stream.byte_offset();
                 }
                 Err(_)

@@ -159,7 +159,7 @@ pub(crate) fn from_append(
             },
             entry.payload,
         )?);
-        index = index + 1;
+        index += 1;
         least = entry.term;
     }
     Ok(AppendEntriesRequest {
