@@ -10,6 +10,7 @@ use crate::{
     types::Proposal,
 };
 use futures::StreamExt;
+use openraft::raft::WriteOption;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::timeout};
@@ -79,7 +80,10 @@ async fn replicate(raft: RaftNode, batch: Vec<Waiting>) {
         .into_iter()
         .map(|waiting| (waiting.proposal, waiting.answer))
         .unzip();
-    let Ok(mut results) = raft.client_write_many(proposals).await else {
+    let Ok(mut results) = raft
+        .client_write_many(proposals, WriteOption::default())
+        .await
+    else {
         return;
     };
     for answer in answers {

@@ -16,6 +16,7 @@ use futures::StreamExt;
 use ikada_model::Timestamp;
 use ikada_store::codec::CodecError;
 use ikada_world::{Applied, Author, Command, ProposeError, Rejection, Unreadable};
+use openraft::raft::WriteOption;
 use openraft::{async_runtime::watch::WatchReceiver, error::ClientWriteError, raft::WriteResult};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -447,7 +448,11 @@ impl RaftStore {
                 Err(rejected) => outcomes.push(rejected),
             }
         }
-        let Ok(results) = self.raft.client_write_many(proposals).await else {
+        let Ok(results) = self
+            .raft
+            .client_write_many(proposals, WriteOption::default())
+            .await
+        else {
             return outcomes;
         };
         let mut results = std::pin::pin!(results.take_until(tokio::time::sleep(self.deadline)));

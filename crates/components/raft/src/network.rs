@@ -20,9 +20,8 @@ use openraft::{
     error::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::{Backoff, RPCOption},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-        StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-        VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use parking_lot::Mutex;
@@ -35,7 +34,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Streaming;
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
-type Answer = Rpc<StreamAppendResult<TypeConfig>>;
+type Answer = Rpc<AppendResult<TypeConfig>>;
 
 /// Requests of a heartbeat stream that wait to be sent; openraft has one under way at a time.
 const HEARTBEATS: usize = 4;
@@ -179,7 +178,7 @@ impl Peer {
         limit: Duration,
     ) -> Answer {
         let prev = rpc.prev_log_id;
-        let last = last_of(&rpc);
+        let last = rpc.last_log_id();
         let request =
             convert::to_append(rpc, self.peers.target(self.node)).map_err(Self::malformed)?;
         // A stream that is not put back is closed.
@@ -205,7 +204,7 @@ impl Peer {
                 let answer = appended(answer, prev, last)?;
                 if answer.is_ok() {
                     self.stream = Some(stream);
-                } else if let Err(StreamAppendError::Conflict(at)) = &answer {
+                } else if let Err(AppendError::Conflict { log_id: at, .. }) = &answer {
                     // A heartbeat names the last entry that the node has confirmed.
                     tracing::warn!(
                         "node {} does not have entry {} any more, which it had confirmed: an \
@@ -247,18 +246,17 @@ impl Peer {
     }
 }
 
-fn last_of(rpc: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
-    rpc.entries.last().map(|e| e.log_id).or(rpc.prev_log_id)
-}
-
 /// An answer to a request for the entries after `prev` up to `last`. What matched is what was sent,
 /// whatever the peer says.
 fn appended(answer: proto::AppendResponse, prev: Option<LogId>, last: Option<LogId>) -> Answer {
     use proto::append_response::Result as Said;
     match (answer.result, prev) {
         (Some(Said::Matched(_)), _) => Ok(Ok(last)),
-        (Some(Said::Conflict(_)), Some(prev)) => Ok(Err(StreamAppendError::Conflict(prev))),
-        (Some(Said::Outvoted(ballot)), _) => Ok(Err(StreamAppendError::HigherVote(
+        (Some(Said::Conflict(_)), Some(prev)) => Ok(Err(AppendError::Conflict {
+            log_id: prev,
+            hint: None,
+        })),
+        (Some(Said::Outvoted(ballot)), _) => Ok(Err(AppendError::HigherVote(
             convert::from_ballot(Some(ballot)).map_err(Peer::malformed)?,
         ))),
         _ => Err(NetworkError::from_string("the peer sent an invalid response").into()),
@@ -290,7 +288,7 @@ struct Answers<'a> {
 }
 
 impl Answers<'_> {
-    async fn next(&mut self) -> Result<Option<StreamAppendResult<TypeConfig>>, PeerError> {
+    async fn next(&mut self) -> Result<Option<AppendResult<TypeConfig>>, PeerError> {
         loop {
             tokio::select! {
                 biased;
@@ -332,8 +330,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        Ok(self.heartbeat(rpc, option.soft_ttl()).await?.into())
+    ) -> Answer {
+        self.heartbeat(rpc, option.soft_ttl()).await
     }
 
     fn stream_append<'s, S>(
@@ -374,7 +372,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 .filter_map(move |rpc| {
                     queue.lock().push_back(Sent {
                         prev: rpc.prev_log_id,
-                        last: last_of(&rpc),
+                        last: rpc.last_log_id(),
                         at: Instant::now(),
                     });
                     let request = convert::to_append(rpc, target.take());

@@ -1,6 +1,6 @@
 //! Derives openraft's configuration from the [`Settings`].
 //!
-//! How the times hang together (checked in openraft 0.10.0-alpha.37):
+//! How the times hang together (checked in openraft 0.10.2):
 //!
 //! - An append must be answered within one heartbeat interval, and the transport gives it three
 //!   quarters of that (`RPCOption::soft_ttl`): round trip, transfer of a batch and `fdatasync` of
@@ -8,7 +8,6 @@
 //! - Followers trust a leader for a lease, which is the *longest* election timeout. Only after it,
 //!   and a random time within the election range on top, does one of them stand (`raft_core.rs`,
 //!   `leader_lease`). Two rounds of votes follow (pre-vote, vote).
-//! - Raft looks at its clock every 13/64 of a heartbeat interval.
 
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use std::time::Duration;

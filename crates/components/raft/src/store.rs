@@ -365,8 +365,7 @@ impl RaftStore {
                         }
                         known = Some(members);
                     }
-                    // Whoever leads nobody but itself has nothing to send and nobody to hear: it
-                    // need not look at its clock all the time.
+                    // A leader without followers needs no heartbeat timer.
                     let alone = now.state == ServerState::Leader
                         && now.membership_config.nodes().count() == 1;
                     if ticks == alone {

@@ -193,12 +193,13 @@ pub(crate) fn to_vote_request(
         term: rpc.vote.leader_id.term,
         candidate: rpc.vote.leader_id.voted_for,
         last_log: rpc.last_log_id.as_ref().map(to_log_id),
-        transfer: rpc.leadership_transfer,
+        transfer: rpc.leadership_transfer_from.is_some(),
     }
 }
 
 pub(crate) fn from_vote_request(
     request: proto::VoteRequest,
+    own_vote: Vote,
 ) -> Result<VoteRequest<TypeConfig>, Malformed> {
     let vote = vote(HardState {
         term: number(request.term)?,
@@ -206,7 +207,10 @@ pub(crate) fn from_vote_request(
         committed: false,
     });
     let mut rpc = VoteRequest::new(vote, from_log_id(request.last_log)?);
-    rpc.leadership_transfer = request.transfer;
+    // The request does not name the leader that authorized a transfer. A term has one leader, and
+    // its successor campaigns in the next term, so the term says whether this node follows it.
+    let follows_that_leader = request.term.checked_sub(1) == Some(own_vote.leader_id.term);
+    rpc.leadership_transfer_from = (request.transfer && follows_that_leader).then_some(own_vote);
     Ok(rpc)
 }
 
@@ -374,10 +378,13 @@ mod tests {
             assert!(from_append(bad).is_err(), "{text}");
         }
         assert!(
-            from_vote_request(proto::VoteRequest {
-                term: u64::MAX,
-                ..Default::default()
-            })
+            from_vote_request(
+                proto::VoteRequest {
+                    term: u64::MAX,
+                    ..Default::default()
+                },
+                Vote::new(1, 1)
+            )
             .is_err()
         );
         assert!(from_ballot(None).is_err());
@@ -395,6 +402,27 @@ mod tests {
         );
     }
 
+    #[test]
+    fn a_transfer_overrides_only_the_lease_of_the_leader_that_authorized_it() {
+        let own_vote = Vote::new_committed(7, 1);
+        let authorized_by = |term, transfer| {
+            let request = proto::VoteRequest {
+                term,
+                candidate: 2,
+                transfer,
+                ..Default::default()
+            };
+            from_vote_request(request, own_vote)
+                .unwrap()
+                .leadership_transfer_from
+        };
+        assert_eq!(authorized_by(8, true), Some(own_vote));
+        assert_eq!(authorized_by(8, false), None);
+        for other_term in [0, 7, 9] {
+            assert_eq!(authorized_by(other_term, true), None);
+        }
+    }
+
     proptest! {
         #[test]
         fn garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
@@ -403,7 +431,7 @@ mod tests {
                 let _ = from_append(request);
             }
             if let Ok(request) = proto::VoteRequest::decode(&*bytes) {
-                let _ = from_vote_request(request);
+                let _ = from_vote_request(request, Vote::new(1, 1));
             }
             if let Ok(outcome) = proto::Outcome::decode(&*bytes) {
                 let _ = crate::forward::Written::from_message(outcome);

@@ -18,7 +18,7 @@ use ikada_store::{Mark, SnapshotMeta};
 use openraft::{
     EntryPayload, Snapshot,
     async_runtime::watch::WatchReceiver,
-    raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest},
+    raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest},
 };
 use parking_lot::Mutex;
 use std::{
@@ -220,12 +220,12 @@ async fn with_room(
     Ok(())
 }
 
-fn answer(result: Result<Option<LogId>, StreamAppendError<TypeConfig>>) -> proto::AppendResponse {
+fn answer(result: Result<Option<LogId>, AppendError<TypeConfig>>) -> proto::AppendResponse {
     use proto::append_response::Result as Said;
     let said = match result {
         Ok(_) => Said::Matched(true),
-        Err(StreamAppendError::Conflict(_)) => Said::Conflict(true),
-        Err(StreamAppendError::HigherVote(vote)) => Said::Outvoted(convert::to_ballot(&vote)),
+        Err(AppendError::Conflict { .. }) => Said::Conflict(true),
+        Err(AppendError::HigherVote(vote)) => Said::Outvoted(convert::to_ballot(&vote)),
     };
     proto::AppendResponse { result: Some(said) }
 }
@@ -257,7 +257,8 @@ impl peer_server::Peer for Service {
     ) -> Result<Response<proto::VoteResponse>, Status> {
         let (store, peer) = self.open(&request, request.get_ref().target.as_ref())?;
         speaks_for_itself(peer, request.get_ref().candidate)?;
-        let rpc = convert::from_vote_request(request.into_inner()).map_err(refused)?;
+        let own_vote = store.raft.server_metrics().borrow_watched().vote;
+        let rpc = convert::from_vote_request(request.into_inner(), own_vote).map_err(refused)?;
         Ok(Response::new(convert::to_vote_response(
             &in_time(store.raft.vote(rpc)).await?,
         )))
@@ -269,7 +270,8 @@ impl peer_server::Peer for Service {
     ) -> Result<Response<proto::VoteResponse>, Status> {
         let (store, peer) = self.open(&request, request.get_ref().target.as_ref())?;
         speaks_for_itself(peer, request.get_ref().candidate)?;
-        let rpc = convert::from_vote_request(request.into_inner()).map_err(refused)?;
+        let own_vote = store.raft.server_metrics().borrow_watched().vote;
+        let rpc = convert::from_vote_request(request.into_inner(), own_vote).map_err(refused)?;
         Ok(Response::new(convert::to_vote_response(
             &in_time(store.raft.pre_vote(rpc)).await?,
         )))

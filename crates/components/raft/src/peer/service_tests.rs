@@ -132,7 +132,7 @@ fn on_disk(disk: &ScriptedDisk) -> Options {
 async fn lead(
     peers: &Arc<Peers>,
     store: &RaftStore,
-    payload: Option<EntryPayload<Proposal, u64, NodeRecord>>,
+    payload: Option<EntryPayload<Proposal, crate::types::Configuration>>,
 ) -> tonic::Streaming<proto::AppendResponse> {
     let status = store.status();
     let prev = proto::LogId {
