@@ -265,7 +265,7 @@ bench-envoy: ## Measure a real sidecar in meshes of 20 to 10,000 services, and t
 .PHONY: bench-rate-limit
 bench-rate-limit: ## Measure the latency and CPU time that a MeshGlobalRateLimit adds to a request, and the service's decisions per CPU second.
 	$(PREPARE)
-	@IKADA_BIN_DIR=$(DIST) $(PYTHON) tests/rate_limit/bench.py $(ARGS)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.rate_limit $(ARGS)
 
 .PHONY: bench-opa
 bench-opa: ## Measure the latency, CPU and memory that an OPA policy adds. Needs root and h2load. Options in ARGS, e.g. ARGS="--rounds 5".
@@ -275,7 +275,7 @@ bench-opa: ## Measure the latency, CPU and memory that an OPA policy adds. Needs
 .PHONY: bench-scale
 bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies; writes target/bench/scale.json. Options in ARGS, e.g. ARGS="--only lists".
 	$(PREPARE) ikada-loadgen
-	@$(PYTHON) tests/bench_scale.py --programs $(DIST) --json $(TARGET)/bench/scale.json $(ARGS)
+	@$(PYTHON) -m tests.benchmarks.scale --programs $(DIST) --json $(TARGET)/bench/scale.json $(ARGS)
 
 .PHONY: bench-kubernetes
 bench-kubernetes: ## Measure propagation, memory and API calls with 5,000 Pods on a local API server. Needs root. Options in ARGS, e.g. ARGS="--pods 500".
@@ -285,7 +285,7 @@ bench-kubernetes: ## Measure propagation, memory and API calls with 5,000 Pods o
 .PHONY: bench-ca
 bench-ca: ## Connect 10,000 simulated proxies with the builtin CA and with an intermediate from Vault. Options in ARGS, e.g. ARGS="--proxies 1000".
 	$(PREPARE) ikada-loadgen
-	@IKADA_BIN_DIR=$(DIST) $(PYTHON) tests/external_ca bench $(ARGS)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.external_ca $(ARGS)
 
 .PHONY: bench-parts
 bench-parts: ## Measure one component, such as ARGS=planner or ARGS=writes. ARGS=--help lists them.

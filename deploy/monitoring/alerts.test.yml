@@ -1,4 +1,4 @@
-# Run with `promtool test rules alerts.test.yml`. The fault matrix in tests/faults raises every alert with a real fault, but within seconds.
+# Run with `promtool test rules alerts.test.yml`. The fault matrix in tests/system/faults raises every alert with a real fault, but within seconds.
 # These tests cover what depends on the real durations.
 rule_files: [alerts.yml]
 evaluation_interval: 15s

@@ -1,4 +1,4 @@
-# Alerts for Prometheus. Each has an entry in docs/operate/runbook.md, and a row in the fault matrix, tests/faults.
+# Alerts for Prometheus. Each has an entry in docs/operate/runbook.md, and a row in the fault matrix, tests/system/faults.
 groups:
   - name: ikada-nodes
     rules:

@@ -302,8 +302,9 @@ class Run:
         )
         rows = Job(
             "every alert and finding has a row in the fault matrix",
-            [sys.executable, "tests/faults", "--list"],
+            [sys.executable, "-m", "pytest", "tests/system/faults/test_coverage.py"],
             ROOT,
+            proof=" passed",
         )
         chaos = self.given(prerequisites.NAMESPACES, [suites.chaos(30, zones=False)])
         self.queue([*self.everyday(self.build([])), *chaos, *gui_jobs(), own, rows])

@@ -145,24 +145,12 @@ SUITES = {
     ),
     "vault": Suite(
         (tools.VAULT, *NAMESPACES, program("openssl")),
-        full=(
-            script(
-                "external_ca",
-                "rotations",
-                "direct",
-                "intermediate",
-                "identity",
-                "zones",
-                "logins",
-                "manual",
-                seconds=420,
-            ),
-        ),
-        short=(script("external_ca", "rotations", seconds=20),),
+        full=(pytest("external_ca", "-k", "not test_aws.py", seconds=420),),
+        short=(pytest("external_ca", "-m", "short", seconds=20),),
     ),
     "aws-ca": Suite(
         (tools.VAULT, tools.MOTO, *NAMESPACES, program("openssl")),
-        full=(script("external_ca", "aws", seconds=60),),
+        full=(pytest("external_ca/test_aws.py", seconds=60),),
     ),
     "root": Suite(
         FIREWALL,
@@ -172,17 +160,17 @@ SUITES = {
     ),
     "rate-limit": Suite(
         NAMESPACES,
-        full=(script("rate_limit", "--short", seconds=15),),
-        short=(script("rate_limit", "--short", seconds=15),),
+        full=(pytest("rate_limit", "-m", "short", seconds=15),),
+        short=(pytest("rate_limit", "-m", "short", seconds=15),),
     ),
     "rate-limit-faults": Suite(
         (*NAMESPACES, program("redis-server")),
-        full=(script("rate_limit", seconds=240, alone=True),),
+        full=(pytest("rate_limit", seconds=240, alone=True),),
     ),
     "gateway": Suite(
         (*NAMESPACES, CHROMIUM, program("openssl")),
-        full=(script("gateway", seconds=40),),
-        short=(script("gateway", "--short", seconds=15),),
+        full=(pytest("gateway", seconds=40),),
+        short=(pytest("gateway", "-m", "short", seconds=15),),
     ),
     "opa": Suite(
         NAMESPACES,
@@ -218,16 +206,21 @@ SUITES = {
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
         (tools.PROMETHEUS, tools.VAULT, *NAMESPACES, FAKETIME, program("openssl")),
-        full=(script("faults", seconds=900, alone=True),),
-        short=(script("faults", "--short", seconds=30),),
+        full=(pytest("faults", "--sandboxes=6", seconds=900, alone=True, show_output=True),),
+        short=(pytest("faults", "-m", "short", "--sandboxes=6", seconds=30),),
     ),
     "cloud-identity": Suite(
         (*NAMESPACES, program("openssl")),
-        full=(script("cloud_identity", "jwt", seconds=40),),
-        short=(script("cloud_identity", "jwt", seconds=20),),
+        full=(pytest("cloud_identity/test_jwt.py", seconds=40),),
+        short=(pytest("cloud_identity/test_jwt.py", seconds=20),),
     ),
     "aws-identity": Suite(
-        (*NAMESPACES, tools.MOTO), full=(script("cloud_identity", "aws", seconds=90),)
+        (*NAMESPACES, tools.MOTO), full=(pytest("cloud_identity/test_aws.py", seconds=90),)
+    ),
+    "harness": Suite(
+        NAMESPACES,
+        full=(pytest("selftest", seconds=20),),
+        short=(pytest("selftest", "-k", "not test_fixtures.py", seconds=6),),
     ),
     "kuma-sd": Suite((tools.PROMETHEUS, tools.KUMA_SD), "needs kuma_sd"),
     "openapi": Suite(

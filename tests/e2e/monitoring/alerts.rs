@@ -1,5 +1,5 @@
-//! Every alert has a runbook entry. The fault matrix in `tests/faults` raises each one with a real
-//! fault.
+//! Every alert has a runbook entry. The fault matrix in `tests/system/faults` raises each one with
+//! a real fault.
 
 use super::{items, prometheus::tool, read_yaml, shipped, text};
 use ikada_tests::process::workspace;

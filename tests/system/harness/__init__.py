@@ -41,11 +41,21 @@ from .node import Node
 from .ports import free_port
 from .process import Process, cpu_seconds, memory_bytes, paused
 from .programs import ENVOY, PROGRAMS, ROOT, ip, run
-from .resources import Json, allow_all, dataplane, inbound, mtls_mesh, resource, secret
+from .resources import (
+    Json,
+    allow_all,
+    dataplane,
+    inbound,
+    mesh_gateway,
+    mtls_mesh,
+    resource,
+    secret,
+)
 from .sandbox import enter_sandbox
 from .server import Request, Server
 from .sidecar import Sidecar
-from .waiting import TIMEOUT, Failure, wait_until, wait_until_equal
+from .traffic import Traffic
+from .waiting import TIMEOUT, Failure, wait_for_success, wait_until, wait_until_equal
 from .zones import Zones
 
 __all__ = [
@@ -65,6 +75,7 @@ __all__ = [
     "Response",
     "Server",
     "Sidecar",
+    "Traffic",
     "Zones",
     "allow_all",
     "cpu_seconds",
@@ -76,6 +87,7 @@ __all__ = [
     "inbound",
     "ip",
     "memory_bytes",
+    "mesh_gateway",
     "mtls_mesh",
     "new_certificate",
     "paused",
@@ -83,6 +95,7 @@ __all__ = [
     "resource",
     "run",
     "secret",
+    "wait_for_success",
     "wait_until",
     "wait_until_equal",
 ]

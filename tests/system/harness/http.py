@@ -57,7 +57,9 @@ def request(
         connection.sock = stream
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
-    all_headers = {"Content-Type": "application/json", **(headers or {})}
+    all_headers = dict(headers or {})
+    if "content-type" not in map(str.lower, all_headers):
+        all_headers["Content-Type"] = "application/json"
     with contextlib.closing(connection):
         connection.request(method, target, data, all_headers)
         response = connection.getresponse()

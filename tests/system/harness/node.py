@@ -10,7 +10,7 @@ from .ports import free_port
 from .process import Process
 from .programs import PROGRAMS, run
 from .resources import Json
-from .waiting import TIMEOUT, wait_until
+from .waiting import TIMEOUT, wait_for_success
 
 
 class Node(Process):
@@ -19,8 +19,11 @@ class Node(Process):
     `settings` are environment variables without their prefix, such as `MODE="global"`.
     """
 
+    # The folder with ikada-cp and ikadactl.
+    programs = PROGRAMS
+
     def __init__(self, folder: Path, name: str = "cp", /, **settings: object) -> None:
-        super().__init__(folder, name, PROGRAMS / "ikada-cp", "run")
+        super().__init__(folder, name, self.programs / "ikada-cp", "run")
         self.port = free_port()
         self.dp_port = free_port()
         self.diagnostics_port = free_port()
@@ -80,7 +83,7 @@ class Node(Process):
         with_stderr: bool = False,
     ) -> str:
         """Runs ikadactl against this node, and returns its standard output."""
-        command = [PROGRAMS / "ikadactl", "--no-config", "--address", self.api, *arguments]
+        command = [self.programs / "ikadactl", "--no-config", "--address", self.api, *arguments]
         return run(*command, env=env, check=check, with_stderr=with_stderr)
 
     def fetch(self, path: str, method: str = "GET", body: object = None) -> str:
@@ -105,12 +108,7 @@ class Node(Process):
     def apply(self, *resources: Json) -> None:
         """Applies with ikadactl. It retries, because a busy machine can cause an election."""
         file = self.write_resources(*resources)
-
-        def is_applied() -> bool:
-            self.ctl("apply", "-f", file)
-            return True
-
-        wait_until(is_applied, "the resources are applied")
+        wait_for_success(lambda: self.ctl("apply", "-f", file), "the resources are applied")
 
     def apply_and_wait(self, *resources: Json, timeout: float = 60) -> str:
         """Applies once, waits for the ACKs of the affected proxies, and returns all output."""

@@ -22,6 +22,9 @@ class Process:
     and `env` apply from the next launch on.
     """
 
+    # Whether its standard input and output are pipes of `child`.
+    uses_pipes = False
+
     def __init__(self, folder: Path, name: str, *command: object, user: int | None = None) -> None:
         self.folder = folder
         self.name = name
@@ -50,8 +53,8 @@ class Process:
                 [str(word) for word in self.command],
                 cwd=self.home,
                 env=os.environ | {"TMPDIR": str(self.home)} | self.env,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
+                stdin=subprocess.PIPE if self.uses_pipes else subprocess.DEVNULL,
+                stdout=subprocess.PIPE if self.uses_pipes else log,
                 stderr=log,
                 start_new_session=True,
                 user=self.user,

@@ -22,9 +22,9 @@ def mtls_mesh(name: str = "default", **fields: object) -> Json:
     return {"type": "Mesh", "name": name, "mtls": mtls, **fields}
 
 
-def allow_all(mesh: str = "default") -> Json:
-    """Returns a MeshTrafficPermission that allows every identity of the mesh."""
-    allow = [{"spiffeID": {"type": "Prefix", "value": f"spiffe://{mesh}"}}]
+def allow_all(mesh: str = "default", trust_domain: str = "") -> Json:
+    """Returns a MeshTrafficPermission that allows every identity of the mesh or trust domain."""
+    allow = [{"spiffeID": {"type": "Prefix", "value": f"spiffe://{trust_domain or mesh}"}}]
     return resource(
         "MeshTrafficPermission", "all", {"rules": [{"default": {"allow": allow}}]}, mesh
     )
@@ -41,4 +41,15 @@ def dataplane(name: str, address: str, inbounds: list[Json], **networking: objec
         "mesh": "default",
         "name": name,
         "networking": {"address": address, "inbound": inbounds, **networking},
+    }
+
+
+def mesh_gateway(name: str, *listeners: Json, mesh: str = "default") -> Json:
+    """Returns a MeshGateway for the proxies of the service with the same name."""
+    return {
+        "type": "MeshGateway",
+        "mesh": mesh,
+        "name": name,
+        "selectors": [{"match": {"kuma.io/service": name}}],
+        "conf": {"listeners": listeners},
     }

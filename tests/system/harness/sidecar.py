@@ -17,11 +17,18 @@ from .waiting import TIMEOUT, Failure
 class Sidecar(Process):
     """A proxy that registers its `dataplane` with a node. Changes to that apply at a launch.
 
-    `name` names its folder and log, and is by default the name of the Dataplane.
+    `name` names its folder and log, and is by default the name of the Dataplane. Without
+    `with_token`, the flags must give it a credential.
     """
 
     def __init__(
-        self, node: Node, dataplane: Json, *flags: object, name: str = "", user: int | None = None
+        self,
+        node: Node,
+        dataplane: Json,
+        *flags: object,
+        name: str = "",
+        user: int | None = None,
+        with_token: bool = True,
     ) -> None:
         super().__init__(node.folder, name or dataplane["name"], user=user)
         self.node = node
@@ -39,10 +46,11 @@ class Sidecar(Process):
         }
         self.command += [
             "--dataplane-file=dataplane.json",
-            f"--dataplane-token-file={self.token}",
             f"--readiness-port={self.readiness_port}",
         ]
-        self.renew_token()
+        if with_token:
+            self.command.append(f"--dataplane-token-file={self.token}")
+            self.renew_token()
 
     def renew_token(self) -> None:
         claims = {"mesh": self.dataplane["mesh"], "name": self.dataplane["name"], "validFor": "24h"}

@@ -63,3 +63,14 @@ def wait_until_equal(
         return True
 
     wait_until(is_equal, what, timeout=timeout, interval=interval)
+
+
+def wait_for_success(action: Callable[[], object], what: str, *, timeout: float = TIMEOUT) -> None:
+    """Repeats a command or a request until it does not fail, whatever it returns."""
+    __tracebackhide__ = True
+
+    def succeeds() -> bool:
+        action()
+        return True
+
+    wait_until(succeeds, what, timeout=timeout)

@@ -12,6 +12,7 @@ class Zones:
 
     def __init__(self, global_cp: Node) -> None:
         self.global_cp = global_cp
+        # The first node that was connected under each name.
         self.zones: dict[str, Node] = {}
         self.kds_port = free_port()
         # This copy of the global's certificate outlasts the global's data directory.
@@ -29,7 +30,7 @@ class Zones:
 
     def connect(self, node: Node, zone: str, port: int | None = None) -> None:
         """Makes a node a zone from its next start on. `port` is that of a relay to the global."""
-        self.zones[zone] = node
+        self.zones.setdefault(zone, node)
         self.renew_token(node, zone)
         node.set(
             MULTIZONE_ZONE_NAME=zone,

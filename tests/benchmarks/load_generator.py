@@ -1,0 +1,45 @@
+"""ikada-loadgen, which simulates proxies and takes one step at a time."""
+
+import json
+import math
+import resource
+from collections.abc import Sequence
+from pathlib import Path
+
+from tests.system.harness import PROGRAMS, Failure, Json, Node, Process
+
+
+def proxies_per_connection(proxies: int) -> int:
+    """Returns the fewest with which the generator and the nodes stay below the open-file limit."""
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    return math.ceil(proxies / (0.9 * files))
+
+
+class LoadGenerator(Process):
+    uses_pipes = True
+
+    def __init__(
+        self, nodes: Sequence[Node], scenario: Json, program: Path = PROGRAMS / "ikada-loadgen"
+    ) -> None:
+        addresses = ",".join(f"127.0.0.1:{node.dp_port}" for node in nodes)
+        flags = ["--stdin", "--skip-verify", "--api", nodes[0].api, "--cp-address", addresses]
+        super().__init__(nodes[0].folder, "loadgen", program, "run", "scenario.yaml", *flags)
+        (self.home / "scenario.yaml").write_text(json.dumps(scenario))
+        # Its latest notes, which count lost streams and late endpoints since its start.
+        self.notes: list[str] = []
+
+    def step(self, name: str, **fields: object) -> Json:
+        """Runs a step, and returns its report."""
+        assert self.child and self.child.stdin and self.child.stdout
+        self.child.stdin.write(json.dumps({name: fields}).encode() + b"\n")
+        self.child.stdin.flush()
+        line = self.child.stdout.readline()
+        if not line:
+            raise Failure(f"the load generator has exited: {self.last_lines(3)}")
+        report: Json = json.loads(line)
+        self.notes = report.get("notes", [])
+        if "failed" in report:
+            raise Failure(report["failed"])
+        if missed := report.get("propagation", {}).get("missed"):
+            raise Failure(f"{missed} ACKs are missing")
+        return report

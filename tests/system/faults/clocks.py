@@ -1,0 +1,43 @@
+"""Wrong clocks, and credentials that were issued long ago."""
+
+import base64
+from pathlib import Path
+
+from tests.system.harness import IS_CA, IS_NOT_CA, KeyPair, Node, new_certificate
+
+
+def faketime() -> dict[str, str]:
+    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
+    return {"LD_PRELOAD": str(library), "DONT_FAKE_MONOTONIC": "1"}
+
+
+def shifted(offset: str) -> dict[str, str]:
+    """Returns the environment of a program whose clock is wrong by an offset such as `-360d`."""
+    return faketime() | {"FAKETIME": offset}
+
+
+def expiring_token(node: Node, kind: str, key_path: str, *flags: str) -> str:
+    """Returns a token with 20 days of its year left. The secret at `key_path` signs it."""
+    key = node.home / "signing.key"
+    key.write_bytes(base64.b64decode(node.get(key_path)["data"]))
+    signing = ["--valid-for=8760h", "--signing-key-path", key, "--kid=1"]
+    return node.ctl("generate", kind, *flags, *signing, env=shifted("-345d")).strip()
+
+
+def certificate(
+    folder: Path,
+    name: str,
+    days_left: int = 365,
+    is_ca: bool = False,
+    issuer: KeyPair | None = None,
+) -> KeyPair:
+    """Writes a certificate for a year. Its file ends with the chain of its issuer."""
+    if is_ca:
+        extensions = [IS_CA, "keyUsage=critical,keyCertSign,cRLSign"]
+    else:
+        extensions = [IS_NOT_CA, "subjectAltName=DNS:localhost,IP:127.0.0.1"]
+    clock = shifted(f"-{365 - days_left}d")
+    pair = new_certificate(folder, name, *extensions, issuer=issuer, env=clock)
+    if issuer:
+        pair.cert.write_text(pair.cert.read_text() + issuer.cert.read_text())
+    return pair

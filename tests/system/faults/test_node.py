@@ -1,0 +1,235 @@
+"""Faults of a single node, and of the resources that it stores."""
+
+import contextlib
+import resource as limits
+import shutil
+
+import pytest
+
+from tests.system.harness import (
+    Failure,
+    Json,
+    free_port,
+    mtls_mesh,
+    resource,
+    secret,
+)
+
+from .clocks import faketime, shifted
+from .disks import allow_slow_disk, delay_syncs, fill_disk, write_entries
+from .matrix import row
+from .resources import external_service, gateway
+
+pytestmark = pytest.mark.sandbox(renew_after_failure=True)
+
+
+@row("api-unreachable IkadaNodeDown", fix="journalctl -u ikada-cp")
+def test_node_is_killed(node, fault):
+    node.kill()
+    fault.wait_until_reported()
+    node.start()
+    fault.wait_until_cleared()
+
+
+@row("cloud-failing", fix="check its settings")
+def test_route_53_is_unreachable(node, fault):
+    """tests/system/cloud_identity has an AWS that comes back."""
+    before = node.env
+    route53 = {"ENABLED": "true", "HOSTED_ZONE_ID": "Z1", "REFRESH_INTERVAL": "1s"}
+    aws = {
+        "AWS_ENDPOINT_URL": f"http://127.0.0.1:{free_port()}",
+        "AWS_ACCESS_KEY_ID": "a",
+        "AWS_SECRET_ACCESS_KEY": "b",
+        "AWS_REGION": "eu-west-1",
+    }
+    node.env = (
+        before
+        | aws
+        | {f"KMESH_RUNTIME_AWS_ROUTE53_{name}": value for name, value in route53.items()}
+    )
+    node.restart()
+    fault.wait_until_reported()
+    node.env = before
+    node.restart()
+    fault.wait_until_cleared()
+
+
+@row("disk-full IkadaDiskNearlyFull", fix="Free space")
+def test_disk_is_nearly_full(node, fault):
+    filler = fill_disk(node, leave=10 << 20)
+    fault.wait_until_reported()
+    filler.unlink()
+    fault.wait_until_cleared()
+
+
+@row(
+    "store-alarm writes-stopped disk-full IkadaStoreAlarm IkadaWritesStopped IkadaDiskNearlyFull",
+    fix="Free space",
+)
+def test_disk_is_full(node, fault):
+    filler = fill_disk(node, leave=0)
+    with contextlib.suppress(Failure):
+        for number in range(50):
+            node.fetch(
+                "/global-secrets/large",
+                "PUT",
+                secret("large", f"{number:200000}", mesh=None),
+            )
+    fault.wait_until_reported()
+    filler.unlink()
+    write_entries(node, 1)
+    fault.wait_until_cleared()
+
+
+@row("disk-slow IkadaSlowDisk", fix="Move the data directory to a faster disk")
+def test_disk_is_slow(node, fault):
+    allow_slow_disk(node)
+    delay_syncs(node, 80)
+    node.restart()
+    write_entries(node, 110)
+    fault.wait_until_reported()
+    del node.env["LD_PRELOAD"]
+    node.restart()
+    write_entries(node, 110)
+    fault.wait_until_cleared()
+
+
+@row("IkadaTooManyOpenFiles", fix="Raise `LimitNOFILE`")
+def test_open_file_limit_is_low(node, monitor, fault):
+    used = int(monitor.query("max_over_time(process_open_fds[1h])")[0]["value"][1])
+    soft, hard = limits.prlimit(node.pid, limits.RLIMIT_NOFILE)
+    limits.prlimit(node.pid, limits.RLIMIT_NOFILE, (used + 4, hard))
+    fault.wait_until_reported()
+    limits.prlimit(node.pid, limits.RLIMIT_NOFILE, (soft, hard))
+    fault.wait_until_cleared()
+
+
+@row("no-backups", fix="Set backup.directory")
+def test_backups_are_off(node, fault):
+    node.restart(BACKUP_DIRECTORY="")
+    fault.wait_until_reported()
+    node.restart(BACKUP_DIRECTORY=node.home / "backups")
+    fault.wait_until_cleared()
+
+
+@row(
+    "backup-failed IkadaBackupFailed IkadaBackupOld", fix="is mounted, has room, and can be written"
+)
+def test_backups_fail(node, fault):
+    node.restart(BACKUP_INTERVAL="3s")
+    backups = node.home / "backups"
+    shutil.rmtree(backups)
+    backups.write_text("A file is in the way.")
+    fault.wait_until_reported()
+    backups.unlink()
+    fault.wait_until_cleared()
+    node.restart(BACKUP_INTERVAL="")
+
+
+@row("open-port", fix="apiServer.authn.anonymousAccess")
+def test_api_is_open(node, fault):
+    node.restart(API_SERVER_HTTP_INTERFACE="0.0.0.0")
+    fault.wait_until_reported()
+    node.restart(API_SERVER_AUTHN_ANONYMOUS_ACCESS="read")
+    fault.wait_until_cleared()
+    node.restart(API_SERVER_HTTP_INTERFACE="127.0.0.1", API_SERVER_AUTHN_ANONYMOUS_ACCESS="")
+
+
+@row("clock-offset", fix="Synchronise both clocks")
+def test_clock_of_the_client_is_wrong(node, monitor, fault):
+    monitor.check_env = shifted("+5m")
+    fault.wait_until_reported()
+    monitor.check_env = {}
+    fault.wait_until_cleared()
+
+
+@row(
+    "peer-certificate-expired",
+    fix="Check its clock",
+    may_raise="clock-offset server-certificate-expiring",
+)
+def test_clock_jumps_by_years(node, folder, fault):
+    """A node checks its certificates once a minute, so the restart delays their renewal."""
+    clock = folder / "clock"
+    usual = dict(node.env)
+    clock.write_text("+0")
+    node.env |= faketime() | {
+        "FAKETIME_TIMESTAMP_FILE": str(clock),
+        "FAKETIME_CACHE_DURATION": "1",
+    }
+    node.restart()
+    clock.write_text("+2y")
+    fault.wait_until_reported()
+    clock.write_text("+0")
+    fault.wait_until_cleared()
+    node.env = usual
+    node.restart()
+
+
+@row("policy-no-effect", fix="or delete it")
+def test_policy_selects_nothing(node, fault):
+    to = [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1m"}}]
+    policy = resource(
+        "MeshTimeout",
+        "idle",
+        {"targetRef": {"kind": "Dataplane", "labels": {"app": "misspelt"}}, "to": to},
+    )
+    node.apply(policy)
+    fault.wait_until_reported()
+    node.delete(policy)
+    fault.wait_until_cleared()
+
+
+@row("vips-exhausted IkadaDerivationStopped", fix="ipam.meshExternalService.cidr")
+def test_virtual_ips_run_out(node, fault):
+    services = [external_service(f"db-{number}") for number in range(3)]
+    node.restart(IPAM_MESH_EXTERNAL_SERVICE_CIDR="242.0.0.0/31")
+    node.apply(mtls_mesh("secure"), *services)
+    fault.wait_until_reported()
+    node.restart(IPAM_MESH_EXTERNAL_SERVICE_CIDR="")
+    fault.wait_until_cleared()
+    node.delete(*services)
+
+
+@row(
+    "derivation-stopped IkadaDerivationStopped",
+    fix="Delete or narrow resources of the kind VirtualOutbound",
+    may_raise="proxy-offline service-down IkadaServiceDown IkadaProxiesOffline",
+)
+def test_host_names_exceed_the_budget(node, fault):
+    def outbound(number: int) -> Json:
+        parameters = [{"name": "service", "tagKey": "kuma.io/service"}, {"name": "note"}]
+        conf = {"host": f"{{{{.service}}}}.n{number}", "port": "80", "parameters": parameters}
+        return {
+            "type": "VirtualOutbound",
+            "mesh": "large",
+            "name": f"n{number}",
+            "selectors": [{"match": {"kuma.io/service": "*"}}],
+            "conf": conf,
+        }
+
+    networking = {
+        "address": "127.0.0.2",
+        "inbound": [{"port": 80, "tags": {"kuma.io/service": "large", "note": "x" * 800_000}}],
+    }
+    large = {"type": "Dataplane", "mesh": "large", "name": "large", "networking": networking}
+    outbounds = list(map(outbound, range(50)))
+    node.apply({"type": "Mesh", "name": "large"}, *outbounds, large)
+    fault.wait_until_reported()
+    node.delete(*outbounds)
+    fault.wait_until_cleared()
+    node.delete(large, {"type": "Mesh", "name": "large"})
+
+
+@row("derivation-incomplete", fix="Change the listener's hostname", may_raise="policy-no-effect")
+def test_gateway_claims_a_foreign_name(node, fault):
+    listener = {"protocol": "HTTP", "crossMesh": True}
+    node.apply(
+        mtls_mesh("secure"),
+        mtls_mesh("other"),
+        gateway(listener | {"hostname": "login.example.org"}),
+    )
+    fault.wait_until_reported()
+    node.apply(gateway(listener | {"hostname": "login.mesh"}))
+    fault.wait_until_cleared()
+    node.delete(gateway(listener))

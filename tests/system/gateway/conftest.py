@@ -1,0 +1,10 @@
+from pathlib import Path
+
+import pytest
+
+from .edge import Edge
+
+
+@pytest.fixture(scope="module")
+def edge(folder: Path) -> Edge:
+    return Edge(folder)

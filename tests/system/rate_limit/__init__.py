@@ -1,0 +1,1 @@
+"""MeshGlobalRateLimit with real Envoys, rate limit services and Redis."""
