@@ -260,7 +260,7 @@ bench-policies: ## Measure matching of policies and generation; writes target/be
 .PHONY: bench-envoy
 bench-envoy: ## Measure a real sidecar in meshes of 20 to 10,000 services, and the CPU time of a request. Needs root. Options in ARGS, e.g. ARGS="--only requests".
 	$(PREPARE)
-	@IKADA_BIN_DIR=$(DIST) $(PYTHON) tests/first_use/bench.py $(ARGS)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.envoy $(ARGS)
 
 .PHONY: bench-rate-limit
 bench-rate-limit: ## Measure the latency and CPU time that a MeshGlobalRateLimit adds to a request, and the service's decisions per CPU second.
@@ -270,7 +270,7 @@ bench-rate-limit: ## Measure the latency and CPU time that a MeshGlobalRateLimit
 .PHONY: bench-opa
 bench-opa: ## Measure the latency, CPU and memory that an OPA policy adds. Needs root and h2load. Options in ARGS, e.g. ARGS="--rounds 5".
 	$(PREPARE)
-	@IKADA_BIN_DIR=$(DIST) $(PYTHON) tests/first_use/opa_bench.py $(ARGS)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.opa $(ARGS)
 
 .PHONY: bench-scale
 bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies; writes target/bench/scale.json. Options in ARGS, e.g. ARGS="--only lists".

@@ -17,7 +17,7 @@ async fn get(cp: &ControlPlane, path: &str) -> (u16, Vec<u8>) {
 /// As a reader that does not share a line with the writer has it.
 fn read(path: &Path) -> Value {
     let out = Command::new("python3")
-        .arg(workspace().join("tests/pprof_read.py"))
+        .arg(workspace().join("tests/system/harness/pprof.py"))
         .arg(path)
         .output()
         .unwrap();

@@ -121,6 +121,11 @@ SUITES = {
         ),
         short=(script("deploy", "short", seconds=160), script("deploy", "formats", seconds=25)),
     ),
+    "diagnostics": Suite(
+        (program("openssl"),),
+        full=(pytest("diagnostics", seconds=20),),
+        short=(pytest("diagnostics", seconds=20),),
+    ),
     "base-image": Suite(
         (AS_ROOT, *NAMESPACES, READELF, program("skopeo"), program("umoci")),
         full=(script("platforms", "base-image", seconds=40),),
@@ -155,8 +160,8 @@ SUITES = {
     "root": Suite(
         FIREWALL,
         "needs root",
-        full=(script("first_use", seconds=50),),
-        short=(script("first_use", seconds=50),),
+        full=(pytest("first_use", seconds=50),),
+        short=(pytest("first_use", seconds=50),),
     ),
     "rate-limit": Suite(
         NAMESPACES,
@@ -173,9 +178,9 @@ SUITES = {
         short=(pytest("gateway", "-m", "short", seconds=15),),
     ),
     "opa": Suite(
-        NAMESPACES,
-        full=(script("first_use/opa.py", seconds=30),),
-        short=(script("first_use/opa.py", seconds=30),),
+        (AS_ROOT, *NAMESPACES),
+        full=(pytest("opa", seconds=30),),
+        short=(pytest("opa", seconds=30),),
     ),
     "kubernetes": Suite(
         API_SERVER,
@@ -186,9 +191,9 @@ SUITES = {
         short=(script("kubernetes/api_server.py", "--short", seconds=35),),
     ),
     "observed": Suite(
-        NAMESPACES,
-        full=(script("first_use/observed.py", "20", seconds=300),),
-        short=(script("first_use/observed.py", "1", seconds=45),),
+        (AS_ROOT, *NAMESPACES),
+        full=(pytest("observed", seconds=300),),
+        short=(pytest("observed", "-m", "short", seconds=45),),
     ),
     "helm": Suite(
         API_SERVER,

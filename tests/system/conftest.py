@@ -11,6 +11,7 @@ import pytest
 
 from tests.system.harness import (
     Cluster,
+    Machine,
     Node,
     Sidecar,
     Zones,
@@ -20,6 +21,7 @@ from tests.system.harness import (
     run,
     wait_until,
 )
+from tests.system.harness.hub import create_hub
 from tests.system.harness.plugin import HAS_FAILED
 from tests.system.harness.process import kill_all
 from tests.system.harness.sandbox import new_folder
@@ -69,6 +71,24 @@ def zones(folder: Path) -> Zones:
     for zone in ("east", "west"):
         started.add(zone)
         started.wait_for_sync(zone, "/meshes/default")
+    return started
+
+
+@pytest.fixture(scope="module")
+def hub(folder: Path) -> None:
+    """The bridge that a `Machine` and a `HubSidecar` need. It needs root and a sandbox.
+
+    Request it, or `machine`, before `node`: a node's certificate names the addresses at its start.
+    """
+    create_hub(folder)
+
+
+@pytest.fixture(scope="module")
+def machine(hub: None, node: Node) -> Machine:
+    """A machine of the service `client`, whose transparent proxy is ready."""
+    started = Machine(node, "machine")
+    node.apply_batch(started.dataplane)
+    started.start()
     return started
 
 

@@ -13,6 +13,10 @@ imports pytest, so demos and benchmarks can use the rest with the standard libra
     cluster     `Cluster`: nodes that have joined each other
     zones       `Zones`: a global, and zones that connect to it
     sidecar     `Sidecar`: an ikada-dp with its Envoy
+    hub         A bridge for machines, and `HubSidecar`: a proxy on it with its own user
+    machine     `Machine`: a network namespace on the hub, with a transparent proxy
+    apps        Servers and a client on bare sockets, for tests that control each connection
+    pprof       A reader of CPU and heap profiles
     sandbox     Private network, mount and PID namespaces
     plugin      The pytest plugin that runs tests in sandboxes
 
@@ -37,10 +41,12 @@ Run tests from the repository's root: `.venv/bin/pytest tests/system/gateway -m 
 from .certificates import IS_CA, IS_NOT_CA, KeyPair, new_certificate
 from .cluster import Cluster
 from .http import Response, fetch, fetch_json, request
+from .hub import HUB, HubSidecar
+from .machine import Machine
 from .node import Node
 from .ports import free_port
 from .process import Process, cpu_seconds, memory_bytes, paused
-from .programs import ENVOY, PROGRAMS, ROOT, ip, run
+from .programs import ENVOY, PROGRAMS, ROOT, TARGET, attempt, ip, run
 from .resources import (
     Json,
     allow_all,
@@ -60,15 +66,19 @@ from .zones import Zones
 
 __all__ = [
     "ENVOY",
+    "HUB",
     "IS_CA",
     "IS_NOT_CA",
     "PROGRAMS",
     "ROOT",
+    "TARGET",
     "TIMEOUT",
     "Cluster",
     "Failure",
+    "HubSidecar",
     "Json",
     "KeyPair",
+    "Machine",
     "Node",
     "Process",
     "Request",
@@ -78,6 +88,7 @@ __all__ = [
     "Traffic",
     "Zones",
     "allow_all",
+    "attempt",
     "cpu_seconds",
     "dataplane",
     "enter_sandbox",

@@ -8,7 +8,7 @@ from typing import Any
 from .http import fetch, fetch_json, request
 from .ports import free_port
 from .process import Process
-from .programs import PROGRAMS, run
+from .programs import PROGRAMS, attempt, run
 from .resources import Json
 from .waiting import TIMEOUT, wait_for_success
 
@@ -83,8 +83,18 @@ class Node(Process):
         with_stderr: bool = False,
     ) -> str:
         """Runs ikadactl against this node, and returns its standard output."""
-        command = [self.programs / "ikadactl", "--no-config", "--address", self.api, *arguments]
+        command = self.ctl_command(*arguments)
         return run(*command, env=env, check=check, with_stderr=with_stderr)
+
+    def ctl_exiting(self, code: int, *arguments: object, stdin: Json | None = None) -> str:
+        """Runs ikadactl, which must exit with `code`. Returns all output with single spaces."""
+        done = attempt(*self.ctl_command(*arguments), stdin=json.dumps(stdin))
+        output = done.stdout + done.stderr
+        assert done.returncode == code, f"{arguments} exited with {done.returncode}:\n{output}"
+        return " ".join(output.split())
+
+    def ctl_command(self, *arguments: object) -> list[object]:
+        return [self.programs / "ikadactl", "--no-config", "--address", self.api, *arguments]
 
     def fetch(self, path: str, method: str = "GET", body: object = None) -> str:
         return fetch(self.api + path, method, body)
@@ -120,6 +130,14 @@ class Node(Process):
             kind = one["type"].lower().replace("globalsecret", "global-secret")
             mesh = ["-m", one["mesh"]] if "mesh" in one else []
             self.ctl("delete", kind, one["name"], *mesh)
+
+    def apply_batch(self, *resources: Json) -> None:
+        """Applies in one atomic request, and does not retry."""
+        self.fetch("/_batch", "POST", {"resources": resources})
+
+    def delete_batch(self, *resources: Json) -> None:
+        keys = [{key: one[key] for key in ("type", "mesh", "name")} for one in resources]
+        self.fetch("/_batch", "POST", {"delete": keys})
 
     def findings(self, *flags: object, env: Mapping[str, str] | None = None) -> list[Json]:
         """Returns the findings of `ikadactl check`."""

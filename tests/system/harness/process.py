@@ -1,11 +1,13 @@
 """Programs that run in the background."""
 
 import contextlib
+import ctypes
 import os
 import re
 import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -125,8 +127,11 @@ def paused(pid: int) -> Iterator[None]:
 
 def cpu_seconds(pid: int) -> float:
     """Returns the user and system time of a process, without that of its children."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    # The times in /proc have steps of 10 ms, which is too coarse for an idle process.
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, f"the CPU time of process {pid} cannot be read")
+    return time.clock_gettime(clock.value)
 
 
 def memory_bytes(file: str, field: str) -> int:

@@ -9,8 +9,29 @@ from pathlib import Path
 from .waiting import Failure
 
 ROOT = Path(__file__).absolute().parents[3]
-PROGRAMS = Path(os.environ.get("IKADA_BIN_DIR") or ROOT / "target/debug").absolute()
+TARGET = (ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")).resolve()
+PROGRAMS = Path(os.environ.get("IKADA_BIN_DIR") or TARGET / "debug").absolute()
 ENVOY = Path(os.environ.get("IKADA_ENVOY") or ROOT / ".venv/envoy").absolute()
+
+
+def attempt(
+    *command: object,
+    env: Mapping[str, str] | None = None,
+    stdin: str = "",
+    cwd: Path | None = None,
+    timeout: float | None = None,
+) -> subprocess.CompletedProcess[str]:
+    """Like `run`, but returns the exit code and both outputs of a command that may fail."""
+    return subprocess.run(
+        [str(word) for word in command],
+        env={**os.environ, **(env or {})},
+        input=stdin,
+        cwd=cwd,
+        timeout=timeout,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
 
 
 def run(
@@ -27,16 +48,7 @@ def run(
     `env` is added to this process's environment. `with_stderr` appends the standard error.
     """
     words = [str(word) for word in command]
-    done = subprocess.run(
-        words,
-        env={**os.environ, **(env or {})},
-        input=stdin,
-        cwd=cwd,
-        timeout=timeout,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = attempt(*words, env=env, stdin=stdin, cwd=cwd, timeout=timeout)
     output = done.stdout + done.stderr
     if check and done.returncode:
         raise Failure(f"{shlex.join(words)}: exit code {done.returncode}: {output}")

@@ -23,6 +23,8 @@ CLONE_NEWPID = 0x20000000
 CLONE_NEWNET = 0x40000000
 PR_SET_PDEATHSIG = 1
 
+_is_inside = False
+
 
 def new_folder() -> Path:
     """Returns a folder that other users may enter. Its path is short enough for Unix sockets."""
@@ -36,6 +38,7 @@ def fork_sandbox() -> int:
 
     That id's process exits with the code of the new one, and killing it ends the sandbox.
     """
+    global _is_inside
     sys.stdout.flush()
     sys.stderr.flush()
     if pid := os.fork():
@@ -54,7 +57,14 @@ def fork_sandbox() -> int:
     except BaseException:  # noqa: BLE001
         traceback.print_exc()
         os._exit(1)
+    _is_inside = True
     return 0
+
+
+def require_sandbox() -> None:
+    """Guards code that would otherwise change the network or the mounts of the machine."""
+    if not _is_inside:
+        raise RuntimeError("This needs the marker `sandbox`, or a call of `enter_sandbox`.")
 
 
 def enter_sandbox() -> Path:

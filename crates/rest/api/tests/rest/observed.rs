@@ -1,5 +1,5 @@
 //! Permissions from observed calls in meshes of many forms. The statistics are simulated here, and
-//! real in `tests/first_use/observed.py`.
+//! real in `tests/system/observed`.
 
 use crate::common::App;
 use async_trait::async_trait;

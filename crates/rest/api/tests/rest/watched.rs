@@ -1,5 +1,5 @@
 //! The verdict of a watched write when proxies misbehave. They are simulated here, and real in
-//! `tests/first_use/observed.py`.
+//! `tests/system/observed`.
 
 use crate::observed::{ZONE, permission, rules, start_with};
 use async_trait::async_trait;

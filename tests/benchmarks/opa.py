@@ -8,11 +8,20 @@ import argparse
 from pathlib import Path
 from statistics import median
 
-import apps
-import bed
-from bed import Failure, until
-from bench import anonymous_mib, cpu_seconds
-from opa_mesh import MODULE, OUTBOUND, Mesh, bearer, inline, policy
+from tests.system.harness import (
+    Failure,
+    apps,
+    cpu_seconds,
+    enter_sandbox,
+    run,
+    wait_until_equal,
+)
+from tests.system.harness.hub import (
+    create_hub,
+)
+from tests.system.opa.mesh import MODULE, OUTBOUND, Mesh, bearer, inline, policy
+
+from .envoy import anonymous_mib
 
 ROWS = (
     "Latency at the median, µs",
@@ -33,7 +42,7 @@ def load(log: Path, requests: int, connections: int) -> list[int]:
         f"--log-file={log}",
         f"--header=authorization: {bearer(3600)}",
     )
-    bed.run("h2load", *flags, f"http://127.0.0.1:{OUTBOUND}/")
+    run("h2load", *flags, f"http://127.0.0.1:{OUTBOUND}/")
     rows = [line.split("\t") for line in log.read_text().splitlines()]
     if len(rows) != requests or any(status != "200" for _, status, _ in rows):
         raise Failure("some requests have failed")
@@ -72,11 +81,15 @@ def main() -> None:
         "--rounds", type=int, default=3, help="each figure is the median of this many rounds"
     )
     options = parser.parse_args()
-    mesh = Mesh(bed.enter(), apps.answer_briefly)
-    until("requests pass", lambda: mesh.status() != 200)
+    folder = enter_sandbox()
+    create_hub(folder)
+    mesh = Mesh(folder, apps.answer_briefly)
+    wait_until_equal(mesh.status, 200, "requests pass")
     plain = measure(mesh, options.requests, options.rounds)
-    mesh.cp.apply(policy(inline(MODULE)))
-    until("the policy decides", lambda: (mesh.status(), mesh.status(bearer(3600))) != (403, 200))
+    mesh.cp.apply_batch(policy(inline(MODULE)))
+    wait_until_equal(
+        lambda: (mesh.status(), mesh.status(bearer(3600))), (403, 200), "the policy decides"
+    )
     guarded = measure(mesh, options.requests, options.rounds)
     print("| | Without a policy | With the policy | Extra |\n|---|---:|---:|---:|")
     for name, without, within in zip((*ROWS, MEMORY), plain, guarded):

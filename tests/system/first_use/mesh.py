@@ -3,51 +3,48 @@
 Two machines are alike except for the mode of their proxies. A call must give its stated result, and
 exactly the same result on both."""
 
+import contextlib
 import hashlib
 import itertools
 import re
 import socket
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from pathlib import Path
 
-import apps
-from apps import GREETING, call, expect
-from bed import (
-    ALL,
+from tests.system.harness import (
     HUB,
-    HUB_IPV6,
-    ON_FIRST_USE,
-    ControlPlane,
     Failure,
+    HubSidecar,
     Json,
     Machine,
-    Sidecar,
+    Node,
+    apps,
     dataplane,
     inbound,
     resource,
-    until,
+    wait_until,
+)
+from tests.system.harness.apps import GREETING, call
+from tests.system.harness.hub import (
+    HUB_IPV6,
+    LOAD_ON_FIRST_USE,
 )
 
 # Each has an inbound on the servers' proxy.
-PORTS = dict(
-    zip(
-        (
-            "web",
-            "old",
-            "blue",
-            "green",
-            "main",
-            "shadow",
-            "flaky",
-            "slow",
-            "store",
-            "zoned",
-            "chat",
-        ),
-        itertools.count(8000),
-    )
+SERVICES = (
+    "web",
+    "old",
+    "blue",
+    "green",
+    "main",
+    "shadow",
+    "flaky",
+    "slow",
+    "store",
+    "zoned",
+    "chat",
 )
+PORTS = dict(zip(SERVICES, itertools.count(8000)))
 # External services that differ only in their names.
 CROWD = [f"crowd{number}" for number in range(9)]
 KEYS = map(str, itertools.count())
@@ -155,8 +152,9 @@ def both_backends(stream: socket.socket) -> str:
 
 
 def mirrored(stream: socket.socket) -> str:
-    answer = call(stream, key=(key := next(KEYS)))
-    until("the mirror has the request", lambda: not apps.seen["shadow", key])
+    key = next(KEYS)
+    answer = call(stream, key=key)
+    wait_until(lambda: apps.seen["shadow", key], "the mirror has the request")
     return answer
 
 
@@ -173,7 +171,7 @@ def server_first(stream: socket.socket) -> str:
 class Call:
     host: str
     port: int
-    talk: Callable[[socket.socket], str]
+    exchange: Callable[[socket.socket], str]
     # The result contains these.
     expected: tuple[str, ...]
     # The services whose clusters the call needs.
@@ -182,9 +180,9 @@ class Call:
 
 
 def to_service(
-    name: str, talk: Callable[[socket.socket], str], *expected: str, also: tuple[str, ...] = ()
+    name: str, exchange: Callable[[socket.socket], str], *expected: str, also: tuple[str, ...] = ()
 ) -> Call:
-    return Call(f"{name}.svc.mesh.local", PORTS[name], talk, expected, (name, *also))
+    return Call(f"{name}.svc.mesh.local", PORTS[name], exchange, expected, (name, *also))
 
 
 WEB = to_service(
@@ -236,11 +234,11 @@ def words(names: Iterable[str]) -> set[str]:
 
 
 class Mesh:
-    def __init__(self, bed: Path) -> None:
-        self.cp = ControlPlane(bed)
-        self.cp.start()
-        # A retry would hide that a first attempt has failed.
-        self.cp.create_mesh("Everywhere", skipCreatingInitialPolicies=["MeshRetry"])
+    """`eager` loads all services. `lazy` loads them on first use, and is the proxy under test."""
+
+    def __init__(self, cp: Node, eager: Machine) -> None:
+        self.cp = cp
+        self.eager = eager
         handlers = {
             name: apps.greet_and_echo if name == "chat" else apps.describe_request for name in PORTS
         }
@@ -249,21 +247,59 @@ class Mesh:
             HUB,
             [apps.served_inbound(name, port, handlers[name]) for name, port in PORTS.items()],
         )
-        self.servers = Sidecar(self.cp, servers, "--concurrency=1")
-        self.eager = Machine(self.cp, "eager", 2, ALL, "--concurrency=1")
-        self.lazy = Machine(self.cp, "lazy", 3, ON_FIRST_USE, "--concurrency=2", "--hot-restart")
-        self.cp.apply(servers, self.eager.definition, self.lazy.definition)
-        until("the MeshServices exist", lambda: self.cp.get("meshservices/zoned") and None)
-        self.cp.apply(*resources())
-        self.servers.start()
-        self.eager.start()
+        self.lazy = Machine(cp, "lazy", "--concurrency=2", "--hot-restart")
+        self.lazy.load_services(LOAD_ON_FIRST_USE)
+        cp.apply_batch(servers, self.lazy.dataplane)
+        wait_until(lambda: self.get("meshservices/zoned"), "the MeshServices exist")
+        cp.apply_batch(*resources())
+        HubSidecar(cp, servers).start()
         self.wait_for(*CALLS, *CROWD_CALLS)
+
+    def get(self, path: str) -> Json:
+        return dict(self.cp.get(f"/meshes/default/{path}"))
+
+    def load_counts(self) -> Json:
+        """Returns what the ikada-dp under test reports about its services."""
+        response = self.lazy.status_page("/services")
+        assert response.ok, response.text
+        return dict(response.json())
+
+    @contextlib.contextmanager
+    def applied(self, *changes: Json) -> Iterator[None]:
+        try:
+            self.cp.apply_and_wait(*changes)
+            yield
+        finally:
+            self.cp.delete_batch(*changes)
+
+    @contextlib.contextmanager
+    def open_connections(self) -> Iterator[None]:
+        """Keeps an HTTP and a TCP connection that were held, and two that were not.
+
+        All must still work at the end.
+        """
+        self.assert_absent(WEB, CHAT)
+        with contextlib.ExitStack() as stack:
+            pairs = {}
+            for kind in ("was held", "was not held"):
+                web = stack.enter_context(self.connect(self.lazy, WEB))
+                chat = stack.enter_context(self.connect(self.lazy, CHAT))
+                assert "200 web answers" in call(web)
+                assert chat.recv(100) == GREETING
+                pairs[kind] = (web, chat)
+            yield
+            for kind, (web, chat) in pairs.items():
+                # A listener that drains would close the connection after the first request.
+                for _ in range(2):
+                    assert "200 web answers" in call(web), f"a connection that {kind} fails"
+                chat.sendall(b"!")
+                assert chat.recv(100) == b"!", f"a TCP connection that {kind} is closed"
 
     def wait_for(self, *calls: Call) -> None:
         """Waits until the calls work on the machine that loads all services."""
-        until(
+        wait_until(
+            lambda: all(self.result(self.eager, one) for one in calls),
             "the services answer a proxy that loads all",
-            lambda: [self.result(self.eager, one) for one in calls] and None,
         )
 
     def address(self, one: Call) -> str:
@@ -282,24 +318,25 @@ class Mesh:
         )
 
     def result(self, machine: Machine, one: Call, by_name: bool = False) -> str:
+        """An unexpected result raises a `Failure`, so that `wait_until` can retry the call."""
         what = f"{machine.name} calls {one.host} by its {'name' if by_name else 'cached address'}"
         try:
             with self.connect(machine, one, by_name) as stream:
-                found = one.talk(stream)
+                found = one.exchange(stream)
         except OSError as error:
             raise Failure(f"{what}: {error!r}") from error
-        for own in machine.addresses:
+        for own in (machine.address, machine.ipv6_address):
             found = found.replace(own, "CLIENT")
-        expect(what, found, *one.expected)
+        if missing := [part for part in one.expected if part not in found]:
+            raise Failure(f"{what}: {missing} is not in {found!r}")
         return found
 
-    def same_result(self, one: Call, by_name: bool = False) -> None:
-        """Each machine has one attempt."""
+    def assert_same_result(self, one: Call, by_name: bool = False) -> str:
+        """Calls once from each machine, and returns the result that both must get."""
         lazy = self.result(self.lazy, one, by_name)
         eager = self.result(self.eager, one, by_name)
-        assert lazy == eager, (
-            f"{one.host} gives\n{lazy}\non first use, but with all services loaded\n{eager}"
-        )
+        assert lazy == eager, f"the result of {one.host} depends on the mode"
+        return lazy
 
     def presence(self, one: Call) -> list[bool]:
         """Returns whether the Envoy under test has the listener of a call, and each of its
@@ -318,19 +355,22 @@ class Mesh:
     def assert_absent(self, *calls: Call) -> None:
         for one in calls:
             assert not any(self.presence(one)), (
-                f"{one.host} was never used, but Envoy has {self.lazy.listeners()} and {self.lazy.clusters()}"
+                f"{one.host} was never used, but Envoy has "
+                f"{self.lazy.listeners()} and {self.lazy.clusters()}"
             )
 
     def assert_loaded(self, *calls: Call) -> None:
         for one in calls:
             assert all(self.presence(one)), (
-                f"{one.host} is in use, but Envoy has only {self.lazy.listeners()} and {self.lazy.clusters()}"
+                f"{one.host} is in use, but Envoy has only "
+                f"{self.lazy.listeners()} and {self.lazy.clusters()}"
             )
 
-    def first_calls(self, *calls: Call, by_name: bool = False) -> None:
+    def assert_first_calls(self, *calls: Call, by_name: bool = False) -> None:
+        """Asserts that each call loads its service, and succeeds at the first attempt."""
         for one in calls:
             self.assert_absent(one)
-            self.same_result(one, by_name)
+            self.assert_same_result(one, by_name)
             self.assert_loaded(one)
         assert "unused" in words(self.eager.clusters()) - words(self.lazy.clusters()), (
             f"Envoy has {self.lazy.clusters()}"

@@ -3,9 +3,19 @@ a mesh can cost.
 """
 
 import json
-from pathlib import Path
 
-from bed import HUB, PROXY_USER, Json, Machine, Process, run
+from tests.system.harness import (
+    HUB,
+    IS_CA,
+    Json,
+    Machine,
+    Process,
+    new_certificate,
+    request,
+)
+from tests.system.harness.hub import (
+    PROXY_USER,
+)
 
 CLIENT_PORT = 7001
 SERVER_PORT = 7002
@@ -56,30 +66,18 @@ def configuration(listen: Json, upstream: Json, chain: Json, cluster: Json) -> s
     )
 
 
-def start(bed: Path, machine: Machine, app_port: int, concurrency: int) -> list[Process]:
+def start(machine: Machine, app_port: int, concurrency: int) -> list[Process]:
     """Starts the server's Envoy on the hub, and the client's on the machine at `CLIENT_PORT`."""
-    cert = bed / "bare.crt"
-    key = bed / "bare.key"
-    run(
-        "openssl",
-        "req",
-        "-x509",
-        "-newkey",
-        "ec",
-        "-pkeyopt",
-        "ec_paramgen_curve:P-256",
-        "-nodes",
-        "-subj=/CN=bare",
-        "-out",
-        cert,
-        "-keyout",
-        key,
-    )
-    key.chmod(0o644)
-    own = {"certificate_chain": {"filename": str(cert)}, "private_key": {"filename": str(key)}}
+    folder = machine.folder
+    pair = new_certificate(folder, "bare", IS_CA)
+    pair.key.chmod(0o644)
+    own = {
+        "certificate_chain": {"filename": str(pair.cert)},
+        "private_key": {"filename": str(pair.key)},
+    }
     common = {
         "tls_certificates": [own],
-        "validation_context": {"trusted_ca": {"filename": str(cert)}},
+        "validation_context": {"trusted_ca": {"filename": str(pair.cert)}},
     }
 
     def tls(side: str, **fields: object) -> Json:
@@ -103,30 +101,20 @@ def start(bed: Path, machine: Machine, app_port: int, concurrency: int) -> list[
         }
     }
     between = address(HUB, SERVER_PORT)
-    server = Process(bed, "bare-server", PROXY_USER)
-    client = Process(bed, "bare-client", PROXY_USER)
-    command = (
-        bed / "envoy",
-        "--disable-hot-restart",
-        "--log-level",
-        "warning",
-        "--concurrency",
-        concurrency,
-        "--config-yaml",
-    )
-    server.launch(
-        *command,
-        configuration(
-            between,
-            address("127.0.0.1", app_port),
-            tls("Downstream", require_client_certificate=True),
-            {},
-        ),
-    )
+
+    def launch(name: str, config: str) -> Process:
+        flags = ["--disable-hot-restart", "--log-level", "warning", "--concurrency", concurrency]
+        command = [folder / "envoy", *flags, "--config-yaml", config]
+        envoy = Process(folder, name, *command, user=PROXY_USER)
+        envoy.launch()
+        return envoy
+
+    application = address("127.0.0.1", app_port)
+    downstream = tls("Downstream", require_client_certificate=True)
+    server = launch("bare-server", configuration(between, application, downstream, {}))
     with machine.network():
-        client.launch(
-            *command,
-            configuration(address("127.0.0.1", CLIENT_PORT), between, {}, tls("Upstream") | http2),
-        )
-    client.wait_until_ready(lambda: machine.connect("127.0.0.1", CLIENT_PORT))
+        local = address("127.0.0.1", CLIENT_PORT)
+        client = launch("bare-client", configuration(local, between, {}, tls("Upstream") | http2))
+        url = f"http://127.0.0.1:{CLIENT_PORT}"
+        client.wait_while_running(lambda: request(url).ok, "the bare Envoys answer")
     return [client, server]

@@ -7,7 +7,6 @@ calls 20 of them, half by name and half by a cached address. It needs root and n
 
 import argparse
 import contextlib
-import ctypes
 import re
 import socket
 import sys
@@ -16,21 +15,28 @@ from collections import defaultdict
 from pathlib import Path
 from statistics import median
 
-import apps
-import bare
-import bed
-from bed import (
-    ALL,
+from tests.system.harness import (
     HUB,
-    LIBC,
-    ON_FIRST_USE,
-    ControlPlane,
+    HubSidecar,
     Machine,
-    Sidecar,
+    apps,
+    cpu_seconds,
     dataplane,
+    enter_sandbox,
     inbound,
-    until,
+    memory_bytes,
+    paused,
+    wait_until,
+    wait_until_equal,
 )
+from tests.system.harness.hub import (
+    LOAD_ALL,
+    LOAD_ON_FIRST_USE,
+    create_hub,
+    start_mtls_node,
+)
+
+from . import bare_envoys
 
 IN_USE = 20
 FIRST_PORT = 8000
@@ -47,15 +53,8 @@ BY_ADDRESS = "First request by a cached address, p50 in ms"
 Figures = defaultdict[str, list[float]]
 
 
-def cpu_seconds(pid: int) -> float:
-    clock = ctypes.c_int()
-    if error := LIBC.clock_getcpuclockid(pid, ctypes.byref(clock)):
-        raise OSError(error, f"the CPU time of process {pid}")
-    return time.clock_gettime(clock.value)
-
-
 def anonymous_mib(pid: int) -> float:
-    return int(Path(f"/proc/{pid}/status").read_text().split("RssAnon:")[1].split()[0]) / 1024
+    return memory_bytes(f"/proc/{pid}/status", "RssAnon") / (1 << 20)
 
 
 def progress(text: str) -> None:
@@ -65,42 +64,40 @@ def progress(text: str) -> None:
 class Bench:
     def __init__(self, folder: Path, concurrency: int) -> None:
         self.concurrency = concurrency
-        self.cp = ControlPlane(folder)
-        self.cp.start()
-        self.cp.create_mesh("Exclusive")
+        self.cp = start_mtls_node(folder, "Exclusive")
         # The certificate of a proxy names all its services, and a header of each request repeats
         # them. So the service under load has its own proxy.
         inbounds = [
             apps.served_inbound(f"service-{n}", FIRST_PORT + n, apps.answer_briefly)
             for n in range(IN_USE)
         ]
-        self.server = Sidecar(
+        self.server = HubSidecar(
             self.cp, dataplane("server", HUB, inbounds[:1]), f"--concurrency={concurrency}"
         )
         others = dataplane("others", HUB, inbounds[1:])
         others["networking"]["admin"] = {"port": 9911}
-        self.others = Sidecar(self.cp, others, "--concurrency=1", readiness_port=9912)
-        self.client = Machine(self.cp, "client", 2, ALL, f"--concurrency={concurrency}")
-        self.cp.apply(self.server.definition, others, self.client.definition)
+        self.others = HubSidecar(self.cp, others)
+        self.client = Machine(self.cp, "client", f"--concurrency={concurrency}")
+        self.cp.apply_batch(self.server.dataplane, others, self.client.dataplane)
         self.size = IN_USE
         self.server.start()
         self.others.start()
         self.addresses = [self.virtual_ip(n) for n in range(IN_USE)]
 
     def virtual_ip(self, number: int) -> str:
-        def read() -> list[dict[str, str]]:
-            return list(
-                self.cp.get(f"meshservices/service-{number}").get("status", {}).get("vips", [])
-            )
-
-        until(f"service-{number} has a virtual IP", lambda: not read(), DEADLINE)
-        return read()[0]["ip"]
+        path = f"/meshes/default/meshservices/service-{number}"
+        vips = wait_until(
+            lambda: self.cp.get(path).get("status", {}).get("vips"),
+            f"service-{number} has a virtual IP",
+            timeout=DEADLINE,
+        )
+        return str(vips[0]["ip"])
 
     def grow(self, size: int) -> None:
         progress(f"growing the mesh to {size} services")
         for first in range(self.size, size, BATCH):
             numbers = range(first, min(first + BATCH, size))
-            self.cp.apply(
+            self.cp.apply_batch(
                 *(
                     dataplane(
                         f"service-{n}",
@@ -112,22 +109,18 @@ class Bench:
             )
         self.size = size
 
-        def without_address() -> int:
+        def with_address() -> int:
             pages = (
-                self.cp.get(f"meshservices?size=1000&offset={offset}")
+                self.cp.get(f"/meshes/default/meshservices?size=1000&offset={offset}")
                 for offset in range(0, size + 1, 1000)
             )
-            return (
-                size
-                + 1
-                - sum(
-                    bool(service.get("status", {}).get("vips"))
-                    for page in pages
-                    for service in page["items"]
-                )
-            )
+            services = (service for page in pages for service in page["items"])
+            return sum(bool(service.get("status", {}).get("vips")) for service in services)
 
-        until("every service has a virtual IP", without_address, DEADLINE, pause=1)
+        # The client is a service too.
+        wait_until_equal(
+            with_address, size + 1, "every service has a virtual IP", timeout=DEADLINE, interval=1
+        )
 
     def first_call(self, number: int, by_name: bool) -> float:
         """Returns the milliseconds from the DNS query or the connection until the response."""
@@ -138,12 +131,13 @@ class Bench:
             else self.addresses[number]
         )
         with self.client.connect(address, FIRST_PORT + number) as stream:
-            apps.expect(f"service-{number}", apps.call(stream), "200 ok")
+            answer = apps.call(stream)
+            assert answer == "200 ok", f"service-{number} answers {answer}"
         return (time.perf_counter() - began) * 1000
 
     def measure_start(self, mode: str, figures: Figures) -> None:
         progress(f"starting a sidecar with {mode} and {self.size} services")
-        self.client.mode = mode
+        self.client.load_services(mode)
         self.client.start_cold(DEADLINE)
         for number in range(IN_USE):
             figures[BY_ADDRESS if number % 2 else BY_NAME].append(
@@ -170,17 +164,17 @@ class Bench:
                 re.MULTILINE,
             )
         )
-        assert loaded == (self.size if mode == ALL else IN_USE), (
+        assert loaded == (self.size if mode == LOAD_ALL else IN_USE), (
             f"Envoy has endpoints for {loaded} of {self.size} services with {mode}"
         )
         self.client.stop()
 
     def measure_requests(self, mode: str, rounds: int) -> None:
         progress(f"sending {rounds} rounds of requests")
-        self.client.mode = mode
+        self.client.load_services(mode)
         self.client.start_cold()
-        pair = bare.start(
-            self.cp.bed, self.client, apps.serve("bare", apps.answer_briefly), self.concurrency
+        pair = bare_envoys.start(
+            self.client, apps.serve("bare", apps.answer_briefly), self.concurrency
         )
         sidecars = [
             self.client.envoy_pid(),
@@ -197,10 +191,10 @@ class Bench:
             "A bare pair of Envoys with mTLS and HTTP/2",
             [one.pid for one in pair],
             "127.0.0.1",
-            bare.CLIENT_PORT,
+            bare_envoys.CLIENT_PORT,
         )
-        if mode == ON_FIRST_USE:
-            with bed.paused(self.client.pid):
+        if mode == LOAD_ON_FIRST_USE:
+            with paused(self.client.pid):
                 connect(
                     "Two sidecars, on connections that were held",
                     sidecars,
@@ -215,7 +209,8 @@ class Bench:
             for name in list(paths)[:: 1 if number % 2 else -1]:
                 costs[name].append(microseconds_per_request(*paths[name]))
         print(
-            f"| CPU time per request, median and quartiles of {rounds} rounds | µs | Ratio within a round |\n|---|---|---|"
+            f"| CPU time per request, median and quartiles of {rounds} rounds | µs "
+            "| Ratio within a round |\n|---|---|---|"
         )
         base = next(iter(costs[name] for name in paths))[1:]
         for name in sorted(paths):
@@ -240,7 +235,9 @@ def microseconds_per_request(pids: list[int], streams: list[socket.socket]) -> f
 
 def spread(values: list[float], digits: int) -> str:
     ordered = sorted(values)
-    return f"{median(values):.{digits}f} ({ordered[len(values) // 4]:.{digits}f} to {ordered[len(values) * 3 // 4]:.{digits}f})"
+    lower = ordered[len(values) // 4]
+    upper = ordered[len(values) * 3 // 4]
+    return f"{median(values):.{digits}f} ({lower:.{digits}f} to {upper:.{digits}f})"
 
 
 def print_table(mode: str, columns: dict[int, Figures], eager: Figures) -> None:
@@ -297,28 +294,34 @@ def main() -> None:
         "--concurrency", type=int, default=2, help="Envoy's worker threads [%(default)s]"
     )
     options = parser.parse_args()
-    sizes = {ALL: {IN_USE, *options.all}, ON_FIRST_USE: {IN_USE, *options.on_first_use}}
-    if min(sizes[ALL] | sizes[ON_FIRST_USE]) < IN_USE or min(options.runs, options.rounds) < 1:
+    sizes = {LOAD_ALL: {IN_USE, *options.all}, LOAD_ON_FIRST_USE: {IN_USE, *options.on_first_use}}
+    if (
+        min(sizes[LOAD_ALL] | sizes[LOAD_ON_FIRST_USE]) < IN_USE
+        or min(options.runs, options.rounds) < 1
+    ):
         parser.error(
             f"a mesh needs at least {IN_USE} services, and --runs and --rounds must be at least 1"
         )
-    bench = Bench(bed.enter(), options.concurrency)
+    folder = enter_sandbox()
+    create_hub(folder)
+    bench = Bench(folder, options.concurrency)
     if options.only != "starts":
-        bench.measure_requests(ON_FIRST_USE, options.rounds)
+        bench.measure_requests(LOAD_ON_FIRST_USE, options.rounds)
     if options.only == "requests":
         return
-    results: dict[str, dict[int, Figures]] = {ON_FIRST_USE: {}, ALL: {}}
-    for size in sorted(sizes[ALL] | sizes[ON_FIRST_USE]):
+    results: dict[str, dict[int, Figures]] = {LOAD_ON_FIRST_USE: {}, LOAD_ALL: {}}
+    for size in sorted(sizes[LOAD_ALL] | sizes[LOAD_ON_FIRST_USE]):
         bench.grow(size)
         for mode in (mode for mode in results if size in sizes[mode]):
             results[mode][size] = defaultdict(list)
-            for _ in range(1 if mode == ALL and size > IN_USE else options.runs):
+            for _ in range(1 if mode == LOAD_ALL and size > IN_USE else options.runs):
                 bench.measure_start(mode, results[mode][size])
     print(
-        f"In parentheses are the ratio to {IN_USE} services, and a latency's excess over `{ALL}` with {IN_USE} services.\n"
+        f"In parentheses are the ratio to {IN_USE} services, and a latency's excess over "
+        f"`{LOAD_ALL}` with {IN_USE} services.\n"
     )
     for mode, columns in results.items():
-        print_table(mode, columns, results[ALL][IN_USE])
+        print_table(mode, columns, results[LOAD_ALL][IN_USE])
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The two ends of the traffic: servers on the hub, and a client that sends one request."""
+"""Servers and an HTTP client on bare sockets, for tests that control each connection."""
 
 import collections
 import contextlib
@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import BinaryIO
 
-from bed import Failure, Json, inbound
+from .resources import Json, inbound
 
 GREETING = b"hello\n"
 # How often each service has seen each value of the header `x-key`.
@@ -99,7 +99,11 @@ def served_inbound(service: str, port: int, handler: Handler = describe_request)
 
 
 def send(stream: socket.socket, path: str = "/", key: str = "", body: bytes = b"") -> None:
-    head = f"{'POST' if body else 'GET'} {path} HTTP/1.1\r\nhost: service.test\r\nx-key: {key}\r\ncontent-length: {len(body)}\r\n\r\n"
+    method = "POST" if body else "GET"
+    head = (
+        f"{method} {path} HTTP/1.1\r\nhost: service.test\r\n"
+        f"x-key: {key}\r\ncontent-length: {len(body)}\r\n\r\n"
+    )
     stream.sendall(head.encode() + body)
 
 
@@ -113,8 +117,3 @@ def receive(stream: socket.socket) -> str:
 def call(stream: socket.socket, path: str = "/", key: str = "", body: bytes = b"") -> str:
     send(stream, path, key, body)
     return receive(stream)
-
-
-def expect(what: str, found: str, *parts: str) -> None:
-    if missing := [part for part in parts if part not in found]:
-        raise Failure(f"{what}: {missing} is not in {found!r}")

@@ -7,8 +7,18 @@ import socket
 import time
 from pathlib import Path
 
-import apps
-from bed import DEADLINE, HUB, ControlPlane, Json, Sidecar, dataplane, resource
+from tests.system.harness import (
+    HUB,
+    HubSidecar,
+    Json,
+    apps,
+    dataplane,
+    resource,
+)
+from tests.system.harness.http import REQUEST_TIMEOUT
+from tests.system.harness.hub import (
+    start_mtls_node,
+)
 
 PORT = 8000
 OUTBOUND = 10000
@@ -57,15 +67,9 @@ def inline(module: str, **fields: object) -> Json:
 
 class Mesh:
     def __init__(self, folder: Path, handler: apps.Handler, *server_flags: str) -> None:
-        self.cp = ControlPlane(folder)
-        self.cp.start()
-        self.cp.create_mesh("Disabled")
-        self.server = Sidecar(
-            self.cp,
-            dataplane("server", HUB, [apps.served_inbound("server", PORT, handler)]),
-            "--concurrency=1",
-            *server_flags,
-        )
+        self.cp = start_mtls_node(folder, "Disabled")
+        server = dataplane("server", HUB, [apps.served_inbound("server", PORT, handler)])
+        self.server = HubSidecar(self.cp, server, *server_flags)
         client = dataplane(
             "client", HUB, [{"port": PORT + 1, "tags": {"kuma.io/service": "client"}}]
         )
@@ -73,8 +77,8 @@ class Mesh:
             "admin": {"port": 9911},
             "outbound": [{"port": OUTBOUND, "tags": {"kuma.io/service": "server"}}],
         }
-        self.client = Sidecar(self.cp, client, "--concurrency=1", readiness_port=9912)
-        self.cp.apply(self.server.definition, client)
+        self.client = HubSidecar(self.cp, client)
+        self.cp.apply_batch(server, client)
         self.server.start()
         self.client.start()
 
@@ -86,9 +90,11 @@ class Mesh:
         at: tuple[str, int] = ("127.0.0.1", OUTBOUND),
     ) -> apps.Message:
         """A request with a body is a POST of JSON."""
-        headers = [f"authorization: {authorization}"] * bool(authorization) + [
-            "content-type: application/json"
-        ] * bool(body)
+        headers = []
+        if authorization:
+            headers.append(f"authorization: {authorization}")
+        if body:
+            headers.append("content-type: application/json")
         lines = [
             f"{'POST' if body else 'GET'} {path} HTTP/1.1",
             "host: server",
@@ -97,7 +103,7 @@ class Mesh:
             "",
             body,
         ]
-        with socket.create_connection(at, DEADLINE) as stream:
+        with socket.create_connection(at, REQUEST_TIMEOUT) as stream:
             stream.sendall("\r\n".join(lines).encode())
             return apps.read(stream.makefile("rb"))
 

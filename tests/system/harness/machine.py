@@ -1,0 +1,86 @@
+"""A machine on the hub: a network namespace with a transparent proxy.
+
+The test plays the machine's application, by creating sockets in that namespace.
+"""
+
+import contextlib
+import ctypes
+import itertools
+import socket
+from collections.abc import Iterator
+
+from .http import REQUEST_TIMEOUT
+from .hub import HUB, HUB_IPV6, PROXY_USER, HubSidecar
+from .node import Node
+from .programs import ip, run
+from .resources import dataplane, inbound
+from .sandbox import LIBC
+from .waiting import Failure
+
+A_RECORD = 1
+AAAA_RECORD = 28
+_host_numbers = itertools.count(2)
+
+
+class Machine(HubSidecar):
+    """An instance of the service `client`, whose traffic and DNS queries go through its proxy."""
+
+    def __init__(self, node: Node, name: str, *flags: object) -> None:
+        number = next(_host_numbers)
+        self.address = f"10.77.0.{number}"
+        self.ipv6_address = f"fd77::{number}"
+        client = dataplane(name, self.address, [inbound("client", 80)])
+        super().__init__(node, client, "--transparent-proxy", *flags)
+        ip(
+            f"netns add {name}",
+            f"link add m{number} master hub up type veth peer name eth0 netns {name}",
+        )
+        with self.network():
+            ip(
+                "link set lo up",
+                f"address add {self.address}/24 dev eth0",
+                f"address add {self.ipv6_address}/64 dev eth0 nodad",
+                "link set eth0 up",
+                f"route add default via {HUB}",
+                f"route add default via {HUB_IPV6}",
+            )
+            rules = [f"--user={PROXY_USER}", "--redirect-all-dns-traffic"]
+            run(self.program, "install", "transparent-proxy", *rules)
+
+    @contextlib.contextmanager
+    def network(self) -> Iterator[None]:
+        """Makes this thread create its sockets and processes on the machine."""
+        with open("/proc/thread-self/ns/net") as before, open(f"/run/netns/{self.name}") as own:
+            _enter_namespace(own.fileno())
+            try:
+                yield
+            finally:
+                _enter_namespace(before.fileno())
+
+    def launch(self) -> None:
+        with self.network():
+            super().launch()
+
+    def connect(self, address: str, port: int) -> socket.socket:
+        with self.network():
+            return super().connect(address, port)
+
+    def resolve(self, name: str, family: int = socket.AF_INET) -> str:
+        """Sends one DNS query, and returns the first address of the answer."""
+        kind = A_RECORD if family == socket.AF_INET else AAAA_RECORD
+        labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
+        query = bytes.fromhex("0001 0100 0001 0000 0000 0000") + labels + bytes([0, 0, kind, 0, 1])
+        with self.network(), socket.socket(type=socket.SOCK_DGRAM) as stream:
+            stream.settimeout(REQUEST_TIMEOUT)
+            stream.sendto(query, (HUB, 53))
+            answer = stream.recv(512)
+        if answer[6:8] == b"\0\0":
+            raise Failure(f"{self.name} gets no address for {name}: response code {answer[3] & 15}")
+        # The record's name is a pointer to the question. Its type, class, TTL and length follow.
+        start = len(query) + 12
+        return socket.inet_ntop(family, answer[start : start + answer[start - 1]])
+
+
+def _enter_namespace(descriptor: int) -> None:
+    if LIBC.setns(descriptor, 0):
+        raise OSError(ctypes.get_errno(), "setns")

@@ -1,0 +1,1 @@
+"""OPA policies with real Envoys. The suite needs root."""
