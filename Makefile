@@ -226,7 +226,7 @@ endif
 
 .PHONY: sim-mutants
 sim-mutants: ## Break the replicated store in one way at a time, and show which seed of the simulation notices.
-	@$(PYTHON) tests/sim_mutants.py $(ARGS)
+	@$(PYTHON) crates/components/raft/tests/sim/mutants.py $(ARGS)
 
 # The benchmarks measure the programs of the packages, and are compiled like them.
 $(addprefix bench-,store zones xds policies envoy rate-limit opa scale kubernetes ca parts): setup gui-if-possible

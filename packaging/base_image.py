@@ -34,7 +34,8 @@ def read(release: Release, file: Path) -> BaseImage:
             )
     except (tarfile.TarError, KeyError, TypeError, ValueError) as error:
         raise PackagingError(
-            f"{file} is not an OCI archive ({type(error).__name__}: {str(error).splitlines()[0]}). {ADVICE}"
+            f"{file} is not an OCI archive ({type(error).__name__}: {str(error).splitlines()[0]}). "
+            f"{ADVICE}"
         ) from None
 
 
@@ -65,17 +66,20 @@ def from_archive(
         ]
         if len(fitting) != 1:
             raise PackagingError(
-                f"The archive must hold one base image for {wanted}, and it holds {len(fitting)}. {ADVICE}"
+                f"The archive must hold one base image for {wanted}, and it holds {len(fitting)}. "
+                f"{ADVICE}"
             )
         document = json.loads(blob(descriptor := fitting[0]))
     config = json.loads(blob(document["config"]))
     if (config["os"], config["architecture"]) != ("linux", wanted):
         raise PackagingError(
-            f"The base image is for {config['os']}/{config['architecture']}, and the programs are for linux/{wanted}."
+            f"The base image is for {config['os']}/{config['architecture']}, and the programs are "
+            f"for linux/{wanted}."
         )
     if not all(layer["mediaType"].endswith("gzip") for layer in document["layers"]):
         raise PackagingError(
-            "The layers of the base image must be compressed with gzip. Give skopeo `--dest-compress-format gzip`."
+            "The layers of the base image must be compressed with gzip. Give skopeo "
+            "`--dest-compress-format gzip`."
         )
     return BaseImage(descriptor["digest"], config, [blob(layer) for layer in document["layers"]])
 
@@ -108,7 +112,8 @@ def require_libraries(
     for program in programs:
         if numbers(needed := release.glibc_version(program)) > max(map(numbers, versions)):
             raise PackagingError(
-                f"{program.name} needs glibc {needed}, which the base image lacks. Take a later base, or build on an older system."
+                f"{program.name} needs glibc {needed}, which the base image lacks. Take a later "
+                "base, or build on an older system."
             )
         if release.needs_library(program, "libgcc_s.so.1") and "libgcc_s.so.1" not in names:
             raise PackagingError(f"{program.name} needs libgcc_s.so.1, which the base image lacks.")

@@ -15,7 +15,8 @@ OVERRIDES = """\
 {name}: unstripped-binary-or-object [usr/bin/{name}]
 """
 SERVICE_OVERRIDES = """\
-# The programs enable their units with systemctl, so deb-systemd-helper does not know the links that must be removed.
+# The programs enable their units with systemctl, so deb-systemd-helper does not know the links
+# that must be removed.
 {name}: maintainer-script-calls-systemctl [prerm:*]
 """
 
@@ -29,10 +30,14 @@ def debian_path(path: str) -> str:
 def documents(release: Release, package: Package) -> Files:
     name = package.name
     date = formatdate(release.time).replace("-0000", "+0000")
-    changelog = f"{name} ({release.epoch_and_version}) stable; urgency=medium\n\n  * CHANGELOG.md in the source lists the changes.\n\n -- {MAINTAINER}  {date}\n"
+    changelog = (
+        f"{name} ({release.epoch_and_version}) stable; urgency=medium\n\n  * CHANGELOG.md in the "
+        f"source lists the changes.\n\n -- {MAINTAINER}  {date}\n"
+    )
     copyright = (
         f"Ikada, {release.homepage}\n\nCopyright {date.split()[3]} The Ikada authors\n\n"
-        "Licensed under the Apache License, Version 2.0. Its text is in\n/usr/share/common-licenses/Apache-2.0.\n\n"
+        "Licensed under the Apache License, Version 2.0. Its text is in\n"
+        "/usr/share/common-licenses/Apache-2.0.\n\n"
         "THIRD-PARTY-NOTICES.gz has the licences of the libraries in the program.\n"
     )
     return {

@@ -31,7 +31,8 @@ def require_embedded(release: Release) -> None:
     program = release.programs / "ikada-cp"
     if not page.is_file():
         raise PackagingError(
-            "The packages must contain the GUI, and it is not built. Run `make gui`, and build the programs again."
+            "The packages must contain the GUI, and it is not built. Run `make gui`, and build "
+            "the programs again."
         )
     with (
         program.open("rb") as file,
@@ -39,7 +40,8 @@ def require_embedded(release: Release) -> None:
     ):
         if content.find(page.read_bytes()) < 0:
             raise PackagingError(
-                f"{program} does not contain the GUI of this clone. Run `make gui`, and build the programs again."
+                f"{program} does not contain the GUI of this clone. Run `make gui`, and build the "
+                "programs again."
             )
 
 

@@ -43,7 +43,10 @@ class Image:
 CONTROL_PLANE = Image(
     "ikada-cp",
     "Ikada control plane",
-    "The control plane of Ikada, a service mesh that is compatible with Kuma and needs no database.",
+    (
+        "The control plane of Ikada, a service mesh that is compatible with Kuma and needs no "
+        "database."
+    ),
     65532,
     DATA,
     (f"IKADA_DATA_DIR=/{DATA}", "KUMA_API_SERVER_AUTHN_ANONYMOUS_ACCESS=none"),
@@ -89,7 +92,8 @@ def firewall_tools(release: Release) -> Files:
     """Returns this machine's nft and ip, with their libraries and licenses."""
     if not release.architecture.is_native:
         raise PackagingError(
-            f"The proxy's image for {release.architecture.debian} needs a BASE_IMAGE that has nft and ip."
+            f"The proxy's image for {release.architecture.debian} needs a BASE_IMAGE that has nft "
+            "and ip."
         )
     files: Files = {
         "etc/protocols": b"ip 0 IP\nicmp 1 ICMP\ntcp 6 TCP\nudp 17 UDP\nipv6-icmp 58 IPv6-ICMP\n"
@@ -128,7 +132,8 @@ def system_files(image: Image) -> Files:
     authorities = sorted(Path("/usr/share/ca-certificates/mozilla").glob("*.crt"))
     if not authorities:
         raise PackagingError(
-            "The image needs the CAs of Debian's package ca-certificates. Install it, or leave out oci with FORMATS=."
+            "The image needs the CAs of Debian's package ca-certificates. Install it, or leave "
+            "out oci with FORMATS=."
         )
     bundle = b"".join(file.read_bytes().rstrip() + b"\n" for file in authorities)
     licences = (
@@ -136,7 +141,10 @@ def system_files(image: Image) -> Files:
         for name in ("libc6", "libgcc-s1", "ca-certificates")
     )
     files: Files = {
-        "etc/passwd": f"root:x:0:0::/:/sbin/nologin\nikada:x:{image.user}:{image.user}::/{image.data or ''}:/sbin/nologin\n".encode(),
+        "etc/passwd": (
+            "root:x:0:0::/:/sbin/nologin\n"
+            f"ikada:x:{image.user}:{image.user}::/{image.data or ''}:/sbin/nologin\n"
+        ).encode(),
         "etc/group": f"root:x:0:\nikada:x:{image.user}:\n".encode(),
         "etc/nsswitch.conf": b"hosts: files dns\n",
         "etc/hosts": b"127.0.0.1 localhost\n::1 localhost\n",

@@ -44,7 +44,10 @@ class Package:
         return "".join(lines).replace("@PACKAGE@", self.name)
 
 
-INTRODUCTION = "Ikada is a service mesh for virtual machines. It is compatible with Kuma and\nneeds no database.\n\n"
+INTRODUCTION = (
+    "Ikada is a service mesh for virtual machines. It is compatible with Kuma and\nneeds no "
+    "database.\n\n"
+)
 TEXTS = {
     "ikadactl": (
         "command line of the Ikada service mesh",

@@ -68,7 +68,8 @@ def commit_time() -> int:
         return int(output("git", "log", "-1", "--format=%ct"))
     except (OSError, subprocess.CalledProcessError):
         raise PackagingError(
-            "The packages take their date from the last commit, and git found none. Set SOURCE_DATE_EPOCH."
+            "The packages take their date from the last commit, and git found none. Set "
+            "SOURCE_DATE_EPOCH."
         ) from None
 
 
@@ -121,18 +122,21 @@ class Release:
                 or int.from_bytes(header[18:], "little") != architecture.elf
             ):
                 raise PackagingError(
-                    f"{file} is not a Linux program for {architecture.debian}. Set ARCH to its architecture."
+                    f"{file} is not a Linux program for {architecture.debian}. Set ARCH to its "
+                    "architecture."
                 )
         if envoy and not envoy.stat().st_mode & 0o100:
             raise PackagingError(f"{envoy} is not executable. Run `chmod +x` on it.")
         for name in PROGRAMS:
             if ".symtab" not in output("readelf", "--section-headers", programs / name):
                 raise PackagingError(
-                    f"{programs / name} has no symbol table, which CPU profiles and backtraces need."
+                    f"{programs / name} has no symbol table, which CPU profiles and backtraces "
+                    "need."
                 )
             if has_fips_module(programs / name) != is_fips:
                 raise PackagingError(
-                    f"{programs / name} is {'not ' * is_fips}a FIPS build. Compile and package either both with FIPS=1 or both without."
+                    f"{programs / name} is {'not ' * is_fips}a FIPS build. Compile and package "
+                    "either both with FIPS=1 or both without."
                 )
         if release.version not in (found := release.run("ikada-cp", "--version")).split():
             raise PackagingError(
@@ -195,5 +199,6 @@ class Release:
         for name in PROGRAMS:
             if numbers(needed := self.glibc_version(name)) > numbers(promised):
                 raise PackagingError(
-                    f"{name} needs glibc {needed}, and the packages must run on {promised}. Build it with packaging/compile.sh."
+                    f"{name} needs glibc {needed}, and the packages must run on {promised}. Build "
+                    "it with packaging/compile.sh."
                 )

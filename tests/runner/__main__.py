@@ -1,13 +1,15 @@
 """Runs one tier of the tests. The make targets of the same names install what it needs and then
 call it.
 
-build        Only compiles what the other tiers need. CI runs it while their tools are installed, so it uses only the standard library.
+build        Only compiles what the other tiers need. CI runs it while their tools are installed,
+             so it uses only the standard library.
 lint         Formatting, lints, types, licenses and features.
 check        The linters, and the quick tests of the changed crates and their dependents.
 test         Every test that needs only the clone: neither root nor a system package.
-test-system The suites that need heavy components or root. The variable SUITES selects some of them.
-conformance Everything that reads Kuma's test data and recordings.
-soak         Slow tests, the system suites, many simulation seeds, reproducible packages and the benchmarks.
+test-system  The suites that need heavy components or root. The variable SUITES selects some.
+conformance  Everything that reads Kuma's test data and recordings.
+soak         Slow tests, the system suites, many simulation seeds, reproducible packages and the
+             benchmarks.
 """
 
 import argparse
@@ -256,6 +258,7 @@ class Run:
                 "tests/oidc",
             ),
             linter("biome", "npm", "run", "--prefix", GUI, "--silent", "lint"),
+            linter("style", sys.executable, "-m", "tests.runner.style", seconds=4),
             linter("features", sys.executable, "-m", "tests.runner.workspace_hack", "check"),
             *self.given(
                 (prerequisites.SHELLCHECK,),
@@ -417,7 +420,8 @@ class Run:
             and (other := packaged.differing(self.packages, compiled))
         ):
             self.report.errors.append(
-                f"the benchmarks measured this tree's {', '.join(other)}, which differ from those in {self.packages}"
+                f"the benchmarks measured this tree's {', '.join(other)}, which differ from those "
+                f"in {self.packages}"
             )
 
 

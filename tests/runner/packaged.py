@@ -20,7 +20,8 @@ def tarball(packages: Path) -> Path:
     found = list(packages.glob("ikada-*-linux-*.tar.gz"))
     if len(found) != 1:
         sys.exit(
-            f"{packages} must contain one tarball of Ikada, and it has {len(found)}. `make packages` writes it."
+            f"{packages} must contain one tarball of Ikada, and it has {len(found)}. `make "
+            "packages` writes it."
         )
     return found[0]
 

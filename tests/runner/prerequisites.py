@@ -83,7 +83,10 @@ def shared_folder(name: str) -> Need:
     )
     return Need(
         shared(name).is_dir,
-        f"{shared(name)} is missing. It has test data of Kuma that is not in the repository. {advice}",
+        (
+            f"{shared(name)} is missing. It has test data of Kuma that is not in the repository. "
+            f"{advice}"
+        ),
     )
 
 
@@ -159,7 +162,10 @@ VENV = (
 )
 NODE = Need(
     has_node,
-    "The GUI and the tests need npm and Node.js 20.19 or a later 20, or 22.12 or later. Install them from https://nodejs.org.",
+    (
+        "The GUI and the tests need npm and Node.js 20.19 or a later 20, or 22.12 or later. "
+        "Install them from https://nodejs.org."
+    ),
 )
 FIPS_TOOLS = (program("cmake"), program("go", "golang-go"), program("perl"))
 GIT = program("git")

@@ -83,10 +83,16 @@ class Report:
         yield f"{self.tier:24} {'wall s':>8} {'CPU s':>8} {'CPU budget':>11}"
         for name, wall, cpu in self.phases:
             yield f"{name:24} {wall:8.0f} {cpu:8.0f} {budgets.get(name, '-'):>11}"
-        yield f"{'total':24} {sum(phase[1] for phase in self.phases):8.0f} {sum(phase[2] for phase in self.phases):8.0f}"
+        yield (
+            f"{'total':24} {sum(phase[1] for phase in self.phases):8.0f} "
+            f"{sum(phase[2] for phase in self.phases):8.0f}"
+        )
         for name, _, cpu in self.phases:
             if cpu > budgets.get(name, cpu):
-                yield f"WARNING: the phase {name!r} took {cpu:.0f} CPU seconds, over its budget of {budgets[name]} in tests/runner/budgets.toml."
+                yield (
+                    f"WARNING: the phase {name!r} took {cpu:.0f} CPU seconds, over its budget of "
+                    f"{budgets[name]} in tests/runner/budgets.toml."
+                )
 
     def summary(self) -> Iterator[str]:
         if self.jobs:

@@ -129,7 +129,8 @@ def tests_of(program: Path, folder: Path, suite: str) -> list[Test]:
         known = (*TARGET_OF_REASON, CHILD)
         if unknown := [name for name in ignored if reasons.get(name) not in known]:
             raise SystemExit(
-                f"No make target would run {suite} {', '.join(unknown)}. The reason in #[ignore = …] must be one of {known}."
+                f"No make target would run {suite} {', '.join(unknown)}. The reason in #[ignore = "
+                f"…] must be one of {known}."
             )
     return [
         Test(program, folder, suite, name, reasons.get(name))

@@ -182,7 +182,8 @@ def check(goals: list[str], may_install: bool) -> None:
     known = table()
     if unknown := [goal for goal in goals if goal not in known]:
         sys.exit(
-            f"There is no target {', '.join(unknown)}. `make help` lists the targets, and a new one needs a row in tests/runner/targets.py."
+            f"There is no target {', '.join(unknown)}. `make help` lists the targets, and a new "
+            "one needs a row in tests/runner/targets.py."
         )
     targets = [known[goal] for goal in goals]
     command = f"`make {' '.join(goals)}`"

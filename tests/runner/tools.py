@@ -76,7 +76,10 @@ def install_conda(packages: str, folder: Path) -> None:
 
 
 def conda_programs(names: str, packages: str, folder: Path) -> Need:
-    problem = f"One of {names} is missing in {folder}/bin. Set IKADA_KUBERNETES_DIR, or install micromamba."
+    problem = (
+        f"One of {names} is missing in {folder}/bin. Set IKADA_KUBERNETES_DIR, or install "
+        "micromamba."
+    )
     return Need(
         lambda: all((folder / "bin" / name).exists() for name in names.split(", ")),
         problem,
@@ -190,7 +193,10 @@ KUBERNETES = conda_programs(
 KUBELET = conda_programs("kubelet, coredns", "kubernetes-node=1.34 coredns", NODE_DIR)
 CONTAINERS = Need(
     lambda: all((CONTAINERS_DIR / file).exists() for file in CONTAINER_PACKAGES.values()),
-    f"Debian's {', '.join(CONTAINER_PACKAGES)} are missing. Unpack them into the folder that IKADA_CONTAINERS_DIR names.",
+    (
+        f"Debian's {', '.join(CONTAINER_PACKAGES)} are missing. Unpack them into the folder that "
+        "IKADA_CONTAINERS_DIR names."
+    ),
     fetch=unpack_containers,
     fetcher="apt-get",
 )
@@ -213,7 +219,10 @@ RUST_FOR_WINDOWS = Need(
             (output("rustc", "--print=sysroot") or "").strip(), "lib/rustlib/x86_64-pc-windows-gnu"
         ).is_dir()
     ),
-    "Rust cannot compile for Windows. Run `rustup target add x86_64-pc-windows-gnu`, or install micromamba.",
+    (
+        "Rust cannot compile for Windows. Run `rustup target add x86_64-pc-windows-gnu`, or "
+        "install micromamba."
+    ),
     fetch=lambda: install_conda(
         f"rust-src={(output('rustc', '--version') or '').split()[1]}", RUST_SOURCES
     ),

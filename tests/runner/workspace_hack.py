@@ -1,5 +1,5 @@
-"""Writes and checks the manifest of `crates/testing/workspace-hack`, the union of all members' third-party
-dependencies.
+"""Writes and checks the manifest of `crates/testing/workspace-hack`, the union of all members'
+third-party dependencies.
 
 `cargo hakari` does the same job, but it takes minutes to compile and would add the test features to
 release builds. Dependencies that the programs have only behind a cargo feature stay out of it, so
@@ -147,7 +147,8 @@ def check() -> None:
     }
     if built := sorted(optional & behind_features(packages) & {line.split()[0] for line in demo}):
         sys.exit(
-            f"The demo builds the optional {', '.join(built)}. Only a default feature of {', '.join(PROGRAMS)} may turn that on."
+            f"The demo builds the optional {', '.join(built)}. Only a default feature of "
+            f"{', '.join(PROGRAMS)} may turn that on."
         )
     # The demo leaves out the features of these members on purpose.
     reduced = {
@@ -160,8 +161,8 @@ def check() -> None:
         if line.split()[0] not in reduced
     ):
         sys.exit(
-            "The demo builds these crates with fewer features than the tests. Add the missing ones in tests/Cargo.toml:\n"
-            + "\n".join(different)
+            "The demo builds these crates with fewer features than the tests. Add the missing "
+            "ones in tests/Cargo.toml:\n" + "\n".join(different)
         )
     if different := sorted(builds("no-dev", *PACKAGED) - builds("no-dev", *PACKAGED, *BENCHMARKS)):
         sys.exit(

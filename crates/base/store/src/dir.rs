@@ -1,13 +1,15 @@
 //! The data directory: who owns it, in which format it is, and that only one process has it open.
 //!
 //! ```text
-//! IDENTITY     format, cluster, node, version of the program, key of a directory that is all encrypted, how far the log went,
-//!              checksum (text); written first, so a directory without it holds no data
+//! IDENTITY     format, cluster, node, version of the program, key of a directory that is all
+//!              encrypted, how far the log went, checksum (text); written first, so a directory
+//!              without it holds no data
 //! LOCK         locked while a process has the directory open; holds its pid
 //! log/         crate::log
 //! snapshots/   crate::snapshot
 //! state/       crate::state, a cache
-//! peer/        certificate and key of the node towards its peers (ikada-cluster); may be there before the identity, while a node joins
+//! peer/        certificate and key of the node towards its peers (ikada-cluster); may be there
+//!              before the identity, while a node joins
 //! ```
 
 mod identity;

@@ -2,9 +2,10 @@
 //! authoritative state.
 //!
 //! ```text
-//! header   magic "IKADASNP", format u16, sealed u8, cluster, node, index, term, crc32c    (64 bytes)
-//! block    of crate::seal, when it is sealed                                              (128 bytes)
-//! frames   length u32, kind u8 (1 meta, 2 chunk, 3 end), 3 zero bytes, crc32c u32 seeded with the header's, bytes
+//! header   magic "IKADASNP", format u16, sealed u8, cluster, node, index, term, crc32c (64 bytes)
+//! block    of crate::seal, when it is sealed (128 bytes)
+//! frames   length u32, kind u8 (1 meta, 2 chunk, 3 end), 3 zero bytes, crc32c u32 seeded with the
+//!          header's, bytes
 //! meta     opaque, first frame
 //! chunk    records, each: length u32, bytes; about 1 MiB together
 //! end      number of records u64, crc32c over the crc32c of all frames before it u32

@@ -1,7 +1,8 @@
 //! Who a node is: the name in its certificate, and where certificate and key are kept.
 //!
 //! ```text
-//! <data>/peer/node.pem     certificate, certificate of the CA, private key; mode 0600 (`RealDisk`); replaced as a whole
+//! <data>/peer/node.pem     certificate, certificate of the CA, private key; mode 0600
+//!                          (`RealDisk`); replaced as a whole
 //! <data>/peer/joining.key  key of a join that has not ended; gone afterwards
 //! <data>/peer/tuned.json   settings of replication that were applied to the whole cluster
 //! <data>/peer/removed      which node of which cluster is not a member any more, and why

@@ -3,7 +3,8 @@ after an upgrade of that crate. It needs `zstd`.
 
 envoy-types-VERSION.bin.zst The descriptors without their comments and source positions, which are
 most of their size.
-maps.txt                     Where the map fields of each message are. src/wire/encode.rs describes the format.
+maps.txt                     Where the map fields of each message are. src/wire/encode.rs
+                             describes the format.
 """
 
 import json

@@ -2,7 +2,7 @@
 //! else to be read.
 //!
 //! ```text
-//! header   magic "IKADAARC", version u16, 2 zero bytes, crc32c u32                         (16 bytes)
+//! header   magic "IKADAARC", version u16, 2 zero bytes, crc32c u32 (16 bytes)
 //! frames   length u32, kind u8 (1 description, 2 records, 3 end), 3 zero bytes, crc32c u32, bytes
 //! records  each: length u32, bytes (records of crate::record); about 1 MiB together
 //! end      number of records u64

@@ -3,8 +3,10 @@
 //!
 //! ```text
 //! kuma-cp.crt   the CA of the servers, the same on every node: what proxies are told to trust
-//! kuma-cp.key   only beside a certificate of this node alone: one that the operator put here, or one of a version that had no such CA
-//! earlier.*     that one of a former version, after the change to the CA. It vouches for the CA to those that still trust only it
+//! kuma-cp.key   only beside a certificate of this node alone: one that the operator put here, or
+//!               one of a version that had no such CA
+//! earlier.*     that one of a former version, after the change to the CA. It vouches for the CA to
+//!               those that still trust only it
 //! ```
 
 use anyhow::{Context, Result};

@@ -2,7 +2,7 @@
 """Shows that the simulation of the replicated store finds bugs: breaks the code in one way at a
 time and runs seeds until one fails.
 
-  tests/sim_mutants.py [--seeds N] [MUTANT ...]
+  make sim-mutants ARGS="[--seeds N] [MUTANT ...]"
 
 Each mutant is a text in a source file and what takes its place; the copy that is broken and built
 is target/mutants/src, the repository itself is left alone. Exit status: 0 every mutant was caught,
@@ -16,7 +16,7 @@ import shutil
 import subprocess
 import sys
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
+ROOT = pathlib.Path(__file__).resolve().parents[5]
 COPY = ROOT / "target/mutants/src"
 
 # Hundreds of runs: worth the longer build.
