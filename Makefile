@@ -125,7 +125,7 @@ demo-zones: setup programs ## Run a global and two zones, with traffic between t
 demo-kubernetes: setup gui-if-possible ## Install the Helm chart on a local cluster with Pods and a VM. Needs root. CLUSTER=current REGISTRY=NAME uses your kubeconfig and images.
 	@$(PYTHON) -m tests.runner.targets --fetch $@
 	$(if $(filter current,$(CLUSTER)),,cargo build $(DEMO) --locked $(FEATURES) --features ikada-cp/kubernetes)
-	@IKADA_BIN_DIR=$(abspath $(TARGET))/debug $(PYTHON) tests/kubernetes/demo.py $(if $(CLUSTER),--cluster '$(CLUSTER)') $(if $(REGISTRY),--registry '$(REGISTRY)')
+	@IKADA_BIN_DIR=$(abspath $(TARGET))/debug $(PYTHON) -m tests.demo.kubernetes $(if $(CLUSTER),--cluster '$(CLUSTER)') $(if $(REGISTRY),--registry '$(REGISTRY)')
 
 .PHONY: demo-gui
 demo-gui: gui setup programs ## Run a shop in two zones with traffic until Ctrl-C, and print the URL of its GUI.
@@ -168,7 +168,7 @@ test-system: test-tools ## Run the suites that need root or heavy components. SU
 
 .PHONY: conformance
 conformance: test-tools $(if $(ARGS),build) ## Compare with Kuma's test data in ../shared. ARGS="--suite 'api-*' -v" runs part of the corpus.
-	@$(if $(ARGS),IKADA_BIN_DIR=$(abspath $(TARGET))/debug $(VENV)/bin/python tests/conformance.py $(ARGS),$(TIER))
+	@$(if $(ARGS),IKADA_BIN_DIR=$(abspath $(TARGET))/debug $(VENV)/bin/python -m tests.conformance.corpus $(ARGS),$(TIER))
 
 .PHONY: soak
 soak: test-tools $(NEEDED_PACKAGES) ## Build the packages, and run the slow tests, the system suites, the simulation and the benchmarks. This takes hours.
@@ -280,7 +280,7 @@ bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies
 .PHONY: bench-kubernetes
 bench-kubernetes: ## Measure propagation, memory and API calls with 5,000 Pods on a local API server. Needs root. Options in ARGS, e.g. ARGS="--pods 500".
 	$(PREPARE)
-	@IKADA_BIN_DIR=$(DIST) $(PYTHON) tests/kubernetes/bench.py $(ARGS)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.kubernetes $(ARGS)
 
 .PHONY: bench-ca
 bench-ca: ## Connect 10,000 simulated proxies with the builtin CA and with an intermediate from Vault. Options in ARGS, e.g. ARGS="--proxies 1000".

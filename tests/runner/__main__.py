@@ -41,8 +41,6 @@ TYPED_PYTHON = (
     "tests/gateway",
     "tests/cloud_identity",
     "tests/first_use",
-    "tests/kubernetes",
-    "tests/openapi",
     "tests/rate_limit",
     "tests/platforms",
     "tests/bench_scale.py",
@@ -332,7 +330,7 @@ class Run:
 
     def conformance(self) -> None:
         tests = [test.job() for test in self.build([]) if test.reason == rust.NEEDS_SHARED]
-        corpus = [sys.executable, "tests/conformance.py"]
+        corpus = [sys.executable, "-m", "tests.conformance.corpus"]
         tests.append(
             Job("corpus", corpus, ROOT, estimate=(120, 130), timeout=1800, show_output=True)
         )
@@ -356,7 +354,7 @@ class Run:
         tests.append(
             Job(
                 "recorded differences",
-                [sys.executable, "tests/conformance_differences.py"],
+                [sys.executable, "-m", "tests.conformance.differences"],
                 ROOT,
                 estimate=(10, 5),
             )
@@ -364,12 +362,12 @@ class Run:
         tests.append(
             Job(
                 "recorded legacy policies and gateways",
-                [sys.executable, "tests/conformance_recordings.py"],
+                [sys.executable, "-m", "tests.conformance.recordings"],
                 ROOT,
                 estimate=(70, 70),
             )
         )
-        mads = [sys.executable, "tests/conformance_mads.py"]
+        mads = [sys.executable, "-m", "tests.conformance.mads"]
         tests.append(Job("recorded MADS", mads, ROOT, estimate=(45, 4)))
         scraped = Job(
             "recorded MADS targets, real proxies", [*mads, "--proxies"], ROOT, estimate=(20, 15)
@@ -381,7 +379,7 @@ class Run:
         callers = dict(os.environ)
         replay = Job(
             "recorded requests",
-            [sys.executable, "tests/recorded_requests.py"],
+            [sys.executable, "-m", "tests.conformance.recorded_requests"],
             ROOT,
             estimate=(200, 200),
             timeout=1800,

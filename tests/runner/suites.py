@@ -25,9 +25,9 @@ from .prerequisites import (
 )
 
 GUI = ROOT / "crates/rest/gui"
-# What tests/kubernetes/cluster.py needs without a kubelet, and with one.
+# What the harness's Kubernetes needs without a kubelet, and with one.
 API_SERVER = (AS_ROOT, *NAMESPACES, program("openssl"), tools.KUBERNETES)
-KUBELET = (*API_SERVER, *FIREWALL, READELF, tools.KUBELET, tools.CONTAINERS)
+KUBELET = (*API_SERVER, *FIREWALL, READELF, tools.CONTAINERS)
 
 
 @dataclass(frozen=True)
@@ -183,12 +183,12 @@ SUITES = {
         short=(pytest("opa", seconds=30),),
     ),
     "kubernetes": Suite(
-        API_SERVER,
+        KUBELET,
         full=(
-            script("kubernetes/api_server.py", seconds=150),
-            script("kubernetes/tokens.py", seconds=60),
+            pytest("kubernetes/test_zone.py", seconds=180),
+            pytest("kubernetes/test_tokens.py", seconds=60),
         ),
-        short=(script("kubernetes/api_server.py", "--short", seconds=35),),
+        short=(pytest("kubernetes/test_zone.py", "-m", "short", seconds=60),),
     ),
     "observed": Suite(
         (AS_ROOT, *NAMESPACES),
@@ -196,18 +196,31 @@ SUITES = {
         short=(pytest("observed", "-m", "short", seconds=45),),
     ),
     "helm": Suite(
-        API_SERVER,
-        full=(script("kubernetes/chart.py", seconds=25),),
-        short=(script("kubernetes/chart.py", seconds=25),),
+        (tools.KUBERNETES,),
+        full=(pytest("kubernetes/test_chart.py", seconds=5),),
+        short=(pytest("kubernetes/test_chart.py", seconds=5),),
     ),
     "gateway-api": Suite(
         (*KUBELET, program("go", "golang-go")),
-        full=(script("kubernetes/gateway_api.py", seconds=900, alone=True),),
+        full=(pytest("kubernetes/test_gateway_api.py", seconds=900, alone=True),),
     ),
     "injection": Suite(
-        (*API_SERVER, *FIREWALL), full=(script("kubernetes/injection.py", seconds=100),)
+        (*API_SERVER, *FIREWALL),
+        full=(
+            pytest("kubernetes/test_sidecar.py", seconds=40),
+            pytest("kubernetes/test_addresses.py", seconds=30),
+            pytest("kubernetes/test_cert_manager.py", seconds=30),
+            pytest("kubernetes/test_findings.py", seconds=60),
+        ),
     ),
-    "kubelet": Suite(KUBELET, full=(script("kubernetes", seconds=900, alone=True),)),
+    "kubelet": Suite(
+        KUBELET,
+        full=(
+            pytest("kubernetes/test_helm_zone.py", seconds=700, alone=True),
+            pytest("kubernetes/test_cni.py", seconds=180, alone=True),
+            pytest("kubernetes/test_multizone.py", seconds=90, alone=True),
+        ),
+    ),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
         (tools.PROMETHEUS, tools.VAULT, *NAMESPACES, FAKETIME, program("openssl")),
@@ -230,8 +243,8 @@ SUITES = {
     "kuma-sd": Suite((tools.PROMETHEUS, tools.KUMA_SD), "needs kuma_sd"),
     "openapi": Suite(
         (),
-        full=(script("openapi", "long", seconds=2400),),
-        short=(script("openapi", "short", seconds=60),),
+        full=(pytest("openapi", "-m", "not short", seconds=2400),),
+        short=(pytest("openapi", "-m", "short", seconds=60),),
     ),
 }
 

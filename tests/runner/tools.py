@@ -19,10 +19,8 @@ DENY = ROOT / ".venv/cargo-deny"
 VAULT_DIR = ROOT / ".venv/vault"
 MOTO_DIR = ROOT / ".venv/moto"
 ETCD_DIR = ROOT / ".venv/etcd"
-# The conda environments with Kubernetes' control plane and with a node's programs, and the unpacked
-# packages of its container runtime.
+# The conda environment with Kubernetes, and the unpacked packages of its container runtime.
 KUBERNETES_DIR = Path(os.environ.get("IKADA_KUBERNETES_DIR") or ROOT / ".venv/kubernetes")
-NODE_DIR = Path(os.environ.get("IKADA_KUBERNETES_DIR") or ROOT / ".venv/kubernetes-node")
 CONTAINERS_DIR = Path(os.environ.get("IKADA_CONTAINERS_DIR") or ROOT / ".venv/containers")
 CONTAINER_PACKAGES = {
     "containerd": "usr/bin/containerd",
@@ -186,11 +184,11 @@ ETCD = Need(
     fetcher="micromamba",
 )
 KUBERNETES = conda_programs(
-    "kube-apiserver, etcd, kubectl, helm",
-    "kubernetes-server=1.34 kubernetes-client=1.34 etcd kubernetes-helm",
+    "kube-apiserver, etcd, kubectl, helm, kubelet, coredns",
+    "kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-node=1.34 "
+    "etcd kubernetes-helm coredns",
     KUBERNETES_DIR,
 )
-KUBELET = conda_programs("kubelet, coredns", "kubernetes-node=1.34 coredns", NODE_DIR)
 CONTAINERS = Need(
     lambda: all((CONTAINERS_DIR / file).exists() for file in CONTAINER_PACKAGES.values()),
     (
@@ -230,5 +228,5 @@ RUST_FOR_WINDOWS = Need(
 )
 
 if __name__ == "__main__":
-    for need in (CARGO_DENY, PROMETHEUS, KUMA_SD, VAULT, KUBERNETES):
+    for need in (CARGO_DENY, PROMETHEUS, KUMA_SD, VAULT, KUBERNETES, CONTAINERS):
         obstacle([need])

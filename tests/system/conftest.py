@@ -11,6 +11,8 @@ import pytest
 
 from tests.system.harness import (
     Cluster,
+    Kubelet,
+    Kubernetes,
     Machine,
     Node,
     Sidecar,
@@ -99,3 +101,18 @@ def sidecar(node: Node) -> Sidecar:
     started = Sidecar(node, dataplane("web", "127.0.0.1", [web], admin={"port": free_port()}))
     started.start()
     return started
+
+
+@pytest.fixture(scope="module")
+def kubernetes(folder: Path) -> Kubernetes:
+    """A running Kubernetes without a node. It needs a sandbox."""
+    started = Kubernetes(folder)
+    started.start()
+    return started
+
+
+@pytest.fixture(scope="module")
+def kubelet(kubernetes: Kubernetes) -> Iterator[Kubelet]:
+    """A node of `kubernetes` that runs real Pods. It needs root."""
+    with Kubelet(kubernetes) as started:
+        yield started

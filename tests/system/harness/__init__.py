@@ -17,6 +17,8 @@ imports pytest, so demos and benchmarks can use the rest with the standard libra
     machine     `Machine`: a network namespace on the hub, with a transparent proxy
     apps        Servers and a client on bare sockets, for tests that control each connection
     pprof       A reader of CPU and heap profiles
+    kubernetes  `Kubernetes`: an API server with its controllers
+    kubelet     `Kubelet`: a Kubernetes node that runs real Pods
     sandbox     Private network, mount and PID namespaces
     plugin      The pytest plugin that runs tests in sandboxes
 
@@ -31,8 +33,8 @@ Conventions:
   that has the marker share one sandbox, and with it their module's fixtures. With `each=True`, or
   on a function, each test has its own. With `renew_after_failure=True`, the tests after a failure
   get a new one. `--sandboxes=N` runs N sandboxes at a time.
-- The fixtures `folder`, `node`, `cluster`, `zones` and `sidecar` are in tests/system/conftest.py.
-  They last for a module, or for a sandbox if that is shorter.
+- The fixtures `folder`, `node`, `cluster`, `zones`, `sidecar`, `kubernetes` and `kubelet` are in
+  tests/system/conftest.py. They last for a module, or for a sandbox if that is shorter.
 - A failure shows the end of the log of each `Process`, and keeps the folder.
 
 Run tests from the repository's root: `.venv/bin/pytest tests/system/gateway -m short`.
@@ -42,6 +44,8 @@ from .certificates import IS_CA, IS_NOT_CA, KeyPair, new_certificate
 from .cluster import Cluster
 from .http import Response, fetch, fetch_json, request
 from .hub import HUB, HubSidecar
+from .kubelet import Kubelet
+from .kubernetes import Kubernetes
 from .machine import Machine
 from .node import Node
 from .ports import free_port
@@ -78,6 +82,8 @@ __all__ = [
     "HubSidecar",
     "Json",
     "KeyPair",
+    "Kubelet",
+    "Kubernetes",
     "Machine",
     "Node",
     "Process",

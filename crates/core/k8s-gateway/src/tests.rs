@@ -1,4 +1,4 @@
-//! Plans for small clusters. Gateway API's own suite tests the rest, in tests/kubernetes.
+//! Plans for small clusters. Gateway API's own suite tests the rest, in tests/system/kubernetes.
 
 use crate::{Id, Input, Objects, Plan, Type, plan};
 use ikada_k8s_resources::{Zone, read, webhooks::with_objects};

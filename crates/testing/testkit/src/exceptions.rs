@@ -1,13 +1,13 @@
-//! Applies `tests/exceptions.yaml`, the list of deliberate differences from Kuma, to an expected
-//! result.
+//! Applies `tests/conformance/exceptions.yaml`, the list of deliberate differences from Kuma, to
+//! an expected result.
 //!
-//! `tests/conformance_exceptions.py` does the same for the Python runners.
+//! `tests/conformance/exceptions.py` does the same for the Python runners.
 
 use serde_json::Value;
 use std::{collections::BTreeSet, sync::LazyLock};
 
 static EXCEPTIONS: LazyLock<Vec<Value>> = LazyLock::new(|| {
-    let file = crate::workspace().join("tests/exceptions.yaml");
+    let file = crate::workspace().join("tests/conformance/exceptions.yaml");
     let text = std::fs::read_to_string(&file).unwrap_or_else(|e| panic!("{}: {e}", file.display()));
     serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{}: {e}", file.display()))
 });

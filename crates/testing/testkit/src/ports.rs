@@ -7,7 +7,7 @@ use std::{
 };
 
 /// The range lies below the kernel's ephemeral ports, so that no outgoing connection takes a port
-/// before the test binds it. `tests/ports.py` uses the same range and the same claims.
+/// before the test binds it. `tests/system/harness/ports.py` uses the same range and claims.
 /// It starts above the fixed ports of the load generator's topology and of Kuma's recordings, which
 /// proxies bind beside a control plane.
 const FIRST: u32 = 24_000;

@@ -123,7 +123,7 @@ impl Filler {
     }
 }
 
-/// Where a document differs from Kuma's for a case, beyond what `tests/exceptions.yaml` allows, as
+/// Where a document differs from Kuma's for a case, beyond what `exceptions.yaml` allows, as
 /// paths with both values.
 pub fn differences_from_kuma(
     case: &str,

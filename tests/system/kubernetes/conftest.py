@@ -1,0 +1,52 @@
+"""The fixtures that the modules of this suite share."""
+
+import os
+
+import pytest
+
+from tests.system.harness import Kubelet, Kubernetes, wait_until
+from tests.system.harness.kubernetes import API_PORT, HOST, ApiClient
+
+from . import gateway_api_suite
+from .control_plane import KubernetesNode, install_crds_and_roles, install_webhooks
+from .helm_zone import Release
+from .images import load_images
+from .objects import CORE, INJECTED, add_namespace, pod
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Builds Gateway API's suite before the sandboxes start, in which Go cannot download it."""
+    is_needed = any(item.path.name == "test_gateway_api.py" for item in session.items)
+    if is_needed and not session.config.option.collectonly:
+        gateway_api_suite.build()
+
+
+@pytest.fixture(scope="module")
+def api(kubernetes: Kubernetes) -> ApiClient:
+    return kubernetes.api
+
+
+@pytest.fixture(scope="module")
+def node(kubernetes: Kubernetes, api: ApiClient) -> KubernetesNode:
+    """A control plane beside the cluster, whose webhook injects Pods."""
+    install_crds_and_roles(kubernetes)
+    install_webhooks(kubernetes)
+    # A kubelet sets these for the control plane and for the sidecars.
+    os.environ.update(KUBERNETES_SERVICE_HOST=HOST, KUBERNETES_SERVICE_PORT=str(API_PORT))
+    started = KubernetesNode(kubernetes)
+    started.start()
+    add_namespace(api, "trial", INJECTED)
+    dry_run = f"{CORE}/namespaces/trial/pods?dryRun=All"
+    wait_until(
+        lambda: "initContainers" in api.post(dry_run, pod("web", "web"))["spec"],
+        "Pods are injected",
+    )
+    return started
+
+
+@pytest.fixture(scope="module")
+def release(kubernetes: Kubernetes, kubelet: Kubelet) -> Release:
+    """The chart's release, which is not installed yet. The node has its images and volumes."""
+    load_images(kubelet, "ikada-cp", "ikada-dp")
+    kubelet.add_volumes(6)
+    return Release(kubernetes)

@@ -1,0 +1,32 @@
+"""The manual's example: a mesh with mTLS, in which `client` may call `web` and `stranger` not."""
+
+import json
+import subprocess
+
+from tests.system.harness import ROOT, Json, Kubernetes, wait_until_equal
+from tests.system.harness.kubernetes import ApiClient
+
+from .objects import CORE, is_ready
+
+WEB = "http://web:8080"
+
+
+def objects(kubernetes: Kubernetes) -> list[Json]:
+    file = ROOT / "deploy/kubernetes/example.yaml"
+    lines = kubernetes.kubectl("create", "--dry-run=client", '-ojsonpath={@}{"\\n"}', "-f", file)
+    return [json.loads(line) for line in lines.splitlines()]
+
+
+def wait_until_ready(api: ApiClient, namespace: str = "shop") -> None:
+    wait_until_equal(
+        lambda: list(map(is_ready, api.get(f"{CORE}/namespaces/{namespace}/pods")["items"])),
+        [True] * 3,
+        "the example's Pods are ready",
+    )
+
+
+def call(app: str, url: str, namespace: str = "shop") -> str:
+    """Returns the answer that a Pod of the example gets, or the first line of the error."""
+    command = f"kubectl -n {namespace} exec deployment/{app} -c {app} -- wget -qO- {url}"
+    done = subprocess.run(command.split(), capture_output=True, text=True, check=False, timeout=120)
+    return (done.stderr.partition("\n")[0] if done.returncode else done.stdout).strip()

@@ -1,0 +1,109 @@
+"""A control plane that runs as the Pods of the Helm chart."""
+
+import json
+import re
+import shlex
+
+from tests.system.harness import ROOT, Json, Kubernetes, run, wait_until
+
+from .chart import CHART
+from .objects import CORE, SYSTEM, custom, pods_of
+
+NAME = "ikada-control-plane"
+ONE_MEMBER = "controlPlane.replicas=1,controlPlane.backups.enabled=false"
+LOAD_BALANCER = "10.92.0.1"
+
+
+def follow_manual(registry: str = "") -> list[str]:
+    """Runs the commands of the manual with the current kubeconfig, and returns their outputs."""
+    page = (ROOT / "docs/start/kubernetes.md").read_text()
+    block = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)[0]
+    outputs = []
+    for line in block.replace("$REGISTRY", shlex.quote(registry)).splitlines():
+        print(f"$ {line}", flush=True)
+        outputs.append(run(*shlex.split(line), cwd=ROOT))
+        print(outputs[-1], flush=True)
+    return outputs
+
+
+class Release:
+    """The Helm release `ikada` in a namespace."""
+
+    def __init__(self, kubernetes: Kubernetes, namespace: str = SYSTEM) -> None:
+        self.kubernetes = kubernetes
+        self.api = kubernetes.api
+        self.namespace = namespace
+        self.path = f"{CORE}/namespaces/{namespace}"
+
+    def kubectl(self, *arguments: object, stdin: str = "") -> str:
+        return self.kubernetes.kubectl("-n", self.namespace, *arguments, stdin=stdin)
+
+    def helm(self, *arguments: object) -> str:
+        return self.kubernetes.helm("-n", self.namespace, *arguments)
+
+    def ctl(self, *arguments: object) -> str:
+        """Runs ikadactl in the first Pod."""
+        return self.kubectl("exec", f"{NAME}-0", "--", "ikadactl", *arguments)
+
+    def install(self, *values: str) -> None:
+        flags = [f"--set={value}" for value in values]
+        self.helm(
+            "install", "ikada", CHART, "--create-namespace", "--wait", "--timeout=10m", *flags
+        )
+
+    def upgrade(self, *values: str) -> None:
+        flags = [f"--set={value}" for value in values]
+        self.helm("upgrade", "ikada", CHART, "--reuse-values", *flags)
+        self.kubectl("rollout", "status", f"statefulset/{NAME}", "--timeout=10m")
+
+    def uninstall(self) -> None:
+        self.helm("uninstall", "ikada", "--wait")
+        wait_until(lambda: not self.pods(), "the Pods are gone")
+
+    def pods(self) -> list[Json]:
+        return pods_of(self.api, NAME, self.namespace)
+
+    def ca(self) -> str:
+        path = f"{self.path}/configmaps/{NAME}-ca"
+        data = wait_until(lambda: self.api.get(path).get("data"), "the CA is published")
+        return str(data["ca.crt"])
+
+    def status(self) -> Json:
+        return dict(json.loads(self.ctl("cluster", "status", "-ojson")))
+
+    def member_ids(self) -> list[object]:
+        return [member["id"] for member in self.status()["members"]]
+
+    def wait_for_three_voters(self) -> None:
+        def are_voting() -> bool:
+            is_healthy = "3 of 3 voters" in self.ctl("cluster", "status", "--check")
+            return is_healthy and len(self.member_ids()) == 3
+
+        wait_until(are_voting, "the cluster has three voters", interval=2)
+
+    def open_to_vms(self) -> None:
+        """Adds a load balancer. A cloud would assign its address, which kube-proxy forwards."""
+        self.upgrade(
+            "controlPlane.externalService.enabled=true",
+            f"controlPlane.externalService.names={{{LOAD_BALANCER}}}",
+        )
+        status = {"loadBalancer": {"ingress": [{"ip": LOAD_BALANCER}]}}
+        self.api.patch(f"{self.path}/services/ikada-external/status", {"status": status})
+        wait_until(lambda: LOAD_BALANCER in run("iptables-save"), "the node forwards the address")
+
+    def enroll(self, service: str) -> str:
+        """Returns a token for VMs of a service that may call `web`, and that `client` may call."""
+        client = {"kind": "MeshSubset", "tags": {"app": "client"}}
+        spec = {
+            "targetRef": {"kind": "Dataplane", "labels": {"team": service}},
+            "from": [{"targetRef": client, "default": {"action": "Allow"}}],
+        }
+        permission = custom("MeshTrafficPermission", service, spec, namespace=self.namespace)
+        self.kubernetes.apply(permission)
+        flags = [
+            "--port=8080",
+            "--tag=app=client",
+            f"--label=team={service}",
+            f"--cp-address=https://{LOAD_BALANCER}:5678",
+        ]
+        return self.ctl("enroll", service, *flags).split()[-1]

@@ -1,0 +1,47 @@
+"""Helm and `ikadactl install control-plane` print the same manifests.
+
+test_zone.py gives them to an API server, because it has one already.
+"""
+
+import re
+
+import pytest
+
+from tests.system.harness import PROGRAMS, Failure, run
+
+from . import chart
+
+pytestmark = pytest.mark.short
+
+
+def documents(stream: str) -> list[str]:
+    """Returns the objects of a YAML stream, without the comments and the order that Helm adds."""
+    texts = (
+        re.sub(r"(?m)^#.*\n", "", text + "\n").strip() for text in re.split(r"(?m)^---$", stream)
+    )
+    return sorted(filter(None, texts))
+
+
+@pytest.mark.parametrize("variant", chart.VARIANTS)
+def test_helm_prints_the_same_bytes_twice_and_no_hooks(variant, folder):
+    flags = chart.flags_of(variant, folder)
+    first = chart.render(*flags)
+    assert chart.render(*flags) == first
+    assert "helm.sh/hook" not in first
+
+
+@pytest.mark.parametrize("variant", chart.VARIANTS)
+def test_ikadactl_prints_the_same_objects_as_helm(variant, folder):
+    flags = chart.flags_of(variant, folder)
+    crds = documents(run(PROGRAMS / "ikadactl", "install", "crds"))
+    printed = documents(run(PROGRAMS / "ikadactl", "install", "control-plane", *flags))
+    own = [text for text in printed if text not in crds and "kind: Namespace" not in text]
+    assert own == documents(chart.render(*flags))
+
+
+@pytest.mark.parametrize(
+    "value", ["controlPlane.replica=3", "controlPlane.kdsGlobalAddress=grpcs://global.invalid:5685"]
+)
+def test_helm_rejects_an_unknown_or_incomplete_value(value):
+    with pytest.raises(Failure):
+        chart.render(f"--set={value}")
