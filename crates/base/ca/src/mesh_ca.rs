@@ -30,19 +30,66 @@ pub fn lifetime(backend: &CaBackend) -> Duration {
         .unwrap_or(ikada_pki::DEFAULT_WORKLOAD_EXPIRY)
 }
 
+/// Why a data source gives no text. The messages are Kuma's where it has one.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SourceError {
+    #[error("cannot be empty")]
+    Empty { suffix: &'static str },
+    #[error(
+        "could not load data: resource not found: type=\"Secret\" name={secret:?} mesh={mesh:?}"
+    )]
+    MissingSecret { secret: String, mesh: String },
+    #[error("could not load data: secret {secret:?} is not text")]
+    SecretNotText { secret: String },
+    #[error("could not load data: inline data is not base64 of a text")]
+    InlineNotText,
+    #[error(
+        "files of the control plane cannot be read: every node of the cluster needs the same \
+         data; use a secret"
+    )]
+    File,
+    #[error("data source has to be chosen. Available sources: secret, file, inline")]
+    Unset,
+}
+
+impl SourceError {
+    /// Returns what follows the path of the data source in a violation.
+    pub fn field_suffix(&self) -> &'static str {
+        match self {
+            SourceError::Empty { suffix } => suffix,
+            SourceError::File => ".file",
+            _ => "",
+        }
+    }
+}
+
+/// Why the CA of an mTLS backend cannot be read. It contains nothing of the key.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MeshCaError {
+    #[error("the root of the CA of backend {backend:?} is not known yet")]
+    RootUnknown { backend: String },
+    #[error("mTLS backend {backend:?} has type {kind:?}, which is not supported in this version")]
+    UnsupportedType { backend: String, kind: String },
+    #[error("the CA of backend {backend:?} is incomplete: {field}: {cause}")]
+    Incomplete {
+        backend: String,
+        field: String,
+        cause: SourceError,
+    },
+}
+
 /// The certificates that proxies trust for a backend of any type. Of an external CA that is its
 /// current root.
 ///
 /// # Errors
 /// They cannot be read, or are not known yet.
-pub fn public(world: &World, mesh: &str, backend: &CaBackend) -> Result<String, String> {
+pub fn public(world: &World, mesh: &str, backend: &CaBackend) -> Result<String, MeshCaError> {
     match External::of_mesh(mesh, backend) {
-        Some(external) => external.usable_root(world).ok_or_else(|| {
-            format!(
-                "the root of the CA of backend {:?} is not known yet",
-                backend.name
-            )
-        }),
+        Some(external) => external
+            .usable_root(world)
+            .ok_or_else(|| MeshCaError::RootUnknown {
+                backend: backend.name.clone(),
+            }),
         None => load(world, mesh, backend).map(|pair| pair.cert_pem),
     }
 }
@@ -51,8 +98,8 @@ pub fn public(world: &World, mesh: &str, backend: &CaBackend) -> Result<String, 
 /// nothing else is kept: every proxy gets it.
 ///
 /// # Errors
-/// A text for people, without anything of the key.
-pub fn load(world: &World, mesh: &str, backend: &CaBackend) -> Result<PemPair, String> {
+/// The backend has another type, or one of its data sources cannot be read.
+pub fn load(world: &World, mesh: &str, backend: &CaBackend) -> Result<PemPair, MeshCaError> {
     let name = &backend.name;
     let sources = match backend.kind.as_str() {
         "builtin" => {
@@ -63,14 +110,18 @@ pub fn load(world: &World, mesh: &str, backend: &CaBackend) -> Result<PemPair, S
         }
         "provided" => backend.conf.clone().unwrap_or_default(),
         other => {
-            return Err(format!(
-                "mTLS backend {name:?} has type {other:?}, which is not supported in this version"
-            ));
+            return Err(MeshCaError::UnsupportedType {
+                backend: name.to_owned(),
+                kind: other.to_owned(),
+            });
         }
     };
     let part = |field: &str| {
-        source_text(world, mesh, &sources[field])
-            .map_err(|(_, why)| format!("the CA of backend {name:?} is incomplete: {field}: {why}"))
+        source_text(world, mesh, &sources[field]).map_err(|cause| MeshCaError::Incomplete {
+            backend: name.to_owned(),
+            field: field.to_owned(),
+            cause,
+        })
     };
     Ok(PemPair {
         cert_pem: certificates(&part("cert")?),
@@ -119,61 +170,42 @@ pub async fn builtin_pair(
 }
 
 /// The text of a data source.
-///
-/// # Errors
-/// The suffix of the field that is wrong, and the reason.
-pub fn source_text(
-    world: &World,
-    mesh: &str,
-    source: &Value,
-) -> Result<String, (&'static str, String)> {
+pub fn source_text(world: &World, mesh: &str, source: &Value) -> Result<String, SourceError> {
     let text = |field: &str| source.get(field).and_then(Value::as_str);
     if let Some(secret) = text("secret") {
         if secret.is_empty() {
-            return Err((".secret", "cannot be empty".into()));
+            return Err(SourceError::Empty { suffix: ".secret" });
         }
         let found = world
             .find(Kind::Secret, mesh, secret)
             .and_then(|r| secrets::data(r));
-        let bytes = found.ok_or((
-            "",
-            format!(
-                "could not load data: resource not found: type=\"Secret\" name={secret:?} \
-                 mesh={mesh:?}"
-            ),
-        ))?;
-        return String::from_utf8(bytes).map_err(|_| {
-            (
-                "",
-                format!("could not load data: secret {secret:?} is not text"),
-            )
+        let bytes = found.ok_or_else(|| SourceError::MissingSecret {
+            secret: secret.to_owned(),
+            mesh: mesh.to_owned(),
+        })?;
+        return String::from_utf8(bytes).map_err(|_| SourceError::SecretNotText {
+            secret: secret.to_owned(),
         });
     }
     if let Some(inline) = text("inline") {
         if inline.is_empty() {
-            return Err((".inline", "cannot be empty".into()));
+            return Err(SourceError::Empty { suffix: ".inline" });
         }
         let bytes = base64::engine::general_purpose::STANDARD
             .decode(inline)
             .ok();
-        return bytes.and_then(|b| String::from_utf8(b).ok()).ok_or((
-            "",
-            "could not load data: inline data is not base64 of a text".into(),
-        ));
+        return bytes
+            .and_then(|b| String::from_utf8(b).ok())
+            .ok_or(SourceError::InlineNotText);
     }
     if let Some(inline) = text("inlineString") {
         return Ok(inline.to_owned());
     }
     if let Some(file) = text("file") {
         if file.is_empty() {
-            return Err((".file", "cannot be empty".into()));
+            return Err(SourceError::Empty { suffix: ".file" });
         }
-        const REASON: &str = "files of the control plane cannot be read: every node of the \
-                              cluster needs the same data; use a secret";
-        return Err((".file", REASON.into()));
+        return Err(SourceError::File);
     }
-    Err((
-        "",
-        "data source has to be chosen. Available sources: secret, file, inline".into(),
-    ))
+    Err(SourceError::Unset)
 }

@@ -59,12 +59,28 @@ fn split_note<T: std::fmt::Debug>(flag: &str, parts: &[T], example: &str) -> Opt
     })
 }
 
+/// Why the value of a flag is not a list of items or of pairs.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FlagError {
+    #[error("{part:?} is not of the form key=value")]
+    NotAPair { part: String },
+    #[error(
+        "{part:?} is not of the form key=value; a pair with a comma in its value needs quotes: \
+         '\"key=a,b\",other=c'"
+    )]
+    UnquotedComma { part: String },
+    #[error("{text:?} has a quote that is not closed")]
+    UnclosedQuote { text: String },
+    #[error("{text:?}: a comma is missing after the quoted {after:?}")]
+    MissingComma { text: String, after: Option<String> },
+}
+
 /// `key=value[,key=value]`, for clap. With one `=` everything behind it is the value, commas too;
 /// with more, commas separate pairs, and `"key=a,b"` keeps one.
 ///
 /// # Errors
 /// A pair has no `=`, or nothing before it.
-pub fn pairs(text: &str) -> Result<Pairs, String> {
+pub fn pairs(text: &str) -> Result<Pairs, FlagError> {
     let parts = if text.matches('=').count() > 1 {
         fields(text)?
     } else {
@@ -72,11 +88,12 @@ pub fn pairs(text: &str) -> Result<Pairs, String> {
     };
     let split = |part: &String| match part.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ if part == text => Err(format!("{part:?} is not of the form key=value")),
-        _ => Err(format!(
-            "{part:?} is not of the form key=value; a pair with a comma in its value needs \
-             quotes: '\"key=a,b\",other=c'"
-        )),
+        _ if part == text => Err(FlagError::NotAPair {
+            part: part.to_owned(),
+        }),
+        _ => Err(FlagError::UnquotedComma {
+            part: part.to_owned(),
+        }),
     };
     parts.iter().map(split).collect::<Result<_, _>>().map(Pairs)
 }
@@ -85,7 +102,7 @@ pub fn pairs(text: &str) -> Result<Pairs, String> {
 ///
 /// # Errors
 /// A quote is not closed.
-pub fn items(text: &str) -> Result<Items, String> {
+pub fn items(text: &str) -> Result<Items, FlagError> {
     if text.is_empty() {
         Ok(Items::default())
     } else {
@@ -95,7 +112,7 @@ pub fn items(text: &str) -> Result<Items, String> {
 
 /// The fields of a line of comma-separated values. A field that begins with `"` ends at the next
 /// single one; `""` within it is a quote.
-fn fields(text: &str) -> Result<Vec<String>, String> {
+fn fields(text: &str) -> Result<Vec<String>, FlagError> {
     let mut all = Vec::new();
     let mut rest = text;
     loop {
@@ -104,7 +121,9 @@ fn fields(text: &str) -> Result<Vec<String>, String> {
             let mut quoted = quoted;
             loop {
                 let Some((part, after)) = quoted.split_once('"') else {
-                    return Err(format!("{text:?} has a quote that is not closed"));
+                    return Err(FlagError::UnclosedQuote {
+                        text: text.to_owned(),
+                    });
                 };
                 field.push_str(part);
                 match after.strip_prefix('"') {
@@ -124,12 +143,12 @@ fn fields(text: &str) -> Result<Vec<String>, String> {
         if after.is_empty() {
             return Ok(all);
         }
-        rest = after.strip_prefix(',').ok_or_else(|| {
-            format!(
-                "{text:?}: a comma is missing after the quoted {:?}",
-                all.last()
-            )
-        })?;
+        rest = after
+            .strip_prefix(',')
+            .ok_or_else(|| FlagError::MissingComma {
+                text: text.to_owned(),
+                after: all.last().cloned(),
+            })?;
     }
 }
 
@@ -214,7 +233,7 @@ mod tests {
             ("\"a=b,c=d", "not closed"),
             ("\"a=b\"c=d", "comma is missing"),
         ] {
-            let e = read(text).unwrap_err();
+            let e = read(text).unwrap_err().to_string();
             assert!(e.contains(reason), "{text}: {e}");
         }
     }

@@ -9,21 +9,32 @@ mod mustache;
 mod yaml;
 
 pub use arguments::{parse_arguments, without_empty};
-pub use flags::{Items, Pairs, environment, items, pairs};
+pub use flags::{FlagError, Items, Pairs, environment, items, pairs};
 pub use http::{ServerTrust, client_builder, http_client, trust_pem};
-pub use input::read_bounded;
+pub use input::{InputError, read_bounded};
 pub use mustache::{MustacheError, Rendered, render, render_checked, variables};
-pub use yaml::{parse_yaml, text_field};
+pub use yaml::{FieldError, parse_yaml, text_field};
 
 use std::time::Duration;
+
+/// Why the value of a flag is not a usable duration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DurationError {
+    #[error(transparent)]
+    Syntax(#[from] ikada_model::go::DurationError),
+    #[error("{text} is negative")]
+    Negative { text: String },
+}
 
 /// A positive or zero duration in Go's notation (`30s`, `1h30m`), for clap.
 ///
 /// # Errors
 /// Go's text for the mistake.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub fn duration(text: &str) -> Result<Duration, DurationError> {
     let nanos = ikada_model::go::parse_duration(text)?;
     u64::try_from(nanos)
         .map(Duration::from_nanos)
-        .map_err(|_| format!("{text} is negative"))
+        .map_err(|_| DurationError::Negative {
+            text: text.to_owned(),
+        })
 }

@@ -12,18 +12,30 @@ pub fn parse_yaml(text: &str) -> Result<Value, YamlError> {
     parse_file(text)
 }
 
+/// Why a field of a YAML document is not a string.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FieldError {
+    #[error("{name}: must be a string, not {value}: put it in quotes")]
+    Unquoted { name: String, value: String },
+    #[error("{name}: must be a string")]
+    NotAString { name: String },
+}
+
 /// A field of text, empty where there is none.
 ///
 /// # Errors
 /// It is something else, as an unquoted `no` or `12` is.
-pub fn text_field<'f>(fields: &'f Map<String, Value>, name: &str) -> Result<&'f str, String> {
+pub fn text_field<'f>(fields: &'f Map<String, Value>, name: &str) -> Result<&'f str, FieldError> {
     match fields.get(name) {
         None | Some(Value::Null) => Ok(""),
         Some(Value::String(text)) => Ok(text),
-        Some(other @ (Value::Bool(_) | Value::Number(_))) => Err(format!(
-            "{name}: must be a string, not {other}: put it in quotes"
-        )),
-        Some(_) => Err(format!("{name}: must be a string")),
+        Some(other @ (Value::Bool(_) | Value::Number(_))) => Err(FieldError::Unquoted {
+            name: name.to_owned(),
+            value: other.to_string(),
+        }),
+        Some(_) => Err(FieldError::NotAString {
+            name: name.to_owned(),
+        }),
     }
 }
 

@@ -181,7 +181,7 @@ impl Invitation {
             "the token on standard input",
             MAX_BYTES,
         );
-        Invitation::decode(&text.map_err(InvitationError::Unreadable)?)
+        Invitation::decode(&text.map_err(|error| InvitationError::Unreadable(error.to_string()))?)
     }
 
     /// The error for a token that was given to the wrong command.

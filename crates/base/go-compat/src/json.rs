@@ -7,10 +7,19 @@ enum Inside {
     Array,
 }
 
+/// A syntax error, in the words of `encoding/json`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SyntaxError {
+    #[error("unexpected end of JSON input")]
+    UnexpectedEnd,
+    #[error("invalid character {} {context}", quote_byte(*.byte))]
+    InvalidCharacter { byte: u8, context: String },
+}
+
 /// The first syntax error of `text`, e.g. `invalid character 'n' looking for beginning of object
 /// key string`. `None` when Go finds none. Bytes that are no UTF-8 are fine inside strings, as they
 /// are in Go.
-pub fn syntax_error(text: &[u8]) -> Option<String> {
+pub fn syntax_error(text: &[u8]) -> Option<SyntaxError> {
     Scanner { text, at: 0 }.document().err()
 }
 
@@ -32,14 +41,17 @@ impl Scanner<'_> {
         }
     }
     /// The error at the current byte.
-    fn unexpected(&self, context: &str) -> String {
+    fn unexpected(&self, context: &str) -> SyntaxError {
         match self.peek() {
-            None => "unexpected end of JSON input".to_owned(),
-            Some(b) => format!("invalid character {} {context}", quote_byte(b)),
+            None => SyntaxError::UnexpectedEnd,
+            Some(byte) => SyntaxError::InvalidCharacter {
+                byte,
+                context: context.to_owned(),
+            },
         }
     }
 
-    fn document(&mut self) -> Result<(), String> {
+    fn document(&mut self) -> Result<(), SyntaxError> {
         let mut stack: Vec<Inside> = Vec::new();
         loop {
             // One value begins here; an opened list or map begins its first one.
@@ -103,7 +115,7 @@ impl Scanner<'_> {
     }
 
     /// A key and its colon.
-    fn key(&mut self) -> Result<(), String> {
+    fn key(&mut self) -> Result<(), SyntaxError> {
         if self.peek() != Some(b'"') {
             return Err(self.unexpected("looking for beginning of object key string"));
         }
@@ -116,7 +128,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn string(&mut self) -> Result<(), String> {
+    fn string(&mut self) -> Result<(), SyntaxError> {
         self.at += 1;
         loop {
             match self.peek() {
@@ -150,7 +162,7 @@ impl Scanner<'_> {
         }
     }
 
-    fn digits(&mut self, context: &str) -> Result<(), String> {
+    fn digits(&mut self, context: &str) -> Result<(), SyntaxError> {
         if !self.peek().is_some_and(|b| b.is_ascii_digit()) {
             return Err(self.unexpected(context));
         }
@@ -160,7 +172,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn number(&mut self) -> Result<(), String> {
+    fn number(&mut self) -> Result<(), SyntaxError> {
         if self.peek() == Some(b'-') {
             self.at += 1;
         }
@@ -183,7 +195,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn literal(&mut self, word: &str) -> Result<(), String> {
+    fn literal(&mut self, word: &str) -> Result<(), SyntaxError> {
         self.at += 1;
         for expected in word.bytes().skip(1) {
             if self.peek() != Some(expected) {
@@ -269,8 +281,8 @@ mod tests {
             ("{\"a\": [", "unexpected end of JSON input"),
         ] {
             assert_eq!(
-                syntax_error(text.as_bytes()).as_deref(),
-                Some(error),
+                syntax_error(text.as_bytes()).unwrap().to_string(),
+                error,
                 "{text}"
             );
         }

@@ -51,10 +51,23 @@ pub fn json_type(value: &Value) -> &'static str {
     }
 }
 
+/// Why a string is not a duration, in the words of `time.ParseDuration`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DurationError {
+    #[error("time: invalid duration {}", quote(.text))]
+    Invalid { text: String },
+    #[error("time: missing unit in duration {}", quote(.text))]
+    MissingUnit { text: String },
+    #[error("time: unknown unit {} in duration {}", quote(.unit), quote(.text))]
+    UnknownUnit { unit: String, text: String },
+}
+
 /// `time.ParseDuration`: a sign, then numbers with units (`ns us µs ms s m h`), or `0`. Returns
 /// nanoseconds; errors are Go's texts.
-pub fn parse_duration(text: &str) -> Result<i64, String> {
-    let invalid = || format!("time: invalid duration {}", quote(text));
+pub fn parse_duration(text: &str) -> Result<i64, DurationError> {
+    let invalid = || DurationError::Invalid {
+        text: text.to_owned(),
+    };
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
@@ -84,7 +97,11 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
             .unwrap_or(after.len());
         let (unit, tail) = after.split_at(unit_len);
         let scale: i128 = match unit {
-            "" => return Err(format!("time: missing unit in duration {}", quote(text))),
+            "" => {
+                return Err(DurationError::MissingUnit {
+                    text: text.to_owned(),
+                });
+            }
             "ns" => 1,
             "us" | "µs" | "μs" => 1_000,
             "ms" => 1_000_000,
@@ -92,11 +109,10 @@ pub fn parse_duration(text: &str) -> Result<i64, String> {
             "m" => 60_000_000_000,
             "h" => 3_600_000_000_000,
             other => {
-                return Err(format!(
-                    "time: unknown unit {} in duration {}",
-                    quote(other),
-                    quote(text)
-                ));
+                return Err(DurationError::UnknownUnit {
+                    unit: other.to_owned(),
+                    text: text.to_owned(),
+                });
             }
         };
         let whole: i128 = if digits.is_empty() {
@@ -208,7 +224,11 @@ mod tests {
                 "time: invalid duration \"9999999999999h\"",
             ),
         ] {
-            assert_eq!(parse_duration(text), Err(error.to_owned()), "{text}");
+            assert_eq!(
+                parse_duration(text).unwrap_err().to_string(),
+                error,
+                "{text}"
+            );
         }
         for (nanos, go, proto) in [
             (0, "0s", "0s"),

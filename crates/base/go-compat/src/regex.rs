@@ -21,16 +21,38 @@ const UNICODE_CLASS: usize = 64 << 10;
 const NOTHING: &str = r"[^\x00-\x{10FFFF}]";
 const BAD_RANGE: &str = "invalid character class range";
 const BAD_COUNT: &str = "invalid repeat count";
+const TOO_LARGE: &str = "expression too large";
+const TOO_DEEP: &str = "expression nests too deeply";
+
+/// Why a pattern is rejected, in the words of `regexp.Compile`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("error parsing regexp: {reason}: `{fragment}`")]
+pub struct RegexError {
+    reason: &'static str,
+    fragment: String,
+}
+
+impl RegexError {
+    /// Whether the syntax is valid, and the pattern only exceeds the limit of size or depth.
+    pub fn exceeds_limit(&self) -> bool {
+        [TOO_LARGE, TOO_DEEP].contains(&self.reason)
+    }
+
+    /// Returns the message without Go's prefix.
+    pub fn detail(&self) -> String {
+        format!("{}: `{}`", self.reason, self.fragment)
+    }
+}
 
 /// The pattern for the `regex` crate that matches what `pattern` matches in Go, or the error of
 /// `regexp.Compile`. Groups keep their numbers and lose their names. The limits of depth and size
 /// are those of the `regex` crate, which are reached before Go's.
-pub fn translate(pattern: &str) -> Result<String, String> {
+pub fn translate(pattern: &str) -> Result<String, RegexError> {
     translate_with_size(pattern).map(|(translation, _)| translation)
 }
 
 /// As [`translate`], with an upper bound of the bytes that the pattern takes once compiled.
-pub fn translate_with_size(pattern: &str) -> Result<(String, usize), String> {
+pub fn translate_with_size(pattern: &str) -> Result<(String, usize), RegexError> {
     let after_names = pattern
         .rfind(":]")
         .map_or(usize::MAX, |at| pattern.len() - at);
@@ -54,17 +76,20 @@ pub fn translate_with_size(pattern: &str) -> Result<(String, usize), String> {
         return Err(error("missing closing )", pattern));
     }
     if reader.group.total().bytes > SIZE_LIMIT {
-        return Err(error("expression too large", pattern));
+        return Err(error(TOO_LARGE, pattern));
     }
     // Depth is all that the parser can object to.
     Parser::new()
         .parse(&reader.out)
-        .map_err(|_| error("expression nests too deeply", pattern))?;
+        .map_err(|_| error(TOO_DEEP, pattern))?;
     Ok((reader.out, reader.group.total().bytes))
 }
 
-fn error(reason: &str, text: &str) -> String {
-    format!("error parsing regexp: {reason}: `{text}`")
+fn error(reason: &'static str, fragment: &str) -> RegexError {
+    RegexError {
+        reason,
+        fragment: fragment.to_owned(),
+    }
 }
 
 /// Flags are applied to each item as it is written: Go lets them stand between an item and its
@@ -146,7 +171,7 @@ impl<'a> Reader<'a> {
     }
 
     /// An error that quotes what was read since `start` was the rest.
-    fn fail<T>(&self, reason: &str, start: &str) -> Result<T, String> {
+    fn fail<T>(&self, reason: &'static str, start: &str) -> Result<T, RegexError> {
         Err(error(
             reason,
             start.strip_suffix(self.rest).unwrap_or(start),
@@ -154,7 +179,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The least and the most of a repetition, if one is next.
-    fn counts(&mut self) -> Result<Option<(usize, Option<usize>)>, String> {
+    fn counts(&mut self) -> Result<Option<(usize, Option<usize>)>, RegexError> {
         let start = self.rest;
         let counts = match self.next() {
             Some('*') => Some((0, None)),
@@ -199,7 +224,7 @@ impl<'a> Reader<'a> {
         most: Option<usize>,
         start: &str,
         previous: Option<&str>,
-    ) -> Result<(), String> {
+    ) -> Result<(), RegexError> {
         let lazy = self.eat("?") != self.group.flags.lazy;
         if let Some(previous) = previous {
             return self.fail("invalid nested repetition operator", previous);
@@ -226,7 +251,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Anything but a repetition.
-    fn item(&mut self, pattern: &str) -> Result<(), String> {
+    fn item(&mut self, pattern: &str) -> Result<(), RegexError> {
         let start = self.rest;
         let flags = self.group.flags;
         let mut members = String::new();
@@ -303,7 +328,7 @@ impl<'a> Reader<'a> {
     }
 
     /// What follows `(`: the start of a group, or flags for the rest of this one.
-    fn open(&mut self, start: &str) -> Result<(), String> {
+    fn open(&mut self, start: &str) -> Result<(), RegexError> {
         let mut flags = self.group.flags;
         let mut opening = "(";
         if !matches!(self.rest, "?P<" | "?<") && (self.eat("?P<") || self.eat("?<")) {
@@ -347,7 +372,7 @@ impl<'a> Reader<'a> {
     }
 
     /// What follows `[`.
-    fn class(&mut self, start: &str) -> Result<(), String> {
+    fn class(&mut self, start: &str) -> Result<(), RegexError> {
         let (negation, mut bytes) = if self.eat("^") {
             ("^", WIDE_RANGE)
         } else {
@@ -368,7 +393,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Adds `a` or `a-z` to the class that starts at `class`, and gives its size.
-    fn range(&mut self, members: &mut String, class: &str) -> Result<usize, String> {
+    fn range(&mut self, members: &mut String, class: &str) -> Result<usize, RegexError> {
         let start = self.rest;
         let unclosed = || error("missing closing ]", class);
         let low = self.character()?.ok_or_else(unclosed)?;
@@ -397,7 +422,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Adds `[:alpha:]` or the like, if that is next, and gives its size.
-    fn posix_class(&mut self, members: &mut String) -> Result<Option<usize>, String> {
+    fn posix_class(&mut self, members: &mut String) -> Result<Option<usize>, RegexError> {
         let start = self.rest;
         if start.len().saturating_sub(2) < self.after_names || !self.eat("[:") {
             return Ok(None);
@@ -415,7 +440,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Adds `\d`, `\pL` or the like, if that is next, and gives its size.
-    fn named_class(&mut self, members: &mut String) -> Result<Option<usize>, String> {
+    fn named_class(&mut self, members: &mut String) -> Result<Option<usize>, RegexError> {
         let start = self.rest;
         let [b'\\', letter, ..] = *start.as_bytes() else {
             return Ok(None);
@@ -450,7 +475,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The code of a plain or escaped character; `None` at the end.
-    fn character(&mut self) -> Result<Option<u32>, String> {
+    fn character(&mut self) -> Result<Option<u32>, RegexError> {
         let start = self.rest;
         if !self.eat(r"\") {
             return Ok(self.next().map(u32::from));
@@ -628,8 +653,8 @@ mod tests {
             (r"a\", "trailing backslash at end of expression: ``"),
         ] {
             assert_eq!(
-                translate(pattern),
-                Err(format!("error parsing regexp: {expected}"))
+                translate(pattern).unwrap_err().to_string(),
+                format!("error parsing regexp: {expected}")
             );
         }
     }
@@ -652,7 +677,7 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_accepted_compiles(pattern in r"([ab01é\[\]{},|*+?.^$&~:()\\-]|\\[QEdWbBzx<]|\\pN|\(\?[imsU-]?[:)]|\{[0-3],?\}|\[:word:\]|\PC){0,10}") {
-            match translate(&pattern) {
+            match translate(&pattern).map_err(|error| error.to_string()) {
                 Ok(translation) => drop(compile(&translation)),
                 Err(text) => prop_assert!(text.starts_with("error parsing regexp: ") && !text.contains("too deeply"), "{text}"),
             }

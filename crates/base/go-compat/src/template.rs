@@ -8,6 +8,7 @@
 //! Anybody may have written a template. Each of its commands runs once at most, so that the limits
 //! on size and depth bound time and memory.
 
+mod error;
 mod format;
 mod functions;
 mod lex;
@@ -17,6 +18,8 @@ mod run;
 mod tests;
 mod tree;
 mod value;
+
+pub use error::{CallError, Cause, TemplateError};
 
 use tree::{Node, Uses};
 
@@ -34,8 +37,8 @@ pub trait Data {
     fn optional_field(&self, name: &str) -> Option<String> {
         self.field(name)
     }
-    /// Calls a function that the template was allowed to use. Errors are texts for people.
-    fn call(&self, function: &str, arguments: &[String]) -> Result<String, String>;
+    /// Calls a function that the template was allowed to use.
+    fn call(&self, function: &str, arguments: &[String]) -> Result<String, CallError>;
 }
 
 /// A template that was read.
@@ -50,7 +53,7 @@ impl Template {
     ///
     /// # Errors
     /// Go's text: `template: :1: unclosed action`.
-    pub fn parse(text: &str, functions: &[&str]) -> Result<Self, String> {
+    pub fn parse(text: &str, functions: &[&str]) -> Result<Self, TemplateError> {
         parse::template(text, functions)
     }
 
@@ -58,7 +61,7 @@ impl Template {
     ///
     /// # Errors
     /// Go's text, with the place of the command that failed.
-    pub fn render(&self, data: &dyn Data) -> Result<String, String> {
+    pub fn render(&self, data: &dyn Data) -> Result<String, TemplateError> {
         run::render(&self.nodes, data)
     }
 
@@ -93,17 +96,16 @@ impl Template {
 }
 
 /// The error for what Go knows and this does not.
-fn unsupported(what: &str) -> String {
-    format!(
-        "{} is not supported by this control plane",
-        crate::quote(what)
-    )
+fn unsupported(what: &str) -> Cause {
+    Cause::Unsupported {
+        what: what.to_owned(),
+    }
 }
 
 /// Refuses more than [`MAX_BYTES`].
-fn check_size(what: &str, bytes: usize) -> Result<(), String> {
+fn check_size(what: &'static str, bytes: usize) -> Result<(), Cause> {
     if bytes > MAX_BYTES {
-        Err(format!("{what} is longer than {MAX_BYTES} bytes"))
+        Err(Cause::TooLong { what })
     } else {
         Ok(())
     }

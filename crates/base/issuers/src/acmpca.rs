@@ -1,7 +1,7 @@
 //! The client of AWS Private CA.
 
 use crate::{
-    ExternalCa, IntermediateRequest, IssueError, LeafRequest,
+    ConfigError, ExternalCa, IntermediateRequest, IssueError, LeafRequest,
     backend::{Load, Machine, Source, reason},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -76,14 +76,13 @@ impl AcmPca {
         endpoint: Option<Url>,
         conf: external_ca::AcmPca,
         load: Load<'_>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ConfigError> {
         let Arn {
             partition, region, ..
-        } = Arn::parse(&conf.arn).ok_or("arn is not an ARN")?;
-        let keys =
-            conf.auth.aws_credentials.as_ref().map(|keys| {
-                Ok::<_, String>((load(&keys.access_key)?, load(&keys.access_key_secret)?))
-            });
+        } = Arn::parse(&conf.arn).ok_or(ConfigError::InvalidArn)?;
+        let keys = conf.auth.aws_credentials.as_ref().map(|keys| {
+            Ok::<_, ConfigError>((load(&keys.access_key)?, load(&keys.access_key_secret)?))
+        });
         Ok(Self {
             machine,
             client: Client::new(&machine.aws),
@@ -92,7 +91,7 @@ impl AcmPca {
                     machine
                         .aws
                         .endpoint("acm-pca", region)
-                        .map_err(|e| e.to_string())
+                        .map_err(ConfigError::Endpoint)
                 },
                 Ok,
             )?,

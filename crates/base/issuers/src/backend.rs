@@ -6,7 +6,9 @@
 
 use crate::{ExternalCa, IssueError, acmpca::AcmPca, cert_manager::CertManager, vault::Vault};
 use ikada_aws::{Environment, Provider, Url};
+use ikada_ca::mesh_ca::SourceError;
 use ikada_model::{
+    Violation,
     kinds::DataSource,
     mesh::external_ca::ExternalConf,
     violation::{Path, Violations},
@@ -22,6 +24,37 @@ const MAX_FILE: u64 = 1 << 20;
 const MAX_REASON_CHARS: usize = 500;
 
 static MACHINE: OnceLock<Machine> = OnceLock::new();
+
+/// Why the configuration of an external CA gives no client.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    #[error("{}", .0.iter().map(Violation::to_string).collect::<Vec<_>>().join("; "))]
+    Invalid(Vec<Violation>),
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error("a data source of the CA is blank")]
+    BlankSource,
+    #[error(
+        "the control plane sends its own credentials only to the addresses in its setting \
+         externalCa.allowedAddresses, which lacks {address}"
+    )]
+    AddressNotAllowed { address: String },
+    #[error(
+        "the control plane reads only files in the directory of its setting \
+         externalCa.credentialsDir; set that, or use a secret"
+    )]
+    FileNotAllowed,
+    #[error("the address is not a URL: {cause}")]
+    InvalidAddress {
+        cause: <Url as std::str::FromStr>::Err,
+    },
+    #[error("arn is not an ARN")]
+    InvalidArn,
+    #[error("{0}")]
+    Endpoint(anyhow::Error),
+    #[error("tls.serverName has to be a DNS name")]
+    InvalidServerName,
+}
 
 /// What the machine offers to external CAs. Like its files and its identity, it is the same for the
 /// whole process.
@@ -62,31 +95,28 @@ impl Machine {
         }
     }
 
-    fn check_address(&self, address: &Url) -> Result<(), String> {
+    fn check_address(&self, address: &Url) -> Result<(), ConfigError> {
         if self.allowed_addresses.iter().any(|allowed| {
             allowed.as_str().trim_end_matches('/') == address.as_str().trim_end_matches('/')
         }) {
             return Ok(());
         }
-        Err(format!(
-            "the control plane sends its own credentials only to the addresses in its setting \
-             externalCa.allowedAddresses, which lacks {address}"
-        ))
+        Err(ConfigError::AddressNotAllowed {
+            address: address.to_string(),
+        })
     }
 
-    fn file(&self, path: &str) -> Result<Source, String> {
+    fn file(&self, path: &str) -> Result<Source, ConfigError> {
         let path = PathBuf::from(path);
         let is_inside = self
             .credentials_dir
             .as_ref()
             .is_some_and(|dir| path.starts_with(dir))
             && path.iter().all(|part| part != "..");
-        let outside = "the control plane reads only files in the directory of its setting \
-                       externalCa.credentialsDir; set that, or use a secret";
         if is_inside {
             Ok(Source::File(path))
         } else {
-            Err(outside.to_owned())
+            Err(ConfigError::FileNotAllowed)
         }
     }
 }
@@ -116,7 +146,7 @@ impl Source {
 }
 
 /// Turns a data source into a [`Source`].
-pub(crate) type Load<'a> = &'a dyn Fn(&DataSource) -> Result<Source, String>;
+pub(crate) type Load<'a> = &'a dyn Fn(&DataSource) -> Result<Source, ConfigError>;
 
 /// Returns the client of an external backend, without calling the CA. `resolve` gives the text of a
 /// Secret or an inline source.
@@ -127,8 +157,8 @@ pub(crate) type Load<'a> = &'a dyn Fn(&DataSource) -> Result<Source, String>;
 pub fn connect(
     kind: &str,
     conf: &Value,
-    resolve: &dyn Fn(&Value) -> Result<String, String>,
-) -> Result<Arc<dyn ExternalCa>, String> {
+    resolve: &dyn Fn(&Value) -> Result<String, SourceError>,
+) -> Result<Arc<dyn ExternalCa>, ConfigError> {
     static CLOSED: OnceLock<Machine> = OnceLock::new();
     let closed = || {
         CLOSED.get_or_init(|| {
@@ -146,22 +176,17 @@ fn connect_on(
     machine: &'static Machine,
     kind: &str,
     conf: &Value,
-    resolve: &dyn Fn(&Value) -> Result<String, String>,
-) -> Result<Arc<dyn ExternalCa>, String> {
+    resolve: &dyn Fn(&Value) -> Result<String, SourceError>,
+) -> Result<Arc<dyn ExternalCa>, ConfigError> {
     let mut violations = Violations::new();
     let Some(conf) = ExternalConf::read(kind, conf, &Path::of("conf"), &mut violations) else {
-        return Err(violations
-            .as_slice()
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join("; "));
+        return Err(ConfigError::Invalid(violations.as_slice().to_vec()));
     };
     let load = |source: &DataSource| match &source.file {
         Some(path) => machine.file(path),
         // A blank token would be no token, in place of which an agent sends the node's.
         None => match resolve(&json!(source))? {
-            text if text.trim().is_empty() => Err("a data source of the CA is blank".to_owned()),
+            text if text.trim().is_empty() => Err(ConfigError::BlankSource),
             text => Ok(Source::Text(text)),
         },
     };
@@ -171,7 +196,7 @@ fn connect_on(
     let address = |text: &str| {
         let url: Url = text
             .parse()
-            .map_err(|e| format!("the address is not a URL: {e}"))?;
+            .map_err(|cause| ConfigError::InvalidAddress { cause })?;
         if is_own {
             machine.check_address(&url).map(|()| url)
         } else {
@@ -228,6 +253,7 @@ mod tests {
         let error = |kind: &str, conf: Value| {
             connect_on(machine, kind, &conf, &|_| Ok("text".to_owned()))
                 .err()
+                .map(|error| error.to_string())
                 .unwrap_or_default()
         };
         let vault = |address: &str, auth: &Value| {

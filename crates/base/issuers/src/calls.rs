@@ -1,7 +1,7 @@
 //! Calls an external CA within a time limit, and verifies its answers. Nothing that proxies would
 //! reject gets past this module.
 
-use crate::{ExternalCa, IntermediateRequest, IssueError, LeafRequest};
+use crate::{ConfigError, ExternalCa, IntermediateRequest, IssueError, LeafRequest};
 use ikada_ca::{
     external::{External, Intermediate},
     mesh_ca,
@@ -9,7 +9,6 @@ use ikada_ca::{
 use ikada_pki::{Ca, ExternalLeaf, LeafFlaw, PemPair};
 use ikada_world::World;
 use std::{
-    pin::Pin,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -48,10 +47,11 @@ pub(crate) async fn within<T>(
 }
 
 /// Makes a client with the Secrets of this world.
-pub(crate) fn client(world: &World, external: &External) -> Result<Arc<dyn ExternalCa>, String> {
-    let resolve = |source: &serde_json::Value| {
-        mesh_ca::source_text(world, external.mesh(), source).map_err(|(_, why)| why)
-    };
+pub(crate) fn client(
+    world: &World,
+    external: &External,
+) -> Result<Arc<dyn ExternalCa>, ConfigError> {
+    let resolve = |source: &serde_json::Value| mesh_ca::source_text(world, external.mesh(), source);
     crate::connect(
         &external.backend.kind,
         external
@@ -167,29 +167,32 @@ pub(crate) async fn intermediate(
     })
 }
 
+/// Why an external CA has failed its trial.
+#[derive(Debug, thiserror::Error)]
+pub enum TrialError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Issue(#[from] IssueError),
+    #[error("its credential cannot be kept alive: {cause}")]
+    KeepAlive { cause: IssueError },
+}
+
 /// Has a CA issue a certificate that nobody gets, or sign such an intermediate. Returns its root,
 /// or why it cannot issue.
 ///
 /// It asks for the real lifetime, which a CA may refuse. The key is dropped.
-pub fn trial<'a>(
-    world: &'a World,
-    external: &'a External,
-) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + 'a>> {
-    Box::pin(async move {
-        let ca = client(world, external)?;
-        let root = root(&*ca, timeout(external))
-            .await
-            .map_err(|e| e.to_string())?;
-        let issued = match external.backend.intermediate() {
-            Some(lifetime) => intermediate(&*ca, external, "trial", root.clone(), lifetime)
-                .await
-                .map(drop),
-            None => trial_leaf(&*ca, external, &root).await,
-        };
-        issued.map_err(|e| e.to_string())?;
-        within(timeout(external), ca.keep_alive())
-            .await
-            .map(|_| root)
-            .map_err(|e| format!("its credential cannot be kept alive: {e}"))
-    })
+pub async fn trial(world: &World, external: &External) -> Result<String, TrialError> {
+    let ca = client(world, external)?;
+    let root = root(&*ca, timeout(external)).await?;
+    match external.backend.intermediate() {
+        Some(lifetime) => {
+            intermediate(&*ca, external, "trial", root.clone(), lifetime).await?;
+        }
+        None => trial_leaf(&*ca, external, &root).await?,
+    }
+    within(timeout(external), ca.keep_alive())
+        .await
+        .map(|_| root)
+        .map_err(|cause| TrialError::KeepAlive { cause })
 }

@@ -2,7 +2,7 @@
 //! Kubernetes has.
 
 use crate::{
-    ExternalCa, IntermediateRequest, IssueError, LeafRequest,
+    ConfigError, ExternalCa, IntermediateRequest, IssueError, LeafRequest,
     backend::{Load, Source, reason},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -95,7 +95,7 @@ pub(crate) struct CertManager {
 }
 
 impl CertManager {
-    pub fn new(conf: external_ca::CertManager, load: Load<'_>) -> Result<Self, String> {
+    pub fn new(conf: external_ca::CertManager, load: Load<'_>) -> Result<Self, ConfigError> {
         Ok(Self {
             ca_cert: conf.ca_cert.as_ref().map(load).transpose()?,
             conf,

@@ -17,8 +17,8 @@ use std::{
     time::Duration,
 };
 
-pub use backend::{Machine, connect};
-pub use calls::trial;
+pub use backend::{ConfigError, Machine, connect};
+pub use calls::{TrialError, trial};
 pub use link::{Link, Node};
 pub use queue::{Order, Queue, Ticket};
 

@@ -2,7 +2,7 @@
 //! the leader it also follows the CA's root, and renews the zone's intermediate.
 
 use crate::{
-    ExternalCa, IssueError, Queue,
+    ConfigError, ExternalCa, IssueError, Queue,
     calls::{self, within},
     queue::backoff_after,
 };
@@ -42,7 +42,7 @@ pub struct Link {
     /// The [`External::fingerprint`] that it was made with.
     pub fingerprint: [u8; 32],
     pub queue: Arc<Queue>,
-    client: Result<Arc<dyn ExternalCa>, String>,
+    client: Result<Arc<dyn ExternalCa>, ConfigError>,
     /// Why the last poll has failed.
     failure: Mutex<Option<String>>,
     is_proven: AtomicBool,
@@ -99,10 +99,10 @@ impl Link {
     pub fn with_client(
         world: &World,
         external: External,
-        client: Result<Arc<dyn ExternalCa>, String>,
+        client: Result<Arc<dyn ExternalCa>, ConfigError>,
     ) -> Link {
         let fingerprint = external.fingerprint(world);
-        let failure = Mutex::new(client.as_ref().err().cloned());
+        let failure = Mutex::new(client.as_ref().err().map(ConfigError::to_string));
         Link {
             external,
             fingerprint,
@@ -144,7 +144,7 @@ impl Link {
             Err(why) => tracing::warn!(
                 mesh = self.external.mesh(),
                 ca = self.external.name(),
-                error = why,
+                error = why.to_string(),
                 "an external CA cannot be called"
             ),
         }

@@ -5,7 +5,7 @@ mod session;
 mod transport;
 
 use crate::{
-    ExternalCa, IntermediateRequest, IssueError, LeafRequest,
+    ConfigError, ExternalCa, IntermediateRequest, IssueError, LeafRequest,
     backend::{Load, Machine},
 };
 use ikada_aws::Url;
@@ -30,7 +30,7 @@ impl Vault {
         address: Url,
         conf: VaultServer,
         load: Load<'_>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ConfigError> {
         let session = Session::new(
             Transport::new(address, &conf, load)?,
             Login::new(machine, conf.auth.as_ref(), load)?,

@@ -2,6 +2,7 @@
 //! people who wrote a file need to know.
 
 use crate::{
+    UnmarshalError,
     kind::Kind,
     kinds::{self, Shape},
     meta::Meta,
@@ -9,9 +10,9 @@ use crate::{
 };
 use serde_json::{Value, json};
 
-/// Go's text for the first thing in a body that does not decode. No rule is checked: it holds for
+/// The error of the first thing in a body that does not decode. No rule is checked: it holds for
 /// any part of a body as well.
-fn fault(kind: Kind, body: &Value) -> Option<String> {
+fn fault(kind: Kind, body: &Value) -> Option<UnmarshalError> {
     let known = kinds::spec_of(kind);
     let spec = match known.shape {
         Shape::Flat(_) => Some(body),
@@ -43,7 +44,7 @@ fn culprit(kind: Kind, body: &Value) -> Option<(Path, &Value)> {
     let mut steps = Vec::new();
     let mut at = body;
     let fails = |steps: &[Step<'_>], value: Value| {
-        fault(kind, &alone(steps, value)).is_some_and(|text| text == whole)
+        fault(kind, &alone(steps, value)).is_some_and(|error| error == whole)
     };
     loop {
         let parts: Vec<(Step<'_>, &Value)> = match at {

@@ -267,15 +267,23 @@ pub fn has_sound_escapes(text: &str) -> bool {
 /// Bytes of a regular expression. Its syntax tree takes some hundred times as much.
 const MAX_EXPRESSION: usize = 16 << 10;
 
+/// Why a string is not accepted as a regular expression.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExpressionError {
+    #[error("regular expressions have at most {MAX_EXPRESSION} bytes here")]
+    TooLong,
+    #[error(transparent)]
+    Syntax(#[from] go_regex::RegexError),
+}
+
 /// Whether a text is a regular expression in Go's syntax; the error is Go's. It is not compiled: a
 /// program for it can take many thousand times as much memory and time.
-pub fn regular_expression(text: &str) -> Result<(), String> {
+pub fn regular_expression(text: &str) -> Result<(), ExpressionError> {
     if text.len() > MAX_EXPRESSION {
-        return Err(format!(
-            "regular expressions have at most {MAX_EXPRESSION} bytes here"
-        ));
+        return Err(ExpressionError::TooLong);
     }
-    go_regex::translate(text).map(drop)
+    go_regex::translate(text)?;
+    Ok(())
 }
 
 #[cfg(test)]
@@ -334,7 +342,11 @@ mod tests {
                 "regular expressions have at most 16384 bytes here",
             ),
         ] {
-            assert_eq!(regular_expression(bad), Err(reason.to_owned()), "{bad:.40}");
+            assert_eq!(
+                regular_expression(bad).unwrap_err().to_string(),
+                reason,
+                "{bad:.40}"
+            );
         }
     }
 

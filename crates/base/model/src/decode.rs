@@ -61,7 +61,7 @@ impl From<ReadError> for DecodeError {
 pub fn parse(kind: Kind, body: &[u8]) -> Result<Value, DecodeError> {
     // What Go reads and this does not: texts that are no UTF-8 and nesting deeper than 128.
     serde_json::from_slice(body).map_err(|e| {
-        let error = go_json::syntax_error(body).unwrap_or_else(|| e.to_string());
+        let error = go_json::syntax_error(body).map_or_else(|| e.to_string(), |go| go.to_string());
         DecodeError::Malformed(malformed(kind, &error))
     })
 }

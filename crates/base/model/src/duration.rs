@@ -2,7 +2,7 @@
 //!
 //! Specs of `spec`-bodied kinds hold durations as such strings, always in the canonical form.
 
-use crate::go;
+use crate::go::{self, DurationError};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
 
@@ -13,11 +13,6 @@ const SECOND: i64 = 1_000_000_000;
 /// `time.Duration.String`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GoDuration(i64);
-
-/// A text that is no duration; the message is Go's (`time: invalid duration "x"`).
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct DurationError(String);
 
 impl GoDuration {
     /// No time.
@@ -61,9 +56,7 @@ impl GoDuration {
     /// Reads `[+-](digits[.digits]unit)+` with units ns, us (µs, μs), ms, s, m, h, or `0`, as Go's
     /// `time.ParseDuration` does.
     pub fn parse(text: &str) -> Result<Self, DurationError> {
-        go::parse_duration(text)
-            .map(GoDuration)
-            .map_err(DurationError)
+        go::parse_duration(text).map(GoDuration)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     Labels, Resource, go,
-    go_template::{Data, Template},
+    go_template::{CallError, Data, Template, TemplateError},
     ident, labels,
 };
 use serde_json::Value;
@@ -48,12 +48,15 @@ impl Data for Service<'_> {
             _ => return None,
         })
     }
-    fn call(&self, _: &str, arguments: &[String]) -> Result<String, String> {
+    fn call(&self, _: &str, arguments: &[String]) -> Result<String, CallError> {
         let key = label_key(arguments)?;
         self.labels
             .get(key)
             .cloned()
-            .ok_or_else(|| format!("label {key:?} is not set"))
+            .ok_or_else(|| CallError::NotSet {
+                what: "label",
+                key: key.to_owned(),
+            })
     }
 }
 
@@ -61,33 +64,41 @@ impl Data for Service<'_> {
 ///
 /// # Errors
 /// It takes one argument.
-pub fn label_key(arguments: &[String]) -> Result<&str, String> {
+pub fn label_key(arguments: &[String]) -> Result<&str, CallError> {
     match arguments {
         [key] => Ok(key),
-        _ => Err(format!(
-            "wrong number of args for label: want 1 got {}",
-            arguments.len()
-        )),
+        _ => Err(CallError::ArgumentCount {
+            function: "label",
+            want: 1,
+            got: arguments.len(),
+        }),
     }
 }
 
-/// The name that a template gives to a service. Errors are texts for people.
+/// Why a template gives no host name for a service.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HostnameError {
+    #[error(transparent)]
+    Template(#[from] TemplateError),
+    #[error("generated hostname {} is not a valid DNS name: {rule}", go::quote(.name))]
+    NotADnsName { name: String, rule: &'static str },
+}
+
+/// The name that a template gives to a service.
 pub fn expand(
     template: &str,
     service: &Resource,
     service_labels: &Labels,
-) -> Result<String, String> {
+) -> Result<String, HostnameError> {
     let template = Template::parse(template, FUNCTIONS)?;
     let name = template.render(&Service {
         resource: service,
         labels: service_labels,
     })?;
     // Names are lower-case, so two that DNS takes for the same are equal, and collide.
-    ident::dns1123_subdomain(&name).map_err(|e| {
-        format!(
-            "generated hostname {} is not a valid DNS name: {e}",
-            go::quote(&name)
-        )
+    ident::dns1123_subdomain(&name).map_err(|rule| HostnameError::NotADnsName {
+        name: name.to_owned(),
+        rule,
     })?;
     Ok(name)
 }
@@ -120,18 +131,23 @@ mod tests {
             Ok("web.web-x.m.east".into())
         );
         assert_eq!(
-            of("{{ .Nope }}").unwrap_err(),
+            of("{{ .Nope }}").unwrap_err().to_string(),
             "template: :1:3: executing \"\" at <.Nope>: can't evaluate field Nope"
         );
-        assert_eq!(of("{{ .Name").unwrap_err(), "template: :1: unclosed action");
+        assert_eq!(
+            of("{{ .Name").unwrap_err().to_string(),
+            "template: :1: unclosed action"
+        );
         assert!(
             of("{{ label \"x\" }}")
                 .unwrap_err()
+                .to_string()
                 .ends_with("error calling label: label \"x\" is not set")
         );
         assert!(
             of("{{ label }}")
                 .unwrap_err()
+                .to_string()
                 .ends_with("wrong number of args for label: want 1 got 0")
         );
         assert_eq!(
@@ -140,7 +156,9 @@ mod tests {
         );
         for name in ["WEB", "a..b", "a_b", "-a", ""] {
             let labels: Labels = [("team".to_owned(), name.to_owned())].into();
-            let error = expand("{{ label \"team\" }}.mesh", &service, &labels).unwrap_err();
+            let error = expand("{{ label \"team\" }}.mesh", &service, &labels)
+                .unwrap_err()
+                .to_string();
             assert!(
                 error.starts_with(&format!(
                     "generated hostname \"{name}.mesh\" is not a valid DNS name: a lowercase RFC \
@@ -154,7 +172,10 @@ mod tests {
             "{{ if .Namespace }}a{{ end }}",
         ] {
             assert!(
-                of(hidden).unwrap_err().contains("not a valid DNS name"),
+                of(hidden)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("not a valid DNS name"),
                 "{hidden}"
             );
         }

@@ -7,6 +7,17 @@ use crate::{
 };
 use std::{cmp::Ordering, fmt, str::FromStr};
 
+/// Why a string is not a Kuma resource identifier.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KriError {
+    #[error("invalid identifier string: {text:?}")]
+    TooFewParts { text: String },
+    #[error("identifier must start with 'kri': {text:?}")]
+    WrongPrefix { text: String },
+    #[error("unknown short name of resource type: {short_name:?}")]
+    UnknownKind { short_name: String },
+}
+
 /// `kri_<short>_<mesh>_<zone>_<namespace>_<name>_<section>`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Kri {
@@ -95,7 +106,7 @@ impl fmt::Display for Kri {
 impl Kri {
     /// Parses an identifier whose mesh or zone may contain `_`, which also separates the parts.
     /// Returns the first reading that `exists` accepts, or else the plain one.
-    pub fn parse_existing(text: &str, exists: impl Fn(&Kri) -> bool) -> Result<Kri, String> {
+    pub fn parse_existing(text: &str, exists: impl Fn(&Kri) -> bool) -> Result<Kri, KriError> {
         const MAX_UNDERSCORES: usize = 32;
         let extra = text
             .matches('_')
@@ -111,7 +122,7 @@ impl Kri {
     }
 
     /// Parses an identifier with this many underscores in its mesh and in its zone.
-    fn read(s: &str, in_mesh: usize, in_zone: usize) -> Result<Kri, String> {
+    fn read(s: &str, in_mesh: usize, in_zone: usize) -> Result<Kri, KriError> {
         let mut parts = s.split('_');
         let mut take = |count: usize| {
             (0..count)
@@ -130,13 +141,12 @@ impl Kri {
             Some(section),
         ] = [1, 1, 1 + in_mesh, 1 + in_zone, 1, 1, 1].map(&mut take)
         else {
-            return Err(format!("invalid identifier string: {s:?}"));
+            return Err(KriError::TooFewParts { text: s.to_owned() });
         };
         if prefix != "kri" {
-            return Err(format!("identifier must start with 'kri': {s:?}"));
+            return Err(KriError::WrongPrefix { text: s.to_owned() });
         }
-        let kind = Kind::by_short(&short)
-            .ok_or_else(|| format!("unknown short name of resource type: {short:?}"))?;
+        let kind = Kind::by_short(&short).ok_or(KriError::UnknownKind { short_name: short })?;
         Ok(Kri {
             kind,
             mesh,
@@ -149,8 +159,8 @@ impl Kri {
 }
 
 impl FromStr for Kri {
-    type Err = String;
-    fn from_str(s: &str) -> Result<Self, String> {
+    type Err = KriError;
+    fn from_str(s: &str) -> Result<Self, KriError> {
         Kri::read(s, 0, 0)
     }
 }
@@ -229,19 +239,22 @@ mod tests {
         let s = "kri_dp_default_default__dp-1_";
         assert_eq!(s.parse::<Kri>().unwrap().to_string(), s);
         assert_eq!(
-            "x".parse::<Kri>().unwrap_err(),
+            "x".parse::<Kri>().unwrap_err().to_string(),
             "invalid identifier string: \"x\""
         );
         assert_eq!(
-            "a_b_c_d_e_f_g".parse::<Kri>().unwrap_err(),
+            "a_b_c_d_e_f_g".parse::<Kri>().unwrap_err().to_string(),
             "identifier must start with 'kri': \"a_b_c_d_e_f_g\""
         );
         assert_eq!(
-            "kri___default_default__mtp-3_".parse::<Kri>().unwrap_err(),
+            "kri___default_default__mtp-3_"
+                .parse::<Kri>()
+                .unwrap_err()
+                .to_string(),
             "unknown short name of resource type: \"\""
         );
         assert_eq!(
-            "kri_b_c_d_e_f_g".parse::<Kri>().unwrap_err(),
+            "kri_b_c_d_e_f_g".parse::<Kri>().unwrap_err().to_string(),
             "unknown short name of resource type: \"b\""
         );
     }

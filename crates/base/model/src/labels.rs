@@ -207,27 +207,38 @@ pub fn check_immutable(before: &Labels, after: &Labels, out: &mut Violations) {
     }
 }
 
+/// Why the label `kuma.io/workload` is rejected. The message is Kuma's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WorkloadLabelError {
+    #[error("bad request: {path}: not allowed on Global control plane")]
+    OnGlobal { path: String },
+    #[error(
+        "bad request: {path}: must be a valid DNS-1035 label (at most 63 characters, matching \
+         regex [a-z]([-a-z0-9]*[a-z0-9])?): {problems}"
+    )]
+    NotADnsLabel { path: String, problems: String },
+}
+
 /// Rule on `kuma.io/workload` of a Dataplane that is created. The error is the detail of a 400
 /// `Bad Request`.
-pub fn check_workload(mode: Mode, labels: &Labels) -> Result<(), String> {
+pub fn check_workload(mode: Mode, labels: &Labels) -> Result<(), WorkloadLabelError> {
     let Some(workload) = labels.get(WORKLOAD).filter(|w| !w.is_empty()) else {
         return Ok(());
     };
     let at = Path::of("labels").key(WORKLOAD);
     if mode == Mode::Global {
-        return Err(format!(
-            "bad request: {at}: not allowed on Global control plane"
-        ));
+        return Err(WorkloadLabelError::OnGlobal {
+            path: at.to_string(),
+        });
     }
     let errors = ident::dns1035_errors(workload);
     if errors.is_empty() {
         return Ok(());
     }
-    Err(format!(
-        "bad request: {at}: must be a valid DNS-1035 label (at most 63 characters, matching regex \
-         [a-z]([-a-z0-9]*[a-z0-9])?): {}",
-        errors.join("; ")
-    ))
+    Err(WorkloadLabelError::NotADnsLabel {
+        path: at.to_string(),
+        problems: errors.join("; "),
+    })
 }
 
 const NAME_PART: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start \
@@ -527,12 +538,14 @@ mod tests {
         assert_eq!(check_workload(ALONE, &labels(&[(WORKLOAD, "")])), Ok(()));
         assert_eq!(check_workload(ALONE, &labels(&[(WORKLOAD, "a-1")])), Ok(()));
         assert!(
-            check_workload(ALONE, &labels(&[(WORKLOAD, "1")]))
-                .is_err_and(|e| e.contains("must be a valid DNS-1035 label (at most 63"))
+            check_workload(ALONE, &labels(&[(WORKLOAD, "1")])).is_err_and(|e| e
+                .to_string()
+                .contains("must be a valid DNS-1035 label (at most 63"))
         );
         assert!(
-            check_workload(Mode::Global, &labels(&[(WORKLOAD, "a")]))
-                .is_err_and(|e| e.ends_with("not allowed on Global control plane"))
+            check_workload(Mode::Global, &labels(&[(WORKLOAD, "a")])).is_err_and(|e| e
+                .to_string()
+                .ends_with("not allowed on Global control plane"))
         );
     }
 }

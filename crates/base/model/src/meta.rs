@@ -1,7 +1,7 @@
 //! What every body says besides its spec: type, name, mesh, labels, times.
 
 use crate::{
-    go,
+    UnmarshalError, go,
     labels::{DISPLAY_NAME, Labels},
     time::Timestamp,
 };
@@ -51,12 +51,12 @@ pub(crate) struct Meta {
 }
 
 impl Meta {
-    pub(crate) fn read(body: &Value) -> Result<Meta, String> {
+    pub(crate) fn read(body: &Value) -> Result<Meta, UnmarshalError> {
         let Value::Object(map) = body else {
-            return Err(format!(
-                "json: cannot unmarshal {} into Go value of type v1alpha1.ResourceMeta",
-                go::json_type(body)
-            ));
+            return Err(UnmarshalError::WrongType {
+                json_type: go::json_type(body),
+                go_type: "v1alpha1.ResourceMeta",
+            });
         };
         let text = |key: &str| match map.get(key) {
             None | Some(Value::Null) => Ok(None),
@@ -65,12 +65,7 @@ impl Meta {
         };
         for key in ["creationTime", "modificationTime"] {
             if let Some(t) = text(key)? {
-                Timestamp::parse(&t).map_err(|_| {
-                    format!(
-                        "parsing time {0} as \"2006-01-02T15:04:05Z07:00\": cannot parse {0}",
-                        go::quote(&t)
-                    )
-                })?;
+                Timestamp::parse(&t).map_err(|_| UnmarshalError::MetaTime { text: t })?;
             }
         }
         let mut labels = Labels::new();
@@ -97,9 +92,10 @@ impl Meta {
     }
 }
 
-fn field_error(value: &Value, field: &str, want: &str) -> String {
-    format!(
-        "json: cannot unmarshal {} into Go struct field ResourceMeta.{field} of type {want}",
-        go::json_type(value)
-    )
+fn field_error(value: &Value, field: &str, go_type: &'static str) -> UnmarshalError {
+    UnmarshalError::MetaField {
+        json_type: go::json_type(value),
+        field: field.to_owned(),
+        go_type,
+    }
 }

@@ -6,7 +6,7 @@
 //! stored text is back in its place.
 
 use crate::{
-    go_json, hidden,
+    UnmarshalError, go_json, hidden,
     protobuf::{self, Field, Message, Type, field},
     yaml,
 };
@@ -63,13 +63,37 @@ static RESOURCES: [&Message; 7] = [
     &RUNTIME,
 ];
 
+/// Why Kuma's validator rejects an Envoy message in a policy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NativeError {
+    #[error(transparent)]
+    Yaml(#[from] yaml::YamlError),
+    #[error(transparent)]
+    Json(#[from] go_json::SyntaxError),
+    #[error("unexpected EOF")]
+    UnexpectedEof,
+    #[error(transparent)]
+    Unmarshal(#[from] UnmarshalError),
+    #[error("Any JSON doesn't have '@type'")]
+    MissingType,
+    #[error("could not resolve Any message type: {url}")]
+    UnknownType { url: String },
+    #[error("invalid {message}.{field}: {rule}")]
+    MissingField {
+        message: &'static str,
+        field: String,
+        rule: &'static str,
+    },
+}
+
 /// Part of a message, to be merged into one that is there.
 ///
 /// # Errors
 /// What is wrong, in the words of Go's decoder.
-pub fn check_patch(message: &Message, text: &str) -> Result<(), String> {
+pub fn check_patch(message: &Message, text: &str) -> Result<(), NativeError> {
     check_with(text, |value| {
-        protobuf::canonicalize(message, &value).map(drop)
+        protobuf::canonicalize(message, &value)?;
+        Ok(())
     })
 }
 
@@ -77,7 +101,7 @@ pub fn check_patch(message: &Message, text: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// What is wrong, in the words of Go's decoder and validator.
-pub fn check(message: &Message, text: &str) -> Result<(), String> {
+pub fn check(message: &Message, text: &str) -> Result<(), NativeError> {
     check_with(text, |value| check_value(message, &value))
 }
 
@@ -85,24 +109,30 @@ pub fn check(message: &Message, text: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// As [`check`].
-pub fn check_resource(text: &str) -> Result<(), String> {
+pub fn check_resource(text: &str) -> Result<(), NativeError> {
     check_with(text, |value| {
         // Errors of anything that is no object come from here.
         protobuf::canonicalize(&LISTENER, &value)?;
         let url = match value.get("@type") {
-            None => return Err("Any JSON doesn't have '@type'".to_owned()),
+            None => return Err(NativeError::MissingType),
             Some(url) => url.as_str().unwrap_or_default(),
         };
         let name = url.rsplit('/').next().unwrap_or(url);
-        let message = RESOURCES
-            .iter()
-            .find(|m| m.name == name)
-            .ok_or_else(|| format!("could not resolve Any message type: {url}"))?;
+        let message =
+            RESOURCES
+                .iter()
+                .find(|m| m.name == name)
+                .ok_or_else(|| NativeError::UnknownType {
+                    url: url.to_owned(),
+                })?;
         check_value(message, &value)
     })
 }
 
-fn check_with(text: &str, check: impl FnOnce(Value) -> Result<(), String>) -> Result<(), String> {
+fn check_with(
+    text: &str,
+    check: impl FnOnce(Value) -> Result<(), NativeError>,
+) -> Result<(), NativeError> {
     if hidden::as_stand_in(text).is_some() {
         Ok(())
     } else {
@@ -110,7 +140,7 @@ fn check_with(text: &str, check: impl FnOnce(Value) -> Result<(), String>) -> Re
     }
 }
 
-fn check_value(message: &Message, value: &Value) -> Result<(), String> {
+fn check_value(message: &Message, value: &Value) -> Result<(), NativeError> {
     let value = protobuf::canonicalize(message, value)?;
     let Some(missing) = message.fields.iter().find(|f| value.get(f.json).is_none()) else {
         return Ok(());
@@ -121,19 +151,21 @@ fn check_value(message: &Message, value: &Value) -> Result<(), String> {
     };
     let short = message.name.rsplit('.').next().unwrap_or(message.name);
     let (first, rest) = missing.json.split_at(1);
-    Err(format!(
-        "invalid {short}.{}{rest}: {rule}",
-        first.to_ascii_uppercase()
-    ))
+    Err(NativeError::MissingField {
+        message: short,
+        field: first.to_ascii_uppercase() + rest,
+        rule,
+    })
 }
 
 /// What is no YAML is taken for JSON, and errors are about that.
-fn parse(text: &str) -> Result<Value, String> {
+fn parse(text: &str) -> Result<Value, NativeError> {
     yaml::parse_snippet(text).map_err(|error| match go_json::syntax_error(text.as_bytes()) {
-        Some(json) if error.message != yaml::NO_ALIASES => {
-            json.replace("unexpected end of JSON input", "unexpected EOF")
-        }
-        _ => error.to_string(),
+        Some(json) if error.message != yaml::NO_ALIASES => match json {
+            go_json::SyntaxError::UnexpectedEnd => NativeError::UnexpectedEof,
+            other => NativeError::Json(other),
+        },
+        _ => NativeError::Yaml(error),
     })
 }
 
@@ -159,7 +191,11 @@ mod tests {
                 "invalid VirtualHost.Domains: value must contain at least 1 item(s)",
             ),
         ] {
-            assert_eq!(check(&VIRTUAL_HOST, text), Err(error.to_owned()), "{text}");
+            assert_eq!(
+                check(&VIRTUAL_HOST, text).unwrap_err().to_string(),
+                error,
+                "{text}"
+            );
             assert_eq!(check_patch(&VIRTUAL_HOST, text), Ok(()), "{text}");
         }
         for (text, error) in [
@@ -181,10 +217,14 @@ mod tests {
                 "json: cannot unmarshal number into Go value of type string",
             ),
         ] {
-            assert_eq!(check(&VIRTUAL_HOST, text), Err(error.to_owned()), "{text}");
             assert_eq!(
-                check_patch(&VIRTUAL_HOST, text),
-                Err(error.to_owned()),
+                check(&VIRTUAL_HOST, text).unwrap_err().to_string(),
+                error,
+                "{text}"
+            );
+            assert_eq!(
+                check_patch(&VIRTUAL_HOST, text).unwrap_err().to_string(),
+                error,
                 "{text}"
             );
         }
@@ -217,7 +257,11 @@ mod tests {
                 "invalid ClusterLoadAssignment.ClusterName: value length must be at least 1 runes",
             ),
         ] {
-            assert_eq!(check_resource(text), Err(error.to_owned()), "{text}");
+            assert_eq!(
+                check_resource(text).unwrap_err().to_string(),
+                error,
+                "{text}"
+            );
         }
     }
 

@@ -7,7 +7,7 @@ pub mod wire;
 pub use derive::{Proto, Unread, message};
 pub use ikada_model_derive::Proto;
 
-use crate::{go, unknown::Unknown, violation::Path};
+use crate::{UnmarshalError, go, unknown::Unknown, violation::Path};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde_json::{Map, Number, Value};
 use time::{OffsetDateTime, UtcOffset, format_description::well_known::Rfc3339};
@@ -115,7 +115,7 @@ pub enum Type {
 ///
 /// Canonical form is a fixed point. Errors are the texts of Go's decoder, without the resource they
 /// belong to.
-pub fn canonicalize(message: &Message, value: &Value) -> Result<Value, String> {
+pub fn canonicalize(message: &Message, value: &Value) -> Result<Value, UnmarshalError> {
     let mut out = as_given(message, value)?;
     drop_empty_maps(message, &mut out);
     Ok(out)
@@ -123,7 +123,7 @@ pub fn canonicalize(message: &Message, value: &Value) -> Result<Value, String> {
 
 /// The canonical form with the empty maps that were written. Go's validators see that they are
 /// there; an empty list is to them as none.
-pub fn as_given(message: &Message, value: &Value) -> Result<Value, String> {
+pub fn as_given(message: &Message, value: &Value) -> Result<Value, UnmarshalError> {
     let map = match value {
         Value::Object(m) => m,
         Value::Null => return Ok(Value::Object(Map::new())),
@@ -221,7 +221,7 @@ fn unknown_in(ty: &Type, value: &Value, at: &dyn Fn() -> Path, unknown: &mut Unk
     }
 }
 
-fn convert(ty: &Type, raw: &Value) -> Result<Value, String> {
+fn convert(ty: &Type, raw: &Value) -> Result<Value, UnmarshalError> {
     Ok(match ty {
         Type::String | Type::StringValue => match raw {
             Value::String(_) => raw.clone(),
@@ -257,7 +257,8 @@ fn convert(ty: &Type, raw: &Value) -> Result<Value, String> {
             let Value::String(s) = raw else {
                 return Err(unmarshal_error(raw, "string"));
             };
-            let nanos = go::parse_duration(s).map_err(|e| format!("bad Duration: {e}"))?;
+            let nanos =
+                go::parse_duration(s).map_err(|cause| UnmarshalError::ProtoDuration { cause })?;
             Value::String(go::format_proto_duration(nanos))
         }
         Type::Timestamp => {
@@ -266,17 +267,16 @@ fn convert(ty: &Type, raw: &Value) -> Result<Value, String> {
             };
             Value::String(
                 timestamp(s)
-                    .ok_or_else(|| format!("bad Timestamp: parsing time {}", go::quote(s)))?,
+                    .ok_or_else(|| UnmarshalError::ProtoTimestamp { text: s.to_owned() })?,
             )
         }
         Type::Struct => match raw {
             Value::Object(_) => free(raw),
             Value::Null => Value::Object(Map::new()),
             other => {
-                return Err(format!(
-                    "bad StructValue: {}",
-                    unmarshal_error(other, "map[string]json.RawMessage")
-                ));
+                return Err(UnmarshalError::ProtoStruct {
+                    cause: Box::new(unmarshal_error(other, "map[string]json.RawMessage")),
+                });
             }
         },
         Type::List(item) => match raw {
@@ -292,7 +292,7 @@ fn convert(ty: &Type, raw: &Value) -> Result<Value, String> {
             Value::Object(m) => Value::Object(
                 m.iter()
                     .map(|(k, v)| Ok((k.clone(), convert(item, v)?)))
-                    .collect::<Result<_, String>>()?,
+                    .collect::<Result<_, UnmarshalError>>()?,
             ),
             other => return Err(unmarshal_error(other, "map[string]json.RawMessage")),
         },
@@ -327,11 +327,12 @@ fn is_default(ty: &Type, value: &Value) -> bool {
 }
 
 /// An unsigned number, bare or quoted.
-fn unsigned(raw: &Value, go_type: &str) -> Result<u64, String> {
+fn unsigned(raw: &Value, go_type: &'static str) -> Result<u64, UnmarshalError> {
     match raw {
         Value::Null => Ok(0),
-        Value::Number(n) => n.as_u64().ok_or_else(|| {
-            format!("json: cannot unmarshal number {n} into Go value of type {go_type}")
+        Value::Number(n) => n.as_u64().ok_or_else(|| UnmarshalError::OutOfRange {
+            number: n.to_string(),
+            go_type,
         }),
         Value::String(s) => s.parse().map_err(|_| unmarshal_error(raw, go_type)),
         other => Err(unmarshal_error(other, go_type)),
@@ -339,7 +340,7 @@ fn unsigned(raw: &Value, go_type: &str) -> Result<u64, String> {
 }
 
 /// A number of single precision.
-fn float(raw: &Value) -> Result<Value, String> {
+fn float(raw: &Value) -> Result<Value, UnmarshalError> {
     let wide = double(raw, "float32")?;
     match wide.as_f64() {
         Some(f) if (f as f32).is_infinite() => Err(unmarshal_error(raw, "float32")),
@@ -355,7 +356,7 @@ fn single(f: f32) -> Value {
     wide.map_or(Value::Null, |n| Value::Number(shortest(&n)))
 }
 
-fn double(raw: &Value, go_type: &str) -> Result<Value, String> {
+fn double(raw: &Value, go_type: &'static str) -> Result<Value, UnmarshalError> {
     match raw {
         Value::Null => Ok(Value::from(0)),
         Value::Number(n) => Ok(Value::Number(shortest(n))),
@@ -396,25 +397,22 @@ fn free(value: &Value) -> Value {
     }
 }
 
-fn enumeration(e: &Enum, raw: &Value) -> Result<Value, String> {
+fn enumeration(e: &Enum, raw: &Value) -> Result<Value, UnmarshalError> {
     let number = match raw {
         Value::String(s) if e.values.iter().any(|(name, _)| name == s) => return Ok(raw.clone()),
         Value::String(s) => {
-            return Err(format!(
-                "unknown value {} for enum {}",
-                go::quote(&go::quote(s)),
-                e.name
-            ));
+            return Err(UnmarshalError::UnknownEnumName {
+                name: s.to_owned(),
+                enumeration: e.name.to_owned(),
+            });
         }
         Value::Null => 0,
         Value::Number(n) => n
             .as_i64()
             .and_then(|n| i32::try_from(n).ok())
-            .ok_or_else(|| {
-                format!(
-                    "json: cannot unmarshal number {n} into Go value of type \
-                     protoreflect.EnumNumber"
-                )
+            .ok_or_else(|| UnmarshalError::OutOfRange {
+                number: n.to_string(),
+                go_type: "protoreflect.EnumNumber",
             })?,
         other => return Err(unmarshal_error(other, "protoreflect.EnumNumber")),
     };
@@ -425,7 +423,10 @@ fn enumeration(e: &Enum, raw: &Value) -> Result<Value, String> {
         .iter()
         .find(|(_, n)| *n == number)
         .map(|(name, _)| Value::from(*name));
-    known.ok_or_else(|| format!("unknown value {number} for enum {}", e.name))
+    known.ok_or(UnmarshalError::UnknownEnumNumber {
+        number,
+        enumeration: e.name,
+    })
 }
 
 /// RFC 3339 in UTC with 0, 3, 6 or 9 fraction digits.
@@ -446,26 +447,29 @@ fn format_timestamp(at: OffsetDateTime) -> Option<String> {
     })
 }
 
-fn unmarshal_error(value: &Value, go_type: &str) -> String {
+fn unmarshal_error(value: &Value, go_type: &'static str) -> UnmarshalError {
     match value {
         Value::Number(n) if go_type.starts_with("uint") || go_type == "float32" => {
-            format!("json: cannot unmarshal number {n} into Go value of type {go_type}")
+            UnmarshalError::OutOfRange {
+                number: n.to_string(),
+                go_type,
+            }
         }
-        other => format!(
-            "json: cannot unmarshal {} into Go value of type {go_type}",
-            go::json_type(other)
-        ),
+        other => UnmarshalError::WrongType {
+            json_type: go::json_type(other),
+            go_type,
+        },
     }
 }
 
-fn base64_error(error: &base64::DecodeError, len: usize) -> String {
+fn base64_error(error: &base64::DecodeError, len: usize) -> UnmarshalError {
     let at = match error {
         base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _) => {
             *at
         }
         base64::DecodeError::InvalidLength(_) | base64::DecodeError::InvalidPadding => len,
     };
-    format!("illegal base64 data at input byte {at}")
+    UnmarshalError::Base64 { offset: at }
 }
 
 /// Whether `key` is the snake_case form of the lowerCamel name `json`.
@@ -697,7 +701,11 @@ mod tests {
                 "illegal base64 data at input byte 1",
             ),
         ] {
-            assert_eq!(canonicalize(&ALL, &input), Err(error.to_owned()), "{input}");
+            assert_eq!(
+                canonicalize(&ALL, &input).unwrap_err().to_string(),
+                error,
+                "{input}"
+            );
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The REST form of resources.
 
 use crate::{
+    UnmarshalError,
     kind::{Body, Kind},
     kinds::{
         self, mesh_external_service::MeshExternalService,
@@ -10,7 +11,7 @@ use crate::{
     labels::Labels,
     meta::META_KEYS,
     resource::{Json, Key, Resource},
-    time::Timestamp,
+    time::{Timestamp, TimestampError},
 };
 use serde_json::{Map, Value, json};
 
@@ -132,19 +133,49 @@ fn snis(r: &Resource) -> Vec<Value> {
     }
 }
 
+/// Why a JSON value is not the REST form of a resource.
+#[derive(Debug, thiserror::Error)]
+pub enum VerbatimError {
+    #[error("a resource must be a JSON object")]
+    NotAnObject,
+    #[error("a resource must have a \"type\"")]
+    MissingType,
+    #[error("unknown resource type {type_name:?}")]
+    UnknownType { type_name: String },
+    #[error("a {kind} must have a \"name\"")]
+    MissingName { kind: Kind },
+    #[error("spec of {kind} {name:?}: {cause}")]
+    Spec {
+        kind: Kind,
+        name: String,
+        cause: UnmarshalError,
+    },
+    #[error("labels of {kind} {name:?}: {cause}")]
+    Labels {
+        kind: Kind,
+        name: String,
+        cause: serde_json::Error,
+    },
+    #[error("{field} must be a string, got {value}")]
+    TimeNotAString { field: String, value: String },
+    #[error(transparent)]
+    Time(#[from] TimestampError),
+}
+
 /// A resource read verbatim from its REST form: nothing is computed or validated beyond the shape,
 /// and defaults are only those that decoding fills in (those of the schemas of `spec`-bodied
 /// kinds).
-/// Used for bundles. Errors are texts for people.
-pub fn from_value_verbatim(body: &Value) -> Result<Resource, String> {
+/// Used for bundles.
+pub fn from_value_verbatim(body: &Value) -> Result<Resource, VerbatimError> {
     let Value::Object(m) = body else {
-        return Err("a resource must be a JSON object".into());
+        return Err(VerbatimError::NotAnObject);
     };
     let text = |k: &str| m.get(k).and_then(Value::as_str);
-    let type_name = text("type").ok_or("a resource must have a \"type\"")?;
-    let kind =
-        Kind::by_name(type_name).ok_or_else(|| format!("unknown resource type {type_name:?}"))?;
-    let name = text("name").ok_or_else(|| format!("a {kind} must have a \"name\""))?;
+    let type_name = text("type").ok_or(VerbatimError::MissingType)?;
+    let kind = Kind::by_name(type_name).ok_or_else(|| VerbatimError::UnknownType {
+        type_name: type_name.to_owned(),
+    })?;
+    let name = text("name").ok_or(VerbatimError::MissingName { kind })?;
     let mesh = text("mesh").filter(|s| !s.is_empty()).unwrap_or("default");
     let (spec, status) = match kind.descriptor().body {
         Body::Flat => {
@@ -157,21 +188,32 @@ pub fn from_value_verbatim(body: &Value) -> Result<Resource, String> {
         }
         _ => {
             let spec = m.get("spec").cloned().unwrap_or_else(|| json!({}));
-            let spec = kinds::spec_of(kind)
-                .canonical(&spec)
-                .map_err(|e| format!("spec of {kind} {name:?}: {e}"))?;
+            let spec =
+                kinds::spec_of(kind)
+                    .canonical(&spec)
+                    .map_err(|cause| VerbatimError::Spec {
+                        kind,
+                        name: name.to_owned(),
+                        cause,
+                    })?;
             (spec, m.get("status").cloned().unwrap_or(Value::Null))
         }
     };
     let time = |k: &str| match m.get(k) {
         None | Some(Value::Null) => Ok(Timestamp::ZERO),
-        Some(Value::String(s)) => Timestamp::parse(s),
-        Some(other) => Err(format!("{k} must be a string, got {other}")),
+        Some(Value::String(s)) => Timestamp::parse(s).map_err(VerbatimError::Time),
+        Some(other) => Err(VerbatimError::TimeNotAString {
+            field: k.to_owned(),
+            value: other.to_string(),
+        }),
     };
     let labels: Labels = match m.get("labels") {
         None | Some(Value::Null) => Labels::new(),
-        Some(v) => serde_json::from_value(v.clone())
-            .map_err(|e| format!("labels of {kind} {name:?}: {e}"))?,
+        Some(v) => serde_json::from_value(v.clone()).map_err(|cause| VerbatimError::Labels {
+            kind,
+            name: name.to_owned(),
+            cause,
+        })?,
     };
     let mut r =
         Resource::new(Key::new(kind, mesh, name), Json::from_value(&spec)).with_labels(labels);

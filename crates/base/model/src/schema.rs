@@ -10,7 +10,7 @@ pub use derive::Describe;
 pub use ikada_model_derive::Describe;
 
 use crate::{
-    go,
+    UnmarshalError, go,
     unknown::Unknown,
     violation::{Place, Violation},
 };
@@ -442,7 +442,7 @@ impl Schema {
     /// Gives a checked value its canonical form: unknown fields dropped, durations and numbers as
     /// Go writes them. Errors with Go's text when the typed decoding would fail (a duration that
     /// does not parse, a negative unsigned number).
-    pub fn canonicalize(&self, value: &mut Value) -> Result<(), String> {
+    pub fn canonicalize(&self, value: &mut Value) -> Result<(), UnmarshalError> {
         match &self.ty {
             Type::Object(fields) => {
                 let Value::Object(map) = value else {
@@ -485,8 +485,9 @@ impl Schema {
                     Int::I64 => (i64::try_from(n).ok().map(Number::from), "int64"),
                     Int::U32 => (u32::try_from(n).ok().map(Number::from), "uint32"),
                 };
-                let number = number.ok_or_else(|| {
-                    format!("json: cannot unmarshal number {n} into Go value of type {name}")
+                let number = number.ok_or_else(|| UnmarshalError::OutOfRange {
+                    number: n.to_string(),
+                    go_type: name,
                 })?;
                 *value = Value::Number(number);
                 Ok(())
@@ -494,8 +495,9 @@ impl Schema {
             Type::IntOrText => {
                 if let Some(n) = as_integer(value) {
                     // The typed form is a 32-bit integer.
-                    let n = i32::try_from(n).map_err(|_| {
-                        format!("json: cannot unmarshal number {n} into Go value of type int32")
+                    let n = i32::try_from(n).map_err(|_| UnmarshalError::OutOfRange {
+                        number: n.to_string(),
+                        go_type: "int32",
                     })?;
                     *value = Value::from(n);
                 }
@@ -751,12 +753,12 @@ mod tests {
         assert_eq!(nothing, json!({"free": null, "inner": {}}));
         let mut bad = json!({"items": [{"every": "x"}]});
         assert_eq!(
-            s.canonicalize(&mut bad).unwrap_err(),
+            s.canonicalize(&mut bad).unwrap_err().to_string(),
             "time: invalid duration \"x\""
         );
         let mut bad = json!({"weight": -1});
         assert_eq!(
-            s.canonicalize(&mut bad).unwrap_err(),
+            s.canonicalize(&mut bad).unwrap_err().to_string(),
             "json: cannot unmarshal number -1 into Go value of type uint32"
         );
     }

@@ -3,9 +3,26 @@
 
 use std::{io, path::Path};
 
-/// What to do with a certificate or a key that is saved in its binary form: one ASN.1 sequence,
+const ADVICE: &str = "save the file as UTF-8";
+
+/// Why the bytes of a file are not text. The message says what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EncodingError {
+    #[error("this is DER; convert it with `openssl x509 -inform der`")]
+    DerCertificate,
+    #[error("this is DER; convert it with `openssl pkey -inform der`")]
+    DerKey,
+    #[error("it begins as UTF-16 and is cut or damaged: {ADVICE}")]
+    DamagedUtf16,
+    #[error("line {line} holds a character that is not in UTF-8: {ADVICE}")]
+    NotUtf8 { line: usize },
+    #[error("it holds zero bytes, as UTF-16 without its mark does: {ADVICE}")]
+    ZeroBytes,
+}
+
+/// Recognizes a certificate or a key that is saved in its binary form: one ASN.1 sequence,
 /// whose length is that of the file.
-fn der_advice(bytes: &[u8]) -> Option<&'static str> {
+fn der_error(bytes: &[u8]) -> Option<EncodingError> {
     let (length, content) = match bytes {
         [0x30, 0x81, length, content @ ..] => (usize::from(*length), content),
         [0x30, 0x82, high, low, content @ ..] => {
@@ -17,8 +34,8 @@ fn der_advice(bytes: &[u8]) -> Option<&'static str> {
     match content.first() {
         _ if length != content.len() => None,
         // A certificate begins with what is signed, a key with the number of its version.
-        Some(0x30) => Some("this is DER; convert it with `openssl x509 -inform der`"),
-        Some(0x02) => Some("this is DER; convert it with `openssl pkey -inform der`"),
+        Some(0x30) => Some(EncodingError::DerCertificate),
+        Some(0x02) => Some(EncodingError::DerKey),
         _ => None,
     }
 }
@@ -27,13 +44,12 @@ fn der_advice(bytes: &[u8]) -> Option<&'static str> {
 ///
 /// # Errors
 /// The bytes are in another encoding; the message names the line and what to do.
-pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    let der = der_advice(&bytes);
-    text_of(bytes).map_err(|reason| der.map_or(reason, str::to_owned))
+pub fn decode(bytes: Vec<u8>) -> Result<String, EncodingError> {
+    let der = der_error(&bytes);
+    text_of(bytes).map_err(|error| der.unwrap_or(error))
 }
 
-fn text_of(mut bytes: Vec<u8>) -> Result<String, String> {
-    const ADVICE: &str = "save the file as UTF-8";
+fn text_of(mut bytes: Vec<u8>) -> Result<String, EncodingError> {
     // Programs that join files leave several.
     let marks = bytes
         .as_chunks::<3>()
@@ -48,7 +64,7 @@ fn text_of(mut bytes: Vec<u8>) -> Result<String, String> {
             char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
         text.ok()
             .filter(|_| odd.is_empty())
-            .ok_or_else(|| format!("it begins as UTF-16 and is cut or damaged: {ADVICE}"))
+            .ok_or(EncodingError::DamagedUtf16)
     };
     let text = match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes)?,
@@ -59,13 +75,11 @@ fn text_of(mut bytes: Vec<u8>) -> Result<String, String> {
                 .get(..e.utf8_error().valid_up_to())
                 .unwrap_or_default();
             let line = good.iter().filter(|b| **b == b'\n').count() + 1;
-            format!("line {line} holds a character that is not in UTF-8: {ADVICE}")
+            EncodingError::NotUtf8 { line }
         })?,
     };
     if text.contains('\0') {
-        return Err(format!(
-            "it holds zero bytes, as UTF-16 without its mark does: {ADVICE}"
-        ));
+        return Err(EncodingError::ZeroBytes);
     }
     Ok(text)
 }
@@ -112,22 +126,31 @@ mod tests {
         assert!(
             decode(b"a: 1\nname: z\xfcrich\n".to_vec())
                 .unwrap_err()
+                .to_string()
                 .starts_with("line 2 ")
         );
-        assert!(decode(b"a\0:\0".to_vec()).unwrap_err().contains("UTF-16"));
+        assert!(
+            decode(b"a\0:\0".to_vec())
+                .unwrap_err()
+                .to_string()
+                .contains("UTF-16")
+        );
         assert!(
             decode(b"\xff\xfea\0:".to_vec())
                 .unwrap_err()
+                .to_string()
                 .contains("cut")
         );
         assert!(
             decode(b"\x30\x03\x30\x01\0".to_vec())
                 .unwrap_err()
+                .to_string()
                 .contains("openssl x509 -inform der")
         );
         assert!(
             decode([&b"\x30\x81\x80\x02"[..], &[0xff; 127]].concat())
                 .unwrap_err()
+                .to_string()
                 .contains("openssl pkey -inform der")
         );
         let text = format!("0 0{}", "x".repeat(31));

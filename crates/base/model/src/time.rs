@@ -7,6 +7,14 @@ use std::{
 };
 use time::{OffsetDateTime, UtcOffset, format_description::well_known::Rfc3339};
 
+/// A string is not a time in the format of RFC 3339.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot parse {text:?} as RFC 3339 time: {cause}")]
+pub struct TimestampError {
+    text: String,
+    cause: time::error::Parse,
+}
+
 /// Nanoseconds since the Unix epoch, UTC. [`Timestamp::ZERO`] is Go's zero time
 /// (`0001-01-01T00:00:00Z`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -37,9 +45,11 @@ impl Timestamp {
         SystemTime::UNIX_EPOCH + Duration::from_nanos(u64::try_from(self.0).unwrap_or(0))
     }
     /// RFC 3339 text, any offset. Times before 1970 count as zero.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let t = OffsetDateTime::parse(text, &Rfc3339)
-            .map_err(|e| format!("cannot parse {text:?} as RFC 3339 time: {e}"))?;
+    pub fn parse(text: &str) -> Result<Self, TimestampError> {
+        let t = OffsetDateTime::parse(text, &Rfc3339).map_err(|cause| TimestampError {
+            text: text.to_owned(),
+            cause,
+        })?;
         let n = t.unix_timestamp_nanos();
         Ok(if n <= 0 {
             Timestamp::ZERO

@@ -16,10 +16,10 @@ pub struct Violation {
 
 impl Violation {
     /// A violation.
-    pub fn new(field: impl Into<String>, message: impl Into<String>) -> Self {
+    pub fn new(field: impl Into<String>, message: impl Display) -> Self {
         Violation {
             field: field.into(),
-            message: message.into(),
+            message: message.to_string(),
         }
     }
 }
@@ -147,11 +147,11 @@ impl Violations {
         Violations::default()
     }
     /// Adds one.
-    pub fn add(&mut self, path: impl Display, message: impl Into<String>) {
+    pub fn add(&mut self, path: impl Display, message: impl Display) {
         if self.listed.len() < MAX_VIOLATIONS {
             self.listed.push(Violation {
                 field: path.to_string(),
-                message: message.into(),
+                message: message.to_string(),
             });
         } else {
             self.more += 1;

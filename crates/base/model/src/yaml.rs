@@ -244,7 +244,8 @@ impl<'a> Reader<'a> {
                     &text
                 };
                 (
-                    scalar(text, style, tag.as_deref()).map_err(|m| error(span, m))?,
+                    scalar(text, style, tag.as_deref())
+                        .map_err(|cause| error(span, cause.to_string()))?,
                     anchor,
                 )
             }
@@ -269,7 +270,7 @@ impl<'a> Reader<'a> {
                 }
                 self.budget
                     .charge(*size)
-                    .map_err(|message| error(span, message))?;
+                    .map_err(|cause| error(span, cause.to_string()))?;
                 let value = value.clone();
                 let nodes = size.nodes;
                 self.count(nodes, span)?;
@@ -284,7 +285,7 @@ impl<'a> Reader<'a> {
             let size = Size::of(&value);
             self.budget
                 .charge(size)
-                .map_err(|message| error(span, message))?;
+                .map_err(|cause| error(span, cause.to_string()))?;
             self.anchors.insert(anchor, (value.clone(), size));
         }
         Ok(value)
@@ -397,7 +398,18 @@ fn first_line(text: &str) -> String {
     text.lines().next().unwrap_or_default().to_owned()
 }
 
-fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, String> {
+/// Why a scalar has no JSON value.
+#[derive(Debug, thiserror::Error)]
+enum ScalarError {
+    #[error("cannot decode {} as a !!{tag}", crate::go::quote(.text))]
+    WrongTag { text: String, tag: String },
+    #[error("tag !!{tag} is not supported")]
+    UnsupportedTag { tag: String },
+    #[error("json: unsupported value: {0}")]
+    NotFinite(&'static str),
+}
+
+fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, ScalarError> {
     match tag.map(Tag::core_suffix) {
         None if style == ScalarStyle::Plain => plain(text),
         // Quoted, or with a tag of somebody's own.
@@ -414,19 +426,21 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
             if fits {
                 Ok(value)
             } else {
-                Err(format!(
-                    "cannot decode {} as a !!{tag}",
-                    crate::go::quote(text)
-                ))
+                Err(ScalarError::WrongTag {
+                    text: text.to_owned(),
+                    tag: tag.to_owned(),
+                })
             }
         }
         Some(Some("timestamp")) => Ok(Value::String(text.to_owned())),
-        Some(Some(other)) => Err(format!("tag !!{other} is not supported")),
+        Some(Some(other)) => Err(ScalarError::UnsupportedTag {
+            tag: other.to_owned(),
+        }),
     }
 }
 
 /// A plain scalar by the rules of YAML 1.1.
-fn plain(text: &str) -> Result<Value, String> {
+fn plain(text: &str) -> Result<Value, ScalarError> {
     match text {
         "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
             return Ok(Value::Bool(true));
@@ -435,11 +449,11 @@ fn plain(text: &str) -> Result<Value, String> {
             return Ok(Value::Bool(false));
         }
         "" | "~" | "null" | "Null" | "NULL" => return Ok(Value::Null),
-        ".nan" | ".NaN" | ".NAN" => return Err("json: unsupported value: NaN".into()),
+        ".nan" | ".NaN" | ".NAN" => return Err(ScalarError::NotFinite("NaN")),
         ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" => {
-            return Err("json: unsupported value: +Inf".into());
+            return Err(ScalarError::NotFinite("+Inf"));
         }
-        "-.inf" | "-.Inf" | "-.INF" => return Err("json: unsupported value: -Inf".into()),
+        "-.inf" | "-.Inf" | "-.INF" => return Err(ScalarError::NotFinite("-Inf")),
         _ => {}
     }
     if text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.')) {

@@ -26,6 +26,7 @@ pub struct Decision {
 #[cfg(feature = "evaluator")]
 mod result {
     use super::Decision;
+    use crate::ResultError;
     use ikada_model::kinds::mesh_opa::is_known_status;
     use serde_json::Value;
 
@@ -38,7 +39,7 @@ mod result {
         }
 
         /// Reads the value of a rule `allow`.
-        pub(crate) fn of(result: &Value) -> Result<Decision, String> {
+        pub(crate) fn of(result: &Value) -> Result<Decision, ResultError> {
             if let Value::Bool(allowed) = *result {
                 return Ok(Decision {
                     allowed,
@@ -51,12 +52,12 @@ mod result {
                     .as_u64()
                     .and_then(|n| u16::try_from(n).ok())
                     .filter(|n| is_known_status((*n).into()))
-                    .ok_or("http_status is unknown")?,
+                    .ok_or(ResultError::UnknownStatus)?,
             };
             Ok(Decision {
                 allowed: result["allowed"]
                     .as_bool()
-                    .ok_or("allow must be true, false, or an object with the boolean allowed")?,
+                    .ok_or(ResultError::NotADecision)?,
                 package: None,
                 status,
                 body: texts(result, "body")?.concat(),
@@ -86,23 +87,27 @@ mod result {
         }
     }
 
-    fn texts(object: &Value, field: &str) -> Result<Vec<String>, String> {
+    fn texts(object: &Value, field: &str) -> Result<Vec<String>, ResultError> {
         one_or_many(&object[field])
             .iter()
             .map(|item| {
                 item.as_str()
                     .map(str::to_owned)
-                    .ok_or_else(|| format!("{field:.100} must be text"))
+                    .ok_or_else(|| ResultError::NotText {
+                        field: field.to_owned(),
+                    })
             })
             .collect()
     }
 
-    fn pairs(result: &Value, field: &str) -> Result<Vec<(String, String)>, String> {
+    fn pairs(result: &Value, field: &str) -> Result<Vec<(String, String)>, ResultError> {
         let mut all = Vec::new();
         for object in one_or_many(&result[field]) {
             for name in object
                 .as_object()
-                .ok_or_else(|| format!("{field} must be an object"))?
+                .ok_or_else(|| ResultError::NotAnObject {
+                    field: field.to_owned(),
+                })?
                 .keys()
             {
                 all.extend(
@@ -116,7 +121,7 @@ mod result {
     }
 
     /// A value may come from the request, and Envoy does not check it.
-    fn headers(result: &Value, field: &str) -> Result<Vec<(String, String)>, String> {
+    fn headers(result: &Value, field: &str) -> Result<Vec<(String, String)>, ResultError> {
         let is_name = |name: &str| {
             !name.is_empty()
                 && name
@@ -127,9 +132,9 @@ mod result {
             && !value.contains(|c: char| c.is_ascii_control() && c != '\t')
         {
             true => Ok((name.to_ascii_lowercase(), value)),
-            false => Err(format!(
-                "{field} has a name or a value that HTTP does not allow"
-            )),
+            false => Err(ResultError::InvalidHeader {
+                field: field.to_owned(),
+            }),
         };
         pairs(result, field)?.into_iter().map(checked).collect()
     }

@@ -5,6 +5,7 @@
 //! [`STACK_BYTES`], which [`isolated`] provides.
 
 mod decision;
+mod error;
 #[cfg(feature = "evaluator")]
 mod evaluator;
 mod input;
@@ -13,10 +14,11 @@ mod limits;
 mod tests;
 
 pub use decision::Decision;
+pub use error::{DocumentError, EvaluationError, ResultError};
 #[cfg(feature = "evaluator")]
 pub use evaluator::Program;
 pub use input::{Input, Peer, Request};
-pub use limits::{MAX_MEMORY, MAX_TIME, Metered, STACK_BYTES, isolated};
+pub use limits::{IsolationError, MAX_MEMORY, MAX_TIME, Metered, STACK_BYTES, isolated};
 
 use ikada_model::kinds::mesh_opa::{Document, Module, package_of};
 
@@ -24,7 +26,8 @@ use ikada_model::kinds::mesh_opa::{Document, Module, package_of};
 pub const HAS_EVALUATOR: bool = cfg!(feature = "evaluator");
 
 /// Why modules do not compile.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct CompileError {
     /// The position of the module at fault, if it is known.
     pub module: Option<usize>,
@@ -33,11 +36,14 @@ pub struct CompileError {
 }
 
 impl CompileError {
-    /// The message, after the name of the module.
-    pub fn describe(&self, modules: &[Module]) -> String {
+    /// Adds the name of the module at fault.
+    fn locate(self, modules: &[Module]) -> DocumentError {
         match self.module.and_then(|at| modules.get(at)) {
-            Some(module) => format!("{}, {}", name_of(module), self.message),
-            None => self.message.clone(),
+            Some(module) => DocumentError::Module {
+                name: name_of(module),
+                cause: self,
+            },
+            None => DocumentError::Compile(self),
         }
     }
 }
@@ -65,8 +71,8 @@ pub enum OtherPackages {
 /// `None` if there is nothing to ask.
 ///
 /// # Errors
-/// A sentence that names the module and the line.
-pub fn compile(document: &Document, shadow: bool) -> Result<Option<Program>, String> {
+/// The control plane could not provide the modules, or one of them does not compile.
+pub fn compile(document: &Document, shadow: bool) -> Result<Option<Program>, DocumentError> {
     let (error, is_asked) = match shadow {
         true => (
             &document.shadow_error,
@@ -78,7 +84,9 @@ pub fn compile(document: &Document, shadow: bool) -> Result<Option<Program>, Str
         false => (&document.error, !document.only_observes),
     };
     if let Some(error) = error.as_ref().filter(|_| shadow || is_asked) {
-        return Err(error.clone());
+        return Err(DocumentError::Unavailable {
+            reason: error.clone(),
+        });
     }
     let takes_part = |module: &&Module| module.shadow == shadow || (shadow && !module.decides);
     let modules: Vec<Module> = document
@@ -88,7 +96,7 @@ pub fn compile(document: &Document, shadow: bool) -> Result<Option<Program>, Str
         .cloned()
         .collect();
     is_asked
-        .then(|| Program::new(&modules, OtherPackages::Missing).map_err(|e| e.describe(&modules)))
+        .then(|| Program::new(&modules, OtherPackages::Missing).map_err(|e| e.locate(&modules)))
         .transpose()
 }
 
@@ -113,7 +121,7 @@ impl Program {
         match self.0 {}
     }
 
-    pub fn decide(&mut self, _: &Input) -> Result<Decision, String> {
+    pub fn decide(&mut self, _: &Input) -> Result<Decision, EvaluationError> {
         match self.0 {}
     }
 }

@@ -106,12 +106,25 @@ unsafe impl GlobalAlloc for Metered {
     }
 }
 
+/// Why work on a thread of its own has given no result.
+#[derive(Debug, thiserror::Error)]
+pub enum IsolationError {
+    #[error("too many modules are being compiled or evaluated; try again")]
+    Busy,
+    #[error("cannot start a thread: {cause}")]
+    Spawn { cause: std::io::Error },
+    #[error("the Rego evaluator has failed, or has not finished in {PATIENCE:?}")]
+    Unfinished,
+}
+
 /// Compiles or evaluates on a thread of its own, and waits a limited time for it. Work that does
 /// not end keeps one of a few threads.
 ///
 /// # Errors
 /// The work took too long or panicked, or all threads are in use.
-pub fn isolated<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
+pub fn isolated<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, IsolationError> {
     static THREADS: AtomicUsize = AtomicUsize::new(0);
     struct Turn;
     impl Drop for Turn {
@@ -122,7 +135,7 @@ pub fn isolated<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
     let running = THREADS.fetch_add(1, Ordering::Relaxed);
     let turn = Turn;
     if running >= MAX_THREADS {
-        return Err("too many modules are being compiled or evaluated; try again".to_owned());
+        return Err(IsolationError::Busy);
     }
     let (sender, result) = mpsc::channel();
     let run = move || {
@@ -133,8 +146,8 @@ pub fn isolated<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) ->
         .name("rego".to_owned())
         .stack_size(STACK_BYTES)
         .spawn(run)
-        .map_err(|e| format!("cannot start a thread: {e}"))?;
+        .map_err(|cause| IsolationError::Spawn { cause })?;
     result
         .recv_timeout(PATIENCE)
-        .map_err(|_| format!("the Rego evaluator has failed, or has not finished in {PATIENCE:?}"))
+        .map_err(|_| IsolationError::Unfinished)
 }

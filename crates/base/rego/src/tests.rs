@@ -24,6 +24,7 @@ fn decide(texts: &[&str], request: Request) -> Result<Decision, String> {
         Program::new(&modules, OtherPackages::Missing)
             .map_err(|e| e.message)?
             .decide(&request.into())
+            .map_err(|error| error.to_string())
     })
     .unwrap()
 }

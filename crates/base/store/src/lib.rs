@@ -36,4 +36,4 @@ pub use log::{
 pub use seal::{Keyring, Keys, KeysError};
 pub use snapshot::{SnapshotMeta, SnapshotReader, SnapshotStore, SnapshotWriter};
 pub use state::{SledState, StateBatch, StateImage, StateMark, StateStore};
-pub use types::{ClusterId, FORMAT_VERSION, HardState, Identity, Mark};
+pub use types::{ClusterId, FORMAT_VERSION, HardState, Identity, InvalidClusterId, Mark};

@@ -11,6 +11,13 @@ use std::str::FromStr;
 /// control.
 pub const FORMAT_VERSION: u16 = 3;
 
+/// A string is not the UUID of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is not a UUID")]
+pub struct InvalidClusterId {
+    text: String,
+}
+
 /// Random 128-bit identifier of a cluster, written as a UUID.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ClusterId(pub [u8; 16]);
@@ -34,10 +41,12 @@ impl fmt::Debug for ClusterId {
 }
 
 impl FromStr for ClusterId {
-    type Err = String;
+    type Err = InvalidClusterId;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("{text:?} is not a UUID");
+    fn from_str(text: &str) -> Result<Self, InvalidClusterId> {
+        let bad = || InvalidClusterId {
+            text: text.to_owned(),
+        };
         let digits: Vec<u8> = text.bytes().filter(|b| *b != b'-').collect();
         if digits.len() != 32 || text.len() != 36 {
             return Err(bad());

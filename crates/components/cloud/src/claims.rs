@@ -15,9 +15,22 @@ pub fn is_zone_proxy(principal: &Principal) -> bool {
         .is_some_and(|kind| kind == "ingress" || kind == "egress")
 }
 
+/// Why the tags of a cloud identity do not describe a proxy of this zone.
+#[derive(Debug, thiserror::Error)]
+pub enum ClaimsError {
+    #[error("its tag {ZONE} is {other:?}, and this is zone {zone:?}")]
+    OtherZone { other: String, zone: String },
+    #[error("it needs the tag {TYPE} with the value dataplane, ingress or egress")]
+    NoType,
+    #[error("it needs the tag {MESH}")]
+    NoMesh,
+    #[error("it needs the tag {TAG_SERVICE} or {WORKLOAD}")]
+    NoService,
+}
+
 /// The token binds all labels, because a MeshService may select by any. The proxy chooses the
 /// values of `free_labels` only.
-pub fn of(principal: &Principal, zone: &str, free_labels: &[String]) -> Result<Value, String> {
+pub fn of(principal: &Principal, zone: &str, free_labels: &[String]) -> Result<Value, ClaimsError> {
     // An empty claim would allow any value.
     let tag = |name: &str| {
         principal
@@ -27,9 +40,10 @@ pub fn of(principal: &Principal, zone: &str, free_labels: &[String]) -> Result<V
             .cloned()
     };
     if let Some(other) = principal.tags.get(ZONE).filter(|other| *other != zone) {
-        return Err(format!(
-            "its tag {ZONE} is {other:?}, and this is zone {zone:?}"
-        ));
+        return Err(ClaimsError::OtherZone {
+            other: other.to_owned(),
+            zone: zone.to_owned(),
+        });
     }
     match tag(TYPE) {
         Some(kind) if is_zone_proxy(principal) => {
@@ -41,15 +55,13 @@ pub fn of(principal: &Principal, zone: &str, free_labels: &[String]) -> Result<V
         }
         Some(kind) if kind == "dataplane" => {}
         _ => {
-            return Err(format!(
-                "it needs the tag {TYPE} with the value dataplane, ingress or egress"
-            ));
+            return Err(ClaimsError::NoType);
         }
     }
-    let mesh = tag(MESH).ok_or_else(|| format!("it needs the tag {MESH}"))?;
+    let mesh = tag(MESH).ok_or(ClaimsError::NoMesh)?;
     let service = tag(TAG_SERVICE)
         .or_else(|| tag(WORKLOAD))
-        .ok_or_else(|| format!("it needs the tag {TAG_SERVICE} or {WORKLOAD}"))?;
+        .ok_or(ClaimsError::NoService)?;
     let workload = tag(WORKLOAD).unwrap_or_default();
     let mut labels: BTreeMap<_, _> = free_labels
         .iter()
@@ -83,7 +95,7 @@ pub fn of(principal: &Principal, zone: &str, free_labels: &[String]) -> Result<V
 mod tests {
     use super::*;
 
-    fn claims(tags: &str) -> Result<Value, String> {
+    fn claims(tags: &str) -> Result<Value, ClaimsError> {
         let tags = tags
             .split(' ')
             .filter_map(|tag| tag.split_once('='))
@@ -116,7 +128,10 @@ mod tests {
             ("type=dataplane mesh=m service=", "kuma.io/service"),
             ("type=ingress zone=west", "this is zone \"east\""),
         ] {
-            assert!(claims(tags).unwrap_err().contains(said), "{tags}");
+            assert!(
+                claims(tags).unwrap_err().to_string().contains(said),
+                "{tags}"
+            );
         }
     }
 }

@@ -77,9 +77,11 @@ impl NodeContext {
                 self.system_now(),
             )
             .map_err(identity)?;
-        let credentials =
-            Credentials::new(&certificate, &pair.cert_pem, &key).map_err(StartError::Identity)?;
-        self.tls.set(&credentials).map_err(StartError::Identity)?;
+        let credentials = Credentials::new(&certificate, &pair.cert_pem, &key)
+            .map_err(|e| StartError::Identity(e.to_string()))?;
+        self.tls
+            .set(&credentials)
+            .map_err(|e| StartError::Identity(e.to_string()))?;
         // In use already: a full disk must not cut a node off.
         self.dir.store(&credentials)
     }

@@ -25,7 +25,10 @@ use std::{
     str::FromStr,
     sync::Arc,
 };
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::{
+    self,
+    pki_types::{CertificateDer, PrivateKeyDer},
+};
 
 /// Directory of this crate's files in the data directory.
 pub(crate) const PEER_DIR: &str = "peer";
@@ -37,6 +40,25 @@ const TUNED_FILE: &str = "tuned.json";
 const SECRET_FILES: [&str; 2] = [NODE_FILE, JOINING_FILE];
 /// Far above what is ever written.
 const MAX_FILE: usize = 64 << 10;
+
+/// Why the certificate or the key of a node cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CredentialsError {
+    #[error(transparent)]
+    Pki(#[from] ikada_pki::Error),
+    #[error(transparent)]
+    Tls(#[from] rustls::Error),
+    #[error(transparent)]
+    Verifier(#[from] rustls::server::VerifierBuilderError),
+    #[error("its certificate names {uri:?}, which is not a node")]
+    NotANode { uri: String },
+    #[error("its certificate names no node")]
+    NoName,
+    #[error("{count} certificates instead of two")]
+    CertificateCount { count: usize },
+    #[error("key and certificate do not belong together")]
+    KeyMismatch,
+}
 
 /// A node of a cluster, as certificates name it: `ikada://<cluster>/node/<id>`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,13 +96,13 @@ impl FromStr for NodeName {
 
 impl NodeName {
     /// The one name of a certificate (DER).
-    pub(crate) fn of_certificate(der: &[u8]) -> Result<NodeName, String> {
-        let info = parse_certificate(der).map_err(|e| e.to_string())?;
+    pub(crate) fn of_certificate(der: &[u8]) -> Result<NodeName, CredentialsError> {
+        let info = parse_certificate(der)?;
         match info.uris.as_slice() {
-            [uri] => uri
-                .parse()
-                .map_err(|()| format!("its certificate names {uri:?}, which is not a node")),
-            _ => Err("its certificate names no node".to_owned()),
+            [uri] => uri.parse().map_err(|()| CredentialsError::NotANode {
+                uri: uri.to_owned(),
+            }),
+            _ => Err(CredentialsError::NoName),
         }
     }
 }
@@ -97,24 +119,28 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// From PEM texts of certificate, CA and key.
-    pub(crate) fn new(certificate: &str, ca: &str, key: &str) -> Result<Credentials, String> {
+    pub(crate) fn new(
+        certificate: &str,
+        ca: &str,
+        key: &str,
+    ) -> Result<Credentials, CredentialsError> {
         Credentials::read(format!("{certificate}{ca}{key}"))
     }
 
-    fn read(text: String) -> Result<Credentials, String> {
-        let certs = certificates_der(&text).map_err(|e| e.to_string())?;
+    fn read(text: String) -> Result<Credentials, CredentialsError> {
+        let certs = certificates_der(&text)?;
         let [certificate, ca] = certs.as_slice() else {
-            return Err(format!("{} certificates instead of two", certs.len()));
+            return Err(CredentialsError::CertificateCount { count: certs.len() });
         };
-        if !ikada_pki::key_matches(&text, &text).map_err(|e| e.to_string())? {
-            return Err("key and certificate do not belong together".to_owned());
+        if !ikada_pki::key_matches(&text, &text)? {
+            return Err(CredentialsError::KeyMismatch);
         }
         Ok(Credentials {
             name: NodeName::of_certificate(certificate)?,
-            info: parse_certificate(certificate).map_err(|e| e.to_string())?,
+            info: parse_certificate(certificate)?,
             certificate: certificate.clone(),
             ca: ca.clone(),
-            key: private_key_der(&text).map_err(|e| e.to_string())?,
+            key: private_key_der(&text)?,
             text,
         })
     }

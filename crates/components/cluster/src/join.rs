@@ -56,7 +56,7 @@ pub(crate) async fn join(
     name: &str,
     capabilities: &Capabilities,
 ) -> Result<Welcome, StartError> {
-    let token = JoinToken::parse(&join.token).map_err(StartError::Join)?;
+    let token = JoinToken::parse(&join.token).map_err(|e| StartError::Join(e.to_string()))?;
     if join.addresses.is_empty() {
         return Err(StartError::Join(
             "no address of a member is given: name the peer port of one, e.g. --join 10.0.0.1:5690"

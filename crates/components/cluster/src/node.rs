@@ -92,7 +92,8 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
     let mut joined = false;
     if existing {
         if let Some(found) = dir.credentials()? {
-            tls.set(&found).map_err(StartError::Identity)?;
+            tls.set(&found)
+                .map_err(|e| StartError::Identity(e.to_string()))?;
         }
         if let Some(join) = &o.join {
             let dir = o.raft.data_dir.display();
@@ -114,7 +115,7 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
         )
         .await?;
         tls.set(&welcome.credentials)
-            .map_err(StartError::Identity)?;
+            .map_err(|e| StartError::Identity(e.to_string()))?;
         // Before the directory is this node's: a crash in between means to join again, with the
         // same key.
         dir.store(&welcome.credentials)?;

@@ -3,7 +3,7 @@
 
 use crate::{
     called::Called,
-    identity::{Credentials, NodeName},
+    identity::{Credentials, CredentialsError, NodeName},
     wire::Wire,
 };
 use arc_swap::ArcSwapOption;
@@ -104,23 +104,20 @@ impl Tls {
     }
 
     /// Uses these credentials for every connection from now on.
-    pub(crate) fn set(&self, c: &Credentials) -> Result<(), String> {
+    pub(crate) fn set(&self, c: &Credentials) -> Result<(), CredentialsError> {
         let time = Arc::new(Time(self.clock.clone()));
         let provider = provider();
         let mut roots = RootCertStore::empty();
-        roots.add(c.ca.clone()).map_err(|e| e.to_string())?;
+        roots.add(c.ca.clone())?;
         let roots = Arc::new(roots);
         let chain = vec![c.certificate.clone(), c.ca.clone()];
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .allow_unauthenticated()
-            .build()
-            .map_err(|e| e.to_string())?;
+            .build()?;
         let mut server = ServerConfig::builder_with_details(provider.clone(), time.clone())
-            .with_protocol_versions(&[&TLS13])
-            .map_err(|e| e.to_string())?
+            .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(clients)
-            .with_single_cert(chain.clone(), c.key.clone_key())
-            .map_err(|e| e.to_string())?;
+            .with_single_cert(chain.clone(), c.key.clone_key())?;
         // Every connection shows its certificate: no session outlives a removal or a renewal.
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
@@ -131,8 +128,7 @@ impl Tls {
             cluster: Some(c.name.cluster),
         });
         let client = client_config(provider, time, verifier)?
-            .with_client_auth_cert(chain, c.key.clone_key())
-            .map_err(|e| e.to_string())?;
+            .with_client_auth_cert(chain, c.key.clone_key())?;
         self.current.store(Some(Arc::new(Material {
             name: c.name,
             not_before: c.info.not_before,
@@ -200,10 +196,9 @@ fn client_config(
     provider: Arc<CryptoProvider>,
     time: Arc<Time>,
     verifier: Arc<Verifier>,
-) -> Result<Builder, String> {
-    let builder = ClientConfig::builder_with_details(provider, time)
-        .with_protocol_versions(&[&TLS13])
-        .map_err(|e| e.to_string())?;
+) -> Result<Builder, rustls::Error> {
+    let builder =
+        ClientConfig::builder_with_details(provider, time).with_protocol_versions(&[&TLS13])?;
     Ok(builder
         .dangerous()
         .with_custom_certificate_verifier(verifier))
@@ -231,8 +226,8 @@ struct Verifier {
     cluster: Option<ClusterId>,
 }
 
-fn other(text: impl Into<String>) -> rustls::Error {
-    rustls::Error::General(text.into())
+fn other(text: impl fmt::Display) -> rustls::Error {
+    rustls::Error::General(text.to_string())
 }
 
 impl ServerCertVerifier for Verifier {

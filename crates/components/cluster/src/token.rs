@@ -13,6 +13,7 @@ const PREFIX: &str = "ikada-join-";
 const VERSION: u8 = 1;
 const BODY: usize = 1 + 16 + 32 + 8 + 32;
 const CHECK: usize = 4;
+const COPY_AGAIN: &str = "copy the whole line that `ikadactl cluster join-token` printed";
 
 /// Id of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +49,22 @@ pub(crate) fn hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     Some(out)
 }
 
+/// Why a string is not a join token.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JoinTokenError {
+    #[error("the join token is empty: {COPY_AGAIN}")]
+    Empty,
+    #[error("the join token does not begin with {PREFIX:?}: {COPY_AGAIN}")]
+    WrongPrefix,
+    #[error("the join token is incomplete or changed: {COPY_AGAIN}")]
+    Damaged,
+    #[error(
+        "the join token has version {version}, this program reads {VERSION}: use the version of \
+         the cluster"
+    )]
+    UnknownVersion { version: u8 },
+}
+
 /// A join token.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct JoinToken {
@@ -81,32 +98,23 @@ impl JoinToken {
     }
 
     /// Reads a token; white space around it is ignored.
-    ///
-    /// # Errors
-    /// One line that says what is wrong with it.
-    pub(crate) fn parse(text: &str) -> Result<JoinToken, String> {
+    pub(crate) fn parse(text: &str) -> Result<JoinToken, JoinTokenError> {
         let text = text.trim();
-        let again = "copy the whole line that `ikadactl cluster join-token` printed";
         if text.is_empty() {
-            return Err(format!("the join token is empty: {again}"));
+            return Err(JoinTokenError::Empty);
         }
         let Some(body) = text.strip_prefix(PREFIX) else {
-            return Err(format!(
-                "the join token does not begin with {PREFIX:?}: {again}"
-            ));
+            return Err(JoinTokenError::WrongPrefix);
         };
         let bytes = URL_SAFE_NO_PAD
             .decode(body)
-            .map_err(|_| format!("the join token is incomplete or changed: {again}"))?;
+            .map_err(|_| JoinTokenError::Damaged)?;
         match bytes.first() {
             Some(&VERSION) => {}
             Some(version) => {
-                return Err(format!(
-                    "the join token has version {version}, this program reads {VERSION}: use the \
-                     version of the cluster"
-                ));
+                return Err(JoinTokenError::UnknownVersion { version: *version });
             }
-            None => return Err(format!("the join token is incomplete or changed: {again}")),
+            None => return Err(JoinTokenError::Damaged),
         }
         let parts = || {
             let (body, sum) = bytes.split_at_checked(BODY)?;
@@ -124,7 +132,7 @@ impl JoinToken {
                 secret: *secret,
             })
         };
-        parts().ok_or_else(|| format!("the join token is incomplete or changed: {again}"))
+        parts().ok_or(JoinTokenError::Damaged)
     }
 }
 
@@ -168,7 +176,7 @@ mod tests {
     fn what_is_lost_in_copying_is_noticed() {
         let text = token().text();
         for end in 0..text.len() {
-            let e = JoinToken::parse(&text[..end]).unwrap_err();
+            let e = JoinToken::parse(&text[..end]).unwrap_err().to_string();
             assert!(
                 e.contains("ikadactl cluster join-token") && !e.contains('\n'),
                 "{e}"
@@ -187,6 +195,7 @@ mod tests {
         assert!(
             JoinToken::parse(&format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(newer)))
                 .unwrap_err()
+                .to_string()
                 .contains("version 9")
         );
     }

@@ -2,7 +2,7 @@
 
 use ikada_model::{
     Kind, Labels, Resource, Timestamp,
-    hostname::{expand, selects},
+    hostname::{HostnameError, expand, selects},
     kinds::status::{Address, AddressOrigin, Condition, GeneratorRef, GeneratorStatus, Truth},
     labels,
 };
@@ -41,13 +41,15 @@ fn selector_field(kind: Kind) -> &'static str {
 #[derive(Debug, PartialEq, Eq)]
 pub struct NameRequest {
     since: Timestamp,
-    names: Vec<(String, Result<String, String>)>,
+    names: Vec<(String, Result<String, HostnameError>)>,
 }
 
 /// The approximate bytes of one name, here and in the status of its service.
-fn weight((generator, name): &(String, Result<String, String>)) -> usize {
-    let (Ok(text) | Err(text)) = name;
-    2048 + 4 * (generator.len() + text.len())
+fn weight((generator, name): &(String, Result<String, HostnameError>)) -> usize {
+    let length = name
+        .as_ref()
+        .map_or_else(|error| error.to_string().len(), String::len);
+    2048 + 4 * (generator.len() + length)
 }
 
 impl NameRequest {
@@ -156,7 +158,7 @@ impl Names {
                     .map(|(_, name)| name)
             };
             let (status, reason, message) = match name {
-                Err(e) => (Truth::False, "TemplateError", e.clone()),
+                Err(e) => (Truth::False, "TemplateError", e.to_string()),
                 Ok(host) => match owner(host).filter(|o| &***o != service) {
                     // Kuma names the one that lost.
                     Some(_) => (

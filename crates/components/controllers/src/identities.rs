@@ -172,6 +172,24 @@ pub fn plan(
     }
 }
 
+/// Why proxies cannot get certificates from the CA of an identity.
+#[derive(Debug, thiserror::Error)]
+enum CaError {
+    #[error("{}", (.0).1)]
+    Condition(Failure),
+    #[error("the certificate of the CA has expired")]
+    Expired,
+    #[error("no MeshTrust has the trust domain {domain}")]
+    NoTrust { domain: String },
+    #[error(
+        "by the MeshTrusts of {domain} proxies would not accept certificates of the CA: {cause}"
+    )]
+    NotTrusted {
+        domain: String,
+        cause: ikada_pki::Error,
+    },
+}
+
 #[allow(clippy::too_many_arguments)]
 fn examine(
     world: &World,
@@ -191,7 +209,7 @@ fn examine(
     let domain = match spec.trust_domain(identity, zone) {
         Ok(domain) => domain,
         Err(e) => {
-            let error = ("SpiffeIDProviderError", e);
+            let error = ("SpiffeIDProviderError", e.to_string());
             status.conditions = vec![
                 condition(SPIFFE_ID_PROVIDER, Err(&error), ""),
                 condition(READY, Err(&(failure, error.1.clone())), ""),
@@ -237,7 +255,7 @@ fn examine(
                     "this control plane does not have the provider".to_owned(),
                 );
                 conditions.push(condition("Provider", Err(&error), ""));
-                Err(error.1)
+                Err(CaError::Condition(error))
             }
         },
     };
@@ -279,7 +297,7 @@ fn examine(
                 subject.pattern()
             ),
         )),
-        Err(why) => Err((failure, why)),
+        Err(why) => Err((failure, why.to_string())),
     };
     let message = if mesh.mtls_enabled() {
         "proxies have the identity, except those that lack a label or a token that is bound to \
@@ -386,14 +404,14 @@ impl Subject<'_> {
         memory: &mut Memory,
         conditions: &mut Vec<Condition>,
         plan: &mut Plan,
-    ) -> Result<String, String> {
+    ) -> Result<String, CaError> {
         let ca = self.ca(bundled, plan);
         conditions.push(condition(
             "Provider",
             ca.as_ref().map(|_| "ProviderInitialized"),
             "the CA can be used",
         ));
-        let ca = ca.map_err(|(_, why)| why)?;
+        let ca = ca.map_err(CaError::Condition)?;
         let all = trusts(self.world, self.identity.mesh())
             .inspect(|_| budget::steps(4))
             .filter(|(_, t)| t.trust_domain == self.domain);
@@ -408,7 +426,7 @@ impl Subject<'_> {
                 made.as_ref().map(|()| "MeshTrustCreated"),
                 "proxies have been sent the trust bundle",
             ));
-            made.map_err(|(_, why)| why)?;
+            made.map_err(CaError::Condition)?;
             trusted.push_str(&ca.cert_pem);
         }
         // What was verified once ends all the same, and nothing in the world changes then.
@@ -420,7 +438,7 @@ impl Subject<'_> {
         {
             let left = end
                 .duration_since(self.now.0.system_time())
-                .map_err(|_| "the certificate of the CA has expired")?;
+                .map_err(|_| CaError::Expired)?;
             look_again(plan, later(self.now.0, left));
         }
         self.is_verified(&ca, trusted, memory)
@@ -435,7 +453,7 @@ impl Subject<'_> {
         zone: &str,
         conditions: &mut Vec<Condition>,
         plan: &mut Plan,
-    ) -> Result<String, String> {
+    ) -> Result<String, CaError> {
         let root = match External::of_identity(self.identity, zone)
             .and_then(|external| external.roots(self.world))
             .map(|roots| roots.current())
@@ -460,14 +478,14 @@ impl Subject<'_> {
             root.as_ref().map(|_| "ProviderInitialized"),
             "the root of the external CA is known",
         ));
-        let root = root.map_err(|(_, why)| why)?;
+        let root = root.map_err(CaError::Condition)?;
         let made = self.trust(&root, plan);
         conditions.push(condition(
             "MeshTrustCreated",
             made.as_ref().map(|()| "MeshTrustCreated"),
             "proxies have been sent the trust bundle",
         ));
-        made.map(|()| root).map_err(|(_, why)| why)
+        made.map(|()| root).map_err(CaError::Condition)
     }
 
     /// Whether proxies that trust these certificates accept what the CA issues.
@@ -476,9 +494,11 @@ impl Subject<'_> {
         ca: &PemPair,
         trusted: String,
         memory: &mut Memory,
-    ) -> Result<(), String> {
+    ) -> Result<(), CaError> {
         if trusted.is_empty() {
-            return Err(format!("no MeshTrust has the trust domain {}", self.domain));
+            return Err(CaError::NoTrust {
+                domain: self.domain.clone(),
+            });
         }
         let about = (trusted, ca.cert_pem.clone());
         if memory.verified.get(&self.identity.key) == Some(&about) {
@@ -489,11 +509,9 @@ impl Subject<'_> {
             ca.identity_certificate(&format!("{}/trial", self.pattern()), TRIAL, now)
         });
         let found = leaf.and_then(|leaf| check_member(&about.0, &leaf.chain_pem, now));
-        found.map_err(|e| {
-            format!(
-                "by the MeshTrusts of {} proxies would not accept certificates of the CA: {e}",
-                self.domain
-            )
+        found.map_err(|cause| CaError::NotTrusted {
+            domain: self.domain.clone(),
+            cause,
         })?;
         memory.verified.insert(self.identity.key.clone(), about);
         Ok(())
@@ -533,8 +551,9 @@ impl Subject<'_> {
             });
         }
         let pair = identity_ca::load(self.world, self.identity, self.spec, bundled)
-            .map_err(|e| ("ProviderInitializationError", e))?;
-        identity_ca::check(&pair, bundled).map_err(|e| ("ProviderValidationError", e))?;
+            .map_err(|e| ("ProviderInitializationError", e.to_string()))?;
+        identity_ca::check(&pair, bundled)
+            .map_err(|e| ("ProviderValidationError", e.to_string()))?;
         Ok(pair)
     }
 

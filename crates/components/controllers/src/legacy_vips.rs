@@ -4,7 +4,7 @@
 use super::{
     Touched, cross_mesh, kubernetes,
     mesh_services::{NO_PORT, Plan, is_local},
-    vips::Allocator,
+    vips::{Allocator, CidrError},
 };
 use ikada_model::{
     Dataplane, Key, Kind, Resource, Tags,
@@ -94,8 +94,8 @@ impl Claim {
 }
 
 impl LegacyVips {
-    /// For an IPv4 CIDR such as `240.0.0.0/4`. Errors are texts for people.
-    pub fn new(cidr: &str, for_services: bool, domain: &str) -> Result<Self, String> {
+    /// For an IPv4 CIDR such as `240.0.0.0/4`.
+    pub fn new(cidr: &str, for_services: bool, domain: &str) -> Result<Self, CidrError> {
         Allocator::new(cidr)?;
         Ok(LegacyVips {
             cidr: cidr.to_owned(),

@@ -24,6 +24,15 @@ pub struct Allocator {
     exhaustions: u64,
 }
 
+/// Why a range of virtual IPs cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum CidrError {
+    #[error("{cidr:?} is not an IPv4 CIDR such as \"241.0.0.0/8\"")]
+    Invalid { cidr: String },
+    #[error("{cidr:?} overlaps with {other}")]
+    Overlap { cidr: String, other: String },
+}
+
 /// Allocators for the services of kinds, each with the CIDR that a setting has. One that is no IPv4
 /// CIDR, or overlaps with one before it, gives no addresses; `faults` then tells people which
 /// setting is to blame.
@@ -38,7 +47,10 @@ pub fn allocators<const N: usize>(
                 .iter()
                 .find(|(_, first, last)| *first <= a.last && a.first <= *last)
             {
-                Some((other, ..)) => Err(format!("{cidr:?} overlaps with {other}")),
+                Some((other, ..)) => Err(CidrError::Overlap {
+                    cidr: cidr.to_owned(),
+                    other: other.to_string(),
+                }),
                 None => Ok(a),
             }
         });
@@ -74,9 +86,11 @@ impl Allocator {
     pub fn is_empty(&self) -> bool {
         self.first > self.last
     }
-    /// For an IPv4 CIDR such as `241.0.0.0/8`. Errors are texts for people.
-    pub fn new(cidr: &str) -> Result<Self, String> {
-        let bad = || format!("{cidr:?} is not an IPv4 CIDR such as \"241.0.0.0/8\"");
+    /// For an IPv4 CIDR such as `241.0.0.0/8`.
+    pub fn new(cidr: &str) -> Result<Self, CidrError> {
+        let bad = || CidrError::Invalid {
+            cidr: cidr.to_owned(),
+        };
         let (address, bits) = cidr.split_once('/').ok_or_else(bad)?;
         let address: Ipv4Addr = address.parse().map_err(|_| bad())?;
         let bits: u32 = bits.parse().ok().filter(|b| *b <= 32).ok_or_else(bad)?;

@@ -2,6 +2,7 @@
 
 use crate::{
     item::Item,
+    kuma::codec::EncodeError,
     rules::{Direction, attribute, has_flags, hashed_name, keeps_name, may_cross},
 };
 use bytes::Bytes;
@@ -56,7 +57,7 @@ pub(crate) struct Entry {
     pub version: u64,
     pub audience: Audience,
     /// Encoded when the first receiver of that protocol needs it.
-    pub for_kuma: OnceLock<Result<Bytes, String>>,
+    pub for_kuma: OnceLock<Result<Bytes, EncodeError>>,
     pub for_ikada: OnceLock<Bytes>,
 }
 

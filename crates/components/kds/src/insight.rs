@@ -159,6 +159,33 @@ pub(crate) fn outdated(
     }
 }
 
+/// Why a cluster may not connect under the name of a zone.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NameConflict {
+    #[error(
+        "two clusters have the name {zone:?}: it belongs to cluster {owner}, and {claimant} at \
+         {address} is refused. Give that one another multizone.zone.name; if it replaces the \
+         former, run `ikadactl zone confirm {zone}` on the global while the former is offline"
+    )]
+    Owned {
+        zone: String,
+        owner: String,
+        claimant: String,
+        address: String,
+    },
+    #[error(
+        "two clusters have the name {zone:?}: {holder} (instance {instance}) is connected, \
+         {claimant} at {address} is refused; give one of them another multizone.zone.name"
+    )]
+    Connected {
+        zone: String,
+        holder: String,
+        instance: String,
+        claimant: String,
+        address: String,
+    },
+}
+
 /// The insight of one zone, to be changed.
 pub struct Insight {
     key: Key,
@@ -307,7 +334,7 @@ impl Insight {
         lineage: &[String],
         address: &str,
         now: Timestamp,
-    ) -> Result<(), String> {
+    ) -> Result<(), NameConflict> {
         let zone = self.key.name.clone();
         let Some(owner) =
             Peer::read(world, Some(&zone)).filter(|owner| !owner.allows(cluster, lineage))
@@ -319,13 +346,13 @@ impl Insight {
         } else {
             format!("cluster {cluster}")
         };
-        let text = format!(
-            "two clusters have the name {zone:?}: it belongs to cluster {}, and {claimant} at \
-             {address} is refused. Give that one another multizone.zone.name; if it replaces the \
-             former, run `ikadactl zone confirm {zone}` on the global while the former is offline",
-            owner.lineage.last().unwrap_or(&owner.cluster)
-        );
-        self.note_namesake(&text, now);
+        let conflict = NameConflict::Owned {
+            zone: zone.to_string(),
+            owner: owner.lineage.last().unwrap_or(&owner.cluster).clone(),
+            claimant: claimant.clone(),
+            address: address.to_owned(),
+        };
+        self.note_namesake(&conflict.to_string(), now);
         if !self.subscriptions.iter().any(is_open) && owner.hold.is_none() {
             let record = Key::new(Kind::Zone, "", &zone);
             let synced = || {
@@ -349,7 +376,7 @@ impl Insight {
                 }),
             );
         }
-        Err(text)
+        Err(conflict)
     }
 
     /// Whether a cluster (Kuma: "") may have this name: nobody else is connected under it. The
@@ -359,7 +386,7 @@ impl Insight {
         cluster: &str,
         address: &str,
         now: Timestamp,
-    ) -> Result<(), String> {
+    ) -> Result<(), NameConflict> {
         let holder = self
             .fields
             .get("sync")
@@ -390,16 +417,18 @@ impl Insight {
                 format!("cluster {cluster}")
             }
         };
-        let text = format!(
-            "two clusters have the name {:?}: {} (instance {}) is connected, {} at {address} is \
-             refused; give one of them another multizone.zone.name",
-            self.key.name,
-            shown(holder),
-            open["zoneInstanceId"].as_str().unwrap_or_default(),
-            shown(cluster)
-        );
-        self.note_namesake(&text, now);
-        Err(text)
+        let conflict = NameConflict::Connected {
+            zone: self.key.name.to_string(),
+            holder: shown(holder),
+            instance: open["zoneInstanceId"]
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
+            claimant: shown(cluster),
+            address: address.to_owned(),
+        };
+        self.note_namesake(&conflict.to_string(), now);
+        Err(conflict)
     }
 
     /// The time is cut to the minute: who tries again and again does not cause a write each time.

@@ -77,6 +77,23 @@ struct Proposed {
     room: usize,
 }
 
+/// Why a resource from the peer is not stored.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Rejection {
+    #[error("each control plane has its own")]
+    NotSynced,
+    #[error("has {size} bytes, the limit is {MAX_COMMAND}")]
+    TooLarge { size: usize },
+    #[error("is no JSON: {cause}")]
+    NotJson { cause: serde_json::Error },
+    #[error(transparent)]
+    Wire(#[from] ikada_model::protobuf::wire::WireError),
+    #[error(transparent)]
+    Admission(#[from] ikada_admission::AdmissionError),
+    #[error("its spec is no {expected}")]
+    WrongMessage { expected: &'static str },
+}
+
 pub(crate) struct Intake {
     pub end: End,
     is_claimed: bool,
@@ -189,7 +206,7 @@ impl Intake {
     }
 
     /// A resource, or why it cannot be read. One that is refused stays as it is here.
-    pub fn put(&mut self, key: Key, sent: Result<Sent, String>) -> Result<(), LinkError> {
+    pub fn put(&mut self, key: Key, sent: Result<Sent, Rejection>) -> Result<(), LinkError> {
         self.forget(&key);
         self.queue.remove(&(Stage::Deletions, key.clone()));
         match sent.and_then(|sent| self.admit(&key, sent)) {
@@ -207,9 +224,9 @@ impl Intake {
             spec,
             status,
         }: Sent,
-    ) -> Result<Item, String> {
+    ) -> Result<Item, Rejection> {
         if !may_cross(key) {
-            return Err("each control plane has its own".to_owned());
+            return Err(Rejection::NotSynced);
         }
         labels.remove(labels::KUBERNETES_UID);
         labels.insert(
@@ -220,7 +237,7 @@ impl Intake {
             Context::offline(),
             WriteRequest::copied(Origin::Sync, key, &labels, &spec),
         );
-        let mut spec = admitted.map_err(|e| e.to_string())?.put.spec;
+        let mut spec = admitted?.put.spec;
         if let Some(zone) = self.sender() {
             let named_other = labels
                 .insert(labels::ZONE.to_owned(), zone.to_owned())
@@ -250,9 +267,7 @@ impl Intake {
             status,
         };
         match item.size() {
-            size if size > MAX_COMMAND => {
-                Err(format!("has {size} bytes, the limit is {MAX_COMMAND}"))
-            }
+            size if size > MAX_COMMAND => Err(Rejection::TooLarge { size }),
             _ => Ok(item),
         }
     }
@@ -691,10 +706,10 @@ pub(crate) fn create_zone(world: &World, zone: &str) -> Option<Op> {
 }
 
 /// Reads JSON of the other side; nothing is `null`.
-pub(crate) fn parse_json(text: &[u8]) -> Result<Value, String> {
+pub(crate) fn parse_json(text: &[u8]) -> Result<Value, Rejection> {
     match text.len() {
         0 => Ok(Value::Null),
-        size if size > MAX_COMMAND => Err(format!("has {size} bytes, the limit is {MAX_COMMAND}")),
-        _ => serde_json::from_slice(text).map_err(|e| format!("is no JSON: {e}")),
+        size if size > MAX_COMMAND => Err(Rejection::TooLarge { size }),
+        _ => serde_json::from_slice(text).map_err(|cause| Rejection::NotJson { cause }),
     }
 }

@@ -124,7 +124,7 @@ impl DiscoveryRequest {
             }
             Some(Err(e)) => {
                 return Err(ParseError::Syntax(
-                    go_json::syntax_error(body).unwrap_or_else(|| e.to_string()),
+                    go_json::syntax_error(body).map_or_else(|| e.to_string(), |go| go.to_string()),
                 ));
             }
         };

@@ -149,15 +149,30 @@ impl Pending {
     }
 }
 
+/// Why the state cache cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CacheError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Record(#[from] RecordError),
+    #[error(transparent)]
+    Codec(#[from] ikada_store::codec::CodecError),
+    #[error("it belongs to {owner}")]
+    OtherOwner { owner: Identity },
+}
+
 /// Reads the cache of this node. `None` when it is empty.
-pub(crate) fn load(store: &dyn StateStore, owner: Identity) -> Result<Option<Position>, String> {
-    let text = |e: StoreError| e.to_string();
-    let Some(StateImage { mark, values }) = store.load().map_err(text)? else {
+pub(crate) fn load(
+    store: &dyn StateStore,
+    owner: Identity,
+) -> Result<Option<Position>, CacheError> {
+    let Some(StateImage { mark, values }) = store.load()? else {
         return Ok(None);
     };
-    let (found, meta) = record::decode_cache(&mark.meta).map_err(|e| e.to_string())?;
+    let (found, meta) = record::decode_cache(&mark.meta)?;
     if found != owner {
-        return Err(format!("it belongs to {found}"));
+        return Err(CacheError::OtherOwner { owner: found });
     }
     let build = || -> Result<Position, RecordError> {
         let (revision, status_revision, membership) = record::decode_meta(&meta)?;
@@ -170,7 +185,7 @@ pub(crate) fn load(store: &dyn StateStore, owner: Identity) -> Result<Option<Pos
             membership,
         })
     };
-    build().map(Some).map_err(|e| e.to_string())
+    build().map(Some).map_err(CacheError::Record)
 }
 
 /// Writes pending changes to a cache.
@@ -239,7 +254,7 @@ impl CacheWriter {
     }
 
     /// Gives the number of bytes that were written.
-    fn flush(&mut self) -> Result<usize, String> {
+    fn flush(&mut self) -> Result<usize, CacheError> {
         let (world, at, membership) = {
             let mut newest = self.pending.newest.lock();
             match std::mem::replace(&mut *newest, Newest::Written) {
@@ -250,12 +265,12 @@ impl CacheWriter {
                 }
             }
         };
-        let open = || SledState::open(&self.dir, self.keyring.clone()).map_err(|e| e.to_string());
+        let open = || SledState::open(&self.dir, self.keyring.clone());
         let mut store = self.store.take().map_or_else(open, Ok)?;
-        let (on_disk, live) = store.usage().map_err(|e| e.to_string())?;
+        let (on_disk, live) = store.usage()?;
         if on_disk > self.bloat && on_disk > live.saturating_mul(BLOAT_FACTOR) {
             drop(store);
-            SledState::wipe(&self.dir).map_err(|e| e.to_string())?;
+            SledState::wipe(&self.dir)?;
             store = open()?;
             self.written = None;
         }
@@ -286,7 +301,7 @@ impl CacheWriter {
                 )?
             }
             None => {
-                store.clear().map_err(|e| e.to_string())?;
+                store.clear()?;
                 let resources = world
                     .iter()
                     .map(|(is_status, r)| (is_status, &r.key, Some(&**r)));
@@ -316,12 +331,11 @@ fn write<'a>(
     outcomes: impl Iterator<Item = OutcomeRecordV1<'a>>,
     edits: impl Iterator<Item = PlacedEdit<'a>>,
     forgotten: impl Iterator<Item = Vec<u8>>,
-) -> Result<usize, String> {
-    let text = |e: &dyn std::fmt::Display| e.to_string();
-    let meta = record::encode_meta(world, &at, membership).map_err(|e| text(&e))?;
+) -> Result<usize, CacheError> {
+    let meta = record::encode_meta(world, &at, membership)?;
     let mark = StateMark {
         mark: meta.mark,
-        meta: record::encode_cache(owner, meta.meta).map_err(|e| text(&e))?,
+        meta: record::encode_cache(owner, meta.meta)?,
     };
     // In parts: sled needs several times the memory of what it is given at once.
     let mut part = WriteChunk::default();
@@ -331,8 +345,7 @@ fn write<'a>(
         match resource {
             Some(r) => part.put(
                 key,
-                record::encode_resource(&ResourceRecordV1::new(is_status, r))
-                    .map_err(|e| text(&e))?,
+                record::encode_resource(&ResourceRecordV1::new(is_status, r))?,
             ),
             None => part.delete(key),
         }
@@ -341,29 +354,23 @@ fn write<'a>(
     for outcome in outcomes {
         part.put(
             outcome_key(outcome.index, &outcome.id),
-            record::encode_outcome(&outcome).map_err(|e| text(&e))?,
+            record::encode_outcome(&outcome)?,
         );
         sent += part.send_if_large(store)?;
     }
     for (place, edit) in edits {
-        part.put(
-            edit_key(place),
-            record::encode_edit(edit).map_err(|e| text(&e))?,
-        );
+        part.put(edit_key(place), record::encode_edit(edit)?);
         sent += part.send_if_large(store)?;
     }
     if let Some(head) = world.versions().head_record() {
-        part.put(
-            VERSIONS_KEY.to_vec(),
-            record::encode_versions(head).map_err(|e| text(&e))?,
-        );
+        part.put(VERSIONS_KEY.to_vec(), record::encode_versions(head)?);
     }
     for key in forgotten {
         part.delete(key);
         sent += part.send_if_large(store)?;
     }
     part.batch.mark = Some(mark);
-    store.apply(part.batch).map_err(|e| text(&e))?;
+    store.apply(part.batch)?;
     Ok(sent + part.bytes)
 }
 
@@ -398,12 +405,12 @@ impl WriteChunk {
     }
 
     /// Gives the number of bytes that were sent.
-    fn send_if_large(&mut self, store: &SledState) -> Result<usize, String> {
+    fn send_if_large(&mut self, store: &SledState) -> Result<usize, CacheError> {
         if self.bytes < PART_BYTES {
             return Ok(0);
         }
         let WriteChunk { batch, bytes } = std::mem::take(self);
-        store.apply(batch).map_err(|e| e.to_string())?;
+        store.apply(batch)?;
         Ok(bytes)
     }
 }

@@ -2,6 +2,7 @@
 //! the same command id until the deadline.
 
 use crate::{
+    log::NoRoom,
     peer::{
         client::{Lane, PeerError, Peers},
         convert, proto,
@@ -365,7 +366,7 @@ impl RaftStore {
         }
         let promise = match self.room_for(bytes.len()).await {
             Ok(promise) => promise,
-            Err(why) => return Ok(Written::Unavailable(why)),
+            Err(why) => return Ok(Written::Unavailable(why.to_string())),
         };
         let proposal = Proposal {
             promise: Some(Arc::new(promise)),
@@ -378,11 +379,9 @@ impl RaftStore {
     }
 
     /// Room in this node's log for an entry, or why it takes none.
-    pub(crate) async fn room_for(&self, payload: usize) -> Result<Promise, String> {
+    pub(crate) async fn room_for(&self, payload: usize) -> Result<Promise, NoRoom> {
         let log = self.log.lock().clone();
-        log.ok_or("the store is shutting down")?
-            .room_for(payload)
-            .await
+        log.ok_or(NoRoom::ShuttingDown)?.room_for(payload).await
     }
 
     /// Why nothing would come of a write: too many voters refuse entries, one of which waits
@@ -420,7 +419,7 @@ impl RaftStore {
         let promise = self
             .room_for(proposal.bytes.len())
             .await
-            .map_err(Written::Unavailable)?;
+            .map_err(|error| Written::Unavailable(error.to_string()))?;
         Ok(Proposal {
             promise: Some(Arc::new(promise)),
             ..proposal

@@ -95,6 +95,17 @@ pub(crate) async fn note_length(log: Arc<dyn LogStore>, blocking: bool) {
     }
 }
 
+/// Why the log takes no entry.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NoRoom {
+    #[error("{message}")]
+    DiskFull { message: String },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("the store is shutting down")]
+    ShuttingDown,
+}
+
 /// openraft's door to the log, and its reader.
 #[derive(Clone)]
 pub(crate) struct RaftLog {
@@ -181,17 +192,19 @@ impl RaftLog {
     /// Promises room for an entry with a payload of so many bytes, or says why there is none. What
     /// Raft accepts without room would hold up everything behind it: votes, and the answers to
     /// heartbeats.
-    pub(crate) async fn room_for(&self, payload: usize) -> Result<Promise, String> {
+    pub(crate) async fn room_for(&self, payload: usize) -> Result<Promise, NoRoom> {
         let bytes = ikada_store::entry_bytes(payload);
         if let Some(promise) = self.shared.room.take(bytes) {
             return Ok(promise);
         }
         if let Some(full) = self.shared.full.lock().clone().filter(|full| full.stalled) {
-            return Err(full.message);
+            return Err(NoRoom::DiskFull {
+                message: full.message,
+            });
         }
         self.ask(|answer| Job::Room(bytes, answer))
             .await
-            .map_err(|e| e.to_string())
+            .map_err(NoRoom::Store)
     }
 
     /// Why the log takes no writes at the moment, without trying to change that.

@@ -421,11 +421,20 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 }
 
+/// Why the description of a stored snapshot cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum UnusableSnapshot {
+    #[error("{}", .0.cause())]
+    Store(ikada_store::StoreError),
+    #[error(transparent)]
+    Record(#[from] record::RecordError),
+}
+
 /// The snapshot at a position, if its description can be read. One that is damaged is forgotten.
 fn described(
     snapshots: &SnapshotStore,
     at: Mark,
-) -> Result<SnapshotOf<TypeConfig, SnapshotFile>, String> {
+) -> Result<SnapshotOf<TypeConfig, SnapshotFile>, UnusableSnapshot> {
     let stored = snapshots
         .read(at)
         .map(|reader| reader.meta().clone())
@@ -433,9 +442,9 @@ fn described(
             if e.is_unreadable() {
                 snapshots.forget(at, &e);
             }
-            e.cause()
+            UnusableSnapshot::Store(e)
         })?;
-    let (_, _, membership) = record::decode_meta(&stored.meta).map_err(|e| e.to_string())?;
+    let (_, _, membership) = record::decode_meta(&stored.meta)?;
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(at)),
         last_membership: membership,

@@ -321,7 +321,7 @@ fn open_cache(
     owner: Identity,
     keyring: Option<&Arc<Keyring>>,
 ) -> Option<(SledState, Option<Position>)> {
-    let open = || SledState::open(dir, keyring.cloned()).map_err(|e| e.to_string());
+    let open = || SledState::open(dir, keyring.cloned()).map_err(cache::CacheError::Store);
     let read = open().and_then(|store| Ok((cache::load(&store, owner)?, store)));
     match read {
         Ok((found, store)) => Some((store, found)),
@@ -331,7 +331,7 @@ fn open_cache(
                 dir.display()
             );
             match SledState::wipe(dir)
-                .map_err(|e| e.to_string())
+                .map_err(cache::CacheError::Store)
                 .and_then(|()| open())
             {
                 Ok(store) => Some((store, None)),

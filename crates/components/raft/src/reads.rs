@@ -6,10 +6,11 @@ use crate::{
     forward::changed,
     machine::{Published, RaftNode},
     peer::{
-        client::{Lane, Peers},
+        client::{Lane, PeerError, Peers},
         proto,
     },
     store::RaftStore,
+    types::TypeConfig,
 };
 use futures::future::BoxFuture;
 use ikada_world::{ProposeError, World};
@@ -24,8 +25,33 @@ use tokio::sync::{oneshot, watch};
 /// Pause before a round that failed is tried again, unless a new leader is heard of.
 const RETRY: Duration = Duration::from_millis(25);
 
+/// Why a round has given no read index.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum ReadIndexError {
+    #[error("the round ended")]
+    Abandoned,
+    #[error("this node is not the leader")]
+    NotLeader,
+    #[error("the leader cannot reach a quorum")]
+    NoQuorum,
+    #[error("{0}")]
+    Fatal(Box<openraft::error::Fatal<TypeConfig>>),
+    #[error("there is no leader at the moment")]
+    NoLeader,
+    #[error("{0}")]
+    Peer(PeerError),
+    #[error("node {leader} is no longer the leader")]
+    FormerLeader { leader: u64 },
+    #[error("node {leader}, the leader, cannot confirm that it has a quorum")]
+    Unconfirmed { leader: u64 },
+    #[error("node {leader} sent an invalid response")]
+    InvalidResponse { leader: u64 },
+    #[error("the leader changed")]
+    LeaderChanged,
+}
+
 /// Index to wait for, or why it is not known.
-type Round = Result<u64, String>;
+type Round = Result<u64, ReadIndexError>;
 
 /// Shares rounds among those who wait.
 #[derive(Default)]
@@ -62,9 +88,7 @@ impl ReadRounds {
                 }
             });
         }
-        result
-            .await
-            .unwrap_or_else(|_| Err("the round ended".to_owned()))
+        result.await.unwrap_or(Err(ReadIndexError::Abandoned))
     }
 
     fn take(&self) -> Option<Vec<oneshot::Sender<Round>>> {
@@ -118,10 +142,10 @@ impl Reads {
                         .await
                         .map_err(|e| match e {
                             RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => {
-                                "this node is not the leader".to_owned()
+                                ReadIndexError::NotLeader
                             }
-                            RaftError::APIError(_) => "the leader cannot reach a quorum".to_owned(),
-                            RaftError::Fatal(e) => e.to_string(),
+                            RaftError::APIError(_) => ReadIndexError::NoQuorum,
+                            RaftError::Fatal(e) => ReadIndexError::Fatal(Box::new(e)),
                         })?;
                     Ok(read.read_log_id().index())
                 })
@@ -140,7 +164,7 @@ impl Reads {
                 let leader = *leader.borrow();
                 Box::pin(async move {
                     let Some(leader) = leader else {
-                        return Err("there is no leader at the moment".to_owned());
+                        return Err(ReadIndexError::NoLeader);
                     };
                     let request = proto::ReadIndexRequest {
                         target: peers.target(leader),
@@ -151,19 +175,15 @@ impl Reads {
                     let said = peers
                         .call(leader, Lane::Forward, limit, call)
                         .await
-                        .map_err(|e| e.to_string())?;
+                        .map_err(ReadIndexError::Peer)?;
                     use proto::read_index_response::Result as Said;
                     match said.result {
                         Some(Said::Index(index)) => Ok(index),
-                        Some(Said::NotLeader(_)) => {
-                            Err(format!("node {leader} is no longer the leader"))
-                        }
+                        Some(Said::NotLeader(_)) => Err(ReadIndexError::FormerLeader { leader }),
                         // Earlier releases give the library's dump of the membership as their
                         // reason.
-                        Some(Said::Unavailable(_)) => Err(format!(
-                            "node {leader}, the leader, cannot confirm that it has a quorum"
-                        )),
-                        None => Err(format!("node {leader} sent an invalid response")),
+                        Some(Said::Unavailable(_)) => Err(ReadIndexError::Unconfirmed { leader }),
+                        None => Err(ReadIndexError::InvalidResponse { leader }),
                     }
                 })
             })
@@ -193,7 +213,7 @@ impl Reads {
             let round = tokio::select! {
                 biased;
                 round = self.index(store.identity.node) => round,
-                () = changed(&mut leader) => Err("the leader changed".to_owned()),
+                () = changed(&mut leader) => Err(ReadIndexError::LeaderChanged),
                 () = tokio::time::sleep_until(deadline) => return Err(store.unavailable(why)),
             };
             match round {
@@ -205,7 +225,7 @@ impl Reads {
                         ))),
                     };
                 }
-                Err(e) => why = e,
+                Err(e) => why = e.to_string(),
             }
             if let Some(refusal) = store.refusal() {
                 return Err(refusal);

@@ -566,14 +566,6 @@ impl RaftStore {
         self.ready.subscribe()
     }
 
-    /// Time of one round trip to another member, or why it does not answer within `limit`.
-    pub async fn ping(&self, node: u64, limit: Duration) -> Result<Duration, String> {
-        self.peers
-            .ping(node, limit)
-            .await
-            .map_err(|e| e.to_string())
-    }
-
     /// Whether this node leads and serves.
     pub(crate) fn leads(&self) -> bool {
         *self.leads.borrow()

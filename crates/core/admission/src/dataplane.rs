@@ -3,9 +3,28 @@
 use ikada_model::{Dataplane, Mesh, dataplane::Tags};
 use serde_json::Value;
 
+/// Why the constraints of a mesh exclude a Dataplane. The messages are Kuma's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MembershipError {
+    #[error(
+        "dataplane cannot be a member of mesh {mesh:?} because its tags {tags:?} does not \
+         fulfill any requirements defined on the Mesh"
+    )]
+    NoRequirementMet { mesh: String, tags: String },
+    #[error(
+        "dataplane cannot be a member of mesh {mesh:?} because its tags {tags:?} matches \
+         restricted tags {restricted:?} defined on the Mesh"
+    )]
+    Restricted {
+        mesh: String,
+        tags: String,
+        restricted: String,
+    },
+}
+
 /// Whether the mesh's constraints let a dataplane (by its canonical, prepared spec) in. Errors with
 /// Kuma's text.
-pub fn check_membership(name: &str, mesh: &Mesh, spec: &Value) -> Result<(), String> {
+pub fn check_membership(name: &str, mesh: &Mesh, spec: &Value) -> Result<(), MembershipError> {
     let Some(rules) = mesh
         .constraints
         .as_ref()
@@ -40,18 +59,19 @@ pub fn check_membership(name: &str, mesh: &Mesh, spec: &Value) -> Result<(), Str
     for tags in dp.networking.inbound.iter().map(|i| &i.tags).chain(gateway) {
         if !requirements.is_empty() && !requirements.iter().any(|r| matches(r, tags)) {
             let has = text(tags);
-            return Err(format!(
-                "dataplane cannot be a member of mesh {name:?} because its tags {has:?} does not \
-                 fulfill any requirements defined on the Mesh"
-            ));
+            return Err(MembershipError::NoRequirementMet {
+                mesh: name.to_owned(),
+                tags: has,
+            });
         }
         if let Some(r) = restrictions.iter().find(|r| matches(r, tags)) {
             let has = text(tags);
             let not = text(r);
-            return Err(format!(
-                "dataplane cannot be a member of mesh {name:?} because its tags {has:?} matches \
-                 restricted tags {not:?} defined on the Mesh"
-            ));
+            return Err(MembershipError::Restricted {
+                mesh: name.to_owned(),
+                tags: has,
+                restricted: not,
+            });
         }
     }
     Ok(())
@@ -97,7 +117,8 @@ mod tests {
             &rules(json!([{"tags": {"env": "prod"}}]), json!([])),
             &dp,
         )
-        .unwrap_err();
+        .unwrap_err()
+        .to_string();
         assert!(
             e.ends_with("does not fulfill any requirements defined on the Mesh"),
             "{e}"
@@ -107,7 +128,8 @@ mod tests {
             &rules(json!([]), json!([{"tags": {"env": "dev"}}])),
             &dp,
         )
-        .unwrap_err();
+        .unwrap_err()
+        .to_string();
         assert!(e.contains("matches restricted tags \"env=dev\""), "{e}");
     }
 }

@@ -62,11 +62,13 @@ pub fn is_copied(kind: Kind) -> bool {
 /// # Errors
 /// This control plane cannot store it.
 pub fn read(cx: Context<'_>, document: &Value) -> Result<Resource, ImportError> {
-    let mut resource = rest::from_value_verbatim(document).map_err(AdmissionError::Malformed)?;
+    let mut resource = rest::from_value_verbatim(document)
+        .map_err(|e| AdmissionError::Malformed(e.to_string()))?;
     let kind = resource.kind();
     if kind == Kind::DataplaneInsight {
         resource.spec = Json::from_value(
-            &synced::canonical(kind, &resource.spec.parsed()).map_err(AdmissionError::Malformed)?,
+            &synced::canonical(kind, &resource.spec.parsed())
+                .map_err(|e| AdmissionError::Malformed(e.to_string()))?,
         );
         return Ok(resource);
     }

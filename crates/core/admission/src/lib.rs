@@ -33,6 +33,7 @@ mod warnings;
 mod writer;
 
 pub use certificates::SERVICES;
+pub use dataplane::MembershipError;
 pub use defaults::{DefaultsOptions, Ensure, ensure_defaults};
 pub use delete::{Deletion, admit_deletion};
 pub use mesh::{create_mesh, default_policies};
@@ -121,10 +122,10 @@ pub enum AdmissionError {
     Immutable(Vec<Violation>),
     /// The workload label of a Dataplane is not valid.
     #[error("{0}")]
-    Workload(String),
+    Workload(labels::WorkloadLabelError),
     /// The constraints of the mesh exclude the Dataplane.
     #[error("{0}")]
-    Membership(String),
+    Membership(MembershipError),
     /// The control plane that a copy comes from did not show one of its keys.
     #[error("it has a key that its control plane hides from this user")]
     HiddenKey,

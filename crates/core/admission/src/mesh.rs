@@ -219,7 +219,8 @@ pub(crate) fn check_backends(world: Option<&World>, name: &str, spec: &Value) ->
                 Some(source) => {
                     match source_text(world.unwrap_or(Context::offline().world), name, source) {
                         Ok(text) => texts.push(text),
-                        Err((suffix, reason)) => {
+                        Err(reason) => {
+                            let suffix = reason.field_suffix();
                             found.push(Violation::new(format!("{}{suffix}", at(field)), reason))
                         }
                     }

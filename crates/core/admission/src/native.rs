@@ -49,7 +49,7 @@ enum Piece<'s> {
 }
 
 impl Piece<'_> {
-    fn check(&self) -> Result<Findings, String> {
+    fn check(&self) -> Result<Findings, native::NativeError> {
         // That a text can be read was checked with the rest of the spec.
         let parsed = |text, check: &dyn Fn(&Value) -> _| {
             yaml::parse_snippet(text)

@@ -3,7 +3,9 @@
 use crate::AdmissionError;
 use ikada_model::{
     Dataplane, Key, Kind, Resource, Violation,
-    kinds::mesh_opa::{AgentConfig, Conf, Document, FEATURE, MAX_MODULES, Module},
+    kinds::mesh_opa::{
+        AgentConfig, AgentConfigError, Conf, Document, FEATURE, MAX_MODULES, Module,
+    },
 };
 use ikada_policy::{legacy, selection};
 use ikada_rego::{OtherPackages, Program, isolated};
@@ -63,6 +65,7 @@ fn trials_of<'w>(
     {
         source
             .read(&find)
+            .map_err(AgentConfigError::Source)
             .and_then(|text| AgentConfig::parse(&text))
             .map_err(|why| Violation::new(in_conf(kind, "agentConfig"), why))?;
     }
@@ -259,6 +262,7 @@ pub(crate) fn unused(world: &World, policy: &Resource, conf: &Conf) -> Vec<Strin
     };
     let agent = source
         .read(|name| secret(world, policy.mesh(), name))
+        .map_err(AgentConfigError::Source)
         .and_then(|text| AgentConfig::parse(&text))
         .unwrap_or_default();
     let what = if source.secret().is_some() {
@@ -428,8 +432,9 @@ fn conflict<'a>(
         [false, true]
             .into_iter()
             .find_map(|shadow| ikada_rego::compile(&document, shadow).err())
+            .map(|error| error.to_string())
     })
-    .unwrap_or_else(Some);
+    .unwrap_or_else(|error| Some(error.to_string()));
     let names: Vec<String> = beside
         .map(|(other, _)| format!("{:?}", other.name()))
         .collect();

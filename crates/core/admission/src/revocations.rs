@@ -12,11 +12,23 @@ const DATAPLANE_LIST: &str = "dataplane-token-revocations";
 /// The most warnings about the entries of one list.
 const MAX_WARNINGS: usize = 5;
 
+/// Why nothing would read a secret that is named like a revocation list.
+#[derive(Debug, thiserror::Error)]
+enum ListNameError {
+    #[error("{name} must be a GlobalSecret: a Secret of that name revokes nothing")]
+    NotGlobal { name: String },
+    #[error(
+        "a list of this name revokes nothing: the revoked dataplane tokens of a mesh are in \
+         {DATAPLANE_LIST}-{mesh}"
+    )]
+    WrongMesh { mesh: String },
+}
+
 /// The tokens that a secret revokes, or `None` if it is no revocation list.
 ///
 /// # Errors
 /// It is named like a list, but nothing would read it.
-fn scope_of(key: &Key) -> Result<Option<KeyScope>, String> {
+fn scope_of(key: &Key) -> Result<Option<KeyScope>, ListNameError> {
     if !matches!(key.kind, Kind::Secret | Kind::GlobalSecret) {
         return Ok(None);
     }
@@ -24,11 +36,8 @@ fn scope_of(key: &Key) -> Result<Option<KeyScope>, String> {
         .into_iter()
         .find(|scope| *key.name == *scope.revocations_name())
     {
-        let wrong_kind = || {
-            format!(
-                "{} must be a GlobalSecret: a Secret of that name revokes nothing",
-                key.name
-            )
+        let wrong_kind = || ListNameError::NotGlobal {
+            name: key.name.to_string(),
         };
         return if key.kind == Kind::GlobalSecret {
             Ok(Some(scope))
@@ -51,10 +60,9 @@ fn scope_of(key: &Key) -> Result<Option<KeyScope>, String> {
             } else {
                 &key.mesh
             };
-            Err(format!(
-                "a list of this name revokes nothing: the revoked dataplane tokens of a mesh are \
-                 in {DATAPLANE_LIST}-{mesh}"
-            ))
+            Err(ListNameError::WrongMesh {
+                mesh: mesh.to_owned(),
+            })
         }
     }
 }

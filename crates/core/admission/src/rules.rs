@@ -147,7 +147,8 @@ pub(crate) fn decode_copy(draft: &mut Draft<'_>) -> Outcome {
         let body = json!({"type": kind.name(), "name": "synced", "spec": draft.spec()});
         decode::stored(kind, &body).map_err(|e| AdmissionError::Malformed(e.to_string()))?;
     }
-    let canonical = synced::canonical(kind, draft.spec()).map_err(AdmissionError::Malformed)?;
+    let canonical = synced::canonical(kind, draft.spec())
+        .map_err(|e| AdmissionError::Malformed(e.to_string()))?;
     draft.set_spec(canonical);
     Ok(())
 }

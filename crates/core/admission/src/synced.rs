@@ -43,15 +43,24 @@ fn keep_problems(insight: &Value, canonical: &mut Map<String, Value>) {
     }
 }
 
+/// Why a synced spec cannot be read as one of its kind.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SpecError {
+    #[error("the spec must be an object")]
+    NotAnObject,
+    #[error(transparent)]
+    Unmarshal(#[from] ikada_model::UnmarshalError),
+}
+
 /// The form in which both sides have a spec.
 ///
 /// # Errors
 /// It cannot be read as one of this kind.
-pub fn canonical(kind: Kind, spec: &Value) -> Result<Value, String> {
+pub fn canonical(kind: Kind, spec: &Value) -> Result<Value, SpecError> {
     let mut canonical = kinds::spec_of(kind).canonical(
         Some(spec)
             .filter(|s| s.is_object())
-            .ok_or("the spec must be an object")?,
+            .ok_or(SpecError::NotAnObject)?,
     )?;
     // Its zone has not looked yet: the default would say that the service is down.
     if let (Kind::MeshService, None, Some(fields)) =

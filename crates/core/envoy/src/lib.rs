@@ -70,8 +70,9 @@ pub use memo::{
     zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
 };
 pub use policies::{
-    OPA_CLUSTER, POLICIES, Policy, ROUTE_LOG_SCRIPT, legacy::kinds as legacy_kinds,
-    proxy_patch::apply_modifications,
+    OPA_CLUSTER, POLICIES, Policy, ROUTE_LOG_SCRIPT,
+    legacy::kinds as legacy_kinds,
+    proxy_patch::{ChangeError, JsonPatchError, PatchError, apply_modifications},
 };
 pub use versions::version_warnings;
 pub use wire::{encode, json};

@@ -27,6 +27,31 @@ use std::{
     time::Instant,
 };
 
+/// Why no lists of reachable services are proposed for a workload.
+#[derive(Debug, thiserror::Error)]
+enum ProposalError {
+    #[error("The configurations of {proxies} proxies could not be generated in time.")]
+    Timeout { proxies: usize },
+    #[error("Dataplane {name:?} does not exist.")]
+    MissingDataplane { name: String },
+    #[error("A listener of {name:?} is too large to read.")]
+    ListenerTooLarge { name: String },
+    #[error("The workload has no Dataplane.")]
+    NoDataplane,
+    #[error("The mesh cannot be read.")]
+    UnreadableMesh,
+    #[error(
+        "The cluster {cluster:?} was called, but no outbound is known to lead to it. Write this \
+         workload's lists by hand."
+    )]
+    UnknownOutbound { cluster: String },
+    #[error("The configuration of {name:?} cannot be generated: {cause}.")]
+    Generation {
+        name: String,
+        cause: Box<ikada_envoy::GenerateError>,
+    },
+}
+
 impl Explainer {
     /// The proposals for the first workloads. No further one is begun after half of the time limit.
     pub fn reachable(
@@ -47,7 +72,7 @@ impl Explainer {
                 Instant::now() + self.time_limit,
             );
             all.push(proposal.unwrap_or_else(|error| ReachableProposal {
-                error: Some(error),
+                error: Some(error.to_string()),
                 ..ReachableProposal::default()
             }));
             if started.elapsed() > self.time_limit / 2 {
@@ -64,7 +89,7 @@ impl Explainer {
         workload: &ObservedWorkload,
         zones: &mut HashMap<String, Zone>,
         deadline: Instant,
-    ) -> Result<ReachableProposal, String> {
+    ) -> Result<ReachableProposal, ProposalError> {
         let mut called = Called {
             clusters: workload
                 .clusters
@@ -76,12 +101,13 @@ impl Explainer {
         let mut largest: Option<(String, Arc<Resource>, Vec<Generated>, ConfigSize)> = None;
         for name in &workload.dataplanes {
             if Instant::now() > deadline {
-                return Err(format!(
-                    "The configurations of {} proxies could not be generated in time.",
-                    workload.dataplanes.len()
-                ));
+                return Err(ProposalError::Timeout {
+                    proxies: workload.dataplanes.len(),
+                });
             }
-            let missing = || format!("Dataplane {name:?} does not exist.");
+            let missing = || ProposalError::MissingDataplane {
+                name: name.to_owned(),
+            };
             let stored = world
                 .find(Kind::Dataplane, mesh, name)
                 .ok_or_else(missing)?;
@@ -96,7 +122,9 @@ impl Explainer {
             let resources = generate(zone, proxy)?;
             called
                 .add(&resources, zone)
-                .ok_or_else(|| format!("A listener of {name:?} is too large to read."))?;
+                .ok_or_else(|| ProposalError::ListenerTooLarge {
+                    name: name.to_owned(),
+                })?;
             let before = size(&resources);
             if largest
                 .as_ref()
@@ -105,11 +133,11 @@ impl Explainer {
                 largest = Some((zone_name.to_owned(), proxy.clone(), resources, before));
             }
         }
-        let (zone, proxy, resources, before) = largest.ok_or("The workload has no Dataplane.")?;
+        let (zone, proxy, resources, before) = largest.ok_or(ProposalError::NoDataplane)?;
         let mode = world
             .mesh(mesh)
             .and_then(|mesh| mesh.view::<Mesh>())
-            .ok_or("The mesh cannot be read.")?
+            .ok_or(ProposalError::UnreadableMesh)?
             .mesh_services
             .mode;
         let needed = called.among(&resources);
@@ -117,10 +145,9 @@ impl Explainer {
         let after = generate(&zones[&zone], &with_lists(&proxy, &lists))?;
         let left: HashSet<&str> = clusters(&after).collect();
         if let Some(lost) = needed.iter().find(|name| !left.contains(**name)) {
-            return Err(format!(
-                "The cluster {lost:?} was called, but no outbound is known to lead to it. Write \
-                 this workload's lists by hand."
-            ));
+            return Err(ProposalError::UnknownOutbound {
+                cluster: lost.to_string(),
+            });
         }
         Ok(ReachableProposal {
             after: size(&after),
@@ -131,13 +158,12 @@ impl Explainer {
     }
 }
 
-fn generate(zone: &Zone, proxy: &Resource) -> Result<Vec<Generated>, String> {
-    zone.generate(proxy).map_err(|error| {
-        format!(
-            "The configuration of {:?} cannot be generated: {error}.",
-            proxy.name()
-        )
-    })
+fn generate(zone: &Zone, proxy: &Resource) -> Result<Vec<Generated>, ProposalError> {
+    zone.generate(proxy)
+        .map_err(|error| ProposalError::Generation {
+            name: proxy.name().to_owned(),
+            cause: Box::new(error),
+        })
 }
 
 fn clusters(resources: &[Generated]) -> impl Iterator<Item = &str> {

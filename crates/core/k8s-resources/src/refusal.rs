@@ -45,7 +45,7 @@ fn field_of_object(kind: Kind, field: String) -> String {
 
 impl Refusal {
     pub(crate) fn invalid(field: &str, message: impl Into<String>) -> Refusal {
-        Refusal::Invalid(vec![Violation::new(field, message)])
+        Refusal::Invalid(vec![Violation::new(field, message.into())])
     }
 
     fn of_violations(kind: Kind, violations: Vec<Violation>) -> Refusal {

@@ -41,6 +41,6 @@ pub use rules::{
     ClientRules, GatewayRules, InboundKey, InboundRule, ListenerKey, Matched, ResourceRule,
     RuleOrigin, SubsetRule, SubsetRules, SubsetTag, ToRules, TypedMatch,
 };
-pub use select::{Proxy, Selection};
+pub use select::{Proxy, SelectError, Selection};
 pub use spec::{PolicySpec, is_of_tenant};
-pub use subset::check_clients;
+pub use subset::{ClientsError, TooManySubsets, check_clients};

@@ -246,7 +246,7 @@ pub fn match_with<'a>(
                 );
                 selected.push((policy, spec, s));
             }
-            Err(e) => t.warnings.push(unresolved(&e)),
+            Err(e) => t.warnings.push(unresolved(&e.to_string())),
         }
     }
     // By hostname Kuma keeps the order of the list, which is that of names: visible where listeners
@@ -409,7 +409,11 @@ impl RuleSource for Build<'_> {
     }
 }
 
-fn or_warn<T: Default>(what: &str, rules: Result<T, String>, warnings: &mut Vec<String>) -> T {
+fn or_warn<T: Default>(
+    what: &str,
+    rules: Result<T, subset::TooManySubsets>,
+    warnings: &mut Vec<String>,
+) -> T {
     rules.unwrap_or_else(|e| {
         warnings.push(format!("couldn't create {what} rules: {e}"));
         T::default()

@@ -35,6 +35,15 @@ impl Selection {
     }
 }
 
+/// Why the `targetRef` of a policy cannot be resolved.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SelectError {
+    #[error("couldn't resolve MeshHTTPRoute targetRef with name '{name}'")]
+    UnresolvedRoute { name: String },
+    #[error("unsupported targetRef kind '{kind}'")]
+    UnsupportedKind { kind: String },
+}
+
 /// A proxy as policies see it.
 pub struct Proxy<'a> {
     /// The dataplane.
@@ -223,13 +232,13 @@ impl<'a> Proxy<'a> {
         }
     }
 
-    /// What a policy selects of this proxy. Errors are texts for a warning.
+    /// What a policy selects of this proxy.
     pub fn select(
         &self,
         world: &World,
         policy: &Resource,
         spec: &PolicySpec,
-    ) -> Result<Selection, String> {
+    ) -> Result<Selection, SelectError> {
         let configures_the_proxy =
             !spec.from.is_empty() || !spec.rules.is_empty() || spec.default.is_some();
         if configures_the_proxy && producer_zone(policy).is_some() {
@@ -244,7 +253,7 @@ impl<'a> Proxy<'a> {
         policy: &Resource,
         target: &TargetRef,
         depth: usize,
-    ) -> Result<Selection, String> {
+    ) -> Result<Selection, SelectError> {
         if !self.in_zone_scope(policy) || !self.in_namespace_scope(policy) {
             return Ok(Selection::default());
         }
@@ -285,11 +294,8 @@ impl<'a> Proxy<'a> {
                 Ok(s)
             }
             TargetRefKind::MeshHTTPRoute => {
-                let unresolved = || {
-                    format!(
-                        "couldn't resolve MeshHTTPRoute targetRef with name '{}'",
-                        target.name
-                    )
+                let unresolved = || SelectError::UnresolvedRoute {
+                    name: target.name.clone(),
                 };
                 let route = route_by_display_name(world, policy.mesh(), &target.name)
                     .ok_or_else(unresolved)?;
@@ -301,10 +307,9 @@ impl<'a> Proxy<'a> {
             }
             TargetRefKind::MeshExternalService
             | TargetRefKind::MeshMultiZoneService
-            | TargetRefKind::Unknown => Err(format!(
-                "unsupported targetRef kind '{}'",
-                target.kind.as_str()
-            )),
+            | TargetRefKind::Unknown => Err(SelectError::UnsupportedKind {
+                kind: target.kind.as_str().to_owned(),
+            }),
         }
     }
 
@@ -497,7 +502,8 @@ mod tests {
         let proxy = Proxy::new(&world, &dp).unwrap();
         let err = proxy
             .select(&world, &route, route.view().unwrap())
-            .unwrap_err();
+            .unwrap_err()
+            .to_string();
         assert_eq!(
             err,
             "couldn't resolve MeshHTTPRoute targetRef with name 'r'"

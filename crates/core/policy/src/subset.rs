@@ -27,15 +27,20 @@ pub(crate) struct TagItem {
     pub policy: Arc<Resource>,
 }
 
-/// Why there are no rules.
-fn too_many(items: usize) -> String {
-    format!(
-        "the tags of {items} items combine to too many subsets of clients (at most {MAX_SUBSETS})"
-    )
+/// The tags of a policy's items combine to more subsets than rules are built for.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the tags of {items} items combine to too many subsets of clients (at most {MAX_SUBSETS})")]
+pub struct TooManySubsets {
+    items: usize,
 }
 
+/// No rules can be built from the `from` items of a spec.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}: use fewer different tag keys")]
+pub struct ClientsError(TooManySubsets);
+
 /// Whether rules can be made of a spec's `from` items. The error says what is wrong with them.
-pub fn check_clients(spec: &Value) -> Result<(), String> {
+pub fn check_clients(spec: &Value) -> Result<(), ClientsError> {
     // What cannot be read is refused by others.
     let Some(Ok(from)) = spec.get("from").map(Vec::<Item>::deserialize) else {
         return Ok(());
@@ -43,7 +48,7 @@ pub fn check_clients(spec: &Value) -> Result<(), String> {
     let tags: Vec<Tags> = from.iter().filter_map(|i| tags_of(&i.target_ref)).collect();
     let made = Items::new(tags.iter()).groups(false, &mut Budget::default());
     made.map(drop)
-        .ok_or_else(|| format!("{}: use fewer different tag keys", too_many(tags.len())))
+        .ok_or(ClientsError(TooManySubsets { items: tags.len() }))
 }
 
 /// Rules with negations: every client falls into one subset of each group. `disable_cliques`:
@@ -51,11 +56,11 @@ pub fn check_clients(spec: &Value) -> Result<(), String> {
 pub(crate) fn with_negations(
     items: &[TagItem],
     disable_cliques: bool,
-) -> Result<Vec<SubsetRule>, String> {
+) -> Result<Vec<SubsetRule>, TooManySubsets> {
     let by_tags = Items::new(items.iter().map(|i| &i.tags));
     let groups = by_tags
         .groups(disable_cliques, &mut Budget::default())
-        .ok_or_else(|| too_many(items.len()))?;
+        .ok_or(TooManySubsets { items: items.len() })?;
     let mut rules = Vec::new();
     for subset in groups.iter().flat_map(|g| by_tags.subsets(g)) {
         let relevant: Vec<(usize, &TagItem)> = subset
@@ -78,7 +83,7 @@ pub(crate) fn with_negations(
 pub(crate) fn without_negations(
     items: &[TagItem],
     disable_cliques: bool,
-) -> Result<Vec<SubsetRule>, String> {
+) -> Result<Vec<SubsetRule>, TooManySubsets> {
     if has_several_keys(items) {
         with_negations(items, disable_cliques)
     } else {
@@ -90,7 +95,7 @@ pub(crate) fn without_negations(
 pub(crate) fn when_needed(
     items: Vec<TagItem>,
     disable_cliques: bool,
-) -> Result<SubsetRules, String> {
+) -> Result<SubsetRules, TooManySubsets> {
     if items.is_empty() || has_several_keys(&items) {
         return without_negations(&items, disable_cliques).map(SubsetRules::from);
     }
@@ -314,7 +319,8 @@ mod tests {
 
     fn refused(items: &[TagItem]) -> bool {
         [false, true].into_iter().all(|connected| {
-            with_negations(items, connected).is_err_and(|e| e.contains("too many subsets"))
+            with_negations(items, connected)
+                .is_err_and(|e| e.to_string().contains("too many subsets"))
         })
     }
 

@@ -25,6 +25,6 @@ pub use directory::{Directory, Proxy, Target};
 pub use graph::{Graph, Route};
 pub use latency::Quantiles;
 pub use meter::Meter;
-pub use observed::{Observed, span};
+pub use observed::{Observed, StatsError, span};
 pub use sample::sample;
 pub use stats::{ClusterStats, Counters, FILTER, ProxyStats};

@@ -8,12 +8,27 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Why the statistics of a proxy could not be read.
+#[derive(Debug, thiserror::Error)]
+pub enum StatsError {
+    #[error("its Envoy has no statistics")]
+    Disabled,
+    #[error("{0}")]
+    Request(Box<dyn std::error::Error + Send + Sync>),
+    #[error("its Envoy did not answer within {limit:?}")]
+    Timeout { limit: std::time::Duration },
+    #[error("it is not connected")]
+    NotConnected,
+    #[error("the time ran out before it was asked")]
+    NotAsked,
+}
+
 /// The calls of the proxies that were read. A proxy is named by its index in the directory.
 #[derive(Default)]
 pub struct Observed {
     /// For each proxy that was asked, the seconds since its Envoy started, or why it could not be
     /// read.
-    pub proxies: BTreeMap<usize, Result<u64, String>>,
+    pub proxies: BTreeMap<usize, Result<u64, StatsError>>,
     /// The clients of each destination, with the number of their calls.
     pub calls: BTreeMap<Destination, BTreeMap<usize, u64>>,
     /// The inbounds that have passed a call to their application, as a proxy and a position.
@@ -25,10 +40,15 @@ pub struct Observed {
 
 impl Observed {
     /// Adds the one reading of a proxy.
-    pub fn add(&mut self, directory: &Directory, proxy: usize, stats: Result<ProxyStats, String>) {
+    pub fn add(
+        &mut self,
+        directory: &Directory,
+        proxy: usize,
+        stats: Result<ProxyStats, StatsError>,
+    ) {
         let stats = match stats {
             // An Envoy whose statistics are switched off would look as if it had called nothing.
-            Ok(stats) if stats.concurrency == 0 => Err("its Envoy has no statistics".to_owned()),
+            Ok(stats) if stats.concurrency == 0 => Err(StatsError::Disabled),
             other => other,
         };
         let inbounds = inbound_clusters(&directory.proxies[proxy]);

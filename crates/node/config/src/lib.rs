@@ -34,7 +34,7 @@ pub use kubernetes::Kubernetes;
 pub use mads::Mads;
 pub use multizone::{KdsServer, Multizone};
 pub use networks::{DebugEndpoints, Network};
-pub use replication::Replication;
+pub use replication::{JoinSettingsError, Replication};
 pub use servers::{ApiServer, DiagnosticsTls, DpServer, ProxyAuth};
 pub use settings::{SETTINGS, Setting, Sharing, ValueKind};
 pub use telemetry::{OtelVariables, Telemetry};

@@ -16,6 +16,23 @@ const MAX_TOKEN: u64 = 4096;
 /// the name of a profile says what is in force.
 const TIMES: [&str; 3] = ["raft.heartbeat", "raft.electionMin", "raft.electionMax"];
 
+/// Why the settings do not let a new node join. An origin says where a setting was made.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JoinSettingsError {
+    #[error("a join token is given, but no address of a member (--join or raft.join.addresses)")]
+    NoAddress,
+    #[error(
+        "raft.join.addresses{origin}: a join token is missing (--join-token, raft.join.token or \
+         raft.join.tokenFile); `ikadactl cluster join-token create` on a member makes one"
+    )]
+    NoToken { origin: String },
+    #[error("raft.join.token{text_origin} and raft.join.tokenFile{file_origin}: give one of them")]
+    TwoTokens {
+        text_origin: String,
+        file_origin: String,
+    },
+}
+
 /// How to get into a cluster, and where to look for its members when they have moved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Join {
@@ -23,7 +40,7 @@ pub struct Join {
     pub addresses: Vec<String>,
     /// Where the token is, or why a node whose data directory is new cannot join. A member needs
     /// none.
-    pub token: Result<TokenSource, String>,
+    pub token: Result<TokenSource, JoinSettingsError>,
 }
 
 /// Where the join token comes from.
@@ -165,20 +182,17 @@ fn join(v: &Values) -> Result<Option<Join>> {
     let file = v.optional("raft.join.tokenFile");
     let token = match (text, file) {
         (None, None) if addresses.is_empty() => return Ok(None),
-        _ if addresses.is_empty() => Err("a join token is given, but no address of a member \
-                                          (--join or raft.join.addresses)"
-            .to_owned()),
-        (None, None) => Err(format!(
-            "raft.join.addresses{}: a join token is missing (--join-token, raft.join.token or \
-             raft.join.tokenFile); `ikadactl cluster join-token create` on a member makes one",
-            v.origin("raft.join.addresses")
-        )),
+        _ if addresses.is_empty() => Err(JoinSettingsError::NoAddress),
+        (None, None) => Err(JoinSettingsError::NoToken {
+            origin: v.origin("raft.join.addresses"),
+        }),
         (Some(_), Some(_)) => {
             let text = v.origin("raft.join.token");
             let file = v.origin("raft.join.tokenFile");
-            Err(format!(
-                "raft.join.token{text} and raft.join.tokenFile{file}: give one of them"
-            ))
+            Err(JoinSettingsError::TwoTokens {
+                text_origin: text,
+                file_origin: file,
+            })
         }
         (Some(text), None) => Ok(TokenSource::Text(text)),
         (None, Some(path)) => Ok(TokenSource::File(path.into())),
@@ -485,7 +499,15 @@ mod tests {
             error(&[("JOIN_ADDRESSES", "a"), ("JOIN_TOKEN", "t")]).contains("must be HOST:PORT")
         );
         // Whether a token is needed depends on the data directory.
-        let why = |pairs: &[(&str, &str)]| load(pairs).unwrap().join.unwrap().token.unwrap_err();
+        let why = |pairs: &[(&str, &str)]| {
+            load(pairs)
+                .unwrap()
+                .join
+                .unwrap()
+                .token
+                .unwrap_err()
+                .to_string()
+        };
         assert!(
             why(&[("JOIN_ADDRESSES", "a:5690")]).contains("ikadactl cluster join-token create")
         );

@@ -25,10 +25,12 @@ pub(super) fn findings(world: &World, mode: Mode, now: Timestamp) -> Vec<Finding
         else {
             continue;
         };
-        let usable = mesh_ca::load(world, mesh.name(), backend).and_then(|ca| {
-            ikada_pki::verify_trial_certificate(&ca.cert_pem, &ca.key_pem, mesh.name())
-                .map_err(|e| e.to_string())
-        });
+        let usable = mesh_ca::load(world, mesh.name(), backend)
+            .map_err(|e| e.to_string())
+            .and_then(|ca| {
+                ikada_pki::verify_trial_certificate(&ca.cert_pem, &ca.key_pem, mesh.name())
+                    .map_err(|e| e.to_string())
+            });
         if let Err(why) = usable {
             let fix =
                 "Store the CA's certificate and key in the Secrets that the mesh's backend names.";

@@ -210,17 +210,21 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
                         has the form of a Kubernetes object"
             .to_owned()));
     }
-    let type_name = text_field(fields, "type").map_err(one)?.to_owned();
+    let type_name = text_field(fields, "type")
+        .map_err(|error| one(error.to_string()))?
+        .to_owned();
     let Some(kind) = Kind::by_name(&type_name).filter(|k| !k.descriptor().path.is_empty()) else {
         return Err(one(unknown_type(&type_name)));
     };
-    let name = text_field(fields, "name").map_err(one)?.to_owned();
+    let name = text_field(fields, "name")
+        .map_err(|error| one(error.to_string()))?
+        .to_owned();
     if name.is_empty() {
         return Err(one("name: cannot be empty".to_owned()));
     }
     let mut mesh = String::new();
     if kind.is_mesh_scoped() {
-        let given = text_field(fields, "mesh").map_err(one)?;
+        let given = text_field(fields, "mesh").map_err(|error| one(error.to_string()))?;
         mesh = if given.is_empty() {
             default_mesh
         } else {

@@ -61,15 +61,20 @@ pub fn read_file_or_stdin(path: &Path, what: &str) -> anyhow::Result<String> {
     if path != Path::new("-") {
         return read_file(path, what);
     }
-    static INPUT: OnceLock<Result<String, String>> = OnceLock::new();
+    static INPUT: OnceLock<anyhow::Result<String>> = OnceLock::new();
     let read = || {
         read_bounded(
             std::io::stdin().lock(),
             &format!("the {what} on standard input"),
             MAX_INPUT,
         )
+        .map_err(anyhow::Error::msg)
     };
-    INPUT.get_or_init(read).clone().map_err(anyhow::Error::msg)
+    INPUT
+        .get_or_init(read)
+        .as_ref()
+        .cloned()
+        .map_err(anyhow::Error::msg)
 }
 
 /// `ikada-dp copy-inputs`. A file that cannot be read gets no copy, and `run` then reports it.

@@ -224,7 +224,7 @@ fn from_definition(
     };
     let text_of = |fields: &Map<String, Value>, name: &str| match text_field(fields, name) {
         Ok(text) => Ok(text.to_owned()),
-        Err(reason) => Err(invalid(&[reason])),
+        Err(reason) => Err(invalid(&[reason.to_string()])),
     };
     let given = text_of(fields, "type")?;
     if given != kind.name() {

@@ -82,14 +82,31 @@ pub(super) struct Issuer {
     last_fetch: tokio::sync::Mutex<Option<(Instant, Option<LoginError>)>>,
 }
 
+/// Why a URL of the provider is not used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UrlError {
+    #[error("{text:?} is not a URL: {cause}")]
+    Invalid {
+        text: String,
+        cause: <Url as std::str::FromStr>::Err,
+    },
+    #[error("{text:?} must begin with https://")]
+    Insecure { text: String },
+}
+
 /// Parses a URL of the provider. Without TLS, anybody on the path could replace its keys.
-pub(super) fn secure_url(text: &str) -> Result<Url, String> {
-    let url = Url::parse(text).map_err(|error| format!("{text:?} is not a URL: {error}"))?;
+pub(super) fn secure_url(text: &str) -> Result<Url, UrlError> {
+    let url = Url::parse(text).map_err(|cause| UrlError::Invalid {
+        text: text.to_owned(),
+        cause,
+    })?;
     let is_local = matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
     if url.scheme() == "https" || (url.scheme() == "http" && is_local) {
         Ok(url)
     } else {
-        Err(format!("{text:?} must begin with https://"))
+        Err(UrlError::Insecure {
+            text: text.to_owned(),
+        })
     }
 }
 
@@ -178,7 +195,7 @@ impl Issuer {
         } else {
             name
         };
-        let issuer = secure_url(first).map_err(LoginError::Settings)?;
+        let issuer = secure_url(first).map_err(|e| LoginError::Settings(e.to_string()))?;
         let cas = ca_pem.or_else(|| {
             SYSTEM_CA_PATHS
                 .iter()
@@ -289,7 +306,7 @@ impl Issuer {
                     "its discovery document lacks an endpoint that a login needs".to_owned(),
                 ));
             }
-            secure_url(url).map_err(LoginError::Unavailable)?;
+            secure_url(url).map_err(|e| LoginError::Unavailable(e.to_string()))?;
         }
         Ok(metadata)
     }

@@ -107,8 +107,8 @@ impl Provider {
         verifier: &str,
     ) -> Result<String, LoginError> {
         let known = self.issuer.refresh(MIN_INTERVAL).await?;
-        let mut url =
-            secure_url(&known.metadata.authorization_endpoint).map_err(LoginError::Unavailable)?;
+        let mut url = secure_url(&known.metadata.authorization_endpoint)
+            .map_err(|e| LoginError::Unavailable(e.to_string()))?;
         url.query_pairs_mut().extend_pairs([
             ("response_type", "code"),
             ("client_id", self.options.client_id.as_str()),

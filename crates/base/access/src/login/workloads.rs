@@ -11,6 +11,21 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt, time::SystemTime};
 
+/// Why a signed token admits no workload.
+#[derive(Debug, thiserror::Error)]
+enum Rejection {
+    #[error("the token is not valid: {reason}")]
+    InvalidToken { reason: &'static str },
+    #[error(
+        "the token of {name:.300} has the audience {audience:.200}, which is not this cluster's"
+    )]
+    WrongAudience { name: String, audience: String },
+    #[error("no rule admits {name:.300}: its claims differ from {differences}")]
+    NoRule { name: String, differences: String },
+    #[error("the rule for {name:.300} cannot be applied: {cause}")]
+    Rule { name: String, cause: RuleError },
+}
+
 /// One item of `dpServer.authn.jwt.issuers`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
@@ -58,23 +73,57 @@ fn text(value: &Value) -> Option<String> {
     }
 }
 
+/// Why a rule is not valid, or cannot be applied to a token.
+#[derive(Debug, thiserror::Error)]
+enum RuleError {
+    #[error("{template:?} lacks a closing brace")]
+    UnclosedBrace { template: String },
+    #[error("the token has no text in the claim {name:?}")]
+    MissingClaim { name: String },
+    #[error(
+        "claims must name a claim besides iss and aud, with a value other than *, or anybody \
+         with a token could join"
+    )]
+    AdmitsEverybody,
+    #[error(
+        "the claim {name:?} must have a value or a list of values; write nested claims with \
+         dots"
+    )]
+    NestedClaim { name: String },
+    #[error("it needs mesh and service")]
+    IncompleteDataplane,
+    #[error("an ingress or an egress has no mesh, service or workload")]
+    ZoneProxyWithService,
+    #[error("the type {proxy_type:?} is not dataplane, ingress or egress")]
+    UnknownType { proxy_type: String },
+    #[error("{quoted:.100} cannot be the {field}: {problem}")]
+    InvalidName {
+        quoted: String,
+        field: &'static str,
+        problem: &'static str,
+    },
+}
+
 /// Replaces each `{NAME}`. What is put in is not searched again.
-fn expand(template: &str, value_of: impl Fn(&str) -> Option<String>) -> Result<String, String> {
+fn expand(template: &str, value_of: impl Fn(&str) -> Option<String>) -> Result<String, RuleError> {
     let mut parts = template.split('{');
     let mut expanded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (name, rest) = part
             .split_once('}')
-            .ok_or_else(|| format!("{template:?} lacks a closing brace"))?;
-        expanded += &value_of(name)
-            .ok_or_else(|| format!("the token has no text in the claim {name:?}"))?;
+            .ok_or_else(|| RuleError::UnclosedBrace {
+                template: template.to_owned(),
+            })?;
+        expanded += &value_of(name).ok_or_else(|| RuleError::MissingClaim {
+            name: name.to_owned(),
+        })?;
         expanded += rest;
     }
     Ok(expanded)
 }
 
 impl Rule {
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), RuleError> {
         let is_specific = |wanted: &Value| values(wanted).iter().all(|value| value != "*");
         // Google and GitHub sign a token with any audience for any of their customers.
         if !self
@@ -82,21 +131,16 @@ impl Rule {
             .iter()
             .any(|(name, wanted)| !["iss", "aud"].contains(&name.as_str()) && is_specific(wanted))
         {
-            return Err(
-                "claims must name a claim besides iss and aud, with a value other than *, or \
-                 anybody with a token could join"
-                    .to_owned(),
-            );
+            return Err(RuleError::AdmitsEverybody);
         }
         if let Some((name, _)) = self
             .claims
             .iter()
             .find(|(_, wanted)| values(wanted).iter().any(|value| text(value).is_none()))
         {
-            return Err(format!(
-                "the claim {name:?} must have a value or a list of values; write nested claims \
-                 with dots"
-            ));
+            return Err(RuleError::NestedClaim {
+                name: name.to_owned(),
+            });
         }
         match (
             self.proxy_type.as_deref().unwrap_or("dataplane"),
@@ -106,13 +150,11 @@ impl Rule {
             ("dataplane", Some(_), Some(_)) | ("ingress" | "egress", None, None) => {
                 self.tags(|_| Some("a".to_owned())).map(drop)
             }
-            ("dataplane", ..) => Err("it needs mesh and service".to_owned()),
-            ("ingress" | "egress", ..) => {
-                Err("an ingress or an egress has no mesh, service or workload".to_owned())
-            }
-            (other, ..) => Err(format!(
-                "the type {other:?} is not dataplane, ingress or egress"
-            )),
+            ("dataplane", ..) => Err(RuleError::IncompleteDataplane),
+            ("ingress" | "egress", ..) => Err(RuleError::ZoneProxyWithService),
+            (other, ..) => Err(RuleError::UnknownType {
+                proxy_type: other.to_owned(),
+            }),
         }
     }
 
@@ -144,7 +186,7 @@ impl Rule {
     fn tags(
         &self,
         value_of: impl Fn(&str) -> Option<String>,
-    ) -> Result<BTreeMap<String, String>, String> {
+    ) -> Result<BTreeMap<String, String>, RuleError> {
         let mut tags = BTreeMap::from([(
             "kuma.io/type".to_owned(),
             self.proxy_type
@@ -164,10 +206,11 @@ impl Rule {
             } else {
                 mesh_error(&value)
             } {
-                return Err(format!(
-                    "{:.100} cannot be the {field}: {problem}",
-                    format!("{value:?}")
-                ));
+                return Err(RuleError::InvalidName {
+                    quoted: format!("{value:?}"),
+                    field,
+                    problem,
+                });
             }
             tags.insert(format!("kuma.io/{field}"), value);
         }
@@ -177,9 +220,9 @@ impl Rule {
 
 impl IssuerOptions {
     /// What the first rule that fits makes of signed claims. `now` is in seconds since 1970.
-    fn principal(&self, token: &Value, now: f64) -> Result<Principal, String> {
+    fn principal(&self, token: &Value, now: f64) -> Result<Principal, Rejection> {
         if let Some(why) = fault(token, &self.issuer, now) {
-            return Err(format!("the token is not valid: {why}"));
+            return Err(Rejection::InvalidToken { reason: why });
         }
         let name = format!(
             "{} {}",
@@ -190,10 +233,10 @@ impl IssuerOptions {
             .iter()
             .any(|audience| *audience == self.audience)
         {
-            return Err(format!(
-                "the token of {name:.300} has the audience {:.200}, which is not this cluster's",
-                token["aud"].to_string()
-            ));
+            return Err(Rejection::WrongAudience {
+                name,
+                audience: token["aud"].to_string(),
+            });
         }
         let Some(rule) = self
             .rules
@@ -206,14 +249,17 @@ impl IssuerOptions {
                 .take(5)
                 .enumerate()
                 .filter_map(|(at, rule)| Some(format!("rules[{at}] in {}", rule.mismatch(token)?)));
-            return Err(format!(
-                "no rule admits {name:.300}: its claims differ from {}",
-                differences.collect::<Vec<_>>().join(", ")
-            ));
+            return Err(Rejection::NoRule {
+                name,
+                differences: differences.collect::<Vec<_>>().join(", "),
+            });
         };
         let tags = rule
             .tags(|name| text(claim(token, name)?))
-            .map_err(|why| format!("the rule for {name:.300} cannot be applied: {why}"))?;
+            .map_err(|cause| Rejection::Rule {
+                name: name.clone(),
+                cause,
+            })?;
         Ok(Principal { name, tags })
     }
 }
@@ -281,7 +327,7 @@ impl WorkloadIssuer {
                     .unwrap_or_default()
                     .as_secs_f64(),
             )
-            .map_err(LoginError::Rejected)
+            .map_err(|error| LoginError::Rejected(error.to_string()))
     }
 }
 
@@ -303,7 +349,7 @@ mod tests {
         serde_json::from_value(json!({"issuer": "i", "audience": "east", "rules": rules})).unwrap()
     }
 
-    fn principal(changes: Value) -> Result<Principal, String> {
+    fn principal(changes: Value) -> Result<Principal, Rejection> {
         let mut token = json!({
             "iss": "i",
             "sub": "s",
@@ -357,7 +403,7 @@ mod tests {
                 "cannot be the service",
             ),
         ] {
-            let error = principal(changes).unwrap_err();
+            let error = principal(changes).unwrap_err().to_string();
             assert!(error.contains(said), "{error}");
         }
     }
@@ -386,7 +432,8 @@ mod tests {
             let error = serde_json::from_value::<Rule>(rule)
                 .unwrap()
                 .check()
-                .unwrap_err();
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(said), "{error}");
         }
     }

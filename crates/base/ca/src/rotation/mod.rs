@@ -26,7 +26,7 @@ use ikada_model::{
 use ikada_pki::PemPair;
 use ikada_world::{Expect, Op, Put, World, secrets};
 use serde_json::{Value, json};
-use std::pin::Pin;
+use std::{error::Error, pin::Pin};
 
 /// Why a step is not taken.
 #[derive(Debug, thiserror::Error)]
@@ -39,8 +39,8 @@ pub enum Obstacle {
     Refused(#[from] CaError),
 }
 
-fn invalid(field: &str, why: impl Into<String>) -> Obstacle {
-    CaError::Invalid(vec![Violation::new(field, why.into())]).into()
+fn invalid(field: &str, why: impl std::fmt::Display) -> Obstacle {
+    CaError::Invalid(vec![Violation::new(field, why)]).into()
 }
 
 /// Returns the rules that a stored Mesh would break with another spec.
@@ -51,7 +51,9 @@ pub type MeshCheck = fn(&Resource, &Json) -> Vec<Violation>;
 pub type Trial = for<'a> fn(
     &'a World,
     &'a External,
-) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send + 'a>>;
+) -> Pin<
+    Box<dyn Future<Output = Result<String, Box<dyn Error + Send + Sync>>> + Send + 'a>,
+>;
 
 /// A mesh with mTLS.
 pub struct SecuredMesh<'w> {
@@ -87,18 +89,29 @@ fn checked(given: &ProvidedCa, mesh: &str, now: Timestamp) -> Result<PemPair, Ob
     Ok(pair)
 }
 
-fn check_usable(pair: &PemPair, mesh: &str, now: Timestamp) -> Result<(), String> {
-    ikada_pki::verify_trial_certificate(&pair.cert_pem, &pair.key_pem, mesh)
-        .map_err(|e| e.to_string())?;
-    let chain = ikada_pki::parse_chain(&pair.cert_pem).map_err(|e| e.to_string())?;
+/// Why a CA cannot take part in a rotation.
+#[derive(Debug, thiserror::Error)]
+enum UnusableCa {
+    #[error(transparent)]
+    Pki(#[from] ikada_pki::Error),
+    #[error("the certificate of {subject:?} has expired, or is not valid yet")]
+    Untimely { subject: String },
+    #[error("external CAs cannot be reached from here")]
+    NoTrial,
+    #[error("{0}")]
+    Trial(Box<dyn Error + Send + Sync>),
+}
+
+fn check_usable(pair: &PemPair, mesh: &str, now: Timestamp) -> Result<(), UnusableCa> {
+    ikada_pki::verify_trial_certificate(&pair.cert_pem, &pair.key_pem, mesh)?;
+    let chain = ikada_pki::parse_chain(&pair.cert_pem)?;
     let untimely = chain
         .iter()
         .find(|c| !(c.not_before..c.not_after).contains(&now.system_time()));
     untimely.map_or(Ok(()), |c| {
-        Err(format!(
-            "the certificate of {:?} has expired, or is not valid yet",
-            c.subject
-        ))
+        Err(UnusableCa::Untimely {
+            subject: c.subject.clone(),
+        })
     })
 }
 
@@ -338,10 +351,10 @@ impl<'w> SecuredMesh<'w> {
         )
     }
 
-    async fn try_out(&self, external: &External) -> Result<String, String> {
-        self.trial
-            .ok_or("external CAs cannot be reached from here")?(self.world, external)
-        .await
+    async fn try_out(&self, external: &External) -> Result<String, UnusableCa> {
+        self.trial.ok_or(UnusableCa::NoTrial)?(self.world, external)
+            .await
+            .map_err(UnusableCa::Trial)
     }
 
     async fn start(

@@ -15,8 +15,14 @@ use std::time::UNIX_EPOCH;
 /// acknowledged.
 pub const EGRESS_RECEIPTS: &str = "ikada.caRotations";
 
-fn summary(backend: &CaBackend, issues: bool, pem: Result<String, String>) -> CaSummary {
-    let chain = pem.and_then(|pem| ikada_pki::parse_chain(&pem).map_err(|e| e.to_string()));
+fn summary(
+    backend: &CaBackend,
+    issues: bool,
+    pem: Result<String, mesh_ca::MeshCaError>,
+) -> CaSummary {
+    let chain = pem
+        .map_err(|e| e.to_string())
+        .and_then(|pem| ikada_pki::parse_chain(&pem).map_err(|e| e.to_string()));
     let end = chain
         .iter()
         .flatten()

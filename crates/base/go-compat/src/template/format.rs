@@ -2,7 +2,7 @@
 //!
 //! As in Go, arguments that do not fit are no error: the result tells of them (`%!d(string=a)`).
 
-use super::{MAX_BYTES, check_size, unsupported, value::Value};
+use super::{Cause, MAX_BYTES, check_size, unsupported, value::Value};
 
 /// From a `%` to its verb.
 struct Directive {
@@ -15,14 +15,14 @@ struct Directive {
 }
 
 /// Refuses a format with what only Go knows.
-pub(super) fn check(mut format: &str) -> Result<(), String> {
+pub(super) fn check(mut format: &str) -> Result<(), Cause> {
     while let Some((_, rest)) = format.split_once('%') {
         format = Directive::read(rest)?.1;
     }
     Ok(())
 }
 
-pub(super) fn printf(mut format: &str, arguments: &[Value]) -> Result<String, String> {
+pub(super) fn printf(mut format: &str, arguments: &[Value]) -> Result<String, Cause> {
     let mut out = String::new();
     let mut arguments = arguments.iter();
     let mut add =
@@ -59,7 +59,7 @@ fn leading(text: &str, fits: impl Fn(char) -> bool) -> (&str, &str) {
 }
 
 /// A width or a precision, 0 when there is none, and what follows it.
-fn number(text: &str) -> Result<(usize, &str), String> {
+fn number(text: &str) -> Result<(usize, &str), Cause> {
     let (digits, rest) = leading(text, |c| c.is_ascii_digit());
     let number = if digits.is_empty() {
         Some(0)
@@ -67,14 +67,16 @@ fn number(text: &str) -> Result<(usize, &str), String> {
         digits.parse().ok().filter(|n| *n <= MAX_BYTES)
     };
     Ok((
-        number.ok_or_else(|| format!("width or precision {digits} is more than {MAX_BYTES}"))?,
+        number.ok_or_else(|| Cause::TooWide {
+            digits: digits.to_owned(),
+        })?,
         rest,
     ))
 }
 
 impl Directive {
     /// From after the `%`; also gives what follows it.
-    fn read(text: &str) -> Result<(Self, &str), String> {
+    fn read(text: &str) -> Result<(Self, &str), Cause> {
         let (flags, rest) = leading(text, |c| matches!(c, '-' | '0'));
         let (width, rest) = number(rest)?;
         let precision = rest.strip_prefix('.').map(number).transpose()?;

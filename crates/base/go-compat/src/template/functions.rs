@@ -1,6 +1,6 @@
 //! The functions that Go itself brings.
 
-use super::{check_size, format, value::Value};
+use super::{Cause, check_size, format, value::Value};
 use std::cmp::Ordering;
 
 #[derive(Debug)]
@@ -17,8 +17,8 @@ pub(super) enum Action {
     /// The first argument with this truth value, or else the last. Those after it are not
     /// evaluated.
     First(bool),
-    Test(fn(&[Value]) -> Result<bool, String>),
-    Make(fn(&[Value]) -> Result<Value, String>),
+    Test(fn(&[Value]) -> Result<bool, Cause>),
+    Make(fn(&[Value]) -> Result<Value, Cause>),
 }
 
 static ALL: &[Builtin] = &[
@@ -65,7 +65,7 @@ pub(super) fn named(name: &str) -> Option<&'static Builtin> {
 }
 
 impl Builtin {
-    pub(super) fn check_count(&self, got: usize) -> Result<(), String> {
+    pub(super) fn check_count(&self, got: usize) -> Result<(), Cause> {
         let Builtin {
             name,
             needs,
@@ -75,89 +75,100 @@ impl Builtin {
         if got == needs || (takes_more && got > needs) {
             return Ok(());
         }
-        Err(format!(
-            "wrong number of args for {name}: want {}{needs} got {got}",
-            if takes_more { "at least " } else { "" }
-        ))
+        Err(Cause::ArgumentCount {
+            name,
+            needs,
+            takes_more,
+            got,
+        })
     }
 }
 
-fn split(all: &[Value]) -> Result<(&Value, &[Value]), &'static str> {
-    all.split_first().ok_or("missing argument")
+fn split(all: &[Value]) -> Result<(&Value, &[Value]), Cause> {
+    all.split_first().ok_or(Cause::MissingArgument)
 }
 
-fn compare(a: &Value, b: &Value) -> Result<Ordering, String> {
+fn compare(a: &Value, b: &Value) -> Result<Ordering, Cause> {
     match (a, b, a.integer().zip(b.integer())) {
         (Value::Text(a), Value::Text(b), _) => Ok(a.cmp(b)),
         (Value::Truth(a), Value::Truth(b), _) => Ok(a.cmp(b)),
         (_, _, Some((a, b))) => Ok(a.cmp(&b)),
-        _ => Err(format!(
-            "incompatible types for comparison: {} and {}",
-            a.type_name(),
-            b.type_name()
-        )),
+        _ => Err(Cause::IncompatibleTypes {
+            left: a.type_name(),
+            right: b.type_name(),
+        }),
     }
 }
 
 /// Whether the first is equal to any other.
-fn equals(all: &[Value]) -> Result<bool, String> {
+fn equals(all: &[Value]) -> Result<bool, Cause> {
     let (first, others @ [_, ..]) = split(all)? else {
-        return Err("missing argument for comparison".to_owned());
+        return Err(Cause::NothingToCompare);
     };
     others.iter().try_fold(false, |found, other| {
         Ok(found || compare(first, other)?.is_eq())
     })
 }
 
-fn order(all: &[Value]) -> Result<Ordering, String> {
+fn order(all: &[Value]) -> Result<Ordering, Cause> {
     match all {
         [a, b] if !matches!((a, b), (Value::Truth(_), Value::Truth(_))) => compare(a, b),
-        _ => Err("invalid type for comparison".to_owned()),
+        _ => Err(Cause::Unordered),
     }
 }
 
 /// In bytes, as all places in texts are.
-fn len(all: &[Value]) -> Result<Value, String> {
+fn len(all: &[Value]) -> Result<Value, Cause> {
     match split(all)?.0 {
         Value::Text(text) => Ok(Value::Integer(text.len() as i64)),
-        other => Err(format!("len of type {}", other.type_name())),
+        other => Err(Cause::NoLength {
+            type_name: other.type_name(),
+        }),
     }
 }
 
 /// A place in a text, which may be its end.
-fn position(value: &Value, text: &str) -> Result<usize, String> {
-    let n = value
-        .integer()
-        .ok_or_else(|| format!("cannot index slice/array with type {}", value.type_name()))?;
+fn position(value: &Value, text: &str) -> Result<usize, Cause> {
+    let n = value.integer().ok_or_else(|| Cause::IndexType {
+        type_name: value.type_name(),
+    })?;
     usize::try_from(n)
         .ok()
         .filter(|i| *i <= text.len())
-        .ok_or_else(|| format!("index out of range: {n}"))
+        .ok_or(Cause::IndexOutOfRange { index: n })
 }
 
-fn index(all: &[Value]) -> Result<Value, String> {
+fn index(all: &[Value]) -> Result<Value, Cause> {
     let (item, indexes) = split(all)?;
     indexes.iter().try_fold(item.clone(), |item, at| {
         let Value::Text(text) = &item else {
-            return Err(format!("can't index item of type {}", item.type_name()));
+            return Err(Cause::NotIndexable {
+                type_name: item.type_name(),
+            });
         };
         Ok(Value::Byte(
             *text
                 .as_bytes()
                 .get(position(at, text)?)
-                .ok_or("reflect: string index out of range")?,
+                .ok_or(Cause::IndexAtEnd)?,
         ))
     })
 }
 
-fn slice(all: &[Value]) -> Result<Value, String> {
+fn slice(all: &[Value]) -> Result<Value, Cause> {
     let (text, indexes) = match split(all)? {
         (_, indexes) if indexes.len() > 3 => {
-            return Err(format!("too many slice indexes: {}", indexes.len()));
+            return Err(Cause::TooManyIndexes {
+                count: indexes.len(),
+            });
         }
-        (Value::Text(_), [_, _, _]) => return Err("cannot 3-index slice a string".to_owned()),
+        (Value::Text(_), [_, _, _]) => return Err(Cause::ThreeIndexes),
         (Value::Text(text), indexes) => (text, indexes),
-        (other, _) => return Err(format!("can't slice item of type {}", other.type_name())),
+        (other, _) => {
+            return Err(Cause::NotSliceable {
+                type_name: other.type_name(),
+            });
+        }
     };
     let at = |i: usize, otherwise| {
         indexes
@@ -167,18 +178,16 @@ fn slice(all: &[Value]) -> Result<Value, String> {
     let from = at(0, 0)?;
     let to = at(1, text.len())?;
     if from > to {
-        return Err(format!("invalid slice index: {from} > {to}"));
+        return Err(Cause::ReversedSlice { from, to });
     }
     // Go would give bytes that are no text.
     Ok(Value::Text(
-        text.get(from..to)
-            .ok_or("slice index is inside of a character")?
-            .to_owned(),
+        text.get(from..to).ok_or(Cause::InsideCharacter)?.to_owned(),
     ))
 }
 
 /// A blank stands between two arguments when neither is a text.
-fn print(all: &[Value]) -> Result<Value, String> {
+fn print(all: &[Value]) -> Result<Value, Cause> {
     let mut out = String::new();
     let mut after_text = true;
     for value in all {
@@ -193,12 +202,11 @@ fn print(all: &[Value]) -> Result<Value, String> {
     Ok(Value::Text(out))
 }
 
-fn printf(all: &[Value]) -> Result<Value, String> {
+fn printf(all: &[Value]) -> Result<Value, Cause> {
     match split(all)? {
         (Value::Text(text), arguments) => format::printf(text, arguments).map(Value::Text),
-        (other, _) => Err(format!(
-            "wrong type for value; expected string; got {}",
-            other.type_name()
-        )),
+        (other, _) => Err(Cause::FormatType {
+            type_name: other.type_name(),
+        }),
     }
 }

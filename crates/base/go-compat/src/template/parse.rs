@@ -1,7 +1,7 @@
 //! From tokens to the tree.
 
 use super::{
-    MAX_DEPTH, Template, check_size, format, functions,
+    Cause, MAX_DEPTH, Template, TemplateError, check_size, format, functions,
     lex::{Lexer, Token},
     tree::{Command, Node, Operand, Pipeline, Target, Term, Uses},
     unsupported,
@@ -37,7 +37,7 @@ enum Stop<'a> {
     Else(Option<&'a str>),
 }
 
-pub(super) fn template(text: &str, functions: &[&str]) -> Result<Template, String> {
+pub(super) fn template(text: &str, functions: &[&str]) -> Result<Template, TemplateError> {
     let mut parser = Parser {
         lexer: Lexer::new(text),
         functions,
@@ -47,22 +47,25 @@ pub(super) fn template(text: &str, functions: &[&str]) -> Result<Template, Strin
         has_dot: false,
         uses: Uses::default(),
     };
-    let error = match check_size("the template", text.len()).and_then(|()| parser.nodes()) {
+    let cause = match check_size("the template", text.len()).and_then(|()| parser.nodes()) {
         Ok((nodes, Stop::Eof)) => {
             return Ok(Template {
                 nodes,
                 uses: parser.uses,
             });
         }
-        Ok((_, Stop::End)) => "unexpected {{end}}".to_owned(),
-        Ok((_, Stop::Else(_))) => "unexpected {{else}}".to_owned(),
-        Err(error) => error,
+        Ok((_, Stop::End)) => Cause::UnexpectedEnd,
+        Ok((_, Stop::Else(_))) => Cause::UnexpectedElse,
+        Err(cause) => cause,
     };
-    Err(format!("template: :{}: {error}", parser.line))
+    Err(TemplateError::Parse {
+        line: parser.line,
+        cause: Box::new(cause),
+    })
 }
 
 impl<'a> Parser<'a> {
-    fn nodes(&mut self) -> Result<(Vec<Node>, Stop<'a>), String> {
+    fn nodes(&mut self) -> Result<(Vec<Node>, Stop<'a>), Cause> {
         let mut nodes = Vec::new();
         loop {
             let (text, more) = self.lexer.text();
@@ -74,7 +77,7 @@ impl<'a> Parser<'a> {
                 return Ok((nodes, Stop::Eof));
             }
             if let Some(comment) = self.lexer.comment() {
-                comment?;
+                comment.map_err(|message| Cause::Lexical(message.to_owned()))?;
                 continue;
             }
             let start = self.lexer.clone();
@@ -92,7 +95,7 @@ impl<'a> Parser<'a> {
     }
 
     /// What follows `else` or `end`.
-    fn stop(&mut self, keyword: &str) -> Result<Stop<'a>, String> {
+    fn stop(&mut self, keyword: &str) -> Result<Stop<'a>, Cause> {
         match (keyword, self.lexer.next_filled()) {
             ("end", Token::Close) => Ok(Stop::End),
             ("else", Token::Close) => Ok(Stop::Else(None)),
@@ -102,14 +105,9 @@ impl<'a> Parser<'a> {
     }
 
     /// All recursion goes through here.
-    fn nested<T>(
-        &mut self,
-        read: impl FnOnce(&mut Self) -> Result<T, String>,
-    ) -> Result<T, String> {
+    fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Cause>) -> Result<T, Cause> {
         if self.depth == MAX_DEPTH {
-            return Err(format!(
-                "the template is nested deeper than {MAX_DEPTH} levels"
-            ));
+            return Err(Cause::TooDeep);
         }
         self.depth += 1;
         let result = read(self);
@@ -118,7 +116,7 @@ impl<'a> Parser<'a> {
     }
 
     /// From after `if` or `with` to its `end`.
-    fn choice(&mut self, keyword: &str) -> Result<Node, String> {
+    fn choice(&mut self, keyword: &str) -> Result<Node, Cause> {
         let sets_dot = keyword == "with";
         let had_dot = self.has_dot;
         let known = self.variables.len();
@@ -144,26 +142,28 @@ impl<'a> Parser<'a> {
                 arms,
                 otherwise,
             }),
-            Stop::Else(_) => Err("expected end; found {{else}}".to_owned()),
-            Stop::Eof => Err("unexpected EOF".to_owned()),
+            Stop::Else(_) => Err(Cause::SecondElse),
+            Stop::Eof => Err(Cause::UnexpectedEof),
         }
     }
 
     /// Up to the end of the action, or of the parentheses. `context`: what errors call it.
-    fn pipeline(&mut self, context: &str) -> Result<Pipeline, String> {
+    fn pipeline(&mut self, context: &str) -> Result<Pipeline, Cause> {
         let target = self.target()?;
         let mut commands: Vec<Command> = Vec::new();
         loop {
             let command = self.command(context)?;
             let end = self.lexer.next();
             match end {
-                Token::Close if context == GROUP => return Err("unclosed left paren".to_owned()),
+                Token::Close if context == GROUP => return Err(Cause::UnclosedParen),
                 Token::RightParen if context != GROUP => {
-                    return Err("unexpected right paren".to_owned());
+                    return Err(Cause::UnexpectedParen);
                 }
                 _ => {}
             }
-            let command = command.ok_or_else(|| format!("missing value for {context}"))?;
+            let command = command.ok_or_else(|| Cause::MissingValue {
+                context: context.to_owned(),
+            })?;
             self.note(&command, commands.last())?;
             commands.push(command);
             if end != Token::Pipe {
@@ -175,15 +175,12 @@ impl<'a> Parser<'a> {
             .skip(1)
             .position(|c| matches!(c.first.term, Term::Constant(_) | Term::Dot))
         {
-            Some(i) => Err(format!(
-                "non executable command in pipeline stage {}",
-                i + 2
-            )),
+            Some(i) => Err(Cause::NotExecutable { stage: i + 2 }),
             None => Ok(Pipeline { target, commands }),
         }
     }
 
-    fn target(&mut self) -> Result<Option<Target>, String> {
+    fn target(&mut self) -> Result<Option<Target>, Cause> {
         self.lexer.skip(&Token::Blank);
         let mut ahead = self.lexer.clone();
         let Token::Variable(name) = ahead.next() else {
@@ -205,7 +202,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Up to what ends it, which is left; `None` when there is nothing before that.
-    fn command(&mut self, context: &str) -> Result<Option<Command>, String> {
+    fn command(&mut self, context: &str) -> Result<Option<Command>, Cause> {
         let mut operands = Vec::new();
         loop {
             let separated = self.lexer.skip(&Token::Blank) || operands.is_empty();
@@ -230,7 +227,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn operand(&mut self, context: &str) -> Result<Operand, String> {
+    fn operand(&mut self, context: &str) -> Result<Operand, Cause> {
         let mut place = self.lexer.place();
         let term = match self.lexer.next() {
             Token::Text(text) => Term::Constant(Value::Text(text)),
@@ -242,7 +239,9 @@ impl<'a> Parser<'a> {
             Token::Dot => return Err(unsupported(".")),
             Token::Field(name) => self.field(None, name),
             Token::Variable(name) if name != "$" && !self.variables.contains(&name) => {
-                return Err(format!("undefined variable {}", crate::quote(name)));
+                return Err(Cause::UndeclaredVariable {
+                    name: name.to_owned(),
+                });
             }
             Token::Variable(variable) => match self.lexer.peek() {
                 Token::Field(name) => {
@@ -250,7 +249,7 @@ impl<'a> Parser<'a> {
                     self.lexer.next();
                     self.field(Some(variable), name)
                 }
-                Token::Error(error) => return Err(error),
+                Token::Error(error) => return Err(Cause::Lexical(error)),
                 _ if variable == "$" => return Err(unsupported(variable)),
                 _ => Term::Variable(variable.to_owned()),
             },
@@ -265,7 +264,7 @@ impl<'a> Parser<'a> {
         Term::Field(of.map(str::to_owned), name.to_owned())
     }
 
-    fn word(&mut self, word: &str) -> Result<Term, String> {
+    fn word(&mut self, word: &str) -> Result<Term, Cause> {
         if let Ok(truth) = word.parse() {
             Ok(Term::Constant(Value::Truth(truth)))
         } else if self.functions.contains(&word) {
@@ -276,13 +275,15 @@ impl<'a> Parser<'a> {
         } else if GO_ONLY.contains(&word) {
             Err(unsupported(word))
         } else {
-            Err(format!("function {} not defined", crate::quote(word)))
+            Err(Cause::UndefinedFunction {
+                name: word.to_owned(),
+            })
         }
     }
 
     /// Looks at the constants that a function gets, for its branch may not be taken when the
     /// template is tried out.
-    fn note(&mut self, command: &Command, before: Option<&Command>) -> Result<(), String> {
+    fn note(&mut self, command: &Command, before: Option<&Command>) -> Result<(), Cause> {
         let mut constants = command
             .arguments
             .iter()
@@ -319,9 +320,9 @@ fn integer(number: &str) -> Option<i64> {
 }
 
 /// The error for a token that cannot stand here.
-fn unexpected(token: &Token<'_>, context: &str) -> String {
+fn unexpected(token: &Token<'_>, context: &str) -> Cause {
     let shown = match token {
-        Token::Error(error) => return error.clone(),
+        Token::Error(error) => return Cause::Lexical(error.clone()),
         Token::Other(other) => return unsupported(other),
         Token::Word(word) if KEYWORDS.contains(word) => format!("<{word}>"),
         Token::Word(text) | Token::Variable(text) | Token::Number(text) => crate::quote(text),
@@ -336,5 +337,8 @@ fn unexpected(token: &Token<'_>, context: &str) -> String {
         Token::Declare => crate::quote(":="),
         Token::Assign => crate::quote("="),
     };
-    format!("unexpected {shown} in {context}")
+    Cause::UnexpectedToken {
+        token: shown,
+        context: context.to_owned(),
+    }
 }

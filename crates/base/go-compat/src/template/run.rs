@@ -1,7 +1,7 @@
 //! Carries out the tree.
 
 use super::{
-    Data, check_size,
+    Cause, Data, MAX_BYTES, TemplateError, check_size,
     functions::{Action, Builtin},
     lex::Place,
     tree::{Command, Node, Operand, Pipeline, Target, Term},
@@ -27,13 +27,18 @@ impl<'a> Site<'a> {
         Site(operand.place, &operand.term)
     }
 
-    fn error(self, error: impl Display) -> String {
+    fn error(self, cause: Cause) -> TemplateError {
         let Site((line, column), shown) = self;
-        format!("template: :{line}:{column}: executing \"\" at <{shown}>: {error}")
+        TemplateError::Execute {
+            line,
+            column,
+            command: shown.to_string(),
+            cause: Box::new(cause),
+        }
     }
 }
 
-pub(super) fn render(nodes: &[Node], data: &dyn Data) -> Result<String, String> {
+pub(super) fn render(nodes: &[Node], data: &dyn Data) -> Result<String, TemplateError> {
     let mut run = Run {
         data,
         dot: None,
@@ -45,7 +50,7 @@ pub(super) fn render(nodes: &[Node], data: &dyn Data) -> Result<String, String> 
 }
 
 impl<'a> Run<'a> {
-    fn nodes(&mut self, nodes: &'a [Node]) -> Result<(), String> {
+    fn nodes(&mut self, nodes: &'a [Node]) -> Result<(), TemplateError> {
         for node in nodes {
             match node {
                 Node::Text(text) => self.out.push_str(text),
@@ -78,19 +83,21 @@ impl<'a> Run<'a> {
                     self.variables.truncate(known);
                 }
             }
-            check_size("template: the result", self.out.len())?;
+            if self.out.len() > MAX_BYTES {
+                return Err(TemplateError::ResultTooLong);
+            }
         }
         Ok(())
     }
 
     /// `optional`: the template is prepared for an empty value.
-    fn pipeline(&mut self, pipeline: &'a Pipeline, optional: bool) -> Result<Value, String> {
+    fn pipeline(&mut self, pipeline: &'a Pipeline, optional: bool) -> Result<Value, TemplateError> {
         let mut value = None;
         for (i, command) in pipeline.commands.iter().enumerate() {
             value =
                 Some(self.command(command, value, optional && i + 1 == pipeline.commands.len())?);
         }
-        let value = value.ok_or("template: missing value for command")?;
+        let value = value.ok_or(TemplateError::EmptyPipeline)?;
         match &pipeline.target {
             Some(Target {
                 name, is_new: true, ..
@@ -103,15 +110,17 @@ impl<'a> Run<'a> {
         Ok(value)
     }
 
-    fn variable(&mut self, name: &str, site: Site<'_>) -> Result<&mut Value, String> {
+    fn variable(&mut self, name: &str, site: Site<'_>) -> Result<&mut Value, TemplateError> {
         let found = self
             .variables
             .iter_mut()
             .rev()
             .find(|(known, _)| *known == name);
-        found
-            .map(|(_, value)| value)
-            .ok_or_else(|| site.error(format_args!("undefined variable: {name}")))
+        found.map(|(_, value)| value).ok_or_else(|| {
+            site.error(Cause::UnsetVariable {
+                name: name.to_owned(),
+            })
+        })
     }
 
     fn command(
@@ -119,7 +128,7 @@ impl<'a> Run<'a> {
         command: &'a Command,
         before: Option<Value>,
         optional: bool,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, TemplateError> {
         self.evaluate(
             &command.first,
             &command.arguments,
@@ -137,7 +146,7 @@ impl<'a> Run<'a> {
         before: Option<Value>,
         optional: bool,
         site: Site<'_>,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, TemplateError> {
         let has_arguments = !arguments.is_empty() || before.is_some();
         let value = match &first.term {
             Term::Function(name) => {
@@ -147,11 +156,12 @@ impl<'a> Run<'a> {
                     .collect::<Result<_, _>>()?;
                 all.extend(before);
                 let texts: Vec<String> = all.iter().map(Value::to_string).collect();
-                Value::Text(
-                    self.data
-                        .call(name, &texts)
-                        .map_err(|e| site.error(format_args!("error calling {name}: {e}")))?,
-                )
+                Value::Text(self.data.call(name, &texts).map_err(|cause| {
+                    site.error(Cause::Call {
+                        function: name.to_owned(),
+                        cause,
+                    })
+                })?)
             }
             Term::Builtin(builtin) => {
                 builtin
@@ -160,19 +170,21 @@ impl<'a> Run<'a> {
                 self.builtin(builtin, arguments, before, optional, site)?
             }
             Term::Field(_, name) if has_arguments => {
-                return Err(site.error(format_args!(
-                    "{name} has arguments but cannot be invoked as function"
-                )));
+                return Err(site.error(Cause::FieldWithArguments {
+                    name: name.to_owned(),
+                }));
             }
             other if has_arguments => {
-                return Err(site.error(format_args!("can't give argument to non-function {other}")));
+                return Err(site.error(Cause::NotAFunction {
+                    term: other.to_string(),
+                }));
             }
             Term::Field(of, name) => self.field(of.as_deref(), name, optional, site)?,
             Term::Constant(value) => value.clone(),
             Term::Dot => self
                 .dot
                 .clone()
-                .ok_or_else(|| site.error("the dot has no value"))?,
+                .ok_or_else(|| site.error(Cause::UnsetDot))?,
             Term::Variable(name) => self.variable(name, site)?.clone(),
             Term::Group(pipeline) => self.pipeline(pipeline, optional)?,
         };
@@ -189,22 +201,28 @@ impl<'a> Run<'a> {
         name: &str,
         optional: bool,
         site: Site<'_>,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, TemplateError> {
         let owner = match of {
             Some("$") => None,
             Some(variable) => Some(self.variable(variable, site)?.type_name()),
             None => self.dot.as_ref().map(Value::type_name),
         };
         if let Some(owner) = owner {
-            return Err(site.error(format_args!("can't evaluate field {name} in type {owner}")));
+            return Err(site.error(Cause::FieldOfValue {
+                name: name.to_owned(),
+                type_name: owner,
+            }));
         }
         let text = if optional {
             self.data.optional_field(name)
         } else {
             self.data.field(name)
         };
-        text.map(Value::Text)
-            .ok_or_else(|| site.error(format_args!("can't evaluate field {name}")))
+        text.map(Value::Text).ok_or_else(|| {
+            site.error(Cause::UnknownField {
+                name: name.to_owned(),
+            })
+        })
     }
 
     fn builtin(
@@ -214,7 +232,7 @@ impl<'a> Run<'a> {
         before: Option<Value>,
         optional: bool,
         site: Site<'_>,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, TemplateError> {
         let mut values = Vec::new();
         for (i, argument) in arguments.iter().enumerate() {
             let has_next = i + 1 < arguments.len() || before.is_some();
@@ -231,10 +249,15 @@ impl<'a> Run<'a> {
         }
         values.extend(before);
         let result = match builtin.action {
-            Action::First(_) => values.pop().ok_or_else(|| "missing argument".to_owned()),
+            Action::First(_) => values.pop().ok_or(Cause::MissingArgument),
             Action::Test(test) => test(&values).map(Value::Truth),
             Action::Make(make) => make(&values),
         };
-        result.map_err(|e| site.error(format_args!("error calling {}: {e}", builtin.name)))
+        result.map_err(|e| {
+            site.error(Cause::Builtin {
+                function: builtin.name,
+                cause: Box::new(e),
+            })
+        })
     }
 }

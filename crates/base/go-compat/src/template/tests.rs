@@ -9,16 +9,18 @@ impl Data for Letters {
             .find(|(n, _)| *n == name)
             .map(|(_, value)| (*value).to_owned())
     }
-    fn call(&self, function: &str, arguments: &[String]) -> Result<String, String> {
+    fn call(&self, function: &str, arguments: &[String]) -> Result<String, CallError> {
         if arguments.is_empty() {
-            Err("nothing to join".to_owned())
+            Err(CallError::WrongArguments {
+                function: function.to_owned(),
+            })
         } else {
             Ok(format!("{function}({})", arguments.join(",")))
         }
     }
 }
 
-fn render(text: &str) -> Result<String, String> {
+fn render(text: &str) -> Result<String, TemplateError> {
     Template::parse(text, &["f", "g"])?.render(&Letters)
 }
 
@@ -98,10 +100,10 @@ fn refused_as_go_does() {
         ),
         (
             "\n {{ f }}",
-            "template: :2:4: executing \"\" at <f>: error calling f: nothing to join",
+            "template: :2:4: executing \"\" at <f>: error calling f: wrong arguments for f",
         ),
     ] {
-        assert_eq!(render(text).unwrap_err(), error, "{text}");
+        assert_eq!(render(text).unwrap_err().to_string(), error, "{text}");
     }
 }
 
@@ -192,7 +194,7 @@ fn logic_refused_as_go_does() {
         ),
     ] {
         assert_eq!(
-            render(text).unwrap_err(),
+            render(text).unwrap_err().to_string(),
             format!("template: :{error}"),
             "{text}"
         );
@@ -209,7 +211,9 @@ fn what_only_go_can_do_is_named() {
         (r#"if 0 }}{{ printf "%02x" 1 }}{{ end"#, "%x"),
         (r#""%+d" | printf"#, "%+"),
     ]) {
-        let error = render(&format!("{{{{ {action} }}}}")).unwrap_err();
+        let error = render(&format!("{{{{ {action} }}}}"))
+            .unwrap_err()
+            .to_string();
         assert_eq!(
             error,
             format!("template: :1: \"{what}\" is not supported by this control plane")
@@ -218,6 +222,7 @@ fn what_only_go_can_do_is_named() {
     assert!(
         render(r#"{{ printf (print "%" "x") 1 }}"#)
             .unwrap_err()
+            .to_string()
             .contains("\"%x\" is not supported")
     );
 }
@@ -267,7 +272,10 @@ fn limits() {
         ),
         (r#"{{ slice "é" 1 }}"#.to_owned(), "inside of a character"),
     ] {
-        assert!(render(&text).unwrap_err().ends_with(error), "{text}");
+        assert!(
+            render(&text).unwrap_err().to_string().ends_with(error),
+            "{text}"
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::transport::Transport;
 use crate::{
-    IssueError,
+    ConfigError, IssueError,
     backend::{Load, Machine, Source},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -45,7 +45,7 @@ impl Login {
         machine: &'static Machine,
         auth: Option<&VaultAuth>,
         load: Load<'_>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ConfigError> {
         let (path, default, role, proof) = match auth {
             None => return Ok(Self::Token(Source::Text(String::new()))),
             Some(VaultAuth::Token(token)) => return load(token).map(Self::Token),

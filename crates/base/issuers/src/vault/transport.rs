@@ -1,7 +1,7 @@
 //! HTTP calls to Vault: its TLS settings, its headers and its errors.
 
 use crate::{
-    IssueError,
+    ConfigError, IssueError,
     backend::{Load, Source, reason},
 };
 use anyhow::Context;
@@ -68,7 +68,7 @@ impl Resolve for FixedHost {
 }
 
 impl Transport {
-    pub fn new(address: Url, conf: &VaultServer, load: Load<'_>) -> Result<Self, String> {
+    pub fn new(address: Url, conf: &VaultServer, load: Load<'_>) -> Result<Self, ConfigError> {
         let (cert, key) = match &conf.auth {
             Some(VaultAuth::Tls {
                 client_cert,
@@ -85,7 +85,7 @@ impl Transport {
         if !server_name.is_empty()
             && (named.set_host(Some(&server_name)).is_err() || named.domain().is_none())
         {
-            return Err("tls.serverName has to be a DNS name".to_owned());
+            return Err(ConfigError::InvalidServerName);
         }
         let tls = [conf.tls.ca_cert.as_ref().map(load).transpose()?, cert, key];
         Ok(Self {

@@ -2,6 +2,7 @@
 //! access log formats and the values of added headers this way, and rejects a listener in which a
 //! `%` begins no valid command. The commands are those of Envoy 1.40.
 
+use super::ValueError;
 use serde_json::Value;
 use std::{borrow::Cow, collections::HashMap, sync::LazyLock};
 
@@ -331,11 +332,11 @@ pub fn escape(text: &str) -> Cow<'_, str> {
 ///
 /// # Errors
 /// One of them has arguments or a length that Envoy does not accept.
-pub fn check(text: &str) -> Result<(), String> {
+pub fn check(text: &str) -> Result<(), ValueError> {
     pieces(text).try_for_each(|piece| match piece {
-        Piece::Misused(command) => Err(format!(
-            "has a command with arguments or a length that Envoy does not accept: {command:.100}"
-        )),
+        Piece::Misused(command) => Err(ValueError::MisusedCommand {
+            command: command.to_owned(),
+        }),
         _ => Ok(()),
     })
 }

@@ -9,8 +9,8 @@ mod table;
 mod values;
 
 pub use values::{
-    MAX_HEADERS, domain, header_name, header_value, is_host_header, kbps, regex, regex_syntax,
-    removable_header,
+    MAX_HEADERS, ValueError, domain, header_name, header_value, is_host_header, kbps, regex,
+    regex_syntax, removable_header,
 };
 
 use crate::{
@@ -29,7 +29,7 @@ struct Rule {
     /// is marked with `!`; without a mark, the generator copes with the value.
     path: &'static str,
     /// Says what is wrong with a value.
-    check: fn(&Value) -> Result<(), String>,
+    check: fn(&Value) -> Result<(), ValueError>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +72,7 @@ fn walk(
 
 /// Calls `found` with the place of each flaw, the length of the part of it that a repair removes,
 /// and what is wrong.
-fn flaws(kind: Kind, spec: &Value, mut found: impl FnMut(&[Step], Option<usize>, String)) {
+fn flaws(kind: Kind, spec: &Value, mut found: impl FnMut(&[Step], Option<usize>, ValueError)) {
     let confs: &[&'static str] = match kind {
         Kind::MeshHTTPRoute => &["to/*"],
         Kind::MeshExternalService => &["tls"],

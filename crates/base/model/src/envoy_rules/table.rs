@@ -2,13 +2,13 @@
 //! accepted variation of each kind to Envoy.
 
 use super::{
-    Rule, format,
+    Rule, ValueError, format,
     values::{self, MAX_HEADERS},
 };
 use crate::{checks, kind::Kind, url::RequestUri};
 use serde_json::Value;
 
-type Checked = Result<(), String>;
+type Checked = Result<(), ValueError>;
 
 const fn rule(path: &'static str, check: fn(&Value) -> Checked) -> Rule {
     Rule { path, check }
@@ -346,11 +346,11 @@ fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-fn demand(holds: bool, otherwise: &str) -> Checked {
+fn demand(holds: bool, otherwise: &'static str) -> Checked {
     if holds {
         Ok(())
     } else {
-        Err(otherwise.to_owned())
+        Err(ValueError::Requirement(otherwise))
     }
 }
 
@@ -364,7 +364,7 @@ fn one_line(value: &Value) -> Checked {
 
 fn printable(value: &Value) -> Checked {
     if text(value).contains(|c: char| c.is_ascii_control()) {
-        Err("must not contain a control character".to_owned())
+        Err(ValueError::ControlCharacter)
     } else {
         Ok(())
     }
@@ -394,13 +394,10 @@ fn regex(matcher: &Value) -> Checked {
 /// The same without the limits of size, which are stricter than Envoy's: a stored expression beyond
 /// them may well work.
 fn regex_syntax(matcher: &Value) -> Checked {
-    regex(matcher).or_else(|why| {
-        if values::is_about_size(&why) {
-            Ok(())
-        } else {
-            Err(why)
-        }
-    })
+    match regex(matcher) {
+        Err(ValueError::RegexTooLarge) => Ok(()),
+        other => other,
+    }
 }
 
 fn headers_of_route(filters: &Value) -> Checked {
@@ -477,7 +474,7 @@ fn server(host: &str, port: &str) -> Checked {
 fn url(url: &Value) -> Checked {
     let uri = RequestUri::parse(text(url))
         .filter(|uri| !uri.host.is_empty())
-        .ok_or("must be a URL with a scheme and a host")?;
+        .ok_or(ValueError::NotAUrl)?;
     server(uri.host, uri.port)
 }
 

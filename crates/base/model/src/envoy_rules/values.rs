@@ -9,12 +9,41 @@ use std::borrow::Cow;
 pub const MAX_HEADERS: usize = 1000;
 /// The longest name or value of such a header.
 const MAX_HEADER_BYTES: usize = 16_384;
-const TOO_LARGE: &str = "has a regular expression that is too large";
+
+/// Why Envoy would reject a value. The message follows the path of the field.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ValueError {
+    #[error("must not contain a line break or a NUL character")]
+    LineBreak,
+    #[error("must be a host name such as \"www.example.com\" or \"*.example.com\"")]
+    NotADomain,
+    #[error("must not be empty")]
+    Empty,
+    #[error(
+        "must not be \"host\" or begin with a colon: Envoy does not modify these headers (a \
+         URLRewrite filter changes the host)"
+    )]
+    ReservedHeader,
+    #[error("must have at most {MAX_HEADER_BYTES} bytes")]
+    HeaderTooLong,
+    #[error("has a regular expression that Envoy (RE2) rejects: {detail:.200}")]
+    InvalidRegex { detail: String },
+    #[error("has a regular expression that is too large")]
+    RegexTooLarge,
+    #[error("has a command with arguments or a length that Envoy does not accept: {command:.100}")]
+    MisusedCommand { command: String },
+    #[error("must not contain a control character")]
+    ControlCharacter,
+    #[error("must be a URL with a scheme and a host")]
+    NotAUrl,
+    #[error("{0}")]
+    Requirement(&'static str),
+}
 
 /// Text that may stand in a header.
-pub(super) fn one_line(text: &str) -> Result<(), String> {
+pub(super) fn one_line(text: &str) -> Result<(), ValueError> {
     if text.contains(['\0', '\r', '\n']) {
-        Err("must not contain a line break or a NUL character".to_owned())
+        Err(ValueError::LineBreak)
     } else {
         Ok(())
     }
@@ -30,7 +59,7 @@ pub fn is_host_header(name: &str) -> bool {
 ///
 /// # Errors
 /// It cannot be the domain of a virtual host.
-pub fn domain(name: &str) -> Result<(), String> {
+pub fn domain(name: &str) -> Result<(), ValueError> {
     let rest = name
         .strip_prefix('*')
         .or_else(|| name.strip_suffix('*'))
@@ -42,7 +71,7 @@ pub fn domain(name: &str) -> Result<(), String> {
     if name == "*" || is_name {
         Ok(())
     } else {
-        Err("must be a host name such as \"www.example.com\" or \"*.example.com\"".to_owned())
+        Err(ValueError::NotADomain)
     }
 }
 
@@ -50,16 +79,12 @@ pub fn domain(name: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// Envoy does not remove such a header.
-pub fn removable_header(name: &str) -> Result<(), String> {
+pub fn removable_header(name: &str) -> Result<(), ValueError> {
     if name.is_empty() {
-        return Err("must not be empty".to_owned());
+        return Err(ValueError::Empty);
     }
     if name.starts_with(':') || name.eq_ignore_ascii_case("host") {
-        return Err(
-            "must not be \"host\" or begin with a colon: Envoy does not modify these headers (a \
-             URLRewrite filter changes the host)"
-                .to_owned(),
-        );
+        return Err(ValueError::ReservedHeader);
     }
     one_line(name)
 }
@@ -68,9 +93,9 @@ pub fn removable_header(name: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// Envoy does not add such a header.
-pub fn header_name(name: &str) -> Result<(), String> {
+pub fn header_name(name: &str) -> Result<(), ValueError> {
     if name.len() > MAX_HEADER_BYTES {
-        return Err(format!("must have at most {MAX_HEADER_BYTES} bytes"));
+        return Err(ValueError::HeaderTooLong);
     }
     removable_header(name)
 }
@@ -79,11 +104,11 @@ pub fn header_name(name: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// Envoy does not add such a value.
-pub fn header_value(value: &str) -> Result<Cow<'_, str>, String> {
+pub fn header_value(value: &str) -> Result<Cow<'_, str>, ValueError> {
     one_line(value)?;
     Some(format::escape(value))
         .filter(|value| value.len() <= MAX_HEADER_BYTES)
-        .ok_or_else(|| format!("must have at most {MAX_HEADER_BYTES} bytes"))
+        .ok_or(ValueError::HeaderTooLong)
 }
 
 /// Checks an expression for RE2, which has the syntax of Go's `regexp` but for `\C` and the names
@@ -91,9 +116,10 @@ pub fn header_value(value: &str) -> Result<Cow<'_, str>, String> {
 ///
 /// # Errors
 /// RE2 does not compile it, or it is larger than this control plane allows.
-pub fn regex(pattern: &str) -> Result<(), String> {
-    let invalid =
-        |why: &str| format!("has a regular expression that Envoy (RE2) rejects: {why:.200}");
+pub fn regex(pattern: &str) -> Result<(), ValueError> {
+    let invalid = |why: &str| ValueError::InvalidRegex {
+        detail: why.to_owned(),
+    };
     if pattern.is_empty() {
         return Err(invalid("it is empty"));
     }
@@ -117,11 +143,10 @@ pub fn regex(pattern: &str) -> Result<(), String> {
     }
     for_go.push_str(rest);
     go_regex::translate(&for_go).map(drop).map_err(|error| {
-        let why = error.trim_start_matches("error parsing regexp: ");
-        if why.starts_with("expression ") {
-            TOO_LARGE.to_owned()
+        if error.exceeds_limit() {
+            ValueError::RegexTooLarge
         } else {
-            invalid(why)
+            invalid(&error.detail())
         }
     })
 }
@@ -131,19 +156,11 @@ pub fn regex(pattern: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// RE2 does not compile it.
-pub fn regex_syntax(pattern: &str) -> Result<(), String> {
-    regex(pattern).or_else(|why| {
-        if is_about_size(&why) {
-            Ok(())
-        } else {
-            Err(why)
-        }
-    })
-}
-
-/// Whether an error of [`regex`] is about size alone.
-pub(super) fn is_about_size(error: &str) -> bool {
-    error == TOO_LARGE
+pub fn regex_syntax(pattern: &str) -> Result<(), ValueError> {
+    match regex(pattern) {
+        Err(ValueError::RegexTooLarge) => Ok(()),
+        other => other,
+    }
 }
 
 /// What follows `\p`. RE2 knows the short names of categories and the names of scripts, and only as
@@ -209,7 +226,10 @@ mod tests {
             r"\p{Cn}",
             r"\pé",
         ] {
-            assert!(regex(bad).is_err_and(|why| !is_about_size(&why)), "{bad}");
+            assert!(
+                regex(bad).is_err_and(|why| why != ValueError::RegexTooLarge),
+                "{bad}"
+            );
         }
     }
 

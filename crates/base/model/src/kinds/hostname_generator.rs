@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     go,
-    go_template::{Data, Template},
+    go_template::{CallError, Data, Template, TemplateError},
     hostname::{FUNCTIONS, label_key},
     kind::Kind,
     meta::ValidateContext,
@@ -97,26 +97,37 @@ impl Data for Stub {
             .contains(&name)
             .then(|| name.to_ascii_lowercase())
     }
-    fn call(&self, function: &str, arguments: &[String]) -> Result<String, String> {
+    fn call(&self, function: &str, arguments: &[String]) -> Result<String, CallError> {
         label_key(arguments).map(|_| function.to_owned())
     }
 }
 
+/// Why the template of a generator is rejected.
+#[derive(Debug, thiserror::Error)]
+enum InvalidTemplate {
+    #[error("must not be empty")]
+    Empty,
+    #[error("couldn't parse template: {cause}")]
+    Parse { cause: TemplateError },
+    #[error("couldn't render template with stub values: {cause}")]
+    Render { cause: TemplateError },
+    #[error("template renders to {} which is not a valid DNS name: {rule}", go::quote(.name))]
+    NotADnsName { name: String, rule: &'static str },
+}
+
 /// The name of a service must be one of DNS, whatever the service is called.
-fn check_template(template: &str) -> Result<(), String> {
+fn check_template(template: &str) -> Result<(), InvalidTemplate> {
     if template.is_empty() {
-        return Err("must not be empty".to_owned());
+        return Err(InvalidTemplate::Empty);
     }
-    let template = Template::parse(template, FUNCTIONS)
-        .map_err(|e| format!("couldn't parse template: {e}"))?;
+    let template =
+        Template::parse(template, FUNCTIONS).map_err(|cause| InvalidTemplate::Parse { cause })?;
     let name = template
         .render(&Stub)
-        .map_err(|e| format!("couldn't render template with stub values: {e}"))?;
-    crate::ident::dns1123_subdomain(&name).map_err(|e| {
-        format!(
-            "template renders to {} which is not a valid DNS name: {e}",
-            go::quote(&name)
-        )
+        .map_err(|cause| InvalidTemplate::Render { cause })?;
+    crate::ident::dns1123_subdomain(&name).map_err(|rule| InvalidTemplate::NotADnsName {
+        name: name.to_owned(),
+        rule,
     })
 }
 

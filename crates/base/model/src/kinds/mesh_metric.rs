@@ -55,6 +55,15 @@ pub struct Sidecar {
     pub include_unused: Option<bool>,
 }
 
+/// The regular expressions of a MeshMetric exceed [`MAX_PATTERN_MEMORY`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the regular expressions together need more than {} MiB in each sidecar; use fewer or \
+     simpler ones, or Prefix, Exact and Contains",
+    MAX_PATTERN_MEMORY >> 20
+)]
+pub struct PatternsTooLarge;
+
 /// `sidecar.profiles`
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Describe)]
 #[serde(default, rename_all = "camelCase")]
@@ -72,7 +81,7 @@ pub struct Profiles {
 
 impl Profiles {
     /// Checks [`MAX_PATTERN_MEMORY`] without compiling anything.
-    pub fn check_pattern_memory(&self) -> Result<(), String> {
+    pub fn check_pattern_memory(&self) -> Result<(), PatternsTooLarge> {
         // A stored pattern that is not in Go's syntax is charged as if it consisted of Unicode
         // classes.
         const PER_UNKNOWN_BYTE: usize = 4 << 10;
@@ -92,11 +101,7 @@ impl Profiles {
             left.checked_sub(size(&selector.pattern))
         }) {
             Some(_) => Ok(()),
-            None => Err(format!(
-                "the regular expressions together need more than {} MiB in each sidecar; use \
-                 fewer or simpler ones, or Prefix, Exact and Contains",
-                MAX_PATTERN_MEMORY >> 20
-            )),
+            None => Err(PatternsTooLarge),
         }
     }
 }

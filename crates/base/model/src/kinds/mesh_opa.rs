@@ -3,7 +3,7 @@
 mod agent_config;
 mod document;
 
-pub use agent_config::AgentConfig;
+pub use agent_config::{AgentConfig, AgentConfigError};
 pub use document::{Document, FEATURE, Module, PATH, SOCKET, Text};
 
 use super::KindSpec;
@@ -61,6 +61,19 @@ pub struct Item {
     /// The module, in Rego v0 or v1.
     #[schema(required)]
     pub rego: Source,
+}
+
+/// Why a data source of an OPA policy gives no text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SourceError {
+    #[error("{what} has more than {MAX_MODULE_BYTES} bytes")]
+    TooLarge { what: String },
+    #[error("{what} is not text in base64")]
+    NotBase64 { what: String },
+    #[error("the Secret {name:?} does not exist")]
+    MissingSecret { name: String },
+    #[error("the source is empty")]
+    Empty,
 }
 
 /// Where a text is. Set `secret`, `inline`, `inlineString`, or `type` with its field.
@@ -204,23 +217,29 @@ impl Source {
     /// The text. `find` looks up a Secret of the mesh.
     ///
     /// # Errors
-    /// A sentence that says why there is none.
+    /// The Secret is missing, or the source is empty, too large or not text.
     pub fn read<'w>(
         &self,
         find: impl FnOnce(&str) -> Option<&'w Resource>,
-    ) -> Result<String, String> {
-        let too_large = |what: &str| format!("{what} has more than {MAX_MODULE_BYTES} bytes");
+    ) -> Result<String, SourceError> {
+        let too_large = |what: &str| SourceError::TooLarge {
+            what: what.to_owned(),
+        };
         let decoded = |what: &str, data: &str| match data.len() / 4 * 3 > MAX_MODULE_BYTES + 3 {
             true => Err(too_large(what)),
             false => BASE64
                 .decode(data)
                 .ok()
                 .and_then(|bytes| String::from_utf8(bytes).ok())
-                .ok_or_else(|| format!("{what} is not text in base64")),
+                .ok_or_else(|| SourceError::NotBase64 {
+                    what: what.to_owned(),
+                }),
         };
         let text = if let Some(name) = self.secret() {
             let what = format!("the Secret {name:?}");
-            let secret = find(name).ok_or_else(|| format!("{what} does not exist"))?;
+            let secret = find(name).ok_or_else(|| SourceError::MissingSecret {
+                name: name.to_owned(),
+            })?;
             decoded(
                 &what,
                 secret.spec.value()["data"].as_str().unwrap_or_default(),
@@ -231,7 +250,7 @@ impl Source {
             self.inline_string
                 .clone()
                 .or_else(|| Some(self.insecure_inline.as_ref()?.value.clone()))
-                .ok_or("the source is empty")?
+                .ok_or(SourceError::Empty)?
         };
         if text.len() > MAX_MODULE_BYTES {
             Err(too_large("the text"))

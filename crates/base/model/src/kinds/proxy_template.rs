@@ -408,7 +408,7 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     }
 }
 
-fn native(at: &Path, checked: Result<(), String>, out: &mut Violations) {
+fn native(at: &Path, checked: Result<(), native::NativeError>, out: &mut Violations) {
     if let Err(error) = checked {
         out.add(at, format!("native Envoy resource is not valid: {error}"));
     }

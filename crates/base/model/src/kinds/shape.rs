@@ -2,7 +2,7 @@
 
 use super::KindSpec;
 use crate::{
-    go,
+    UnmarshalError, go,
     kind::Kind,
     meta::{META_KEYS, Meta, ValidateContext},
     protobuf::{self, Message},
@@ -36,8 +36,8 @@ pub fn malformed(kind: Kind, error: &str) -> String {
 }
 
 impl KindSpec {
-    pub(crate) fn malformed(&self, error: &str) -> ReadError {
-        ReadError::Malformed(malformed(self.kind, error))
+    pub(crate) fn malformed(&self, error: &UnmarshalError) -> ReadError {
+        ReadError::Malformed(malformed(self.kind, &error.to_string()))
     }
 
     /// Reads the whole body of a write (`type`, `name`, `spec`, ...) as Kuma does before it looks
@@ -67,10 +67,10 @@ impl KindSpec {
 
     fn read_spec(&self, schema: &Schema, body: Value) -> Result<Value, ReadError> {
         let Value::Object(mut body) = body else {
-            return Err(self.malformed(&format!(
-                "json: cannot unmarshal {} into Go value of type map[string]interface {{}}",
-                go::json_type(&body)
-            )));
+            return Err(self.malformed(&UnmarshalError::WrongType {
+                json_type: go::json_type(&body),
+                go_type: "map[string]interface {}",
+            }));
         };
         let mut errors = Vec::new();
         check_envelope(self.kind, &body, &mut errors);
@@ -102,7 +102,7 @@ impl KindSpec {
     ///
     /// # Errors
     /// Go's text, where the typed decoding would fail.
-    pub fn canonical(&self, spec: &Value) -> Result<Value, String> {
+    pub fn canonical(&self, spec: &Value) -> Result<Value, UnmarshalError> {
         match self.shape {
             Shape::Flat(message) => protobuf::canonicalize(message, &without_meta(spec.clone())),
             Shape::Spec(schema) => {

@@ -5,7 +5,7 @@
 //! does.
 
 use super::{Enum, Field, Message, Type, format_timestamp, is_default, shortest, single};
-use crate::go;
+use crate::{UnmarshalError, go};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 use serde_json::{Map, Number, Value};
@@ -466,7 +466,9 @@ fn get_value(name: &'static str, ty: &Type, raw: Raw<'_>, depth: usize) -> Resul
             f => number(f64::from(f)),
         },
         Type::Double => number(f64::from_bits(raw.number())),
-        Type::Enum(e) => Value::from(variant(e, raw.number() as i32).map_err(odd)?),
+        Type::Enum(e) => {
+            Value::from(variant(e, raw.number() as i32).map_err(|error| odd(error.to_string()))?)
+        }
         Type::Message(message) => get_message(message, raw.bytes(), depth)?,
         Type::BoolValue => wrapped(&Type::Bool)?,
         Type::U32Value => wrapped(&Type::U32)?,
@@ -497,12 +499,15 @@ fn get_value(name: &'static str, ty: &Type, raw: Raw<'_>, depth: usize) -> Resul
     })
 }
 
-fn variant(e: &Enum, number: i32) -> std::result::Result<&'static str, String> {
+fn variant(e: &Enum, number: i32) -> std::result::Result<&'static str, UnmarshalError> {
     e.values
         .iter()
         .find(|(_, n)| *n == number)
         .map(|(name, _)| *name)
-        .ok_or_else(|| format!("unknown value {number} for enum {}", e.name))
+        .ok_or(UnmarshalError::UnknownEnumNumber {
+            number,
+            enumeration: e.name,
+        })
 }
 
 fn number(f: f64) -> Value {

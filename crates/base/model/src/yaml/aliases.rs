@@ -8,6 +8,11 @@ use serde_json::Value;
 const VALUE_BYTES: usize = 32;
 const MAP_BYTES: usize = 640;
 
+/// Anchors and aliases copy more than [`MAX_COPIED_BYTES`].
+#[derive(Debug, thiserror::Error)]
+#[error("anchors and aliases repeat more than {} MiB", MAX_COPIED_BYTES >> 20)]
+pub(super) struct BudgetExceeded;
+
 /// The bytes that anchors and aliases may still copy. A program that keeps many documents in memory
 /// reads them all with one budget.
 #[derive(Debug)]
@@ -20,14 +25,8 @@ impl Default for AliasBudget {
 }
 
 impl AliasBudget {
-    pub(super) fn charge(&mut self, size: Size) -> Result<(), String> {
-        let exceeded = || {
-            format!(
-                "anchors and aliases repeat more than {} MiB",
-                MAX_COPIED_BYTES >> 20
-            )
-        };
-        self.0 = self.0.checked_sub(size.bytes).ok_or_else(exceeded)?;
+    pub(super) fn charge(&mut self, size: Size) -> Result<(), BudgetExceeded> {
+        self.0 = self.0.checked_sub(size.bytes).ok_or(BudgetExceeded)?;
         Ok(())
     }
 }

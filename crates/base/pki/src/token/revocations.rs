@@ -91,6 +91,23 @@ fn split(text: &str) -> impl Iterator<Item = &str> {
     text.split(between).filter(|entry| !entry.is_empty())
 }
 
+/// Why a revocation list is rejected. It never contains a token.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RevocationListError {
+    #[error("is no text in UTF-8: {HOW}")]
+    NotUtf8,
+    #[error("entry {number} has several tokens or ids without a separator: {HOW}")]
+    MissingSeparator { number: usize },
+    #[error("entry {number} is a token without a readable id: {HOW}")]
+    TokenWithoutId { number: usize },
+    #[error("entry {number} has other text around a token: {HOW}")]
+    TextAroundToken { number: usize },
+    #[error("\"{entry:.64}\" is not a complete id, which has 36 characters: {HOW}")]
+    IncompleteId { entry: String },
+    #[error("\"{entry}\" is no id of a token: {HOW}")]
+    NotAnId { entry: String },
+}
+
 /// Ids of revoked tokens.
 #[derive(Debug, Clone, Default)]
 pub struct Revocations(BTreeSet<String>);
@@ -136,33 +153,26 @@ impl Revocations {
     /// Whether data that is to be stored says what it revokes.
     ///
     /// # Errors
-    /// For people: which entry can revoke nothing, and how to write the list. It never contains a
-    /// token.
-    pub fn check(data: &[u8]) -> Result<(), String> {
-        let text = std::str::from_utf8(data).map_err(|_| format!("is no text in UTF-8: {HOW}"))?;
+    /// An entry can revoke nothing.
+    pub fn check(data: &[u8]) -> Result<(), RevocationListError> {
+        let text = std::str::from_utf8(data).map_err(|_| RevocationListError::NotUtf8)?;
         let is_id_character = |c: char| c.is_ascii_alphanumeric() || "-_.:/+=@~".contains(c);
         for (entry, number) in split(text).zip(1..) {
             if count_in(entry) > 1 {
-                return Err(format!(
-                    "entry {number} has several tokens or ids without a separator: {HOW}"
-                ));
+                return Err(RevocationListError::MissingSeparator { number });
             }
             let is_plain = entry.chars().all(is_id_character);
             match RevocationEntry::read(entry) {
                 RevocationEntry::Token { id: None, .. } => {
-                    return Err(format!(
-                        "entry {number} is a token without a readable id: {HOW}"
-                    ));
+                    return Err(RevocationListError::TokenWithoutId { number });
                 }
                 RevocationEntry::Token { .. } if !is_plain => {
-                    return Err(format!(
-                        "entry {number} has other text around a token: {HOW}"
-                    ));
+                    return Err(RevocationListError::TextAroundToken { number });
                 }
                 RevocationEntry::DamagedId => {
-                    return Err(format!(
-                        "\"{entry:.64}\" is not a complete id, which has 36 characters: {HOW}"
-                    ));
+                    return Err(RevocationListError::IncompleteId {
+                        entry: entry.to_owned(),
+                    });
                 }
                 _ if !is_plain => {
                     let shown: String = entry
@@ -170,7 +180,7 @@ impl Revocations {
                         .take(64)
                         .flat_map(char::escape_debug)
                         .collect();
-                    return Err(format!("\"{shown}\" is no id of a token: {HOW}"));
+                    return Err(RevocationListError::NotAnId { entry: shown });
                 }
                 _ => {}
             }

@@ -234,6 +234,7 @@ fn an_id_revokes_its_token_in_every_form() {
     assert!(
         Revocations::check(&id.as_bytes()[1..])
             .unwrap_err()
+            .to_string()
             .contains("not a complete id")
     );
     for joined in [
@@ -245,12 +246,15 @@ fn an_id_revokes_its_token_in_every_form() {
         assert!(
             Revocations::check(joined.as_bytes())
                 .unwrap_err()
+                .to_string()
                 .contains("without a separator"),
             "{joined}"
         );
     }
     for damaged in [&token[..100], &format!("\"{token}\"")] {
-        let why = Revocations::check(damaged.as_bytes()).unwrap_err();
+        let why = Revocations::check(damaged.as_bytes())
+            .unwrap_err()
+            .to_string();
         assert!(why.starts_with("entry 1 ") && !why.contains("eyJ"), "{why}");
     }
 }
@@ -296,7 +300,7 @@ fn lists_of_revoked_ids_are_read_as_people_write_them() {
         ("a # jane\u{1b}[2J", "#"),
         ("\u{feff}é", "é"),
     ] {
-        let why = Revocations::check(bad.as_bytes()).unwrap_err();
+        let why = Revocations::check(bad.as_bytes()).unwrap_err().to_string();
         assert!(
             why.contains(named) && why.contains("commas") && !why.contains('\u{1b}'),
             "{why}"
@@ -305,6 +309,7 @@ fn lists_of_revoked_ids_are_read_as_people_write_them() {
     assert!(
         Revocations::check(b"\xff\xfea\0")
             .unwrap_err()
+            .to_string()
             .contains("UTF-8")
     );
 }

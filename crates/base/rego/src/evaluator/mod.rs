@@ -7,8 +7,8 @@ mod jwt;
 mod sizes;
 
 use crate::{
-    CompileError, Decision, Input, OtherPackages,
-    limits::{self, MAX_MEMORY, MAX_TIME},
+    CompileError, Decision, EvaluationError, Input, OtherPackages, ResultError,
+    limits::{self, MAX_TIME},
     name_of,
 };
 use ikada_model::kinds::mesh_opa::{MAX_MODULE_BYTES, Module};
@@ -195,7 +195,7 @@ impl Program {
     ///
     /// # Errors
     /// A rule has failed or has exceeded a limit. The text has nothing of the request.
-    pub fn decide(&mut self, input: &Input) -> Result<Decision, String> {
+    pub fn decide(&mut self, input: &Input) -> Result<Decision, EvaluationError> {
         if input.is_malformed {
             return Ok(Decision {
                 body: "The path or the JSON of the body is not valid.\n".to_owned(),
@@ -232,17 +232,20 @@ impl Program {
         package: &Package,
         input: &Value,
         deadline: Instant,
-    ) -> Result<Decision, String> {
-        let invalid = |why: &str| format!("the result of the package {}: {why}", package.name);
+    ) -> Result<Decision, EvaluationError> {
+        let invalid = |cause| EvaluationError::InvalidResult {
+            package: package.name.clone(),
+            cause,
+        };
         let decision = match self.value(package.allow.as_ref(), input, deadline)? {
             Value::Undefined => Decision::denial(403),
             value if sizes::weight(&value, MAX_RESULT) > MAX_RESULT => {
-                return Err(invalid("it is too large"));
+                return Err(invalid(ResultError::TooLarge));
             }
-            value => {
-                Decision::of(&serde_json::to_value(&value).map_err(|_| invalid("it is not JSON"))?)
-                    .map_err(|why| invalid(&why))?
-            }
+            value => Decision::of(
+                &serde_json::to_value(&value).map_err(|_| invalid(ResultError::NotJson))?,
+            )
+            .map_err(invalid)?,
         };
         let is_denied = match self.value(
             package.deny.as_ref().filter(|_| decision.allowed),
@@ -266,7 +269,7 @@ impl Program {
         rule: Option<&Rule>,
         input: &Value,
         deadline: Instant,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, EvaluationError> {
         let Some(Rule { path, has_parts }) = rule else {
             return Ok(Value::Undefined);
         };
@@ -298,19 +301,16 @@ impl Program {
         match outcome {
             Some(Ok(value)) => Ok(value),
             Some(Err(error)) => Err(self.describe(&error)),
-            None => Err(format!(
-                "the evaluation needs more than {} MiB",
-                MAX_MEMORY >> 20
-            )),
+            None => Err(EvaluationError::OutOfMemory),
         }
     }
 
-    fn describe(&self, error: &anyhow::Error) -> String {
+    fn describe(&self, error: &anyhow::Error) -> EvaluationError {
         if matches!(
             error.downcast_ref(),
             Some(LimitError::TimeLimitExceeded { .. })
         ) {
-            return format!("the evaluation takes longer than {MAX_TIME:?}");
+            return EvaluationError::Timeout;
         }
         let (place, reason) = located(error);
         // What follows the words may be a value of the request.
@@ -320,8 +320,14 @@ impl Program {
             .unwrap_or_default()
             .trim();
         match place.and_then(|(at, line)| Some((self.shared.names.get(at)?, line))) {
-            Some((name, line)) => format!("{name}, line {line}: {reason}"),
-            None => reason.to_owned(),
+            Some((name, line)) => EvaluationError::Rule {
+                module: name.to_owned(),
+                line,
+                reason: reason.to_owned(),
+            },
+            None => EvaluationError::Other {
+                reason: reason.to_owned(),
+            },
         }
     }
 }

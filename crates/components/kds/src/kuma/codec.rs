@@ -1,7 +1,7 @@
 //! Requests and resources as Kuma writes them.
 
 use crate::{
-    intake::{MAX_COMMAND, Sent, parse_json},
+    intake::{MAX_COMMAND, Rejection, Sent, parse_json},
     item::Item,
     machine::LinkError,
     proto::kuma::{Any, KumaResource, Meta, Named},
@@ -83,13 +83,35 @@ fn json(text: String) -> Any {
     }
 }
 
+/// Why resources cannot be sent to Kuma.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EncodeError {
+    #[error("{key} cannot be sent: {cause}")]
+    Resource {
+        key: Box<Key>,
+        cause: Box<wire::WireError>,
+    },
+    #[error(
+        "{kind} is not synced: Kuma needs all in one message, of {size} bytes; raise \
+         kds.maxMsgSize ({limit}) on both sides"
+    )]
+    ResponseTooLarge {
+        kind: Kind,
+        size: usize,
+        limit: usize,
+    },
+}
+
 /// One of the resources of a response.
-pub fn encode_resource(item: &Item) -> Result<Bytes, String> {
+pub fn encode_resource(item: &Item) -> Result<Bytes, EncodeError> {
     let key = &item.key;
     let spec = match message_of(key.kind) {
         Some(message) => {
-            let value = wire::encode(message, &item.spec.parsed())
-                .map_err(|e| format!("{key} cannot be sent: {e}"))?;
+            let value =
+                wire::encode(message, &item.spec.parsed()).map_err(|e| EncodeError::Resource {
+                    key: Box::new(key.clone()),
+                    cause: Box::new(e),
+                })?;
             Any {
                 type_url: format!("{TYPE_PREFIX}{}", message.name),
                 value: value.into(),
@@ -127,16 +149,17 @@ pub fn encode_resource(item: &Item) -> Result<Bytes, String> {
     .into())
 }
 
-fn decode_spec(kind: Kind, spec: &Any) -> Result<Value, String> {
+fn decode_spec(kind: Kind, spec: &Any) -> Result<Value, Rejection> {
     match message_of(kind) {
         Some(message) if spec.type_url.rsplit('/').next() != Some(message.name) => {
-            Err(format!("its spec is no {}", message.name))
+            Err(Rejection::WrongMessage {
+                expected: message.name,
+            })
         }
-        Some(_) if spec.value.len() > MAX_COMMAND => Err(format!(
-            "has {} bytes, the limit is {MAX_COMMAND}",
-            spec.value.len()
-        )),
-        Some(message) => wire::decode(message, &spec.value).map_err(|e| e.to_string()),
+        Some(_) if spec.value.len() > MAX_COMMAND => Err(Rejection::TooLarge {
+            size: spec.value.len(),
+        }),
+        Some(message) => wire::decode(message, &spec.value).map_err(Rejection::Wire),
         None => parse_json(&spec.value),
     }
 }
@@ -145,7 +168,7 @@ fn decode_spec(kind: Kind, spec: &Any) -> Result<Value, String> {
 pub(crate) fn decode_resource(
     kind: Kind,
     bytes: Bytes,
-) -> Result<(Key, Result<Sent, String>), LinkError> {
+) -> Result<(Key, Result<Sent, Rejection>), LinkError> {
     let any = Named::decode(bytes)?
         .resource
         .filter(|any| any.type_url == KUMA_RESOURCE)

@@ -1,7 +1,10 @@
 //! Answers subscriptions: first with all of a kind, then with what changes, one response of a kind
 //! at a time.
 
-use super::{CAPABILITIES, codec};
+use super::{
+    CAPABILITIES,
+    codec::{self, EncodeError},
+};
 use crate::{
     catalog::Snapshot,
     export::{Entry, FEATURES, HASH_SUFFIX},
@@ -55,7 +58,7 @@ pub(crate) struct DeltaSender {
     events: Vec<Event>,
 }
 
-fn encoded(entry: &Entry) -> Result<Bytes, String> {
+fn encoded(entry: &Entry) -> Result<Bytes, EncodeError> {
     entry
         .for_kuma
         .get_or_init(|| codec::encode_resource(&entry.item))
@@ -182,7 +185,7 @@ impl DeltaSender {
     }
 
     /// It has to be whole: the receiver deletes what is not in it.
-    fn first(&self, kind: Kind) -> Result<(Response, Vec<Key>), String> {
+    fn first(&self, kind: Kind) -> Result<(Response, Vec<Key>), EncodeError> {
         let entries = || self.seen.of_kind(kind).filter(|entry| self.gets(entry));
         let resources = entries()
             .map(|entry| encoded(entry))
@@ -190,10 +193,7 @@ impl DeltaSender {
         let size = ENVELOPE + resources.iter().map(|r| r.len() + FRAME).sum::<usize>();
         let limit = self.end.max_message;
         if size > limit {
-            return Err(format!(
-                "{kind} is not synced: Kuma needs all in one message, of {size} bytes; raise \
-                 kds.maxMsgSize ({limit}) on both sides"
-            ));
+            return Err(EncodeError::ResponseTooLarge { kind, size, limit });
         }
         Ok((
             Response {
@@ -238,7 +238,7 @@ impl DeltaSender {
             }
             match resource {
                 Some(Ok(resource)) => response.resources.push(resource),
-                Some(Err(why)) => self.note_refusal(&key, &why),
+                Some(Err(why)) => self.note_refusal(&key, &why.to_string()),
                 None => response.removed_resources.push(codec::wire_name(&key)),
             }
             size += bytes;
@@ -253,7 +253,7 @@ impl DeltaSender {
         } else {
             subscription.changed.clear();
             self.first(kind)
-                .map_err(|why| subscription.obstacle = Some(why))
+                .map_err(|why| subscription.obstacle = Some(why.to_string()))
                 .ok()?
         };
         self.nonce += 1;

@@ -371,7 +371,7 @@ impl Global {
             .edit_insight(zone, true, note)
             .await
             .map_err(|e| Status::unavailable(e.0))?
-            .map_err(Status::already_exists)
+            .map_err(|conflict| Status::already_exists(conflict.to_string()))
     }
 
     /// A zone that is about to join has to learn that its name is taken before it moves any keys.
@@ -395,7 +395,7 @@ impl Global {
             .tokens
             .borrow()
             .renew(&deciding, &call.zone, token, call.opened)
-            .map_err(Status::failed_precondition)?;
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
         // A stolen token shows here as a second address for one zone.
         tracing::info!(
             zone = call.zone,

@@ -92,7 +92,7 @@ impl<'a> Sending<'a> {
         insight: &mut Insight,
         peer: &Introduction,
         announced: &[String],
-    ) -> Result<(), String> {
+    ) -> Result<(), insight::NameConflict> {
         let End {
             direction,
             introduction,
@@ -196,7 +196,7 @@ impl<'a> Sending<'a> {
             self.subscribe(insight, &peer, &announced)
         })
         .await?
-        .map_err(LinkError)?;
+        .map_err(|conflict| LinkError(conflict.to_string()))?;
         let exchange = async {
             let mut incoming = None::<bytes::Bytes>;
             let mut backoff = RETRY;

@@ -16,6 +16,39 @@ use std::{
 
 /// A token is said to expire so long before, or in the last quarter of a shorter life.
 const NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
+const EXEMPT_ZONES: &str = "multizone.global.kds.auth.exemptZones";
+
+/// Why the token of a zone is not accepted or not renewed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ZoneTokenError {
+    #[error(
+        "a token is required, because {EXEMPT_ZONES} does not exempt this zone at the source \
+         address {address}"
+    )]
+    NotExemptAtAddress { address: IpAddr },
+    #[error(
+        "a token is required (a stock Kuma zone cannot send one: add \"{zone}={address}\" to the \
+         global's {EXEMPT_ZONES})"
+    )]
+    Missing { zone: String, address: IpAddr },
+    #[error(
+        "token cannot be used to authenticate zone entity (cp is out of token's scope: \
+         [{scope}])"
+    )]
+    WrongScope { scope: String },
+    #[error("zone from requestor: {zone} is different than in token: {in_token}")]
+    WrongZone { zone: String, in_token: String },
+    #[error("the token was not issued as renewable")]
+    NotRenewable,
+    #[error("this global issues no zone tokens: see enableIssuer and useSecrets")]
+    NoIssuer,
+    #[error("there is no signing key for zone tokens")]
+    NoSigningKey,
+    #[error(transparent)]
+    Key(#[from] ikada_pki::Error),
+    #[error(transparent)]
+    Invalid(#[from] ikada_pki::token::TokenError),
+}
 
 /// What a global asks of zones.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,8 +108,7 @@ pub(super) fn with_advice(reason: &str, zone: &str) -> String {
 }
 
 impl ZoneTokens {
-    fn check_without_token(&self, zone: &str, source: IpAddr) -> Result<(), String> {
-        const SETTING: &str = "multizone.global.kds.auth.exemptZones";
+    fn check_without_token(&self, zone: &str, source: IpAddr) -> Result<(), ZoneTokenError> {
         let source = source.to_canonical();
         let mut exemptions = self
             .exemptions
@@ -88,14 +120,11 @@ impl ZoneTokens {
             return Ok(());
         }
         Err(match is_listed {
-            true => format!(
-                "a token is required, because {SETTING} does not exempt this zone at the source \
-                 address {source}"
-            ),
-            false => format!(
-                "a token is required (a stock Kuma zone cannot send one: add \"{zone}={source}\" \
-                 to the global's {SETTING})"
-            ),
+            true => ZoneTokenError::NotExemptAtAddress { address: source },
+            false => ZoneTokenError::Missing {
+                zone: zone.to_owned(),
+                address: source,
+            },
         })
     }
 
@@ -113,7 +142,12 @@ impl ZoneTokens {
             None => self.check_without_token(zone, source),
         };
         // The reason may quote the token's own fields, and must leave room for the advice.
-        checked.map_err(|reason| with_advice(&reason.chars().take(300).collect::<String>(), zone))
+        checked.map_err(|reason| {
+            with_advice(
+                &reason.to_string().chars().take(300).collect::<String>(),
+                zone,
+            )
+        })
     }
 
     /// Signs a valid token again, with the same id and claims, so that one revocation ends all its
@@ -124,16 +158,16 @@ impl ZoneTokens {
         zone: &str,
         token: &str,
         now: SystemTime,
-    ) -> Result<String, String> {
+    ) -> Result<String, ZoneTokenError> {
         let Validated { id, claims, .. } = self.check_token(deciding, zone, token, now)?;
         let life = claims
             .renew_for
             .filter(|_| !id.is_empty())
-            .ok_or("the token was not issued as renewable")?;
+            .ok_or(ZoneTokenError::NotRenewable)?;
         let longest = self
             .longest_renewal
             .filter(|_| self.use_secrets)
-            .ok_or("this global issues no zone tokens: see enableIssuer and useSecrets")?;
+            .ok_or(ZoneTokenError::NoIssuer)?;
         let stored: Vec<(&str, Vec<u8>)> = deciding
             .iter()
             .filter_map(|r| Some((r.name(), secrets::data(r)?)))
@@ -141,9 +175,8 @@ impl ZoneTokens {
         let key = SigningKey::latest(
             &KeyScope::Zone,
             stored.iter().map(|(name, data)| (*name, data.as_slice())),
-        )
-        .map_err(|e| e.to_string())?;
-        let key = key.ok_or("there is no signing key for zone tokens")?;
+        )?;
+        let key = key.ok_or(ZoneTokenError::NoSigningKey)?;
         issue_with_id(
             &claims,
             &key,
@@ -151,7 +184,7 @@ impl ZoneTokens {
             Duration::from_secs(life).min(longest),
             now,
         )
-        .map_err(|e| e.to_string())
+        .map_err(ZoneTokenError::Key)
     }
 
     fn check_token(
@@ -160,7 +193,7 @@ impl ZoneTokens {
         zone: &str,
         token: &str,
         opened: SystemTime,
-    ) -> Result<Validated<ZoneClaims>, String> {
+    ) -> Result<Validated<ZoneClaims>, ZoneTokenError> {
         let stored: Vec<(&str, Vec<u8>)> = deciding
             .iter()
             .filter_map(|r| Some((r.name(), secrets::data(r)?)))
@@ -171,29 +204,25 @@ impl ZoneTokens {
             .map(|(name, data)| (*name, data.as_slice()));
         let mut keys = VerificationKeys::from_secrets(KeyScope::Zone, counting);
         for (kid, pem) in &self.public_keys {
-            keys.add_static(kid, pem.as_bytes())
-                .map_err(|e| e.to_string())?;
+            keys.add_static(kid, pem.as_bytes())?;
         }
         let mut revoked = Revocations::default();
         stored
             .iter()
             .filter(|(name, _)| *name == KeyScope::Zone.revocations_name())
             .for_each(|(_, data)| revoked.add(data));
-        let validated =
-            validate::<ZoneClaims>(token, &keys, &revoked, opened).map_err(|e| e.to_string())?;
+        let validated = validate::<ZoneClaims>(token, &keys, &revoked, opened)?;
         let claims = &validated.claims;
         if !claims.scope.iter().any(|scope| scope == "cp") {
-            return Err(format!(
-                "token cannot be used to authenticate zone entity (cp is out of token's scope: \
-                 [{}])",
-                claims.scope.join(" ")
-            ));
+            return Err(ZoneTokenError::WrongScope {
+                scope: claims.scope.join(" "),
+            });
         }
         if claims.zone != zone {
-            return Err(format!(
-                "zone from requestor: {zone} is different than in token: {}",
-                claims.zone
-            ));
+            return Err(ZoneTokenError::WrongZone {
+                zone: zone.to_owned(),
+                in_token: claims.zone.clone(),
+            });
         }
         Ok(validated)
     }
@@ -393,7 +422,9 @@ mod tests {
             ),
         ] {
             assert!(
-                refusal.as_ref().is_err_and(|why| why.contains(reason)),
+                refusal
+                    .as_ref()
+                    .is_err_and(|why| why.to_string().contains(reason)),
                 "{reason}: {refusal:?}"
             );
         }

@@ -197,8 +197,11 @@ impl CaCache {
                 if let Some(external) = External::of_mesh(mesh, backend) {
                     return MeshCa::external(world, &external);
                 }
-                MeshCa::new(mesh_ca::load(world, mesh, backend).map_err(CaError::Source)?)
-                    .map_err(|e| CaError::InvalidBackend(backend.name.clone(), e))
+                MeshCa::new(
+                    mesh_ca::load(world, mesh, backend)
+                        .map_err(|e| CaError::OfMesh(Box::new(e)))?,
+                )
+                .map_err(|e| CaError::InvalidBackend(backend.name.clone(), e))
             },
         )
     }
@@ -261,7 +264,8 @@ impl CaCache {
         let secrets = identity_ca::secrets(resource, identity);
         self.issuers.get(world, resource.key.clone(), &secrets, || {
             Ok(MeshCa::new(
-                identity_ca::load(world, resource, identity, bundled).map_err(CaError::Source)?,
+                identity_ca::load(world, resource, identity, bundled)
+                    .map_err(CaError::OfIdentity)?,
             )?)
         })
     }
@@ -280,7 +284,7 @@ impl CaCache {
     pub(super) fn version_key(&self, world: &World) -> Option<Arc<MacKey>> {
         self.version_key
             .get(world, version_key::key(), &[], || {
-                version_key::load(world).ok_or_else(|| CaError::Source(String::new()))
+                version_key::load(world).ok_or(CaError::NoVersionKey)
             })
             .ok()
     }

@@ -7,8 +7,12 @@ use ikada_model::Key;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CaError {
     /// Its certificate or key cannot be read from where the resource says.
-    #[error("{0}")]
-    Source(String),
+    #[error(transparent)]
+    OfMesh(Box<ikada_ca::mesh_ca::MeshCaError>),
+    #[error(transparent)]
+    OfIdentity(ikada_ca::identity_ca::IdentityCaError),
+    #[error("the key for the versions of certificates does not exist yet")]
+    NoVersionKey,
     #[error("the root of the external CA is not known yet, see `ikadactl check`")]
     NoRoot,
     #[error(transparent)]
@@ -30,7 +34,7 @@ pub(crate) enum IdentityError {
     UnconfirmedWorkload,
     /// Its template gives no valid SPIFFE ID for this proxy.
     #[error("{0}")]
-    Template(String),
+    Template(ikada_model::kinds::mesh_identity::SpiffeIdError),
     #[error("its provider changes")]
     ProviderChanging,
     #[error("its CA has changed, and not all proxies trust the new one yet")]

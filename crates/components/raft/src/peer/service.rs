@@ -214,7 +214,7 @@ async fn with_room(
         let promise = store
             .room_for(proposal.bytes.len())
             .await
-            .map_err(Status::failed_precondition)?;
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
         proposal.promise = Some(Arc::new(promise));
     }
     Ok(())
@@ -336,7 +336,7 @@ impl peer_server::Peer for Service {
         let said = if store.leads() {
             match store.reads.confirm().await {
                 Ok(index) => Said::Index(index),
-                Err(why) => Said::Unavailable(why),
+                Err(why) => Said::Unavailable(why.to_string()),
             }
         } else {
             Said::NotLeader(store.leader().unwrap_or(0))

@@ -116,7 +116,7 @@ fn apply(world: &World, op: Op) -> World {
 }
 
 /// What a client's write stores, or why it is rejected.
-pub fn write(world: &World, body: &Value) -> Result<Put, String> {
+pub(crate) fn write(world: &World, body: &Value) -> Result<Put, String> {
     let decoded = decode::decode(kind(body), body).map_err(|e| e.to_string())?;
     let key = Key::new(kind(body), "default", &decoded.name);
     let admitted = admit_blocking(
@@ -132,7 +132,7 @@ pub fn write(world: &World, body: &Value) -> Result<Put, String> {
 }
 
 /// Why a resource is rejected when a KDS peer sends it.
-pub fn sync(key: &Key, labels: &Labels, spec: &Value) -> Result<(), String> {
+pub(crate) fn sync(key: &Key, labels: &Labels, spec: &Value) -> Result<(), String> {
     admit_blocking(
         Context::offline(),
         WriteRequest::copied(Origin::Sync, key, labels, spec),

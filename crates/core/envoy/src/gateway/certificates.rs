@@ -39,6 +39,21 @@ pub(super) const MOST_CHECKED: usize = 256;
 /// Checking an RSA key takes about as long as this many steps.
 pub(super) const STEPS_OF_CHECK: usize = 4096;
 
+/// Why a data source of a gateway's listener gives no usable certificates.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CertificateError {
+    #[error("it is not PEM text")]
+    NotText,
+    #[error("there is no Secret {name:?}")]
+    MissingSecret { name: String },
+    #[error("files of the control plane are not read; use secret, inline or inlineString")]
+    File,
+    #[error(transparent)]
+    Bundle(#[from] ikada_pki::BundleFlaw),
+    #[error(transparent)]
+    Pki(#[from] ikada_pki::Error),
+}
+
 /// The certificates that the listeners of a gateway present.
 #[derive(Default)]
 pub(super) struct Certificates {
@@ -127,7 +142,7 @@ impl Certificates {
         proxy: &ProxyView<'_>,
         source: &DataSource,
         listener: &Listener<'_>,
-    ) -> Result<(ServerKey, String), String> {
+    ) -> Result<(ServerKey, String), CertificateError> {
         let (form, content, label) = match source {
             DataSource {
                 secret: Some(name), ..
@@ -175,26 +190,28 @@ impl Certificates {
 fn load<'w>(
     source: &DataSource,
     find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>,
-) -> Result<(ServerKey, PemPair), String> {
-    server_bundle(&read_pem(source, find_secret)?).map_err(|flaw| flaw.to_string())
+) -> Result<(ServerKey, PemPair), CertificateError> {
+    server_bundle(&read_pem(source, find_secret)?).map_err(CertificateError::Bundle)
 }
 
 pub(super) fn read_pem<'w>(
     source: &DataSource,
     find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>,
-) -> Result<String, String> {
+) -> Result<String, CertificateError> {
     let decoded = |text: &str| {
         STANDARD
             .decode(text)
             .ok()
             .and_then(|bytes| String::from_utf8(bytes).ok())
-            .ok_or("it is not PEM text".to_owned())
+            .ok_or(CertificateError::NotText)
     };
     Ok(match source {
         DataSource {
             secret: Some(name), ..
         } => {
-            let secret = find_secret(name).ok_or_else(|| format!("there is no Secret {name:?}"))?;
+            let secret = find_secret(name).ok_or_else(|| CertificateError::MissingSecret {
+                name: name.to_owned(),
+            })?;
             decoded(secret.spec.value()["data"].as_str().unwrap_or_default())?
         }
         DataSource {
@@ -205,10 +222,7 @@ pub(super) fn read_pem<'w>(
             ..
         } => text.clone(),
         _ => {
-            return Err(
-                "files of the control plane are not read; use secret, inline or inlineString"
-                    .to_owned(),
-            );
+            return Err(CertificateError::File);
         }
     })
 }
@@ -237,7 +251,7 @@ pub fn listener_flaw(world: &World, gateway: &Resource) -> Option<CredentialsFla
                         keys.push(key);
                         return None;
                     }
-                    Err(why) => why,
+                    Err(error) => error.to_string(),
                 };
                 let lacks_secret = source
                     .secret

@@ -1,6 +1,6 @@
 //! The CAs by which a gateway's listeners verify their clients.
 
-use super::certificates::{MOST_CHECKED, STEPS_OF_CHECK, read_pem};
+use super::certificates::{CertificateError, MOST_CHECKED, STEPS_OF_CHECK, read_pem};
 use crate::{
     CredentialsFlaw, Read,
     context::{Generated, type_urls},
@@ -26,11 +26,9 @@ pub const CLIENT_CA_PREFIX: &str = "client_ca:";
 fn load<'w>(
     source: &DataSource,
     find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>,
-) -> Result<String, String> {
+) -> Result<String, CertificateError> {
     let pem = read_pem(source, find_secret)?;
-    let all = check_bundle(&pem)
-        .and_then(|()| certificates_der(&pem))
-        .map_err(|e| e.to_string())?;
+    let all = check_bundle(&pem).and_then(|()| certificates_der(&pem))?;
     Ok(all.iter().map(|der| certificate_pem(der)).collect())
 }
 

@@ -1,7 +1,10 @@
 //! Envoy resources that people write into specs: whether they are what they say.
 
+mod error;
 mod rules;
 mod semantics;
+
+pub use error::{InvalidField, NativeError};
 
 use crate::{
     json::{self, JsonError},
@@ -31,11 +34,8 @@ pub struct Findings {
 /// Whether JSON is a message of this type and keeps Envoy's rules for it. A part, which is merged
 /// into another message, may leave out required fields, except in the elements of lists, which are
 /// appended as they are.
-///
-/// # Errors
-/// What is wrong, for people.
-pub fn check(message: &str, value: &Value, part: bool) -> Result<Findings, String> {
-    let known = json::descriptor(message).map_err(|e| e.to_string())?;
+pub fn check(message: &str, value: &Value, part: bool) -> Result<Findings, NativeError> {
+    let known = json::descriptor(message)?;
     check_as(
         &known,
         value,
@@ -51,11 +51,11 @@ fn check_as(
     known: &MessageDescriptor,
     value: &Value,
     complete: Complete,
-) -> Result<Findings, String> {
+) -> Result<Findings, NativeError> {
     let mut reader = Reader::default();
     let message = reader.read(known, value)?;
     DynamicMessage::decode(known.clone(), message.encode_to_vec().as_slice())
-        .map_err(|_| rules::TOO_DEEP.to_owned())?;
+        .map_err(|_| NativeError::TooDeep)?;
     rules::check(&message, complete)?;
     let incomplete = complete
         .itself
@@ -69,7 +69,8 @@ fn check_as(
             )
             .err()
         })
-        .flatten();
+        .flatten()
+        .map(|error| error.to_string());
     Ok(Findings {
         unknown: reader.unknown.into_iter().collect(),
         incomplete,
@@ -77,10 +78,7 @@ fn check_as(
 }
 
 /// [`check`] of a resource that says in `@type` what it is.
-///
-/// # Errors
-/// What is wrong, for people.
-pub fn check_resource(value: &Value) -> Result<Findings, String> {
+pub fn check_resource(value: &Value) -> Result<Findings, NativeError> {
     let url = value
         .get("@type")
         .and_then(Value::as_str)
@@ -90,7 +88,7 @@ pub fn check_resource(value: &Value) -> Result<Findings, String> {
         fields.remove("@type");
     }
     check(url, &value, false).map_err(|e| match json::descriptor(url) {
-        Err(JsonError::UnknownType(url)) => format!("could not resolve Any message type: {url}"),
+        Err(JsonError::UnknownType(url)) => NativeError::UnresolvedAny { url },
         _ => e,
     })
 }
@@ -98,15 +96,12 @@ pub fn check_resource(value: &Value) -> Result<Findings, String> {
 /// Whether a JSON patch may put `value` (null for none) at `path` of a message. `message` is `None`
 /// when only the proxy tells the type; the same holds below a `typedConfig` on the path. Then only
 /// the path is checked.
-///
-/// # Errors
-/// What is wrong, for people.
-pub fn check_at(message: Option<&str>, path: &str, value: &Value) -> Result<Findings, String> {
+pub fn check_at(message: Option<&str>, path: &str, value: &Value) -> Result<Findings, NativeError> {
     if MAX_DEPTH
         .checked_sub(path.matches('/').count())
         .is_none_or(|levels| budget::is_deeper(value, levels))
     {
-        return Err(rules::TOO_DEEP.to_owned());
+        return Err(NativeError::TooDeep);
     }
     let tokens = json_patch::tokens(path)?;
     let any = Complete {
@@ -151,7 +146,7 @@ pub fn check_at(message: Option<&str>, path: &str, value: &Value) -> Result<Find
                     .checked_sub(below.len())
                     .is_none_or(|levels| budget::is_deeper(value, levels));
                 return if too_deep {
-                    Err(rules::TOO_DEEP.to_owned())
+                    Err(NativeError::TooDeep)
                 } else {
                     Ok(Findings::default())
                 };
@@ -185,8 +180,8 @@ mod tests {
             })
         };
         assert_eq!(
-            check(CLUSTER, &tls(json!({"sni": "x"})), false),
-            Ok(Findings::default())
+            check(CLUSTER, &tls(json!({"sni": "x"})), false).unwrap(),
+            Findings::default()
         );
         assert_eq!(
             check(CLUSTER, &tls(json!({"unheardOf": 1})), false)
@@ -257,8 +252,8 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                check(CLUSTER, &value, false),
-                Err(error.to_owned()),
+                check(CLUSTER, &value, false).unwrap_err().to_string(),
+                error,
                 "{value}"
             );
             let lacks_a_field = error.ends_with("at least 1 runes");
@@ -275,14 +270,15 @@ mod tests {
                 false,
             )
         };
-        assert_eq!(host(json!(["*"])), Ok(Findings::default()));
+        assert_eq!(host(json!(["*"])).unwrap(), Findings::default());
         assert_eq!(
-            host(json!([])),
-            Err("invalid VirtualHost.Domains: value must contain at least 1 item(s)".to_owned())
+            host(json!([])).unwrap_err().to_string(),
+            "invalid VirtualHost.Domains: value must contain at least 1 item(s)"
         );
         assert!(
             host(json!(["a\nb"]))
                 .unwrap_err()
+                .to_string()
                 .starts_with("invalid VirtualHost.Domains[0]: value does not match regex pattern")
         );
     }
@@ -312,8 +308,8 @@ mod tests {
             })
         };
         assert_eq!(
-            patch(adding("a", "%PROTOCOL% 5%%")),
-            Ok(Findings::default())
+            patch(adding("a", "%PROTOCOL% 5%%")).unwrap(),
+            Findings::default()
         );
         for wrong in [
             adding("host", "a"),
@@ -337,16 +333,16 @@ mod tests {
     fn json_patches_are_checked_where_their_path_leads() {
         let at = |path: &str, value: Value| check_at(Some(CLUSTER), path, &value);
         assert_eq!(
-            at("/connectTimeout", json!("250ms")),
-            Ok(Findings::default())
+            at("/connectTimeout", json!("250ms")).unwrap(),
+            Findings::default()
         );
         assert_eq!(
-            at("/healthChecks/-", json!({"timeout": "1s"})),
-            Ok(Findings::default())
+            at("/healthChecks/-", json!({"timeout": "1s"})).unwrap(),
+            Findings::default()
         );
         assert_eq!(
-            at("/transportSocket/typedConfig/sni", json!(5)),
-            Ok(Findings::default())
+            at("/transportSocket/typedConfig/sni", json!(5)).unwrap(),
+            Findings::default()
         );
         assert_eq!(
             at("/circuitBreakers/thresholds/0/most", json!(1))
@@ -371,10 +367,10 @@ mod tests {
         let of = |kind: &str| {
             check_resource(&json!({"@type": format!("type.googleapis.com/{kind}"), "name": "a"}))
         };
-        assert_eq!(of(CLUSTER), Ok(Findings::default()));
+        assert_eq!(of(CLUSTER).unwrap(), Findings::default());
         assert_eq!(
-            of("envoy.Nothing"),
-            Err("could not resolve Any message type: type.googleapis.com/envoy.Nothing".to_owned())
+            of("envoy.Nothing").unwrap_err().to_string(),
+            "could not resolve Any message type: type.googleapis.com/envoy.Nothing"
         );
     }
 }

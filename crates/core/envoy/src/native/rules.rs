@@ -1,7 +1,10 @@
 //! Rules that Envoy's message types have for their values (protoc-gen-validate), read from the
 //! types themselves. Errors are worded as in Go.
 
-use super::semantics;
+use super::{
+    error::{FieldError, InvalidField, RuleError},
+    semantics,
+};
 use crate::wire::{json, merge};
 use ikada_model::go;
 use prost_reflect::{
@@ -14,8 +17,6 @@ use std::{
     collections::{HashMap, HashSet},
     sync::{Arc, LazyLock, PoisonError, RwLock},
 };
-
-pub(super) const TOO_DEEP: &str = "it is nested more deeply than Envoy reads";
 
 /// Where required fields must be set. Elsewhere only the fields that are set are checked.
 #[derive(Clone, Copy)]
@@ -110,62 +111,70 @@ fn as_json(value: &Value) -> Json {
 ///
 /// # Errors
 /// The first that is broken.
-pub(super) fn check(message: &DynamicMessage, complete: Complete) -> Result<(), String> {
+pub(super) fn check(message: &DynamicMessage, complete: Complete) -> Result<(), InvalidField> {
     static KNOWN: Known<TypeRules> = LazyLock::new(Default::default);
     let of = message.descriptor();
     let rules = once(&KNOWN, of.full_name(), || TypeRules::new(&of));
     if rules.ignored {
         return Ok(());
     }
-    let say =
-        |part: &str, reason: String| format!("invalid {}.{}{reason}", go_type(&of), go_name(part));
+    let invalid = |field: &str, cause| InvalidField {
+        message: go_type(&of),
+        field: go_name(field),
+        cause: Box::new(cause),
+    };
     for (field, rules) in rules
         .fields
         .iter()
         .filter(|(field, _)| complete.itself || message.has_field(field))
     {
-        check_field(message, field, rules, complete).map_err(|e| say(field.name(), e))?;
+        check_field(message, field, rules, complete).map_err(|e| invalid(field.name(), e))?;
     }
     for (choice, required, fields) in &rules.choices {
         match fields.iter().find(|(f, _)| message.has_field(f)) {
-            Some((field, rules)) => {
-                check_field(message, field, rules, complete).map_err(|e| say(field.name(), e))?
-            }
+            Some((field, rules)) => check_field(message, field, rules, complete)
+                .map_err(|e| invalid(field.name(), e))?,
             None if *required && complete.itself => {
-                return Err(say(choice.name(), ": value is required".to_owned()));
+                return Err(invalid(
+                    choice.name(),
+                    FieldError::Whole(RuleError::Required),
+                ));
             }
             None => {}
         }
     }
-    semantics::check(message).map_err(|(field, why)| say(field, format!(": {why}")))
+    semantics::check(message).map_err(|(field, why)| invalid(field, FieldError::Whole(why)))
 }
 
-/// Errors go behind the name of the field.
 fn check_field(
     message: &DynamicMessage,
     field: &FieldDescriptor,
     rules: &Json,
     complete: Complete,
-) -> Result<(), String> {
+) -> Result<(), FieldError> {
     let element = Complete {
         itself: complete.elements,
         ..complete
     };
     let value = message.get_field(field);
-    let plain = |reason: String| format!(": {reason}");
     match &*value {
         Value::List(items) if field.cardinality() == Cardinality::Repeated => {
             let own = &rules["repeated"];
             if items.is_empty() && own["ignoreEmpty"] == true {
                 return Ok(());
             }
-            check_size(own, ["minItems", "maxItems"], items.len(), "item(s)").map_err(plain)?;
+            check_size(own, ["minItems", "maxItems"], items.len(), "item(s)")
+                .map_err(FieldError::Whole)?;
             if own["unique"] == true && !is_unique(items) {
-                return Err(plain("repeated value must contain unique items".to_owned()));
+                return Err(FieldError::Whole(RuleError::NotUnique));
             }
             items.iter().enumerate().try_for_each(|(i, v)| {
-                check_value(&field.kind(), v, &own["items"], element)
-                    .map_err(|e| format!("[{i}]: {e}"))
+                check_value(&field.kind(), v, &own["items"], element).map_err(|cause| {
+                    FieldError::Element {
+                        key: i.to_string(),
+                        cause,
+                    }
+                })
             })
         }
         Value::Map(entries) => {
@@ -173,7 +182,8 @@ fn check_field(
             if entries.is_empty() && own["ignoreEmpty"] == true {
                 return Ok(());
             }
-            check_size(own, ["minPairs", "maxPairs"], entries.len(), "pair(s)").map_err(plain)?;
+            check_size(own, ["minPairs", "maxPairs"], entries.len(), "pair(s)")
+                .map_err(FieldError::Whole)?;
             let Kind::Message(entry) = field.kind() else {
                 return Ok(());
             };
@@ -194,7 +204,7 @@ fn check_field(
                         element,
                     )
                 })
-                .map_err(|e| format!("[{shown}]: {e}"))
+                .map_err(|cause| FieldError::Element { key: shown, cause })
             })
         }
         _ if field.supports_presence() && !message.has_field(field) => {
@@ -202,12 +212,12 @@ fn check_field(
                 .iter()
                 .any(|of| rules[of]["required"] == true);
             if required {
-                Err(plain("value is required".to_owned()))
+                Err(FieldError::Whole(RuleError::Required))
             } else {
                 Ok(())
             }
         }
-        value => check_value(&field.kind(), value, rules, complete).map_err(plain),
+        value => check_value(&field.kind(), value, rules, complete).map_err(FieldError::Whole),
     }
 }
 
@@ -229,7 +239,12 @@ fn shown_key(key: &MapKey) -> String {
 }
 
 /// One value by the rules for its type, of which there is one set.
-fn check_value(kind: &Kind, value: &Value, rules: &Json, complete: Complete) -> Result<(), String> {
+fn check_value(
+    kind: &Kind,
+    value: &Value,
+    rules: &Json,
+    complete: Complete,
+) -> Result<(), RuleError> {
     let own = rules
         .as_object()
         .and_then(|r| r.iter().find(|(of, _)| *of != "message"))
@@ -239,13 +254,15 @@ fn check_value(kind: &Kind, value: &Value, rules: &Json, complete: Complete) -> 
         Value::String(text) => check_text(text, own),
         Value::Bytes(bytes) => check_size(own, ["minLen", "maxLen"], bytes.len(), "bytes"),
         Value::Bool(b) => match own["const"].as_bool().filter(|wanted| wanted != b) {
-            Some(wanted) => Err(format!("value must equal {wanted}")),
+            Some(wanted) => Err(RuleError::NotEqual {
+                wanted: wanted.to_string(),
+            }),
             None => Ok(()),
         },
         Value::EnumNumber(number) => {
             let known = !matches!(kind, Kind::Enum(e) if e.get_value(*number).is_none());
             if own["definedOnly"] == true && !known {
-                return Err("value must be one of the defined enum values".to_owned());
+                return Err(RuleError::UndefinedEnumValue);
             }
             check_list(own, &Json::from(*number))
         }
@@ -265,9 +282,8 @@ fn check_message(
     rules: &Json,
     own: &Json,
     complete: Complete,
-) -> Result<(), String> {
+) -> Result<(), RuleError> {
     let of = message.descriptor();
-    let embedded = |e| format!("embedded message failed validation | caused by: {e}");
     match of.full_name() {
         "google.protobuf.Duration" => {
             let nanos = semantics::nanos(message);
@@ -275,13 +291,13 @@ fn check_message(
             if (0.0..9.223_372_036e18).contains(&nanos) {
                 Ok(())
             } else {
-                Err("value must not be negative or longer than 292 years".to_owned())
+                Err(RuleError::DurationRange)
             }
         }
         "google.protobuf.Any" => match merge::packed(message) {
             (type_url, _) if json::descriptor(&type_url).is_err() => Ok(()),
             (type_url, content) => {
-                let inner = json::decode(&type_url, &content).map_err(|_| TOO_DEEP.to_owned())?;
+                let inner = json::decode(&type_url, &content).map_err(|_| RuleError::TooDeep)?;
                 check(
                     &inner,
                     Complete {
@@ -289,7 +305,7 @@ fn check_message(
                         ..complete
                     },
                 )
-                .map_err(embedded)
+                .map_err(RuleError::Embedded)
             }
         },
         "google.protobuf.Timestamp" | "google.protobuf.Struct" | "google.protobuf.Value" => Ok(()),
@@ -300,7 +316,7 @@ fn check_message(
             })
         }
         _ if rules["message"]["skip"] == true => Ok(()),
-        _ => check(message, complete).map_err(embedded),
+        _ => check(message, complete).map_err(RuleError::Embedded),
     }
 }
 
@@ -323,12 +339,14 @@ fn shown_limit(rule: &Json) -> String {
     }
 }
 
-fn check_number(value: f64, own: &Json) -> Result<(), String> {
+fn check_number(value: f64, own: &Json) -> Result<(), RuleError> {
     if own["ignoreEmpty"] == true && value == 0.0 {
         return Ok(());
     }
     if let Some(wanted) = limit(&own["const"]).filter(|wanted| *wanted != value) {
-        return Err(format!("value must equal {wanted}"));
+        return Err(RuleError::NotEqual {
+            wanted: wanted.to_string(),
+        });
     }
     type Holds = fn(f64, f64) -> bool;
     let bound = |rules: [(&'static str, &'static str, &'static str, Holds); 2]| {
@@ -355,21 +373,23 @@ fn check_number(value: f64, own: &Json) -> Result<(), String> {
             if holds {
                 Ok(())
             } else {
-                Err(format!(
-                    "value must be {side} range {open}{}, {}{close}",
-                    shown_limit(low),
-                    shown_limit(high)
-                ))
+                Err(RuleError::Range {
+                    side,
+                    range: format!("{open}{}, {}{close}", shown_limit(low), shown_limit(high)),
+                })
             }
         }
         (Some((rule, words, _, false)), None) | (None, Some((rule, words, _, false))) => {
-            Err(format!("value must be {words} {}", shown_limit(rule)))
+            Err(RuleError::Bound {
+                relation: words,
+                limit: shown_limit(rule),
+            })
         }
         _ => check_list(own, &Json::from(value)),
     }
 }
 
-fn check_list(own: &Json, value: &Json) -> Result<(), String> {
+fn check_list(own: &Json, value: &Json) -> Result<(), RuleError> {
     let has = |name: &str| {
         own[name].as_array().map(|all| {
             all.iter()
@@ -386,13 +406,20 @@ fn check_list(own: &Json, value: &Json) -> Result<(), String> {
         all.join(" ")
     };
     match (has("in"), has("notIn")) {
-        (Some(false), _) => Err(format!("value must be in list [{}]", shown("in"))),
-        (_, Some(true)) => Err(format!("value must not be in list [{}]", shown("notIn"))),
+        (Some(false), _) => Err(RuleError::NotListed { list: shown("in") }),
+        (_, Some(true)) => Err(RuleError::Listed {
+            list: shown("notIn"),
+        }),
         _ => Ok(()),
     }
 }
 
-fn check_size(own: &Json, [least, most]: [&str; 2], size: usize, unit: &str) -> Result<(), String> {
+fn check_size(
+    own: &Json,
+    [least, most]: [&str; 2],
+    size: usize,
+    unit: &'static str,
+) -> Result<(), RuleError> {
     let (verb, more) = if unit == "bytes" {
         ("length must be", "at most")
     } else {
@@ -400,36 +427,47 @@ fn check_size(own: &Json, [least, most]: [&str; 2], size: usize, unit: &str) -> 
     };
     let size = size as f64;
     match (limit(&own[least]), limit(&own[most])) {
-        (Some(least), _) if size < least => Err(format!("value {verb} at least {least} {unit}")),
-        (_, Some(most)) if size > most => Err(format!("value {verb} {more} {most} {unit}")),
+        (Some(least), _) if size < least => Err(RuleError::TooSmall { verb, least, unit }),
+        (_, Some(most)) if size > most => Err(RuleError::TooLarge {
+            verb,
+            relation: more,
+            most,
+            unit,
+        }),
         _ => Ok(()),
     }
 }
 
-fn check_text(text: &str, own: &Json) -> Result<(), String> {
+fn check_text(text: &str, own: &Json) -> Result<(), RuleError> {
     if text.is_empty() && own["ignoreEmpty"] == true {
         return Ok(());
     }
     let runes = text.chars().count() as f64;
     let said = |name: &str| own[name].as_str();
     if let Some(wanted) = said("const").filter(|wanted| *wanted != text) {
-        return Err(format!("value must equal {wanted}"));
+        return Err(RuleError::NotEqual {
+            wanted: wanted.to_string(),
+        });
     }
     match (limit(&own["minLen"]), limit(&own["maxLen"])) {
         (Some(least), _) if runes < least => {
-            return Err(format!("value length must be at least {least} runes"));
+            return Err(RuleError::TooFewRunes { least });
         }
         (_, Some(most)) if runes > most => {
-            return Err(format!("value length must be at most {most} runes"));
+            return Err(RuleError::TooManyRunes { most });
         }
         _ => {}
     }
     check_size(own, ["minBytes", "maxBytes"], text.len(), "bytes")?;
     if let Some(prefix) = said("prefix").filter(|p| !text.starts_with(p)) {
-        return Err(format!("value does not have prefix {}", go::quote(prefix)));
+        return Err(RuleError::Prefix {
+            prefix: prefix.to_owned(),
+        });
     }
     if let Some(suffix) = said("suffix").filter(|s| !text.ends_with(s)) {
-        return Err(format!("value does not have suffix {}", go::quote(suffix)));
+        return Err(RuleError::Suffix {
+            suffix: suffix.to_owned(),
+        });
     }
     let strict = own["strict"] != false;
     let pattern = match said("wellKnownRegex") {
@@ -447,10 +485,9 @@ fn check_text(text: &str, own: &Json) -> Result<(), String> {
             Some(r) if !r.is_match(text)
         )
     {
-        return Err(format!(
-            "value does not match regex pattern {}",
-            go::quote(pattern)
-        ));
+        return Err(RuleError::Pattern {
+            pattern: pattern.to_owned(),
+        });
     }
     check_list(own, &Json::from(text))
 }

@@ -1,6 +1,7 @@
 //! Rules that Envoy enforces in its code and not in its message types, for the messages that
 //! patches commonly set.
 
+use super::error::RuleError;
 use ikada_model::envoy_rules::{self, format};
 use prost_reflect::{DynamicMessage, ReflectMessage};
 
@@ -35,11 +36,10 @@ pub(super) fn nanos(duration: &DynamicMessage) -> f64 {
 }
 
 /// Checks the fields of one message, not those of the messages in it. The error names the field.
-pub(super) fn check(message: &DynamicMessage) -> Result<(), (&'static str, String)> {
+pub(super) fn check(message: &DynamicMessage) -> Result<(), (&'static str, RuleError)> {
     match message.descriptor().full_name() {
-        "envoy.type.matcher.v3.RegexMatcher" => {
-            envoy_rules::regex(&text(message, "regex")).map_err(|why| ("regex", why))
-        }
+        "envoy.type.matcher.v3.RegexMatcher" => envoy_rules::regex(&text(message, "regex"))
+            .map_err(|why| ("regex", RuleError::Value(why))),
         "envoy.config.route.v3.Route"
         | "envoy.config.route.v3.VirtualHost"
         | "envoy.config.route.v3.RouteConfiguration" => headers(message),
@@ -47,17 +47,16 @@ pub(super) fn check(message: &DynamicMessage) -> Result<(), (&'static str, Strin
             part(message, "base_interval"),
             part(message, "max_interval"),
         ) {
-            (Some(base), Some(max)) if nanos(&max) < nanos(&base) => Err((
-                "max_interval",
-                "must be at least the base interval".to_owned(),
-            )),
+            (Some(base), Some(max)) if nanos(&max) < nanos(&base) => {
+                Err(("max_interval", RuleError::BelowBaseInterval))
+            }
             _ => Ok(()),
         },
         _ => Ok(()),
     }
 }
 
-fn headers(message: &DynamicMessage) -> Result<(), (&'static str, String)> {
+fn headers(message: &DynamicMessage) -> Result<(), (&'static str, RuleError)> {
     let list = |field: &str| {
         message
             .get_field_by_name(field)
@@ -72,13 +71,9 @@ fn headers(message: &DynamicMessage) -> Result<(), (&'static str, String)> {
             let value = text(&header, "value");
             envoy_rules::header_name(&text(&header, "key"))
                 .and_then(|()| format::check(&value))
-                .map_err(|why| (field, why))?;
+                .map_err(|why| (field, RuleError::Value(why)))?;
             if format::has_stray_percent(&value) {
-                return Err((
-                    field,
-                    "has a % that begins no command of Envoy; write %% for a percent sign"
-                        .to_owned(),
-                ));
+                return Err((field, RuleError::StrayPercent));
             }
         }
     }
@@ -86,7 +81,7 @@ fn headers(message: &DynamicMessage) -> Result<(), (&'static str, String)> {
         list(field)
             .iter()
             .try_for_each(|name| envoy_rules::removable_header(name.as_str().unwrap_or_default()))
-            .map_err(|why| (field, why))?;
+            .map_err(|why| (field, RuleError::Value(why)))?;
     }
     Ok(())
 }

@@ -85,10 +85,10 @@ pub(crate) fn membership(
     })
 }
 
-fn invalid(resource: &Resource, message: String) -> GenerateError {
+fn invalid(resource: &Resource, error: impl std::fmt::Display) -> GenerateError {
     GenerateError::Invalid {
         resource: resource.key.to_string(),
-        message,
+        message: error.to_string(),
     }
 }
 

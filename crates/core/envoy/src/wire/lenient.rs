@@ -6,13 +6,22 @@
 //! declared last counts. An unknown name of an enum value is an error.
 
 use crate::wire::json::{self, JsonError};
-use ikada_model::go;
+use ikada_model::{UnmarshalError, go};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
 const ANY: &str = "google.protobuf.Any";
 const DURATION: &str = "google.protobuf.Duration";
+
+/// Why JSON cannot be read as a protobuf message.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error(transparent)]
+    Value(#[from] UnmarshalError),
+    #[error(transparent)]
+    Shape(#[from] serde_json::Error),
+}
 
 /// Reads messages and notes the fields that it leaves out.
 #[derive(Default)]
@@ -24,9 +33,9 @@ pub(crate) struct Reader {
 /// A message from JSON that a policy has written or changed.
 pub(crate) fn read(type_url: &str, value: &Value) -> Result<DynamicMessage, JsonError> {
     let read = Reader::default().read(&json::descriptor(type_url)?, value);
-    read.map_err(|message| JsonError::Malformed {
+    read.map_err(|error| JsonError::Malformed {
         type_url: type_url.to_owned(),
-        message,
+        message: error.to_string(),
     })
 }
 
@@ -48,13 +57,13 @@ impl Reader {
         &mut self,
         message: &MessageDescriptor,
         value: &Value,
-    ) -> Result<DynamicMessage, String> {
+    ) -> Result<DynamicMessage, ReadError> {
         let strict = if value.is_null() {
             Value::Object(Map::new())
         } else {
             self.message(message, value)?
         };
-        DynamicMessage::deserialize(message.clone(), strict).map_err(|e| e.to_string())
+        DynamicMessage::deserialize(message.clone(), strict).map_err(ReadError::Shape)
     }
 
     /// Notes a field that a message does not have.
@@ -63,7 +72,11 @@ impl Reader {
             .insert(format!("{}.{name:.100}", message.name()));
     }
 
-    fn message(&mut self, message: &MessageDescriptor, value: &Value) -> Result<Value, String> {
+    fn message(
+        &mut self,
+        message: &MessageDescriptor,
+        value: &Value,
+    ) -> Result<Value, UnmarshalError> {
         match (message.full_name(), value) {
             (DURATION, Value::String(text)) => match go::parse_duration(text) {
                 Ok(nanos) => Ok(go::format_proto_duration(nanos).into()),
@@ -75,7 +88,7 @@ impl Reader {
                 {
                     Ok(value.clone())
                 }
-                Err(e) => Err(format!("bad Duration: {e}")),
+                Err(cause) => Err(UnmarshalError::ProtoDuration { cause }),
             },
             (ANY, Value::Object(fields)) => self.packed(fields),
             (_, Value::Object(fields)) if !is_well_known(message) => {
@@ -85,7 +98,7 @@ impl Reader {
         }
     }
 
-    fn packed(&mut self, fields: &Map<String, Value>) -> Result<Value, String> {
+    fn packed(&mut self, fields: &Map<String, Value>) -> Result<Value, UnmarshalError> {
         // Without a known type, reading it gives the error.
         let Some((url, message)) = fields
             .get("@type")
@@ -105,7 +118,7 @@ impl Reader {
         &mut self,
         message: &MessageDescriptor,
         given: impl Iterator<Item = (&'v String, &'v Value)>,
-    ) -> Result<Map<String, Value>, String> {
+    ) -> Result<Map<String, Value>, UnmarshalError> {
         let mut out = Map::new();
         for (name, value) in given {
             match field(message, name) {
@@ -131,7 +144,7 @@ impl Reader {
         Ok(out)
     }
 
-    fn field(&mut self, field: &FieldDescriptor, value: &Value) -> Result<Value, String> {
+    fn field(&mut self, field: &FieldDescriptor, value: &Value) -> Result<Value, UnmarshalError> {
         match (field.kind(), value) {
             (Kind::Message(entry), Value::Object(entries)) if field.is_map() => {
                 let kind = entry.map_entry_value_field().kind();
@@ -147,15 +160,14 @@ impl Reader {
         }
     }
 
-    fn value(&mut self, kind: &Kind, value: &Value) -> Result<Value, String> {
+    fn value(&mut self, kind: &Kind, value: &Value) -> Result<Value, UnmarshalError> {
         match (kind, value) {
             (Kind::Message(message), _) => self.message(message, value),
             (Kind::Enum(of), Value::String(name)) if of.get_value_by_name(name).is_none() => {
-                Err(format!(
-                    "unknown value {} for enum {}",
-                    go::quote(&go::quote(name)),
-                    of.full_name()
-                ))
+                Err(UnmarshalError::UnknownEnumName {
+                    name: name.to_owned(),
+                    enumeration: of.full_name().to_owned(),
+                })
             }
             _ => Ok(value.clone()),
         }

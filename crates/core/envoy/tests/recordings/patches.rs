@@ -2,8 +2,8 @@
 
 use crate::real_envoy;
 use ikada_envoy::{
-    Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings, apply_modifications, generate,
-    json, type_urls,
+    Generated, PatchError, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
+    apply_modifications, generate, json, type_urls,
 };
 use ikada_model::{Kind, kinds::mesh_proxy_patch::Modification};
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ fn resources() -> Vec<Generated> {
     generate(&context).unwrap()
 }
 
-fn patched(resources: &[Generated], modifications: Value) -> Result<Vec<Generated>, String> {
+fn patched(resources: &[Generated], modifications: Value) -> Result<Vec<Generated>, PatchError> {
     let modifications: Vec<Modification> = serde_json::from_value(modifications).unwrap();
     apply_modifications(
         resources
@@ -66,7 +66,8 @@ fn what_cannot_be_done_is_named() {
         &before,
         json!([fine, {"cluster": {"operation": "Patch", "jsonPatches": missing}}]),
     )
-    .unwrap_err();
+    .unwrap_err()
+    .to_string();
     assert_eq!(
         why,
         "appendModifications[1]: jsonPatches[0]: there is nothing at \"/missing\""
@@ -81,6 +82,7 @@ fn what_cannot_be_done_is_named() {
     assert!(
         patched(&before, json!([{ "httpFilter": change }]))
             .unwrap_err()
+            .to_string()
             .contains("router.v3.Router")
     );
 }

@@ -2,7 +2,7 @@
 
 use super::calls::Calls;
 use ikada_api_types::observed_permissions::{CallStatus, ObservedProxy, PermissionPlan};
-use ikada_traffic::{Directory, Observed, span};
+use ikada_traffic::{Directory, Observed, StatsError, span};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The names that a sentence lists before it only counts.
@@ -27,17 +27,14 @@ fn naming<T: AsRef<str>>(sentence: &str, names: impl IntoIterator<Item = T>) -> 
 }
 
 fn proxies(directory: &Directory, observed: &Observed) -> Vec<ObservedProxy> {
+    let not_asked = Err(StatsError::NotAsked);
     let mut all = Vec::new();
     for (index, proxy) in directory.proxies.iter().enumerate() {
-        let reading = observed
-            .proxies
-            .get(&index)
-            .cloned()
-            .unwrap_or_else(|| Err("the time ran out before it was asked".to_owned()));
+        let reading = observed.proxies.get(&index).unwrap_or(&not_asked);
         let name = proxy.resource.name().to_owned();
         let node = &directory.nodes[proxy.node];
         let observed_seconds = reading.as_ref().ok().copied();
-        let error = reading.err();
+        let error = reading.as_ref().err().map(StatsError::to_string);
         all.push(ObservedProxy {
             name,
             service: node.name.clone(),

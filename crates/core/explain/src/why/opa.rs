@@ -213,7 +213,11 @@ pub(super) fn decide(
             "The OPA policy cannot be used, so the proxy has an earlier one or none: {why}."
         ))
     })?;
-    let shadow = match shadow.and_then(Option::transpose) {
+    let shadow = match shadow {
+        Ok(outcome) => outcome.transpose().map_err(|error| error.to_string()),
+        Err(error) => Err(error.to_string()),
+    };
+    let shadow = match shadow {
         Ok(None) => String::new(),
         Ok(Some(decision)) => format!(
             " {} in shadow mode would {} it.",

@@ -60,6 +60,7 @@ pub fn flaw(name: &str) -> Option<String> {
     let of_port = || has_port.then(|| "must not have a port".to_owned());
     ikada_model::envoy_rules::domain(name)
         .err()
+        .map(|error| error.to_string())
         .or_else(of_port)
         .map(|why| format!("{name:?} matches no request: it {why}"))
 }

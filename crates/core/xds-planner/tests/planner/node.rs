@@ -19,7 +19,7 @@ use std::{
 };
 
 /// Type, name and version of each resource, or why there are none.
-pub type Snapshot = Result<BTreeMap<(&'static str, Arc<str>), u64>, String>;
+pub(crate) type Snapshot = Result<BTreeMap<(&'static str, Arc<str>), u64>, String>;
 
 pub struct Node {
     pub world: Arc<World>,
@@ -211,7 +211,9 @@ impl Node {
                 &format!("{}-root-ca", identity.name()),
             )
             .ok_or("no CA of the identity")?;
-            let name = spec.spiffe_id(identity, dataplane, &self.settings.zone)?;
+            let name = spec
+                .spiffe_id(identity, dataplane, &self.settings.zone)
+                .map_err(|error| error.to_string())?;
             secrets.identity = Some((format!("certificate of {name} by {ca}"), "key".to_owned()));
         }
         if self.proxies.get(id).is_some_and(|p| p.0.admin_port != 0) {

@@ -126,7 +126,7 @@ impl Authorizer {
         };
         let modules = newest.modules.len();
         match tokio::task::spawn_blocking(move || {
-            ikada_rego::isolated(move || Policy::compile(&newest)).flatten()
+            anyhow::Ok(ikada_rego::isolated(move || Policy::compile(&newest))??)
         })
         .await?
         {

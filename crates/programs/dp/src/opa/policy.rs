@@ -2,7 +2,7 @@
 
 use crate::logging::ThrottledWarning;
 use ikada_model::kinds::mesh_opa::Document;
-use ikada_rego::{Decision, Input, Program};
+use ikada_rego::{Decision, DocumentError, EvaluationError, Input, Program};
 use parking_lot::Mutex;
 
 /// A program, with a clone for each thread that has needed one at the same time.
@@ -19,7 +19,7 @@ impl Pool {
         }
     }
 
-    fn decide(&self, input: &Input) -> Result<Decision, String> {
+    fn decide(&self, input: &Input) -> Result<Decision, EvaluationError> {
         let idle = self.idle.lock().pop();
         let mut program = idle.unwrap_or_else(|| self.original.lock().clone());
         let decision = program.decide(input);
@@ -39,7 +39,7 @@ pub struct Policy {
 impl Policy {
     /// Fails if the modules that are enforced do not compile. Those in shadow mode never hold them
     /// back.
-    pub fn compile(document: &Document) -> Result<Policy, String> {
+    pub fn compile(document: &Document) -> Result<Policy, DocumentError> {
         let enforced = ikada_rego::compile(document, false)?.map(Pool::new);
         let shadow = ikada_rego::compile(document, true).inspect_err(|why| {
             tracing::error!("the OPA modules in shadow mode are not evaluated: {why}")
@@ -84,7 +84,7 @@ impl Policy {
     /// Logs what the modules in shadow mode would not have allowed.
     pub fn observe(&self, input: &Input) {
         let outcome = self.shadow.as_ref().map(|shadow| shadow.decide(input));
-        let is_logged = |outcome: &Result<Decision, String>| {
+        let is_logged = |outcome: &Result<Decision, EvaluationError>| {
             self.logs_decisions || !outcome.as_ref().is_ok_and(|decision| decision.allowed)
         };
         outcome
@@ -96,9 +96,9 @@ impl Policy {
 
 /// The headers and the body of a result are left out, because a module may copy credentials into
 /// them.
-fn log(input: &Input, outcome: &Result<Decision, String>, shadow: bool) {
+fn log(input: &Input, outcome: &Result<Decision, EvaluationError>, shadow: bool) {
     let decision = outcome.as_ref().ok();
-    let error = outcome.as_ref().err().map(String::as_str);
+    let error = outcome.as_ref().err().map(EvaluationError::to_string);
     let allowed = decision.is_some_and(|decision| decision.allowed);
     let package = decision.and_then(|decision| decision.package.as_deref());
     tracing::info!(allowed, shadow, package, error, input = %input.masked(), "OPA decision");

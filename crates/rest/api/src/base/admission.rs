@@ -61,7 +61,9 @@ pub fn rejected(title: &str, error: AdmissionError) -> ApiError {
             ApiError::bad_request(error.to_string())
         }
         // Kuma answers 500 here.
-        AdmissionError::Membership(detail) => ApiError::new(StatusCode::BAD_REQUEST, title, detail),
+        AdmissionError::Membership(detail) => {
+            ApiError::new(StatusCode::BAD_REQUEST, title, detail.to_string())
+        }
         AdmissionError::Failed(e) => ApiError::internal(title, e),
         AdmissionError::Busy => {
             ApiError::new(StatusCode::SERVICE_UNAVAILABLE, title, error.to_string())

@@ -6,7 +6,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use ikada_model::Resource;
-use ikada_traffic::{Directory, ProxyStats};
+use ikada_traffic::{Directory, ProxyStats, StatsError};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -15,7 +15,7 @@ const READS_PER_ZONE: usize = 3;
 const ZONES_AT_A_TIME: usize = 8;
 
 /// The index of a proxy in its directory, and its statistics or why they could not be read.
-pub type Reading = (usize, Result<ProxyStats, String>);
+pub type Reading = (usize, Result<ProxyStats, StatsError>);
 
 async fn read_one(envoys: Arc<dyn Envoys>, index: usize, proxy: Arc<Resource>) -> Reading {
     let stats = match tokio::time::timeout(READ_TIMEOUT, envoys.ask(&proxy, EnvoyQuestion::TRAFFIC))
@@ -24,10 +24,12 @@ async fn read_one(envoys: Arc<dyn Envoys>, index: usize, proxy: Arc<Resource>) -
         Ok(Ok(page)) => {
             tokio::task::spawn_blocking(move || ProxyStats::parse(&String::from_utf8_lossy(&page)))
                 .await
-                .map_err(|e| e.to_string())
+                .map_err(|error| StatsError::Request(error.into()))
         }
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("its Envoy did not answer within {READ_TIMEOUT:?}")),
+        Ok(Err(error)) => Err(StatsError::Request(error.into())),
+        Err(_) => Err(StatsError::Timeout {
+            limit: READ_TIMEOUT,
+        }),
     };
     (index, stats)
 }

@@ -6,7 +6,7 @@
 
 use super::{ca::source_error, parse_lifetime};
 use crate::{
-    go_template::{Data, Template},
+    go_template::{CallError, Data, Template, TemplateError},
     kinds::DataSource,
     url::RequestUri,
     violation::{Path, Violations},
@@ -503,13 +503,13 @@ fn decode<T: DeserializeOwned>(conf: &Value, at: &Path, out: &mut Violations) ->
 pub fn common_name(
     template: &str,
     tags: &BTreeMap<String, BTreeSet<String>>,
-) -> Result<String, String> {
+) -> Result<String, TemplateError> {
     struct Tags<'a>(&'a BTreeMap<String, BTreeSet<String>>);
     impl Data for Tags<'_> {
         fn field(&self, _: &str) -> Option<String> {
             None
         }
-        fn call(&self, function: &str, arguments: &[String]) -> Result<String, String> {
+        fn call(&self, function: &str, arguments: &[String]) -> Result<String, CallError> {
             match (function, arguments) {
                 ("tag", [name]) => Ok(self
                     .0
@@ -518,7 +518,9 @@ pub fn common_name(
                     .cloned()
                     .unwrap_or_default()),
                 ("replace", [old, new, text]) if new.len() <= 64 => Ok(text.replace(old, new)),
-                _ => Err(format!("wrong arguments for {function}")),
+                _ => Err(CallError::WrongArguments {
+                    function: function.to_owned(),
+                }),
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The Prometheus metrics backend, the same in Mesh and Dataplane.
 
 use crate::{
+    UnmarshalError,
     checks::{list, regular_expression, text},
     protobuf::{self, Enum, Message, Type, field},
     violation::{Path, Violations},
@@ -61,7 +62,7 @@ static CONF: Message = Message {
 
 /// The canonical conf of a Prometheus backend, `{}` when there is none. Errors when it is no such
 /// conf.
-pub fn prometheus_conf(conf: Option<&Value>) -> Result<Value, String> {
+pub fn prometheus_conf(conf: Option<&Value>) -> Result<Value, UnmarshalError> {
     protobuf::canonicalize(&CONF, conf.unwrap_or(&Value::Null))
 }
 

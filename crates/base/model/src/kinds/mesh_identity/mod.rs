@@ -4,6 +4,8 @@
 mod names;
 mod rules;
 
+pub use names::SpiffeIdError;
+
 use super::{
     KindSpec,
     label_selector::LabelSelector,

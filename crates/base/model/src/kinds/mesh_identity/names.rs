@@ -2,7 +2,7 @@
 
 use super::MeshIdentity;
 use crate::{
-    go_template::{Data, Template},
+    go_template::{CallError, Data, Template, TemplateError},
     hostname::{FUNCTIONS, label_key},
     labels,
     labels::Labels,
@@ -69,20 +69,39 @@ impl Data for Facts<'_> {
             self.field(name)
         }
     }
-    fn call(&self, _: &str, arguments: &[String]) -> Result<String, String> {
+    fn call(&self, _: &str, arguments: &[String]) -> Result<String, CallError> {
         label_key(arguments).map(|key| self.label(key))
     }
 }
 
+/// Why the templates of a MeshIdentity give no trust domain or no SPIFFE ID.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SpiffeIdError {
+    #[error(transparent)]
+    Template(#[from] TemplateError),
+    #[error(
+        "a trust domain with .Zone must not use eq, ne, lt, le, gt, ge, len, slice, index or \
+         printf"
+    )]
+    InspectsZone,
+    #[error("missing required label {key:?} for the template {template:?}")]
+    MissingLabel { key: String, template: String },
+    #[error("{domain:?} is no trust domain")]
+    SlashInDomain { domain: String },
+    #[error("{0}")]
+    InvalidDomain(&'static str),
+    #[error("the path {path:?} does not begin with a slash")]
+    RelativePath { path: String },
+    #[error("{id:?} is no SPIFFE ID: {rule}")]
+    InvalidId { id: String, rule: &'static str },
+}
+
 /// Zones choose their names, and which domains are reserved is found by trying one other name: a
 /// domain for certain names would be overlooked.
-pub(super) fn check_domain(template: &Template) -> Result<(), &'static str> {
+pub(super) fn check_domain(template: &Template) -> Result<(), SpiffeIdError> {
     let singles_out = template.may_read("Zone") && template.inspects_values();
     if singles_out {
-        Err(
-            "a trust domain with .Zone must not use eq, ne, lt, le, gt, ge, len, slice, index or \
-             printf",
-        )
+        Err(SpiffeIdError::InspectsZone)
     } else {
         Ok(())
     }
@@ -90,11 +109,11 @@ pub(super) fn check_domain(template: &Template) -> Result<(), &'static str> {
 
 fn render(
     template: &str,
-    check: fn(&Template) -> Result<(), &'static str>,
+    check: fn(&Template) -> Result<(), SpiffeIdError>,
     mesh: &str,
     zone: &str,
     labels: &Labels,
-) -> Result<String, String> {
+) -> Result<String, SpiffeIdError> {
     let facts = Facts {
         mesh,
         zone,
@@ -105,9 +124,10 @@ fn render(
     check(&parsed)?;
     let text = parsed.render(&facts)?;
     match facts.missing.into_inner().first() {
-        Some(key) => Err(format!(
-            "missing required label {key:?} for the template {template:?}"
-        )),
+        Some(key) => Err(SpiffeIdError::MissingLabel {
+            key: key.to_string(),
+            template: template.to_owned(),
+        }),
         None => Ok(text),
     }
 }
@@ -136,8 +156,8 @@ impl MeshIdentity {
     /// of.
     ///
     /// # Errors
-    /// The template does not give one; a text for people.
-    pub fn trust_domain(&self, identity: &Resource, zone: &str) -> Result<String, String> {
+    /// The template does not give one.
+    pub fn trust_domain(&self, identity: &Resource, zone: &str) -> Result<String, SpiffeIdError> {
         let domain = render(
             self.domain(),
             check_domain,
@@ -146,24 +166,23 @@ impl MeshIdentity {
             &identity.labels,
         )?;
         if domain.contains('/') {
-            return Err(format!("{domain:?} is no trust domain"));
+            return Err(SpiffeIdError::SlashInDomain { domain });
         }
         spiffe_id(&format!("spiffe://{domain}"))
             .map(|()| domain)
-            .map_err(str::to_owned)
+            .map_err(SpiffeIdError::InvalidDomain)
     }
 
     /// What it calls a Dataplane.
     ///
     /// # Errors
-    /// The Dataplane lacks a label that a template needs, or the templates do not give a SPIFFE id;
-    /// a text for people.
+    /// The Dataplane lacks a label that a template needs, or the templates do not give a SPIFFE ID.
     pub fn spiffe_id(
         &self,
         identity: &Resource,
         dataplane: &Resource,
         zone: &str,
-    ) -> Result<String, String> {
+    ) -> Result<String, SpiffeIdError> {
         let domain = self.trust_domain(identity, zone)?;
         let is_pod = dataplane.label(labels::ENV) == Some("kubernetes")
             && dataplane.label(labels::SERVICE_ACCOUNT).is_some();
@@ -178,10 +197,13 @@ impl MeshIdentity {
             &dataplane.labels,
         )?;
         if !path.starts_with('/') {
-            return Err(format!("the path {path:?} does not begin with a slash"));
+            return Err(SpiffeIdError::RelativePath { path });
         }
         let id = format!("spiffe://{domain}{path}");
-        spiffe_id(&id).map_err(|e| format!("{id:?} is no SPIFFE ID: {e}"))?;
+        spiffe_id(&id).map_err(|rule| SpiffeIdError::InvalidId {
+            id: id.clone(),
+            rule,
+        })?;
         Ok(id)
     }
 
@@ -199,7 +221,7 @@ mod tests {
     use crate::{Json, Key, Kind};
     use serde_json::{Value, json};
 
-    fn name(spec: Value, of: &[(&str, &str)]) -> Result<String, String> {
+    fn name(spec: Value, of: &[(&str, &str)]) -> Result<String, SpiffeIdError> {
         let resource = |kind| Resource::new(Key::new(kind, "shop", "x"), Json::default());
         let mut dataplane = resource(Kind::Dataplane);
         dataplane.labels = of
@@ -247,6 +269,7 @@ mod tests {
         assert!(
             name(json!({"path": "x"}), &[])
                 .unwrap_err()
+                .to_string()
                 .contains("slash")
         );
         assert!(name(json!({"trustDomain": "a/b", "path": "/x"}), &[]).is_err());
@@ -299,6 +322,7 @@ mod tests {
             assert!(
                 of(path, &[])
                     .unwrap_err()
+                    .to_string()
                     .starts_with("missing required label"),
                 "{path}"
             );
@@ -315,11 +339,13 @@ mod tests {
         assert!(
             of(r#"{{ if eq .Zone "east" }}prod{{ else }}{{ .Zone }}{{ end }}"#)
                 .unwrap_err()
+                .to_string()
                 .contains("must not use")
         );
         assert!(
             of(r#"{{ printf "%.4s" .Zone }}.corp"#)
                 .unwrap_err()
+                .to_string()
                 .contains("must not use")
         );
     }

@@ -1,5 +1,6 @@
 //! OPA's configuration file, as far as Ikada follows it.
 
+use super::SourceError;
 use crate::yaml;
 use serde_json::Value;
 
@@ -10,6 +11,27 @@ const USUAL_DECISIONS: [&str; 4] = [
     "envoy/authz/allow",
     "data.envoy.authz.allow",
 ];
+
+/// Why the `agentConfig` of an OPA policy cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AgentConfigError {
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error("it is not YAML{}", .line.map(|n| format!(" (line {n})")).unwrap_or_default())]
+    NotYaml { line: Option<usize> },
+    #[error("it is not a YAML map")]
+    NotAMap,
+    #[error(
+        "Ikada does not fetch modules or data from a server, so {key} is not supported. Put them \
+         into the policy or a Secret"
+    )]
+    RemoteSource { key: &'static str },
+    #[error(
+        "the path and the query of envoy_ext_authz_grpc are not supported. Name the deciding \
+         rule allow"
+    )]
+    CustomDecision,
+}
 
 /// What an `agentConfig` says.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -25,24 +47,17 @@ impl AgentConfig {
     ///
     /// # Errors
     /// It cannot be read, or has a setting without which other requests would be allowed.
-    pub fn parse(text: &str) -> Result<AgentConfig, String> {
-        let config = yaml::parse_snippet(text).map_err(|e| {
-            format!(
-                "it is not YAML{}",
-                e.line.map(|n| format!(" (line {n})")).unwrap_or_default()
-            )
-        })?;
+    pub fn parse(text: &str) -> Result<AgentConfig, AgentConfigError> {
+        let config =
+            yaml::parse_snippet(text).map_err(|e| AgentConfigError::NotYaml { line: e.line })?;
         if !config.is_object() && !config.is_null() {
-            return Err("it is not a YAML map".to_owned());
+            return Err(AgentConfigError::NotAMap);
         }
         if let Some(key) = ["bundles", "bundle", "discovery"]
             .into_iter()
             .find(|key| !config[key].is_null())
         {
-            return Err(format!(
-                "Ikada does not fetch modules or data from a server, so {key} is not supported. \
-                 Put them into the policy or a Secret"
-            ));
+            return Err(AgentConfigError::RemoteSource { key });
         }
         let plugins =
             ["envoy_ext_authz_grpc", "envoy.ext_authz.grpc"].map(|name| &config["plugins"][name]);
@@ -51,11 +66,7 @@ impl AgentConfig {
             .flat_map(|plugin| [&plugin["path"], &plugin["query"]])
             .filter_map(Value::as_str);
         if decisions.any(|decision| !USUAL_DECISIONS.contains(&decision)) {
-            return Err(
-                "the path and the query of envoy_ext_authz_grpc are not supported. Name the \
-                 deciding rule allow"
-                    .to_owned(),
-            );
+            return Err(AgentConfigError::CustomDecision);
         }
         let keys = |map: &Value| {
             map.as_object()

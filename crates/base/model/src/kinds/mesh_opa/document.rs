@@ -104,7 +104,7 @@ impl Document {
                 if document.modules.len() >= MAX_MODULES || bytes > MAX_TOTAL_BYTES {
                     return Err(too_many());
                 }
-                let text = item.rego.read(&find)?;
+                let text = item.rego.read(&find).map_err(|error| error.to_string())?;
                 let not_a_module = name
                     .filter(|_| package_of(&text).is_none())
                     .map(|name| format!("the Secret {name:?} does not begin with a package"));

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     checks::{self, UNDEFINED, list, text},
     go,
-    go_template::{Data, Template},
+    go_template::{CallError, Data, Template},
     kind::Kind,
     labels::TAG_SERVICE,
     protobuf::Proto,
@@ -174,8 +174,10 @@ impl Data for Parameters<'_> {
     fn optional_field(&self, name: &str) -> Option<String> {
         Some(self.0.get(name).copied().unwrap_or_default().to_owned())
     }
-    fn call(&self, function: &str, _: &[String]) -> Result<String, String> {
-        Err(format!("{function} is no function"))
+    fn call(&self, function: &str, _: &[String]) -> Result<String, CallError> {
+        Err(CallError::UnknownFunction {
+            function: function.to_owned(),
+        })
     }
 }
 
@@ -194,11 +196,11 @@ fn try_template(
         Ok(Ok(result)) => error_in(&result),
         Ok(Err(error)) => Some(format!(
             "pre evaluation of template with parameters failed with error={}",
-            go::quote(&error)
+            go::quote(&error.to_string())
         )),
         Err(error) => Some(format!(
             "failed compiling gotemplate error={}",
-            go::quote(&error)
+            go::quote(&error.to_string())
         )),
     };
     if let Some(error) = error {

@@ -15,6 +15,40 @@ use ikada_pki::{PemPair, check_bundle, forbids_handshakes, key_matches, parse_ch
 use ikada_world::World;
 use std::cell::Cell;
 
+/// Why a data source gives no text.
+#[derive(Debug, thiserror::Error)]
+enum SourceError {
+    #[error("is no text")]
+    NotText,
+    #[error("there is no Secret {name:?}")]
+    MissingSecret { name: String },
+    #[error("needs secret, inline or inlineString")]
+    Empty,
+}
+
+/// Why the TLS credentials of an external service cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum CredentialsError {
+    #[error("{field}: {cause}")]
+    Source {
+        field: &'static str,
+        cause: SourceError,
+    },
+    #[error("clientCert: cannot be read as certificates in PEM")]
+    ClientCertNotPem,
+    #[error(
+        "clientKey: must be an unencrypted key in PEM: RSA of 2048 bits or more, P-256, P-384, \
+         P-521 or Ed25519"
+    )]
+    UnusableKey,
+    #[error("clientKey: is not the key of the first certificate in clientCert")]
+    KeyMismatch,
+    #[error("clientCert: its key usage lacks digitalSignature")]
+    KeyUsage,
+    #[error("caCert: cannot be read as certificates in PEM")]
+    CaCertNotPem,
+}
+
 /// Those that the settings of a service name and use, as PEM.
 #[derive(Default)]
 pub(super) struct Credentials {
@@ -36,28 +70,26 @@ impl Credentials {
     }
 
     /// Errors of parsers are not passed on: they may quote a Secret.
-    fn load(tls: &Tls, secret: &impl Fn(&str) -> Option<Json>) -> Result<Credentials, String> {
+    fn load(
+        tls: &Tls,
+        secret: &impl Fn(&str) -> Option<Json>,
+    ) -> Result<Credentials, CredentialsError> {
         let mut all = Credentials::default();
         let Some(wanted) = &tls.verification else {
             return Ok(all);
         };
-        let read = |field: &str, source: &DataSource| {
-            text(source, secret).map_err(|why| format!("{field}: {why}"))
+        let read = |field: &'static str, source: &DataSource| {
+            text(source, secret).map_err(|cause| CredentialsError::Source { field, cause })
         };
         if let (Some(certificate), Some(key)) = (&wanted.client_cert, &wanted.client_key) {
             let cert_pem = read("clientCert", certificate)?;
             let key_pem = read("clientKey", key)?;
-            parse_chain(&cert_pem)
-                .map_err(|_| "clientCert: cannot be read as certificates in PEM")?;
-            let unusable = "clientKey: must be an unencrypted key in PEM: RSA of 2048 bits or \
-                            more, P-256, P-384, P-521 or Ed25519";
-            if !key_matches(&cert_pem, &key_pem).map_err(|_| unusable)? {
-                return Err(
-                    "clientKey: is not the key of the first certificate in clientCert".to_owned(),
-                );
+            parse_chain(&cert_pem).map_err(|_| CredentialsError::ClientCertNotPem)?;
+            if !key_matches(&cert_pem, &key_pem).map_err(|_| CredentialsError::UnusableKey)? {
+                return Err(CredentialsError::KeyMismatch);
             }
             if forbids_handshakes(&cert_pem) {
-                return Err("clientCert: its key usage lacks digitalSignature".to_owned());
+                return Err(CredentialsError::KeyUsage);
             }
             all.client = Some(PemPair { cert_pem, key_pem });
         }
@@ -65,7 +97,7 @@ impl Credentials {
             (&wanted.ca_cert, wanted.mode)
         {
             let bundle = read("caCert", source)?;
-            check_bundle(&bundle).map_err(|_| "caCert: cannot be read as certificates in PEM")?;
+            check_bundle(&bundle).map_err(|_| CredentialsError::CaCertNotPem)?;
             all.ca = Some(bundle);
         }
         Ok(all)
@@ -73,27 +105,30 @@ impl Credentials {
 }
 
 /// Files of the control plane are not read.
-fn text(source: &DataSource, secret: &impl Fn(&str) -> Option<Json>) -> Result<String, String> {
+fn text(
+    source: &DataSource,
+    secret: &impl Fn(&str) -> Option<Json>,
+) -> Result<String, SourceError> {
     let decoded = |text: &str| {
         STANDARD
             .decode(text)
             .ok()
             .and_then(|bytes| String::from_utf8(bytes).ok())
-            .ok_or_else(|| "is no text".to_owned())
+            .ok_or(SourceError::NotText)
     };
     match source {
         DataSource {
             secret: Some(name), ..
         } => {
-            let spec = secret(name).ok_or_else(|| format!("there is no Secret {name:?}"))?;
+            let spec = secret(name).ok_or_else(|| SourceError::MissingSecret {
+                name: name.to_owned(),
+            })?;
             decoded(spec.value()["data"].as_str().unwrap_or_default())
         }
         DataSource {
             inline: Some(text), ..
         } => decoded(text),
-        DataSource { inline_string, .. } => inline_string
-            .clone()
-            .ok_or_else(|| "needs secret, inline or inlineString".to_owned()),
+        DataSource { inline_string, .. } => inline_string.clone().ok_or(SourceError::Empty),
     }
 }
 
@@ -122,7 +157,7 @@ pub fn credentials_flaw(world: &World, service: &Resource) -> Option<Credentials
         .then(|| Credentials::load(&tls, &secret))?
         .err()?;
     Some(CredentialsFlaw {
-        why,
+        why: why.to_string(),
         lacks_secret: lacks_secret.get(),
     })
 }

@@ -6,6 +6,7 @@
 //! that replaces or removes a part of an addition sets nothing in that trial, and edits the
 //! addition.
 
+use super::ChangeError;
 use crate::{
     context::type_urls,
     destination::{failover, renewal},
@@ -233,8 +234,8 @@ pub(super) fn give_way(
     target: &mut Value,
     type_url: &str,
     patch: &Value,
-    apply: impl Fn(&mut Value) -> Result<(), String>,
-) -> Result<(), String> {
+    apply: impl Fn(&mut Value) -> Result<(), ChangeError>,
+) -> Result<(), ChangeError> {
     for addition in ADDITIONS
         .iter()
         .filter(|addition| addition.type_url == type_url)

@@ -1,7 +1,7 @@
 //! What one modification does to one resource.
 
 use super::{
-    Item,
+    ChangeError, Item,
     additions::{VIRTUAL_HOST, give_way},
     json_patch,
 };
@@ -24,7 +24,7 @@ const HTTP_FILTER: &str = "envoy.extensions.filters.network.http_connection_mana
 const ANY: &str = "google.protobuf.Any";
 
 /// Does it; `false` when the resource is gone then.
-pub(super) fn modify(item: &mut Item, m: &Modification) -> Result<bool, String> {
+pub(super) fn modify(item: &mut Item, m: &Modification) -> Result<bool, ChangeError> {
     if item.type_url == type_urls::CLUSTER {
         let Some(change) = &m.cluster else {
             return Ok(true);
@@ -79,7 +79,7 @@ pub(super) fn modify(item: &mut Item, m: &Modification) -> Result<bool, String> 
 }
 
 /// A change of the resource as such. What is added is another one.
-fn whole<M>(item: &mut Item, change: &Change<Operation, M>) -> Result<bool, String> {
+fn whole<M>(item: &mut Item, change: &Change<Operation, M>) -> Result<bool, ChangeError> {
     if change.operation == Operation::Patch {
         let type_url = item.type_url;
         patch_value(item.value()?, type_url, change)?;
@@ -109,7 +109,10 @@ fn plain_name(name: &str) -> String {
     name.to_owned()
 }
 
-fn has_tags(item: &mut Item, wanted: Option<&BTreeMap<String, String>>) -> Result<bool, String> {
+fn has_tags(
+    item: &mut Item,
+    wanted: Option<&BTreeMap<String, String>>,
+) -> Result<bool, ChangeError> {
     let Some(wanted) = wanted.filter(|w| !w.is_empty()) else {
         return Ok(true);
     };
@@ -124,7 +127,7 @@ fn has_tags(item: &mut Item, wanted: Option<&BTreeMap<String, String>>) -> Resul
 }
 
 /// It is one of the listeners that a match of filters is about.
-fn has_filters(item: &mut Item, matching: Option<&FilterMatch>) -> Result<bool, String> {
+fn has_filters(item: &mut Item, matching: Option<&FilterMatch>) -> Result<bool, ChangeError> {
     let Some(wanted) = matching else {
         return Ok(true);
     };
@@ -160,15 +163,19 @@ fn managers(listener: &mut Value) -> impl Iterator<Item = &mut Value> {
 }
 
 /// The elements of a list, which may be absent.
-fn elements<'v>(holder: &'v mut Value, field: &str) -> Result<&'v mut Vec<Value>, String> {
+fn elements<'v>(holder: &'v mut Value, field: &str) -> Result<&'v mut Vec<Value>, ChangeError> {
     let fields = holder
         .as_object_mut()
-        .ok_or_else(|| format!("{field} are not in an object"))?;
+        .ok_or_else(|| ChangeError::NotAnObject {
+            field: field.to_owned(),
+        })?;
     fields
         .entry(field.to_owned())
         .or_insert_with(|| json!([]))
         .as_array_mut()
-        .ok_or_else(|| format!("{field} is no list"))
+        .ok_or_else(|| ChangeError::NotAList {
+            field: field.to_owned(),
+        })
 }
 
 fn change_filters(
@@ -176,7 +183,7 @@ fn change_filters(
     field: &str,
     change: &Change<FilterOperation, FilterMatch>,
     type_url: &str,
-) -> Result<(), String> {
+) -> Result<(), ChangeError> {
     let wanted = change.matching.as_ref().and_then(|m| m.name.as_deref());
     let filters = elements(holder, field)?;
     budget::steps(4 + filters.len());
@@ -208,7 +215,7 @@ fn patch_filter(
     filter: &mut Value,
     change: &Change<FilterOperation, FilterMatch>,
     type_url: &str,
-) -> Result<(), String> {
+) -> Result<(), ChangeError> {
     if change.value.is_none() {
         let config = filter.get_mut("typedConfig");
         return config.map_or(Ok(()), |config| patch_value(config, ANY, change));
@@ -220,9 +227,7 @@ fn patch_filter(
     };
     let new = written(type_url, change.value.as_deref())?;
     match (kind(filter), kind(&new)) {
-        (Some(old), Some(new)) if old != new => Err(format!(
-            "the configuration of the filter is a {old}, and cannot be patched with a {new}"
-        )),
+        (Some(old), Some(new)) if old != new => Err(ChangeError::FilterType { old, new }),
         _ => patch_value(filter, type_url, change),
     }
 }
@@ -231,7 +236,7 @@ fn change_virtual_hosts(
     routes: &mut Value,
     change: &Change<Operation, VirtualHostMatch>,
     wanted: Option<&str>,
-) -> Result<(), String> {
+) -> Result<(), ChangeError> {
     let hosts = elements(routes, "virtualHosts")?;
     budget::steps(4 + hosts.len());
     let fits = |host: &Value| wanted.is_none_or(|name| named(host, name));
@@ -247,21 +252,21 @@ fn change_virtual_hosts(
 }
 
 /// What a policy wrote as text.
-fn parsed(text: Option<&str>) -> Result<Value, String> {
+fn parsed(text: Option<&str>) -> Result<Value, ChangeError> {
     budget::steps(2 * text.map_or(0, str::len));
-    yaml::parse_snippet(text.unwrap_or_default()).map_err(|e| e.to_string())
+    yaml::parse_snippet(text.unwrap_or_default()).map_err(ChangeError::from)
 }
 
 /// The same with the names of fields as Envoy's JSON has them.
-pub(super) fn written(type_url: &str, text: Option<&str>) -> Result<Value, String> {
+pub(super) fn written(type_url: &str, text: Option<&str>) -> Result<Value, ChangeError> {
     normal(type_url, &parsed(text)?).inspect(budget::copy)
 }
 
-fn normal(type_url: &str, value: &Value) -> Result<Value, String> {
+fn normal(type_url: &str, value: &Value) -> Result<Value, ChangeError> {
     charge_conversion(value);
     lenient::read(type_url, value)
         .and_then(|message| json::json_of(type_url, &message))
-        .map_err(|e| e.to_string())
+        .map_err(ChangeError::from)
 }
 
 /// Charges the way from JSON to a message and back.
@@ -274,7 +279,7 @@ fn patch_value<O, M>(
     target: &mut Value,
     type_url: &str,
     change: &Change<O, M>,
-) -> Result<(), String> {
+) -> Result<(), ChangeError> {
     if change.value.is_none() {
         return give_way(target, type_url, &Value::Null, |target| {
             json_patch::apply(target, change.json_patches.as_deref().unwrap_or_default())?;
@@ -288,7 +293,7 @@ fn patch_value<O, M>(
     })
 }
 
-fn merge_into(target: &mut Value, type_url: &str, patch: &Value) -> Result<(), String> {
+fn merge_into(target: &mut Value, type_url: &str, patch: &Value) -> Result<(), ChangeError> {
     budget::copy(patch);
     charge_conversion(target);
     let merged = || {
@@ -296,6 +301,6 @@ fn merge_into(target: &mut Value, type_url: &str, patch: &Value) -> Result<(), S
         merge::merge(&mut message, lenient::read(type_url, patch)?)?;
         json::json_of(type_url, &message)
     };
-    *target = merged().map_err(|e| e.to_string())?;
+    *target = merged()?;
     Ok(())
 }

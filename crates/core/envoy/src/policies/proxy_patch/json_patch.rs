@@ -1,21 +1,24 @@
 //! JSON Patch (RFC 6902) as upstream reads it: negative indices count from the end, what is not
 //! there may be removed, and what a new value is put into comes into being.
 
+use super::{ChangeError, JsonPatchError};
 use ikada_model::kinds::mesh_proxy_patch::{JsonPatch, PatchOperation};
 use ikada_policy::budget;
 use serde_json::{Map, Value};
 
-/// Applies operations one after another; the text says which one cannot be done.
-pub(super) fn apply(document: &mut Value, patches: &[JsonPatch]) -> Result<(), String> {
+/// Applies operations one after another; the error says which one cannot be done.
+pub(super) fn apply(document: &mut Value, patches: &[JsonPatch]) -> Result<(), ChangeError> {
     patches.iter().enumerate().try_for_each(|(i, patch)| {
-        one(document, patch).map_err(|why| format!("jsonPatches[{i}]: {why}"))
+        one(document, patch).map_err(|cause| ChangeError::JsonPatch { index: i, cause })
     })
 }
 
-fn one(document: &mut Value, patch: &JsonPatch) -> Result<(), String> {
+fn one(document: &mut Value, patch: &JsonPatch) -> Result<(), JsonPatchError> {
     let path = tokens(&patch.path)?;
     let from = || tokens(patch.from.as_deref().unwrap_or_default());
-    let nothing = |path: &str| format!("there is nothing at {path:?}");
+    let nothing = |path: &str| JsonPatchError::NotFound {
+        path: path.to_owned(),
+    };
     // Each step of the path may become an object.
     budget::depth(path.len(), &Value::Null);
     budget::bytes(512 * path.len() + patch.path.len());
@@ -57,13 +60,15 @@ fn one(document: &mut Value, patch: &JsonPatch) -> Result<(), String> {
 }
 
 /// The steps of a JSON pointer.
-pub(crate) fn tokens(path: &str) -> Result<Vec<String>, String> {
+pub(crate) fn tokens(path: &str) -> Result<Vec<String>, JsonPatchError> {
     budget::steps(path.len());
     let Some(rest) = path.strip_prefix('/') else {
         return if path.is_empty() {
             Ok(Vec::new())
         } else {
-            Err(format!("path {path:?} does not begin with a slash"))
+            Err(JsonPatchError::RelativePath {
+                path: path.to_owned(),
+            })
         };
     };
     Ok(rest
@@ -102,7 +107,7 @@ fn take(document: &mut Value, path: &[String]) -> Option<Value> {
     }
 }
 
-fn add(document: &mut Value, path: &[String], value: Value) -> Result<(), String> {
+fn add(document: &mut Value, path: &[String], value: Value) -> Result<(), JsonPatchError> {
     let Some((last, parents)) = path.split_last() else {
         *document = value;
         return Ok(());
@@ -130,26 +135,32 @@ fn add(document: &mut Value, path: &[String], value: Value) -> Result<(), String
                 let i = if token == "-" {
                     last
                 } else {
-                    index(token, items.len())
-                        .ok_or_else(|| format!("a list has no element {token:?}"))?
+                    index(token, items.len()).ok_or_else(|| JsonPatchError::NoElement {
+                        token: token.to_owned(),
+                    })?
                 };
-                items.get_mut(i).ok_or("a list is empty")?
+                items.get_mut(i).ok_or(JsonPatchError::EmptyList)?
             }
-            _ => return Err(format!("{token:?} is not in an object or a list")),
+            _ => {
+                return Err(JsonPatchError::StepIntoScalar {
+                    token: token.to_owned(),
+                });
+            }
         };
     }
     match at {
         Value::Object(fields) => drop(fields.insert(last.clone(), value)),
         Value::Array(items) if last == "-" => items.push(value),
         Value::Array(items) => {
-            let i = index(last, items.len() + 1)
-                .ok_or_else(|| format!("a list has no place {last:?}"))?;
+            let i = index(last, items.len() + 1).ok_or_else(|| JsonPatchError::NoPlace {
+                token: last.to_owned(),
+            })?;
             items.insert(i, value);
         }
         _ => {
-            return Err(format!(
-                "{last:?} cannot be put into what is neither an object nor a list"
-            ));
+            return Err(JsonPatchError::AddToScalar {
+                token: last.to_owned(),
+            });
         }
     }
     Ok(())
@@ -160,7 +171,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn patched(mut document: Value, patches: Value) -> Result<Value, String> {
+    fn patched(mut document: Value, patches: Value) -> Result<Value, ChangeError> {
         let patches: Vec<JsonPatch> = serde_json::from_value(patches).unwrap();
         apply(&mut document, &patches).map(|()| document)
     }
@@ -211,7 +222,7 @@ mod tests {
             json!([1, 2, 3])
         );
         assert_eq!(
-            of("replace", "/no", value(4)).unwrap_err(),
+            of("replace", "/no", value(4)).unwrap_err().to_string(),
             "jsonPatches[0]: there is nothing at \"/no\""
         );
         assert!(

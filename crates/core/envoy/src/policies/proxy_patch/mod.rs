@@ -6,10 +6,13 @@
 
 mod additions;
 mod change;
+mod error;
 pub(crate) mod json_patch;
 mod origin;
 mod settle;
 pub(super) mod template;
+
+pub use error::{ChangeError, JsonPatchError, PatchError};
 
 use crate::{
     context::{GenerateError, Generated, type_urls},
@@ -131,12 +134,12 @@ fn modify(
             .memo
             .intern(key, || item.modify(modifications, settle::settle))
     };
-    apply_with(resources, names, modifications, apply).map_err(|message| {
+    apply_with(resources, names, modifications, apply).map_err(|error| {
         // Modifications of several policies add up, and cannot be told apart any more.
         let policies: Vec<String> = policies.iter().map(|p| p.key.to_string()).collect();
         GenerateError::Invalid {
             resource: policies.join(", "),
-            message,
+            message: error.to_string(),
         }
     })
 }
@@ -166,14 +169,14 @@ impl Remembered for PatchedKey {
 
 /// What becomes of a resource: nothing when it is removed. The error names the modification that
 /// cannot be done.
-type Patched = Result<Option<Generated>, String>;
+type Patched = Result<Option<Generated>, PatchError>;
 
 /// Changes clusters and listeners, each given with what it was generated for. The result is ordered
 /// by type and name.
 pub fn apply_modifications(
     resources: Vec<(String, Generated)>,
     modifications: &[Modification],
-) -> Result<Vec<Generated>, String> {
+) -> Result<Vec<Generated>, PatchError> {
     apply_with(resources, OF_PATCH, modifications, |item, modifications| {
         item.modify(modifications, |_| {})
     })
@@ -184,7 +187,7 @@ fn apply_with(
     names: Names,
     modifications: &[Modification],
     apply: impl Fn(Item, &[Prepared<'_>]) -> Patched,
-) -> Result<Vec<Generated>, String> {
+) -> Result<Vec<Generated>, PatchError> {
     let prepared: Vec<Prepared<'_>> = modifications
         .iter()
         .enumerate()
@@ -258,7 +261,7 @@ impl<'m> Prepared<'m> {
         list: &'static str,
         index: usize,
         modification: &'m Modification,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, PatchError> {
         let cluster = modification
             .cluster
             .as_ref()
@@ -278,13 +281,13 @@ impl<'m> Prepared<'m> {
             index,
             modification,
             steps,
-            added: added.transpose().map_err(|why| at(list, index, &why))?,
+            added: added.transpose().map_err(|why| at(list, index, why))?,
         })
     }
 }
 
-fn at(list: &str, index: usize, why: &str) -> String {
-    format!("{list}[{index}]: {why}")
+fn at(list: &'static str, index: usize, cause: ChangeError) -> PatchError {
+    PatchError::Item { list, index, cause }
 }
 
 /// A cluster or listener on its way.
@@ -319,20 +322,20 @@ impl Item {
             });
             if replaced
                 || !change::modify(&mut self, m.modification)
-                    .map_err(|why| at(m.list, m.index, &why))?
+                    .map_err(|why| at(m.list, m.index, why))?
             {
                 return Ok(None);
             }
         }
         self.value.iter_mut().for_each(last);
-        self.finish().map(Some).map_err(|e| e.to_string())
+        self.finish().map(Some).map_err(PatchError::Encode)
     }
-    fn value(&mut self) -> Result<&mut Value, String> {
+    fn value(&mut self) -> Result<&mut Value, ChangeError> {
         let read = match (self.value.take(), &self.generated) {
             (Some(value), _) => value,
             (None, Some(generated)) => {
                 budget::bytes(JSON_BYTES * generated.bytes.len());
-                json::to_value(self.type_url, &generated.bytes).map_err(|e| e.to_string())?
+                json::to_value(self.type_url, &generated.bytes)?
             }
             (None, None) => Value::Null,
         };

@@ -1,7 +1,9 @@
 //! ProxyTemplate: keeps the profiles that it imports, adds its raw resources, and applies its
 //! modifications as a MeshProxyPatch would.
 
-use super::{Names, OF_PATCH, ORIGIN_OF_CLUSTER, modify, origin::Origins};
+use super::{
+    ChangeError, Names, OF_PATCH, ORIGIN_OF_CLUSTER, PatchError, at, modify, origin::Origins,
+};
 use crate::{
     context::{GenerateError, Generated, type_urls},
     memo::{ByPtr, FEW, Remembered, inputs::Input},
@@ -41,7 +43,7 @@ pub(super) struct Template<'a> {
 struct RawKey(ByPtr<Resource>);
 
 impl Remembered for RawKey {
-    type Value = Result<Vec<Generated>, String>;
+    type Value = Result<Vec<Generated>, PatchError>;
     const LIMIT: usize = 4096 * FEW;
     fn weight(raw: &Self::Value) -> usize {
         4096 + raw
@@ -99,9 +101,9 @@ impl<'a> Template<'a> {
         origins: &Origins,
         generated: Vec<Generated>,
     ) -> Result<Vec<Generated>, GenerateError> {
-        let invalid = |message| GenerateError::Invalid {
+        let invalid = |error: PatchError| GenerateError::Invalid {
             resource: self.resource.key.to_string(),
-            message,
+            message: error.to_string(),
         };
         let raw = proxy
             .memo
@@ -177,24 +179,27 @@ impl<'a> Template<'a> {
     }
 }
 
-fn encode_all(all: &[RawResource]) -> Result<Vec<Generated>, String> {
+fn encode_all(all: &[RawResource]) -> Result<Vec<Generated>, PatchError> {
     all.iter()
         .enumerate()
-        .map(|(i, raw)| encode(raw).map_err(|why| format!("conf.resources[{i}]: {why}")))
+        .map(|(i, raw)| encode(raw).map_err(|why| at("conf.resources", i, why)))
         .collect()
 }
 
-fn encode(raw: &RawResource) -> Result<Generated, String> {
+fn encode(raw: &RawResource) -> Result<Generated, ChangeError> {
     budget::steps(4 * raw.resource.len());
-    let value = yaml::parse_snippet(&raw.resource).map_err(|e| e.to_string())?;
+    let value = yaml::parse_snippet(&raw.resource)?;
     budget::copy(&value);
     let written = value["@type"].as_str().unwrap_or_default();
     let is_meant = |type_url: &&str| type_url.rsplit('/').next() == written.rsplit('/').next();
-    let type_url = type_urls::ALL
-        .into_iter()
-        .find(is_meant)
-        .ok_or_else(|| format!("proxies do not ask for resources of type {written:?}"))?;
-    let message = lenient::read(type_url, &value).map_err(|e| e.to_string())?;
+    let type_url =
+        type_urls::ALL
+            .into_iter()
+            .find(is_meant)
+            .ok_or_else(|| ChangeError::ResourceType {
+                type_url: written.to_owned(),
+            })?;
+    let message = lenient::read(type_url, &value)?;
     // Envoy knows a resource by the name inside it.
     let own_name = ["name", "clusterName", "cluster_name"]
         .into_iter()

@@ -151,7 +151,7 @@ impl Control {
     }
 
     /// Writes a resource as a user would, or an insight as a node would.
-    pub fn write(&self, world: &World, body: &Value) -> Result<World, String> {
+    pub(crate) fn write(&self, world: &World, body: &Value) -> Result<World, String> {
         let key = key_of(body);
         if key.kind.descriptor().insight {
             return Ok(apply(
@@ -236,7 +236,11 @@ impl Control {
             .clone()
     }
 
-    pub fn configurations(&mut self, world: &World, memo: &Memo) -> Result<Configurations, String> {
+    pub(crate) fn configurations(
+        &mut self,
+        world: &World,
+        memo: &Memo,
+    ) -> Result<Configurations, String> {
         let mesh = world
             .mesh("default")
             .and_then(|mesh| mesh.view::<Mesh>())
@@ -291,7 +295,11 @@ impl Control {
 
     /// Converts the legacy policies as `ikadactl convert --apply` does. The error says why a new
     /// policy is rejected.
-    pub fn convert(&self, world: &World, accepts_changes: bool) -> Result<Conversion, String> {
+    pub(crate) fn convert(
+        &self,
+        world: &World,
+        accepts_changes: bool,
+    ) -> Result<Conversion, String> {
         let stored = convert::kinds().flat_map(|kind| world.list(kind));
         let all: Vec<Resource> = stored
             .map(|resource| {

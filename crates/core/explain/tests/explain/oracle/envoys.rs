@@ -380,11 +380,11 @@ impl Envoys {
         answers.into_iter().collect()
     }
 
-    pub fn empty(&mut self) -> Result<(), String> {
+    pub(crate) fn empty(&mut self) -> Result<(), String> {
         self.update(|_, _| Some(&[]))
     }
 
-    pub fn load(&mut self, configurations: &Configurations) -> Result<(), String> {
+    pub(crate) fn load(&mut self, configurations: &Configurations) -> Result<(), String> {
         // A connection keeps the certificates with which it was opened, so an Envoy whose secrets
         // change closes all first.
         let replaces = |old: &Generated, new: &Generated| {

@@ -30,7 +30,7 @@ use ikada_explain::{
     least_privilege::{AllowError, Edits, Options, PlanError, Subject},
 };
 use ikada_model::{Kind, Mode, Resource, labels::ORIGIN, rest};
-use ikada_traffic::{Directory, Observed};
+use ikada_traffic::{Directory, Observed, StatsError};
 use ikada_world::World;
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
@@ -171,7 +171,7 @@ async fn observe(
         {
             connected.push(index);
         } else {
-            observed.add(directory, index, Err("it is not connected".to_owned()));
+            observed.add(directory, index, Err(StatsError::NotConnected));
         }
     }
     let readers = call.state.handler_state::<Readers>();

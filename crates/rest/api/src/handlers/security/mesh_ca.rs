@@ -65,7 +65,11 @@ fn secured<'w>(
         )
     })?;
     SecuredMesh::of(world, state.options.mode, resource)
-        .map(|mesh| mesh.with_trial(ikada_issuers::trial))
+        .map(|mesh| {
+            mesh.with_trial(|world, external| {
+                Box::pin(async move { Ok(ikada_issuers::trial(world, external).await?) })
+            })
+        })
         .map_err(|e| error(title, e))
 }
 
