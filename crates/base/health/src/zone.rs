@@ -1,6 +1,6 @@
 //! The KDS connection of a zone, as its ZoneInsight records it.
 
-use ikada_model::{Kind, Resource, Timestamp, kri::synced_name, labels::ZONE};
+use ikada_model::{JsonExt, Kind, Resource, Timestamp, kri::synced_name, labels::ZONE};
 use ikada_world::World;
 use serde_json::Value;
 
@@ -75,11 +75,7 @@ impl<'w> ZoneHealth<'w> {
     }
 
     fn examples(&self, (_, examples): (&str, &str)) -> impl Iterator<Item = &'w str> + use<'w> {
-        self.sync[examples]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
+        self.sync[examples].texts()
     }
 
     /// Whether a list has an example that passes the test, or has more resources than examples.

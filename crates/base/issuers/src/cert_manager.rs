@@ -7,6 +7,7 @@ use crate::{
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::{
+    JsonExt,
     mesh::external_ca::{self, common_name},
     pem::certificates,
 };
@@ -44,9 +45,8 @@ pub fn install(requests: Arc<dyn Requests>) {
 
 fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {
     status["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten()
+        .items()
+        .iter()
         .find(|condition| condition["type"] == kind)
         .unwrap_or(&Value::Null)
 }
@@ -135,8 +135,7 @@ impl CertManager {
         });
         let status = requests.submit(spec).await?;
         if let Some(condition) = failure(&status) {
-            let [why, message] =
-                ["reason", "message"].map(|field| condition[field].as_str().unwrap_or_default());
+            let [why, message] = ["reason", "message"].map(|field| condition[field].text());
             return Err(IssueError::Refused(reason(
                 &format!("cert-manager has not signed the request: {why}: {message}"),
                 &[],

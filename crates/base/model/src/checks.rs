@@ -29,10 +29,6 @@ pub fn text<'a>(value: &'a Value, field: &str) -> &'a str {
 pub fn number(value: &Value, field: &str) -> u64 {
     value.get(field).and_then(Value::as_u64).unwrap_or(0)
 }
-/// Flag of a canonical field, false when absent.
-pub fn flag(value: &Value, field: &str) -> bool {
-    value.get(field).and_then(Value::as_bool).unwrap_or(false)
-}
 /// List of a canonical field, empty when absent.
 pub fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
     value

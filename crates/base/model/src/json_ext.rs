@@ -14,6 +14,9 @@ pub trait JsonExt {
     /// Returns the unsigned integer, or 0.
     fn number(&self) -> u64;
 
+    /// Returns the boolean, or false.
+    fn is_true(&self) -> bool;
+
     /// Returns the items of an array.
     fn items(&self) -> &[Value];
 
@@ -31,6 +34,10 @@ impl JsonExt for Value {
 
     fn number(&self) -> u64 {
         self.as_u64().unwrap_or_default()
+    }
+
+    fn is_true(&self) -> bool {
+        self.as_bool().unwrap_or_default()
     }
 
     fn items(&self) -> &[Value] {

@@ -7,7 +7,7 @@ pub mod wire;
 pub use derive::{Proto, Unread, message};
 pub use ikada_model_derive::Proto;
 
-use crate::{UnmarshalError, go, unknown::Unknown, violation::Path};
+use crate::{JsonExt, UnmarshalError, go, unknown::Unknown, violation::Path};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde_json::{Map, Number, Value};
 use time::{OffsetDateTime, UtcOffset, format_description::well_known::Rfc3339};
@@ -190,9 +190,7 @@ pub fn unknown_fields(
     unknown: &mut Unknown,
 ) {
     for (name, value) in value
-        .as_object()
-        .into_iter()
-        .flatten()
+        .entries()
         .filter(|(name, v)| !v.is_null() && !beside.contains(&name.as_str()))
     {
         match message

@@ -7,7 +7,7 @@
 //! begins after it.
 
 use crate::zones::{DataOwner, put_record, read_record};
-use ikada_model::{Key, Kind};
+use ikada_model::{JsonExt, Key, Kind};
 use ikada_world::{NewTerm, Op, RESTORE_GAP, World};
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,7 @@ pub fn is_current(
         .get(&key())
         .map(|r| r.spec.value())
         .is_some_and(|last| {
-            last["cluster"] == cluster && newer_term(last["term"].as_u64().unwrap_or(0)).is_none()
+            last["cluster"] == cluster && newer_term(last["term"].number()).is_none()
         })
 }
 

@@ -5,7 +5,7 @@
 //! offers a bounded amount, so it cannot use up the budget of another.
 
 use crate::legacy_vips::Claim;
-use ikada_model::{Kind, Resource, kinds::mesh_gateway::MeshGateway};
+use ikada_model::{JsonExt, Kind, Resource, kinds::mesh_gateway::MeshGateway};
 use ikada_policy::{
     derived::Problem,
     gateway::cross_mesh::{Entrance, MAX_OFFERED_BYTES, entrances, is_offered},
@@ -67,9 +67,8 @@ pub fn exists(world: &World) -> bool {
 /// The generated host names in the status of a service.
 pub fn generated_hosts(status: &Value) -> impl Iterator<Item = &str> {
     status["addresses"]
-        .as_array()
-        .into_iter()
-        .flatten()
+        .items()
+        .iter()
         .filter_map(|address| address["hostname"].as_str())
 }
 

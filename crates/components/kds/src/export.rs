@@ -7,7 +7,7 @@ use crate::{
 };
 use bytes::Bytes;
 use ikada_admission::synced;
-use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, labels};
+use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource, kind::kds, labels};
 use ikada_pki::token::{KeyScope, public_key_pem};
 use ikada_world::{World, secrets};
 use serde_json::Value;
@@ -120,7 +120,7 @@ pub(crate) fn is_disabled(zone: &Resource) -> bool {
 /// clients in all zones.
 fn is_producer(r: &Resource, spec: &Value) -> bool {
     let is_own = |to: &Value| {
-        let field = |name: &str| to["targetRef"][name].as_str().unwrap_or_default();
+        let field = |name: &str| to["targetRef"][name].text();
         matches!(field("kind"), "MeshService" | "MeshHTTPRoute")
             && !field("name").is_empty()
             && ["", r.namespace()].contains(&field("namespace"))

@@ -6,7 +6,7 @@ use crate::{
     proto::ikada::Held,
     rules::Direction,
 };
-use ikada_model::{Json, Key, Kind, Labels, Resource, Timestamp};
+use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource, Timestamp};
 use ikada_world::{Expect, Op, Put, World};
 use ikada_zone_state::{holds::NAME_CLAIMED, zones::Peer};
 use serde_json::{Map, Value, json};
@@ -420,10 +420,7 @@ impl Insight {
         let conflict = NameConflict::Connected {
             zone: self.key.name.to_string(),
             holder: shown(holder),
-            instance: open["zoneInstanceId"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            instance: open["zoneInstanceId"].text().to_owned(),
             claimant: shown(cluster),
             address: address.to_owned(),
         };

@@ -7,7 +7,7 @@ use crate::{
     proto::ikada::{Mark, Position},
     rules::Direction,
 };
-use ikada_model::{Json, Key, Resource, labels};
+use ikada_model::{Json, JsonExt, Key, Resource, labels};
 use ikada_world::{ChangeSet, Op, World};
 use ikada_zone_state::{
     history::{self, Histories},
@@ -159,7 +159,7 @@ pub(crate) fn read(world: &World, record: &Key) -> Option<Position> {
     Some(Position {
         index: stored["index"].as_u64()?,
         newest: stored["newest"].as_i64()?,
-        history: stored["history"].as_str().unwrap_or_default().to_owned(),
+        history: stored["history"].text().to_owned(),
         last_change: mark["history"].as_str().zip(mark["index"].as_u64()).map(
             |(history, index)| Mark {
                 history: history.to_owned(),

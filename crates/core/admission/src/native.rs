@@ -2,7 +2,7 @@
 //! configuration, so it is refused here.
 
 use ikada_envoy::native::{self, Findings};
-use ikada_model::{Kind, Violation, Violations, violation::Path, yaml};
+use ikada_model::{JsonExt, Kind, Violation, Violations, violation::Path, yaml};
 use serde_json::Value;
 
 /// Types of what can be modified, by the name of the part.
@@ -64,14 +64,10 @@ impl Piece<'_> {
             }
             Piece::Resource(text) => parsed(text, &native::check_resource),
             Piece::JsonPatch(message, patch) => {
-                native::check_at(
-                    None,
-                    patch["from"].as_str().unwrap_or_default(),
-                    &Value::Null,
-                )?;
+                native::check_at(None, patch["from"].text(), &Value::Null)?;
                 native::check_at(
                     message.filter(|_| !patch["value"].is_null()),
-                    patch["path"].as_str().unwrap_or_default(),
+                    patch["path"].text(),
                     &patch["value"],
                 )
             }
@@ -107,11 +103,7 @@ fn modification<'s>(at: &Path, item: &'s Value, found: &mut Vec<(Path, Piece<'s>
                 } else {
                     Some(message)
                 };
-                let patches = change["jsonPatches"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .enumerate();
+                let patches = change["jsonPatches"].items().iter().enumerate();
                 found.extend(patches.map(|(i, patch)| {
                     (
                         at.field("jsonPatches").index(i),

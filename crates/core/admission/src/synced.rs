@@ -1,6 +1,6 @@
 //! The form in which two control planes compare a spec.
 
-use ikada_model::{Kind, kinds};
+use ikada_model::{JsonExt, Kind, kinds};
 use serde_json::{Map, Value};
 
 /// Keeps `lastError`, `staleAddress`, `warnings` and `firstUse` of a proxy's insight, within
@@ -18,9 +18,8 @@ fn keep_problems(insight: &Value, canonical: &mut Map<String, Value>) {
             .filter_map(|field| Some((field.to_owned(), shortened(&insight[field])?))),
     );
     let warnings: Vec<Value> = insight["warnings"]
-        .as_array()
-        .into_iter()
-        .flatten()
+        .items()
+        .iter()
         .filter_map(shortened)
         .take(MAX_WARNINGS)
         .collect();

@@ -4,7 +4,7 @@
 //! operator that the version is the cause.
 
 use crate::{context::ProxyContext, generate::match_shared, memo::Memo};
-use ikada_model::Kind;
+use ikada_model::{JsonExt, Kind};
 use serde_json::Value;
 
 /// At most this many policies are named for one proxy.
@@ -26,7 +26,10 @@ const REQUIREMENTS: [Requirement; 2] = [
         kinds: &[Kind::MeshAccessLog],
         since: 37,
         is_used: |item| {
-            items(&item["default"]["backends"]).any(|backend| backend["type"] == "OpenTelemetry")
+            item["default"]["backends"]
+                .items()
+                .iter()
+                .any(|backend| backend["type"] == "OpenTelemetry")
         },
         consequence: "it rejects listeners that have an OpenTelemetry access log",
     },
@@ -34,14 +37,15 @@ const REQUIREMENTS: [Requirement; 2] = [
     Requirement {
         kinds: &[Kind::MeshTimeout, Kind::MeshRateLimit],
         since: 37,
-        is_used: |item| items(&item["matches"]).any(|m| m["spiffeID"].is_object()),
+        is_used: |item| {
+            item["matches"]
+                .items()
+                .iter()
+                .any(|m| m["spiffeID"].is_object())
+        },
         consequence: "rules with `matches` apply to no client",
     },
 ];
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
 
 /// The minor version of `1.36.4` or `v1.37.0-dev`.
 fn minor(version: &str) -> Option<u32> {
@@ -86,7 +90,7 @@ pub fn version_warnings(context: &ProxyContext<'_>, memo: &Memo) -> Vec<String> 
             let spec = policy.spec.value();
             if ["rules", "from", "to"]
                 .into_iter()
-                .flat_map(|list| items(&spec[list]))
+                .flat_map(|list| spec[list].items())
                 .any(is_used)
             {
                 let kind = policy.kind();

@@ -2,6 +2,7 @@
 
 use crate::{route, zone::read};
 use ikada_envoy::{Generated, type_urls};
+use ikada_model::JsonExt;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
 
@@ -18,10 +19,6 @@ pub(crate) struct EnvoyNames {
     pub(crate) originates_tls: bool,
 }
 
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
 impl EnvoyNames {
     /// Envoy replaces the colons in the name of a statistic.
     fn add_prefix(&mut self, prefix: &str) {
@@ -30,10 +27,12 @@ impl EnvoyNames {
 
     /// Adds the clusters of a route's action or of a TCP proxy.
     fn add_targets(&mut self, action: &Value) {
-        let weighted = list(&action["weightedClusters"]["clusters"])
+        let weighted = action["weightedClusters"]["clusters"]
+            .items()
             .iter()
             .map(|cluster| &cluster["name"]);
-        let mirrors = list(&action["requestMirrorPolicies"])
+        let mirrors = action["requestMirrorPolicies"]
+            .items()
             .iter()
             .map(|mirror| &mirror["cluster"]);
         self.clusters.extend(
@@ -46,9 +45,10 @@ impl EnvoyNames {
     }
 
     fn add_routes(&mut self, configuration: &Value) {
-        for route in list(&configuration["virtualHosts"])
+        for route in configuration["virtualHosts"]
+            .items()
             .iter()
-            .flat_map(|host| list(&host["routes"]))
+            .flat_map(|host| host["routes"].items())
         {
             self.add_targets(&route["route"]);
         }
@@ -91,13 +91,14 @@ impl<'a> Configuration<'a> {
             .as_str()
             .map_or_else(|| route::address(&listener["address"]), str::to_owned);
         names.add_prefix(&format!("listener.{scope}."));
-        for chain in list(&listener["filterChains"]) {
+        for chain in listener["filterChains"].items() {
             names.terminates_tls |= !chain["transportSocket"].is_null();
-            for filter in list(&chain["filters"])
+            for filter in chain["filters"]
+                .items()
                 .iter()
                 .map(|filter| &filter["typedConfig"])
             {
-                let prefix = filter["statPrefix"].as_str().unwrap_or_default();
+                let prefix = filter["statPrefix"].text();
                 match filter["@type"]
                     .as_str()
                     .and_then(|url| url.rsplit('.').next())
@@ -126,7 +127,7 @@ impl<'a> Configuration<'a> {
         for name in names.clusters.clone() {
             let cluster = self.read(type_urls::CLUSTER, &name);
             names.originates_tls |= !cluster["transportSocket"].is_null()
-                || !list(&cluster["transportSocketMatches"]).is_empty();
+                || !cluster["transportSocketMatches"].items().is_empty();
             names.add_prefix(&format!(
                 "cluster.{}.",
                 cluster["altStatName"].as_str().unwrap_or(&name)

@@ -1,6 +1,7 @@
 //! Evaluates Envoy's string and header matchers, in their JSON form.
 
 use crate::path::{self, Normalized};
+use ikada_model::JsonExt;
 use regex::{Regex, RegexBuilder};
 use serde_json::Value;
 use std::{
@@ -66,7 +67,9 @@ impl Request {
     /// The request as the HTTP filters of a filter chain see it. Where Envoy redirects an escaped
     /// slash, it is the request that follows.
     pub(crate) fn normalized_by(&self, chain: &Value) -> Request {
-        let manager = items(&chain["filters"])
+        let manager = chain["filters"]
+            .items()
+            .iter()
             .map(|filter| &filter["typedConfig"])
             .find(|config| config["normalizePath"] == true);
         match manager.map(|manager| path::normalized(manager, &self.path)) {
@@ -113,11 +116,6 @@ impl Request {
             .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
         pairs.find(|(key, _)| *key == name).map(|(_, value)| value)
     }
-}
-
-/// The items of a JSON list. Any other value has none.
-pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 pub(crate) fn any(conditions: impl Iterator<Item = Holds>) -> Holds {

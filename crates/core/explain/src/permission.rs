@@ -1,7 +1,6 @@
 //! Whether an inbound accepts a client, and which policy is responsible.
 
 use crate::{
-    matchers::items,
     rbac::{self, Caller, Decision},
     zone::{Zone, listeners, read},
 };
@@ -10,7 +9,9 @@ use ikada_api_types::{
     explain::{CallEnd, PermissionDecision, Verdict},
 };
 use ikada_envoy::Generated;
-use ikada_model::{Dataplane, Key, Kind, Kri, Resource, dataplane::Inbound, labels::TAG_SERVICE};
+use ikada_model::{
+    Dataplane, JsonExt, Key, Kind, Kri, Resource, dataplane::Inbound, labels::TAG_SERVICE,
+};
 use ikada_policy::{
     ClientRules, InboundKey, MatchOptions, Proxy, TypedMatch, legacy::best_for_inbound, match_kind,
 };
@@ -30,9 +31,7 @@ pub(crate) fn inbound_listeners(resources: &[Generated]) -> impl Iterator<Item =
 
 /// The port that a listener binds.
 pub(crate) fn port_of(listener: &Value) -> u64 {
-    listener["address"]["socketAddress"]["portValue"]
-        .as_u64()
-        .unwrap_or_default()
+    listener["address"]["socketAddress"]["portValue"].number()
 }
 
 /// The listener of an inbound.
@@ -51,7 +50,9 @@ pub(crate) fn listener_of(resources: &[Generated], inbound: &Inbound) -> Option<
 /// The filter chain that a client gets. There is none if only one side uses mTLS.
 fn chain_for<'a>(listener: &'a Value, caller: Caller<'_>) -> Option<&'a Value> {
     let with_tls = |wanted: bool| {
-        items(&listener["filterChains"])
+        listener["filterChains"]
+            .items()
+            .iter()
             .find(|chain| chain.get("transportSocket").is_some() == wanted)
     };
     with_tls(true)

@@ -1,7 +1,8 @@
 //! Evaluates Envoy's RBAC filters, in their JSON form.
 
-use crate::matchers::{Holds, Request, all, any, header, items, string};
+use crate::matchers::{Holds, Request, all, any, header, string};
 use ikada_api_types::explain::Verdict;
+use ikada_model::JsonExt;
 use serde_json::Value;
 
 /// What a server's proxy knows about a call.
@@ -24,8 +25,8 @@ pub(crate) struct Decision<'a> {
 
 /// The RBAC filters of a filter chain, in the order in which Envoy asks them.
 fn filters(chain: &Value) -> Vec<&Value> {
-    let all = items(&chain["filters"]).flat_map(|filter| {
-        std::iter::once(filter).chain(items(&filter["typedConfig"]["httpFilters"]))
+    let all = chain["filters"].items().iter().flat_map(|filter| {
+        std::iter::once(filter).chain(filter["typedConfig"]["httpFilters"].items())
     });
     all.map(|filter| &filter["typedConfig"])
         .filter(|config| {
@@ -82,23 +83,19 @@ fn by_rules<'a>(rules: &'a Value, caller: Caller<'_>) -> Decision<'a> {
         Some("LOG") => (Verdict::Allowed, Verdict::Allowed),
         _ => (Verdict::Allowed, Verdict::Denied),
     };
-    let candidates = rules["policies"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(name, policy)| {
-            let parts = ["principals", "permissions"]
-                .into_iter()
-                .map(|part| any(items(&policy[part]).map(|c| condition(c, caller))));
-            let expression = policy.get("condition").map(|_| None);
-            (
-                all(parts.chain(expression)),
-                Decision {
-                    verdict: on_match,
-                    rule: Some(name),
-                },
-            )
-        });
+    let candidates = rules["policies"].entries().map(|(name, policy)| {
+        let parts = ["principals", "permissions"]
+            .into_iter()
+            .map(|part| any(policy[part].items().iter().map(|c| condition(c, caller))));
+        let expression = policy.get("condition").map(|_| None);
+        (
+            all(parts.chain(expression)),
+            Decision {
+                verdict: on_match,
+                rule: Some(name),
+            },
+        )
+    });
     first(
         candidates,
         Decision {
@@ -130,7 +127,9 @@ fn by_matcher<'a>(matcher: &'a Value, caller: Caller<'_>) -> Decision<'a> {
             |nested| by_matcher(nested, caller),
         )
     };
-    let candidates = items(&matcher["matcherList"]["matchers"])
+    let candidates = matcher["matcherList"]["matchers"]
+        .items()
+        .iter()
         .map(|m| (predicate(&m["predicate"], caller), action(&m["onMatch"])));
     first(
         candidates,
@@ -172,8 +171,10 @@ fn first<'a>(
 fn condition(condition_: &Value, caller: Caller<'_>) -> Holds {
     let (kind, body) = condition_.as_object()?.iter().next()?;
     let parts = || {
-        items(&body["ids"])
-            .chain(items(&body["rules"]))
+        body["ids"]
+            .items()
+            .iter()
+            .chain(body["rules"].items())
             .map(|part| condition(part, caller))
     };
     match kind.as_str() {
@@ -195,7 +196,12 @@ fn condition(condition_: &Value, caller: Caller<'_>) -> Holds {
 /// A `Predicate` of a matcher.
 pub(crate) fn predicate(predicate_: &Value, caller: Caller<'_>) -> Holds {
     let (kind, body) = predicate_.as_object()?.iter().next()?;
-    let parts = || items(&body["predicate"]).map(|part| predicate(part, caller));
+    let parts = || {
+        body["predicate"]
+            .items()
+            .iter()
+            .map(|part| predicate(part, caller))
+    };
     match kind.as_str() {
         "andMatcher" => all(parts()),
         "orMatcher" => any(parts()),

@@ -1,10 +1,11 @@
 //! Evaluates Envoy's route configurations, in their JSON form.
 
 use crate::{
-    matchers::{Holds, Request, all, compiled, header, items, regex, string},
+    matchers::{Holds, Request, all, compiled, header, regex, string},
     path::split_query,
 };
 use ikada_api_types::explain::CallRoute;
+use ikada_model::JsonExt;
 use serde_json::Value;
 
 /// The timeout of a route that has none.
@@ -53,8 +54,10 @@ pub(crate) fn virtual_host<'r>(routes: &'r Value, request: &Request) -> Option<&
                 _ => (domain == name).then_some((3, 0)),
             }
         };
-    let ranked = items(&routes["virtualHosts"])
-        .filter_map(|host| Some((items(&host["domains"]).filter_map(rank).max()?, host)));
+    let ranked = routes["virtualHosts"]
+        .items()
+        .iter()
+        .filter_map(|host| Some((host["domains"].items().iter().filter_map(rank).max()?, host)));
     ranked.max_by_key(|(rank, _)| *rank).map(|(_, host)| host)
 }
 
@@ -78,9 +81,9 @@ pub(crate) fn matches(
             "prefix" => Some(path.starts_with(wanted.as_str()?)),
             "path" => Some(wanted == path),
             "safeRegex" => regex(wanted, path),
-            "headers" => all(items(wanted).map(|wanted| header(wanted, request))),
-            "queryParameters" => all(items(wanted).map(parameter)),
-            "filterState" => all(items(wanted).map(state)),
+            "headers" => all(wanted.items().iter().map(|wanted| header(wanted, request))),
+            "queryParameters" => all(wanted.items().iter().map(parameter)),
+            "filterState" => all(wanted.items().iter().map(state)),
             _ => None,
         }))
 }
@@ -92,7 +95,9 @@ pub(crate) fn example(matcher: &Value, base: &Request) -> Option<Request> {
         path: text(&matcher["path"]).or_else(|| text(&matcher["prefix"]))?,
         ..base.clone()
     };
-    let parameters = items(&matcher["queryParameters"])
+    let parameters = matcher["queryParameters"]
+        .items()
+        .iter()
         .filter_map(|p| Some((p["name"].as_str()?, p["stringMatch"]["exact"].as_str()?)));
     for (at, (name, value)) in parameters.enumerate() {
         request.path += &format!("{}{name}={value}", if at == 0 { '?' } else { '&' });
@@ -103,7 +108,7 @@ pub(crate) fn example(matcher: &Value, base: &Request) -> Option<Request> {
 /// The clusters of a route's action or of a TCP proxy, each with its weight and its entry in the
 /// list of weighted clusters.
 pub(crate) fn clusters(action: &Value) -> impl Iterator<Item = (&str, u64, &Value)> {
-    let weighted = items(&action["weightedClusters"]["clusters"]);
+    let weighted = action["weightedClusters"]["clusters"].items().iter();
     let weighted = weighted.filter_map(|entry| {
         Some((
             entry["name"].as_str()?,
@@ -141,8 +146,14 @@ pub(crate) fn describe(
     let retry = action.get("retryPolicy").unwrap_or(&host["retryPolicy"]);
     let only = &retry["retriableRequestHeaders"];
     let is_retried = retry.is_object()
-        && (only.is_null() || items(only).any(|wanted| header(wanted, request) != Some(false)));
-    let statuses: Vec<String> = items(&retry["retriableStatusCodes"])
+        && (only.is_null()
+            || only
+                .items()
+                .iter()
+                .any(|wanted| header(wanted, request) != Some(false)));
+    let statuses: Vec<String> = retry["retriableStatusCodes"]
+        .items()
+        .iter()
         .map(Value::to_string)
         .collect();
     CallRoute {
@@ -165,7 +176,7 @@ pub(crate) fn describe(
 /// A `RegexMatchAndSubstitute`.
 fn substituted(rewrite: &Value, subject: &str) -> Option<String> {
     let mut replacement = String::new();
-    let mut given = rewrite["substitution"].as_str().unwrap_or_default().chars();
+    let mut given = rewrite["substitution"].text().chars();
     while let Some(character) = given.next() {
         match character {
             '$' => replacement.push_str("$$"),
@@ -210,15 +221,12 @@ pub(crate) fn forwarded(route: &Value, levels: [&Value; 4], request: &Request) -
     let action = &route["route"];
     let mut sent = request.clone();
     for level in levels {
-        items(&level["requestHeadersToRemove"])
-            .filter_map(Value::as_str)
+        level["requestHeadersToRemove"]
+            .texts()
             .for_each(|name| sent.remove(name));
-        for option in items(&level["requestHeadersToAdd"]) {
+        for option in level["requestHeadersToAdd"].items() {
             let name = option["header"]["key"].as_str()?;
-            let value = option["header"]["value"]
-                .as_str()
-                .unwrap_or_default()
-                .replace("%%", "%");
+            let value = option["header"]["value"].text().replace("%%", "%");
             if option["appendAction"].is_null() && option["append"] != false {
                 sent.headers.push((name.to_owned(), value))
             } else {
@@ -293,10 +301,7 @@ pub(crate) fn redirect(route: &Value, request: &Request) -> Option<(u16, String)
 /// An Envoy `Address` as `host:port`.
 pub(crate) fn address(address: &Value) -> String {
     let socket = &address["socketAddress"];
-    host_and_port(
-        socket["address"].as_str().unwrap_or_default(),
-        socket["portValue"].as_u64().unwrap_or_default(),
-    )
+    host_and_port(socket["address"].text(), socket["portValue"].number())
 }
 
 pub(crate) fn host_and_port(host: &str, port: u64) -> String {

@@ -3,7 +3,7 @@
 
 use crate::{budget, merge::merge, spec::Item};
 use base64::Engine;
-use ikada_model::{Kind, TargetRefKind};
+use ikada_model::{JsonExt, Kind, TargetRefKind};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use std::{collections::HashMap, sync::Arc};
@@ -45,15 +45,9 @@ pub fn item_conf(kind: Kind, item: &Item) -> Arc<Value> {
     }
 }
 
-fn list<'a>(v: &'a Value, key: &str) -> &'a [Value] {
-    v.get(key)
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
-}
-
 /// The host names of a conf. One without any has `None`.
 pub(crate) fn hostnames(conf: &Value) -> Vec<Option<&str>> {
-    match list(conf, "hostnames") {
+    match conf["hostnames"].items() {
         [] => vec![None],
         names => names.iter().map(Value::as_str).collect(),
     }
@@ -93,7 +87,7 @@ fn merge_rules(confs: &[&Value]) -> Vec<Value> {
     let mut by_matches: HashMap<&Value, (usize, Vec<Arc<Value>>)> = HashMap::new();
     for (i, rule) in confs
         .iter()
-        .flat_map(|c| list(c, "rules").iter().rev())
+        .flat_map(|c| c["rules"].items().iter().rev())
         .enumerate()
     {
         let (last, parts) = by_matches
@@ -118,7 +112,8 @@ pub(crate) fn hashes(kind: Kind, conf: &Value) -> Vec<String> {
     if kind != Kind::MeshHTTPRoute {
         return Vec::new();
     }
-    list(conf, "rules")
+    conf["rules"]
+        .items()
         .iter()
         .map(|r| matches_hash(r.get("matches").unwrap_or(&Value::Null)))
         .collect()
@@ -130,7 +125,7 @@ pub fn matches_hash(matches: &Value) -> String {
     // The hash ends up in a map.
     budget::bytes(128);
     let mut text = String::from("[");
-    for (i, m) in matches.as_array().into_iter().flatten().enumerate() {
+    for (i, m) in matches.items().iter().enumerate() {
         if i > 0 {
             text.push(',');
         }
@@ -154,7 +149,8 @@ fn write_match(out: &mut String, m: &Value) {
     if let Some(method) = m.get("method").and_then(Value::as_str) {
         fields.push(("method", quoted(method)));
     }
-    let params: Vec<String> = list(m, "queryParams")
+    let params: Vec<String> = m["queryParams"]
+        .items()
         .iter()
         .map(|q| {
             object(&[
@@ -168,7 +164,8 @@ fn write_match(out: &mut String, m: &Value) {
         fields.push(("queryParams", format!("[{}]", params.join(","))));
     }
     let exact = Value::from("Exact");
-    let headers: Vec<String> = list(m, "headers")
+    let headers: Vec<String> = m["headers"]
+        .items()
         .iter()
         .map(|h| {
             object(&[
@@ -290,7 +287,7 @@ mod tests {
         ]);
         let hosts: Vec<_> = merged
             .iter()
-            .map(|c| (c.get("hostnames").cloned(), list(c, "rules").len()))
+            .map(|c| (c.get("hostnames").cloned(), c["rules"].items().len()))
             .collect();
         assert_eq!(
             hosts,

@@ -10,7 +10,7 @@ use crate::select::tags_match;
 pub use attachments::{Attachment, OlderPolicies};
 pub use cautions::cautions;
 pub use connections::{Connections, PASS_THROUGH};
-use ikada_model::{Dataplane, Resource, Tags, kinds::selectors::ends};
+use ikada_model::{Dataplane, JsonExt, Resource, Tags, kinds::selectors::ends};
 use std::{cmp::Reverse, ops::Add, sync::Arc};
 
 /// The clients of a policy on connections, or the `selectors` of a policy on whole proxies.
@@ -153,10 +153,7 @@ pub struct Selectors(Vec<Tags>);
 impl Selectors {
     /// Of a policy.
     pub fn of(policy: &Resource) -> Selectors {
-        let of_gateways = policy.spec.value()["selectors"]
-            .as_array()
-            .into_iter()
-            .flatten();
+        let of_gateways = policy.spec.value()["selectors"].items().iter();
         let of_gateways = of_gateways
             .filter(|_| ends(policy).0.is_empty())
             .filter_map(|selector| serde_json::from_value(selector["match"].clone()).ok());

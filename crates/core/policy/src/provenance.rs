@@ -7,7 +7,7 @@ use crate::{
     rules::{ClientRules, ResourceRule, SubsetRule},
     spec::{PolicySpec, tags_of},
 };
-use ikada_model::{Resource, Tags, TargetRefKind};
+use ikada_model::{JsonExt, Resource, Tags, TargetRefKind};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -80,12 +80,7 @@ fn add_fields(
     setters: &[(&Source, &Value)],
     all: &mut Vec<Attributed>,
 ) {
-    for (name, value) in merged
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(_, value)| !value.is_null())
-    {
+    for (name, value) in merged.entries().filter(|(_, value)| !value.is_null()) {
         budget::steps(1 + setters.len() / 4);
         let path = format!("{path}/{}", name.replace('~', "~0").replace('/', "~1"));
         let mut below: Vec<(&Source, &Value)> = setters
@@ -102,10 +97,7 @@ fn add_fields(
             Value::Object(fields) if !fields.is_empty() => add_fields(value, &path, &below, all),
             Value::Array(_) if is_appended(name) => {
                 let items = below.iter().flat_map(|(source, list)| {
-                    list.as_array()
-                        .into_iter()
-                        .flatten()
-                        .map(move |item| (*source, item))
+                    list.items().iter().map(move |item| (*source, item))
                 });
                 all.extend(items.enumerate().map(|(at, (source, item))| {
                     attributed(format!("{path}/{at}"), item, source, &[])

@@ -11,7 +11,7 @@ use ikada_api_types::{
     service_map::{MapNode, NodeKind},
 };
 use ikada_model::{
-    Dataplane, Kind, Kri, MeshService, Resource,
+    Dataplane, JsonExt, Kind, Kri, MeshService, Resource,
     dataplane::{Inbound, Outbound},
     kinds::{external_service::ExternalService, mesh_multi_zone_service::MeshMultiZoneService},
     labels::{DISPLAY_NAME, ORIGIN, TAG_SERVICE, WORKLOAD},
@@ -419,9 +419,8 @@ impl Directory {
                 continue;
             };
             let offered = spec["availableServices"]
-                .as_array()
-                .into_iter()
-                .flatten()
+                .items()
+                .iter()
                 .filter(|s| s["mesh"] == mesh && s["externalService"] != true);
             for service in offered.filter_map(|offered| offered["tags"][TAG_SERVICE].as_str()) {
                 all.entry(service.to_owned())

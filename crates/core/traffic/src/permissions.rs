@@ -3,7 +3,7 @@
 
 use crate::directory::{Directory, inbounds};
 use ikada_model::{
-    Kind, Resource,
+    JsonExt, Kind, Resource,
     labels::{DISPLAY_NAME, NAMESPACE, TAG_SERVICE, WORKLOAD},
 };
 use serde_json::{Value, json};
@@ -193,9 +193,8 @@ fn from_allows(item: &Value) -> bool {
 /// Whether an item of `from` allows some clients, but not all.
 pub fn allows_some_by_from(spec: &Value) -> bool {
     spec["from"]
-        .as_array()
-        .into_iter()
-        .flatten()
+        .items()
+        .iter()
         .any(|item| from_allows(item) && !is_any_client(&item["targetRef"]))
 }
 

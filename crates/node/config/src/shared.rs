@@ -11,7 +11,7 @@ use super::{
 };
 use ikada_access::users::AnonymousAccess;
 use ikada_config_types::kds::Exemption;
-use ikada_model::{Mode, access::ADMIN};
+use ikada_model::{JsonExt, Mode, access::ADMIN};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,15 +106,8 @@ fn duration(text: &Value) -> std::time::Duration {
     std::time::Duration::from_nanos(nanos.unwrap_or(0).unsigned_abs())
 }
 
-fn strings(list: &Value) -> impl Iterator<Item = &str> {
-    list.as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-}
-
 fn exemptions(list: &Value) -> Vec<Exemption> {
-    strings(list).filter_map(|text| text.parse().ok()).collect()
+    list.texts().filter_map(|text| text.parse().ok()).collect()
 }
 
 impl Merge {
@@ -149,9 +142,9 @@ impl Merge {
             // The built-in administrator stays where it is listed. Otherwise two disjoint lists
             // would leave nobody who can remove a dead node.
             Merge::Members => Some(
-                strings(own?)
+                own?.texts()
                     .filter(|name| {
-                        *name == ADMIN || all.iter().all(|list| strings(list).any(|n| n == *name))
+                        *name == ADMIN || all.iter().all(|list| list.texts().any(|n| n == *name))
                     })
                     .collect(),
             ),
@@ -265,7 +258,7 @@ impl Config {
                     ("groups", &mut allowed.groups),
                 ] {
                     if *key == format!("access.static.{name}.{part}") {
-                        *list = strings(&value).map(str::to_owned).collect();
+                        *list = value.texts().map(str::to_owned).collect();
                     }
                 }
             }

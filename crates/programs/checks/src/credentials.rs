@@ -5,7 +5,7 @@ use crate::validity::{DAY, Validity};
 use ikada_api_types::{cause::Cause, check::Finding};
 use ikada_ca::{ENVOY_ADMIN_CA, identity_ca, mesh_ca};
 use ikada_model::{
-    Key, Kind, Resource, Timestamp,
+    JsonExt, Key, Kind, Resource, Timestamp,
     kinds::{
         mesh_identity::{MeshIdentity, in_use},
         mesh_trust::MeshTrust,
@@ -241,10 +241,7 @@ pub fn stored_credentials(world: &World) -> Vec<Credential> {
         mesh_ca::source_text(world, owner.mesh(), source).unwrap_or_default()
     };
     for gateway in world.list(Kind::MeshGateway) {
-        let listeners = gateway.spec.value()["conf"]["listeners"]
-            .as_array()
-            .into_iter()
-            .flatten();
+        let listeners = gateway.spec.value()["conf"]["listeners"].items().iter();
         let client_cas = listeners.clone().filter_map(|listener| {
             listener["tls"]["frontendValidation"]["caCertificateRefs"].as_array()
         });

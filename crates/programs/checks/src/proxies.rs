@@ -13,7 +13,7 @@ use ikada_api_types::{
     health::{HealthState, ServiceHealth},
 };
 use ikada_health::{ProxyHealth, Survey, UnknownReason, ZoneProxies};
-use ikada_model::{Key, Kind, ProxyId, ProxyKind, Timestamp};
+use ikada_model::{JsonExt, Key, Kind, ProxyId, ProxyKind, Timestamp};
 use ikada_world::World;
 use serde::Deserialize;
 use serde_json::Value;
@@ -188,12 +188,7 @@ struct Stream {
 
 /// What will fail later on a connected proxy.
 fn of_insight(proxy: &Key, insight: &Insight, now: Timestamp) -> Vec<Finding> {
-    let warnings = insight
-        .warnings
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str);
+    let warnings = insight.warnings.texts();
     let mut all =
         Vec::from_iter(warnings.map(|warning| {
             Cause::EnvoyVersion.finding(Warning, proxy, warning, "Upgrade its Envoy.")

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use http::Method;
 use ikada_cli::{ServerTrust, http_client};
 use ikada_config::Config;
+use ikada_model::JsonExt;
 use serde_json::Value;
 use std::{net::SocketAddr, time::Duration};
 
@@ -77,11 +78,10 @@ impl LocalApi {
         let status = response.status();
         let answer = response.json::<Value>().await.unwrap_or_default();
         let reasons = answer["invalid_parameters"]
-            .as_array()
-            .into_iter()
-            .flatten()
+            .items()
+            .iter()
             .map(|p| format!("\n* {}: {}", p["field"], p["reason"]));
-        let detail = answer["detail"].as_str().unwrap_or_default();
+        let detail = answer["detail"].text();
         ensure!(
             status.is_success(),
             "the node answered {path} with {status}: {detail}{}",

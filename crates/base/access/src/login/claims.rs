@@ -2,6 +2,7 @@
 //! token pass the same checks.
 
 use super::{Identity, LoginError, OidcOptions};
+use ikada_model::JsonExt;
 use serde_json::Value;
 
 /// Names with this prefix belong to the control plane. A provider cannot hand them out.
@@ -256,10 +257,7 @@ impl<'a> Claims<'a> {
                 ));
             }
             // No person can have this name, whatever the provider lets them choose.
-            None => format!(
-                "{RESERVED}program:{}",
-                self.token["sub"].as_str().unwrap_or_default()
-            ),
+            None => format!("{RESERVED}program:{}", self.token["sub"].text()),
         };
         if name.len() > MAX_NAME {
             rejected(format!("the user's name is longer than {MAX_NAME} bytes"))

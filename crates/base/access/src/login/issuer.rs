@@ -7,6 +7,7 @@ use super::{
     LoginError,
     jwt::{JwtError, PublicKey, signed_claims},
 };
+use ikada_model::JsonExt;
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use parking_lot::Mutex;
 use reqwest::{
@@ -315,9 +316,8 @@ impl Issuer {
         let metadata = self.metadata().await?;
         let set = self.document(&metadata.jwks_uri).await?;
         let keys: Vec<_> = set["keys"]
-            .as_array()
-            .into_iter()
-            .flatten()
+            .items()
+            .iter()
             .filter_map(PublicKey::from_jwk)
             .take(100)
             .collect();

@@ -5,6 +5,7 @@ use super::{
     claims::{Claims, Origin},
     issuer::{Answer, Issuer, MIN_INTERVAL, Metadata, Purpose, secure_url},
 };
+use ikada_model::JsonExt;
 use reqwest::StatusCode;
 use serde_json::Value;
 use std::{
@@ -158,7 +159,7 @@ impl Provider {
             .as_str()
             .filter(|_| answer.status.is_success())
         else {
-            let text = |field: &str| tokens[field].as_str().unwrap_or_default();
+            let text = |field: &str| tokens[field].text();
             return Err(LoginError::Rejected(format!(
                 "the provider issued no ID token: {} {}",
                 text("error"),

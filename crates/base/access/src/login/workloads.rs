@@ -6,7 +6,10 @@ use super::{
     claims::{claim, fault, values},
     issuer::{Issuer, MIN_INTERVAL, Purpose},
 };
-use ikada_model::ident::{mesh_error, name_error};
+use ikada_model::{
+    JsonExt,
+    ident::{mesh_error, name_error},
+};
 use serde::Deserialize;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt, time::SystemTime};
@@ -224,11 +227,7 @@ impl IssuerOptions {
         if let Some(why) = fault(token, &self.issuer, now) {
             return Err(Rejection::InvalidToken { reason: why });
         }
-        let name = format!(
-            "{} {}",
-            self.issuer,
-            token["sub"].as_str().unwrap_or_default()
-        );
+        let name = format!("{} {}", self.issuer, token["sub"].text());
         if !values(&token["aud"])
             .iter()
             .any(|audience| *audience == self.audience)

@@ -5,8 +5,7 @@
 //! is about.
 
 use ikada_model::{
-    Kind, Resource,
-    checks::list,
+    JsonExt, Kind, Resource,
     kinds::access::{Peer, Qualifier, Selector, Target},
 };
 use ikada_pki::token::DataplaneClaims;
@@ -31,13 +30,14 @@ pub fn accept_resource(conditions: &[&Qualifier], resource: &Resource) -> bool {
     };
     if resource.kind().is_target_ref_policy() {
         // `rules` applies to all clients, as an item of `from` for the whole mesh does.
-        let all_clients = (!list(spec, "rules").is_empty()).then_some(&*WHOLE_MESH);
-        let from: Vec<&Value> = list(spec, "from")
+        let all_clients = (!spec["rules"].items().is_empty()).then_some(&*WHOLE_MESH);
+        let from: Vec<&Value> = spec["from"]
+            .items()
             .iter()
             .map(reference)
             .chain(all_clients)
             .collect();
-        let to: Vec<&Value> = list(spec, "to").iter().map(reference).collect();
+        let to: Vec<&Value> = spec["to"].items().iter().map(reference).collect();
         let conditions = selected(&|q| {
             let has_its_list =
                 (q.from.is_some() && !from.is_empty()) || (q.to.is_some() && !to.is_empty());
@@ -74,7 +74,7 @@ pub fn accept_resource(conditions: &[&Qualifier], resource: &Resource) -> bool {
     let mut selectors = tags(spec, "selectors", "match");
     if resource.kind() == Kind::Dataplane {
         // A zone ingress or egress serves all services, whatever its inbounds are.
-        if !list(&spec["networking"], "listeners").is_empty() {
+        if !spec["networking"]["listeners"].items().is_empty() {
             return false;
         }
         selectors = tags(&spec["networking"], "inbound", "tags");
@@ -150,7 +150,11 @@ fn reference(parent: &Value) -> &Value {
 }
 
 fn tags<'a>(parent: &'a Value, field: &str, name: &str) -> Vec<&'a Value> {
-    list(parent, field).iter().map(|item| &item[name]).collect()
+    parent[field]
+        .items()
+        .iter()
+        .map(|item| &item[name])
+        .collect()
 }
 
 /// For each item, which conditions accept it. Equal answers are merged, so that long lists do not

@@ -5,6 +5,7 @@ use super::{
     transport::{Failure, Transport},
 };
 use crate::{IssueError, backend::Source};
+use ikada_model::JsonExt;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 use std::{
@@ -104,8 +105,8 @@ impl Session {
     /// extended. Returns when to look again.
     pub async fn keep_alive(&self) -> Result<Option<Duration>, IssueError> {
         let (token, data) = self.call(LOOKUP, None).await?;
-        let mut left = data["ttl"].as_u64().unwrap_or(0);
-        let full = data["creation_ttl"].as_u64().unwrap_or(0);
+        let mut left = data["ttl"].number();
+        let full = data["creation_ttl"].number();
         if full == 0 || token.is_empty() {
             return Ok(None);
         }
@@ -114,7 +115,7 @@ impl Session {
                 .transport
                 .json("auth/token/renew-self", &token, Some(&json!({})), &[])
                 .await?;
-            left = renewed["auth"]["lease_duration"].as_u64().unwrap_or(0);
+            left = renewed["auth"]["lease_duration"].number();
         }
         let is_ending = left <= full / 2;
         match self.login {

@@ -5,7 +5,10 @@ use crate::{
     backend::{Load, Source, reason},
 };
 use anyhow::Context;
-use ikada_model::mesh::external_ca::{VaultAuth, VaultServer};
+use ikada_model::{
+    JsonExt,
+    mesh::external_ca::{VaultAuth, VaultServer},
+};
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use parking_lot::Mutex;
 use reqwest::{
@@ -207,11 +210,7 @@ impl Transport {
             Ok((status, text)) if status.is_success() => return Ok(text),
             Ok((status, text)) => {
                 let answer: Value = serde_json::from_str(&text).unwrap_or_default();
-                let errors = answer["errors"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .filter_map(Value::as_str);
+                let errors = answer["errors"].texts();
                 (
                     Some(status),
                     errors.fold(

@@ -3,6 +3,7 @@
 //! `%` begins no valid command. The commands are those of Envoy 1.40.
 
 use super::ValueError;
+use crate::JsonExt;
 use serde_json::Value;
 use std::{borrow::Cow, collections::HashMap, sync::LazyLock};
 
@@ -218,9 +219,7 @@ fn is_coalesce(json: &str) -> bool {
             .or_else(|| operator["command"].as_str())
             .filter(|name| *name != "COALESCE");
         name.and_then(|name| COMMANDS.get(name))
-            .is_some_and(|syntax| {
-                (syntax.arguments)(operator["param"].as_str().unwrap_or_default())
-            })
+            .is_some_and(|syntax| (syntax.arguments)(operator["param"].text()))
     };
     serde_json::from_str::<Value>(json).is_ok_and(|json| {
         json["operators"]

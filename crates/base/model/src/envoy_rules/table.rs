@@ -5,7 +5,7 @@ use super::{
     Rule, ValueError, format,
     values::{self, MAX_HEADERS},
 };
-use crate::{checks, kind::Kind, url::RequestUri};
+use crate::{JsonExt, checks, kind::Kind, url::RequestUri};
 use serde_json::Value;
 
 type Checked = Result<(), ValueError>;
@@ -52,7 +52,7 @@ const HTTP_ROUTE: &[Rule] = &[
     rule("rules/*/matches/*!/queryParams/*", regex_syntax),
     rule("rules/*/matches/*/queryParams/*", regex),
     rule("rules/*/matches/*!/queryParams/*/name", |name| {
-        demand(text(name).len() <= 1024, "must have at most 1024 bytes")
+        demand(name.text().len() <= 1024, "must have at most 1024 bytes")
     }),
     rule(SET_REQUEST_HEADER, header_name),
     rule(
@@ -193,7 +193,7 @@ const METRIC: &[Rule] = &[
 ];
 
 const EXTERNAL_SERVICE: &[Rule] = &[rule("verification/serverName", |name| {
-    demand(text(name).len() <= 255, "must have at most 255 bytes")
+    demand(name.text().len() <= 255, "must have at most 255 bytes")
 })];
 
 const LEGACY_FAULT_INJECTION: &[Rule] = &[
@@ -207,16 +207,16 @@ const LEGACY_RATE_LIMIT: &[Rule] = &[
 ];
 
 const GATEWAY_ROUTE: &[Rule] = &[
-    rule("http/hostnames/*", |name| values::domain(text(name))),
+    rule("http/hostnames/*", |name| values::domain(name.text())),
     rule("http/rules/*/matches/*!/path", gateway_regex),
     rule("http/rules/*/matches/*!/headers/*", gateway_regex),
     rule("http/rules/*/matches/*!/headers/*/name", one_line),
     rule("http/rules/*/matches/*!/queryParameters/*", gateway_regex),
     rule("http/rules/*/matches/*!/queryParameters/*/name", |name| {
-        demand(text(name).len() <= 1024, "must have at most 1024 bytes")
+        demand(name.text().len() <= 1024, "must have at most 1024 bytes")
     }),
     rule("http/rules/*/filters/*/requestHeader/set/*!/name", |name| {
-        if values::is_host_header(text(name)) {
+        if values::is_host_header(name.text()) {
             Ok(())
         } else {
             header_name(name)
@@ -283,7 +283,7 @@ const GATEWAY_ROUTE: &[Rule] = &[
 /// A match of a MeshGatewayRoute on a path, a header or a query parameter.
 fn gateway_regex(matcher: &Value) -> Checked {
     if matcher["match"] == "REGEX" {
-        values::regex(text(&matcher["value"]))
+        values::regex(matcher["value"].text())
     } else {
         Ok(())
     }
@@ -324,26 +324,14 @@ const TRAFFIC_ROUTE: &[Rule] = &[
 ];
 
 fn pattern(value: &Value) -> Checked {
-    values::regex(text(value))
+    values::regex(value.text())
 }
 
 /// The conditions of a TrafficRoute on headers, by name.
 fn header_matchers(matchers: &Value) -> Checked {
-    matchers
-        .as_object()
-        .into_iter()
-        .flatten()
-        .try_for_each(|(name, matcher)| {
-            values::one_line(name).and_then(|()| matcher.get("regex").map_or(Ok(()), pattern))
-        })
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
+    matchers.entries().try_for_each(|(name, matcher)| {
+        values::one_line(name).and_then(|()| matcher.get("regex").map_or(Ok(()), pattern))
+    })
 }
 
 fn demand(holds: bool, otherwise: &'static str) -> Checked {
@@ -355,15 +343,15 @@ fn demand(holds: bool, otherwise: &'static str) -> Checked {
 }
 
 fn not_empty(value: &Value) -> Checked {
-    demand(!text(value).is_empty(), "must not be empty")
+    demand(!value.text().is_empty(), "must not be empty")
 }
 
 fn one_line(value: &Value) -> Checked {
-    values::one_line(text(value))
+    values::one_line(value.text())
 }
 
 fn printable(value: &Value) -> Checked {
-    if text(value).contains(|c: char| c.is_ascii_control()) {
+    if value.text().contains(|c: char| c.is_ascii_control()) {
         Err(ValueError::ControlCharacter)
     } else {
         Ok(())
@@ -371,21 +359,21 @@ fn printable(value: &Value) -> Checked {
 }
 
 fn header_name(name: &Value) -> Checked {
-    values::header_name(text(name))
+    values::header_name(name.text())
 }
 
 fn header_value(value: &Value) -> Checked {
-    values::header_value(text(value)).and_then(|_| format::check(text(value)))
+    values::header_value(value.text()).and_then(|_| format::check(value.text()))
 }
 
 fn removable_header(name: &Value) -> Checked {
-    values::removable_header(text(name))
+    values::removable_header(name.text())
 }
 
 /// A match on a path, a header or a query parameter.
 fn regex(matcher: &Value) -> Checked {
     if matcher["type"] == "RegularExpression" {
-        values::regex(text(&matcher["value"]))
+        values::regex(matcher["value"].text())
     } else {
         Ok(())
     }
@@ -402,9 +390,10 @@ fn regex_syntax(matcher: &Value) -> Checked {
 
 fn headers_of_route(filters: &Value) -> Checked {
     let added = |modifier: &str| {
-        items(filters)
+        filters
+            .items()
             .iter()
-            .map(|f| items(&f[modifier]["set"]).len() + items(&f[modifier]["add"]).len())
+            .map(|f| f[modifier]["set"].items().len() + f[modifier]["add"].items().len())
             .sum::<usize>()
     };
     demand(
@@ -414,7 +403,7 @@ fn headers_of_route(filters: &Value) -> Checked {
 }
 
 fn weights(backends: &Value) -> Checked {
-    let sum = items(backends).iter().fold(0u64, |sum, backend| {
+    let sum = backends.items().iter().fold(0u64, |sum, backend| {
         sum.saturating_add(backend["weight"].as_u64().unwrap_or(1))
     });
     demand(
@@ -444,7 +433,7 @@ fn final_status(status: &Value) -> Checked {
 
 fn bandwidth(limit: &Value) -> Checked {
     demand(
-        values::kbps(text(limit)).is_some(),
+        values::kbps(limit.text()).is_some(),
         "must be a number and a unit that come to at least 1 kbps, such as \"50 kbps\"",
     )
 }
@@ -472,7 +461,7 @@ fn server(host: &str, port: &str) -> Checked {
 }
 
 fn url(url: &Value) -> Checked {
-    let uri = RequestUri::parse(text(url))
+    let uri = RequestUri::parse(url.text())
         .filter(|uri| !uri.host.is_empty())
         .ok_or(ValueError::NotAUrl)?;
     server(uri.host, uri.port)
@@ -481,7 +470,7 @@ fn url(url: &Value) -> Checked {
 /// `host[:port]`. Several colons without brackets are those of an IPv6 address, and a port that is
 /// no number stands for the default one.
 fn endpoint(endpoint: &Value) -> Checked {
-    let endpoint = text(endpoint);
+    let endpoint = endpoint.text();
     let (host, port) = crate::url::split_host_port(endpoint).unwrap_or((endpoint, ""));
     if endpoint.is_empty() {
         Ok(())
@@ -500,15 +489,16 @@ fn endpoint(endpoint: &Value) -> Checked {
 /// Each client of Prometheus gets a listener.
 fn distinct_ports(backends: &Value) -> Checked {
     let mut clients = std::collections::BTreeMap::new();
-    let mut scraped = items(backends)
+    let mut scraped = backends
+        .items()
         .iter()
         .filter(|backend| backend["type"] == "Prometheus")
         .map(|backend| &backend["prometheus"]);
     let distinct = scraped.all(|p| {
         *clients
             .entry(p["port"].as_u64())
-            .or_insert(text(&p["clientId"]))
-            == text(&p["clientId"])
+            .or_insert(p["clientId"].text())
+            == p["clientId"].text()
     });
     demand(
         distinct,

@@ -2,7 +2,8 @@
 
 use super::{KindSpec, data_source::DataSource, dataplane::Tags};
 use crate::{
-    checks::{self, EMPTY, SERVICE_MISSING, TagValues, text, text_map},
+    JsonExt,
+    checks::{self, EMPTY, SERVICE_MISSING, TagValues, text_map},
     kind::Kind,
     labels::{self, TAG_SERVICE},
     meta::ValidateContext,
@@ -104,7 +105,7 @@ pub static KIND: KindSpec = KindSpec {
 
 fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let networking = spec.get("networking");
-    let address = networking.map_or("", |n| text(n, "address"));
+    let address = networking.map_or("", |n| n["address"].text());
     let at = Path::of("networking");
     match networking {
         Some(_) => self::address(&at.field("address"), address, out),

@@ -5,7 +5,8 @@ use super::{
     mesh_http_route::HeaderModifier, selectors,
 };
 use crate::{
-    checks::{self, EMPTY, UNDEFINED, list, number, text},
+    JsonExt,
+    checks::{self, EMPTY, UNDEFINED},
     duration::GoDuration,
     kind::Kind,
     policy::common::IntOrString,
@@ -236,7 +237,7 @@ fn conf(at: &Path, conf: &Value, out: &mut Violations) {
         checks::positive_duration(&at.field(name), conf.get(name), out);
     }
     for name in ["unhealthyThreshold", "healthyThreshold"] {
-        checks::threshold(&at.field(name), number(conf, name), out);
+        checks::threshold(&at.field(name), conf[name].number(), out);
     }
     for name in ["initialJitter", "intervalJitter", "noTrafficInterval"]
         .into_iter()
@@ -261,10 +262,10 @@ fn conf(at: &Path, conf: &Value, out: &mut Violations) {
 }
 
 fn http(at: &Path, http: &Value, out: &mut Violations) {
-    if text(http, "path").is_empty() {
+    if http["path"].text().is_empty() {
         out.add(at.field("path"), "has to be defined and cannot be empty");
     }
-    for (i, status) in list(http, "expectedStatuses").iter().enumerate() {
+    for (i, status) in http["expectedStatuses"].items().iter().enumerate() {
         if !status
             .as_u64()
             .is_some_and(|status| (100..600).contains(&status))
@@ -275,11 +276,11 @@ fn http(at: &Path, http: &Value, out: &mut Violations) {
             );
         }
     }
-    for (i, header) in list(http, "requestHeadersToAdd").iter().enumerate() {
+    for (i, header) in http["requestHeadersToAdd"].items().iter().enumerate() {
         let at = at.field("requestHeadersToAdd").index(i).field("header");
         match header.get("header") {
             None => out.add(at, UNDEFINED),
-            Some(header) if text(header, "key").is_empty() => out.add(at.field("key"), EMPTY),
+            Some(header) if header["key"].text().is_empty() => out.add(at.field("key"), EMPTY),
             Some(_) => {}
         }
     }

@@ -8,6 +8,7 @@ pub use document::{Document, FEATURE, Module, PATH, SOCKET, Text};
 
 use super::KindSpec;
 use crate::{
+    JsonExt,
     duration::GoDuration,
     kind::Kind,
     meta::ValidateContext,
@@ -240,10 +241,7 @@ impl Source {
             let secret = find(name).ok_or_else(|| SourceError::MissingSecret {
                 name: name.to_owned(),
             })?;
-            decoded(
-                &what,
-                secret.spec.value()["data"].as_str().unwrap_or_default(),
-            )?
+            decoded(&what, secret.spec.value()["data"].text())?
         } else if let Some(data) = &self.inline {
             decoded("the value", data)?
         } else {

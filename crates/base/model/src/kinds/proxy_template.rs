@@ -8,7 +8,8 @@ use super::{
     selectors::{self, Needs},
 };
 use crate::{
-    checks::{EMPTY, list, text},
+    JsonExt,
+    checks::EMPTY,
     go,
     kind::Kind,
     meta::ValidateContext,
@@ -370,7 +371,7 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     selectors::check_each(spec, "selectors", Needs::Service, out);
     let at = Path::of("conf");
     let Some(conf) = spec.get("conf") else { return };
-    for (i, import) in list(conf, "imports").iter().enumerate() {
+    for (i, import) in conf["imports"].items().iter().enumerate() {
         match import.as_str().unwrap_or_default() {
             "" => out.add(at.field("imports").index(i), EMPTY),
             profile if PROFILES.contains(&profile) => {}
@@ -383,21 +384,21 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
             ),
         }
     }
-    for (i, resource) in list(conf, "resources").iter().enumerate() {
+    for (i, resource) in conf["resources"].items().iter().enumerate() {
         let at = at.field("resources").index(i);
         for part in ["name", "version", "resource"]
             .into_iter()
-            .filter(|part| text(resource, part).is_empty())
+            .filter(|part| resource[part].text().is_empty())
         {
             out.add(at.field(part), EMPTY);
         }
-        let raw = text(resource, "resource");
+        let raw = resource["resource"].text();
         if !raw.is_empty() {
             native(&at.field("resource"), native::check_resource(raw), out);
         }
     }
-    for (i, item) in list(conf, "modifications").iter().enumerate() {
-        for (part, modification) in item.as_object().into_iter().flatten() {
+    for (i, item) in conf["modifications"].items().iter().enumerate() {
+        for (part, modification) in item.entries() {
             modify(
                 &at.field("modifications").index(i).field(part),
                 part,
@@ -432,7 +433,7 @@ fn modify(at: &Path, part: &str, modification: &Value, out: &mut Violations) {
         "networkFilter" => (&native::NETWORK_FILTER, &FILTER_OPERATIONS[..]),
         _ => (&native::HTTP_FILTER, &FILTER_OPERATIONS[..]),
     };
-    let operation = text(modification, "operation");
+    let operation = modification["operation"].text();
     if !operations.contains(&operation) {
         let known: Vec<String> = operations.iter().map(|o| go::quote(o)).collect();
         return out.add(
@@ -445,7 +446,7 @@ fn modify(at: &Path, part: &str, modification: &Value, out: &mut Violations) {
     }
     let at_match = at.field("match");
     let matches = modification.get("match");
-    let named = matches.is_some_and(|m| !text(m, "name").is_empty());
+    let named = matches.is_some_and(|m| !m["name"].text().is_empty());
     match operation {
         // A new virtual host is added to the route configurations that match.
         "add" if part == "virtualHost" && named => {
@@ -467,7 +468,7 @@ fn modify(at: &Path, part: &str, modification: &Value, out: &mut Violations) {
         }
         _ => {}
     }
-    let value = text(modification, "value");
+    let value = modification["value"].text();
     match operation {
         "remove" => {}
         "patch" => native(&at.field("value"), native::check_patch(message, value), out),

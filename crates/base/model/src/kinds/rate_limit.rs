@@ -8,7 +8,7 @@ use super::{
     selectors::{self, Needs},
 };
 use crate::{
-    checks::{list, number, text},
+    JsonExt,
     duration::GoDuration,
     kind::Kind,
     protobuf::Proto,
@@ -151,7 +151,7 @@ pub static KIND: KindSpec = KindSpec {
 };
 
 fn http(at: &Path, http: &Value, out: &mut Violations) {
-    if number(http, "requests") == 0 {
+    if http["requests"].number() == 0 {
         out.add(at.field("requests"), "requests must be set");
     }
     if http.get("interval").is_none() {
@@ -159,13 +159,13 @@ fn http(at: &Path, http: &Value, out: &mut Violations) {
     }
     let headers = http
         .get("onRateLimit")
-        .map_or(&[][..], |answer| list(answer, "headers"));
+        .map_or(&[][..], |answer| answer["headers"].items());
     for (i, header) in headers.iter().enumerate() {
         // The field is called `headers`, and its elements have no names; Kuma writes it this way.
         let at = at.field("onRateLimit").field("header").key(&i.to_string());
         for part in ["key", "value"]
             .into_iter()
-            .filter(|part| text(header, part).is_empty())
+            .filter(|part| header[part].text().is_empty())
         {
             out.add(&at, format!("{part} must be set"));
         }

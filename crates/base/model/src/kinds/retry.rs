@@ -2,7 +2,8 @@
 
 use super::{KindSpec, mesh_gateway::Selector, mesh_retry as successor, selectors};
 use crate::{
-    checks::{self, ABOVE_ZERO, UNDEFINED, list, number},
+    JsonExt,
+    checks::{self, ABOVE_ZERO, UNDEFINED},
     duration::GoDuration,
     go,
     kind::Kind,
@@ -288,15 +289,17 @@ fn conf(at: &Path, conf: &Value, out: &mut Violations) {
     if let Some(http) = http {
         let at = at.field("http");
         requests(&at, http, out);
-        for (i, _) in list(http, "retriableMethods")
+        for (i, _) in http["retriableMethods"]
+            .items()
             .iter()
             .enumerate()
             .filter(|(_, method)| *method == "NONE")
         {
             out.add(at.field("retriableMethods").index(i), EMPTY);
         }
-        if list(http, "retriableStatusCodes").is_empty() {
-            for (i, _) in list(http, "retryOn")
+        if http["retriableStatusCodes"].items().is_empty() {
+            for (i, _) in http["retryOn"]
+                .items()
                 .iter()
                 .enumerate()
                 .filter(|(_, reason)| *reason == "retriable_status_codes")
@@ -310,10 +313,10 @@ fn conf(at: &Path, conf: &Value, out: &mut Violations) {
     }
     if let Some(grpc) = grpc {
         let at = at.field("grpc");
-        repeated(&at.field("retryOn"), list(grpc, "retryOn"), out);
+        repeated(&at.field("retryOn"), grpc["retryOn"].items(), out);
         requests(&at, grpc, out);
     }
-    if tcp.is_some_and(|tcp| number(tcp, "maxConnectAttempts") == 0) {
+    if tcp.is_some_and(|tcp| tcp["maxConnectAttempts"].number() == 0) {
         out.add(at.field("tcp").field("maxConnectAttempts"), ABOVE_ZERO);
     }
 }

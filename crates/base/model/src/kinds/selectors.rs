@@ -8,7 +8,8 @@ use super::{
     traffic_trace::TrafficTrace, virtual_outbound::VirtualOutbound,
 };
 use crate::{
-    checks::{self, SERVICE_MISSING, TagValues, list, text_map},
+    JsonExt,
+    checks::{self, SERVICE_MISSING, TagValues, text_map},
     go,
     kind::Kind,
     labels::{TAG_PROTOCOL, TAG_SERVICE},
@@ -64,7 +65,7 @@ pub(crate) enum Needs {
 
 /// The list of selectors in `field`, which must not be empty.
 pub(crate) fn check(spec: &Value, field: &str, needs: Needs, out: &mut Violations) {
-    if list(spec, field).is_empty() {
+    if spec[field].items().is_empty() {
         out.add(field, "must have at least one element");
     }
     check_each(spec, field, needs, out);
@@ -72,7 +73,7 @@ pub(crate) fn check(spec: &Value, field: &str, needs: Needs, out: &mut Violation
 
 /// The selectors in `field`, if there are any.
 pub(crate) fn check_each(spec: &Value, field: &str, needs: Needs, out: &mut Violations) {
-    for (i, selector) in list(spec, field).iter().enumerate() {
+    for (i, selector) in spec[field].items().iter().enumerate() {
         tags(
             &Path::of(field).index(i).field("match"),
             &text_map(selector, "match"),

@@ -7,7 +7,7 @@ use super::{
     mesh_gateway::Selector,
     selectors,
 };
-use crate::{checks::text, kind::Kind, protobuf::Proto, resource::View};
+use crate::{JsonExt, kind::Kind, protobuf::Proto, resource::View};
 use serde::Deserialize;
 
 /// Makes clients log their requests and connections. MeshAccessLog is its successor.
@@ -61,7 +61,7 @@ impl Conf {
             omit_empty_values: None,
         });
         let field = |name: &str| {
-            Some(text(backend.conf.as_ref()?, name).to_owned()).filter(|value| !value.is_empty())
+            Some(backend.conf.as_ref()?[name].text().to_owned()).filter(|value| !value.is_empty())
         };
         let (backend_type, file, tcp) = match backend.kind.as_str() {
             "file" => (

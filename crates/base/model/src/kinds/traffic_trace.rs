@@ -11,7 +11,7 @@ use super::{
     selectors::{self, Needs},
 };
 use crate::{
-    checks::{flag, number, text},
+    JsonExt,
     kind::Kind,
     policy::common::IntOrString,
     protobuf::{Proto, canonicalize},
@@ -69,9 +69,9 @@ impl Conf {
             "zipkin" => {
                 let conf = canonicalize(&ZIPKIN_CONF, backend.conf.as_ref()?).ok()?;
                 let zipkin = Zipkin {
-                    url: text(&conf, "url").to_owned(),
-                    trace_id_128bit: flag(&conf, "traceId128bit").then_some(true),
-                    api_version: (text(&conf, "apiVersion") == "httpProto")
+                    url: conf["url"].text().to_owned(),
+                    trace_id_128bit: conf["traceId128bit"].is_true().then_some(true),
+                    api_version: (conf["apiVersion"].text() == "httpProto")
                         .then_some(ZipkinVersion::HttpProto),
                     shared_span_context: conf["sharedSpanContext"].as_bool(),
                 };
@@ -79,8 +79,8 @@ impl Conf {
             }
             "datadog" => {
                 let conf = canonicalize(&DATADOG_CONF, backend.conf.as_ref()?).ok()?;
-                let host = text(&conf, "address");
-                let port = number(&conf, "port");
+                let host = conf["address"].text();
+                let port = conf["port"].number();
                 let url = if host.contains(':') {
                     format!("http://[{host}]:{port}")
                 } else {
@@ -91,7 +91,7 @@ impl Conf {
                     None,
                     Some(Datadog {
                         url,
-                        split_service: flag(&conf, "splitService").then_some(true),
+                        split_service: conf["splitService"].is_true().then_some(true),
                     }),
                 )
             }

@@ -2,7 +2,7 @@
 
 use super::KindSpec;
 use crate::{
-    checks::{self, number, text},
+    JsonExt, checks,
     kind::Kind,
     meta::ValidateContext,
     protobuf::{Proto, Unread},
@@ -63,14 +63,14 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
 /// What an ingress and an egress have in common: a port, an address that may be missing, and
 /// Envoy's admin port on the loopback beside them.
 pub(super) fn networking(networking: &Value, at: &Path, out: &mut Violations) {
-    let address = text(networking, "address");
-    let port = number(networking, "port");
+    let address = networking["address"].text();
+    let port = networking["port"].number();
     let on_loopback =
         checks::ip(address).is_some_and(|ip| ip.is_unspecified() || ip == Ipv4Addr::LOCALHOST);
     if on_loopback
         && networking
             .get("admin")
-            .is_some_and(|a| number(a, "port") == port)
+            .is_some_and(|a| a["port"].number() == port)
     {
         out.add(at.field("admin").field("port"), "must differ from port");
     }

@@ -2,7 +2,8 @@
 
 use super::{KindSpec, dataplane::Tags, zone_egress};
 use crate::{
-    checks::{self, SERVICE_MISSING, TagValues, list, number, text, text_map},
+    JsonExt,
+    checks::{self, SERVICE_MISSING, TagValues, text_map},
     kind::Kind,
     labels::TAG_SERVICE,
     meta::ValidateContext,
@@ -170,8 +171,8 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let networking = spec.get("networking").unwrap_or(&Value::Null);
     let at = Path::of("networking");
     zone_egress::networking(networking, &at, out);
-    let address = text(networking, "advertisedAddress");
-    let port = number(networking, "advertisedPort");
+    let address = networking["advertisedAddress"].text();
+    let port = networking["advertisedPort"].number();
     let at_address = at.field("advertisedAddress");
     let at_port = at.field("advertisedPort");
     match (address.is_empty(), port) {
@@ -186,7 +187,7 @@ fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     if port != 0 {
         checks::port(&at_port, port, out);
     }
-    for (i, service) in list(spec, "availableServices").iter().enumerate() {
+    for (i, service) in spec["availableServices"].items().iter().enumerate() {
         // Kuma's path lacks a letter.
         let at = Path::of("availableService").index(i).field("tags");
         let tags = text_map(service, "tags");

@@ -3,7 +3,7 @@
 //! not implemented are counted, not judged.
 
 use ikada_model::{
-    Dataplane, Json, Key, Kind, Labels, Mesh, Mode, Resource, Violation,
+    Dataplane, Json, JsonExt, Key, Kind, Labels, Mesh, Mode, Resource, Violation,
     decode::{self, DecodeError},
     ident,
     kinds::{
@@ -52,7 +52,7 @@ fn is_flat(kind: Kind) -> bool {
 fn resources<'a>(value: &'a Value, found: &mut Vec<(Kind, &'a Value)>) {
     match value {
         Value::Array(items) => items.iter().for_each(|v| resources(v, found)),
-        Value::Object(m) if text(value, "type").ends_with("Overview") => {
+        Value::Object(m) if value["type"].text().ends_with("Overview") => {
             let parts = [
                 ("dataplane", Kind::Dataplane),
                 ("dataplaneInsight", Kind::DataplaneInsight),
@@ -112,10 +112,6 @@ fn cases(suite: &Path) -> Vec<(PathBuf, Value)> {
             )
         })
         .collect()
-}
-
-fn text<'a>(value: &'a Value, key: &str) -> &'a str {
-    value.get(key).and_then(Value::as_str).unwrap_or("")
 }
 
 /// Kind, mesh and name of `/meshes/{m}/{path}/{n}` or `/{path}/{n}`.
@@ -202,7 +198,7 @@ fn expected_violations(
         .as_array()
         .into_iter()
         .flatten()
-        .map(|v| Violation::new(text(v, "field"), text(v, message)))
+        .map(|v| Violation::new(v["field"].text(), v[message].text()))
         .collect();
     let schema_first = expected
         .get("schema_refuses_first")
@@ -222,9 +218,9 @@ fn validation_legacy() {
     let mut counts: BTreeMap<Kind, usize> = BTreeMap::new();
     let mut failures = Vec::new();
     for (dir, case) in cases(&corpus.join("validation-legacy")) {
-        let id = text(&case, "id").to_owned();
+        let id = case["id"].text().to_owned();
         assert_eq!(
-            text(&case, "drivable"),
+            case["drivable"].text(),
             "rest",
             "{id}: the suite is read as plain REST"
         );
@@ -232,20 +228,20 @@ fn validation_legacy() {
             .as_array()
             .unwrap()
             .iter()
-            .filter(|s| text(s, "method") == "PUT")
+            .filter(|s| s["method"].text() == "PUT")
         {
-            let (kind, ..) = target(text(step, "path"));
+            let (kind, ..) = target(step["path"].text());
             let (status, violations) = put(
                 &rules,
-                text(step, "path"),
-                &read(&dir.join(text(step, "body"))),
+                step["path"].text(),
+                &read(&dir.join(step["body"].text())),
             );
             *counts.entry(kind).or_default() += 1;
             let allowed = statuses(step);
             let (wanted, schema_first) = expected_violations(&dir, step, "violations", "message");
             // A valid body may be created or updated.
             let status_ok = allowed.contains(&status) || (status == 201 && allowed.contains(&200));
-            let violations_ok = text(step, "compare") != "violations"
+            let violations_ok = step["compare"].text() != "violations"
                 || schema_first
                 || sorted(violations.clone()) == sorted(wanted.clone());
             if !status_ok || !violations_ok {
@@ -283,8 +279,8 @@ fn label_validation() {
     let mut judged = 0;
     let mut failures = Vec::new();
     for (dir, case) in cases(&corpus.join("label-validation")) {
-        let id = text(&case, "id").to_owned();
-        let mode = match text(&case, "mode") {
+        let id = case["id"].text().to_owned();
+        let mode = match case["mode"].text() {
             "global" => Mode::Global,
             "zone-federated" => Mode::Zone { federated: true },
             "zone" => Mode::Zone { federated: false },
@@ -292,17 +288,17 @@ fn label_validation() {
         };
         let rules = labels::Rules {
             mode,
-            zone: text(&case, "zone"),
+            zone: case["zone"].text(),
             disable_origin_validation: false,
         };
         for step in case["steps"]
             .as_array()
             .unwrap()
             .iter()
-            .filter(|s| text(s, "method") == "PUT")
+            .filter(|s| s["method"].text() == "PUT")
         {
-            let (kind, mesh, _) = target(text(step, "path"));
-            let body: Value = serde_json::from_str(&read(&dir.join(text(step, "body")))).unwrap();
+            let (kind, mesh, _) = target(step["path"].text());
+            let body: Value = serde_json::from_str(&read(&dir.join(step["body"].text()))).unwrap();
             let given: Labels = body
                 .get("labels")
                 .map(|l| serde_json::from_value(l.clone()).unwrap())
@@ -455,7 +451,7 @@ fn stored_resources_decode() {
             let once = canonicalize(spec_part(kind, resource));
             assert_eq!(canonicalize(&once), once, "{kind} in {}", path.display());
             let stored = Resource::new(
-                Key::new(kind, text(resource, "mesh"), text(resource, "name")),
+                Key::new(kind, resource["mesh"].text(), resource["name"].text()),
                 Json::from_value(&once),
             );
             let readable = match kind {

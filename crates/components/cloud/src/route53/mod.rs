@@ -8,7 +8,7 @@ use crate::{Failures, aws::Aws};
 use anyhow::{Context, Result};
 use api::HostedZone;
 use ikada_config::{Config, Route53};
-use ikada_model::Kind;
+use ikada_model::{JsonExt, Kind};
 use ikada_net::backoff::Backoff;
 use ikada_policy::legacy::addresses::{self, Table};
 use ikada_world::{Replicator, World};
@@ -52,9 +52,8 @@ fn names(world: &World, legacy_domain: &str) -> (Names, BTreeSet<String>) {
             .map(|service| world.status_of(service))
         {
             let hosts = status["addresses"]
-                .as_array()
-                .into_iter()
-                .flatten()
+                .items()
+                .iter()
                 .filter_map(|address| address["hostname"].as_str());
             hosts.for_each(|host| {
                 add(

@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use ikada_model::{Key, Kind};
+use ikada_model::{JsonExt, Key, Kind};
 use ikada_trace::{MAX_PARENTS, SpanContext};
 use ikada_world::World;
 use ikada_zone_state::zones::Peer;
@@ -74,10 +74,7 @@ impl BatchReceiver {
                 .collect(),
             position: position::read(world, &Peer::key(self.intake.sender())),
             instance: introduction.instance.clone(),
-            version: introduction.version["version"]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            version: introduction.version["version"].text().to_owned(),
             config: introduction.config.clone(),
             capabilities: capabilities.names(),
         }

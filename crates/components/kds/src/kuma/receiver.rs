@@ -15,7 +15,7 @@ use crate::{
     rules::Direction,
 };
 use bytes::Bytes;
-use ikada_model::{Key, Kind};
+use ikada_model::{JsonExt, Key, Kind};
 use ikada_world::{Capabilities, Capability, World};
 use ikada_zone_state::{CLUSTER_ID, holds::Authority, zones::Peer};
 use prost::Message;
@@ -168,8 +168,7 @@ impl Receiver for DeltaReceiver {
                 if let Authority::Zone(zone) = Authority::of(kind, &sent.labels) {
                     self.intake.hold.offered([zone]);
                 } else if kind == Kind::Config && &*key.name == CLUSTER_ID {
-                    self.deployment =
-                        Some(shortened(sent.spec["config"].as_str().unwrap_or_default()));
+                    self.deployment = Some(shortened(sent.spec["config"].text()));
                 }
             }
             let sent = sent.map(|sent| self.intake.end.readable(kind, sent));

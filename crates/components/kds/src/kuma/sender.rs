@@ -17,7 +17,7 @@ use crate::{
     rules::{Direction, has_flags},
 };
 use bytes::Bytes;
-use ikada_model::{Key, Kind, kind::kds};
+use ikada_model::{JsonExt, Key, Kind, kind::kds};
 use ikada_world::{Capabilities, World};
 use prost::Message;
 use serde_json::Value;
@@ -107,7 +107,7 @@ impl DeltaSender {
     }
 
     fn introduce(&mut self, metadata: &Value) -> Result<(), LinkError> {
-        let text = |name: &str| metadata[name].as_str().unwrap_or_default().to_owned();
+        let text = |name: &str| metadata[name].text().to_owned();
         self.features = FEATURES
             .into_iter()
             .filter(|f| {
@@ -301,7 +301,7 @@ impl Sender for DeltaSender {
         };
         let error = request
             .get("errorDetail")
-            .map(|error| error["message"].as_str().unwrap_or_default());
+            .map(|error| error["message"].text());
         self.events.push(Event::Answered(kind, error.is_none()));
         for key in &keys {
             self.rejected.remove(key);

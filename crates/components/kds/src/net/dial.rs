@@ -18,6 +18,7 @@ use futures::{FutureExt, StreamExt, future::BoxFuture};
 use http::{Uri, uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use ikada_config_types::kds::{Dialing, GlobalAddress, UnreadableFile, parse_address};
+use ikada_model::JsonExt;
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use ikada_request_budget::grpc::Intake;
 use ikada_world::World;
@@ -125,9 +126,7 @@ fn metadata(
 ) -> Result<MetadataMap, LinkError> {
     let lineage = end.lineage.join(",");
     let bearer = format!("Bearer {token}");
-    let version = end.introduction.version["version"]
-        .as_str()
-        .unwrap_or_default();
+    let version = end.introduction.version["version"].text();
     let own = [
         ("client-id", end.zone.as_str()),
         ("kds-version", "v3"),

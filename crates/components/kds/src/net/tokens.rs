@@ -1,7 +1,7 @@
 //! Tokens by which zones prove their names.
 
 use ikada_config_types::kds::Exemption;
-use ikada_model::{Kind, Resource};
+use ikada_model::{JsonExt, Kind, Resource};
 use ikada_pki::token::{
     CLOCK_SKEW, KeyScope, Revocations, SigningKey, Validated, VerificationKeys, ZoneClaims,
     issue_with_id, unverified_claims, validate,
@@ -272,7 +272,7 @@ pub(super) fn renewal_interval(token: &str, now: u64) -> Option<Duration> {
 pub(super) fn ends_soon(token: &str, now: u64) -> Option<u64> {
     let claims = unverified_claims(token)?;
     let end = claims["exp"].as_u64()?;
-    let life = end.saturating_sub(claims["iat"].as_u64().unwrap_or(0));
+    let life = end.saturating_sub(claims["iat"].number());
     (end.saturating_sub(now) <= NOTICE.as_secs().min(life / 4)).then_some(end)
 }
 

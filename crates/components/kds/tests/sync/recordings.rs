@@ -15,7 +15,7 @@ use ikada_kds::{
     kuma::codec,
     proto::kuma::{Any, KumaResource, Named, Response},
 };
-use ikada_model::{Json, Key, Kind, protobuf};
+use ikada_model::{Json, JsonExt, Key, Kind, protobuf};
 use ikada_world::{Capabilities, Capability, Expect, Op, Put};
 use prost::Message;
 use serde_json::{Value, json};
@@ -29,14 +29,6 @@ static SIGNING_KEY: LazyLock<Json> = LazyLock::new(|| {
     ikada_world::secrets::spec(ikada_pki::token::generate_signing_key().unwrap().as_bytes())
 });
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
 fn item(kind: Kind, r: &Value) -> Item {
     let spec = match codec::message_of(kind) {
         Some(_) if r["spec"]["proto"]["data"] == "MASKED" => SIGNING_KEY.clone(),
@@ -45,7 +37,7 @@ fn item(kind: Kind, r: &Value) -> Item {
         }
         None => Json::from_value(&r["spec"]["json"]),
     };
-    let key = Key::new(kind, text(&r["meta"]["mesh"]), text(&r["meta"]["name"]));
+    let key = Key::new(kind, r["meta"]["mesh"].text(), r["meta"]["name"].text());
     let labels = r["meta"]["labels"].clone();
     Item {
         key,
@@ -62,16 +54,18 @@ fn bytes(line: &Value, kind: Kind) -> Bytes {
         Some(raw) => STANDARD.decode(raw).unwrap().into(),
         None if message.get("nonce").is_none() => codec::encode_request(message).unwrap(),
         None => {
-            let resources = list(&message["resources"])
+            let resources = message["resources"]
+                .items()
                 .iter()
                 .map(|r| codec::encode_resource(&item(kind, r)).unwrap())
                 .collect();
-            let removed_resources = list(&message["removedResources"])
+            let removed_resources = message["removedResources"]
+                .items()
                 .iter()
-                .map(|name| text(name).to_owned())
+                .map(|name| name.text().to_owned())
                 .collect();
             let type_url = kind.name().to_owned();
-            let nonce = text(&message["nonce"]).to_owned();
+            let nonce = message["nonce"].text().to_owned();
             Response {
                 resources,
                 removed_resources,
@@ -167,7 +161,7 @@ impl Link {
             // Like Kong Mesh, Ikada also asks for the kinds that Kuma lacks.
             let in_kuma = |request: &Value| {
                 Capabilities::of_format(2).has(Capability::Kind(
-                    Kind::by_name(text(&request["typeUrl"])).unwrap(),
+                    Kind::by_name(request["typeUrl"].text()).unwrap(),
                 ))
             };
             self.requests.extend(
@@ -197,7 +191,7 @@ impl Link {
                 .map(|bytes| shown(kind, bytes))
             {
                 self.ours
-                    .insert((kind, text(&r["name"]).to_owned()), r.clone());
+                    .insert((kind, r["name"].text().to_owned()), r.clone());
                 self.ever_sent.push((kind, r));
             }
             for name in response.removed_resources {
@@ -233,13 +227,13 @@ impl Link {
 
     /// The recorded side has sent this response.
     fn expect(&mut self, site: &mut Site, zone: &str, kind: Kind, message: &Value) {
-        let mut wanted = list(&message["removedResources"]).to_vec();
+        let mut wanted = message["removedResources"].items().to_vec();
         self.recorded
             .insert((kind, String::new()), message["controlPlane"].clone());
         for name in &wanted {
             let removed = self
                 .recorded
-                .remove(&(kind, text(name).to_owned()))
+                .remove(&(kind, name.text().to_owned()))
                 .unwrap();
             let ops = written(site, kind, &removed).map(|put| Op::Delete {
                 key: put.key,
@@ -247,18 +241,18 @@ impl Link {
             });
             site.apply(ops.into_iter().collect());
         }
-        for mut r in list(&message["resources"]).iter().cloned() {
+        for mut r in message["resources"].items().iter().cloned() {
             r.as_object_mut().unwrap().remove("version");
             site.apply(written(site, kind, &r).map(Op::Put).into_iter().collect());
             self.recorded
-                .insert((kind, text(&r["name"]).to_owned()), r.clone());
+                .insert((kind, r["name"].text().to_owned()), r.clone());
             wanted.push(r);
         }
         self.run(site, zone);
         for wanted in wanted {
             let ours = self
                 .ours
-                .get(&(kind, text(&wanted["name"]).to_owned()))
+                .get(&(kind, wanted["name"].text().to_owned()))
                 .cloned()
                 .unwrap_or_default();
             assert!(
@@ -300,7 +294,7 @@ fn timeline<'a>(dir: &Path, zones: &[&'a str]) -> Vec<(&'a str, Value)> {
                 .map(|line| (*zone, serde_json::from_str(line).unwrap())),
         );
     }
-    all.retain(|(_, line)| text(&line["method"]).ends_with("Sync"));
+    all.retain(|(_, line)| line["method"].text().ends_with("Sync"));
     let marks: Vec<(f64, String)> = serde_json::from_str(&read("marks.json")).unwrap();
     all.extend(
         marks
@@ -337,8 +331,8 @@ fn replay(dir: &Path, name: &str, zones: &[&str]) {
         let link = links.entry(zone).or_default();
         let message = &line["message"];
         match (
-            text(&line["event"]),
-            Kind::by_name(text(&message["typeUrl"])),
+            line["event"].text(),
+            Kind::by_name(message["typeUrl"].text()),
         ) {
             ("open", _) if direction == sends => {
                 link.sender = Some(Protocol::Kuma.sender(site.end(direction, zone)));

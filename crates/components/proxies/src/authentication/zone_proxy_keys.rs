@@ -3,7 +3,7 @@
 
 use super::{EnrollmentError, SigningError};
 use crate::Proxies;
-use ikada_model::{Json, Key, Kind, Labels, Resource};
+use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource};
 use ikada_pki::token::generate_signing_key;
 use ikada_world::{Command, Expect, Op, ProposeError, Put, World};
 use serde_json::json;
@@ -59,10 +59,7 @@ impl ZoneProxyKey {
     }
 
     pub fn pem(&self) -> &[u8] {
-        self.stored.spec.value()["key"]
-            .as_str()
-            .unwrap_or_default()
-            .as_bytes()
+        self.stored.spec.value()["key"].text().as_bytes()
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{
 use ikada_api_types::loaded::FirstUseInsight;
 use ikada_ca::rotation::EGRESS_RECEIPTS;
 use ikada_envoy::FirstUse;
-use ikada_model::{Json, Labels, ProxyKind, Timestamp, now};
+use ikada_model::{Json, JsonExt, Labels, ProxyKind, Timestamp, now};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, Put, Reason, World};
 use ikada_xds::type_url;
 use serde_json::{Map, Value, json};
@@ -475,9 +475,8 @@ impl Proxies {
         let spec = insight.spec.parsed();
         let own = proxy.state.lock().subscription.id.clone();
         let previous = spec["subscriptions"]
-            .as_array()
-            .into_iter()
-            .flatten()
+            .items()
+            .iter()
             .rfind(|s| s["id"] != own);
         previous.is_some_and(|s| !s["status"]["total"]["responsesRejected"].is_null())
     }

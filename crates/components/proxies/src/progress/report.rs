@@ -14,6 +14,7 @@ use ikada_api_types::propagation::{
 };
 use ikada_metrics::Stage;
 use ikada_metrics::{Line, Observed};
+use ikada_model::JsonExt;
 use std::{collections::HashMap, time::Duration};
 
 /// The default number of changes in a report.
@@ -75,7 +76,7 @@ fn change_report(record: &Record) -> ChangeReport {
 
 /// The version of a client, as the value of a metric's label.
 fn client_version(metadata: &ikada_envoy::ProxyMetadata) -> &str {
-    let version = metadata.version["kumaDp"]["version"].as_str().unwrap_or("");
+    let version = metadata.version["kumaDp"]["version"].text();
     let plain = |c: char| c.is_ascii_alphanumeric() || ".-+".contains(c);
     match version {
         v if v.is_empty() || v.len() > 32 || !v.chars().all(plain) => "unknown",

@@ -4,7 +4,7 @@ use super::{
     config::Subject, error::BootstrapError, params::BootstrapParams, request::BootstrapRequest,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_model::{Dataplane, ProxyKind};
+use ikada_model::{Dataplane, JsonExt, ProxyKind};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -96,7 +96,7 @@ fn aggregate(subject: &Subject<'_>, address: &str) -> Vec<Value> {
         .into_iter()
         .flatten();
     let Some(backend) = backends.into_iter().find(|b| {
-        !enabled.is_empty() && text(b, "name") == enabled && text(b, "type") == "prometheus"
+        !enabled.is_empty() && b["name"].text() == enabled && b["type"].text() == "prometheus"
     }) else {
         return Vec::new();
     };
@@ -114,7 +114,7 @@ fn aggregate(subject: &Subject<'_>, address: &str) -> Vec<Value> {
     };
     let mut by_name: BTreeMap<String, Map<String, Value>> = BTreeMap::new();
     for entry in list(backend).into_iter().chain(list(own)) {
-        let name = text(&entry, "name").to_owned();
+        let name = entry["name"].text().to_owned();
         if let Value::Object(fields) = entry {
             by_name.insert(name, fields);
         }
@@ -136,10 +136,6 @@ fn aggregate(subject: &Subject<'_>, address: &str) -> Vec<Value> {
             })
         })
         .collect()
-}
-
-fn text<'a>(v: &'a Value, key: &str) -> &'a str {
-    v.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
 #[cfg(test)]

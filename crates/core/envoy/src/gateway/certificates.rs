@@ -22,7 +22,7 @@ use envoy_types::pb::envoy::{
     },
 };
 use ikada_model::{
-    Kind, Resource,
+    JsonExt, Kind, Resource,
     kinds::mesh_gateway::{DataSource, MeshGateway, Protocol},
 };
 use ikada_pki::{PemPair, ServerKey, server_bundle};
@@ -212,7 +212,7 @@ pub(super) fn read_pem<'w>(
             let secret = find_secret(name).ok_or_else(|| CertificateError::MissingSecret {
                 name: name.to_owned(),
             })?;
-            decoded(secret.spec.value()["data"].as_str().unwrap_or_default())?
+            decoded(secret.spec.value()["data"].text())?
         }
         DataSource {
             inline: Some(text), ..

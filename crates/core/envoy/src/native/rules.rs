@@ -6,7 +6,7 @@ use super::{
     semantics,
 };
 use crate::wire::{json, merge};
-use ikada_model::go;
+use ikada_model::{JsonExt, go};
 use prost_reflect::{
     Cardinality, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, OneofDescriptor,
     ReflectMessage, Value,
@@ -398,9 +398,8 @@ fn check_list(own: &Json, value: &Json) -> Result<(), RuleError> {
     };
     let shown = |name: &str| {
         let all: Vec<_> = own[name]
-            .as_array()
-            .into_iter()
-            .flatten()
+            .items()
+            .iter()
             .map(|v| v.as_str().map_or_else(|| v.to_string(), str::to_owned))
             .collect();
         all.join(" ")

@@ -2,7 +2,7 @@
 //! over.
 
 use ikada_model::{
-    GoDuration,
+    GoDuration, JsonExt,
     kinds::mesh_open_telemetry_backend::{EnvMode, EnvPolicy},
 };
 use serde_json::{Value, json};
@@ -54,9 +54,8 @@ fn without_empty(mut object: Value) -> Value {
 /// The fields whose variables the sidecar could not use.
 fn missing_fields(inventory: &Value, signal: &str) -> Vec<String> {
     let errors = inventory["validationErrors"]
-        .as_array()
-        .into_iter()
-        .flatten()
+        .items()
+        .iter()
         .filter_map(|error| error.as_str()?.split_once('.'));
     let names = |field: &str| match field {
         "mtls" => vec!["client_certificate".to_owned(), "client_key".to_owned()],

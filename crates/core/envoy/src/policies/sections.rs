@@ -13,7 +13,7 @@ use crate::{
     wire::resources::Protocol,
 };
 use ikada_model::{
-    GoDuration, Kind, Kri, Match, Resource, Tags, labels::TAG_SERVICE, mesh::TlsMode,
+    GoDuration, JsonExt, Kind, Kri, Match, Resource, Tags, labels::TAG_SERVICE, mesh::TlsMode,
 };
 use ikada_pki::DEFAULT_WORKLOAD_EXPIRY;
 use ikada_policy::{
@@ -135,9 +135,7 @@ fn service_tags(service: &str) -> Tags {
 }
 
 fn rules_of(conf: &Value) -> &[Value] {
-    conf.get("rules")
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
+    conf["rules"].items()
 }
 
 /// Envoy's limits of a cluster.
@@ -369,7 +367,7 @@ impl Sections<'_, '_> {
             ("mtls", &["name", "type", "mode", "dpCert"][..]),
             ("metrics", &["name", "type", "conf"][..]),
         ] {
-            let mut backends = spec[part]["backends"].as_array().into_iter().flatten();
+            let mut backends = spec[part]["backends"].items().iter();
             if let Some(enabled) =
                 backends.find(|backend| backend["name"] == spec[part]["enabledBackend"])
             {

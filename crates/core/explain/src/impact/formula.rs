@@ -4,7 +4,8 @@
 //! client may send. Equal formulas allow the same requests, whatever the policies are called and in
 //! whichever order they come.
 
-use crate::matchers::{Holds, items, regex};
+use crate::matchers::{Holds, regex};
+use ikada_model::JsonExt;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -164,7 +165,7 @@ fn test(input: Input, matcher: &Value) -> Option<Formula> {
 fn of_rules(rules: &Value) -> Formula {
     let of_policy = |policy: &Value| {
         let parts = ["principals", "permissions"]
-            .map(|part| join(false, items(&policy[part]).map(of_condition)));
+            .map(|part| join(false, policy[part].items().iter().map(of_condition)));
         join(
             true,
             parts.into_iter().chain(policy.get("condition").map(unread)),
@@ -188,8 +189,10 @@ fn of_rules(rules: &Value) -> Formula {
 /// A `Principal` or a `Permission`.
 fn of_condition(condition: &Value) -> Formula {
     let read = variant(condition).and_then(|(kind, body)| {
-        let parts = items(&body["ids"])
-            .chain(items(&body["rules"]))
+        let parts = body["ids"]
+            .items()
+            .iter()
+            .chain(body["rules"].items())
             .map(of_condition);
         match kind {
             "any" => Some(Formula::Known(true)),
@@ -214,7 +217,7 @@ fn of_matcher(matcher: &Value) -> Formula {
             .as_object()
             .is_some_and(|action| action.get("action").is_none_or(|a| a != "DENY"))
     };
-    let list: Vec<&Value> = items(&matcher["matcherList"]["matchers"]).collect();
+    let list: Vec<&Value> = matcher["matcherList"]["matchers"].items().iter().collect();
     let runs: Vec<&[&Value]> = list
         .chunk_by(|a, b| allows(&a["onMatch"]) == allows(&b["onMatch"]))
         .collect();
@@ -246,7 +249,7 @@ fn of_predicate(predicate: &Value) -> Formula {
     let read = variant(predicate).and_then(|(kind, body)| match kind {
         "andMatcher" | "orMatcher" => Some(join(
             kind == "andMatcher",
-            items(&body["predicate"]).map(of_predicate),
+            body["predicate"].items().iter().map(of_predicate),
         )),
         "notMatcher" => Some(not(of_predicate(body))),
         _ => {

@@ -5,7 +5,7 @@ use super::{is_patch, is_policy};
 use crate::zone::Zone;
 use ikada_envoy::{ProxyMetadata, Reach, Read};
 use ikada_model::{
-    Dataplane, Key, Kind, Mesh, ProxyId, Resource, Tags,
+    Dataplane, JsonExt, Key, Kind, Mesh, ProxyId, Resource, Tags,
     labels::{DISPLAY_NAME, TAG_SERVICE},
     mesh::MeshServicesMode,
 };
@@ -332,7 +332,7 @@ fn add_backends(reads: &mut BTreeSet<Read>, conf: &Value) {
         add_destination(
             reads,
             kind,
-            conf["name"].as_str().unwrap_or_default(),
+            conf["name"].text(),
             serde_json::from_value(conf["labels"].clone()).unwrap_or_default(),
         );
     }
@@ -340,6 +340,6 @@ fn add_backends(reads: &mut BTreeSet<Read>, conf: &Value) {
         .as_object()
         .into_iter()
         .flat_map(|fields| fields.values())
-        .chain(conf.as_array().into_iter().flatten());
+        .chain(conf.items());
     parts.for_each(|part| add_backends(reads, part));
 }

@@ -2,11 +2,11 @@
 
 use super::formula::{Formula, Input};
 use crate::{
-    matchers::items,
     path::{Normalized, normalized},
     zone::{listeners, read},
 };
 use ikada_envoy::{Generated, type_urls};
+use ikada_model::JsonExt;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,7 +94,7 @@ pub(super) struct Guard {
 
 fn passes(chain: &Value) -> [bool; 2] {
     ODD_PATHS.map(|path| {
-        items(&chain["filters"]).all(|filter| {
+        chain["filters"].items().iter().all(|filter| {
             matches!(
                 normalized(&filter["typedConfig"], path),
                 Normalized::Path(_)
@@ -106,7 +106,9 @@ fn passes(chain: &Value) -> [bool; 2] {
 impl Guard {
     pub(super) fn of_inbound(listener: &Value) -> Guard {
         let [tls, plain] = [true, false].map(|has_tls| {
-            items(&listener["filterChains"])
+            listener["filterChains"]
+                .items()
+                .iter()
                 .find(|it| it.get("transportSocket").is_some() == has_tls)
         });
         let passes = passes(tls.or(plain).unwrap_or(&Value::Null));
@@ -121,11 +123,14 @@ impl Guard {
     /// The guards of the external services that a listener serves, by TLS server name, each with
     /// the name of its service.
     pub(super) fn of_egress(listener: &Value) -> BTreeMap<&str, (&str, Guard)> {
-        let chains =
-            items(&listener["filterChains"]).filter(|chain| chain.get("transportSocket").is_some());
+        let chains = listener["filterChains"]
+            .items()
+            .iter()
+            .filter(|chain| chain.get("transportSocket").is_some());
         let guards = chains.filter_map(|chain| {
             let name = chain["filterChainMatch"]["serverNames"][0].as_str()?;
-            let service = items(&chain["filters"])
+            let service = chain["filters"]
+                .items()
                 .last()
                 .and_then(|filter| filter["typedConfig"]["statPrefix"].as_str())
                 .unwrap_or(name);
@@ -170,8 +175,8 @@ pub(super) fn is_rbac(config: &Value) -> bool {
 
 /// The network and HTTP filters of a filter chain.
 fn filters(chain: &Value) -> impl Iterator<Item = &Value> {
-    items(&chain["filters"]).flat_map(|filter| {
-        std::iter::once(filter).chain(items(&filter["typedConfig"]["httpFilters"]))
+    chain["filters"].items().iter().flat_map(|filter| {
+        std::iter::once(filter).chain(filter["typedConfig"]["httpFilters"].items())
     })
 }
 
@@ -187,9 +192,7 @@ pub(super) fn foreign_filters(listener: &Value) -> Vec<&Value> {
         let is_opa = crate::why::opa::is_filter(&filter["typedConfig"]);
         // A global rate limit that denies requests while its service fails is foreign too.
         let config = &filter["typedConfig"];
-        let cluster = config["rateLimitService"]["grpcService"]["envoyGrpc"]["clusterName"]
-            .as_str()
-            .unwrap_or_default();
+        let cluster = config["rateLimitService"]["grpcService"]["envoyGrpc"]["clusterName"].text();
         let is_limit = cluster.starts_with(ikada_model::kinds::mesh_global_rate_limit::CLUSTER)
             && config["failureModeDeny"] != true
             || config["metadata"][0]["metadataNamespace"] == "ikada.global_rate_limit";
@@ -201,7 +204,9 @@ pub(super) fn foreign_filters(listener: &Value) -> Vec<&Value> {
                 .is_some_and(|name| OWN_FILTERS.contains(&name))
             || script == Some(ikada_envoy::ROUTE_LOG_SCRIPT)
     };
-    items(&listener["filterChains"])
+    listener["filterChains"]
+        .items()
+        .iter()
         .flat_map(filters)
         .filter(|filter| !is_own(filter))
         .collect()
@@ -223,7 +228,9 @@ pub(super) fn reaches(resources: &[Generated], service: &str) -> Option<bool> {
             .cloned()
             .or_else(|| discovered.and_then(read));
         Some(
-            items(&assignment.unwrap_or_default()["endpoints"])
+            assignment.unwrap_or_default()["endpoints"]
+                .items()
+                .iter()
                 .any(|locality| locality.get("lbEndpoints").is_some()),
         )
     };
@@ -254,11 +261,25 @@ pub(super) fn passed_through(resources: &[Generated]) -> BTreeSet<String> {
         .filter(|listener| is_passthrough(&listener.name))
         .filter_map(read)
     {
-        for chain in items(&listener["filterChains"]).chain(listener.get("defaultFilterChain")) {
-            let configs = || items(&chain["filters"]).map(|filter| &filter["typedConfig"]);
-            let hosts = configs().flat_map(|config| items(&config["routeConfig"]["virtualHosts"]));
+        for chain in listener["filterChains"]
+            .items()
+            .iter()
+            .chain(listener.get("defaultFilterChain"))
+        {
+            let configs = || {
+                chain["filters"]
+                    .items()
+                    .iter()
+                    .map(|filter| &filter["typedConfig"])
+            };
+            let hosts = configs().flat_map(|config| config["routeConfig"]["virtualHosts"].items());
             let domains = hosts
-                .filter(|host| items(&host["routes"]).any(|route| route.get("route").is_some()))
+                .filter(|host| {
+                    host["routes"]
+                        .items()
+                        .iter()
+                        .any(|route| route.get("route").is_some())
+                })
                 .map(|host| &host["domains"]);
             let any_domain = configs()
                 .filter(|config| has_cluster(&config["cluster"]))

@@ -17,7 +17,7 @@ use ikada_api_types::{
     explain::{AffectedProxy, EnvoyChange, EnvoyOutcome, FieldChange, Impact, TrafficChange},
 };
 use ikada_envoy::{Generated, Policy, json_patch_diff, legacy_kinds, type_urls};
-use ikada_model::{Key, Kind, Resource, Timestamp};
+use ikada_model::{JsonExt, Key, Kind, Resource, Timestamp};
 use ikada_world::{Change, Command, EntryMeta, Expect, Op, Put, World};
 use permissions::Permissions;
 use serde_json::Value;
@@ -418,7 +418,7 @@ fn changed_fields(old: &Value, new: &Value) -> Vec<FieldChange> {
         .into_iter()
         .filter(|step| step["op"] != "test")
     {
-        let path = step["path"].as_str().unwrap_or_default().to_owned();
+        let path = step["path"].text().to_owned();
         let value = Some(step["value"].take());
         match fields.last_mut() {
             _ if step["op"] == "remove" => fields.push(FieldChange {

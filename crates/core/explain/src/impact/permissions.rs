@@ -7,14 +7,14 @@ use super::{
     is_patch,
 };
 use crate::{
-    matchers::{Holds, items},
+    matchers::Holds,
     zone::{Zone, read, service_name},
 };
 use ikada_api_types::explain::{ChangedRequest, PermissionChange, Verdict};
 use ikada_envoy::{Generated, type_urls};
 use ikada_model::{
-    Dataplane, Kind, Resource, dataplane::Inbound, kinds::external_service::ExternalService,
-    labels::TAG_SERVICE, request_path,
+    Dataplane, JsonExt, Kind, Resource, dataplane::Inbound,
+    kinds::external_service::ExternalService, labels::TAG_SERVICE, request_path,
 };
 use ikada_world::Change;
 use serde_json::Value;
@@ -211,7 +211,9 @@ impl<'a> Permissions<'a> {
                 continue;
             };
             let access = |listener: &Value| {
-                items(&listener["filterChains"])
+                listener["filterChains"]
+                    .items()
+                    .iter()
                     .map(|it| Access::of(it).allows)
                     .collect::<Vec<_>>()
             };
@@ -621,7 +623,7 @@ fn add_paths(paths: &mut BTreeSet<String>, spec: &Value) {
         .as_object()
         .into_iter()
         .flat_map(|fields| fields.values())
-        .chain(spec.as_array().into_iter().flatten());
+        .chain(spec.items());
     parts.for_each(|part| add_paths(paths, part));
 }
 

@@ -1,7 +1,8 @@
 //! Makes up the requests that tell two lists of Envoy routes apart, and finds the route that each
 //! list gives them.
 
-use crate::matchers::{Request, header, items, string};
+use crate::matchers::{Request, header, string};
+use ikada_model::JsonExt;
 use regex::{Regex, RegexBuilder};
 use regex_syntax::hir::{Class, Hir, HirKind};
 use serde_json::Value;
@@ -134,7 +135,7 @@ fn paths(matcher: &Value) -> Option<Vec<String>> {
 fn conditions(matcher: &Value) -> Option<Conditions> {
     let mut all = Conditions::new();
     for (list, mark) in [("headers", ""), ("queryParameters", "?")] {
-        for wanted in items(&matcher[list]) {
+        for wanted in matcher[list].items() {
             all.extend(
                 values(wanted)?
                     .pop()
@@ -207,7 +208,7 @@ fn accepts_paths(matcher: &Value, paths: &BTreeSet<String>) -> Option<Vec<bool>>
 }
 
 fn accepts_conditions(matcher: &Value, request: &Request) -> Option<bool> {
-    let parameters = items(&matcher["queryParameters"]).map(|wanted| {
+    let parameters = matcher["queryParameters"].items().iter().map(|wanted| {
         match request.parameter(wanted["name"].as_str()?) {
             Some(value) => wanted
                 .get("stringMatch")
@@ -216,7 +217,7 @@ fn accepts_conditions(matcher: &Value, request: &Request) -> Option<bool> {
         }
     });
     // The value of a header that Envoy itself may set is unknown, so its presence decides.
-    let headers = items(&matcher["headers"]).map(|wanted| {
+    let headers = matcher["headers"].items().iter().map(|wanted| {
         header(wanted, request).or_else(|| Some(request.header(wanted["name"].as_str()?).is_some()))
     });
     crate::matchers::all(headers.chain(parameters))

@@ -10,13 +10,10 @@ use super::{
     guards::{is_rbac, service_of},
     probes::{self, ANY_SENDER, SENDER},
 };
-use crate::{
-    matchers::{header, items},
-    zone::read,
-};
+use crate::{matchers::header, zone::read};
 use ikada_api_types::explain::TrafficChange;
 use ikada_envoy::type_urls;
-use ikada_model::labels::TAG_SERVICE;
+use ikada_model::{JsonExt, labels::TAG_SERVICE};
 use ikada_policy::gateway::hostname;
 use serde_json::{Map, Value, json};
 use std::{collections::BTreeSet, time::Instant};
@@ -188,7 +185,7 @@ impl Differences {
         for matcher in sides
             .into_iter()
             .flatten()
-            .flat_map(|fault| items(&fault["headers"]))
+            .flat_map(|fault| fault["headers"].items())
         {
             senders.extend(probes::values(matcher)?);
         }
@@ -196,7 +193,10 @@ impl Differences {
             let request = probes::request(&[(SENDER.to_owned(), sender.clone())]);
             let [old, new] = sides.map(|faults| {
                 let met = faults.iter().filter(|fault| {
-                    items(&fault["headers"]).all(|matcher| header(matcher, &request) != Some(false))
+                    fault["headers"]
+                        .items()
+                        .iter()
+                        .all(|matcher| header(matcher, &request) != Some(false))
                 });
                 met.map(|fault| without(fault, &["headers", "@type"]))
                     .collect::<Value>()
@@ -223,7 +223,9 @@ impl Differences {
                     .map_or(&Value::Null, |(_, host)| host)
             });
             let matches = hosts.map(|host| {
-                items(&host["routes"])
+                host["routes"]
+                    .items()
+                    .iter()
                     .map(|route| &route["match"])
                     .collect::<Vec<_>>()
             });
@@ -264,11 +266,10 @@ fn answer(outcome: &Value) -> Value {
 }
 
 fn domains(table: &Value) -> impl Iterator<Item = (&str, &Value)> {
-    items(&table["virtualHosts"]).flat_map(|host| {
-        items(&host["domains"])
-            .filter_map(Value::as_str)
-            .map(move |domain| (domain, host))
-    })
+    table["virtualHosts"]
+        .items()
+        .iter()
+        .flat_map(|host| host["domains"].texts().map(move |domain| (domain, host)))
 }
 
 fn items_mut<'a>(
@@ -284,9 +285,7 @@ fn items_mut<'a>(
 
 fn without(object: &Value, fields: &[&str]) -> Value {
     let kept = object
-        .as_object()
-        .into_iter()
-        .flatten()
+        .entries()
         .filter(|(field, _)| !fields.contains(&field.as_str()));
     Value::Object(
         kept.map(|(field, value)| (field.clone(), value.clone()))
@@ -336,7 +335,7 @@ fn take_http(chain: &mut Value) -> Option<Http> {
 fn add_shares(action: &mut Map<String, Value>) {
     let one = action.remove("cluster");
     let weighted = action.remove("weightedClusters").unwrap_or_default();
-    let weights = items(&weighted["clusters"]).map(|cluster| {
+    let weights = weighted["clusters"].items().iter().map(|cluster| {
         (
             &cluster["name"],
             cluster["weight"].as_f64().unwrap_or_default(),

@@ -8,13 +8,14 @@ use super::{
     site::{Configuration, Name},
 };
 use crate::{
-    matchers::{Holds, Request, all, header, items, string},
+    matchers::{Holds, Request, all, header, string},
     path::{self, Normalized},
     rbac::{Caller, Decision, predicate},
     route::{self, seconds, text},
 };
 use ikada_api_types::explain::{CallRoute, Verdict};
 use ikada_envoy::type_urls;
+use ikada_model::JsonExt;
 use serde_json::Value;
 
 /// The filters that let every call pass. A rate limit does so until the load exceeds it.
@@ -138,7 +139,7 @@ fn is(config: &Value, message: &str) -> bool {
 fn narrow(chains: &mut Vec<&Value>, field: &str, wanted: &[String]) {
     let has = |chain: &Value, value: &str| {
         let given = &chain["filterChainMatch"][field];
-        given == value || items(given).any(|item| item == value)
+        given == value || given.items().iter().any(|item| item == value)
     };
     match wanted
         .iter()
@@ -151,9 +152,11 @@ fn narrow(chains: &mut Vec<&Value>, field: &str, wanted: &[String]) {
 
 /// The filter chain of a connection.
 fn select<'c>(listener: &'c Value, tls: Option<&Tls>) -> Result<&'c Value, Stop> {
-    let mut chains: Vec<&Value> = items(&listener["filterChains"]).collect();
+    let mut chains: Vec<&Value> = listener["filterChains"].items().iter().collect();
     let tls = tls.filter(|_| {
-        items(&listener["listenerFilters"])
+        listener["listenerFilters"]
+            .items()
+            .iter()
             .any(|filter| is(&filter["typedConfig"], ".TlsInspector"))
     });
     let name = tls
@@ -178,7 +181,7 @@ fn select<'c>(listener: &'c Value, tls: Option<&Tls>) -> Result<&'c Value, Stop>
         (
             "applicationProtocols",
             tls.iter()
-                .flat_map(|tls| items(&tls.context["alpnProtocols"]))
+                .flat_map(|tls| tls.context["alpnProtocols"].items().iter())
                 .filter_map(text)
                 .collect(),
         ),
@@ -271,7 +274,7 @@ impl<'c> Passage<'c> {
         proxied: &ProxiedCall,
     ) -> Result<Vec<Upstream>, Stop> {
         let chain = self.chain;
-        for filter in items(&chain["filters"]) {
+        for filter in chain["filters"].items() {
             let config = &filter["typedConfig"];
             if is(config, ".HttpConnectionManager") {
                 return self.manager(configuration, config, proxied);
@@ -311,12 +314,7 @@ impl<'c> Passage<'c> {
         proxied: &ProxiedCall,
     ) -> Result<(), Stop> {
         let config = &filter["typedConfig"];
-        let unknown = || {
-            Stop::unknown(&format!(
-                "The filter {}",
-                filter["name"].as_str().unwrap_or_default()
-            ))
-        };
+        let unknown = || Stop::unknown(&format!("The filter {}", filter["name"].text()));
         // A MeshAccessLog has a script that only tells the loggers the name of the route.
         let names_route = is(config, ".Lua")
             && config["defaultSourceCode"]["inlineString"]
@@ -330,7 +328,7 @@ impl<'c> Passage<'c> {
                 Err(Stop::Permission)
             }
         } else if is(config, ".ExtensionWithMatcher") {
-            for matcher in items(&config["xdsMatcher"]["matcherList"]["matchers"]) {
+            for matcher in config["xdsMatcher"]["matcherList"]["matchers"].items() {
                 let skips = is(&matcher["onMatch"]["action"]["typedConfig"], ".SkipFilter");
                 // Without TLS, Envoy cannot evaluate a condition on the client's certificate, and
                 // then runs the filter for everybody.
@@ -349,7 +347,10 @@ impl<'c> Passage<'c> {
             self.filter(&config["extensionConfig"], caller, proxied)
         } else if is(config, ".HTTPFault") {
             let applies = caller.request.and_then(|request| {
-                all(items(&config["headers"]).map(|wanted| header(wanted, request)))
+                all(config["headers"]
+                    .items()
+                    .iter()
+                    .map(|wanted| header(wanted, request)))
             });
             if applies.ok_or_else(unknown)? {
                 self.fault(config, proxied)
@@ -403,8 +404,11 @@ impl<'c> Passage<'c> {
 
     /// A `FilterStateMatcher` on a value that the chain has taken from the handshake.
     fn has_state(&self, matcher: &Value, caller: Caller<'_>) -> Holds {
-        let mut values = items(&self.chain["filters"])
-            .flat_map(|filter| items(&filter["typedConfig"]["onDownstreamTlsHandshake"]));
+        let mut values = self.chain["filters"].items().iter().flat_map(|filter| {
+            filter["typedConfig"]["onDownstreamTlsHandshake"]
+                .items()
+                .iter()
+        });
         let format = &values.find(|value| value["objectKey"] == matcher["key"])?["formatString"]["textFormatSource"]
             ["inlineString"];
         let value = match format.as_str()? {
@@ -495,7 +499,7 @@ impl<'c> Passage<'c> {
             ));
         }
         let mut chosen = &Value::Null;
-        for (at, candidate) in items(&host["routes"]).enumerate() {
+        for (at, candidate) in host["routes"].items().iter().enumerate() {
             let holds = route::matches(&candidate["match"], &request, &|matcher| {
                 self.has_state(matcher, caller)
             });
@@ -513,8 +517,10 @@ impl<'c> Passage<'c> {
             }
         }
         let is_accepted = |protocol: &str| {
-            let mut all =
-                items(&chosen["route"]["upgradeConfigs"]).chain(items(&manager["upgradeConfigs"]));
+            let mut all = chosen["route"]["upgradeConfigs"]
+                .items()
+                .iter()
+                .chain(manager["upgradeConfigs"].items());
             all.find(|it| {
                 text(&it["upgradeType"]).is_some_and(|it| it.eq_ignore_ascii_case(protocol))
             })
@@ -535,7 +541,7 @@ impl<'c> Passage<'c> {
             ));
         }
         let mut edits = ikada_rego::Decision::default();
-        for filter in items(&manager["httpFilters"]) {
+        for filter in manager["httpFilters"].items() {
             if opa::is_filter(&filter["typedConfig"]) {
                 let passed = opa::decide(
                     configuration,
@@ -549,7 +555,7 @@ impl<'c> Passage<'c> {
             } else if is(&filter["typedConfig"], ".cors.v3.Cors") {
                 let has = |name: &str| request.header(name).is_some_and(|value| !value.is_empty());
                 let has_policy = chosen["typedPerFilterConfig"]
-                    .get(filter["name"].as_str().unwrap_or_default())
+                    .get(filter["name"].text())
                     .is_some();
                 if has_policy
                     && request.method == "OPTIONS"
@@ -594,8 +600,7 @@ impl<'c> Passage<'c> {
             .and_then(|status| u16::try_from(status).ok())
         {
             let body = chosen["directResponse"]["body"]["inlineString"]
-                .as_str()
-                .unwrap_or_default()
+                .text()
                 .trim();
             let reason =
                 format!("The proxy answers the request itself with status {status}. {body}")

@@ -7,7 +7,7 @@ use super::{
     sources,
 };
 use crate::{
-    matchers::{items, string},
+    matchers::string,
     permission::{self, NO_CERTIFICATE, plain},
     route::{self, seconds, text},
     zone::listeners,
@@ -18,7 +18,7 @@ use ikada_api_types::{
 };
 use ikada_envoy::type_urls;
 use ikada_health::ProxyHealth;
-use ikada_model::{Kind, Resource, dataplane::Inbound};
+use ikada_model::{JsonExt, Kind, Resource, dataplane::Inbound};
 use serde_json::Value;
 use std::rc::Rc;
 
@@ -67,7 +67,7 @@ pub(super) fn combine(all: &mut Vec<PermissionDecision>, new: PermissionDecision
 fn accepts(context: &Value, names: &[String]) -> bool {
     let matchers = &context["combinedValidationContext"]["defaultValidationContext"]["matchTypedSubjectAltNames"];
     matchers.is_null()
-        || items(matchers).any(|wanted| {
+        || matchers.items().iter().any(|wanted| {
             names
                 .iter()
                 .any(|name| string(&wanted["matcher"], name) == Some(true))
@@ -76,18 +76,16 @@ fn accepts(context: &Value, names: &[String]) -> bool {
 
 fn has_all(tags: &Value, wanted: &Value) -> bool {
     wanted
-        .as_object()
-        .into_iter()
-        .flatten()
+        .entries()
         .all(|(tag, value)| tags[tag.as_str()] == *value)
 }
 
 fn endpoints(assignment: &Value) -> Vec<Endpoint<'_>> {
     let mut all = Vec::new();
-    for locality in items(&assignment["endpoints"]) {
-        for endpoint in items(&locality["lbEndpoints"]) {
+    for locality in assignment["endpoints"].items() {
+        for endpoint in locality["lbEndpoints"].items() {
             let zone = text(&locality["locality"]["zone"]).unwrap_or_default();
-            let priority = locality["priority"].as_u64().unwrap_or_default();
+            let priority = locality["priority"].number();
             let address = route::address(&endpoint["endpoint"]["address"]);
             all.push((
                 CallEndpoint {
@@ -349,7 +347,9 @@ impl Hop<'_> {
                     );
                     break;
                 }
-                let matching = items(&cluster["transportSocketMatches"])
+                let matching = cluster["transportSocketMatches"]
+                    .items()
+                    .iter()
                     .find(|of| has_all(&metadata["envoy.transport_socket_match"], &of["match"]));
                 let own = matching
                     .unwrap_or(&*cluster)

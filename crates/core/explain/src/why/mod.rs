@@ -23,7 +23,7 @@ use ikada_api_types::explain::{CallPath, PermissionDecision, Verdict, Why};
 use ikada_envoy::GenerateError;
 use ikada_health::ProxyHealth;
 use ikada_model::{
-    Dataplane, Kind, Kri, MeshService, Resource, dataplane::Inbound, labels::TAG_SERVICE,
+    Dataplane, JsonExt, Kind, Kri, MeshService, Resource, dataplane::Inbound, labels::TAG_SERVICE,
 };
 use ikada_policy::resource::ports;
 use ikada_world::World;
@@ -485,7 +485,9 @@ impl Investigation<'_> {
             decision.reason = reason;
         }
         let (verdict, mut reason) = conclusion(&permissions);
-        if crate::matchers::items(&listener["listenerFilters"])
+        if listener["listenerFilters"]
+            .items()
+            .iter()
             .any(|filter| filter["name"] == "envoy.filters.listener.proxy_protocol")
         {
             reason.push_str(

@@ -1,13 +1,10 @@
 //! Evaluates a proxy's OPA policy for a request, as its `ikada-dp` would.
 
 use super::{chain::Stop, site::Configuration};
-use crate::{
-    matchers::{Request, items},
-    zone::read,
-};
+use crate::{matchers::Request, zone::read};
 use ikada_envoy::{Generated, type_urls};
 use ikada_model::{
-    Kind,
+    JsonExt, Kind,
     kinds::mesh_opa::{Document, PATH, Source},
 };
 use ikada_rego::{Decision, Input, Peer, isolated};
@@ -41,10 +38,11 @@ fn is_dynamic(listener: &str) -> bool {
 
 /// The document in the listener of the dynamic configuration.
 fn served(listener: &Value) -> Option<&str> {
-    let mut routes = items(
-        &listener["filterChains"][0]["filters"][0]["typedConfig"]["routeConfig"]["virtualHosts"][0]
-            ["routes"],
-    );
+    let mut routes =
+        listener["filterChains"][0]["filters"][0]["typedConfig"]["routeConfig"]["virtualHosts"][0]
+            ["routes"]
+            .items()
+            .iter();
     routes.find_map(|route| {
         route["directResponse"]["body"]["inlineString"]
             .as_str()
@@ -73,9 +71,12 @@ pub(crate) fn fingerprint(listener: &Generated) -> Option<Value> {
     }
     let json = memchr::memmem::find(&listener.bytes, ikada_envoy::OPA_CLUSTER.as_bytes())
         .and_then(|_| read(listener))?;
-    let managers = items(&json["filterChains"]).flat_map(|chain| items(&chain["filters"]));
+    let managers = json["filterChains"]
+        .items()
+        .iter()
+        .flat_map(|chain| chain["filters"].items());
     let mut configs = managers
-        .flat_map(|manager| items(&manager["typedConfig"]["httpFilters"]))
+        .flat_map(|manager| manager["typedConfig"]["httpFilters"].items())
         .map(|filter| &filter["typedConfig"]);
     configs
         .find(|config| is_filter(config) && config["failureModeAllow"] != true)

@@ -6,14 +6,14 @@ use super::{
     chain::{Passage, ProxiedCall, Tls},
 };
 use crate::{
-    matchers::{Request, items},
+    matchers::Request,
     permission::port_of,
     route::{self, without_port},
     zone::{listeners, service_name},
 };
 use ikada_api_types::explain::{CallPath, Verdict};
 use ikada_envoy::type_urls;
-use ikada_model::Kri;
+use ikada_model::{JsonExt, Kri};
 use ikada_traffic::{Destination, Destinations};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, rc::Rc};
@@ -119,8 +119,9 @@ impl Investigation<'_> {
             request
         };
         let mut groups = Vec::new();
-        for chain in items(&listener["filterChains"]) {
-            let Some(filter) = items(&chain["filters"])
+        for chain in listener["filterChains"].items() {
+            let Some(filter) = chain["filters"]
+                .items()
                 .last()
                 .map(|filter| &filter["typedConfig"])
             else {
@@ -135,9 +136,11 @@ impl Investigation<'_> {
                 .as_str()
                 .and_then(|name| self.hop.configuration.read(type_urls::ROUTE, name));
             for host in
-                items(&separate.as_deref().unwrap_or(&filter["routeConfig"])["virtualHosts"])
+                separate.as_deref().unwrap_or(&filter["routeConfig"])["virtualHosts"].items()
             {
-                let routes: Vec<&Value> = items(&host["routes"])
+                let routes: Vec<&Value> = host["routes"]
+                    .items()
+                    .iter()
                     .filter(|candidate| leads(&candidate["route"]))
                     .take(MAX_EXAMPLES)
                     .collect();

@@ -8,7 +8,7 @@ use crate::{
 };
 use ikada_envoy::{GenerateError, Generated, Settings};
 use ikada_health::{ProxyHealth, Visibility};
-use ikada_model::{Dataplane, Key, Kind, Resource, dataplane::Inbound};
+use ikada_model::{Dataplane, JsonExt, Key, Kind, Resource, dataplane::Inbound};
 use ikada_policy::{MatchOptions, Proxy, legacy, match_kind};
 use ikada_world::{Expect, Op, World};
 use serde_json::Value;
@@ -257,18 +257,14 @@ impl Site {
             ] {
                 for proxy in world.list(kind) {
                     let networking = &proxy.spec.value()["networking"];
-                    let number = |field: &str| networking[field].as_u64().unwrap_or_default();
+                    let number = |field: &str| networking[field].number();
                     let port = Port {
                         proxy: proxy.clone(),
                         number: number("port"),
                         inbound: None,
                         is_ingress: kind == Kind::ZoneIngress,
                     };
-                    add(
-                        networking[host].as_str().unwrap_or_default(),
-                        number(advertised),
-                        port,
-                    );
+                    add(networking[host].text(), number(advertised), port);
                 }
             }
             found

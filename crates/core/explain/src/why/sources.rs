@@ -5,11 +5,11 @@ use super::{
     chain::{Passage, ProxiedCall},
     site::Site,
 };
-use crate::{matchers::items, permission::port_of, route::seconds};
+use crate::{permission::port_of, route::seconds};
 use ikada_api_types::{batch::ResourceId, explain::CallRoute};
 use ikada_envoy::{match_shared, route_kind, type_urls, virtual_hosts};
 use ikada_model::{
-    Dataplane, Json, Key, Kind, Kri, Resource, Tags, dataplane::Inbound,
+    Dataplane, Json, JsonExt, Key, Kind, Kri, Resource, Tags, dataplane::Inbound,
     kinds::mesh_gateway::MeshGateway,
 };
 use ikada_policy::{
@@ -359,8 +359,10 @@ pub(super) fn rate_limits(
     inbound: &Inbound,
     passage: &Passage<'_>,
 ) -> String {
-    let mut filters = items(&passage.chain["filters"])
-        .flat_map(|filter| items(&filter["typedConfig"]["httpFilters"]));
+    let mut filters = passage.chain["filters"]
+        .items()
+        .iter()
+        .flat_map(|filter| filter["typedConfig"]["httpFilters"].items());
     let sentence = filters
         .find(|filter| filter["name"] == "envoy.filters.http.ratelimit")
         .and_then(|filter| {

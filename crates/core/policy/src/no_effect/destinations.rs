@@ -4,7 +4,7 @@
 use super::{Check, no_port, not_found, pairs};
 use crate::{PolicySpec, resolve_target_ref, select::tags_match, spec::is_shadow};
 use ikada_model::{
-    Dataplane, Kind, MeshService, Mode, Resource, Tags, TargetRef, TargetRefKind,
+    Dataplane, JsonExt, Kind, MeshService, Mode, Resource, Tags, TargetRef, TargetRefKind,
     kinds::{
         external_service::ExternalService, mesh_external_service::MeshExternalService,
         mesh_multi_zone_service::MeshMultiZoneService, zone_ingress::ZoneIngress,
@@ -66,10 +66,7 @@ pub(super) fn field<'v>(value: &'v Value, path: &str) -> Option<&'v Value> {
 
 pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
     let kind = check.resource.kind();
-    let written = check.resource.spec.value()["to"]
-        .as_array()
-        .into_iter()
-        .flatten();
+    let written = check.resource.spec.value()["to"].items().iter();
     for (i, (item, written)) in spec.to.iter().zip(written).enumerate() {
         if matches!(
             kind,

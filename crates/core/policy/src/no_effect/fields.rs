@@ -3,7 +3,7 @@
 
 use super::{Check, destinations::field, not_found};
 use crate::{PolicySpec, backend::oldest_with_labels};
-use ikada_model::{Dataplane, Kind, Tags};
+use ikada_model::{Dataplane, JsonExt, Kind, Tags};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -214,13 +214,7 @@ fn other_policy_sets(check: &Check<'_>, test: impl Fn(&Value) -> bool) -> bool {
 
 fn failover(check: &Check<'_>, path: &str, rule: &Value) {
     for end in ["from", "to"] {
-        for (i, zone) in rule[end]["zones"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .enumerate()
-        {
+        for (i, zone) in rule[end]["zones"].texts().enumerate() {
             if check.lacks_zone(zone) {
                 check.warn(
                     &format!("{path}.{end}.zones[{i}]"),

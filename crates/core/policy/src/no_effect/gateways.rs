@@ -8,7 +8,7 @@ use crate::{
     select::tags_match,
 };
 use ikada_model::{
-    Dataplane, Kind, Mesh, Resource, Tags, TargetRefKind,
+    Dataplane, JsonExt, Kind, Mesh, Resource, Tags, TargetRefKind,
     kinds::{
         mesh_gateway::{MeshGateway, Protocol},
         zone_ingress::ZoneIngress,
@@ -194,7 +194,7 @@ pub(super) fn gateway(check: &Check<'_>) {
 
 /// Warns of the host names in a list that no listener could accept.
 fn hostnames(check: &Check<'_>, path: &str, names: &Value) {
-    for (i, name) in names.as_array().into_iter().flatten().enumerate() {
+    for (i, name) in names.items().iter().enumerate() {
         name.as_str()
             .and_then(hostname::flaw)
             .iter()
@@ -281,9 +281,8 @@ pub(super) fn policy(check: &Check<'_>, spec: &PolicySpec) {
             );
         }
         for (j, name) in item.conf["hostnames"]
-            .as_array()
-            .into_iter()
-            .flatten()
+            .items()
+            .iter()
             .filter_map(|name| name.as_str())
             .enumerate()
         {

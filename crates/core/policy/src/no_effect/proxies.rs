@@ -12,7 +12,7 @@ use crate::{
     spec::tags_of,
 };
 use ikada_model::{
-    Kind, Resource, Tags, TargetRef, TargetRefKind, kind::EgressRole,
+    JsonExt, Kind, Resource, Tags, TargetRef, TargetRefKind, kind::EgressRole,
     kinds::external_service::ExternalService, mesh::MeshServicesMode,
     policy::target_ref::ProxyType,
 };
@@ -228,7 +228,7 @@ fn inbound_items(check: &Check<'_>, spec: &PolicySpec) {
         })
     });
     for list in ["from", "rules"] {
-        for (i, item) in written[list].as_array().into_iter().flatten().enumerate() {
+        for (i, item) in written[list].items().iter().enumerate() {
             for (_, path) in HTTP_ONLY
                 .iter()
                 .filter(|(of, path)| *of == kind && field(item, path).is_some() && !*has_http)

@@ -8,7 +8,7 @@ use crate::{
     permission::denies,
     spec::{PolicySpec, tags_of},
 };
-use ikada_model::{Dataplane, Kind, Resource, Tags, labels::TAG_SERVICE};
+use ikada_model::{Dataplane, JsonExt, Kind, Resource, Tags, labels::TAG_SERVICE};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -77,7 +77,7 @@ impl Permission {
             }
         }
         for rule in spec.into_iter().flat_map(|spec| &spec.rules) {
-            let list = |field: &'static str| rule.default[field].as_array().into_iter().flatten();
+            let list = |field: &'static str| rule.default[field].items().iter();
             let allowed = list("allow")
                 .chain(list("allowWithShadowDeny"))
                 .map(|item| by_id(item).unwrap_or(Clients::Named(Vec::new())));

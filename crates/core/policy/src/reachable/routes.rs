@@ -9,7 +9,7 @@ use crate::{
     PolicySpec, backend::is_real, legacy::destinations, select::labels_match, spec::is_shadow,
 };
 use ikada_model::{
-    BackendRef, Kind, Resource, Tags, TargetRef, TargetRefKind,
+    BackendRef, JsonExt, Kind, Resource, Tags, TargetRef, TargetRefKind,
     kinds::traffic_route::TrafficRoute,
     labels::{self, TAG_SERVICE},
 };
@@ -187,8 +187,8 @@ impl<'a> MeshServices<'a> {
 
     fn backends(&self, item: &Value) -> Backends {
         let mut backends = Backends::new();
-        for conf in list(&item["rules"]).iter().map(|rule| &rule["default"]) {
-            let filters = list(&conf["filters"]);
+        for conf in item["rules"].items().iter().map(|rule| &rule["default"]) {
+            let filters = conf["filters"].items();
             add(
                 &mut backends,
                 filters
@@ -200,7 +200,7 @@ impl<'a> MeshServices<'a> {
                 .iter()
                 .map(|filter| &filter["requestMirror"]["backendRef"])
                 .filter(|mirror| !mirror.is_null());
-            for reference in list(&conf["backendRefs"]).iter().chain(mirrors) {
+            for reference in conf["backendRefs"].items().iter().chain(mirrors) {
                 add(
                     &mut backends,
                     BackendRef::deserialize(reference)
@@ -229,10 +229,6 @@ impl<'a> MeshServices<'a> {
             .map(|service| Some(Service::of(service)))
             .collect()
     }
-}
-
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use ikada_enroll::{
     ClusterSettings, Invitation, NodeInvitation, ProxyInvitation, ProxyRole, Workload,
     ZoneInvitation, fingerprint,
 };
-use ikada_model::{Kind, Mode};
+use ikada_model::{JsonExt, Kind, Mode};
 use ikada_pki::token::{KeyScope, SigningKey, ZoneClaims, issue, unverified_claims};
 use ikada_proxies::{EnrollmentError, Proxies};
 use ikada_world::{Replicator, secrets};
@@ -62,8 +62,7 @@ fn unavailable(cause: impl ToString) -> ClusterError {
 
 fn id_of(token: &str) -> String {
     unverified_claims(token).unwrap_or_default()["jti"]
-        .as_str()
-        .unwrap_or_default()
+        .text()
         .to_owned()
 }
 

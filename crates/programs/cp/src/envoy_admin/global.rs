@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use ikada_api::{EnvoyError, EnvoyQuestion, Envoys};
 use ikada_cluster::{ClusterNode, Relay};
 use ikada_kds::Pipe;
-use ikada_model::{Kind, Resource};
+use ikada_model::{JsonExt, Kind, Resource};
 use ikada_world::Replicator;
 use parking_lot::Mutex;
 use prost::Message;
@@ -62,8 +62,7 @@ async fn carry(mut calls: mpsc::Receiver<Call>, Pipe { tx, mut rx }: Pipe) {
 
 /// What a proxy is called in its zone. `subscription` is the zone's last.
 fn name_in_zone(proxy: &Resource, subscription: &Value) -> String {
-    let config: Value =
-        serde_json::from_str(subscription["config"].as_str().unwrap_or("")).unwrap_or_default();
+    let config: Value = serde_json::from_str(subscription["config"].text()).unwrap_or_default();
     let prefixed = proxy
         .name()
         .strip_prefix(proxy.zone())

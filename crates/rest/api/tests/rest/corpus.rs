@@ -3,7 +3,7 @@
 
 use crate::common::{App, HOST, bundle, diff, mask, read, yaml};
 use ikada_api::ApiOptions;
-use ikada_model::Mode;
+use ikada_model::{JsonExt, Mode};
 use serde_json::{Map, Value};
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -14,20 +14,16 @@ enum Outcome {
     Failed(String),
 }
 
-fn text<'a>(v: &'a Value, key: &str) -> &'a str {
-    v.get(key).and_then(Value::as_str).unwrap_or("")
-}
-
 /// Of an API server alone, which the corpus was recorded from: nothing completes dataplanes.
 fn options(case: &Value) -> ApiOptions {
-    let mode = match text(case, "mode") {
+    let mode = match case["mode"].text() {
         "global" => Mode::Global,
         "zone-federated" => Mode::Zone { federated: true },
         _ => Mode::Zone { federated: false },
     };
     let mut o = ApiOptions {
         mode,
-        zone: text(case, "zone").to_owned(),
+        zone: case["zone"].text().to_owned(),
         complete_dataplanes: false,
         ..ApiOptions::default()
     };
@@ -48,7 +44,7 @@ fn options(case: &Value) -> ApiOptions {
 }
 
 fn compare(dir: &Path, step: &Value, body: &str) -> Option<String> {
-    let how = text(step, "compare");
+    let how = step["compare"].text();
     if how == "status" {
         return None;
     }
@@ -69,7 +65,7 @@ fn compare(dir: &Path, step: &Value, body: &str) -> Option<String> {
                     .unwrap_or_default();
                 let mut all: Vec<_> = items
                     .iter()
-                    .map(|p| (text(p, "field").to_owned(), text(p, message).to_owned()))
+                    .map(|p| (p["field"].text().to_owned(), p[message].text().to_owned()))
                     .collect();
                 all.sort();
                 all
@@ -103,8 +99,8 @@ fn compare(dir: &Path, step: &Value, body: &str) -> Option<String> {
 
 async fn run(dir: &Path) -> Outcome {
     let case = yaml(&read(&dir.join("case.yaml"))).remove(0);
-    let generated = |s: &Value| text(s, "path").contains("/_config") && s["status"] == 200;
-    if text(&case, "drivable") == "function"
+    let generated = |s: &Value| s["path"].text().contains("/_config") && s["status"] == 200;
+    if case["drivable"].text() == "function"
         || case["steps"]
             .as_array()
             .is_some_and(|s| s.iter().any(generated))
@@ -123,8 +119,8 @@ async fn run(dir: &Path) -> Outcome {
 
 async fn steps(dir: &Path, case: &Value, app: &App) -> Outcome {
     for (i, step) in case["steps"].as_array().unwrap().iter().enumerate() {
-        let method = text(step, "method");
-        let path = text(step, "path").replace(' ', "%20");
+        let method = step["method"].text();
+        let path = step["path"].text().replace(' ', "%20");
         let body = step
             .get("body")
             .and_then(Value::as_str)

@@ -12,7 +12,7 @@ pub use binding::{AccessRoleBinding, Subject};
 pub use role::{AccessRole, Peer, Qualifier, Rule, Selector, Target, TokenQualifier, TokenTag};
 
 use crate::{
-    checks::list,
+    JsonExt,
     kind::Kind,
     protobuf::Proto,
     violation::{Path, Violations},
@@ -127,7 +127,7 @@ fn items<'a>(
     out: &mut Violations,
 ) -> Vec<(Path, &'a Value)> {
     let at = at.field(field);
-    let all = list(parent, field);
+    let all = parent[field].items();
     if is_required && all.is_empty() {
         out.add(&at, "must have at least one element");
     }
@@ -144,8 +144,8 @@ fn items<'a>(
 /// Warns of the names in `rules[].types` that can never match.
 fn unused_types(spec: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    for (i, rule) in list(spec, "rules").iter().enumerate() {
-        for name in list(rule, "types").iter().filter_map(Value::as_str) {
+    for (i, rule) in spec["rules"].items().iter().enumerate() {
+        for name in rule["types"].texts() {
             match Kind::by_name(name) {
                 None => found.push(format!(
                     "rules[{i}].types: this control plane has no type {name:?}"

@@ -2,7 +2,7 @@
 
 use super::{Access, items, unused_types};
 use crate::{
-    checks::list,
+    JsonExt,
     kind::Kind,
     kinds::KindSpec,
     policy::target_ref::TargetRefKind,
@@ -205,7 +205,8 @@ fn qualifier(at: &Path, condition: &Value, out: &mut Violations) {
         items(&at, token, "tags", true, out);
         items(&at, token, "labels", false, out);
         for (field, item) in [("tags", "tag"), ("labels", "label")] {
-            if list(token, field)
+            if token[field]
+                .items()
                 .iter()
                 .any(|pair| pair.get("name").is_none() || pair.get("value").is_none())
             {

@@ -1,7 +1,8 @@
 //! Dataplane: fields, rules, and what a write changes in it.
 
 use crate::{
-    checks::{self, SERVICE_MISSING, TagValues, list, number, text, text_map},
+    JsonExt,
+    checks::{self, SERVICE_MISSING, TagValues, text_map},
     go, ident,
     kinds::mesh::{MeshServicesMode, metrics},
     labels::{self, TAG_PROTOCOL, TAG_SERVICE},
@@ -28,7 +29,7 @@ pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     };
     admin(&at.field("admin").field("port"), net, out);
     let gateway = net.get("gateway");
-    let builtin = gateway.is_some_and(|g| text(g, "type") == "BUILTIN");
+    let builtin = gateway.is_some_and(|g| g["type"].text() == "BUILTIN");
     let forbid = |what: &str, present: bool, kind: &str, out: &mut Violations| {
         if present {
             out.add(
@@ -37,7 +38,7 @@ pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
             );
         }
     };
-    let has = |what: &str| !list(net, what).is_empty();
+    let has = |what: &str| !net[what].items().is_empty();
     let mut with_probes = true;
     match gateway {
         Some(g) if builtin => {
@@ -61,7 +62,7 @@ pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     }
     if let Some(backend) = spec.get("metrics") {
         let at = Path::of("metrics");
-        if text(backend, "type") == metrics::PROMETHEUS {
+        if backend["type"].text() == metrics::PROMETHEUS {
             metrics::validate_conf(&at.field("conf"), backend.get("conf"), out);
         } else {
             out.add(
@@ -79,30 +80,30 @@ pub fn validate_write(spec: &Value, out: &mut Violations) {
     };
     let net = &spec["networking"];
     let shares_address = |address: &str| {
-        ["", text(net, "address")].contains(&address)
+        ["", net["address"].text()].contains(&address)
             || checks::ip(address).is_some_and(|ip| ip.is_unspecified())
     };
-    if list(net, "inbound").iter().any(|inbound| {
-        number(inbound, "port") == number(probes, "port")
-            && shares_address(text(inbound, "address"))
+    if net["inbound"].items().iter().any(|inbound| {
+        inbound["port"].number() == probes["port"].number()
+            && shares_address(inbound["address"].text())
     }) {
         out.add("probes.port", "must differ from the ports of the inbounds");
     }
 }
 
 fn networking(at: &Path, net: &Value, out: &mut Violations) {
-    checks::address(at, text(net, "address"), out);
-    for (i, x) in list(net, "inbound").iter().enumerate() {
-        inbound(&at.field("inbound").index(i), x, text(net, "address"), out);
+    checks::address(at, net["address"].text(), out);
+    for (i, x) in net["inbound"].items().iter().enumerate() {
+        inbound(&at.field("inbound").index(i), x, net["address"].text(), out);
     }
-    for (i, x) in list(net, "outbound").iter().enumerate() {
+    for (i, x) in net["outbound"].items().iter().enumerate() {
         outbound(&at.field("outbound").index(i), x, out);
     }
     // Kuma's path lacks a letter.
     let at = at.field("transparentProxing.reachableBackends.refs");
     let refs = net
         .pointer("/transparentProxying/reachableBackends")
-        .map_or(&[][..], |r| list(r, "refs"));
+        .map_or(&[][..], |r| r["refs"].items());
     for (i, x) in refs.iter().enumerate() {
         reachable(&at.index(i), x, out);
     }
@@ -110,31 +111,31 @@ fn networking(at: &Path, net: &Value, out: &mut Violations) {
 
 /// The admin port is bound to loopback: nothing else may use it there.
 fn admin(at: &Path, net: &Value, out: &mut Violations) {
-    let Some(port) = net.get("admin").map(|a| number(a, "port")) else {
+    let Some(port) = net.get("admin").map(|a| a["port"].number()) else {
         return;
     };
     let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let overlaps =
         |address: &str| checks::ip(address).is_some_and(|ip| ip.is_unspecified() || ip == loopback);
     let or = |first: u64, second: u64| if first == 0 { second } else { first };
-    let outbound = list(net, "outbound").iter().any(|o| {
-        let address = text(o, "address");
-        number(o, "port") == port && (address.is_empty() || overlaps(address))
+    let outbound = net["outbound"].items().iter().any(|o| {
+        let address = o["address"].text();
+        o["port"].number() == port && (address.is_empty() || overlaps(address))
     });
     if outbound {
         out.add(at, "must differ from outbound");
     }
-    let inbound = list(net, "inbound").iter().any(|i| {
-        let proxy = match text(i, "address") {
-            "" => text(net, "address"),
+    let inbound = net["inbound"].items().iter().any(|i| {
+        let proxy = match i["address"].text() {
+            "" => net["address"].text(),
             own => own,
         };
-        let app = match text(i, "serviceAddress") {
+        let app = match i["serviceAddress"].text() {
             "" => proxy,
             own => own,
         };
-        (number(i, "port") == port && overlaps(proxy))
-            || (or(number(i, "servicePort"), number(i, "port")) == port && overlaps(app))
+        (i["port"].number() == port && overlaps(proxy))
+            || (or(i["servicePort"].number(), i["port"].number()) == port && overlaps(app))
     });
     if inbound {
         out.add(at, "must differ from inbound");
@@ -142,14 +143,14 @@ fn admin(at: &Path, net: &Value, out: &mut Violations) {
 }
 
 fn inbound(at: &Path, inbound: &Value, dataplane_address: &str, out: &mut Violations) {
-    let port = number(inbound, "port");
-    let service_port = number(inbound, "servicePort");
+    let port = inbound["port"].number();
+    let service_port = inbound["servicePort"].number();
     checks::port(&at.field("port"), port, out);
     if service_port != 0 {
         checks::port(&at.field("servicePort"), service_port, out);
     }
-    let address = text(inbound, "address");
-    let service_address = text(inbound, "serviceAddress");
+    let address = inbound["address"].text();
+    let service_address = inbound["serviceAddress"].text();
     if !service_address.is_empty() {
         let at = at.field("serviceAddress");
         if checks::ip(service_address).is_none() {
@@ -174,7 +175,7 @@ fn inbound(at: &Path, inbound: &Value, dataplane_address: &str, out: &mut Violat
     }
     checks::protocol_tag(&at_tags, &tags, out);
     checks::tags(&at_tags, &tags, TagValues::Real, out);
-    match text(inbound, "protocol") {
+    match inbound["protocol"].text() {
         "" => {}
         protocol => checks::protocol(&at.field("protocol"), protocol, out),
     }
@@ -192,7 +193,7 @@ fn inbound(at: &Path, inbound: &Value, dataplane_address: &str, out: &mut Violat
     }
     for field in ["unhealthyThreshold", "healthyThreshold"] {
         if probe.get(field).is_some() {
-            checks::threshold(&at.field(field), number(probe, field), out);
+            checks::threshold(&at.field(field), probe[field].number(), out);
         }
     }
 }
@@ -205,11 +206,11 @@ fn lacks_service(tags: &[(&str, &str)]) -> bool {
 }
 
 fn outbound(at: &Path, outbound: &Value, out: &mut Violations) {
-    let address = text(outbound, "address");
+    let address = outbound["address"].text();
     if !address.is_empty() && checks::ip(address).is_none() {
         out.add(at.field("address"), IP_ONLY);
     }
-    checks::port(&at.field("port"), number(outbound, "port"), out);
+    checks::port(&at.field("port"), outbound["port"].number(), out);
     let tags = text_map(outbound, "tags");
     let at_tags = at.field("tags");
     checks::tags(&at_tags, &tags, TagValues::Real, out);
@@ -223,15 +224,15 @@ fn outbound(at: &Path, outbound: &Value, out: &mut Violations) {
     if !tags.is_empty() {
         out.add(&at, "both backendRef and tags/service cannot be defined");
     }
-    let kind = text(backend_ref, "kind");
+    let kind = backend_ref["kind"].text();
     if !REF_KINDS.contains(&kind) {
         out.add(at.field("kind"), REF_KIND);
     }
-    if text(backend_ref, "name").is_empty() && text_map(backend_ref, "labels").is_empty() {
+    if backend_ref["name"].text().is_empty() && text_map(backend_ref, "labels").is_empty() {
         out.add(&at, "either 'name' or 'labels' should be specified");
     }
     if kind != "MeshExternalService" {
-        checks::port(&at.field("port"), number(backend_ref, "port"), out);
+        checks::port(&at.field("port"), backend_ref["port"].number(), out);
     }
 }
 
@@ -255,11 +256,11 @@ fn gateway(at: &Path, gateway: &Value, out: &mut Violations) {
 }
 
 fn reachable(at: &Path, reference: &Value, out: &mut Violations) {
-    if !REF_KINDS.contains(&text(reference, "kind")) {
+    if !REF_KINDS.contains(&reference["kind"].text()) {
         out.add(at.field("kind"), REF_KIND);
     }
-    let name = text(reference, "name");
-    let namespace = text(reference, "namespace");
+    let name = reference["name"].text();
+    let namespace = reference["namespace"].text();
     let labels = text_map(reference, "labels");
     let at_name = at.field("name");
     match (name.is_empty(), namespace.is_empty()) {
@@ -276,35 +277,35 @@ fn reachable(at: &Path, reference: &Value, out: &mut Violations) {
         );
     }
     if reference.get("port").is_some() {
-        checks::port(&at.field("port"), number(reference, "port"), out);
+        checks::port(&at.field("port"), reference["port"].number(), out);
     }
 }
 
 /// Listeners of zone proxies: each has its own name and its own address, also against the inbounds.
 fn listeners(at: &Path, net: &Value, out: &mut Violations) {
-    let inbounds = list(net, "inbound");
+    let inbounds = net["inbound"].items();
     let mut names: HashSet<&str> = inbounds
         .iter()
-        .map(|i| text(i, "name"))
+        .map(|i| i["name"].text())
         .filter(|n| !n.is_empty())
         .collect();
     let taken: HashSet<(&str, u64)> = inbounds
         .iter()
-        .map(|i| match text(i, "address") {
-            "" => (text(net, "address"), number(i, "port")),
-            own => (own, number(i, "port")),
+        .map(|i| match i["address"].text() {
+            "" => (net["address"].text(), i["port"].number()),
+            own => (own, i["port"].number()),
         })
         .collect();
     let mut used: HashMap<(&str, u64), &str> = HashMap::new();
-    for (i, listener) in list(net, "listeners").iter().enumerate() {
+    for (i, listener) in net["listeners"].items().iter().enumerate() {
         let at = at.index(i);
-        let kind = text(listener, "type");
+        let kind = listener["type"].text();
         if !matches!(kind, "ZoneIngress" | "ZoneEgress") {
             out.add(at.field("type"), "type must be ZoneIngress or ZoneEgress");
         }
-        let address = text(listener, "address");
-        let port = number(listener, "port");
-        let name = text(listener, "name");
+        let address = listener["address"].text();
+        let port = listener["port"].number();
+        let name = listener["name"].text();
         checks::address(&at, address, out);
         checks::port(&at.field("port"), port, out);
         if !name.is_empty() && !names.insert(name) {
@@ -342,14 +343,15 @@ fn listeners(at: &Path, net: &Value, out: &mut Violations) {
 fn http_probe(at: &Path, probe: &Value, out: &mut Violations) {
     for field in ["path", "host"]
         .into_iter()
-        .filter(|field| !text(probe, field).bytes().all(|b| b.is_ascii_graphic()))
+        .filter(|field| !probe[field].text().bytes().all(|b| b.is_ascii_graphic()))
     {
         out.add(
             at.field(field),
             "must be ASCII without spaces and control characters",
         );
     }
-    if text(probe, "path")
+    if probe["path"]
+        .text()
         .bytes()
         .next()
         .is_some_and(|first| first != b'/')
@@ -359,16 +361,16 @@ fn http_probe(at: &Path, probe: &Value, out: &mut Violations) {
 }
 
 fn probes(at: &Path, probes: &Value, out: &mut Violations) {
-    checks::port(&at.field("port"), number(probes, "port"), out);
-    for (i, endpoint) in list(probes, "endpoints").iter().enumerate() {
+    checks::port(&at.field("port"), probes["port"].number(), out);
+    for (i, endpoint) in probes["endpoints"].items().iter().enumerate() {
         let at = at.field("endpoints").index(i);
         checks::port(
             &at.field("inboundPort"),
-            number(endpoint, "inboundPort"),
+            endpoint["inboundPort"].number(),
             out,
         );
         for field in ["inboundPath", "path"] {
-            if !checks::is_url_path(text(endpoint, field)) {
+            if !checks::is_url_path(endpoint[field].text()) {
                 out.add(at.field(field), "should be a valid URL Path");
             }
         }

@@ -6,7 +6,8 @@ use super::{
     parse_lifetime,
 };
 use crate::{
-    checks::{self, EMPTY, list, text},
+    JsonExt,
+    checks::EMPTY,
     go, ident,
     kinds::DataSource,
     protobuf::{self, Message, Proto, Type, field},
@@ -59,13 +60,13 @@ pub(super) fn source_error(source: &Value) -> Option<(&'static str, &'static str
 /// presence of data sources.
 pub fn validate_backends(mesh: &str, spec: &Value, out: &mut Violations) {
     let mtls = spec.get("mtls").unwrap_or(&Value::Null);
-    let skip = checks::flag(mtls, "skipValidation");
-    for (i, backend) in list(mtls, "backends").iter().enumerate() {
+    let skip = mtls["skipValidation"].is_true();
+    for (i, backend) in mtls["backends"].items().iter().enumerate() {
         let at = Path::of("mtls.backends").index(i);
         let conf = backend.get("conf").unwrap_or(&Value::Null);
-        match text(backend, "type") {
+        match backend["type"].text() {
             "builtin" if skip => {}
-            "builtin" => builtin(mesh, text(backend, "name"), &conf_path(i), conf, out),
+            "builtin" => builtin(mesh, backend["name"].text(), &conf_path(i), conf, out),
             "provided" if skip => {}
             "provided" => provided(&conf_path(i), conf, out),
             // `skipValidation` only leaves out the trial certificate: a credential in a wrong field
@@ -93,7 +94,7 @@ fn builtin(mesh: &str, name: &str, at: &Path, conf: &Value, out: &mut Violations
         Err(e) => out.add(at, format!("could not convert backend config: {e}")),
         // Kuma finds this out only when it makes the CA, and then answers 500.
         Ok(conf) => {
-            let expiration = conf.get("caCert").map_or("", |c| text(c, "expiration"));
+            let expiration = conf.get("caCert").map_or("", |c| c["expiration"].text());
             if !expiration.is_empty() && parse_lifetime(expiration).is_none() {
                 out.add(
                     at.field("caCert").field("expiration"),

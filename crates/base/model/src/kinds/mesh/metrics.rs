@@ -1,8 +1,8 @@
 //! The Prometheus metrics backend, the same in Mesh and Dataplane.
 
 use crate::{
-    UnmarshalError,
-    checks::{list, regular_expression, text},
+    JsonExt, UnmarshalError,
+    checks::regular_expression,
     protobuf::{self, Enum, Message, Type, field},
     violation::{Path, Violations},
 };
@@ -73,7 +73,7 @@ pub fn validate_conf(at: &Path, conf: Option<&Value>, out: &mut Violations) {
         Err(e) => return out.add(at, format!("could not parse config: {e}")),
     };
     if let (Some(skip), Some(tls)) = (conf.get("skipMTLS"), conf.get("tls")) {
-        let consistent = match text(tls, "mode") {
+        let consistent = match tls["mode"].text() {
             "" => skip.as_bool() == Some(false),
             "disabled" => skip.as_bool() == Some(true),
             _ => false,
@@ -86,7 +86,7 @@ pub fn validate_conf(at: &Path, conf: Option<&Value>, out: &mut Violations) {
         }
     }
     if let Some(envoy) = conf.get("envoy")
-        && let Err(reason) = regular_expression(text(envoy, "filterRegex"))
+        && let Err(reason) = regular_expression(envoy["filterRegex"].text())
     {
         out.add(
             at.field("envoy").field("filterRegex"),
@@ -94,8 +94,8 @@ pub fn validate_conf(at: &Path, conf: Option<&Value>, out: &mut Violations) {
         );
     }
     let mut used = HashSet::new();
-    for (i, item) in list(&conf, "aggregate").iter().enumerate() {
-        let name = text(item, "name");
+    for (i, item) in conf["aggregate"].items().iter().enumerate() {
+        let name = item["name"].text();
         if !used.insert(name) {
             out.add(
                 at.field("aggregate").index(i).field("name"),
@@ -129,7 +129,7 @@ pub fn default_conf(conf: Option<&Value>) -> Value {
                 },
             );
         }
-        Some(tls) if text(tls, "mode") == "providedTLS" => {
+        Some(tls) if tls["mode"].text() == "providedTLS" => {
             conf.remove("skipMTLS");
         }
         Some(_) => {}

@@ -2,7 +2,8 @@
 
 use super::{ca, metrics, parse_lifetime};
 use crate::{
-    checks::{self, EMPTY, flag, list, text, text_map},
+    JsonExt,
+    checks::{self, EMPTY, text_map},
     go,
     kinds::selectors::{self, Needs},
     meta::ValidateContext,
@@ -55,7 +56,7 @@ pub fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         "enabledBackend",
         "backends in the mesh",
         out,
-        |at, backend, out| match text(backend, "type") {
+        |at, backend, out| match backend["type"].text() {
             metrics::PROMETHEUS => {
                 metrics::validate_conf(&at.field("conf"), backend.get("conf"), out)
             }
@@ -69,7 +70,7 @@ pub fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         .get("dataplaneProxy")
         .unwrap_or(&Value::Null);
     for field in ["requirements", "restrictions"] {
-        for (i, rules) in list(proxy, field).iter().enumerate() {
+        for (i, rules) in proxy[field].items().iter().enumerate() {
             let at = Path::of("constraints.dataplaneProxy")
                 .field(field)
                 .index(i)
@@ -77,7 +78,8 @@ pub fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
             selectors::tags(&at, &text_map(rules, "tags"), Needs::Tag, out);
         }
     }
-    if flag(section("routing"), "zoneEgress") && text(section("mtls"), "enabledBackend").is_empty()
+    if section("routing")["zoneEgress"].is_true()
+        && section("mtls")["enabledBackend"].text().is_empty()
     {
         out.add("mtls", "has to be set when zoneEgress enabled");
     }
@@ -87,7 +89,7 @@ pub fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
 }
 
 fn mtls(at: &Path, mtls: &Value, out: &mut Violations) {
-    let list = list(mtls, "backends");
+    let list = mtls["backends"].items();
     let at_backends = at.field("backends");
     if list.len() > MAX_CA_BACKENDS {
         out.add(
@@ -101,7 +103,7 @@ fn mtls(at: &Path, mtls: &Value, out: &mut Violations) {
         if let Some(dp_cert) = backend.get("dpCert") {
             let expiration = dp_cert
                 .get("rotation")
-                .map_or("", |r| text(r, "expiration"));
+                .map_or("", |r| r["expiration"].text());
             if parse_lifetime(expiration).is_none() {
                 // No index and lower case, as Kuma writes it.
                 out.add(
@@ -129,20 +131,20 @@ fn logging(at: &Path, logging: &Value, out: &mut Violations) {
         "logging backend in mesh",
         out,
         |at, backend, out| {
-            if text(backend, "name").is_empty() {
+            if backend["name"].text().is_empty() {
                 out.add(at.field("name"), EMPTY);
             }
             let at_conf = at.field("config");
-            match text(backend, "type") {
+            match backend["type"].text() {
                 "file" => {
                     with_conf(&at_conf, &FILE_CONF, backend, out, |conf, out| {
-                        if text(conf, "path").is_empty() {
+                        if conf["path"].text().is_empty() {
                             out.add(at_conf.field("path"), EMPTY);
                         }
                     });
                 }
                 "tcp" => with_conf(&at_conf, &TCP_CONF, backend, out, |conf, out| {
-                    match text(conf, "address") {
+                    match conf["address"].text() {
                         "" => out.add(at_conf.field("address"), EMPTY),
                         address => {
                             if !split_host_port(address)
@@ -173,20 +175,20 @@ fn tracing(at: &Path, tracing: &Value, out: &mut Violations) {
         "tracing backend in mesh",
         out,
         |at, backend, out| {
-            if text(backend, "name").is_empty() {
+            if backend["name"].text().is_empty() {
                 out.add(at.field("name"), EMPTY);
             }
             if let Some(sampling) = backend.get("sampling") {
                 checks::percentage(&at.field("sampling"), sampling, out);
             }
             let at_conf = at.field("config");
-            match text(backend, "type") {
+            match backend["type"].text() {
                 "zipkin" => with_conf(&at_conf, &ZIPKIN_CONF, backend, out, |conf, out| {
-                    if let Some(error) = collector_url_error(text(conf, "url")) {
+                    if let Some(error) = collector_url_error(conf["url"].text()) {
                         out.add(at_conf.field("url"), error);
                     }
                     if !matches!(
-                        text(conf, "apiVersion"),
+                        conf["apiVersion"].text(),
                         "" | "httpJsonV1" | "httpJson" | "httpProto"
                     ) {
                         out.add(
@@ -196,10 +198,10 @@ fn tracing(at: &Path, tracing: &Value, out: &mut Violations) {
                     }
                 }),
                 "datadog" => with_conf(&at_conf, &DATADOG_CONF, backend, out, |conf, out| {
-                    if text(conf, "address").is_empty() {
+                    if conf["address"].text().is_empty() {
                         out.add(at_conf.field("address"), EMPTY);
                     }
-                    checks::port(&at_conf.field("port"), checks::number(conf, "port"), out);
+                    checks::port(&at_conf.field("port"), conf["port"].number(), out);
                 }),
                 _ => out.add(
                     at.field("type"),
@@ -231,7 +233,7 @@ fn backends(
     rules: impl Fn(&Path, &Value, &mut Violations),
 ) {
     let mut used = HashSet::new();
-    for (i, backend) in list(section, "backends").iter().enumerate() {
+    for (i, backend) in section["backends"].items().iter().enumerate() {
         let at = at.field("backends").index(i);
         rules(&at, backend, out);
         unique_name(&at, backend, &mut used, out);
@@ -245,7 +247,7 @@ fn unique_name<'a>(
     used: &mut HashSet<&'a str>,
     out: &mut Violations,
 ) {
-    let name = text(backend, "name");
+    let name = backend["name"].text();
     if !used.insert(name) {
         out.add(
             at.field("name"),
@@ -265,7 +267,7 @@ fn enabled(
     used: &HashSet<&str>,
     out: &mut Violations,
 ) {
-    let name = text(section, chosen);
+    let name = section[chosen].text();
     if !name.is_empty() && !used.contains(name) {
         out.add(
             at.field(chosen),
@@ -296,7 +298,7 @@ pub fn default_spec(mut spec: Value) -> Value {
     for backend in backends
         .into_iter()
         .flatten()
-        .filter(|b| text(b, "type") == metrics::PROMETHEUS)
+        .filter(|b| b["type"].text() == metrics::PROMETHEUS)
     {
         let conf = metrics::default_conf(backend.get("conf"));
         if let Some(map) = backend.as_object_mut() {

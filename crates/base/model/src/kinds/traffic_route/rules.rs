@@ -1,7 +1,8 @@
 //! Rules on a TrafficRoute.
 
 use crate::{
-    checks::{EMPTY, list, number, text, text_map},
+    JsonExt,
+    checks::{EMPTY, text_map},
     kinds::selectors::{self, Needs},
     meta::ValidateContext,
     violation::{Path, Violations},
@@ -15,7 +16,7 @@ pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
         return out.add(at, EMPTY);
     };
     targets(&at, conf, out);
-    for (i, rule) in list(conf, "http").iter().enumerate() {
+    for (i, rule) in conf["http"].items().iter().enumerate() {
         http(&at.field("http").index(i), rule, out);
     }
     if let Some(balancer) = conf.get("loadBalancer") {
@@ -25,7 +26,7 @@ pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
 
 /// Where requests go: to one destination, or split among several.
 fn targets(at: &Path, route: &Value, out: &mut Violations) {
-    let split = list(route, "split");
+    let split = route["split"].items();
     let destination = route.get("destination");
     match (split, destination) {
         ([], None) => out.add(at, "requires either \"destination\" or \"split\""),
@@ -48,7 +49,7 @@ fn targets(at: &Path, route: &Value, out: &mut Violations) {
             out,
         );
     }
-    if !split.is_empty() && split.iter().all(|part| number(part, "weight") == 0) {
+    if !split.is_empty() && split.iter().all(|part| part["weight"].number() == 0) {
         out.add(
             at_split,
             "there must be at least one split entry with weight above 0",
@@ -73,7 +74,7 @@ fn http(at: &Path, rule: &Value, out: &mut Violations) {
     if let Some(modify) = rule.get("modify") {
         let has_prefix = rule
             .pointer("/match/path")
-            .is_some_and(|path| !text(path, "prefix").is_empty());
+            .is_some_and(|path| !path["prefix"].text().is_empty());
         self::modify(&at.field("modify"), modify, has_prefix, out);
     }
     targets(at, rule, out);
@@ -115,7 +116,7 @@ fn string_matcher(at: &Path, matcher: &Value, out: &mut Violations) {
             at,
             "cannot be empty. Available options: \"exact\", \"split\" or \"regex\"",
         ),
-        Some(kind) if kind != "exact" && text(matcher, kind).is_empty() => {
+        Some(kind) if kind != "exact" && matcher[kind].text().is_empty() => {
             out.add(at.field(kind), EMPTY)
         }
         Some(_) => {}
@@ -126,7 +127,7 @@ fn modify(at: &Path, modify: &Value, has_prefix: bool, out: &mut Violations) {
     if let Some(path) = modify.get("path") {
         let at = at.field("path");
         replacement(&at, path, ["rewritePrefix", "regex"], out);
-        if !text(path, "rewritePrefix").is_empty() && !has_prefix {
+        if !path["rewritePrefix"].text().is_empty() && !has_prefix {
             out.add(
                 at.field("rewritePrefix"),
                 "can only be set when .http.match.path.prefix is not empty",
@@ -141,17 +142,17 @@ fn modify(at: &Path, modify: &Value, has_prefix: bool, out: &mut Violations) {
             continue;
         };
         let at = at.field(side);
-        for (i, header) in list(headers, "add").iter().enumerate() {
+        for (i, header) in headers["add"].items().iter().enumerate() {
             let at = at.field("add").index(i);
-            header_name(&at.field("name"), text(header, "name"), out);
-            if text(header, "value").is_empty() {
+            header_name(&at.field("name"), header["name"].text(), out);
+            if header["value"].text().is_empty() {
                 out.add(at.field("value"), EMPTY);
             }
         }
-        for (i, header) in list(headers, "remove").iter().enumerate() {
+        for (i, header) in headers["remove"].items().iter().enumerate() {
             header_name(
                 &at.field("remove").index(i).field("name"),
-                text(header, "name"),
+                header["name"].text(),
                 out,
             );
         }
@@ -168,7 +169,7 @@ fn replacement(
     if let Some(regex) = replacement.get(expression) {
         for part in ["pattern", "substitution"]
             .into_iter()
-            .filter(|part| text(regex, part).is_empty())
+            .filter(|part| regex[part].text().is_empty())
         {
             out.add(at.field(expression).field(part), EMPTY);
         }
@@ -177,7 +178,7 @@ fn replacement(
             at,
             format!("either \"{literal}\" or \"{expression}\" has to be set"),
         );
-    } else if text(replacement, literal).is_empty() {
+    } else if replacement[literal].text().is_empty() {
         out.add(at.field(literal), EMPTY);
     }
 }
@@ -196,7 +197,7 @@ fn header_name(at: &Path, name: &str, out: &mut Violations) {
 fn load_balancer(at: &Path, balancer: &Value, out: &mut Violations) {
     if balancer
         .get("leastRequest")
-        .is_some_and(|conf| number(conf, "choiceCount") == 1)
+        .is_some_and(|conf| conf["choiceCount"].number() == 1)
     {
         out.add(
             at.field("leastRequest").field("choiceCount"),
@@ -205,7 +206,7 @@ fn load_balancer(at: &Path, balancer: &Value, out: &mut Violations) {
     }
     if balancer
         .get("ringHash")
-        .is_some_and(|conf| !matches!(text(conf, "hashFunction"), "XX_HASH" | "MURMUR_HASH_2"))
+        .is_some_and(|conf| !matches!(conf["hashFunction"].text(), "XX_HASH" | "MURMUR_HASH_2"))
     {
         out.add(
             at.field("ringHash").field("hashFunction"),

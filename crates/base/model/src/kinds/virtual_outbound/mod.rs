@@ -7,7 +7,8 @@ use super::{
     selectors::{self, Needs},
 };
 use crate::{
-    checks::{self, UNDEFINED, list, text},
+    JsonExt,
+    checks::{self, UNDEFINED},
     go,
     go_template::{CallError, Data, Template},
     kind::Kind,
@@ -144,19 +145,19 @@ pub static KIND: KindSpec = KindSpec {
 };
 
 fn conf(at: &Path, conf: &Value, out: &mut Violations) {
-    let names = parameters(&at.field("parameters"), list(conf, "parameters"), out);
+    let names = parameters(&at.field("parameters"), conf["parameters"].items(), out);
     // Values that any tag might have.
     let all = |value: &'static str| Parameters(names.iter().map(|name| (*name, value)).collect());
     try_template(
         &at.field("host"),
-        text(conf, "host"),
+        conf["host"].text(),
         &all("dummy"),
         host_error,
         out,
     );
     try_template(
         &at.field("port"),
-        text(conf, "port"),
+        conf["port"].text(),
         &all("1"),
         port_error,
         out,
@@ -219,8 +220,8 @@ fn parameters<'a>(at: &Path, parameters: &'a [Value], out: &mut Violations) -> H
     let mut names = HashSet::new();
     for (i, parameter) in parameters.iter().enumerate() {
         let at = at.index(i);
-        let name = text(parameter, "name");
-        let tag = text(parameter, "tagKey");
+        let name = parameter["name"].text();
+        let tag = parameter["tagKey"].text();
         if !names.insert(name) {
             out.add(at.field("name"), "name is already used");
         }
@@ -239,7 +240,7 @@ fn parameters<'a>(at: &Path, parameters: &'a [Value], out: &mut Violations) -> H
             );
         }
     }
-    if !parameters.iter().any(|p| text(p, "tagKey") == TAG_SERVICE) {
+    if !parameters.iter().any(|p| p["tagKey"].text() == TAG_SERVICE) {
         out.add(
             at,
             format!("must contain a parameter with {TAG_SERVICE} as a tagKey"),

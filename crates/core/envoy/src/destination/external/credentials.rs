@@ -5,7 +5,7 @@ use super::tls::of_legacy;
 use crate::{memo::reach::Read, view::MeshView};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::{
-    Json, Kind, Resource,
+    Json, JsonExt, Kind, Resource,
     kinds::{
         external_service::ExternalService,
         mesh_external_service::{DataSource, MeshExternalService, Tls, VerificationMode},
@@ -123,7 +123,7 @@ fn text(
             let spec = secret(name).ok_or_else(|| SourceError::MissingSecret {
                 name: name.to_owned(),
             })?;
-            decoded(spec.value()["data"].as_str().unwrap_or_default())
+            decoded(spec.value()["data"].text())
         }
         DataSource {
             inline: Some(text), ..

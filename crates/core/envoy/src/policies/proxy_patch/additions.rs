@@ -16,6 +16,7 @@ use crate::{
     },
 };
 use envoy_types::pb::envoy::config::cluster::v3::cluster::DiscoveryType;
+use ikada_model::JsonExt;
 use ikada_policy::budget;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
@@ -170,9 +171,8 @@ fn select(value: &Value, path: Path) -> Vec<&Value> {
     match path.split_first() {
         None => vec![value],
         Some((&EACH, rest)) => value
-            .as_array()
-            .into_iter()
-            .flatten()
+            .items()
+            .iter()
             .flat_map(|item| select(item, rest))
             .collect(),
         Some((key, rest)) => value
@@ -221,9 +221,7 @@ impl Addition {
             )
         };
         patch
-            .as_object()
-            .into_iter()
-            .flatten()
+            .entries()
             .any(|(key, value)| *value == false && is_field(key))
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     wire::{lenient, merge, resources::of_bytes},
 };
 use ikada_model::{
-    Kind, Resource,
+    JsonExt, Kind, Resource,
     kinds::{
         mesh_proxy_patch::Modification,
         proxy_template::{self, Conf, ProxyTemplate, RawResource},
@@ -190,7 +190,7 @@ fn encode(raw: &RawResource) -> Result<Generated, ChangeError> {
     budget::steps(4 * raw.resource.len());
     let value = yaml::parse_snippet(&raw.resource)?;
     budget::copy(&value);
-    let written = value["@type"].as_str().unwrap_or_default();
+    let written = value["@type"].text();
     let is_meant = |type_url: &&str| type_url.rsplit('/').next() == written.rsplit('/').next();
     let type_url =
         type_urls::ALL

@@ -13,7 +13,7 @@ use ikada_api_types::inspection::{
     OutboundRoutes, PolicyOrigin, ResourceMeta, RouteRule, SelectedDataplanes,
 };
 use ikada_model::{
-    Dataplane, Kind, Kri, Labels, Mesh, MeshService, Resource, mesh::MeshServicesMode,
+    Dataplane, JsonExt, Kind, Kri, Labels, Mesh, MeshService, Resource, mesh::MeshServicesMode,
 };
 use ikada_policy::{
     InboundKey, MatchOptions, Matched, ResourceRule, http_route::matches_hash, legacy::Selectors,
@@ -249,9 +249,7 @@ pub fn of_route(call: &Call, world: &World) -> Result<Json<MergedPolicies>, ApiE
 
 /// `rules` of a conf.
 fn rules_of(conf: &Value) -> &[Value] {
-    conf.get("rules")
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
+    conf["rules"].items()
 }
 
 /// Rules of the routes of a destination, each with the route it comes from.

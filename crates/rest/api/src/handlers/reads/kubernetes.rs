@@ -1,6 +1,6 @@
 //! `?format=k8s`: a resource as an object of Kubernetes.
 
-use ikada_model::{Kind, labels};
+use ikada_model::{JsonExt, Kind, labels};
 use schemars::JsonSchema;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ pub fn object(kind: Kind, mut resource: Value, namespace: &str) -> Value {
     if resource["labels"].get(labels::KUBERNETES_UID).is_none() {
         resource["labels"].take();
     }
-    let created = resource["creationTime"].as_str().unwrap_or_default();
+    let created = resource["creationTime"].text();
     let created = created
         .split_once('.')
         .map_or_else(|| created.to_owned(), |(seconds, _)| format!("{seconds}Z"));

@@ -12,7 +12,9 @@ use ikada_access::rbac::Scope;
 use ikada_api_types::auth::{
     AccessAnswer, AccessQuestion, Permissions, Principal, TypePermissions, Verdict,
 };
-use ikada_model::{Key, Kind, Resource, access::is_read_only, decode, kinds::access::Access};
+use ikada_model::{
+    JsonExt, Key, Kind, Resource, access::is_read_only, decode, kinds::access::Access,
+};
 use ikada_world::World;
 use serde_json::Value;
 use std::sync::Arc;
@@ -209,7 +211,7 @@ impl Asker<'_> {
     }
 
     fn on_body(&self, body: &Value) -> Result<AccessAnswer, ApiError> {
-        let kind = kind_of(body["type"].as_str().unwrap_or_default())?;
+        let kind = kind_of(body["type"].text())?;
         let decoded =
             decode::decode(kind, body).map_err(|error| ApiError::bad_request(error.to_string()))?;
         let key = Key::new(

@@ -12,7 +12,7 @@ use crate::{
     handlers::writes::write::decode_error,
 };
 use ikada_api_types::batch::{BatchRequest, Prune, ResourceId};
-use ikada_model::{Decoded, Key, Kind, Mode, Resource, decode, labels};
+use ikada_model::{Decoded, JsonExt, Key, Kind, Mode, Resource, decode, labels};
 use ikada_world::{
     World,
     versions::{is_versioned, is_versioned_kind},
@@ -110,7 +110,7 @@ pub fn key_of(id: &ResourceId) -> Result<Key, ApiError> {
 }
 
 fn decode_resource(body: &Value) -> Result<(Key, Decoded), ApiError> {
-    let kind = kind_of(body["type"].as_str().unwrap_or_default())?;
+    let kind = kind_of(body["type"].text())?;
     let decoded = decode::decode(kind, body).map_err(decode_error)?;
     let id = ResourceId {
         kind: kind.name().to_owned(),
