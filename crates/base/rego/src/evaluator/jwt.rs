@@ -86,7 +86,7 @@ fn decode_verify(args: &[Value]) -> Option<Value> {
                     .ok()?
             }
             name @ ("cert" | "secret" | "alg" | "iss" | "aud") => {
-                drop(texts.insert(name, &**value.as_string().ok()?))
+                texts.insert(name, &**value.as_string().ok()?);
             }
             _ => return None,
         }

@@ -36,7 +36,7 @@ impl Slot {
         match version {
             Some(v) => {
                 self.version = v;
-                self.flags = self.flags | KNOWN;
+                self.flags |= KNOWN;
             }
             None => self.flags &= !KNOWN,
         }

@@ -146,7 +146,7 @@ impl Allowed {
     fn insert(&mut self, port: u32, protocol: Protocol, place: Place) {
         match (protocol.is_http(), &place) {
             (true, Place::Name(_) | Place::Suffix(_)) => {
-                drop(self.names.entry(port).or_default().insert(place, protocol))
+                self.names.entry(port).or_default().insert(place, protocol);
             }
             (true, _) => drop(
                 self.addresses

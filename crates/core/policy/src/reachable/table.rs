@@ -50,6 +50,8 @@ impl Table {
         services: impl IntoIterator<Item = (&'a Service, &'a Audience)>,
     ) -> Table {
         let mut table = Table::default();
+        // A guard is hashed by the versions of its permissions, which never change.
+        #[allow(clippy::mutable_key_type)]
         let mut guards = HashMap::new();
         let mut permissions = HashMap::new();
         for (service, audience) in services {
