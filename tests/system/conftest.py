@@ -1,6 +1,6 @@
 """The fixtures that all suites share. Each lasts for a module, or for a sandbox if that is shorter.
 
-The package tests.system.harness explains the conventions.
+docs/contribute/system-tests.md explains the conventions.
 """
 
 import shutil
@@ -97,8 +97,9 @@ def machine(hub: None, node: Node) -> Machine:
 @pytest.fixture(scope="module")
 def sidecar(node: Node) -> Sidecar:
     """A ready proxy of the service `web`, connected to `node`."""
-    web = inbound("web", free_port(), servicePort=free_port())
-    started = Sidecar(node, dataplane("web", "127.0.0.1", [web], admin={"port": free_port()}))
+    web = inbound("web", free_port(), serviceAddress="127.0.0.1", servicePort=free_port())
+    # The node cannot reach the admin API of an Envoy whose address is 127.0.0.1.
+    started = Sidecar(node, dataplane("web", "127.0.0.2", [web], admin={"port": free_port()}))
     started.start()
     return started
 

@@ -4,11 +4,7 @@ import json
 import re
 from urllib.parse import urlencode
 
-from tests.system.harness import (
-    Json,
-    Request,
-    Server,
-)
+from tests.system.harness import Json, Request, Server
 from tests.system.harness.moto import ACCOUNT, ALLOW_ALL, FORM, Keys, Moto, xml_field
 
 PARTNER = "222222222222"

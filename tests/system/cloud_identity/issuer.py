@@ -6,12 +6,7 @@ import time
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
-from tests.system.harness import (
-    Json,
-    Request,
-    Server,
-    run,
-)
+from tests.system.harness import Json, Request, Server, run
 
 AUDIENCE = "https://east.mesh.test"
 

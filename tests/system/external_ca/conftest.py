@@ -4,15 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import (
-    Node,
-)
+from tests.system.harness import Node
 from tests.system.harness.sandbox import hide_cloud_credentials
 from tests.system.harness.vault import Vault
 
-from .control_plane import (
-    new_node,
-)
+from .control_plane import new_node
 from .mesh import Mesh, start_mesh
 
 

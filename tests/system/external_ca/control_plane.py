@@ -5,13 +5,7 @@ import json
 import time
 from pathlib import Path
 
-from tests.system.harness import (
-    Json,
-    Node,
-    request,
-    wait_until,
-    wait_until_equal,
-)
+from tests.system.harness import Json, Node, request, wait_until, wait_until_equal
 from tests.system.harness.vault import Vault
 
 TOKEN_IN_SECRET = {"token": {"secret": "vault-token"}}

@@ -20,9 +20,7 @@ from tests.system.harness import (
     wait_until_equal,
 )
 
-from .control_plane import (
-    mesh_with,
-)
+from .control_plane import mesh_with
 
 APP_PORT = 8000
 OUTBOUND_PORT = 8001

@@ -7,21 +7,11 @@ from typing import Any
 
 import pytest
 
-from tests.system.harness import (
-    Json,
-    Node,
-    secret,
-)
+from tests.system.harness import Json, Node, secret
 from tests.system.harness.moto import ACCOUNT, ALLOW_ALL, Keys, Moto, xml_field
 from tests.system.harness.vault import Vault
 
-from .control_plane import (
-    VAULT_ROOT,
-    leaks,
-    new_node,
-    rejection,
-    rotate,
-)
+from .control_plane import VAULT_ROOT, leaks, new_node, rejection, rotate
 
 pytestmark = pytest.mark.sandbox
 

@@ -2,12 +2,7 @@
 
 import pytest
 
-from tests.system.harness import (
-    Node,
-    resource,
-    secret,
-    wait_until,
-)
+from tests.system.harness import Node, resource, secret, wait_until
 from tests.system.harness.vault import ROLE, Vault
 
 from .control_plane import (

@@ -2,24 +2,10 @@
 
 import pytest
 
-from tests.system.harness import (
-    Json,
-    Node,
-    Sidecar,
-    allow_all,
-    resource,
-    run,
-    secret,
-)
+from tests.system.harness import Json, Node, Sidecar, allow_all, resource, run, secret
 from tests.system.harness.vault import Vault
 
-from .control_plane import (
-    INTERMEDIATE,
-    TOKEN_IN_SECRET,
-    VAULT_ROOT,
-    leaks,
-    mesh_with,
-)
+from .control_plane import INTERMEDIATE, TOKEN_IN_SECRET, VAULT_ROOT, leaks, mesh_with
 from .mesh import Mesh, certificate_of, prepare_mesh
 
 pytestmark = pytest.mark.sandbox

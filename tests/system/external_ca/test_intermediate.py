@@ -4,11 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import (
-    Cluster,
-    Node,
-    wait_until,
-)
+from tests.system.harness import Cluster, Node, wait_until
 from tests.system.harness.vault import Vault
 
 from .control_plane import (

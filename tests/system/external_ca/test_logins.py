@@ -8,14 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import (
-    IS_NOT_CA,
-    Json,
-    Node,
-    Server,
-    new_certificate,
-    wait_until,
-)
+from tests.system.harness import IS_NOT_CA, Json, Node, Server, new_certificate, wait_until
 from tests.system.harness.vault import Vault
 
 from .control_plane import (

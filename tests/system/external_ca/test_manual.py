@@ -6,17 +6,9 @@ import textwrap
 
 import pytest
 
-from tests.system.harness import (
-    PROGRAMS,
-    ROOT,
-    run,
-)
+from tests.system.harness import PROGRAMS, ROOT, run
 
-from .control_plane import (
-    INTERMEDIATE,
-    VAULT_ROOT,
-    new_node,
-)
+from .control_plane import INTERMEDIATE, VAULT_ROOT, new_node
 from .mesh import start_mesh
 
 pytestmark = pytest.mark.sandbox

@@ -2,14 +2,7 @@
 
 import pytest
 
-from .control_plane import (
-    BUILTIN,
-    INTERMEDIATE,
-    VAULT_ROOT,
-    leaks,
-    rejection,
-    rotate,
-)
+from .control_plane import BUILTIN, INTERMEDIATE, VAULT_ROOT, leaks, rejection, rotate
 
 pytestmark = [pytest.mark.sandbox, pytest.mark.short]
 

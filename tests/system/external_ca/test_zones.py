@@ -4,11 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import (
-    Sidecar,
-    Zones,
-    secret,
-)
+from tests.system.harness import Sidecar, Zones, secret
 from tests.system.harness.vault import Vault
 
 from .control_plane import (

@@ -6,12 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import (
-    Cluster,
-    Node,
-    free_port,
-    wait_for_success,
-)
+from tests.system.harness import Cluster, Node, free_port, wait_for_success
 
 from .clocks import certificate, shifted
 from .clusters import make_leader, member_id, new_member, start_cluster, start_together

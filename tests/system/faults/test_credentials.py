@@ -5,14 +5,7 @@ Those of proxies and zones are in test_proxies.py and test_zones.py.
 
 import pytest
 
-from tests.system.harness import (
-    Json,
-    KeyPair,
-    Node,
-    mtls_mesh,
-    resource,
-    secret,
-)
+from tests.system.harness import Json, KeyPair, Node, mtls_mesh, resource, secret
 from tests.system.harness.vault import Vault
 
 from .clocks import certificate, expiring_token

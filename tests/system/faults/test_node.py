@@ -6,14 +6,7 @@ import shutil
 
 import pytest
 
-from tests.system.harness import (
-    Failure,
-    Json,
-    free_port,
-    mtls_mesh,
-    resource,
-    secret,
-)
+from tests.system.harness import Failure, Json, free_port, mtls_mesh, resource, secret
 
 from .clocks import faketime, shifted
 from .disks import allow_slow_disk, delay_syncs, fill_disk, write_entries
@@ -71,9 +64,7 @@ def test_disk_is_full(node, fault):
     with contextlib.suppress(Failure):
         for number in range(50):
             node.fetch(
-                "/global-secrets/large",
-                "PUT",
-                secret("large", f"{number:200000}", mesh=None),
+                "/global-secrets/large", "PUT", secret("large", f"{number:200000}", mesh=None)
             )
     fault.wait_until_reported()
     filler.unlink()
@@ -153,10 +144,7 @@ def test_clock_jumps_by_years(node, folder, fault):
     clock = folder / "clock"
     usual = dict(node.env)
     clock.write_text("+0")
-    node.env |= faketime() | {
-        "FAKETIME_TIMESTAMP_FILE": str(clock),
-        "FAKETIME_CACHE_DURATION": "1",
-    }
+    node.env |= faketime() | {"FAKETIME_TIMESTAMP_FILE": str(clock), "FAKETIME_CACHE_DURATION": "1"}
     node.restart()
     clock.write_text("+2y")
     fault.wait_until_reported()

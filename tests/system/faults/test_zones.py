@@ -6,12 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import (
-    Node,
-    Zones,
-    secret,
-    wait_for_success,
-)
+from tests.system.harness import Node, Zones, secret, wait_for_success
 
 from .clocks import expiring_token
 from .matrix import row

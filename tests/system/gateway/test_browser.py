@@ -10,9 +10,7 @@ import tempfile
 
 import pytest
 
-from tests.system.harness import (
-    run,
-)
+from tests.system.harness import run
 
 from .backends import Echo
 from .edge import Edge, listener, route, rule, set_header

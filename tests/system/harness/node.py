@@ -10,6 +10,7 @@ from .ports import free_port
 from .process import Process
 from .programs import PROGRAMS, attempt, run
 from .resources import Json
+from .sandbox import require_sandbox
 from .waiting import TIMEOUT, wait_for_success
 
 
@@ -59,6 +60,7 @@ class Node(Process):
 
         A busy host then does not slow its syncs, and `ikadactl check` finds nothing about it.
         """
+        require_sandbox()
         run("mount", "-t", "tmpfs", "-o", "size=128m", "tmpfs", self.disk)
         self.set(RAFT_SEGMENT_BYTES=1 << 20, BACKUP_DIRECTORY=self.home / "backups")
 

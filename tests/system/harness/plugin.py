@@ -42,7 +42,8 @@ def pytest_runtest_makereport(
     report = yield
     if report.failed:
         item.config.stash[HAS_FAILED] = True
-        report.sections += [(str(one.log), one.last_lines()) for one in process.launched]
+        logs = {str(one.log): one.last_lines() for one in process.launched}
+        report.sections += logs.items()
     return report
 
 

@@ -86,6 +86,7 @@ def enter_sandbox() -> Path:
 
 def hide_cloud_credentials(home: Path) -> None:
     """Keeps the programs of this sandbox from finding the user's or the machine's credentials."""
+    require_sandbox()
     for name in [name for name in os.environ if name.startswith(("AWS_", "VAULT_", "ACTIONS_"))]:
         del os.environ[name]
     os.environ["HOME"] = str(home)

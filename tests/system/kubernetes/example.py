@@ -1,9 +1,8 @@
 """The manual's example: a mesh with mTLS, in which `client` may call `web` and `stranger` not."""
 
 import json
-import subprocess
 
-from tests.system.harness import ROOT, Json, Kubernetes, wait_until_equal
+from tests.system.harness import ROOT, Json, Kubernetes, attempt, wait_until_equal
 from tests.system.harness.kubernetes import ApiClient
 
 from .objects import CORE, is_ready
@@ -28,5 +27,5 @@ def wait_until_ready(api: ApiClient, namespace: str = "shop") -> None:
 def call(app: str, url: str, namespace: str = "shop") -> str:
     """Returns the answer that a Pod of the example gets, or the first line of the error."""
     command = f"kubectl -n {namespace} exec deployment/{app} -c {app} -- wget -qO- {url}"
-    done = subprocess.run(command.split(), capture_output=True, text=True, check=False, timeout=120)
+    done = attempt(*command.split(), timeout=120)
     return (done.stderr.partition("\n")[0] if done.returncode else done.stdout).strip()

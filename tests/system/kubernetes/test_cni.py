@@ -1,7 +1,6 @@
 """The CNI plugin on a real kubelet."""
 
 import json
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from tests.system.harness import (
     Json,
     Kubelet,
     Kubernetes,
+    attempt,
     ip,
     run,
     wait_until,
@@ -70,7 +70,7 @@ def restricted_example(kubernetes: Kubernetes) -> str:
 def call_without_mtls(pod: Json) -> int:
     """Returns curl's exit code."""
     command = ["curl", "-s", "-m30", f"http://{pod['status']['podIP']}:8080"]
-    return subprocess.run(command, capture_output=True, check=False).returncode
+    return attempt(*command).returncode
 
 
 def set_installer(kubernetes: Kubernetes, is_running: bool) -> None:

@@ -15,6 +15,7 @@ from tests.system.harness import (
     apps,
     dataplane,
     inbound,
+    mesh_gateway,
     resource,
     wait_until_equal,
 )
@@ -110,14 +111,7 @@ class Mesh:
         # A change of permissions drains the server's connections. Without a drain time, Envoy would
         # close them in the middle of a call.
         self.proxies["api"].command.append("--drain-time=4s")
-        listeners = [{"port": EDGE, "protocol": "HTTP"}]
-        gateway = {
-            "type": "MeshGateway",
-            "mesh": "default",
-            "name": "edge",
-            "selectors": [{"match": tags}],
-            "conf": {"listeners": listeners},
-        }
+        gateway = mesh_gateway("edge", {"port": EDGE, "protocol": "HTTP"})
         rule = {
             "matches": [{"path": {"type": "PathPrefix", "value": "/"}}],
             "default": {"backendRefs": [{"kind": "MeshService", "name": "api"}]},

@@ -14,6 +14,7 @@ from tests.system.harness import (
     HubSidecar,
     Json,
     apps,
+    mesh_gateway,
     resource,
     secret,
     wait_until,
@@ -235,8 +236,7 @@ def test_a_gateway_enforces_its_policy(mesh: Mesh) -> None:
         "gateway": {"type": "BUILTIN", "tags": tags},
     }
     edge = HubSidecar(mesh.cp, {"type": "Dataplane", **named, "networking": networking})
-    conf = {"listeners": [{"port": 8080, "protocol": "HTTP"}]}
-    gateway = {"type": "MeshGateway", **named, "selectors": [{"match": tags}], "conf": conf}
+    gateway = mesh_gateway("edge", {"port": 8080, "protocol": "HTTP"})
     spec = {
         "targetRef": {"kind": "MeshGateway", "name": "edge"},
         "default": {"appendPolicies": [inline(MODULE)]},

@@ -6,9 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import (
-    Process,
-)
+from tests.system.harness import Process
 
 from .mesh import REDIS_ADDRESS, REDIS_PASSWORD, Mesh
 

@@ -8,12 +8,7 @@ import os
 
 import pytest
 
-from tests.system.harness import (
-    Process,
-    fetch,
-    wait_for_success,
-    wait_until,
-)
+from tests.system.harness import Process, fetch, wait_for_success, wait_until
 
 from .mesh import REDIS_ADDRESS, REDIS_PASSWORD, rate
 

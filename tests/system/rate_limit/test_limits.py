@@ -2,14 +2,7 @@
 
 import pytest
 
-from tests.system.harness import (
-    Json,
-    fetch,
-    free_port,
-    mesh_gateway,
-    resource,
-    wait_for_success,
-)
+from tests.system.harness import Json, fetch, free_port, mesh_gateway, resource, wait_for_success
 
 from .mesh import Mesh, Proxy, get, rate
 

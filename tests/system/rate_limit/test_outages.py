@@ -11,11 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import (
-    Process,
-    wait_until,
-    wait_until_equal,
-)
+from tests.system.harness import Process, wait_until, wait_until_equal
 
 from .mesh import REDIS_ADDRESS, REDIS_PASSWORD, Mesh, Proxy, get, rate
 

@@ -25,8 +25,9 @@ def test_zones_get_a_mesh_of_the_global(zones):
     wait_until(lambda: all(zones.zones[name].get("/meshes/shop") for name in ("east", "west")))
 
 
-def test_a_sidecar_forwards_to_its_application(sidecar):
+def test_a_sidecar_forwards_to_its_application(node, sidecar):
     inbound = sidecar.dataplane["networking"]["inbound"][0]
     Server(lambda _: (200, "hello"), inbound["servicePort"])
-    wait_until_equal(lambda: fetch(f"http://127.0.0.1:{inbound['port']}"), "hello")
+    wait_until_equal(lambda: fetch(f"http://127.0.0.2:{inbound['port']}"), "hello")
+    assert "server.live" in node.fetch("/meshes/default/dataplanes/web/stats")
     assert sidecar.envoy_pid() != sidecar.pid
