@@ -200,10 +200,6 @@ proto: ## Regenerate proto/generated from the .proto files.
 
 # Long runs. `make soak` includes most of them.
 
-.PHONY: test-deploy
-test-deploy: test-tools build ## Install the packages on systemd machines, and reboot, restore and upgrade them. ARGS="upgrade --keep" runs a part. Needs root.
-	@$(VENV)/bin/python tests/deploy $(if $(PACKAGES),--packages '$(PACKAGES)') $(ARGS)
-
 .PHONY: reproducible
 reproducible: $(NEEDED_PACKAGES) ## Run lintian and rpmlint on the packages, and compare them with those that another clone of the last commit builds.
 	packaging/reproduce.sh '$(PACKAGES_DIR)' $(TARGET)/reproducible ENVOY='$(abspath $(ENVOY))' BASE_IMAGE='$(abspath $(BASE_IMAGE))'

@@ -93,20 +93,10 @@ def pytest(
     )
 
 
-def script(folder: str, *arguments: str, seconds: int, alone: bool = False) -> Job:
-    name = f"{folder} {' '.join(arguments) or 'all'}"
-    command = [sys.executable, f"tests/{folder}", *arguments]
-    return Job(
-        name,
-        command,
-        ROOT,
-        estimate=(seconds, seconds),
-        timeout=seconds * 5 + 600,
-        show_output=folder in ("deploy", "faults"),
-        alone=alone,
-    )
-
-
+# The Makefile also imports this module on macOS, which has no CPU affinity.
+CORES = len(os.sched_getaffinity(0)) if sys.platform == "linux" else 1
+# This many scenarios run at a time. Each waits a lot, and needs two cores when it does not.
+SYSTEMD_SCENARIOS = min(max(CORES // 2, 1), 4)
 SUITES = {
     "browser": Suite(
         (CHROMIUM,),
@@ -116,10 +106,18 @@ SUITES = {
     "systemd": Suite(
         SYSTEMD_MACHINES,
         full=(
-            script("deploy", seconds=4500, alone=True),
-            script("deploy", "upgrade-0.2", seconds=1200, alone=True),
+            pytest(
+                "systemd",
+                "-k",
+                "not from_0_2",
+                f"--sandboxes={SYSTEMD_SCENARIOS}",
+                seconds=4500,
+                alone=True,
+                show_output=True,
+            ),
+            pytest("systemd/test_upgrade_from_0_2.py", seconds=1200, alone=True, show_output=True),
         ),
-        short=(script("deploy", "short", seconds=160), script("deploy", "formats", seconds=25)),
+        short=(pytest("systemd", "-m", "short", "--sandboxes=2", seconds=170, show_output=True),),
     ),
     "diagnostics": Suite(
         (program("openssl"),),
@@ -128,11 +126,11 @@ SUITES = {
     ),
     "base-image": Suite(
         (AS_ROOT, *NAMESPACES, READELF, program("skopeo"), program("umoci")),
-        full=(script("platforms", "base-image", seconds=40),),
+        full=(pytest("platforms/test_base_image.py", seconds=40),),
     ),
     "fips": Suite(
         (*NAMESPACES, *FIPS_TOOLS, READELF, *PACKAGERS.values()),
-        full=(script("platforms", "fips", seconds=900, alone=True),),
+        full=(pytest("platforms/test_fips.py", seconds=900, alone=True),),
     ),
     "windows": Suite(
         (
@@ -141,7 +139,7 @@ SUITES = {
             program("x86_64-w64-mingw32-gcc", "gcc-mingw-w64-x86-64-posix"),
             program("wine"),
         ),
-        full=(script("platforms", "windows", seconds=600, alone=True),),
+        full=(pytest("platforms/test_windows.py", seconds=600, alone=True),),
     ),
     "chaos": Suite(
         (*DISKS, *NAMESPACES, FAKETIME),

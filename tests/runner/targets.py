@@ -29,7 +29,6 @@ from .prerequisites import (
     RUST,
     RUST_LINTERS,
     SHELLCHECK,
-    SYSTEMD_MACHINES,
     VENV,
     Need,
     cross_compiler,
@@ -135,7 +134,6 @@ def table() -> dict[str, Target]:
             (*reproducible, *every_suite, h2load, tools.ETCD, shared_folder("recorded")),
             installs=True,
         ),
-        "test-deploy": Target((*tests, *SYSTEMD_MACHINES), installs=True),
         "reproducible": Target(reproducible, installs=True),
         "chaos": Target((*RUST, *NAMESPACES)),
     }

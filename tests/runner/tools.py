@@ -28,7 +28,7 @@ CONTAINER_PACKAGES = {
     "containernetworking-plugins": "usr/lib/cni/bridge",
     "busybox-static": "bin/busybox",
 }
-# Without the standard library for Windows, tests/platforms builds it from the sources in this
+# Without the standard library for Windows, its suite builds it from the sources in this
 # folder.
 RUST_SOURCES = Path(os.environ.get("IKADA_RUST_SRC_DIR") or ROOT / ".venv/rust-src")
 PROGRAMS = ("prometheus", "promtool")

@@ -19,6 +19,9 @@ docs/contribute/system-tests.md explains how to write and run a test.
     sidecar       `Sidecar`: an ikada-dp with its Envoy
     hub           A bridge for machines, and `HubSidecar`: a proxy on it with its own user
     machine       `Machine`: a network namespace on the hub, with a transparent proxy
+    systemd       `SystemdMachine`: a container that boots systemd, and can lose its power
+    debian        The Debian systems that those machines start from
+    packages      `build_packages`, and `UnpackedImage`: the container image in a chroot
     apps          Servers and a client on bare sockets, for tests that control each connection
     pprof         A reader of CPU and heap profiles
     kubernetes    `Kubernetes`: an API server with its controllers

@@ -1,78 +1,77 @@
-"""What every scenario uses: the machines, the manual's commands, and the counts for the report."""
+"""The machines of one scenario, with an operator who follows the manual."""
 
 import contextlib
 import re
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-import manual
-from load import Traffic, Writer
-from machines import Machine, Network, at_once, expect
-from manual import ROOT
+from tests.system.harness import (
+    ROOT,
+)
+from tests.system.harness.systemd import (
+    Network,
+    SystemdMachine,
+    in_parallel,
+)
 
+from . import manual
+from .load import Client, Writer
+
+BACKUP = "docs/operate/backup.md"
 INSTALL = "docs/start/install.md"
+UPGRADE = "docs/operate/upgrade.md"
 PRINTS_TOKEN = re.compile(r"ikada-cp init|ikadactl enroll")
 
 
 @dataclass
-class Phase:
-    name: str
-    seconds: float = 0
+class Counts:
+    """What one test has done, for the report."""
+
+    HEADING = "commands requests failed writes"
+
     commands: int = 0
     requests: int = 0
-    failed: list[str] = field(default_factory=list)
+    failed: int = 0
     writes: int = 0
 
     def __str__(self) -> str:
-        return f"{self.seconds:7.0f} {self.commands:8} {self.requests:8} {len(self.failed):6} {self.writes:6}  {self.name}"
-
-
-HEADING = "seconds commands requests failed writes"
+        return f"{self.commands:8} {self.requests:8} {self.failed:6} {self.writes:6}"
 
 
 @dataclass
-class Bed:
+class Site:
     network: Network
-    # The directory of the programs that were built, and cargo's target directory.
-    programs: Path
-    target: Path
-    phases: list[Phase] = field(default_factory=list)
+    counts: Counts = field(default_factory=Counts)
     # The files and the sections of the manual that were run.
     covered: set[str] = field(default_factory=set)
     # The token that the last command printed. A reader would paste it in place of TOKEN.
     token: str = ""
+    # Every writer so far, oldest first.
+    writers: list[Writer] = field(default_factory=list)
 
     def cover(self, file: Path) -> None:
         self.covered.add(str(file.relative_to(ROOT)))
 
     @contextlib.contextmanager
-    def phase(
-        self, name: str, *calls: tuple[Machine, str], may_fail: bool = False
-    ) -> Iterator[Phase]:
-        """Runs a part of a scenario. Meanwhile each of `calls` is a machine that calls a target,
-        and no request may fail.
+    def traffic(
+        self, machine: SystemdMachine, *targets: str, may_fail: bool = False
+    ) -> Iterator[None]:
+        """Makes a machine call each target meanwhile. No request may fail.
 
-        With `may_fail`, the phase destroys open connections, and its failed requests are only
-        counted."""
-        self.phases.append(phase := Phase(name))
-        began = time.monotonic()
-        clients = [Traffic(machine, target) for machine, target in calls]
-        yield phase
+        With `may_fail`, the test destroys open connections, and failed requests are only counted.
+        """
+        clients = [Client(machine, target) for target in targets]
+        yield
         results = [result for client in clients for result in client.stop()]
-        phase.requests += len(results)
-        phase.failed += [result for result in results if result != "ok"]
-        phase.seconds = time.monotonic() - began
-        print(phase, flush=True)
-        expect(
-            may_fail or not phase.failed,
-            f"{len(phase.failed)} requests failed:\n" + "\n".join(phase.failed[:10]),
-        )
+        failed = [result for result in results if result != "ok"]
+        self.counts.requests += len(results)
+        self.counts.failed += len(failed)
+        assert may_fail or not failed, f"{len(failed)} requests failed:\n" + "\n".join(failed[:10])
 
     @contextlib.contextmanager
-    def writes(self, nodes: list[Machine], in_zone: bool = False) -> Iterator[Writer]:
+    def writes(self, nodes: list[SystemdMachine], in_zone: bool = False) -> Iterator[Writer]:
         """Writes to a cluster meanwhile, which with `in_zone` has a global.
 
         Every write must succeed on some node, and be on all nodes at the end.
@@ -80,28 +79,35 @@ class Bed:
         token = nodes[0].run(
             "ikadactl generate user-token --name writer --group mesh-system:admin --valid-for 2h"
         )
-        writer = Writer(nodes, token, f"{nodes[0].name}-write-{len(self.phases)}", in_zone)
+        writer = Writer(nodes, token, f"{nodes[0].name}-write-{len(self.writers)}", in_zone)
+        self.writers.append(writer)
         try:
             yield writer
         finally:
             writer.stopping.set()
-        writer.stop()
-        writer.expect_none_lost(nodes)
-        self.phases[-1].writes += len(writer.acknowledged)
+        writer.join()
+        assert not writer.failed
+        assert writer.acknowledged
+        for node in nodes:
+            assert not writer.missing_on(node), f"{node.name} has lost acknowledged writes"
+        self.counts.writes += len(writer.acknowledged)
 
-    def type(self, machine: Machine, command: str) -> str:
+    def command(self, machine: SystemdMachine, command: str) -> str:
         """Runs a command as an operator would, and counts it."""
-        self.phases[-1].commands += 1
+        self.counts.commands += 1
         output = machine.run(re.sub(r"\bTOKEN\b", self.token, command))
         if PRINTS_TOKEN.match(command) and ">" not in command:
             self.token = output.split()[-1]
         return output
 
+    def run_steps(self, machine: SystemdMachine, *steps: manual.Step) -> list[str]:
+        return [self.command(machine, command) for step in steps for command in step.commands]
+
     def follow(
         self,
         page: str,
         heading: str,
-        instead: dict[str, list[Machine]] | None = None,
+        instead: dict[str, list[SystemdMachine]] | None = None,
         together: bool = False,
     ) -> str:
         """Runs a section of the manual, and returns the last output.
@@ -110,8 +116,8 @@ class Bed:
         of a step do not wait for each other."""
         outputs = []
 
-        def run(step: manual.Step, machine: Machine) -> None:
-            outputs.extend([self.type(machine, command) for command in step.commands])
+        def run_step(step: manual.Step, machine: SystemdMachine) -> None:
+            outputs.extend(self.run_steps(machine, step))
 
         for step in manual.steps(ROOT / page, heading):
             chosen = [
@@ -120,13 +126,13 @@ class Bed:
                 for machine in (instead.get(name, []) if instead else [self.network[name]])
             ]
             for group in [chosen] if together else [[machine] for machine in chosen]:
-                at_once(partial(run, step), group)
+                in_parallel(partial(run_step, step), group)
         self.covered.add(f"{page}#{heading}")
         return outputs[-1]
 
-    def download(self, machines: list[Machine], packages: str = "packages") -> None:
+    def download(self, machines: list[SystemdMachine], packages: str = "packages") -> None:
         """Stands for the download of the packages and of Envoy."""
-        at_once(
+        in_parallel(
             lambda machine: machine.run(
                 f"rm -f ./*.deb; ln -sf /mnt/{packages}/*.deb /mnt/envoy ."
             ),
@@ -134,14 +140,12 @@ class Bed:
         )
 
     def install(
-        self, nodes: list[Machine], workloads: list[Machine], packages: str = "packages"
+        self,
+        nodes: list[SystemdMachine],
+        workloads: list[SystemdMachine],
+        packages: str = "packages",
     ) -> None:
         self.download(nodes + workloads, packages)
         self.follow(
             INSTALL, "Install the packages", {"cp-1": nodes, "web-1": workloads}, together=True
         )
-
-    def wait_until_healthy(self, nodes: list[Machine], voters: int = 3) -> None:
-        nodes[0].wait_for(f"ikadactl cluster status --check | grep '{voters} of {voters} voters'")
-        for node in nodes:
-            node.wait_for("systemctl --quiet is-active ikada-cp")

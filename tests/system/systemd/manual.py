@@ -4,9 +4,10 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.system.harness import ROOT
+
 # The comment before a block that only these tests can run.
-MARKER = "<!-- not run: needs systemd, so `make test-deploy` runs it -->"
+MARKER = "<!-- not run: needs systemd, so the suite `systemd` runs it -->"
 
 
 @dataclass(frozen=True)
@@ -31,7 +32,7 @@ def split_commands(text: str) -> list[str]:
 
 
 def steps(page: Path, heading: str) -> list[Step]:
-    """Returns the commands that follow a comment `# on MACHINE…` in the `sh` blocks of a section."""
+    """Returns the commands after each comment `# on MACHINE…` in the `sh` blocks of a section."""
     found = []
     for indent, block in re.findall(
         r"^( *)```sh\n(.*?)^ *```", sections(page)[heading], re.MULTILINE | re.DOTALL

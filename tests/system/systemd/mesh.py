@@ -1,0 +1,90 @@
+"""The mesh of the Install page, and what several scenarios do to a mesh."""
+
+import json
+from dataclasses import dataclass
+
+from tests.system.harness import (
+    Json,
+    resource,
+    wait_until_equal,
+)
+from tests.system.harness.systemd import (
+    POLL_INTERVAL,
+    SystemdMachine,
+    in_parallel,
+)
+
+from .load import start_application
+from .site import INSTALL, Site
+
+WEB = "web.svc.mesh.local:8080"
+
+
+@dataclass(frozen=True)
+class Mesh:
+    nodes: list[SystemdMachine]
+    web: SystemdMachine
+    app: SystemdMachine
+
+
+def start_mesh(site: Site, packages: str = "packages") -> Mesh:
+    *nodes, web, app = site.network.add("cp-1", "cp-2", "cp-3", "web-1", "app-1")
+    site.install(nodes, [web, app], packages)
+    start_application(web)
+    site.follow(INSTALL, "Start the mesh")
+    assert site.follow(INSTALL, "Verify") == "hello from web-1"
+    wait_until_healthy(nodes)
+    return Mesh(nodes, web, app)
+
+
+def start_node_and_client(site: Site, *others: str) -> list[SystemdMachine]:
+    """Returns a node, a client in its mesh, and the others, on which nothing is installed yet."""
+    machines = site.network.add("cp-1", "app-1", *others)
+    node, app, *rest = machines
+    site.install([node], [app])
+    site.download(rest)
+    site.command(node, "ikada-cp init")
+    join(site, node, "app", app)
+    return machines
+
+
+def join(site: Site, node: SystemdMachine, service: str, *machines: SystemdMachine) -> None:
+    """Enrolls a service on a node, and starts its sidecar on the machines."""
+    site.command(node, f"ikadactl enroll {service} --port 8080")
+    in_parallel(lambda one: site.command(one, "ikada-dp join TOKEN --transparent-proxy"), machines)
+
+
+def add_web_instance(site: Site, node: SystemdMachine, packages: str = "packages") -> None:
+    """Adds the machine web-2."""
+    [second] = site.network.add("web-2")
+    site.install([], [second], packages)
+    start_application(second)
+    join(site, node, "web", second)
+
+
+def apply_policy(node: SystemdMachine, kind: str, service: str, spec: Json) -> None:
+    """Writes the policy `change` for the proxies of a service."""
+    target = {"targetRef": {"kind": "Dataplane", "labels": {"app": service}}}
+    node.write("policy.json", json.dumps(resource(kind, "change", target | spec)))
+    node.run("ikadactl apply -f policy.json")
+
+
+def registered(node: SystemdMachine) -> dict[str, str]:
+    """Returns the address of each Dataplane."""
+    items = json.loads(node.run("ikadactl get dataplanes -o json"))["items"]
+    return {item["name"]: item["networking"]["address"] for item in items}
+
+
+def wait_until_registered(node: SystemdMachine, addresses: dict[str, str]) -> None:
+    what = "exactly these Dataplanes exist"
+    wait_until_equal(lambda: registered(node), addresses, what, interval=POLL_INTERVAL)
+
+
+def wait_until_online(node: SystemdMachine, proxies: int) -> None:
+    node.wait_for(f"test $(ikadactl inspect dataplanes | grep -c Online) = {proxies}")
+
+
+def wait_until_healthy(nodes: list[SystemdMachine], voters: int = 3) -> None:
+    nodes[0].wait_for(f"ikadactl cluster status --check | grep '{voters} of {voters} voters'")
+    for node in nodes:
+        node.wait_for("systemctl --quiet is-active ikada-cp")

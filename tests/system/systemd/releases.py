@@ -1,0 +1,71 @@
+"""Builds earlier releases from git, for the scenarios that upgrade them."""
+
+import os
+import re
+import shutil
+from pathlib import Path
+
+from tests.system.harness import (
+    ROOT,
+    TARGET,
+    run,
+)
+from tests.system.harness.packages import PACKAGE_NAMES
+from tests.system.harness.systemd import (
+    SystemdMachine,
+)
+
+LAST_RELEASE = "26906688"
+RELEASE_0_2 = "26aac69"
+
+
+def build_release(commit: str) -> Path:
+    """Returns the directory with the programs of a commit."""
+    source = TARGET / "released" / commit
+    print(f"Building the release {commit} in {source}", flush=True)
+    source.mkdir(parents=True, exist_ok=True)
+    run("git", "archive", f"--output={source}/source.tar", commit, cwd=ROOT)
+    run("tar", "-xf", "source.tar", cwd=source)
+    command = ["cargo", "build", "--locked", *(f"--package={name}" for name in PACKAGE_NAMES)]
+    run(*command, cwd=source, env={"CARGO_TARGET_DIR": str(source / "target")})
+    return source / "target/debug"
+
+
+def unit_of(commit: str, name: str) -> str:
+    return run("git", "show", f"{commit}:deploy/systemd/{name}", cwd=ROOT)
+
+
+def package_last_release(current: Path, out: Path) -> None:
+    """Copies the current packages, with the release's programs and units and a lower version."""
+    programs = Path(os.environ.get("IKADA_RELEASED_DIR") or build_release(LAST_RELEASE))
+    out.mkdir()
+    for name in PACKAGE_NAMES:
+        root = out / name
+        run("dpkg-deb", "--raw-extract", next(current.glob(f"{name}_*.deb")), root)
+        run("strip", "-o", root / "usr/bin" / name, programs / name)
+        for unit in root.glob("lib/systemd/system/*"):
+            unit.write_text(unit_of(LAST_RELEASE, unit.name))
+        (root / "DEBIAN/md5sums").unlink()
+        control = (root / "DEBIAN/control").read_text()
+        [version] = re.findall(r"^Version: (.+)", control, re.MULTILINE)
+        (root / "DEBIAN/control").write_text(control.replace(version, f"{version}~{LAST_RELEASE}"))
+        run("dpkg-deb", "-Znone", "--build", root, out)
+        shutil.rmtree(root)
+
+
+def copy_release_0_2(out: Path) -> None:
+    """Puts the programs and the units of that release into `out`. It had no packages."""
+    programs = build_release(RELEASE_0_2)
+    out.mkdir()
+    for name in PACKAGE_NAMES:
+        shutil.copy(programs / name, out)
+    for unit in ("ikada-cp.service", "ikada-dp@.service"):
+        (out / unit).write_text(unit_of(RELEASE_0_2, unit))
+
+
+def runs_program_of(machine: SystemdMachine, unit: str, packages: str) -> bool:
+    """Compares the program that a unit runs with the one in a directory of packages."""
+    name = unit[: len("ikada-cp")]
+    packaged = f"dpkg-deb --fsys-tarfile /mnt/{packages}/{name}_*.deb | tar -xO ./usr/bin/{name}"
+    running = f"/proc/$(systemctl show --property MainPID --value {unit})/exe"
+    return machine.succeeds(f"{packaged} | cmp - {running}")

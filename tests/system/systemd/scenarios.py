@@ -1,0 +1,66 @@
+"""What each scenario needs, and which files and sections of the manual it must run."""
+
+import fnmatch
+from dataclasses import dataclass
+
+from tests.system.harness import (
+    ROOT,
+)
+
+from . import manual
+from .site import INSTALL, UPGRADE
+
+# The suites for cloud identities and Kubernetes run the files in these folders.
+TESTED_ELSEWHERE = {ROOT / "deploy" / folder for folder in ("ecs", "helm", "kubernetes")}
+
+
+@dataclass(frozen=True)
+class Scenario:
+    # Patterns of the files and the sections of the manual that it must run. It fails if it leaves
+    # one out.
+    claims: tuple[str, ...] = ()
+    # The Debian system that its machines start from, if it has any.
+    image: str | None = "plain"
+    # It also needs the formats other than .deb.
+    all_formats: bool = False
+    last_release: bool = False
+    release_0_2: bool = False
+    ansible: bool = False
+
+    def claimed(self) -> set[str]:
+        return {name for pattern in self.claims for name in fnmatch.filter(must_run(), pattern)}
+
+
+SCENARIOS = {
+    "test_ansible.py": Scenario(("deploy/ansible/*",), last_release=True, ansible=True),
+    "test_autoscaling.py": Scenario(("docs/operate/autoscaling.md#*",), image="cloud"),
+    "test_changes.py": Scenario(),
+    "test_chaos.py": Scenario(),
+    "test_containers.py": Scenario(image="cloud", all_formats=True),
+    "test_examples.py": Scenario(("cluster-configs/*", "deploy/systemd/*.service.d/*")),
+    "test_faults.py": Scenario(
+        tuple(f"{INSTALL}#{heading}" for heading in ("Install *", "Start *", "Verify", "Undo"))
+    ),
+    "test_formats.py": Scenario(("deploy/monitoring/*",), image=None, all_formats=True),
+    "test_install.py": Scenario(
+        ("deploy/systemd/*.service", "deploy/sysusers.d/*", "deploy/tmpfiles.d/*")
+    ),
+    "test_profiles.py": Scenario(),
+    "test_removal.py": Scenario(),
+    "test_tarball_and_rpm.py": Scenario(("docs/operate/packages.md#*",), all_formats=True),
+    "test_upgrade.py": Scenario((f"{UPGRADE}#Upgrade *",), last_release=True),
+    "test_upgrade_from_0_2.py": Scenario((f"{UPGRADE}#*",), release_0_2=True),
+    "test_zones.py": Scenario((f"{INSTALL}#Add *",)),
+}
+
+
+def must_run() -> set[str]:
+    """Returns what some scenario must run. A README without commands has nothing to run."""
+    return manual.marked_sections() | {
+        str(file.relative_to(ROOT))
+        for folder in ("deploy", "cluster-configs")
+        for file in (ROOT / folder).rglob("*")
+        if file.is_file()
+        and TESTED_ELSEWHERE.isdisjoint(file.parents)
+        and (file.suffix != ".md" or "```sh" in file.read_text())
+    }

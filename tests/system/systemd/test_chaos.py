@@ -1,0 +1,78 @@
+"""ikada-chaos injects faults over ssh into the nodes of the Install page."""
+
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.system.harness import (
+    PROGRAMS,
+    Process,
+    attempt,
+)
+
+from .mesh import (
+    WEB,
+    Mesh,
+)
+from .site import Site
+
+pytestmark = pytest.mark.sandbox
+
+
+@pytest.fixture(scope="module")
+def switch(site: Site) -> Path:
+    """ikada-chaos switches the power by creating files here, since only the test can do it."""
+    folder = site.network.home / "switch"
+    folder.mkdir()
+    return folder
+
+
+@pytest.fixture(scope="module")
+def command(site: Site, switch: Path) -> list[object]:
+    def ask_for(state: str) -> str:
+        file = f"{switch}/{{node}}.{state}"
+        return f"touch {file}; while [ -e {file} ]; do sleep 0.1; done"
+
+    return [
+        PROGRAMS / "ikada-chaos",
+        "remote",
+        f"--command=ssh -F {site.network.ssh_config} {{node}}",
+        "--time=60",
+        "--seed=1",
+        f"--power-off={ask_for('off')}",
+        f"--power-on={ask_for('on')}",
+        f"--out={site.network.home}",
+    ]
+
+
+def test_it_rejects_a_part_of_a_cluster(mesh: Mesh, command: list[object]) -> None:
+    done = attempt(*command, mesh.nodes[0].address, "--yes")
+    assert "Name all of them" in done.stderr
+    assert done.returncode == 2
+
+
+def test_it_breaks_nothing_without_yes(mesh: Mesh, command: list[object]) -> None:
+    done = attempt(*command, *(node.address for node in mesh.nodes))
+    assert "no fault was injected" in done.stderr
+    assert done.returncode == 2
+
+
+def test_a_run_passes_and_leaves_nothing(
+    site: Site, mesh: Mesh, command: list[object], switch: Path
+) -> None:
+    nodes = {node.address: node for node in mesh.nodes}
+    chaos = Process(site.network.home, "ikada-chaos", *command, "--yes", *nodes)
+    with site.traffic(mesh.app, WEB):
+        chaos.launch()
+        while chaos.is_running():
+            for file in switch.iterdir():
+                if file.suffix == ".off":
+                    nodes[file.stem].cut_power()
+                else:
+                    nodes[file.stem].power_on()
+                file.unlink()
+            time.sleep(0.05)
+        assert chaos.child and chaos.child.returncode == 0
+        left = mesh.nodes[0].run("ikadactl get meshes", "nft list tables", "systemctl list-timers")
+        assert "chaos" not in left

@@ -1,0 +1,126 @@
+"""Reads the packages of every format, and runs the container image."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.system.harness import (
+    ROOT,
+    Json,
+    ip,
+    request,
+    run,
+)
+from tests.system.harness.packages import PACKAGE_NAMES, UnpackedImage, skopeo
+from tests.system.harness.systemd import (
+    GATEWAY,
+)
+
+from .workspace import Workspace
+
+pytestmark = [pytest.mark.short, pytest.mark.sandbox]
+
+
+for_each_package = pytest.mark.parametrize("name", PACKAGE_NAMES)
+
+
+@pytest.fixture(scope="module")
+def packages(workspace: Workspace) -> Path:
+    return workspace.packages
+
+
+@pytest.fixture(scope="module")
+def sbom(packages: Path) -> Json:
+    return dict(json.loads(next(packages.glob("*.cdx.json")).read_text()))
+
+
+@pytest.fixture(scope="module")
+def share(packages: Path, folder: Path) -> Path:
+    """The folder share/ of the tarball."""
+    options = ["--strip-components=1", "--exclude=*/bin/*", "--one-top-level=tarball"]
+    run("tar", "-xzf", next(packages.glob("*.tar.gz")), *options, cwd=folder)
+    return folder / "tarball/share"
+
+
+@pytest.fixture
+def deb(packages: Path, name: str) -> Path:
+    return next(packages.glob(f"{name}_*.deb"))
+
+
+@pytest.fixture
+def rpm(packages: Path, name: str) -> Path:
+    return next(packages.glob(f"{name}-*.rpm"))
+
+
+def test_every_file_has_its_checksum(packages: Path) -> None:
+    listed = run("sha256sum", "--check", "SHA256SUMS", cwd=packages).splitlines()
+    assert len(listed) == len(list(packages.iterdir())) - 1 == 9
+
+
+def test_the_sbom_lists_what_is_shipped_and_no_tools(sbom: Json) -> None:
+    names = {component["name"] for component in sbom["components"]}
+    assert {*PACKAGE_NAMES, "openraft", "aws-lc-sys", "react", "@codemirror/view"} <= names
+    assert "proptest" not in names
+    assert "vite" not in names
+
+
+def test_every_component_of_the_sbom_has_a_licence(sbom: Json) -> None:
+    assert not [one["name"] for one in sbom["components"] if "licenses" not in one]
+
+
+def test_the_sbom_lists_every_dependency(sbom: Json) -> None:
+    listed = {component["bom-ref"] for component in sbom["components"]}
+    assert {one for entry in sbom["dependencies"] for one in entry["dependsOn"]} <= listed
+
+
+@for_each_package
+def test_the_deb_has_the_files_of_the_rpm(name: str, deb: Path, rpm: Path) -> None:
+    in_rpm = {Path(path).name for path in run("rpm", "--query", "--list", "--package", rpm).split()}
+    listing = run("dpkg-deb", "--contents", deb).splitlines()
+    assert in_rpm - {Path(line.split()[-1]).name for line in listing} == {"LICENSE"}
+
+
+@for_each_package
+def test_the_man_page_renders_without_warnings(name: str, share: Path) -> None:
+    file = f"man/man1/{name}.1.gz"
+    page = run("man", "--warnings", "-E", "UTF-8", "-l", file, cwd=share, with_stderr=True)
+    assert f"{name} completion" in page
+    assert "troff:" not in page
+
+
+@for_each_package
+def test_bash_loads_the_completion(name: str, share: Path) -> None:
+    script = f"source bash-completion/completions/{name}; complete -p {name}"
+    assert name in run("bash", "-ec", script, cwd=share)
+
+
+@for_each_package
+def test_the_deb_declares_the_glibc_that_rpmbuild_finds(name: str, deb: Path, rpm: Path) -> None:
+    [declared] = re.findall(r"libc6 \(>= (.+?)\)", run("dpkg-deb", "--field", deb, "Depends"))
+    requirements = run("rpm", "--query", "--requires", "--package", rpm)
+    minors = re.findall(r"libc.so.6\(GLIBC_2\.(\d+)", requirements)
+    assert declared == f"2.{max(map(int, minors))}"
+
+
+def test_the_dashboards_and_alerts_are_shipped(share: Path) -> None:
+    # The end-to-end tests run these files with a real Prometheus.
+    for file in filter(Path.is_file, (ROOT / "deploy/monitoring").rglob("*")):
+        shipped = share / "ikada-cp" / file.relative_to(ROOT / "deploy")
+        assert shipped.read_bytes() == file.read_bytes()
+
+
+def test_the_image_is_also_a_docker_archive(packages: Path) -> None:
+    archive = next(packages.glob("*.oci.tar"))
+    assert json.loads(skopeo("inspect", f"docker-archive:{archive}"))["Layers"]
+
+
+def test_the_image_serves_its_ikadactl_and_denies_others(packages: Path, folder: Path) -> None:
+    ip(f"address add {GATEWAY}/32 dev lo")
+    image = UnpackedImage(next(packages.glob("*.oci.tar")), folder)
+    image.start()
+    image.node.wait_while_running(
+        lambda: "default" in image.run("ikadactl", "get", "meshes"), "the default mesh is listed"
+    )
+    assert request(f"http://{GATEWAY}:5681/meshes").status in (401, 403)
