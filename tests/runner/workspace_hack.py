@@ -97,9 +97,10 @@ def manifest(packages: dict[str, Any]) -> str:
             )
         for dependency in package["dependencies"]:
             if dependency["source"] and not left_out & {package["name"], dependency["name"]}:
-                table = tables[
-                    "build-dependencies" if dependency["kind"] == "build" else "dependencies"
-                ]
+                # As ordinary dependencies, those of a macro would be shared with the target's
+                # crates. Cargo then gives them another hash, and recompiles all that uses a macro.
+                runs_on_host = is_macro or dependency["kind"] == "build"
+                table = tables["build-dependencies" if runs_on_host else "dependencies"]
                 table.setdefault(dependency["name"], set()).update(dependency["features"])
         for name, _, feature in (
             entry.partition("/") for entry in package.get("features", {}).get("as-in-tests", [])
