@@ -7,9 +7,13 @@
 use crate::{Api, ApiError, Collection};
 use async_trait::async_trait;
 use ikada_access::login::jwt::{PublicKey, signed_claims};
+use ikada_k8s_resources::lenient;
+use ikada_model::JsonExt;
 use ikada_pki::token::unverified_claims;
 use ikada_proxies::{AuthError, Pod, PodAuthenticator};
+use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewStatus, UserInfo};
 use parking_lot::Mutex;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeSet, HashMap},
@@ -43,7 +47,62 @@ const UNSIGNED_INTERVAL: Duration = Duration::from_millis(20);
 const UNSIGNED_BURST: u32 = 100;
 
 /// The Pod of a token, or why the API server has rejected it.
-type Answer = Result<Pod, String>;
+type Answer = Result<Pod, TokenError>;
+
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+enum TokenError {
+    #[error("it is not bound to a Pod; use the token that the kubelet mounts")]
+    Unbound,
+    #[error("it has expired")]
+    Expired,
+    #[error("{}", .0.as_deref().unwrap_or("the API server does not accept it"))]
+    Rejected(Option<String>),
+    #[error("the API server names no Pod for it")]
+    NoPod,
+}
+
+impl From<TokenError> for AuthError {
+    fn from(error: TokenError) -> Self {
+        AuthError::ServiceAccount(error.to_string())
+    }
+}
+
+/// The claims of a service account's token.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Claims {
+    /// The audience is a string or a list of strings.
+    aud: Value,
+    #[serde(deserialize_with = "lenient::field")]
+    exp: Option<u64>,
+    #[serde(deserialize_with = "lenient::field")]
+    nbf: Option<u64>,
+    #[serde(rename = "kubernetes.io", deserialize_with = "lenient::field")]
+    binding: Option<Binding>,
+}
+
+#[derive(Deserialize)]
+struct Binding {
+    namespace: String,
+    pod: BoundPod,
+}
+
+#[derive(Deserialize)]
+struct BoundPod {
+    name: String,
+    uid: String,
+}
+
+/// The API server's OpenID Connect discovery document.
+#[derive(Default, Deserialize)]
+struct Discovery {
+    issuer: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+struct KeySet {
+    keys: Vec<Value>,
+}
 
 #[derive(Default)]
 struct State {
@@ -60,7 +119,7 @@ struct State {
 }
 
 impl State {
-    fn remember(&mut self, hash: [u8; 32], answer: Answer, lifetime: Duration) {
+    fn cache(&mut self, hash: [u8; 32], answer: Answer, lifetime: Duration) {
         let now = Instant::now();
         if self.answers.len() >= self.answers.capacity().min(MAX_CACHED) {
             self.answers.retain(|_, (_, until)| *until > now);
@@ -82,59 +141,43 @@ impl State {
         is_allowed
     }
 
-    fn is_for_api_server(&self, claims: &Value, now: u64) -> bool {
-        let mut audiences = texts(&claims["aud"]).chain(claims["aud"].as_str());
+    fn is_for_api_server(&self, claims: &Claims, now: u64) -> bool {
+        let mut audiences = claims.aud.texts().chain(claims.aud.as_str());
         audiences.any(|audience| self.audiences.contains(audience))
-            && claims["nbf"]
-                .as_u64()
-                .is_none_or(|start| start <= now + CLOCK_SKEW)
+            && claims.nbf.is_none_or(|start| start <= now + CLOCK_SKEW)
     }
 }
 
-fn texts(list: &Value) -> impl Iterator<Item = &str> {
-    list.as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-}
-
-fn claimed_pod(claims: &Value, now: u64) -> Result<Pod, &'static str> {
-    let field = |path: &str| claims["kubernetes.io"].pointer(path)?.as_str();
-    let (Some(namespace), Some(name), Some(uid)) =
-        (field("/namespace"), field("/pod/name"), field("/pod/uid"))
-    else {
-        return Err("it is not bound to a Pod; use the token that the kubelet mounts");
-    };
-    if claims["exp"].as_u64().is_none_or(|end| end <= now) {
-        return Err("it has expired");
+fn claimed_pod(claims: &Claims, now: u64) -> Result<Pod, TokenError> {
+    let Binding { namespace, pod } = claims.binding.as_ref().ok_or(TokenError::Unbound)?;
+    if claims.exp.is_none_or(|end| end <= now) {
+        return Err(TokenError::Expired);
     }
     Ok(Pod {
-        name: format!("{name}.{namespace}"),
-        uid: uid.to_owned(),
+        name: format!("{}.{namespace}", pod.name),
+        uid: pod.uid.clone(),
     })
 }
 
-/// Reads the status of a TokenReview.
-fn reviewed_pod(status: &Value) -> Answer {
-    if status["authenticated"] != true {
-        return Err(status["error"]
-            .as_str()
-            .unwrap_or("the API server does not accept it")
-            .to_owned());
+fn pod_of_user(user: &UserInfo) -> Option<Pod> {
+    let username = user.username.as_deref()?;
+    let account = username.strip_prefix("system:serviceaccount:")?;
+    let (namespace, _) = account.split_once(':')?;
+    let extra = |key: &str| user.extra.as_ref()?.get(key)?.first();
+    let name = extra("authentication.kubernetes.io/pod-name")?;
+    let uid = extra("authentication.kubernetes.io/pod-uid")?;
+    Some(Pod {
+        name: format!("{name}.{namespace}"),
+        uid: uid.clone(),
+    })
+}
+
+fn reviewed_pod(status: &TokenReviewStatus) -> Answer {
+    if status.authenticated != Some(true) {
+        return Err(TokenError::Rejected(status.error.clone()));
     }
-    let account = status["user"]["username"]
-        .as_str()
-        .and_then(|user| user.strip_prefix("system:serviceaccount:")?.split_once(':'));
-    let extra = |field: &str| {
-        status["user"]["extra"][format!("authentication.kubernetes.io/{field}")][0].as_str()
-    };
-    match (account, extra("pod-name"), extra("pod-uid")) {
-        (Some((namespace, _)), Some(name), Some(uid)) => Ok(Pod {
-            name: format!("{name}.{namespace}"),
-            uid: uid.to_owned(),
-        }),
-        _ => Err("the API server names no Pod for it".to_owned()),
-    }
+    let pod = status.user.as_ref().and_then(pod_of_user);
+    pod.ok_or(TokenError::NoPod)
 }
 
 /// Authenticates the Pods of one cluster.
@@ -187,40 +230,32 @@ impl ServiceAccounts {
             .api
             .get_path("/.well-known/openid-configuration")
             .await?;
-        let set = self.api.get_path("/openid/v1/jwks").await?;
+        let discovery: Discovery = lenient::read(&discovery);
+        let set: KeySet = lenient::read(&self.api.get_path("/openid/v1/jwks").await?);
         let mut state = self.state.lock();
-        state.keys = Arc::new(
-            set["keys"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(PublicKey::from_jwk)
-                .collect(),
-        );
+        state.keys = Arc::new(set.keys.iter().filter_map(PublicKey::from_jwk).collect());
         state.keys_read_at = Some(Instant::now());
         // The issuer is the default audience. The first review names the real ones.
         if state.audiences.is_empty() {
-            state
-                .audiences
-                .extend(discovery["issuer"].as_str().map(str::to_owned));
+            state.audiences.extend(discovery.issuer);
         }
         Ok(())
     }
 
     async fn review(&self, token: &str) -> Result<Answer, ApiError> {
         let _permit = self.reviews.acquire().await;
-        let request = json!({
-            "apiVersion": TOKEN_REVIEWS.api_version,
-            "kind": TOKEN_REVIEWS.kind,
-            "spec": {"token": token},
-        });
-        let review = self.api.create(TOKEN_REVIEWS, "", &request).await?;
-        let answer = reviewed_pod(&review["status"]);
+        let mut request = TokenReview::default();
+        request.spec.token = Some(token.to_owned());
+        let review = self.api.create(TOKEN_REVIEWS, "", &json!(request)).await?;
+        // A review that cannot be read rejects the token. After an error, the keys would decide.
+        let review: TokenReview = lenient::read(&review);
+        let status = review.status.unwrap_or_default();
+        let answer = reviewed_pod(&status);
         if answer.is_ok() {
             self.state
                 .lock()
                 .audiences
-                .extend(texts(&review["status"]["audiences"]).map(str::to_owned));
+                .extend(status.audiences.unwrap_or_default());
         }
         Ok(answer)
     }
@@ -265,10 +300,9 @@ impl PodAuthenticator for ServiceAccounts {
             .elapsed()
             .unwrap_or_default()
             .as_secs();
-        let claims = unverified_claims(token).unwrap_or_default();
+        let claims: Claims = lenient::read(&unverified_claims(token).unwrap_or_default());
         let hash = ikada_pki::sha256(token.as_bytes());
-        let claimed = claimed_pod(&claims, now)
-            .map_err(|reason| AuthError::ServiceAccount(reason.to_owned()))?;
+        let claimed = claimed_pod(&claims, now)?;
         let (keys, are_old, is_for_api_server) = {
             let state = self.state.lock();
             if let Some((answer, _)) = state
@@ -276,7 +310,7 @@ impl PodAuthenticator for ServiceAccounts {
                 .get(&hash)
                 .filter(|(_, until)| *until > Instant::now())
             {
-                return answer.clone().map_err(AuthError::ServiceAccount);
+                return answer.clone().map_err(AuthError::from);
             }
             (
                 state.keys.clone(),
@@ -307,8 +341,8 @@ impl PodAuthenticator for ServiceAccounts {
             RETRY_AFTER
         };
         let answer = reviewed.unwrap_or(Ok(claimed));
-        self.state.lock().remember(hash, answer.clone(), lifetime);
-        answer.map_err(AuthError::ServiceAccount)
+        self.state.lock().cache(hash, answer.clone(), lifetime);
+        answer.map_err(AuthError::from)
     }
 }
 
@@ -330,6 +364,7 @@ mod tests {
                 "kubernetes.io": {"namespace": "a", "pod": {"name": "b", "uid": "1"}},
             });
             claims[field] = value;
+            let claims: Claims = lenient::read(&claims);
             claimed_pod(&claims, 1000)
                 == Ok(Pod {
                     name: "b.a".into(),

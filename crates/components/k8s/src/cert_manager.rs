@@ -6,7 +6,9 @@ use ikada_issuers::{
     IssueError,
     cert_manager::{Requests, is_final, pending_reason},
 };
+use ikada_k8s_resources::{Metadata, Object};
 use ikada_model::{Timestamp, now};
+use ikada_net::backoff::Backoff;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::{
@@ -20,10 +22,9 @@ const REQUESTS: Collection = Collection::new(
     "certificaterequests",
 );
 const LABEL: &str = "ikada.io/certificate-request";
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-/// A node looks this often for requests that a crash has left, while it makes some. No node waits
-/// for one that is this old.
+const POLLING: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// A request of this age was left by a crash, since no node waits that long. While a node makes
+/// requests, it deletes the abandoned ones at this interval.
 const ABANDONED: Duration = Duration::from_secs(600);
 
 struct Client {
@@ -69,19 +70,12 @@ impl Drop for Pending<'_> {
 
 async fn sweep(api: Api, namespace: String) -> Result<(), ApiError> {
     for request in api.list(REQUESTS, &namespace, LABEL).await? {
-        let metadata = &request["metadata"];
-        let created = metadata["creationTimestamp"]
-            .as_str()
-            .and_then(|time| Timestamp::parse(time).ok());
-        if created.is_some_and(|created| {
+        let metadata = Metadata::of(&request);
+        let created = Timestamp::parse(&metadata.creation_timestamp);
+        if created.is_ok_and(|created| {
             now().seconds() - created.seconds() > ABANDONED.as_secs().cast_signed()
         }) {
-            api.delete(
-                REQUESTS,
-                &namespace,
-                metadata["name"].as_str().unwrap_or_default(),
-            )
-            .await?;
+            api.delete(REQUESTS, &namespace, &metadata.name).await?;
         }
     }
     Ok(())
@@ -131,28 +125,28 @@ impl Requests for Client {
             "metadata": metadata,
             "spec": spec,
         });
-        let mut request = self
+        let created = self
             .api
             .create(REQUESTS, &self.namespace, &request)
             .await
             .map_err(failure)?;
-        let mut pause = FIRST_PAUSE;
-        while !is_final(&request["status"]) {
-            pending.waits_for = Some(pending_reason(&request["status"]));
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
+        let mut request = Object::of(&created);
+        let mut backoff = POLLING;
+        while !is_final(&request.status) {
+            pending.waits_for = Some(pending_reason(&request.status));
+            backoff.wait().await;
             let found = self
                 .api
                 .get(REQUESTS, &self.namespace, &pending.name)
                 .await
                 .map_err(failure)?;
-            request = found.ok_or_else(|| {
+            request = found.as_ref().map(Object::of).ok_or_else(|| {
                 IssueError::Unavailable(
                     "the CertificateRequest was deleted before it was signed".to_owned(),
                 )
             })?;
         }
         pending.waits_for = None;
-        Ok(request["status"].clone())
+        Ok(request.status)
     }
 }

@@ -5,14 +5,25 @@ use crate::{
     api::ApiError,
     guard::{Guard, Record},
     leader::{Leader, retry},
-    object::{MESHES, collection, meta},
+    object::{MESHES, collection},
     watch::{self, Update, Watch},
 };
-use ikada_k8s_resources::{API_VERSION, DEFAULTS_GENERATED, default_policies, is_copy, key_of};
-use ikada_model::Json;
+use ikada_k8s_resources::{
+    API_VERSION, DEFAULTS_GENERATED, Object, default_policies,
+    metadata::{OwnerReference, set_owner},
+};
+use ikada_world::ProposeError;
 use serde_json::{Value, json};
 
 const DEFAULT: &str = "default";
+
+#[derive(Debug, thiserror::Error)]
+enum CreateMeshError {
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    #[error(transparent)]
+    Store(#[from] ProposeError),
+}
 
 fn unless_it_exists(created: Result<Value, ApiError>) -> Result<(), ApiError> {
     created
@@ -20,7 +31,7 @@ fn unless_it_exists(created: Result<Value, ApiError>) -> Result<(), ApiError> {
         .or_else(|error| if error.is(409) { Ok(()) } else { Err(error) })
 }
 
-async fn create_mesh(leader: &Leader) -> Result<(), String> {
+async fn create_mesh(leader: &Leader) -> Result<(), CreateMeshError> {
     leader
         .until(|guard| guard.is_open() && guard.has_policies)
         .await;
@@ -36,20 +47,14 @@ async fn create_mesh(leader: &Leader) -> Result<(), String> {
             "metadata": {"name": DEFAULT},
             "spec": {},
         });
-        unless_it_exists(runtime.api.create(MESHES, "", &mesh).await)
-            .map_err(|error| error.to_string())?;
+        unless_it_exists(runtime.api.create(MESHES, "", &mesh).await)?;
     }
     record.has_default_mesh = true;
-    record
-        .write(&*runtime.store)
-        .await
-        .map_err(|error| error.to_string())
+    Ok(record.write(&*runtime.store).await?)
 }
 
-fn lacks_policies(leader: &Leader, mesh: &Value) -> bool {
-    !mesh.is_null()
-        && mesh["metadata"]["annotations"][DEFAULTS_GENERATED] != "true"
-        && !is_copy(&leader.zone, mesh)
+fn lacks_policies(leader: &Leader, mesh: &Object) -> bool {
+    mesh.metadata.annotation(DEFAULTS_GENERATED) != Some("true") && !mesh.is_copy(&leader.zone)
 }
 
 async fn create_policies(leader: &Leader, name: &str) -> Result<(), ApiError> {
@@ -59,13 +64,23 @@ async fn create_policies(leader: &Leader, name: &str) -> Result<(), ApiError> {
     let Some(mesh) = api
         .get(MESHES, "", name)
         .await?
+        .map(|mesh| Object::of(&mesh))
         .filter(|mesh| lacks_policies(leader, mesh))
     else {
         return Ok(());
     };
-    for mut policy in default_policies(&leader.zone, &mesh) {
-        let Some((kind, collection)) =
-            key_of(&policy).and_then(|key| Some((key.kind, collection(key.kind)?)))
+    let owner = OwnerReference {
+        api_version: API_VERSION.to_owned(),
+        kind: MESHES.kind.to_owned(),
+        name: name.to_owned(),
+        uid: mesh.metadata.uid.clone(),
+        controller: None,
+    };
+    for mut body in default_policies(&leader.zone, &mesh) {
+        let policy = Object::of(&body);
+        let Some((kind, collection)) = policy
+            .resource_kind()
+            .and_then(|kind| Some((kind, collection(kind)?)))
         else {
             continue;
         };
@@ -74,19 +89,14 @@ async fn create_policies(leader: &Leader, name: &str) -> Result<(), ApiError> {
             .runtime
             .store
             .world()
-            .find(kind, name, meta(&policy, "name"))
+            .find(kind, name, &policy.metadata.name)
             .is_some()
         {
             continue;
         }
-        policy["metadata"]["ownerReferences"] = json!([{
-            "apiVersion": API_VERSION,
-            "kind": MESHES.kind,
-            "name": name,
-            "uid": meta(&mesh, "uid"),
-        }]);
+        set_owner(&mut body, &owner);
         match unless_it_exists(
-            api.create(collection, meta(&policy, "namespace"), &policy)
+            api.create(collection, &policy.metadata.namespace, &body)
                 .await,
         ) {
             Err(error) if error.is(422) => {
@@ -114,14 +124,17 @@ pub async fn run(leader: &Leader) {
         let meshes = match update {
             Update::Listed { objects, .. } => {
                 retry("create the default Mesh", || create_mesh(leader)).await;
-                objects.iter().map(Json::parsed).collect()
+                objects
+                    .iter()
+                    .map(|mesh| Object::of(&mesh.parsed()))
+                    .collect()
             }
-            Update::Applied(mesh) => vec![mesh],
+            Update::Applied(mesh) => vec![Object::of(&mesh)],
             _ => continue,
         };
         for mesh in meshes.iter().filter(|mesh| lacks_policies(leader, mesh)) {
             retry("create the default policies", || {
-                create_policies(leader, meta(mesh, "name"))
+                create_policies(leader, &mesh.metadata.name)
             })
             .await;
         }

@@ -5,6 +5,7 @@ use crate::{
     api::{Api, EVENTS},
     object::Reference,
 };
+use ikada_k8s_resources::Metadata;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::sync::mpsc::{Sender, channel};
@@ -27,7 +28,7 @@ impl Events {
         tokio::spawn(async move {
             while let Some(event) = receiver.recv().await.filter(|_| !receiver.is_closed()) {
                 if let Err(error) = api
-                    .create(EVENTS, crate::object::meta(&event, "namespace"), &event)
+                    .create(EVENTS, &Metadata::of(&event).namespace, &event)
                     .await
                 {
                     tracing::debug!(%error, "an Event was not written");

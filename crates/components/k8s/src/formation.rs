@@ -14,6 +14,8 @@ use anyhow::{Context, Result};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_cluster::{ClusterNode, Join, NewToken};
 use ikada_world::Replicator;
+use k8s_openapi::api::core::v1::Secret;
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 use std::{
     path::Path,
@@ -44,21 +46,33 @@ pub struct Formation {
     name: String,
 }
 
+/// The one field that formation needs. A node must start whatever the Pod template holds.
+#[derive(Deserialize)]
+struct StatefulSet {
+    spec: StatefulSetSpec,
+}
+
+#[derive(Deserialize)]
+struct StatefulSetSpec {
+    replicas: Option<u32>,
+}
+
 #[derive(Debug, PartialEq)]
 enum Step {
     Join(String),
     NoteEmpty,
-    /// For this Pod.
+    /// The node waits for the Pod with this name.
     Wait(String),
     Create,
 }
 
-fn field(secret: &Value, key: &str) -> Option<String> {
-    String::from_utf8(STANDARD.decode(secret["data"][key].as_str()?).ok()?).ok()
+fn field(secret: &Secret, key: &str) -> Option<String> {
+    let bytes = secret.data.as_ref()?.get(key)?;
+    String::from_utf8(bytes.0.clone()).ok()
 }
 
 /// What the empty node in `pod` does next. `pods` are all of the StatefulSet, in order.
-fn next_step(secret: &Value, pods: &[String], pod: &str) -> Step {
+fn next_step(secret: &Secret, pods: &[String], pod: &str) -> Step {
     let is_empty = |pod: &str| field(secret, &format!("{EMPTY_PREFIX}{pod}")).is_some();
     if let Some(token) = field(secret, TOKEN) {
         return Step::Join(token);
@@ -96,20 +110,21 @@ impl Formation {
         format!("{}-join", self.name)
     }
 
-    async fn get(&self, collection: Collection, name: &str) -> Result<Value> {
+    async fn get<T: DeserializeOwned>(&self, collection: Collection, name: &str) -> Result<T> {
         let found = self.api.get(collection, &self.namespace, name).await?;
-        found.with_context(|| {
+        let found = found.with_context(|| {
             format!(
                 "the {} {}/{name} is missing; apply the chart again",
                 collection.kind, self.namespace
             )
-        })
+        })?;
+        T::deserialize(&found).with_context(|| format!("cannot read the {}", collection.kind))
     }
 
     /// Writes keys of the Secret, unless it has changed since it was read. `None` removes a key.
     async fn write(
         &self,
-        secret: &Value,
+        secret: &Secret,
         keys: impl IntoIterator<Item = (String, Option<String>)>,
     ) -> Result<()> {
         let data: Map<String, Value> = keys
@@ -117,7 +132,7 @@ impl Formation {
             .map(|(key, value)| (key, value.map(|value| STANDARD.encode(value)).into()))
             .collect();
         let patch = json!({
-            "metadata": {"resourceVersion": secret["metadata"]["resourceVersion"]},
+            "metadata": {"resourceVersion": secret.metadata.resource_version},
             "data": data,
         });
         self.api
@@ -128,13 +143,12 @@ impl Formation {
 
     /// Takes one step for the empty node in `pod`. Returns it with the names of all Pods.
     async fn step(&self, pod: &str) -> Result<(Step, Vec<String>)> {
-        let replicas = self.get(STATEFUL_SETS, &self.name).await?["spec"]["replicas"]
-            .as_u64()
-            .unwrap_or(1);
+        let set: StatefulSet = self.get(STATEFUL_SETS, &self.name).await?;
+        let replicas = set.spec.replicas.unwrap_or(1);
         let pods: Vec<String> = (0..replicas.min(64))
             .map(|ordinal| format!("{}-{ordinal}", self.name))
             .collect();
-        let secret = self.get(SECRETS, &self.secret_name()).await?;
+        let secret: Secret = self.get(SECRETS, &self.secret_name()).await?;
         let step = next_step(&secret, &pods, pod);
         if step == Step::NoteEmpty {
             self.write(
@@ -200,7 +214,7 @@ impl Formation {
         node: &ClusterNode,
         unpublished: &mut Option<NewToken>,
     ) -> Result<()> {
-        let secret = self.get(SECRETS, &self.secret_name()).await?;
+        let secret: Secret = self.get(SECRETS, &self.secret_name()).await?;
         let tokens = node.join_tokens().await?;
         let is_usable = |id: &str| tokens.iter().any(|token| token.id == id && !token.spent);
         let is_fresh = field(&secret, RENEW_AT)
@@ -221,9 +235,9 @@ impl Formation {
             }
         };
         let renew_at = unix_seconds() + TOKEN_LIFETIME.as_secs() / 2;
-        let notes = secret["data"]
-            .as_object()
-            .into_iter()
+        let notes = secret
+            .data
+            .iter()
             .flatten()
             .filter(|(key, _)| key.starts_with(EMPTY_PREFIX));
         let mut keys: Vec<_> = notes.map(|(key, _)| (key.clone(), None)).collect();
@@ -335,7 +349,7 @@ mod tests {
             .map(|key| ((*key).to_owned(), STANDARD.encode("x").into()))
             .collect();
         next_step(
-            &json!({ "data": data }),
+            &Secret::deserialize(&json!({ "data": data })).unwrap(),
             &["cp-0", "cp-1", "cp-2"].map(String::from),
             pod,
         )

@@ -5,13 +5,15 @@ use crate::{
     api::{ApiError, Collection},
     guard::{Guard, Record},
     leader::Leader,
-    object::{ObjectId, Reference, meta},
+    object::Reference,
     watch::{self, Update, Watch},
 };
 use futures::StreamExt;
 use ikada_k8s_gateway::{Id, Input, Objects, Plan, Type, plan};
-use ikada_k8s_resources::SECRET_TYPE;
+use ikada_k8s_resources::{Metadata, SECRET_TYPE};
 use ikada_model::{Json, Kind};
+use ikada_net::backoff::Backoff;
+use ikada_world::ChangeSet;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,8 +23,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// Changes within this time share one plan.
 const BATCH: Duration = Duration::from_millis(100);
-const FIRST_BACKOFF: Duration = Duration::from_millis(500);
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 pub const DISABLED: &str = "this MeshGatewayInstance has no effect until you set the chart's \
                             gateways.enabled, or runtime.kubernetes.deployGateways on VMs";
 
@@ -56,10 +57,26 @@ fn watch_of(of: Type, system_namespace: &str) -> Watch {
 }
 
 /// A value that changes whenever somebody changes what was applied.
-fn version(object: &Value) -> &Value {
-    object["metadata"]
-        .get("generation")
-        .unwrap_or(&object["metadata"]["resourceVersion"])
+#[derive(PartialEq)]
+enum Version {
+    Generation(i64),
+    /// Services and Secrets have no generation.
+    Resource(String),
+}
+
+impl Version {
+    fn of(metadata: &Metadata) -> Version {
+        match metadata.generation {
+            Some(generation) => Version::Generation(generation),
+            None => Version::Resource(metadata.resource_version.clone()),
+        }
+    }
+}
+
+/// Whether a change of the store can change a plan.
+fn affects_plan(set: &ChangeSet) -> bool {
+    let mut keys = set.policy.iter().filter_map(|change| change.key());
+    keys.any(|key| matches!(key.kind, Kind::Mesh | Kind::MeshGateway))
 }
 
 #[derive(Default)]
@@ -68,7 +85,7 @@ struct Controller {
     /// The cluster that each list came from, or `None` if it lacks the kind.
     lists: BTreeMap<Type, Option<String>>,
     /// What was last applied to each object, and the version that this gave it.
-    applied: BTreeMap<Id, (Value, Value)>,
+    applied: BTreeMap<Id, (Value, Version)>,
     /// The errors that were reported and have not ended.
     errors: BTreeSet<String>,
 }
@@ -116,7 +133,9 @@ impl Controller {
         let objects = std::mem::take(&mut self.objects);
         let planning = tokio::task::spawn_blocking(move || {
             let container = |mesh: &str, annotations: &BTreeMap<String, String>| {
-                injector.proxy_container(mesh, annotations)
+                Ok(serde_json::from_value(
+                    injector.proxy_container(mesh, annotations)?,
+                )?)
             };
             (
                 plan(Input {
@@ -142,12 +161,13 @@ impl Controller {
         let mut failures = Vec::new();
         self.applied.retain(|id, _| plan.wanted.contains_key(id));
         for (id, wanted) in plan.wanted {
-            let stored = self.objects.get(&id).map(version);
-            if self
-                .applied
+            let stored = self
+                .objects
                 .get(&id)
-                .is_some_and(|(object, version)| *object == wanted && Some(version) == stored)
-            {
+                .map(|object| Version::of(&object.metadata));
+            if self.applied.get(&id).is_some_and(|(object, version)| {
+                *object == wanted && Some(version) == stored.as_ref()
+            }) {
                 continue;
             }
             match api
@@ -156,7 +176,7 @@ impl Controller {
             {
                 Ok(object) => {
                     self.applied
-                        .insert(id.clone(), (wanted, version(&object).clone()));
+                        .insert(id.clone(), (wanted, Version::of(&Metadata::of(&object))));
                     self.objects.apply(id.of, object);
                 }
                 Err(error @ ApiError::Unreachable(_)) => return vec![(id, error)],
@@ -171,14 +191,9 @@ impl Controller {
         }
         let patch = |(id, status): (Id, Value)| {
             // Other controllers have entries in the status of a route.
-            let patch = json!({
-                "metadata": {
-                    "resourceVersion": self.objects.get(&id).map(
-                        |object| meta(object, "resourceVersion")
-                    ),
-                },
-                "status": status,
-            });
+            let stored = self.objects.get(&id);
+            let version = stored.map(|object| &object.metadata.resource_version);
+            let patch = json!({"metadata": {"resourceVersion": version}, "status": status});
             (id, patch)
         };
         let patches: Vec<(Id, Value)> = plan.statuses.into_iter().map(patch).collect();
@@ -216,17 +231,11 @@ impl Controller {
                 id.namespace,
                 id.name
             );
-            let instance = self.objects.get(&Id {
-                of: Type::Instance,
-                ..id.clone()
-            });
+            let instance = self.objects.get(&id.with_type(Type::Instance));
             match instance.filter(|_| matches!(id.of, Type::Service | Type::Deployment)) {
                 _ if self.errors.contains(&message) => {}
                 Some(object) => {
-                    let reference = Reference {
-                        id: ObjectId::of(collection(Type::Instance), object),
-                        uid: meta(object, "uid").to_owned(),
-                    };
+                    let reference = Reference::of(collection(Type::Instance), &object.metadata);
                     leader.events.warn(&reference, "FailedToDeploy", &message);
                 }
                 None => tracing::warn!("{message}"),
@@ -248,18 +257,19 @@ async fn warn_instances(leader: &Leader) {
             Update::Listed { objects, .. } => objects.iter().map(Json::parsed).collect(),
             Update::Applied(object) => vec![object],
             Update::Deleted(object) => {
-                warned.remove(meta(&object, "uid"));
+                warned.remove(&Metadata::of(&object).uid);
                 continue;
             }
             Update::Missing | Update::Failed(_) => continue,
         };
-        for object in objects
+        for metadata in objects
             .iter()
-            .filter(|object| warned.insert(meta(object, "uid").to_owned()))
+            .map(Metadata::of)
+            .filter(|metadata| warned.insert(metadata.uid.clone()))
         {
             leader
                 .events
-                .warn(&Reference::of(of, object), "GatewaysDisabled", DISABLED);
+                .warn(&Reference::of(of, &metadata), "GatewaysDisabled", DISABLED);
         }
     }
 }
@@ -276,19 +286,15 @@ pub async fn run(leader: &Leader) {
     let mut changes = runtime.store.subscribe();
     let mut controller = Controller::default();
     let mut due = None::<Instant>;
-    let mut backoff = FIRST_BACKOFF;
+    let mut backoff = BACKOFF;
     loop {
         let is_changed = tokio::select! {
             update = updates.recv() => {
                 let Some((from, update)) = update else { return };
-                Type::ALL.into_iter().find(|of| collection(*of) == from).is_some_and(|of| controller.observe(of, update))
+                let of = Type::ALL.into_iter().find(|of| collection(*of) == from);
+                of.is_some_and(|of| controller.observe(of, update))
             }
-            set = changes.recv() => {
-                set.ok().is_none_or(|set| set.policy.iter().filter_map(|change| change.key()).any(|key| matches!(
-                    key.kind,
-                    Kind::Mesh | Kind::MeshGateway
-                )))
-            }
+            set = changes.recv() => set.ok().is_none_or(|set| affects_plan(&set)),
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
                 leader.until(Guard::is_open).await;
                 let mut is_done = false;
@@ -297,7 +303,12 @@ pub async fn run(leader: &Leader) {
                     controller.report(leader, &failures);
                     is_done = failures.is_empty();
                 }
-                (due, backoff) = if is_done { (None, FIRST_BACKOFF) } else { (Some(Instant::now() + backoff), MAX_BACKOFF.min(backoff * 2)) };
+                if is_done {
+                    due = None;
+                    backoff.reset();
+                } else {
+                    due = Some(Instant::now() + backoff.next_delay());
+                }
                 false
             }
         };

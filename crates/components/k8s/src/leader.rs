@@ -16,11 +16,11 @@ use crate::{
 use ikada_api_types::kubernetes::{self as facts, SourceFacts};
 use ikada_k8s_resources::{Zone, split};
 use ikada_model::{Key, Kind};
+use ikada_net::backoff::Backoff;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 
-const FIRST_BACKOFF: Duration = Duration::from_millis(250);
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 
 /// Why a resource is not as the cluster has it.
 #[derive(Clone, PartialEq, Eq)]
@@ -45,14 +45,13 @@ pub async fn retry<E: Display, F: Future<Output = Result<(), E>>>(
     what: &str,
     call: impl Fn() -> F,
 ) {
-    let mut backoff = FIRST_BACKOFF;
+    let mut backoff = BACKOFF;
     let mut logged = String::new();
     while let Err(error) = call().await.map_err(|error| error.to_string()) {
         if error != logged {
             tracing::warn!("cannot {what}, trying again: {error}");
         }
-        tokio::time::sleep(backoff).await;
-        backoff = MAX_BACKOFF.min(backoff * 2);
+        backoff.wait().await;
         logged = error;
     }
 }
@@ -132,9 +131,11 @@ pub async fn lead(runtime: &Arc<Runtime>) {
     *runtime.leader.lock() = Arc::downgrade(&leader);
     let users = custom::CustomResources::new(leader.clone());
     let pods = pods::Pods::new(leader.clone());
+    let user_updates = watch::start(&runtime.api, of_users);
+    let pod_updates = watch::start(&runtime.api, of_pods);
     tokio::select! {
-        () = source::run(leader.clone(), Box::new(users), watch::start(&runtime.api, of_users)) => {}
-        () = source::run(leader.clone(), Box::new(pods), watch::start(&runtime.api, of_pods)) => {}
+        () = source::run(leader.clone(), Box::new(users), user_updates) => {}
+        () = source::run(leader.clone(), Box::new(pods), pod_updates) => {}
         () = guard::run(&leader) => {}
         () = mirror::run(&leader) => {}
         () = defaults::run(&leader) => {}

@@ -1,9 +1,8 @@
 //! Names the objects of a cluster.
 
 use crate::api::{Collection, SECRETS};
-use ikada_k8s_resources::{API_VERSION, custom_kinds, plural};
+use ikada_k8s_resources::{API_VERSION, Metadata, custom_kinds, plural};
 use ikada_model::Kind;
-use serde_json::Value;
 use std::{collections::BTreeMap, sync::LazyLock};
 
 pub const CONTAINER_PATCHES: Collection =
@@ -22,11 +21,6 @@ pub fn collection(kind: Kind) -> Option<Collection> {
     }
 }
 
-/// A string field of an object's metadata. It is empty if the object lacks it.
-pub fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
-    object["metadata"][field].as_str().unwrap_or_default()
-}
-
 /// Where an object is.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectId {
@@ -36,11 +30,11 @@ pub struct ObjectId {
 }
 
 impl ObjectId {
-    pub fn of(collection: Collection, object: &Value) -> ObjectId {
+    pub fn of(collection: Collection, metadata: &Metadata) -> ObjectId {
         ObjectId {
             collection,
-            namespace: meta(object, "namespace").to_owned(),
-            name: meta(object, "name").to_owned(),
+            namespace: metadata.namespace.clone(),
+            name: metadata.name.clone(),
         }
     }
 }
@@ -53,10 +47,10 @@ pub struct Reference {
 }
 
 impl Reference {
-    pub fn of(collection: Collection, object: &Value) -> Reference {
+    pub fn of(collection: Collection, metadata: &Metadata) -> Reference {
         Reference {
-            id: ObjectId::of(collection, object),
-            uid: meta(object, "uid").to_owned(),
+            id: ObjectId::of(collection, metadata),
+            uid: metadata.uid.clone(),
         }
     }
 }

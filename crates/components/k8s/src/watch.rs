@@ -2,7 +2,9 @@
 
 use crate::api::{Api, ApiError, Collection, NAMESPACES};
 use futures::StreamExt;
+use ikada_k8s_resources::Metadata;
 use ikada_model::Json;
+use ikada_net::backoff::Backoff;
 use kube::{
     api::{ApiResource, DynamicObject},
     runtime::watcher::{self, Event},
@@ -19,8 +21,10 @@ const QUEUE: usize = 256;
 /// The API server ends a watch after this many seconds, and the next one resumes it. Only that
 /// reveals a connection whose packets are dropped.
 const RENEWAL: u32 = 45;
-const FIRST_BACKOFF: Duration = Duration::from_millis(250);
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(250), Duration::from_secs(10)).with_jitter(0.5..=1.0);
+/// A watch that has lasted this long resets the backoff.
+const STABLE_AFTER: Duration = Duration::from_secs(20);
 
 /// What to watch.
 #[derive(Clone)]
@@ -97,7 +101,7 @@ pub(crate) fn start(
 /// cluster may answer by then.
 async fn run(api: Api, watch: Watch, updates: Updates) {
     let retried = async {
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = BACKOFF;
         loop {
             let began = Instant::now();
             let error = follow(&api, &watch, &updates).await;
@@ -107,12 +111,10 @@ async fn run(api: Api, watch: Watch, updates: Updates) {
                 Update::Failed(error.to_string())
             };
             updates.send((watch.collection, update)).await.ok();
-            backoff = if began.elapsed() > 2 * MAX_BACKOFF {
-                FIRST_BACKOFF
-            } else {
-                MAX_BACKOFF.min(backoff * 2)
-            };
-            tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
+            if began.elapsed() > STABLE_AFTER {
+                backoff.reset();
+            }
+            backoff.wait().await;
         }
     };
     tokio::select! {
@@ -126,9 +128,8 @@ pub(crate) async fn cluster_uid(api: &Api) -> Result<String, ApiError> {
         .get(NAMESPACES, "", "kube-system")
         .await?
         .unwrap_or_default();
-    namespace["metadata"]["uid"]
-        .as_str()
-        .map(str::to_owned)
+    Some(Metadata::of(&namespace).uid)
+        .filter(|uid| !uid.is_empty())
         .ok_or_else(|| ApiError::Unreachable("it has no namespace kube-system yet".to_owned()))
 }
 

@@ -1,41 +1,46 @@
 //! The ports of Services, as a MeshHTTPRoute names them.
 
-use crate::{Id, Input, Type, objects::text_or, status::Problem};
+use crate::{
+    Id, Input, Type, mesh_route::Backend, object::Content, spec::route::BackendRef, status::Problem,
+};
+use ikada_k8s_annotations::service_protocol;
+use ikada_k8s_resources::Metadata;
 use ikada_model::{
-    Mesh,
-    checks::{list, number, text},
+    Labels, Mesh,
     labels::{TAG_PROTOCOL, ZONE},
     mesh::MeshServicesMode,
 };
+use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 use serde_json::{Value, json};
 
 /// A TCP port of a Service.
 #[derive(Clone)]
 pub(crate) struct Port<'a> {
     service: Id,
-    object: &'a Value,
-    pub(crate) spec: &'a Value,
+    metadata: &'a Metadata,
+    service_spec: &'a ServiceSpec,
+    spec: &'a ServicePort,
 }
 
 impl<'a> Port<'a> {
     /// The ports of a Service, or `None` if the mesh cannot route to it.
-    pub(crate) fn all(input: Input<'a>, service: &Id) -> Option<Vec<Port<'a>>> {
-        let object = input
-            .objects
-            .get(service)
-            .filter(|object| object["spec"]["type"] != "ExternalName")?;
-        let ports = list(&object["spec"], "ports")
-            .iter()
-            .filter(|port| text_or(port, "protocol", "TCP") == "TCP");
-        Some(
-            ports
-                .map(|spec| Port {
-                    service: service.clone(),
-                    object,
-                    spec,
-                })
-                .collect(),
-        )
+    pub(crate) fn all(input: Input<'a>, id: &Id) -> Option<Vec<Port<'a>>> {
+        let object = input.objects.get(id)?;
+        let Content::Service(service) = &object.content else {
+            return None;
+        };
+        if service.spec.type_.as_deref() == Some("ExternalName") {
+            return None;
+        }
+        let is_tcp = |port: &&ServicePort| matches!(port.protocol.as_deref(), None | Some("TCP"));
+        let port = |spec| Port {
+            service: id.clone(),
+            metadata: &object.metadata,
+            service_spec: &service.spec,
+            spec,
+        };
+        let ports = service.spec.ports.iter().flatten();
+        Some(ports.filter(is_tcp).map(port).collect())
     }
 
     /// The port that a `backendRef` of a route names. A route on a Gateway needs a ReferenceGrant
@@ -44,17 +49,11 @@ impl<'a> Port<'a> {
         input: Input<'a>,
         route: &Id,
         needs_grant: bool,
-        reference: &Value,
+        reference: &BackendRef,
     ) -> Result<Port<'a>, Problem> {
-        let service = Id::new(
-            Type::Service,
-            text_or(reference, "namespace", &route.namespace),
-            text(reference, "name"),
-        );
+        let service = reference.target.id(Type::Service, route);
         let name = format!("{}/{}", service.namespace, service.name);
-        if !text(reference, "group").is_empty()
-            || text_or(reference, "kind", "Service") != "Service"
-        {
+        if !reference.target.is_core(Type::Service) {
             return Err(Problem::new(
                 "InvalidKind",
                 format!("the backend {name} must be a Service"),
@@ -69,13 +68,13 @@ impl<'a> Port<'a> {
         let port = Port::all(input, &service)
             .into_iter()
             .flatten()
-            .find(|port| port.spec["port"] == reference["port"]);
+            .find(|port| Some(port.number()) == reference.port);
         port.ok_or_else(|| {
             Problem::new(
                 "BackendNotFound",
                 format!(
                     "there is no Service {name} with the TCP port {}",
-                    reference["port"]
+                    json!(reference.port)
                 ),
             )
         })
@@ -83,15 +82,9 @@ impl<'a> Port<'a> {
 
     /// The protocol of its inbounds, or `kubernetes.io/ws`.
     pub(crate) fn protocol(&self) -> String {
-        let annotated = text_or(
-            &self.object["metadata"]["annotations"],
-            &format!("{}.service.kuma.io/protocol", self.number()),
-            "tcp",
-        );
-        match text_or(self.spec, "appProtocol", annotated)
-            .to_ascii_lowercase()
-            .as_str()
-        {
+        let annotated = service_protocol(&self.metadata.annotations, self.number());
+        let protocol = self.spec.app_protocol.as_deref().or(annotated);
+        match protocol.unwrap_or("tcp").to_ascii_lowercase().as_str() {
             "kubernetes.io/h2c" => "http2".to_owned(),
             other => other.to_owned(),
         }
@@ -101,8 +94,12 @@ impl<'a> Port<'a> {
         matches!(self.protocol().as_str(), "http2" | "grpc")
     }
 
-    pub(crate) fn number(&self) -> u64 {
-        number(self.spec, "port")
+    pub(crate) fn number(&self) -> i32 {
+        self.spec.port
+    }
+
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.spec.name.as_deref()
     }
 
     fn service_tag(&self) -> String {
@@ -117,8 +114,8 @@ impl<'a> Port<'a> {
     /// The mode of the mesh, as it applies to this Service. One without a ClusterIP or a selector
     /// has no MeshService for all its Pods.
     fn mode(&self, input: Input<'_>, mesh: &str) -> MeshServicesMode {
-        let has_mesh_service = self.object["spec"]["clusterIP"] != "None"
-            && self.object["spec"]["selector"].is_object();
+        let has_mesh_service = self.service_spec.cluster_ip.as_deref() != Some("None")
+            && self.service_spec.selector.is_some();
         let mesh = input
             .world
             .mesh(mesh)
@@ -128,28 +125,34 @@ impl<'a> Port<'a> {
     }
 
     /// The port as a backend in this zone.
-    pub(crate) fn backend(&self, input: Input<'_>, mesh: &str) -> Value {
+    pub(crate) fn backend(&self, input: Input<'_>, mesh: &str) -> Backend {
         if self.mode(input, mesh) == MeshServicesMode::Exclusive {
-            return json!({
-                "kind": "MeshService",
-                "name": self.service.name,
-                "namespace": self.service.namespace,
-                "port": self.number(),
-            });
+            return Backend {
+                kind: "MeshService",
+                name: self.service.name.clone(),
+                namespace: Some(self.service.namespace.clone()),
+                port: Some(self.number()),
+                ..Backend::default()
+            };
         }
-        let mut tags = json!({ZONE: input.zone.admission.zone});
+        let mut tags = Labels::from([(ZONE.to_owned(), input.zone.admission.zone.clone())]);
         // Without the tag, a gateway speaks HTTP/1.1.
         if self.is_http2() {
-            tags[TAG_PROTOCOL] = self.protocol().into();
+            tags.insert(TAG_PROTOCOL.to_owned(), self.protocol());
         }
-        json!({"kind": "MeshServiceSubset", "name": self.service_tag(), "tags": tags})
+        Backend {
+            kind: "MeshServiceSubset",
+            name: self.service_tag(),
+            tags: Some(tags),
+            ..Backend::default()
+        }
     }
 
     /// The `targetRef`s under which its clients know it.
     pub(crate) fn targets(&self, input: Input<'_>, mesh: &str) -> Vec<Value> {
         let mode = self.mode(input, mesh);
-        let section = self.spec["name"]
-            .as_str()
+        let section = self
+            .name()
             .map_or_else(|| self.number().to_string(), str::to_owned);
         let real = json!({
             "kind": "MeshService",

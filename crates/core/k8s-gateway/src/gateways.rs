@@ -3,69 +3,103 @@
 use crate::{
     CONTROLLER, Id, Input, Plan, Type, instances,
     listeners::Listener,
-    objects::{OWNER, is_controlled},
-    status::{Conditions, Problem},
+    object::{Content, Object},
+    objects::OWNER,
+    spec::{ObjectRef, Parsed, gateway::GatewayConf, instance::ConfigSpec},
+    status::{ClassStatus, Conditions, GatewayStatus, Problem, is_same},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_k8s_resources::{SECRET_TYPE, join, mesh_of};
-use ikada_model::{
-    checks::{list, text},
-    labels::{MESH, ORIGIN, TAG_SERVICE},
+use ikada_k8s_resources::{
+    SECRET_TYPE, join, lenient,
+    metadata::{set_label, set_owner},
 };
+use ikada_model::labels::{MESH, ORIGIN, TAG_SERVICE};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The features that pass Gateway API's conformance suite, which reads them from the class and
 /// tests each. They must be sorted.
-const FEATURES: &str = "GRPCRoute GRPCRouteNamedRouteRule Gateway GatewayAddressEmpty GatewayHTTPListenerIsolation \
-     GatewayHTTPSListenerDetectMisdirectedRequests GatewayPort8080 HTTPRoute \
-     HTTPRoute303RedirectStatusCode HTTPRoute307RedirectStatusCode HTTPRoute308RedirectStatusCode \
-     HTTPRouteBackendProtocolH2C HTTPRouteBackendProtocolWebSocket HTTPRouteCORS \
-     HTTPRouteDestinationPortMatching HTTPRouteHostRewrite HTTPRouteMethodMatching \
-     HTTPRouteNamedRouteRule HTTPRouteParentRefPort HTTPRoutePathRedirect HTTPRoutePathRewrite \
-     HTTPRoutePortRedirect HTTPRouteQueryParamMatching HTTPRouteRequestMirror \
-     HTTPRouteRequestMultipleMirrors HTTPRouteRequestPercentageMirror \
-     HTTPRouteResponseHeaderModification HTTPRouteSchemeRedirect ReferenceGrant";
+const FEATURES: &[&str] = &[
+    "GRPCRoute",
+    "GRPCRouteNamedRouteRule",
+    "Gateway",
+    "GatewayAddressEmpty",
+    "GatewayHTTPListenerIsolation",
+    "GatewayHTTPSListenerDetectMisdirectedRequests",
+    "GatewayPort8080",
+    "HTTPRoute",
+    "HTTPRoute303RedirectStatusCode",
+    "HTTPRoute307RedirectStatusCode",
+    "HTTPRoute308RedirectStatusCode",
+    "HTTPRouteBackendProtocolH2C",
+    "HTTPRouteBackendProtocolWebSocket",
+    "HTTPRouteCORS",
+    "HTTPRouteDestinationPortMatching",
+    "HTTPRouteHostRewrite",
+    "HTTPRouteMethodMatching",
+    "HTTPRouteNamedRouteRule",
+    "HTTPRouteParentRefPort",
+    "HTTPRoutePathRedirect",
+    "HTTPRoutePathRewrite",
+    "HTTPRoutePortRedirect",
+    "HTTPRouteQueryParamMatching",
+    "HTTPRouteRequestMirror",
+    "HTTPRouteRequestMultipleMirrors",
+    "HTTPRouteRequestPercentageMirror",
+    "HTTPRouteResponseHeaderModification",
+    "HTTPRouteSchemeRedirect",
+    "ReferenceGrant",
+];
 
-/// The classes of this controller, each with the spec of its MeshGatewayConfig.
-pub(crate) type Classes<'a> = BTreeMap<&'a str, Result<&'a Value, Problem>>;
+/// The classes of this controller, each with the spec of its MeshGatewayConfig if it names one.
+pub(crate) type Classes<'a> = BTreeMap<&'a str, Result<Option<&'a ConfigSpec>, Problem>>;
+
+fn find_config<'a>(input: Input<'a>, reference: &ObjectRef) -> Option<&'a ConfigSpec> {
+    let is_config = reference.group.as_deref() == Some(ikada_k8s_resources::GROUP)
+        && reference.kind.as_deref() == Some(Type::Config.kind());
+    let id = Id::new(Type::Config, "", &reference.name);
+    match input.objects.content(&id)? {
+        Content::Config(config) if is_config => Some(config),
+        _ => None,
+    }
+}
+
+fn class_status(input: Input<'_>, class: &Object, problem: Option<&Problem>) -> ClassStatus {
+    let stored: ClassStatus = lenient::read(&class.status);
+    let mut conditions = Conditions::of(class, &stored.conditions, input.now);
+    conditions.unless("Accepted", problem);
+    let mut status = ClassStatus {
+        conditions: conditions.into_vec(),
+        supported_features: None,
+    };
+    // Older CRDs drop the features, which must not cause a write for each plan.
+    if stored.supported_features.is_some() || !is_same(&json!(status), &class.status) {
+        let features = FEATURES.iter().map(|name| json!({"name": name}));
+        status.supported_features = Some(features.collect());
+    }
+    status
+}
 
 pub(crate) fn classes<'a>(input: Input<'a>, plan: &mut Plan) -> Classes<'a> {
+    let invalid = || {
+        Problem::new(
+            "InvalidParameters",
+            "the parametersRef of the GatewayClass must name a MeshGatewayConfig that exists",
+        )
+    };
     let mut all = Classes::new();
-    for (id, class) in input
-        .objects
-        .of(Type::GatewayClass)
-        .filter(|(_, class)| class["spec"]["controllerName"] == CONTROLLER)
-    {
-        let reference = &class["spec"]["parametersRef"];
-        let is_config = reference["group"] == ikada_k8s_resources::GROUP
-            && reference["kind"] == Type::Config.kind();
-        let config = match input
-            .objects
-            .get(&Id::new(Type::Config, "", text(reference, "name")))
-            .filter(|_| is_config)
-        {
-            Some(config) => Ok(&config["spec"]),
-            None if reference.is_null() => Ok(reference),
-            None => Err(Problem::new(
-                "InvalidParameters",
-                "the parametersRef of the GatewayClass must name a MeshGatewayConfig that exists",
-            )),
+    for (id, class) in input.objects.of(Type::GatewayClass) {
+        let spec = match &class.content {
+            Content::Class(spec) if spec.controller_name == CONTROLLER => spec,
+            _ => continue,
         };
-        let mut conditions = Conditions::of(class, &class["status"], input.now);
-        conditions.unless("Accepted", config.as_ref().err());
-        let features: Vec<Value> = FEATURES
-            .split(' ')
-            .map(|name| json!({"name": name}))
-            .collect();
-        let mut status = json!({"conditions": conditions.into_value()});
-        // Older CRDs drop the features, which must not cause a write for each plan.
-        if !crate::status::is_same(&status, &class["status"])
-            || !class["status"]["supportedFeatures"].is_null()
-        {
-            status["supportedFeatures"] = features.into();
-        }
-        plan.set_status(id, class, status);
+        let config = match spec.parameters_ref.as_ref().map(Parsed::get) {
+            None => Ok(None),
+            Some(Ok(reference)) => find_config(input, reference).map(Some).ok_or_else(invalid),
+            Some(Err(_)) => Err(invalid()),
+        };
+        let status = class_status(input, class, config.as_ref().err());
+        plan.set_status(id, class, &status);
         all.insert(id.name.as_str(), config);
     }
     all
@@ -74,27 +108,28 @@ pub(crate) fn classes<'a>(input: Input<'a>, plan: &mut Plan) -> Classes<'a> {
 /// A Gateway of one of those classes.
 pub(crate) struct Gateway<'a> {
     pub(crate) id: &'a Id,
-    pub(crate) mesh: String,
+    pub(crate) mesh: &'a str,
     pub(crate) listeners: Vec<Listener<'a>>,
-    object: &'a Value,
-    config: &'a Value,
+    object: &'a Object,
+    config: Option<&'a ConfigSpec>,
     /// Why nothing is generated for it.
     rejected: Option<Problem>,
 }
 
 pub(crate) type Gateways<'a> = BTreeMap<&'a Id, Gateway<'a>>;
 
-fn rejection(input: Input<'_>, id: &Id, spec: &Value) -> Option<Problem> {
-    if list(spec, "addresses")
+fn rejection(input: Input<'_>, id: &Id, conf: &GatewayConf) -> Option<Problem> {
+    if conf
+        .addresses
         .iter()
-        .any(|address| !text(address, "value").is_empty())
+        .any(|address| !address.value.is_empty())
     {
         return Some(Problem::new(
             "UnsupportedAddress",
             "set serviceTemplate in a MeshGatewayConfig instead of spec.addresses",
         ));
     }
-    if !spec["infrastructure"]["parametersRef"].is_null() {
+    if conf.infrastructure.parameters_ref.is_some() {
         return Some(Problem::new(
             "InvalidParameters",
             "only a GatewayClass can have a parametersRef",
@@ -103,21 +138,10 @@ fn rejection(input: Input<'_>, id: &Id, spec: &Value) -> Option<Problem> {
     if let Err(problem) = instances::check_name(id) {
         return Some(Problem::new("Invalid", problem.message));
     }
-    let is_foreign = |other: Id, is_ours: &dyn Fn(&Value) -> bool| {
-        input
-            .objects
-            .get(&other)
-            .is_some_and(|object| !is_ours(object))
-    };
-    let taken = is_foreign(
-        Id {
-            of: Type::Instance,
-            ..id.clone()
-        },
-        &|instance| is_controlled(instance, id),
-    ) || is_foreign(mesh_gateway(id), &|gateway| {
-        gateway["metadata"]["labels"].get(OWNER).is_some()
-    });
+    let instance = input.objects.get(&id.with_type(Type::Instance));
+    let gateway = input.objects.get(&mesh_gateway(id));
+    let taken = instance.is_some_and(|instance| !instance.is_controlled_by(id))
+        || gateway.is_some_and(|gateway| !gateway.has_owner_label());
     taken.then(|| {
         Problem::new(
             "Invalid",
@@ -137,48 +161,45 @@ pub(crate) fn mesh_gateway(gateway: &Id) -> Id {
 }
 
 pub(crate) fn read<'a>(input: Input<'a>, classes: &Classes<'a>) -> Gateways<'a> {
-    let gateway = |(id, object): (&'a Id, &'a Value)| {
-        let spec = &object["spec"];
-        let mesh = mesh_of(object, input.objects.namespace(&id.namespace));
-        let class = classes.get(text(spec, "gatewayClassName"))?;
-        let config = class.as_ref().map_or(&Value::Null, |config| *config);
-        let read = |listener| {
-            Listener::read(
-                input,
-                (id, &mesh, config["crossMesh"] == true),
-                spec,
-                listener,
-            )
+    let mut all = Gateways::new();
+    for (id, object) in input.objects.of(Type::Gateway) {
+        let Content::Gateway(spec) = &object.content else {
+            continue;
         };
-        let listeners = list(spec, "listeners").iter().map(read).collect();
-        let rejected = class
-            .as_ref()
-            .err()
-            .cloned()
-            .or_else(|| rejection(input, id, spec));
-        Some((
+        let Some(class) = classes.get(spec.gateway_class_name.as_str()) else {
+            continue;
+        };
+        let mesh = object.metadata.mesh(input.objects.namespace(&id.namespace));
+        let config = class.clone().unwrap_or_default();
+        let is_cross_mesh = config.is_some_and(|config| config.cross_mesh);
+        let mut listeners = Vec::new();
+        let problem = match spec.conf.get() {
+            Ok(conf) => {
+                let read = |spec| Listener::read(input, id, mesh, is_cross_mesh, conf, spec);
+                listeners.extend(conf.listeners.iter().map(read));
+                rejection(input, id, conf)
+            }
+            Err(error) => Some(Problem::new("Invalid", error.to_string())),
+        };
+        let gateway = Gateway {
             id,
-            Gateway {
-                id,
-                mesh,
-                listeners,
-                object,
-                config,
-                rejected,
-            },
-        ))
-    };
-    input
-        .objects
-        .of(Type::Gateway)
-        .filter_map(gateway)
-        .collect()
+            mesh,
+            listeners,
+            object,
+            config,
+            rejected: class.clone().err().or(problem),
+        };
+        all.insert(id, gateway);
+    }
+    all
 }
 
 /// A custom resource or a Secret that is generated from `owner`.
-pub(crate) fn generated(id: &Id, owner: &Id, mesh: &str) -> Value {
-    let mut object = id.object();
-    object["metadata"]["labels"] = json!({OWNER: owner.as_label(), MESH: mesh, ORIGIN: "zone"});
+pub(crate) fn generated(id: &Id, owner: &Id, mesh: &str, content: Value) -> Value {
+    let mut object = id.object(content);
+    set_label(&mut object, OWNER, &owner.as_label());
+    set_label(&mut object, MESH, mesh);
+    set_label(&mut object, ORIGIN, "zone");
     object
 }
 
@@ -190,16 +211,13 @@ impl Gateway<'_> {
 
     fn generate(&self, input: Input<'_>, plan: &mut Plan) {
         let id = self.id;
-        let is_cross_mesh = self.config["crossMesh"] == true;
+        let is_cross_mesh = self.config.is_some_and(|config| config.cross_mesh);
         let served: Vec<&Listener<'_>> = self
             .listeners
             .iter()
             .filter(|listener| self.serves(listener))
             .collect();
-        let instance = Id {
-            of: Type::Instance,
-            ..id.clone()
-        };
+        let instance = id.with_type(Type::Instance);
         // A mistake closes the listeners, but the Service keeps its address.
         if served.is_empty() {
             plan.kept.insert(instance);
@@ -211,37 +229,41 @@ impl Gateway<'_> {
                 &input.zone.system_namespace,
                 &certificate.name,
             );
-            let mut secret = generated(&copy, &certificate.source, &self.mesh);
-            secret["type"] = SECRET_TYPE.into();
-            secret["data"] = json!({"value": STANDARD.encode(&certificate.pem)});
+            let value = STANDARD.encode(&certificate.pem);
+            let content = json!({"type": SECRET_TYPE, "data": {"value": value}});
+            let secret = generated(&copy, &certificate.source, self.mesh, content);
             plan.wanted.insert(copy, secret);
         }
-        let listeners: Vec<Value> = served
+        let listeners: Vec<_> = served
             .iter()
             .map(|listener| listener.translated(is_cross_mesh))
             .collect();
-        let mut gateway = generated(&mesh_gateway(id), id, &self.mesh);
-        gateway["mesh"] = self.mesh.as_str().into();
-        gateway["spec"] = json!({
+        let spec = json!({
             "selectors": [{"match": {TAG_SERVICE: instances::service_tag(id)}}],
             "conf": {"listeners": listeners},
         });
+        let content = json!({"mesh": self.mesh, "spec": spec});
+        let gateway = generated(&mesh_gateway(id), id, self.mesh, content);
         plan.wanted.insert(mesh_gateway(id), gateway);
 
-        let mut spec = self.config.as_object().cloned().unwrap_or_default();
-        spec.remove("crossMesh");
-        spec.extend(is_cross_mesh.then(|| ("serviceType".to_owned(), "ClusterIP".into())));
-        let mut object = instance.object();
-        object["metadata"]["labels"] = json!({MESH: self.mesh});
-        object["metadata"]["ownerReferences"] = id.as_owner(self.object);
-        object["spec"] = spec.into();
+        let mut spec = self
+            .config
+            .map(|config| config.instance.clone())
+            .unwrap_or_default();
+        if is_cross_mesh {
+            spec.insert("serviceType".to_owned(), "ClusterIP".into());
+        }
+        let mut object = instance.object(json!({"spec": spec}));
+        set_label(&mut object, MESH, self.mesh);
+        set_owner(&mut object, &id.as_owner(self.object));
         plan.wanted.insert(instance, object);
     }
 
     /// Adds what is generated for it, and its status.
     pub(crate) fn translate(&self, input: Input<'_>, plan: &mut Plan) {
         self.generate(input, plan);
-        let mut conditions = Conditions::of(self.object, &self.object["status"], input.now);
+        let stored: GatewayStatus = lenient::read(&self.object.status);
+        let mut conditions = Conditions::of(self.object, &stored.conditions, input.now);
         let count = |test: fn(&Listener<'_>) -> bool| {
             self.listeners
                 .iter()
@@ -259,10 +281,7 @@ impl Gateway<'_> {
             ),
             rejected => conditions.unless("Accepted", rejected.as_ref()),
         }
-        let instance = Id {
-            of: Type::Instance,
-            ..self.id.clone()
-        };
+        let instance = self.id.with_type(Type::Instance);
         let pending =
             match (&self.rejected, input.objects.get(&instance)) {
                 (Some(problem), _) => Some(Problem::new("Invalid", problem.message.as_str())),
@@ -279,24 +298,28 @@ impl Gateway<'_> {
                 ),
             };
         conditions.unless("Programmed", pending.as_ref());
-        let listeners: Vec<Value> = self
+        let listeners: Vec<_> = self
             .listeners
             .iter()
-            .map(|listener| listener.status(input, self.object, self.rejected.as_ref()))
+            .map(|listener| {
+                listener.status(
+                    input,
+                    self.object,
+                    &stored.listeners,
+                    self.rejected.as_ref(),
+                )
+            })
             .collect();
         let addresses = if self.rejected.is_some() {
             Vec::new()
         } else {
             instances::addresses(input, &instance)
         };
-        plan.set_status(
-            self.id,
-            self.object,
-            json!({
-                "conditions": conditions.into_value(),
-                "listeners": listeners,
-                "addresses": addresses,
-            }),
-        );
+        let status = GatewayStatus {
+            conditions: conditions.into_vec(),
+            listeners,
+            addresses,
+        };
+        plan.set_status(self.id, self.object, &status);
     }
 }

@@ -2,24 +2,40 @@
 
 use crate::{
     Id, Input, Plan, Type,
-    objects::{is_controlled, text_or},
-    status::{Conditions, Problem},
+    object::{self, Content, Object},
+    spec::instance::InstanceSpec,
+    status::{Address, Conditions, InstanceStatus, Problem},
 };
-use ikada_k8s_resources::mesh_of;
+use ikada_k8s_annotations::{GATEWAY, INJECTION, TAGS};
+use ikada_k8s_resources::{lenient, metadata::set_owner};
 use ikada_model::{
-    Dataplane, Json, Key, Kind, Labels, Resource,
-    checks::{list, number, text},
-    ident,
+    Dataplane, Json, Key, Kind, Labels, Resource, ident,
     kinds::mesh_gateway::MeshGateway,
     labels::{MESH, TAG_SERVICE, ZONE},
 };
 use ikada_policy::select::selected_gateway;
+use k8s_openapi::{
+    api::{
+        apps::v1::{Deployment, DeploymentSpec},
+        core::v1::{
+            Container, EmptyDirVolumeSource, EnvVar, EnvVarSource, LoadBalancerStatus,
+            PodSecurityContext, PodSpec, PodTemplateSpec, ResourceFieldSelector, Service,
+            ServicePort, ServiceSpec, Sysctl, Volume, VolumeMount,
+        },
+    },
+    apimachinery::pkg::{
+        apis::meta::v1::{LabelSelector, ObjectMeta},
+        util::intstr::IntOrString,
+    },
+};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 const CONTAINER: &str = "kuma-gateway";
-const GATEWAY: &str = "kuma.io/gateway";
-const INJECTION: &str = "kuma.io/sidecar-injection";
+const TMP_VOLUME: &str = "tmp";
+const LOAD_BALANCER: &str = "LoadBalancer";
+/// The status of a Gateway can have this many addresses.
+const MAX_ADDRESSES: usize = 16;
 pub(crate) const NO_ADDRESS: &str = "LoadBalancerAddressNotReady";
 
 /// The `kuma.io/service` of its proxies.
@@ -39,36 +55,42 @@ pub(crate) fn check_name(id: &Id) -> Result<(), Problem> {
     }
 }
 
-/// A map of strings with some entries that its writer cannot change.
-fn with(given: &Value, fixed: &[(&str, &str)]) -> Labels {
-    let given = given
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)));
-    given
-        .chain(fixed.iter().copied())
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+fn string_map(entries: &[(&str, &str)]) -> Labels {
+    entries
+        .iter()
+        .map(|&(name, value)| (name.to_owned(), value.to_owned()))
         .collect()
+}
+
+/// Adds to a user's map the entries that the user cannot change.
+fn with(given: &Labels, fixed: &[(&str, &str)]) -> Labels {
+    let mut all = given.clone();
+    all.extend(string_map(fixed));
+    all
 }
 
 struct Instance<'a> {
     id: &'a Id,
-    object: &'a Value,
-    mesh: String,
+    spec: &'a InstanceSpec,
+    mesh: &'a str,
     tags: Labels,
-    ports: BTreeSet<u32>,
-    container: Value,
+    ports: BTreeSet<i32>,
+    container: Container,
 }
 
 impl<'a> Instance<'a> {
-    fn read(input: Input<'_>, id: &'a Id, object: &'a Value) -> Result<Self, Problem> {
+    fn read(
+        input: Input<'a>,
+        id: &'a Id,
+        object: &'a Object,
+        spec: &'a InstanceSpec,
+    ) -> Result<Self, Problem> {
         check_name(id)?;
         for of in [Type::Service, Type::Deployment] {
             if input
                 .objects
-                .get(&Id { of, ..id.clone() })
-                .is_some_and(|other| !is_controlled(other, id))
+                .get(&id.with_type(of))
+                .is_some_and(|other| !other.is_controlled_by(id))
             {
                 return Err(Problem::new(
                     "NameInUse",
@@ -79,17 +101,17 @@ impl<'a> Instance<'a> {
                 ));
             }
         }
-        let mesh = mesh_of(object, input.objects.namespace(&id.namespace));
-        let tags = with(&object["spec"]["tags"], &[(TAG_SERVICE, &service_tag(id))]);
+        let mesh = object.metadata.mesh(input.objects.namespace(&id.namespace));
+        let tags = with(&spec.tags, &[(TAG_SERVICE, &service_tag(id))]);
         let zone = [(ZONE, input.zone.admission.zone.as_str())];
-        let spec = json!({
-            "networking": {"gateway": {"type": "BUILTIN", "tags": with(&json!(tags), &zone)}},
+        let proxy_spec = json!({
+            "networking": {"gateway": {"type": "BUILTIN", "tags": with(&tags, &zone)}},
         });
         let proxy = Resource::new(
-            Key::new(Kind::Dataplane, &mesh, &id.name),
-            Json::from_value(&spec),
+            Key::new(Kind::Dataplane, mesh, &id.name),
+            Json::from_value(&proxy_spec),
         )
-        .with_labels(with(&Value::Null, &zone));
+        .with_labels(string_map(&zone));
         let gateway = proxy.view::<Dataplane>().and_then(|dataplane| {
             selected_gateway(input.world, &proxy, dataplane)?.view::<MeshGateway>()
         });
@@ -99,187 +121,212 @@ impl<'a> Instance<'a> {
                 format!("no MeshGateway of the mesh {mesh:?} selects its tags"),
             )
         })?;
-        let annotations = with(
-            &object["spec"]["podTemplate"]["metadata"]["annotations"],
-            &[],
-        );
-        let container =
-            (input.container)(&mesh, &annotations).map_err(|why| Problem::new("Invalid", why))?;
+        let container = (input.container)(mesh, &spec.pod_template.metadata.annotations)
+            .map_err(|error| Problem::new("Invalid", error.to_string()))?;
         Ok(Instance {
             id,
-            object,
+            spec,
             mesh,
             tags,
             ports: gateway
                 .listeners()
                 .iter()
-                .map(|listener| listener.port)
+                .map(|listener| listener.port.cast_signed())
                 .collect(),
             container,
         })
     }
 
-    fn owned(&self, of: Type) -> (Id, Value) {
-        let id = Id {
-            of,
-            ..self.id.clone()
-        };
-        let mut object = id.object();
-        object["metadata"]["ownerReferences"] = self.id.as_owner(self.object);
-        (id, object)
+    fn metadata(&self) -> ObjectMeta {
+        ObjectMeta {
+            name: Some(self.id.name.clone()),
+            namespace: Some(self.id.namespace.clone()),
+            ..ObjectMeta::default()
+        }
     }
 
-    fn service(&self) -> (Id, Value) {
-        let spec = &self.object["spec"];
-        let (id, mut service) = self.owned(Type::Service);
-        let template = &spec["serviceTemplate"];
-        let kind = text_or(spec, "serviceType", "LoadBalancer");
-        service["metadata"]["labels"] = json!(with(&template["metadata"]["labels"], &[]));
-        service["metadata"]["annotations"] = json!(with(
-            &template["metadata"]["annotations"],
-            &[(GATEWAY, "builtin")]
-        ));
-        let port = |port: &u32| {
-            let mut entry = json!({
-                "name": port.to_string(),
-                "protocol": "TCP",
-                "port": port,
-                "targetPort": port,
-            });
-            if kind == "NodePort" {
-                entry["nodePort"] = json!(port);
-            }
-            entry
+    fn service(&self) -> Service {
+        let template = &self.spec.service_template;
+        let kind = self.spec.service_type.as_deref().unwrap_or(LOAD_BALANCER);
+        let port = |&port: &i32| ServicePort {
+            name: Some(port.to_string()),
+            protocol: Some("TCP".to_owned()),
+            port,
+            target_port: Some(IntOrString::Int(port)),
+            node_port: (kind == "NodePort").then_some(port),
+            ..ServicePort::default()
         };
+        let annotations = with(&template.metadata.annotations, &[(GATEWAY.key, "builtin")]);
         // An application's Pods may have the same `app`.
-        let selector = json!({"app": self.id.name, INJECTION: "disabled"});
-        service["spec"] = json!({
-            "type": kind,
-            "selector": selector,
-            "ports": self.ports.iter().map(port).collect::<Vec<_>>(),
-        });
-        if let Some(address) = template["spec"]["loadBalancerIP"]
-            .as_str()
-            .filter(|_| kind == "LoadBalancer")
-        {
-            service["spec"]["loadBalancerIP"] = address.into();
+        let selector = string_map(&[("app", &self.id.name), (INJECTION.key, "disabled")]);
+        let address = template.spec.load_balancer_ip.clone();
+        Service {
+            metadata: ObjectMeta {
+                labels: Some(template.metadata.labels.clone()),
+                annotations: Some(annotations),
+                ..self.metadata()
+            },
+            spec: Some(ServiceSpec {
+                type_: Some(kind.to_owned()),
+                selector: Some(selector),
+                ports: Some(self.ports.iter().map(port).collect()),
+                load_balancer_ip: address.filter(|_| kind == LOAD_BALANCER),
+                ..ServiceSpec::default()
+            }),
+            status: None,
         }
-        (id, service)
     }
 
-    fn deployment(&self) -> (Id, Value) {
-        let spec = &self.object["spec"];
-        let (id, mut deployment) = self.owned(Type::Deployment);
+    fn container(&self) -> Container {
         let mut container = self.container.clone();
-        let metadata = &spec["podTemplate"]["metadata"];
-        let given = &spec["podTemplate"]["spec"];
-        container["name"] = CONTAINER.into();
-        container["volumeMounts"] = json!([{"name": "tmp", "mountPath": "/tmp"}]);
-        container["securityContext"]["capabilities"]["add"] = json!(["NET_BIND_SERVICE"]);
-        if let Some(is_read_only) =
-            given["container"]["securityContext"]["readOnlyRootFilesystem"].as_bool()
-        {
-            container["securityContext"]["readOnlyRootFilesystem"] = is_read_only.into();
-        }
-        if spec["resources"].is_object() {
-            container["resources"] = spec["resources"].clone();
-        }
-        let memory =
-            json!({"resourceFieldRef": {"containerName": CONTAINER, "resource": "limits.memory"}});
-        let limit =
-            json!({"name": "KUMA_DATAPLANE_RESOURCES_MAX_MEMORY_BYTES", "valueFrom": memory});
-        container["env"] = list(&container, "env")
-            .iter()
-            .cloned()
-            .chain([limit])
-            .collect();
+        container.name = CONTAINER.to_owned();
+        container.volume_mounts = Some(vec![VolumeMount {
+            name: TMP_VOLUME.to_owned(),
+            mount_path: "/tmp".to_owned(),
+            ..VolumeMount::default()
+        }]);
 
-        let sysctls = json!([{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]);
-        let mut pod = json!({
-            "containers": [container],
-            "volumes": [{"name": "tmp", "emptyDir": {}}],
-            "securityContext": {"sysctls": sysctls},
+        let security = container.security_context.get_or_insert_default();
+        let capabilities = security.capabilities.get_or_insert_default();
+        capabilities.add = Some(vec!["NET_BIND_SERVICE".to_owned()]);
+        let given = &self.spec.pod_template.spec.container.security_context;
+        if given.read_only_root_filesystem.is_some() {
+            security.read_only_root_filesystem = given.read_only_root_filesystem;
+        }
+
+        let memory_limit = ResourceFieldSelector {
+            container_name: Some(CONTAINER.to_owned()),
+            resource: "limits.memory".to_owned(),
+            divisor: None,
+        };
+        container.env.get_or_insert_default().push(EnvVar {
+            name: "KUMA_DATAPLANE_RESOURCES_MAX_MEMORY_BYTES".to_owned(),
+            value: None,
+            value_from: Some(EnvVarSource {
+                resource_field_ref: Some(memory_limit),
+                ..EnvVarSource::default()
+            }),
         });
-        if let Some(group) = given["securityContext"]["fsGroup"].as_i64() {
-            pod["securityContext"]["fsGroup"] = group.into();
-        }
-        if let Some(account) = given["serviceAccountName"].as_str() {
-            pod["serviceAccountName"] = account.into();
-        }
+        container
+    }
+
+    fn pod_template(&self) -> PodTemplateSpec {
+        let given = &self.spec.pod_template;
         let labels = with(
-            &metadata["labels"],
+            &given.metadata.labels,
             &[
                 ("app", &self.id.name),
-                (MESH, &self.mesh),
-                (INJECTION, "disabled"),
+                (MESH, self.mesh),
+                (INJECTION.key, "disabled"),
             ],
         );
         let annotations = with(
-            &metadata["annotations"],
+            &given.metadata.annotations,
             &[
-                (GATEWAY, "builtin"),
-                ("kuma.io/tags", &json!(self.tags).to_string()),
+                (GATEWAY.key, "builtin"),
+                (TAGS.key, &json!(self.tags).to_string()),
             ],
         );
-        deployment["spec"] = json!({
-            "replicas": spec["replicas"].as_u64().unwrap_or(1),
-            "selector": {"matchLabels": {"app": self.id.name}},
-            "template": {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod},
-        });
-        (id, deployment)
+        let low_ports = Sysctl {
+            name: "net.ipv4.ip_unprivileged_port_start".to_owned(),
+            value: "0".to_owned(),
+        };
+        PodTemplateSpec {
+            metadata: Some(ObjectMeta {
+                labels: Some(labels),
+                annotations: Some(annotations),
+                ..ObjectMeta::default()
+            }),
+            spec: Some(PodSpec {
+                containers: vec![self.container()],
+                volumes: Some(vec![Volume {
+                    name: TMP_VOLUME.to_owned(),
+                    empty_dir: Some(EmptyDirVolumeSource::default()),
+                    ..Volume::default()
+                }]),
+                security_context: Some(PodSecurityContext {
+                    sysctls: Some(vec![low_ports]),
+                    fs_group: given.spec.security_context.fs_group,
+                    ..PodSecurityContext::default()
+                }),
+                service_account_name: given.spec.service_account_name.clone(),
+                ..PodSpec::default()
+            }),
+        }
+    }
+
+    fn deployment(&self) -> Value {
+        let deployment = Deployment {
+            metadata: self.metadata(),
+            spec: Some(DeploymentSpec {
+                replicas: self.spec.replicas.or(Some(1)),
+                selector: LabelSelector {
+                    match_labels: Some(string_map(&[("app", &self.id.name)])),
+                    match_expressions: None,
+                },
+                template: self.pod_template(),
+                ..DeploymentSpec::default()
+            }),
+            status: None,
+        };
+        let mut deployment = json!(deployment);
+        // The user's resources keep their unknown fields.
+        if let Some(resources) = &self.spec.resources {
+            deployment["spec"]["template"]["spec"]["containers"][0]["resources"] = json!(resources);
+        }
+        deployment
     }
 }
 
-fn deployed<'a>(input: Input<'a>, of: Type, instance: &Id) -> &'a Value {
-    input
-        .objects
-        .get(&Id {
-            of,
-            ..instance.clone()
-        })
-        .filter(|object| is_controlled(object, instance))
-        .unwrap_or(&Value::Null)
+/// Returns the Service or the Deployment that the cluster has for an instance.
+fn deployed<'a>(input: Input<'a>, of: Type, instance: &Id) -> Option<&'a Content> {
+    let object = input.objects.get(&instance.with_type(of))?;
+    object.is_controlled_by(instance).then_some(&object.content)
 }
 
-/// The addresses of its Service, as a Gateway's status has them.
-pub(crate) fn addresses(input: Input<'_>, instance: &Id) -> Vec<Value> {
-    let service = deployed(input, Type::Service, instance);
-    let balanced = list(&service["status"]["loadBalancer"], "ingress").iter();
-    let all: Vec<(&str, &str)> = match text(&service["spec"], "type") {
-        "LoadBalancer" => balanced
-            .flat_map(|at| {
-                [
-                    ("IPAddress", text(at, "ip")),
-                    ("Hostname", text(at, "hostname")),
-                ]
-            })
-            .collect(),
-        _ => vec![("IPAddress", text(&service["spec"], "clusterIP"))],
+fn deployed_service<'a>(input: Input<'a>, instance: &Id) -> Option<&'a object::Service> {
+    match deployed(input, Type::Service, instance)? {
+        Content::Service(service) => Some(service),
+        _ => None,
+    }
+}
+
+fn available_replicas(input: Input<'_>, instance: &Id) -> i32 {
+    match deployed(input, Type::Deployment, instance) {
+        Some(Content::Deployment(status)) => status.available_replicas.unwrap_or(0),
+        _ => 0,
+    }
+}
+
+/// Returns the addresses of an instance's Service, for the status of its Gateway.
+pub(crate) fn addresses(input: Input<'_>, instance: &Id) -> Vec<Address> {
+    let Some(service) = deployed_service(input, instance) else {
+        return Vec::new();
     };
-    all.into_iter()
-        .filter(|(_, value)| !value.is_empty())
-        .take(16)
-        .map(|(kind, value)| json!({"type": kind, "value": value}))
-        .collect()
+    let assigned = |address: &Option<String>| address.clone().filter(|address| !address.is_empty());
+    let mut all = Vec::new();
+    if service.spec.type_.as_deref() == Some(LOAD_BALANCER) {
+        for ingress in &service.ingress {
+            all.extend(assigned(&ingress.ip).map(Address::Ip));
+            all.extend(assigned(&ingress.hostname).map(Address::Hostname));
+        }
+    } else {
+        all.extend(assigned(&service.spec.cluster_ip).map(Address::Ip));
+    }
+    all.truncate(MAX_ADDRESSES);
+    all
 }
 
 fn not_ready(input: Input<'_>, instance: &Instance<'_>) -> Option<Problem> {
-    let ports = list(
-        &deployed(input, Type::Service, instance.id)["spec"],
-        "ports",
-    )
-    .iter()
-    .map(|port| number(port, "port"));
-    if !ports.eq(instance.ports.iter().map(|port| u64::from(*port))) {
+    let ports = deployed_service(input, instance.id)
+        .and_then(|service| service.spec.ports.as_deref())
+        .unwrap_or_default();
+    if !ports.iter().map(|port| &port.port).eq(&instance.ports) {
         Some(Problem::new(
             "ServiceNotReady",
             "its Service does not have the ports of the listeners yet: see its Events",
         ))
-    } else if number(
-        &deployed(input, Type::Deployment, instance.id)["status"],
-        "availableReplicas",
-    ) == 0
-    {
+    } else if available_replicas(input, instance.id) == 0 {
         Some(Problem::new(
             "DeploymentNotAvailable",
             "its Deployment has no available Pod",
@@ -292,41 +339,45 @@ fn not_ready(input: Input<'_>, instance: &Instance<'_>) -> Option<Problem> {
 }
 
 /// Why an instance does not take traffic.
-pub(crate) fn obstacle(input: Input<'_>, id: &Id, object: &Value) -> Option<Problem> {
-    Instance::read(input, id, object).map_or_else(Some, |instance| not_ready(input, &instance))
+pub(crate) fn obstacle(input: Input<'_>, id: &Id, object: &Object) -> Option<Problem> {
+    let Content::Instance(spec) = &object.content else {
+        return None;
+    };
+    Instance::read(input, id, object, spec)
+        .map_or_else(Some, |instance| not_ready(input, &instance))
 }
 
 /// Adds the objects and the status of each instance. Only Kubernetes deletes them, with the
 /// instance, so a mistake costs no address.
 pub(crate) fn deploy(input: Input<'_>, plan: &mut Plan) {
-    for (id, object) in input
-        .objects
-        .of(Type::Instance)
-        .filter(|(_, object)| object["metadata"]["deletionTimestamp"].is_null())
-    {
-        let instance = Instance::read(input, id, object);
-        plan.wanted.extend(
-            instance
-                .iter()
-                .flat_map(|instance| [instance.service(), instance.deployment()]),
-        );
-        let mut conditions = Conditions::of(object, &object["status"], input.now);
-        conditions.unless(
-            "Ready",
-            instance
-                .map_or_else(Some, |instance| not_ready(input, &instance))
-                .as_ref(),
-        );
-        let balancer = json!({
-            "ingress": list(
-                &deployed(input, Type::Service, id)["status"]["loadBalancer"],
-                "ingress"
-            ),
-        });
-        plan.set_status(
-            id,
-            object,
-            json!({"conditions": conditions.into_value(), "loadBalancer": balancer}),
-        );
+    for (id, object) in input.objects.of(Type::Instance) {
+        let spec = match &object.content {
+            Content::Instance(spec) if object.metadata.deletion_timestamp.is_none() => spec,
+            _ => continue,
+        };
+        let problem = match Instance::read(input, id, object, spec) {
+            Ok(instance) => {
+                for (of, mut owned) in [
+                    (Type::Service, json!(instance.service())),
+                    (Type::Deployment, instance.deployment()),
+                ] {
+                    set_owner(&mut owned, &id.as_owner(object));
+                    plan.wanted.insert(id.with_type(of), owned);
+                }
+                not_ready(input, &instance)
+            }
+            Err(problem) => Some(problem),
+        };
+        let stored: InstanceStatus = lenient::read(&object.status);
+        let mut conditions = Conditions::of(object, &stored.conditions, input.now);
+        conditions.unless("Ready", problem.as_ref());
+        let ingress = deployed_service(input, id).map(|service| service.ingress.clone());
+        let status = InstanceStatus {
+            conditions: conditions.into_vec(),
+            load_balancer: LoadBalancerStatus {
+                ingress: Some(ingress.unwrap_or_default()),
+            },
+        };
+        plan.set_status(id, object, &status);
     }
 }

@@ -10,26 +10,37 @@ mod backends;
 mod gateways;
 mod instances;
 mod listeners;
+mod matches;
+mod mesh_route;
+mod object;
 mod objects;
 mod routes;
 mod rules;
+mod spec;
 mod status;
 #[cfg(test)]
 mod tests;
 
+pub use object::Object;
 pub use objects::{Id, Objects, Type};
 
 use ikada_k8s_resources::Zone;
 use ikada_model::Timestamp;
 use ikada_world::World;
-use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use k8s_openapi::api::core::v1::Container;
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    error::Error,
+};
 
 /// The `controllerName` of the GatewayClasses that Ikada serves.
 pub const CONTROLLER: &str = "gateways.kuma.io/controller";
 
 /// Gives the container of a proxy in a mesh, for a Pod with these annotations.
-pub type ProxyContainer<'a> = &'a dyn Fn(&str, &BTreeMap<String, String>) -> Result<Value, String>;
+pub type ProxyContainer<'a> =
+    &'a dyn Fn(&str, &BTreeMap<String, String>) -> Result<Container, Box<dyn Error>>;
 
 /// What a plan is made of.
 #[derive(Clone, Copy)]
@@ -60,13 +71,9 @@ pub struct Plan {
 }
 
 impl Plan {
-    fn set_status(&mut self, id: &Id, object: &Value, status: Value) {
-        let differs =
-            |(field, value): (&String, &Value)| !status::is_same(value, &object["status"][field]);
-        if status
-            .as_object()
-            .is_some_and(|fields| fields.iter().any(differs))
-        {
+    fn set_status(&mut self, id: &Id, object: &Object, status: &impl Serialize) {
+        let status = json!(status);
+        if !status::is_same(&status, &object.status) {
             self.statuses.insert(id.clone(), status);
         }
     }

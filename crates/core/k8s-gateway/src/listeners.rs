@@ -2,12 +2,18 @@
 
 use crate::{
     Id, Input, Type,
-    objects::{GROUP, hashed, text_or},
-    status::{Conditions, Problem},
+    object::{Content, Object},
+    objects::hashed,
+    spec::{
+        GROUP, ObjectRef,
+        gateway::{FromNamespaces, GatewayConf, ListenerSpec, ListenerTls, Protocol, TlsMode},
+    },
+    status::{Conditions, ListenerStatus, Problem, SupportedKind},
 };
-use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_model::checks::{list, number, text};
+use ikada_k8s_resources::Metadata;
 use ikada_policy::gateway::hostname::ANY;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 /// The tag by which a MeshHTTPRoute selects a listener.
@@ -22,8 +28,22 @@ pub(crate) struct Certificate {
     pub(crate) pem: String,
 }
 
+/// A listener of a generated MeshGateway.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct MeshListener<'a> {
+    port: i32,
+    protocol: Protocol,
+    hostname: &'a str,
+    tags: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tls: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cross_mesh: Option<bool>,
+}
+
 pub(crate) struct Listener<'a> {
-    pub(crate) spec: &'a Value,
+    pub(crate) spec: &'a ListenerSpec,
     pub(crate) certificates: Vec<Certificate>,
     /// The routes that it has accepted.
     pub(crate) attached: usize,
@@ -38,20 +58,16 @@ fn certificate(
     input: Input<'_>,
     gateway: &Id,
     mesh: &str,
-    reference: &Value,
+    reference: &ObjectRef,
 ) -> Result<(ikada_pki::ServerKey, Certificate), Problem> {
-    let source = Id::new(
-        Type::Certificate,
-        text_or(reference, "namespace", &gateway.namespace),
-        text(reference, "name"),
-    );
+    let source = reference.id(Type::Certificate, gateway);
     let invalid = |why: &str| {
         Problem::new(
             "InvalidCertificateRef",
             format!("{}/{}: {why}", source.namespace, source.name),
         )
     };
-    if !text(reference, "group").is_empty() || text_or(reference, "kind", "Secret") != "Secret" {
+    if !reference.is_core(Type::Certificate) {
         return Err(invalid("it must be a Secret"));
     }
     if !input.objects.may_refer(gateway, &source) {
@@ -63,18 +79,12 @@ fn certificate(
             ),
         ));
     }
-    let secret = input
-        .objects
-        .get(&source)
-        .ok_or_else(|| invalid("there is no such Secret of type kubernetes.io/tls"))?;
-    let part = |key: &str| {
-        String::from_utf8_lossy(
-            &STANDARD
-                .decode(text(&secret["data"], key))
-                .unwrap_or_default(),
-        )
-        .trim()
-        .to_owned()
+    let Some(Content::Certificate(data)) = input.objects.content(&source) else {
+        return Err(invalid("there is no such Secret of type kubernetes.io/tls"));
+    };
+    let part = |key: &str| match data.get(key) {
+        Some(bytes) => String::from_utf8_lossy(&bytes.0).trim().to_owned(),
+        None => String::new(),
     };
     let pem = format!("{}\n{}\n", part("tls.crt"), part("tls.key"));
     let (key, _) = ikada_pki::server_bundle(&pem).map_err(|flaw| invalid(&flaw.to_string()))?;
@@ -90,9 +100,10 @@ fn certificates(
     input: Input<'_>,
     gateway: &Id,
     mesh: &str,
-    tls: &Value,
+    tls: &ListenerTls,
 ) -> Result<Vec<Certificate>, Problem> {
-    let mut all = list(tls, "certificateRefs")
+    let mut all = tls
+        .certificate_refs
         .iter()
         .map(|reference| certificate(input, gateway, mesh, reference))
         .collect::<Result<Vec<_>, _>>()?;
@@ -110,12 +121,13 @@ fn certificates(
     }
 }
 
-/// Whether labels match a label selector of Kubernetes.
-fn selects(selector: &Value, labels: &Value) -> bool {
-    let holds = |expression: &Value| {
-        let value = labels.get(text(expression, "key"));
-        let is_listed = value.is_some_and(|value| list(expression, "values").contains(value));
-        match text(expression, "operator") {
+/// Whether an object matches a label selector of Kubernetes.
+fn selects(selector: &LabelSelector, object: &Metadata) -> bool {
+    let holds = |expression: &LabelSelectorRequirement| {
+        let value = object.labels.get(&expression.key);
+        let listed = expression.values.as_deref().unwrap_or_default();
+        let is_listed = value.is_some_and(|value| listed.contains(value));
+        match expression.operator.as_str() {
             "In" => is_listed,
             "NotIn" => !is_listed,
             "Exists" => value.is_some(),
@@ -123,78 +135,76 @@ fn selects(selector: &Value, labels: &Value) -> bool {
             _ => false,
         }
     };
-    let mut exact = selector["matchLabels"].as_object().into_iter().flatten();
-    selector.is_object()
-        && exact.all(|(name, value)| labels[name] == *value)
-        && list(selector, "matchExpressions").iter().all(holds)
+    let mut exact = selector.match_labels.iter().flatten();
+    exact.all(|(name, value)| object.labels.get(name) == Some(value))
+        && selector.match_expressions.iter().flatten().all(holds)
+}
+
+fn unsupported(gateway: &GatewayConf, spec: &ListenerSpec, is_cross_mesh: bool) -> Option<Problem> {
+    match spec.protocol {
+        Protocol::Https if is_cross_mesh => Some(Problem::new(
+            "UnsupportedProtocol",
+            "a gateway between meshes has only HTTP listeners",
+        )),
+        Protocol::Https if spec.tls.mode != TlsMode::Terminate => {
+            Some(Problem::new("UnsupportedValue", "HTTPS must terminate TLS"))
+        }
+        // The listener would otherwise accept the clients that it was told to reject.
+        Protocol::Https if gateway.tls.frontend.is_some() => Some(Problem::new(
+            "UnsupportedValue",
+            "spec.tls.frontend is not supported",
+        )),
+        Protocol::Http | Protocol::Https => None,
+        Protocol::Unsupported => Some(Problem::new(
+            "UnsupportedProtocol",
+            "the protocol must be HTTP or HTTPS",
+        )),
+    }
+}
+
+fn conflict(gateway: &GatewayConf, spec: &ListenerSpec) -> Option<Problem> {
+    let mut of_port = gateway
+        .listeners
+        .iter()
+        .filter(|other| other.protocol != Protocol::Unsupported)
+        .filter(|other| other.port == spec.port && other.name != spec.name);
+    if of_port.clone().any(|other| other.protocol != spec.protocol) {
+        Some(Problem::new(
+            "ProtocolConflict",
+            "another listener of this port has another protocol",
+        ))
+    } else if of_port.any(|other| other.hostname == spec.hostname) {
+        Some(Problem::new(
+            "HostnameConflict",
+            "another listener of this port has this host name",
+        ))
+    } else {
+        None
+    }
 }
 
 impl<'a> Listener<'a> {
-    /// Reads one listener of a Gateway, whose whole `spec` is `gateway`.
+    /// Reads one listener of the Gateway `id`.
     pub(crate) fn read(
         input: Input<'_>,
-        (id, mesh, is_cross_mesh): (&Id, &str, bool),
-        gateway: &Value,
-        spec: &'a Value,
+        id: &Id,
+        mesh: &str,
+        is_cross_mesh: bool,
+        gateway: &GatewayConf,
+        spec: &'a ListenerSpec,
     ) -> Self {
-        let protocol = text(spec, "protocol");
-        let unsupported = match protocol {
-            "HTTP" => None,
-            "HTTPS" if is_cross_mesh => Some(Problem::new(
-                "UnsupportedProtocol",
-                "a gateway between meshes has only HTTP listeners",
-            )),
-            "HTTPS" if text_or(&spec["tls"], "mode", "Terminate") != "Terminate" => {
-                Some(Problem::new("UnsupportedValue", "HTTPS must terminate TLS"))
-            }
-            // The listener would otherwise accept the clients that it was told to reject.
-            "HTTPS" if !gateway["tls"]["frontend"].is_null() => Some(Problem::new(
-                "UnsupportedValue",
-                "spec.tls.frontend is not supported",
-            )),
-            "HTTPS" => None,
-            _ => Some(Problem::new(
-                "UnsupportedProtocol",
-                "the protocol must be HTTP or HTTPS",
-            )),
+        let found = match spec.protocol {
+            Protocol::Https => certificates(input, id, mesh, &spec.tls),
+            _ => Ok(Vec::new()),
         };
-        let found = if protocol == "HTTPS" {
-            certificates(input, id, mesh, &spec["tls"])
-        } else {
-            Ok(Vec::new())
-        };
-
-        let is_routed = |other: &&Value| matches!(text(other, "protocol"), "HTTP" | "HTTPS");
-        let mut of_port = list(gateway, "listeners")
-            .iter()
-            .filter(is_routed)
-            .filter(|other| other["port"] == spec["port"] && other["name"] != spec["name"]);
-        let conflict = if of_port.clone().any(|other| other["protocol"] != protocol) {
-            Some(Problem::new(
-                "ProtocolConflict",
-                "another listener of this port has another protocol",
-            ))
-        } else {
-            of_port
-                .any(|other| other["hostname"] == spec["hostname"])
-                .then(|| {
-                    Problem::new(
-                        "HostnameConflict",
-                        "another listener of this port has this host name",
-                    )
-                })
-        };
-
-        let kinds = list(&spec["allowedRoutes"], "kinds");
-        let is_of = |of: Type, kind: &Value| {
-            text_or(kind, "group", GROUP) == GROUP && kind["kind"] == of.kind()
-        };
+        let kinds = &spec.allowed_routes.kinds;
         let is_allowed = |of: &Type| {
-            is_routed(&spec) && (kinds.is_empty() || kinds.iter().any(|kind| is_of(*of, kind)))
+            spec.protocol != Protocol::Unsupported
+                && (kinds.is_empty() || kinds.iter().any(|kind| kind.is(*of)))
         };
         let unknown = kinds
             .iter()
-            .find(|kind| !ROUTE_TYPES.iter().any(|of| is_of(*of, kind)));
+            .find(|kind| !ROUTE_TYPES.iter().any(|of| kind.is(*of)));
         Listener {
             spec,
             attached: 0,
@@ -202,22 +212,22 @@ impl<'a> Listener<'a> {
             bad_route_type: unknown.map(|kind| {
                 Problem::new(
                     "InvalidRouteKinds",
-                    format!("the kind {} is not supported", kind["kind"]),
+                    format!("the kind {} is not supported", json!(kind.kind)),
                 )
             }),
             bad_certificate: found.as_ref().err().cloned(),
             certificates: found.unwrap_or_default(),
-            unsupported,
-            conflict,
+            unsupported: unsupported(gateway, spec, is_cross_mesh),
+            conflict: conflict(gateway, spec),
         }
     }
 
     pub(crate) fn name(&self) -> &'a str {
-        text(self.spec, "name")
+        &self.spec.name
     }
 
     pub(crate) fn hostname(&self) -> &'a str {
-        text_or(self.spec, "hostname", ANY)
+        self.spec.hostname.as_deref().unwrap_or(ANY)
     }
 
     pub(crate) fn is_accepted(&self) -> bool {
@@ -231,58 +241,54 @@ impl<'a> Listener<'a> {
 
     /// Whether a route may attach to it, by its kind and namespace.
     pub(crate) fn allows(&self, input: Input<'_>, gateway: &Id, route: &Id) -> bool {
-        let namespaces = &self.spec["allowedRoutes"]["namespaces"];
-        let is_selected =
-            |namespace: &Value| selects(&namespaces["selector"], &namespace["metadata"]["labels"]);
-        self.route_types.contains(&route.of)
-            && match text_or(namespaces, "from", "Same") {
-                "All" => true,
-                "Same" => route.namespace == gateway.namespace,
-                "Selector" => input
-                    .objects
-                    .namespace(&route.namespace)
-                    .is_some_and(is_selected),
-                _ => false,
-            }
+        let namespaces = &self.spec.allowed_routes.namespaces;
+        let allows_namespace = match (&namespaces.from, &namespaces.selector) {
+            (FromNamespaces::All, _) => true,
+            (FromNamespaces::Same, _) => route.namespace == gateway.namespace,
+            (FromNamespaces::Selector, Some(selector)) => input
+                .objects
+                .namespace(&route.namespace)
+                .is_some_and(|namespace| selects(selector, namespace)),
+            (FromNamespaces::Selector, None) | (FromNamespaces::None, _) => false,
+        };
+        allows_namespace && self.route_types.contains(&route.of)
     }
 
     /// The listener of the MeshGateway.
-    pub(crate) fn translated(&self, is_cross_mesh: bool) -> Value {
+    pub(crate) fn translated(&self, is_cross_mesh: bool) -> MeshListener<'a> {
         let tags = json!({
             LISTENER_NAME: self.name(),
-            "gateways.kuma.io/listener-port": number(self.spec, "port").to_string(),
+            "gateways.kuma.io/listener-port": self.spec.port.to_string(),
         });
-        let mut listener = json!({
-            "port": self.spec["port"],
-            "protocol": self.spec["protocol"],
-            "hostname": self.hostname(),
-            "tags": tags,
-        });
-        if !self.certificates.is_empty() {
-            let certificates: Vec<Value> = self
-                .certificates
-                .iter()
-                .map(|certificate| json!({"secret": certificate.name}))
-                .collect();
-            listener["tls"] = json!({"mode": "TERMINATE", "certificates": certificates});
+        let certificates: Vec<Value> = self
+            .certificates
+            .iter()
+            .map(|certificate| json!({"secret": certificate.name}))
+            .collect();
+        let tls = json!({"mode": "TERMINATE", "certificates": certificates});
+        MeshListener {
+            port: self.spec.port,
+            protocol: self.spec.protocol,
+            hostname: self.hostname(),
+            tags,
+            tls: (!certificates.is_empty()).then_some(tls),
+            cross_mesh: is_cross_mesh.then_some(true),
         }
-        if is_cross_mesh {
-            listener["crossMesh"] = true.into();
-        }
-        listener
     }
 
     /// Its status. `of_gateway` is what keeps the whole gateway from being configured.
     pub(crate) fn status(
         &self,
         input: Input<'_>,
-        gateway: &Value,
+        gateway: &Object,
+        stored: &[ListenerStatus],
         of_gateway: Option<&Problem>,
-    ) -> Value {
-        let before = list(&gateway["status"], "listeners")
+    ) -> ListenerStatus {
+        let before = stored
             .iter()
-            .find(|status| status["name"] == self.name());
-        let mut conditions = Conditions::of(gateway, before.unwrap_or(&Value::Null), input.now);
+            .find(|status| status.name == self.name())
+            .map(|status| status.conditions.as_slice());
+        let mut conditions = Conditions::of(gateway, before.unwrap_or_default(), input.now);
         let rejected = self.unsupported.as_ref().or(self.conflict.as_ref());
         conditions.unless("Accepted", rejected);
         match &self.conflict {
@@ -302,16 +308,15 @@ impl<'a> Listener<'a> {
             .or(of_gateway)
             .map(|problem| Problem::new("Invalid", problem.message.as_str()));
         conditions.unless("Programmed", invalid.as_ref());
-        let kinds: Vec<Value> = self
-            .route_types
-            .iter()
-            .map(|of| json!({"group": GROUP, "kind": of.kind()}))
-            .collect();
-        json!({
-            "name": self.name(),
-            "supportedKinds": kinds,
-            "attachedRoutes": self.attached,
-            "conditions": conditions.into_value(),
-        })
+        let kind = |of: &Type| SupportedKind {
+            group: GROUP,
+            kind: of.kind(),
+        };
+        ListenerStatus {
+            name: self.name().to_owned(),
+            conditions: conditions.into_vec(),
+            supported_kinds: self.route_types.iter().map(kind).collect(),
+            attached_routes: self.attached,
+        }
     }
 }

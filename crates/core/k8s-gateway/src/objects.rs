@@ -1,15 +1,11 @@
 //! The objects of the cluster that gateways depend on.
 
-use ikada_k8s_resources::API_VERSION;
-use ikada_model::{
-    checks::{list, text},
-    kri::fnv1a64,
-};
+use crate::object::{Content, Object};
+use ikada_k8s_resources::{API_VERSION, Metadata, metadata::OwnerReference};
+use ikada_model::kri::fnv1a64;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The API group of Gateway API.
-pub(crate) const GROUP: &str = "gateway.networking.k8s.io";
 /// The label of a custom resource or a Secret that was generated. Kuma's have it too, so they are
 /// replaced.
 pub(crate) const OWNER: &str = "gateways.kuma.io/gateway.networking.k8s.io-owner";
@@ -110,34 +106,44 @@ impl Id {
 
     /// The place of an object.
     pub fn of(of: Type, object: &Value) -> Id {
-        Id::new(
+        let Metadata {
+            namespace, name, ..
+        } = Metadata::of(object);
+        Id {
             of,
-            text(&object["metadata"], "namespace"),
-            text(&object["metadata"], "name"),
-        )
-    }
-
-    /// An object in this place, without content.
-    pub(crate) fn object(&self) -> Value {
-        let (version, kind, _) = self.of.names();
-        let mut object =
-            json!({"apiVersion": version, "kind": kind, "metadata": {"name": self.name}});
-        if !self.namespace.is_empty() {
-            object["metadata"]["namespace"] = self.namespace.as_str().into();
+            namespace,
+            name,
         }
-        object
     }
 
-    /// The `ownerReferences` of what this object controls, and what Kubernetes deletes with it.
-    pub(crate) fn as_owner(&self, object: &Value) -> Value {
+    /// Returns the place of the object of another type that has the same namespace and name.
+    #[must_use]
+    pub fn with_type(&self, of: Type) -> Id {
+        Id { of, ..self.clone() }
+    }
+
+    /// Returns an object in this place. `content` has its other fields, such as `spec`.
+    pub(crate) fn object(&self, mut content: Value) -> Value {
         let (version, kind, _) = self.of.names();
-        json!([{
-            "apiVersion": version,
-            "kind": kind,
-            "name": self.name,
-            "uid": object["metadata"]["uid"],
-            "controller": true,
-        }])
+        content["apiVersion"] = version.into();
+        content["kind"] = kind.into();
+        content["metadata"] = match self.namespace.as_str() {
+            "" => json!({"name": self.name}),
+            namespace => json!({"name": self.name, "namespace": namespace}),
+        };
+        content
+    }
+
+    /// Returns the reference for what this object controls, and what Kubernetes deletes with it.
+    pub(crate) fn as_owner(&self, object: &Object) -> OwnerReference {
+        let (version, kind, _) = self.of.names();
+        OwnerReference {
+            api_version: version.to_owned(),
+            kind: kind.to_owned(),
+            name: self.name.clone(),
+            uid: object.metadata.uid.clone(),
+            controller: Some(true),
+        }
     }
 
     /// The value of [`OWNER`] for what is generated from this object.
@@ -167,42 +173,10 @@ pub(crate) fn hashed(readable: &str, limit: usize, parts: &[&str]) -> String {
     )
 }
 
-/// Whether an object is controlled by one of this type and name.
-pub(crate) fn is_controlled(object: &Value, owner: &Id) -> bool {
-    list(&object["metadata"], "ownerReferences")
-        .iter()
-        .any(|by| by["kind"] == owner.of.kind() && by["name"] == owner.name.as_str())
-}
-
-/// The part of an object that a plan reads. The cluster's other Deployments and Services then take
-/// little memory, and rarely cause a plan.
-fn pruned(of: Type, mut object: Value) -> Value {
-    let is_deployed = list(&object["metadata"], "ownerReferences")
-        .iter()
-        .any(|by| by["kind"] == Type::Instance.kind());
-    let kept: &[&str] = match of {
-        Type::Service | Type::Deployment if is_deployed => return object,
-        Type::Service => &["annotations", "spec"],
-        Type::Deployment => &[],
-        Type::Namespace => &["labels", "annotations"],
-        Type::MeshSecret | Type::MeshGateway | Type::MeshRoute => {
-            &["labels", "generation", "resourceVersion"]
-        }
-        _ => return object,
-    };
-    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.retain(|field, _| kept.contains(&field.as_str()));
-    }
-    if let Some(fields) = object.as_object_mut() {
-        fields.retain(|field, _| field == "metadata" || kept.contains(&field.as_str()));
-    }
-    object
-}
-
 /// What is known of a cluster.
 #[derive(Default)]
 pub struct Objects {
-    all: BTreeMap<Id, Value>,
+    all: BTreeMap<Id, Object>,
     listed: BTreeSet<Type>,
 }
 
@@ -210,7 +184,7 @@ impl Objects {
     /// Adds or replaces an object, and tells whether a plan could differ now.
     pub fn apply(&mut self, of: Type, object: Value) -> bool {
         let id = Id::of(of, &object);
-        let object = pruned(of, object);
+        let object = Object::read(of, &object);
         let is_changed = self.all.get(&id) != Some(&object);
         self.all.insert(id, object);
         is_changed
@@ -236,15 +210,19 @@ impl Objects {
     }
 
     /// One object.
-    pub fn get(&self, id: &Id) -> Option<&Value> {
+    pub fn get(&self, id: &Id) -> Option<&Object> {
         self.all.get(id)
     }
 
-    pub(crate) fn namespace(&self, name: &str) -> Option<&Value> {
-        self.get(&Id::new(Type::Namespace, "", name))
+    pub(crate) fn content(&self, id: &Id) -> Option<&Content> {
+        Some(&self.get(id)?.content)
     }
 
-    pub(crate) fn of(&self, of: Type) -> impl Iterator<Item = (&Id, &Value)> {
+    pub(crate) fn namespace(&self, name: &str) -> Option<&Metadata> {
+        Some(&self.get(&Id::new(Type::Namespace, "", name))?.metadata)
+    }
+
+    pub(crate) fn of(&self, of: Type) -> impl Iterator<Item = (&Id, &Object)> {
         self.all
             .range(Id::new(of, "", "")..)
             .take_while(move |(id, _)| id.of == of)
@@ -252,17 +230,9 @@ impl Objects {
 
     /// The objects that were generated from Gateway API's.
     pub(crate) fn generated(&self) -> impl DoubleEndedIterator<Item = &Id> {
-        let is_generated = |id: &Id, object: &Value| match id.of {
-            Type::MeshSecret | Type::MeshGateway | Type::MeshRoute => {
-                object["metadata"]["labels"].get(OWNER).is_some()
-            }
-            Type::Instance => is_controlled(
-                object,
-                &Id {
-                    of: Type::Gateway,
-                    ..id.clone()
-                },
-            ),
+        let is_generated = |id: &Id, object: &Object| match id.of {
+            Type::MeshSecret | Type::MeshGateway | Type::MeshRoute => object.has_owner_label(),
+            Type::Instance => object.is_controlled_by(&id.with_type(Type::Gateway)),
             _ => false,
         };
         self.all
@@ -274,30 +244,15 @@ impl Objects {
     /// Whether an object may refer to one of the core group. Across namespaces that takes a
     /// ReferenceGrant beside the target.
     pub(crate) fn may_refer(&self, from: &Id, to: &Id) -> bool {
-        let is_from = |item: &Value| {
-            item["group"] == GROUP
-                && item["kind"] == from.of.kind()
-                && item["namespace"] == from.namespace.as_str()
-        };
-        let is_to = |item: &Value| {
-            text(item, "group").is_empty()
-                && item["kind"] == to.of.kind()
-                && item["name"].as_str().is_none_or(|name| name == to.name)
-        };
         let grants = self
             .all
             .range(Id::new(Type::ReferenceGrant, &to.namespace, "")..);
         let mut grants = grants
             .take_while(|(id, _)| id.of == Type::ReferenceGrant && id.namespace == to.namespace);
         from.namespace == to.namespace
-            || grants.any(|(_, grant)| {
-                list(&grant["spec"], "from").iter().any(is_from)
-                    && list(&grant["spec"], "to").iter().any(is_to)
+            || grants.any(|(_, grant)| match &grant.content {
+                Content::Grant(spec) => spec.allows(from, to),
+                _ => false,
             })
     }
-}
-
-/// A string field, or its default.
-pub(crate) fn text_or<'a>(value: &'a Value, field: &str, default: &'a str) -> &'a str {
-    value[field].as_str().unwrap_or(default)
 }

@@ -5,23 +5,39 @@ use crate::{
     backends::Port,
     gateways::{Gateway, Gateways, generated, mesh_gateway},
     listeners::{LISTENER_NAME, Listener},
-    objects::{GROUP, hashed, text_or},
+    mesh_route::Rule,
+    object::{Content, Object},
+    objects::hashed,
     rules::{Rules, Scope},
-    status::{Conditions, Problem},
+    spec::{
+        GROUP,
+        route::{Match, ParentRef, RouteConf, RouteSpec},
+    },
+    status::{Condition, Conditions, ParentStatus, Problem, RouteStatus},
 };
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
-use ikada_k8s_resources::{mesh_of, read};
-use ikada_model::{
-    Labels,
-    checks::{list, text},
-    labels::NAMESPACE,
-};
+use ikada_k8s_resources::{lenient, read};
+use ikada_model::{Labels, labels::NAMESPACE};
 use ikada_policy::gateway::hostname::{ANY, intersection};
+use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 /// A match of a route in one place, such as a host name of a listener.
-type Claim = (String, String);
+#[derive(PartialEq, Eq, Hash)]
+struct Claim {
+    place: String,
+    matcher: Match,
+}
+
+/// The rules that a route has for some host names of a listener.
+struct HostRules<'a> {
+    hostnames: Vec<&'a str>,
+    rules: Vec<Rule>,
+}
+
+/// The positions of the listeners that have accepted a route, by their Gateway.
+type AttachedListeners = BTreeMap<Id, BTreeSet<usize>>;
 
 /// What a route has for one `parentRef`.
 #[derive(Default)]
@@ -35,7 +51,7 @@ struct Router<'a, 'p> {
     input: Input<'a>,
     /// Each match belongs to the oldest route that has it. MeshHTTPRoutes with equal matches would
     /// otherwise be merged.
-    claims: BTreeMap<Claim, &'a Id>,
+    claims: HashMap<Claim, &'a Id>,
     plan: &'p mut Plan,
 }
 
@@ -46,28 +62,63 @@ fn rejected(reason: &'static str, message: impl Into<String>) -> Attachment {
     }
 }
 
-/// Whether the `sectionName` and the `port` of a `parentRef` allow a listener or a port of a
-/// Service.
-fn is_named(parent: &Value, section: &Value) -> bool {
-    [("sectionName", "name"), ("port", "port")]
-        .iter()
-        .all(|(wanted, own)| {
-            parent
-                .get(*wanted)
-                .is_none_or(|wanted| *wanted == section[*own])
-        })
-}
-
 /// The host names of a route that a listener serves. They stay as they are, because the more exact
 /// one has precedence.
-fn hostnames<'r>(route: &'r Value, listener: &Listener<'_>) -> BTreeSet<&'r str> {
-    let written = list(&route["spec"], "hostnames");
+fn hostnames<'r>(route: &'r RouteConf, listener: &Listener<'_>) -> BTreeSet<&'r str> {
+    let written = &route.hostnames;
     let all = written
         .iter()
-        .filter_map(Value::as_str)
+        .map(String::as_str)
         .chain(written.is_empty().then_some(ANY));
     all.filter(|name| intersection(name, listener.hostname()).is_some())
         .collect()
+}
+
+/// Returns the listeners that accept a route, each with its position.
+fn accepting_listeners<'g>(
+    input: Input<'_>,
+    id: &Id,
+    route: &RouteConf,
+    parent: &ParentRef,
+    gateway: &'g Gateway<'_>,
+) -> Result<Vec<(usize, &'g Listener<'g>)>, Problem> {
+    let mut listeners: Vec<_> = gateway.listeners.iter().enumerate().collect();
+    listeners.retain(|(_, listener)| parent.selects(Some(listener.name()), listener.spec.port));
+    if listeners.is_empty() {
+        return Err(Problem::new(
+            "NoMatchingParent",
+            "the Gateway has no listener with this name and port",
+        ));
+    }
+    listeners.retain(|(_, listener)| listener.allows(input, gateway.id, id));
+    if listeners.is_empty() {
+        return Err(Problem::new(
+            "NotAllowedByListeners",
+            "no listener allows this kind and namespace",
+        ));
+    }
+    listeners.retain(|(_, listener)| !hostnames(route, listener).is_empty());
+    if listeners.is_empty() {
+        return Err(Problem::new(
+            "NoMatchingListenerHostname",
+            "no listener has one of these host names",
+        ));
+    }
+    Ok(listeners)
+}
+
+/// Returns the spec of the MeshHTTPRoute for one listener of a MeshGateway.
+fn spec_for_listener(mesh_gateway: &str, listener: &str, hosts: &[HostRules<'_>]) -> Value {
+    let item = |host: &HostRules<'_>| {
+        json!({
+            "targetRef": {"kind": "Mesh"},
+            "hostnames": host.hostnames,
+            "rules": host.rules,
+        })
+    };
+    let to: Vec<Value> = hosts.iter().map(item).collect();
+    let tags = json!({LISTENER_NAME: listener});
+    json!({"targetRef": {"kind": "MeshGateway", "name": mesh_gateway, "tags": tags}, "to": to})
 }
 
 impl<'a> Router<'a, '_> {
@@ -78,8 +129,7 @@ impl<'a> Router<'a, '_> {
             &[route.of.kind(), &route.namespace, place],
         );
         let id = Id::new(Type::MeshRoute, &self.input.zone.system_namespace, &name);
-        let mut object = generated(&id, route, mesh);
-        object["spec"] = spec;
+        let object = generated(&id, route, mesh, json!({"spec": spec}));
         (id, object)
     }
 
@@ -100,117 +150,100 @@ impl<'a> Router<'a, '_> {
     }
 
     /// The rules without the matches that an older route, or an earlier rule, has in this place.
-    fn unclaimed(&mut self, route: &'a Id, place: &str, rules: &[Value]) -> Vec<Value> {
-        let mut own = BTreeSet::new();
-        let rule = |rule: &Value| {
-            let is_free = |matcher: &&Value| {
-                *self
-                    .claims
-                    .entry((place.to_owned(), matcher.to_string()))
-                    .or_insert(route)
-                    == route
-                    && own.insert(matcher.to_string())
-            };
-            let matches: Vec<&Value> = list(rule, "matches").iter().filter(is_free).collect();
-            (!matches.is_empty()).then(|| json!({"matches": matches, "default": rule["default"]}))
-        };
-        rules.iter().filter_map(rule).collect()
+    fn unclaimed(&mut self, route: &'a Id, place: &str, rules: &[Rule]) -> Vec<Rule> {
+        let mut seen = HashSet::new();
+        let mut rules = rules.to_vec();
+        for rule in &mut rules {
+            rule.matches.retain(|matcher| {
+                let claim = Claim {
+                    place: place.to_owned(),
+                    matcher: matcher.clone(),
+                };
+                let owner = *self.claims.entry(claim).or_insert(route);
+                owner == route && seen.insert(matcher.clone())
+            });
+        }
+        rules.retain(|rule| !rule.matches.is_empty());
+        rules
     }
 
-    /// `attached` gets the positions of the listeners that accept the route.
+    /// Attaches a route to a parent. Returns `None` if this controller does not serve the parent.
+    fn attach(
+        &mut self,
+        id: &'a Id,
+        spec: &RouteSpec,
+        parent: &ParentRef,
+        gateways: &Gateways<'_>,
+        attached: &mut AttachedListeners,
+    ) -> Option<Attachment> {
+        let target = &parent.target;
+        let group = target.group.as_deref().unwrap_or(GROUP);
+        let kind = target.kind.as_deref().unwrap_or("Gateway");
+        let route = spec.conf.get();
+        let attachment = match (group, kind) {
+            (GROUP, "Gateway") => {
+                let gateway = gateways.get(&target.id(Type::Gateway, id))?;
+                route.map(|route| self.on_gateway(id, route, parent, gateway, attached))
+            }
+            ("" | "core", "Service") => {
+                let service = target.id(Type::Service, id);
+                route.map(|route| self.on_service(id, route, parent, &service))
+            }
+            _ => return None,
+        };
+        Some(attachment.unwrap_or_else(|error| rejected("UnsupportedValue", error.to_string())))
+    }
+
     fn on_gateway(
         &mut self,
-        (id, route): (&'a Id, &Value),
-        parent: &Value,
+        id: &'a Id,
+        route: &RouteConf,
+        parent: &ParentRef,
         gateway: &Gateway<'_>,
-        attached: &mut BTreeSet<usize>,
+        attached: &mut AttachedListeners,
     ) -> Attachment {
         let input = self.input;
-        let mut listeners: Vec<(usize, &Listener<'_>)> = gateway
-            .listeners
-            .iter()
-            .enumerate()
-            .filter(|(_, listener)| is_named(parent, listener.spec))
-            .collect();
-        let mut problem = listeners.is_empty().then(|| {
-            Problem::new(
-                "NoMatchingParent",
-                "the Gateway has no listener with this name and port",
-            )
-        });
-        listeners.retain(|(_, listener)| listener.allows(input, gateway.id, id));
-        problem = problem.or_else(|| {
-            listeners.is_empty().then(|| {
-                Problem::new(
-                    "NotAllowedByListeners",
-                    "no listener allows this kind and namespace",
-                )
-            })
-        });
-        listeners.retain(|(_, listener)| !hostnames(route, listener).is_empty());
-        problem = problem.or_else(|| {
-            listeners.is_empty().then(|| {
-                Problem::new(
-                    "NoMatchingListenerHostname",
-                    "no listener has one of these host names",
-                )
-            })
-        });
-
-        let rules = Rules::of(
-            Scope {
-                input,
-                route: id,
-                mesh: &gateway.mesh,
-                is_gateway: true,
-            },
-            &route["spec"],
-        );
+        let scope = Scope {
+            input,
+            route: id,
+            mesh: gateway.mesh,
+            is_gateway: true,
+        };
+        let rules = Rules::of(scope, &route.rules);
         let name = mesh_gateway(gateway.id).name;
-        let spec = |listener: &str, to: Vec<Value>| {
-            json!({
-                "targetRef": {"kind": "MeshGateway", "name": name, "tags": {LISTENER_NAME: listener}},
-                "to": to,
-            })
-        };
-        let item = |hostname: &str, rules: &[Value]| {
-            json!({
-                "targetRef": {"kind": "Mesh"},
-                "hostnames": [hostname],
-                "rules": rules,
-            })
-        };
-        let problem = problem.or_else(|| {
-            self.check(id, &gateway.mesh, spec("any", vec![item(ANY, &rules.all)]))
-                .err()
-        });
-        for (at, listener) in listeners.into_iter().filter(|_| problem.is_none()) {
-            attached.insert(at);
+        let accepted =
+            accepting_listeners(input, id, route, parent, gateway).and_then(|listeners| {
+                let all = HostRules {
+                    hostnames: vec![ANY],
+                    rules: rules.all.clone(),
+                };
+                self.check(id, gateway.mesh, spec_for_listener(&name, "any", &[all]))?;
+                Ok(listeners)
+            });
+        for &(at, listener) in accepted.iter().flatten() {
+            attached.entry(gateway.id.clone()).or_default().insert(at);
             let place = format!("{name}/{}", listener.name());
-            let mut to: Vec<Value> = Vec::new();
+            let mut hosts: Vec<HostRules<'_>> = Vec::new();
             for hostname in hostnames(route, listener) {
-                let own = item(
-                    hostname,
-                    &self.unclaimed(id, &format!("{place}/{hostname}"), &rules.all),
-                );
-                match to
-                    .last_mut()
-                    .filter(|last| last["rules"] == own["rules"])
-                    .and_then(|last| last["hostnames"].as_array_mut())
-                {
-                    Some(hostnames) => hostnames.push(hostname.into()),
-                    None => to.extend((!list(&own, "rules").is_empty()).then_some(own)),
+                let own = self.unclaimed(id, &format!("{place}/{hostname}"), &rules.all);
+                match hosts.last_mut() {
+                    Some(last) if last.rules == own => last.hostnames.push(hostname),
+                    _ if own.is_empty() => {}
+                    _ => hosts.push(HostRules {
+                        hostnames: vec![hostname],
+                        rules: own,
+                    }),
                 }
             }
-            if gateway.serves(listener) && !to.is_empty() {
-                let (generated, object) =
-                    self.object(id, &gateway.mesh, &place, spec(listener.name(), to));
+            if gateway.serves(listener) && !hosts.is_empty() {
+                let spec = spec_for_listener(&name, listener.name(), &hosts);
+                let (generated, object) = self.object(id, gateway.mesh, &place, spec);
                 self.plan.wanted.insert(generated, object);
             }
         }
         Attachment {
             rules,
-            rejected: problem,
+            rejected: accepted.err(),
             notes: Vec::new(),
         }
     }
@@ -219,13 +252,14 @@ impl<'a> Router<'a, '_> {
     /// clients in the route's own namespace.
     fn on_service(
         &mut self,
-        (id, route): (&'a Id, &Value),
-        parent: &Value,
+        id: &'a Id,
+        route: &RouteConf,
+        parent: &ParentRef,
         service: &Id,
     ) -> Attachment {
         let input = self.input;
         let mut ports = Port::all(input, service).unwrap_or_default();
-        ports.retain(|port| is_named(parent, port.spec));
+        ports.retain(|port| parent.selects(port.name(), port.number()));
         let Some(object) = input.objects.get(service).filter(|_| !ports.is_empty()) else {
             return rejected(
                 "NoMatchingParent",
@@ -240,15 +274,17 @@ impl<'a> Router<'a, '_> {
                  kubernetes.io/h2c",
             );
         }
-        let mesh = mesh_of(object, input.objects.namespace(&service.namespace));
+        let mesh = object
+            .metadata
+            .mesh(input.objects.namespace(&service.namespace));
         let rules = Rules::of(
             Scope {
                 input,
                 route: id,
-                mesh: &mesh,
+                mesh,
                 is_gateway: false,
             },
-            &route["spec"],
+            &route.rules,
         );
         let is_producer = id.namespace == service.namespace;
         let clients = if is_producer {
@@ -256,9 +292,9 @@ impl<'a> Router<'a, '_> {
         } else {
             json!({"kind": "Dataplane", "labels": {NAMESPACE: id.namespace}})
         };
-        let spec = |port: &Port<'_>, rules: &[Value]| {
+        let spec = |port: &Port<'_>, rules: &[Rule]| {
             let to: Vec<Value> = port
-                .targets(input, &mesh)
+                .targets(input, mesh)
                 .into_iter()
                 .map(|target| json!({"targetRef": target, "rules": rules}))
                 .collect();
@@ -266,7 +302,7 @@ impl<'a> Router<'a, '_> {
         };
         let problem = ports
             .first()
-            .and_then(|port| self.check(id, &mesh, spec(port, &rules.all)).err());
+            .and_then(|port| self.check(id, mesh, spec(port, &rules.all)).err());
         for port in ports.iter().filter(|_| problem.is_none()) {
             let place = format!(
                 "{}/{}:{} for {}",
@@ -277,11 +313,11 @@ impl<'a> Router<'a, '_> {
             );
             let own = self.unclaimed(id, &place, &rules.all);
             if !own.is_empty() {
-                let (generated, object) = self.object(id, &mesh, &place, spec(port, &own));
+                let (generated, object) = self.object(id, mesh, &place, spec(port, &own));
                 self.plan.wanted.insert(generated, object);
             }
         }
-        let notes = (!list(&route["spec"], "hostnames").is_empty())
+        let notes = (!route.hostnames.is_empty())
             .then(|| "hostnames have no effect on a Service".to_owned());
         Attachment {
             rules,
@@ -292,12 +328,7 @@ impl<'a> Router<'a, '_> {
 }
 
 impl Attachment {
-    fn status(mut self, input: Input<'_>, route: &Value, parent: &Value) -> Value {
-        let is_earlier = |status: &&Value| {
-            status["controllerName"] == CONTROLLER && status["parentRef"] == *parent
-        };
-        let before = list(&route["status"], "parents").iter().find(is_earlier);
-        let mut conditions = Conditions::of(route, before.unwrap_or(&Value::Null), input.now);
+    fn conditions(mut self, mut conditions: Conditions<'_>) -> Vec<Condition> {
         let Rules {
             all,
             unresolved,
@@ -326,87 +357,78 @@ impl Attachment {
             }
         }
         conditions.unless("ResolvedRefs", unresolved.as_ref());
-        json!({
-            "parentRef": parent,
-            "controllerName": CONTROLLER,
-            "conditions": conditions.into_value(),
+        conditions.into_vec()
+    }
+}
+
+/// Returns the status of a route: one entry for each attachment with its `parentRef`, and the
+/// entries of other controllers.
+fn status(input: Input<'_>, route: &Object, attachments: Vec<(&Value, Attachment)>) -> RouteStatus {
+    let stored: RouteStatus = lenient::read(&route.status);
+    let before: Vec<ParentStatus> = stored.parents.iter().map(lenient::read).collect();
+    let position = |controller: &str, parent_ref: &Value| {
+        before.iter().position(|entry| {
+            entry.controller_name == controller && entry.parent_ref == *parent_ref
         })
+    };
+    let mut entries = Vec::new();
+    for (entry, json) in before.iter().zip(stored.parents) {
+        if entry.controller_name != CONTROLLER {
+            entries.push((position(&entry.controller_name, &entry.parent_ref), json));
+        }
+    }
+    for (parent_ref, attachment) in attachments {
+        let at = position(CONTROLLER, parent_ref);
+        let earlier = at.map(|at| before[at].conditions.as_slice());
+        let conditions = Conditions::of(route, earlier.unwrap_or_default(), input.now);
+        let entry = ParentStatus {
+            parent_ref: parent_ref.clone(),
+            controller_name: CONTROLLER.to_owned(),
+            conditions: attachment.conditions(conditions),
+        };
+        entries.push((at, json!(entry)));
+    }
+    // Two controllers that each put their own entries last would write for ever.
+    entries.sort_by_key(|(at, _)| at.unwrap_or(usize::MAX));
+    RouteStatus {
+        parents: entries.into_iter().map(|(_, entry)| entry).collect(),
     }
 }
 
 /// Adds the MeshHTTPRoutes and the status of every route, and counts the routes of each listener.
 pub(crate) fn translate<'a>(input: Input<'a>, gateways: &mut Gateways<'a>, plan: &mut Plan) {
-    let mut routes: Vec<(&Id, &Value)> = input
+    let mut routes: Vec<(&Id, &Object)> = input
         .objects
         .of(Type::HttpRoute)
         .chain(input.objects.of(Type::GrpcRoute))
         .collect();
-    routes.sort_by_key(|&(id, route)| {
-        (
-            text(&route["metadata"], "creationTimestamp"),
-            &id.namespace,
-            &id.name,
-        )
-    });
+    routes
+        .sort_by_key(|&(id, route)| (&route.metadata.creation_timestamp, &id.namespace, &id.name));
     let mut router = Router {
         input,
-        claims: BTreeMap::new(),
+        claims: HashMap::new(),
         plan,
     };
     for (id, route) in routes {
-        let mut parents: Vec<Value> = list(&route["status"], "parents")
-            .iter()
-            .filter(|status| status["controllerName"] != CONTROLLER)
-            .cloned()
-            .collect();
-        let mut attached: BTreeMap<Id, BTreeSet<usize>> = BTreeMap::new();
-        for parent in list(&route["spec"], "parentRefs") {
-            let target = |of| {
-                Id::new(
-                    of,
-                    text_or(parent, "namespace", &id.namespace),
-                    text(parent, "name"),
-                )
-            };
-            let attachment = match (
-                text_or(parent, "group", GROUP),
-                text_or(parent, "kind", "Gateway"),
-                gateways.get(&target(Type::Gateway)),
-            ) {
-                (GROUP, "Gateway", Some(gateway)) => router.on_gateway(
-                    (id, route),
-                    parent,
-                    gateway,
-                    attached.entry(gateway.id.clone()).or_default(),
-                ),
-                ("" | "core", "Service", _) => {
-                    router.on_service((id, route), parent, &target(Type::Service))
-                }
-                _ => continue,
-            };
-            parents.push(attachment.status(input, route, parent));
-        }
-        for (gateway, positions) in attached {
-            let listeners = gateways
-                .get_mut(&gateway)
-                .into_iter()
-                .flat_map(|gateway| gateway.listeners.iter_mut().enumerate());
-            listeners
-                .filter(|(at, _)| positions.contains(at))
-                .for_each(|(_, listener)| listener.attached += 1);
-        }
-        // Two controllers that each put their own entries last would write for ever.
-        let stored = list(&route["status"], "parents");
-        let place = |status: &Value| {
-            stored.iter().position(|old| {
-                ["controllerName", "parentRef"]
-                    .iter()
-                    .all(|field| old[*field] == status[*field])
-            })
+        let Content::Route(spec) = &route.content else {
+            continue;
         };
-        parents.sort_by_key(|status| place(status).unwrap_or(usize::MAX));
+        let mut attached = AttachedListeners::new();
+        let attach = |parent_ref: &'a Value| {
+            let parent = ParentRef::deserialize(parent_ref).ok()?;
+            let attachment = router.attach(id, spec, &parent, gateways, &mut attached)?;
+            Some((parent_ref, attachment))
+        };
+        let attachments = spec.parent_refs.iter().filter_map(attach).collect();
         router
             .plan
-            .set_status(id, route, json!({"parents": parents}));
+            .set_status(id, route, &status(input, route, attachments));
+        for (gateway, positions) in attached {
+            if let Some(gateway) = gateways.get_mut(&gateway) {
+                for at in positions {
+                    gateway.listeners[at].attached += 1;
+                }
+            }
+        }
     }
 }

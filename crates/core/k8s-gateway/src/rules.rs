@@ -1,23 +1,40 @@
 //! The rules of an HTTPRoute or a GRPCRoute, as those of a MeshHTTPRoute.
 
-use crate::{Id, Input, Type, backends::Port, objects::text_or, status::Problem};
-use ikada_model::{
-    checks::{list, text},
-    policy::target_ref::UNRESOLVED_BACKEND,
+use crate::{
+    Id, Input, Type,
+    backends::Port,
+    matches::{self, without_trailing_slash},
+    mesh_route::{Backend, Filter, RequestMirror, RequestRedirect, Rule, RuleConf, WebSocket},
+    spec::{
+        Malformed,
+        route::{
+            self, BackendRef, FilterType, HeaderModifier, MatchType, Mirror, PathModifier,
+            PathModifierType, UrlRewrite,
+        },
+    },
+    status::Problem,
 };
-use serde_json::{Map, Value, json};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::collections::BTreeSet;
 
-/// The fields of a rule that have no effect. None of them protects a backend.
-const IGNORED: [&str; 3] = ["timeouts", "retry", "sessionPersistence"];
+/// Why a rule is dropped.
+#[derive(Debug, thiserror::Error)]
+enum RuleError {
+    #[error("the filter {0} is not supported")]
+    UnsupportedFilter(String),
+    #[error("filters of a backend are not supported")]
+    BackendFilters,
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+}
 
 /// The rules of a route for one parent, and what its status has to say about them.
 #[derive(Default)]
 pub(crate) struct Rules {
-    pub(crate) all: Vec<Value>,
+    pub(crate) all: Vec<Rule>,
     /// The first reference that does not resolve. Its share of the requests gets 500.
     pub(crate) unresolved: Option<Problem>,
-    /// Why each of some rules cannot be carried out. Their requests get 500, because a skipped
+    /// The reason for each dropped rule. The requests of such a rule get 500, because a skipped
     /// filter might have protected the backend.
     pub(crate) dropped: Vec<String>,
     pub(crate) ignored: BTreeSet<&'static str>,
@@ -32,150 +49,79 @@ pub(crate) struct Scope<'a> {
     pub(crate) is_gateway: bool,
 }
 
-fn pick(from: &Value, fields: &[&str]) -> Map<String, Value> {
-    fields
-        .iter()
-        .filter_map(|field| Some(((*field).to_owned(), from.get(*field)?.clone())))
-        .collect()
-}
-
-fn grpc_path(method: &Value) -> Value {
-    let (kind, path) = match (
-        text_or(method, "type", "Exact"),
-        text(method, "service"),
-        text(method, "method"),
-    ) {
-        (_, "", "") => ("PathPrefix", "/".to_owned()),
-        ("Exact", service, "") => ("PathPrefix", format!("/{service}")),
-        ("Exact", "", method) => ("RegularExpression", format!("/[^/]+/{method}")),
-        ("Exact", service, method) => ("Exact", format!("/{service}/{method}")),
-        (_, service, method) => {
-            let [service, method] =
-                [service, method].map(|part| if part.is_empty() { "[^/]+" } else { part });
-            ("RegularExpression", format!("/(?:{service})/(?:{method})"))
-        }
-    };
-    json!({"type": kind, "value": path})
-}
-
-fn matcher(of: Type, given: &Value) -> Value {
-    let mut all = Map::new();
-    if of == Type::GrpcRoute {
-        all.insert("path".to_owned(), grpc_path(&given["method"]));
-    } else {
-        let kind = text_or(&given["path"], "type", "PathPrefix");
-        let path = text_or(&given["path"], "value", "/");
-        let path = if kind == "PathPrefix" {
-            Some(path.trim_end_matches('/'))
-                .filter(|path| !path.is_empty())
-                .unwrap_or("/")
-        } else {
-            path
-        };
-        all.insert("path".to_owned(), json!({"type": kind, "value": path}));
-        all.extend(pick(given, &["method"]));
-    }
-    for field in ["headers", "queryParams"]
-        .into_iter()
-        .filter(|field| !list(given, field).is_empty())
-    {
-        // Of the entries with one name, only the first counts.
-        let mut seen = BTreeSet::new();
-        let entry = |entry: &Value| {
-            let name = if field == "headers" {
-                text(entry, "name").to_ascii_lowercase()
-            } else {
-                text(entry, "name").to_owned()
-            };
-            seen.insert(name.clone()).then(|| {
-                json!({
-                    "type": text_or(entry, "type", "Exact"),
-                    "name": name,
-                    "value": entry["value"],
-                })
-            })
-        };
-        all.insert(
-            field.to_owned(),
-            list(given, field).iter().filter_map(entry).collect(),
-        );
-    }
-    all.into()
-}
-
-fn header_modifier(given: &Value) -> Map<String, Value> {
-    let entry = |entry: &Value| match entry.as_str() {
-        Some(name) => name.to_ascii_lowercase().into(),
+/// Returns `None` if the modifier would change nothing.
+fn header_modifier(given: &HeaderModifier) -> Option<HeaderModifier> {
+    let mut modifier = given.clone();
+    for header in modifier.set.iter_mut().chain(&mut modifier.add) {
+        header.name.make_ascii_lowercase();
         // Envoy would read a percent sign as the start of a command, such as one that shows its
         // environment.
-        None => {
-            json!({
-                "name": text(entry, "name").to_ascii_lowercase(),
-                "value": text(entry, "value").replace('%', "%%"),
-            })
-        }
-    };
-    let fields = ["set", "add", "remove"]
-        .into_iter()
-        .filter(|field| !list(given, field).is_empty());
-    fields
-        .map(|field| {
-            (
-                field.to_owned(),
-                list(given, field).iter().map(entry).collect::<Value>(),
-            )
-        })
-        .collect()
+        header.value = header.value.replace('%', "%%");
+    }
+    for name in &mut modifier.remove {
+        name.make_ascii_lowercase();
+    }
+    (modifier != HeaderModifier::default()).then_some(modifier)
+}
+
+fn mirrored_percentage(mirror: &Mirror) -> Option<IntOrString> {
+    if let Some(percent) = mirror.percent {
+        return Some(IntOrString::Int(percent));
+    }
+    let numerator = f64::from(mirror.fraction.numerator?);
+    let denominator = f64::from(mirror.fraction.denominator.unwrap_or(100).max(1));
+    let percent = 100.0 * numerator / denominator;
+    Some(IntOrString::String(format!("{percent:.4}")))
 }
 
 /// A second rule for the path that equals the prefix, if the rule rewrites both that prefix and the
 /// host. A gateway would keep the host there.
-fn for_whole_prefix(rule: &Value) -> Option<Value> {
-    let is_both = |filter: &Value| {
-        filter["urlRewrite"]["hostname"].is_string()
-            && filter["urlRewrite"]["path"]["type"] == "ReplacePrefixMatch"
-    };
-    let at = list(&rule["default"], "filters").iter().position(is_both)?;
+fn for_whole_prefix(rule: &Rule) -> Option<Rule> {
     let mut exact = rule.clone();
-    let path = &mut exact["default"]["filters"][at]["urlRewrite"]["path"];
-    let replaced = Some(text(path, "replacePrefixMatch").trim_end_matches('/'))
-        .filter(|path| !path.is_empty())
-        .unwrap_or("/");
-    *path = json!({"type": "ReplaceFullPath", "replaceFullPath": replaced});
-    exact["matches"]
-        .as_array_mut()?
-        .iter_mut()
-        .for_each(|matcher| matcher["path"]["type"] = "Exact".into());
+    let path = exact.default.filters.iter_mut().find_map(|filter| {
+        let Filter::UrlRewrite { url_rewrite } = filter else {
+            return None;
+        };
+        let path = url_rewrite.path.as_mut()?;
+        let replaces_prefix = path.kind == Some(PathModifierType::ReplacePrefixMatch);
+        (replaces_prefix && url_rewrite.hostname.is_some()).then_some(path)
+    })?;
+    let prefix = path.replace_prefix_match.as_deref().unwrap_or_default();
+    *path = PathModifier {
+        kind: Some(PathModifierType::ReplaceFullPath),
+        replace_full_path: Some(without_trailing_slash(prefix)),
+        ..PathModifier::default()
+    };
+    for matcher in &mut exact.matches {
+        matcher.path.kind = MatchType::Exact;
+    }
     Some(exact)
 }
 
 impl Rules {
-    pub(crate) fn of(scope: Scope<'_>, spec: &Value) -> Rules {
+    pub(crate) fn of(scope: Scope<'_>, given: &[route::Rule]) -> Rules {
         let mut rules = Rules::default();
-        for (i, rule) in list(spec, "rules").iter().enumerate() {
-            rules
-                .ignored
-                .extend(IGNORED.into_iter().filter(|field| !rule[*field].is_null()));
-            let conf = rules.conf(scope, rule).unwrap_or_else(|why| {
-                rules.dropped.push(format!("rules[{i}]: {why}"));
-                json!({"backendRefs": [unresolved()]})
+        for (i, rule) in given.iter().enumerate() {
+            rules.ignored.extend(rule.ignored_fields());
+            let conf = rules.conf(scope, rule).unwrap_or_else(|error| {
+                rules.dropped.push(format!("rules[{i}]: {error}"));
+                RuleConf {
+                    filters: Vec::new(),
+                    backend_refs: vec![Backend::unresolved()],
+                }
             });
-            let matches = Some(list(rule, "matches"))
-                .filter(|all| !all.is_empty())
-                .unwrap_or(&[Value::Null]);
-            let rule = json!({
-                "matches": matches.iter().map(
-                    |given| matcher(scope.route.of, given)
-                ).collect::<Value>(),
-                "default": conf,
-            });
+            let rule = Rule {
+                matches: matches::translate(scope.route.of, &rule.matches),
+                default: conf,
+            };
             let of_prefix = for_whole_prefix(&rule).filter(|_| scope.is_gateway);
-            rules.all.extend([rule].into_iter().chain(of_prefix));
+            rules.all.push(rule);
+            rules.all.extend(of_prefix);
         }
         rules
     }
 
-    fn port<'a>(&mut self, scope: Scope<'a>, reference: &Value) -> Option<Port<'a>> {
+    fn port<'a>(&mut self, scope: Scope<'a>, reference: &BackendRef) -> Option<Port<'a>> {
         let port =
             Port::resolve(scope.input, scope.route, scope.is_gateway, reference).and_then(|port| {
                 let advice = "a backend of a GRPCRoute needs the appProtocol grpc, http2 or \
@@ -191,129 +137,91 @@ impl Rules {
     }
 
     /// The filter of a MeshHTTPRoute, or `None` if it would do nothing.
-    fn filter(&mut self, scope: Scope<'_>, given: &Value) -> Result<Option<Value>, String> {
-        let kind = text(given, "type");
-        let (field, conf) = match kind {
-            "RequestHeaderModifier" => (
-                "requestHeaderModifier",
-                header_modifier(&given["requestHeaderModifier"]),
-            ),
-            "ResponseHeaderModifier" => (
-                "responseHeaderModifier",
-                header_modifier(&given["responseHeaderModifier"]),
-            ),
-            "URLRewrite" => (
-                "urlRewrite",
-                pick(&given["urlRewrite"], &["hostname", "path"]),
-            ),
-            "RequestRedirect" => {
-                let mut conf = pick(
-                    &given["requestRedirect"],
-                    &["scheme", "hostname", "path", "port", "statusCode"],
-                );
-                conf.insert("keepQuery".to_owned(), true.into());
-                ("requestRedirect", conf)
+    fn filter(
+        &mut self,
+        scope: Scope<'_>,
+        given: &route::Filter,
+    ) -> Result<Option<Filter>, RuleError> {
+        Ok(match &given.kind {
+            FilterType::RequestHeaderModifier => header_modifier(&given.request_header_modifier)
+                .map(|modifier| Filter::RequestHeaderModifier {
+                    request_header_modifier: modifier,
+                }),
+            FilterType::ResponseHeaderModifier => header_modifier(&given.response_header_modifier)
+                .map(|modifier| Filter::ResponseHeaderModifier {
+                    response_header_modifier: modifier,
+                }),
+            FilterType::UrlRewrite if given.url_rewrite == UrlRewrite::default() => None,
+            FilterType::UrlRewrite => Some(Filter::UrlRewrite {
+                url_rewrite: given.url_rewrite.clone(),
+            }),
+            FilterType::RequestRedirect => Some(Filter::RequestRedirect {
+                request_redirect: RequestRedirect {
+                    redirect: given.request_redirect.clone(),
+                    keep_query: true,
+                },
+            }),
+            FilterType::RequestMirror => {
+                let port = self.port(scope, &given.request_mirror.backend_ref);
+                port.map(|port| Filter::RequestMirror {
+                    request_mirror: RequestMirror {
+                        backend_ref: port.backend(scope.input, scope.mesh),
+                        percentage: mirrored_percentage(&given.request_mirror),
+                    },
+                })
             }
-            "RequestMirror" => {
-                let mirror = &given["requestMirror"];
-                let Some(port) = self.port(scope, &mirror["backendRef"]) else {
-                    return Ok(None);
-                };
-                let of_fraction = |part: f64| {
-                    format!(
-                        "{:.4}",
-                        100.0 * part
-                            / mirror["fraction"]["denominator"]
-                                .as_f64()
-                                .unwrap_or(100.0)
-                                .max(1.0)
-                    )
-                    .into()
-                };
-                let percentage = mirror
-                    .get("percent")
-                    .cloned()
-                    .or_else(|| mirror["fraction"]["numerator"].as_f64().map(of_fraction));
-                let fields = [
-                    ("backendRef", Some(port.backend(scope.input, scope.mesh))),
-                    ("percentage", percentage),
-                ];
-                (
-                    "requestMirror",
-                    fields
-                        .into_iter()
-                        .filter_map(|(field, value)| Some((field.to_owned(), value?)))
-                        .collect(),
-                )
+            FilterType::Cors if !scope.is_gateway => {
+                return Err(RuleError::UnsupportedFilter("CORS".to_owned()));
             }
-            "CORS" if scope.is_gateway && list(&given["cors"], "allowOrigins").is_empty() => {
-                return Ok(None);
-            }
-            "CORS" if scope.is_gateway => (
-                "cors",
-                pick(
-                    &given["cors"],
-                    &[
-                        "allowOrigins",
-                        "allowCredentials",
-                        "allowMethods",
-                        "allowHeaders",
-                        "exposeHeaders",
-                        "maxAge",
-                    ],
-                ),
-            ),
-            _ => return Err(format!("the filter {kind} is not supported")),
-        };
-        Ok((!conf.is_empty()).then(|| json!({"type": kind, field: conf})))
+            FilterType::Cors if given.cors.allow_origins.is_empty() => None,
+            FilterType::Cors => Some(Filter::Cors {
+                cors: given.cors.clone(),
+            }),
+            FilterType::Unknown(name) => return Err(RuleError::UnsupportedFilter(name.clone())),
+        })
     }
 
-    fn conf(&mut self, scope: Scope<'_>, rule: &Value) -> Result<Value, String> {
+    fn conf(&mut self, scope: Scope<'_>, rule: &route::Rule) -> Result<RuleConf, RuleError> {
         let mut filters = Vec::new();
-        let mut backends = Vec::new();
-        let mut has_web_sockets = false;
-        for filter in list(rule, "filters") {
+        for filter in rule.filters.get()? {
             filters.extend(self.filter(scope, filter)?);
         }
-        for reference in list(rule, "backendRefs") {
-            if !list(reference, "filters").is_empty() {
-                return Err("filters of a backend are not supported".to_owned());
+        let references = rule.backend_refs.get()?;
+        let mut backend_refs = Vec::new();
+        let mut has_web_sockets = false;
+        for reference in references {
+            if !reference.filters.is_empty() {
+                return Err(RuleError::BackendFilters);
             }
-            let port = self.port(scope, reference);
-            let weight = reference["weight"].as_u64().unwrap_or(1);
-            has_web_sockets |= port
-                .as_ref()
-                .is_some_and(|port| port.protocol() == "kubernetes.io/ws");
-            let mut backend =
-                port.map_or_else(unresolved, |port| port.backend(scope.input, scope.mesh));
-            backend["weight"] = weight.into();
-            // A MeshHTTPRoute shares the requests equally if every weight is 0.
-            backends.extend((weight > 0).then_some(backend));
+            let mut backend = match self.port(scope, reference) {
+                Some(port) => {
+                    has_web_sockets |= port.protocol() == "kubernetes.io/ws";
+                    port.backend(scope.input, scope.mesh)
+                }
+                None => Backend::unresolved(),
+            };
+            backend.weight = reference.weight.or(Some(1));
+            // A MeshHTTPRoute would share the requests equally if every weight were 0.
+            if backend.weight != Some(0) {
+                backend_refs.push(backend);
+            }
         }
-        filters.extend(
-            (has_web_sockets && scope.is_gateway)
-                .then(|| json!({"type": "WebSocket", "webSocket": {"enabled": true}})),
-        );
+        if has_web_sockets && scope.is_gateway {
+            filters.push(Filter::WebSocket {
+                web_socket: WebSocket { enabled: true },
+            });
+        }
         // On a Service, a rule without backends keeps the Service as its backend.
-        let needs_backend = scope.is_gateway || !list(rule, "backendRefs").is_empty();
-        if backends.is_empty()
-            && needs_backend
-            && !filters
-                .iter()
-                .any(|filter| filter["type"] == "RequestRedirect")
-        {
-            backends.push(unresolved());
+        let needs_backend = scope.is_gateway || !references.is_empty();
+        let redirects = filters
+            .iter()
+            .any(|filter| matches!(filter, Filter::RequestRedirect { .. }));
+        if backend_refs.is_empty() && needs_backend && !redirects {
+            backend_refs.push(Backend::unresolved());
         }
-        let fields = [("filters", filters), ("backendRefs", backends)]
-            .into_iter()
-            .filter(|(_, all)| !all.is_empty());
-        Ok(fields
-            .map(|(field, all)| (field.to_owned(), Value::from(all)))
-            .collect::<Map<_, _>>()
-            .into())
+        Ok(RuleConf {
+            filters,
+            backend_refs,
+        })
     }
-}
-
-fn unresolved() -> Value {
-    json!({"kind": "MeshService", "name": UNRESOLVED_BACKEND, "weight": 1})
 }

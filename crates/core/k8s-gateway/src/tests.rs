@@ -6,12 +6,13 @@ use ikada_model::{Timestamp, yaml};
 use ikada_world::World;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 fn object(of: Type, place: &str, spec: &str) -> (Type, Value) {
     let (namespace, name) = place.split_once('/').unwrap_or(("", place));
-    let mut object = Id::new(of, namespace, name).object();
-    object["spec"] = yaml::parse(spec).unwrap();
-    (of, object)
+    let spec = yaml::parse(spec).unwrap();
+    let id = Id::new(of, namespace, name);
+    (of, id.object(json!({"spec": spec})))
 }
 
 fn route(place: &str, created: &str, rules: &str) -> (Type, Value) {
@@ -59,7 +60,7 @@ fn planned(objects: &Objects, stored: &[Value]) -> Plan {
         zone: &zone,
         objects,
         world: &world,
-        container: &|_, _| Ok(json!({"image": "ikada-dp"})),
+        container: &|_, _| Ok(serde_json::from_value(json!({"image": "ikada-dp"}))?),
         now,
     })
 }
@@ -81,6 +82,10 @@ fn listed(all: &[(Type, Value)]) -> Objects {
 /// last plan.
 fn settled(all: &[(Type, Value)]) -> (Objects, Plan) {
     let mut objects = listed(all);
+    let mut api_server: BTreeMap<Id, Value> = all
+        .iter()
+        .map(|(of, object)| (Id::of(*of, object), object.clone()))
+        .collect();
     let mut stored = Vec::new();
     for round in 0..6 {
         let plan = planned(&objects, &stored);
@@ -91,12 +96,13 @@ fn settled(all: &[(Type, Value)]) -> (Objects, Plan) {
         for (id, mut object) in plan.wanted {
             object["status"] = objects
                 .get(&id)
-                .map(|before| before["status"].clone())
+                .map(|before| before.status.clone())
                 .unwrap_or_default();
+            api_server.insert(id.clone(), object.clone());
             objects.apply(id.of, object);
         }
         for (id, status) in plan.statuses {
-            let mut object = objects.get(&id).unwrap().clone();
+            let mut object = api_server[&id].clone();
             object["status"] = status;
             objects.apply(id.of, object);
         }
@@ -124,7 +130,8 @@ fn rules_of<'a>(plan: &'a Plan, route: &str) -> Option<&'a Value> {
 fn parent_status<'a>(objects: &'a Objects, namespace: &str, name: &str) -> &'a Value {
     &objects
         .get(&Id::new(Type::HttpRoute, namespace, name))
-        .unwrap()["status"]["parents"][0]
+        .unwrap()
+        .status["parents"][0]
 }
 
 #[test]
@@ -155,7 +162,8 @@ fn a_gateway_gets_resources_that_are_valid_and_a_deployment() {
         reasons(
             &objects
                 .get(&Id::new(Type::Gateway, "infra", "edge"))
-                .unwrap()["status"]
+                .unwrap()
+                .status
         ),
         ["Accepted", "Pending"]
     );
@@ -253,7 +261,8 @@ fn objects_of_others_are_neither_replaced_nor_deleted() {
         reasons(
             &objects
                 .get(&Id::new(Type::Instance, "infra", "edge"))
-                .unwrap()["status"]
+                .unwrap()
+                .status
         ),
         ["NameInUse"]
     );
@@ -293,7 +302,7 @@ fn a_mistake_closes_the_listeners_and_keeps_the_address() {
         Type::MeshGateway,
         objects.of(Type::MeshGateway).map(|(id, gateway)| {
             json!({
-                "metadata": {"name": id.name, "labels": gateway["metadata"]["labels"]},
+                "metadata": {"name": id.name, "labels": gateway.metadata.labels},
             })
         }),
     );
@@ -304,6 +313,59 @@ fn a_mistake_closes_the_listeners_and_keeps_the_address() {
         ),
         (1, 0)
     );
+}
+
+#[test]
+fn a_malformed_route_is_reported_and_leaves_the_others_alone() {
+    let mut all = cluster();
+    all.push(route(
+        "shop/filter",
+        "2026-02-01",
+        "[{matches: [{method: PUT}], filters: 7, backendRefs: [{name: web, port: 80}]}]",
+    ));
+    all.push(route("shop/match", "2025", "[{matches: [{headers: 7}]}]"));
+    all.push(route(
+        "shop/glob",
+        "2025",
+        "[{matches: [{path: {type: Glob}}]}]",
+    ));
+    let (objects, plan) = settled(&all);
+    let backend = |route| &rules_of(&plan, route).unwrap()[0]["default"]["backendRefs"][0]["name"];
+    assert_eq!(backend("old"), "web_shop_svc_80");
+    assert_eq!(backend("filter"), "kuma.io/unresolved-backend");
+    assert_eq!(rules_of(&plan, "match"), None);
+    assert_eq!(rules_of(&plan, "glob"), None);
+    for name in ["filter", "match", "glob"] {
+        let status = parent_status(&objects, "shop", name);
+        assert_eq!(reasons(status)[0], "UnsupportedValue", "{name}");
+    }
+}
+
+#[test]
+fn a_malformed_gateway_is_closed_and_keeps_its_address() {
+    let (mut objects, _) = settled(&cluster());
+    let (of, mut gateway) = cluster().remove(1);
+    gateway["spec"]["listeners"][0]["hostname"] = 7.into();
+    let id = Id::of(of, &gateway);
+    objects.apply(of, gateway);
+    let plan = planned(&objects, &[]);
+    let deleted: Vec<Type> = plan.deleted.iter().map(|id| id.of).collect();
+    assert_eq!(deleted, [Type::MeshRoute, Type::MeshGateway]);
+    assert_eq!(reasons(&plan.statuses[&id]), ["Invalid", "Invalid"]);
+}
+
+#[test]
+fn a_malformed_grant_allows_nothing() {
+    let allows = |name: &str| {
+        let from = "{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: front}";
+        let spec = format!("{{from: [{from}], to: [{{kind: Service, name: {name}}}]}}");
+        listed(&[object(Type::ReferenceGrant, "shop/grant", &spec)]).may_refer(
+            &Id::new(Type::HttpRoute, "front", "route"),
+            &Id::new(Type::Service, "shop", "web"),
+        )
+    };
+    assert!(allows("web"));
+    assert!(!allows("[web]"));
 }
 
 fn damage(value: &mut Value, random: &mut StdRng) {

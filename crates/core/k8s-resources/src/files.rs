@@ -1,16 +1,15 @@
 //! Objects in the files that `ikadactl` reads.
 
 use crate::{
-    GROUP, Refusal, Scope, Zone, crds, custom_kinds, kind_of,
+    GROUP, Object, Refusal, Scope, Zone,
+    convert::body,
+    crds, custom_kinds,
     kinds::{has_mesh_label, secret_type},
     labels::{self, Place},
-    objects::{body, label, named_mesh, spec_of},
     scope,
-    wanted::required_kind,
 };
 use ikada_model::{
     Kind, Mode,
-    checks::text,
     labels::{DISPLAY_NAME, ENV, MESH, ORIGIN, PROXY_TYPE, ZONE},
 };
 use serde_json::{Value, json};
@@ -42,7 +41,7 @@ pub fn is_object(document: &Value) -> bool {
 }
 
 /// YAML reads `no` and `12` as other types, and the default would then take the place of what was
-/// meant.
+/// meant. This check reads the JSON, because an [`Object`] omits such values.
 fn check_strings(object: &Value) -> Result<(), Refusal> {
     let metadata = &object["metadata"];
     let labels = metadata["labels"]
@@ -64,9 +63,6 @@ fn check_strings(object: &Value) -> Result<(), Refusal> {
             &field,
             "must be a string: put it in quotes",
         )),
-        None if text(metadata, "name").is_empty() => {
-            Err(Refusal::invalid("metadata.name", "cannot be empty"))
-        }
         None => Ok(()),
     }
 }
@@ -100,19 +96,19 @@ fn check_fields(kind: Kind, object: &Value) -> Result<(), Refusal> {
 
 /// Some kinds name their mesh in a label and others in a field. A name in the wrong place would
 /// send the resource to another mesh.
-fn check_mesh(kind: Kind, object: &Value) -> Result<(), Refusal> {
+fn check_mesh(kind: Kind, object: &Object) -> Result<(), Refusal> {
     let (unread, place) = if has_mesh_label(kind) {
         (
-            text(object, "mesh"),
+            object.mesh.as_str(),
             "the label kuma.io/mesh, not in this field",
         )
     } else {
         (
-            label(object, MESH).unwrap_or_default(),
+            object.metadata.label(MESH).unwrap_or_default(),
             "this field, not in the label kuma.io/mesh",
         )
     };
-    if !kind.is_mesh_scoped() || unread.is_empty() || unread == named_mesh(kind, object) {
+    if !kind.is_mesh_scoped() || unread.is_empty() || unread == object.named_mesh(kind) {
         return Ok(());
     }
     Err(Refusal::invalid(
@@ -124,16 +120,16 @@ fn check_mesh(kind: Kind, object: &Value) -> Result<(), Refusal> {
 /// Whether an object belongs to Kubernetes or to another product. A kind of the mesh with a missing
 /// or misspelt group is a mistake, after which `--prune` would delete the stored resource. Other
 /// products have a Mesh, a MeshService and kinds with the names of legacy policies.
-fn is_foreign(object: &Value) -> bool {
-    let name = text(object, "kind");
+fn is_foreign(object: &Object) -> bool {
+    let name = object.kind.as_str();
     let is_known = custom_kinds().any(|kind| kind.name() == name);
     let is_distinctive = !matches!(name.strip_prefix("Mesh"), None | Some("" | "Service"));
-    match text(object, "apiVersion").split_once('/') {
+    match object.api_version.split_once('/') {
         Some((GROUP, _)) => crds::KUBERNETES_ONLY.contains(&name),
         Some((group, _)) => {
             !(is_known && (is_distinctive || group.to_ascii_lowercase().contains("kuma")))
         }
-        None => text(object, "apiVersion") != GROUP && kind_of(object).is_none() && !is_known,
+        None => object.api_version != GROUP && object.resource_kind().is_none() && !is_known,
     }
 }
 
@@ -147,25 +143,29 @@ fn is_foreign(object: &Value) -> bool {
 /// # Errors
 /// Its kind is unknown, a field outside its spec is wrong, or it may not be written in its
 /// namespace.
-pub fn to_rest(zone: &Zone, is_on_kubernetes: bool, object: &Value) -> Result<FileObject, Refusal> {
+pub fn to_rest(zone: &Zone, is_on_kubernetes: bool, json: &Value) -> Result<FileObject, Refusal> {
+    let object = &Object::of(json);
     if is_foreign(object) {
         return Ok(FileObject::Other);
     }
-    let kind = required_kind(object)?;
-    check_strings(object)?;
-    check_fields(kind, object)?;
+    let kind = object.required_kind()?;
+    check_strings(json)?;
+    if object.metadata.name.is_empty() {
+        return Err(Refusal::invalid("metadata.name", "cannot be empty"));
+    }
+    check_fields(kind, json)?;
     check_mesh(kind, object)?;
     let mut place = Place {
-        mesh: named_mesh(kind, object),
+        mesh: object.named_mesh(kind),
         ..Place::of(kind, object)
     };
-    let spec = spec_of(kind, object);
-    if secret_type(kind).is_some() && text(&spec, "data").is_empty() {
+    let spec = object.resource_spec(kind);
+    if secret_type(kind).is_some() && object.secret_value().as_str().is_none_or(str::is_empty) {
         return Err(Refusal::invalid("data.value", "cannot be empty"));
     }
     if is_on_kubernetes {
         if scope(kind) != Scope::Cluster {
-            zone.check_namespace(kind, text(&object["metadata"], "namespace"))?;
+            zone.check_namespace(kind, &object.metadata.namespace)?;
         }
         if place.namespace.is_empty()
             && scope(kind) != Scope::Cluster

@@ -1,6 +1,6 @@
 //! What Kubernetes has to know about each kind. It follows from the registry of kinds.
 
-use crate::{API_VERSION, GLOBAL_SECRET_TYPE, SECRET_TYPE};
+use crate::{GLOBAL_SECRET_TYPE, Object, SECRET_TYPE};
 use ikada_model::Kind;
 use serde_json::Value;
 
@@ -80,11 +80,5 @@ pub(crate) fn plural_of(kind: &str) -> String {
 
 /// The kind of resource that an object stands for, if it stands for one.
 pub fn kind_of(object: &Value) -> Option<Kind> {
-    match (object["apiVersion"].as_str()?, object["kind"].as_str()?) {
-        ("v1", "Secret") => [Kind::Secret, Kind::GlobalSecret]
-            .into_iter()
-            .find(|kind| secret_type(*kind) == object["type"].as_str()),
-        (API_VERSION, name) => custom_kinds().find(|kind| kind.name() == name),
-        _ => None,
-    }
+    Object::of(object).resource_kind()
 }

@@ -1,21 +1,21 @@
 //! The labels that a control plane on Kubernetes computes.
 
-use crate::{Refusal, Zone};
+use crate::{Object, Refusal, Zone, lenient};
 use ikada_model::{
     Kind, Labels, Mode,
-    checks::{list, text},
     kind::kds,
     labels::{
         self, DISPLAY_NAME, ENV, KUBERNETES_UID, MESH, NAMESPACE, ORIGIN, POLICY_ROLE,
         SERVICE_ACCOUNT, WORKLOAD, ZONE,
     },
 };
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 
 /// An object has these labels as annotations, because their values may be longer than Kubernetes
 /// allows for a label.
 pub(crate) const LONG: [&str; 3] = [DISPLAY_NAME, SERVICE_ACCOUNT, WORKLOAD];
-/// No value that an object has for these is believed.
+/// The control plane ignores an object's own values for these labels.
 const COMPUTED: [&str; 9] = [
     MESH,
     ORIGIN,
@@ -39,13 +39,58 @@ pub(crate) struct Place<'a> {
 }
 
 /// The labels that an object has, with the long ones from its annotations.
-pub(crate) fn given(object: &Value) -> Labels {
-    let pairs = |field: &str| object["metadata"][field].as_object().into_iter().flatten();
-    let long = pairs("annotations").filter(|(name, _)| LONG.contains(&name.as_str()));
-    pairs("labels")
-        .chain(long)
-        .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
-        .collect()
+pub(crate) fn given(object: &Object) -> Labels {
+    let mut all = object.metadata.labels.clone();
+    for name in LONG {
+        if let Some(value) = object.metadata.annotation(name) {
+            all.insert(name.to_owned(), value.to_owned());
+        }
+    }
+    all
+}
+
+/// The fields that decide the role of a policy. A webhook reads them before they are validated.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct PolicySpec {
+    #[serde(deserialize_with = "lenient::items")]
+    to: Vec<ToItem>,
+    #[serde(deserialize_with = "lenient::items")]
+    from: Vec<IgnoredAny>,
+    #[serde(deserialize_with = "lenient::items")]
+    rules: Vec<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ToItem {
+    #[serde(deserialize_with = "lenient::field")]
+    target_ref: TargetRef,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct TargetRef {
+    #[serde(deserialize_with = "lenient::field")]
+    kind: String,
+    #[serde(deserialize_with = "lenient::field")]
+    name: String,
+    #[serde(deserialize_with = "lenient::field")]
+    namespace: String,
+    labels: Option<IgnoredAny>,
+}
+
+impl TargetRef {
+    /// Whether the target is one service or route of this namespace.
+    fn is_in(&self, namespace: &str) -> bool {
+        // A name such as `web_shop_svc_80` has a namespace of its own.
+        let namespace_in_name = self.name.split('_').nth(1);
+        matches!(self.kind.as_str(), "MeshService" | "MeshHTTPRoute")
+            && !self.name.is_empty()
+            && (self.namespace.is_empty() || self.namespace == namespace)
+            && namespace_in_name.is_none_or(|named| named == namespace)
+            && self.labels.is_none()
+    }
 }
 
 /// The role of a targetRef policy in a namespace. It decides which proxies the policy can reach.
@@ -53,30 +98,17 @@ pub(crate) fn role(zone: &Zone, namespace: &str, spec: &Value) -> Result<&'stati
     if namespace.is_empty() || namespace == zone.system_namespace {
         return Ok("system");
     }
-    let to = list(spec, "to");
-    let has = |field: &str| !list(spec, field).is_empty();
-    if has("to") && has("from") {
+    let PolicySpec { to, from, rules } = lenient::read(spec);
+    if !to.is_empty() && !from.is_empty() {
         return Err(Refusal::Forbidden(
             "it's not allowed to mix 'to' and 'from' arrays in the same policy".to_owned(),
         ));
     }
     // As a producer's, its `rules` would apply to the inbounds of every namespace.
-    if to.is_empty() || has("rules") {
+    if to.is_empty() || !rules.is_empty() {
         return Ok("workload-owner");
     }
-    let is_own = |item: &&Value| {
-        let field = |name: &str| text(&item["targetRef"], name);
-        // A name such as `web_shop_svc_80` has a namespace of its own.
-        let is_here = ["", namespace].contains(&field("namespace"))
-            && field("name")
-                .split('_')
-                .nth(1)
-                .is_none_or(|named| named == namespace);
-        matches!(field("kind"), "MeshService" | "MeshHTTPRoute")
-            && !field("name").is_empty()
-            && is_here
-            && item["targetRef"]["labels"].is_null()
-    };
+    let is_own = |item: &&ToItem| item.target_ref.is_in(namespace);
     match to.iter().filter(is_own).count() {
         0 => Ok("consumer"),
         own if own == to.len() => Ok("producer"),
@@ -140,7 +172,7 @@ pub(crate) fn computed(
 
 /// The labels of an object that a user wrote, without those by which a controller recognizes its
 /// own resources.
-pub(crate) fn of_user(object: &Value) -> Labels {
+pub(crate) fn of_user(object: &Object) -> Labels {
     let mut all = given(object);
     all.retain(|name, value| {
         name != labels::GRACE_PERIOD

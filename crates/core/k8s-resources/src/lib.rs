@@ -1,24 +1,29 @@
 //! Translates between the objects of Kubernetes and Ikada's resources, describes the CRDs, and
 //! answers the validating and defaulting webhooks.
 //!
-//! Objects are JSON values, and nothing here calls an API server. An object becomes a [`Wanted`],
-//! whose labels are computed afresh: whoever may write in one namespace must not be able to claim
-//! another, or a wider role.
+//! Nothing here calls an API server. An [`Object`] becomes a [`Wanted`], whose labels are computed
+//! again: whoever may write in one namespace must not be able to claim another, or a wider role.
 
+mod config;
+mod convert;
 pub mod crds;
 mod files;
 mod kinds;
 mod labels;
-mod objects;
+pub mod lenient;
+pub mod metadata;
+mod object;
 mod refusal;
 #[cfg(test)]
 mod tests;
 mod wanted;
 pub mod webhooks;
 
+pub use convert::{default_policies, from_rest, join, split, write};
 pub use files::{FileObject, is_object, to_rest};
 pub use kinds::{Scope, custom_kinds, is_source, kind_of, plural, scope};
-pub use objects::{default_policies, from_rest, is_copy, join, key_of, mesh_of, split, write};
+pub use metadata::Metadata;
+pub use object::Object;
 pub use refusal::Refusal;
 pub use wanted::{Derived, Wanted, derive, read, read_derived};
 
@@ -68,48 +73,6 @@ impl Default for Zone {
 }
 
 impl Zone {
-    /// The settings in a control plane's configuration, as `GET /config` has it.
-    pub fn of_config(config: &serde_json::Value) -> Zone {
-        let zone = &config["multizone"]["zone"];
-        let runtime = &config["runtime"]["kubernetes"];
-        let text = |value: &serde_json::Value| {
-            value
-                .as_str()
-                .filter(|text| !text.is_empty())
-                .map(str::to_owned)
-        };
-        let is_global = config["mode"] == "global";
-        Zone {
-            admission: ikada_admission::Settings {
-                mode: if is_global {
-                    Mode::Global
-                } else {
-                    Mode::Zone {
-                        federated: text(&zone["globalAddress"]).is_some(),
-                    }
-                },
-                zone: if is_global {
-                    String::new()
-                } else {
-                    text(&zone["name"]).unwrap_or_else(|| "default".to_owned())
-                },
-                unsafe_delete: config["store"]["unsafeDelete"] == true,
-                disable_origin_validation: zone["disableOriginLabelValidation"] == true,
-                ..ikada_admission::Settings::default()
-            },
-            system_namespace: text(&config["store"]["kubernetes"]["systemNamespace"])
-                .unwrap_or_else(|| SYSTEM_NAMESPACE.to_owned()),
-            allowed_users: runtime["allowedUsers"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(text)
-                .collect(),
-            disallow_multiple_meshes_per_namespace: runtime["disallowMultipleMeshesPerNamespace"]
-                == true,
-        }
-    }
-
     /// Whether this kind may be written in this namespace, which is empty for an object that has
     /// none.
     fn check_namespace(&self, kind: Kind, namespace: &str) -> Result<(), Refusal> {

@@ -1,15 +1,15 @@
 //! The resource that an object asks for, and its way into admission.
 
 use crate::{
-    Refusal, Scope, Zone, kind_of,
+    Object, Refusal, Scope, Zone,
+    convert::body,
     labels::{self, Place},
-    objects::{body, spec_of},
     scope,
 };
 use ikada_admission::{Admitted, Context, Origin, Warning, WarningKind, WriteRequest};
 use ikada_model::{
-    DecodeError, Decoded, Json, Key, Kind, Labels, Resource, checks::text, decode,
-    kinds::mesh_opa::Conf, labels::KUBERNETES_UID,
+    DecodeError, Decoded, Json, Key, Kind, Labels, Resource, decode, kinds::mesh_opa::Conf,
+    labels::KUBERNETES_UID,
 };
 use ikada_world::World;
 use serde_json::Value;
@@ -52,14 +52,6 @@ pub(crate) fn decoded(key: &Key, spec: Value, decode: Decode) -> Result<Decoded,
     decode(key.kind, &body).map_err(|e| Refusal::of_decoding(key.kind, e))
 }
 
-pub(crate) fn required_kind(object: &Value) -> Result<Kind, Refusal> {
-    let version = text(object, "apiVersion");
-    let kind = text(object, "kind");
-    kind_of(object).ok_or_else(|| {
-        Refusal::Malformed(format!("there is no kind {kind:.64?} in {version:.64?}"))
-    })
-}
-
 /// The labels of a resource that Kubernetes owns. An object that is not stored yet may have no uid.
 pub(crate) fn owned(mut all: Labels, uid: &str) -> Labels {
     all.insert(
@@ -94,24 +86,27 @@ fn wanted(
 /// # Errors
 /// It may not be written in its place, or it is not valid by itself.
 pub fn read(zone: &Zone, object: &Value) -> Result<Wanted, Refusal> {
-    let kind = required_kind(object)?;
-    let metadata = &object["metadata"];
+    read_object(zone, &Object::of(object))
+}
+
+pub(crate) fn read_object(zone: &Zone, object: &Object) -> Result<Wanted, Refusal> {
+    let kind = object.required_kind()?;
+    let metadata = &object.metadata;
     if scope(kind) != Scope::Cluster {
         // Without a namespace, a policy would have the role `system`.
-        let namespace = Some(text(metadata, "namespace")).filter(|namespace| !namespace.is_empty());
-        zone.check_namespace(
-            kind,
-            namespace.ok_or_else(|| Refusal::invalid("metadata.namespace", "must be defined"))?,
-        )?;
+        if metadata.namespace.is_empty() {
+            return Err(Refusal::invalid("metadata.namespace", "must be defined"));
+        }
+        zone.check_namespace(kind, &metadata.namespace)?;
     }
     zone.check_kind(kind)?;
     let place = Place::of(kind, object);
     let wanted = wanted(
         zone,
         place,
-        text(metadata, "uid"),
+        &metadata.uid,
         labels::of_user(object),
-        spec_of(kind, object),
+        object.resource_spec(kind),
         decode::decode,
     )?;
     let reads_secrets = kind == Kind::MeshOPA
@@ -179,13 +174,14 @@ pub fn derive(zone: &Zone, derived: Derived<'_>) -> Result<Wanted, Refusal> {
 /// # Errors
 /// It is not valid by itself.
 pub fn read_derived(zone: &Zone, object: &Value, uid: &str) -> Result<Wanted, Refusal> {
-    let kind = required_kind(object)?;
+    let object = &Object::of(object);
+    let kind = object.required_kind()?;
     wanted(
         zone,
         Place::of(kind, object),
         uid,
         labels::given(object),
-        spec_of(kind, object),
+        object.resource_spec(kind),
         decode::stored,
     )
 }

@@ -13,10 +13,11 @@ pub use objects::{DIGEST, digest};
 use crate::{
     api::{Api, ApiError, Collection, SECRETS},
     leader::Leader,
-    object::{ObjectId, meta},
+    object::ObjectId,
 };
-use ikada_k8s_resources::MIRROR;
+use ikada_k8s_resources::{MIRROR, Metadata, Object, metadata::set_resource_version};
 use ikada_model::{Json, Key, Kind};
+use ikada_net::backoff::Backoff;
 use ikada_world::World;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -31,6 +32,7 @@ use tokio::{
 
 /// How long changes are collected.
 const LINGER: Duration = Duration::from_millis(500);
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// The resources or objects that are compared before other tasks get their turn.
 const SLICE: usize = 32;
@@ -79,15 +81,15 @@ pub struct Mirror {
     wake: Notify,
 }
 
-fn seen_copy(object: &Value) -> Seen {
-    let digest = object["metadata"]["annotations"][DIGEST]
-        .as_str()
-        .unwrap_or_default()
-        .to_owned();
+fn digest_of(copy: &Metadata) -> String {
+    copy.annotation(DIGEST).unwrap_or_default().to_owned()
+}
+
+fn seen_copy(copy: &Metadata) -> Seen {
     Seen::Copy {
-        version: meta(object, "resourceVersion").to_owned(),
-        digest,
-        is_ours: object["metadata"]["labels"][MIRROR] == "true",
+        version: copy.resource_version.clone(),
+        digest: digest_of(copy),
+        is_ours: copy.label(MIRROR) == Some("true"),
     }
 }
 
@@ -149,15 +151,9 @@ impl State {
                 .find_map(|key| objects::copy(&leader.zone, world, world.get(key)?))
                 .map(|(_, object)| object)
         };
-        let digest_of = |object: &Value| {
-            object["metadata"]["annotations"][DIGEST]
-                .as_str()
-                .unwrap_or_default()
-                .to_owned()
-        };
         match self.seen.get(id) {
             None => copy()
-                .map(|object| (digest_of(&object), object))
+                .map(|object| (digest_of(&Metadata::of(&object)), object))
                 .map(|(digest, object)| (Call::Create(object), digest)),
             Some(Seen::Copy {
                 version,
@@ -165,8 +161,8 @@ impl State {
                 is_ours,
             }) => match copy() {
                 Some(mut object) => {
-                    let wanted = digest_of(&object);
-                    object["metadata"]["resourceVersion"] = version.as_str().into();
+                    let wanted = digest_of(&Metadata::of(&object));
+                    set_resource_version(&mut object, version);
                     (wanted != *digest).then_some((Call::Replace(object), wanted))
                 }
                 None => is_ours.then(|| (Call::Delete, "deleted".to_owned())),
@@ -205,10 +201,9 @@ impl Mirror {
     }
 
     /// The cluster has this object. `source` is its key if it is a user's.
-    pub fn seen(&self, id: &ObjectId, object: &Value, is_copy: bool, source: Option<&Key>) {
+    pub fn seen(&self, id: &ObjectId, object: &Object, is_copy: bool, source: Option<&Key>) {
         let status = || {
-            object
-                .get("status")
+            Some(&object.status)
                 .filter(|status| status.is_object())
                 .map(Json::from_value)
                 .unwrap_or_default()
@@ -216,10 +211,10 @@ impl Mirror {
         let seen = match source {
             Some(key) => Seen::Source {
                 key: key.clone(),
-                uid: meta(object, "uid").to_owned(),
+                uid: object.metadata.uid.clone(),
                 status: status(),
             },
-            None if is_copy => seen_copy(object),
+            None if is_copy => seen_copy(&object.metadata),
             None => Seen::Other,
         };
         self.edit(|state| state.set_seen(id, Some(seen)));
@@ -355,7 +350,8 @@ async fn write(leader: &Leader) {
     // delay the others.
     let mut failed = BTreeSet::new();
     let mut retry_at = Instant::now();
-    let mut backoff = Duration::ZERO;
+    let mut backoff = Backoff::new(FIRST_BACKOFF, MAX_BACKOFF);
+    let mut has_warned = false;
     let mut has_backlog = false;
     loop {
         if !has_backlog {
@@ -409,22 +405,22 @@ async fn write(leader: &Leader) {
                 // The watch brings the newer version.
                 Err(error) if error.is(409) => mirror.edit(|state| state.dirty.insert(id)),
                 Err(error) => {
-                    let is_away = matches!(error, ApiError::Unreachable(_));
-                    if failed.is_empty() || is_away {
-                        if backoff.is_zero() || retry_at.elapsed() > MAX_BACKOFF {
+                    let is_unreachable = matches!(error, ApiError::Unreachable(_));
+                    if failed.is_empty() || is_unreachable {
+                        if !has_warned || retry_at.elapsed() > MAX_BACKOFF {
                             tracing::warn!(
                                 %error,
                                 "the custom resources that mirror the store are behind, trying \
                                  again"
                             );
-                            backoff = LINGER;
+                            has_warned = true;
+                            backoff.reset();
                         }
-                        backoff = MAX_BACKOFF.min(backoff * 2);
-                        retry_at = Instant::now() + backoff;
+                        retry_at = Instant::now() + backoff.next_delay();
                     }
                     failed.insert(id);
-                    // While the API server is away, one call finds that out.
-                    if is_away {
+                    // While the API server is unreachable, only one call is made per delay.
+                    if is_unreachable {
                         sleep_until(retry_at).await;
                     }
                 }

@@ -2,9 +2,14 @@
 //! look.
 
 use crate::object::{ObjectId, collection};
-use ikada_k8s_resources::{MIRROR, Zone, split, write};
+use ikada_k8s_annotations::IS_HEADLESS_SERVICE;
+use ikada_k8s_resources::{
+    MIRROR, Metadata, Zone,
+    metadata::{OwnerReference, set_annotation, set_label, set_owner},
+    split, write,
+};
 use ikada_k8s_workloads::is_derived;
-use ikada_model::{Kind, Resource, hidden, labels};
+use ikada_model::{JsonExt, Kind, Resource, hidden, labels};
 use ikada_world::World;
 use serde_json::{Value, json};
 use std::hash::{DefaultHasher, Hasher};
@@ -37,16 +42,22 @@ fn is_mirrored(zone: &Zone, r: &Resource) -> bool {
 
 /// The Pod or Service that a resource is derived from. GitOps tools would prune an object that has
 /// their labels and no owner.
-fn owner(r: &Resource) -> Option<Value> {
+fn owner(r: &Resource) -> Option<OwnerReference> {
     let (kind, name) = match r.kind() {
         kind if kind.descriptor().is_proxy() => ("Pod", split(r.name())?.0),
-        Kind::MeshService if r.label("k8s.kuma.io/is-headless-service") == Some("true") => {
+        Kind::MeshService if r.label(IS_HEADLESS_SERVICE.key) == Some("true") => {
             ("Pod", r.label("statefulset.kubernetes.io/pod-name")?)
         }
         Kind::MeshService | Kind::MeshZoneAddress => ("Service", split(r.name())?.0),
         _ => return None,
     };
-    Some(json!([{"apiVersion": "v1", "kind": kind, "name": name, "uid": r.kubernetes_uid()?}]))
+    Some(OwnerReference {
+        api_version: "v1".to_owned(),
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        uid: r.kubernetes_uid()?.to_owned(),
+        controller: None,
+    })
 }
 
 /// More users may read custom resources than Secrets.
@@ -64,12 +75,13 @@ pub fn copy(zone: &Zone, world: &World, r: &Resource) -> Option<(ObjectId, Value
     if r.kind() != Kind::GlobalSecret {
         object = without_keys(object);
     }
-    object["metadata"]["labels"][MIRROR] = "true".into();
+    set_label(&mut object, MIRROR, "true");
     if let Some(owner) = owner(r) {
-        object["metadata"]["ownerReferences"] = owner;
+        set_owner(&mut object, &owner);
     }
-    object["metadata"]["annotations"][DIGEST] = digest(&object).into();
-    Some((ObjectId::of(collection, &object), object))
+    let digest = digest(&object);
+    set_annotation(&mut object, DIGEST, &digest);
+    Some((ObjectId::of(collection, &Metadata::of(&object)), object))
 }
 
 /// The status of a user's object: that of its stored resource, and a condition while the object is
@@ -79,7 +91,7 @@ pub fn status(stored: Option<Value>, refusal: Option<&str>) -> Value {
         .filter(Value::is_object)
         .map_or_else(|| json!({}), without_keys);
     if let Some(message) = refusal {
-        let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
+        let mut conditions = status["conditions"].items().to_vec();
         conditions.push(
             json!({"type": "Accepted", "status": "False", "reason": "Refused", "message": message}),
         );

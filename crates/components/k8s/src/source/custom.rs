@@ -5,10 +5,10 @@ use super::{Present, Source, Target};
 use crate::{
     api::SECRETS,
     leader::Leader,
-    object::{ObjectId, Reference, collection, meta},
+    object::{ObjectId, Reference, collection},
     watch::Watch,
 };
-use ikada_k8s_resources::{Wanted, custom_kinds, is_copy, is_source, key_of, kind_of, read};
+use ikada_k8s_resources::{Object, Wanted, custom_kinds, is_source, read};
 use ikada_k8s_workloads::is_derived;
 use ikada_model::{Json, Key, Kind, Resource};
 use ikada_world::World;
@@ -34,7 +34,7 @@ pub fn watches(system_namespace: &str) -> Vec<Watch> {
 pub struct CustomResources {
     leader: Arc<Leader>,
     keys: HashMap<ObjectId, Key>,
-    objects: HashMap<Key, (ObjectId, Json)>,
+    objects: HashMap<Key, (Reference, Json)>,
     /// The key of each object, by its uid.
     uids: HashMap<String, Key>,
     /// The stored resources whose object now names another mesh. Each stays until its successor is
@@ -45,14 +45,13 @@ pub struct CustomResources {
 
 impl CustomResources {
     pub fn new(leader: Arc<Leader>) -> Self {
-        let (keys, objects, uids, moved, affected) = Default::default();
         CustomResources {
             leader,
-            keys,
-            objects,
-            uids,
-            moved,
-            affected,
+            keys: HashMap::new(),
+            objects: HashMap::new(),
+            uids: HashMap::new(),
+            moved: parking_lot::Mutex::default(),
+            affected: Vec::new(),
         }
     }
 
@@ -60,8 +59,8 @@ impl CustomResources {
         let Some(key) = self.keys.remove(id) else {
             return;
         };
-        if let Some((_, object)) = self.objects.remove(&key) {
-            self.uids.remove(meta(&object.parsed(), "uid"));
+        if let Some((reference, _)) = self.objects.remove(&key) {
+            self.uids.remove(&reference.uid);
         }
         self.affected.push(key);
     }
@@ -95,17 +94,19 @@ impl Source for CustomResources {
         true
     }
 
-    fn apply(&mut self, id: &ObjectId, object: Value) {
+    fn apply(&mut self, id: &ObjectId, json: Value) {
         self.forget(id);
-        let is_copy = kind_of(&object).is_some() && is_copy(&self.leader.zone, &object);
-        let key = key_of(&object).filter(|_| !is_copy);
+        let object = Object::of(&json);
+        let key = object.key();
+        let is_copy = key.is_some() && object.is_copy(&self.leader.zone);
+        let key = key.filter(|_| !is_copy);
         self.leader.mirror.seen(id, &object, is_copy, key.as_ref());
         if let Some(key) = key {
             self.keys.insert(id.clone(), key.clone());
-            self.uids
-                .insert(meta(&object, "uid").to_owned(), key.clone());
+            let reference = Reference::of(id.collection, &object.metadata);
+            self.uids.insert(reference.uid.clone(), key.clone());
             self.objects
-                .insert(key.clone(), (id.clone(), Json::from_value(&object)));
+                .insert(key.clone(), (reference, Json::from_value(&json)));
             self.affected.push(key);
         }
     }
@@ -131,14 +132,14 @@ impl Source for CustomResources {
     }
 
     fn target(&self, key: &Key, world: &World) -> Target {
-        if let Some((id, object)) = self.objects.get(key) {
+        if let Some((reference, object)) = self.objects.get(key) {
             let object = object.parsed();
             let wanted =
                 read(&self.leader.zone, &object).map(|wanted| with_stored_fields(wanted, world));
             return Target::Present(Box::new(Present {
                 wanted,
                 status: None,
-                object: Some(Reference::of(id.collection, &object)),
+                object: Some(reference.clone()),
                 reason: "Refused",
                 is_stale: false,
             }));

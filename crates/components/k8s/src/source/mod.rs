@@ -14,7 +14,7 @@ use crate::{
     object::{ObjectId, Reference},
     watch::Update,
 };
-use ikada_k8s_resources::{Refusal, Wanted};
+use ikada_k8s_resources::{Metadata, Refusal, Wanted};
 use ikada_model::{Json, Key, Kind, Resource};
 use ikada_world::{Author, ChangeSet, World};
 use serde_json::Value;
@@ -137,7 +137,8 @@ impl Follower {
                     Err(RecvError::Closed) => return,
                 },
                 _ = guard.changed() => {}
-                () = sleep_until(self.retry_at.unwrap_or_else(Instant::now)), if self.retry_at.is_some() => self.retry_refused(),
+                () = sleep_until(self.retry_at.unwrap_or_else(Instant::now)),
+                    if self.retry_at.is_some() => self.retry_refused(),
                 () = std::future::ready(()), if may_write && !self.dirty.is_empty() => {}
             }
             for (collection, update) in
@@ -171,19 +172,19 @@ impl Follower {
         }
         match update {
             Update::Applied(object) => {
-                let id = ObjectId::of(collection, &object);
+                let id = ObjectId::of(collection, &Metadata::of(&object));
                 self.source.apply(&id, object);
                 known.insert(id);
             }
             Update::Deleted(object) => {
-                let id = ObjectId::of(collection, &object);
+                let id = ObjectId::of(collection, &Metadata::of(&object));
                 self.source.delete(&id);
                 known.remove(&id);
             }
             Update::Listed { ref objects, .. } => {
                 let mut gone = std::mem::take(known);
                 for object in objects.iter().map(Json::parsed) {
-                    let id = ObjectId::of(collection, &object);
+                    let id = ObjectId::of(collection, &Metadata::of(&object));
                     self.source.apply(&id, object);
                     gone.remove(&id);
                     known.insert(id);

@@ -10,9 +10,11 @@ use crate::{
     api::{CONFIG_MAPS, NAMESPACES, SECRETS, SERVICES},
     object::{CONTAINER_PATCHES, MESHES},
 };
-use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_admission::Context;
-use ikada_k8s_resources::{MIRROR, Zone, key_of, webhooks};
+use ikada_k8s_resources::{
+    MIRROR, Metadata, Object, Zone,
+    webhooks::{self, Request, Response},
+};
 use ikada_model::{Kind, Mesh};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Instant};
@@ -54,43 +56,31 @@ impl Webhook {
     }
 }
 
-fn denied(code: u16, message: &str) -> Value {
-    json!({"allowed": false, "status": {"code": code, "message": message}})
-}
-
 /// The answer about an object of the mirror, if the request is about one. It may be deleted, since
 /// its namespace or its owner may be.
-fn about_mirror(request: &Value) -> Option<Value> {
-    let new = &request["object"];
-    let old = &request["oldObject"];
-    let is_mirror = |object: &Value| object["metadata"]["labels"].get(MIRROR).is_some();
-    if !is_mirror(if new.is_null() { old } else { new }) {
+fn about_mirror(request: &Request<'_>) -> Option<Response> {
+    let is_mirror = |object: &Object| object.metadata.label(MIRROR).is_some();
+    if request.new_json.is_null() {
+        return is_mirror(&request.old).then(Response::allow);
+    }
+    if !is_mirror(&request.new) {
         return None;
     }
-    Some(
-        match new.is_null()
-            || (is_mirror(old)
-                && ["spec", "mesh", "data"]
-                    .iter()
-                    .all(|field| new[field] == old[field]))
-        {
-            true => json!({"allowed": true}),
-            false => denied(
-                403,
-                &format!(
-                    "an object with the label {MIRROR} is a copy that the control plane writes, \
-                     and a change of it has no effect"
-                ),
-            ),
-        },
-    )
+    if is_mirror(&request.old) && request.keeps_spec() {
+        return Some(Response::allow());
+    }
+    let message = format!(
+        "an object with the label {MIRROR} is a copy that the control plane writes, and a change \
+         of it has no effect"
+    );
+    Some(Response::deny(403, message))
 }
 
 impl Runtime {
     /// Returns the AdmissionReview that answers this one, or `None` if it has no request.
     pub async fn review(&self, webhook: Webhook, review: &Value) -> Option<Value> {
-        let request = &review["request"];
-        let uid = request["uid"].as_str()?;
+        let request = &Request::of(&review["request"]);
+        let uid = request.uid.clone()?;
         let zone = self.zone();
         let answered = match (webhook, about_mirror(request)) {
             (Webhook::Inject, _) => self.inject(request).await,
@@ -101,14 +91,14 @@ impl Runtime {
                 self.validate(webhook, &zone, request).await
             }
         };
-        let mut response = answered.unwrap_or_else(|error| denied(500, &error.to_string()));
+        let mut response = answered.unwrap_or_else(|error| Response::deny(500, error.to_string()));
         if webhook == Webhook::Validate
-            && request["object"]["kind"] == "MeshGatewayInstance"
+            && request.new.kind == "MeshGatewayInstance"
             && !self.deploys_gateways()
         {
-            response["warnings"] = json!([crate::gateway::DISABLED]);
+            response.warnings = Some(vec![crate::gateway::DISABLED.to_owned()]);
         }
-        response["uid"] = uid.into();
+        response.uid = Some(uid);
         Some(json!({
             "apiVersion": "admission.k8s.io/v1",
             "kind": "AdmissionReview",
@@ -132,8 +122,8 @@ impl Runtime {
 
     /// A cache could be behind a label that was set a moment ago, and the Pod would then start
     /// without its sidecar.
-    async fn namespace(&self, request: &Value) -> Result<Value, ApiError> {
-        let name = request["namespace"].as_str().unwrap_or_default();
+    async fn namespace(&self, request: &Request<'_>) -> Result<Value, ApiError> {
+        let name = &request.namespace;
         self.fetch(NAMESPACES, "", name)
             .await?
             .ok_or_else(|| ApiError::Status {
@@ -142,9 +132,9 @@ impl Runtime {
             })
     }
 
-    async fn validate_pod(&self, zone: &Zone, request: &Value) -> Result<Value, ApiError> {
+    async fn validate_pod(&self, zone: &Zone, request: &Request<'_>) -> Result<Response, ApiError> {
         let namespace = if zone.disallow_multiple_meshes_per_namespace {
-            Some(self.namespace(request).await?)
+            Some(Metadata::of(&self.namespace(request).await?))
         } else {
             None
         };
@@ -162,16 +152,15 @@ impl Runtime {
         &self,
         webhook: Webhook,
         zone: &Zone,
-        request: &Value,
-    ) -> Result<Value, ApiError> {
+        request: &Request<'_>,
+    ) -> Result<Response, ApiError> {
         let mut world = self.store.world();
         let mut fetched = Vec::new();
         if let Some(mesh) = webhooks::missing_mesh(zone, &world, request) {
             fetched.extend(self.fetch(MESHES, "", &mesh).await?);
         }
-        if let Some(key) = key_of(&request["object"]).filter(|key| key.kind == Kind::Mesh) {
-            let mesh: Mesh =
-                serde_json::from_value(request["object"]["spec"].clone()).unwrap_or_default();
+        if let Some(key) = request.new.key().filter(|key| key.kind == Kind::Mesh) {
+            let mesh: Mesh = serde_json::from_value(request.new.spec.clone()).unwrap_or_default();
             let provided = mesh
                 .mtls
                 .iter()
@@ -203,14 +192,14 @@ impl Runtime {
         })
     }
 
-    async fn inject(&self, request: &Value) -> Result<Value, ApiError> {
+    async fn inject(&self, request: &Request<'_>) -> Result<Response, ApiError> {
         let Some(injector) = self.injector() else {
-            return Ok(denied(
+            return Ok(Response::deny(
                 503,
                 "the control plane has no certificate for sidecars yet",
             ));
         };
-        let pod = &request["object"];
+        let pod = request.new_json;
         let system = &self.settings.system_namespace;
         let mut context = ikada_k8s_inject::Context {
             namespace: self.namespace(request).await?,
@@ -222,20 +211,16 @@ impl Runtime {
         if !context.mesh_exists {
             let services = self
                 .api
-                .list(
-                    SERVICES,
-                    request["namespace"].as_str().unwrap_or_default(),
-                    "k8s.kuma.io/zone-proxy-type",
-                )
+                .list(SERVICES, &request.namespace, "k8s.kuma.io/zone-proxy-type")
                 .await?;
             context.mesh_exists =
                 ikada_k8s_inject::may_precede_mesh(pod, &context.namespace, &services);
         }
         let patches = injector.patch_names(pod);
         if patches.len() > MAX_FETCHED {
-            return Ok(denied(
+            return Ok(Response::deny(
                 400,
-                &format!("a Pod can have at most {MAX_FETCHED} ContainerPatches"),
+                format!("a Pod can have at most {MAX_FETCHED} ContainerPatches"),
             ));
         }
         for name in patches {
@@ -250,15 +235,9 @@ impl Runtime {
                 .and_then(|map| map["data"]["config.yaml"].as_str().map(str::to_owned));
         }
         Ok(match injector.patch(pod, &context) {
-            Ok(Some(patch)) => {
-                json!({
-                    "allowed": true,
-                    "patchType": "JSONPatch",
-                    "patch": STANDARD.encode(patch.to_string()),
-                })
-            }
-            Ok(None) => json!({"allowed": true}),
-            Err(reason) => denied(400, &reason),
+            Ok(Some(patch)) => Response::allow().with_patch(&patch),
+            Ok(None) => Response::allow(),
+            Err(reason) => Response::deny(400, reason),
         })
     }
 }

@@ -4,7 +4,7 @@
 
 use super::Webhook;
 use crate::{
-    ApiError, Collection,
+    Api, ApiError, Collection,
     guard::Guard,
     leader::{Leader, retry},
     mirror::{DIGEST, digest},
@@ -12,6 +12,9 @@ use crate::{
     watch::{self, Update, Watch},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
+use ikada_k8s_annotations::{INJECTION, MESH, ZONE_PROXY_TYPE};
+use ikada_k8s_resources::{Metadata, lenient, metadata::set_annotation};
+use k8s_openapi::api::authentication::v1::SelfSubjectReview;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -30,12 +33,11 @@ const SELF_SUBJECT_REVIEWS: Collection = Collection::new(
     "SelfSubjectReview",
     "selfsubjectreviews",
 );
-const INJECTION: &str = "kuma.io/sidecar-injection";
 /// Keeps two control planes that claim one configuration from overloading the API server.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The webhooks of a control plane at `url`, whose own writes are not reviewed.
-fn webhooks(collection: Collection, url: &str, system: &str, user: &Value) -> Vec<Value> {
+fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>) -> Vec<Value> {
     let label = |key: &str, operator: &str, values: &[&str]| {
         json!({
             "key": key,
@@ -50,9 +52,9 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: &Value) -> Ve
         "NotIn",
         &["kube-system", system],
     );
-    let on = label(INJECTION, "In", &["enabled", "true"]);
-    let off = label(INJECTION, "NotIn", &["enabled", "true"]);
-    let not_own = format!("request.userInfo.username != {user}");
+    let on = label(INJECTION.key, "In", &["enabled", "true"]);
+    let off = label(INJECTION.key, "NotIn", &["enabled", "true"]);
+    let not_own = format!("request.userInfo.username != {}", json!(user));
     let hook = |name: &str,
                 webhook: Webhook,
                 operations: &[&str],
@@ -87,11 +89,7 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: &Value) -> Ve
     let write = &["CREATE", "UPDATE"];
     let all = &["CREATE", "UPDATE", "DELETE"];
     if collection == MUTATING {
-        let zone_proxy = [
-            &on,
-            &exists("kuma.io/mesh"),
-            &exists("k8s.kuma.io/zone-proxy-type"),
-        ];
+        let zone_proxy = [&on, &exists(MESH.key), &exists(ZONE_PROXY_TYPE.key)];
         return vec![
             hook(
                 "defaults",
@@ -113,7 +111,7 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: &Value) -> Ve
                 "inject-by-pod",
                 Webhook::Inject,
                 create,
-                &[&exists(INJECTION), &off, &not_system],
+                &[&exists(INJECTION.key), &off, &not_system],
                 &[&on],
                 None,
             ),
@@ -147,7 +145,7 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: &Value) -> Ve
             "pods",
             Webhook::ValidatePod,
             write,
-            &[&exists(INJECTION), &not_system],
+            &[&exists(INJECTION.key), &not_system],
             &[],
             Some(new_labels),
         ),
@@ -171,6 +169,15 @@ async fn pem(anchor: &Anchor) -> String {
     }
 }
 
+/// Returns the name by which the API server knows this control plane.
+async fn own_username(api: &Api) -> Result<Option<String>, ApiError> {
+    let request = json!(SelfSubjectReview::default());
+    let answer = api.create(SELF_SUBJECT_REVIEWS, "", &request).await?;
+    let review: SelfSubjectReview = lenient::read(&answer);
+    Ok(review.status.and_then(|status| status.user_info?.username))
+}
+
+/// The configuration stays JSON, because it is written back with the fields that others have set.
 async fn register(leader: &Leader, collection: Collection) -> Result<(), ApiError> {
     let api = &leader.runtime.api;
     let settings = &leader.runtime.settings;
@@ -188,22 +195,20 @@ async fn register(leader: &Leader, collection: Collection) -> Result<(), ApiErro
             "metadata": {"name": name},
         })
     });
+    let metadata = Metadata::of(&wanted);
     if let Some(url) = &settings.admission_url {
-        let review = json!({
-            "apiVersion": SELF_SUBJECT_REVIEWS.api_version,
-            "kind": SELF_SUBJECT_REVIEWS.kind,
-        });
-        let review = api.create(SELF_SUBJECT_REVIEWS, "", &review).await?;
+        let user = own_username(api).await?;
         let webhooks = Value::from(webhooks(
             collection,
             url,
             &settings.system_namespace,
-            &review["status"]["userInfo"]["username"],
+            user.as_deref(),
         ));
         // The API server adds defaults and some clouds add selectors, so the digest tells whether
         // these are the current rules.
-        if wanted["metadata"]["annotations"][DIGEST] != digest(&webhooks) {
-            wanted["metadata"]["annotations"][DIGEST] = digest(&webhooks).into();
+        let digest = digest(&webhooks);
+        if metadata.annotation(DIGEST) != Some(digest.as_str()) {
+            set_annotation(&mut wanted, DIGEST, &digest);
             wanted["webhooks"] = webhooks;
         }
     } else if seen.is_none() {
@@ -215,8 +220,8 @@ async fn register(leader: &Leader, collection: Collection) -> Result<(), ApiErro
         return Ok(());
     }
     // cert-manager would set its own bundle again.
-    if wanted["metadata"]["annotations"]
-        .get("cert-manager.io/inject-ca-from")
+    if metadata
+        .annotation("cert-manager.io/inject-ca-from")
         .is_none()
     {
         for webhook in wanted

@@ -3,7 +3,10 @@
 mod crds;
 mod recording;
 
-use crate::{webhooks::with_objects, *};
+use crate::{
+    webhooks::{Request, with_objects},
+    *,
+};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_admission::{Context, Origin, WriteRequest, admit, admit_deletion};
 use ikada_model::{Json, Key, Labels, Resource, labels, yaml};
@@ -79,6 +82,36 @@ fn request(operation: &str, object: &Value) -> Value {
         "object": object,
         "oldObject": old,
     })
+}
+
+/// The answer of the validating webhook, as the API server gets it.
+async fn validation(zone: &Zone, world: &World, request: &Value) -> Value {
+    let response = webhooks::validate(zone, context(zone, world), &Request::of(request)).await;
+    json!(response)
+}
+
+/// The answer of the defaulting webhook, as the API server gets it.
+fn defaulting(zone: &Zone, request: &Value) -> Value {
+    json!(webhooks::default(zone, &Request::of(request)))
+}
+
+#[test]
+fn a_value_of_the_wrong_type_does_not_hide_its_neighbours() {
+    let mut policy = timeout("shop", &[OWN]);
+    policy["mesh"] = 7.into();
+    policy["metadata"]["generation"] = "one".into();
+    policy["metadata"]["labels"] = json!({"replicas": 3, labels::MESH: "other"});
+    policy["metadata"]["ownerReferences"] = json!([7, {"kind": "Pod"}]);
+    let object = Object::of(&policy);
+    assert_eq!(
+        object.key(),
+        Some(Key::new(Kind::MeshTimeout, "other", "a.shop"))
+    );
+    assert!(object.metadata.has_owner("Pod"));
+    assert_eq!(
+        Metadata::of(&json!({"metadata": ["a"]})),
+        Metadata::default()
+    );
 }
 
 #[test]
@@ -181,10 +214,12 @@ fn no_computed_label_of_an_object_is_believed() {
         labels::MANAGED_BY: "meshservice-generator",
     });
     forged["metadata"]["annotations"] = json!({labels::DISPLAY_NAME: "b"});
-    assert!(!is_copy(&federated(), &forged));
+    assert!(!Object::of(&forged).is_copy(&federated()));
     assert_eq!(read(&federated(), &forged), read(&federated(), &honest));
     forged["metadata"]["namespace"] = "kuma-system".into();
-    assert!(is_copy(&federated(), &forged) && !is_copy(&Zone::default(), &forged));
+    assert!(
+        Object::of(&forged).is_copy(&federated()) && !Object::of(&forged).is_copy(&Zone::default())
+    );
 }
 
 #[tokio::test]
@@ -299,7 +334,7 @@ async fn a_mesh_keeps_the_secrets_before_it_and_gets_its_policies_as_objects() {
             .companions,
         Vec::<Op>::new()
     );
-    let keys: Vec<Key> = default_policies(&zone, &mesh)
+    let keys: Vec<Key> = default_policies(&zone, &Object::of(&mesh))
         .iter()
         .map(|policy| read(&zone, policy).unwrap().key)
         .collect();
@@ -319,8 +354,7 @@ async fn a_webhook_names_the_fields_of_the_object() {
     let zone = Zone::default();
     let world = world();
     let message = async |request: &Value| {
-        webhooks::validate(&zone, context(&zone, &world), request).await["status"]["message"]
-            .clone()
+        validation(&zone, &world, request).await["status"]["message"].clone()
     };
     let mut route = object("TrafficRoute", "", "{}");
     assert_eq!(
@@ -345,7 +379,7 @@ async fn a_webhook_names_the_fields_of_the_object() {
     let mut policy = timeout("shop", &[OWN]);
     policy["metadata"]["labels"] = json!({labels::MESH: "new"});
     assert_eq!(
-        webhooks::missing_mesh(&zone, &world, &request("CREATE", &policy)).as_deref(),
+        webhooks::missing_mesh(&zone, &world, &Request::of(&request("CREATE", &policy))).as_deref(),
         Some("new")
     );
     assert_eq!(
@@ -360,11 +394,11 @@ async fn a_webhook_names_the_fields_of_the_object() {
         ..Zone::default()
     };
     assert_eq!(
-        webhooks::validate(&zone, context(&zone, &world), &request("UPDATE", &stored)).await["allowed"],
+        validation(&zone, &world, &request("UPDATE", &stored)).await["allowed"],
         true
     );
     assert_eq!(
-        webhooks::default(&zone, &request("UPDATE", &stored)).get("patch"),
+        defaulting(&zone, &request("UPDATE", &stored)).get("patch"),
         None
     );
     assert_eq!(message(&request("DELETE", &stored)).await, Value::Null);
@@ -378,7 +412,7 @@ fn defaults_leave_what_the_user_wrote_and_are_added_once() {
         "",
         "{constraint: {}, metrics: {backends: [{name: p, type: prometheus}]}}",
     );
-    let response = webhooks::default(&zone, &request("CREATE", &mesh));
+    let response = defaulting(&zone, &request("CREATE", &mesh));
     let patch: Vec<Value> = serde_json::from_slice(
         &STANDARD
             .decode(response["patch"].as_str().unwrap())
@@ -401,7 +435,7 @@ fn defaults_leave_what_the_user_wrote_and_are_added_once() {
         (&json!({}), &json!(5670))
     );
     assert_eq!(
-        webhooks::default(&zone, &request("UPDATE", &mesh)).get("patch"),
+        defaulting(&zone, &request("UPDATE", &mesh)).get("patch"),
         None
     );
 }
@@ -488,14 +522,16 @@ async fn a_damaged_request_gets_an_answer() {
         );
         (0..3).for_each(|_| damage(&mut request["object"], &mut random));
         let cx = context(&zone, &world);
-        let resource = webhooks::validate(&zone, cx, &request).await;
-        let secret = webhooks::validate_secret(&zone, cx, &request).await;
+        let parsed = Request::of(&request);
+        let resource = webhooks::validate(&zone, cx, &parsed).await;
+        let secret = webhooks::validate_secret(&zone, cx, &parsed).await;
         for response in [
             resource,
             secret,
-            webhooks::default(&zone, &request),
-            webhooks::validate_pod(&zone, &world, None, &request),
+            webhooks::default(&zone, &parsed),
+            webhooks::validate_pod(&zone, &world, None, &parsed),
         ] {
+            let response = json!(response);
             assert!(
                 response["allowed"] == true || response["status"]["message"].is_string(),
                 "{request}: {response}"

@@ -2,7 +2,7 @@
 //! global's.
 
 use super::federated;
-use crate::{is_copy, key_of, read, read_derived, write};
+use crate::{Object, read, read_derived, write};
 use ikada_model::{Kind, Resource, kri::synced_name, labels, rest, yaml};
 use serde_json::Value;
 
@@ -46,24 +46,24 @@ fn objects_have_the_names_and_labels_that_they_have_in_kuma_and_on_its_global() 
         let in_zone = resources("zone-api", kind);
         let on_global = resources("global", kind);
         for object in documents(&format!("cluster/{kind}.yaml")) {
-            let key = key_of(&object).unwrap();
+            let key = Object::of(&object).key().unwrap();
             let kuma = in_zone
                 .iter()
                 .find(|r| r.key == key)
                 .unwrap_or_else(|| panic!("Kuma has no {key}"));
             if kuma.label(labels::ORIGIN) == Some("global") {
-                assert!(is_copy(&zone, &object), "{key}");
+                assert!(Object::of(&object).is_copy(&zone), "{key}");
                 continue;
             }
             assert_eq!(
-                is_copy(&zone, &object),
+                Object::of(&object).is_copy(&zone),
                 matches!(
                     kind,
                     Dataplane | MeshService | Workload | ZoneEgress | ZoneIngress
                 ),
                 "{key}"
             );
-            let ours = if is_copy(&zone, &object) {
+            let ours = if Object::of(&object).is_copy(&zone) {
                 read_derived(&zone, &object, "u")
             } else {
                 read(&zone, &object)

@@ -1,13 +1,12 @@
 //! The webhook that shows defaults and computed labels on an object.
 
-use super::Request;
+use super::{Operation, Request, Response};
 use crate::{
-    Refusal, Zone, kind_of,
+    Refusal, Zone,
+    convert::set_labels,
     labels::{self, Place},
-    objects::{set_labels, spec_of},
 };
-use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_model::{checks::text, kinds};
+use ikada_model::kinds;
 use serde_json::{Value, json};
 
 /// Adds to `target` the fields that `after` has and `before` lacks. Everything else stays as the
@@ -39,23 +38,22 @@ fn add_defaults(target: &mut Value, before: &Value, after: &Value) {
 ///
 /// # Errors
 /// The user may not write it in this place.
-pub fn defaulted(zone: &Zone, request: &Value) -> Result<Value, Refusal> {
-    let request = Request(request);
+pub fn defaulted(zone: &Zone, request: &Request<'_>) -> Result<Value, Refusal> {
     let given = request.object();
-    let mut object = request.object().clone();
+    let mut object = request.object_json().clone();
     // The control plane writes the status of objects that it has refused, and they stay as they
     // are.
-    let is_left_alone = request.is("DELETE")
+    let is_left_alone = request.is(Operation::Delete)
         || request.is_finalizing()
         || (request.is_privileged(zone) && request.keeps_content());
-    let Some(kind) = kind_of(given).filter(|_| !is_left_alone) else {
+    let Some(kind) = given.resource_kind().filter(|_| !is_left_alone) else {
         return Ok(object);
     };
     // The origin is checked before it is filled in.
     request.check_operation(zone, kind)?;
     // A spec that cannot be read is refused by the validating webhook.
     let canonical = kinds::spec_of(kind)
-        .canonical(&spec_of(kind, given))
+        .canonical(&given.resource_spec(kind))
         .unwrap_or_default();
     if let Some(spec) = object.get_mut("spec").filter(|_| canonical.is_object()) {
         add_defaults(
@@ -65,7 +63,7 @@ pub fn defaulted(zone: &Zone, request: &Value) -> Result<Value, Refusal> {
         );
     }
     let place = Place {
-        namespace: text(&given["metadata"], "namespace"),
+        namespace: &given.metadata.namespace,
         ..Place::of(kind, given)
     };
     let mut all = labels::given(given);
@@ -80,25 +78,24 @@ pub fn defaulted(zone: &Zone, request: &Value) -> Result<Value, Refusal> {
 }
 
 /// Answers `/default-kuma-io-v1alpha1-mesh`.
-pub fn default(zone: &Zone, request: &Value) -> Value {
+pub fn default(zone: &Zone, request: &Request<'_>) -> Response {
     let object = defaulted(zone, request);
-    let request = Request(request);
     let changed = |path: &str| {
         let value = object
             .as_ref()
             .ok()?
             .pointer(path)
-            .filter(|value| request.object().pointer(path) != Some(value))?;
+            .filter(|value| request.object_json().pointer(path) != Some(value))?;
         Some(json!({"op": "add", "path": path, "value": value}))
     };
     let patch: Vec<Value> = ["/metadata/labels", "/metadata/annotations", "/spec"]
         .into_iter()
         .filter_map(changed)
         .collect();
-    let mut response = request.respond(object.map(|_| Vec::new()));
-    if !patch.is_empty() {
-        response["patchType"] = "JSONPatch".into();
-        response["patch"] = STANDARD.encode(Value::from(patch).to_string()).into();
+    let response = request.respond(object.map(|_| Vec::new()));
+    if patch.is_empty() {
+        response
+    } else {
+        response.with_patch(&patch.into())
     }
-    response
 }

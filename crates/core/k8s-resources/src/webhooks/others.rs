@@ -1,15 +1,41 @@
 //! Validates the objects that are not resources: Pods, ContainerPatches and MeshGatewayInstances.
 
-use super::Request;
-use crate::{Refusal, Zone, mesh_of, objects::label};
+use super::{Operation, Request, Response};
+use crate::{Metadata, Refusal, Zone, lenient};
 use ikada_model::{
     Kind, Mode, Violations,
-    checks::{self, TagValues, list, text, text_map},
+    checks::{self, TagValues},
     labels,
     violation::Path,
 };
 use ikada_world::World;
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ContainerPatchSpec {
+    #[serde(deserialize_with = "lenient::items")]
+    sidecar_patch: Vec<PatchOperation>,
+    #[serde(deserialize_with = "lenient::items")]
+    init_patch: Vec<PatchOperation>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct PatchOperation {
+    #[serde(deserialize_with = "lenient::field")]
+    op: String,
+    #[serde(deserialize_with = "lenient::field")]
+    value: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct GatewayInstanceSpec {
+    /// A value that is not a string is reported like an empty one.
+    tags: Map<String, Value>,
+}
 
 fn verdict(found: Violations) -> Result<(), Refusal> {
     if found.is_empty() {
@@ -19,8 +45,8 @@ fn verdict(found: Violations) -> Result<(), Refusal> {
     }
 }
 
-pub(super) fn container_patch(zone: &Zone, request: Request<'_>) -> Result<(), Refusal> {
-    if request.namespace() != zone.system_namespace {
+pub(super) fn container_patch(zone: &Zone, request: &Request<'_>) -> Result<(), Refusal> {
+    if request.namespace != zone.system_namespace {
         let system = &zone.system_namespace;
         return Err(Refusal::Forbidden(format!(
             "ContainerPatch can only be placed in {system} namespace. It can be however \
@@ -28,10 +54,14 @@ pub(super) fn container_patch(zone: &Zone, request: Request<'_>) -> Result<(), R
         )));
     }
     let mut found = Violations::new();
-    for field in ["sidecarPatch", "initPatch"] {
-        for (i, operation) in list(&request.object()["spec"], field).iter().enumerate() {
-            if matches!(text(operation, "op"), "add" | "replace")
-                && serde_json::from_str::<Value>(text(operation, "value")).is_err()
+    let spec: ContainerPatchSpec = lenient::read(&request.object().spec);
+    for (field, patch) in [
+        ("sidecarPatch", spec.sidecar_patch),
+        ("initPatch", spec.init_patch),
+    ] {
+        for (i, operation) in patch.iter().enumerate() {
+            if matches!(operation.op.as_str(), "add" | "replace")
+                && serde_json::from_str::<Value>(&operation.value).is_err()
             {
                 found.add(
                     format!("spec.{field}[{i}].value"),
@@ -43,14 +73,19 @@ pub(super) fn container_patch(zone: &Zone, request: Request<'_>) -> Result<(), R
     verdict(found)
 }
 
-pub(super) fn gateway_instance(zone: &Zone, request: Request<'_>) -> Result<(), Refusal> {
-    if zone.admission.mode == Mode::Global && request.is("CREATE") {
+pub(super) fn gateway_instance(zone: &Zone, request: &Request<'_>) -> Result<(), Refusal> {
+    if zone.admission.mode == Mode::Global && request.is(Operation::Create) {
         let reason = "Operation not allowed. Kuma resources like MeshGatewayInstance can be \
                       created only from the 'zone' control plane and not from a 'global' control \
                       plane.";
         return Err(Refusal::Forbidden(reason.to_owned()));
     }
-    let tags = text_map(&request.object()["spec"], "tags");
+    let spec: GatewayInstanceSpec = lenient::read(&request.object().spec);
+    let tags: Vec<(&str, &str)> = spec
+        .tags
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str().unwrap_or_default()))
+        .collect();
     let mut found = Violations::new();
     if tags.iter().any(|(name, _)| *name == labels::TAG_SERVICE) {
         found.add(
@@ -65,24 +100,24 @@ pub(super) fn gateway_instance(zone: &Zone, request: Request<'_>) -> Result<(), 
 fn pod(
     zone: &Zone,
     world: &World,
-    namespace: Option<&Value>,
-    request: Request<'_>,
+    namespace: Option<&Metadata>,
+    request: &Request<'_>,
 ) -> Result<(), Refusal> {
-    if request.is("DELETE") || request.is_finalizing() {
+    if request.is(Operation::Delete) || request.is_finalizing() {
         return Ok(());
     }
-    if label(request.object(), labels::WORKLOAD).is_some() {
+    if request.object().metadata.label(labels::WORKLOAD).is_some() {
         return Err(Refusal::Forbidden(
             "cannot manually set kuma.io/workload label on Pod; it is automatically managed by \
              Kuma"
                 .to_owned(),
         ));
     }
-    let name = request.namespace();
+    let name = request.namespace.as_str();
     if !zone.disallow_multiple_meshes_per_namespace || name == zone.system_namespace {
         return Ok(());
     }
-    let mesh = mesh_of(request.object(), namespace);
+    let mesh = request.object().metadata.mesh(namespace);
     match world
         .list(Kind::Dataplane)
         .find(|other| other.mesh() != mesh && other.namespace() == name)
@@ -101,9 +136,8 @@ fn pod(
 pub fn validate_pod(
     zone: &Zone,
     world: &World,
-    namespace: Option<&Value>,
-    request: &Value,
-) -> Value {
-    let request = Request(request);
+    namespace: Option<&Metadata>,
+    request: &Request<'_>,
+) -> Response {
     request.respond(pod(zone, world, namespace, request).map(|()| Vec::new()))
 }

@@ -1,20 +1,16 @@
 //! Validates custom resources and Secrets, by admission on the stored resources.
 
-use super::{Request, others};
+use super::{Operation, Request, Response, others};
 use crate::{
-    API_VERSION, Refusal, Zone, is_copy, key_of, kind_of,
+    API_VERSION, Object, Refusal, Zone,
     labels::{self, Place},
-    objects::{label, spec_of},
-    read,
-    wanted::{decoded, owned},
+    wanted::{decoded, owned, read_object},
 };
 use ikada_admission::{
     Candidate, Context, Origin, WriteRequest, admit_deletion, deprecations, with_defaults,
 };
 use ikada_model::{
-    Json, Kind, Resource, Violation, Violations,
-    checks::text,
-    decode, ident, kinds,
+    Json, Kind, Resource, Violation, Violations, decode, ident, kinds,
     labels::{MESH, ORIGIN},
 };
 use ikada_world::World;
@@ -28,12 +24,13 @@ async fn check(cx: Context<'_>, kind: Kind, write: WriteRequest<'_>) -> Result<(
         .map_err(|e| Refusal::of_admission(kind, e))
 }
 
-fn check_deletion(zone: &Zone, cx: Context<'_>, request: Request<'_>) -> Result<(), Refusal> {
+fn check_deletion(zone: &Zone, cx: Context<'_>, request: &Request<'_>) -> Result<(), Refusal> {
     let object = request.placed_object();
-    let stored = key_of(&object)
+    let stored = object
+        .key()
         .and_then(|key| cx.world.get(&key))
         .filter(|stored| stored.kubernetes_uid().is_some());
-    match stored.filter(|_| !request.is_privileged(zone) && !is_copy(zone, &object)) {
+    match stored.filter(|_| !request.is_privileged(zone) && !object.is_copy(zone)) {
         Some(stored) => admit_deletion(cx, Origin::Kubernetes, stored)
             .map(drop)
             .map_err(|e| Refusal::Invalid(e.into_violations())),
@@ -47,7 +44,7 @@ async fn check_write(
     zone: &Zone,
     cx: Context<'_>,
     kind: Kind,
-    request: Request<'_>,
+    request: &Request<'_>,
 ) -> Result<Vec<String>, Refusal> {
     // The control plane writes the status of an object that it has refused.
     if request.is_finalizing() || (request.is_privileged(zone) && request.keeps_content()) {
@@ -59,7 +56,9 @@ async fn check_write(
     if kind.is_mesh_scoped() {
         ident::validate_mesh(place.mesh, &mut found);
     }
-    if let Some(origin) = label(&object, ORIGIN)
+    if let Some(origin) = object
+        .metadata
+        .label(ORIGIN)
         .filter(|origin| found.is_empty() && !matches!(*origin, "zone" | "global"))
     {
         found.add(
@@ -72,10 +71,10 @@ async fn check_write(
     }
     let key = place.key();
     let mut shown = labels::given(&object);
-    let spec = if request.is_privileged(zone) || is_copy(zone, &object) {
+    let spec = if request.is_privileged(zone) || object.is_copy(zone) {
         // A copy may be older than the rules for new writes, and the stored resources may be ahead
         // of it.
-        let spec = decoded(&key, spec_of(kind, &object), decode::stored)?.spec;
+        let spec = decoded(&key, object.resource_spec(kind), decode::stored)?.spec;
         shown
             .entry(ikada_model::labels::DISPLAY_NAME.to_owned())
             .or_insert_with(|| place.name.to_owned());
@@ -87,9 +86,9 @@ async fn check_write(
         .await?;
         spec
     } else {
-        let wanted = read(zone, &object)?;
+        let wanted = read_object(zone, &object)?;
         check(cx, kind, wanted.request()).await?;
-        if request.is("CREATE") {
+        if request.is(Operation::Create) {
             wanted.check_mesh(cx.world)?;
         }
         shown = wanted.labels;
@@ -101,14 +100,14 @@ async fn check_write(
 async fn resource(
     zone: &Zone,
     cx: Context<'_>,
-    request: Request<'_>,
+    request: &Request<'_>,
 ) -> Result<Vec<String>, Refusal> {
     let object = request.object();
-    let Some(kind) = kind_of(object) else {
-        let is_checked = object["apiVersion"] == API_VERSION
-            && !request.is("DELETE")
+    let Some(kind) = object.resource_kind() else {
+        let is_checked = object.api_version == API_VERSION
+            && !request.is(Operation::Delete)
             && !request.is_finalizing();
-        match text(object, "kind") {
+        match object.kind.as_str() {
             "ContainerPatch" if is_checked => others::container_patch(zone, request)?,
             "MeshGatewayInstance" if is_checked => others::gateway_instance(zone, request)?,
             _ => {}
@@ -116,7 +115,7 @@ async fn resource(
         return Ok(Vec::new());
     };
     request.check_operation(zone, kind)?;
-    if request.is("DELETE") {
+    if request.is(Operation::Delete) {
         check_deletion(zone, cx, request).map(|()| Vec::new())
     } else {
         check_write(zone, cx, kind, request).await
@@ -124,34 +123,41 @@ async fn resource(
 }
 
 /// Answers `/validate-kuma-io-v1alpha1`.
-pub async fn validate(zone: &Zone, cx: Context<'_>, request: &Value) -> Value {
-    let request = Request(request);
+pub async fn validate(zone: &Zone, cx: Context<'_>, request: &Request<'_>) -> Response {
     request.respond(resource(zone, cx, request).await)
 }
 
 async fn secret(
     zone: &Zone,
     cx: Context<'_>,
-    request: Request<'_>,
+    request: &Request<'_>,
 ) -> Result<Vec<String>, Refusal> {
     let object = request.object();
-    let Some(kind) = kind_of(object).filter(|_| request.namespace() == zone.system_namespace)
+    let Some(kind) = object
+        .resource_kind()
+        .filter(|_| request.namespace == zone.system_namespace)
     else {
         return Ok(Vec::new());
     };
-    if request.is("DELETE") {
+    if request.is(Operation::Delete) {
         return check_deletion(zone, cx, request).map(|()| Vec::new());
     }
     let of_mesh = match kind {
-        Kind::GlobalSecret => label(object, MESH).map(|_| "mesh cannot be set on global secret"),
-        _ => (request.is("UPDATE")
-            && Place::of(kind, object).mesh != Place::of(kind, &request.0["oldObject"]).mesh)
+        Kind::GlobalSecret => object
+            .metadata
+            .label(MESH)
+            .map(|_| "mesh cannot be set on global secret"),
+        _ => (request.is(Operation::Update)
+            && Place::of(kind, object).mesh != Place::of(kind, &request.old).mesh)
             .then_some(
                 "cannot change mesh of the Secret. Delete the Secret first and apply it again.",
             ),
     };
-    let of_data = text(&object["data"], "value")
-        .is_empty()
+    let of_data = object
+        .data
+        .value
+        .as_str()
+        .is_none_or(str::is_empty)
         .then(|| Violation::new("data.value", "cannot be empty."));
     let found: Vec<Violation> = of_mesh
         .map(|reason| Violation::new(format!("metadata.labels[{MESH:?}]"), reason))
@@ -166,33 +172,36 @@ async fn secret(
 }
 
 /// Answers `/validate-v1-secret`.
-pub async fn validate_secret(zone: &Zone, cx: Context<'_>, request: &Value) -> Value {
-    let request = Request(request);
+pub async fn validate_secret(zone: &Zone, cx: Context<'_>, request: &Request<'_>) -> Response {
     request.respond(secret(zone, cx, request).await)
 }
 
 /// The mesh that a request needs and the world lacks. kubectl applies a Mesh and its policies
 /// faster than a watch brings the Mesh.
-pub fn missing_mesh(zone: &Zone, world: &World, request: &Value) -> Option<String> {
-    let request = Request(request);
-    let key =
-        key_of(request.object()).filter(|key| !key.mesh.is_empty() && key.kind != Kind::Secret)?;
-    (request.is("CREATE") && !request.is_privileged(zone) && world.mesh(&key.mesh).is_none())
-        .then(|| key.mesh.to_string())
+pub fn missing_mesh(zone: &Zone, world: &World, request: &Request<'_>) -> Option<String> {
+    let key = request
+        .object()
+        .key()
+        .filter(|key| !key.mesh.is_empty() && key.kind != Kind::Secret)?;
+    (request.is(Operation::Create)
+        && !request.is_privileged(zone)
+        && world.mesh(&key.mesh).is_none())
+    .then(|| key.mesh.to_string())
 }
 
 /// A copy of a world that also has the resources of these objects. They are not validated, and
 /// other objects are ignored.
 pub fn with_objects(zone: &Zone, world: &World, objects: &[Value]) -> World {
     let resource = |object: &Value| {
-        let kind = kind_of(object)?;
+        let object = &Object::of(object);
+        let kind = object.resource_kind()?;
         let place = Place::of(kind, object);
         let spec = kinds::spec_of(kind)
-            .canonical(&spec_of(kind, object))
+            .canonical(&object.resource_spec(kind))
             .ok()?;
         let all = owned(
             labels::computed(zone, place, &spec, labels::given(object)).ok()?,
-            text(&object["metadata"], "uid"),
+            &object.metadata.uid,
         );
         Some(
             Resource::new(place.key(), Json::from_value(&with_defaults(kind, &spec)))

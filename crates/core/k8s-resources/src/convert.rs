@@ -1,20 +1,19 @@
-//! The shape of an object, and its name as a resource.
+//! Converts between the names and shapes of objects and those of resources.
 
 use crate::{
-    API_VERSION, MIRROR, Scope, Zone, is_source, kind_of,
+    API_VERSION, Object, Scope, Zone,
     kinds::{has_mesh_label, secret_type},
     labels::{LONG, Place},
-    scope,
+    lenient, scope,
 };
-use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::{
     Key, Kind, Labels, Resource,
-    checks::{list, text},
     decode::DEFAULT_MESH,
     labels::{self, MESH, ORIGIN},
     meta::META_KEYS,
     rest,
 };
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 /// The name of the resource for an object in a namespace.
@@ -32,46 +31,19 @@ pub fn split(name: &str) -> Option<(&str, &str)> {
         .filter(|(name, namespace)| !name.is_empty() && !namespace.is_empty())
 }
 
-pub(crate) fn label<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
-    object["metadata"]["labels"][name].as_str()
-}
-
-/// The mesh of a Pod, a Service or a gateway: by its label or annotation, or else by its
-/// Namespace's.
-pub fn mesh_of(object: &Value, namespace: Option<&Value>) -> String {
-    let places = std::iter::once(object)
-        .chain(namespace)
-        .flat_map(|object| ["labels", "annotations"].map(|field| &object["metadata"][field]));
-    places
-        .map(|place| text(place, MESH))
-        .find(|mesh| !mesh.is_empty())
-        .unwrap_or(DEFAULT_MESH)
-        .to_owned()
-}
-
-/// The mesh that an object of this kind names. It is empty if it names none.
-pub(crate) fn named_mesh(kind: Kind, object: &Value) -> &str {
-    if has_mesh_label(kind) {
-        label(object, MESH).unwrap_or_default()
-    } else {
-        text(object, "mesh")
-    }
-}
-
 impl<'a> Place<'a> {
-    pub(crate) fn of(kind: Kind, object: &'a Value) -> Self {
+    pub(crate) fn of(kind: Kind, object: &'a Object) -> Self {
         let has_namespace = scope(kind) != Scope::Cluster && secret_type(kind).is_none();
-        let mesh = match named_mesh(kind, object) {
+        let mesh = match object.named_mesh(kind) {
             "" if has_mesh_label(kind) => DEFAULT_MESH,
             mesh => mesh,
         };
-        let metadata = &object["metadata"];
         Place {
             kind,
             mesh,
-            name: text(metadata, "name"),
+            name: &object.metadata.name,
             namespace: if has_namespace {
-                text(metadata, "namespace")
+                &object.metadata.namespace
             } else {
                 ""
             },
@@ -80,57 +52,6 @@ impl<'a> Place<'a> {
 
     pub(crate) fn key(self) -> Key {
         Key::new(self.kind, self.mesh, &join(self.name, self.namespace))
-    }
-}
-
-/// The key of the resource that an object stands for, whether or not it is valid.
-pub fn key_of(object: &Value) -> Option<Key> {
-    Some(Place::of(kind_of(object)?, object).key())
-}
-
-/// Whether an object is not to be taken in, because its resource has another writer. Ikada's mirror
-/// or a Kuma before it has written it.
-pub fn is_copy(zone: &Zone, object: &Value) -> bool {
-    let Some(kind) = kind_of(object).filter(|kind| is_source(*kind)) else {
-        return true;
-    };
-    let metadata = &object["metadata"];
-    let is_in_system =
-        scope(kind) == Scope::Cluster || text(metadata, "namespace") == zone.system_namespace;
-    let is_owned_by = |kinds: &[&str]| {
-        list(metadata, "ownerReferences")
-            .iter()
-            .any(|owner| kinds.contains(&text(owner, "kind")))
-    };
-    let has_other_writer = match kind {
-        Kind::MeshService | Kind::Workload | Kind::MeshZoneAddress => {
-            label(object, labels::MANAGED_BY) == Some("k8s-controller")
-                || is_owned_by(&["Pod", "Service"])
-        }
-        Kind::MeshTrust => is_owned_by(&["MeshIdentity"]),
-        Kind::Secret | Kind::GlobalSecret => !is_in_system,
-        _ => false,
-    };
-    let is_of_global = zone.admission.mode.is_federated()
-        && is_in_system
-        && label(object, ORIGIN) == Some("global");
-    has_other_writer || is_of_global || label(object, MIRROR).is_some()
-}
-
-/// What a resource has as its spec. A Secret in a file may have `stringData`, which the API server
-/// would encode.
-pub(crate) fn spec_of(kind: Kind, object: &Value) -> Value {
-    match &object[if kind == Kind::DataplaneInsight {
-        "status"
-    } else {
-        "spec"
-    }] {
-        _ if secret_type(kind).is_some() => match object["stringData"]["value"].as_str() {
-            Some(value) => json!({"data": STANDARD.encode(value)}),
-            None => json!({"data": object["data"]["value"]}),
-        },
-        Value::Null => json!({}),
-        spec => spec.clone(),
     }
 }
 
@@ -249,10 +170,17 @@ pub fn write(system_namespace: &str, resource: &Resource, status: &Value) -> Val
     )
 }
 
-/// The objects for the default policies of a Mesh, which is an object too.
-pub fn default_policies(zone: &Zone, mesh: &Value) -> Vec<Value> {
-    let name = text(&mesh["metadata"], "name");
-    let skipped = list(&mesh["spec"], "skipCreatingInitialPolicies");
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct MeshSpec {
+    #[serde(deserialize_with = "lenient::items")]
+    skip_creating_initial_policies: Vec<String>,
+}
+
+/// Returns the objects for the default policies of a Mesh.
+pub fn default_policies(zone: &Zone, mesh: &Object) -> Vec<Value> {
+    let name = &mesh.metadata.name;
+    let skipped = lenient::read::<MeshSpec>(&mesh.spec).skip_creating_initial_policies;
     let all = ikada_admission::default_policies(name, zone.admission.create_mesh_routing_resources)
         .into_iter();
     all.filter(|(kind, ..)| {

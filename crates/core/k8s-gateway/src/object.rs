@@ -1,0 +1,134 @@
+//! Reads the part of one object that a plan depends on.
+
+use crate::{
+    Id, Type,
+    objects::OWNER,
+    spec::{
+        gateway::{ClassSpec, GatewaySpec, GrantSpec},
+        instance::{ConfigSpec, InstanceSpec},
+        route::RouteSpec,
+    },
+};
+use ikada_k8s_resources::{Metadata, lenient};
+use k8s_openapi::{
+    ByteString,
+    api::{
+        apps::v1::DeploymentStatus,
+        core::v1::{LoadBalancerIngress, ServiceSpec, ServiceStatus},
+    },
+};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// An object of the cluster. If its spec cannot be read, it has an empty one, which allows nothing.
+/// It still occupies its name.
+#[derive(PartialEq)]
+pub struct Object {
+    /// The objects that gateways only refer to keep few of these fields.
+    pub metadata: Metadata,
+    pub(crate) content: Content,
+    /// The status, if a plan writes it. It stays JSON, because other controllers write to it too.
+    pub(crate) status: Value,
+}
+
+#[derive(PartialEq)]
+pub(crate) enum Content {
+    /// A plan reads only the metadata.
+    None,
+    Class(ClassSpec),
+    Config(ConfigSpec),
+    Gateway(GatewaySpec),
+    Route(RouteSpec),
+    Grant(GrantSpec),
+    /// The data of a TLS Secret.
+    Certificate(BTreeMap<String, ByteString>),
+    Instance(Box<InstanceSpec>),
+    Service(Box<Service>),
+    Deployment(DeploymentStatus),
+}
+
+#[derive(PartialEq)]
+pub(crate) struct Service {
+    pub spec: ServiceSpec,
+    /// The addresses of the load balancer, if the Service belongs to a gateway.
+    pub ingress: Vec<LoadBalancerIngress>,
+}
+
+/// Drops the metadata that no plan reads. The cluster's other Deployments and Services then take
+/// little memory, and rarely cause a plan.
+fn pruned(of: Type, is_deployed: bool, metadata: Metadata) -> Metadata {
+    let mut kept = Metadata::default();
+    match of {
+        Type::Service if !is_deployed => kept.annotations = metadata.annotations,
+        Type::Deployment if !is_deployed => {}
+        Type::Namespace => {
+            kept.labels = metadata.labels;
+            kept.annotations = metadata.annotations;
+        }
+        Type::MeshSecret | Type::MeshGateway | Type::MeshRoute => {
+            kept.labels = metadata.labels;
+            kept.generation = metadata.generation;
+            kept.resource_version = metadata.resource_version;
+        }
+        _ => return metadata,
+    }
+    kept
+}
+
+impl Object {
+    pub(crate) fn read(of: Type, object: &Value) -> Object {
+        let metadata = Metadata::of(object);
+        let spec = &object["spec"];
+        let status = &object["status"];
+        let is_deployed = metadata.has_owner(Type::Instance.kind());
+        let content = match of {
+            Type::GatewayClass => Content::Class(lenient::read(spec)),
+            Type::Config => Content::Config(lenient::read(spec)),
+            Type::Gateway => Content::Gateway(lenient::read(spec)),
+            Type::HttpRoute | Type::GrpcRoute => Content::Route(lenient::read(spec)),
+            Type::ReferenceGrant => Content::Grant(lenient::read(spec)),
+            Type::Certificate => Content::Certificate(lenient::read(&object["data"])),
+            Type::Instance => Content::Instance(lenient::read(spec)),
+            Type::Service => {
+                let status: ServiceStatus = lenient::read(status);
+                let balancer = status.load_balancer.filter(|_| is_deployed);
+                Content::Service(Box::new(Service {
+                    spec: lenient::read(spec),
+                    ingress: balancer
+                        .and_then(|balancer| balancer.ingress)
+                        .unwrap_or_default(),
+                }))
+            }
+            Type::Deployment if is_deployed => Content::Deployment(lenient::read(status)),
+            Type::Deployment
+            | Type::Namespace
+            | Type::MeshSecret
+            | Type::MeshGateway
+            | Type::MeshRoute => Content::None,
+        };
+        let status = match content {
+            Content::Class(_) | Content::Gateway(_) | Content::Route(_) | Content::Instance(_) => {
+                status.clone()
+            }
+            _ => Value::Null,
+        };
+        Object {
+            metadata: pruned(of, is_deployed, metadata),
+            content,
+            status,
+        }
+    }
+
+    /// Whether the object has an owner of this type and name.
+    pub(crate) fn is_controlled_by(&self, owner: &Id) -> bool {
+        let owners = &self.metadata.owner_references;
+        owners
+            .iter()
+            .any(|by| by.kind == owner.of.kind() && by.name == owner.name)
+    }
+
+    /// Whether the object has the label of what is generated from Gateway API.
+    pub(crate) fn has_owner_label(&self) -> bool {
+        self.metadata.label(OWNER).is_some()
+    }
+}
