@@ -34,6 +34,16 @@ pub struct Kubernetes {
     pub one_mesh_per_namespace: bool,
     /// The mirror's writes per second.
     pub mirror_rate: u32,
+    /// The control plane deploys the gateways of MeshGatewayInstances and Gateway API.
+    pub deploy_gateways: bool,
+    /// Injected sidecars trust the CA in this file instead of that of the DP server.
+    pub sidecar_ca_file: Option<PathBuf>,
+    /// The labels of a Node that its Pods get.
+    pub node_labels_to_copy: Vec<String>,
+    /// The keys of a Service's selector that a Pod need not match to get an `Ignored` inbound.
+    pub ignored_service_selector_labels: Vec<String>,
+    /// Inbounds have no tags, and MeshServices select by labels.
+    pub inbound_tags_disabled: bool,
 }
 
 fn name(v: &Values, key: &str) -> Result<String> {
@@ -134,6 +144,14 @@ impl Kubernetes {
                 .list("runtime.kubernetes.workloadLabels")
                 .unwrap_or_default(),
             one_mesh_per_namespace: v.flag("runtime.kubernetes.disallowMultipleMeshesPerNamespace"),
+            deploy_gateways: v.flag("runtime.kubernetes.deployGateways"),
+            sidecar_ca_file: v
+                .optional("runtime.kubernetes.injector.caCertFile")
+                .map(PathBuf::from),
+            node_labels_to_copy: v.list_or_default("runtime.kubernetes.injector.nodeLabelsToCopy"),
+            ignored_service_selector_labels: v
+                .list_or_default("runtime.kubernetes.injector.ignoredServiceSelectorLabels"),
+            inbound_tags_disabled: v.flag("experimental.inboundTagsDisabled"),
             mirror_rate,
             system_namespace,
             service_name,

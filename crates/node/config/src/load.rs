@@ -466,6 +466,13 @@ impl Values {
                 .collect(),
         )
     }
+    /// As a list, with the setting's default when it is not set.
+    pub fn list_or_default(&self, key: &str) -> Vec<String> {
+        self.list(key).unwrap_or_else(|| {
+            let default = self.value(key).map_or("", |(setting, _)| setting.default);
+            split(default).map(str::to_owned).collect()
+        })
+    }
     /// A list as it was written.
     pub fn items(&self, key: &str) -> &[Value] {
         match self.set.get(key) {
@@ -486,10 +493,7 @@ impl Values {
                     .map_or(text, |d| d.to_string())
                     .into(),
                 ValueKind::Text => text.into(),
-                ValueKind::List => self
-                    .list(setting.key)
-                    .unwrap_or_else(|| split(setting.default).map(str::to_owned).collect())
-                    .into(),
+                ValueKind::List => self.list_or_default(setting.key).into(),
                 ValueKind::Map => self.set.get(setting.key).map_or_else(
                     || pairs(setting.default).unwrap_or_default().into(),
                     |(map, _)| map.clone(),
