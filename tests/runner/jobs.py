@@ -110,6 +110,14 @@ class Running:
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(self.process.pid, signal.SIGKILL)
 
+    def abort(self) -> None:
+        """Also kills the other process groups of its session, which it had no time to stop."""
+        self.kill()
+        for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                if os.getsid(pid) == self.process.pid:
+                    os.kill(pid, signal.SIGKILL)
+
     def poll(self) -> bool:
         """Returns True once the process has exited, and then fills in the result of the job."""
         job = self.job
@@ -118,7 +126,7 @@ class Running:
         if not pid:
             if job.wall > (BACKGROUND_TIMEOUT if job.background else job.timeout):
                 job.failure = f"it was killed after {job.wall:.0f} s"
-                self.kill()
+                self.abort()
             return False
         self.kill()
         self.process.returncode = code = os.waitstatus_to_exitcode(status)
@@ -207,4 +215,4 @@ def run_queue(jobs: list[Job], cores: float, logs: Path, on_exit: Callable[[Job]
                 on_exit(one.job)
     finally:
         for one in running:
-            one.kill()
+            one.abort()

@@ -14,6 +14,8 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+from tests.system.harness import wait_until
+
 from . import jobs, packaged, rust, targets, workspace_hack
 from .jobs import Job
 from .prerequisites import ROOT
@@ -85,6 +87,14 @@ class Queue(unittest.TestCase):
             "1 passed, 1 failed, 0 skipped",
         ]
         self.assertEqual(list(report.summary())[-3:], expected)
+
+    def test_a_timeout_kills_the_other_process_groups_of_a_job(self) -> None:
+        script = "set -m; sleep 600 & echo $!; wait"
+        job = Job("hangs", ["bash", "-c", script], ROOT, timeout=3)
+        self.assertEqual(len(self.run_jobs(job).failures()), 1)
+        # A process that was killed has no program, even before it is reaped.
+        program = Path(f"/proc/{int(job.output)}/exe")
+        wait_until(lambda: not program.exists(), "the job's child is killed", timeout=30)
 
     def test_only_a_job_that_may_starve_runs_again_and_only_once(self) -> None:
         with tempfile.TemporaryDirectory() as folder:

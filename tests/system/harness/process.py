@@ -58,7 +58,7 @@ class Process:
                 stdin=subprocess.PIPE if self.uses_pipes else subprocess.DEVNULL,
                 stdout=subprocess.PIPE if self.uses_pipes else log,
                 stderr=log,
-                start_new_session=True,
+                process_group=0,
                 user=self.user,
                 group=self.user,
                 extra_groups=None if self.user is None else [],
