@@ -33,20 +33,6 @@ from .suites import GUI, SUITES
 TOOLS = Path(sys.executable).parent
 # `make check` leaves out tests that are recorded to take longer, in seconds.
 QUICK = 5
-TYPED_PYTHON = (
-    "tests/runner",
-    "tests/deploy",
-    "tests/external_ca",
-    "tests/faults",
-    "tests/gateway",
-    "tests/cloud_identity",
-    "tests/first_use",
-    "tests/rate_limit",
-    "tests/platforms",
-    "tests/bench_scale.py",
-    "packaging",
-    "crates/core/envoy/assets",
-)
 # Settings of the caller's shell that would change what the programs under test do.
 FOREIGN_VARIABLE = re.compile(r"(?i:(http|https|all)_proxy)|(KUMA|IKADA_API|IKADACTL|OTEL)_.*")
 BENCHMARKS = [
@@ -212,14 +198,7 @@ class Run:
             for top in ("packaging", "crates/testing/bench")
             for path in (ROOT / top).rglob("*.sh")
         )
-        # Several suites import the beds of the fault matrix.
-        mypy = (
-            "env",
-            "MYPYPATH=tests/faults:tests/runner:packaging",
-            TOOLS / "mypy",
-            "--strict",
-            "--no-error-summary",
-        )
+        mypy = (TOOLS / "mypy", "--no-error-summary", "--cache-dir={target}/mypy")
         # Jobs run without the caller's proxy settings, so the downloads come first.
         subprocess.run(["cargo", "fetch", "--quiet", "--locked"], cwd=ROOT, check=True)
         prerequisites.obstacle([tools.CARGO_DENY])
@@ -239,16 +218,7 @@ class Run:
             linter("rustfmt", "cargo", "fmt", "--all", "--check", seconds=8),
             linter("ruff format", TOOLS / "ruff", "format", "--check", "--quiet", "--no-cache"),
             linter("ruff check", TOOLS / "ruff", "check", "--quiet", "--no-cache"),
-            *(
-                linter(
-                    f"mypy {program}",
-                    *mypy,
-                    f"--cache-dir={{target}}/mypy/{program}",
-                    program,
-                    seconds=4,
-                )
-                for program in TYPED_PYTHON
-            ),
+            linter("mypy", *mypy, seconds=25),
             linter(
                 "oxlint",
                 TOOLS.parent / "oidc/node_modules/.bin/oxlint",

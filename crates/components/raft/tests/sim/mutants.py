@@ -49,7 +49,7 @@ MUTANTS = {
 }
 
 
-def tracked():
+def tracked() -> list[str]:
     listed = subprocess.run(
         ["git", "ls-files", "-co", "--exclude-standard"],
         cwd=ROOT,
@@ -60,7 +60,7 @@ def tracked():
     return [name for name in listed.stdout.splitlines() if (ROOT / name).is_file()]
 
 
-def copy_sources():
+def copy_sources() -> None:
     """Copies what differs, so that only what a mutant touches is built again. The copy has a
     version of its own: cargo shares what is built of dependencies, and must never take a broken
     crate for the real one."""
@@ -84,7 +84,7 @@ def copy_sources():
             path.unlink()
 
 
-def run(name, seeds):
+def run(name: str, seeds: int) -> int:
     what, file, text, replacement = MUTANTS[name]
     copy_sources()
     path = COPY / file
@@ -126,7 +126,7 @@ def run(name, seeds):
     return 2
 
 
-def main():
+def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--seeds", type=int, default=300)
     parser.add_argument("mutant", nargs="*", choices=[[], *MUTANTS])
