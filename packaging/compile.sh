@@ -12,6 +12,9 @@ target=$(realpath "${CARGO_TARGET_DIR:-target}")
 # These flags replace those of .cargo/config.toml and of the environment. CPU profiles follow stacks by frame pointers.
 rust=(-Cforce-frame-pointers=yes)
 c=(-fno-omit-frame-pointer)
+# Heap profiles must use the unwinder. Zig has no libgcc, so jemalloc's configure script would choose
+# to follow frame pointers without any check, which crashes in the frames of glibc below `main`.
+c+=(-DJEMALLOC_PROF_LIBGCC=)
 for mapping in "${CARGO_HOME:-$HOME/.cargo}=/cargo" "$PWD=/ikada" "$target=/target"; do
   rust+=("--remap-path-prefix=$mapping")
   c+=("-ffile-prefix-map=$mapping")
