@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Iterator
 from functools import partial
-from http.client import HTTPException
+from http.client import HTTPConnection, HTTPException
 
 from tests.system.harness import (
     Failure,
@@ -146,8 +146,11 @@ def no_plain_answers(machine: SystemdMachine) -> Iterator[None]:
 
     def probe() -> None:
         while not stopping.wait(0.02):
-            with contextlib.suppress(OSError, HTTPException):
-                if request(f"http://{machine.address}:8080", timeout=0.3).status == 200:
+            connection = HTTPConnection(machine.address, 8080, timeout=0.3)
+            with contextlib.suppress(OSError, HTTPException), contextlib.closing(connection):
+                connection.request("GET", "/")
+                # The status counts even if the body never arrives, so this cannot use `request`.
+                if connection.getresponse().status == 200:
                     answers.append(time.strftime("%T"))
 
     thread = threading.Thread(target=probe, daemon=True)
