@@ -4,14 +4,14 @@ import os
 
 import pytest
 
-from tests.system.harness import Kubelet, Kubernetes, wait_until
+from tests.system.harness import Kubelet, Kubernetes
 from tests.system.harness.kubernetes import API_PORT, HOST, ApiClient
 
 from . import gateway_api_suite
 from .control_plane import KubernetesNode, install_crds_and_roles, install_webhooks
 from .helm_zone import Release
 from .images import load_images
-from .objects import CORE, INJECTED, add_namespace, pod
+from .objects import INJECTED, add_namespace, wait_until_injected
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -36,11 +36,7 @@ def node(kubernetes: Kubernetes, api: ApiClient) -> KubernetesNode:
     started = KubernetesNode(kubernetes)
     started.start()
     add_namespace(api, "trial", INJECTED)
-    dry_run = f"{CORE}/namespaces/trial/pods?dryRun=All"
-    wait_until(
-        lambda: "initContainers" in api.post(dry_run, pod("web", "web"))["spec"],
-        "Pods are injected",
-    )
+    wait_until_injected(api, "trial")
     return started
 
 

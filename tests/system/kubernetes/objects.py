@@ -53,6 +53,15 @@ def add_namespace(api: ApiClient, name: str, labels: Json | None = None) -> None
     wait_until(lambda: api.get(account), "the namespace has its service account")
 
 
+def wait_until_injected(api: ApiClient, namespace: str) -> None:
+    """Waits until the webhook gives the new Pods of a namespace a sidecar."""
+    dry_run = f"{CORE}/namespaces/{namespace}/pods?dryRun=All"
+    wait_until(
+        lambda: "initContainers" in api.post(dry_run, pod("trial", "trial"))["spec"],
+        "Pods are injected",
+    )
+
+
 def add_service(api: ApiClient, namespace: str, name: str, **spec: object) -> str:
     """Returns the ClusterIP. By default, the Service selects the app of its own name."""
     port = {"name": "http", "port": 80, "targetPort": 8080, "appProtocol": "http"}

@@ -36,6 +36,7 @@ from .objects import (
     custom,
     mtls_spec,
     pod,
+    wait_until_injected,
 )
 
 pytestmark = pytest.mark.sandbox
@@ -87,6 +88,7 @@ def workloads(api: ApiClient, node: Node) -> Iterator[None]:
     """The Services `web` and `canary` in the namespace `shop`, and a client in `front`."""
     for namespace in ("shop", "front"):
         add_namespace(api, namespace, INJECTED)
+        wait_until_injected(api, namespace)
     for app in ("web", "canary"):
         add_backend(api, app, name="http", appProtocol="http")
     command = ["sh", "-c", "trap exit TERM; sleep 86400 & wait"]
