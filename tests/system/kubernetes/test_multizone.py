@@ -1,5 +1,7 @@
 """A global from Helm, and a zone with its proxies from `ikadactl install control-plane`."""
 
+import json
+
 import pytest
 
 from tests.system.harness import PROGRAMS, Kubernetes, run, wait_until
@@ -39,8 +41,11 @@ def test_the_zone_and_its_proxies_are_online(global_cp, kind):
 
 
 def test_the_ingress_advertises_the_address_of_the_node(global_cp):
-    advertised = f"advertisedAddress: {HOST}\n"
-    wait_until(lambda: advertised in global_cp.ctl("get", "zoneingresses", "-oyaml"), interval=2)
+    def advertised():
+        ingresses = json.loads(global_cp.ctl("get", "zoneingresses", "-ojson"))["items"]
+        return [ingress["networking"].get("advertisedAddress") for ingress in ingresses]
+
+    wait_until(lambda: HOST in advertised(), "the node's address is advertised", interval=2)
 
 
 def test_the_globals_mesh_is_a_custom_resource(api, global_cp):
