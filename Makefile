@@ -65,9 +65,9 @@ $(VENV)/.tools: tests/requirements-tools.txt $(VENV)/.done $(VENV)/oidc/.done
 	@touch $@
 
 # The identity provider of the login tests, and the linter for its script.
-$(VENV)/oidc/.done: tests/oidc/package-lock.json $(VENV)/.done
+$(VENV)/oidc/.done: tests/fixtures/oidc/package-lock.json $(VENV)/.done
 	@mkdir -p $(@D)
-	@cp tests/oidc/{package.json,package-lock.json,.npmrc} $(@D)
+	@cp tests/fixtures/oidc/{package.json,package-lock.json,.npmrc} $(@D)
 	npm ci --prefix $(@D) --loglevel error
 	@touch $@
 
@@ -105,9 +105,9 @@ FEATURES := $(if $(FIPS),--features ikada-cp/fips)
 build: gui-if-possible ## Build all programs. FIPS=1 builds them, the demos and the packages with the FIPS module of AWS-LC.
 	cargo build --workspace --locked $(FEATURES)
 
-PROGRAMS := -p ikada-cp -p ikada-dp -p ikadactl -p ikada-tests
+PROGRAMS := -p ikada-cp -p ikada-dp -p ikadactl -p ikada-demo
 # The demo does without the large dependencies behind cargo features, such as jemalloc. tests/runner/workspace_hack.py checks this selection.
-DEMO := $(PROGRAMS) --no-default-features --features ikada-tests/as-in-tests
+DEMO := $(PROGRAMS) --no-default-features --features ikada-demo/as-in-tests
 
 .PHONY: programs
 programs: gui-if-possible
@@ -225,23 +225,23 @@ sim-mutants: ## Break the replicated store in one way at a time, and show which 
 	@$(PYTHON) crates/components/raft/tests/sim/mutants.py $(ARGS)
 
 # The benchmarks measure the programs of the packages, and are compiled like them.
-$(addprefix bench-,store zones xds policies envoy rate-limit opa scale kubernetes ca parts): setup gui-if-possible
+$(addprefix bench-,store zones xds policies envoy rate-limit opa scale kubernetes ca planner): setup gui-if-possible
 PREPARE = $(PYTHON) -m tests.runner.targets --fetch $@ && $(COMPILE)
 
 .PHONY: bench-store
 bench-store: ## Measure the replicated store beside etcd; prints a table, writes target/bench/store.json. Options in ARGS, e.g. ARGS="--only rest".
-	$(PREPARE) bench-store
-	@PATH="$$PATH:$(CURDIR)/$(VENV)/etcd/bin" $(DIST)/bench-store run $(ARGS)
+	$(PREPARE) ikada-bench
+	@PATH="$$PATH:$(CURDIR)/$(VENV)/etcd/bin" $(DIST)/ikada-bench store $(ARGS)
 
 .PHONY: bench-zones
 bench-zones: ## Measure a global and its zones; writes target/bench/zones.json. Options in ARGS, e.g. ARGS="--only policies".
-	$(PREPARE) bench-zones
-	@$(DIST)/bench-zones $(ARGS)
+	$(PREPARE) ikada-bench
+	@$(DIST)/ikada-bench zones $(ARGS)
 
 .PHONY: bench-xds
 bench-xds: ## Measure propagation, CPU and memory with thousands of proxies; writes target/bench/xds.json. KUMA_CP=FILE also runs that kuma-cp. Options in ARGS, e.g. ARGS="--only peer".
-	$(PREPARE) bench-xds
-	@$(DIST)/bench-xds $(if $(KUMA_CP),--kuma-cp '$(KUMA_CP)') $(ARGS)
+	$(PREPARE) ikada-bench
+	@$(DIST)/ikada-bench xds $(if $(KUMA_CP),--kuma-cp '$(KUMA_CP)') $(ARGS)
 
 NEW ?= HEAD
 .PHONY: bench-compare
@@ -250,8 +250,8 @@ bench-compare: ## Build the commits BASE= and NEW=HEAD alike, and print the rati
 
 .PHONY: bench-policies
 bench-policies: ## Measure matching of policies and generation; writes target/bench/policies.json. Options in ARGS, e.g. ARGS="--only matching".
-	$(PREPARE) bench-policies
-	@$(DIST)/bench-policies $(ARGS)
+	$(PREPARE) ikada-bench
+	@$(DIST)/ikada-bench policies $(ARGS)
 
 .PHONY: bench-envoy
 bench-envoy: ## Measure a real sidecar in meshes of 20 to 10,000 services, and the CPU time of a request. Needs root. Options in ARGS, e.g. ARGS="--only requests".
@@ -283,10 +283,10 @@ bench-ca: ## Connect 10,000 simulated proxies with the builtin CA and with an in
 	$(PREPARE) ikada-loadgen
 	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.external_ca $(ARGS)
 
-.PHONY: bench-parts
-bench-parts: ## Measure one component, such as ARGS=planner or ARGS=writes. ARGS=--help lists them.
-	$(PREPARE) bench-parts
-	@$(DIST)/bench-parts $(ARGS)
+.PHONY: bench-planner
+bench-planner: ## Measure how long the planner takes to find the proxies that a change affects.
+	$(PREPARE) ikada-bench
+	@$(DIST)/ikada-bench planner $(ARGS)
 
 .PHONY: clean
 clean: ## Remove what was built and installed in this clone.

@@ -19,6 +19,7 @@ use crate::{
 };
 use anyhow::{Context, Result, bail};
 use http::Method;
+use ikada_harness::Wait;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::{
@@ -57,7 +58,10 @@ impl Cluster {
         shared: Arc<Shared>,
         runtime: Handle,
     ) -> Result<Cluster> {
-        let node = |host| Node::new(host, run, &options.program, options.preload.as_deref());
+        let node = |host: usize| {
+            let program = &options.programs[host % options.programs.len()];
+            Node::new(host, run, program, options.preload.as_deref())
+        };
         let nodes = (0..options.topology.hosts())
             .map(node)
             .collect::<Result<_>>()?;
@@ -101,7 +105,8 @@ impl Cluster {
         ask: &Ask,
         good: impl Fn(&Answer) -> bool,
     ) -> Result<Answer> {
-        let end = Instant::now() + limit;
+        let what = format!("{}: {} {}", net::name(host), ask.method, ask.path);
+        let wait = Wait::new(&what, limit);
         loop {
             let last = match self.ask(host, ask) {
                 Ok(a) if good(&a) => return Ok(a),
@@ -113,17 +118,10 @@ impl Cluster {
             if !node.wanted {
                 bail!("{} ended: {}", node.name(), node.last_lines(1));
             }
-            if Instant::now() > end {
-                // Where the run's directory is not kept, this is all that anybody has.
-                let log = node.last_lines(LOG_LINES);
-                bail!(
-                    "{}: {} {}: {last} after {limit:.1?}; its log ends:\n{log}",
-                    node.name(),
-                    ask.method,
-                    ask.path
-                );
+            if let Err(error) = wait.retry_blocking(&last) {
+                // The error quotes the log, because CI does not keep the run's directory.
+                bail!("{error}; its log ends:\n{}", node.last_lines(LOG_LINES));
             }
-            std::thread::sleep(Duration::from_millis(50));
         }
     }
     /// Starts all nodes. Returns when all vote, and zones have the meshes of their global.

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
+use ikada_harness::Program;
 use ikada_jepsen::{
     bed,
     check::{Verdict, linear::Bounds},
@@ -63,9 +64,10 @@ struct RunArgs {
     /// Where the directory of the run is made.
     #[arg(long, default_value = "target/chaos")]
     out: PathBuf,
-    /// The control plane [default: ikada-cp beside this program].
+    /// The control plane. Repeat it to mix versions, which the nodes take in turn [default:
+    /// ikada-cp in IKADA_BIN_DIR or beside this program].
     #[arg(long)]
-    program: Option<PathBuf>,
+    program: Vec<PathBuf>,
     /// A library that is loaded into the nodes before all others, to break them on purpose and see
     /// that it is noticed.
     #[arg(long, value_name = "FILE")]
@@ -105,14 +107,13 @@ fn start(args: RunArgs) -> Result<ExitCode> {
     }
     bed::enter()?;
     let seed = args.seed.unwrap_or_else(new_seed);
-    let program = match args.program {
-        Some(p) => p,
-        None => std::env::current_exe()
-            .context("own path")?
-            .with_file_name("ikada-cp"),
-    };
-    let program = std::fs::canonicalize(&program)
-        .with_context(|| format!("{}: run `make build` first", program.display()))?;
+    let mut programs = args.program;
+    if programs.is_empty() {
+        programs.push(ikada_harness::program("ikada-cp")?);
+    }
+    for program in &mut programs {
+        *program = Program::at(program)?.path;
+    }
     std::fs::create_dir_all(&args.out)?;
     let out = std::fs::canonicalize(&args.out)?;
     let time = Duration::from_secs(args.time);
@@ -130,7 +131,7 @@ fn start(args: RunArgs) -> Result<ExitCode> {
         seed,
         topology,
         out,
-        program,
+        programs,
         preload,
         stale_reads: args.stale_reads,
     })?;

@@ -14,8 +14,8 @@ pub struct Options {
     pub topology: Topology,
     /// Directory for runs.
     pub out: PathBuf,
-    /// `ikada-cp`.
-    pub program: PathBuf,
+    /// One or more builds of `ikada-cp`, which the hosts take in turn.
+    pub programs: Vec<PathBuf>,
     /// Library that is loaded into the nodes before all others.
     pub preload: Option<PathBuf>,
     /// Clients take stale reads for linearizable ones.

@@ -19,6 +19,7 @@ use crate::{
     workload::{Connections, Shared, display_name, number_of, register, set, sync, watch},
 };
 use anyhow::{Context, Result};
+use ikada_harness::Wait;
 use std::{
     collections::BTreeMap,
     fs::{self, File},
@@ -225,7 +226,7 @@ pub fn run(options: &Options) -> Result<Report> {
             && !interrupted.load(Ordering::Relaxed);
         if options.topology.main.hosts.len() >= 3 && is_sound {
             rows.push(
-                match cluster.outlive_majority(options.seed, &options.program) {
+                match cluster.outlive_majority(options.seed, &options.programs[0]) {
                     Ok(looked_at) => (
                         "succession".to_owned(),
                         Verdict::Valid,
@@ -434,7 +435,7 @@ pub(crate) fn broken(
 
 /// Sets either side back, until one restore goes wrong.
 fn restored(cluster: &mut Cluster, dir: &Path, options: &Options, interrupted: &AtomicBool) -> Row {
-    let mut restores = Restores::new(cluster, dir, &options.program);
+    let mut restores = Restores::new(cluster, dir, &options.programs[0]);
     let mut count = 0;
     let mut rounds = restores::rounds(options.seed, options.time)
         .into_iter()
@@ -525,7 +526,8 @@ fn start_watchers(
 
 /// Lists the set until every watcher has the same, or time is over. One list for each watcher.
 async fn last_lists(shared: &Shared, nodes: usize, views: &[watch::View]) -> Vec<Edn> {
-    let end = Instant::now() + Duration::from_secs(30);
+    let wait =
+        Wait::new("the watchers agree", Duration::from_secs(30)).every(Duration::from_millis(200));
     let mut turn = 0;
     loop {
         turn += 1;
@@ -541,16 +543,15 @@ async fn last_lists(shared: &Shared, nodes: usize, views: &[watch::View]) -> Vec
             let alike = views
                 .iter()
                 .all(|v| *v.lock().unwrap_or_else(PoisonError::into_inner) == state);
-            if alike || Instant::now() > end {
+            if alike || wait.retry("").await.is_err() {
                 return views
                     .iter()
                     .map(|_| watch::list_value(revision, &state))
                     .collect();
             }
-        } else if Instant::now() > end {
+        } else if wait.retry("").await.is_err() {
             return Vec::new();
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
@@ -565,7 +566,8 @@ async fn agreement(shared: &Shared) -> Row {
             item["spec"].to_string()
         }
     };
-    let end = Instant::now() + Duration::from_secs(30);
+    let wait =
+        Wait::new("the nodes agree", Duration::from_secs(30)).every(Duration::from_millis(200));
     loop {
         let mut states = Vec::new();
         let mut error = None;
@@ -591,7 +593,7 @@ async fn agreement(shared: &Shared) -> Row {
         if different.is_none() && error.is_none() {
             return ("agreement".to_owned(), Verdict::Valid, looked_at);
         }
-        if Instant::now() > end {
+        if wait.retry("").await.is_err() {
             let finding = error.unwrap_or_else(|| {
                 let host = different.unwrap_or(0);
                 let other = states.get(host).cloned().unwrap_or_default();
@@ -614,7 +616,6 @@ async fn agreement(shared: &Shared) -> Row {
                 looked_at,
             );
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 

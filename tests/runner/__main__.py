@@ -223,7 +223,7 @@ class Run:
                 "oxlint",
                 TOOLS.parent / "oidc/node_modules/.bin/oxlint",
                 "--deny-warnings",
-                "tests/oidc",
+                "tests/fixtures/oidc",
             ),
             linter("biome", "npm", "run", "--prefix", GUI, "--silent", "lint"),
             linter("style", sys.executable, "-m", "tests.runner.style", seconds=4),

@@ -206,7 +206,7 @@ def build(packages: list[str]) -> list[Test]:
         if target["kind"] == ["bin"]
     ]
     artifacts, _ = cargo(
-        "build", packages, *(f"--bin={name}" for name in programs if not name.startswith("bench-"))
+        "build", packages, *(f"--bin={name}" for name in programs if name != "ikada-bench")
     )
     names = {package["manifest_path"]: package["name"] for package in metadata()["packages"]}
     tests = []

@@ -84,7 +84,7 @@ def table() -> dict[str, Target]:
     # What each benchmark needs besides the compilers of the packages.
     benchmarks: dict[str, tuple[Need, ...]] = {
         **dict.fromkeys(
-            ("bench-xds", "bench-policies", "bench-scale", "bench-parts", "bench-zones"), ()
+            ("bench-xds", "bench-policies", "bench-scale", "bench-planner", "bench-zones"), ()
         ),
         "bench-store": (tools.ETCD,),
         "bench-kubernetes": suites.API_SERVER,

@@ -215,7 +215,7 @@ class Workspace(unittest.TestCase):
     def test_the_makefile_builds_the_demo_that_is_checked(self) -> None:
         self.assertIn(f"\nPROGRAMS := -p {' -p '.join(workspace_hack.PROGRAMS)}\n", MAKEFILE)
         self.assertIn(
-            "\nDEMO := $(PROGRAMS) --no-default-features --features ikada-tests/as-in-tests\n",
+            "\nDEMO := $(PROGRAMS) --no-default-features --features ikada-demo/as-in-tests\n",
             MAKEFILE,
         )
 

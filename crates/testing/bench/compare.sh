@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds ikada-cp of two commits with one profile, and compares them (make bench-compare).
-# Usage: compare.sh BASE NEW [options of bench-xds]. BASE and NEW are commits, or paths of programs that are built already.
+# Usage: compare.sh BASE NEW [options of `ikada-bench xds`].
+# BASE and NEW are commits, or paths of programs that are built already.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
@@ -27,7 +28,8 @@ resolve() {
   fi
 }
 
-# Prints the path of the program. Each commit has a folder of its own, because cargo would take older files in the same folder for unchanged.
+# Prints the path of the program. Each commit has a folder of its own, because cargo would take
+# older files in the same folder for unchanged.
 program() {
   local dir=$work/$1
   if [ -f "$1" ]; then
@@ -35,10 +37,12 @@ program() {
     return
   fi
   if [ ! -d "$dir" ]; then
-    rm -rf "$dir.new" && mkdir -p "$dir.new" && git archive "$1" | tar -x -C "$dir.new" && mv "$dir.new" "$dir" || return
+    rm -rf "$dir.new" && mkdir -p "$dir.new" || return
+    git archive "$1" | tar -x -C "$dir.new" && mv "$dir.new" "$dir" || return
   fi
   echo "Building ikada-cp of $1." >&2
-  (cd "$dir" && cargo build --release --locked -p ikada-cp --bin ikada-cp --target-dir "$dir/target") >&2 || return
+  (cd "$dir" && cargo build --release --locked -p ikada-cp --bin ikada-cp \
+    --target-dir "$dir/target") >&2 || return
   echo "$dir/target/release/ikada-cp"
 }
 
@@ -46,5 +50,5 @@ base=$(resolve "$1")
 new=$(resolve "$2")
 base=$(program "$base")
 new=$(program "$new")
-cargo build --release --locked -p ikada-cp -p ikada-bench --bin bench-xds
-exec "$target/release/bench-xds" --base "$base" --new "$new" "${@:3}"
+cargo build --release --locked -p ikada-bench
+exec "$target/release/ikada-bench" xds --base "$base" --new "$new" "${@:3}"

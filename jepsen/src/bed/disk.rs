@@ -3,12 +3,13 @@
 
 use super::{has, is_real_root, run, sys};
 use anyhow::{Context, Result};
+use ikada_harness::Wait;
 use std::{
     fs,
     io::{self, Write},
     path::{Path, PathBuf},
     process::Command,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// Size of a disk in bytes; only what is written takes space.
@@ -99,20 +100,15 @@ impl Disk {
         if self.in_memory {
             return Ok(());
         }
-        let end = Instant::now() + Duration::from_secs(10);
+        let what = format!("the kernel releases {}", self.image.display());
+        let wait = Wait::new(&what, Duration::from_secs(10));
         // The kernel holds on to files of a process that was just killed for a moment.
         while let Err(e) = run("umount", [&self.mount]) {
-            if Instant::now() > end {
-                return Err(e);
-            }
-            std::thread::sleep(Duration::from_millis(20));
+            wait.retry_blocking(&format!("{e:#}"))?;
         }
         // A loop device that is still there would give back the old, dead file system.
         while self.attached()? {
-            if Instant::now() > end {
-                anyhow::bail!("the loop device of {} stays attached", self.image.display());
-            }
-            std::thread::sleep(Duration::from_millis(10));
+            wait.retry_blocking("its loop device is attached")?;
         }
         self.mount()
     }

@@ -131,7 +131,8 @@ async fn outside() -> Result<ExitStatus> {
             status = child.wait() => return status.context("unshare"),
             _ = interrupt.recv() => {}
             _ = term.recv() => {
-                let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
+                let path = format!("/proc/{id}/task/{id}/children");
+                let children = std::fs::read_to_string(path).unwrap_or_default();
                 for inside in children.split_whitespace().filter_map(|p| p.parse().ok()) {
                     kill(Pid::from_raw(inside), Signal::SIGTERM).ok();
                 }

@@ -2,14 +2,12 @@
 
 use super::{FAKETIME, disk::Disk, net};
 use anyhow::{Context, Result};
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
-};
+use ikada_harness::{NodeConfig, Process, Program};
+use nix::sys::signal::Signal;
 use std::{
-    fs::{self, File},
+    fs,
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::ExitStatus,
 };
 
 /// Small, so that runs of a minute have snapshots, followers that need one, and disks that end. The
@@ -43,7 +41,7 @@ pub struct Node {
     pub join: Option<Join>,
     /// Settings beside those of every node.
     pub settings: Vec<(&'static str, String)>,
-    child: Option<Child>,
+    process: Option<Process>,
     program: PathBuf,
     log: PathBuf,
     clock: PathBuf,
@@ -65,7 +63,7 @@ impl Node {
             wanted: false,
             join: None,
             settings: Vec::new(),
-            child: None,
+            process: None,
             program: program.to_owned(),
             log: run.join(format!("{name}.log")),
             clock,
@@ -81,76 +79,71 @@ impl Node {
     pub fn log(&self) -> &Path {
         &self.log
     }
-    /// Starts it.
-    pub fn start(&mut self) -> Result<()> {
-        let out = File::options().create(true).append(true).open(&self.log)?;
-        let name = self.name();
-        let mut c = Command::new("nsenter");
-        c.arg(format!("--net={}", net::namespace(self.host).display()))
-            .arg("--")
-            .arg(&self.program);
-        c.args(["run", "--data-dir"])
-            .arg(self.disk.path().join("data"));
-        if let Some(join) = &self.join {
-            c.args(["--join", &join.address, "--join-token", &join.token]);
-        }
-        c.env("KUMA_API_SERVER_HTTPS_ENABLED", "false")
-            .env("IKADA_RAFT_NAME", &name)
+    fn config(&self) -> Result<NodeConfig> {
+        let namespace = format!("--net={}", net::namespace(self.host).display());
+        let program = Program {
+            path: self.program.clone(),
+            wrapper: vec!["nsenter".to_owned(), namespace, "--".to_owned()],
+        };
+        let mut config = NodeConfig::bare(program, self.disk.path())
+            .flag("--data-dir", self.disk.path().join("data"))
+            .env("KUMA_API_SERVER_HTTPS_ENABLED", "false")
+            .env("IKADA_RAFT_NAME", self.name())
             .env(
                 "IKADA_RAFT_ADVERTISE",
                 format!("{}:5690", net::address(self.host)),
             );
-        for (setting, value) in SMALL
-            .iter()
-            .filter(|(setting, _)| std::env::var_os(setting).is_none())
-        {
-            c.env(setting, value);
+        if let Some(join) = &self.join {
+            config = config
+                .flag("--join", &join.address)
+                .flag("--join-token", &join.token);
         }
-        c.envs(self.settings.iter().cloned());
+        for (setting, value) in SMALL {
+            if std::env::var_os(setting).is_none() {
+                config = config.env(setting, value);
+            }
+        }
+        let mut libraries = Vec::from_iter(self.preload.as_deref());
         if self.fake_clock {
-            c.env("FAKETIME_TIMESTAMP_FILE", &self.clock)
+            libraries.push(Path::new(FAKETIME));
+            config = config
+                .env("FAKETIME_TIMESTAMP_FILE", &self.clock)
                 .env("FAKETIME_CACHE_DURATION", "1")
                 .env("DONT_FAKE_MONOTONIC", "1");
         }
-        let clock = self.fake_clock.then(|| PathBuf::from(FAKETIME));
-        let libraries: Vec<PathBuf> = self.preload.clone().into_iter().chain(clock).collect();
         if !libraries.is_empty() {
-            c.env(
+            config = config.env(
                 "LD_PRELOAD",
                 std::env::join_paths(libraries).context("LD_PRELOAD")?,
             );
         }
-        let child = c
-            .stdin(Stdio::null())
-            .stdout(out.try_clone()?)
-            .stderr(out)
-            .spawn()
-            .context("nsenter")?;
-        self.child = Some(child);
+        Ok(config.envs(&self.settings))
+    }
+    /// Starts it.
+    pub fn start(&mut self) -> Result<()> {
+        let mut command = self.config()?.command();
+        self.process = Some(Process::start(&self.name(), &mut command, &self.log)?);
         self.boot += 1;
         self.wanted = true;
         Ok(())
     }
     /// Sends a signal, when it runs.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        let Some(child) = &self.child else {
-            return Ok(());
-        };
-        kill(Pid::from_raw(i32::try_from(child.id())?), signal)
-            .with_context(|| format!("{}: {signal}", self.name()))
+        self.process
+            .as_ref()
+            .map_or(Ok(()), |process| process.signal(signal))
     }
     /// SIGKILL, and waits for its end.
     pub fn kill(&mut self) {
         self.wanted = false;
-        if let Some(mut child) = self.child.take() {
-            child.kill().ok();
-            child.wait().ok();
+        if let Some(mut process) = self.process.take() {
+            process.kill();
         }
     }
     /// How it ended, when it did so without having been told.
     pub fn ended(&mut self) -> Option<ExitStatus> {
-        let status = self.child.as_mut()?.try_wait().ok().flatten()?;
-        self.child = None;
+        let status = self.process.as_mut()?.exit_status()?;
+        self.process = None;
         Some(status)
     }
     /// Stopped, disk dead, killed: what a power loss is to a process.

@@ -14,13 +14,14 @@ use crate::{
 };
 use anyhow::{Context, Result, bail, ensure};
 use http::Method;
+use ikada_harness::Wait;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
     fmt,
     path::{Path, PathBuf},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 /// The policy whose number only grows, and the service.
@@ -166,7 +167,7 @@ impl<'a> Restores<'a> {
 
     /// Waits for something, and meanwhile watches that no zone goes back.
     fn wait(&mut self, what: &str, is_reached: impl Fn(&Self) -> bool) -> Result<()> {
-        let end = Instant::now() + READY;
+        let wait = Wait::new(what, READY);
         loop {
             let is_reached = is_reached(self);
             for zone in &self.zones {
@@ -183,9 +184,9 @@ impl<'a> Restores<'a> {
             if is_reached {
                 return Ok(());
             }
-            if Instant::now() > end {
+            if let Err(error) = wait.retry_blocking("") {
                 bail!(
-                    "after {READY:?} it is not true that {what}; held: {:?}",
+                    "{error}; held: {:?}",
                     self.zones
                         .iter()
                         .map(|zone| self.held(zone))
@@ -193,7 +194,6 @@ impl<'a> Restores<'a> {
                 );
             }
             self.cluster.look_after();
-            std::thread::sleep(Duration::from_millis(50));
         }
     }
 

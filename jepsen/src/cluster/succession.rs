@@ -13,11 +13,9 @@ use crate::{
 };
 use anyhow::{Context, Result, ensure};
 use http::Method;
+use ikada_harness::Wait;
 use serde_json::{Value, json};
-use std::{
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::path::Path;
 
 /// The policy that the recovered cluster deletes.
 const NAME: &str = "withdrawn";
@@ -41,7 +39,8 @@ impl Cluster {
 
     fn wait_for_stop(&mut self, host: usize) -> Result<()> {
         let node = &mut self.nodes[host];
-        let end = Instant::now() + READY;
+        let what = format!("{} of the replaced cluster stops", node.name());
+        let wait = Wait::new(&what, READY);
         loop {
             if let Some(status) = node.ended() {
                 node.wanted = false;
@@ -53,12 +52,7 @@ impl Cluster {
                 );
                 return Ok(());
             }
-            ensure!(
-                Instant::now() < end,
-                "{} of the replaced cluster still runs after {READY:?}",
-                node.name()
-            );
-            std::thread::sleep(Duration::from_millis(50));
+            wait.retry_blocking("")?;
         }
     }
 

@@ -17,6 +17,7 @@ use crate::{
 };
 use anyhow::{Context, Result, bail, ensure};
 use http::Method;
+use ikada_harness::Wait;
 use serde_json::Value;
 use std::{
     net::IpAddr,
@@ -407,11 +408,12 @@ impl Machines {
 }
 
 fn retry<T>(attempt: impl Fn() -> Result<T>) -> Result<T> {
-    let end = Instant::now() + RECOVERY_TIMEOUT;
+    let wait =
+        Wait::new("the machines recover", RECOVERY_TIMEOUT).every(Duration::from_millis(200));
     loop {
         match attempt() {
-            Err(_) if Instant::now() < end => std::thread::sleep(Duration::from_millis(200)),
-            result => return result,
+            Ok(value) => return Ok(value),
+            Err(error) => wait.retry_blocking(&format!("{error:#}"))?,
         }
     }
 }

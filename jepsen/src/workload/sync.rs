@@ -5,8 +5,9 @@ use crate::{
     check::sync::State, edn::Edn, history::Type, http::Ask, record::Actor, rng::Rng, topology::Site,
 };
 use http::Method;
+use ikada_harness::Wait;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Mesh that the slots are in.
 pub const MESH: &str = "sync";
@@ -303,7 +304,7 @@ pub async fn last_reads(shared: &Shared) {
         ));
     };
     let mut actor = Actor::new(&shared.recorder, "sync");
-    let end = Instant::now() + CATCH_UP;
+    let wait = Wait::new("all hosts catch up", CATCH_UP).every(Duration::from_millis(100));
     for (host, source) in viewers(shared) {
         let mut here = Connections::new(shared, host);
         let mut there = Connections::new(shared, source.site.hosts.start);
@@ -311,11 +312,10 @@ pub async fn last_reads(shared: &Shared) {
         let read = loop {
             let read = slots(&mut here, &source, true).await;
             if (read.is_ok() && read == slots(&mut there, &source, true).await)
-                || Instant::now() > end
+                || wait.retry("").await.is_err()
             {
                 break read;
             }
-            tokio::time::sleep(Duration::from_millis(100)).await;
         };
         note(
             &mut actor,

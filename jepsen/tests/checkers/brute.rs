@@ -100,17 +100,24 @@ fn as_ops(intervals: &[Interval<Call>]) -> Vec<Op> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 4000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 4000,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn both_say_the_same(ops in any_ops()) {
         let expected = brute(&ops);
-        prop_assert_eq!(search(&Register, None, &ops, Bounds::default()) == Search::Linearizable, expected, "the search");
+        let found = search(&Register, None, &ops, Bounds::default());
+        prop_assert_eq!(found == Search::Linearizable, expected, "the search");
         // And what is left out before the search changes nothing.
         let history = as_ops(&ops);
         let refs: Vec<&Op> = history.iter().collect();
-        let kept: Vec<_> = register::intervals(&refs).unwrap().into_iter().map(|(_, i)| i).collect();
-        prop_assert_eq!(search(&Register, None, &kept, Bounds::default()) == Search::Linearizable, expected, "without what nobody saw");
+        let intervals = register::intervals(&refs).unwrap();
+        let kept: Vec<_> = intervals.into_iter().map(|(_, i)| i).collect();
+        let found = search(&Register, None, &kept, Bounds::default());
+        prop_assert_eq!(found == Search::Linearizable, expected, "without what nobody saw");
     }
 }
 

@@ -1,10 +1,7 @@
 //! The identity provider, and a browser behind a reverse proxy that sends each request to the next
 //! node.
 
-use ikada_tests::{
-    process::{ControlPlane, Process, eventually, init, workspace},
-    zones::WAIT_LIMIT,
-};
+use ikada_harness::{Node, Process, WAIT_LIMIT, init, wait_until, workspace};
 use reqwest::{Method, RequestBuilder, Response, Url, redirect::Policy};
 use serde_json::Value;
 use std::{
@@ -12,12 +9,11 @@ use std::{
     env,
     path::{Path, PathBuf},
     process::Command,
-    time::Duration,
 };
 
 /// The public address of the API. No request goes to this name.
 pub const ROOT_URL: &str = "https://proxy.test/mesh/api";
-/// The secret of the provider's clients, as `tests/oidc/provider.mjs` has it.
+/// The secret of the provider's clients, as `tests/fixtures/oidc/provider.mjs` has it.
 pub const CLIENT_SECRET: &str = "secret: with+odd%characters";
 
 /// Starts the provider from `IKADA_OIDC_DIR`, or else the one that `make test` installed. Each
@@ -32,19 +28,18 @@ pub async fn start_provider(dir: &Path, port: u16, has_claims_in_id_token: bool)
     );
     let mut command = Command::new("node");
     command
-        .arg(workspace().join("tests/oidc/provider.mjs"))
+        .arg(workspace().join("tests/fixtures/oidc/provider.mjs"))
         .arg(installed)
         .arg(port.to_string())
         .arg(format!("{ROOT_URL}/auth/callback"));
     command.env("CLAIMS_IN_ID_TOKEN", has_claims_in_id_token.to_string());
     let process = Process::start("oidc-provider", &mut command, &dir.join("provider.log")).unwrap();
     let listens = || async {
-        tokio::time::sleep(Duration::from_millis(20)).await;
         tokio::net::TcpStream::connect(("127.0.0.1", port))
             .await
             .is_ok()
     };
-    eventually("the provider", WAIT_LIMIT, listens)
+    wait_until("the provider", WAIT_LIMIT, listens)
         .await
         .unwrap();
     process
@@ -61,7 +56,7 @@ pub struct Browser {
 }
 
 impl Browser {
-    pub fn new(nodes: &[ControlPlane]) -> Browser {
+    pub fn new(nodes: &[Node]) -> Browser {
         init();
         let http = reqwest::Client::builder()
             .no_proxy()

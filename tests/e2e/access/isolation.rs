@@ -1,17 +1,13 @@
 //! A narrow role makes random writes. The configuration, addresses and secrets of everything
 //! outside the role stay the same.
 
+use crate::support::streams::{self, Proxy};
+use ikada_harness::{Global, Node, Zone, path_of, shows};
 use ikada_model::{Kind, yaml::parse_documents};
-use ikada_tests::{
-    process::{ControlPlane, path_of},
-    streams::{self, Proxy},
-    zones::{Global, Zone, shows},
-};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
-const EXAMPLES: &str =
-    include_str!("../../../crates/core/admission/tests/generated/examples.yaml");
+const EXAMPLES: &str = include_str!("../../../crates/core/admission/tests/generated/examples.yaml");
 const SETTINGS: [(&str, &str); 2] = [
     ("KUMA_ACCESS_TYPE", "rbac"),
     ("KUMA_DP_SERVER_AUTHN_DP_PROXY_TYPE", "none"),
@@ -208,7 +204,7 @@ fn random_write(dice: &mut Dice, pools: &[Vec<Value>], in_zone: bool) -> Value {
 }
 
 /// Waits until the zone has the earlier writes, and its controllers have run after them.
-async fn settle(top: &ControlPlane, zone: &ControlPlane, count: &mut usize) {
+async fn settle(top: &Node, zone: &Node, count: &mut usize) {
     *count += 1;
     let name = format!("marker-{count}");
     let spec = json!({
@@ -232,7 +228,7 @@ async fn settle(top: &ControlPlane, zone: &ControlPlane, count: &mut usize) {
 }
 
 /// Each Envoy resource of the other proxies, and what the control plane stores for their services.
-async fn outside(zone: &ControlPlane, proxies: &[Value]) -> BTreeMap<String, Value> {
+async fn outside(zone: &Node, proxies: &[Value]) -> BTreeMap<String, Value> {
     let mut all = BTreeMap::new();
     for path in proxies
         .iter()
@@ -281,7 +277,7 @@ async fn outside(zone: &ControlPlane, proxies: &[Value]) -> BTreeMap<String, Val
 }
 
 /// `top` has the meshes and policies. It is the zone itself, or its global.
-async fn stays_the_same(top: &ControlPlane, zone: &ControlPlane, seed: u64, rounds: usize) {
+async fn stays_the_same(top: &Node, zone: &Node, seed: u64, rounds: usize) {
     let mut dice = Dice(seed);
     let mut markers = 0;
     let is_federated = top.api.port != zone.api.port;
@@ -314,7 +310,7 @@ async fn stays_the_same(top: &ControlPlane, zone: &ControlPlane, seed: u64, roun
         .into_iter()
         .filter(|resource| resource["type"] == "Dataplane")
         .collect();
-    let channel = streams::connect(zone.dp_port).await.unwrap();
+    let channel = streams::connect(zone.ports.dp).await.unwrap();
     let mut open = Vec::new();
     for proxy in &proxies {
         open.push(

@@ -5,14 +5,10 @@ use super::{
     browser::{Browser, CLIENT_SECRET, ROOT_URL, location, start_provider},
     permission, start_cluster,
 };
-use crate::cluster::done;
-use ikada_tests::{
-    process::{ControlPlane, eventually, free_port, program},
-    zones::{WAIT_LIMIT, api_url},
-};
+use ikada_harness::{Node, WAIT_LIMIT, api_url, ctl_ok, free_port, program, wait_until};
 use reqwest::Method;
 use serde_json::{Value, json};
-use std::{fs, path::Path, process::Stdio, time::Duration};
+use std::{fs, path::Path, process::Stdio};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     process::Command,
@@ -23,21 +19,20 @@ fn url(path: &str) -> String {
 }
 
 /// Waits until a node answers a request with this bearer token with this status.
-async fn answers(node: &ControlPlane, path: &str, token: &str, status: u16) {
+async fn answers(node: &Node, path: &str, token: &str, status: u16) {
     let header = format!("Bearer {token}");
     let has_status = || async {
-        tokio::time::sleep(Duration::from_millis(50)).await;
         node.api
             .request_with("GET", path, None, &[("authorization", header.as_str())])
             .await
             .is_ok_and(|answer| answer.status == status)
     };
-    eventually(&format!("{status} from {path}"), WAIT_LIMIT, has_status)
+    wait_until(&format!("{status} from {path}"), WAIT_LIMIT, has_status)
         .await
         .unwrap();
 }
 
-async fn a_browser_logs_in_and_out(nodes: &[ControlPlane]) {
+async fn a_browser_logs_in_and_out(nodes: &[Node]) {
     let mut browser = Browser::new(nodes);
     assert_eq!(browser.get(&url("/meshes")).await.status(), 403);
     let callback = browser
@@ -123,7 +118,7 @@ fn ikadactl(config: &Path, args: &[&str]) -> Command {
 }
 
 /// Runs `ikadactl login`, and returns the token that it saved.
-async fn ikadactl_logs_in(nodes: &[ControlPlane], config: &Path, has_browser: bool) -> String {
+async fn ikadactl_logs_in(nodes: &[Node], config: &Path, has_browser: bool) -> String {
     let mut command = ikadactl(config, &["login", "--address", &api_url(&nodes[1])]);
     let mut child = command
         .args((!has_browser).then_some("--no-browser"))
@@ -263,7 +258,7 @@ async fn users_log_in_on_any_node_through_key_rotations_and_outages_of_the_provi
     answers(&nodes[0], "/meshes", &first, 401).await;
 
     assert!(
-        done(Some(&nodes[0]), &["logout", "--user", "bob@example.com"])
+        ctl_ok(Some(&nodes[0]), &["logout", "--user", "bob@example.com"])
             .await
             .ends_with(": 1\n")
     );

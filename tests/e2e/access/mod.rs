@@ -6,16 +6,11 @@ mod login;
 mod proxies;
 mod team;
 
-use super::cluster::{TIMES, done};
-use ikada_tests::{
-    process::{ControlPlane, eventually},
-    zones::{WAIT_LIMIT, shows},
-};
+use ikada_harness::{Node, WAIT_LIMIT, cluster, shows, wait_until};
 use serde_json::{Value, json};
 use std::{
     fs,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 /// The team `web` may write the policies of its own proxies.
@@ -51,14 +46,13 @@ fn permission(dataplane: &str, action: &str) -> Value {
     })
 }
 
-fn audit_file(node: &ControlPlane) -> PathBuf {
+fn audit_file(node: &Node) -> PathBuf {
     node.data().with_file_name("audit.log")
 }
 
 /// Starts three voters with RBAC, a closed API, an audit file each, and [`ROLES`].
-async fn start_cluster(dir: &Path, more: &[(&str, &str)]) -> Vec<ControlPlane> {
-    let mut nodes: Vec<ControlPlane> = Vec::new();
-    let mut join: Vec<String> = Vec::new();
+async fn start_cluster(dir: &Path, more: &[(&str, &str)]) -> Vec<Node> {
+    let mut configs = Vec::new();
     for name in ["cp-1", "cp-2", "cp-3"] {
         let home = dir.join(name);
         fs::create_dir_all(&home).unwrap();
@@ -74,42 +68,10 @@ async fn start_cluster(dir: &Path, more: &[(&str, &str)]) -> Vec<ControlPlane> {
             .to_string(),
         )
         .unwrap();
-        let args: Vec<&str> = ["--config-file", config.as_str()]
-            .into_iter()
-            .chain(join.iter().map(String::as_str))
-            .collect();
-        let node = ControlPlane::start(
-            &home,
-            &[&TIMES[..], &[("IKADA_RAFT_NAME", name)], more].concat(),
-            &args,
-        )
-        .await
-        .unwrap();
-        if join.is_empty() {
-            let file = dir.join("join.token");
-            fs::write(
-                &file,
-                done(
-                    Some(&node),
-                    &["cluster", "join-token", "create", "--uses", "2"],
-                )
-                .await,
-            )
-            .unwrap();
-            join = vec![
-                "--join".to_owned(),
-                format!("127.0.0.1:{}", node.peer_port),
-                "--join-token-file".to_owned(),
-                file.display().to_string(),
-            ];
-        }
-        nodes.push(node);
+        let member = cluster::member(dir, name).unwrap();
+        configs.push(member.envs(more).flag("--config-file", config));
     }
-    shows(&nodes[0], "/cluster", |cluster| {
-        cluster["health"]["voters"] == 3
-    })
-    .await
-    .unwrap();
+    let nodes = cluster::form(configs, 3).await.unwrap();
     shows(&nodes[0], "/access-role-bindings/default", |binding| {
         binding["subjects"][0]["name"] == "mesh-system:admin"
     })
@@ -124,7 +86,7 @@ async fn start_cluster(dir: &Path, more: &[(&str, &str)]) -> Vec<ControlPlane> {
 
 /// Waits until the audit file of a node has `count` records of this user, and returns them as
 /// `ACTION NAME RESULT`.
-async fn audited(node: &ControlPlane, user: &str, count: usize) -> Vec<String> {
+async fn audited(node: &Node, user: &str, count: usize) -> Vec<String> {
     let read = || -> Vec<String> {
         let text = fs::read_to_string(audit_file(node)).unwrap();
         let records = text
@@ -139,11 +101,8 @@ async fn audited(node: &ControlPlane, user: &str, count: usize) -> Vec<String> {
             })
             .collect()
     };
-    let is_complete = || async {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        read().len() >= count
-    };
-    eventually("the audit records", WAIT_LIMIT, is_complete)
+    let is_complete = || async { read().len() >= count };
+    wait_until("the audit records", WAIT_LIMIT, is_complete)
         .await
         .unwrap_or_else(|error| panic!("{error}: {:?}", read()));
     read()

@@ -1,12 +1,11 @@
 //! What proxies can do with the API and with their tokens, and what the audit log says about it.
 
-use crate::cluster::{ctl, done};
 use ikada_enroll::Invitation;
-use ikada_pki::token::{key_id, unverified_claims};
-use ikada_tests::{
-    process::{Api, ControlPlane, Dataplane, envoy, eventually, free_port},
-    zones::{WAIT_LIMIT, dataplane, shows},
+use ikada_harness::{
+    Api, Node, Sidecar, WAIT_LIMIT, ctl, ctl_ok, envoy, free_port, resources::dataplane, shows,
+    wait_until,
 };
+use ikada_pki::token::{key_id, unverified_claims};
 use serde_json::{Value, json};
 use std::fs;
 
@@ -55,7 +54,7 @@ async fn no_path_through_a_proxy_leads_to_the_administrator_and_tokens_are_limit
         json!({"access": access, "apiServer": {"unixSocket": socket}}).to_string(),
     )
     .unwrap();
-    let cp = ControlPlane::start(
+    let cp = Node::start(
         dir.path(),
         &[],
         &["--config-file", config.to_str().unwrap()],
@@ -78,11 +77,11 @@ async fn no_path_through_a_proxy_leads_to_the_administrator_and_tokens_are_limit
     let web = dataplane("web", free_port().unwrap(), 1, &[])
         .unwrap()
         .to_string();
-    let _web = Dataplane::start(&cp, &envoy(), dir.path(), "default", "web", &web)
+    let _web = Sidecar::start(&cp, &envoy(), dir.path(), "default", "web", &web)
         .await
         .unwrap();
     for api in ports.map(|port| Api::new(port).unwrap()) {
-        eventually("the tunnel", WAIT_LIMIT, || async {
+        wait_until("the tunnel", WAIT_LIMIT, || async {
             api.get("/").await.is_ok()
         })
         .await
@@ -137,7 +136,7 @@ async fn no_path_through_a_proxy_leads_to_the_administrator_and_tokens_are_limit
     );
 
     let Ok(Invitation::Proxy(enrolled)) =
-        Invitation::decode(done(Some(&cp), &["enroll", "--egress"]).await.trim())
+        Invitation::decode(ctl_ok(Some(&cp), &["enroll", "--egress"]).await.trim())
     else {
         panic!("no invitation")
     };
@@ -149,7 +148,7 @@ async fn no_path_through_a_proxy_leads_to_the_administrator_and_tokens_are_limit
         .unwrap();
     let check_in = async |token: &str, body: Value| {
         let request = client
-            .post(format!("https://127.0.0.1:{}/ikada/check-in", cp.dp_port))
+            .post(format!("https://127.0.0.1:{}/ikada/check-in", cp.ports.dp))
             .header("authorization", token)
             .json(&body);
         let answer = request.send().await.unwrap().error_for_status().ok()?;
@@ -167,10 +166,10 @@ async fn no_path_through_a_proxy_leads_to_the_administrator_and_tokens_are_limit
         (life(&old), check_in(&old, json!({})).await.as_deref()),
         (Some(2), Some(""))
     );
-    done(Some(&cp), &["enroll", "--rotate-key"]).await;
+    ctl_ok(Some(&cp), &["enroll", "--rotate-key"]).await;
     let new = check_in(&old, json!({})).await.unwrap();
     assert_eq!(key_id(&new).as_deref(), Some("enrollment-2"));
-    done(Some(&cp), &["enroll", "--delete-old-keys"]).await;
+    ctl_ok(Some(&cp), &["enroll", "--delete-old-keys"]).await;
     assert_eq!(
         [
             check_in(&old, json!({})).await,
@@ -219,7 +218,7 @@ async fn no_path_through_a_proxy_leads_to_the_administrator_and_tokens_are_limit
         &["READ", "inline key", "meshproxypatches/key"],
     ];
     for parts in records {
-        eventually(&parts.join(" "), WAIT_LIMIT, || async { has(parts) })
+        wait_until(&parts.join(" "), WAIT_LIMIT, || async { has(parts) })
             .await
             .unwrap_or_else(|e| panic!("{e}: {:?}", fs::read_to_string(&log)));
     }

@@ -1,17 +1,18 @@
 //! A team's daily work under RBAC, with real traffic.
 
 use super::{audited, permission, start_cluster};
-use crate::cluster::{ctl, done};
-use ikada_tests::{
+use ikada_harness::{
+    Node, Sidecar, answers,
     apps::App,
-    process::{ControlPlane, Dataplane, envoy, free_port},
-    zones::{answers, dataplane, mesh, shows},
+    ctl, ctl_ok, envoy, free_port,
+    resources::{dataplane, mesh},
+    shows,
 };
 use serde_json::json;
 use std::fs;
 
 /// Runs `ikadactl` with a token, and returns its exit code and all that it printed.
-async fn run(node: &ControlPlane, token: &str, args: &[&str]) -> (i32, String) {
+async fn run(node: &Node, token: &str, args: &[&str]) -> (i32, String) {
     let output = ctl(Some(node), &[args, &["--token", token.trim()]].concat()).await;
     (
         output.status.code().unwrap(),
@@ -24,7 +25,7 @@ async fn a_team_changes_only_its_own_policies_and_rolls_back_a_predicted_outage(
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = start_cluster(dir.path(), &[]).await;
     nodes[0].api.apply(&mesh()).await.unwrap();
-    let ann = done(
+    let ann = ctl_ok(
         Some(&nodes[0]),
         &[
             "generate",
@@ -60,7 +61,7 @@ async fn a_team_changes_only_its_own_policies_and_rolls_back_a_predicted_outage(
             .unwrap()
             .to_string();
         proxies.push(
-            Dataplane::start(node, &envoy(), dir.path(), "default", name, &resource)
+            Sidecar::start(node, &envoy(), dir.path(), "default", name, &resource)
                 .await
                 .unwrap(),
         );

@@ -7,7 +7,7 @@
 //! An `output` block shows lines that the `sh` block before it prints.
 
 use super::{Block, Page, workspace};
-use ikada_tests::process::{Process, envoy, free_port, program};
+use ikada_harness::{Process, envoy, free_port, program};
 use regex::{Captures, Regex};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -181,7 +181,11 @@ fn not_printed<'a>(sample: &'a str, output: &str) -> Vec<&'a str> {
     let address = r"[0-9]+(?:\\\.[0-9]+){3}";
     let version = r"[0-9]+(?:\\\.[0-9]+){2}";
     let number = r"[0-9]+(?:\\\.[0-9]+)?";
-    let variable = Regex::new(&format!(r"[a-z](?:\\-)?[0-9]+|(?<address>{address})|{version}|(?<number>{number})|(?<spaces> +)|(?<any>…)")).unwrap();
+    let variable = Regex::new(&format!(
+        "[a-z](?:\\\\-)?[0-9]+|(?<address>{address})|{version}|\
+         (?<number>{number})|(?<spaces> +)|(?<any>…)"
+    ))
+    .unwrap();
     let is_printed = |line: &str| {
         let literal = regex::escape(line.trim());
         let pattern = variable.replace_all(&literal, |found: &Captures<'_>| {
@@ -258,8 +262,7 @@ async fn run(scenario: &[&str]) {
         names: BTreeSet::new(),
         ports: BTreeMap::new(),
     };
-    let mut script =
-        fs::read_to_string(workspace().join("tests/e2e/manual/machines.sh")).unwrap();
+    let mut script = fs::read_to_string(workspace().join("tests/e2e/manual/machines.sh")).unwrap();
     for (page, block) in blocks {
         for (machine, commands) in by_machine(&block.text) {
             script += &format!(

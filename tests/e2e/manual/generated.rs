@@ -3,7 +3,7 @@
 
 use super::workspace;
 use ikada_config::{Config, Flags, SETTINGS, Setting};
-use ikada_tests::process::program;
+use ikada_harness::program;
 use serde_json::Value;
 use std::{collections::BTreeMap, env, fs, process::Command};
 

@@ -1,12 +1,16 @@
-# Stands in for systemd and SSH while the manual's commands run. Each machine is a folder, and the current directory is the current machine.
+# Stands in for systemd and SSH while the manual's commands run. Each machine is a folder, and the
+# current directory is the current machine.
 set -euo pipefail
 machines=$PWD
-trap 'kill -KILL $(jobs -p) $(head -qn 1 "$machines"/*/run/*.pid 2> /dev/null) 2> /dev/null || true' EXIT
+trap 'kill -KILL $(jobs -p) $(head -qn 1 "$machines"/*/run/*.pid 2> /dev/null) 2> /dev/null ||
+  true' EXIT
 trap exit TERM
 trap 'echo "failed: $BASH_COMMAND"' ERR
 
-# A busy test machine must not cause elections between two commands. New clusters then skip the wait that grows with these timeouts.
-export IKADA_RAFT_PROFILE=custom IKADA_RAFT_HEARTBEAT=200ms IKADA_RAFT_ELECTION_MIN=4s IKADA_RAFT_ELECTION_MAX=5s IKADA_RAFT_PROPOSAL_DEADLINE=30s
+# A busy test machine must not cause elections between two commands. New clusters then skip the wait
+# that grows with these timeouts.
+export IKADA_RAFT_PROFILE=custom IKADA_RAFT_HEARTBEAT=200ms IKADA_RAFT_ELECTION_MIN=4s
+export IKADA_RAFT_ELECTION_MAX=5s IKADA_RAFT_PROPOSAL_DEADLINE=30s
 export IKADA_RAFT_NEW_CLUSTER=true
 
 copy_token() {
@@ -18,7 +22,8 @@ paste_token() {
   cat "$machines/token"
 }
 
-# A node has the PID file that `ikada-cp init` writes without systemd: its process id, and the time at which it started.
+# A node has the PID file that `ikada-cp init` writes without systemd: its process id, and the time
+# at which it started.
 is_running() {
   grep -qs '^State:\s*[^Z[:space:]]' "/proc/$(head -n 1 run/ikada-cp.service.pid)/status"
 }
@@ -28,7 +33,8 @@ systemctl() {
     "start ikada-cp")
       local variables
       mapfile -t variables < etc/ikada/cp.env
-      env -u IKADA_ROOT "${variables[@]}" ikada-cp run --config-file etc/ikada/cp.yaml --data-dir var/lib/ikada-cp 2>> cp.log &
+      env -u IKADA_ROOT "${variables[@]}" ikada-cp run --config-file etc/ikada/cp.yaml \
+        --data-dir var/lib/ikada-cp 2>> cp.log &
       printf '%s\n' $! "$(cut -d ' ' -f 22 /proc/$!/stat)" > run/ikada-cp.service.pid
       # The unit has Type=notify, so systemctl returns when the node is ready.
       until curl -sf "localhost:$KUMA_DIAGNOSTICS_SERVER_PORT/ready"; do

@@ -13,8 +13,8 @@ use std::{
 /// The root of the clone in which the tests run. It is read at run time, because clones may share a
 /// target directory, and `make docs` writes there.
 fn workspace() -> PathBuf {
-    env::var_os("CARGO_MANIFEST_DIR").map_or_else(ikada_tests::process::workspace, |tests| {
-        Path::new(&tests).join("..")
+    env::var_os("CARGO_MANIFEST_DIR").map_or_else(ikada_harness::workspace, |package| {
+        Path::new(&package).join("../..")
     })
 }
 

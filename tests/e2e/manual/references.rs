@@ -78,7 +78,8 @@ fn assert_none(what: &str, found: &[String]) {
 fn a_missing_file_or_heading_is_a_broken_link() {
     let page = Page::parse(
         "docs/start/x.md",
-        "[a](install.md#ports) [b](install.md#harbours) [c](../y.md) [d](https://example.org)\n```\n[e](z)\n```",
+        "[a](install.md#ports) [b](install.md#harbours) [c](../y.md) \
+         [d](https://example.org)\n```\n[e](z)\n```",
     );
     assert_eq!(
         links(&page)

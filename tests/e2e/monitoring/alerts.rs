@@ -1,16 +1,19 @@
 //! Every alert has a runbook entry. The fault matrix in `tests/system/faults` raises each one with
 //! a real fault.
 
-use super::{items, prometheus::tool, read_yaml, shipped, text};
-use ikada_tests::process::workspace;
+use super::{prometheus::tool, read_yaml, shipped, text};
+use ikada_harness::workspace;
+use ikada_model::JsonExt;
 use serde_json::Value;
 use std::{collections::BTreeSet, fs, process::Command};
 
 const RUNBOOK: &str = "docs/operate/runbook.md";
 
 pub fn rules() -> Vec<Value> {
-    items(&read_yaml("alerts.yml")["groups"])
-        .flat_map(|group| items(&group["rules"]))
+    read_yaml("alerts.yml")["groups"]
+        .items()
+        .iter()
+        .flat_map(|group| group["rules"].items().iter())
         .cloned()
         .collect()
 }

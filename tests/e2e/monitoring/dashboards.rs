@@ -2,14 +2,13 @@
 //! there, and every alert can be evaluated.
 
 use super::{
-    alerts, items,
+    alerts,
     prometheus::{Prometheus, until_complete},
     shipped, text,
 };
-use ikada_tests::{
-    process::{Api, envoy, workspace},
-    shop::Shop,
-};
+use ikada_demo::shop::Shop;
+use ikada_harness::{Api, envoy, workspace};
+use ikada_model::JsonExt;
 use regex::Regex;
 use serde_json::{Value, json};
 use std::{
@@ -28,20 +27,24 @@ fn dashboards() -> Vec<Value> {
 
 /// The panels of a dashboard, with those in collapsed rows.
 fn panels(dashboard: &Value) -> impl Iterator<Item = &Value> {
-    items(&dashboard["panels"]).flat_map(|panel| items(&panel["panels"]).chain([panel]))
+    dashboard["panels"]
+        .items()
+        .iter()
+        .flat_map(|panel| panel["panels"].items().iter().chain([panel]))
 }
 
 fn queries(dashboard: &Value) -> impl Iterator<Item = &str> {
     panels(dashboard)
-        .flat_map(|panel| items(&panel["targets"]))
+        .flat_map(|panel| panel["targets"].items().iter())
         .map(|target| text(&target["expr"]))
 }
 
 /// The selectors of some queries, such as `up{job="a"}`.
 fn selectors(queries: &str) -> BTreeSet<String> {
-    let token = Regex::new(
-        r#"\b(?:by|without|on|ignoring) \([^)]*\)|\[[^\]]*\]|\b(?:and|or|unless)\b|\w+\(|\b\w+ by \([^)]*\)|\b([a-z_]\w*(?:\{[^}]*\})?)"#,
-    );
+    let token = Regex::new(concat!(
+        r#"\b(?:by|without|on|ignoring) \([^)]*\)|\[[^\]]*\]|\b(?:and|or|unless)\b|"#,
+        r#"\w+\(|\b\w+ by \([^)]*\)|\b([a-z_]\w*(?:\{[^}]*\})?)"#
+    ));
     token
         .unwrap()
         .captures_iter(queries)
@@ -70,8 +73,10 @@ fn fill(query: &str, choice: &Choice) -> String {
 /// menu with `All` stays at that.
 async fn choices(prometheus: &Prometheus, dashboard: &Value) -> Vec<Choice> {
     let mut choices = vec![Choice::new()];
-    for variable in
-        items(&dashboard["templating"]["list"]).filter(|variable| variable["type"] == "query")
+    for variable in dashboard["templating"]["list"]
+        .items()
+        .iter()
+        .filter(|variable| variable["type"] == "query")
     {
         let arguments = text(&variable["query"])
             .strip_prefix("label_values(")
@@ -85,7 +90,9 @@ async fn choices(prometheus: &Prometheus, dashboard: &Value) -> Vec<Choice> {
                     &[("match[]", fill(selector, &choice).as_str())],
                 )
                 .await;
-            let values: BTreeSet<&str> = items(&values)
+            let values: BTreeSet<&str> = values
+                .items()
+                .iter()
                 .map(|value| variable["allValue"].as_str().unwrap_or(text(value)))
                 .collect();
             for value in values {
@@ -137,7 +144,7 @@ fn configuration(shop: &Shop) -> String {
             .iter()
             .map(|zone| (format!("{}-1", zone.name), &zone.cp)),
     ) {
-        for (usual, port) in [(5680, node.diagnostics_port), (5676, node.mads_port)] {
+        for (usual, port) in [(5680, node.ports.diagnostics), (5676, node.ports.mads)] {
             config = config.replace(
                 &format!("{name}.example.org:{usual}"),
                 &format!("127.0.0.1:{port}"),
@@ -200,7 +207,7 @@ fn panels_are_described_and_do_not_overlap() {
                 (x..x + w).all(|column| (y..y + h).all(|row| cells.insert((column, row)))),
                 "{panel}"
             );
-            let has_query = items(&panel["targets"]).next().is_some()
+            let has_query = !panel["targets"].items().is_empty()
                 && panel["datasource"]["uid"] == "${datasource}";
             assert!(
                 panel["type"] == "row" || has_query && panel["description"].is_string(),
@@ -303,7 +310,7 @@ async fn every_query_returns_data_on_the_demo_mesh() {
             .any(|row| row.contains(&format!("`{name}`")) && row.contains("| Counter |"))
     };
     wanted.retain(|selector| {
-        items(&names).any(|name| name == metric(selector)) || !is_counter(metric(selector))
+        names.items().iter().any(|name| name == metric(selector)) || !is_counter(metric(selector))
     });
     until_complete(async || {
         for selector in std::mem::take(&mut wanted) {
@@ -323,8 +330,10 @@ async fn every_query_returns_data_on_the_demo_mesh() {
     .await;
 
     let rules = prometheus.get("rules", &[]).await;
-    let health: Vec<&str> = items(&rules["groups"])
-        .flat_map(|group| items(&group["rules"]))
+    let health: Vec<&str> = rules["groups"]
+        .items()
+        .iter()
+        .flat_map(|group| group["rules"].items().iter())
         .map(|rule| text(&rule["health"]))
         .collect();
     assert_eq!(health, vec!["ok"; alerts::rules().len()], "{rules}");

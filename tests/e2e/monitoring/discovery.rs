@@ -1,14 +1,14 @@
 //! The MADS port of a real node.
 
 use super::{
-    items,
     prometheus::{Prometheus, until_complete},
     text,
 };
-use ikada_tests::{
-    process::{ControlPlane, Dataplane, envoy, free_port, init},
-    zones::{ADDRESS, dataplane},
+use ikada_harness::{
+    Node, Sidecar, envoy, free_port, init,
+    resources::{ADDRESS, dataplane},
 };
+use ikada_model::JsonExt;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fs};
 
@@ -28,8 +28,10 @@ async fn has_targets(prometheus: &Prometheus, expected: &[String]) {
     until_complete(async || {
         let data = prometheus.get("targets", &[]).await;
         let of_job = |job: &str| -> BTreeMap<String, Value> {
-            let targets =
-                items(&data["activeTargets"]).filter(|target| target["scrapePool"] == job);
+            let targets = data["activeTargets"]
+                .items()
+                .iter()
+                .filter(|target| target["scrapePool"] == job);
             let entry = |target: &Value| {
                 let mut labels = target["discoveredLabels"].as_object().unwrap().clone();
                 labels.retain(|name, _| {
@@ -61,10 +63,10 @@ async fn prometheus_follows_changes_through_both_discoveries() {
     let dir = tempfile::tempdir().unwrap();
     let old_port = free_port().unwrap();
     let new_port = free_port().unwrap();
-    let cp = ControlPlane::start(dir.path(), &[], &[]).await.unwrap();
+    let cp = Node::start(dir.path(), &[], &[]).await.unwrap();
     cp.api.apply(&mesh(old_port)).await.unwrap();
     let web = dataplane("web", free_port().unwrap(), free_port().unwrap(), &[]).unwrap();
-    let _proxy = Dataplane::start(
+    let _proxy = Sidecar::start(
         &cp,
         &envoy(),
         dir.path(),
@@ -74,11 +76,17 @@ async fn prometheus_follows_changes_through_both_discoveries() {
     )
     .await
     .unwrap();
-    let server = format!("http://127.0.0.1:{}", cp.mads_port);
+    let server = format!("http://127.0.0.1:{}", cp.ports.mads);
     let config = json!({"global": {"scrape_interval": "2s"}, "scrape_configs": [
         // The long poll outlasts the test's deadline, so only a change can end it.
-        {"job_name": "mads", "kuma_sd_configs": [{"server": server, "refresh_interval": "1s", "fetch_timeout": "9m"}]},
-        {"job_name": "http", "http_sd_configs": [{"url": format!("{server}/http_sd"), "refresh_interval": "1s"}]},
+        {
+            "job_name": "mads",
+            "kuma_sd_configs": [{"server": server, "refresh_interval": "1s", "fetch_timeout": "9m"}],
+        },
+        {
+            "job_name": "http",
+            "http_sd_configs": [{"url": format!("{server}/http_sd"), "refresh_interval": "1s"}],
+        },
     ]});
     let prometheus = Prometheus::start("prometheus-kuma", dir.path(), &config.to_string()).await;
     has_targets(
@@ -109,7 +117,7 @@ async fn prometheus_follows_changes_through_both_discoveries() {
 async fn mads_serves_tls_and_another_process_knows_its_version() {
     init();
     let dir = tempfile::tempdir().unwrap();
-    let mut cp = ControlPlane::start(
+    let mut cp = Node::start(
         dir.path(),
         &[("KUMA_MONITORING_ASSIGNMENT_SERVER_TLS_ENABLED", "true")],
         &[],
@@ -132,7 +140,7 @@ async fn mads_serves_tls_and_another_process_knows_its_version() {
         .unwrap();
     let url = format!(
         "://localhost:{}/v3/discovery:monitoringassignments?fetch-timeout=0s",
-        cp.mads_port
+        cp.ports.mads
     );
     assert!(
         client

@@ -1,11 +1,15 @@
-//! Service discovery, and the dashboards and alerts of `deploy/monitoring`, with a real Prometheus.
+//! The control plane's own metrics, traces and profiles, and service discovery, dashboards and
+//! alerts with a real Prometheus.
 
 mod alerts;
 mod dashboards;
+mod diagnostics;
 mod discovery;
+mod own_metrics;
+mod own_traces;
 mod prometheus;
 
-use ikada_tests::process::workspace;
+use ikada_harness::workspace;
 use serde_json::Value;
 use std::{fs, path::PathBuf};
 
@@ -15,11 +19,6 @@ fn shipped(file: &str) -> PathBuf {
 
 fn read_yaml(file: &str) -> Value {
     ikada_model::yaml::parse(&fs::read_to_string(shipped(file)).unwrap()).unwrap()
-}
-
-/// The items of a list that may be missing.
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 fn text(value: &Value) -> &str {

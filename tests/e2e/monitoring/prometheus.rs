@@ -1,13 +1,13 @@
 //! Runs a real Prometheus, and asks it.
 
-use super::items;
-use ikada_tests::process::{Process, free_port, init, workspace};
+use ikada_harness::{Process, Wait, free_port, init, workspace};
+use ikada_model::JsonExt;
 use serde_json::Value;
 use std::{
     env, fs,
     path::{Path, PathBuf},
     process::Command,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 const DEADLINE: Duration = Duration::from_secs(180);
@@ -27,18 +27,13 @@ pub fn tool(name: &str) -> PathBuf {
 
 /// Asks once a second until nothing is missing. Fails with what was missing last.
 pub async fn until_complete(mut missing: impl AsyncFnMut() -> Vec<String>) {
-    let start = Instant::now();
+    let wait = Wait::new("nothing is missing", DEADLINE).every(Duration::from_secs(1));
     loop {
         let missing = missing().await;
         if missing.is_empty() {
             return;
         }
-        assert!(
-            start.elapsed() < DEADLINE,
-            "still missing after {DEADLINE:?}:\n{}",
-            missing.join("\n")
-        );
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        wait.retry(&missing.join("\n")).await.unwrap();
     }
 }
 
@@ -103,7 +98,9 @@ impl Prometheus {
     /// nothing for them.
     pub async fn query(&self, query: &str) -> Vec<Value> {
         let data = self.get("query", &[("query", query)]).await;
-        items(&data["result"])
+        data["result"]
+            .items()
+            .iter()
             .filter(|series| series["value"][1] != "NaN")
             .cloned()
             .collect()

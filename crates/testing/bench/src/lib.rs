@@ -1,7 +1,6 @@
-//! Code that the benchmark programs share: the table of results, and the control plane under test.
+//! Code that the benchmarks share: the table of results, and the settings of the measured nodes.
 
-pub mod cluster;
-pub mod control_plane;
 pub mod http;
+pub mod nodes;
 pub mod report;
 pub mod rows;

@@ -252,7 +252,10 @@ async fn own_connection(
         }
     });
     tokio::select! {
-        ended = driven => Err(ended.err().map_or_else(|| anyhow!("the connection was closed"), Into::into)),
+        ended = driven => match ended {
+            Ok(()) => Err(anyhow!("the connection was closed")),
+            Err(error) => Err(error.into()),
+        },
         ended = stream(shared, proxy, n, client, send) => ended,
     }
 }
@@ -339,7 +342,9 @@ async fn stream(
                 }
                 continue;
             }
-            () = async { tokio::time::sleep_until(cold_at.unwrap_or_else(tokio::time::Instant::now)).await }, if cold_at.is_some() => {
+            () = async {
+                tokio::time::sleep_until(cold_at.unwrap_or_else(tokio::time::Instant::now)).await
+            }, if cold_at.is_some() => {
                 shared.counters.cold.fetch_add(1, Ordering::Relaxed);
                 let mut outcome = Outcome::default();
                 client.warm(&mut outcome);

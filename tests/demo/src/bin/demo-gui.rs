@@ -5,11 +5,8 @@
 //! answers each command with `ok` or an error, and stops when its input ends.
 
 use anyhow::{Result, bail};
-use ikada_tests::{
-    demo::{self, fact, step},
-    shop::Shop,
-    zones::api_url,
-};
+use ikada_demo::{fact, shop::Shop, step};
+use ikada_harness::api_url;
 use std::{fs, path::Path, process::ExitCode};
 use tokio::sync::mpsc;
 
@@ -31,7 +28,8 @@ async fn main() -> ExitCode {
         );
         return ExitCode::from(2);
     }
-    demo::until_interrupted(async |dir: &Path, envoy: &Path| run(dir, envoy, is_json).await).await
+    ikada_demo::until_interrupted(async |dir: &Path, envoy: &Path| run(dir, envoy, is_json).await)
+        .await
 }
 
 async fn run(dir: &Path, envoy: &Path, is_json: bool) -> Result<()> {

@@ -2,11 +2,13 @@
 //! happens when parts die. Everything runs on free ports of this machine and ends with the demo.
 
 use anyhow::{Result, ensure};
-use ikada_tests::{
+use ikada_demo::{fact, step};
+use ikada_harness::{
+    Global, Traffic, WAIT_LIMIT, answers,
     apps::{Answer, App},
-    demo::{self, fact, step},
-    process::{eventually, free_port},
-    zones::{self, Global, Traffic, answers, dataplane, ikadactl, outbound, permission, shows},
+    free_port, ikadactl,
+    resources::{self, dataplane, outbound, permission},
+    shows, wait_until,
 };
 use serde_json::json;
 use std::{
@@ -22,7 +24,7 @@ const OUTAGE: Duration = Duration::from_secs(3);
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    demo::main(story).await
+    ikada_demo::main(story).await
 }
 
 fn from(zone: &str) -> impl Fn(&Answer) -> bool {
@@ -85,12 +87,12 @@ async fn outage(global: &mut Global, port: u16) -> Result<()> {
 async fn story(dir: &Path, envoy: &Path) -> Result<()> {
     step("1. A global and the zones east and west, each on its own embedded store");
     let start = Instant::now();
-    let mut global = Global::start(dir, demo::CLOSED_API).await?;
-    global.cp.api.apply(&zones::mesh()).await?;
+    let mut global = Global::start(dir, ikada_demo::CLOSED_API).await?;
+    global.cp.api.apply(&resources::mesh()).await?;
     global.cp.api.apply(&permission("Allow")).await?;
     let (east, west) = tokio::try_join!(
-        global.zone(dir, "east", demo::CLOSED_API),
-        global.zone(dir, "west", demo::CLOSED_API)
+        global.zone(dir, "east", ikada_demo::CLOSED_API),
+        global.zone(dir, "west", ikada_demo::CLOSED_API)
     )?;
     fact(&format!(
         "after {} ms both zones have dialled the global (TLS, a token each) and have its mesh and \
@@ -150,7 +152,7 @@ async fn story(dir: &Path, envoy: &Path) -> Result<()> {
     second["networking"]["address"] = json!("127.0.0.3");
     let mut second = east.sidecar(envoy, &second).await?;
     // Clients avoid for a while an instance that they have called before it listened.
-    eventually("web listens in east", zones::WAIT_LIMIT, || async {
+    wait_until("web listens in east", WAIT_LIMIT, || async {
         tokio::net::TcpStream::connect(("127.0.0.3", port))
             .await
             .is_ok()

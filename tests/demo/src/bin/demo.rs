@@ -3,10 +3,11 @@
 //! machine and ends with the demo.
 
 use anyhow::{Context, Result, bail};
-use ikada_tests::{
+use ikada_demo::{fact, step};
+use ikada_harness::{
+    Node, Sidecar,
     apps::{self, App},
-    demo::{self, fact, step},
-    process::{self, ControlPlane, Dataplane, free_port},
+    free_port, wait_until,
 };
 use serde_json::{Value, json};
 use std::{
@@ -26,7 +27,7 @@ const OUTAGE: Duration = Duration::from_secs(3);
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    demo::main(demo).await
+    ikada_demo::main(demo).await
 }
 
 fn dataplane(name: &str, port: u16, app: u16, outbound: Option<(u16, &str, u16)>) -> String {
@@ -46,7 +47,7 @@ fn dataplane(name: &str, port: u16, app: u16, outbound: Option<(u16, &str, u16)>
 /// Applies a policy, prints how long it took to reach the proxies and the traffic, and waits until
 /// all requests follow it.
 async fn apply(
-    cp: &ControlPlane,
+    cp: &Node,
     resource: &Value,
     port: u16,
     expectation: &str,
@@ -110,12 +111,12 @@ fn permission(action: &str) -> Value {
 async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
     step("1. A control plane on its embedded store, from nothing");
     let start = Instant::now();
-    let mut cp = ControlPlane::start(dir, demo::CLOSED_API, &[]).await?;
+    let mut cp = Node::start(dir, ikada_demo::CLOSED_API, &[]).await?;
     fact(&format!(
         "serving after {} ms: REST on port {}, proxies on {}, data in {}/data",
         start.elapsed().as_millis(),
         cp.api.port,
-        cp.dp_port,
+        cp.ports.dp,
         dir.display()
     ));
     let mesh = json!({"type": "Mesh", "name": "default", "meshServices": {"mode": "Exclusive"},
@@ -136,7 +137,7 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
     let pc = free_port()?;
     let out = free_port()?;
     let start = Instant::now();
-    let _server1 = Dataplane::start(
+    let _server1 = Sidecar::start(
         &cp,
         envoy,
         dir,
@@ -145,7 +146,7 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
         &dataplane("server-v1", p1, v1.port, None),
     )
     .await?;
-    let _server2 = Dataplane::start(
+    let _server2 = Sidecar::start(
         &cp,
         envoy,
         dir,
@@ -154,7 +155,7 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
         &dataplane("server-v2", p2, v2.port, None),
     )
     .await?;
-    let mut client = Dataplane::start(
+    let mut client = Sidecar::start(
         &cp,
         envoy,
         dir,
@@ -163,7 +164,7 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
         &dataplane("client", pc, own.port, Some((out, "server-v1", p1))),
     )
     .await?;
-    let first = process::eventually(
+    let first = wait_until(
         "a request through the mesh",
         Duration::from_secs(60),
         || async {
@@ -275,7 +276,7 @@ async fn demo(dir: &Path, envoy: &Path) -> Result<()> {
     if routes["total"] != 1 || dataplanes["total"] != 3 {
         bail!("something was lost");
     }
-    let back = process::eventually("Envoys reconnect", Duration::from_secs(60), || async {
+    let back = wait_until("Envoys reconnect", Duration::from_secs(60), || async {
         cp.propagation(1).await.is_ok_and(|r| {
             r["proxies"].as_array().is_some_and(|p| p.len() == 3) && r["synced"] == true
         })

@@ -1,0 +1,85 @@
+//! Sets Ikada beside Kuma: a `kuma-cp` that runs in turn with it, or else recorded figures.
+
+use super::{
+    Args,
+    figures::{
+        Figure::{self, *},
+        Figures, Size, measure,
+    },
+};
+use anyhow::Result;
+use ikada_bench::report::Row;
+use ikada_harness::Program;
+use std::path::Path;
+
+/// What is to be reached.
+pub const TARGET: &str = "propagation ≥ 100 × faster, CPU ≥ 50 × less, memory ≥ 10 × less";
+
+/// The mesh of the recorded run.
+pub const SIZE: Size = Size {
+    sidecars: 300,
+    services: 60,
+};
+
+/// What stock Kuma 2.14.3 took in that run, on two cores and with its memory store.
+const RECORDED: [(Figure, f64); 6] = [
+    (EndpointP50, 2130.0),
+    (ServicePolicyP50, 2670.0),
+    (MeshPolicyP50, 3940.0),
+    (ConfiguredCpu, 80.0),
+    (Idle, 60.0),
+    (Memory, 396e6),
+];
+
+/// How many times better than Kuma a figure should be.
+fn factor(figure: Figure) -> f64 {
+    match figure {
+        Configured => 1.0,
+        Memory | MemoryPerProxy => 10.0,
+        ConfiguredCpu | MeshPolicyCpu | ResumeCpu | FirstMinute | Idle => 50.0,
+        _ => 100.0,
+    }
+}
+
+/// One row for each figure that both have. `source` says where the peer's figures are from.
+fn rows(size: Size, ours: &Figures, peer: &Figures, source: &str) -> Vec<Row> {
+    let row = |(&figure, &ours): (&Figure, &f64)| {
+        let peer = *peer.get(&figure)?;
+        Some(Row {
+            what: format!(
+                "{} sidecars, {} services: {}",
+                size.sidecars,
+                size.services,
+                figure.name()
+            ),
+            ours: figure.show(ours),
+            peer: format!("{} ({source})", figure.show(peer)),
+            ratio: format!("{:.4}", ours / peer),
+            target: format!("≤ 1/{} of the peer", factor(figure)),
+            met: ours * factor(figure) <= peer,
+        })
+    };
+    ours.iter().filter_map(row).collect()
+}
+
+pub async fn run(args: &Args, dir: &Path) -> Result<Vec<Row>> {
+    let size = SIZE;
+    let (peer, source) = match &args.kuma_cp {
+        Some(path) => {
+            let kuma = Program::at(path)?;
+            // The label is what the program says about itself, so that no other program can pass
+            // for Kuma.
+            let source = format!("{}, in this run", kuma.version()?);
+            (
+                measure(&kuma, size, false, args, &dir.join("peer")).await?,
+                source,
+            )
+        }
+        None => (
+            Figures::from(RECORDED),
+            "Kuma 2.14.3 with its memory store, recorded".to_owned(),
+        ),
+    };
+    let ours = measure(&Program::built()?, size, false, args, &dir.join("ours")).await?;
+    Ok(rows(size, &ours, &peer, &source))
+}

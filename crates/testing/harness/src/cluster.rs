@@ -1,0 +1,116 @@
+//! Nodes that form one Raft cluster.
+
+use crate::{Node, NodeConfig, Wait, ctl, shows};
+use anyhow::{Context, Result};
+use serde_json::Value;
+use std::{path::Path, time::Duration};
+use tempfile::TempDir;
+
+/// These times are longer than those of the profile `lan`, because many unoptimized nodes run at
+/// once.
+pub const RAFT_TIMING: [(&str, &str); 4] = [
+    ("IKADA_RAFT_PROFILE", "custom"),
+    ("IKADA_RAFT_HEARTBEAT", "250ms"),
+    ("IKADA_RAFT_ELECTION_MIN", "1s"),
+    ("IKADA_RAFT_ELECTION_MAX", "1500ms"),
+];
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(40);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Starts the first node, lets the others join it, and waits until `voters` of them vote.
+pub async fn form(configs: Vec<NodeConfig>, voters: usize) -> Result<Vec<Node>> {
+    let mut configs = configs.into_iter();
+    let first = configs.next().context("a cluster needs a node")?;
+    let mut nodes = vec![first.start().await?];
+    if configs.as_slice().is_empty() {
+        return Ok(nodes);
+    }
+    let token = nodes[0].join_token(configs.len()).await?;
+    for config in configs {
+        nodes.push(config.join(&nodes[..1], &token)?.launch()?);
+    }
+    for node in &mut nodes[1..] {
+        node.ready().await?;
+    }
+    shows(&nodes[0], "/cluster", |status| {
+        status["health"]["voters"] == voters
+    })
+    .await?;
+    Ok(nodes)
+}
+
+/// Configures a node with [`RAFT_TIMING`] in `dir/NAME`.
+pub fn member(dir: &Path, name: &str) -> Result<NodeConfig> {
+    Ok(NodeConfig::new(&dir.join(name))?
+        .envs(&RAFT_TIMING)
+        .env("IKADA_RAFT_NAME", name))
+}
+
+/// Waits until one of the nodes reports that it leads, and returns its index.
+pub async fn leader_of(nodes: &[Node]) -> Result<usize> {
+    let wait = Wait::new("a node leads", LEADER_TIMEOUT);
+    loop {
+        for (index, node) in nodes.iter().enumerate() {
+            if let Ok(answer) = node.api.get("/cluster").await
+                && let Ok(status) = answer.json()
+                && status["node"].is_u64()
+                && status["node"] == status["leader"]
+            {
+                return Ok(index);
+            }
+        }
+        wait.retry("").await?;
+    }
+}
+
+/// A cluster in a temporary directory. Its proxies need no token.
+pub struct Cluster {
+    pub nodes: Vec<Node>,
+    pub dir: TempDir,
+}
+
+impl Cluster {
+    /// Starts the voters `cp-1`, `cp-2` and so on.
+    pub async fn start(size: usize) -> Result<Cluster> {
+        let mut cluster = Cluster::of(Vec::new())?;
+        let configs = (1..=size)
+            .map(|number| cluster.config(&format!("cp-{number}")))
+            .collect::<Result<_>>()?;
+        cluster.nodes = form(configs, size).await?;
+        if size > 1 {
+            cluster.healthy(size).await?;
+        }
+        Ok(cluster)
+    }
+
+    /// Takes over running nodes, so that more can join them.
+    pub fn of(nodes: Vec<Node>) -> Result<Cluster> {
+        Ok(Cluster {
+            nodes,
+            dir: tempfile::tempdir()?,
+        })
+    }
+
+    /// Starts a node that joins with `token`. It neither waits nor adds the node to `nodes`.
+    pub fn launch(&self, name: &str, token: &str) -> Result<Node> {
+        self.config(name)?.join(&self.nodes, token)?.launch()
+    }
+
+    /// Waits until `ikadactl cluster status --check` passes and shows this many voters.
+    pub async fn healthy(&self, voters: usize) -> Result<()> {
+        let args = ["cluster", "status", "--check", "-o", "json"];
+        let wait = Wait::new("the cluster is healthy", HEALTH_TIMEOUT);
+        loop {
+            let output = ctl(self.nodes.first(), &args).await;
+            let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            if output.status.success() && status["health"]["voters"] == voters {
+                return Ok(());
+            }
+            wait.retry(&format!("{output:?}")).await?;
+        }
+    }
+
+    fn config(&self, name: &str) -> Result<NodeConfig> {
+        Ok(member(self.dir.path(), name)?.env("KUMA_DP_SERVER_AUTHN_DP_PROXY_TYPE", "none"))
+    }
+}

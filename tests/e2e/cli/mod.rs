@@ -1,0 +1,5 @@
+//! `ikadactl` in daily work, GitOps and operations.
+
+mod daily_work;
+mod gitops;
+mod operations;

@@ -1,0 +1,4 @@
+//! Migration from Kuma, and comparison with its recorded answers.
+
+pub mod migration;
+mod recordings;

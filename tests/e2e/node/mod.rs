@@ -1,0 +1,7 @@
+//! One node: its start and stop, admission, and limits on clients.
+
+mod admission;
+mod hostile;
+mod intake;
+mod lifecycle;
+mod products;

@@ -1,0 +1,8 @@
+//! What policies do to real traffic.
+
+mod kinds;
+mod legacy;
+mod own_fields;
+mod resilience;
+mod telemetry;
+mod traffic;

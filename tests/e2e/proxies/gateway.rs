@@ -1,0 +1,201 @@
+//! A builtin gateway with real Envoys: clients outside of the mesh, and clients in another mesh and
+//! zone.
+
+use crate::zones::traffic::{in_mesh, port};
+use anyhow::Result;
+use base64::{Engine, engine::general_purpose::STANDARD};
+use ikada_harness::{
+    Global, WAIT_LIMIT, answers,
+    apps::App,
+    envoy,
+    resources::{ADDRESS, dataplane, mesh, permission},
+    shows, wait_until,
+};
+use ikada_pki::{Ca, PemPair};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use serde_json::{Value, json};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+
+const HOST: &str = "shop.example.test";
+
+/// A new CA, and its certificate for the gateway.
+fn certificate() -> (String, PemPair) {
+    let ca = ikada_pki::server_ca("outside", SystemTime::now()).unwrap();
+    let now = SystemTime::now();
+    let own = Ca::from_pair(&ca)
+        .unwrap()
+        .server_certificate(&[HOST.to_owned()], &[], Duration::from_secs(3600), now)
+        .unwrap();
+    (ca.cert_pem, own)
+}
+
+fn secret(pair: &PemPair) -> Value {
+    json!({
+        "type": "Secret",
+        "mesh": "default",
+        "name": "shop-tls",
+        "data": STANDARD.encode(pair.bundle()),
+    })
+}
+
+/// The whole response to a request over TLS, from a client that trusts only this CA.
+async fn https(port: u16, ca: &str, path: &str) -> Result<String> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(ca.as_bytes())?)?;
+    let config = rustls::ClientConfig::builder()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let mut stream = tokio_rustls::TlsConnector::from(Arc::new(config))
+        .connect(HOST.try_into()?, TcpStream::connect((ADDRESS, port)).await?)
+        .await?;
+    stream
+        .write_all(
+            format!("GET {path} HTTP/1.1\r\nhost: {HOST}\r\nconnection: close\r\n\r\n").as_bytes(),
+        )
+        .await?;
+    let mut response = Vec::new();
+    // Envoy may close the connection without a TLS alert.
+    stream.read_to_end(&mut response).await.ok();
+    Ok(String::from_utf8(response)?)
+}
+
+async fn responds(port: u16, ca: &str, path: &str, wanted: &[&str]) {
+    let seen = || async {
+        https(port, ca, path)
+            .await
+            .is_ok_and(|response| wanted.iter().all(|text| response.contains(text)))
+    };
+    let waited = wait_until(path, WAIT_LIMIT, seen).await;
+    assert!(
+        waited.is_ok(),
+        "{path} lacks {wanted:?}: {:?}",
+        https(port, ca, path).await
+    );
+}
+
+#[tokio::test]
+async fn a_gateway_terminates_tls_for_another_zone_and_serves_another_mesh() {
+    let envoy = envoy();
+    let dir = tempfile::tempdir().unwrap();
+    let global = Global::start(dir.path(), &[]).await.unwrap();
+    let (ca, own) = certificate();
+    let outside = port();
+    let across = port();
+    let mut guest = mesh();
+    let tags = json!({"kuma.io/service": "edge"});
+    guest["name"] = "guest".into();
+    guest["meshServices"]["mode"] = "Disabled".into();
+    let listeners = json!([
+        {
+            "port": outside,
+            "protocol": "HTTPS",
+            "hostname": HOST,
+            "tls": {"mode": "TERMINATE", "certificates": [{"secret": "shop-tls"}]},
+        },
+        {"port": across, "protocol": "HTTP", "crossMesh": true},
+    ]);
+    let gateway = json!({
+        "type": "MeshGateway",
+        "mesh": "default",
+        "name": "edge",
+        "selectors": [{"match": tags}],
+        "conf": {"listeners": listeners},
+    });
+    for resource in [mesh(), guest, permission("Allow"), secret(&own), gateway] {
+        global.cp.api.apply(&resource).await.unwrap();
+    }
+    let (east, west) = tokio::try_join!(
+        global.zone(dir.path(), "east", &[]),
+        global.zone(dir.path(), "west", &[])
+    )
+    .unwrap();
+    let app = App::start("in-the-west").await.unwrap();
+    let web = port();
+    let _web = west
+        .sidecar(&envoy, &dataplane("web", web, app.port, &[]).unwrap())
+        .await
+        .unwrap();
+    let _to_west = west.ingress(&global, &envoy, "in").await.unwrap();
+    let networking = json!({
+        "address": ADDRESS,
+        "admin": {"port": port()},
+        "gateway": {"type": "BUILTIN", "tags": tags},
+    });
+    let _edge = east
+        .sidecar(
+            &envoy,
+            &json!({
+                "type": "Dataplane",
+                "mesh": "default",
+                "name": "edge",
+                "networking": networking,
+            }),
+        )
+        .await
+        .unwrap();
+    responds(outside, &ca, "/", &["404", "No routes match"]).await;
+
+    // The route is written in the gateway's zone, and its MeshGateway comes from the global.
+    let backends = json!([{
+        "kind": "MeshService",
+        "labels": {"kuma.io/zone": "west", "kuma.io/display-name": "web"},
+        "port": web,
+    }]);
+    let rules = json!([{
+        "matches": [{"path": {"type": "PathPrefix", "value": "/"}}],
+        "default": {"backendRefs": backends},
+    }]);
+    let on_gateway =
+        |item: Value| json!({"targetRef": {"kind": "MeshGateway", "name": "edge"}, "to": [item]});
+    let mut route = in_mesh(
+        "MeshHTTPRoute",
+        "web",
+        on_gateway(json!({"targetRef": {"kind": "Mesh"}, "rules": rules})),
+    );
+    route["labels"] = json!({"kuma.io/origin": "zone"});
+    east.cp.api.apply(&route).await.unwrap();
+    responds(
+        outside,
+        &ca,
+        "/",
+        &["200 OK", "in-the-west", "strict-transport-security"],
+    )
+    .await;
+
+    let key = own.key_pem.lines().nth(1).unwrap();
+    for page in ["_config", "xds"] {
+        let path = format!("/meshes/default/dataplanes/edge/{page}");
+        shows(&east.cp, &path, |shown| {
+            shown.to_string().contains("cert.ecdsa:secret:")
+        })
+        .await
+        .unwrap();
+        let shown = east.cp.api.get(&path).await.unwrap().text;
+        assert!(
+            !shown.contains(key) && !shown.contains("PRIVATE KEY"),
+            "{page} shows the listener's key"
+        );
+    }
+    let (new_ca, renewed) = certificate();
+    global.cp.api.apply(&secret(&renewed)).await.unwrap();
+    responds(outside, &new_ca, "/", &["200 OK"]).await;
+
+    // A client of another mesh in the west reaches the gateway through the ingress of the east.
+    let _to_east = east.ingress(&global, &envoy, "in").await.unwrap();
+    let out = port();
+    let outbound =
+        json!({"port": out, "tags": {"kuma.io/service": "edge", "kuma.io/mesh": "default"}});
+    let mut visitor = dataplane("visitor", port(), app.port, &[outbound]).unwrap();
+    visitor["mesh"] = "guest".into();
+    let _visitor = west.sidecar(&envoy, &visitor).await.unwrap();
+    answers(out, 3, |answer| answer.app == "in-the-west")
+        .await
+        .unwrap();
+}

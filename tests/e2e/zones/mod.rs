@@ -1,0 +1,9 @@
+//! A global and its zones: KDS, membership, recovery and cross-zone traffic.
+
+mod examples;
+mod faults;
+mod membership;
+mod recovery;
+pub mod sync;
+pub mod traffic;
+mod trust;
