@@ -21,6 +21,7 @@ struct Config {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Multizone {
+    #[serde(deserialize_with = "lenient::field")]
     zone: ZoneConfig,
 }
 
@@ -38,6 +39,7 @@ struct ZoneConfig {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Runtime {
+    #[serde(deserialize_with = "lenient::field")]
     kubernetes: KubernetesRuntime,
 }
 

@@ -114,6 +114,20 @@ fn a_value_of_the_wrong_type_does_not_hide_its_neighbours() {
     );
 }
 
+#[tokio::test]
+async fn only_an_absent_namespace_is_taken_from_the_request() {
+    let zone = Zone::default();
+    let mut request = request("CREATE", &timeout("shop", &[OWN]));
+    for (metadata, is_allowed) in [
+        (json!({"name": "a"}), true),
+        (json!({"name": "a", "namespace": 7}), false),
+    ] {
+        request["object"]["metadata"] = metadata;
+        let response = validation(&zone, &world(), &request).await;
+        assert_eq!(response["allowed"], is_allowed, "{response}");
+    }
+}
+
 #[test]
 fn the_role_follows_from_the_namespace_and_the_spec() {
     let role = |object: &Value| {

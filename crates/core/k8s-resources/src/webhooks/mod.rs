@@ -29,7 +29,9 @@ impl Request<'_> {
     /// The object, with the namespace of the request if it has none of its own.
     fn placed_object(&self) -> Object {
         let mut object = self.object().clone();
-        if object.metadata.namespace.is_empty() {
+        // An empty or malformed namespace is not replaced, so that validation rejects it.
+        let metadata = self.object_json()["metadata"].as_object();
+        if metadata.is_some_and(|fields| !fields.contains_key("namespace")) {
             object.metadata.namespace.clone_from(&self.namespace);
         }
         object
