@@ -133,9 +133,7 @@ impl Controller {
         let objects = std::mem::take(&mut self.objects);
         let planning = tokio::task::spawn_blocking(move || {
             let container = |mesh: &str, annotations: &BTreeMap<String, String>| {
-                Ok(serde_json::from_value(
-                    injector.proxy_container(mesh, annotations)?,
-                )?)
+                Ok(injector.proxy_container(mesh, annotations)?)
             };
             (
                 plan(Input {

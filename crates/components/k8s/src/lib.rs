@@ -19,5 +19,5 @@ mod watch;
 mod webhooks;
 
 pub use api::{Api, ApiError, Collection};
-pub use runtime::{Anchor, Options, Runtime};
+pub use runtime::{Anchor, Options, Runtime, StartError};
 pub use webhooks::Webhook;

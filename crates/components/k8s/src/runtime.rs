@@ -6,12 +6,13 @@ use crate::{
 };
 use ikada_api_types::kubernetes::KubernetesFacts;
 use ikada_config::Config;
-use ikada_k8s_inject::Injector;
+use ikada_k8s_inject::{Injector, SettingsError};
 use ikada_k8s_resources::Zone;
 use ikada_world::Replicator;
 use parking_lot::Mutex;
-use serde_json::Value;
 use std::{
+    io,
+    path::PathBuf,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -39,8 +40,6 @@ pub struct Runtime {
     pub(crate) api: Api,
     pub(crate) store: Arc<dyn Replicator>,
     pub(crate) settings: ikada_config::Kubernetes,
-    /// All settings, as `GET /config` shows them.
-    pub(crate) effective: Value,
     pub(crate) creates_default_mesh: bool,
     pub(crate) webhook_ca: Anchor,
     pub(crate) proxy_ca: Anchor,
@@ -48,12 +47,19 @@ pub struct Runtime {
     /// Why the last call of a webhook did not reach the API server, and when.
     pub(crate) unreachable: Mutex<Option<(String, std::time::Instant)>>,
     admission: ikada_admission::Settings,
-    injection: ikada_k8s_inject::Settings,
+    pub(crate) injection: ikada_k8s_inject::Settings,
+}
+
+/// A setting of the injector is wrong.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error("runtime.kubernetes.injector.caCertFile: cannot read {path}: {error}")]
+    CaFile { path: PathBuf, error: io::Error },
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
 }
 
 impl Runtime {
-    /// # Errors
-    /// A setting of the injector is wrong.
     pub fn new(
         config: &Config,
         Options {
@@ -64,27 +70,21 @@ impl Runtime {
             webhook_ca,
             mut proxy_ca,
         }: Options,
-    ) -> Result<Arc<Runtime>, String> {
-        let effective = config.effective();
-        if let Some(path) = effective["runtime"]["kubernetes"]["injector"]["caCertFile"]
-            .as_str()
-            .filter(|path| !path.is_empty())
-        {
-            let pem = std::fs::read_to_string(path).map_err(|e| {
-                format!("runtime.kubernetes.injector.caCertFile: cannot read {path}: {e}")
-            })?;
+    ) -> Result<Arc<Runtime>, StartError> {
+        if let Some(path) = settings.sidecar_ca_file.clone() {
+            let pem = std::fs::read_to_string(&path)
+                .map_err(|error| StartError::CaFile { path, error })?;
             proxy_ca = Box::new(move || Some(pem.clone()));
         }
         crate::cert_manager::install(api.clone(), &settings.system_namespace);
         Ok(Arc::new(Runtime {
-            injection: ikada_k8s_inject::Settings::read(&effective)?,
+            injection: ikada_k8s_inject::Settings::read(&config.effective())?,
             creates_default_mesh: !config.skip_mesh_creation && !config.skip_tenant_resources,
             leader: Mutex::default(),
             unreachable: Mutex::default(),
             api,
             store,
             settings,
-            effective,
             webhook_ca,
             proxy_ca,
             admission,
@@ -105,7 +105,7 @@ impl Runtime {
     }
 
     pub(crate) fn deploys_gateways(&self) -> bool {
-        self.effective["runtime"]["kubernetes"]["deployGateways"] == true
+        self.settings.deploy_gateways
     }
 
     /// Returns `None` until the DP server has a certificate.
@@ -123,12 +123,12 @@ impl Runtime {
     /// What `ikadactl check` reports. It examines every Pod, so call it on the blocking pool.
     pub fn facts(&self) -> KubernetesFacts {
         /// A node that gets no further request cannot learn that the API server is back.
-        const REMEMBERED: Duration = Duration::from_secs(60);
+        const ERROR_LIFETIME: Duration = Duration::from_secs(60);
         let unreachable = self
             .unreachable
             .lock()
             .clone()
-            .filter(|(_, at)| at.elapsed() < REMEMBERED)
+            .filter(|(_, at)| at.elapsed() < ERROR_LIFETIME)
             .map(|(error, _)| error);
         let leader = self.leader.lock().upgrade();
         let source = leader.map(|leader| leader.facts());

@@ -1,18 +1,19 @@
 //! Keeps what is needed to find the Pods that lack their sidecar, or have another one than they
 //! would get now.
 
-use crate::{
-    api::{CONFIG_MAPS, NAMESPACES, PODS},
-    object::{CONTAINER_PATCHES, ObjectId},
-};
+use crate::object::ObjectId;
 use ikada_api_types::kubernetes::PodProblem;
-use ikada_k8s_inject::{Context, Drift, Injector, RunningPod};
-use serde_json::{Value, json};
+use ikada_k8s_inject::{Context, Drift, Injector, RunningPod, redirect_config};
+use k8s_openapi::{
+    api::core::v1::{ConfigMap, Pod},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+use serde_json::Value;
 use std::{collections::BTreeMap, sync::Arc};
 
 #[derive(Clone, Default)]
 pub struct Sidecars {
-    namespaces: BTreeMap<String, Arc<Value>>,
+    namespaces: BTreeMap<String, Arc<ObjectMeta>>,
     patches: BTreeMap<String, Value>,
     redirect_config: Option<String>,
     /// By namespace and name. A report works on a copy, so that the source does not wait for it.
@@ -26,37 +27,30 @@ fn set<T>(map: &mut BTreeMap<String, T>, name: &str, value: Option<T>) {
     };
 }
 
+/// Each setter takes `None` for an object that was deleted.
 impl Sidecars {
-    /// `object` is null if it was deleted.
-    pub fn observe(&mut self, id: &ObjectId, object: &Value) {
-        let object = Some(object).filter(|object| !object.is_null());
-        if id.collection == PODS {
-            let pods = self.pods.entry(id.namespace.clone()).or_default();
-            set(
-                pods,
-                &id.name,
-                object.and_then(RunningPod::of).map(Arc::new),
-            );
-            if pods.is_empty() {
-                self.pods.remove(&id.namespace);
-            }
-        } else if id.collection == NAMESPACES {
-            set(
-                &mut self.namespaces,
-                &id.name,
-                object.map(|namespace| Arc::new(json!({"metadata": namespace["metadata"]}))),
-            );
-        } else if id.collection == CONTAINER_PATCHES {
-            set(
-                &mut self.patches,
-                &id.name,
-                object.map(|patch| patch["spec"].clone()),
-            );
-        } else if id.collection == CONFIG_MAPS {
-            self.redirect_config = object
-                .and_then(|map| map["data"]["config.yaml"].as_str())
-                .map(str::to_owned);
+    pub fn set_pod(&mut self, id: &ObjectId, pod: Option<&Pod>) {
+        let pods = self.pods.entry(id.namespace.clone()).or_default();
+        set(pods, &id.name, pod.and_then(RunningPod::of).map(Arc::new));
+        if pods.is_empty() {
+            self.pods.remove(&id.namespace);
         }
+    }
+
+    pub fn set_namespace(&mut self, name: &str, namespace: Option<&ObjectMeta>) {
+        set(&mut self.namespaces, name, namespace.cloned().map(Arc::new));
+    }
+
+    pub fn set_patch(&mut self, name: &str, patch: Option<&Value>) {
+        set(
+            &mut self.patches,
+            name,
+            patch.map(|patch| patch["spec"].clone()),
+        );
+    }
+
+    pub fn set_config_map(&mut self, config_map: Option<ConfigMap>) {
+        self.redirect_config = config_map.and_then(redirect_config);
     }
 
     pub fn problems(self, injector: &Injector) -> Vec<PodProblem> {
@@ -70,7 +64,7 @@ impl Sidecars {
             let Some(namespace) = self.namespaces.get(name) else {
                 continue;
             };
-            context.namespace = Value::clone(namespace);
+            context.namespace = ObjectMeta::clone(namespace);
             for pod in pods.values() {
                 let outdated = match injector.audit(pod, &context) {
                     None => continue,

@@ -3,40 +3,33 @@
 //! The containers themselves cannot be compared, because the API server and other webhooks change
 //! them. So the sidecar has a record of its plan.
 
-use crate::{
-    Context, INJECTION, Injector, MESH, Plan,
-    annotations::Strings,
-    find_sidecar,
-    json::{list, strings},
-    probes, redirect, sidecar,
-};
-use serde_json::{Value, json};
+use crate::{Context, Injector, Plan, find_sidecar};
+use ikada_k8s_annotations::{self as annotations, INJECTION, MESH, StringMap};
+use ikada_model::Labels;
+use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use serde_json::json;
 
-/// The sidecar's variable with the digest of its plan, followed by the [`defaulted`] keys that the
+/// The sidecar's variable with the digest of its plan, followed by the [`DEFAULTED`] keys that the
 /// Pod had set itself.
 pub const RECORD: &str = "IKADA_INJECTION";
 /// Stands for the label `kuma.io/mesh` among those keys.
 const MESH_LABEL: &str = "label";
 
 /// The annotations that injection both reads and fills in.
-fn defaulted() -> impl Iterator<Item = &'static str> {
-    let of_redirection = [
-        redirect::FAMILY_MODE,
-        redirect::DNS,
-        redirect::DNS_PORT,
-        redirect::DNS_LOGGING,
-    ];
-    let exclusions = redirect::EXCLUSIONS.map(|exclusion| exclusion.annotation);
-    [
-        probes::PROXY_PORT,
-        probes::VIRTUAL,
-        probes::VIRTUAL_PORT,
-        sidecar::ADMIN_PORT,
-    ]
-    .into_iter()
-    .chain(of_redirection)
-    .chain(exclusions)
-}
+const DEFAULTED: &[&str] = &[
+    annotations::PROBE_PROXY_PORT.key,
+    annotations::VIRTUAL_PROBES.key,
+    annotations::VIRTUAL_PROBES_PORT.key,
+    annotations::ADMIN_PORT.key,
+    annotations::IP_FAMILY_MODE.key,
+    annotations::DNS.key,
+    annotations::DNS_PORT.key,
+    annotations::DNS_LOGGING.key,
+    annotations::EXCLUDE_OUTBOUND_PORTS.key,
+    annotations::EXCLUDE_OUTBOUND_IPS.key,
+    annotations::EXCLUDE_INBOUND_PORTS.key,
+    annotations::EXCLUDE_INBOUND_IPS.key,
+];
 
 /// FNV-1a. It only has to notice changes, and must be the same in every release.
 fn digest(plan: &Plan<'_>) -> String {
@@ -59,13 +52,12 @@ fn digest(plan: &Plan<'_>) -> String {
     )
 }
 
-pub fn record(plan: &Plan<'_>, labels: &Strings, given: &Strings) -> String {
-    let own = defaulted().filter(|key| given.contains_key(*key)).chain(
-        labels
-            .get(MESH)
-            .filter(|mesh| !mesh.is_empty())
-            .map(|_| MESH_LABEL),
-    );
+pub fn record(plan: &Plan<'_>, labels: &Labels, annotations: &Labels) -> String {
+    let own = DEFAULTED
+        .iter()
+        .copied()
+        .filter(|key| annotations.contains_key(*key))
+        .chain(MESH.non_empty(labels).map(|_| MESH_LABEL));
     own.fold(digest(plan), |record, key| record + "," + key)
 }
 
@@ -77,8 +69,8 @@ pub struct RunningPod {
     /// Its controller as kubectl names it, such as `deployment/web`, or else `pod/NAME`.
     pub workload: String,
     /// Both are as they were before injection.
-    labels: Strings,
-    annotations: Strings,
+    labels: Labels,
+    annotations: Labels,
     sidecar: Option<Sidecar>,
 }
 
@@ -98,14 +90,14 @@ pub enum Drift {
 }
 
 /// The ReplicaSet of a Deployment has the Deployment's name and the hash of the template.
-fn workload(metadata: &Value) -> Option<String> {
-    let owner = list(&metadata["ownerReferences"])
-        .iter()
-        .find(|owner| owner["controller"] == true)?;
-    let kind = owner["kind"].as_str()?;
-    let name = owner["name"].as_str()?;
-    let hash = metadata["labels"]["pod-template-hash"]
-        .as_str()
+fn workload(metadata: &ObjectMeta) -> Option<String> {
+    let mut owners = metadata.owner_references.iter().flatten();
+    let owner = owners.find(|owner| owner.controller == Some(true))?;
+    let kind = &owner.kind;
+    let name = &owner.name;
+    let hash = metadata
+        .labels
+        .value("pod-template-hash")
         .filter(|_| kind == "ReplicaSet");
     Some(
         match hash.and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-')) {
@@ -117,44 +109,44 @@ fn workload(metadata: &Value) -> Option<String> {
 
 impl RunningPod {
     /// Returns `None` for a Pod that has ended or is being deleted.
-    pub fn of(pod: &Value) -> Option<RunningPod> {
-        let metadata = &pod["metadata"];
-        if !metadata["deletionTimestamp"].is_null()
-            || matches!(
-                pod["status"]["phase"].as_str(),
-                Some("Succeeded" | "Failed")
-            )
-        {
+    pub fn of(pod: &Pod) -> Option<RunningPod> {
+        let metadata = &pod.metadata;
+        let phase = pod
+            .status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref());
+        if metadata.deletion_timestamp.is_some() || matches!(phase, Some("Succeeded" | "Failed")) {
             return None;
         }
-        let name = metadata["name"].as_str()?;
+        let name = metadata.name.as_deref()?;
         let sidecar = find_sidecar(pod);
         let record = sidecar.and_then(|sidecar| {
-            list(&sidecar["env"])
-                .iter()
-                .find(|variable| variable["name"] == RECORD)?["value"]
-                .as_str()
+            let mut variables = sidecar.env.iter().flatten();
+            variables
+                .find(|variable| variable.name == RECORD)?
+                .value
+                .as_deref()
         });
         let is_own =
             |key: &str| record.is_none_or(|record| record.split(',').any(|own| own == key));
-        let [mut labels, mut annotations] =
-            ["labels", "annotations"].map(|part| strings(&metadata[part]));
-        labels.retain(|key, _| key != MESH || is_own(MESH_LABEL));
+        let mut labels = metadata.labels.clone().unwrap_or_default();
+        let mut annotations = metadata.annotations.clone().unwrap_or_default();
+        labels.retain(|key, _| key != MESH.key || is_own(MESH_LABEL));
         annotations.retain(|key, _| {
             (key.contains("kuma.io/") || key.starts_with("ikada.io/"))
-                && (is_own(key) || defaulted().all(|other| other != key))
+                && (is_own(key) || !DEFAULTED.contains(&key.as_str()))
         });
         let digest = record
             .and_then(|record| record.split(',').next())
             .map(str::to_owned);
         Some(RunningPod {
-            namespace: metadata["namespace"].as_str()?.to_owned(),
+            namespace: metadata.namespace.clone()?,
             name: name.to_owned(),
             workload: workload(metadata).unwrap_or_else(|| format!("pod/{name}")),
             labels,
             annotations,
             sidecar: sidecar.map(|sidecar| Sidecar {
-                image: sidecar["image"].as_str().unwrap_or_default().to_owned(),
+                image: sidecar.image.clone().unwrap_or_default(),
                 digest,
             }),
         })
@@ -173,7 +165,7 @@ impl Injector {
         }) = &pod.sidecar
         else {
             // The webhook is not called for the others, so a new Pod would have no sidecar either.
-            let is_covered = context.namespace["metadata"]["labels"][INJECTION].is_string();
+            let is_covered = INJECTION.is_set(&context.namespace.labels);
             return (is_wanted
                 && is_covered
                 && pod.namespace != "kube-system"

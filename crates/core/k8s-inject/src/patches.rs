@@ -1,51 +1,46 @@
 //! Applies ContainerPatches: JSON Patch operations whose `value` is JSON in a string, and whose
 //! `add` creates missing parents.
 
-use crate::{Settings, annotations::Annotations, json::list};
+use crate::{InjectError, PatchError, Settings};
+use ikada_k8s_annotations::{CONTAINER_PATCHES, StringMap};
+use ikada_model::{JsonExt, Labels};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-const ANNOTATION: &str = "kuma.io/container-patches";
-const MAX_NAMES: usize = 32;
+pub const MAX_NAMES: usize = 32;
 /// A few `copy` operations could double a container again and again, or nest it until the stack
 /// overflows.
-const MAX_OPERATIONS: usize = 512;
+pub const MAX_OPERATIONS: usize = 512;
 const MAX_BYTES: usize = 256 << 10;
 const MAX_DEPTH: usize = 32;
 
 /// The names of a Pod's patches, those of the settings first.
-pub fn names(settings: &Settings, given: Annotations<'_>) -> Result<Vec<String>, String> {
-    if given.list(ANNOTATION, ',').count() > MAX_NAMES {
-        return Err(format!(
-            "annotation {ANNOTATION:?} has more than {MAX_NAMES} names"
-        ));
+pub fn names(
+    settings: &Settings,
+    annotations: &impl StringMap,
+) -> Result<Vec<String>, InjectError> {
+    let annotated = CONTAINER_PATCHES.items(annotations);
+    if annotated.len() > MAX_NAMES {
+        return Err(InjectError::TooManyPatches);
     }
-    Ok(settings
-        .container_patches
-        .iter()
-        .cloned()
-        .chain(given.list(ANNOTATION, ',').map(str::to_owned))
-        .collect())
+    Ok([settings.container_patches.clone(), annotated].concat())
 }
 
 /// Each name with its `spec`.
 pub fn find<'a>(
     settings: &Settings,
-    given: Annotations<'_>,
+    annotations: &Labels,
     known: &'a BTreeMap<String, Value>,
-) -> Result<Vec<(String, &'a Value)>, String> {
-    let names = names(settings, given)?;
+) -> Result<Vec<(String, &'a Value)>, InjectError> {
+    let names = names(settings, annotations)?;
     let missing: Vec<String> = names
         .iter()
         .filter(|name| !known.contains_key(*name))
-        .map(|name| format!("{name:?}"))
+        .cloned()
         .collect();
     if !missing.is_empty() {
-        return Err(format!(
-            "it appears some expected container patches are missing: [{}]",
-            missing.join(" ")
-        ));
+        return Err(InjectError::PatchesNotFound(missing));
     }
     Ok(names
         .into_iter()
@@ -53,40 +48,41 @@ pub fn find<'a>(
         .collect())
 }
 
-/// Applies the operations in one `part` of each patch.
+/// Applies one `list` of operations of each patch: `sidecarPatch` or `initPatch`.
 pub fn apply(
     mut container: Value,
     patches: &[(String, &Value)],
-    part: &str,
-) -> Result<Value, String> {
-    let operations = patches.iter().flat_map(|(name, spec)| {
-        list(&spec[part])
-            .iter()
-            .enumerate()
-            .map(move |(at, operation)| (name, at, operation))
-    });
-    for (count, (name, at, operation)) in operations.enumerate() {
-        let done = if count < MAX_OPERATIONS {
-            perform(&mut container, operation)
-        } else {
-            Err(format!("there are over {MAX_OPERATIONS} operations"))
-        };
-        done.map_err(|e| format!("could not apply patches [{name:?}]: {part}[{at}]: {e}"))?;
+    list: &'static str,
+) -> Result<Value, InjectError> {
+    let mut count = 0;
+    for (name, spec) in patches {
+        for (index, operation) in spec[list].items().iter().enumerate() {
+            count += 1;
+            let result = if count <= MAX_OPERATIONS {
+                perform(&mut container, operation)
+            } else {
+                Err(PatchError::TooManyOperations)
+            };
+            result.map_err(|error| InjectError::Patch {
+                name: name.clone(),
+                list,
+                index,
+                error,
+            })?;
+        }
     }
     Ok(container)
 }
 
-fn perform(container: &mut Value, operation: &Value) -> Result<(), String> {
+fn perform(container: &mut Value, operation: &Value) -> Result<(), PatchError> {
     let text = operation["value"]
         .as_str()
         .filter(|text| !text.is_empty())
         .unwrap_or("null");
-    let value: Value = serde_json::from_str(text).map_err(|e| {
-        format!("its value is not JSON; a string needs quotes inside the value: {e}")
-    })?;
-    let path = operation["path"].as_str().unwrap_or_default();
+    let value: Value = serde_json::from_str(text).map_err(PatchError::InvalidValue)?;
+    let path = operation["path"].text();
     if path.matches('/').count() > MAX_DEPTH {
-        return Err("its path is too long".to_owned());
+        return Err(PatchError::PathTooLong);
     }
     if operation["op"] == "add" {
         add_parents(container, path);
@@ -99,15 +95,15 @@ fn perform(container: &mut Value, operation: &Value) -> Result<(), String> {
         || depth(container) > MAX_DEPTH
         || container.to_string().len() > MAX_BYTES
     {
-        return Err("the result is not a container of a usable size".to_owned());
+        return Err(PatchError::UnusableResult);
     }
     Ok(())
 }
 
-fn run(container: &mut Value, operation: &Value) -> Result<(), String> {
+fn run(container: &mut Value, operation: &Value) -> Result<(), PatchError> {
     let operation =
-        json_patch::PatchOperation::deserialize(operation).map_err(|e| e.to_string())?;
-    json_patch::patch(container, &[operation]).map_err(|e| format!("{}: {}", e.path, e.kind))
+        json_patch::PatchOperation::deserialize(operation).map_err(PatchError::InvalidOperation)?;
+    json_patch::patch(container, &[operation]).map_err(PatchError::Failed)
 }
 
 /// A parent that cannot be added makes the operation itself fail.
@@ -130,7 +126,7 @@ fn add_parents(container: &mut Value, path: &str) {
 }
 
 fn depth(value: &Value) -> usize {
-    let children = list(value).iter().chain(
+    let children = value.items().iter().chain(
         value
             .as_object()
             .into_iter()

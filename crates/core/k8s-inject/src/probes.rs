@@ -1,17 +1,15 @@
 //! Leads the kubelet's probes to the sidecar, because the kubelet cannot speak mTLS.
 
-use crate::{
-    Settings,
-    annotations::{Annotations, Strings},
-    json::{field, fields, list},
-    redirect::GATEWAY,
+use crate::{InjectError, Settings};
+use ikada_k8s_annotations::{GATEWAY, PROBE_PROXY_PORT, VIRTUAL_PROBES, VIRTUAL_PROBES_PORT};
+use ikada_model::Labels;
+use k8s_openapi::{
+    api::core::v1::{Container, HTTPGetAction, HTTPHeader, PodSpec, Probe},
+    apimachinery::pkg::util::intstr::IntOrString,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-pub const PROXY_PORT: &str = "kuma.io/application-probe-proxy-port";
-pub const VIRTUAL: &str = "kuma.io/virtual-probes";
-pub const VIRTUAL_PORT: &str = "kuma.io/virtual-probes-port";
 /// The sidecar's variable with the paths of the Pod's probes. Its probe proxy serves no others.
 const ALLOWED: &str = "IKADA_DP_PROBES";
 
@@ -23,179 +21,237 @@ pub struct Probing {
 }
 
 impl Probing {
-    pub fn read(settings: &Settings, given: Annotations<'_>) -> Result<Probing, String> {
-        let unable = |key: &'static str| move |e: String| format!("unable to set {key}: {e}");
-        let is_virtual = given.switch(VIRTUAL).map_err(unable(VIRTUAL))?;
-        let is_gateway = given.switch(GATEWAY).map_err(unable(VIRTUAL))? == Some(true);
-        let virtual_port = given
-            .number(VIRTUAL_PORT)
-            .map_err(unable(VIRTUAL_PORT))?
+    pub fn read(settings: &Settings, annotations: &Labels) -> Result<Probing, InjectError> {
+        let unable_to_set = |key| move |error| InjectError::ProbeAnnotation { key, error };
+        let is_virtual = VIRTUAL_PROBES
+            .get(annotations)
+            .map_err(unable_to_set(VIRTUAL_PROBES.key))?;
+        let is_gateway = GATEWAY
+            .get(annotations)
+            .map_err(unable_to_set(VIRTUAL_PROBES.key))?
+            .unwrap_or(false);
+        let virtual_port = VIRTUAL_PROBES_PORT
+            .get(annotations)
+            .map_err(unable_to_set(VIRTUAL_PROBES_PORT.key))?
             .unwrap_or(settings.virtual_probes_port);
-        let port: Option<u16> = given.number(PROXY_PORT).map_err(unable(PROXY_PORT))?;
-        match is_gateway {
-            true if is_virtual == Some(true) => Err(unable(VIRTUAL)(
-                "virtual probes can't be enabled in gateway mode".to_owned(),
-            )),
-            true if port > Some(0) => Err(unable(PROXY_PORT)(
-                "application probe proxies probes can't be enabled in gateway mode".to_owned(),
-            )),
-            true => Ok(Probing {
-                proxy_port: 0,
-                is_virtual: false,
+        let port = PROBE_PROXY_PORT
+            .get(annotations)
+            .map_err(unable_to_set(PROBE_PROXY_PORT.key))?;
+        if !is_gateway {
+            return Ok(Probing {
+                proxy_port: port.unwrap_or(settings.application_probe_proxy_port),
+                is_virtual: is_virtual
+                    .unwrap_or(settings.virtual_probes_enabled || port == Some(0)),
                 virtual_port,
-            }),
-            false => {
-                let is_virtual =
-                    is_virtual.unwrap_or(settings.virtual_probes_enabled || port == Some(0));
-                Ok(Probing {
-                    proxy_port: port.unwrap_or(settings.application_probe_proxy_port),
-                    is_virtual,
-                    virtual_port,
-                })
-            }
+            });
         }
+        if is_virtual == Some(true) {
+            return Err(InjectError::VirtualProbesOnGateway);
+        }
+        if port.is_some_and(|port| port != 0) {
+            return Err(InjectError::ProbeProxyOnGateway);
+        }
+        Ok(Probing {
+            proxy_port: 0,
+            is_virtual: false,
+            virtual_port,
+        })
     }
 
-    pub fn annotations(&self) -> Strings {
+    pub fn annotations(&self) -> Labels {
         let is_virtual = if self.is_virtual {
             "enabled"
         } else {
             "disabled"
         };
-        let all = [
-            (PROXY_PORT, self.proxy_port.to_string()),
-            (VIRTUAL, is_virtual.to_owned()),
-            (VIRTUAL_PORT, self.virtual_port.to_string()),
-        ];
-        all.into_iter()
-            .map(|(key, value)| (key.to_owned(), value))
-            .collect()
+        let mut annotations = Labels::new();
+        PROBE_PROXY_PORT.set(&mut annotations, self.proxy_port);
+        VIRTUAL_PROBES.set(&mut annotations, is_virtual);
+        VIRTUAL_PROBES_PORT.set(&mut annotations, self.virtual_port);
+        annotations
     }
 
-    /// Rewrites the probes of a Pod's own containers and sidecars. Returns the variable that the
-    /// probe proxy needs.
-    pub fn rewrite(&self, spec: &mut Value) -> Result<Option<(&'static str, String)>, String> {
-        let mut paths = BTreeSet::new();
-        for part in ["initContainers", "containers"] {
-            let containers = spec
-                .get_mut(part)
-                .and_then(Value::as_array_mut)
-                .into_iter()
-                .flatten();
-            for container in containers
-                .filter(|container| part == "containers" || container["restartPolicy"] == "Always")
-            {
-                let ports = container["ports"].clone();
-                for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
-                    match container.get_mut(name) {
-                        Some(probe) if self.proxy_port != 0 => {
-                            paths.extend(through_proxy(probe, &ports, self.proxy_port)?)
-                        }
-                        Some(probe) if self.is_virtual && probe["httpGet"].is_object() => {
-                            let get = field(probe, "httpGet");
-                            let path = http_path(get, port(get, &ports, self.virtual_port)?);
-                            fields(get).extend([
-                                ("path".to_owned(), path.into()),
-                                ("port".to_owned(), self.virtual_port.into()),
-                            ]);
-                        }
-                        _ => {}
-                    }
+    /// Rewrites the probes of `spec` in its JSON. Returns the variable that the probe proxy needs.
+    pub fn rewrite(
+        &self,
+        spec: &PodSpec,
+        spec_json: &mut Value,
+    ) -> Result<Option<(&'static str, String)>, InjectError> {
+        if self.proxy_port == 0 {
+            if self.is_virtual {
+                for probe in probes(spec) {
+                    probe.send_to_envoy(self.virtual_port, spec_json)?;
                 }
+            }
+            return Ok(None);
+        }
+        let mut paths = BTreeSet::new();
+        for probe in probes(spec) {
+            if let Some(path) = probe.send_to_proxy(self.proxy_port, spec_json)? {
+                paths.insert(as_list_item(&path));
             }
         }
         // An empty variable would count as none, which allows all.
-        let allowed = if paths.is_empty() {
-            "/".to_owned()
-        } else {
-            Vec::from_iter(paths).join(",")
-        };
-        Ok((self.proxy_port != 0).then_some((ALLOWED, allowed)))
-    }
-}
-
-/// The number of the port that a probe's action names.
-fn port(action: &Value, ports: &Value, reserved: u16) -> Result<u16, String> {
-    let named = |name: &str| {
-        name.parse().ok().or_else(|| {
-            list(ports).iter().find(|port| port["name"] == name)?["containerPort"].as_u64()
-        })
-    };
-    let number = action["port"]
-        .as_u64()
-        .or_else(|| named(action["port"].as_str()?));
-    match number.and_then(|number| u16::try_from(number).ok()) {
-        None => Err(format!(
-            "cannot override Pod's probes. The container has no port {}",
-            action["port"]
-        )),
-        Some(port) if port == reserved => Err(format!(
-            "cannot override Pod's probes. Port for probe cannot be set to {port}. It is reserved \
-             for the dataplane that will serve pods without mTLS."
-        )),
-        Some(port) => Ok(port),
-    }
-}
-
-fn http_path(get: &Value, port: u16) -> String {
-    let path = get["path"].as_str().unwrap_or_default();
-    format!("/{port}/{}", path.strip_prefix('/').unwrap_or(path))
-}
-
-/// Makes a probe one of the probe proxy. Returns its path without the query, escaped for a list in
-/// a variable.
-fn through_proxy(
-    probe: &mut Value,
-    ports: &Value,
-    proxy_port: u16,
-) -> Result<Option<String>, String> {
-    let Some(kind) = ["httpGet", "tcpSocket", "grpc"]
-        .into_iter()
-        .find(|kind| probe[kind].is_object())
-    else {
-        return Ok(None);
-    };
-    let action = fields(probe).remove(kind).unwrap_or_default();
-    let port = port(&action, ports, proxy_port)?;
-    let header =
-        |name: &str, value: &str| json!({"name": format!("X-Kuma-Probes-{name}"), "value": value});
-    let renamed = |own: &Value| match own["name"].as_str() {
-        Some(name) if name.eq_ignore_ascii_case("host") => {
-            header("Host", own["value"].as_str().unwrap_or_default())
+        if paths.is_empty() {
+            paths.insert("/".to_owned());
         }
-        _ => own.clone(),
-    };
-    let mut headers: Vec<Value> = list(&action["httpHeaders"]).iter().map(renamed).collect();
-    headers.extend(
-        action["scheme"]
-            .as_str()
-            .filter(|scheme| !["", "HTTP"].contains(scheme))
-            .map(|scheme| header("Scheme", scheme)),
-    );
-    headers.extend(
-        probe["timeoutSeconds"]
-            .as_u64()
-            .filter(|seconds| *seconds > 1)
-            .map(|seconds| header("Timeout", &seconds.to_string())),
-    );
-    headers.extend(
-        action["service"]
-            .as_str()
-            .filter(|service| !service.is_empty())
-            .map(|service| header("GRPC-Service", service)),
-    );
-    let path = match kind {
-        "httpGet" => http_path(&action, port),
-        "tcpSocket" => format!("/tcp/{port}"),
-        _ => format!("/grpc/{port}"),
-    };
-    let get = field(probe, "httpGet");
-    *get = json!({"path": path, "port": proxy_port});
-    if !headers.is_empty() {
-        *field(get, "httpHeaders") = headers.into();
+        Ok(Some((ALLOWED, Vec::from_iter(paths).join(","))))
     }
-    Ok(path
-        .split(['?', '#'])
-        .next()
-        .map(|path| path.replace(',', "%2C").replace('$', "%24")))
+}
+
+/// Removes the query of a path, and escapes the rest for a list in a variable.
+fn as_list_item(path: &str) -> String {
+    let path = path.split(['?', '#']).next().unwrap_or_default();
+    path.replace(',', "%2C").replace('$', "%24")
+}
+
+struct ContainerProbe<'a> {
+    container: &'a Container,
+    probe: &'a Probe,
+    /// The JSON pointer from the Pod's spec to the probe.
+    pointer: String,
+}
+
+/// Lists the probes of a Pod's native sidecars and containers.
+fn probes(spec: &PodSpec) -> Vec<ContainerProbe<'_>> {
+    let sidecars = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .enumerate()
+        .filter(|(_, container)| container.restart_policy.as_deref() == Some("Always"))
+        .map(|(index, container)| (format!("/initContainers/{index}"), container));
+    let containers = spec
+        .containers
+        .iter()
+        .enumerate()
+        .map(|(index, container)| (format!("/containers/{index}"), container));
+    let mut all = Vec::new();
+    for (pointer, container) in sidecars.chain(containers) {
+        for (field, probe) in [
+            ("livenessProbe", &container.liveness_probe),
+            ("readinessProbe", &container.readiness_probe),
+            ("startupProbe", &container.startup_probe),
+        ] {
+            if let Some(probe) = probe {
+                all.push(ContainerProbe {
+                    container,
+                    probe,
+                    pointer: format!("{pointer}/{field}"),
+                });
+            }
+        }
+    }
+    all
+}
+
+impl ContainerProbe<'_> {
+    /// Resolves the port that the probe names. The sidecar itself listens on `reserved`.
+    fn port(&self, port: &IntOrString, reserved: u16) -> Result<u16, InjectError> {
+        let number = match port {
+            IntOrString::Int(number) => Some(*number),
+            IntOrString::String(name) => name.parse().ok().or_else(|| {
+                let mut ports = self.container.ports.iter().flatten();
+                let named = ports.find(|port| port.name.as_ref() == Some(name))?;
+                Some(named.container_port)
+            }),
+        };
+        match number.and_then(|number| u16::try_from(number).ok()) {
+            None => Err(InjectError::ProbePortNotFound(port.clone())),
+            Some(number) if number == reserved => Err(InjectError::ProbePortReserved(number)),
+            Some(number) => Ok(number),
+        }
+    }
+
+    fn http_path(&self, get: &HTTPGetAction, reserved: u16) -> Result<String, InjectError> {
+        let port = self.port(&get.port, reserved)?;
+        let path = get.path.as_deref().unwrap_or_default();
+        Ok(format!(
+            "/{port}/{}",
+            path.strip_prefix('/').unwrap_or(path)
+        ))
+    }
+
+    /// Makes an HTTP probe a virtual probe.
+    fn send_to_envoy(&self, port: u16, spec_json: &mut Value) -> Result<(), InjectError> {
+        let Some(get) = &self.probe.http_get else {
+            return Ok(());
+        };
+        let path = self.http_path(get, port)?;
+        let pointer = format!("{}/httpGet", self.pointer);
+        if let Some(Value::Object(fields)) = spec_json.pointer_mut(&pointer) {
+            fields.insert("path".to_owned(), path.into());
+            fields.insert("port".to_owned(), port.into());
+        }
+        Ok(())
+    }
+
+    /// Replaces a network probe by a request to the probe proxy, and returns that request's path.
+    fn send_to_proxy(
+        &self,
+        proxy_port: u16,
+        spec_json: &mut Value,
+    ) -> Result<Option<String>, InjectError> {
+        let replaced;
+        let path;
+        let mut headers = Vec::new();
+        let mut grpc_service = None;
+        if let Some(get) = &self.probe.http_get {
+            replaced = "httpGet";
+            path = self.http_path(get, proxy_port)?;
+            headers = self.http_headers(get, spec_json);
+        } else if let Some(tcp) = &self.probe.tcp_socket {
+            replaced = "tcpSocket";
+            path = format!("/tcp/{}", self.port(&tcp.port, proxy_port)?);
+        } else if let Some(grpc) = &self.probe.grpc {
+            let port = self.port(&IntOrString::Int(grpc.port), proxy_port)?;
+            replaced = "grpc";
+            path = format!("/grpc/{port}");
+            grpc_service = grpc.service.as_deref().filter(|name| !name.is_empty());
+        } else {
+            return Ok(None);
+        }
+        if let Some(seconds @ 2..) = self.probe.timeout_seconds {
+            headers.push(proxy_header("Timeout", &seconds.to_string()));
+        }
+        if let Some(service) = grpc_service {
+            headers.push(proxy_header("GRPC-Service", service));
+        }
+        let mut request = json!({"path": path, "port": proxy_port});
+        if !headers.is_empty() {
+            request["httpHeaders"] = headers.into();
+        }
+        if let Some(Value::Object(fields)) = spec_json.pointer_mut(&self.pointer) {
+            fields.remove(replaced);
+            fields.insert("httpGet".to_owned(), request);
+        }
+        Ok(Some(path))
+    }
+
+    /// Copies the headers of an HTTP probe, and passes its host and its scheme to the probe proxy.
+    fn http_headers(&self, get: &HTTPGetAction, spec_json: &Value) -> Vec<Value> {
+        let mut headers = Vec::new();
+        for (index, header) in get.http_headers.iter().flatten().enumerate() {
+            if header.name.eq_ignore_ascii_case("host") {
+                headers.push(proxy_header("Host", &header.value));
+            } else {
+                let pointer = format!("{}/httpGet/httpHeaders/{index}", self.pointer);
+                headers.extend(spec_json.pointer(&pointer).cloned());
+            }
+        }
+        match get.scheme.as_deref() {
+            None | Some("" | "HTTP") => {}
+            Some(scheme) => headers.push(proxy_header("Scheme", scheme)),
+        }
+        headers
+    }
+}
+
+/// Builds a header that tells the probe proxy how to call the application.
+fn proxy_header(name: &str, value: &str) -> Value {
+    let header = HTTPHeader {
+        name: format!("X-Kuma-Probes-{name}"),
+        value: value.to_owned(),
+    };
+    json!(header)
 }

@@ -1,8 +1,15 @@
 //! The CPU and the memory of injected containers.
 
-use crate::annotations::Annotations;
+use crate::InjectError;
+use ikada_k8s_annotations::{
+    Annotation, CPU_LIMIT, CPU_REQUEST, MEMORY_LIMIT, MEMORY_REQUEST, StringMap, ValueError,
+    values::{check_quantity, quantity_size},
+};
+use k8s_openapi::{
+    api::core::v1::ResourceRequirements, apimachinery::pkg::api::resource::Quantity,
+};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 
 /// Quantities of Kubernetes. Zero or an empty string sets none.
 #[derive(Clone, Deserialize)]
@@ -17,49 +24,18 @@ struct Amounts {
     memory: String,
 }
 
-/// The size of a quantity such as `500m`, `1.5Gi` or `2e3`. It is exact enough to compare two.
-pub fn size(quantity: &str) -> Option<f64> {
-    let (digits, suffix) = quantity.split_at(
-        quantity
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(quantity.len()),
-    );
-    let number: f64 = digits.parse().ok()?;
-    let power = |of: [&str; 6]| {
-        of.into_iter()
-            .zip(1..)
-            .find_map(|(name, power)| (name == suffix).then_some(power))
-    };
-    match (
-        suffix,
-        power(["k", "M", "G", "T", "P", "E"]),
-        power(["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]),
-    ) {
-        ("", ..) => Some(number),
-        ("m", ..) => Some(number / 1e3),
-        ("u", ..) => Some(number / 1e6),
-        ("n", ..) => Some(number / 1e9),
-        (_, Some(power), _) => Some(number * 1000f64.powi(power)),
-        (_, _, Some(power)) => Some(number * 1024f64.powi(power)),
-        _ => suffix
-            .starts_with(['e', 'E'])
-            .then(|| quantity.parse().ok())?,
+impl Amounts {
+    fn quantities(&self) -> BTreeMap<String, Quantity> {
+        [("cpu", &self.cpu), ("memory", &self.memory)]
+            .into_iter()
+            .filter(|(_, quantity)| positive(quantity).is_some())
+            .map(|(name, quantity)| (name.to_owned(), Quantity(quantity.clone())))
+            .collect()
     }
-    .filter(|size: &f64| size.is_finite())
 }
 
 fn positive(quantity: &str) -> Option<f64> {
-    size(quantity).filter(|size| *size > 0.0)
-}
-
-fn check(quantity: &str) -> Result<(), String> {
-    if quantity.is_empty() || size(quantity).is_some() {
-        Ok(())
-    } else {
-        Err(format!(
-            "{quantity:?} is not a quantity such as 500m or 256Mi"
-        ))
-    }
+    quantity_size(quantity).filter(|size| *size > 0.0)
 }
 
 fn exceeds(request: &str, limit: &str) -> bool {
@@ -75,7 +51,7 @@ pub fn workers(limit: &str) -> Option<u32> {
 }
 
 impl Resources {
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), ValueError> {
         [
             &self.requests.cpu,
             &self.requests.memory,
@@ -83,51 +59,68 @@ impl Resources {
             &self.limits.memory,
         ]
         .into_iter()
-        .try_for_each(|quantity| check(quantity))
+        .try_for_each(|quantity| check_quantity(quantity))
     }
 
     pub fn cpu_limit(&self) -> &str {
         &self.limits.cpu
     }
 
-    /// Applies the annotations of a namespace or a Pod. A request or a limit that they do not set
-    /// gives way to the one that they do.
-    pub fn annotate(&mut self, annotations: Annotations<'_>) -> Result<(), String> {
-        let Resources { requests, limits } = self;
-        for (name, request, limit) in [
-            ("cpu", &mut requests.cpu, &mut limits.cpu),
-            ("memory", &mut requests.memory, &mut limits.memory),
-        ] {
-            let keys = ["request", "limit"].map(|part| format!("ikada.io/sidecar-{name}-{part}"));
-            let given = keys.each_ref().map(|key| annotations.text(key));
-            for ((key, text), value) in keys.iter().zip(given).zip([&mut *request, &mut *limit]) {
-                if let Some(text) = text {
-                    check(text).map_err(|e| format!("annotation {key:?}: {e}"))?;
-                    text.clone_into(value);
-                }
-            }
-            match given {
-                _ if !exceeds(request, limit) => {}
-                [Some(_), Some(_)] => {
-                    return Err(format!("annotation {:?} is above {:?}", keys[0], keys[1]));
-                }
-                [Some(_), None] => limit.clone_from(request),
-                [None, Some(_)] => request.clone_from(limit),
-                [None, None] => {}
-            }
-        }
-        Ok(())
+    /// Applies the annotations of a Namespace or a Pod.
+    pub fn annotate(&mut self, annotations: &impl StringMap) -> Result<(), InjectError> {
+        annotate(
+            annotations,
+            CPU_REQUEST,
+            &mut self.requests.cpu,
+            CPU_LIMIT,
+            &mut self.limits.cpu,
+        )?;
+        annotate(
+            annotations,
+            MEMORY_REQUEST,
+            &mut self.requests.memory,
+            MEMORY_LIMIT,
+            &mut self.limits.memory,
+        )
     }
 
-    /// The `resources` of a container.
-    pub fn to_json(&self) -> Value {
-        let of = |amounts: &Amounts| -> Map<String, Value> {
-            let set = [("cpu", &amounts.cpu), ("memory", &amounts.memory)]
-                .into_iter()
-                .filter(|(_, quantity)| positive(quantity).is_some());
-            set.map(|(name, quantity)| (name.to_owned(), quantity.as_str().into()))
-                .collect()
-        };
-        json!({"requests": of(&self.requests), "limits": of(&self.limits)})
+    pub fn requirements(&self) -> ResourceRequirements {
+        ResourceRequirements {
+            requests: Some(self.requests.quantities()),
+            limits: Some(self.limits.quantities()),
+            ..Default::default()
+        }
     }
+}
+
+/// Overrides the request and the limit of one resource. If the request then exceeds the limit, the
+/// one without an annotation follows the other.
+fn annotate(
+    annotations: &impl StringMap,
+    of_request: Annotation,
+    request: &mut String,
+    of_limit: Annotation,
+    limit: &mut String,
+) -> Result<(), InjectError> {
+    if let Some(quantity) = of_request.get(annotations)? {
+        *request = quantity;
+    }
+    if let Some(quantity) = of_limit.get(annotations)? {
+        *limit = quantity;
+    }
+    if !exceeds(request, limit) {
+        return Ok(());
+    }
+    match (of_request.is_set(annotations), of_limit.is_set(annotations)) {
+        (true, true) => {
+            return Err(InjectError::RequestAboveLimit {
+                request: of_request.key,
+                limit: of_limit.key,
+            });
+        }
+        (true, false) => limit.clone_from(request),
+        (false, true) => request.clone_from(limit),
+        (false, false) => {}
+    }
+    Ok(())
 }

@@ -1,235 +1,248 @@
 //! Builds the container `kuma-sidecar`.
 
 use crate::{
-    Injector, PROGRAM, Plan, SIDECAR,
-    annotations::{Annotations, Strings},
-    json::{field, fields, items, list, strings},
-    patches,
+    InjectError, Injector, Plan, SIDECAR,
+    containers::{PULL_POLICY, read_only_mount, tmp_mount, variable},
     resources::workers,
-    settings::Timing,
+    settings::ProbeTiming,
 };
-use serde_json::{Value, json};
+use ikada_k8s_annotations::{
+    ADMIN_PORT, CONCURRENCY, DRAIN_TIME, ENV_VARS, ENVOY_COMPONENT_LOG_LEVEL, ENVOY_LOG_LEVEL,
+    SPIRE_SUPPORT, XDS_VARIANT,
+};
+use ikada_model::Labels;
+use k8s_openapi::{
+    api::core::v1::{
+        CSIVolumeSource, Capabilities, Container, EnvVar, EnvVarSource, HTTPGetAction,
+        ObjectFieldSelector, Probe, SecurityContext, Volume,
+    },
+    apimachinery::pkg::{
+        api::resource::Quantity, apis::meta::v1::ObjectMeta, util::intstr::IntOrString,
+    },
+};
 use std::collections::BTreeMap;
 
 pub const VOLUME: &str = "kuma-sidecar-tmp";
-pub const ADMIN_PORT: &str = "kuma.io/envoy-admin-port";
-const CONCURRENCY: &str = "kuma.io/sidecar-proxy-concurrency";
-const CONCURRENCY_FLAG: &str = "--concurrency";
-const ENV_VARS: &str = "kuma.io/sidecar-env-vars";
-const TOKEN_VOLUME: &str = "kuma.io/service-account-token-volume";
-const TOKEN_DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-const SPIRE: &str = "k8s.kuma.io/spire-support";
+pub const CONCURRENCY_FLAG: &str = "--concurrency";
+pub const TOKEN_DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const SPIRE_VOLUME: &str = "kuma-spire-agent-socket";
-const XDS_VARIANT: &str = "KUMA_DATAPLANE_RUNTIME_ENVOY_XDS_TRANSPORT_PROTOCOL_VARIANT";
-/// The port of `ikada-dp`, unless a variable sets another.
-const READINESS_PORT: u16 = 9902;
+/// `ikada-dp` reports its readiness on this port, unless a variable sets another.
+const DEFAULT_READINESS_PORT: u16 = 9902;
 
-/// A probe of `/ready`. Kubernetes has its own defaults for the numbers that are 0.
-fn probe(port: u16, timing: &Timing) -> Value {
-    let mut probe = json!({"httpGet": {"path": "/ready", "port": port}, "successThreshold": 1});
-    fields(&mut probe).extend(
-        timing
-            .iter()
-            .filter(|(_, number)| **number > 0)
-            .map(|(name, number)| (name.clone(), (*number).into())),
-    );
-    probe
+/// Builds a probe of `/ready`. Kubernetes has its own defaults for the numbers that are 0.
+fn probe(port: u16, timing: &ProbeTiming) -> Probe {
+    let positive = |number: u32| (number > 0).then(|| i32::try_from(number).unwrap_or(i32::MAX));
+    Probe {
+        http_get: Some(HTTPGetAction {
+            path: Some("/ready".to_owned()),
+            port: IntOrString::Int(port.into()),
+            ..Default::default()
+        }),
+        initial_delay_seconds: positive(timing.initial_delay_seconds),
+        timeout_seconds: positive(timing.timeout_seconds),
+        period_seconds: positive(timing.period_seconds),
+        success_threshold: positive(timing.success_threshold.max(1)),
+        failure_threshold: positive(timing.failure_threshold),
+        ..Default::default()
+    }
+}
+
+/// A container's variables, sorted by name. The last value of a name wins.
+#[derive(Default)]
+struct Environment(BTreeMap<String, EnvVar>);
+
+impl Environment {
+    fn set(&mut self, name: &str, value: impl ToString) {
+        self.0.insert(name.to_owned(), variable(name, value));
+    }
+
+    /// Takes the value from a field of the Pod, through the downward API.
+    fn set_from_pod(&mut self, name: &str, path: &str) {
+        let field = ObjectFieldSelector {
+            api_version: Some("v1".to_owned()),
+            field_path: path.to_owned(),
+        };
+        let variable = EnvVar {
+            name: name.to_owned(),
+            value_from: Some(EnvVarSource {
+                field_ref: Some(field),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        self.0.insert(name.to_owned(), variable);
+    }
 }
 
 impl Injector {
-    pub(crate) fn admin_port(&self, given: Annotations<'_>) -> Result<u16, String> {
-        Ok(given
-            .number(ADMIN_PORT)?
-            .filter(|port| *port != 0)
-            .unwrap_or(self.settings.bootstrap.admin_port))
+    pub(crate) fn admin_port(&self, annotations: &Labels) -> Result<u16, InjectError> {
+        let port = ADMIN_PORT.get(annotations)?.filter(|port| *port != 0);
+        Ok(port.unwrap_or(self.settings.bootstrap.admin_port))
     }
 
     /// The port of `ikada-dp` that the kubelet probes. It probes Envoy if that has its admin API on
     /// a port.
     pub(crate) fn readiness_port(&self) -> Option<u16> {
-        Some(self.settings.bootstrap.readiness_port)
-            .filter(|_| self.settings.bootstrap.envoy_admin_unix_socket)
+        let bootstrap = &self.settings.bootstrap;
+        bootstrap
+            .envoy_admin_unix_socket
+            .then_some(bootstrap.readiness_port)
     }
 
-    fn probed_port(&self, given: Annotations<'_>) -> Result<u16, String> {
-        Ok(self.readiness_port().unwrap_or(self.admin_port(given)?))
+    fn probed_port(&self, annotations: &Labels) -> Result<u16, InjectError> {
+        Ok(self
+            .readiness_port()
+            .unwrap_or(self.admin_port(annotations)?))
     }
 
-    fn has_spire(&self, given: Annotations<'_>) -> Result<bool, String> {
-        Ok(given.switch(SPIRE)?.unwrap_or(self.settings.spire.enabled))
+    fn has_spire(&self, annotations: &Labels) -> Result<bool, InjectError> {
+        Ok(SPIRE_SUPPORT
+            .get(annotations)?
+            .unwrap_or(self.settings.spire.enabled))
     }
 
-    /// The variables, sorted by name. Those of the settings override the computed ones, and the
-    /// annotation overrides both.
+    /// Returns the variables. Those of the settings override the computed ones, and the annotation
+    /// overrides both.
     fn environment(
         &self,
         mesh: &str,
-        given: Annotations<'_>,
+        annotations: &Labels,
         probe_port: u16,
-    ) -> Result<Vec<Value>, String> {
+    ) -> Result<Vec<EnvVar>, InjectError> {
         let settings = &self.settings;
-        let dns = &self.settings.dns;
-        let text = |key| given.text(key).map(str::to_owned);
-        let when = |is_set: bool, value: &dyn ToString| is_set.then(|| value.to_string());
-        let drain_time = given
-            .duration("kuma.io/sidecar-drain-time")?
-            .map(|time| time.to_string());
-        let has_coredns = dns.enabled && !dns.experimental_proxy;
-        let computed = [
-            (
-                "KUMA_APPLICATION_PROBE_PROXY_PORT",
-                Some(probe_port.to_string()),
-            ),
-            ("KUMA_CONTROL_PLANE_CA_CERT", Some(self.ca_pem.clone())),
-            (
-                "KUMA_CONTROL_PLANE_URL",
-                Some(self.control_plane_url.clone()),
-            ),
-            (
-                "KUMA_DATAPLANE_DRAIN_TIME",
-                Some(drain_time.unwrap_or_else(|| settings.sidecar_container.drain_time.clone())),
-            ),
-            ("KUMA_DATAPLANE_MESH", Some(mesh.to_owned())),
-            (
-                "KUMA_DATAPLANE_RUNTIME_ENVOY_COMPONENT_LOG_LEVEL",
-                text("kuma.io/envoy-component-log-level"),
-            ),
-            (
-                "KUMA_DATAPLANE_RUNTIME_ENVOY_LOG_LEVEL",
-                text("kuma.io/envoy-log-level"),
-            ),
-            (
-                XDS_VARIANT,
-                text("kuma.io/xds-transport-protocol-variant")
-                    .or(when(settings.delta_xds, &"DELTA_GRPC")),
-            ),
-            (
-                "KUMA_DATAPLANE_RUNTIME_OTEL_PIPE_ENABLED",
-                when(!settings.otel_pipe_enabled, &false),
-            ),
-            (
-                "KUMA_DATAPLANE_RUNTIME_SPIRE_SUPPORTED",
-                when(self.has_spire(given)?, &true),
-            ),
-            (
-                "KUMA_DATAPLANE_RUNTIME_TOKEN_PATH",
-                Some(format!("{TOKEN_DIRECTORY}/token")),
-            ),
-            (
-                "KUMA_DATAPLANE_RUNTIME_UNIFIED_RESOURCE_NAMING_ENABLED",
-                when(settings.unified_resource_naming_enabled, &true),
-            ),
-            (
-                "KUMA_DNS_CORE_DNS_BINARY_PATH",
-                when(has_coredns, &"coredns"),
-            ),
-            ("KUMA_DNS_CORE_DNS_PORT", when(has_coredns, &dns.port)),
-            ("KUMA_DNS_ENABLED", Some(dns.enabled.to_string())),
-            ("KUMA_DNS_ENABLE_LOGGING", when(dns.enabled, &dns.logging)),
-            (
-                "KUMA_DNS_ENVOY_DNS_PORT",
-                when(has_coredns, &dns.port.saturating_add(2)),
-            ),
-            (
-                "KUMA_DNS_PROXY_PORT",
-                when(dns.enabled && dns.experimental_proxy, &dns.port),
-            ),
-            (
-                "KUMA_READINESS_PORT",
-                when(
-                    settings.bootstrap.readiness_port != READINESS_PORT,
-                    &settings.bootstrap.readiness_port,
-                ),
-            ),
-        ];
-        let of_pod = [
-            ("POD_NAME", "metadata.name"),
-            ("POD_NAMESPACE", "metadata.namespace"),
-            ("INSTANCE_IP", "status.podIP"),
-        ];
-        let of_pod = of_pod.into_iter().chain(
-            settings
-                .otel_pipe_enabled
-                .then_some(("HOST_IP", "status.hostIP")),
-        );
-        let reference = |name, path| {
-            json!({
-                "name": name,
-                "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": path}},
-            })
+        let drain_time = match DRAIN_TIME.get(annotations)? {
+            Some(time) => time.to_string(),
+            None => settings.sidecar_container.drain_time.clone(),
         };
-        let mut all: BTreeMap<&str, Value> = of_pod
-            .map(|(name, path)| (name, reference(name, path)))
-            .collect();
-        let computed = computed
-            .iter()
-            .filter_map(|(name, value)| Some((*name, value.as_deref()?)));
-        let configured = settings
-            .sidecar_container
-            .env_vars
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()));
-        all.extend(
-            computed
-                .chain(configured)
-                .chain(given.map(ENV_VARS)?)
-                .map(|(name, value)| (name, json!({"name": name, "value": value}))),
+        let mut env = Environment::default();
+        env.set_from_pod("POD_NAME", "metadata.name");
+        env.set_from_pod("POD_NAMESPACE", "metadata.namespace");
+        env.set_from_pod("INSTANCE_IP", "status.podIP");
+        env.set("KUMA_APPLICATION_PROBE_PROXY_PORT", probe_port);
+        env.set("KUMA_CONTROL_PLANE_CA_CERT", &self.ca_pem);
+        env.set("KUMA_CONTROL_PLANE_URL", &self.control_plane_url);
+        env.set("KUMA_DATAPLANE_DRAIN_TIME", drain_time);
+        env.set("KUMA_DATAPLANE_MESH", mesh);
+        env.set(
+            "KUMA_DATAPLANE_RUNTIME_TOKEN_PATH",
+            format!("{TOKEN_DIRECTORY}/token"),
         );
-        Ok(all.into_values().collect())
+        if let Some(levels) = ENVOY_COMPONENT_LOG_LEVEL.text(annotations) {
+            env.set("KUMA_DATAPLANE_RUNTIME_ENVOY_COMPONENT_LOG_LEVEL", levels);
+        }
+        if let Some(level) = ENVOY_LOG_LEVEL.text(annotations) {
+            env.set("KUMA_DATAPLANE_RUNTIME_ENVOY_LOG_LEVEL", level);
+        }
+        let default_variant = settings.delta_xds.then_some("DELTA_GRPC");
+        if let Some(variant) = XDS_VARIANT.text(annotations).or(default_variant) {
+            env.set(
+                "KUMA_DATAPLANE_RUNTIME_ENVOY_XDS_TRANSPORT_PROTOCOL_VARIANT",
+                variant,
+            );
+        }
+        if settings.otel_pipe_enabled {
+            env.set_from_pod("HOST_IP", "status.hostIP");
+        } else {
+            env.set("KUMA_DATAPLANE_RUNTIME_OTEL_PIPE_ENABLED", false);
+        }
+        if self.has_spire(annotations)? {
+            env.set("KUMA_DATAPLANE_RUNTIME_SPIRE_SUPPORTED", true);
+        }
+        if settings.unified_resource_naming_enabled {
+            env.set(
+                "KUMA_DATAPLANE_RUNTIME_UNIFIED_RESOURCE_NAMING_ENABLED",
+                true,
+            );
+        }
+        if settings.bootstrap.readiness_port != DEFAULT_READINESS_PORT {
+            env.set("KUMA_READINESS_PORT", settings.bootstrap.readiness_port);
+        }
+        self.set_dns_variables(&mut env);
+
+        let annotated = ENV_VARS.get(annotations)?.unwrap_or_default();
+        for (name, value) in settings.sidecar_container.env_vars.iter().chain(&annotated) {
+            env.set(name, value);
+        }
+        Ok(env.0.into_values().collect())
+    }
+
+    fn set_dns_variables(&self, env: &mut Environment) {
+        let dns = &self.settings.dns;
+        env.set("KUMA_DNS_ENABLED", dns.enabled);
+        if !dns.enabled {
+            return;
+        }
+        env.set("KUMA_DNS_ENABLE_LOGGING", dns.logging);
+        if dns.experimental_proxy {
+            env.set("KUMA_DNS_PROXY_PORT", dns.port);
+        } else {
+            env.set("KUMA_DNS_CORE_DNS_BINARY_PATH", "coredns");
+            env.set("KUMA_DNS_CORE_DNS_PORT", dns.port);
+            env.set("KUMA_DNS_ENVOY_DNS_PORT", dns.port.saturating_add(2));
+        }
     }
 
     fn container(
         &self,
         mesh: &str,
-        given: Annotations<'_>,
-        namespace: &Value,
+        annotations: &Labels,
+        namespace: &ObjectMeta,
         probe_port: u16,
-    ) -> Result<Value, String> {
+    ) -> Result<Container, InjectError> {
         let sidecar = &self.settings.sidecar_container;
-        let port = self.probed_port(given)?;
+        let port = self.probed_port(annotations)?;
         if sidecar.image.is_empty() {
-            return Err("the control plane has no image for proxies: set \
-                        runtime.kubernetes.injector.sidecarContainer.image"
-                .to_owned());
+            return Err(InjectError::NoImage);
         }
         let mut resources = sidecar.resources.clone();
         resources
-            .annotate(Annotations(&strings(&namespace["metadata"]["annotations"])))
-            .map_err(|e| format!("in the namespace, {e}"))?;
-        resources.annotate(given)?;
-        let concurrency = given
-            .number(CONCURRENCY)?
-            .or(workers(resources.cpu_limit()))
-            .filter(|count| *count > 0);
-        let args = ["run".to_owned(), "--log-level=info".to_owned()]
-            .into_iter()
-            .chain(concurrency.map(|n| format!("{CONCURRENCY_FLAG}={n}")));
-        let mut resources = resources.to_json();
-        for (part, disk) in [("requests", "50M"), ("limits", "1G")] {
-            *field(field(&mut resources, part), "ephemeral-storage") = disk.into();
+            .annotate(&namespace.annotations)
+            .map_err(|error| InjectError::Namespace(Box::new(error)))?;
+        resources.annotate(annotations)?;
+
+        let mut args = vec!["run".to_owned(), "--log-level=info".to_owned()];
+        let concurrency = CONCURRENCY
+            .get(annotations)?
+            .or(workers(resources.cpu_limit()));
+        if let Some(count @ 1..) = concurrency {
+            args.push(format!("{CONCURRENCY_FLAG}={count}"));
         }
-        Ok(json!({
-            "image": sidecar.image,
-            "imagePullPolicy": "IfNotPresent",
-            "args": Vec::from_iter(args),
-            "env": self.environment(mesh, given, probe_port)?,
-            "securityContext": self.unprivileged(),
-            "livenessProbe": probe(port, &sidecar.liveness_probe),
-            "readinessProbe": probe(port, &sidecar.readiness_probe),
-            "resources": resources,
-        }))
+        let mut resources = resources.requirements();
+        for (amounts, disk) in [
+            (&mut resources.requests, "50M"),
+            (&mut resources.limits, "1G"),
+        ] {
+            amounts
+                .get_or_insert_default()
+                .insert("ephemeral-storage".to_owned(), Quantity(disk.to_owned()));
+        }
+        Ok(Container {
+            image: Some(sidecar.image.clone()),
+            image_pull_policy: Some(PULL_POLICY.to_owned()),
+            args: Some(args),
+            env: Some(self.environment(mesh, annotations, probe_port)?),
+            security_context: Some(self.unprivileged()),
+            liveness_probe: Some(probe(port, &sidecar.liveness_probe)),
+            readiness_probe: Some(probe(port, &sidecar.readiness_probe)),
+            resources: Some(resources),
+            ..Default::default()
+        })
     }
 
     /// The `securityContext` of a container that runs as the proxy's user.
-    pub(crate) fn unprivileged(&self) -> Value {
+    pub(crate) fn unprivileged(&self) -> SecurityContext {
         let sidecar = &self.settings.sidecar_container;
-        json!({
-            "runAsUser": sidecar.uid,
-            "runAsGroup": sidecar.gid,
-            "capabilities": {"drop": ["ALL"]},
-            "readOnlyRootFilesystem": true,
-            "allowPrivilegeEscalation": false,
-        })
+        SecurityContext {
+            run_as_user: Some(sidecar.uid.into()),
+            run_as_group: Some(sidecar.gid.into()),
+            capabilities: Some(Capabilities {
+                add: None,
+                drop: Some(vec!["ALL".to_owned()]),
+            }),
+            read_only_root_filesystem: Some(true),
+            allow_privilege_escalation: Some(false),
+            ..Default::default()
+        }
     }
 
     /// The container of a proxy that has a Pod of its own, without a name and without mounts. It
@@ -237,132 +250,56 @@ impl Injector {
     ///
     /// # Errors
     /// An annotation is not valid, or the settings have no image.
-    pub fn proxy_container(&self, mesh: &str, annotations: &Strings) -> Result<Value, String> {
-        self.container(mesh, Annotations(annotations), &Value::Null, 0)
+    pub fn proxy_container(
+        &self,
+        mesh: &str,
+        annotations: &Labels,
+    ) -> Result<Container, InjectError> {
+        self.container(mesh, annotations, &ObjectMeta::default(), 0)
     }
 
     pub(crate) fn sidecar(
         &self,
         mesh: &str,
-        given: Annotations<'_>,
-        namespace: &Value,
+        annotations: &Labels,
+        namespace: &ObjectMeta,
         probe_port: u16,
-    ) -> Result<Value, String> {
-        let mut container = self.container(mesh, given, namespace, probe_port)?;
-        *field(&mut container, "name") = SIDECAR.into();
-        *field(&mut container, "startupProbe") = probe(
-            self.probed_port(given)?,
-            &self.settings.sidecar_container.startup_probe,
-        );
-        items(&mut container, "volumeMounts").push(json!({"name": VOLUME, "mountPath": "/tmp"}));
-        Ok(container)
+    ) -> Result<Container, InjectError> {
+        let container = self.container(mesh, annotations, namespace, probe_port)?;
+        let timing = &self.settings.sidecar_container.startup_probe;
+        Ok(Container {
+            name: SIDECAR.to_owned(),
+            startup_probe: Some(probe(self.probed_port(annotations)?, timing)),
+            volume_mounts: Some(vec![tmp_mount(VOLUME)]),
+            ..container
+        })
     }
 
-    /// Adds SPIRE's socket, and services on first use.
-    pub(crate) fn plan_extras(
+    /// Mounts the socket of SPIRE's agent, if the Pod uses SPIRE.
+    pub(crate) fn plan_spire(
         &self,
         plan: &mut Plan<'_>,
-        given: Annotations<'_>,
-    ) -> Result<(), String> {
-        plan.own_variables
-            .push(("IKADA_DP_LOAD_SERVICES", "on-first-use".to_owned()));
-        let spire = &self.settings.spire;
-        if self.has_spire(given)? {
-            plan.volumes.push(
-                json!({"name": SPIRE_VOLUME, "csi": {"driver": "csi.spiffe.io", "readOnly": true}}),
-            );
-            items(&mut plan.sidecar, "volumeMounts").push(
-                json!({"name": SPIRE_VOLUME, "mountPath": spire.mount_path, "readOnly": true}),
-            );
-            plan.own_variables.push((
-                "IKADA_DATAPLANE_RUNTIME_SPIRE_SOCKET_PATH",
-                format!("{}/{}", spire.mount_path, spire.socket_file_name),
-            ));
+        annotations: &Labels,
+    ) -> Result<(), InjectError> {
+        if !self.has_spire(annotations)? {
+            return Ok(());
         }
+        let spire = &self.settings.spire;
+        plan.volumes.push(Volume {
+            name: SPIRE_VOLUME.to_owned(),
+            csi: Some(CSIVolumeSource {
+                driver: "csi.spiffe.io".to_owned(),
+                read_only: Some(true),
+                ..Default::default()
+            }),
+            ..Default::default()
+        });
+        let mounts = plan.sidecar.volume_mounts.get_or_insert_default();
+        mounts.push(read_only_mount(SPIRE_VOLUME, &spire.mount_path));
+        plan.own_variables.push((
+            "IKADA_DATAPLANE_RUNTIME_SPIRE_SOCKET_PATH",
+            format!("{}/{}", spire.mount_path, spire.socket_file_name),
+        ));
         Ok(())
     }
-}
-
-/// The mount of the service account's token: the volume that the annotation names, or else that of
-/// the first container that has one.
-fn token_mount(spec: &Value, given: Annotations<'_>) -> Result<Option<Value>, String> {
-    let Some(name) = given.text(TOKEN_VOLUME) else {
-        let mut mounts = list(&spec["containers"])
-            .iter()
-            .flat_map(|container| list(&container["volumeMounts"]));
-        return Ok(mounts
-            .find(|mount| mount["mountPath"] == TOKEN_DIRECTORY)
-            .cloned());
-    };
-    if !list(&spec["volumes"])
-        .iter()
-        .any(|volume| volume["name"] == name)
-    {
-        return Err(format!(
-            "volume ({name}) specified for {TOKEN_VOLUME} but volume does not exist in pod spec"
-        ));
-    }
-    Ok(Some(
-        json!({"name": name, "mountPath": TOKEN_DIRECTORY, "readOnly": true}),
-    ))
-}
-
-fn is_concurrency(argument: &Value) -> bool {
-    argument
-        .as_str()
-        .is_some_and(|argument| argument.starts_with(CONCURRENCY_FLAG))
-}
-
-/// Makes the number of workers follow a CPU limit that a patch has changed, unless the patch or a
-/// variable sets that number.
-fn follow_limit(before: &Value, patched: &mut Value) {
-    let flags = |container: &Value| -> Vec<Value> {
-        list(&container["args"])
-            .iter()
-            .filter(|argument| is_concurrency(argument))
-            .cloned()
-            .collect()
-    };
-    let is_variable = |variable: &Value| {
-        variable["name"]
-            .as_str()
-            .is_some_and(|name| name.ends_with("_DATAPLANE_RUNTIME_CONCURRENCY"))
-    };
-    let limit = &patched["resources"]["limits"]["cpu"];
-    if *limit == before["resources"]["limits"]["cpu"]
-        || flags(before) != flags(patched)
-        || list(&patched["env"]).iter().any(is_variable)
-    {
-        return;
-    }
-    let count = workers(
-        &limit
-            .as_str()
-            .map_or_else(|| limit.to_string(), str::to_owned),
-    );
-    let args = items(patched, "args");
-    args.retain(|argument| !is_concurrency(argument));
-    args.extend(count.map(|count| format!("{CONCURRENCY_FLAG}={count}").into()));
-}
-
-/// The sidecar of a plan for the Pod with this `spec`.
-pub fn finish(plan: &Plan<'_>, spec: &Value, given: Annotations<'_>) -> Result<Value, String> {
-    let mut sidecar = plan.sidecar.clone();
-    items(&mut sidecar, "volumeMounts").extend(token_mount(spec, given)?);
-    let mut sidecar = patches::apply(sidecar, &plan.patches, "sidecarPatch")?;
-    if given.text(CONCURRENCY).is_none() {
-        follow_limit(&plan.sidecar, &mut sidecar);
-    }
-    let variables = items(&mut sidecar, "env");
-    for (name, value) in &plan.own_variables {
-        if !variables.iter().any(|variable| variable["name"] == *name) {
-            variables.push(json!({"name": name, "value": value}));
-        }
-    }
-    *field(&mut sidecar, "restartPolicy") = "Always".into();
-    // The kubelet runs the hook when the Pod begins to end, and stops the sidecar only after the
-    // application.
-    *field(&mut sidecar, "lifecycle") =
-        json!({"preStop": {"exec": {"command": [PROGRAM, "drain"]}}});
-    Ok(sidecar)
 }

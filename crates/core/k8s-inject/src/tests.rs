@@ -1,8 +1,26 @@
 use super::*;
 use ikada_config::{Config, Flags};
+use ikada_k8s_annotations::MESH;
+use ikada_k8s_workloads::decode;
+use ikada_model::JsonExt;
 use proptest::prelude::*;
 
-fn settings(variables: &[(&str, &str)]) -> Result<Settings, String> {
+impl Injector {
+    fn inject_json(&self, pod: &Value, context: &Context) -> Result<Option<Value>, InjectError> {
+        self.inject(&decode(pod).unwrap(), pod, context)
+    }
+}
+
+fn running_pod(pod: &Value) -> Option<RunningPod> {
+    RunningPod::of(&decode(pod).unwrap())
+}
+
+fn sidecar_in(pod: &Value) -> Option<&Value> {
+    let mut containers = pod["spec"]["initContainers"].items().iter();
+    containers.find(|container| container["name"] == SIDECAR)
+}
+
+fn settings(variables: &[(&str, &str)]) -> Result<Settings, SettingsError> {
     let all = [(
         "RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE",
         "dp:1",
@@ -31,10 +49,12 @@ fn injector(variables: &[(&str, &str)]) -> Injector {
 
 fn context(annotations: Value) -> Context {
     let namespace = json!({
-        "metadata": {"name": "shop", "labels": {INJECTION: "enabled"}, "annotations": annotations},
+        "name": "shop",
+        "labels": {INJECTION.key: "enabled"},
+        "annotations": annotations,
     });
     Context {
-        namespace,
+        namespace: decode(&namespace).unwrap(),
         mesh_exists: true,
         ..Context::default()
     }
@@ -66,12 +86,14 @@ fn pod(annotations: Value) -> Value {
     json!({"metadata": metadata, "spec": {"containers": [app], "fieldOfTheFuture": 1}})
 }
 
-fn sidecar_of(annotations: Value, context: &Context) -> Result<Value, String> {
-    Ok(
-        find_sidecar(&injector(&[]).inject(&pod(annotations), context)?.unwrap())
-            .unwrap()
-            .clone(),
+fn sidecar_of(annotations: Value, context: &Context) -> Result<Value, InjectError> {
+    Ok(sidecar_in(
+        &injector(&[])
+            .inject_json(&pod(annotations), context)?
+            .unwrap(),
     )
+    .unwrap()
+    .clone())
 }
 
 #[test]
@@ -79,8 +101,11 @@ fn the_patch_gives_the_injected_pod_and_keeps_unknown_fields() {
     let injector = injector(&[]);
     let context = context(json!({}));
     let mut pod = pod(json!({}));
-    let injected = injector.inject(&pod, &context).unwrap().unwrap();
-    let patch = injector.patch(&pod, &context).unwrap().unwrap();
+    let injected = injector.inject_json(&pod, &context).unwrap().unwrap();
+    let patch = injector
+        .patch(&decode(&pod).unwrap(), &pod, &context)
+        .unwrap()
+        .unwrap();
     json_patch::patch(
         &mut pod,
         &serde_json::from_value::<json_patch::Patch>(patch).unwrap(),
@@ -98,7 +123,7 @@ fn the_patch_gives_the_injected_pod_and_keeps_unknown_fields() {
             "--verbose"
         ])
     );
-    let variables = list(&find_sidecar(&pod).unwrap()["env"]);
+    let variables = sidecar_in(&pod).unwrap()["env"].items();
     assert!(
         variables
             .contains(&json!({"name": "IKADA_DP_PROBES", "value": "/80/up%2C%24(X),/grpc/81"})),
@@ -107,7 +132,26 @@ fn the_patch_gives_the_injected_pod_and_keeps_unknown_fields() {
     assert!(
         variables.contains(&json!({"name": "IKADA_DP_LOAD_SERVICES", "value": "on-first-use"}))
     );
-    assert_eq!(injector.patch(&pod, &context), Ok(None));
+    assert_eq!(
+        injector
+            .patch(&decode(&pod).unwrap(), &pod, &context)
+            .unwrap(),
+        None
+    );
+}
+
+#[test]
+fn unknown_fields_survive_in_probes_mounts_and_container_patches() {
+    let mount = json!({"name": "token", "mountPath": sidecar::TOKEN_DIRECTORY, "future": 1});
+    let mut pod = pod(json!({"kuma.io/container-patches": "p"}));
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([mount]);
+    pod["spec"]["containers"][0]["readinessProbe"]["future"] = json!(2);
+    let context = patched(json!([{"op": "add", "path": "/future", "value": "3"}]));
+    let pod = injector(&[]).inject_json(&pod, &context).unwrap().unwrap();
+    let sidecar = sidecar_in(&pod).unwrap();
+    assert!(sidecar["volumeMounts"].items().contains(&mount));
+    assert_eq!(pod["spec"]["containers"][0]["readinessProbe"]["future"], 2);
+    assert_eq!(sidecar["future"], 3);
 }
 
 #[test]
@@ -130,7 +174,7 @@ fn a_pod_overrides_the_resources_of_its_namespace() {
     .unwrap();
     assert_eq!(
         (
-            list(&sidecar["args"]).len(),
+            sidecar["args"].items().len(),
             &sidecar["resources"]["limits"]
         ),
         (2, &json!({"memory": "1Gi", "ephemeral-storage": "1G"}))
@@ -174,17 +218,28 @@ fn a_patch_adds_its_parents_and_cannot_grow_without_end() {
             .unwrap();
     assert_eq!(sidecar["envFrom"], json!([{"secretRef": {"name": "a"}}]));
     let doubling = vec![json!({"op": "copy", "from": "/env", "path": "/env/-"}); 100];
-    assert!(apply(doubling.into()).unwrap_err().contains("usable size"));
+    assert!(
+        apply(doubling.into())
+            .unwrap_err()
+            .to_string()
+            .contains("usable size")
+    );
     assert!(
         apply(json!([{"op": "add", "path": "/image", "value": "dp:2"}]))
             .unwrap_err()
+            .to_string()
             .contains("[\"p\"]: sidecarPatch[0]: its value is not JSON")
     );
 }
 
 #[test]
 fn what_could_not_start_or_would_bypass_the_mesh_is_rejected() {
-    let error = |pod: &Value| injector(&[]).inject(pod, &context(json!({}))).unwrap_err();
+    let error = |pod: &Value| {
+        injector(&[])
+            .inject_json(pod, &context(json!({})))
+            .unwrap_err()
+            .to_string()
+    };
     for (key, value) in [
         ("traffic.kuma.io/exclude-inbound-ports", "80,ssh"),
         ("traffic.kuma.io/exclude-outbound-ips", "10.0.0.0/33"),
@@ -212,6 +267,7 @@ fn what_could_not_start_or_would_bypass_the_mesh_is_rejected() {
         settings(&[("INJECTOR_INIT_CONTAINER_RESOURCES_LIMITS_CPU", "one")])
             .err()
             .unwrap()
+            .to_string()
             .contains("initContainer.resources")
     );
 }
@@ -222,23 +278,29 @@ fn only_a_zone_proxy_that_names_its_mesh_starts_before_it() {
         mesh_exists: false,
         ..context(json!({}))
     };
-    let mut pod = pod(json!({MESH: "edge"}));
+    let mut pod = pod(json!({MESH.key: "edge"}));
     assert_eq!(
-        injector(&[]).inject(&pod, &context).unwrap_err(),
+        injector(&[])
+            .inject_json(&pod, &context)
+            .unwrap_err()
+            .to_string(),
         "Mesh.kuma.io \"edge\" not found"
     );
     let service = |hash: &str| {
         json!({
-            "metadata": {"labels": {ZONE_PROXY_TYPE: "egress"}},
+            "metadata": {"labels": {ZONE_PROXY_TYPE.key: "egress"}},
             "spec": {"selector": {"pod-template-hash": hash}},
         })
     };
     assert_eq!(
-        ["5d8", "other"].map(|hash| may_precede_mesh(&pod, &context.namespace, &[service(hash)])),
+        ["5d8", "other"].map(|hash| {
+            let service = decode(&service(hash)).unwrap();
+            may_precede_mesh(&decode(&pod).unwrap(), &context.namespace, &[service])
+        }),
         [true, false]
     );
-    pod["metadata"]["labels"][ZONE_PROXY_TYPE] = json!("ingress");
-    assert!(injector(&[]).inject(&pod, &context).unwrap().is_some());
+    pod["metadata"]["labels"][ZONE_PROXY_TYPE.key] = json!("ingress");
+    assert!(injector(&[]).inject_json(&pod, &context).unwrap().is_some());
 }
 
 const CONFIG_MAP: (&str, &str) = (
@@ -257,14 +319,15 @@ fn a_config_map_lies_between_the_settings_and_the_annotations() {
     }));
     assert!(
         injector
-            .inject(&pod, &context(json!({})))
+            .inject_json(&pod, &context(json!({})))
             .unwrap_err()
+            .to_string()
             .contains("ConfigMap rules")
     );
     let text = "kumaDPUser: root\nredirect: {outbound: {port: 9, excludePorts: [3]}, inbound: \
                 {excludePorts: [4]}}";
     let pod = injector
-        .inject(
+        .inject_json(
             &pod,
             &Context {
                 redirect_config: Some(text.to_owned()),
@@ -300,8 +363,8 @@ fn with_the_cni_plugin_a_pod_stays_restricted_and_checks_its_rules() {
     let injector = injector(&[("RUNTIME_KUBERNETES_INJECTOR_CNI_ENABLED", "true")]);
     let inject = |pod: &Value| {
         injector
-            .inject(pod, &context(json!({})))
-            .map(|pod| list(&pod.unwrap()["spec"]["initContainers"]).to_vec())
+            .inject_json(pod, &context(json!({})))
+            .map(|pod| pod.unwrap()["spec"]["initContainers"].items().to_vec())
     };
     let mut restricted = pod(json!({}));
     restricted["spec"]["containers"][0]["securityContext"] =
@@ -326,7 +389,8 @@ fn with_the_cni_plugin_a_pod_stays_restricted_and_checks_its_rules() {
     }
     let gateway = inject(&pod(json!({"kuma.io/gateway": "enabled"}))).unwrap();
     assert!(
-        list(&gateway[0]["env"])
+        gateway[0]["env"]
+            .items()
             .contains(&json!({"name": "IKADA_DP_REQUIRE_RULES", "value": "true"}))
     );
     assert!(
@@ -334,6 +398,7 @@ fn with_the_cni_plugin_a_pod_stays_restricted_and_checks_its_rules() {
             json!({"traffic.kuma.io/transparent-proxy-config": "{}"})
         ))
         .unwrap_err()
+        .to_string()
         .contains("not supported")
     );
 }
@@ -343,7 +408,13 @@ fn a_sidecar_is_outdated_only_by_what_would_change_it() {
     let before = injector(&[]);
     let plain = context(json!({}));
     let running = |annotations| {
-        RunningPod::of(&before.inject(&pod(annotations), &plain).unwrap().unwrap()).unwrap()
+        running_pod(
+            &before
+                .inject_json(&pod(annotations), &plain)
+                .unwrap()
+                .unwrap(),
+        )
+        .unwrap()
     };
     let usual = running(json!({}));
     let with_own_port = running(json!({"kuma.io/application-probe-proxy-port": "9100"}));
@@ -362,7 +433,7 @@ fn a_sidecar_is_outdated_only_by_what_would_change_it() {
     assert!(is_outdated(
         &before,
         &usual,
-        &context(json!({MESH: "other"}))
+        &context(json!({MESH.key: "other"}))
     ));
     let upgraded = injector(&[(
         "RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE",
@@ -378,21 +449,14 @@ fn a_sidecar_is_outdated_only_by_what_would_change_it() {
 
     let mut bare = pod(json!({}));
     assert_eq!(
-        before.audit(&RunningPod::of(&bare).unwrap(), &plain),
+        before.audit(&running_pod(&bare).unwrap(), &plain),
         Some(Drift::Missing)
     );
     bare["spec"]["initContainers"] = json!([{"name": SIDECAR, "image": "kuma-dp"}]);
-    assert!(is_outdated(
-        &before,
-        &RunningPod::of(&bare).unwrap(),
-        &plain
-    ));
+    assert!(is_outdated(&before, &running_pod(&bare).unwrap(), &plain));
     let mut exempt = pod(json!({}));
     exempt["metadata"]["labels"]["openshift.io/build.name"] = json!("b");
-    assert_eq!(
-        before.audit(&RunningPod::of(&exempt).unwrap(), &plain),
-        None
-    );
+    assert_eq!(before.audit(&running_pod(&exempt).unwrap(), &plain), None);
 }
 
 #[test]
@@ -434,7 +498,8 @@ fn any_pod_is_rejected_or_gets_a_sidecar_that_is_current() {
     proptest!(config, |(annotations in annotations, (place, value) in damage, which in 0..2usize)| {
         let mut pod = pod(json!(annotations));
         pod.pointer_mut(place).into_iter().for_each(|part| *part = value.clone());
-        let running = injectors[which].inject(&pod, &context).ok().flatten().and_then(|pod| RunningPod::of(&pod));
+        let injected = injectors[which].inject_json(&pod, &context).ok().flatten();
+        let running = injected.and_then(|pod| running_pod(&pod));
         prop_assert_eq!(running.and_then(|pod| injectors[which].audit(&pod, &context)), None);
     });
 }

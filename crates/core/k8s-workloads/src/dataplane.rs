@@ -1,12 +1,13 @@
 //! Converts a Pod to the resource of its proxy.
 
 use crate::{
-    Draft, Event, Settings, annotations,
-    annotations::is_on,
-    inbounds,
-    objects::{GATEWAY, Owner, Pod, Service, ZONE_PROXY_TYPE},
+    ConversionError, Draft, Event, Settings,
+    annotated::{self, TransparentProxying},
+    inbounds::{self, Inbound},
+    objects::{Owner, Pod, Service},
 };
-use ikada_model::{Kind, Labels, ProxyKind, Tags, labels, mesh::MeshServicesMode};
+use ikada_k8s_annotations::{EGRESS, INGRESS, INJECTED, TAGS, gateway_kind, values::GatewayKind};
+use ikada_model::{Kind, Labels, ProxyKind, labels, mesh::MeshServicesMode};
 use serde_json::{Value, json};
 
 /// A Pod, and all that its conversion reads of the cluster.
@@ -26,17 +27,17 @@ pub(crate) struct Subject<'a> {
 
 impl Pod {
     fn is_builtin_gateway(&self) -> bool {
-        self.meta.annotation(GATEWAY) == Some("builtin")
+        gateway_kind(&self.meta.annotations) == Some(GatewayKind::Builtin)
     }
 
     /// The type of the proxy that runs in it now.
     pub(crate) fn proxy_kind(&self) -> Option<ProxyKind> {
-        let has = |key: &str| is_on(self.meta.annotation(key));
+        let annotations = &self.meta.annotations;
         let kinds = [
             (self.is_builtin_gateway(), ProxyKind::Dataplane),
-            (has("kuma.io/ingress"), ProxyKind::Ingress),
-            (has("kuma.io/egress"), ProxyKind::Egress),
-            (has("kuma.io/sidecar-injected"), ProxyKind::Dataplane),
+            (INGRESS.is_on(annotations), ProxyKind::Ingress),
+            (EGRESS.is_on(annotations), ProxyKind::Egress),
+            (INJECTED.is_on(annotations), ProxyKind::Dataplane),
         ];
         kinds
             .into_iter()
@@ -51,7 +52,7 @@ impl Subject<'_> {
         &self,
         kind: ProxyKind,
         events: &mut Vec<Event>,
-    ) -> Result<Draft, String> {
+    ) -> Result<Draft, ConversionError> {
         let pod = self.pod;
         let mut all = Labels::clone(&self.pod.meta.labels);
         // Identities and permissions rely on these two.
@@ -62,7 +63,7 @@ impl Subject<'_> {
         set(labels::SERVICE_ACCOUNT, &pod.service_account);
         let spec = match kind {
             ProxyKind::Dataplane if self.mode.is_none() => {
-                return Err(format!("mesh {:?} does not exist", self.mesh));
+                return Err(ConversionError::MeshNotFound(self.mesh.to_owned()));
             }
             ProxyKind::Dataplane if pod.is_builtin_gateway() => self.builtin_gateway()?,
             ProxyKind::Dataplane => {
@@ -78,7 +79,7 @@ impl Subject<'_> {
                         .into_iter()
                         .flatten()
                         .for_each(|(key, value)| set(key, value));
-                } else if self.mode != Some(MeshServicesMode::Exclusive) {
+                } else if !self.is_exclusive() {
                     for service in &self.services {
                         set(
                             &format!("{}{}", labels::CLUSTER_IP_PREFIX, service.meta.name),
@@ -102,15 +103,10 @@ impl Subject<'_> {
         .owned_by(pod.meta.reference("Pod")))
     }
 
-    fn builtin_gateway(&self) -> Result<Value, String> {
-        let text = self
-            .pod
-            .meta
-            .annotation("kuma.io/tags")
-            .ok_or("a builtin gateway needs the annotation kuma.io/tags")?;
-        let mut tags: Tags = serde_json::from_str(text).map_err(|e| {
-            format!("the annotation kuma.io/tags is not a JSON object of strings: {e}")
-        })?;
+    fn builtin_gateway(&self) -> Result<Value, ConversionError> {
+        let mut tags = TAGS
+            .get(&self.pod.meta.annotations)?
+            .ok_or(ConversionError::NoGatewayTags)?;
         // The tags become the proxy's identity, so they cannot name another namespace.
         let namespace = &self.pod.meta.namespace;
         let is_own_service = tags
@@ -121,10 +117,9 @@ impl Subject<'_> {
                 .get(labels::NAMESPACE)
                 .is_some_and(|named| named != namespace)
         {
-            return Err(format!(
-                "the tags of a builtin gateway must have kuma.io/service: NAME_{namespace}_svc, \
-                 and no other namespace"
-            ));
+            return Err(ConversionError::ForeignGatewayTags {
+                namespace: namespace.clone(),
+            });
         }
         tags.insert(
             labels::ZONE.to_owned(),
@@ -135,92 +130,92 @@ impl Subject<'_> {
             "networking": {
                 "address": self.pod.address,
                 "gateway": gateway,
-                "admin": annotations::admin(&self.pod.meta)?,
+                "admin": annotated::admin(self.pod)?,
             },
         }))
     }
 
-    fn delegated_gateway(&self, kind: &str) -> Result<Value, String> {
+    fn delegated_gateway(&self, kind: GatewayKind<'_>) -> Result<Value, ConversionError> {
         match kind {
-            "provided" if self.owner.0 == "Deployment" => Ok(json!({
-                "tags": {
-                    "kuma.io/service-name": format!(
-                        "{}_{}_svc",
-                        self.owner.1,
-                        self.pod.meta.namespace
-                    ),
-                },
-            })),
-            _ if kind == "provided" || is_on(Some(kind)) => {
-                let mut tags = self
-                    .inbounds(&self.services)
-                    .into_iter()
-                    .next()
-                    .map(|first| first.tags)
-                    .unwrap_or_default();
+            GatewayKind::Unknown(kind) => Err(ConversionError::InvalidGatewayType(kind.to_owned())),
+            GatewayKind::Provided if self.owner.kind == "Deployment" => {
+                let name = format!("{}_{}_svc", self.owner.name, self.pod.meta.namespace);
+                Ok(json!({"tags": {"kuma.io/service-name": name}}))
+            }
+            _ => {
+                let first = self.inbounds(&self.services).into_iter().next();
+                let mut tags = first.map(|first| first.tags).unwrap_or_default();
                 tags.retain(|key, value| key != labels::TAG_PROTOCOL || value == "tcp");
                 Ok(json!({"tags": tags}))
             }
-            other => Err(format!("invalid delegated gateway type '{other}'")),
         }
     }
 
-    fn sidecar(&self, events: &mut Vec<Event>) -> Result<Value, String> {
+    fn is_exclusive(&self) -> bool {
+        self.mode == Some(MeshServicesMode::Exclusive)
+    }
+
+    fn zone_proxy_listeners(
+        &self,
+        services: &[&Service],
+        events: &mut Vec<Event>,
+    ) -> Result<Vec<Value>, ConversionError> {
+        if self.is_exclusive() {
+            return inbounds::listeners(self.pod, services);
+        }
+        if !services.is_empty() {
+            let message = format!(
+                "the Pod is no zone proxy, because mesh {:?} does not have meshServices.mode: \
+                 Exclusive",
+                self.mesh
+            );
+            events.push(Event {
+                object: self.pod.meta.reference("Pod"),
+                reason: "ZoneProxyListenersSkipped",
+                message,
+            });
+        }
+        Ok(Vec::new())
+    }
+
+    fn sidecar(&self, events: &mut Vec<Event>) -> Result<Value, ConversionError> {
         let pod = self.pod;
-        let is_exclusive = self.mode == Some(MeshServicesMode::Exclusive);
-        let mut networking = json!({
-            "address": pod.address,
-            "transparentProxying": annotations::transparent_proxying(&pod.meta)?,
-            "admin": annotations::admin(&pod.meta)?,
-        });
-        if let Some(kind) = pod
-            .meta
-            .annotation(GATEWAY)
-            .filter(|kind| !["disabled", "false", "no"].contains(kind))
-        {
-            networking["gateway"] = self.delegated_gateway(kind)?;
+        let mut proxying = annotated::transparent_proxying(pod)?;
+        let admin = annotated::admin(pod)?;
+        let mut gateway = None;
+        let mut inbounds = Vec::new();
+        let mut listeners = Vec::new();
+        if let Some(kind) = gateway_kind(&pod.meta.annotations) {
+            gateway = Some(self.delegated_gateway(kind)?);
         } else {
             let (of_zone_proxy, others): (Vec<&Service>, Vec<&Service>) = self
                 .services
                 .iter()
                 .copied()
-                .partition(|service| service.meta.label(ZONE_PROXY_TYPE).is_some());
-            let listeners = if is_exclusive {
-                inbounds::listeners(pod, &of_zone_proxy)?
-            } else {
-                Vec::new()
-            };
-            if !is_exclusive && !of_zone_proxy.is_empty() {
-                let message = format!(
-                    "the Pod is no zone proxy, because mesh {:?} does not have meshServices.mode: \
-                     Exclusive",
-                    self.mesh
-                );
-                events.push(Event {
-                    object: pod.meta.reference("Pod"),
-                    reason: "ZoneProxyListenersSkipped",
-                    message,
-                });
-            }
+                .partition(|service| service.zone_proxy_type().is_some());
+            listeners = self.zone_proxy_listeners(&of_zone_proxy, events)?;
             if !others.is_empty() || of_zone_proxy.is_empty() {
-                let all = self.inbounds(&others);
-                let all = if is_exclusive && self.settings.inbound_tags_disabled {
-                    inbounds::one_for_each_port(all)
-                } else {
-                    all
-                };
-                networking["inbound"] = all.iter().map(inbounds::Inbound::to_json).collect();
-            } else if !listeners.is_empty()
-                && networking["transparentProxying"]["reachableBackends"].is_null()
-            {
-                networking["transparentProxying"]["reachableBackends"] = json!({});
+                inbounds = self.inbounds(&others);
+            } else if !listeners.is_empty() {
+                // A Pod that is only a zone proxy needs no outbounds.
+                proxying.reachable_backends.get_or_insert_default();
             }
-            networking["listeners"] = listeners.into();
         }
+        if self.is_exclusive() && self.settings.inbound_tags_disabled {
+            inbounds = inbounds::one_for_each_port(inbounds);
+        }
+        let proxying = (proxying != TransparentProxying::default()).then_some(proxying);
         Ok(json!({
-            "networking": networking,
-            "metrics": annotations::metrics(&pod.meta)?,
-            "probes": annotations::probes(pod)?,
+            "networking": {
+                "address": pod.address,
+                "transparentProxying": proxying,
+                "admin": admin,
+                "gateway": gateway,
+                "inbound": Vec::from_iter(inbounds.iter().map(Inbound::to_json)),
+                "listeners": listeners,
+            },
+            "metrics": annotated::metrics(pod)?,
+            "probes": annotated::probes(pod)?,
         }))
     }
 }

@@ -1,9 +1,11 @@
 //! The inbounds and the zone proxy listeners that a Pod has because of its Services.
 
 use crate::{
+    ConversionError,
     dataplane::Subject,
-    objects::{Pod, Service, ServicePort, ZONE_PROXY_TYPE},
+    objects::{Pod, Service, ServicePort},
 };
+use ikada_k8s_annotations::service_protocol;
 use ikada_model::{Tags, dataplane::State, labels, mesh_service::TargetPort, protocol};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, btree_map::Entry};
@@ -75,10 +77,7 @@ fn target(pod: &Pod, service: &Service, port: &ServicePort) -> Option<(u32, Stri
 }
 
 fn protocol_of(service: &Service, port: &ServicePort) -> String {
-    let annotated = service
-        .meta
-        .annotation(&format!("{}.service.kuma.io/protocol", port.port))
-        .filter(|protocol| !protocol.is_empty());
+    let annotated = service_protocol(&service.meta.annotations, port.port);
     if protocol::is_known(&port.app_protocol) {
         port.app_protocol.to_lowercase()
     } else {
@@ -165,7 +164,7 @@ impl Subject<'_> {
                 .containers
                 .iter()
                 .any(|container| container.is_unready && !container.is_init);
-        let legacy_name = format!("{}_{}_svc", self.owner.1, pod.meta.namespace);
+        let legacy_name = format!("{}_{}_svc", self.owner.name, pod.meta.namespace);
         let own = [
             (labels::TAG_SERVICE, legacy_name.as_str()),
             (labels::TAG_PROTOCOL, "tcp"),
@@ -203,20 +202,20 @@ pub(crate) fn one_for_each_port(all: Vec<Inbound>) -> Vec<Inbound> {
 }
 
 /// `networking.listeners`, from the Services that have the label of a zone proxy.
-pub(crate) fn listeners(pod: &Pod, services: &[&Service]) -> Result<Vec<Value>, String> {
+pub(crate) fn listeners(pod: &Pod, services: &[&Service]) -> Result<Vec<Value>, ConversionError> {
     let mut all = Vec::new();
     let mut by_port = BTreeMap::new();
     for service in services {
         let name = &service.meta.name;
-        let kind = match service.meta.label(ZONE_PROXY_TYPE).unwrap_or_default() {
+        let kind = match service.zone_proxy_type().unwrap_or_default() {
             "ingress" => "ZoneIngress",
             "egress" => "ZoneEgress",
             other => {
-                let namespace = &service.meta.namespace;
-                return Err(format!(
-                    "service {namespace}/{name} has invalid {ZONE_PROXY_TYPE} label value \
-                     {other:?}; allowed: \"ingress\", \"egress\""
-                ));
+                return Err(ConversionError::InvalidZoneProxyType {
+                    namespace: service.meta.namespace.clone(),
+                    service: name.clone(),
+                    value: other.to_owned(),
+                });
             }
         };
         for (port, (number, _, state)) in service
@@ -237,11 +236,11 @@ pub(crate) fn listeners(pod: &Pod, services: &[&Service]) -> Result<Vec<Value>, 
                 }
                 Entry::Occupied(first) if first.get().0 == kind => {}
                 Entry::Occupied(first) => {
-                    let first = first.get().1;
-                    return Err(format!(
-                        "conflicting listener types on port {number}: services {first:?} and \
-                         {name:?} have different {ZONE_PROXY_TYPE} labels"
-                    ));
+                    return Err(ConversionError::ConflictingListeners {
+                        port: number,
+                        first: first.get().1.clone(),
+                        second: name.clone(),
+                    });
                 }
             }
         }

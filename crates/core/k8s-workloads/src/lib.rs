@@ -4,10 +4,12 @@
 //! A [`Cache`] holds what the conversions read of the cluster, and repeats only those that a change
 //! affects. It does no I/O.
 
-mod annotations;
+mod annotated;
 mod cache;
 mod dataplane;
+mod decode;
 mod draft;
+mod error;
 mod inbounds;
 mod objects;
 mod services;
@@ -15,12 +17,13 @@ mod services;
 mod tests;
 mod zone_proxies;
 
-pub use cache::{Cache, Changes, KINDS, Target};
+pub use cache::{Cache, Changes, Target};
+pub use decode::{DecodeError, Object, ObjectKind, decode, decode_metadata};
 pub use draft::{Draft, Event, ObjectRef, Present, failure_reason, is_derived};
-pub use objects::prune;
+pub use error::ConversionError;
+pub use objects::Owner;
 
 use ikada_k8s_resources::Zone;
-use serde_json::Value;
 
 /// The settings that the conversions depend on.
 #[derive(Clone, Debug, Default)]
@@ -37,31 +40,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Reads them from the control plane's configuration as a JSON tree.
-    pub fn read(zone: Zone, configuration: &Value) -> Settings {
-        let list = |list: &Value| objects::items(list).iter().map(objects::text).collect();
-        let kubernetes = &configuration["runtime"]["kubernetes"];
-        let node_labels_to_copy = match &kubernetes["injector"]["nodeLabelsToCopy"] {
-            Value::Null => [
-                "topology.kubernetes.io/zone",
-                "topology.kubernetes.io/region",
-                "kubernetes.io/hostname",
-            ]
-            .map(str::to_owned)
-            .into(),
-            given => list(given),
-        };
-        Settings {
-            zone,
-            workload_labels: list(&kubernetes["workloadLabels"]),
-            node_labels_to_copy,
-            ignored_service_selector_labels: list(
-                &kubernetes["injector"]["ignoredServiceSelectorLabels"],
-            ),
-            inbound_tags_disabled: configuration["experimental"]["inboundTagsDisabled"] == true,
-        }
-    }
-
     fn zone_name(&self) -> &str {
         &self.zone.admission.zone
     }

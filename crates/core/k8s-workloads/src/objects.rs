@@ -1,89 +1,35 @@
-//! What the conversions read of each object. An update that leaves this equal costs nothing more.
+//! Summarizes each object to what the conversions read of it. The cache keeps only these summaries,
+//! and an update that leaves one equal causes no conversion.
 
 use crate::ObjectRef;
+use ikada_k8s_annotations::{StringMap, ZONE_PROXY_TYPE};
 use ikada_model::{Labels, labels, mesh_service::TargetPort};
-use serde_json::Value;
+use k8s_openapi::{
+    api::{core::v1, discovery::v1 as discovery},
+    apimachinery::pkg::{apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
+};
 use std::sync::Arc;
 
 const SIDECAR: &str = "kuma-sidecar";
-pub(crate) const GATEWAY: &str = "kuma.io/gateway";
-pub(crate) const ZONE_PROXY_TYPE: &str = "k8s.kuma.io/zone-proxy-type";
 
-/// Removes the large parts of an object that no conversion reads.
-pub fn prune(object: &mut Value) {
-    let remove = |parent: Option<&mut Value>, fields: &[&str]| {
-        if let Some(parent) = parent.and_then(Value::as_object_mut) {
-            parent.retain(|field, _| !fields.contains(&field.as_str()));
-        }
-    };
-    remove(object.get_mut("metadata"), &["managedFields"]);
-    remove(
-        object.pointer_mut("/metadata/annotations"),
-        &["kubectl.kubernetes.io/last-applied-configuration"],
-    );
-    remove(
-        object.get_mut("spec"),
-        &["template", "volumes", "affinity", "tolerations"],
-    );
-    remove(object.get_mut("status"), &["images"]);
-    for list in [
-        "/spec/containers",
-        "/spec/initContainers",
-        "/status/containerStatuses",
-        "/status/initContainerStatuses",
-    ] {
-        for container in object
-            .pointer_mut(list)
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten()
-        {
-            remove(
-                Some(container),
-                &[
-                    "env",
-                    "volumeMounts",
-                    "resources",
-                    "securityContext",
-                    "allocatedResources",
-                    "state",
-                    "lastState",
-                    "user",
-                ],
-            );
-        }
-    }
+fn or_empty(text: &Option<String>) -> String {
+    text.clone().unwrap_or_default()
 }
 
-pub(crate) fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
+fn port_number(port: i32) -> u32 {
+    port.try_into().unwrap_or_default()
 }
 
-pub(crate) fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-fn number(value: &Value) -> u32 {
-    value
-        .as_u64()
-        .and_then(|number| number.try_into().ok())
-        .unwrap_or_default()
-}
-
-fn map(value: &Value, keeps: impl Fn(&str) -> bool) -> Labels {
-    value
-        .as_object()
-        .into_iter()
+fn filter_keys(map: &Option<Labels>, keeps: impl Fn(&str) -> bool) -> Labels {
+    map.iter()
         .flatten()
         .filter(|(key, _)| keeps(key))
-        .map(|(key, value)| (key.clone(), text(value)))
+        .map(|(key, value)| (key.clone(), value.clone()))
         .collect()
 }
 
-fn is_tcp(port: &Value) -> bool {
-    port["protocol"]
-        .as_str()
-        .is_none_or(|protocol| protocol == "TCP")
+fn is_tcp(protocol: &Option<String>) -> bool {
+    matches!(protocol.as_deref(), None | Some("TCP"))
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -98,17 +44,14 @@ pub(crate) struct Meta {
 }
 
 impl Meta {
-    pub fn read(object: &Value) -> Meta {
-        let meta = &object["metadata"];
+    pub fn read(meta: &ObjectMeta) -> Meta {
+        let claims_cluster_ip = |key: &str| key.starts_with(labels::CLUSTER_IP_PREFIX);
         Meta {
-            namespace: text(&meta["namespace"]),
-            name: text(&meta["name"]),
-            uid: text(&meta["uid"]),
-            labels: map(&meta["labels"], |key| {
-                !key.starts_with(labels::CLUSTER_IP_PREFIX)
-            })
-            .into(),
-            annotations: map(&meta["annotations"], |key| key.contains("kuma.io/")).into(),
+            namespace: or_empty(&meta.namespace),
+            name: or_empty(&meta.name),
+            uid: or_empty(&meta.uid),
+            labels: filter_keys(&meta.labels, |key| !claims_cluster_ip(key)).into(),
+            annotations: filter_keys(&meta.annotations, |key| key.contains("kuma.io/")).into(),
         }
     }
 
@@ -116,16 +59,9 @@ impl Meta {
         self.labels.get(key).map(String::as_str)
     }
 
-    pub fn annotation(&self, key: &str) -> Option<&str> {
-        self.annotations.get(key).map(String::as_str)
-    }
-
     /// The mesh that the object itself names.
     pub fn mesh(&self) -> Option<&str> {
-        [self.label(labels::MESH), self.annotation(labels::MESH)]
-            .into_iter()
-            .flatten()
-            .find(|mesh| !mesh.is_empty())
+        ikada_k8s_annotations::mesh(&self.labels, &self.annotations)
     }
 
     pub fn reference(&self, kind: &'static str) -> ObjectRef {
@@ -138,15 +74,28 @@ impl Meta {
     }
 }
 
-/// The kind and the name of an object's owner.
-pub(crate) type Owner = (String, String);
+/// An object that owns Pods, directly or through another one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Owner {
+    pub kind: String,
+    pub name: String,
+}
 
-pub(crate) fn owner(object: &Value) -> Option<Owner> {
-    let all = items(&object["metadata"]["ownerReferences"]);
-    all.iter()
-        .find(|owner| owner["controller"] == true)
-        .or(all.first())
-        .map(|owner| (text(&owner["kind"]), text(&owner["name"])))
+impl Owner {
+    pub(crate) fn new(kind: &str, name: &str) -> Owner {
+        Owner {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+        }
+    }
+
+    /// Returns an object's controller, or else its first owner.
+    pub(crate) fn of(meta: &ObjectMeta) -> Option<Owner> {
+        let all = meta.owner_references.as_ref()?;
+        let controller = all.iter().find(|owner| owner.controller == Some(true));
+        let owner = controller.or(all.first())?;
+        Some(Owner::new(&owner.kind, &owner.name))
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -158,6 +107,45 @@ pub(crate) struct Container {
     pub is_init: bool,
     /// It has a status, and that is not ready.
     pub is_unready: bool,
+}
+
+impl Container {
+    fn read(container: &v1::Container, is_init: bool, status: &v1::PodStatus) -> Container {
+        let ports = container
+            .ports
+            .iter()
+            .flatten()
+            .filter(|port| is_tcp(&port.protocol))
+            .map(|port| (or_empty(&port.name), port_number(port.container_port)));
+        let probes = [
+            &container.liveness_probe,
+            &container.readiness_probe,
+            &container.startup_probe,
+        ];
+        let probes = probes
+            .into_iter()
+            .filter(|_| container.name != SIDECAR)
+            .filter_map(|probe| probe.as_ref()?.http_get.as_ref())
+            .map(|get| match get.port {
+                IntOrString::Int(port) => (port_number(port), or_empty(&get.path)),
+                IntOrString::String(_) => (0, or_empty(&get.path)),
+            });
+        Container {
+            ports: ports.collect(),
+            probes: probes.collect(),
+            is_init,
+            is_unready: is_unready(&container.name, status),
+        }
+    }
+}
+
+fn is_unready(container: &str, pod: &v1::PodStatus) -> bool {
+    pod.container_statuses
+        .iter()
+        .chain(&pod.init_container_statuses)
+        .flatten()
+        .find(|status| status.name == container)
+        .is_some_and(|status| !status.ready)
 }
 
 #[derive(Debug, PartialEq)]
@@ -179,55 +167,40 @@ pub(crate) struct Pod {
 }
 
 impl Pod {
-    pub fn read(object: &Value) -> Pod {
-        let spec = &object["spec"];
-        let status = &object["status"];
-        let is_unready = |name: &Value| {
-            let mut all = items(&status["containerStatuses"])
-                .iter()
-                .chain(items(&status["initContainerStatuses"]));
-            all.find(|status| status["name"] == *name)
-                .is_some_and(|status| status["ready"] != true)
-        };
-        let container = |container: &Value, is_init: bool| {
-            let probes = ["livenessProbe", "readinessProbe", "startupProbe"]
-                .into_iter()
-                .filter_map(|probe| container[probe].get("httpGet"));
-            Container {
-                ports: items(&container["ports"])
-                    .iter()
-                    .filter(|p| is_tcp(p))
-                    .map(|p| (text(&p["name"]), number(&p["containerPort"])))
-                    .collect(),
-                probes: probes
-                    .filter(|_| container["name"] != SIDECAR)
-                    .map(|get| (number(&get["port"]), text(&get["path"])))
-                    .collect(),
-                is_init,
-                is_unready: is_unready(&container["name"]),
-            }
-        };
-        let init = items(&spec["initContainers"])
+    pub fn read(pod: &v1::Pod) -> Pod {
+        let no_spec = v1::PodSpec::default();
+        let no_status = v1::PodStatus::default();
+        let spec = pod.spec.as_ref().unwrap_or(&no_spec);
+        let status = pod.status.as_ref().unwrap_or(&no_status);
+        let containers = spec
+            .containers
             .iter()
-            .map(|c| container(c, true));
+            .map(|container| Container::read(container, false, status));
+        let init_containers = spec
+            .init_containers
+            .as_deref()
+            .unwrap_or_default()
+            .iter()
+            .map(|container| Container::read(container, true, status));
+        let second_address = status.pod_ips.iter().flatten().nth(1);
         Pod {
-            meta: Meta::read(object),
-            owner: owner(object),
-            service_account: text(&spec["serviceAccountName"]),
-            node: text(&spec["nodeName"]),
-            address: text(&status["podIP"]),
-            second_address: text(&status["podIPs"][1]["ip"]),
-            containers: items(&spec["containers"])
+            meta: Meta::read(&pod.metadata),
+            owner: Owner::of(&pod.metadata),
+            service_account: or_empty(&spec.service_account_name),
+            node: or_empty(&spec.node_name),
+            address: or_empty(&status.pod_ip),
+            second_address: second_address
+                .map(|address| address.ip.clone())
+                .unwrap_or_default(),
+            containers: containers.chain(init_containers).collect(),
+            sidecar_is_unready: is_unready(SIDECAR, status),
+            is_unready: status
+                .conditions
                 .iter()
-                .map(|c| container(c, false))
-                .chain(init)
-                .collect(),
-            sidecar_is_unready: is_unready(&SIDECAR.into()),
-            is_unready: items(&status["conditions"])
-                .iter()
-                .any(|condition| condition["type"] == "Ready" && condition["status"] == "False"),
-            is_terminating: !object["metadata"]["deletionTimestamp"].is_null(),
-            has_ended: status["phase"] == "Succeeded" || status["phase"] == "Failed",
+                .flatten()
+                .any(|condition| condition.type_ == "Ready" && condition.status == "False"),
+            is_terminating: pod.metadata.deletion_timestamp.is_some(),
+            has_ended: matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")),
         }
     }
 }
@@ -243,6 +216,23 @@ pub(crate) struct ServicePort {
 }
 
 impl ServicePort {
+    fn read(port: &v1::ServicePort) -> ServicePort {
+        ServicePort {
+            name: or_empty(&port.name),
+            port: port_number(port.port),
+            target: match &port.target_port {
+                Some(IntOrString::String(name)) => TargetPort::Name(name.clone()),
+                Some(IntOrString::Int(number)) => TargetPort::Number(port_number(*number)),
+                None => TargetPort::Number(port_number(port.port)),
+            },
+            node_port: port.node_port.map_or(0, port_number),
+            app_protocol: match port.app_protocol.as_deref() {
+                Some("kubernetes.io/h2c") => "http2".to_owned(),
+                _ => or_empty(&port.app_protocol),
+            },
+        }
+    }
+
     /// Its name, or else its number.
     pub fn section(&self) -> String {
         if self.name.is_empty() {
@@ -268,39 +258,37 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    pub fn read(object: &Value) -> Service {
-        let spec = &object["spec"];
-        let balancer = &object["status"]["loadBalancer"]["ingress"][0];
-        let port = |port: &Value| ServicePort {
-            name: text(&port["name"]),
-            port: number(&port["port"]),
-            target: match &port["targetPort"] {
-                Value::String(name) => TargetPort::Name(name.clone()),
-                Value::Null => TargetPort::Number(number(&port["port"])),
-                target => TargetPort::Number(number(target)),
-            },
-            node_port: number(&port["nodePort"]),
-            app_protocol: if port["appProtocol"] == "kubernetes.io/h2c" {
-                "http2".to_owned()
-            } else {
-                text(&port["appProtocol"])
-            },
-        };
+    pub fn read(service: &v1::Service) -> Service {
+        let no_spec = v1::ServiceSpec::default();
+        let spec = service.spec.as_ref().unwrap_or(&no_spec);
+        let balancer = service
+            .status
+            .as_ref()
+            .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref()?.first())
+            .cloned()
+            .unwrap_or_default();
+        let external_ip = spec.external_ips.iter().flatten().next();
         Service {
-            meta: Meta::read(object),
-            kind: text(&spec["type"]),
-            cluster_ip: text(&spec["clusterIP"]),
-            selector: map(&spec["selector"], |_| true),
-            ports: items(&spec["ports"])
+            meta: Meta::read(&service.metadata),
+            kind: or_empty(&spec.type_),
+            cluster_ip: or_empty(&spec.cluster_ip),
+            selector: spec.selector.clone().unwrap_or_default(),
+            ports: spec
+                .ports
                 .iter()
-                .filter(|port| is_tcp(port))
-                .map(port)
+                .flatten()
+                .filter(|port| is_tcp(&port.protocol))
+                .map(ServicePort::read)
                 .collect(),
-            publishes_unready: spec["publishNotReadyAddresses"] == true,
-            external_ip: text(&spec["externalIPs"][0]),
-            balancer_ip: text(&balancer["ip"]),
-            balancer_host: text(&balancer["hostname"]),
+            publishes_unready: spec.publish_not_ready_addresses == Some(true),
+            external_ip: external_ip.cloned().unwrap_or_default(),
+            balancer_ip: balancer.ip.unwrap_or_default(),
+            balancer_host: balancer.hostname.unwrap_or_default(),
         }
+    }
+
+    pub fn zone_proxy_type(&self) -> Option<&str> {
+        ZONE_PROXY_TYPE.text(&self.meta.labels)
     }
 
     pub fn is_headless(&self) -> bool {
@@ -331,22 +319,25 @@ pub(crate) struct EndpointSlice {
 }
 
 impl EndpointSlice {
-    pub fn read(object: &Value) -> EndpointSlice {
-        let all = items(&object["endpoints"]);
-        let endpoint = |endpoint: &Value| Endpoint {
-            addresses: items(&endpoint["addresses"]).iter().map(text).collect(),
+    pub fn read(slice: &discovery::EndpointSlice) -> EndpointSlice {
+        let endpoint = |endpoint: &discovery::Endpoint| Endpoint {
+            addresses: endpoint.addresses.clone(),
             pod: endpoint
-                .get("targetRef")
-                .filter(|target| target["kind"] == "Pod")
-                .map(|pod| (text(&pod["name"]), text(&pod["uid"]))),
+                .target_ref
+                .as_ref()
+                .filter(|target| target.kind.as_deref() == Some("Pod"))
+                .map(|pod| (or_empty(&pod.name), or_empty(&pod.uid))),
         };
+        let service = slice.metadata.labels.value("kubernetes.io/service-name");
         EndpointSlice {
-            service: text(&object["metadata"]["labels"]["kubernetes.io/service-name"]),
-            is_ipv6: object["addressType"] == "IPv6",
-            endpoints: all.iter().map(endpoint).collect(),
-            has_ready_endpoint: all
+            service: service.unwrap_or_default().to_owned(),
+            is_ipv6: slice.address_type == "IPv6",
+            endpoints: slice.endpoints.iter().map(endpoint).collect(),
+            has_ready_endpoint: slice
+                .endpoints
                 .iter()
-                .any(|endpoint| endpoint["conditions"]["ready"] == true),
+                .filter_map(|endpoint| endpoint.conditions.as_ref())
+                .any(|conditions| conditions.ready == Some(true)),
         }
     }
 
@@ -367,19 +358,18 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub fn read(object: &Value, copied: &[String]) -> Node {
+    pub fn read(node: &v1::Node, copied: &[String]) -> Node {
         let of_type = |kind: &str| {
-            items(&object["status"]["addresses"])
-                .iter()
-                .find(|address| address["type"] == kind)
+            let addresses = node.status.as_ref()?.addresses.as_ref()?;
+            addresses.iter().find(|address| address.type_ == kind)
         };
         Node {
-            labels: map(&object["metadata"]["labels"], |key| {
+            labels: filter_keys(&node.metadata.labels, |key| {
                 copied.iter().any(|copied| copied == key)
             }),
             address: of_type("ExternalIP")
                 .or_else(|| of_type("InternalIP"))
-                .map(|address| text(&address["address"])),
+                .map(|address| address.address.clone()),
         }
     }
 }

@@ -2,8 +2,9 @@
 
 use crate::{
     Draft, Event, ObjectRef, Settings,
-    objects::{EndpointSlice, GATEWAY, Pod, Service, ServicePort, ZONE_PROXY_TYPE},
+    objects::{EndpointSlice, Pod, Service, ServicePort},
 };
+use ikada_k8s_annotations::{GATEWAY, IGNORE, IS_HEADLESS_SERVICE, MESH, gateway_kind};
 use ikada_model::{Kind, Labels, labels, mesh::MeshServicesMode};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -13,7 +14,6 @@ const POD_LABELS: [&str; 2] = [
     "statefulset.kubernetes.io/pod-name",
     "apps.kubernetes.io/pod-index",
 ];
-const HEADLESS: &str = "k8s.kuma.io/is-headless-service";
 /// With a dash and a hash, a name of this length is still a DNS label.
 const MAX_POD_NAME: usize = 52;
 
@@ -43,10 +43,7 @@ pub(crate) struct AsEndpoint<'a> {
 impl Pod {
     pub(crate) fn as_endpoint(&self) -> AsEndpoint<'_> {
         AsEndpoint {
-            is_gateway: self
-                .meta
-                .annotation(GATEWAY)
-                .is_some_and(|kind| !["disabled", "false", "no"].contains(&kind)),
+            is_gateway: gateway_kind(&self.meta.annotations).is_some(),
             labels: POD_LABELS.map(|key| self.meta.label(key)),
             uid: &self.meta.uid,
             addresses: (!self.has_ended).then_some([&self.address, &self.second_address]),
@@ -77,7 +74,7 @@ pub(crate) fn headless_name(service: &str, namespace: &str, pod: &str) -> String
 
 impl Subject<'_> {
     pub(crate) fn convert(&self, events: &mut Vec<Event>) -> Vec<Draft> {
-        match self.service.meta.label(ZONE_PROXY_TYPE) {
+        match self.service.zone_proxy_type() {
             Some("ingress") => Vec::from_iter(self.zone_address(events)),
             None if self.is_in_mesh() && self.service.is_headless() => self.of_each_pod(),
             None if self.is_in_mesh() => vec![self.of_cluster_ip()],
@@ -89,7 +86,7 @@ impl Subject<'_> {
         let service = self.service;
         let meta = &self.service.meta;
         let first_pod = self.slices.iter().flat_map(|slice| slice.pods()).next();
-        let is_gateway = meta.annotation(GATEWAY).is_some()
+        let is_gateway = GATEWAY.is_set(&meta.annotations)
             || first_pod
                 .and_then(|(name, _)| self.pods.get(name))
                 .is_some_and(|p| p.as_endpoint().is_gateway);
@@ -98,8 +95,8 @@ impl Subject<'_> {
         let leads_outside = service.selector.is_empty()
             && first_pod.is_none()
             && self.slices.iter().any(|slice| !slice.endpoints.is_empty());
-        let is_ignored = matches!(meta.annotation("kuma.io/ignore"), Some("true" | "yes"));
-        (self.namespace_is_injected || meta.label(labels::MESH).is_some())
+        let is_ignored = matches!(IGNORE.get(&meta.annotations), Ok(Some(true)));
+        (self.namespace_is_injected || MESH.is_set(&meta.labels))
             && self
                 .mode
                 .is_some_and(|mode| mode != MeshServicesMode::Disabled)
@@ -153,7 +150,11 @@ impl Subject<'_> {
         } else {
             json!({"dataplaneTags": wanted})
         };
-        let draft = self.mesh_service(&service.meta.name, &[(HEADLESS, "false")], selector);
+        let draft = self.mesh_service(
+            &service.meta.name,
+            &[(IS_HEADLESS_SERVICE.key, "false")],
+            selector,
+        );
         draft
             .with_vips(vec![service.cluster_ip.clone()])
             .owned_by(service.meta.reference("Service"))
@@ -187,7 +188,7 @@ impl Subject<'_> {
                 .into_iter()
                 .zip(pod.labels)
                 .filter_map(|(key, value)| Some((key, value?)));
-            let own: Vec<_> = of_pod.chain([(HEADLESS, "true")]).collect();
+            let own: Vec<_> = of_pod.chain([(IS_HEADLESS_SERVICE.key, "true")]).collect();
             let selector = json!({"dataplaneRef": {"name": format!("{name}.{}", meta.namespace)}});
             let owner = ObjectRef {
                 kind: "Pod",

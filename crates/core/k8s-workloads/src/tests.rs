@@ -1,10 +1,11 @@
 //! The choice of Services, the rules that differ from Kuma's, and that the cache never goes stale.
 
 use super::*;
-use ikada_model::{Json, Key, Kind, Labels, Timestamp, labels};
+use ikada_k8s_annotations::ZONE_PROXY_TYPE;
+use ikada_model::{Json, JsonExt, Key, Kind, Labels, Timestamp, labels};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use proptest::{prelude::*, test_runner::RngSeed};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 fn world(meshes: &[(&str, &str)]) -> World {
@@ -30,11 +31,22 @@ fn world(meshes: &[(&str, &str)]) -> World {
 }
 
 fn settings() -> Settings {
-    let injector = json!({"ignoredServiceSelectorLabels": ["hash"]});
-    Settings::read(
-        Zone::default(),
-        &json!({"runtime": {"kubernetes": {"workloadLabels": ["app"], "injector": injector}}}),
-    )
+    let node_labels = [
+        "topology.kubernetes.io/zone",
+        "topology.kubernetes.io/region",
+        "kubernetes.io/hostname",
+    ];
+    Settings {
+        workload_labels: vec!["app".to_owned()],
+        node_labels_to_copy: node_labels.map(str::to_owned).into(),
+        ignored_service_selector_labels: vec!["hash".to_owned()],
+        ..Settings::default()
+    }
+}
+
+fn decoded(object: &Value) -> Object {
+    let kind = ObjectKind::from_name(object["kind"].text()).unwrap();
+    Object::decode(kind, object).unwrap()
 }
 
 fn object(kind: &str, name: &str, mut rest: Value) -> Value {
@@ -100,7 +112,7 @@ fn loaded<'a>(objects: impl IntoIterator<Item = &'a Value>, world: &World) -> (C
     let mut cache = Cache::new(settings());
     objects
         .into_iter()
-        .for_each(|object| cache.apply(object["kind"].as_str().unwrap(), object));
+        .for_each(|object| cache.apply(&decoded(object)));
     let changes = cache.take_changes(world);
     (cache, changes)
 }
@@ -234,7 +246,7 @@ fn a_failure_keeps_the_stored_version_and_is_reported_once() {
     assert!(matches!(&changes.events[..], [event] if event.message.contains("envoy-admin-port")));
     assert!(matches!(cache.get(&changes.keys[0], &world), Target::Keep));
     web["status"]["podIP"] = "10.1.0.2".into();
-    cache.apply("Pod", &web);
+    cache.apply(&decoded(&web));
     assert!(cache.take_changes(&world).events.is_empty());
 }
 
@@ -257,7 +269,7 @@ fn the_stored_version_goes_when_it_no_longer_stands_for_the_failing_pod() {
         let (mut cache, _) = loaded([&web], &world);
         assert!(matches!(cache.get(&key, &world), Target::Keep));
         web[part][field] = value.into();
-        cache.apply("Pod", &web);
+        cache.apply(&decoded(&web));
         assert!(
             cache.take_changes(&world).keys.contains(&key)
                 && matches!(cache.get(&key, &world), Target::Absent),
@@ -275,7 +287,7 @@ fn only_the_system_namespace_has_zone_proxies() {
             pod("web", json!({"app": "web"})),
             slice("in-1", "in", Some("web")),
         ];
-        all[0]["metadata"]["labels"][objects::ZONE_PROXY_TYPE] = "ingress".into();
+        all[0]["metadata"]["labels"][ZONE_PROXY_TYPE.key] = "ingress".into();
         all[0]["spec"]["externalIPs"] = json!(["192.0.2.1"]);
         all.iter_mut()
             .for_each(|object| object["metadata"]["namespace"] = namespace.into());
@@ -353,8 +365,8 @@ fn a_change_of_one_pod_names_only_its_dataplane() {
         &world,
     );
     web["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-    cache.apply("Pod", &web);
-    cache.apply("EndpointSlice", &slice("web-1", "web", Some("web")));
+    cache.apply(&decoded(&web));
+    cache.apply(&decoded(&slice("web-1", "web", Some("web"))));
     assert_eq!(
         cache.take_changes(&world).keys,
         [Key::new(Kind::Dataplane, "default", "web.kuma-system")]
@@ -390,16 +402,19 @@ fn a_recorded_cluster_gives_what_kuma_has_derived_from_it() {
         "cluster/Node",
         "inputs/01-namespaces",
     ];
-    let mut settings = Settings::read(Zone::default(), &Value::Null);
+    let mut settings = Settings {
+        node_labels_to_copy: settings().node_labels_to_copy,
+        ..Settings::default()
+    };
     let world = world(&[("default", "Exclusive"), ("old", "Disabled")]);
     settings.zone.admission.zone = "east".into();
     let mut cache = Cache::new(settings);
-    for mut object in pods
+    for object in pods
         .chain(others.map(|name| format!("{name}.yaml").into()))
         .flat_map(read)
+        .filter(|object| KINDS.contains(&object["kind"].text()))
     {
-        prune(&mut object);
-        cache.apply(object["kind"].as_str().unwrap(), &object);
+        cache.apply(&decoded(&object));
     }
     assert_eq!(cache.take_changes(&world).events, []);
     let mut recorded = Vec::new();
@@ -510,7 +525,7 @@ fn random(kind: &str, [a, b, c, d, e, f]: [usize; 6]) -> Value {
             service["metadata"]["labels"] = [
                 json!({}),
                 json!({labels::MESH: "default"}),
-                json!({objects::ZONE_PROXY_TYPE: "ingress"}),
+                json!({ZONE_PROXY_TYPE.key: "ingress"}),
             ][e % 3]
                 .clone();
             service
@@ -531,14 +546,35 @@ fn random(kind: &str, [a, b, c, d, e, f]: [usize; 6]) -> Value {
     }
 }
 
+const KINDS: [&str; 7] = [
+    "Namespace",
+    "Node",
+    "Pod",
+    "Service",
+    "EndpointSlice",
+    "ReplicaSet",
+    "Job",
+];
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 24,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn following_the_changes_gives_the_same_as_starting_from_scratch(
-        steps in prop::collection::vec((0..12_usize, 0..10_u8, prop::array::uniform6(0..8_usize)), 60),
+        steps in prop::collection::vec(
+            (0..12_usize, 0..10_u8, prop::array::uniform6(0..8_usize)),
+            60,
+        ),
     ) {
-        let worlds = [world(&[("default", "Exclusive"), ("other", "Everywhere")]), world(&[("default", "Disabled")])];
+        let worlds = [
+            world(&[("default", "Exclusive"), ("other", "Everywhere")]),
+            world(&[("default", "Disabled")]),
+        ];
         let mut cache = Cache::new(settings());
         let mut current = &worlds[0];
         let mut cluster = BTreeMap::<(&str, String), Value>::new();
@@ -546,19 +582,17 @@ proptest! {
         for (kind, action, choices) in steps {
             let kind = KINDS.get(kind).copied().unwrap_or(KINDS[2 + kind % 3]);
             let object = random(kind, choices);
-            let place = (kind, objects::text(&object["metadata"]["name"]));
+            let name = object["metadata"]["name"].text();
+            let place = (kind, name.to_owned());
             match action {
                 0 => current = &worlds[choices[0] % 2],
                 1 | 2 => {
                     cluster.remove(&place);
-                    if action == 1 {
-                        cache.delete(kind, &object);
-                    } else {
-                        cache.replace(kind, &Vec::from_iter(cluster.values().filter(|other| other["kind"] == kind).cloned()));
-                    }
+                    let namespace = object["metadata"]["namespace"].text();
+                    cache.delete(ObjectKind::from_name(kind).unwrap(), namespace, name);
                 }
                 _ => {
-                    cache.apply(kind, &object);
+                    cache.apply(&decoded(&object));
                     cluster.insert(place, object);
                 }
             }
@@ -569,7 +603,10 @@ proptest! {
                 };
             }
             let fresh = loaded(cluster.values(), current).0;
-            let expected: BTreeMap<_, _> = fresh.keys().map(|key| (key.clone(), format!("{:?}", fresh.get(key, current)))).collect();
+            let expected: BTreeMap<_, _> = fresh
+                .keys()
+                .map(|key| (key.clone(), format!("{:?}", fresh.get(key, current))))
+                .collect();
             prop_assert_eq!(&stored, &expected);
         }
     }

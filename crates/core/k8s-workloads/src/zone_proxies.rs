@@ -1,6 +1,7 @@
 //! ZoneIngresses and ZoneEgresses, and the addresses at which other zones reach this one.
 
-use crate::{annotations, dataplane::Subject, objects::Service};
+use crate::{ConversionError, annotated, dataplane::Subject, objects::Service};
+use ikada_k8s_annotations::{INGRESS_PUBLIC_ADDRESS, INGRESS_PUBLIC_PORT};
 use serde_json::{Value, json};
 
 impl Service {
@@ -32,61 +33,59 @@ impl Service {
 }
 
 impl Subject<'_> {
-    /// The `networking` that both types have, and the proxy's only Service.
-    fn zone_proxy(&self, what: &str) -> Result<(Value, &Service), String> {
+    /// Returns the only Service of a zone proxy, and the Pod's port behind it.
+    fn zone_proxy(&self, proxy: &'static str) -> Result<(&Service, u32), ConversionError> {
         let system = &self.settings.zone.system_namespace;
         if self.pod.meta.namespace != *system {
-            return Err(format!(
-                "a zone {what} can only be deployed in the system namespace {system:?}"
-            ));
+            return Err(ConversionError::OutsideSystemNamespace {
+                proxy,
+                system: system.clone(),
+            });
         }
         let [service] = self.services[..] else {
-            return Err(format!(
-                "{what} should be matched by exactly one service. Matched {} services",
-                self.services.len()
-            ));
+            return Err(ConversionError::ServiceCount {
+                proxy,
+                count: self.services.len(),
+            });
         };
-        let inbounds = self.inbounds(&self.services);
-        let [inbound] = &inbounds[..] else {
-            return Err(format!(
-                "generated {} inbound interfaces, expected 1: the Service of a zone {what} must \
-                 have one port",
-                inbounds.len()
-            ));
-        };
-        Ok((
-            json!({
-                "address": self.pod.address,
-                "port": inbound.port,
-                "admin": annotations::admin(&self.pod.meta)?,
+        match &self.inbounds(&self.services)[..] {
+            [inbound] => Ok((service, inbound.port)),
+            inbounds => Err(ConversionError::InboundCount {
+                proxy,
+                count: inbounds.len(),
             }),
-            service,
-        ))
+        }
     }
 
-    pub(crate) fn zone_ingress(&self) -> Result<Value, String> {
-        let (mut networking, service) = self.zone_proxy("ingress")?;
-        let meta = &self.pod.meta;
+    pub(crate) fn zone_ingress(&self) -> Result<Value, ConversionError> {
+        let (service, port) = self.zone_proxy("ingress")?;
+        let admin = annotated::admin(self.pod)?;
+        let annotations = &self.pod.meta.annotations;
         let advertised = match (
-            meta.annotation("kuma.io/ingress-public-address"),
-            meta.number("kuma.io/ingress-public-port")?,
+            INGRESS_PUBLIC_ADDRESS.text(annotations),
+            INGRESS_PUBLIC_PORT.get_u32(annotations)?,
         ) {
             (Some(address), Some(port)) => Some((address, port)),
             (None, None) => service.public_address(false, self.node_address),
-            _ => {
-                return Err("both kuma.io/ingress-public-address and \
-                                kuma.io/ingress-public-port have to be defined"
-                    .to_owned());
-            }
+            _ => return Err(ConversionError::IncompletePublicAddress),
         };
-        if let Some((address, port)) = advertised {
-            networking["advertisedAddress"] = address.into();
-            networking["advertisedPort"] = port.into();
-        }
-        Ok(json!({"networking": networking}))
+        Ok(json!({
+            "networking": {
+                "address": self.pod.address,
+                "port": port,
+                "admin": admin,
+                "advertisedAddress": advertised.map(|(address, _)| address),
+                "advertisedPort": advertised.map(|(_, port)| port),
+            },
+        }))
     }
 
-    pub(crate) fn zone_egress(&self) -> Result<Value, String> {
-        Ok(json!({"zone": self.settings.zone_name(), "networking": self.zone_proxy("egress")?.0}))
+    pub(crate) fn zone_egress(&self) -> Result<Value, ConversionError> {
+        let (_, port) = self.zone_proxy("egress")?;
+        let admin = annotated::admin(self.pod)?;
+        Ok(json!({
+            "zone": self.settings.zone_name(),
+            "networking": {"address": self.pod.address, "port": port, "admin": admin},
+        }))
     }
 }

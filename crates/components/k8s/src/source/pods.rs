@@ -9,32 +9,27 @@ use crate::{
     object::{CONTAINER_PATCHES, ObjectId, Reference},
     watch::Watch,
 };
-use ikada_k8s_workloads::{self as workloads, Cache, ObjectRef};
-use ikada_model::{Key, Resource};
+use ikada_k8s_annotations::{
+    IGNORE, INJECTION, SERVICE_UPSTREAM, StringMap, gateway_kind, values::GatewayKind,
+};
+use ikada_k8s_workloads::{
+    self as workloads, Cache, DecodeError, Object, ObjectKind, ObjectRef, decode,
+};
+use ikada_model::{Key, Labels, Resource};
 use ikada_world::World;
+use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeSet, HashSet},
     sync::Arc,
 };
 
-/// With these annotations an ingress controller calls a Service's ClusterIP, which its sidecar
-/// knows, and not the Pods.
-const SERVICE_UPSTREAM: [&str; 2] = [
-    "ingress.kubernetes.io/service-upstream",
-    "nginx.ingress.kubernetes.io/service-upstream",
-];
-
 pub fn watches(runtime: &Runtime) -> Vec<Watch> {
     let in_system = |collection| Watch {
         namespace: runtime.settings.system_namespace.clone(),
         ..Watch::all(collection)
     };
-    let config_map =
-        runtime.effective["runtime"]["kubernetes"]["injector"]["transparentProxyConfigMap"]
-            .as_str()
-            .filter(|name| !name.is_empty());
-    let config_map = config_map.map(|name| Watch {
+    let config_map = runtime.injection.config_map().map(|name| Watch {
         fields: format!("metadata.name={name}"),
         ..in_system(CONFIG_MAPS)
     });
@@ -62,20 +57,25 @@ pub struct Pods {
     unannotated: BTreeSet<ObjectId>,
 }
 
-fn is_on(switch: &Value) -> bool {
-    matches!(switch.as_str(), Some("enabled" | "true" | "yes"))
+/// A value that the user has set stays.
+fn lacks_service_upstream(service: &Service) -> bool {
+    let annotations = &service.metadata.annotations;
+    let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
+    let is_exempt = IGNORE.is_on(annotations)
+        || gateway_kind(annotations) == Some(GatewayKind::Builtin)
+        || kind == Some("ExternalName");
+    !is_exempt
+        && !SERVICE_UPSTREAM
+            .iter()
+            .any(|annotation| annotation.is_set(annotations))
 }
 
-/// A value that the user has set stays.
-fn lacks_service_upstream(service: &Value) -> bool {
-    let annotations = &service["metadata"]["annotations"];
-    let is_exempt = is_on(&annotations["kuma.io/ignore"])
-        || annotations["kuma.io/gateway"] == "builtin"
-        || service["spec"]["type"] == "ExternalName";
-    !is_exempt
-        && SERVICE_UPSTREAM
-            .iter()
-            .all(|key| annotations.get(key).is_none())
+fn service_upstream_patch() -> Value {
+    let mut annotations = Labels::new();
+    for annotation in SERVICE_UPSTREAM {
+        annotation.set(&mut annotations, true);
+    }
+    json!({"metadata": {"annotations": annotations}})
 }
 
 fn reference(
@@ -98,10 +98,14 @@ fn reference(
 
 impl Pods {
     pub fn new(leader: Arc<Leader>) -> Self {
-        let cache = Cache::new(workloads::Settings::read(
-            leader.zone.clone(),
-            &leader.runtime.effective,
-        ));
+        let settings = leader.runtime.settings.clone();
+        let cache = Cache::new(workloads::Settings {
+            zone: leader.zone.clone(),
+            workload_labels: settings.workload_labels,
+            node_labels_to_copy: settings.node_labels_to_copy,
+            ignored_service_selector_labels: settings.ignored_service_selector_labels,
+            inbound_tags_disabled: settings.inbound_tags_disabled,
+        });
         Pods {
             leader,
             cache,
@@ -113,42 +117,59 @@ impl Pods {
     fn annotate(&self, service: &ObjectId) {
         let is_wanted = self.unannotated.contains(service)
             && self.injected_namespaces.contains(&service.namespace);
-        let patch = is_wanted.then(|| json!({
-            "metadata": {"annotations": {SERVICE_UPSTREAM[0]: "true", SERVICE_UPSTREAM[1]: "true"}},
-        }));
+        let patch = is_wanted.then(service_upstream_patch);
         self.leader.mirror.patch(service, patch);
     }
 
-    /// `object` is null if it was deleted.
-    fn observe(&mut self, id: &ObjectId, object: &Value) {
-        self.leader.sidecars.lock().observe(id, object);
-        if id.collection == SERVICES {
-            match !object.is_null() && lacks_service_upstream(object) {
-                true => self.unannotated.insert(id.clone()),
-                false => self.unannotated.remove(id),
-            };
-            self.annotate(id);
-        } else if id.collection == NAMESPACES {
-            let is_changed = match is_on(&object["metadata"]["labels"]["kuma.io/sidecar-injection"])
-            {
-                true => self.injected_namespaces.insert(id.name.clone()),
-                false => self.injected_namespaces.remove(&id.name),
-            };
-            if is_changed {
-                self.unannotated
-                    .iter()
-                    .filter(|service| service.namespace == id.name)
-                    .for_each(|service| self.annotate(service));
-            }
-            if id.name == self.leader.zone.system_namespace {
-                let replaces = object["metadata"]["annotations"][REPLACES_CLUSTER]
-                    .as_str()
-                    .map(str::to_owned);
-                self.leader
-                    .guard
-                    .send_modify(|guard| guard.replaces = replaces);
-            }
+    fn set_service(&mut self, id: &ObjectId, service: Option<&Service>) {
+        if service.is_some_and(lacks_service_upstream) {
+            self.unannotated.insert(id.clone());
+        } else {
+            self.unannotated.remove(id);
         }
+        self.annotate(id);
+    }
+
+    fn set_namespace(&mut self, name: &str, namespace: Option<&ObjectMeta>) {
+        self.leader.sidecars.lock().set_namespace(name, namespace);
+        let is_changed = if namespace.is_some_and(|namespace| INJECTION.is_on(&namespace.labels)) {
+            self.injected_namespaces.insert(name.to_owned())
+        } else {
+            self.injected_namespaces.remove(name)
+        };
+        if is_changed {
+            self.unannotated
+                .iter()
+                .filter(|service| service.namespace == name)
+                .for_each(|service| self.annotate(service));
+        }
+        if name == self.leader.zone.system_namespace {
+            let replaces = namespace
+                .and_then(|namespace| namespace.annotations.value(REPLACES_CLUSTER))
+                .map(str::to_owned);
+            self.leader
+                .guard
+                .send_modify(|guard| guard.replaces = replaces);
+        }
+    }
+
+    fn try_apply(&mut self, id: &ObjectId, json: &Value) -> Result<(), DecodeError> {
+        if let Some(kind) = ObjectKind::from_name(id.collection.kind) {
+            let object = Object::decode(kind, json)?;
+            match &object {
+                Object::Namespace(namespace) => self.set_namespace(&id.name, Some(namespace)),
+                Object::Pod(pod) => self.leader.sidecars.lock().set_pod(id, Some(pod)),
+                Object::Service(service) => self.set_service(id, Some(service)),
+                _ => {}
+            }
+            self.cache.apply(&object);
+        } else if id.collection == CONTAINER_PATCHES {
+            self.leader.sidecars.lock().set_patch(&id.name, Some(json));
+        } else if id.collection == CONFIG_MAPS {
+            let config_map = decode(json)?;
+            self.leader.sidecars.lock().set_config_map(Some(config_map));
+        }
+        Ok(())
     }
 }
 
@@ -158,16 +179,29 @@ impl Source for Pods {
     }
 
     fn apply(&mut self, id: &ObjectId, object: Value) {
-        self.observe(id, &object);
-        self.cache.apply(id.collection.kind, &object);
+        if let Err(error) = self.try_apply(id, &object) {
+            tracing::warn!(
+                kind = id.collection.kind,
+                namespace = id.namespace,
+                name = id.name,
+                %error,
+                "Kubernetes object cannot be decoded; its update is ignored"
+            );
+        }
     }
 
     fn delete(&mut self, id: &ObjectId) {
-        self.observe(id, &Value::Null);
-        self.cache.delete(
-            id.collection.kind,
-            &json!({"metadata": {"namespace": id.namespace, "name": id.name}}),
-        );
+        match id.collection {
+            NAMESPACES => self.set_namespace(&id.name, None),
+            PODS => self.leader.sidecars.lock().set_pod(id, None),
+            SERVICES => self.set_service(id, None),
+            CONTAINER_PATCHES => self.leader.sidecars.lock().set_patch(&id.name, None),
+            CONFIG_MAPS => self.leader.sidecars.lock().set_config_map(None),
+            _ => {}
+        }
+        if let Some(kind) = ObjectKind::from_name(id.collection.kind) {
+            self.cache.delete(kind, &id.namespace, &id.name);
+        }
     }
 
     fn take_affected(&mut self, world: &World) -> Vec<Key> {

@@ -3,12 +3,13 @@
 //!
 //! A request that cannot be decided is denied.
 
+mod inject;
 pub mod registration;
 
 use crate::{
     ApiError, Collection, Runtime,
-    api::{CONFIG_MAPS, NAMESPACES, SECRETS, SERVICES},
-    object::{CONTAINER_PATCHES, MESHES},
+    api::{NAMESPACES, SECRETS},
+    object::MESHES,
 };
 use ikada_admission::Context;
 use ikada_k8s_resources::{
@@ -83,7 +84,7 @@ impl Runtime {
         let uid = request.uid.clone()?;
         let zone = self.zone();
         let answered = match (webhook, about_mirror(request)) {
-            (Webhook::Inject, _) => self.inject(request).await,
+            (Webhook::Inject, _) => Ok(self.inject(request).await),
             (Webhook::ValidatePod, _) => self.validate_pod(&zone, request).await,
             (_, Some(response)) => Ok(response),
             (Webhook::Default, _) => Ok(webhooks::default(&zone, request)),
@@ -189,55 +190,6 @@ impl Runtime {
         Ok(match webhook {
             Webhook::ValidateSecret => webhooks::validate_secret(zone, cx, request).await,
             _ => webhooks::validate(zone, cx, request).await,
-        })
-    }
-
-    async fn inject(&self, request: &Request<'_>) -> Result<Response, ApiError> {
-        let Some(injector) = self.injector() else {
-            return Ok(Response::deny(
-                503,
-                "the control plane has no certificate for sidecars yet",
-            ));
-        };
-        let pod = request.new_json;
-        let system = &self.settings.system_namespace;
-        let mut context = ikada_k8s_inject::Context {
-            namespace: self.namespace(request).await?,
-            ..Default::default()
-        };
-        let mesh = ikada_k8s_inject::mesh_of(pod, &context.namespace);
-        context.mesh_exists = self.store.world().mesh(&mesh).is_some()
-            || self.fetch(MESHES, "", &mesh).await?.is_some();
-        if !context.mesh_exists {
-            let services = self
-                .api
-                .list(SERVICES, &request.namespace, "k8s.kuma.io/zone-proxy-type")
-                .await?;
-            context.mesh_exists =
-                ikada_k8s_inject::may_precede_mesh(pod, &context.namespace, &services);
-        }
-        let patches = injector.patch_names(pod);
-        if patches.len() > MAX_FETCHED {
-            return Ok(Response::deny(
-                400,
-                format!("a Pod can have at most {MAX_FETCHED} ContainerPatches"),
-            ));
-        }
-        for name in patches {
-            if let Some(patch) = self.fetch(CONTAINER_PATCHES, system, &name).await? {
-                context.patches.insert(name, patch["spec"].clone());
-            }
-        }
-        if let Some(name) = injector.config_map() {
-            context.redirect_config = self
-                .fetch(CONFIG_MAPS, system, name)
-                .await?
-                .and_then(|map| map["data"]["config.yaml"].as_str().map(str::to_owned));
-        }
-        Ok(match injector.patch(pod, &context) {
-            Ok(Some(patch)) => Response::allow().with_patch(&patch),
-            Ok(None) => Response::allow(),
-            Err(reason) => Response::deny(400, reason),
         })
     }
 }

@@ -5,7 +5,7 @@ use crate::{
     listen::{self, ConnectionLimiter, Peer, Reply, Timeouts, reply},
     tls::Identity,
 };
-use anyhow::{Error, Result};
+use anyhow::Result;
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use ikada_k8s::{Anchor, Api, Options, Runtime, Webhook, authentication::ServiceAccounts};
@@ -153,7 +153,7 @@ impl Node {
                     .of(self.config.dp.as_ref().and_then(|dp| dp.tls.as_ref()))?,
             ),
         };
-        let runtime = Runtime::new(&self.config, options).map_err(Error::msg)?;
+        let runtime = Runtime::new(&self.config, options)?;
 
         let accounts = ServiceAccounts::new(api.clone());
         let stop = self.stop.clone();

@@ -1,35 +1,9 @@
 //! The function `inject`.
 
 use super::Case;
-use ikada_config::{Config, Flags};
 use ikada_k8s_inject::{Context, Injector, Settings, may_precede_mesh, mesh_of};
+use ikada_k8s_workloads::{decode, decode_metadata};
 use serde_json::{Value, json};
-
-/// The case's settings over the defaults. Kuma has a default for the image, and Ikada has none.
-fn settings(case: &Case) -> anyhow::Result<Settings> {
-    let file = tempfile::NamedTempFile::new()?;
-    let given = &case.settings;
-    let experimental = json!({"deltaXds": given["experimental"]["deltaXds"]});
-    std::fs::write(
-        &file,
-        json!({
-            "runtime": given["runtime"],
-            "bootstrapServer": given["bootstrapServer"],
-            "experimental": experimental,
-        })
-        .to_string(),
-    )?;
-    let image = (
-        "KUMA_RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE".to_owned(),
-        "ikada-dp".to_owned(),
-    );
-    Settings::read(
-        &Config::load(Some(file.path()), [image], &Flags::default())?
-            .0
-            .effective(),
-    )
-    .map_err(anyhow::Error::msg)
-}
 
 pub fn inject(case: &Case) -> anyhow::Result<Value> {
     let pod = &case.input["pod"];
@@ -39,7 +13,7 @@ pub fn inject(case: &Case) -> anyhow::Result<Value> {
         .unwrap_or("kuma-control-plane");
     let control_plane_url = format!("https://{service}.{system_namespace}:5678");
     let injector = Injector {
-        settings: settings(case)?,
+        settings: Settings::read(&case.config()?.effective())?,
         system_namespace,
         control_plane_url,
         ca_pem: "<CERTIFICATE>".to_owned(),
@@ -58,10 +32,15 @@ pub fn inject(case: &Case) -> anyhow::Result<Value> {
             .to_owned()
     };
     let own = pod["metadata"]["namespace"].as_str().unwrap_or("default");
-    let namespace = case.find("Namespace", own).cloned().unwrap_or_default();
+    let namespace = decode_metadata(case.find("Namespace", own).unwrap_or(&json!({})))?;
+    let services: Vec<_> = all("Service", own)
+        .iter()
+        .map(decode)
+        .collect::<Result<_, _>>()?;
+    let decoded = decode(pod)?;
     let config_map = all("ConfigMap", &injector.system_namespace)
         .into_iter()
-        .find(|map| Some(name(map).as_str()) == injector.config_map());
+        .find(|map| Some(name(map).as_str()) == injector.settings.config_map());
     let context = Context {
         patches: all("ContainerPatch", &injector.system_namespace)
             .iter()
@@ -69,12 +48,12 @@ pub fn inject(case: &Case) -> anyhow::Result<Value> {
             .collect(),
         redirect_config: config_map
             .and_then(|map| map["data"]["config.yaml"].as_str().map(str::to_owned)),
-        mesh_exists: case.find("Mesh", &mesh_of(pod, &namespace)).is_some()
-            || may_precede_mesh(pod, &namespace, &all("Service", own)),
+        mesh_exists: case.find("Mesh", mesh_of(&decoded, &namespace)).is_some()
+            || may_precede_mesh(&decoded, &namespace, &services),
         namespace,
     };
-    Ok(injector.inject(pod, &context).map_or_else(
-        |error| json!({"error": error}),
+    Ok(injector.inject(&decoded, pod, &context).map_or_else(
+        |error| json!({"error": error.to_string()}),
         |injected| injected.unwrap_or_else(|| pod.clone()),
     ))
 }

@@ -6,10 +6,11 @@ mod workloads;
 
 use crate::{corpus, functions::EvalError};
 use anyhow::Context;
+use ikada_config::{Config, Flags};
 use ikada_k8s_resources::{Zone, webhooks::with_objects};
 use ikada_model::yaml;
 use ikada_world::World;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// One case.
 pub struct Case {
@@ -54,6 +55,27 @@ impl Case {
     /// The control plane that the settings describe.
     pub fn zone(&self) -> Zone {
         Zone::of_config(&self.settings)
+    }
+
+    /// The case's settings over the defaults. Kuma has a default for the image, and Ikada has none.
+    pub fn config(&self) -> anyhow::Result<Config> {
+        let given = &self.settings;
+        let settings = json!({
+            "environment": "kubernetes",
+            "runtime": given["runtime"],
+            "bootstrapServer": given["bootstrapServer"],
+            "experimental": {
+                "deltaXds": given["experimental"]["deltaXds"],
+                "inboundTagsDisabled": given["experimental"]["inboundTagsDisabled"],
+            },
+        });
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(&file, settings.to_string())?;
+        let image = (
+            "KUMA_RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE".to_owned(),
+            "ikada-dp".to_owned(),
+        );
+        Ok(Config::load(Some(file.path()), [image], &Flags::default())?.0)
     }
 
     /// The resources that the objects stand for.

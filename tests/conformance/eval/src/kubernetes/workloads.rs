@@ -4,7 +4,7 @@ use super::Case;
 use anyhow::Context;
 use ikada_envoy::{ProxyContext, ProxyMetadata, ProxySecrets, generate_base, json::to_value};
 use ikada_k8s_resources::write;
-use ikada_k8s_workloads::{Cache, Draft, Present, Settings, Target};
+use ikada_k8s_workloads::{Cache, Draft, Object, ObjectKind, Present, Settings, Target, decode};
 use ikada_model::{Json, Key, Kind, Labels, ProxyKind, Resource, labels};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -13,13 +13,22 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn cache<'a>(case: &Case, objects: impl IntoIterator<Item = &'a Value>) -> Cache {
-    let mut cache = Cache::new(Settings::read(case.zone(), &case.settings));
-    objects
-        .into_iter()
-        .for_each(|object| cache.apply(text(&object["kind"]), object));
+fn cache<'a>(case: &Case, objects: impl IntoIterator<Item = &'a Value>) -> anyhow::Result<Cache> {
+    let settings = case.config()?.kubernetes.context("not on Kubernetes")?;
+    let mut cache = Cache::new(Settings {
+        zone: case.zone(),
+        workload_labels: settings.workload_labels,
+        node_labels_to_copy: settings.node_labels_to_copy,
+        ignored_service_selector_labels: settings.ignored_service_selector_labels,
+        inbound_tags_disabled: settings.inbound_tags_disabled,
+    });
+    for object in objects {
+        if let Some(kind) = object["kind"].as_str().and_then(ObjectKind::from_name) {
+            cache.apply(&Object::decode(kind, object)?);
+        }
+    }
     cache.take_changes(&case.world());
-    cache
+    Ok(cache)
 }
 
 fn object(case: &Case, present: Present) -> anyhow::Result<Value> {
@@ -62,11 +71,14 @@ pub fn proxy(case: &Case) -> anyhow::Result<Value> {
         )
         .with_labels(all)
     });
-    let services = case.input["services"]
+    let services: Vec<_> = case.input["services"]
         .as_array()
-        .cloned()
-        .unwrap_or_default();
-    match cache(case, case.objects()).convert_pod(kind, &case.input["pod"], &services) {
+        .into_iter()
+        .flatten()
+        .map(decode)
+        .collect::<Result<_, _>>()?;
+    let pod = decode(&case.input["pod"])?;
+    match cache(case, case.objects())?.convert_pod(kind, &pod, &services) {
         // The cases show the result of the conversion, also where validation rejects it afterwards.
         Ok(draft) => {
             let resource = draft
@@ -80,13 +92,13 @@ pub fn proxy(case: &Case) -> anyhow::Result<Value> {
                 &Value::Null,
             ))
         }
-        Err(error) => Ok(json!({"error": error})),
+        Err(error) => Ok(json!({"error": error.to_string()})),
     }
 }
 
 pub fn owner_name(case: &Case) -> anyhow::Result<Value> {
-    let (kind, name) = cache(case, case.objects()).owner_of(&case.input["pod"]);
-    Ok(json!({"name": name, "kind": kind}))
+    let owner = cache(case, case.objects())?.owner_of(&decode(&case.input["pod"])?);
+    Ok(json!({"name": owner.name, "kind": owner.kind}))
 }
 
 fn is_subject(case: &Case, object: &Value) -> bool {
@@ -131,7 +143,7 @@ pub fn of_service(case: &Case) -> anyhow::Result<Value> {
         .filter(|o| o["kind"] != "Service" || is_subject(case, o));
     let pods = omitted_pods(case);
     let world = case.world();
-    let cache = cache(case, given.chain(&pods));
+    let cache = cache(case, given.chain(&pods))?;
     let mut items: Vec<Value> = case
         .objects()
         .iter()

@@ -1,32 +1,22 @@
 //! Holds the objects of a cluster and what is derived from them. A change marks the Pods and
 //! Services that it affects.
 
+mod updates;
+
 use crate::{
-    Draft, Event, Present, Settings,
-    annotations::is_on,
-    dataplane, failure_reason,
-    objects::{self, EndpointSlice, Meta, Node, Owner, Pod, Service, ZONE_PROXY_TYPE},
+    ConversionError, Draft, Event, Present, Settings, dataplane, failure_reason,
+    objects::{EndpointSlice, Meta, Node, Owner, Pod, Service},
     services,
 };
+use ikada_k8s_annotations::{IGNORE, INJECTION, ZONE_PROXY_TYPE};
 use ikada_k8s_resources::join;
 use ikada_model::{Key, Kind, Labels, Mesh, ProxyKind, Resource, labels, mesh::MeshServicesMode};
 use ikada_world::World;
-use serde_json::Value;
+use k8s_openapi::api::core::v1;
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     sync::Arc,
 };
-
-/// The kinds of the objects that the cache reads.
-pub const KINDS: [&str; 7] = [
-    "Namespace",
-    "Node",
-    "Pod",
-    "Service",
-    "EndpointSlice",
-    "ReplicaSet",
-    "Job",
-];
 
 /// What should be stored under a key.
 #[derive(Debug)]
@@ -37,7 +27,7 @@ pub enum Target {
     Present(Box<Present>),
 }
 
-/// What has changed since the last look.
+/// What has changed since the last [`Cache::take_changes`].
 #[derive(Debug, Default)]
 pub struct Changes {
     /// The keys whose [`Target`] may differ.
@@ -107,18 +97,16 @@ impl Namespace {
         } else {
             service.matches(pod, &settings.ignored_service_selector_labels)
         };
-        is_selected
-            && service.kind != "ExternalName"
-            && !is_on(service.meta.annotation("kuma.io/ignore"))
+        is_selected && service.kind != "ExternalName" && !IGNORE.is_on(&service.meta.annotations)
     }
 
     fn owner_of(&self, pod: &Pod) -> Owner {
         let Some(owner) = &pod.owner else {
-            return ("Pod".to_owned(), pod.meta.name.clone());
+            return Owner::new("Pod", &pod.meta.name);
         };
         let is_controller = |above: &&Owner| {
             matches!(
-                (owner.0.as_str(), above.0.as_str()),
+                (owner.kind.as_str(), above.kind.as_str()),
                 ("ReplicaSet", "Deployment") | ("Job", "CronJob")
             )
         };
@@ -131,16 +119,16 @@ impl Namespace {
 }
 
 /// Stores or removes a value. If that changes anything, it returns the earlier value.
-fn update<K: Ord + Clone, V: PartialEq>(
-    map: &mut BTreeMap<K, V>,
-    key: &K,
-    value: Option<V>,
-) -> Option<Option<V>> {
+fn update<K, V>(map: &mut BTreeMap<K::Owned, V>, key: &K, value: Option<V>) -> Option<Option<V>>
+where
+    K: Ord + ToOwned<Owned: Ord> + ?Sized,
+    V: PartialEq,
+{
     if map.get(key) == value.as_ref() {
         return None;
     }
     Some(match value {
-        Some(value) => map.insert(key.clone(), value),
+        Some(value) => map.insert(key.to_owned(), value),
         None => map.remove(key),
     })
 }
@@ -184,13 +172,6 @@ pub struct Cache {
     workloads: BTreeMap<Name, BTreeMap<Arc<str>, usize>>,
 }
 
-fn name_of(object: &Value) -> Name {
-    (
-        objects::text(&object["metadata"]["namespace"]),
-        objects::text(&object["metadata"]["name"]),
-    )
-}
-
 fn pod_source(pod: &Pod) -> Source {
     Source::Pod((pod.meta.namespace.clone(), pod.meta.name.clone()))
 }
@@ -212,174 +193,6 @@ impl Cache {
         Cache {
             settings,
             ..Cache::default()
-        }
-    }
-
-    /// Adds or replaces an object of one of the [`KINDS`].
-    pub fn apply(&mut self, kind: &str, object: &Value) {
-        self.set(kind, &name_of(object), Some(object));
-    }
-
-    /// Removes the object that has the name and the namespace of this one.
-    pub fn delete(&mut self, kind: &str, object: &Value) {
-        self.set(kind, &name_of(object), None);
-    }
-
-    /// Replaces all objects of a kind.
-    pub fn replace(&mut self, kind: &str, objects: &[Value]) {
-        let mut gone: BTreeSet<Name> = self
-            .nodes
-            .keys()
-            .filter(|_| kind == "Node")
-            .map(|node| (String::new(), node.clone()))
-            .collect();
-        for (name, namespace) in &self.namespaces {
-            let within = |object: &String| (name.clone(), object.clone());
-            match kind {
-                "Namespace" => gone.extend([(String::new(), name.clone())]),
-                "Pod" => gone.extend(namespace.pods.keys().map(within)),
-                "Service" => gone.extend(namespace.services.keys().map(within)),
-                "EndpointSlice" => gone.extend(namespace.slices.keys().map(within)),
-                _ => gone.extend(
-                    namespace
-                        .owners
-                        .keys()
-                        .filter(|owned| owned.0 == kind)
-                        .map(|owned| within(&owned.1)),
-                ),
-            }
-        }
-        for object in objects {
-            gone.remove(&name_of(object));
-            self.apply(kind, object);
-        }
-        gone.iter().for_each(|name| self.set(kind, name, None));
-    }
-
-    fn set(&mut self, kind: &str, (within, name): &Name, object: Option<&Value>) {
-        if kind == "Node" {
-            return self.set_node(name, object);
-        }
-        let within = if kind == "Namespace" { name } else { within };
-        let namespace = self.namespaces.entry(within.clone()).or_default();
-        let dirty = &mut self.dirty;
-        let named = |name: &String| (within.clone(), name.clone());
-        match kind {
-            "Namespace" => {
-                let meta = object.map(Meta::read);
-                if namespace.meta != meta {
-                    namespace.meta = meta;
-                    dirty.extend(sources(namespace));
-                }
-            }
-            "Pod" => {
-                let mut pod = object.map(Pod::read);
-                if let Some(pod) = &mut pod {
-                    self.shared.share(&mut pod.meta.labels);
-                    self.shared.share(&mut pod.meta.annotations);
-                }
-                if let Some(before) = update(&mut namespace.pods, name, pod) {
-                    dirty.insert(Source::Pod(named(name)));
-                    let [before, after] = [before.as_ref(), namespace.pods.get(name)]
-                        .map(|pod| pod.map(Pod::as_endpoint));
-                    if before != after {
-                        let slices = namespace
-                            .slices
-                            .values()
-                            .filter(|slice| slice.pods().any(|(pod, _)| pod == name));
-                        dirty.extend(slices.map(|slice| Source::Service(named(&slice.service))));
-                    }
-                }
-            }
-            "Service" => {
-                if let Some(before) =
-                    update(&mut namespace.services, name, object.map(Service::read))
-                {
-                    dirty.insert(Source::Service(named(name)));
-                    for service in before.iter().chain(namespace.services.get(name)) {
-                        if service.selector.is_empty() {
-                            dirty.extend(
-                                namespace
-                                    .slices_of(service)
-                                    .flat_map(|slice| slice.pods())
-                                    .map(|(pod, _)| Source::Pod(named(pod))),
-                            );
-                        } else {
-                            let ignored = &self.settings.ignored_service_selector_labels;
-                            dirty.extend(
-                                namespace
-                                    .pods
-                                    .values()
-                                    .filter(|pod| service.matches(pod, ignored))
-                                    .map(pod_source),
-                            );
-                        }
-                    }
-                }
-            }
-            "EndpointSlice" => {
-                if let Some(before) =
-                    update(&mut namespace.slices, name, object.map(EndpointSlice::read))
-                {
-                    for slice in before.iter().chain(namespace.slices.get(name)) {
-                        dirty.insert(Source::Service(named(&slice.service)));
-                        if namespace
-                            .services
-                            .get(&slice.service)
-                            .is_some_and(|service| service.selector.is_empty())
-                        {
-                            dirty.extend(slice.pods().map(|(pod, _)| Source::Pod(named(pod))));
-                        }
-                    }
-                }
-            }
-            "ReplicaSet" | "Job" => {
-                let owned = (kind.to_owned(), name.clone());
-                if update(
-                    &mut namespace.owners,
-                    &owned,
-                    object.and_then(objects::owner),
-                )
-                .is_some()
-                {
-                    dirty.extend(
-                        namespace
-                            .pods
-                            .values()
-                            .filter(|pod| pod.owner.as_ref() == Some(&owned))
-                            .map(pod_source),
-                    );
-                }
-            }
-            _ => {}
-        }
-        if namespace.is_empty() {
-            self.namespaces.remove(within);
-        }
-    }
-
-    fn set_node(&mut self, name: &String, object: Option<&Value>) {
-        let address = self.node_address().map(str::to_owned);
-        if update(
-            &mut self.nodes,
-            name,
-            object.map(|node| Node::read(node, &self.settings.node_labels_to_copy)),
-        )
-        .is_none()
-        {
-            return;
-        }
-        let has_moved = address.as_deref() != self.node_address();
-        for namespace in self.namespaces.values() {
-            let pods = namespace.pods.values().filter(|pod| {
-                pod.node == *name || has_moved && pod.proxy_kind() == Some(ProxyKind::Ingress)
-            });
-            let services = namespace
-                .services
-                .values()
-                .filter(|service| has_moved && service.meta.label(ZONE_PROXY_TYPE).is_some());
-            self.dirty
-                .extend(pods.map(pod_source).chain(services.map(service_source)));
         }
     }
 
@@ -503,11 +316,11 @@ impl Cache {
                 );
                 match subject.convert(kind, events) {
                     Ok(draft) => vec![draft],
-                    Err(message) => {
+                    Err(error) => {
                         events.push(Event {
                             object: pod.meta.reference("Pod"),
                             reason: failure_reason(kind.resource()),
-                            message,
+                            message: error.to_string(),
                         });
                         return BTreeMap::from([(
                             Key::new(kind.resource(), subject.mesh, &join(name, &full.0)),
@@ -552,7 +365,7 @@ impl Cache {
     /// Whether it asks for a zone proxy outside the system namespace. Such a proxy would get the
     /// traffic of all namespaces.
     fn is_misplaced(&self, service: &Service) -> bool {
-        service.meta.label(ZONE_PROXY_TYPE).is_some()
+        service.zone_proxy_type().is_some()
             && service.meta.namespace != self.settings.zone.system_namespace
     }
 
@@ -591,7 +404,7 @@ impl Cache {
             namespace_is_injected: namespace
                 .meta
                 .as_ref()
-                .is_some_and(|meta| is_on(meta.label("kuma.io/sidecar-injection"))),
+                .is_some_and(|meta| INJECTION.is_on(&meta.labels)),
             node_address: self.node_address(),
             mesh,
             mode: self.meshes.get(mesh).copied(),
@@ -645,9 +458,9 @@ impl Cache {
     pub fn convert_pod(
         &self,
         kind: ProxyKind,
-        pod: &Value,
-        services: &[Value],
-    ) -> Result<Draft, String> {
+        pod: &v1::Pod,
+        services: &[v1::Service],
+    ) -> Result<Draft, ConversionError> {
         let pod = Pod::read(pod);
         let services = Vec::from_iter(services.iter().map(Service::read));
         let empty = Namespace::default();
@@ -660,7 +473,7 @@ impl Cache {
     }
 
     /// The kind and the name of what stands for a Pod that has no Service.
-    pub fn owner_of(&self, pod: &Value) -> (String, String) {
+    pub fn owner_of(&self, pod: &v1::Pod) -> Owner {
         let pod = Pod::read(pod);
         self.namespaces
             .get(&pod.meta.namespace)

@@ -1,0 +1,89 @@
+//! The injection webhook fetches what the injector reads of the cluster, and answers with a patch.
+
+use super::MAX_FETCHED;
+use crate::{
+    ApiError, Runtime,
+    api::{CONFIG_MAPS, SERVICES},
+    object::{CONTAINER_PATCHES, MESHES},
+};
+use ikada_k8s_annotations::ZONE_PROXY_TYPE;
+use ikada_k8s_inject::{Context, InjectError, may_precede_mesh, mesh_of, redirect_config};
+use ikada_k8s_resources::webhooks::{Request, Response};
+use ikada_k8s_workloads::{DecodeError, decode, decode_metadata};
+use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use serde_json::Value;
+
+#[derive(Debug, thiserror::Error)]
+enum Rejection {
+    #[error("the control plane has no certificate for sidecars yet")]
+    NoCertificate,
+    #[error("a Pod can have at most {MAX_FETCHED} ContainerPatches")]
+    TooManyPatches,
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error(transparent)]
+    Inject(#[from] InjectError),
+}
+
+impl Rejection {
+    fn status_code(&self) -> u16 {
+        match self {
+            Rejection::NoCertificate => 503,
+            Rejection::Api(_) => 500,
+            Rejection::TooManyPatches | Rejection::Decode(_) | Rejection::Inject(_) => 400,
+        }
+    }
+}
+
+impl Runtime {
+    pub(super) async fn inject(&self, request: &Request<'_>) -> Response {
+        match self.injection_patch(request).await {
+            Ok(Some(patch)) => Response::allow().with_patch(&patch),
+            Ok(None) => Response::allow(),
+            Err(rejection) => Response::deny(rejection.status_code(), rejection.to_string()),
+        }
+    }
+
+    async fn injection_patch(&self, request: &Request<'_>) -> Result<Option<Value>, Rejection> {
+        let injector = self.injector().ok_or(Rejection::NoCertificate)?;
+        let namespace = decode_metadata(&self.namespace(request).await?)?;
+        let original = request.new_json;
+        let pod: Box<Pod> = decode(original)?;
+        let mut context = Context {
+            mesh_exists: self.may_join_mesh(&pod, &namespace).await?,
+            namespace,
+            ..Context::default()
+        };
+        let system = &self.settings.system_namespace;
+        let patches = injector.patch_names(&pod);
+        if patches.len() > MAX_FETCHED {
+            return Err(Rejection::TooManyPatches);
+        }
+        for name in patches {
+            if let Some(patch) = self.fetch(CONTAINER_PATCHES, system, &name).await? {
+                context.patches.insert(name, patch["spec"].clone());
+            }
+        }
+        if let Some(name) = injector.settings.config_map()
+            && let Some(config_map) = self.fetch(CONFIG_MAPS, system, name).await?
+        {
+            context.redirect_config = redirect_config(decode(&config_map)?);
+        }
+        Ok(injector.patch(&pod, original, &context)?)
+    }
+
+    /// Returns whether the Pod's mesh exists, or the Pod may start before it does.
+    async fn may_join_mesh(&self, pod: &Pod, namespace: &ObjectMeta) -> Result<bool, Rejection> {
+        let mesh = mesh_of(pod, namespace);
+        if self.store.world().mesh(mesh).is_some() || self.fetch(MESHES, "", mesh).await?.is_some()
+        {
+            return Ok(true);
+        }
+        let name = namespace.name.as_deref().unwrap_or_default();
+        let services = self.api.list(SERVICES, name, ZONE_PROXY_TYPE.key).await?;
+        let services: Vec<_> = services.iter().map(decode).collect::<Result<_, _>>()?;
+        Ok(may_precede_mesh(pod, namespace, &services))
+    }
+}

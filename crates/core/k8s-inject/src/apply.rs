@@ -1,0 +1,181 @@
+//! Writes a plan into a Pod's JSON.
+//!
+//! The Pod, and our containers after a ContainerPatch, may have fields that `k8s-openapi` lacks.
+//! They therefore stay JSON here.
+
+use crate::{
+    InjectError, Injector, PROGRAM, Plan,
+    containers::{read_only_mount, variable},
+    json::{field, fields, list_field},
+    patches,
+    resources::workers,
+    sidecar::{CONCURRENCY_FLAG, TOKEN_DIRECTORY},
+};
+use ikada_k8s_annotations::{CONCURRENCY, DEFAULT_CONTAINER, MESH, TOKEN_VOLUME};
+use ikada_model::{JsonExt, Labels};
+use k8s_openapi::api::core::v1::PodSpec;
+use serde_json::{Value, json};
+
+impl Injector {
+    /// Returns `pod` with all that the plan adds. `spec` and `annotations` are those of `pod`.
+    pub(crate) fn apply(
+        &self,
+        mut plan: Plan<'_>,
+        spec: &PodSpec,
+        annotations: &Labels,
+        mut pod: Value,
+    ) -> Result<Value, InjectError> {
+        let spec_json = field(&mut pod, "spec");
+        plan.own_variables
+            .extend(plan.probing.rewrite(spec, spec_json)?);
+        if let [only] = &spec.containers[..]
+            && !only.name.is_empty()
+            && !DEFAULT_CONTAINER.is_set(annotations)
+        {
+            DEFAULT_CONTAINER.set(&mut plan.annotations, &only.name);
+        }
+
+        let token_mount = token_mount(spec, spec_json, annotations)?;
+        let sidecar = patched_sidecar(&plan, token_mount, annotations)?;
+        let mut added = Vec::new();
+        if let Some(init) = &plan.init {
+            added.push(patches::apply(json!(init), &plan.patches, "initPatch")?);
+        }
+        added.push(sidecar);
+        if self.settings.cni_enabled {
+            for container in &mut added {
+                keep_restricted(spec, container);
+            }
+        }
+        list_field(spec_json, "initContainers").splice(..0, added);
+        list_field(spec_json, "volumes").extend(plan.volumes.iter().map(|volume| json!(volume)));
+
+        let metadata = field(&mut pod, "metadata");
+        *field(field(metadata, "labels"), MESH.key) = plan.mesh.into();
+        fields(field(metadata, "annotations")).extend(
+            plan.annotations
+                .into_iter()
+                .map(|(key, value)| (key, value.into())),
+        );
+        Ok(pod)
+    }
+}
+
+/// Returns the mount of the service account's token: the volume that the annotation names, or else
+/// a copy of the first container's mount.
+fn token_mount(
+    spec: &PodSpec,
+    spec_json: &Value,
+    annotations: &Labels,
+) -> Result<Option<Value>, InjectError> {
+    if let Some(name) = TOKEN_VOLUME.text(annotations) {
+        if !spec
+            .volumes
+            .iter()
+            .flatten()
+            .any(|volume| volume.name == name)
+        {
+            return Err(InjectError::TokenVolumeNotFound(name.to_owned()));
+        }
+        return Ok(Some(json!(read_only_mount(name, TOKEN_DIRECTORY))));
+    }
+    for (index, container) in spec.containers.iter().enumerate() {
+        let mut mounts = container.volume_mounts.iter().flatten();
+        if let Some(mount) = mounts.position(|mount| mount.mount_path == TOKEN_DIRECTORY) {
+            let pointer = format!("/containers/{index}/volumeMounts/{mount}");
+            return Ok(spec_json.pointer(&pointer).cloned());
+        }
+    }
+    Ok(None)
+}
+
+fn patched_sidecar(
+    plan: &Plan<'_>,
+    token_mount: Option<Value>,
+    annotations: &Labels,
+) -> Result<Value, InjectError> {
+    let mut unpatched = json!(plan.sidecar);
+    list_field(&mut unpatched, "volumeMounts").extend(token_mount);
+    let mut sidecar = patches::apply(unpatched.clone(), &plan.patches, "sidecarPatch")?;
+    if !CONCURRENCY.is_set(annotations) {
+        follow_cpu_limit(&unpatched, &mut sidecar);
+    }
+    for (name, value) in &plan.own_variables {
+        if !variable_names(&sidecar).any(|present| present == *name) {
+            list_field(&mut sidecar, "env").push(json!(variable(name, value)));
+        }
+    }
+    *field(&mut sidecar, "restartPolicy") = "Always".into();
+    // The kubelet runs the hook when the Pod starts to terminate, and stops the sidecar only after
+    // the application.
+    *field(&mut sidecar, "lifecycle") =
+        json!({"preStop": {"exec": {"command": [PROGRAM, "drain"]}}});
+    Ok(sidecar)
+}
+
+fn variable_names(container: &Value) -> impl Iterator<Item = &str> {
+    container["env"]
+        .items()
+        .iter()
+        .map(|variable| variable["name"].text())
+}
+
+fn concurrency_flags(container: &Value) -> impl Iterator<Item = &Value> {
+    container["args"]
+        .items()
+        .iter()
+        .filter(|argument| is_concurrency_flag(argument))
+}
+
+fn is_concurrency_flag(argument: &Value) -> bool {
+    argument.text().starts_with(CONCURRENCY_FLAG)
+}
+
+fn cpu_limit(container: &Value) -> &Value {
+    &container["resources"]["limits"]["cpu"]
+}
+
+/// Makes the number of workers follow a CPU limit that a patch has changed, unless the patch or a
+/// variable sets that number.
+fn follow_cpu_limit(unpatched: &Value, patched: &mut Value) {
+    if cpu_limit(patched) == cpu_limit(unpatched)
+        || concurrency_flags(patched).ne(concurrency_flags(unpatched))
+        || variable_names(patched).any(|name| name.ends_with("_DATAPLANE_RUNTIME_CONCURRENCY"))
+    {
+        return;
+    }
+    let count = match cpu_limit(patched) {
+        Value::String(quantity) => workers(quantity),
+        number => workers(&number.to_string()),
+    };
+    let args = list_field(patched, "args");
+    args.retain(|argument| !is_concurrency_flag(argument));
+    args.extend(count.map(|count| format!("{CONCURRENCY_FLAG}={count}").into()));
+}
+
+/// The Pod Security level `restricted` requires two fields on the Pod or on each container. If the
+/// Pod has them on its containers, so must ours.
+fn keep_restricted(spec: &PodSpec, container: &mut Value) {
+    let of_pod = spec.security_context.as_ref();
+    let of_containers = || {
+        spec.containers
+            .iter()
+            .filter_map(|container| container.security_context.as_ref())
+    };
+    let mut set_default = |name: &str, default: Value| {
+        let value = field(field(container, "securityContext"), name);
+        if value.is_null() {
+            *value = default;
+        }
+    };
+    if of_pod.is_none_or(|security| security.run_as_non_root.is_none())
+        && of_containers().any(|security| security.run_as_non_root.is_some())
+    {
+        set_default("runAsNonRoot", true.into());
+    }
+    if of_pod.is_none_or(|security| security.seccomp_profile.is_none())
+        && of_containers().any(|security| security.seccomp_profile.is_some())
+    {
+        set_default("seccompProfile", json!({"type": "RuntimeDefault"}));
+    }
+}
