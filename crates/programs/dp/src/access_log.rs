@@ -1,8 +1,8 @@
 //! Forwards access logs over TCP. Envoy writes lines into a FIFO, and each line names its
 //! destination address.
 
-use crate::{logging::ThrottledWarning, net::within};
 use anyhow::Context;
+use ikada_dp_common::{logging::ThrottledWarning, net::within};
 use serde::Deserialize;
 use std::{
     collections::HashMap,

@@ -1,13 +1,15 @@
 //! Requests Envoy's bootstrap configuration from the control plane, with retries.
 
 use crate::{
-    admin::AdminAddress, cli::Run, control_plane::Nodes, envoy::EnvoyVersion, first_use, host,
-    metrics::Application, proxy::Proxy, token::Token,
+    cli::Run, control_plane::Nodes, envoy::EnvoyVersion, first_use, metrics::Application,
+    proxy::Proxy, token::Token,
 };
 use anyhow::{Context, anyhow, bail};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_cli::{ServerTrust, client_builder, parse_yaml};
+use ikada_dp_common::{admin::AdminAddress, host};
 use ikada_model::ProxyKind;
+use ikada_net::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{
@@ -287,8 +289,9 @@ pub async fn fetch(
     request: &Request,
 ) -> anyhow::Result<Bootstrap> {
     let start = Instant::now();
-    let mut pause = Duration::from_millis(250);
-    let mut told: Option<(String, Instant)> = None;
+    let longest_pause = args.retry_backoff.max(Duration::from_millis(50));
+    let mut backoff = Backoff::new(Duration::from_millis(250), longest_pause);
+    let mut last_warning: Option<(String, Instant)> = None;
     let mut failures = 0;
     loop {
         let urls = nodes.in_order(failures);
@@ -320,6 +323,7 @@ pub async fn fetch(
         reasons.sort();
         let reason = reasons.join("; ");
         anyhow::ensure!(untrusted < urls.len(), reason);
+        let pause = backoff.next_delay();
         if start.elapsed() + pause > args.retry_max_duration {
             bail!(
                 "the control plane sent no bootstrap configuration within {:?} \
@@ -327,16 +331,15 @@ pub async fn fetch(
                 args.retry_max_duration
             );
         }
-        // Once per reason, then twice a minute.
-        if told
+        // A reason is logged when it is new, and then twice a minute.
+        if last_warning
             .as_ref()
             .is_none_or(|(last, at)| *last != reason || at.elapsed() > Duration::from_secs(30))
         {
             tracing::warn!(address = %args.cp_address, "waiting for the control plane: {reason}");
-            told = Some((reason, Instant::now()));
+            last_warning = Some((reason, Instant::now()));
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(args.retry_backoff.max(Duration::from_millis(50)));
     }
 }
 

@@ -2,22 +2,23 @@
 //! takes precedence. Flags override both.
 
 use crate::{
-    cni::installer::Installer,
     first_use::LoadServices,
-    flags::Switch,
     join::args::{Join, Leave},
     login::Auth,
     pod::Pod,
-    redirect::{
-        args::{Guard, Install, Uninstall},
-        validator::Validate,
-    },
 };
 use clap::{
     Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
     builder::{PossibleValuesParser, TypedValueParser},
 };
 use ikada_cli::Pairs;
+use ikada_dp_cni::installer::Installer;
+use ikada_dp_common::flags::Switch;
+use ikada_dp_firewall::{
+    args::{Guard, Install, Uninstall},
+    config::DNS_PORT,
+    validator::Validate,
+};
 use ikada_log::LogArgs;
 use ikada_model::ProxyKind;
 use std::{ffi::OsString, net::SocketAddr, path::PathBuf, time::Duration};
@@ -378,6 +379,21 @@ pub struct Run {
     pub auth: Auth,
 }
 
+impl Run {
+    /// Returns the files that `copy-inputs` copies.
+    pub fn input_files(&self) -> impl Iterator<Item = &PathBuf> {
+        [
+            &self.dataplane_file,
+            &self.dataplane_token_file,
+            &self.ca_cert_file,
+            &self.redis_url_file,
+        ]
+        .into_iter()
+        .flatten()
+        .chain(&self.transparent_proxy_config)
+    }
+}
+
 /// The flags of `run` for DNS.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "DNS")]
@@ -505,7 +521,7 @@ pub struct Reload {
 )]
 pub struct DnsFallback {
     /// Share this port with the sidecar's DNS server
-    #[arg(long, env = "KUMA_DNS_PROXY_PORT", default_value_t = crate::redirect::config::DNS_PORT, value_name = "PORT")]
+    #[arg(long, env = "KUMA_DNS_PROXY_PORT", default_value_t = DNS_PORT, value_name = "PORT")]
     pub dns_proxy_port: u16,
     /// Forward queries to these name servers, in order [default: those in /etc/resolv.conf]
     #[arg(long, env = "IKADA_DNS_UPSTREAM", value_name = "IP[:PORT]", value_delimiter = ',', value_parser = name_server)]

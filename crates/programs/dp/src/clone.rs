@@ -11,13 +11,13 @@ use crate::{
         Nodes,
         call::{self, Rejected},
     },
-    host,
-    logging::ThrottledWarning,
+    own_address::address_towards,
     resource::Identity,
     token::{self, Lifetime, Token},
     workdir::write_secret,
 };
 use anyhow::{Context, bail};
+use ikada_dp_common::{host, logging::ThrottledWarning};
 use ikada_enroll::check_in::{ProxyName, Request, Response, clone_name, original_name};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -41,7 +41,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Facts {
+struct MachineIdentity {
     /// A hash, because the id itself is confidential. It is empty if the machine has none.
     machine_id: String,
     host_name: String,
@@ -52,7 +52,7 @@ struct Facts {
 #[serde(default, rename_all = "camelCase")]
 struct Record {
     name: String,
-    machine: Facts,
+    machine: MachineIdentity,
     /// The `advertisedAddress` of a zone ingress, if that was the machine's own address. It follows
     /// the machine.
     advertised_address: Option<String>,
@@ -69,8 +69,8 @@ enum Verdict {
     Unknown,
 }
 
-impl Facts {
-    fn compare(&self, now: &Facts) -> Verdict {
+impl MachineIdentity {
+    fn compare(&self, now: &MachineIdentity) -> Verdict {
         let has_other_id = !self.machine_id.is_empty()
             && !now.machine_id.is_empty()
             && self.machine_id != now.machine_id;
@@ -82,7 +82,7 @@ impl Facts {
         }
     }
 
-    async fn read(args: &Run, identity: &Identity) -> anyhow::Result<Facts> {
+    async fn read(args: &Run, identity: &Identity) -> anyhow::Result<MachineIdentity> {
         let mut address = identity.address.clone().unwrap_or_default();
         // A fixed address says nothing about a machine that does not have it.
         if address
@@ -91,7 +91,7 @@ impl Facts {
         {
             let urls = args.cp_address.clone();
             let timeout = args.retry_max_duration;
-            address = tokio::task::spawn_blocking(move || host::address_towards(&urls, timeout))
+            address = tokio::task::spawn_blocking(move || address_towards(&urls, timeout))
                 .await?
                 .map_or(address, |ip| ip.to_string());
         }
@@ -101,7 +101,7 @@ impl Facts {
         } else {
             ikada_enroll::fingerprint(&format!("ikada-dp {id}"))
         };
-        Ok(Facts {
+        Ok(MachineIdentity {
             machine_id,
             host_name: host::name()?,
             address,
@@ -284,7 +284,7 @@ pub async fn settle(
         return Ok(false);
     };
     let file = dir.join(RECORD_FILE);
-    let now = Facts::read(args, identity).await?;
+    let now = MachineIdentity::read(args, identity).await?;
     let stored = read_record(&file).filter(|record| is_own(&record.name));
     let mut record = stored.clone().unwrap_or_else(|| Record {
         name: bound.clone(),
@@ -354,7 +354,7 @@ mod tests {
 
     #[test]
     fn one_changed_name_or_address_proves_nothing() {
-        let facts = |[machine_id, host_name, address]: [&str; 3]| Facts {
+        let facts = |[machine_id, host_name, address]: [&str; 3]| MachineIdentity {
             machine_id: machine_id.into(),
             host_name: host_name.into(),
             address: address.into(),

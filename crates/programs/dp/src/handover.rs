@@ -13,11 +13,11 @@
 use crate::{
     cli::{Reload, ReloadStep},
     first_use::{Loader, Saved},
-    input::read_file,
     plan::Plan,
     workdir::write_secret,
 };
 use anyhow::{Context, bail, ensure};
+use ikada_dp_common::input::read_file;
 use nix::{
     fcntl::{FcntlArg, FdFlag, fcntl},
     sys::{

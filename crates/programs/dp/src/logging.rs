@@ -2,8 +2,6 @@
 
 use anyhow::Context;
 use ikada_log::{LogArgs, LogLevel, Style};
-use parking_lot::Mutex;
-use std::time::{Duration, Instant};
 
 /// Starts logging. Fails if the log file cannot be opened or `--log-filter` is invalid.
 pub fn init(args: &LogArgs) -> anyhow::Result<()> {
@@ -25,18 +23,4 @@ pub fn init(args: &LogArgs) -> anyhow::Result<()> {
         filter.with_context(|| format!("--log-filter {more:?}"))?,
         Style::default(),
     )
-}
-
-/// A warning about a failure that can repeat. It is logged at most once a minute.
-#[derive(Debug, Default)]
-pub struct ThrottledWarning(Mutex<Option<Instant>>);
-
-impl ThrottledWarning {
-    pub fn log(&self, text: std::fmt::Arguments<'_>) {
-        let mut last = self.0.lock();
-        if last.is_none_or(|at| at.elapsed() > Duration::from_secs(60)) {
-            *last = Some(Instant::now());
-            tracing::warn!("{text}");
-        }
-    }
 }

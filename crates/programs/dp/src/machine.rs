@@ -3,13 +3,14 @@
 //! Envoy keeps the name and the Dataplane of its bootstrap configuration for life, so such a change
 //! needs a new Envoy. Name servers and the addresses of guest networks do not: `dns` follows those.
 
-use crate::{admin, cli::Run, clone, host, plan::Plan, prepare::Prepared};
+use crate::{cli::Run, clone, own_address::address_towards, plan::Plan, prepare::Prepared};
+use ikada_dp_common::{admin, host};
 use ikada_model::ident::name_error;
 use std::{net::IpAddr, time::Duration};
 use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// A machine that may be a copy looks this often whether its original is back.
+/// A machine that may be a clone checks at this interval whether its original is back.
 const HOLDER_INTERVAL: Duration = Duration::from_secs(10);
 const CONNECTED: &str = "/stats?filter=%5Econtrol_plane%5C.connected_state$";
 
@@ -52,7 +53,7 @@ async fn new_address(args: &Run, plan: &Plan) -> Option<Change> {
         return None;
     }
     let urls = args.cp_address.clone();
-    let new = tokio::task::spawn_blocking(move || host::address_towards(&urls, Duration::ZERO))
+    let new = tokio::task::spawn_blocking(move || address_towards(&urls, Duration::ZERO))
         .await
         .ok()?
         .ok()?;

@@ -1,36 +1,29 @@
 //! `ikada-dp` replaces `kuma-dp`. It fetches a proxy's bootstrap configuration from the control
 //! plane, runs Envoy with it, and drains Envoy on a stop (`run`). Beside Envoy it serves readiness,
 //! DNS and metrics, and forwards access logs and traces (`services`). It also installs the firewall
-//! rules for transparent proxying (`redirect`), also as a CNI plugin (`cni`), and sets up a machine
-//! from a token (`join`).
+//! rules for transparent proxying (`ikada-dp-firewall`), also as a CNI plugin (`ikada-dp-cni`), and
+//! sets up a machine from a token (`join`).
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod access_log;
-mod admin;
 mod bootstrap;
 mod cli;
 mod clone;
-mod cni;
 mod control_plane;
 mod dns;
-mod dynamic;
 mod envoy;
 mod envoy_output;
 mod first_use;
-mod flags;
 mod handover;
-mod host;
-mod input;
 mod join;
 mod logging;
 mod login;
 mod machine;
 mod metrics;
-mod net;
-mod opa;
 mod otel;
+mod own_address;
 mod plan;
 mod pod;
 mod prepare;
@@ -38,11 +31,9 @@ mod probes;
 mod proxy;
 mod rate_limit;
 mod readiness;
-mod redirect;
 mod resource;
 mod run;
 mod services;
-mod signals;
 mod supervise;
 mod takeover;
 mod token;
@@ -52,17 +43,15 @@ mod workdir;
 
 use anyhow::Context;
 use cli::{Cli, Command, Installed, Uninstalled};
+use ikada_dp_common::input;
 use std::process::ExitCode;
-
-/// The `User-Agent` of scrapes and OTLP exports.
-const USER_AGENT: &str = "ikada-dp";
 
 #[global_allocator]
 static ALLOCATOR: ikada_rego::Metered = ikada_rego::Metered;
 
 fn main() -> ExitCode {
-    if cni::plugin::is_called() {
-        return cni::plugin::run();
+    if ikada_dp_cni::plugin::is_called() {
+        return ikada_dp_cni::plugin::run();
     }
     let cli = match cli::parse(std::env::args_os()) {
         Ok(cli) => cli,
@@ -95,18 +84,22 @@ fn execute(cli: Cli) -> anyhow::Result<()> {
             Command::Join(args) => join::join(&args).await,
             Command::Leave(args) => join::leave(&args),
             Command::Reload(args) => handover::request(&args).await,
-            Command::Firewall(args) => redirect::guard(&args).await,
+            Command::Firewall(args) => ikada_dp_firewall::guard(&args).await,
             Command::DnsFallback(args) => dns::fallback(&args).await,
-            Command::CopyInputs(args) => input::copy_all(&args),
+            Command::CopyInputs(args) => input::copy_all(args.input_files()),
             Command::Completion { shell } => completion(shell),
             Command::Drain => pod::drain().await,
             Command::Install(Installed::TransparentProxyValidator(args)) => {
-                redirect::validator::validate(&args).await
+                ikada_dp_firewall::validator::validate(&args).await
             }
             Command::Install(Installed::Cni(installer)) => installer.run().await,
             Command::Wait(args) => wait::run(&args).await,
-            Command::Install(Installed::TransparentProxy(args)) => redirect::install(&args),
-            Command::Uninstall(Uninstalled::TransparentProxy(args)) => redirect::uninstall(&args),
+            Command::Install(Installed::TransparentProxy(args)) => {
+                ikada_dp_firewall::install(&args)
+            }
+            Command::Uninstall(Uninstalled::TransparentProxy(args)) => {
+                ikada_dp_firewall::uninstall(&args)
+            }
             Command::Version { .. } => version(),
         }
     });

@@ -6,8 +6,7 @@ use crate::{
     cli::Run,
     clone,
     control_plane::Nodes,
-    envoy, host,
-    input::read_file,
+    envoy,
     login::Login,
     proxy::Proxy,
     resource::Identity,
@@ -16,6 +15,7 @@ use crate::{
 };
 use anyhow::Context;
 use ikada_cli::ServerTrust;
+use ikada_dp_common::{host, input::read_file};
 use serde::{Deserialize, Serialize};
 use std::{net::TcpListener, os::unix::fs::DirBuilderExt, path::Path, time::Duration};
 

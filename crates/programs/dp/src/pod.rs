@@ -4,14 +4,14 @@
 //! The kubelet runs that hook as soon as the Pod is to end, and sends SIGTERM to a native sidecar
 //! only after the application has ended. In between, the inbounds drain and the outbounds work.
 
-use crate::{
+use crate::prepare::listen_privately;
+use anyhow::Context;
+use clap::Args;
+use ikada_dp_common::{
     admin::{self, AdminAddress},
     flags::Switch,
     net::accept_all,
-    prepare::listen_privately,
 };
-use anyhow::Context;
-use clap::Args;
 use nix::sys::signal::{Signal, kill};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -108,7 +108,7 @@ pub async fn drain() -> anyhow::Result<()> {
     let mut stream = tokio::net::UnixStream::connect(&socket)
         .await
         .with_context(|| format!("no proxy listens on {}", socket.display()))?;
-    crate::net::within(LAST_RESPONSES, async {
+    ikada_dp_common::net::within(LAST_RESPONSES, async {
         Ok(stream.read(&mut [0]).await.map(drop)?)
     })
     .await

@@ -1,16 +1,13 @@
 //! Starts what an Envoy needs beside it: DNS, the relay, readiness and reporting.
 
 use crate::{
-    admin::AdminAddress,
     bootstrap::Bootstrap,
     cli::Run,
     control_plane::{self, Nodes, Relay, check_in},
     envoy,
     first_use::{self, Saved},
     handover,
-    input::read_file,
     login::Login,
-    net::listen_at,
     plan::Plan,
     pod,
     probes::Prober,
@@ -21,6 +18,7 @@ use crate::{
     workdir::WorkDir,
 };
 use anyhow::{Context, ensure};
+use ikada_dp_common::{admin::AdminAddress, input::read_file, net::listen_at};
 use ikada_model::{ProxyKind, kinds::mesh_opa};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},

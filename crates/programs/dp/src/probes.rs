@@ -3,16 +3,16 @@
 //! Anybody who reaches the Pod can call it. So it connects only to the Pod's own address, makes
 //! only the probes that injection has listed, and tells nothing but whether they have passed.
 
-use crate::{
-    host::Family,
-    logging::ThrottledWarning,
-    net::{accept_all, collect, serve_http, within},
-};
 use anyhow::{Context, ensure};
 use bytes::{BufMut, Bytes};
 use http::{HeaderMap, Method, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::{Empty, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use ikada_dp_common::{
+    host::Family,
+    logging::ThrottledWarning,
+    net::{accept_all, collect, serve_http, within},
+};
 use ikada_pki::tls::{Trust, client_config};
 use percent_encoding::percent_decode_str;
 use prost::Message;
@@ -288,7 +288,7 @@ impl Prober {
 
 /// Sends a request, and does not wait for the body of the response.
 async fn head(
-    stream: impl crate::net::Stream,
+    stream: impl ikada_dp_common::net::Stream,
     request: http::request::Builder,
 ) -> anyhow::Result<http::response::Parts> {
     let (mut sender, connection) =
@@ -305,10 +305,10 @@ async fn head(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::{AdminAddress, fetch};
     use futures::stream;
     use http_body_util::StreamBody;
     use hyper::body::{Frame, Incoming};
+    use ikada_dp_common::admin::{AdminAddress, fetch};
     use std::{convert::Infallible, net::Ipv4Addr};
 
     const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);

@@ -2,15 +2,12 @@
 
 use crate::{
     cli::Run,
-    host,
     otel::Environment,
-    redirect::{
-        self,
-        config::{self, Config, DNS_PORT},
-    },
     resource::{self, Identity},
 };
 use anyhow::{Context, ensure};
+use ikada_dp_common::host;
+use ikada_dp_firewall::config::{self, Config, DNS_PORT};
 use ikada_model::ProxyKind;
 use std::{path::PathBuf, sync::Arc};
 
@@ -87,7 +84,7 @@ impl Proxy {
     pub fn check_user(&self) -> anyhow::Result<Option<String>> {
         let named = self.redirect.as_ref().map_or("", |config| &config.user);
         let own = nix::unistd::geteuid().as_raw();
-        let Some(user) = redirect::proxy_user(named).ok().filter(|user| {
+        let Some(user) = ikada_dp_firewall::proxy_user(named).ok().filter(|user| {
             self.is_transparent() && (!self.is_injected || !named.is_empty()) && *user != own
         }) else {
             return Ok(None);

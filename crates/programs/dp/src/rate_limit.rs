@@ -1,10 +1,8 @@
 //! Runs the rate limit service of MeshGlobalRateLimit behind this sidecar's gRPC inbounds.
 
-use crate::{
-    cli::Run, input::read_file, net::accept_all, prepare::listen_privately, workdir::WorkDir,
-};
+use crate::{cli::Run, prepare::listen_privately, workdir::WorkDir};
 use anyhow::Context;
-use futures::TryFutureExt;
+use ikada_dp_common::input::read_file;
 use ikada_model::kinds::mesh_global_rate_limit::SOCKET;
 use ikada_rate_limit::{Limiter, Redis};
 use std::{path::Path, sync::Arc};
@@ -38,10 +36,7 @@ pub fn start(
     tasks.spawn(async move {
         tokio::join!(
             served.maintain(),
-            accept_all(
-                || listener.accept(),
-                |stream| ikada_rate_limit::serve(served.clone(), stream).err_into()
-            )
+            ikada_rate_limit::serve(served.clone(), &listener)
         );
     });
     Ok(Some(limiter))

@@ -1,17 +1,16 @@
 //! Serves `/ready` on a port of its own. Each request is answered by asking Envoy.
 
-use crate::{
-    admin::{self, AdminAddress},
-    dns::Records,
-    dynamic::Latest,
-    first_use::Loader,
-    net::{accept_all, serve_http},
-    opa::Authorizer,
-};
+use crate::{dns::Records, first_use::Loader};
 use anyhow::Context;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::Full;
+use ikada_dp_common::{
+    admin::{self, AdminAddress},
+    dynamic::Latest,
+    net::{accept_all, serve_http},
+};
+use ikada_dp_opa::Authorizer;
 use std::{
     net::SocketAddr,
     sync::{

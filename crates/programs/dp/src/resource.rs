@@ -1,8 +1,9 @@
 //! Reads and validates the proxy's Dataplane, ZoneIngress or ZoneEgress.
 
-use crate::{cli::Run, host, input::read_file_or_stdin};
+use crate::{cli::Run, own_address::address_towards};
 use anyhow::{Context, anyhow, bail};
 use ikada_cli::{Pairs, render, text_field, variables};
+use ikada_dp_common::{host, input::read_file_or_stdin};
 use ikada_model::{DecodeError, Kind, ProxyKind, blame, decode, ident, yaml::documents};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -11,7 +12,7 @@ use std::{
     path::Path,
 };
 
-/// Who the proxy is.
+/// The identity of the proxy.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Identity {
@@ -134,7 +135,7 @@ pub fn identity(args: &Run) -> anyhow::Result<Identity> {
                 );
             }
             let read = from_definition(&text, &args.dataplane_var, args.proxy_type, || {
-                host::address_towards(&args.cp_address, args.retry_max_duration)
+                address_towards(&args.cp_address, args.retry_max_duration)
             });
             match args
                 .dataplane_file
@@ -315,7 +316,7 @@ fn fill_from_host(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::input::read_file;
+    use ikada_dp_common::input::read_file;
 
     const WEB: &str = "type: Dataplane\nname: {{ name }}\nnetworking:\n  address: {{ address }}\n  inbound:\n  \
          - port: 80\n    tags: {kuma.io/service: web}\n";

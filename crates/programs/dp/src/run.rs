@@ -1,7 +1,6 @@
 //! `ikada-dp run`: starts one Envoy after another, for as long as the proxy lives.
 
 use crate::{
-    admin::AdminAddress,
     cli::{ReloadStep, Run},
     envoy::{self, Envoy, HotRestart, Launch},
     first_use::Saved,
@@ -10,13 +9,14 @@ use crate::{
     pod,
     prepare::{Prepared, check_reload, checked_plan, prepare},
     readiness::{self, Readiness},
-    signals::Signals,
     supervise::{self, End, Supervision},
-    takeover::{Served, Takeover, TakeoverError},
+    takeover::{ActiveConfig, Takeover, TakeoverError},
     workdir::WorkDir,
 };
 use anyhow::{Context, anyhow, bail};
+use ikada_dp_common::{admin::AdminAddress, signals::Signals, systemd::notify};
 use ikada_log::LogLevel;
+use ikada_net::backoff::Backoff;
 use nix::unistd::Pid;
 use sd_notify::NotifyState;
 use std::{
@@ -47,20 +47,21 @@ struct Runner<'a> {
 struct Running {
     envoy: Envoy,
     prepared: Prepared,
-    came: Came,
+    start_outcome: StartOutcome,
 }
 
+/// How an Envoy became, or remained, the one that serves.
 #[derive(Clone, Copy, PartialEq)]
-enum Came {
+enum StartOutcome {
     Started,
     /// It has taken over from the Envoy with this process id.
-    After(Pid),
+    TookOverFrom(Pid),
     /// Its successor has failed.
-    Stayed,
-    /// The same, and nobody can reach it, so a restart is better than waiting.
-    Stranded,
+    Kept,
+    /// Its successor has failed and nobody can reach it, so a restart is better than waiting.
+    KeptUnreachable,
     /// A stop was asked for during the takeover.
-    StayedToStop,
+    KeptWhileStopping,
 }
 
 /// Runs until Envoy ends or a signal comes.
@@ -70,7 +71,7 @@ enum Came {
 pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
     let signals = Signals::listen(args.hot_restart)?;
     if args.pod.require_rules {
-        crate::redirect::validator::require_rules().await?;
+        ikada_dp_firewall::validator::require_rules().await?;
     }
     let binary = envoy::find(&args.binary_path)?;
     let handover = match (args.hot_restart, &args.work_dir) {
@@ -145,7 +146,7 @@ impl Runner<'_> {
         while let Some(Running {
             mut envoy,
             mut prepared,
-            came,
+            start_outcome,
         }) = next.take()
         {
             self.saved = None;
@@ -155,8 +156,8 @@ impl Runner<'_> {
                 .services
                 .tasks
                 .spawn(report_ready(prepared.readiness.clone(), Instant::now()));
-            let end = match came {
-                Came::StayedToStop => Ok(End::Stop { is_drained: false }),
+            let end = match start_outcome {
+                StartOutcome::KeptWhileStopping => Ok(End::Stop { is_drained: false }),
                 _ => {
                     let args = self.args;
                     let handover = self.handover.as_ref();
@@ -166,13 +167,13 @@ impl Runner<'_> {
                         dir: &self.dir,
                         handover,
                         prepared: &prepared,
-                        is_stranded: came == Came::Stranded,
+                        is_unreachable: start_outcome == StartOutcome::KeptUnreachable,
                     };
                     supervision
                         .run(
                             &mut envoy,
                             &mut self.signals,
-                            if came == Came::Stayed {
+                            if start_outcome == StartOutcome::Kept {
                                 AFTER_FAILURE
                             } else {
                                 Duration::ZERO
@@ -181,7 +182,7 @@ impl Runner<'_> {
                         .await
                 }
             };
-            let plan = match (end, came) {
+            let plan = match (end, start_outcome) {
                 (Ok(End::Stop { is_drained }), _) => {
                     if let Some(admin) = prepared
                         .admin
@@ -205,7 +206,7 @@ impl Runner<'_> {
                     .await
                     .map(|()| None)
                 }
-                (Ok(End::Failed(failure)), Came::After(previous))
+                (Ok(End::Failed(failure)), StartOutcome::TookOverFrom(previous))
                     if handover::is_running(previous) =>
                 {
                     // An exit would close the connections of the previous Envoy too.
@@ -218,7 +219,7 @@ impl Runner<'_> {
                             next = Some(Running {
                                 envoy,
                                 prepared,
-                                came: Came::Started,
+                                start_outcome: StartOutcome::Started,
                             });
                             continue;
                         }
@@ -282,14 +283,14 @@ impl Runner<'_> {
         Ok(Some(Running {
             envoy,
             prepared,
-            came: Came::Started,
+            start_outcome: StartOutcome::Started,
         }))
     }
 
     async fn take_over(
         &mut self,
         prepared: &Prepared,
-        served: Option<Served>,
+        served: Option<ActiveConfig>,
         timeout: Duration,
         is_trial: bool,
     ) -> Result<Envoy, TakeoverError> {
@@ -346,7 +347,7 @@ impl Runner<'_> {
         prepared.readiness.inherit();
         let taken = async {
             let served = match serving.bootstrap()?.admin {
-                Some(admin) => Served::of(&admin)
+                Some(admin) => ActiveConfig::of(&admin)
                     .await
                     .context("the old Envoy does not say what it serves")?,
                 None => None,
@@ -368,7 +369,7 @@ impl Runner<'_> {
                 Ok(Running {
                     envoy,
                     prepared,
-                    came: Came::After(old),
+                    start_outcome: StartOutcome::TookOverFrom(old),
                 })
             }
             Err(error) => {
@@ -428,27 +429,27 @@ impl Runner<'_> {
         prepared
             .readiness
             .set_admin_lost(matches!(prepared.admin, Some(AdminAddress::Tcp(..))));
-        let came = match error {
-            TakeoverError::Stopping => Came::StayedToStop,
+        let start_outcome = match error {
+            TakeoverError::Stopping => StartOutcome::KeptWhileStopping,
             // An Envoy that is restarted would lack the same configuration.
             TakeoverError::Late(_) | TakeoverError::Hangs(_) | TakeoverError::Rejected(_) => {
-                Came::Stayed
+                StartOutcome::Kept
             }
-            _ if is_outage => Came::Stranded,
-            _ => Came::Stayed,
+            _ if is_outage => StartOutcome::KeptUnreachable,
+            _ => StartOutcome::Kept,
         };
         Handover::report(self.dir.path(), Err(anyhow!("{error}")));
         Ok(Running {
             envoy: old,
             prepared,
-            came,
+            start_outcome,
         })
     }
 }
 
 /// Says once when Envoy is ready, and once when that takes long.
 async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
-    let mut pause = Duration::from_millis(50);
+    let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
     let mut told = false;
     loop {
         match readiness.state().await {
@@ -477,14 +478,6 @@ async fn report_ready(readiness: Arc<Readiness>, start: Instant) {
             }
             _ => {}
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_secs(1));
-    }
-}
-
-/// Tells systemd, where it listens (`Type=notify`).
-pub fn notify(state: NotifyState<'_>) {
-    if let Err(e) = sd_notify::notify(&[state]) {
-        tracing::debug!("cannot notify systemd: {e}");
+        backoff.wait().await;
     }
 }

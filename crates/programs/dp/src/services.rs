@@ -5,18 +5,20 @@ use crate::{
     bootstrap::Bootstrap,
     cli::Run,
     dns::{self, Records, Upstream},
-    dynamic::{self, Latest, Source},
     first_use::Loader,
-    host,
     metrics::{self, Metrics, Scraper},
-    net::listen_at,
-    opa::Authorizer,
     otel::{self, Environment, Exporter, Signal},
     proxy::Proxy,
-    redirect::{self, config::RESOLV_CONF},
     workdir::WorkDir,
 };
 use anyhow::ensure;
+use ikada_dp_common::{
+    dynamic::{self, Latest, Source},
+    host,
+    net::listen_at,
+};
+use ikada_dp_firewall::config::RESOLV_CONF;
+use ikada_dp_opa::Authorizer;
 use ikada_model::kinds::mesh_metric::MAX_COLLECTORS;
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -57,7 +59,7 @@ impl Services {
         }
         // Nothing removes the rules of a Pod, and those of a CNI plugin would not be recognized.
         if proxy.is_transparent() && !proxy.is_injected {
-            services.tasks.spawn(redirect::watch());
+            services.tasks.spawn(ikada_dp_firewall::watch());
         }
         services
     }

@@ -1,7 +1,6 @@
 //! Watches a serving Envoy, the signals and the machine, and drains Envoy on a stop.
 
 use crate::{
-    admin::{self, AdminAddress},
     cli::Run,
     envoy::{self, Envoy},
     handover::Handover,
@@ -9,13 +8,16 @@ use crate::{
     plan::Plan,
     prepare::{self, Prepared},
     readiness::Readiness,
-    run::notify,
-    signals::{ExitSignals, Signals},
     watchdog,
     workdir::WorkDir,
 };
 use anyhow::{anyhow, ensure};
 use futures::future::{FutureExt, LocalBoxFuture, OptionFuture};
+use ikada_dp_common::{
+    admin::{self, AdminAddress},
+    signals::{ExitSignals, Signals},
+    systemd::notify,
+};
 use nix::{sys::signal::Signal, unistd::Pid};
 use sd_notify::NotifyState;
 use std::{os::unix::process::ExitStatusExt, path::Path, time::Duration};
@@ -45,7 +47,7 @@ pub struct Supervision<'a> {
     pub handover: Option<&'a Handover>,
     pub prepared: &'a Prepared,
     /// A hot restart has failed to end an outage.
-    pub is_stranded: bool,
+    pub is_unreachable: bool,
 }
 
 async fn order(admin: Option<&AdminAddress>, path: &str) {
@@ -78,7 +80,7 @@ impl Supervision<'_> {
             .handover
             .filter(|_| is_ready && (change.is_none() || self.can_reload()))
         {
-            if !(is_outage && self.is_stranded) {
+            if !(is_outage && self.is_unreachable) {
                 tracing::info!("checking the installed ikada-dp and Envoy for a hot restart");
                 let Err(error) = handover
                     .reload(envoy, &self.prepared.plan, &self.prepared.services.loader)

@@ -9,11 +9,10 @@
 
 use crate::{
     cli::Run,
-    input::read_file,
-    logging::ThrottledWarning,
     workdir::{WorkDir, write_secret},
 };
 use anyhow::{Context, ensure};
+use ikada_dp_common::{input::read_file, logging::ThrottledWarning};
 use ikada_enroll::check_in::{RENEW_FOR, may_renew_as};
 use ikada_pki::token::unverified_claims;
 use parking_lot::Mutex;

@@ -1,10 +1,8 @@
 //! `ikada-dp wait`: polls a readiness endpoint on this machine.
 
-use crate::{
-    admin::{self, AdminAddress},
-    cli::Wait,
-};
+use crate::cli::Wait;
 use anyhow::{Context, bail};
+use ikada_dp_common::admin::{self, AdminAddress};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     time::Instant,

@@ -5,14 +5,14 @@
 //! uses no CPU either. The workers do not count, because they go on beside a deadlocked main
 //! thread.
 
-use crate::admin::{self, AdminAddress};
+use ikada_dp_common::admin::{self, AdminAddress};
 use nix::unistd::Pid;
 use sd_notify::NotifyState;
 use std::{fs, io, time::Duration};
 use tokio::time::error::Elapsed;
 
 /// Envoy is asked this often within the limit.
-const QUESTIONS: u32 = 8;
+const PROBES: u32 = 8;
 /// A main thread that is busy and silent for this many times the limit is in an endless loop.
 const BUSY_LIMITS: u32 = 15;
 
@@ -37,15 +37,15 @@ fn main_thread_time(pid: i32) -> u64 {
         .sum::<u64>()
 }
 
-/// Questions are counted, not time, so a machine that was suspended has missed only one.
+/// Probes are counted, not time, so a machine that was suspended has missed only one.
 #[derive(Default)]
-struct Silence {
+struct MissedProbes {
     missed: u32,
     missed_idle: u32,
 }
 
-impl Silence {
-    /// Counts a question, and returns whether Envoy hangs.
+impl MissedProbes {
+    /// Counts a probe, and returns whether Envoy hangs.
     fn count(&mut self, is_silent: bool, has_worked: bool) -> bool {
         self.missed = if is_silent { self.missed + 1 } else { 0 };
         self.missed_idle = if is_silent && !has_worked {
@@ -53,7 +53,7 @@ impl Silence {
         } else {
             0
         };
-        self.missed_idle >= QUESTIONS || self.missed >= QUESTIONS * BUSY_LIMITS
+        self.missed_idle >= PROBES || self.missed >= PROBES * BUSY_LIMITS
     }
 }
 
@@ -68,8 +68,8 @@ pub async fn hang(admin: Option<&AdminAddress>, envoy: Pid, limit: Duration) {
             || e.downcast_ref::<io::Error>()
                 .is_some_and(|e| e.kind() == io::ErrorKind::WouldBlock)
     };
-    let mut silence = Silence::default();
-    let turn = limit / QUESTIONS;
+    let mut silence = MissedProbes::default();
+    let turn = limit / PROBES;
     let mut time = main_thread_time(envoy.as_raw());
     loop {
         let (answer, ()) = tokio::join!(
@@ -82,11 +82,11 @@ pub async fn hang(admin: Option<&AdminAddress>, envoy: Pid, limit: Duration) {
         }
         if silence.missed > 0 && silence.missed_idle == 0 {
             // systemd must not end a slow start either.
-            crate::run::notify(NotifyState::ExtendTimeoutUsec(
+            ikada_dp_common::systemd::notify(NotifyState::ExtendTimeoutUsec(
                 limit.as_micros().try_into().unwrap_or(u32::MAX),
             ));
         }
-        if silence.missed > 0 && silence.missed.is_multiple_of(QUESTIONS) {
+        if silence.missed > 0 && silence.missed.is_multiple_of(PROBES) {
             tracing::warn!(
                 "Envoy has been busy for {:?}, probably with a large configuration",
                 turn * silence.missed
@@ -102,14 +102,14 @@ mod tests {
     #[test]
     fn work_excuses_silence_but_not_for_ever() {
         let end = |is_silent: fn(u32) -> bool, has_worked: fn(u32) -> bool| {
-            let mut silence = Silence::default();
+            let mut silence = MissedProbes::default();
             (1..1000).find(|n| silence.count(is_silent(*n), has_worked(*n)))
         };
-        assert_eq!(end(|_| true, |_| false), Some(QUESTIONS));
-        assert_eq!(end(|_| true, |n| n <= 20), Some(20 + QUESTIONS));
-        assert_eq!(end(|_| true, |_| true), Some(QUESTIONS * BUSY_LIMITS));
+        assert_eq!(end(|_| true, |_| false), Some(PROBES));
+        assert_eq!(end(|_| true, |n| n <= 20), Some(20 + PROBES));
+        assert_eq!(end(|_| true, |_| true), Some(PROBES * BUSY_LIMITS));
         assert_eq!(
-            end(|n| !n.is_multiple_of(100), |n| n.is_multiple_of(QUESTIONS)),
+            end(|n| !n.is_multiple_of(100), |n| n.is_multiple_of(PROBES)),
             None
         );
     }

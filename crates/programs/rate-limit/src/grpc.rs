@@ -5,36 +5,34 @@ use crate::{
     question::{self, Question},
     window::Verdict,
 };
-use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
-use http_body_util::{BodyExt, Empty, Full, Limited, combinators::BoxBody};
-use hyper::{body::Incoming, server::conn::http2, service::service_fn};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use ikada_dp_common::{
+    grpc::{self, Code},
+    net::{collect, within},
+};
 use prost::Message;
 use std::{
-    convert::Infallible,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::UnixListener;
 
 const DECIDE: &str = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit";
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
-/// A `HealthCheckResponse` with the status `SERVING`.
-const SERVING: [u8; 2] = [8, 1];
-/// The largest question, in bytes, and the time in which it must arrive.
+const SERVING: HealthCheckResponse = HealthCheckResponse { status: 1 };
+/// The largest request, in bytes, and the time in which it must arrive.
 const MAX_MESSAGE: usize = 256 << 10;
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// The questions of one connection at a time.
+/// A connection may have this many concurrent requests.
 const MAX_STREAMS: u32 = 1024;
 
-const INVALID_ARGUMENT: u16 = 3;
-const UNIMPLEMENTED: u16 = 12;
-const UNAUTHENTICATED: u16 = 16;
-
-/// `RateLimitResponse`.
 #[derive(Clone, PartialEq, Message)]
-struct Answer {
+struct HealthCheckResponse {
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct RateLimitResponse {
     #[prost(int32, tag = "1")]
     code: i32,
     #[prost(message, repeated, tag = "2")]
@@ -77,7 +75,7 @@ struct Header {
     value: String,
 }
 
-fn answer(question: &Question, verdicts: &[Verdict]) -> Answer {
+fn answer(question: &Question, verdicts: &[Verdict]) -> RateLimitResponse {
     let code = |is_allowed| if is_allowed { 1 } else { 2 };
     let statuses = question
         .counters
@@ -108,18 +106,18 @@ fn answer(question: &Question, verdicts: &[Verdict]) -> Answer {
         key: "retry-after".to_owned(),
         value: seconds.to_string(),
     });
-    Answer {
+    RateLimitResponse {
         code: code(wait.is_none()),
         statuses: statuses.collect(),
         response_headers: retry_after.into_iter().collect(),
     }
 }
 
-/// The encoded response, or a status with its message.
+/// Returns the response, or a status with its message.
 async fn call(
     limiter: &Limiter,
-    request: Request<Incoming>,
-) -> Result<Vec<u8>, (u16, &'static str)> {
+    request: grpc::Request,
+) -> Result<grpc::Response, (Code, &'static str)> {
     let (head, body) = request.into_parts();
     // Envoy sets this header from the client's certificate, and removes the one that a client
     // sends.
@@ -129,86 +127,46 @@ async fn call(
         .and_then(|value| value.to_str().ok());
     let caller = caller
         .filter(|header| question::identities(header).next().is_some())
-        .ok_or((UNAUTHENTICATED, "the service needs mTLS"))?;
-    let body = tokio::time::timeout(READ_TIMEOUT, Limited::new(body, MAX_MESSAGE).collect()).await;
-    let body = body
-        .ok()
-        .and_then(Result::ok)
-        .ok_or((INVALID_ARGUMENT, "the request is too large or too slow"))?
-        .to_bytes();
-    match (head.uri.path(), body.first_chunk()) {
-        (HEALTH, _) => Ok(SERVING.to_vec()),
-        (DECIDE, Some(&[0, a, b, c, d]))
-            if u32::from_be_bytes([a, b, c, d]) as usize == body.len() - 5 =>
-        {
-            let mut question =
-                Question::read(caller, body.slice(5..)).map_err(|why| (INVALID_ARGUMENT, why))?;
-            let verdicts = limiter.decide(&mut question).await;
-            Ok(answer(&question, &verdicts).encode_to_vec())
-        }
-        (DECIDE, _) => Err((
-            INVALID_ARGUMENT,
-            "the request must be one message without compression",
-        )),
-        _ => Err((UNIMPLEMENTED, "this is a rate limit service")),
-    }
-}
-
-async fn respond(
-    limiter: Arc<Limiter>,
-    request: Request<Incoming>,
-) -> http::Result<Response<BoxBody<Bytes, Infallible>>> {
-    let response =
-        Response::builder().header("content-type", HeaderValue::from_static("application/grpc"));
-    match call(&limiter, request).await {
-        Ok(message) => {
-            let framed = [
-                &[0][..],
-                &u32::try_from(message.len())
-                    .unwrap_or_default()
-                    .to_be_bytes(),
-                &message,
-            ]
-            .concat();
-            let trailers = HeaderMap::from_iter([(
-                HeaderName::from_static("grpc-status"),
-                HeaderValue::from_static("0"),
-            )]);
-            response.body(
-                Full::new(Bytes::from(framed))
-                    .with_trailers(std::future::ready(Some(Ok(trailers))))
-                    .boxed(),
-            )
-        }
-        Err((status, message)) => {
-            limiter.stats.rejected.fetch_add(1, Ordering::Relaxed);
-            response
-                .header("grpc-status", status)
-                .header("grpc-message", message)
-                .body(Empty::new().boxed())
-        }
-    }
-}
-
-/// Answers the questions of one connection. Only the local Envoy may be able to open one, because
-/// it is believed about who asks.
-///
-/// # Errors
-/// The connection has failed.
-pub async fn serve(
-    limiter: Arc<Limiter>,
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> hyper::Result<()> {
-    let mut builder = http2::Builder::new(TokioExecutor::new());
-    // Envoy resets the stream of each question that times out, which is no attack.
-    builder
-        .auto_date_header(false)
-        .max_concurrent_streams(MAX_STREAMS)
-        .max_pending_accept_reset_streams(MAX_STREAMS as usize);
-    builder
-        .serve_connection(
-            TokioIo::new(stream),
-            service_fn(move |request| respond(limiter.clone(), request)),
-        )
+        .ok_or((Code::Unauthenticated, "the service needs mTLS"))?;
+    let body = within(READ_TIMEOUT, collect(body, MAX_MESSAGE))
         .await
+        .map_err(|_| {
+            (
+                Code::InvalidArgument,
+                "the request is too large or too slow",
+            )
+        })?;
+    match head.uri.path() {
+        HEALTH => Ok(grpc::unary(Ok(SERVING))),
+        DECIDE => {
+            let message = grpc::unframe(&body.to_bytes()).ok_or((
+                Code::InvalidArgument,
+                "the request must be one message without compression",
+            ))?;
+            let mut question =
+                Question::read(caller, message).map_err(|why| (Code::InvalidArgument, why))?;
+            let verdicts = limiter.decide(&mut question).await;
+            Ok(grpc::unary(Ok(answer(&question, &verdicts))))
+        }
+        _ => Err((Code::Unimplemented, "this is a rate limit service")),
+    }
+}
+
+async fn respond(limiter: Arc<Limiter>, request: grpc::Request) -> grpc::Response {
+    call(&limiter, request)
+        .await
+        .unwrap_or_else(|(code, message)| {
+            limiter.stats.rejected.fetch_add(1, Ordering::Relaxed);
+            grpc::trailers_only(code, message)
+        })
+}
+
+/// Serves requests until it is dropped. Only the local Envoy may be able to connect, because the
+/// service trusts the caller's identity that Envoy reports.
+pub async fn serve(limiter: Arc<Limiter>, listener: &UnixListener) {
+    grpc::Server::default()
+        .with_max_streams(MAX_STREAMS)
+        .without_date_header()
+        .serve(listener, move |request| respond(limiter.clone(), request))
+        .await;
 }

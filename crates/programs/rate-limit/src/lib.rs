@@ -22,7 +22,7 @@ use std::{
 use table::Table;
 use window::Verdict;
 
-/// The time between two removals of expired counters.
+/// Expired counters are removed at this interval.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What an instance has done since its start.
@@ -32,7 +32,7 @@ pub struct Stats {
     pub allowed: AtomicU64,
     /// The requests over a limit, also in shadow mode.
     pub over_limit: AtomicU64,
-    /// The questions that had no identity or could not be read.
+    /// The requests that had no identity or could not be read.
     pub rejected: AtomicU64,
     /// The requests that were counted together with those of other clients, because there were too
     /// many counters.

@@ -1,13 +1,13 @@
 //! Asks the control plane for its nodes, and for a renewed token when one is due.
 
 use super::{Relay, relay};
-use crate::{
-    logging::ThrottledWarning,
-    net::{collect, within},
-    token::Lifetime,
-};
+use crate::token::Lifetime;
 use anyhow::ensure;
 use http::{Request, StatusCode};
+use ikada_dp_common::{
+    logging::ThrottledWarning,
+    net::{collect, within},
+};
 use ikada_enroll::check_in::{self, Response};
 use std::{
     sync::Arc,

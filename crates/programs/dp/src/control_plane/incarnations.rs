@@ -1,9 +1,10 @@
 //! Keeps a proxy away from clusters that a recovery or a restore has replaced. Their nodes have the
 //! same keys, but older policies.
 
-use crate::{input::read_file, workdir::write_secret};
+use crate::workdir::write_secret;
 use anyhow::bail;
 use ikada_api_types::incarnation::Incarnation;
+use ikada_dp_common::input::read_file;
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 

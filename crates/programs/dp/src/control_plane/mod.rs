@@ -12,5 +12,5 @@ mod relay;
 mod reroute;
 
 pub use nodes::{Nodes, addresses};
-pub use relay::{Body, Relay, park};
+pub use relay::{Relay, park};
 pub use reroute::{add_static, pipe_cluster, reroute};

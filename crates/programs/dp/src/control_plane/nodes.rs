@@ -2,7 +2,8 @@
 //! reported.
 
 use super::incarnations::Incarnations;
-use crate::{cli::Run, input::read_file, workdir::write_secret};
+use crate::{cli::Run, workdir::write_secret};
+use ikada_dp_common::input::read_file;
 use parking_lot::Mutex;
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,7 @@ pub fn addresses(list: &str) -> Vec<String> {
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Known {
+struct NodeAddresses {
     /// A saved list applies only while this is unchanged. Otherwise it may be that of another
     /// cluster.
     configured: Vec<String>,
@@ -32,7 +33,7 @@ struct Known {
 }
 
 pub struct Nodes {
-    known: Mutex<Known>,
+    known: Mutex<NodeAddresses>,
     pub(super) incarnations: Incarnations,
     follows: bool,
     file: Option<PathBuf>,
@@ -69,11 +70,11 @@ impl Nodes {
 
     fn with(configured: Vec<String>, follows: bool, file: Option<PathBuf>) -> Nodes {
         let saved = file.as_ref().and_then(|file| {
-            serde_json::from_str::<Known>(&read_file(file, "list of nodes").ok()?).ok()
+            serde_json::from_str::<NodeAddresses>(&read_file(file, "list of nodes").ok()?).ok()
         });
         let known = saved
             .filter(|saved| saved.configured == configured)
-            .unwrap_or(Known {
+            .unwrap_or(NodeAddresses {
                 configured,
                 reported: Vec::new(),
             });
@@ -94,7 +95,7 @@ impl Nodes {
     /// Configured addresses that the cluster does not report come last, because they are probably
     /// gone.
     pub fn in_order(&self, turn: usize) -> Vec<String> {
-        let Known {
+        let NodeAddresses {
             configured,
             reported,
         } = self.known.lock().clone();

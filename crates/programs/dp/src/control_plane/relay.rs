@@ -2,22 +2,23 @@
 //! messages.
 
 use super::Nodes;
-use crate::{
-    logging::ThrottledWarning,
-    net::{accept_all, within},
-    token::Token,
-};
+use crate::token::Token;
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Uri, header::AUTHORIZATION};
-use http_body_util::{BodyExt, Full, combinators::BoxBody};
-use hyper::{body::Incoming, client::conn::http2, service::service_fn};
+use http_body_util::{BodyExt, Full};
+use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use ikada_api_types::incarnation::{self, Incarnation};
+use ikada_dp_common::{
+    grpc::{self, Body, Code},
+    logging::ThrottledWarning,
+    net::within,
+};
 use ikada_enroll::check_in::CA_PATH;
 use ikada_pki::tls::{Trust, client_config};
 use rustls::pki_types::ServerName;
-use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     net::{TcpStream, UnixListener},
     sync::{Mutex, Notify, watch},
@@ -32,8 +33,6 @@ const PING: Duration = Duration::from_secs(10);
 /// The new Envoy of a hot restart usually has its stream within this time, so that the previous one
 /// needs none.
 const HEAD_START: Duration = Duration::from_secs(3);
-
-pub type Body = BoxBody<Bytes, hyper::Error>;
 
 pub fn body(bytes: Vec<u8>) -> Body {
     Full::from(bytes).map_err(|never| match never {}).boxed()
@@ -76,16 +75,11 @@ fn is_xds<B>(request: &Request<B>) -> bool {
 /// Accepts the streams of the previous Envoy of a hot restart, and never answers them. It would
 /// otherwise log each retry for as long as it lingers.
 pub async fn park(listener: UnixListener) {
-    let serve = |stream: tokio::net::UnixStream| {
-        let service = service_fn(|request: Request<Incoming>| async move {
-            let _open = request;
-            std::future::pending::<Result<Response<Body>, Infallible>>().await
-        });
-        let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
-            .serve_connection(TokioIo::new(stream), service);
-        async move { anyhow::Ok(connection.await?) }
+    let never_answer = |request: grpc::Request| async move {
+        let _open = request;
+        std::future::pending().await
     };
-    accept_all(|| listener.accept(), serve).await;
+    grpc::Server::default().serve(&listener, never_answer).await;
 }
 
 impl Relay {
@@ -127,14 +121,9 @@ impl Relay {
 
     /// Serves Envoy until dropped.
     pub async fn serve(self: Arc<Self>, listener: &UnixListener) {
-        let serve = |stream: tokio::net::UnixStream| {
-            let relay = self.clone();
-            let service = service_fn(move |request| relay.clone().forward(request));
-            let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
-                .serve_connection(TokioIo::new(stream), service);
-            async move { anyhow::Ok(connection.await?) }
-        };
-        accept_all(|| listener.accept(), serve).await;
+        grpc::Server::default()
+            .serve(listener, move |request| self.clone().forward(request))
+            .await;
     }
 
     /// Opens a stream for Envoy, or in its place.
@@ -150,28 +139,15 @@ impl Relay {
             .map(|body| body.map_frame(while_open).boxed()))
     }
 
-    pub async fn forward(
-        self: Arc<Self>,
-        request: Request<Incoming>,
-    ) -> Result<Response<Body>, Infallible> {
+    pub async fn forward(self: Arc<Self>, request: grpc::Request) -> grpc::Response {
         self.turn().await;
         match self.open(request.map(BodyExt::boxed)).await {
-            Ok(response) => Ok(response),
+            Ok(response) => response,
             Err(e) => {
                 self.warning.log(format_args!(
                     "cannot reach the control plane, so the proxy keeps its configuration: {e:#}"
                 ));
-                let mut response = Response::new(body(Vec::new()));
-                for (name, value) in [
-                    ("content-type", "application/grpc"),
-                    ("grpc-status", "14"),
-                    ("grpc-message", "see the log of ikada-dp"),
-                ] {
-                    response
-                        .headers_mut()
-                        .insert(name, HeaderValue::from_static(value));
-                }
-                Ok(response)
+                grpc::trailers_only(Code::Unavailable, "see the log of ikada-dp")
             }
         }
     }

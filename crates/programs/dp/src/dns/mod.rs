@@ -10,8 +10,9 @@ pub use records::Records;
 pub use sockets::fallback;
 pub use upstream::Upstream;
 
-use crate::{dynamic::Latest, first_use::Loader, logging::ThrottledWarning, net::accept_all};
+use crate::first_use::Loader;
 use hickory_proto::op::{Message, ResponseCode};
+use ikada_dp_common::{dynamic::Latest, logging::ThrottledWarning, net::accept_all};
 use parking_lot::Mutex;
 use std::{
     net::SocketAddr,

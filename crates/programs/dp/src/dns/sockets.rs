@@ -6,8 +6,10 @@
 //! and only to one user.
 
 use super::{Server, Upstream};
-use crate::{cli::DnsFallback, handover, host, redirect::config::RESOLV_CONF};
+use crate::{cli::DnsFallback, handover};
 use anyhow::Context;
+use ikada_dp_common::host;
+use ikada_dp_firewall::config::RESOLV_CONF;
 use nix::{
     libc,
     sys::socket::{
@@ -128,7 +130,7 @@ pub async fn fallback(args: &DnsFallback) -> anyhow::Result<()> {
         port = args.dns_proxy_port,
         "forwarding DNS queries whenever no sidecar serves them"
     );
-    crate::run::notify(sd_notify::NotifyState::Ready);
+    ikada_dp_common::systemd::notify(sd_notify::NotifyState::Ready);
     futures::future::join_all(served).await;
     Ok(())
 }

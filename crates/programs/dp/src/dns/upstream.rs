@@ -5,7 +5,7 @@
 //! names of the first or may have other addresses for them.
 
 use super::records::{HEADER, is_question};
-use crate::host::{self, Family};
+use ikada_dp_common::host::{self, Family};
 use parking_lot::Mutex;
 use std::{
     collections::HashSet,

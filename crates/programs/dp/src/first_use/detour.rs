@@ -1,34 +1,27 @@
-//! The way of a connection to a service that is not loaded.
+//! Holds a connection to a service that is not loaded, until it is.
 //!
 //! Envoy holds it in a rate limit filter, whose service is [`hold`]. Then Envoy connects to a
 //! socket of its own, names the original addresses in a PROXY protocol header, and hands the
 //! connection to the service's listener. No traffic passes this program, so a reload closes none.
 
-use super::{
-    Loader,
-    wire::{Messages, framed},
+use super::Loader;
+use crate::control_plane::{add_static, pipe_cluster};
+use ikada_dp_common::{
+    grpc::{self, Messages},
+    net::within,
 };
-use crate::{
-    control_plane::{add_static, pipe_cluster},
-    net::{accept_all, within},
-};
-use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
-use http_body_util::{BodyExt, Full, combinators::BoxBody};
-use hyper::{body::Incoming, server::conn::http2, service::service_fn};
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use ikada_first_use::{HOLD_CLUSTER, HOLD_TIMEOUT, NAME, RETURN_CLUSTER};
 use prost::Message;
 use serde_json::{Value, json};
-use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc};
+use std::{net::SocketAddr, path::Path, sync::Arc};
 use tokio::net::UnixListener;
 
 /// Envoy holds this many connections at a time, and closes further ones.
 const MAX_HELD: u32 = 4096;
 
-/// `RateLimitRequest`, of which only the first entry matters.
+/// Only the first entry is read.
 #[derive(Clone, PartialEq, Message)]
-struct Question {
+struct RateLimitRequest {
     #[prost(message, repeated, tag = "2")]
     descriptors: Vec<Descriptor>,
 }
@@ -45,16 +38,15 @@ struct Entry {
     value: String,
 }
 
-/// `RateLimitResponse`.
 #[derive(Clone, PartialEq, Message)]
-struct Answer {
+struct RateLimitResponse {
     #[prost(int32, tag = "1")]
     code: i32,
 }
 
-const OK: Answer = Answer { code: 1 };
+const OK: RateLimitResponse = RateLimitResponse { code: 1 };
 /// Envoy closes the connection.
-const OVER_LIMIT: Answer = Answer { code: 2 };
+const OVER_LIMIT: RateLimitResponse = RateLimitResponse { code: 2 };
 
 /// Returns the bootstrap configuration with the detour. All Envoys of a proxy share the sockets:
 /// that of [`hold`], and the one that leads `back`.
@@ -116,26 +108,16 @@ pub fn add_detour(config: &str, hold: &Path, back: &Path) -> anyhow::Result<Stri
 
 /// Answers Envoy's rate limit filter when the service is loaded, until dropped.
 pub async fn hold(listener: UnixListener, loader: Arc<Loader>) {
-    let serve = |stream| {
-        let loader = loader.clone();
-        let service = service_fn(move |request| answer(request, loader.clone()));
-        let mut builder = http2::Builder::new(TokioExecutor::new());
-        // Envoy resets the stream of each client that gives up, which is no attack.
-        builder
-            .max_concurrent_streams(MAX_HELD)
-            .max_pending_accept_reset_streams(MAX_HELD as usize);
-        futures::TryFutureExt::err_into(builder.serve_connection(TokioIo::new(stream), service))
-    };
-    accept_all(|| listener.accept(), serve).await;
+    grpc::Server::default()
+        .with_max_streams(MAX_HELD)
+        .serve(&listener, move |request| answer(request, loader.clone()))
+        .await;
 }
 
-async fn answer(
-    request: Request<Incoming>,
-    loader: Arc<Loader>,
-) -> http::Result<Response<BoxBody<Bytes, Infallible>>> {
+async fn answer(request: grpc::Request, loader: Arc<Loader>) -> grpc::Response {
     let load = async {
-        let question: Question = Messages::new(request.into_body()).next().await?;
-        let entry = question
+        let message: RateLimitRequest = Messages::new(request.into_body()).next().await?;
+        let entry = message
             .descriptors
             .first()
             .and_then(|descriptor| descriptor.entries.first());
@@ -150,10 +132,5 @@ async fn answer(
         .await
         .inspect_err(|e| tracing::debug!("a held connection is closed: {e:#}"))
         .map_or(OVER_LIMIT, |()| OK);
-    let trailers =
-        HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from(0))]);
-    let body = Full::new(framed(&answer)).with_trailers(std::future::ready(Some(Ok(trailers))));
-    Response::builder()
-        .header("content-type", "application/grpc")
-        .body(body.boxed())
+    grpc::unary(Ok(answer))
 }

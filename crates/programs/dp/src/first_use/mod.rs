@@ -117,9 +117,9 @@ pub struct Loader {
 }
 
 /// Counts a held connection until dropped.
-struct Holding<'a>(&'a AtomicU64);
+struct HeldConnection<'a>(&'a AtomicU64);
 
-impl Drop for Holding<'_> {
+impl Drop for HeldConnection<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }
@@ -244,7 +244,7 @@ impl Loader {
             return false;
         }
         self.held.fetch_add(1, Relaxed);
-        let _holding = Holding(&self.held);
+        let _holding = HeldConnection(&self.held);
         let is_loaded = || self.progress(ip, port).contains(&Progress::Loaded);
         let is_settled = || {
             self.progress(ip, port)

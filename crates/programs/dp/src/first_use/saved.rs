@@ -1,7 +1,8 @@
 //! What outlasts an Envoy or this program: the addresses in use, and the configuration.
 
 use super::wire::Response;
-use crate::{handover, logging::ThrottledWarning};
+use crate::handover;
+use ikada_dp_common::logging::ThrottledWarning;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use prost::Message;
 use std::{

@@ -1,34 +1,21 @@
 //! Joins a [`Machine`] to the delta ADS stream of one Envoy and to the control plane. Envoy's
 //! stream stays open while the other is down.
 
-use super::{
-    machine::Machine,
-    say_all_is_loaded,
-    wire::{self, Messages, StreamError, framed},
-};
-use crate::{
-    control_plane::{Body, Relay},
-    logging::ThrottledWarning,
-    net::accept_all,
-};
+use super::{machine::Machine, say_all_is_loaded, wire};
+use crate::control_plane::Relay;
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc};
-use http::{HeaderValue, Request, Response, header::CONTENT_TYPE};
+use http::{Request, header::CONTENT_TYPE};
 use http_body_util::StreamBody;
-use hyper::{
-    body::{Frame, Incoming},
-    server::conn::http2,
-    service::service_fn,
+use hyper::body::{Frame, Incoming};
+use ikada_dp_common::{
+    grpc::{self, Body, Messages, StreamError, framed},
+    logging::ThrottledWarning,
 };
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use ikada_first_use::{HEADER, REPORT_TYPE};
+use ikada_net::backoff::Backoff;
 use parking_lot::Mutex;
-use std::{
-    convert::Infallible,
-    hash::{BuildHasher, RandomState},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     net::UnixListener,
     sync::watch,
@@ -37,10 +24,10 @@ use tokio::{
 
 const PATH: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
-const GRPC: &str = "application/grpc";
-/// The pause before the next stream to the control plane is random, up to a limit that doubles from
-/// the first of these to the second.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+const LONGEST_BACKOFF: Duration = Duration::from_secs(10);
+/// The delay before the next stream to the control plane.
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(500), LONGEST_BACKOFF).with_jitter(0.0..=1.0);
 /// The shortest time between two reports of what is loaded.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -67,8 +54,8 @@ struct State {
     /// The last control plane that has sent configuration does not know the feature.
     is_feature_unknown: bool,
     /// The nonce of the report that waits for an answer.
-    question: Option<String>,
-    questions: u64,
+    pending_nonce: Option<String>,
+    last_nonce: u64,
 }
 
 pub struct Session {
@@ -89,29 +76,18 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
         return relay.serve(listener).await;
     };
     let (opened, mut streams) = mpsc::unbounded();
-    let serve = |stream| {
-        let relay = relay.clone();
+    let forwarder = relay.clone();
+    let handler = move |request: grpc::Request| {
+        let relay = forwarder.clone();
         let opened = opened.clone();
-        let service = service_fn(move |request: Request<Incoming>| {
-            let relay = relay.clone();
-            let opened = opened.clone();
-            async move {
-                if request.uri().path() != PATH {
-                    return relay.forward(request).await;
-                }
-                let (outbox, body) = Outbox::new();
-                let _ = opened.unbounded_send((request.into_body(), outbox));
-                let mut response = Response::new(body);
-                response
-                    .headers_mut()
-                    .insert(CONTENT_TYPE, HeaderValue::from_static(GRPC));
-                Ok::<_, Infallible>(response)
+        async move {
+            if request.uri().path() != PATH {
+                return relay.forward(request).await;
             }
-        });
-        futures::TryFutureExt::err_into(
-            http2::Builder::new(TokioExecutor::new())
-                .serve_connection(TokioIo::new(stream), service),
-        )
+            let (outbox, body) = Outbox::new();
+            let _ = opened.unbounded_send((request.into_body(), outbox));
+            grpc::streaming(body)
+        }
     };
     let follow = async {
         let mut next = streams.next().await;
@@ -134,7 +110,7 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
             };
         }
     };
-    tokio::join!(accept_all(|| listener.accept(), serve), follow);
+    tokio::join!(grpc::Server::default().serve(listener, handler), follow);
 }
 
 impl Session {
@@ -145,8 +121,8 @@ impl Session {
             control_plane: None,
             is_connected: false,
             is_feature_unknown: false,
-            question: None,
-            questions: 0,
+            pending_nonce: None,
+            last_nonce: 0,
         };
         Arc::new(Session {
             state: Mutex::new(state),
@@ -182,8 +158,8 @@ impl Session {
     pub(super) fn ask_for_endpoints(&self) {
         let mut state = self.state.lock();
         if state.machine.may_be_batched() {
-            state.questions += 1;
-            let nonce = state.questions.to_string();
+            state.last_nonce += 1;
+            let nonce = state.last_nonce.to_string();
             let report = Some(state.machine.report());
             let request = wire::Request {
                 type_url: REPORT_TYPE.to_owned(),
@@ -195,12 +171,12 @@ impl Session {
                 .control_plane
                 .iter()
                 .for_each(|server| server.send(&request));
-            state.question = Some(request.nonce);
+            state.pending_nonce = Some(request.nonce);
         }
     }
 
     pub(super) fn awaits_endpoints(&self) -> bool {
-        self.state.lock().question.is_some()
+        self.state.lock().pending_nonce.is_some()
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -215,7 +191,7 @@ impl Session {
         let mut state = self.state.lock();
         state.control_plane = None;
         state.is_connected = false;
-        state.question = None;
+        state.pending_nonce = None;
         state.machine.on_upstream_closed();
     }
 
@@ -235,7 +211,7 @@ impl Session {
 
     /// Keeps a stream to the control plane open, until dropped.
     async fn follow_control_plane(&self, relay: &Relay) {
-        let mut limit = BACKOFF.0;
+        let mut failures = 0_u32;
         let mut last_status = String::new();
         let mut warning = ThrottledWarning::default();
         loop {
@@ -243,12 +219,12 @@ impl Session {
             let start = Instant::now();
             let mut has_responded = false;
             let end = self.stream(relay, &mut has_responded).await;
-            let has_lasted = self.is_connected() && start.elapsed() > BACKOFF.1;
+            let has_lasted = self.is_connected() && start.elapsed() > LONGEST_BACKOFF;
             self.close_upstream();
-            limit = if has_responded || has_lasted {
-                BACKOFF.0
+            failures = if has_responded || has_lasted {
+                0
             } else {
-                (limit * 2).min(BACKOFF.1)
+                failures.saturating_add(1)
             };
             if let Err(e) = end {
                 // A new reason of the control plane, such as an expired token, must not be hidden
@@ -263,7 +239,7 @@ impl Session {
                      {e:#}"
                 ));
             }
-            sleep(limit * (RandomState::new().hash_one(start) % 1000) as u32 / 1000).await;
+            sleep(BACKOFF.nth_delay(failures)).await;
         }
     }
 
@@ -275,14 +251,14 @@ impl Session {
         let (head, body) = relay
             .open(
                 Request::post(PATH)
-                    .header(CONTENT_TYPE, GRPC)
+                    .header(CONTENT_TYPE, grpc::MEDIA_TYPE)
                     .header("te", "trailers")
                     .body(body)?,
             )
             .await?
             .into_parts();
         anyhow::ensure!(head.status.is_success(), "it has returned {}", head.status);
-        if let Some(status) = wire::status(&head.headers) {
+        if let Some(status) = grpc::status(&head.headers) {
             return Err(status.into());
         }
         self.state.lock().is_connected = true;
@@ -308,7 +284,7 @@ impl Session {
             if response.type_url == REPORT_TYPE {
                 self.state
                     .lock()
-                    .question
+                    .pending_nonce
                     .take_if(|nonce| *nonce == response.nonce);
                 self.changed.send_replace(());
             } else {

@@ -115,21 +115,35 @@ pub struct Outbound {
     pub port: u16,
 }
 
+/// The value of a flag is not valid.
+#[derive(Debug, thiserror::Error)]
+enum FlagError {
+    #[error("write tcp, or a path that begins with /")]
+    Probe,
+    #[error("{0:?} is not a port")]
+    Port(String),
+    #[error(
+        "write LOCAL_PORT:SERVICE:PORT, such as 10001:web:8080, or 10001:west/web:8080 for a \
+         service of another zone"
+    )]
+    Outbound,
+}
+
 /// Returns the `serviceProbe` of an inbound.
-fn probe(text: &str) -> Result<Value, String> {
+fn probe(text: &str) -> Result<Value, FlagError> {
     match text {
         "tcp" => Ok(json!({"tcp": {}})),
         path if path.starts_with('/') => Ok(json!({"http": {"path": path}})),
-        _ => Err("write tcp, or a path that begins with /".to_owned()),
+        _ => Err(FlagError::Probe),
     }
 }
 
-fn outbound(text: &str) -> Result<Outbound, String> {
+fn outbound(text: &str) -> Result<Outbound, FlagError> {
     let port = |text: &str| {
         text.parse::<u16>()
             .ok()
             .filter(|port| *port != 0)
-            .ok_or_else(|| format!("{text:?} is not a port"))
+            .ok_or_else(|| FlagError::Port(text.to_owned()))
     };
     match text.split(':').collect::<Vec<_>>()[..] {
         [local, service, remote] if !service.is_empty() => Ok(Outbound {
@@ -137,11 +151,7 @@ fn outbound(text: &str) -> Result<Outbound, String> {
             service: service.to_owned(),
             port: port(remote)?,
         }),
-        _ => Err(
-            "write LOCAL_PORT:SERVICE:PORT, such as 10001:web:8080, or 10001:west/web:8080 for a \
-             service of another zone"
-                .to_owned(),
-        ),
+        _ => Err(FlagError::Outbound),
     }
 }
 

@@ -7,15 +7,15 @@ mod definition;
 mod exchange;
 mod transparent;
 
-use crate::{
-    admin::{self, AdminAddress},
-    clone, envoy, host,
-    input::read_file,
-    token,
-};
+use crate::{clone, envoy, own_address::address_towards, token};
 use anyhow::{Context, bail, ensure};
 use args::{Join, Leave};
 use exchange::{Credentials, Stored};
+use ikada_dp_common::{
+    admin::{self, AdminAddress},
+    host,
+    input::read_file,
+};
 use ikada_enroll::{Environment, Invitation, Machine, check_in::original_name, to_yaml};
 use ikada_model::ident::name_error;
 use std::{
@@ -325,7 +325,7 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
         .or(readiness_port_of(&environment))
         .map_or_else(|| free_readiness_port(&others), Ok)?;
     let address = args.address.map_or_else(
-        || host::address_towards(&urls, Duration::ZERO).context("give --address"),
+        || address_towards(&urls, Duration::ZERO).context("give --address"),
         Ok,
     )?;
     // The first proxy of a machine takes the admin port that the control plane has chosen.

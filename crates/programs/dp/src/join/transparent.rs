@@ -1,8 +1,8 @@
 //! The units and the file that a transparent proxy needs besides its own. A machine has them once.
 
 use super::{PROGRAM, args::Join};
-use crate::redirect::{self, args::Uninstall, config};
 use anyhow::ensure;
+use ikada_dp_firewall::{args::Uninstall, config};
 use ikada_enroll::{Machine, to_yaml};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, net::IpAddr};
@@ -100,7 +100,7 @@ pub fn configuration(
         "--transparent-proxy needs systemd: without it, use `ikada-dp install transparent-proxy` \
          and `ikada-dp run`"
     );
-    redirect::check_tools()?;
+    ikada_dp_firewall::check_tools()?;
     let text = machine.read(CONFIG)?;
     let present = text.as_deref().map(config::layer).transpose()?;
     let mut file = present.clone().unwrap_or_else(
@@ -153,7 +153,7 @@ pub fn set_up(machine: &Machine, configuration: &str) -> anyhow::Result<()> {
 pub fn remove(machine: &Machine) -> anyhow::Result<()> {
     machine.disable(FIREWALL.0)?;
     if machine.has_systemd() {
-        redirect::uninstall(&Uninstall {
+        ikada_dp_firewall::uninstall(&Uninstall {
             dry_run: false,
             verbose: false,
         })?;

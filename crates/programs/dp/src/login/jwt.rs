@@ -1,9 +1,9 @@
 //! Gets the JWT that a cloud or a CI system gives to this machine.
 
 use super::{Auth, AuthType};
-use crate::input::read_file;
 use anyhow::{Context, ensure};
 use ikada_cli::{ServerTrust, client_builder};
+use ikada_dp_common::input::read_file;
 use ikada_net::http_client::read_body;
 use reqwest::{Url, redirect::Policy};
 use serde_json::Value;

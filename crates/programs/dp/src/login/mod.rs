@@ -9,16 +9,16 @@ pub use args::{Auth, AuthType};
 use crate::{
     cli::Run,
     control_plane::{Nodes, addresses, check_in::MAX_RESPONSE},
-    logging::ThrottledWarning,
     token::Token,
 };
 use anyhow::{Context, anyhow, bail, ensure};
 use ikada_aws::{Environment, Provider, Request};
 use ikada_cli::{ServerTrust, client_builder};
+use ikada_dp_common::logging::ThrottledWarning;
 use ikada_enroll::login::{
     AUDIENCE_HEADER, AwsProof, Challenge, GET_CALLER_IDENTITY, PATH, Proof, Response, audience,
 };
-use ikada_net::http_client::read_body;
+use ikada_net::{backoff::Backoff, http_client::read_body};
 use ikada_pki::token::unverified_validity;
 use reqwest::{RequestBuilder, StatusCode, redirect::Policy, tls::TlsInfo};
 use serde::de::DeserializeOwned;
@@ -192,7 +192,7 @@ impl Login {
     pub async fn token_within(&self, limit: Duration) -> anyhow::Result<String> {
         let start = Instant::now();
         let warning = ThrottledWarning::default();
-        let mut pause = SHORTEST_PAUSE;
+        let mut backoff = Backoff::new(SHORTEST_PAUSE, LONGEST_RETRY / 3);
         loop {
             match self.token().await {
                 Err(e) if !e.is::<Refused>() && start.elapsed() < limit => {
@@ -200,8 +200,7 @@ impl Login {
                 }
                 outcome => return outcome.context("cannot log in"),
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LONGEST_RETRY / 3);
+            backoff.wait().await;
         }
     }
 

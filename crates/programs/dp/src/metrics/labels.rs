@@ -6,17 +6,17 @@ use std::{collections::BTreeMap, fmt::Write};
 
 /// Names and values in turn, by name, each as `length:text`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Packed(Box<str>);
+pub struct PackedLabels(Box<str>);
 
-impl Packed {
-    /// Of two with one name the later counts.
-    pub fn new<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> Packed {
+impl PackedLabels {
+    /// If two labels have the same name, the later one wins.
+    pub fn new<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> PackedLabels {
         let mut text = String::new();
         for (name, value) in BTreeMap::from_iter(labels) {
             // A String takes everything.
             let _ = write!(text, "{}:{name}{}:{value}", name.len(), value.len());
         }
-        Packed(text.as_str().into())
+        PackedLabels(text.as_str().into())
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
@@ -45,20 +45,20 @@ impl Packed {
             .map(|label| label.1)
     }
 
-    pub fn with(&self, name: &str, value: &str) -> Packed {
+    pub fn with(&self, name: &str, value: &str) -> PackedLabels {
         let mut all: Vec<_> = self.iter().collect();
         all.push((name, value));
-        Packed::new(all)
+        PackedLabels::new(all)
     }
 
-    pub fn without(&self, name: &str) -> Packed {
-        Packed::new(self.iter().filter(|label| label.0 != name))
+    pub fn without(&self, name: &str) -> PackedLabels {
+        PackedLabels::new(self.iter().filter(|label| label.0 != name))
     }
 }
 
-impl From<Labels> for Packed {
-    fn from(labels: Labels) -> Packed {
-        Packed::new(borrowed(&labels))
+impl From<Labels> for PackedLabels {
+    fn from(labels: Labels) -> PackedLabels {
+        PackedLabels::new(borrowed(&labels))
     }
 }
 

@@ -9,17 +9,17 @@ mod text;
 
 pub use scrape::{Application, Scraper};
 
-use crate::{
-    dynamic::Latest,
-    net::{accept_all, serve_http},
-    otel::Exporter,
-};
+use crate::otel::Exporter;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, request::Parts};
 use http_body_util::Full;
+use ikada_dp_common::{
+    dynamic::Latest,
+    net::{accept_all, serve_http},
+};
 use ikada_model::GoDuration;
-use scrape::{Scope, Slot, VIA, Wanted, beside};
+use scrape::{Scope, ScrapeRequest, Slot, VIA, beside};
 use selection::Selection;
 use serde::Deserialize;
 use std::{
@@ -134,7 +134,7 @@ impl Metrics {
         } else {
             "&usedonly"
         };
-        let wanted = Wanted {
+        let wanted = ScrapeRequest {
             applications: conf.applications.as_deref().unwrap_or_default(),
             query,
             selection: Some(&conf.sidecar),
@@ -241,7 +241,7 @@ impl Metrics {
             let query = envoy_query(request.uri.query().unwrap_or_default());
             (
                 self.scraper
-                    .scrape(&Wanted {
+                    .scrape(&ScrapeRequest {
                         applications: &self.aggregate,
                         query: &query,
                         selection: None,

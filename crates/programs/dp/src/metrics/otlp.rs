@@ -1,7 +1,7 @@
 //! Converts scraped metrics to OTLP requests.
 
 use super::{
-    labels::Packed,
+    labels::PackedLabels,
     scrape::Scope,
     text::{Family, Kind, Labels, Sample},
 };
@@ -55,8 +55,8 @@ fn attribute(key: &str, value: &str) -> KeyValue {
 fn distributions(
     samples: Vec<Sample>,
     step_label: &str,
-) -> impl Iterator<Item = (Packed, Distribution)> {
-    let mut all = BTreeMap::<Packed, Distribution>::new();
+) -> impl Iterator<Item = (PackedLabels, Distribution)> {
+    let mut all = BTreeMap::<PackedLabels, Distribution>::new();
     for sample in samples {
         let step = sample
             .labels
@@ -191,7 +191,7 @@ impl Export<'_> {
         })
     }
 
-    fn attributes(&self, own: &Packed) -> Vec<KeyValue> {
+    fn attributes(&self, own: &PackedLabels) -> Vec<KeyValue> {
         own.and(self.labels)
             .map(|(key, value)| attribute(key, value))
             .collect()
@@ -208,7 +208,7 @@ impl Export<'_> {
     }
 
     /// A bucket of Prometheus includes those below it, one of OpenTelemetry does not.
-    fn histogram(&self, (labels, lines): (Packed, Distribution)) -> HistogramDataPoint {
+    fn histogram(&self, (labels, lines): (PackedLabels, Distribution)) -> HistogramDataPoint {
         let mut count = 0;
         let mut bucket_counts = Vec::new();
         for up_to_here in lines.steps.iter().map(|step| step.1).chain([lines.count]) {
@@ -227,7 +227,7 @@ impl Export<'_> {
         }
     }
 
-    fn summary(&self, (labels, lines): (Packed, Distribution)) -> SummaryDataPoint {
+    fn summary(&self, (labels, lines): (PackedLabels, Distribution)) -> SummaryDataPoint {
         SummaryDataPoint {
             attributes: self.attributes(&labels),
             start_time_unix_nano: self.start,

@@ -1,19 +1,21 @@
 //! Asks Envoy and the applications for their metrics.
 
 use super::{
-    labels::Packed,
+    labels::PackedLabels,
     selection::{self, Selection},
     text::{self, Families, Family, Kind, Sample},
 };
 use crate::{
-    admin::{self, AdminAddress},
     dns,
     first_use::{LoadServices, Loader},
+};
+use anyhow::{Context, anyhow, ensure};
+use ikada_dp_common::{
+    admin::{self, AdminAddress},
     host::{self, Family as AddressFamily},
     logging::ThrottledWarning,
     net::within,
 };
-use anyhow::{Context, anyhow, ensure};
 use ikada_model::kinds::mesh_metric::MAX_APPLICATIONS;
 use ikada_pki::tls::{Trust, client_config};
 use serde::Deserialize;
@@ -84,8 +86,8 @@ pub struct Scope {
     pub families: Families,
 }
 
-/// What one scrape is about.
-pub struct Wanted<'a> {
+/// The sources and limits of one scrape.
+pub struct ScrapeRequest<'a> {
     pub applications: &'a [Application],
     /// Parameters of Envoy's `/stats`, each after a `&`.
     pub query: &'a str,
@@ -137,12 +139,12 @@ impl Application {
 impl Scraper {
     /// Asks all at once. A source that fails is left out, and `ikada_dp_scrape_up` says so,
     /// selected or not.
-    pub async fn scrape(&self, wanted: &Wanted<'_>) -> Vec<Scope> {
+    pub async fn scrape(&self, wanted: &ScrapeRequest<'_>) -> Vec<Scope> {
         self.scrape_within(wanted, &Budget(Arc::new(SCRAPE_BUDGET.into())))
             .await
     }
 
-    async fn scrape_within(&self, wanted: &Wanted<'_>, budget: &Budget) -> Vec<Scope> {
+    async fn scrape_within(&self, wanted: &ScrapeRequest<'_>, budget: &Budget) -> Vec<Scope> {
         if wanted.applications.len() > MAX_APPLICATIONS {
             self.warning.log(format_args!(
                 "only the first {MAX_APPLICATIONS} of {} applications are scraped",
@@ -230,7 +232,7 @@ impl Scraper {
             ("connection", status.loads_by_connection),
         ];
         let loads = loads.map(|(trigger, count)| Sample {
-            labels: Packed::new([("trigger", trigger)]),
+            labels: PackedLabels::new([("trigger", trigger)]),
             value: count as f64,
             ..Sample::default()
         });
@@ -293,7 +295,7 @@ impl Scraper {
                 ("rejected", &stats.rejected),
             ]
             .map(|(result, count)| Sample {
-                labels: Packed::new([("result", result)]),
+                labels: PackedLabels::new([("result", result)]),
                 value: count.load(Ordering::Relaxed) as f64,
                 ..Sample::default()
             });
@@ -329,7 +331,7 @@ impl Scraper {
         families
     }
 
-    async fn of_envoy(&self, wanted: &Wanted<'_>) -> anyhow::Result<Families> {
+    async fn of_envoy(&self, wanted: &ScrapeRequest<'_>) -> anyhow::Result<Families> {
         let admin = self
             .admin
             .as_ref()
@@ -383,7 +385,7 @@ impl Scraper {
         // Applications are scraped over plain HTTP, so the TLS configuration is never used.
         let client = ikada_net::http_client::builder(
             client_config(Trust::Anything)?,
-            crate::USER_AGENT,
+            ikada_dp_common::USER_AGENT,
             |_| true,
         )
         .resolve_to_addrs(host, &targets)
@@ -439,14 +441,14 @@ impl Scraper {
 
 fn by_source(source: &str, value: f64) -> Sample {
     Sample {
-        labels: Packed::new([("source", source)]),
+        labels: PackedLabels::new([("source", source)]),
         value,
         ..Sample::default()
     }
 }
 
 fn parse(body: &[u8]) -> anyhow::Result<Families> {
-    text::parse(&String::from_utf8_lossy(body)).map_err(anyhow::Error::msg)
+    Ok(text::parse(&String::from_utf8_lossy(body))?)
 }
 
 /// The source address that takes a connection to this machine's own address past the redirection
@@ -463,7 +465,7 @@ fn source_for(targets: &[SocketAddr]) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::{accept_all, serve_http};
+    use ikada_dp_common::net::{accept_all, serve_http};
 
     fn respond(path: &str) -> http::Response<http_body_util::Full<bytes::Bytes>> {
         let redirect = |status: u16, to: &str| {
@@ -520,7 +522,7 @@ mod tests {
                 .await
                 .unwrap(),
         );
-        let wanted = Wanted {
+        let wanted = ScrapeRequest {
             applications: &applications,
             query: "",
             selection: None,

@@ -1,7 +1,7 @@
 //! Which of the proxy's own metrics a MeshMetric asks for, and how they are tidied. Pure.
 
 use super::{
-    labels::Packed,
+    labels::PackedLabels,
     text::{Families, Sample},
 };
 use ikada_model::{
@@ -178,7 +178,7 @@ fn service_of_subset(cluster: &str) -> Option<&str> {
 
 fn sums(samples: Vec<Sample>) -> Vec<Sample> {
     let mut sums = Vec::<Sample>::new();
-    let mut places = HashMap::<(&str, Packed), usize>::new();
+    let mut places = HashMap::<(&str, PackedLabels), usize>::new();
     for sample in samples {
         match places.entry((sample.suffix, sample.labels.clone())) {
             Entry::Occupied(place) => sums[*place.get()].value += sample.value,

@@ -1,7 +1,7 @@
 //! Prometheus's text format. OpenMetrics is read too, for applications that speak nothing else.
 //! Pure.
 
-use super::labels::Packed;
+use super::labels::PackedLabels;
 use std::{collections::BTreeMap, fmt::Write};
 
 /// Of one text. Each costs memory, however short it is.
@@ -48,17 +48,26 @@ pub struct Family {
 pub struct Sample {
     /// After the name of the family: `_bucket`, `_sum`, `_count` or nothing.
     pub suffix: &'static str,
-    pub labels: Packed,
+    pub labels: PackedLabels,
     pub value: f64,
     /// Milliseconds since 1970, where the source gave them.
     pub time: Option<i64>,
 }
 
-/// Reads a whole text. The error names the first line that cannot be read, or the bound that is
-/// passed.
-pub fn parse(text: &str) -> Result<Families, String> {
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum ParseError {
+    #[error("the response has more than {MAX_LINES} lines")]
+    TooManyLines,
+    #[error("the response has more than {MAX_FAMILIES} names")]
+    TooManyNames,
+    #[error("line {0} is not in Prometheus's format")]
+    InvalidLine(usize),
+}
+
+/// Parses the body of a scrape.
+pub fn parse(text: &str) -> Result<Families, ParseError> {
     if text.lines().nth(MAX_LINES).is_some() {
-        return Err(format!("the response has more than {MAX_LINES} lines"));
+        return Err(ParseError::TooManyLines);
     }
     let is_open_metrics = text.trim_end().ends_with("# EOF");
     let mut families = Families::new();
@@ -72,12 +81,12 @@ pub fn parse(text: &str) -> Result<Families, String> {
         if let Some(comment) = line.strip_prefix('#') {
             describe(&mut families, comment, is_open_metrics);
         } else {
-            let (name, sample) = sample(line, is_open_metrics)
-                .ok_or_else(|| format!("line {} is not in Prometheus's format", at + 1))?;
+            let (name, sample) =
+                sample(line, is_open_metrics).ok_or(ParseError::InvalidLine(at + 1))?;
             add(&mut families, name, sample);
         }
         if families.len() > MAX_FAMILIES {
-            return Err(format!("the response has more than {MAX_FAMILIES} names"));
+            return Err(ParseError::TooManyNames);
         }
     }
     families.retain(|_, family| !family.samples.is_empty());
@@ -267,7 +276,7 @@ mod tests {
         assert_eq!(written(&parse(text).unwrap()), expected);
         for wrong in ["<html>", "a{b=\"c} 1", "a one", "a.5 1", "1a 1", "a"] {
             assert_eq!(
-                parse(&format!("good 1\n{wrong}")),
+                parse(&format!("good 1\n{wrong}")).map_err(|e| e.to_string()),
                 Err("line 2 is not in Prometheus's format".to_owned()),
                 "{wrong}"
             );
@@ -276,14 +285,16 @@ mod tests {
 
     #[test]
     fn short_lines_are_bounded_too() {
-        assert!(parse(&"a 1\n".repeat(MAX_LINES + 1)).is_err_and(|e| e.ends_with("lines")));
+        assert!(
+            parse(&"a 1\n".repeat(MAX_LINES + 1)).is_err_and(|e| e.to_string().ends_with("lines"))
+        );
         assert!(
             parse(
                 &(0..=MAX_FAMILIES)
                     .map(|n| format!("a{n} 1\n"))
                     .collect::<String>()
             )
-            .is_err_and(|e| e.ends_with("names"))
+            .is_err_and(|e| e.to_string().ends_with("names"))
         );
     }
 

@@ -1,7 +1,7 @@
 //! Sends one signal to one collector, and logs what is delayed or lost.
 
-use crate::{input, logging::ThrottledWarning};
 use bytes::Bytes;
+use ikada_dp_common::{input, logging::ThrottledWarning};
 use ikada_otlp_client::{Client, Deadline, Destination, Failure, Options, Signal};
 use std::{fmt::Display, path::PathBuf};
 use tokio::time::Instant;
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// An unanswered request is not sent again, because an access log entry that arrives twice counts
 /// twice.
 const OPTIONS: Options = Options {
-    user_agent: crate::USER_AGENT,
+    user_agent: ikada_dp_common::USER_AGENT,
     retries_unanswered: false,
     open_file: input::open,
 };

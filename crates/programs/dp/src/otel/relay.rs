@@ -1,17 +1,13 @@
 //! The gRPC server that receives spans and logs from Envoy and queues them for the collector.
 
 use super::exporter::Exporter;
-use crate::{
-    logging::ThrottledWarning,
-    net::{accept_all, collect, within},
-};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
-use http_body_util::{BodyExt, Full, combinators::BoxBody};
-use hyper::{body::Incoming, server::conn::http2, service::service_fn};
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use ikada_otlp_client::{frame, unframe};
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use ikada_dp_common::{
+    grpc::{self, Code},
+    logging::ThrottledWarning,
+    net::{collect, within},
+};
+use std::{sync::Arc, time::Duration};
 use tokio::{net::UnixListener, sync::Semaphore, time::Instant};
 
 /// Longest request, in bytes.
@@ -27,14 +23,6 @@ const REQUEST_OVERHEAD: usize = 8 << 10;
 /// A request is retried for this long.
 const RETRY_WINDOW: Duration = Duration::from_secs(300);
 
-/// gRPC status codes.
-#[derive(Debug, PartialEq)]
-enum Status {
-    InvalidArgument = 3,
-    ResourceExhausted = 8,
-    Unimplemented = 12,
-}
-
 struct Relay {
     exporters: Vec<Arc<Exporter>>,
     reads: Semaphore,
@@ -45,14 +33,9 @@ struct Relay {
 /// Forwards each request to the exporter of its signal, until dropped.
 pub async fn relay(listener: UnixListener, exporters: Vec<Exporter>) {
     let relay = Arc::new(Relay::new(exporters));
-    let serve = |stream| {
-        let relay = relay.clone();
-        let service = service_fn(move |request| relay.clone().answer(request));
-        let connection = http2::Builder::new(TokioExecutor::new())
-            .serve_connection(TokioIo::new(stream), service);
-        futures::TryFutureExt::err_into(connection)
-    };
-    accept_all(|| listener.accept(), serve).await;
+    grpc::Server::default()
+        .serve(&listener, move |request| relay.clone().answer(request))
+        .await;
 }
 
 impl Relay {
@@ -67,52 +50,36 @@ impl Relay {
         }
     }
 
-    async fn answer(
-        self: Arc<Self>,
-        request: Request<Incoming>,
-    ) -> http::Result<Response<BoxBody<Bytes, Infallible>>> {
-        let (body, status) = match self.receive(request).await {
-            Ok(()) => (frame(&[], false), 0),
-            Err(status) => (Bytes::new(), status as u16),
-        };
-        let trailers = HeaderMap::from_iter([(
-            HeaderName::from_static("grpc-status"),
-            HeaderValue::from(status),
-        )]);
-        Response::builder()
-            .header("content-type", "application/grpc")
-            .body(
-                Full::new(body)
-                    .with_trailers(std::future::ready(Some(Ok(trailers))))
-                    .boxed(),
-            )
+    /// The response to a successful export is an empty message.
+    async fn answer(self: Arc<Self>, request: grpc::Request) -> grpc::Response {
+        grpc::unary(self.receive(request).await)
     }
 
-    async fn receive(&self, request: Request<Incoming>) -> Result<(), Status> {
+    async fn receive(&self, request: grpc::Request) -> Result<(), Code> {
         let exporter = self
             .exporters
             .iter()
             .find(|exporter| exporter.signal().method() == request.uri().path())
-            .ok_or(Status::Unimplemented)?;
+            .ok_or(Code::Unimplemented)?;
         let _slot = self
             .reads
             .try_acquire()
-            .map_err(|_| Status::ResourceExhausted)?;
+            .map_err(|_| Code::ResourceExhausted)?;
         let body = within(
             Duration::from_secs(10),
             collect(request.into_body(), MAX_REQUEST),
         )
         .await
-        .map_err(|_| Status::ResourceExhausted)?;
+        .map_err(|_| Code::ResourceExhausted)?;
         self.enqueue(
             exporter.clone(),
-            unframe(&body.to_bytes()).ok_or(Status::InvalidArgument)?,
+            grpc::unframe(&body.to_bytes()).ok_or(Code::InvalidArgument)?,
         )
     }
 
     /// Delivery runs as a task of its own, because Envoy neither waits long for a response nor
     /// sends a request again.
-    fn enqueue(&self, exporter: Arc<Exporter>, message: Bytes) -> Result<(), Status> {
+    fn enqueue(&self, exporter: Arc<Exporter>, message: Bytes) -> Result<(), Code> {
         let cost = u32::try_from(message.len() + REQUEST_OVERHEAD).unwrap_or(u32::MAX);
         let (Ok(own), Ok(shared)) = (
             self.queue.clone().try_acquire_many_owned(cost),
@@ -122,7 +89,7 @@ impl Relay {
                 "{} are dropped: the queue for the collector is full",
                 exporter.signal().name()
             ));
-            return Err(Status::ResourceExhausted);
+            return Err(Code::ResourceExhausted);
         };
         tokio::spawn(async move {
             exporter.send(message, Instant::now() + RETRY_WINDOW).await;
@@ -148,7 +115,7 @@ mod tests {
         assert_eq!((0..100).filter(|_| enqueue(&large).is_ok()).count(), 7);
         assert_eq!(
             (enqueue(&large), enqueue(&Bytes::new())),
-            (Err(Status::ResourceExhausted), Ok(()))
+            (Err(Code::ResourceExhausted), Ok(()))
         );
     }
 }

@@ -5,11 +5,10 @@
 //! What the old Envoy has never accepted is not required either, and neither is a service that the
 //! new one gets only at its first use.
 
-use super::gate;
-use crate::{
-    admin::{self, AdminAddress},
-    first_use::Loader,
-};
+use super::{TakeoverError, gate};
+use crate::first_use::Loader;
+use ikada_dp_common::admin::{self, AdminAddress};
+use ikada_net::backoff::Backoff;
 use serde_json::Value;
 use std::{
     cell::Cell,
@@ -40,9 +39,9 @@ impl Updates {
     }
 }
 
-/// What an Envoy has.
+/// The xDS subscriptions, listeners and clusters of a running Envoy.
 #[derive(Default)]
-pub struct Served {
+pub struct ActiveConfig {
     /// By the prefix of their statistics.
     subscriptions: BTreeMap<String, Updates>,
     listeners: BTreeSet<String>,
@@ -82,9 +81,9 @@ fn list(names: &[&String]) -> String {
     }
 }
 
-impl Served {
+impl ActiveConfig {
     /// Returns `None` if nobody listens on the admin API.
-    pub async fn of(admin: &AdminAddress) -> anyhow::Result<Option<Served>> {
+    pub async fn of(admin: &AdminAddress) -> anyhow::Result<Option<ActiveConfig>> {
         let is_closed = |e: &io::Error| {
             matches!(
                 e.kind(),
@@ -98,9 +97,9 @@ impl Served {
                     .as_str()
                     .and_then(|text| text.trim_end_matches('s').parse().ok())
                     .unwrap_or(0);
-                Served {
+                ActiveConfig {
                     uptime,
-                    ..Served::parse(&statistics)
+                    ..ActiveConfig::parse(&statistics)
                 }
                 .with_names(admin)
                 .await
@@ -115,8 +114,8 @@ impl Served {
         Duration::from_secs(self.uptime)
     }
 
-    fn parse(statistics: &str) -> Served {
-        let mut served = Served::default();
+    fn parse(statistics: &str) -> ActiveConfig {
+        let mut served = ActiveConfig::default();
         for (name, value) in statistics
             .lines()
             .filter(|line| !line.contains(gate::NAME))
@@ -136,7 +135,7 @@ impl Served {
         served
     }
 
-    async fn with_names(mut self, admin: &AdminAddress) -> anyhow::Result<Served> {
+    async fn with_names(mut self, admin: &AdminAddress) -> anyhow::Result<ActiveConfig> {
         let listeners = get_json(admin, "/listeners?format=json").await?;
         self.listeners = items(&listeners["listener_statuses"])
             .filter_map(|listener| Some(listener["name"].as_str()?.to_owned()))
@@ -160,7 +159,7 @@ impl Served {
     }
 
     /// The subscriptions that the `old` Envoy has an answer for, and this one not yet.
-    fn awaited(&self, old: Option<&Served>) -> Vec<String> {
+    fn awaited(&self, old: Option<&ActiveConfig>) -> Vec<String> {
         let names: BTreeSet<&str> = self
             .subscriptions
             .keys()
@@ -182,7 +181,7 @@ impl Served {
     /// Names what this Envoy has rejected of that which the `old` one serves.
     fn rejected(
         &self,
-        old: Option<&Served>,
+        old: Option<&ActiveConfig>,
         is_held_back: impl Fn(&str) -> bool,
     ) -> Option<String> {
         let rejected = self
@@ -236,17 +235,17 @@ async fn reason(admin: &AdminAddress) -> String {
 }
 
 /// Returns `None` until the Envoy of this epoch has all its answers.
-async fn look(
+async fn poll_config(
     admin: &AdminAddress,
     epoch: u32,
-    old: Option<&Served>,
+    old: Option<&ActiveConfig>,
     awaited: &Cell<String>,
-) -> anyhow::Result<Option<Served>> {
+) -> anyhow::Result<Option<ActiveConfig>> {
     // On a TCP port the old Envoy answers at first.
     if get_json(admin, "/server_info").await?["command_line_options"]["restart_epoch"] != epoch {
         return Ok(None);
     }
-    let new = Served::parse(&get(admin, STATISTICS).await?);
+    let new = ActiveConfig::parse(&get(admin, STATISTICS).await?);
     let missing = new.awaited(old);
     if missing.is_empty() {
         return new.with_names(admin).await.map(Some);
@@ -263,20 +262,20 @@ async fn look(
 pub async fn wait(
     admin: &AdminAddress,
     epoch: u32,
-    old: Option<&Served>,
+    old: Option<&ActiveConfig>,
     loader: &Loader,
     awaited: &Cell<String>,
-) -> Result<(), String> {
-    let mut pause = Duration::from_millis(100);
+) -> Result<(), TakeoverError> {
+    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
     loop {
-        tokio::time::sleep(pause).await;
-        pause = (pause * 3 / 2).min(Duration::from_secs(2));
-        match look(admin, epoch, old, awaited).await {
+        backoff.wait().await;
+        match poll_config(admin, epoch, old, awaited).await {
             Ok(Some(new)) => {
                 let Some(rejected) = new.rejected(old, |name| loader.is_held_back(name)) else {
                     return Ok(());
                 };
-                return Err(format!("{rejected} ({})", reason(admin).await));
+                let reason = reason(admin).await;
+                return Err(TakeoverError::Rejected(format!("{rejected} ({reason})")));
             }
             Ok(None) => {}
             Err(e) => tracing::debug!("the new Envoy does not answer yet: {e:#}"),
@@ -289,7 +288,7 @@ mod tests {
     use super::*;
 
     /// `updates` has words such as `cds:success`, and `names` has the listeners and the clusters.
-    fn envoy(updates: &str, names: &str) -> Served {
+    fn envoy(updates: &str, names: &str) -> ActiveConfig {
         let line = |word: &str| {
             format!(
                 "{}: 1\n",
@@ -305,10 +304,10 @@ mod tests {
                 .map(str::to_owned)
                 .collect()
         };
-        Served {
+        ActiveConfig {
             listeners: named('l'),
             clusters: named('c'),
-            ..Served::parse(&updates.split(' ').map(line).collect::<String>())
+            ..ActiveConfig::parse(&updates.split(' ').map(line).collect::<String>())
         }
     }
 

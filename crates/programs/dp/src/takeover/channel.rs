@@ -82,28 +82,28 @@ fn bind(path: &Path) -> io::Result<UnixDatagram> {
 }
 
 /// A socket that has another name until this is dropped.
-struct Moved {
+struct RenamedSocket {
     home: PathBuf,
     aside: PathBuf,
 }
 
-impl Moved {
-    fn new(home: PathBuf, aside: &str) -> io::Result<Moved> {
+impl RenamedSocket {
+    fn new(home: PathBuf, aside: &str) -> io::Result<RenamedSocket> {
         let aside = home.with_file_name(aside);
         fs::rename(&home, &aside)?;
-        Ok(Moved { home, aside })
+        Ok(RenamedSocket { home, aside })
     }
 
     /// The socket keeps its name too, until another one gets that.
-    fn linked(home: PathBuf, aside: &str) -> io::Result<Moved> {
+    fn linked(home: PathBuf, aside: &str) -> io::Result<RenamedSocket> {
         let aside = home.with_file_name(aside);
         let _ = fs::remove_file(&aside);
         fs::hard_link(&home, &aside)?;
-        Ok(Moved { home, aside })
+        Ok(RenamedSocket { home, aside })
     }
 }
 
-impl Drop for Moved {
+impl Drop for RenamedSocket {
     fn drop(&mut self) {
         // This does nothing if the socket is back already.
         let _ = fs::rename(&self.aside, &self.home);
@@ -112,7 +112,7 @@ impl Drop for Moved {
 
 pub struct Channel {
     socket: UnixDatagram,
-    old: Moved,
+    old: RenamedSocket,
     /// Where the new Envoy gets replies.
     new: PathBuf,
     started: SystemTime,
@@ -130,7 +130,7 @@ impl Channel {
         uptime: Duration,
         shares_admin: bool,
     ) -> io::Result<Channel> {
-        let old = Moved::new(
+        let old = RenamedSocket::new(
             hot_restart.socket("parent", hot_restart.epoch.saturating_sub(1)),
             "hot_old",
         )?;
@@ -221,10 +221,11 @@ impl Channel {
         if let Some(request) = &self.shutdown_admin {
             // This also stops the Envoy before the old one. The new Envoy has had its reply, and no
             // other is under way.
-            let moved = Moved::new(self.new.clone(), "hot_new")?;
+            let moved = RenamedSocket::new(self.new.clone(), "hot_new")?;
             let replies = bind(&moved.home)?;
-            let kept = admin
-                .and_then(|(_, real)| Moved::linked(real.to_owned(), "kuma-old-admin.sock").ok());
+            let kept = admin.and_then(|(_, real)| {
+                RenamedSocket::linked(real.to_owned(), "kuma-old-admin.sock").ok()
+            });
             admin.map_or(Ok(()), |(next, real)| fs::rename(next, real))?;
             let exchange = async {
                 self.socket.send_to(request, &self.old.aside).await?;
@@ -249,7 +250,7 @@ impl Channel {
     }
 
     /// Call this when the new Envoy is gone. The old one aborts if it cannot deliver a reply, so
-    /// those that it still owes are taken here.
+    /// those that are still pending are taken here.
     pub fn abandon(self) {
         if let Ok(replies) = bind(&self.new) {
             tokio::spawn(async move {

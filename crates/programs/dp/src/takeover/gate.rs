@@ -5,13 +5,13 @@
 
 use crate::{
     control_plane::{add_static, pipe_cluster},
-    net::{accept_all, listen_at, serve_http},
     workdir::WorkDir,
 };
 use anyhow::Context;
 use bytes::Bytes;
 use http::Response;
 use http_body_util::Full;
+use ikada_dp_common::net::{accept_all, listen_at, serve_http};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use tokio::{sync::watch, task::JoinSet};

@@ -16,15 +16,15 @@ mod channel;
 mod gate;
 
 use crate::{
-    admin::AdminAddress,
     envoy::{Envoy, HotRestart, Launch},
     first_use::Loader,
     watchdog,
     workdir::WorkDir,
 };
-pub use acceptance::Served;
+pub use acceptance::ActiveConfig;
 use channel::Channel;
 use gate::Gate;
+use ikada_dp_common::admin::AdminAddress;
 use std::{cell::Cell, path::PathBuf, process::ExitStatus, time::Duration};
 
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub struct Takeover<'a> {
     /// Where that puts the admin API.
     pub admin: Option<&'a AdminAddress>,
     /// `None` if the old Envoy cannot tell. The new one must then reject nothing.
-    pub served: Option<Served>,
+    pub served: Option<ActiveConfig>,
     /// It knows what the new Envoy does not get before its first use.
     pub loader: &'a Loader,
     pub timeout: Duration,
@@ -86,7 +86,10 @@ impl Takeover<'_> {
             sockets.as_ref().map(|(next, _)| next.as_path()),
         )?;
         let config = self.dir.write_secret("bootstrap.yaml", config.as_bytes())?;
-        let uptime = self.served.as_ref().map_or(Duration::ZERO, Served::uptime);
+        let uptime = self
+            .served
+            .as_ref()
+            .map_or(Duration::ZERO, ActiveConfig::uptime);
         let mut channel = Channel::open(
             &self.hot_restart,
             uptime,
@@ -98,17 +101,15 @@ impl Takeover<'_> {
         let pid = envoy.pid();
         let awaited = Cell::new("its admin API".to_owned());
         let verify = async {
-            if let Some(admin) = &admin
-                && let Err(rejected) = acceptance::wait(
+            if let Some(admin) = &admin {
+                acceptance::wait(
                     admin,
                     self.hot_restart.epoch,
                     self.served.as_ref(),
                     self.loader,
                     &awaited,
                 )
-                .await
-            {
-                return Err(TakeoverError::Rejected(rejected));
+                .await?;
             }
             if self.is_trial {
                 return Ok(());

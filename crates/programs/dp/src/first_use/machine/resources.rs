@@ -238,7 +238,7 @@ impl Resources {
         })
     }
 
-    /// Has the present version or the removal sent, if it concerns Envoy.
+    /// Queues the current version or the removal of a resource, if it affects Envoy.
     fn offer(&mut self, name: &Name) {
         let is_wanted = self.is_wanted(name);
         if let Some(envoy) = self

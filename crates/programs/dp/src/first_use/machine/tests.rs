@@ -367,7 +367,7 @@ enum Event {
     Settle,
 }
 
-struct Bed {
+struct Simulation {
     machine: Machine,
     envoy: Envoy,
     server: ControlPlane,
@@ -379,13 +379,13 @@ struct Bed {
     allowed: BTreeSet<String>,
 }
 
-impl Bed {
-    fn new(events: impl IntoIterator<Item = Event>) -> Bed {
+impl Simulation {
+    fn new(events: impl IntoIterator<Item = Event>) -> Simulation {
         let machine = Machine::new(BTreeSet::new(), Vec::new());
         let envoy = Envoy::default();
         let server = ControlPlane::default();
         let (to_envoy, to_server, from_server, used, allowed) = Default::default();
-        let mut bed = Bed {
+        let mut bed = Simulation {
             machine,
             envoy,
             server,
@@ -629,7 +629,7 @@ proptest! {
 
     #[test]
     fn envoy_ends_with_what_is_used_and_the_control_plane_hears_of_each_rejection(events in events(), rejects_whole_responses: bool) {
-        let mut bed = Bed::new([]);
+        let mut bed = Simulation::new([]);
         bed.envoy.rejects_whole_responses = rejects_whole_responses;
         bed.play(events.into_iter().chain([Event::ControlPlaneReturns]));
         bed.finish();
@@ -663,8 +663,8 @@ proptest! {
     }
 }
 
-fn mesh(services: &[Service]) -> Bed {
-    Bed::new(
+fn mesh(services: &[Service]) -> Simulation {
+    Simulation::new(
         (0..)
             .zip(services)
             .map(|(n, service)| Event::Put(n, *service))

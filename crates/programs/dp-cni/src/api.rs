@@ -1,0 +1,86 @@
+//! Reads single objects from the Kubernetes API server, with the installer's service account.
+
+use anyhow::Context;
+use ikada_pki::tls::{Trust, client_config};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::time::Duration;
+
+const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const TIMEOUT: Duration = Duration::from_secs(3);
+const MAX_OBJECT: usize = 8 << 20;
+
+/// The part of a Pod or a DaemonSet that the plugin and its installer read.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Object {
+    pub metadata: Metadata,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Metadata {
+    /// They stay JSON, like those that a container runtime passes to the plugin.
+    pub annotations: Value,
+    pub deletion_timestamp: Option<String>,
+}
+
+/// The installer keeps a copy on the node for the plugin.
+#[derive(Serialize, Deserialize)]
+pub struct Credentials {
+    server: String,
+    ca: String,
+    token: String,
+}
+
+impl Credentials {
+    /// Reads this container's credentials. The kubelet renews the token in its file.
+    pub fn of_pod() -> anyhow::Result<Credentials> {
+        let variable = |name: &str| {
+            std::env::var(name).with_context(|| format!("{name} is not set: run this in a Pod"))
+        };
+        let file = |name: &str| {
+            std::fs::read_to_string(format!("{ACCOUNT}/{name}"))
+                .with_context(|| format!("cannot read {ACCOUNT}/{name}"))
+        };
+        let host = variable("KUBERNETES_SERVICE_HOST")?;
+        let port = variable("KUBERNETES_SERVICE_PORT")?;
+        let server = if host.contains(':') {
+            format!("https://[{host}]:{port}")
+        } else {
+            format!("https://{host}:{port}")
+        };
+        Ok(Credentials {
+            server,
+            ca: file("ca.crt")?,
+            token: file("token")?,
+        })
+    }
+
+    /// Returns `None` if the API server answers that the object does not exist, or that this
+    /// account may not read it.
+    pub async fn get(&self, path: &str) -> anyhow::Result<Option<Object>> {
+        let client = ikada_net::http_client::builder(
+            client_config(Trust::Bundle(&self.ca))?,
+            ikada_dp_common::USER_AGENT,
+            |_| false,
+        )
+        .timeout(TIMEOUT)
+        .build()?;
+        let response = client
+            .get(format!("{}{path}", self.server))
+            .bearer_auth(self.token.trim())
+            .send()
+            .await?;
+        if matches!(response.status().as_u16(), 401 | 403 | 404) {
+            return Ok(None);
+        }
+        let body = ikada_net::http_client::read_body(
+            &mut response.error_for_status()?,
+            MAX_OBJECT,
+            |_| Ok(()),
+        )
+        .await?;
+        Ok(Some(serde_json::from_slice(&body)?))
+    }
+}

@@ -1,0 +1,94 @@
+//! Notices that the rules are gone. Only root may read them, so one of them is tried: it leads a
+//! datagram from one socket of ours to another.
+
+use crate::{containers, precedence};
+use ikada_dp_common::{host::Family, net::within};
+use std::{net::Ipv4Addr, time::Duration};
+use tokio::net::UdpSocket;
+
+const LOG_TARGET: &str = "ikada_dp::redirect::watch";
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const ADVICE: &str =
+    "traffic bypasses the mesh and its mTLS until root runs `ikada-dp install transparent-proxy`";
+/// The directory of the unit `ikada-dp-firewall`.
+const GUARD_DIRECTORY: &str = "/run/ikada-firewall";
+
+pub async fn are_in_force() -> anyhow::Result<bool> {
+    let redirected = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let direct =
+        UdpSocket::bind((Family::V4.passing_source(), redirected.local_addr()?.port())).await?;
+    UdpSocket::bind((Family::V4.passing_source(), 0))
+        .await?
+        .send_to(b"?", direct.local_addr()?)
+        .await?;
+    Ok(tokio::select! {
+        came = redirected.peek_sender() => came.map(|_| true)?,
+        came = direct.peek_sender() => came.map(|_| false)?,
+    })
+}
+
+/// What keeps traffic from the proxy or from its application although the rules are in force.
+fn obstacles() -> Vec<String> {
+    let preceding = std::fs::read_to_string(format!("{GUARD_DIRECTORY}/{}", precedence::REPORT))
+        .ok()
+        .filter(|report| !report.is_empty());
+    let closed = containers::interfaces()
+        .into_iter()
+        .filter(|name| containers::is_of_an_engine(name) && containers::is_closed(name));
+    let advice =
+        "root must run `ikada-dp install transparent-proxy` again, or restart ikada-dp-firewall";
+    closed
+        .map(|bridge| {
+            format!(
+                "the proxy cannot reach the published ports of the containers on {bridge}: \
+                 {advice}"
+            )
+        })
+        .chain(preceding)
+        .collect()
+}
+
+/// Logs every change, until dropped.
+pub async fn watch() {
+    let mut before = None;
+    let mut reported = Vec::<String>::new();
+    loop {
+        match within(INTERVAL, are_in_force())
+            .await
+            .map(|now| (before.replace(now), now))
+        {
+            Ok((None, false)) => tracing::warn!(
+                target: LOG_TARGET,
+                "the transparent proxy rules of ikada-dp are not installed: unless those of \
+                 kumactl are, {ADVICE}"
+            ),
+            Ok((Some(true), false)) => {
+                tracing::error!(
+                    target: LOG_TARGET,
+                    "the transparent proxy rules are gone: {ADVICE}"
+                )
+            }
+            Ok((None | Some(false), true)) => {
+                tracing::info!(target: LOG_TARGET, "the transparent proxy rules are in force")
+            }
+            Ok(_) => {}
+            Err(e) => {
+                tracing::debug!(
+                    target: LOG_TARGET,
+                    "cannot probe the transparent proxy rules: {e:#}"
+                )
+            }
+        }
+        let now = if before == Some(true) {
+            obstacles()
+        } else {
+            Vec::new()
+        };
+        now.iter()
+            .filter(|obstacle| !reported.contains(*obstacle))
+            .for_each(|obstacle| tracing::warn!(target: LOG_TARGET, "{obstacle}"));
+        reported = now;
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
