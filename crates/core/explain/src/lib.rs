@@ -5,7 +5,6 @@
 //! is responsible.
 
 mod affected;
-pub mod convert;
 mod effective;
 mod envoy_names;
 mod gateway;

@@ -9,6 +9,7 @@ use crate::base::{
     batch::{self, WriteFlags},
     client::{Client, item},
     effect::{split_warnings, warn_if_idle, warn_of_parts},
+    fields::meta,
     output::{self, warn},
 };
 use anyhow::{anyhow, bail};
@@ -83,7 +84,7 @@ pub struct Apply {
 }
 
 /// A resource ready to be sent.
-pub struct Ready {
+pub struct PreparedResource {
     pub kind: Kind,
     pub mesh: String,
     pub name: String,
@@ -128,7 +129,7 @@ fn resources(
     })?;
     let security_kind = all
         .iter()
-        .filter_map(|body| kind_of(body).or_else(|| Kind::by_name(body["type"].as_str()?)))
+        .filter_map(|body| kind_of(body).or_else(|| Kind::by_name(&meta(body).r#type)))
         .find(|kind| decides_access(*kind));
     if let Some((name, kind)) = undefined.zip(security_kind) {
         return Err(Unreadable {
@@ -197,7 +198,7 @@ fn described(kind: Kind, body: &Value, violations: &[Violation]) -> Vec<String> 
 }
 
 /// Checks a resource as kumactl does before it sends one. Each mistake is one line.
-fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
+fn prepare(mut body: Value, default_mesh: &str) -> Result<PreparedResource, Vec<String>> {
     let one = |line: String| vec![line];
     let Some(fields) = body.as_object_mut() else {
         return Err(one(invalid("a resource must be an object")));
@@ -254,7 +255,7 @@ fn prepare(mut body: Value, default_mesh: &str) -> Result<Ready, Vec<String>> {
         }
         Err(DecodeError::Invalid(violations)) => return Err(described(kind, &body, &violations)),
     };
-    Ok(Ready {
+    Ok(PreparedResource {
         kind,
         mesh,
         name,
@@ -275,7 +276,7 @@ pub async fn gather(
     files: &[String],
     vars: &[Pairs],
     mesh: &str,
-) -> anyhow::Result<Vec<Ready>> {
+) -> anyhow::Result<Vec<PreparedResource>> {
     if let Err(unread) = sources::check_complete(files) {
         warn(&unread.to_string());
     }
@@ -344,7 +345,7 @@ pub async fn gather(
                                 warning.iter().for_each(|text| {
                                     warn(&format!("{} {:?}: {text}", resource.kind, resource.name))
                                 });
-                                Ready {
+                                PreparedResource {
                                     is_object: true,
                                     ..resource
                                 }
@@ -437,7 +438,7 @@ pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<ExitCode> {
         .map(|()| ExitCode::SUCCESS)
 }
 
-async fn one_by_one(root: &Root, args: &Apply, ready: Vec<Ready>) -> anyhow::Result<()> {
+async fn one_by_one(root: &Root, args: &Apply, ready: Vec<PreparedResource>) -> anyhow::Result<()> {
     if args.dry_run {
         // Otherwise the control plane says so.
         ready
@@ -469,7 +470,7 @@ async fn one_by_one(root: &Root, args: &Apply, ready: Vec<Ready>) -> anyhow::Res
     }
     // Only now: what a resource refers to may come after it.
     for (
-        Ready {
+        PreparedResource {
             kind, mesh, name, ..
         },
         warnings,
@@ -532,8 +533,8 @@ pub fn batch_request(
 }
 
 /// Writes one resource. Returns the warnings that a later write may resolve, and prints the others.
-async fn send(client: &Client, resource: &Ready) -> anyhow::Result<Vec<String>> {
-    let Ready {
+async fn send(client: &Client, resource: &PreparedResource) -> anyhow::Result<Vec<String>> {
+    let PreparedResource {
         kind,
         mesh,
         name,
@@ -551,13 +552,9 @@ async fn send(client: &Client, resource: &Ready) -> anyhow::Result<Vec<String>> 
     let answer = answer
         .ok()
         .map_err(|e| anyhow!("{what}: failed server side: {e:#}"))?;
-    let warnings = answer
-        .json()
-        .ok()
-        .and_then(|v| v["warnings"].as_array().cloned())
-        .unwrap_or_default();
+    let warnings = answer.body_warnings();
     let (lasting, deferred) = split_warnings(&answer);
-    for warning in warnings.iter().filter_map(Value::as_str).chain(lasting) {
+    for warning in warnings.iter().map(String::as_str).chain(lasting) {
         warn(warning);
     }
     output::line(&format!(
@@ -568,7 +565,7 @@ async fn send(client: &Client, resource: &Ready) -> anyhow::Result<Vec<String>> 
 }
 
 /// What has become of resources when one fails.
-fn progress(applied: &[Ready], all: usize) -> String {
+fn progress(applied: &[PreparedResource], all: usize) -> String {
     const NAMED: usize = 20;
     let mut names: Vec<String> = applied
         .iter()
@@ -607,7 +604,7 @@ mod tests {
         .map(|(_, all)| all)
     }
 
-    fn ready(text: &str, mesh: &str) -> Result<Ready, Vec<String>> {
+    fn ready(text: &str, mesh: &str) -> Result<PreparedResource, Vec<String>> {
         let mut all = read(text, &Value::Null).map_err(|e| vec![e.text])?;
         assert_eq!(all.len(), 1);
         prepare(all.remove(0), mesh)

@@ -8,6 +8,7 @@ use crate::base::{
 };
 use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
+use ikada_api_types::system::ServerInfo;
 use ikada_cli::Pairs;
 
 /// `config`.
@@ -191,13 +192,13 @@ async fn check(client: &Client) -> anyhow::Result<()> {
         .await
         .map_err(|e| anyhow!("{e:#}: {hint}"))?
         .ok()?
-        .json()?;
-    match index["product"].as_str() {
-        Some("Kuma" | "Ikada" | "Kong Mesh") => Ok(()),
+        .decode_leniently::<ServerInfo>()?;
+    match index.product.as_str() {
+        "Kuma" | "Ikada" | "Kong Mesh" => Ok(()),
         other => bail!(
             "{} does not answer as a control plane of Ikada or Kuma (product {:?}): {hint}",
             client.address(),
-            other.unwrap_or("")
+            other
         ),
     }
 }

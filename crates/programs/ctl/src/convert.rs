@@ -7,6 +7,7 @@ use crate::{
         args::Root,
         batch::{self, WriteFlags},
         client::Client,
+        fields::meta,
         inventory, output,
         preview::{hide_keys_of, impact_text, preview},
     },
@@ -17,7 +18,7 @@ use ikada_api_types::{
     batch::BatchRequest,
     explain::{Impact, PreviewRequest},
 };
-use ikada_explain::convert::{self, Plan};
+use ikada_convert::Plan;
 use ikada_k8s_resources::{Zone, from_rest};
 use ikada_model::{Key, Kind, Mesh, Resource, decode, rest};
 use serde_json::Value;
@@ -99,7 +100,7 @@ impl Conversion {
         let Some((zone, kind)) = self
             .kubernetes
             .as_ref()
-            .zip(policy["type"].as_str().and_then(Kind::by_name))
+            .zip(Kind::by_name(&meta(policy).r#type))
         else {
             return output::resource_yaml(policy);
         };
@@ -160,7 +161,7 @@ async fn of_store(client: &Client, args: &Convert) -> Result<Conversion> {
         )
     })?;
     let mut all = Vec::new();
-    for kind in convert::kinds() {
+    for kind in ikada_convert::kinds() {
         all.extend(read(client, kind, &args.mesh).await?);
     }
     let is_of_kubernetes = |r: &Resource| {
@@ -195,7 +196,7 @@ async fn of_store(client: &Client, args: &Convert) -> Result<Conversion> {
         Ok(preview.impact)
     };
     let (plan, impact) =
-        convert::verified(mesh, &all, args.accept_traffic_changes, impact_of).await?;
+        ikada_convert::verified(mesh, &all, args.accept_traffic_changes, impact_of).await?;
     Ok(Conversion {
         plan,
         impact: Some(impact),

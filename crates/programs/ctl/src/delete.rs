@@ -16,7 +16,6 @@ use ikada_api_types::batch::{BatchRequest, ResourceId};
 use ikada_cli::Pairs;
 use ikada_model::{Key, Kind};
 use reqwest::Method;
-use serde_json::Value;
 
 const EXAMPLES: &str = "The resources of files are deleted together, or none of them is.
 
@@ -143,12 +142,8 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     if answer.is_absent() {
         return args.missing(&client, &key, &[]).await;
     }
-    let said = answer.ok()?.json().unwrap_or_default();
-    said["warnings"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .for_each(output::warn);
+    for warning in answer.ok()?.body_warnings() {
+        output::warn(&warning);
+    }
     output::line(&format!("deleted {kind} {name:?}"))
 }

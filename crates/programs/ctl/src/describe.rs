@@ -5,6 +5,7 @@ use crate::base::{
     client::{Client, encode},
     effect::effect,
     fields::without_read_only_fields,
+    lenient,
     names::{fetch, subject},
     output,
     pages::page,
@@ -14,6 +15,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use ikada_api_types::history::HistoryPage;
 use ikada_model::Kind;
+use serde::Deserialize;
 use serde_json::Value;
 use std::fmt::Write;
 
@@ -35,6 +37,18 @@ pub struct Describe {
     pub mesh: String,
 }
 
+/// The fields that resources of all kinds have.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Envelope {
+    name: Option<String>,
+    mesh: Option<String>,
+    creation_time: Option<String>,
+    modification_time: Option<String>,
+    labels: Value,
+    status: Value,
+}
+
 /// Appends a part. One that cannot be read says so, and does not hide the others.
 fn section(out: &mut String, title: &str, body: Result<String>) -> std::fmt::Result {
     writeln!(out, "\n{title}:")?;
@@ -50,11 +64,7 @@ async fn proxies(client: &Client, path: &str) -> Result<String> {
     let found = page(client, path, Some(LISTED), None).await?;
     let mut lines = Vec::new();
     for item in &found.items {
-        lines.extend(
-            serde_json::from_str::<Value>(item.get())?["name"]
-                .as_str()
-                .map(str::to_owned),
-        );
+        lines.extend(lenient::read::<Envelope>(&serde_json::from_str(item.get())?).name);
     }
     let more = found.total.saturating_sub(lines.len() as u64);
     lines.extend((more > 0).then(|| format!("and {more} more")));
@@ -72,10 +82,10 @@ async fn warnings(client: &Client, path: &str) -> Result<String> {
         .join("\n"))
 }
 
-async fn changes(client: &Client, kind: Kind, resource: &Value) -> Result<String> {
-    let filters = ["mesh", "name"].map(|field| {
-        resource[field]
-            .as_str()
+async fn changes(client: &Client, kind: Kind, resource: &Envelope) -> Result<String> {
+    let filters = [("mesh", &resource.mesh), ("name", &resource.name)].map(|(field, value)| {
+        value
+            .as_deref()
             .map(|value| format!("&{field}={}", encode(value)))
             .unwrap_or_default()
     });
@@ -127,25 +137,21 @@ pub async fn run(root: &Root, args: &Describe) -> Result<()> {
         name.context("name a resource, as in `describe meshtimeout slow`")?,
     )
     .await?;
-    let resource = answer.json()?;
+    let document = answer.json()?;
+    let resource: Envelope = lenient::read(&document);
     let head = [
-        ("Name", "name"),
-        ("Mesh", "mesh"),
-        ("Created", "creationTime"),
-        ("Modified", "modificationTime"),
+        ("Name", &resource.name),
+        ("Mesh", &resource.mesh),
+        ("Created", &resource.creation_time),
+        ("Modified", &resource.modification_time),
     ];
     let rows: Vec<_> = head
         .iter()
-        .filter_map(|(title, field)| {
-            Some(vec![
-                format!("{title}:"),
-                resource[field].as_str()?.to_owned(),
-            ])
-        })
+        .filter_map(|(title, field)| Some(vec![format!("{title}:"), field.as_deref()?.to_owned()]))
         .collect();
     let mut out = table::render(&["Type:", kind.name()], &rows);
 
-    let mut content = without_read_only_fields(resource.clone());
+    let mut content = without_read_only_fields(document);
     content.as_object_mut().into_iter().for_each(|fields| {
         fields.retain(|name, _| !["type", "mesh", "name", "labels"].contains(&name.as_str()))
     });
@@ -153,9 +159,9 @@ pub async fn run(root: &Root, args: &Describe) -> Result<()> {
         content["data"] = "(`get -o yaml` shows it)".into();
     }
     for (title, part) in [
-        ("Labels", &resource["labels"]),
+        ("Labels", &resource.labels),
         ("Spec", content.get("spec").unwrap_or(&content)),
-        ("Status", &resource["status"]),
+        ("Status", &resource.status),
     ] {
         if part.as_object().is_some_and(|fields| !fields.is_empty()) {
             section(&mut out, title, output::yaml(part))?;

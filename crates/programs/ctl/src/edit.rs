@@ -174,13 +174,11 @@ pub async fn run(root: &Root, args: &Edit) -> Result<()> {
         let is_invalid = answer.status == StatusCode::BAD_REQUEST;
         match answer.ok() {
             Ok(answer) => {
-                let body = answer.json().unwrap_or_default();
                 let (lasting, deferred) = split_warnings(&answer);
-                body["warnings"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .filter_map(Value::as_str)
+                answer
+                    .body_warnings()
+                    .iter()
+                    .map(String::as_str)
                     .chain(lasting)
                     .for_each(output::warn);
                 warn_if_idle(&client, kind, &args.name, &path, &deferred).await;

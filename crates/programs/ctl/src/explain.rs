@@ -1,7 +1,11 @@
 //! `explain`: the description of a type or a field, from its JSON Schema. It needs no control
 //! plane.
 
-use crate::base::{client::kind, output};
+use crate::base::{
+    client::kind,
+    lenient, output,
+    schema::{Schema, Subschema},
+};
 use anyhow::{Result, anyhow};
 use clap::Args;
 use serde_json::Value;
@@ -26,26 +30,25 @@ pub struct Explain {
 }
 
 /// The schema of a list's items or a map's values, at any depth.
-fn element(schema: &Value) -> &Value {
-    [&schema["items"], &schema["additionalProperties"]]
-        .into_iter()
-        .find(|inner| inner.is_object())
-        .map_or(schema, element)
+fn element(schema: &Schema) -> &Schema {
+    match (&schema.items, &schema.additional_properties) {
+        (Subschema::Of(inner), _) | (_, Subschema::Of(inner)) => element(inner),
+        _ => schema,
+    }
 }
 
-fn fields(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    element(schema)["properties"]
-        .as_object()
-        .into_iter()
-        .flatten()
+fn fields(schema: &Schema) -> impl Iterator<Item = (&String, &Schema)> {
+    element(schema).properties.iter()
 }
 
-fn type_name(schema: &Value) -> String {
-    match &schema["type"] {
-        _ if schema["items"].is_object() => format!("list of {}", type_name(&schema["items"])),
-        _ if schema["additionalProperties"].is_object() => {
-            format!("map of {}", type_name(&schema["additionalProperties"]))
-        }
+fn type_name(schema: &Schema) -> String {
+    if let Subschema::Of(items) = &schema.items {
+        return format!("list of {}", type_name(items));
+    }
+    if let Subschema::Of(values) = &schema.additional_properties {
+        return format!("map of {}", type_name(values));
+    }
+    match &schema.r#type {
         Value::String(name) => name.clone(),
         Value::Array(names) => names.iter().map(plain).collect::<Vec<_>>().join(" or "),
         _ => "any".to_owned(),
@@ -59,18 +62,15 @@ fn plain(value: &Value) -> String {
 }
 
 /// The description, followed by the values that the field takes.
-fn description(schema: &Value) -> String {
-    let mut text = schema["description"]
-        .as_str()
-        .unwrap_or_default()
-        .to_owned();
+fn description(schema: &Schema) -> String {
+    let mut text = schema.description.clone();
     let inner = element(schema);
     for (title, value) in [
-        ("Values", &inner["enum"]),
-        ("Default", &schema["default"]),
-        ("Minimum", &inner["minimum"]),
-        ("Maximum", &inner["maximum"]),
-        ("Example", &inner["examples"]),
+        ("Values", &inner.r#enum),
+        ("Default", &schema.default),
+        ("Minimum", &inner.minimum),
+        ("Maximum", &inner.maximum),
+        ("Example", &inner.examples),
     ] {
         // The limits of an unsigned 32-bit number say nothing about the field.
         let is_obvious =
@@ -105,14 +105,12 @@ fn wrap(text: &str, indent: usize, out: &mut String) {
     }
 }
 
-fn list_fields(schema: &Value, indent: usize, recursive: bool, out: &mut String) {
+fn list_fields(schema: &Schema, indent: usize, recursive: bool, out: &mut String) {
     for (name, field) in fields(schema) {
-        let is_required = element(schema)["required"]
-            .as_array()
-            .is_some_and(|all| all.iter().any(|required| required == name));
+        let is_required = element(schema).required.contains(name);
         let note = if is_required {
             ", required"
-        } else if field["readOnly"] == true {
+        } else if field.read_only {
             ", read-only"
         } else {
             ""
@@ -131,7 +129,7 @@ fn explain(path: &str, recursive: bool) -> Result<String> {
         .split('.')
         .map(|name| name.split('[').next().unwrap_or(name));
     let kind = kind(names.next().unwrap_or_default())?;
-    let root = kind.json_schema();
+    let root: Schema = lenient::read(&kind.json_schema());
     let mut schema = &root;
     let mut at = kind.name().to_owned();
     for name in names {

@@ -3,10 +3,11 @@
 use crate::base::{
     args::Root,
     client::Client,
-    fields::{hide_keys, without_read_only_fields},
+    fields::{hide_keys, meta, without_read_only_fields},
     inventory::{self, write_order},
     output,
     selector::Selector,
+    server_config::ServerConfig,
 };
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -83,8 +84,8 @@ pub async fn run(root: &Root, args: &Export) -> Result<()> {
         );
         meshes.retain(|name| name == mesh);
     }
-    let is_global = client.get("/config").await?.ok()?.json()?["mode"] == "global";
-    let synced = if is_global { "zone" } else { "global" };
+    let config: ServerConfig = client.get("/config").await?.ok()?.decode_leniently()?;
+    let synced = if config.is_global() { "zone" } else { "global" };
     let is_wanted = |kind: &Kind| {
         let known = kind.descriptor();
         let is_secret = matches!(kind, Kind::Secret | Kind::GlobalSecret);
@@ -107,12 +108,12 @@ pub async fn run(root: &Root, args: &Export) -> Result<()> {
             resources => resources?,
         };
         for mut resource in resources.into_iter().flatten() {
-            let is_generated = resource["labels"][labels::MANAGED_BY]
-                .as_str()
+            let meta = meta(&resource);
+            let label = |name: &str| meta.labels.get(name).map(String::as_str);
+            let is_generated = label(labels::MANAGED_BY)
                 .is_some_and(|by| by.ends_with("-generator") || by == "k8s-controller")
                 || kind == Kind::MeshTrust && resource["status"]["origin"]["kri"].is_string();
-            let is_other_mesh =
-                kind == Kind::Mesh && !meshes.iter().any(|mesh| resource["name"] == *mesh);
+            let is_other_mesh = kind == Kind::Mesh && !meshes.contains(&meta.name);
             let is_selected = args
                 .selector
                 .as_ref()
@@ -120,14 +121,14 @@ pub async fn run(root: &Root, args: &Export) -> Result<()> {
             if is_selected
                 && !is_generated
                 && !is_other_mesh
-                && resource["labels"][labels::ORIGIN] != synced
+                && label(labels::ORIGIN) != Some(synced)
             {
                 if !args.include_secrets && hide_keys(&mut resource) {
                     let advice = "only this control plane accepts its stand-in; move the key into \
                                   a Secret, or pass --include-secrets";
                     output::warn(&format!(
-                        "the key in {kind} {} is left out, and {advice}",
-                        resource["name"]
+                        "the key in {kind} {:?} is left out, and {advice}",
+                        meta.name
                     ));
                 }
                 documents.push(output::resource_yaml(&portable(kind, resource))?);

@@ -4,16 +4,15 @@ mod args;
 
 pub use args::Generate;
 
-use crate::base::{args::Root, client::Client, output};
+use crate::base::{args::Root, claims::TokenClaims, client::Client, lenient, output};
 use anyhow::Context;
-use args::{KeyFormat, Life, What};
+use args::{KeyFormat, TokenOptions, What};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_api_types::tokens::{DataplaneTokenRequest, UserTokenRequest, ZoneTokenRequest};
 use ikada_cli::{Items, Pairs};
 use ikada_model::go::format_duration;
 use ikada_pki::token::{
     Claims, DataplaneClaims, SigningKey, UserClaims, ZoneClaims, generate_signing_key, issue,
-    unverified_claims,
 };
 use serde::Serialize;
 use std::{collections::BTreeMap, time::SystemTime};
@@ -165,13 +164,13 @@ fn key_data(file: Vec<u8>) -> Vec<u8> {
         .unwrap_or_else(|_| text.into_bytes())
 }
 
-fn valid_for(life: &Life) -> String {
+fn valid_for(life: &TokenOptions) -> String {
     format_duration(i64::try_from(life.valid_for.as_nanos()).unwrap_or(i64::MAX))
 }
 
 async fn token<C: Claims>(
     root: &Root,
-    life: &Life,
+    life: &TokenOptions,
     path: &str,
     body: impl Serialize,
     claims: &C,
@@ -190,9 +189,8 @@ async fn token<C: Claims>(
         .await?
         .ok()
         .context("failed to generate a token")?;
-    let has_labels = |claims: serde_json::Value| claims["Labels"].is_object();
-    let drops_labels = has_labels(serde_json::to_value(claims)?)
-        && !unverified_claims(&answer.body).is_some_and(has_labels);
+    let requested: TokenClaims = lenient::read(&serde_json::to_value(claims)?);
+    let drops_labels = requested.labels.is_some() && TokenClaims::of(&answer.body).labels.is_none();
     anyhow::ensure!(
         !drops_labels,
         "this control plane cannot bind labels: it is Kuma, or an earlier version of Ikada"

@@ -4,6 +4,7 @@ mod args;
 mod columns;
 mod details;
 mod jsonpath;
+mod summary;
 mod watch;
 
 pub use args::Get;
@@ -11,41 +12,39 @@ pub use args::Get;
 use crate::base::{
     args::{Format, Root},
     client::{Client, collection},
+    fields::meta,
+    lenient,
     names::{fetch, in_mesh, require_mesh, subject},
     output,
     pages::{Page, all_items, page, print_list},
     typed::decode_items,
 };
 use args::GetFormat;
-use columns::{resources_table, text};
+use columns::resources_table;
 use ikada_api_types::overview::Overview;
 use ikada_model::Kind;
-use serde_json::{Value, json, value::RawValue};
+use serde_json::{Value, value::RawValue};
 use std::collections::BTreeMap;
+use summary::{Summary, ZoneConnection};
 use time::OffsetDateTime;
 
 /// The state of each zone that has ever connected. A table can do without it.
-async fn zone_connections(client: &Client) -> BTreeMap<String, Value> {
+async fn zone_connections(client: &Client) -> BTreeMap<String, ZoneConnection> {
     let all = all_items(client, "/zones/_overview")
         .await
         .and_then(|(_, items)| decode_items::<Overview>(&items))
         .unwrap_or_default();
     let connection = |zone: &Overview| {
-        let status = [
-            (zone.is_disabled(), "Disabled"),
-            (zone.insight.is_online(), "Online"),
-            (true, "Offline"),
-        ]
-        .iter()
-        .find(|it| it.0)?
-        .1;
-        Some((
-            zone.name.clone(),
-            json!({
-                "status": status,
-                "version": zone.insight.subscriptions.last()?.version.kuma_cp.version,
-            }),
-        ))
+        let status = if zone.is_disabled() {
+            "Disabled"
+        } else if zone.insight.is_online() {
+            "Online"
+        } else {
+            "Offline"
+        };
+        let subscription = zone.insight.subscriptions.last()?;
+        let version = subscription.version.kuma_cp.version.clone();
+        Some((zone.name.clone(), ZoneConnection { status, version }))
     };
     all.iter().filter_map(connection).collect()
 }
@@ -101,13 +100,10 @@ pub async fn run(root: &Root, args: &Get) -> anyhow::Result<()> {
     let client = Client::new(root)?;
     if args.watch {
         let stored = match name {
-            Some(name) if name.contains('/') => Some(
-                text(
-                    &fetch(&client, kind, &args.mesh, name).await?.1.json()?,
-                    "/name",
-                )
-                .to_owned(),
-            ),
+            Some(name) if name.contains('/') => {
+                let (_, answer) = fetch(&client, kind, &args.mesh, name).await?;
+                Some(meta(&answer.json()?).name)
+            }
             name => name.map(str::to_owned),
         };
         // A watch may wait for a mesh that is about to be created.
@@ -125,9 +121,9 @@ pub async fn run(root: &Root, args: &Get) -> anyhow::Result<()> {
         BTreeMap::new()
     };
     let columns = |items: &[Value]| {
-        let mut items = items.to_vec();
-        for item in items.iter_mut().filter(|item| item.is_object()) {
-            item["connection"] = zones.get(text(item, "/name")).cloned().unwrap_or_default();
+        let mut items: Vec<Summary> = items.iter().map(lenient::read).collect();
+        for item in &mut items {
+            item.connection = zones.get(&item.name).cloned().unwrap_or_default();
         }
         let table = resources_table(kind, &items, args.layout(), OffsetDateTime::now_utc());
         table
@@ -142,22 +138,14 @@ pub async fn run(root: &Root, args: &Get) -> anyhow::Result<()> {
             GetFormat::Table | GetFormat::Wide => Format::Table,
             GetFormat::Yaml => Format::Yaml,
             GetFormat::Json => Format::Json,
-            GetFormat::Name | GetFormat::JsonPath(_) => {
+            GetFormat::Name => {
+                let items: Vec<Value> = decode_items(&list.items)?;
+                let names: String = items.iter().map(|item| meta(item).name + "\n").collect();
+                return output::write(names.as_bytes());
+            }
+            GetFormat::JsonPath(template) => {
                 let list: Value = serde_json::from_str(&serde_json::to_string(&list)?)?;
-                let names = || {
-                    list["items"]
-                        .as_array()
-                        .into_iter()
-                        .flatten()
-                        .map(|item| format!("{}\n", text(item, "/name")))
-                        .collect::<String>()
-                };
-                let out = if let GetFormat::JsonPath(template) = &args.output {
-                    template.render(&list)
-                } else {
-                    names()
-                };
-                return output::write(out.as_bytes());
+                return output::write(template.render(&list).as_bytes());
             }
         };
         return print_list(list.total, list.items, list.next, format, columns);
@@ -165,7 +153,7 @@ pub async fn run(root: &Root, args: &Get) -> anyhow::Result<()> {
     let (_, answer) = fetch(&client, kind, &args.mesh, name).await?;
     let value = answer.json()?;
     match &args.output {
-        GetFormat::Name => output::line(text(&value, "/name")),
+        GetFormat::Name => output::line(&meta(&value).name),
         GetFormat::JsonPath(template) => output::write(template.render(&value).as_bytes()),
         GetFormat::Json => output::line(&output::pretty_json(answer.body.trim())),
         GetFormat::Yaml => output::write(output::resource_yaml(&value)?.as_bytes()),

@@ -3,6 +3,7 @@
 use crate::base::{
     args::{Output, Root},
     batch,
+    claims::TokenClaims,
     client::{Client, encode, item},
     names::require_mesh,
     output,
@@ -19,12 +20,18 @@ use ikada_api_types::{
     batch::{BatchRequest, Precondition, ResourceId},
     cluster_status::TokenInfo,
 };
-use ikada_model::{Key, Kind};
+use ikada_model::{JsonExt, Key, Kind};
 use ikada_pki::token::{KeyScope, RevocationEntry, Revocations, unverified_claims};
 use reqwest::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{io::Read, path::PathBuf};
+
+/// The answer of `GET /cluster/join-tokens`.
+#[derive(serde::Deserialize)]
+struct JoinTokens {
+    items: Vec<TokenInfo>,
+}
 
 /// How often a list is read and written again because somebody else has changed it.
 const ATTEMPTS: usize = 10;
@@ -116,7 +123,7 @@ async fn read_list(client: &Client, key: &Key) -> Result<Option<(Value, String, 
     let answer = answer.ok()?;
     let secret = answer.json()?;
     let data = STANDARD
-        .decode(secret["data"].as_str().unwrap_or_default())
+        .decode(secret["data"].text())
         .with_context(|| format!("cannot read {key}"))?;
     Ok(Some((
         secret,
@@ -135,7 +142,8 @@ async fn list(client: &Client) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     match batch::call::<Value>(client, Method::GET, "/cluster/join-tokens", None).await {
         Ok(all) => rows.extend(
-            typed::decode::<Vec<TokenInfo>>(&all["items"])?
+            typed::decode::<JoinTokens>(&all)?
+                .items
                 .into_iter()
                 .map(|token| {
                     row(
@@ -219,11 +227,10 @@ fn identify(text: &str) -> Result<(Option<KeyScope>, String)> {
         .context("the token is not one of a user, a proxy or a zone")?;
     Ok((
         Some(scope),
-        claims["jti"]
-            .as_str()
+        TokenClaims::of(&token)
+            .id
             .filter(|id| !id.is_empty())
-            .context("the token has no id: delete the key that signed it")?
-            .to_owned(),
+            .context("the token has no id: delete the key that signed it")?,
     ))
 }
 

@@ -1,7 +1,7 @@
 //! `validate`: the control plane's rules for a write, without a control plane.
 
 use crate::{
-    apply::{Ready, gather},
+    apply::{PreparedResource, gather},
     base::output,
 };
 use anyhow::{Result, ensure};
@@ -39,7 +39,7 @@ pub struct Validate {
 }
 
 /// The errors and the warnings of a resource.
-fn problems(key: &Key, resource: &Ready) -> Result<(Vec<String>, Vec<String>)> {
+fn problems(key: &Key, resource: &PreparedResource) -> Result<(Vec<String>, Vec<String>)> {
     let decoded = decode::decode(resource.kind, &resource.body)?;
     Ok(
         match admit_blocking(

@@ -2,6 +2,7 @@
 
 use crate::base::{args::Root, client::Client, output};
 use clap::Args;
+use ikada_api_types::system::ServerInfo;
 
 /// `version`.
 #[derive(Debug, Args)]
@@ -14,7 +15,7 @@ pub struct Version {
 /// `ikadactl version`.
 ///
 /// # Errors
-/// Standard output cannot be written; an unreachable control plane is only told.
+/// Standard output cannot be written; an unreachable control plane is only reported.
 pub async fn run(root: &Root, args: &Version) -> anyhow::Result<()> {
     output::write(
         format!(
@@ -26,7 +27,9 @@ pub async fn run(root: &Root, args: &Version) -> anyhow::Result<()> {
     )?;
     let index = match Client::new(root) {
         Ok(client) => match client.get("/").await {
-            Ok(answer) => answer.ok().and_then(|a| Ok((a.json()?, a.body))),
+            Ok(answer) => answer
+                .ok()
+                .and_then(|a| Ok((a.decode_leniently::<ServerInfo>()?, a.body))),
             Err(e) => Err(e),
         },
         Err(e) => Err(e),
@@ -36,8 +39,9 @@ pub async fn run(root: &Root, args: &Version) -> anyhow::Result<()> {
             output::line(&format!("Server: {}", output::pretty_json(body.trim())))
         }
         Ok((index, _)) => {
-            let text = |field: &str| index[field].as_str().unwrap_or("unknown").to_owned();
-            output::line(&format!("Server: {} {}", text("product"), text("version")))
+            let [product, version] = [&index.product, &index.version]
+                .map(|text| if text.is_empty() { "unknown" } else { text });
+            output::line(&format!("Server: {product} {version}"))
         }
         Err(e) => {
             output::note(format_args!(

@@ -1,9 +1,7 @@
 use crate::{mesh, sidecar, with};
 use ikada_api_types::batch::BatchRequest;
-use ikada_explain::{
-    Explainer, Scope,
-    convert::{self, Plan},
-};
+use ikada_convert::Plan;
+use ikada_explain::{Explainer, Scope};
 use ikada_model::{Key, Kind, Mesh, Resource, Timestamp, rest};
 use ikada_world::{Command, EntryMeta, Expect, Op, World};
 use serde_json::{Value, json};
@@ -361,7 +359,7 @@ fn verified(policies: &[Value], accepts_changes: bool) -> Plan {
         &World::empty(),
         common.into_iter().chain(policies.iter().cloned()),
     );
-    let all: Vec<Resource> = convert::kinds()
+    let all: Vec<Resource> = ikada_convert::kinds()
         .flat_map(|kind| world.list_in(kind, "default"))
         .map(|it| Resource::clone(it))
         .collect();
@@ -400,7 +398,7 @@ fn verified(policies: &[Value], accepts_changes: bool) -> Plan {
             },
         ))
     };
-    let conversion = pin!(convert::verified(
+    let conversion = pin!(ikada_convert::verified(
         world.mesh("default").unwrap().view::<Mesh>().unwrap(),
         &all,
         accepts_changes,

@@ -1,9 +1,9 @@
 //! Reads the Kubernetes form of resources, as kubectl applies it.
 
-use crate::base::{args::Root, client::Client};
+use crate::base::{args::Root, client::Client, lenient, server_config::ServerConfig};
 use anyhow::Context;
 use ikada_k8s_resources::{FileObject, Refusal, Scope, Zone, kind_of, scope, to_rest};
-use ikada_model::checks::text;
+use ikada_model::JsonExt;
 use serde_json::Value;
 
 /// The control plane for which objects are read. The default is a zone outside Kubernetes.
@@ -35,7 +35,8 @@ impl Destination {
             .ok()
             .context("cannot find out whether the control plane runs on Kubernetes")?
             .json()?;
-        let is_on_kubernetes = config["environment"] == "kubernetes" && config["mode"] != "global";
+        let settings: ServerConfig = lenient::read(&config);
+        let is_on_kubernetes = settings.environment == "kubernetes" && !settings.is_global();
         Ok(Destination {
             zone: Zone::of_config(&config),
             is_on_kubernetes,
@@ -54,14 +55,14 @@ impl Destination {
         let FileObject::Resource(resource) = converted else {
             return Ok(Converted::Skipped(format!(
                 "{} {:?}",
-                text(object, "kind"),
-                text(metadata, "name")
+                object["kind"].text(),
+                metadata["name"].text()
             )));
         };
         // kubectl would use the namespace of its context, in which a policy reaches fewer proxies.
         let policy = kind_of(object)
             .filter(|kind| kind.is_target_ref_policy() && scope(*kind) == Scope::Namespace);
-        match policy.filter(|_| text(metadata, "namespace").is_empty()) {
+        match policy.filter(|_| metadata["namespace"].text().is_empty()) {
             Some(kind) if kind.is_security_policy() && self.is_reached => Err(vec![format!(
                 "metadata.namespace: must be defined, because it decides which proxies a {kind} \
                  applies to"

@@ -16,17 +16,17 @@ const MAX_INPUT: u64 = 64 << 20;
 const MAX_ENTRIES: usize = 1_000_000;
 
 /// A document and where it was found.
-pub struct Written {
+pub struct SourceDocument {
     /// File, URL or `standard input`.
     pub source: String,
     /// The document.
     pub document: Document,
 }
 
-fn split(source: &str, text: &str) -> Vec<Written> {
+fn split(source: &str, text: &str) -> Vec<SourceDocument> {
     documents(text)
         .into_iter()
-        .map(|document| Written {
+        .map(|document| SourceDocument {
             source: source.to_owned(),
             document,
         })
@@ -46,7 +46,7 @@ fn has_resource_extension(path: &Path) -> bool {
 ///
 /// # Errors
 /// It cannot be read, is no text, or is too long.
-pub async fn read(source: &str) -> anyhow::Result<Vec<Written>> {
+pub async fn read(source: &str) -> anyhow::Result<Vec<SourceDocument>> {
     if source == "-" {
         const STDIN: &str = "standard input";
         return Ok(split(
@@ -172,7 +172,7 @@ pub fn check_complete(sources: &[String]) -> Result<(), Unread> {
     Ok(())
 }
 
-fn read_file(path: &Path) -> anyhow::Result<Vec<Written>> {
+fn read_file(path: &Path) -> anyhow::Result<Vec<SourceDocument>> {
     let name = path.display().to_string();
     let file = std::fs::File::open(path).with_context(|| format!("cannot read {name}"))?;
     Ok(split(

@@ -12,6 +12,7 @@ use ikada_api_types::batch::{
     ZoneRolloutState,
 };
 use ikada_model::Kind;
+use ikada_net::backoff::Backoff;
 use ikada_world::versions::is_versioned_kind;
 use reqwest::{Method, StatusCode};
 use serde::{Serialize, de::DeserializeOwned};
@@ -20,13 +21,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The longest pause between two questions about a rollout.
+/// A rollout is polled at least this often.
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 /// How often a wait says how many proxies are left.
 const PROGRESS: Duration = Duration::from_secs(5);
 /// The proxies that an error names.
 const NAMED: usize = 20;
-/// The meshes that a question about a rollout names. With more, it asks about all.
+/// The meshes that a request for a rollout names. With more, it asks about all.
 const MAX_MESHES: usize = 16;
 
 /// The flags of commands that make an atomic write.
@@ -258,7 +259,7 @@ async fn wait(client: &Client, result: &BatchResult, timeout: Duration) -> anyho
     let path = rollout_path(result);
     let revision = result.revision;
     let start = Instant::now();
-    let mut pause = Duration::from_millis(20);
+    let mut backoff = Backoff::new(Duration::from_millis(20), LONGEST_PAUSE);
     let mut next_note = PROGRESS;
     loop {
         let answer = call::<Rollout>(client, Method::GET, &path, None).await;
@@ -329,7 +330,6 @@ async fn wait(client: &Client, result: &BatchResult, timeout: Duration) -> anyho
             // The node may be restarting.
             Ok(_) | Err(_) => {}
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        backoff.wait().await;
     }
 }

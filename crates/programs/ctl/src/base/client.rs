@@ -2,6 +2,7 @@
 
 use crate::base::{
     args::Root,
+    claims::TokenClaims,
     config::{self, ApiServer},
 };
 use anyhow::{Context, anyhow, bail};
@@ -26,17 +27,15 @@ pub struct Client {
     timeout: Duration,
 }
 
-/// What came back.
+/// An HTTP response of the control plane.
 pub struct Answer {
-    /// Status.
     pub status: StatusCode,
-    /// What the control plane has to say beside it.
+    /// The `ikada-warning` header.
     pub warning: Option<String>,
     /// How many of those warnings hold for good. Earlier versions do not say.
     pub lasting_warnings: Option<usize>,
     /// The version of a resource. Kuma does not send it.
     pub etag: Option<String>,
-    /// Body.
     pub body: String,
 }
 
@@ -89,10 +88,7 @@ impl Answer {
         self.status == StatusCode::NOT_FOUND
             && serde_json::from_str::<ErrorBody>(&self.body).is_ok_and(|p| !p.title.is_empty())
     }
-    /// As JSON.
-    ///
-    /// # Errors
-    /// It is none.
+    /// Parses the body as JSON.
     pub fn json(&self) -> anyhow::Result<Value> {
         serde_json::from_str(&self.body)
             .context("the control plane's answer is not JSON: is this the address of its API?")
@@ -196,7 +192,7 @@ impl Client {
             }));
         Client::to(api, root.api_timeout)
     }
-    /// Connects to this one.
+    /// Connects to the given API server.
     ///
     /// # Errors
     /// Bad address or CA.
@@ -371,8 +367,7 @@ impl Client {
     /// How long ago the token expired, if it has. The control plane does not say why it refuses
     /// one.
     fn past_expiry(&self) -> Option<String> {
-        let expiry = ikada_pki::token::unverified_claims(self.api.auth_conf.get("token")?)?["exp"]
-            .as_i64()?;
+        let expiry = TokenClaims::of(self.api.auth_conf.get("token")?).expiry?;
         let then = OffsetDateTime::from_unix_timestamp(expiry).ok()?;
         let now = OffsetDateTime::now_utc();
         (then < now).then(|| super::table::age(then.format(&Rfc3339).ok().as_deref(), now))
@@ -387,7 +382,7 @@ impl Client {
         )
     }
 
-    /// What happened, without the address.
+    /// Returns the cause of a failed request, without the address.
     pub fn reason(&self, error: reqwest::Error) -> String {
         // The innermost cause says what happened (refused, certificate, time out); the outer ones
         // repeat the address.

@@ -17,7 +17,7 @@ pub const DEFAULT_ADDRESS: &str = "http://localhost:5681";
 #[serde(default, rename_all = "camelCase")]
 pub struct Configuration {
     /// Contexts; each names a control plane.
-    pub contexts: Vec<Context_>,
+    pub contexts: Vec<NamedContext>,
     /// Control planes.
     pub control_planes: Vec<ControlPlane>,
     /// Name of the context in use.
@@ -27,7 +27,7 @@ pub struct Configuration {
 /// A context.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Context_ {
+pub struct NamedContext {
     /// Name.
     pub name: String,
     /// Name of its control plane.
@@ -117,7 +117,7 @@ impl Configuration {
             name: name.to_owned(),
             coordinates: Coordinates { api_server },
         });
-        self.contexts.push(Context_ {
+        self.contexts.push(NamedContext {
             name: name.to_owned(),
             control_plane: name.to_owned(),
         });

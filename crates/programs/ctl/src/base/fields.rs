@@ -1,7 +1,14 @@
-//! Removes and hides fields of a resource in REST form.
+//! Reads, removes and hides fields of a resource in REST form.
 
+use crate::base::lenient;
+use ikada_api_types::inspection::ResourceMeta;
 use ikada_model::hidden;
 use serde_json::Value;
+
+/// Reads the type, mesh, name and labels. Those that the resource lacks are empty.
+pub fn meta(resource: &Value) -> ResourceMeta {
+    lenient::read(resource)
+}
 
 /// Removes the fields that only the control plane writes.
 pub fn without_read_only_fields(mut resource: Value) -> Value {

@@ -2,9 +2,10 @@
 
 use crate::base::{
     client::{Client, collection, encode},
+    fields::meta,
     pages::all_items,
 };
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use ikada_model::Kind;
 use reqwest::StatusCode;
 use serde::Deserialize;
@@ -63,13 +64,9 @@ async fn pages(client: &Client, path: &str) -> Result<Vec<Value>> {
         let is_one_page = items.len() as u64 <= PAGE && total < PAGE;
         for item in items {
             let item: Value = serde_json::from_str(item.get())?;
-            all.insert(
-                item["name"]
-                    .as_str()
-                    .context("a resource has no name")?
-                    .to_owned(),
-                item,
-            );
+            let name = meta(&item).name;
+            ensure!(!name.is_empty(), "a resource has no name");
+            all.insert(name, item);
         }
         if all.len() as u64 >= total && (is_one_page || pass > 1) {
             return Ok(all.into_values().collect());
@@ -86,11 +83,7 @@ pub async fn meshes(client: &Client) -> Result<Vec<String>> {
             client.address()
         )
     })?;
-    Ok(all
-        .iter()
-        .filter_map(|mesh| mesh["name"].as_str())
-        .map(str::to_owned)
-        .collect())
+    Ok(all.iter().map(|mesh| meta(mesh).name).collect())
 }
 
 /// The resources of a kind in these meshes, or all of a kind outside of meshes. `None` if the

@@ -3,16 +3,20 @@
 
 pub mod args;
 pub mod batch;
+pub mod claims;
 pub mod client;
 pub mod config;
 pub mod effect;
 pub mod exit;
 pub mod fields;
 pub mod inventory;
+pub mod lenient;
 pub mod names;
 pub mod output;
 pub mod pages;
 pub mod preview;
+pub mod schema;
 pub mod selector;
+pub mod server_config;
 pub mod table;
 pub mod typed;

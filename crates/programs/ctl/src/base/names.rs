@@ -3,11 +3,12 @@
 
 use crate::base::{
     client::{self, Answer, Client, collection, encode, item},
+    fields::meta,
     pages::{all_items, page},
 };
 use anyhow::{Result, bail};
+use ikada_api_types::inspection::ResourceMeta;
 use ikada_model::{Kind, labels, spelling::suggestion};
-use serde_json::Value;
 
 /// The number of resources that a message suggests.
 const SUGGESTIONS: usize = 10;
@@ -15,28 +16,26 @@ const SUGGESTIONS: usize = 10;
 /// `NAME`, `ZONE/NAME` or `ZONE/NAMESPACE/NAME`. `NAME.NAMESPACE`, as a Kubernetes zone lists it,
 /// can stand for the last two parts.
 #[derive(Clone, Copy)]
-struct Wanted<'a> {
+struct QualifiedName<'a> {
     zone: Option<&'a str>,
     namespace: Option<&'a str>,
     name: &'a str,
 }
 
-fn label<'a>(resource: &'a Value, label: &str) -> Option<&'a str> {
-    resource["labels"][label]
-        .as_str()
+fn label<'a>(resource: &'a ResourceMeta, label: &str) -> Option<&'a str> {
+    resource
+        .labels
+        .get(label)
+        .map(String::as_str)
         .filter(|value| !value.is_empty())
 }
 
-fn stored_name(resource: &Value) -> &str {
-    resource["name"].as_str().unwrap_or_default()
-}
-
-fn display_name(resource: &Value) -> &str {
-    label(resource, labels::DISPLAY_NAME).unwrap_or(stored_name(resource))
+fn display_name(resource: &ResourceMeta) -> &str {
+    label(resource, labels::DISPLAY_NAME).unwrap_or(&resource.name)
 }
 
 /// The name that selects a resource without its hash, if it has a zone.
-fn full_name(resource: &Value) -> String {
+fn full_name(resource: &ResourceMeta) -> String {
     match label(resource, labels::ZONE) {
         Some(zone) => [zone]
             .into_iter()
@@ -44,12 +43,12 @@ fn full_name(resource: &Value) -> String {
             .chain([display_name(resource)])
             .collect::<Vec<_>>()
             .join("/"),
-        None => stored_name(resource).to_owned(),
+        None => resource.name.clone(),
     }
 }
 
 /// Names that each select one of these resources.
-fn choices(found: &[Value]) -> String {
+fn choices(found: &[ResourceMeta]) -> String {
     let names: Vec<String> = found.iter().map(full_name).collect();
     let is_unique = |name: &String| names.iter().filter(|other| *other == name).count() == 1;
     let shown = names
@@ -60,7 +59,7 @@ fn choices(found: &[Value]) -> String {
             if is_unique(name) {
                 name.as_str()
             } else {
-                stored_name(resource)
+                &resource.name
             }
         });
     let more = if found.len() > SUGGESTIONS {
@@ -71,21 +70,21 @@ fn choices(found: &[Value]) -> String {
     format!("{}{more}", shown.collect::<Vec<_>>().join(", "))
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> QualifiedName<'a> {
     fn parse(text: &'a str) -> Option<Self> {
         match *text.split('/').collect::<Vec<_>>() {
             ref parts if parts.contains(&"") => None,
-            [name] => Some(Wanted {
+            [name] => Some(QualifiedName {
                 zone: None,
                 namespace: None,
                 name,
             }),
-            [zone, name] => Some(Wanted {
+            [zone, name] => Some(QualifiedName {
                 zone: Some(zone),
                 namespace: None,
                 name,
             }),
-            [zone, namespace, name] => Some(Wanted {
+            [zone, namespace, name] => Some(QualifiedName {
                 zone: Some(zone),
                 namespace: Some(namespace),
                 name,
@@ -100,21 +99,21 @@ impl<'a> Wanted<'a> {
             .name
             .rsplit_once('.')
             .filter(|_| self.namespace.is_none())?;
-        Some(Wanted {
+        Some(QualifiedName {
             namespace: Some(namespace),
             name,
             ..self
         })
     }
 
-    fn matches(self, resource: &Value) -> bool {
+    fn matches(self, resource: &ResourceMeta) -> bool {
         let has = |name, wanted: Option<&str>| wanted.is_none() || label(resource, name) == wanted;
         display_name(resource) == self.name
             && has(labels::ZONE, self.zone)
             && has(labels::NAMESPACE, self.namespace)
     }
 
-    fn select(self, resources: Vec<Value>) -> Vec<Value> {
+    fn select(self, resources: Vec<ResourceMeta>) -> Vec<ResourceMeta> {
         let wanted = if resources.iter().any(|r| self.matches(r)) {
             self
         } else {
@@ -126,7 +125,7 @@ impl<'a> Wanted<'a> {
             .collect()
     }
 
-    async fn search(self, client: &Client, kind: Kind, mesh: &str) -> Result<Vec<Value>> {
+    async fn search(self, client: &Client, kind: Kind, mesh: &str) -> Result<Vec<ResourceMeta>> {
         let zone = self
             .zone
             .map(|zone| {
@@ -149,7 +148,7 @@ impl<'a> Wanted<'a> {
         Ok(self.select(
             items
                 .iter()
-                .map(|item| serde_json::from_str(item.get()))
+                .map(|item| serde_json::from_str(item.get()).map(|item| meta(&item)))
                 .collect::<Result<_, _>>()?,
         ))
     }
@@ -170,9 +169,13 @@ async fn similar(client: &Client, list: &str, name: &str) -> String {
         .await
         .map(|page| page.items)
         .unwrap_or_default();
-    let all: Vec<Value> = items
+    let all: Vec<ResourceMeta> = items
         .iter()
-        .filter_map(|item| serde_json::from_str(item.get()).ok())
+        .filter_map(|item| {
+            serde_json::from_str(item.get())
+                .map(|item| meta(&item))
+                .ok()
+        })
         .collect();
     suggestion(name, all.iter().map(display_name))
 }
@@ -245,15 +248,15 @@ pub async fn locate(client: &Client, kind: Kind, mesh: &str, name: &str) -> Resu
         return Ok(item(kind, mesh, name));
     }
     let Some(
-        wanted @ Wanted {
+        wanted @ QualifiedName {
             zone: Some(zone), ..
         },
-    ) = Wanted::parse(name)
+    ) = QualifiedName::parse(name)
     else {
         bail!("{name:?} must be NAME, ZONE/NAME or ZONE/NAMESPACE/NAME");
     };
     match wanted.search(client, kind, mesh).await?.as_slice() {
-        [one] => Ok(item(kind, mesh, stored_name(one))),
+        [one] => Ok(item(kind, mesh, &one.name)),
         [] => {
             let namespace = wanted
                 .namespace
@@ -275,7 +278,7 @@ pub async fn locate(client: &Client, kind: Kind, mesh: &str, name: &str) -> Resu
 /// Suggests the synced resources that have this name where they were written. Empty if there are
 /// none.
 async fn hint(client: &Client, kind: Kind, mesh: &str, name: &str) -> String {
-    let Some(wanted) = Wanted::parse(name).filter(|wanted| wanted.zone.is_none()) else {
+    let Some(wanted) = QualifiedName::parse(name).filter(|wanted| wanted.zone.is_none()) else {
         return String::new();
     };
     match wanted.search(client, kind, mesh).await {
@@ -308,15 +311,15 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn service(stored: &str, zone: &str, namespace: &str, name: &str) -> Value {
-        json!({
+    fn service(stored: &str, zone: &str, namespace: &str, name: &str) -> ResourceMeta {
+        meta(&json!({
             "name": stored,
             "labels": {
                 labels::ZONE: zone,
                 labels::NAMESPACE: namespace,
                 labels::DISPLAY_NAME: name,
             },
-        })
+        }))
     }
 
     fn select(text: &str) -> String {
@@ -328,7 +331,7 @@ mod tests {
             service("web-5", "", "", "web"),
             service("web-api-6", "kube", "shop", "web-api"),
         ];
-        choices(&Wanted::parse(text).unwrap().select(all))
+        choices(&QualifiedName::parse(text).unwrap().select(all))
     }
 
     #[test]
@@ -357,7 +360,7 @@ mod tests {
         assert!(
             ["kube/", "/web", "kube//web", "a/b/c/d"]
                 .iter()
-                .all(|text| Wanted::parse(text).is_none())
+                .all(|text| QualifiedName::parse(text).is_none())
         );
     }
 }

@@ -1,6 +1,7 @@
 //! Label selectors, as kubectl writes them: `a=b`, `a!=b`, `a in (b,c)`, `a notin (b,c)`, `a` and
 //! `!a`, joined by commas.
 
+use crate::base::fields::meta;
 use ikada_model::labels::qualified_name_errors;
 use serde_json::Value;
 use std::str::FromStr;
@@ -90,8 +91,9 @@ impl FromStr for Selector {
 impl Selector {
     /// Whether the labels of a resource in REST form meet all requirements.
     pub fn matches(&self, resource: &Value) -> bool {
+        let labels = meta(resource).labels;
         self.0.iter().all(|requirement| {
-            let value = resource["labels"][&requirement.label].as_str();
+            let value = labels.get(&requirement.label);
             let has = value.is_some_and(|value| {
                 requirement
                     .values

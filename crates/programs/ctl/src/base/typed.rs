@@ -6,10 +6,11 @@
 use crate::base::{
     args::Format,
     client::{Answer, Client},
-    output,
+    lenient, output,
     pages::print_list,
 };
 use anyhow::{Context, Result};
+use ikada_api_types::common::WriteResult;
 use reqwest::Method;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, value::RawValue};
@@ -20,6 +21,18 @@ impl Answer {
     /// Decodes the body.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T> {
         decode(&self.json()?)
+    }
+
+    /// Decodes the body with [`lenient::read`]. It fails only if the body is not JSON.
+    pub fn decode_leniently<T: DeserializeOwned + Default>(&self) -> Result<T> {
+        Ok(lenient::read(&self.json()?))
+    }
+
+    /// Returns the warnings in the body of the answer to a write. That body may be empty.
+    pub fn body_warnings(&self) -> Vec<String> {
+        self.decode_leniently::<WriteResult>()
+            .unwrap_or_default()
+            .warnings
     }
 }
 

@@ -1,11 +1,13 @@
 //! Copies of everything: saved from a running cluster, and made into a data directory without one.
 
-use super::args::Node;
+use super::{
+    args::Node,
+    reports::{Backup, FormerMember, Recovered, RecoveryPreview, Restored, Saved},
+};
 use crate::base::client::Client;
 use anyhow::{Context, anyhow, bail};
 use ikada_fs::portable::OpenOptionsExt;
 use ikada_raft::{Keys, Options, Start};
-use serde_json::{Value, json};
 use std::{
     fs::{self, File},
     io::{BufReader, IsTerminal, Read, Write},
@@ -64,10 +66,10 @@ impl Drop for Progress {
     }
 }
 
-/// Reads on, and tells.
-struct Told<R>(R, Progress);
+/// A reader that reports its progress.
+struct ProgressReader<R>(R, Progress);
 
-impl<R: Read> Read for Told<R> {
+impl<R: Read> Read for ProgressReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let n = self.0.read(buffer)?;
         self.1.add(n as u64);
@@ -75,16 +77,15 @@ impl<R: Read> Read for Told<R> {
     }
 }
 
-/// The file beside a file, in which it is written until it is whole. Gone with this value unless it
-/// was kept.
-struct Beside {
+/// A temporary file next to the destination. It is deleted on drop, unless it was kept.
+struct PartialFile {
     path: PathBuf,
     kept: bool,
 }
 
-impl Beside {
+impl PartialFile {
     /// Readable by its owner alone.
-    fn create(file: &Path) -> anyhow::Result<(Beside, File)> {
+    fn create(file: &Path) -> anyhow::Result<(PartialFile, File)> {
         let name = file
             .file_name()
             .ok_or_else(|| anyhow!("{} names no file", file.display()))?;
@@ -99,7 +100,7 @@ impl Beside {
             .mode(0o600)
             .open(&path)
             .with_context(|| format!("cannot write {}", path.display()))?;
-        Ok((Beside { path, kept: false }, out))
+        Ok((PartialFile { path, kept: false }, out))
     }
     /// Gives it its name, durably. Without `overwrite` a file that has it by now is left alone.
     fn keep(mut self, file: &Path, overwrite: bool) -> anyhow::Result<()> {
@@ -118,7 +119,7 @@ impl Beside {
     }
 }
 
-impl Drop for Beside {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         if !self.kept {
             fs::remove_file(&self.path).ok();
@@ -126,11 +127,11 @@ impl Drop for Beside {
     }
 }
 
-/// What an archive says of itself, after every byte of it was checked.
+/// Verifies a whole backup, and returns its metadata.
 fn check(file: &Path, shown: &Path) -> anyhow::Result<ikada_raft::Contents> {
     let input = File::open(file).with_context(|| format!("cannot read {}", shown.display()))?;
     let size = input.metadata().ok().map(|m| m.len());
-    ikada_raft::inspect(&mut Told(
+    ikada_raft::inspect(&mut ProgressReader(
         BufReader::new(input),
         Progress::new("checked", size),
     ))
@@ -147,7 +148,7 @@ pub async fn save(
     idle_timeout: Duration,
     file: &Path,
     overwrite: bool,
-) -> anyhow::Result<Value> {
+) -> anyhow::Result<Saved> {
     if !overwrite && file.exists() {
         bail!(
             "{} exists: choose another name, or --overwrite",
@@ -155,7 +156,7 @@ pub async fn save(
         );
     }
     // First the file: a directory that cannot be written to is no reason to copy everything.
-    let (beside, mut out) = Beside::create(file)?;
+    let (partial, mut out) = PartialFile::create(file)?;
     let mut response = client.stream("/cluster/snapshot").await?;
     let mut progress = Progress::new("received", response.content_length());
     loop {
@@ -172,29 +173,23 @@ pub async fn save(
             break;
         };
         out.write_all(&part)
-            .with_context(|| format!("cannot write {}", beside.path.display()))?;
+            .with_context(|| format!("cannot write {}", partial.path.display()))?;
         progress.add(part.len() as u64);
     }
     let bytes = progress.bytes;
     drop(progress);
     out.sync_all()
-        .with_context(|| format!("cannot write {}", beside.path.display()))?;
+        .with_context(|| format!("cannot write {}", partial.path.display()))?;
     drop(out);
-    let contents = check(&beside.path, file).context("the download was discarded")?;
-    beside.keep(file, overwrite)?;
-    Ok(json!({
-        "file": file,
-        "bytes": bytes,
-        "index": contents.index,
-        "resources": contents.resources,
-        "cluster": contents.cluster.to_string(),
-        "node": contents.node,
-        "time": contents.time.to_string(),
-        "program": contents.program,
-    }))
+    let contents = check(&partial.path, file).context("the download was discarded")?;
+    partial.keep(file, overwrite)?;
+    Ok(Saved {
+        bytes,
+        backup: Backup::new(file.to_owned(), contents),
+    })
 }
 
-/// How a directory is opened that no process has open.
+/// Returns the options for opening the data directory of a stopped node.
 fn options(data_dir: &Path, node: &Node) -> anyhow::Result<Options> {
     let mut options = Options::new(data_dir);
     options.start = Start::Create {
@@ -239,85 +234,74 @@ fn read_backup(file: &Path, keys: Option<&Keys>) -> anyhow::Result<Vec<u8>> {
 ///
 /// # Errors
 /// The file is damaged, is no backup, or its key is missing.
-pub fn verify(file: &Path, key_file: Option<&Path>) -> anyhow::Result<Value> {
+pub fn verify(file: &Path, key_file: Option<&Path>) -> anyhow::Result<Backup> {
     let bytes = read_backup(file, keys(key_file)?.as_ref())?;
     let contents = ikada_raft::inspect(&mut bytes.as_slice())
         .map_err(|e| anyhow!("{}: {e}", file.display()))?;
-    Ok(json!({
-        "file": file,
-        "index": contents.index,
-        "resources": contents.resources,
-        "cluster": contents.cluster.to_string(),
-        "node": contents.node,
-        "time": contents.time.to_string(),
-        "program": contents.program,
-    }))
+    Ok(Backup::new(file.to_owned(), contents))
 }
 
 /// `snapshot restore`.
 ///
 /// # Errors
 /// The file is damaged or something else, the directory is not empty; nothing is made then.
-pub async fn restore(file: &Path, data_dir: &Path, node: &Node) -> anyhow::Result<Value> {
+pub async fn restore(file: &Path, data_dir: &Path, node: &Node) -> anyhow::Result<Restored> {
     let options = options(data_dir, node)?;
     let bytes = read_backup(file, options.encryption.as_ref())?;
-    let mut input = Told(
+    let mut input = ProgressReader(
         bytes.as_slice(),
         Progress::new("read", Some(bytes.len() as u64)),
     );
     let made = ikada_raft::restore(&mut input, &options)
         .map_err(|e| anyhow!("{} is not restored: {e}", file.display()))?;
     drop(input);
-    let of = made.from;
-    Ok(json!({
-        "dataDir": data_dir,
-        "cluster": made.cluster.to_string(),
-        "index": made.index,
-        "resources": of.resources,
-        "from": {
-            "cluster": of.cluster.to_string(),
-            "node": of.node,
-            "time": of.time.to_string(),
-            "program": of.program,
-        },
-    }))
+    Ok(Restored {
+        data_dir: data_dir.to_owned(),
+        cluster: made.cluster.to_string(),
+        index: made.index,
+        resources: made.from.resources,
+        from: made.from.into(),
+    })
 }
 
 /// `recover` without `--yes`.
 ///
 /// # Errors
 /// The directory is in use, damaged or no data directory.
-pub fn remains(data_dir: &Path, node: &Node) -> anyhow::Result<Value> {
+pub fn preview_recovery(data_dir: &Path, node: &Node) -> anyhow::Result<RecoveryPreview> {
     let found = ikada_raft::remains(&options(data_dir, node)?)
         .map_err(|e| anyhow!("{} cannot be read: {e}", data_dir.display()))?;
-    Ok(json!({
-        "dataDir": data_dir,
-        "cluster": found.owner.cluster.to_string(),
-        "node": found.owner.node,
-        "lastTerm": found.last.term,
-        "lastIndex": found.last.index,
-        "committed": found.committed,
-        "resources": found.resources,
-    }))
+    Ok(RecoveryPreview {
+        data_dir: data_dir.to_owned(),
+        cluster: found.owner.cluster.to_string(),
+        node: found.owner.node,
+        last_term: found.last.term,
+        last_index: found.last.index,
+        committed: found.committed,
+        resources: found.resources,
+    })
 }
 
 /// `recover --yes`.
 ///
 /// # Errors
 /// The directory is in use, damaged or no data directory; nothing is changed then.
-pub async fn recover(data_dir: &Path, node: &Node) -> anyhow::Result<Value> {
+pub async fn recover(data_dir: &Path, node: &Node) -> anyhow::Result<Recovered> {
     let options = options(data_dir, node)?;
     let made = ikada_raft::recover(&options)
         .map_err(|e| anyhow!("{} is not recovered: {e}", data_dir.display()))?;
-    Ok(json!({
-        "dataDir": data_dir,
-        "cluster": made.cluster.to_string(),
-        "index": made.index,
-        "resources": made.resources,
-        "uncommitted": made.uncommitted,
-        "kept": made.kept,
-        "from": {"cluster": made.former.cluster.to_string(), "node": made.former.node},
-    }))
+    Ok(Recovered {
+        data_dir: data_dir.to_owned(),
+        cluster: made.cluster.to_string(),
+        index: made.index,
+        resources: made.resources,
+        uncommitted: made.uncommitted,
+        kept: made.kept,
+        from: FormerMember {
+            cluster: made.former.cluster.to_string(),
+            node: made.former.node,
+        },
+    })
 }
 
 #[cfg(test)]
@@ -335,13 +319,13 @@ mod tests {
                 .map(|e| e.unwrap().file_name().into_string().unwrap())
                 .collect::<Vec<_>>()
         };
-        let (beside, mut out) = Beside::create(&file).unwrap();
+        let (partial, mut out) = PartialFile::create(&file).unwrap();
         out.write_all(b"half").unwrap();
-        drop((beside, out));
+        drop((partial, out));
         assert!(names().is_empty());
-        let (beside, mut out) = Beside::create(&file).unwrap();
+        let (partial, mut out) = PartialFile::create(&file).unwrap();
         out.write_all(b"whole").unwrap();
-        beside.keep(&file, false).unwrap();
+        partial.keep(&file, false).unwrap();
         assert_eq!(
             (
                 names(),
@@ -349,15 +333,15 @@ mod tests {
             ),
             (vec!["copy".to_owned()], 0o600)
         );
-        let (beside, _) = Beside::create(&file).unwrap();
-        assert!(beside.keep(&file, false).is_err());
+        let (partial, _) = PartialFile::create(&file).unwrap();
+        assert!(partial.keep(&file, false).is_err());
         assert_eq!(
             (names(), fs::read(&file).unwrap()),
             (vec!["copy".to_owned()], b"whole".to_vec())
         );
-        let (beside, mut out) = Beside::create(&file).unwrap();
+        let (partial, mut out) = PartialFile::create(&file).unwrap();
         out.write_all(b"newer").unwrap();
-        beside.keep(&file, true).unwrap();
+        partial.keep(&file, true).unwrap();
         assert_eq!(
             (names(), fs::read(&file).unwrap()),
             (vec!["copy".to_owned()], b"newer".to_vec())

@@ -61,7 +61,7 @@ Examples:
   ikadactl cluster remove 3
   ikadactl cluster remove cp-3 --force"
     )]
-    Remove(Changed),
+    Remove(MemberChange),
     /// Promote a learner to voter
     #[command(
         after_help = "Learners are promoted automatically when they have caught up and the number \
@@ -72,7 +72,7 @@ Examples:
   ikadactl cluster promote 4
   ikadactl cluster promote cp-2 --force"
     )]
-    Promote(Changed),
+    Promote(MemberChange),
     /// Transfer leadership to another voter
     #[command(
         after_help = "Use this before maintenance of the leader's machine. A leader that shuts \
@@ -169,7 +169,7 @@ Example:
 
 /// A member and whether to insist.
 #[derive(Debug, Args)]
-pub struct Changed {
+pub struct MemberChange {
     /// Id or name of the member
     #[arg(value_name = "NODE")]
     pub node: String,

@@ -17,6 +17,7 @@ mod owner {
         )
     }
 }
+mod reports;
 pub mod show;
 
 pub use args::Cluster;
@@ -27,13 +28,14 @@ use crate::base::{
     typed::{self, decode},
 };
 use anyhow::{anyhow, bail};
-use args::{Changed, JoinToken, Snapshot, What};
+use args::{JoinToken, MemberChange, Snapshot, What};
 use ikada_api_types::{
     cluster::{ForceRequest, JoinTokenRequest, Leader, ServerCa, TransferRequest, TuneRequest},
     cluster_status::{ClusterStatus, MemberInfo, NewToken, TokenInfo},
     common::{Empty, ErrorBody, Items},
 };
 use reqwest::Method;
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -84,7 +86,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
                 Some(node) => Some(node_id(&client, node).await?),
                 None => None,
             };
-            let answer = refusable(
+            let answer = ok_or_force_hint(
                 client
                     .post("/cluster/transfer-leader", &TransferRequest { to })
                     .await?,
@@ -104,15 +106,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
         } => {
             let saved =
                 archive::save(&Client::new(root)?, root.api_timeout, file, *overwrite).await?;
-            print(output.output, &saved, |s| {
-                format!(
-                    "saved {} resources as of entry {} to {} ({} bytes)\n",
-                    s["resources"],
-                    s["index"],
-                    file.display(),
-                    s["bytes"]
-                )
-            })?;
+            print(output.output, &saved, show::saved)?;
         }
         What::Snapshot {
             what:
@@ -125,15 +119,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
             print(
                 output.output,
                 &archive::verify(file, encryption_key_file.as_deref())?,
-                |b| {
-                    let time = b["time"].as_str().unwrap_or_default();
-                    format!(
-                        "{} is intact: {} resources as of entry {}, written at {time}\n",
-                        file.display(),
-                        b["resources"],
-                        b["index"]
-                    )
-                },
+                show::verified,
             )?;
         }
         What::Snapshot {
@@ -146,7 +132,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
                 },
         } => {
             let restored = owner::keep(data_dir, archive::restore(file, data_dir, node)).await?;
-            print(output.output, &restored, |r| show::restored(r, data_dir))?;
+            print(output.output, &restored, show::restored)?;
         }
         What::Recover {
             data_dir,
@@ -156,11 +142,13 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
         } => {
             if *yes {
                 let recovered = owner::keep(data_dir, archive::recover(data_dir, node)).await?;
-                print(output.output, &recovered, |r| show::recovered(r, data_dir))?;
+                print(output.output, &recovered, show::recovered)?;
             } else {
-                let remains =
-                    owner::keep(data_dir, async { archive::remains(data_dir, node) }).await?;
-                print(output.output, &remains, |r| show::remains(r, data_dir))?;
+                let preview = owner::keep(data_dir, async {
+                    archive::preview_recovery(data_dir, node)
+                })
+                .await?;
+                print(output.output, &preview, show::recovery_preview)?;
             }
         }
         What::Tune {
@@ -168,7 +156,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
             output,
             ..
         } => {
-            refusable(
+            ok_or_force_hint(
                 Client::new(root)?
                     .call(Method::DELETE, "/cluster/tune", None)
                     .await?,
@@ -179,7 +167,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
         }
         What::Tune { apply, output, .. } => {
             let client = Client::new(root)?;
-            let report = refusable(
+            let report = ok_or_force_hint(
                 client
                     .post("/cluster/tune", &TuneRequest { apply: *apply })
                     .await?,
@@ -188,7 +176,7 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
             typed::print(output.output, &report, show::tune)?;
         }
         What::AdoptCa(output) => {
-            let answer = refusable(
+            let answer = ok_or_force_hint(
                 Client::new(root)?
                     .post("/cluster/adopt-ca", &Empty {})
                     .await?,
@@ -203,16 +191,18 @@ pub async fn run(root: &Root, args: &Cluster) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints a result that this program has made itself.
-fn print(
+fn print<T: Serialize>(
     format: Format,
-    value: &Value,
-    table: impl FnOnce(&Value) -> String,
+    result: &T,
+    table: impl FnOnce(&T) -> String,
 ) -> anyhow::Result<()> {
-    typed::print(format, value, table)
+    typed::print(format, &serde_json::to_value(result)?, |_: &Value| {
+        table(result)
+    })
 }
 
-/// The answer; a refusal that can be forced says how.
-fn refusable(answer: Answer) -> anyhow::Result<Answer> {
+/// Like [`Answer::ok`], but the error mentions `--force` if that would override the rejection.
+fn ok_or_force_hint(answer: Answer) -> anyhow::Result<Answer> {
     match answer.decode::<ErrorBody>() {
         Ok(error)
             if answer.status.is_client_error()
@@ -257,7 +247,7 @@ async fn node_id(client: &Client, node: &str) -> anyhow::Result<u64> {
     }
 }
 
-async fn change(client: &Client, changed: &Changed, action: &str) -> anyhow::Result<u64> {
+async fn change(client: &Client, changed: &MemberChange, action: &str) -> anyhow::Result<u64> {
     let id = node_id(client, &changed.node).await?;
     let answer = client
         .post(
@@ -267,7 +257,7 @@ async fn change(client: &Client, changed: &Changed, action: &str) -> anyhow::Res
             },
         )
         .await?;
-    refusable(answer)?;
+    ok_or_force_hint(answer)?;
     Ok(id)
 }
 
@@ -284,7 +274,8 @@ async fn join_token(client: &Client, what: &JoinToken) -> anyhow::Result<()> {
                 uses: *uses,
                 voter: !learner,
             };
-            let made = refusable(client.post("/cluster/join-tokens", &body).await?)?.json()?;
+            let made =
+                ok_or_force_hint(client.post("/cluster/join-tokens", &body).await?)?.json()?;
             if output.output == Format::Table {
                 // The token alone goes to standard output, so that it can be kept: `> token`.
                 crate::base::output::note(format_args!("{}", show::how_to_join(&decode(&made)?)));
@@ -299,7 +290,7 @@ async fn join_token(client: &Client, what: &JoinToken) -> anyhow::Result<()> {
             |all: &Items<TokenInfo>| show::tokens(&all.items),
         ),
         JoinToken::Revoke { id, output } => {
-            refusable(
+            ok_or_force_hint(
                 client
                     .call(
                         Method::DELETE,

@@ -1,11 +1,11 @@
 //! The results of `cluster` as tables. What is not known is shown as `-`.
 
+use super::reports::{Backup, Recovered, RecoveryPreview, Restored, Saved};
 use crate::base::table::{self, until};
 use ikada_api_types::cluster_status::{
     ClusterStatus, Measured, MemberInfo, NewToken, TokenInfo, TuneReport, TunedSetting,
 };
-use serde_json::Value;
-use std::{fmt::Write, path::Path};
+use std::fmt::Write;
 use time::OffsetDateTime;
 
 fn cell(text: &str) -> String {
@@ -200,47 +200,68 @@ pub fn tune(report: &TuneReport) -> String {
     out
 }
 
+/// `cluster snapshot save`.
+pub fn saved(Saved { bytes, backup }: &Saved) -> String {
+    format!(
+        "saved {} resources as of entry {} to {} ({bytes} bytes)\n",
+        backup.resources,
+        backup.index,
+        backup.file.display()
+    )
+}
+
+/// `cluster snapshot verify`.
+pub fn verified(backup: &Backup) -> String {
+    format!(
+        "{} is intact: {} resources as of entry {}, written at {}\n",
+        backup.file.display(),
+        backup.resources,
+        backup.index,
+        backup.origin.time
+    )
+}
+
 /// `cluster snapshot restore`.
-pub fn restored(r: &Value, dir: &Path) -> String {
+pub fn restored(report: &Restored) -> String {
     format!(
         "restored {} resources into {}: cluster {}, this node alone; revisions go on after \
          {}\nNext: start ikada-cp on it; on the other nodes move the data directory away and run \
          `ikada-cp join` with a token from `ikadactl enroll --node`\n",
-        r["resources"],
-        dir.display(),
-        optional(r["cluster"].as_str()),
-        r["index"]
+        report.resources,
+        report.data_dir.display(),
+        report.cluster,
+        report.index
     )
 }
 
 /// `cluster recover` without `--yes`.
-pub fn remains(r: &Value, dir: &Path) -> String {
+pub fn recovery_preview(report: &RecoveryPreview) -> String {
     format!(
         "{} has node {} of cluster {}: nothing was changed\n\nLast entry:     term {}, index \
          {}\nKnown commits:  up to index {}\nResources:      {}\n\nIf several nodes are left, \
          choose the one whose last entry has the highest term, and among those the highest index. \
          There, --yes makes a new cluster of it alone; writes that it never got are lost\n",
-        dir.display(),
-        r["node"],
-        optional(r["cluster"].as_str()),
-        r["lastTerm"],
-        r["lastIndex"],
-        r["committed"],
-        r["resources"]
+        report.data_dir.display(),
+        report.node,
+        report.cluster,
+        report.last_term,
+        report.last_index,
+        report.committed,
+        report.resources
     )
 }
 
 /// `cluster recover --yes`.
-pub fn recovered(r: &Value, dir: &Path) -> String {
+pub fn recovered(report: &Recovered) -> String {
     format!(
         "{} is now cluster {} of this node alone, with {} resources; revisions go on after {}; \
          the old data is in {}\nNext: start ikada-cp on it; on the other nodes move the data \
          directory away and run `ikada-cp join` with a token from `ikadactl enroll --node`\n",
-        dir.display(),
-        optional(r["cluster"].as_str()),
-        r["resources"],
-        r["index"],
-        optional(r["kept"].as_str())
+        report.data_dir.display(),
+        report.cluster,
+        report.resources,
+        report.index,
+        report.kept.display()
     )
 }
 
@@ -248,7 +269,7 @@ pub fn recovered(r: &Value, dir: &Path) -> String {
 mod tests {
     use super::*;
     use crate::base::typed::example;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     fn member(id: u64, role: &str) -> Value {
         json!({

@@ -49,7 +49,7 @@ pub enum What {
         #[arg(long, default_value = "", hide_default_value = true)]
         workload: String,
         #[command(flatten)]
-        life: Life,
+        life: TokenOptions,
     },
     /// Generate a token for a zone's control plane, ingresses or egresses. Run this on the global
     /// if there is one
@@ -67,7 +67,7 @@ pub enum What {
         #[arg(long)]
         renewable: bool,
         #[command(flatten)]
-        life: Life,
+        life: TokenOptions,
     },
     /// Generate a token for a user of the API
     #[command(
@@ -82,7 +82,7 @@ pub enum What {
         #[arg(long, value_name = "GROUP[,GROUP]", value_parser = ikada_cli::items)]
         group: Vec<Items>,
         #[command(flatten)]
-        life: Life,
+        life: TokenOptions,
     },
     /// Generate a token signing key, to store as a Secret
     #[command(after_help = "Example:\n  echo \"type: GlobalSecret\nname: \
@@ -112,7 +112,7 @@ pub enum What {
 
 /// Life of a token, and how it is signed.
 #[derive(Debug, Args)]
-pub struct Life {
+pub struct TokenOptions {
     /// How long the token is valid, e.g. 24h
     #[arg(long, value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub valid_for: Duration,

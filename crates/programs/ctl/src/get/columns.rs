@@ -1,33 +1,20 @@
 //! The columns that `get` prints for each kind. Those up to AGE are kumactl's.
 
-use super::details;
+use super::{
+    details,
+    summary::{Networking, Summary},
+};
 use crate::base::table;
 use ikada_model::Kind;
-use serde_json::Value;
 use time::OffsetDateTime;
 
-/// The string at a JSON pointer, or an empty one.
-pub fn text<'v>(value: &'v Value, pointer: &str) -> &'v str {
-    value.pointer(pointer).and_then(Value::as_str).unwrap_or("")
-}
-
 /// `k=v1,v2 k2=v` of all inbounds, or of the gateway.
-fn tags_of(networking: &Value) -> String {
+fn tags_of(networking: &Networking) -> String {
     use std::collections::{BTreeMap, BTreeSet};
     let mut all: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    let inbounds = networking["inbound"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|i| &i["tags"]);
-    for tags in inbounds
-        .chain([&networking["gateway"]["tags"]])
-        .filter_map(Value::as_object)
-    {
-        for (tag, value) in tags {
-            all.entry(tag)
-                .or_default()
-                .insert(value.as_str().unwrap_or(""));
+    for tagged in networking.inbound.iter().chain([&networking.gateway]) {
+        for (tag, value) in &tagged.tags {
+            all.entry(tag).or_default().insert(value);
         }
     }
     let one = |(tag, values): (&str, BTreeSet<&str>)| {
@@ -36,25 +23,18 @@ fn tags_of(networking: &Value) -> String {
     all.into_iter().map(one).collect::<Vec<_>>().join(" ")
 }
 
-fn on_off(value: &Value) -> String {
-    if value.as_bool() == Some(true) {
-        "on".to_owned()
-    } else {
-        "off".to_owned()
-    }
+fn on_off(is_on: bool) -> String {
+    if is_on { "on" } else { "off" }.to_owned()
 }
 
-fn mtls(mesh: &Value) -> String {
-    let enabled = text(mesh, "/mtls/enabledBackend");
-    let backends = mesh["mtls"]["backends"].as_array();
-    let backend = backends
-        .into_iter()
-        .flatten()
-        .find(|b| !enabled.is_empty() && b["name"] == enabled);
-    backend.map_or_else(
-        || "off".to_owned(),
-        |b| format!("{}/{enabled}", text(b, "/type")),
-    )
+fn mtls(mesh: &Summary) -> String {
+    let enabled = &mesh.mtls.enabled_backend;
+    let backend = mesh
+        .mtls
+        .backends
+        .iter()
+        .find(|b| !enabled.is_empty() && b.name == *enabled);
+    backend.map_or_else(|| "off".to_owned(), |b| format!("{}/{enabled}", b.r#type))
 }
 
 /// Which columns follow AGE.
@@ -67,51 +47,47 @@ pub struct Layout {
 }
 
 /// The table of a kind.
-pub fn resources_table(kind: Kind, items: &[Value], layout: Layout, now: OffsetDateTime) -> String {
-    type Cell = fn(&Value) -> String;
-    let plain: Vec<(&str, Cell)> = match kind {
+pub fn resources_table(
+    kind: Kind,
+    items: &[Summary],
+    layout: Layout,
+    now: OffsetDateTime,
+) -> String {
+    let plain: Vec<details::Column> = match kind {
         Kind::Mesh => vec![
-            ("NAME", |r| text(r, "/name").to_owned()),
+            ("NAME", |r| r.name.clone()),
             ("mTLS", mtls),
             ("LOCALITY", |r| {
-                on_off(&r["routing"]["localityAwareLoadBalancing"])
+                on_off(r.routing.locality_aware_load_balancing)
             }),
-            ("ZONEEGRESS", |r| on_off(&r["routing"]["zoneEgress"])),
+            ("ZONEEGRESS", |r| on_off(r.routing.zone_egress)),
         ],
         Kind::Dataplane => vec![
-            ("MESH", |r| text(r, "/mesh").to_owned()),
-            ("NAME", |r| text(r, "/name").to_owned()),
-            ("TAGS", |r| tags_of(&r["networking"])),
+            ("MESH", |r| r.mesh.clone()),
+            ("NAME", |r| r.name.clone()),
+            ("TAGS", |r| tags_of(&r.networking)),
             ("ADDRESS", |r| {
-                match text(r, "/networking/advertisedAddress") {
-                    "" => text(r, "/networking/address").to_owned(),
+                match r.networking.advertised_address.as_str() {
+                    "" => r.networking.address.clone(),
                     advertised => advertised.to_owned(),
                 }
             }),
         ],
         Kind::ExternalService => vec![
-            ("MESH", |r| text(r, "/mesh").to_owned()),
-            ("NAME", |r| text(r, "/name").to_owned()),
-            ("TAGS", |r| {
-                let tags = r["tags"].as_object().into_iter().flatten();
-                tags.map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or("")))
-                    .collect::<Vec<_>>()
-                    .join(" ")
-            }),
-            ("ADDRESS", |r| text(r, "/networking/address").to_owned()),
+            ("MESH", |r| r.mesh.clone()),
+            ("NAME", |r| r.name.clone()),
+            ("TAGS", |r| details::pairs(&r.tags, " ")),
+            ("ADDRESS", |r| r.networking.address.clone()),
         ],
-        k if k.is_mesh_scoped() => vec![
-            ("MESH", |r| text(r, "/mesh").to_owned()),
-            ("NAME", |r| text(r, "/name").to_owned()),
-        ],
-        _ => vec![("NAME", |r| text(r, "/name").to_owned())],
+        k if k.is_mesh_scoped() => vec![("MESH", |r| r.mesh.clone()), ("NAME", |r| r.name.clone())],
+        _ => vec![("NAME", |r| r.name.clone())],
     };
     let mut more = details::columns(kind, layout.is_wide);
     more.retain(|(_, cell)| {
         (layout.keeps_empty && kind != Kind::Zone) || items.iter().any(|r| !cell(r).is_empty())
     });
     if layout.has_labels {
-        more.push(("LABELS", |r| details::pairs(&r["labels"])));
+        more.push(("LABELS", |r| details::pairs(&r.labels, ",")));
     }
     let header: Vec<&str> = plain
         .iter()
@@ -119,7 +95,7 @@ pub fn resources_table(kind: Kind, items: &[Value], layout: Layout, now: OffsetD
         .chain(["AGE"])
         .chain(more.iter().map(|(title, _)| *title))
         .collect();
-    let row = |r: &Value| {
+    let row = |r: &Summary| {
         let more = more.iter().map(|(_, cell)| {
             Some(cell(r))
                 .filter(|text| !text.is_empty())
@@ -128,7 +104,7 @@ pub fn resources_table(kind: Kind, items: &[Value], layout: Layout, now: OffsetD
         plain
             .iter()
             .map(|(_, cell)| cell(r))
-            .chain([table::age(r["modificationTime"].as_str(), now)])
+            .chain([table::age(r.modification_time.as_deref(), now)])
             .chain(more)
             .collect()
     };
@@ -139,12 +115,15 @@ pub fn resources_table(kind: Kind, items: &[Value], layout: Layout, now: OffsetD
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::base::lenient;
+    use serde_json::{Value, json};
 
     #[test]
     fn tables_have_kumactls_columns() {
-        let resources_table =
-            |kind, items: &[Value], now| resources_table(kind, items, Layout::default(), now);
+        let resources_table = |kind, items: &[Value], now| {
+            let items: Vec<Summary> = items.iter().map(lenient::read).collect();
+            resources_table(kind, &items, Layout::default(), now)
+        };
         let now = OffsetDateTime::UNIX_EPOCH;
         let zero = "0001-01-01T00:00:00Z";
         let mesh = json!({

@@ -1,18 +1,13 @@
 //! The cells that summarize a resource, beyond the columns of kumactl.
 
-use super::columns::text;
-use ikada_model::{Kind, labels};
-use serde_json::Value;
+use super::summary::{PolicyItem, Port, Summary, TagSelector, TargetRef};
+use ikada_model::{Kind, Labels, labels};
 
 /// A cell lists this many items, and counts the others.
 const LISTED: usize = 3;
 
 /// The title of a column, and its cell for a resource.
-pub type Column = (&'static str, fn(&Value) -> String);
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
+pub type Column = (&'static str, fn(&Summary) -> String);
 
 fn listed(all: impl Iterator<Item = String>) -> String {
     let mut seen = std::collections::BTreeSet::new();
@@ -27,96 +22,67 @@ fn listed(all: impl Iterator<Item = String>) -> String {
     format!("{}{more}", all[..all.len().min(LISTED)].join(","))
 }
 
-fn plain(value: &Value) -> String {
-    value.as_str().map_or_else(
-        || {
-            if value.is_null() {
-                String::new()
-            } else {
-                value.to_string()
-            }
-        },
-        str::to_owned,
-    )
-}
-
-/// `a=b,c=d`
-pub fn pairs(map: &Value) -> String {
-    map.as_object()
-        .into_iter()
-        .flatten()
-        .map(|(name, value)| format!("{name}={}", plain(value)))
+/// Formats labels or tags as `name=value`, joined by the separator.
+pub fn pairs(map: &Labels, separator: &str) -> String {
+    map.iter()
+        .map(|(name, value)| format!("{name}={value}"))
         .collect::<Vec<_>>()
-        .join(",")
-}
-
-fn label(resource: &Value, name: &str) -> String {
-    plain(&resource["labels"][name])
+        .join(separator)
 }
 
 /// `Kind`, `Kind/name` or `Kind(a=b)`. A policy without a targetRef is for the mesh.
-fn target(reference: &Value) -> String {
-    let mut out = reference["kind"].as_str().unwrap_or("Mesh").to_owned();
-    for (field, separator) in [("name", '/'), ("namespace", '.'), ("sectionName", ':')] {
-        out.extend(
-            reference[field]
-                .as_str()
-                .map(|value| format!("{separator}{value}")),
-        );
+fn target(reference: &TargetRef) -> String {
+    let mut out = reference.kind.as_deref().unwrap_or("Mesh").to_owned();
+    for (separator, part) in [
+        ('/', &reference.name),
+        ('.', &reference.namespace),
+        (':', &reference.section_name),
+    ] {
+        out.extend(part.as_ref().map(|part| format!("{separator}{part}")));
     }
-    out.extend(
-        ["labels", "tags"]
-            .map(|field| pairs(&reference[field]))
-            .iter()
-            .filter(|all| !all.is_empty())
-            .map(|all| format!("({all})")),
-    );
+    for map in [&reference.labels, &reference.tags] {
+        if !map.is_empty() {
+            out += &format!("({})", pairs(map, ","));
+        }
+    }
     out
 }
 
 /// The targets of `to` or `from`, each with its action if it has one.
-fn targets(list: &Value) -> String {
-    let action = |item: &Value| {
-        item["default"]["action"]
-            .as_str()
-            .map(|action| format!("={action}"))
-            .unwrap_or_default()
-    };
-    listed(items(list).map(|item| target(&item["targetRef"]) + &action(item)))
+fn targets(items: &[PolicyItem]) -> String {
+    listed(items.iter().map(|item| match &item.default.action {
+        Some(action) => format!("{}={action}", target(&item.target_ref)),
+        None => target(&item.target_ref),
+    }))
 }
 
-fn ports(service: &Value) -> String {
-    let one = |port: &Value, protocol: &str| {
-        format!(
-            "{}/{}",
-            port["port"],
-            port[protocol].as_str().unwrap_or("tcp")
-        )
+fn ports(service: &Summary) -> String {
+    let cell = |port: &Port| {
+        let protocol = port.app_protocol.as_deref().or(port.protocol.as_deref());
+        format!("{}/{}", port.port, protocol.unwrap_or("tcp"))
     };
-    let external = service["spec"]
-        .get("match")
-        .map(|port| one(port, "protocol"));
+    let spec = &service.spec;
+    listed(spec.ports.iter().chain(&spec.r#match).map(cell))
+}
+
+fn selected_services(selectors: &[TagSelector]) -> String {
     listed(
-        items(&service["spec"]["ports"])
-            .map(|port| one(port, "appProtocol"))
-            .chain(external),
+        selectors
+            .iter()
+            .filter_map(|selector| selector.r#match.get(labels::TAG_SERVICE).cloned()),
     )
-}
-
-fn selected_services(selectors: &Value) -> String {
-    listed(items(selectors).map(|selector| plain(&selector["match"][labels::TAG_SERVICE])))
 }
 
 /// The columns that follow AGE, so that scripts find the others where they were.
 pub fn columns(kind: Kind, is_wide: bool) -> Vec<Column> {
     let origin: [Column; 3] = [
         ("DISPLAY NAME", |r| {
-            Some(label(r, labels::DISPLAY_NAME))
-                .filter(|name| r["name"] != **name)
+            Some(r.label(labels::DISPLAY_NAME))
+                .filter(|name| r.name != *name)
                 .unwrap_or_default()
         }),
-        ("NAMESPACE", |r| label(r, labels::NAMESPACE)),
-        ("ZONE", |r| label(r, labels::ZONE)),
+        ("NAMESPACE", |r| r.label(labels::NAMESPACE)),
+        ("ZONE", |r| r.label(labels::ZONE)),
     ];
     let is_service = matches!(
         kind,
@@ -124,17 +90,18 @@ pub fn columns(kind: Kind, is_wide: bool) -> Vec<Column> {
     );
     let mut all: Vec<Column> = Vec::new();
     if kind.is_target_ref_policy() {
-        all.push(("TARGET", |r| target(&r["spec"]["targetRef"])));
-        all.push(("TO", |r| targets(&r["spec"]["to"])));
-        all.push(("FROM", |r| targets(&r["spec"]["from"])));
+        all.push(("TARGET", |r| target(&r.spec.target_ref)));
+        all.push(("TO", |r| targets(&r.spec.to)));
+        all.push(("FROM", |r| targets(&r.spec.from)));
         all.push(("RULES", |r| {
-            r["spec"]["rules"]
-                .as_array()
+            r.spec
+                .rules
+                .as_ref()
                 .map(|rules| rules.len().to_string())
                 .unwrap_or_default()
         }));
         all.push(("SHADOW", |r| {
-            if label(r, "kuma.io/effect") == "shadow" {
+            if r.label("kuma.io/effect") == "shadow" {
                 "yes".to_owned()
             } else {
                 String::new()
@@ -143,23 +110,22 @@ pub fn columns(kind: Kind, is_wide: bool) -> Vec<Column> {
     } else if is_service {
         all.push(("PORTS", ports));
         all.push(("CONNECTED", |r| {
-            let proxies = r["status"].get("dataplaneProxies");
+            let proxies = r.status.dataplane_proxies.as_ref();
             proxies
-                .map(|count| {
-                    format!(
-                        "{}/{}",
-                        count["connected"].as_u64().unwrap_or(0),
-                        count["total"].as_u64().unwrap_or(0)
-                    )
-                })
+                .map(|count| format!("{}/{}", count.connected, count.total))
                 .unwrap_or_default()
         }));
         all.push(("HOST NAMES", |r| {
-            listed(items(&r["status"]["addresses"]).map(|address| plain(&address["hostname"])))
+            listed(
+                r.status
+                    .addresses
+                    .iter()
+                    .map(|address| address.hostname.clone()),
+            )
         }));
     } else if kind == Kind::Zone {
-        all.push(("STATUS", |r| text(r, "/connection/status").to_owned()));
-        all.push(("VERSION", |r| text(r, "/connection/version").to_owned()));
+        all.push(("STATUS", |r| r.connection.status.to_owned()));
+        all.push(("VERSION", |r| r.connection.version.clone()));
     }
     if is_wide || is_service {
         all.extend(origin);
@@ -167,15 +133,17 @@ pub fn columns(kind: Kind, is_wide: bool) -> Vec<Column> {
     if is_wide {
         all.push(("VIRTUAL IP", |r| {
             listed(
-                items(&r["status"]["vips"])
-                    .chain([&r["status"]["vip"]])
-                    .map(|vip| plain(&vip["ip"])),
+                r.status
+                    .vips
+                    .iter()
+                    .chain([&r.status.vip])
+                    .map(|vip| vip.ip.clone()),
             )
         }));
-        all.push(("SOURCES", |r| selected_services(&r["sources"])));
-        all.push(("DESTINATIONS", |r| selected_services(&r["destinations"])));
-        all.push(("SELECTORS", |r| selected_services(&r["selectors"])));
-        all.push(("ORIGIN", |r| label(r, "kuma.io/origin")));
+        all.push(("SOURCES", |r| selected_services(&r.sources)));
+        all.push(("DESTINATIONS", |r| selected_services(&r.destinations)));
+        all.push(("SELECTORS", |r| selected_services(&r.selectors)));
+        all.push(("ORIGIN", |r| r.label("kuma.io/origin")));
     }
     all
 }

@@ -3,10 +3,12 @@
 use super::{
     args::{Get, GetFormat},
     columns::resources_table,
+    summary::Summary,
 };
 use crate::base::{
     client::{Client, encode},
-    output,
+    fields::meta,
+    lenient, output,
 };
 use anyhow::{Context, Result, ensure};
 use ikada_model::Kind;
@@ -104,9 +106,9 @@ fn print(kind: Kind, args: &Get, changes: &[Change], is_first: bool) -> Result<(
     let format = &args.output;
     let mut out = String::new();
     if format.is_table() {
-        let resources: Vec<Value> = changes
+        let resources: Vec<Summary> = changes
             .iter()
-            .map(|(_, resource)| resource.clone())
+            .map(|(_, resource)| lenient::read(resource))
             .collect();
         let events = ["EVENT"]
             .into_iter()
@@ -123,10 +125,7 @@ fn print(kind: Kind, args: &Get, changes: &[Change], is_first: bool) -> Result<(
         let document = json!({"event": event, "resource": resource});
         out.push_str(&match format {
             GetFormat::Table | GetFormat::Wide => String::new(),
-            GetFormat::Name => format!(
-                "{event} {}\n",
-                resource["name"].as_str().unwrap_or_default()
-            ),
+            GetFormat::Name => format!("{event} {}\n", meta(resource).name),
             GetFormat::Json => format!(
                 "{}\n",
                 ikada_model::escape::escape_json(&document.to_string())
@@ -150,7 +149,7 @@ pub async fn run(client: &Client, kind: Kind, name: Option<&str>, args: &Get) ->
     };
     let path = format!("/_watch?kinds={kind}{mesh}");
     let is_wanted = |resource: &Value| {
-        name.is_none_or(|name| resource["name"] == name)
+        name.is_none_or(|name| meta(resource).name == name)
             && args.selector.as_ref().is_none_or(|s| s.matches(resource))
     };
     let mut response = client
@@ -209,7 +208,7 @@ async fn reconnect(client: &Client, path: &str) -> Result<reqwest::Response> {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        // An expired token does not heal.
+        // Retrying cannot help if the token has expired.
         if client
             .get("/who-am-i")
             .await

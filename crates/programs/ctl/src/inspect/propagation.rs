@@ -13,7 +13,7 @@ const MOST: u32 = 128;
 /// `ikadactl inspect propagation`.
 ///
 /// # Errors
-/// The call fails, or the revision is not among what is remembered.
+/// The call fails, or the revision is no longer tracked.
 pub async fn run(
     client: &Client,
     last: u32,

@@ -1,9 +1,8 @@
 //! The tables of `inspect zones`, `zoneingresses` and `zoneegresses`.
 
 use super::connections::{self, HEADER};
-use crate::base::table;
+use crate::base::{lenient, server_config::ServerConfig, table};
 use ikada_api_types::overview::{Overview, Subscription};
-use serde_json::Value;
 use time::OffsetDateTime;
 
 /// A table whose two last columns come from the last connection. A zone that is turned off is
@@ -39,16 +38,13 @@ fn overviews(
 
 /// Where a zone keeps its state, from the settings that it reported.
 fn store(config: &str) -> String {
-    let config: Value = serde_json::from_str(config).unwrap_or_default();
+    let config: ServerConfig = lenient::read(&serde_json::from_str(config).unwrap_or_default());
     // An Ikada zone tells its global "postgres", because Kuma rejects store types that it does not
     // know.
-    if config["raft"].is_object() {
+    if config.raft.is_some() {
         "raft".to_owned()
     } else {
-        config["store"]["type"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
+        config.store.r#type
     }
 }
 
@@ -70,7 +66,7 @@ pub fn proxies(items: &[Overview], now: OffsetDateTime) -> String {
 mod tests {
     use super::*;
     use crate::base::typed::example;
-    use serde_json::json;
+    use serde_json::{Value, json};
     use time::format_description::well_known::Rfc3339;
 
     #[test]

@@ -4,7 +4,7 @@
 mod template;
 mod values;
 
-use crate::base::output;
+use crate::base::{lenient, output};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use ikada_k8s_resources::crds;
@@ -99,7 +99,7 @@ impl ControlPlane {
             .iter()
             .try_for_each(|assignments| values::set(&mut all, assignments))?;
         values::validate(
-            &serde_json::from_str(chart!("values.schema.json"))?,
+            &lenient::read(&serde_json::from_str(chart!("values.schema.json"))?),
             &all,
             "",
         )?;

@@ -1,6 +1,8 @@
 //! Reads the values of the chart as Helm does: its defaults, then files, then `--set`.
 
+use crate::base::schema::{Schema, Subschema};
 use anyhow::{Context, Result, bail, ensure};
+use ikada_model::JsonExt;
 use serde_json::{Value, json};
 
 /// Lays `over` on `values`. A null removes a key.
@@ -79,8 +81,8 @@ pub fn set(values: &mut Value, assignments: &str) -> Result<()> {
 }
 
 /// Validates with the keywords that the chart's schema uses.
-pub fn validate(schema: &Value, value: &Value, path: &str) -> Result<()> {
-    let has_type = match schema["type"].as_str() {
+pub fn validate(schema: &Schema, value: &Value, path: &str) -> Result<()> {
+    let has_type = match schema.r#type.as_str() {
         Some("object") => value.is_object(),
         Some("array") => value.is_array(),
         Some("string") => value.is_string(),
@@ -91,29 +93,30 @@ pub fn validate(schema: &Value, value: &Value, path: &str) -> Result<()> {
     ensure!(
         has_type,
         "the value {path} must be of type {}",
-        schema["type"]
+        schema.r#type
     );
     ensure!(
-        schema["enum"]
+        schema
+            .r#enum
             .as_array()
             .is_none_or(|allowed| allowed.contains(value)),
         "the value {path} must be one of {}",
-        schema["enum"]
+        schema.r#enum
     );
     ensure!(
-        schema["minimum"].is_null() || value.as_i64() >= schema["minimum"].as_i64(),
+        schema.minimum.is_null() || value.as_i64() >= schema.minimum.as_i64(),
         "the value {path} must be at least {}",
-        schema["minimum"]
+        schema.minimum
     );
-    for (key, field) in value.as_object().into_iter().flatten() {
+    for (key, field) in value.entries() {
         let path = if path.is_empty() {
             key.clone()
         } else {
             format!("{path}.{key}")
         };
-        match schema["properties"].get(key) {
+        match schema.properties.get(key) {
             Some(schema) => validate(schema, field, &path)?,
-            None if schema["additionalProperties"] == false => {
+            None if matches!(schema.additional_properties, Subschema::Forbidden) => {
                 bail!("the chart has no value {path}; --dump-values lists those that it has")
             }
             None => {}

@@ -3,7 +3,7 @@
 use super::{plan::Plan, settings, side::Side};
 use ikada_admission::{Context, Origin, WriteRequest, import::Import};
 use ikada_ca::mesh_ca;
-use ikada_model::{Kind, Mesh, Mode, Resource, decode};
+use ikada_model::{JsonExt, Kind, Mesh, Mode, Resource, decode};
 use ikada_world::{Command, EntryMeta, World};
 use serde::Serialize;
 use serde_json::Value;
@@ -27,12 +27,9 @@ fn any(value: &Value, wanted: &dyn Fn(&Value) -> bool) -> bool {
     }
 }
 
-fn items<'v>(value: &'v Value, field: &str) -> &'v [Value] {
-    value[field].as_array().map_or(&[], Vec::as_slice)
-}
-
 fn denials(spec: &Value) -> usize {
-    items(spec, "from")
+    spec["from"]
+        .items()
         .iter()
         .filter(|item| item["default"]["action"] == "Deny")
         .count()
@@ -56,7 +53,8 @@ fn deliberate(world: &World, resource: &Resource) -> Vec<&'static str> {
             .is_some_and(|(kind, name)| world.find(kind, resource.mesh(), name).is_none())
     };
     let backends = |wanted: &dyn Fn(&[Value]) -> bool| {
-        is_route && has(&|v| !items(v, "backendRefs").is_empty() && wanted(items(v, "backendRefs")))
+        is_route
+            && has(&|v| !v["backendRefs"].items().is_empty() && wanted(v["backendRefs"].items()))
     };
     let has_gateways = || in_mesh(Kind::MeshGateway).next().is_some();
     let selects_external_tags = |route: &Value| {
@@ -94,7 +92,8 @@ fn deliberate(world: &World, resource: &Resource) -> Vec<&'static str> {
         ),
         (
             kind.is_target_ref_policy()
-                && items(spec, "to")
+                && spec["to"]
+                    .items()
                     .iter()
                     .any(|to| to["targetRef"]["sectionName"].is_string()),
             "A policy for a sectionName also applies to outbounds and backends that give the \
@@ -113,13 +112,14 @@ fn deliberate(world: &World, resource: &Resource) -> Vec<&'static str> {
         (
             is_permission
                 && denials(spec) > 0
-                && in_mesh(kind).any(|r| !items(r.spec.value(), "rules").is_empty()),
+                && in_mesh(kind).any(|r| !r.spec.value()["rules"].items().is_empty()),
             "Denials in `from` still apply beside a permission with `rules`. Kuma ignores them",
         ),
         (
             is_permission
                 && has(&|v| {
-                    items(v, "deny")
+                    v["deny"]
+                        .items()
                         .iter()
                         .any(|rule| rule.as_object().is_some_and(serde_json::Map::is_empty))
                 }),
@@ -153,7 +153,8 @@ fn deliberate(world: &World, resource: &Resource) -> Vec<&'static str> {
         (
             is_route
                 && has_gateways()
-                && items(spec, "to")
+                && spec["to"]
+                    .items()
                     .iter()
                     .any(|to| to["targetRef"]["kind"] != "Mesh"),
             "A route for the clients of a service does not apply to builtin gateways. In Kuma it \
@@ -162,7 +163,8 @@ fn deliberate(world: &World, resource: &Resource) -> Vec<&'static str> {
         (
             kind == Kind::MeshRateLimit
                 && has_gateways()
-                && items(spec, "to")
+                && spec["to"]
+                    .items()
                     .iter()
                     .any(|to| to["default"]["local"]["tcp"].is_object()),
             "A tcp rate limit also applies to the TCP and TLS listeners of a gateway. Kuma skips \

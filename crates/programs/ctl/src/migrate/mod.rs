@@ -5,6 +5,7 @@ mod differences;
 mod plan;
 mod settings;
 mod side;
+mod vips;
 
 use crate::base::{
     args::{Format, Output, Root},

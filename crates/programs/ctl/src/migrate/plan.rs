@@ -1,7 +1,7 @@
 //! What a migration writes and deletes, and in which order.
 
 use super::side::Side;
-use crate::base::inventory::write_order;
+use crate::base::{fields::meta, inventory::write_order};
 use ikada_admission::{
     Context,
     import::{self, vip},
@@ -33,8 +33,9 @@ pub struct Plan {
 }
 
 fn is_generated(document: &Value) -> bool {
-    document["labels"][labels::MANAGED_BY]
-        .as_str()
+    meta(document)
+        .labels
+        .get(labels::MANAGED_BY)
         .is_some_and(|by| by.ends_with("-generator"))
 }
 

@@ -7,7 +7,8 @@ use crate::{
         args::Root,
         client::Client,
         config::{self, ApiServer, Header},
-        inventory, output,
+        inventory, lenient, output,
+        server_config::ServerConfig,
     },
     check,
 };
@@ -105,7 +106,9 @@ impl Bundle {
             // A node that does not answer would make each further request wait for its timeout.
             let is_silent = answer.is_err();
             let page: Result<Value> = answer.and_then(|answer| answer.ok()?.json());
-            is_global |= page.as_ref().is_ok_and(|page| page["mode"] == "global");
+            is_global |= page
+                .as_ref()
+                .is_ok_and(|page| lenient::read::<ServerConfig>(page).is_global());
             self.json(name, page)?;
             if is_silent {
                 return Ok(());

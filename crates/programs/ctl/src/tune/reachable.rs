@@ -50,7 +50,7 @@ struct Entry {
     /// The number of its proxies that load services at their first use. A list saves no memory in
     /// their Envoys.
     on_first_use: usize,
-    not_asked: Vec<NotAsked>,
+    not_asked: Vec<SkippedProxy>,
     /// The shortest and the longest uptime of the Envoys that were asked.
     observed_seconds: Option<[u64; 2]>,
     proposal: Option<Proposal>,
@@ -60,7 +60,7 @@ struct Entry {
 }
 
 #[derive(Serialize)]
-struct NotAsked {
+struct SkippedProxy {
     dataplane: String,
     reason: String,
 }
@@ -81,7 +81,7 @@ impl Entry {
         let uptimes =
             || proxies().filter_map(|proxy| Some(proxy.reading.as_ref().ok()?.uptime_seconds));
         let not_asked = proxies().filter_map(|proxy| {
-            Some(NotAsked {
+            Some(SkippedProxy {
                 dataplane: proxy.name.clone(),
                 reason: proxy.reading.as_ref().err()?.to_string(),
             })

@@ -1,6 +1,6 @@
 //! The settings of the control plane that the report is about.
 
-use crate::base::client::Client;
+use crate::base::{client::Client, server_config::ServerConfig};
 use anyhow::{Context, Result};
 use serde::Serialize;
 use std::time::Duration;
@@ -21,11 +21,14 @@ pub struct RefreshInterval {
 
 impl Settings {
     pub async fn read(client: &Client) -> Result<Settings> {
-        let config = client.get("/config").await?.ok()?.json()?;
-        let interval = config["xdsServer"]["dataplaneConfigurationRefreshInterval"].as_str();
+        let config: ServerConfig = client.get("/config").await?.ok()?.decode_leniently()?;
+        let interval = config
+            .xds_server
+            .dataplane_configuration_refresh_interval
+            .as_deref();
         Ok(Settings {
-            is_global: config["mode"] == "global",
-            auto_reachable_services: config["experimental"]["autoReachableServices"] == true,
+            is_global: config.is_global(),
+            auto_reachable_services: config.experimental.auto_reachable_services,
             refresh_interval: interval
                 .with_context(|| format!("the configuration has no {REFRESH_INTERVAL}"))?
                 .to_owned(),

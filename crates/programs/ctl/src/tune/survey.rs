@@ -2,12 +2,12 @@
 
 use crate::base::{
     client::{Client, collection, item},
-    output,
+    lenient, output,
 };
 use anyhow::{Result, ensure};
 use futures::StreamExt;
 use ikada_api_types::overview::Overview;
-use ikada_model::{Kind, labels};
+use ikada_model::{Kind, Labels, labels};
 use ikada_traffic::ProxyStats;
 use serde::Deserialize;
 use serde_json::Value;
@@ -103,6 +103,42 @@ struct Page {
     items: Vec<Value>,
 }
 
+/// The fields of a Dataplane's overview that [`Overview`] lacks.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct OverviewDetails {
+    labels: Labels,
+    dataplane_insight: InsightDetails,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct InsightDetails {
+    metadata: Option<NodeMetadata>,
+    first_use: FirstUse,
+}
+
+#[derive(Default, Deserialize)]
+struct FirstUse {
+    known: u64,
+}
+
+/// The metadata that Envoy has sent on its xDS stream.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeMetadata {
+    features: Vec<String>,
+    #[serde(rename = "dataplane.resource")]
+    dataplane_resource: String,
+    dynamic_metadata: DynamicMetadata,
+}
+
+#[derive(Default, Deserialize)]
+struct DynamicMetadata {
+    #[serde(rename = "ikada.cpus")]
+    cpus: String,
+}
+
 /// The workloads of these meshes. No Envoy has been asked yet.
 pub async fn workloads(client: &Client, meshes: &[String]) -> Result<Vec<Workload>> {
     let mut all: BTreeMap<(String, String, String), Vec<Proxy>> = BTreeMap::new();
@@ -177,12 +213,16 @@ async fn proxies(client: &Client, mesh: &str) -> Result<BTreeMap<String, (String
 fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
     let overview: Overview = crate::base::typed::decode(value)?;
     let dataplane = &overview.dataplane;
-    let metadata = &value["dataplaneInsight"]["metadata"];
+    let details: OverviewDetails = lenient::read(value);
+    let insight = details.dataplane_insight;
+    let has_connected = insight.metadata.is_some();
+    let metadata = insight.metadata.unwrap_or_default();
     let label = |name: &str| {
-        value["labels"][name]
-            .as_str()
+        details
+            .labels
+            .get(name)
             .filter(|text| !text.is_empty())
-            .map(str::to_owned)
+            .cloned()
     };
     let services = Some(Vec::from_iter(dataplane.services()).join(","))
         .filter(|services| !services.is_empty());
@@ -192,11 +232,10 @@ fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
     let workload = label(labels::NAMESPACE).map_or(workload.clone(), |namespace| {
         format!("{workload}.{namespace}")
     });
-    let has_feature = metadata["features"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .any(|name| TRANSPARENT_FEATURES.iter().any(|wanted| *name == **wanted));
+    let has_feature = metadata
+        .features
+        .iter()
+        .any(|name| TRANSPARENT_FEATURES.contains(&name.as_str()));
     let is_redirected = dataplane
         .networking
         .transparent_proxying
@@ -206,19 +245,17 @@ fn proxy(value: &Value) -> Result<(String, String, Proxy)> {
         name: overview.name.clone(),
         is_transparent: (has_feature || is_redirected) && !dataplane.is_builtin_gateway(),
         is_gateway: dataplane.is_gateway() || !dataplane.networking.listeners.is_empty(),
-        loads_on_first_use: value["dataplaneInsight"]["firstUse"]["known"]
-            .as_u64()
-            .is_some_and(|known| known > 0),
-        has_own_file: metadata["dataplane.resource"]
-            .as_str()
-            .is_some_and(|text| !text.is_empty()),
-        cpus: metadata["dynamicMetadata"]["ikada.cpus"]
-            .as_str()
-            .and_then(|text| text.parse().ok())
+        loads_on_first_use: insight.first_use.known > 0,
+        has_own_file: !metadata.dataplane_resource.is_empty(),
+        cpus: metadata
+            .dynamic_metadata
+            .cpus
+            .parse()
+            .ok()
             .filter(|cpus| *cpus > 0),
         reading: Err(NoReading::Offline),
         is_online: overview.insight.is_online(),
-        has_connected: metadata.is_object(),
+        has_connected,
     };
     Ok((label(labels::ZONE).unwrap_or_default(), workload, proxy))
 }

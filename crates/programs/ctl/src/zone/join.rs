@@ -9,10 +9,12 @@ use super::{
 use crate::{
     base::{
         args::Root,
+        claims::TokenClaims,
         client::{Client, collection, item},
         config::{self, ApiServer},
-        output,
+        lenient, output,
         pages::all_items,
+        server_config::ServerConfig,
         typed::{decode, decode_items},
     },
     inspect::links,
@@ -27,7 +29,6 @@ use ikada_api_types::{
     zone::{GlobalAccess, JoinRequest, ZoneExport, ZoneLink},
 };
 use ikada_model::{Kind, escape::escape, kind::kds, labels::ORIGIN, mesh::ca_rotation_secret};
-use ikada_pki::token::unverified_claims;
 use reqwest::{Method, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -114,8 +115,8 @@ pub fn global_api(root: &Root, args: &GlobalApi) -> Result<ApiServer> {
     Ok(api)
 }
 
-/// Where the zone is to connect. `config` is the global's.
-fn sync_addresses(args: &Join, api: &ApiServer, config: &Value) -> Result<Vec<String>> {
+/// Returns the KDS addresses for the zone. `config` is the global's.
+fn sync_addresses(args: &Join, api: &ApiServer, config: &ServerConfig) -> Result<Vec<String>> {
     for address in &args.sync_address {
         let usable = Url::parse(address)
             .is_ok_and(|url| matches!(url.scheme(), "grpc" | "grpcs") && url.port().is_some());
@@ -128,14 +129,14 @@ fn sync_addresses(args: &Join, api: &ApiServer, config: &Value) -> Result<Vec<St
         return Ok(args.sync_address.clone());
     }
     let url = Url::parse(&api.url)?;
-    let kds = &config["multizone"]["global"]["kds"];
+    let kds = &config.multizone.global.kds;
     let (host, port) = url
         .host_str()
-        .zip(kds["grpcPort"].as_u64())
+        .zip(kds.grpc_port)
         .context("say where the zone reaches the global with --sync-address")?;
     Ok(vec![format!(
         "{}://{host}:{port}",
-        if kds["tlsEnabled"] == false {
+        if kds.tls_enabled == Some(false) {
             "grpc"
         } else {
             "grpcs"
@@ -230,14 +231,9 @@ async fn risks_of_a_newcomer(name: &str, zone: &Client, global: &Client) -> Resu
 }
 
 /// `config` is the zone's.
-fn notes_on_access(token: &str, addresses: &[String], config: &Value) -> Vec<String> {
+fn notes_on_access(token: &str, addresses: &[String], config: &ServerConfig) -> Vec<String> {
     let mut notes = Vec::new();
-    match (
-        config["multizone"]["zone"]["globalAddress"]
-            .as_str()
-            .unwrap_or(""),
-        addresses,
-    ) {
+    match (config.multizone.zone.global_address.as_str(), addresses) {
         ("", [only]) => notes.push(format!(
             "the zone will know only {only}: if the global has several nodes, name all with \
              --sync-address"
@@ -324,12 +320,8 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
     let name = before.name.as_str();
     let api = global_api(root, &args.api)?;
     let global = &Client::to(api.clone(), root.api_timeout)?;
-    let config: Value = get(global, "/config").await?;
-    ensure!(
-        config["mode"] == "global",
-        "{} is no global control plane",
-        api.url
-    );
+    let config: ServerConfig = lenient::read(&get(global, "/config").await?);
+    ensure!(config.is_global(), "{} is no global control plane", api.url);
     let addresses = sync_addresses(args, &api, &config)?;
     let ca = if api.ca_cert_file.is_empty() {
         String::new()
@@ -360,7 +352,7 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
     let notes = notes_on_access(
         &access.token,
         &access.addresses,
-        &get::<Value>(zone, "/config").await?,
+        &lenient::read(&get(zone, "/config").await?),
     );
     let unchanged = || match notes
         .iter()
@@ -454,13 +446,10 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
         replace_secrets: plan.replaced_secrets.clone(),
     };
     zone.post("/zone/join", &request).await?.ok()?;
-    if let Some(id) = unverified_claims(&request.global.token)
-        .as_ref()
-        .and_then(|claims| claims["jti"].as_str())
-    {
+    if let Some(id) = TokenClaims::of(&request.global.token).id {
         output::line(&format!(
             "The zone's token has the id {}. Keep it to be able to revoke the token.",
-            escape(id)
+            escape(&id)
         ))?;
     }
     first_sync(zone, &global_id, args.wait).await?;

@@ -170,7 +170,7 @@ impl fmt::Display for Item {
 }
 
 /// What the global would send.
-type Offered<'a> = BTreeMap<(Kind, &'a str, &'a str), &'a Item>;
+type GlobalItems<'a> = BTreeMap<(Kind, &'a str, &'a str), &'a Item>;
 
 /// What joining takes.
 #[derive(Debug, Default)]
@@ -193,7 +193,7 @@ impl Plan {
     /// `in_use`: the global's meshes that have proxies in some zone.
     pub fn of(zone: &[Item], global: &[Item], in_use: &BTreeSet<String>) -> Plan {
         let sent = |item: &&Item| item.is_sent();
-        let offered: Offered<'_> = global
+        let offered: GlobalItems<'_> = global
             .iter()
             .filter(sent)
             .map(|item| (item.key(), item))
@@ -231,7 +231,7 @@ impl Plan {
     }
 
     /// A token that either side has revoked stays so, and the global's list counts from now on.
-    fn merge_revocations(&mut self, own: &Item, offered: &Offered<'_>) {
+    fn merge_revocations(&mut self, own: &Item, offered: &GlobalItems<'_>) {
         let mut all = offered
             .get(&own.key())
             .map(|theirs| theirs.revoked())
@@ -249,7 +249,7 @@ impl Plan {
             .push((own.mesh.clone(), own.name.clone()));
     }
 
-    fn write(&mut self, item: &Item, offered: &Offered<'_>) {
+    fn write(&mut self, item: &Item, offered: &GlobalItems<'_>) {
         let theirs = offered.get(&item.key());
         if theirs.is_none_or(|theirs| theirs.content != item.content) {
             self.moves.push(format!(
@@ -271,7 +271,7 @@ impl Plan {
 
     /// The mesh comes first without settings, and whole only after its secrets: else the global
     /// would make a CA of its own.
-    fn move_mesh(&mut self, mesh: &Item, parts: &[&Item], offered: &Offered<'_>) {
+    fn move_mesh(&mut self, mesh: &Item, parts: &[&Item], offered: &GlobalItems<'_>) {
         if !offered.contains_key(&mesh.key()) {
             self.writes.push(Item {
                 content: Map::new(),
@@ -309,7 +309,7 @@ impl Plan {
     }
 
     /// The global's mesh stays as it is: other zones may live by it.
-    fn adopt_mesh(&mut self, mesh: &Item, parts: &[&Item], offered: &Offered<'_>) {
+    fn adopt_mesh(&mut self, mesh: &Item, parts: &[&Item], offered: &GlobalItems<'_>) {
         self.give_up(mesh, offered);
         let theirs = offered.get(&mesh.key()).copied().unwrap_or(mesh);
         let mut other_ca = mesh.content.get("mtls") != theirs.content.get("mtls");
@@ -336,7 +336,7 @@ impl Plan {
         }
     }
 
-    fn keep_secret(&mut self, secret: &Item, offered: &Offered<'_>) {
+    fn keep_secret(&mut self, secret: &Item, offered: &GlobalItems<'_>) {
         if !secret.stays() {
             self.give_up(secret, offered);
         } else if offered
@@ -355,7 +355,7 @@ impl Plan {
     }
 
     /// The zone will have the global's, or none.
-    fn give_up(&mut self, item: &Item, offered: &Offered<'_>) {
+    fn give_up(&mut self, item: &Item, offered: &GlobalItems<'_>) {
         let Some(theirs) = offered.get(&item.key()) else {
             return self
                 .risks
@@ -377,7 +377,7 @@ impl Plan {
         }
     }
 
-    fn note_arrivals(&mut self, mesh: &Item, parts: &[&Item], offered: &Offered<'_>) {
+    fn note_arrivals(&mut self, mesh: &Item, parts: &[&Item], offered: &GlobalItems<'_>) {
         let acts = |item: &&&Item| {
             item.mesh == mesh.name
                 && (item.kind.descriptor().policy.is_some() || item.kind == Kind::MeshIdentity)

@@ -7,8 +7,8 @@ use reqwest::StatusCode;
 
 /// A test that has passed.
 #[derive(Debug)]
-pub struct Tested {
-    /// What is good to know.
+pub struct ProbeOutcome {
+    /// These notes are shown to the user.
     pub notes: Vec<String>,
     /// The global can check the token only in a call that registers the zone, and that call was not
     /// made.
@@ -21,7 +21,7 @@ pub async fn run(
     access: &GlobalAccess,
     global_id: &str,
     may_register: bool,
-) -> Result<Tested> {
+) -> Result<ProbeOutcome> {
     let answer = zone
         .post(
             "/zone/probe",
@@ -35,7 +35,7 @@ pub async fn run(
         let note = "the zone runs an earlier version, which cannot test its connection to the \
                     global before it joins"
             .to_owned();
-        return Ok(Tested {
+        return Ok(ProbeOutcome {
             notes: vec![note],
             is_token_unchecked: false,
         });
@@ -43,7 +43,7 @@ pub async fn run(
     judge(&answer.ok()?.decode::<ProbeResults>()?.items, global_id)
 }
 
-fn judge(results: &[ProbeResult], global_id: &str) -> Result<Tested> {
+fn judge(results: &[ProbeResult], global_id: &str) -> Result<ProbeOutcome> {
     let mut reached = results
         .iter()
         .filter_map(|result| Some((&result.address, result.global_cluster_id.as_deref()?)));
@@ -75,7 +75,7 @@ fn judge(results: &[ProbeResult], global_id: &str) -> Result<Tested> {
                 .to_owned(),
         );
     }
-    Ok(Tested {
+    Ok(ProbeOutcome {
         notes,
         is_token_unchecked,
     })

@@ -5,14 +5,12 @@ use super::meshes::{EGRESS, PROXIES, TRUST_DOMAIN};
 use ikada_admission::{Context, Origin, WriteRequest, admit};
 use ikada_api_types::{batch::BatchRequest, explain::Impact};
 use ikada_controllers::{ServiceOptions, settle};
+use ikada_convert::Plan;
 use ikada_envoy::{
     EGRESS_SERVICE, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
     generate_shared,
 };
-use ikada_explain::{
-    Explainer, Scope,
-    convert::{self, Plan},
-};
+use ikada_explain::{Explainer, Scope};
 use ikada_model::{
     Dataplane, Json, Key, Kind, Labels, Mesh, Resource, Timestamp, decode,
     mesh::{builtin_ca_cert_secret, builtin_ca_key_secret},
@@ -300,7 +298,7 @@ impl Control {
         world: &World,
         accepts_changes: bool,
     ) -> Result<Conversion, String> {
-        let stored = convert::kinds().flat_map(|kind| world.list(kind));
+        let stored = ikada_convert::kinds().flat_map(|kind| world.list(kind));
         let all: Vec<Resource> = stored
             .map(|resource| {
                 rest::from_value_verbatim(&rest::to_value(resource, &Value::Null)).unwrap()
@@ -323,8 +321,13 @@ impl Control {
             .and_then(|mesh| mesh.view::<Mesh>())
             .unwrap();
         // The previews block on the runtime, so the conversion is polled outside of it.
-        let polled = pin!(convert::verified(mesh, &all, accepts_changes, preview))
-            .poll(&mut task::Context::from_waker(Waker::noop()));
+        let polled = pin!(ikada_convert::verified(
+            mesh,
+            &all,
+            accepts_changes,
+            preview
+        ))
+        .poll(&mut task::Context::from_waker(Waker::noop()));
         let Poll::Ready(result) = polled else {
             panic!("a conversion waits for nothing but its previews")
         };
