@@ -4,6 +4,12 @@
 
 use anyhow::{Context, ensure};
 use ikada_dp_firewall::config::Config;
+use ikada_k8s_annotations::{
+    CNI_NETWORK, CNI_NETWORKS, DNS, DNS_PORT, DROP_INVALID_PACKETS, EXCLUDE_INBOUND_IPS,
+    EXCLUDE_INBOUND_PORTS, EXCLUDE_OUTBOUND_IPS, EXCLUDE_OUTBOUND_PORTS,
+    EXCLUDE_OUTBOUND_PORTS_FOR_UIDS, GATEWAY, INBOUND_PORT, INJECTED, IP_FAMILY_MODE,
+    OUTBOUND_PORT, PROBE_PROXY_PORT, SIDECAR_UID, TRANSPARENT_PROXY_CONFIG,
+};
 use ikada_model::yaml::parse_snippet;
 use serde_json::{Value, json};
 
@@ -11,15 +17,15 @@ const MAX_EXCLUSIONS: usize = 2000;
 
 /// Returns `None` for a Pod that has no sidecar, or has the init container `kuma-init`.
 pub fn redirection(annotations: &Value) -> anyhow::Result<Option<(Config, u32)>> {
-    let text = |key: &str| annotations[key].as_str();
-    let is_ours = text("k8s.v1.cni.cncf.io/networks")
-        .is_some_and(|networks| networks.split(',').any(|name| name.trim() == "kuma-cni"));
-    if !is_ours || text("kuma.io/sidecar-injected") != Some("true") {
+    let networks = CNI_NETWORKS.items(annotations);
+    let is_ours = networks.iter().any(|name| name.trim() == CNI_NETWORK);
+    if !is_ours || INJECTED.text(annotations) != Some("true") {
         return Ok(None);
     }
     // A snippet has no aliases, with which a short text could become gigabytes of exclusions before
     // they are counted.
-    let layer = text("traffic.kuma.io/transparent-proxy-config")
+    let layer = TRANSPARENT_PROXY_CONFIG
+        .text(annotations)
         .map_or_else(|| Ok(of_single_annotations(annotations)), parse_snippet)?;
     // The Pod's resolv.conf does not exist yet, so its queries to all name servers are redirected.
     let mut config = Config::of(vec![json!({"kumaDPUser": "5678"}), layer])?;
@@ -41,31 +47,30 @@ pub fn redirection(annotations: &Value) -> anyhow::Result<Option<(Config, u32)>>
 }
 
 fn of_single_annotations(annotations: &Value) -> Value {
-    let kuma = |key: &str| annotations[format!("kuma.io/{key}")].as_str();
-    let traffic = |key: &str| annotations[format!("traffic.kuma.io/{key}")].as_str();
-    let is_on = |value: Option<&str>| matches!(value, Some("enabled" | "true" | "yes"));
     let inbound_ports = [
-        traffic("exclude-inbound-ports"),
-        kuma("application-probe-proxy-port").filter(|port| *port != "0"),
+        EXCLUDE_INBOUND_PORTS.text(annotations),
+        PROBE_PROXY_PORT
+            .text(annotations)
+            .filter(|port| *port != "0"),
     ];
     let inbound = json!({
-        "enabled": !is_on(kuma("gateway")),
-        "port": kuma("transparent-proxying-inbound-port"),
+        "enabled": !GATEWAY.is_on(annotations),
+        "port": INBOUND_PORT.text(annotations),
         "excludePorts": Vec::from_iter(inbound_ports.into_iter().flatten()),
-        "excludePortsForIPs": traffic("exclude-inbound-ips"),
+        "excludePortsForIPs": EXCLUDE_INBOUND_IPS.text(annotations),
     });
     let outbound = json!({
-        "port": kuma("transparent-proxying-outbound-port"),
-        "excludePorts": traffic("exclude-outbound-ports"),
-        "excludePortsForIPs": traffic("exclude-outbound-ips"),
-        "excludePortsForUIDs": traffic("exclude-outbound-ports-for-uids"),
+        "port": OUTBOUND_PORT.text(annotations),
+        "excludePorts": EXCLUDE_OUTBOUND_PORTS.text(annotations),
+        "excludePortsForIPs": EXCLUDE_OUTBOUND_IPS.text(annotations),
+        "excludePortsForUIDs": EXCLUDE_OUTBOUND_PORTS_FOR_UIDS.text(annotations),
     });
-    let has_dns = is_on(kuma("builtin-dns"));
-    let dns = json!({"enabled": has_dns, "port": kuma("builtin-dns-port").filter(|_| has_dns)});
+    let has_dns = DNS.is_on(annotations);
+    let dns = json!({"enabled": has_dns, "port": DNS_PORT.text(annotations).filter(|_| has_dns)});
     json!({
-        "kumaDPUser": kuma("sidecar-uid"),
-        "ipFamilyMode": kuma("transparent-proxying-ip-family-mode").map(str::to_ascii_lowercase),
-        "dropInvalidPackets": is_on(traffic("drop-invalid-packets")),
+        "kumaDPUser": SIDECAR_UID.text(annotations),
+        "ipFamilyMode": IP_FAMILY_MODE.text(annotations).map(str::to_ascii_lowercase),
+        "dropInvalidPackets": DROP_INVALID_PACKETS.is_on(annotations),
         "redirect": {"inbound": inbound, "outbound": outbound, "dns": dns},
     })
 }
