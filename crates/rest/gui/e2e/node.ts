@@ -97,12 +97,12 @@ export class Bed {
     return this.start(join(PROGRAMS, "ikada-cp"), args, `http://127.0.0.1:${diagnostics}/ready`);
   }
 
-  /** Starts the provider of tests/oidc, and returns its settings for a node. */
+  /** Starts the provider of tests/fixtures/oidc, and returns its settings for a node. */
   async provider(redirectUri: string) {
     const port = await freePort();
     const issuer = `http://127.0.0.1:${port}`;
     const args = [
-      join(ROOT, "tests/oidc/provider.mjs"),
+      join(ROOT, "tests/fixtures/oidc/provider.mjs"),
       process.env.IKADA_OIDC_DIR ?? join(ROOT, ".venv/oidc"),
       String(port),
       redirectUri,
