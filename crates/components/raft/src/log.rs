@@ -29,6 +29,7 @@ use std::{
     sync::Arc,
 };
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use writer::Writer;
 
 /// Jobs that may queue up before openraft has to wait.
@@ -39,8 +40,14 @@ const READ_BYTES: usize = 1 << 20;
 type Answer<T> = oneshot::Sender<Result<T, StoreError>>;
 
 enum Job {
-    /// With the room that was promised to them.
-    Append(Vec<LogRecord>, Vec<Arc<Promise>>, IOFlushed<TypeConfig>),
+    Append {
+        records: Vec<LogRecord>,
+        /// The disk space that was reserved for the records.
+        promises: Vec<Arc<Promise>>,
+        callback: IOFlushed<TypeConfig>,
+        /// The writer drops this after the sync, which completes [`RaftLog::synced`].
+        unsynced: DropGuard,
+    },
     Vote(HardState, Answer<()>),
     Truncate(u64, Answer<()>),
     Purge(Mark),
@@ -64,6 +71,8 @@ struct LogHandles {
     /// How far the log is committed, until it is written, with the next sync that is needed anyway.
     committed: Mutex<Option<Mark>>,
     full: Mutex<Option<FullDisk>>,
+    /// This is cancelled when the sync of the latest append has returned.
+    last_append: Mutex<Option<CancellationToken>>,
     room: Arc<Room>,
     fatal: watch::Sender<Option<Fatal>>,
 }
@@ -116,6 +125,15 @@ pub(crate) struct RaftLog {
 }
 
 impl RaftLog {
+    /// Returns a future that completes when the entries appended so far are synced, or have failed.
+    pub(crate) fn synced(&self) -> Option<WaitForCancellationFutureOwned> {
+        self.shared
+            .last_append
+            .lock()
+            .clone()
+            .map(CancellationToken::cancelled_owned)
+    }
+
     /// Starts the writer: on a thread of its own, or as a task when everything must run on one
     /// thread. It ends, and lets go of `guard`, when the last clone of the log is dropped. Once
     /// `closing` turns true nobody waits for a full disk any more.
@@ -139,6 +157,7 @@ impl RaftLog {
             vote: Mutex::new(state.hard),
             committed: Mutex::default(),
             full: Mutex::new(None),
+            last_append: Mutex::default(),
             room: Arc::default(),
             fatal,
         });
@@ -382,7 +401,15 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
                 records.push(record);
             }
         }
-        self.tell(Job::Append(records, promises, callback)).await
+        let synced = CancellationToken::new();
+        *self.shared.last_append.lock() = Some(synced.clone());
+        self.tell(Job::Append {
+            records,
+            promises,
+            callback,
+            unsynced: synced.drop_guard(),
+        })
+        .await
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {

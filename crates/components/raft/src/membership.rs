@@ -262,8 +262,15 @@ impl Members {
         let mut server = raft.server_metrics();
         let tell = changed.clone();
         tokio::spawn(async move {
+            let mut known = None;
             while server.changed().await.is_ok() {
-                tell.send_replace(());
+                let mut current = server.borrow_and_update().clone();
+                // On a follower, every heartbeat changes this field.
+                current.last_leader_contact = None;
+                if known.as_ref() != Some(&current) {
+                    known = Some(current);
+                    tell.send_replace(());
+                }
             }
         });
         Members {

@@ -246,6 +246,9 @@ fn membership(r: MembershipRecordV2) -> Result<Configuration, RecordError> {
     }) {
         return invalid("the address or name of a node is too long");
     }
+    if r.configs.iter().any(Vec::is_empty) {
+        return invalid("a set of voters is empty");
+    }
     let configs: Vec<BTreeSet<u64>> = r
         .configs
         .into_iter()

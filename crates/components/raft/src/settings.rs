@@ -8,6 +8,7 @@
 //! - Followers trust a leader for a lease, which is the *longest* election timeout. Only after it,
 //!   and a random time within the election range on top, does one of them stand (`raft_core.rs`,
 //!   `leader_lease`). Two rounds of votes follow (pre-vote, vote).
+//! - A follower that restarts grants its last leader a new lease.
 
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use std::time::Duration;

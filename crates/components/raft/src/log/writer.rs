@@ -60,9 +60,11 @@ impl Writer {
                 None => self.write(&job).await,
             };
             match job {
-                Job::Append(_, _, callback) => {
+                Job::Append {
+                    callback, unsynced, ..
+                } => {
                     failed = done.err().or(failed);
-                    flushed.push(callback);
+                    flushed.push((callback, unsynced));
                 }
                 Job::Vote(_, answer) | Job::Truncate(_, answer) | Job::Sync(answer) => {
                     failed = done.err().or(failed);
@@ -101,7 +103,7 @@ impl Writer {
             None => {}
         }
         let result = || failed.clone().map_or(Ok(()), Err);
-        for callback in flushed {
+        for (callback, _unsynced) in flushed {
             callback.io_completed(result().map_err(io::Error::from));
         }
         for answer in answers {
@@ -124,7 +126,9 @@ impl Writer {
     async fn write(&self, job: &Job) -> Result<(), StoreError> {
         let log = &self.shared.log;
         match job {
-            Job::Append(records, promises, _) => {
+            Job::Append {
+                records, promises, ..
+            } => {
                 self.retried(|| log.append(records)).await?;
                 self.shared.room.set(if self.shared.full.lock().is_some() {
                     0

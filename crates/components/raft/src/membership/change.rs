@@ -112,7 +112,16 @@ impl RaftStore {
         let turn = self.members.turn.clone();
         let task = tokio::spawn(async move {
             let _turn = turn.lock().await;
-            raft.change_membership(change, true).await
+            match raft.change_membership(change.clone(), true).await {
+                // A new leader must first commit an entry of its own term.
+                Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                    ChangeMembershipError::UncommittedLeaderLog(_),
+                ))) => {
+                    raft.write_blank().await?;
+                    raft.change_membership(change, true).await
+                }
+                outcome => outcome,
+            }
         });
         match tokio::time::timeout(self.deadline, task).await {
             Ok(Ok(done)) => done.map(|_| ()).map_err(refused),

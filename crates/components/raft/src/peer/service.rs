@@ -13,7 +13,7 @@ use crate::{
     types::{LogId, SnapshotFile, TypeConfig, Vote, mark},
 };
 use async_trait::async_trait;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, stream::BoxStream};
 use ikada_store::{Mark, SnapshotMeta};
 use openraft::{
     EntryPayload, Snapshot,
@@ -230,6 +230,34 @@ fn answer(result: Result<Option<LogId>, AppendError<TypeConfig>>) -> proto::Appe
     proto::AppendResponse { result: Some(said) }
 }
 
+/// Passes appends to Raft, and returns one response for each.
+///
+/// The response to a heartbeat waits until the entries before it are synced. openraft would answer
+/// at once, and the leader would take a follower whose disk hangs for healthy.
+fn responses(
+    store: &Arc<RaftStore>,
+    requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
+) -> BoxStream<'static, Result<proto::AppendResponse, Status>> {
+    // Raft limits the requests that have no response yet, and with them this queue.
+    let (sender, mut syncs) = tokio::sync::mpsc::unbounded_channel();
+    let weak = Arc::downgrade(store);
+    let requests = requests.inspect(move |request| {
+        let store = weak.upgrade().filter(|_| request.entries.is_empty());
+        let sync = store.and_then(|store| store.log.lock().as_ref()?.synced());
+        sender.send(sync).ok();
+    });
+    let responses = store.raft.stream_append(requests).then(move |result| {
+        let sync = syncs.try_recv().ok().flatten();
+        async move {
+            if let (Ok(Ok(_)), Some(sync)) = (&result, sync) {
+                sync.await;
+            }
+            result.map(answer).map_err(stopped)
+        }
+    });
+    responses.boxed()
+}
+
 #[async_trait]
 impl peer_server::Peer for Service {
     type AppendStream = Pin<Box<dyn Stream<Item = Result<proto::AppendResponse, Status>> + Send>>;
@@ -242,10 +270,7 @@ impl peer_server::Peer for Service {
         let peer = peer(&request)?;
         let ended = Ended::default();
         let requests = requests(&store, peer, request.into_inner(), ended.clone());
-        let answers = store
-            .raft
-            .stream_append(requests)
-            .map(|result| result.map(answer).map_err(stopped));
+        let answers = responses(&store, requests);
         let last = futures::stream::once(async move { ended.lock().take() })
             .filter_map(|status| futures::future::ready(status.map(Err)));
         Ok(Response::new(Box::pin(answers.chain(last))))

@@ -8,7 +8,7 @@ use crate::{
         convert, proto,
     },
     record,
-    types::{Entry, NodeRecord, Proposal, log_id},
+    types::{Entry, Proposal, log_id},
 };
 use async_trait::async_trait;
 use ikada_model::{Json, Key, Kind, Labels, Timestamp};
@@ -263,6 +263,67 @@ async fn a_follower_with_a_full_disk_refuses_entries_and_answers_the_rest() {
         .await
         .expect("it stops")
         .ok();
+}
+
+/// Opens a node that follows node 9, and has an entry of its term.
+async fn follower(disk: &ScriptedDisk) -> (Arc<RaftStore>, Arc<Peers>) {
+    let store = RaftStore::open(on_disk(disk)).await.unwrap();
+    let peers = peers(&store, store.cluster_id(), Some(9));
+    let mut answers = lead(&peers, &store, Some(EntryPayload::Blank)).await;
+    answers.message().await.unwrap().unwrap();
+    tokio::time::sleep(Duration::from_millis(10)).await;
+    (store, peers)
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_do_not_wake_the_watchers_of_the_status() {
+    let (store, peers) = follower(&ScriptedDisk::new(1)).await;
+    let changes = store.watch_status();
+    for _ in 0..5 {
+        lead(&peers, &store, None)
+            .await
+            .message()
+            .await
+            .unwrap()
+            .unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert!(!changes.has_changed().unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_answers_no_heartbeat_while_its_disk_hangs() {
+    let disk = ScriptedDisk::new(1);
+    let (store, peers) = follower(&disk).await;
+    let synced = Some(proto::LogId {
+        index: store.status().last_log,
+        term: 1000,
+    });
+    disk.set_sync_delay(Duration::from_millis(400));
+    let _unsynced = lead(&peers, &store, Some(EntryPayload::Blank)).await;
+    tokio::time::sleep(Duration::from_millis(10)).await;
+
+    let heartbeat = proto::AppendRequest {
+        target: peers.target(1),
+        term: 1000,
+        leader: 9,
+        prev: synced,
+        commit: synced,
+        entries: Vec::new(),
+    };
+    let (mut client, _) = peers.client(1, Lane::Raft).await.unwrap();
+    let mut answers = client
+        .append(futures::stream::iter([heartbeat]))
+        .await
+        .unwrap()
+        .into_inner();
+    let early = tokio::time::timeout(Duration::from_millis(200), answers.message()).await;
+    assert!(early.is_err(), "{early:?}");
+    let late = answers.message().await.unwrap().unwrap();
+    assert_eq!(
+        late.result,
+        Some(proto::append_response::Result::Matched(true))
+    );
 }
 
 /// A follower that catches up gets many at once. With a sync for each, the leader would send them

@@ -47,14 +47,6 @@ const ENOUGH_SEEDS: u64 = 200;
 const SHORT_SEEDS: u64 = 100;
 const FEW_SEEDS: u64 = 4;
 
-/// Assertions of openraft that exist in debug builds only and do not hold, where what follows them
-/// handles the case.
-///
-/// The replication stream of a leader that was deposed looks at the log once more, finds an entry
-/// of the new leader in it, whose index may be lower than what it was to send next, and then
-/// notices that it was deposed (`StreamState::next_request` of 0.10.0-alpha.37).
-const KNOWN_ASSERTIONS: &[&str] = &["read_log_entries received reversed range"];
-
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|v| v.parse().ok())
 }
@@ -74,9 +66,6 @@ fn one() {
     std::panic::set_hook(Box::new(|info| {
         let text = format!("panic: {info}").replace('\n', " ");
         eprintln!("{text}");
-        if KNOWN_ASSERTIONS.iter().any(|known| text.contains(known)) {
-            return;
-        }
         if std::env::var_os("RUST_BACKTRACE").is_some() {
             eprintln!("{}", std::backtrace::Backtrace::force_capture());
         }

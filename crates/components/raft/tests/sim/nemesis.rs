@@ -420,7 +420,6 @@ impl Nemesis {
                 let down = self.ms(0, 500);
                 let wishes = self.shared.clone();
                 let h = host.clone();
-                let now = now;
                 drop(host.ask(move |store| {
                     Box::pin(async move {
                         // Whatever it answers, the process then ends.
