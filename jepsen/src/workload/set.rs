@@ -103,7 +103,7 @@ pub fn is_element(resource: &Value) -> bool {
 /// All numbered resources of a mesh from the own node, page by page. What is there before the first
 /// page is asked for is in one of them: what
 /// is added while pages are read only moves others to later pages.
-pub async fn list(
+pub(crate) async fn list(
     connections: &mut Connections<'_>,
     level: Option<&str>,
     mesh: &str,
@@ -114,7 +114,7 @@ pub async fn list(
 }
 
 /// The same with the revision of the last page.
-pub async fn list_at(
+pub(crate) async fn list_at(
     connections: &mut Connections<'_>,
     level: Option<&str>,
     mesh: &str,

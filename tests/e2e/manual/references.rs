@@ -160,6 +160,8 @@ fn source_files_and_tests_named_in_the_manual_exist() {
 #[test]
 fn messages_on_the_troubleshooting_page_are_in_the_code() {
     let code = sources(|path| path.starts_with("crates/") && path.contains("/src/"));
+    let line_continuation = Regex::new(r"\\\n *").unwrap();
+    let code = line_continuation.replace_all(&code, "");
     let page = Page::read("docs/operate/troubleshoot.md");
     let first_cells = page
         .prose

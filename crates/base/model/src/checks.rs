@@ -21,21 +21,6 @@ const PORT: &str = "port must be in the range [1, 65535]";
 const POSITIVE: &str = "must have a positive value";
 const PROTOCOLS: &str = "Allowed values: grpc, http, http2, kafka, tcp";
 
-/// Text of a canonical field, "" when absent.
-pub fn text<'a>(value: &'a Value, field: &str) -> &'a str {
-    value.get(field).and_then(Value::as_str).unwrap_or("")
-}
-/// Number of a canonical field, 0 when absent.
-pub fn number(value: &Value, field: &str) -> u64 {
-    value.get(field).and_then(Value::as_u64).unwrap_or(0)
-}
-/// List of a canonical field, empty when absent.
-pub fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
-    value
-        .get(field)
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
-}
 /// Tags or another map of texts, empty when absent; keys in byte order.
 pub fn text_map<'a>(value: &'a Value, field: &str) -> Vec<(&'a str, &'a str)> {
     let map = value

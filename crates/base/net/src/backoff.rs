@@ -34,7 +34,10 @@ impl Backoff {
     pub fn nth_delay(&self, index: u32) -> Duration {
         let delay = self.without_jitter(index);
         match self.jitter.clone() {
-            Some(factors) => delay.mul_f64(rand::random_range(factors)),
+            Some(factors) => {
+                let (low, high) = factors.into_inner();
+                delay.mul_f64(low + (high - low) * fastrand::f64())
+            }
             None => delay,
         }
     }

@@ -12,8 +12,8 @@ use crate::{
 };
 use anyhow::{Result, anyhow, bail};
 use bytes::{BufMut, Bytes, BytesMut};
+use ikada_net::backoff::Backoff;
 use parking_lot::Mutex;
-use rand::Rng;
 use std::{
     future::poll_fn,
     pin::{Pin, pin},
@@ -158,7 +158,7 @@ impl Proxy {
 /// Runs proxy `n` for ever.
 pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
     let mut client = Client::new(shared.variant, shared.warming);
-    let mut backoff = BASE_BACKOFF;
+    let mut backoff = Backoff::new(BASE_BACKOFF, MAX_BACKOFF).with_jitter(0.0..=1.0);
     for attempt in 0.. {
         while !proxy.wanted.load(Ordering::Acquire) {
             proxy.wake.notified().await;
@@ -167,7 +167,7 @@ pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
         let was_configured = proxy.configured.load(Ordering::Acquire);
         proxy.set(&shared, false);
         if !proxy.wanted.load(Ordering::Acquire) {
-            backoff = BASE_BACKOFF;
+            backoff.reset();
             continue;
         }
         if let Err(e) = ended {
@@ -179,15 +179,11 @@ pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
             shared.variant == Variant::Delta && was_configured,
             Ordering::Release,
         );
-        backoff = if was_configured {
-            BASE_BACKOFF
-        } else {
-            backoff
-        };
-        let pause = backoff.mul_f64(rand::rng().random_range(0.0..1.0));
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        if was_configured {
+            backoff.reset();
+        }
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = backoff.wait() => {}
             () = proxy.wake.notified() => {}
         }
     }
