@@ -14,6 +14,15 @@ use std::borrow::Cow;
 
 /// Each invalid field costs another pass over the object, so their number is limited.
 const MAX_INVALID_FIELDS: usize = 16;
+/// No conversion reads these fields of a status, and a writer can add any number of them.
+const STATUS_TIMES: [&str; 6] = [
+    "finishedAt",
+    "lastHeartbeatTime",
+    "lastProbeTime",
+    "lastTransitionTime",
+    "startTime",
+    "startedAt",
+];
 
 /// An object has too many invalid fields.
 pub type DecodeError = serde_path_to_error::Error<serde_json::Error>;
@@ -36,7 +45,23 @@ pub fn decode<T: DeserializeOwned>(object: &Value) -> Result<T, DecodeError> {
         if removed == MAX_INVALID_FIELDS || remove_field(object.to_mut(), error.path()).is_none() {
             return Err(error);
         }
+        if removed == 0
+            && let Some(status) = object.to_mut().get_mut("status")
+        {
+            remove_times(status);
+        }
         removed += 1;
+    }
+}
+
+fn remove_times(status: &mut Value) {
+    match status {
+        Value::Object(fields) => {
+            fields.retain(|name, _| !STATUS_TIMES.contains(&name.as_str()));
+            fields.values_mut().for_each(remove_times);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_times),
+        _ => {}
     }
 }
 
@@ -153,6 +178,13 @@ mod tests {
             "status": {"podIP": "10.1.0.1"},
         });
         assert_eq!(decode::<Pod>(&odd).unwrap(), decode::<Pod>(&plain).unwrap());
+    }
+
+    #[test]
+    fn any_number_of_times_in_a_status_may_be_invalid() {
+        let condition = json!({"type": "Ready", "lastTransitionTime": "9999-12-31T23:59:59Z"});
+        let pod: Pod = decode(&json!({"status": {"conditions": vec![condition; 200]}})).unwrap();
+        assert_eq!(pod.status.unwrap().conditions.unwrap().len(), 200);
     }
 
     #[test]
