@@ -1,4 +1,4 @@
-//! What a node alone says of itself and refuses. Several nodes: `tests/membership.rs`.
+//! What a node alone says of itself and refuses. Several nodes: `tests/node/membership.rs`.
 
 use super::*;
 use crate::types::Configuration;

@@ -326,6 +326,25 @@ async fn a_follower_answers_no_heartbeat_while_its_disk_hangs() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_accepts_a_membership_change_before_its_first_commit() {
+    let disk = ScriptedDisk::new(1);
+    let (store, _peers) = follower(&disk).await;
+    disk.set_sync_delay(Duration::from_millis(200));
+    // The node is the only voter, so it elects itself when node 9 stays silent.
+    let wait = store.raft.wait(Some(LONG));
+    let elected = wait.state(openraft::ServerState::Leader, "").await.unwrap();
+    assert_eq!(
+        elected.last_applied.unwrap().index + 1,
+        store.status().last_log
+    );
+
+    let mut member = store.status().members[0].member.clone();
+    member.address = "moved:5690".to_owned();
+    member.name = "moved".to_owned();
+    assert_eq!(store.update_member(member).await, Ok(()));
+}
+
 /// A follower that catches up gets many at once. With a sync for each, the leader would send them
 /// again before it has an answer.
 #[tokio::test]

@@ -36,7 +36,7 @@ MUTANTS = {
     ),
     "vote": (
         "a vote is kept in memory and never written",
-        "crates/components/raft/src/log.rs",
+        "crates/components/raft/src/log/writer.rs",
         "Job::Vote(hard, _) => self.retried(|| log.save_hard_state(*hard)).await,",
         "Job::Vote(..) => Ok(()),",
     ),
