@@ -436,7 +436,8 @@ async fn holder(nodes: &mut Vec<Node>) -> Result<Node> {
     let wait = Wait::new("a node has the KDS connection", WAIT_LIMIT);
     loop {
         for at in 0..nodes.len() {
-            if metrics(&nodes[at]).await?.lines().any(is_connected) {
+            let text = tokio::time::timeout(WAIT_LIMIT, metrics(&nodes[at])).await??;
+            if text.lines().any(is_connected) {
                 return Ok(nodes.remove(at));
             }
         }

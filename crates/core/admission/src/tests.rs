@@ -92,7 +92,13 @@ fn no_other_crate_calls_a_single_rule() {
     );
     let mut own = Vec::new();
     let mut foreign = Vec::new();
-    for dir in ikada_testkit::crate_folders() {
+    let folders = |dir| {
+        fs::read_dir(dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+    };
+    let layers = folders(ikada_testkit::workspace().join("crates"));
+    for dir in layers.flat_map(folders) {
         if !OWNERS.iter().any(|owner| dir.ends_with(owner)) {
             scan(
                 &dir.join("src"),

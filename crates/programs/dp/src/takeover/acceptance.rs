@@ -8,6 +8,7 @@
 use super::{TakeoverError, gate};
 use crate::first_use::Loader;
 use ikada_dp_common::admin::{self, AdminAddress};
+use ikada_model::JsonExt;
 use ikada_net::backoff::Backoff;
 use serde_json::Value;
 use std::{
@@ -61,10 +62,6 @@ async fn get(admin: &AdminAddress, path: &str) -> anyhow::Result<String> {
 
 async fn get_json(admin: &AdminAddress, path: &str) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&get(admin, path).await?)?)
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 fn list(names: &[&String]) -> String {
@@ -137,7 +134,9 @@ impl ActiveConfig {
 
     async fn with_names(mut self, admin: &AdminAddress) -> anyhow::Result<ActiveConfig> {
         let listeners = get_json(admin, "/listeners?format=json").await?;
-        self.listeners = items(&listeners["listener_statuses"])
+        self.listeners = listeners["listener_statuses"]
+            .items()
+            .iter()
             .filter_map(|listener| Some(listener["name"].as_str()?.to_owned()))
             .collect();
         let clusters = get_json(
@@ -145,7 +144,9 @@ impl ActiveConfig {
             "/config_dump?resource=dynamic_active_clusters&mask=cluster.name",
         )
         .await?;
-        self.clusters = items(&clusters["configs"])
+        self.clusters = clusters["configs"]
+            .items()
+            .iter()
             .filter_map(|active| Some(active["cluster"]["name"].as_str()?.to_owned()))
             .collect();
         Ok(self)
@@ -228,7 +229,11 @@ async fn reason(admin: &AdminAddress) -> String {
     )
     .await
     .unwrap_or_default();
-    match items(&dump["configs"]).find_map(|listener| listener["error_state"]["details"].as_str()) {
+    match dump["configs"]
+        .items()
+        .iter()
+        .find_map(|listener| listener["error_state"]["details"].as_str())
+    {
         Some(details) => details[..details.floor_char_boundary(MAX_REASON)].to_owned(),
         None => "the proxy's log has Envoy's reason".to_owned(),
     }
