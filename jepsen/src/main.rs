@@ -22,7 +22,7 @@ use std::{
 
 /// Breaks a real cluster and judges what its clients saw.
 #[derive(Parser)]
-#[command(name = "ikada-chaos", version, about, long_about = None)]
+#[command(name = "ikada-chaos", version, long_about = None)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -11,7 +11,7 @@ use std::{io::Write, path::PathBuf, process::ExitCode, time::Duration};
 
 /// Control plane of a service mesh, without a database.
 #[derive(Parser)]
-#[command(name = "ikada-cp", version, about, long_about = None)]
+#[command(name = "ikada-cp", version, long_about = None)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -47,7 +47,7 @@ A scenario (docs/reference/loadgen.md has all fields and steps):
 
 /// Simulated proxies for sizing a Kuma-compatible control plane.
 #[derive(Parser)]
-#[command(version, about, after_help = EXAMPLES)]
+#[command(version, after_help = EXAMPLES)]
 struct Cli {
     #[command(subcommand)]
     command: Action,
