@@ -6,7 +6,8 @@ import { readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 
-const PROGRAMS = process.env.IKADA_BIN_DIR ?? resolve(import.meta.dirname, "../../../../target/debug");
+const PROGRAMS =
+  process.env.IKADA_BIN_DIR ?? resolve(import.meta.dirname, "../../../../target/debug");
 
 /** What `demo-gui --json` prints. */
 interface Addresses {
