@@ -6,7 +6,12 @@
 //!
 //! `ikada-dp` ACKs a response when Envoy has ACKed the part that is loaded. If Envoy rejects a
 //! resource at its first use, `ikada-dp` subscribes to it again, and NACKs the response.
+//!
+//! Marked resources cost a node memory and time for each proxy and each service. So a proxy that
+//! reaches the whole mesh gets a [`catalogue`] instead, from which `ikada-dp` generates them.
 #![forbid(unsafe_code)]
+
+pub mod catalogue;
 
 use prost::{
     Message,
@@ -66,6 +71,13 @@ pub struct Report {
     /// Every assignment that Envoy subscribes to.
     #[prost(string, repeated, tag = "3")]
     pub endpoints: Vec<String>,
+    /// The fingerprint of the sidecar's generator. A sidecar asks for the [`catalogue`] by setting
+    /// it in a report that is part of the first request of its stream.
+    #[prost(string, tag = "4")]
+    pub generator: String,
+    /// The services of the catalogue from which the addresses in use are generated.
+    #[prost(string, repeated, tag = "5")]
+    pub services: Vec<String>,
 }
 
 /// Returns an encoded listener or cluster with a last field that says that it can wait for its

@@ -52,6 +52,7 @@ fn report(services: &[&str]) -> Report {
         listeners: names.clone(),
         clusters: names.clone(),
         endpoints: names,
+        ..Report::default()
     }
 }
 

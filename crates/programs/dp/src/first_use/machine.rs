@@ -418,6 +418,7 @@ impl Machine {
             listeners,
             clusters,
             endpoints,
+            ..Report::default()
         }
     }
 

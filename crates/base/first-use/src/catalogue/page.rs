@@ -1,0 +1,227 @@
+//! A page of rows, and the updates that bring it to a sidecar.
+
+use bytes::Bytes;
+use prost::Message;
+use sha2::{Digest, Sha256};
+use std::{collections::BTreeMap, io::Read, sync::Arc};
+
+/// The most bytes of a page before compression.
+const MAX_BYTES: u64 = 256 << 20;
+const COMPRESSION_LEVEL: i32 = 3;
+
+/// One entry of a table.
+#[derive(Clone, PartialEq, Message)]
+pub struct Row {
+    #[prost(string, tag = "1")]
+    pub service: String,
+    /// Tells the rows of one service apart.
+    #[prost(string, tag = "2")]
+    pub id: String,
+    /// In a change, a row without a value is removed.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub value: Option<Bytes>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Rows {
+    #[prost(message, repeated, tag = "1")]
+    rows: Vec<Row>,
+}
+
+/// The body of a page's xDS resource. Encoded updates can be concatenated.
+#[derive(Clone, PartialEq, Message)]
+pub struct Update {
+    /// The compressed rows of the whole page. Without it, the changes apply to the receiver's page.
+    #[prost(bytes = "vec", optional, tag = "1")]
+    pub(super) whole: Option<Vec<u8>>,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) changes: Vec<Change>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Change {
+    /// The version of the page that it applies to.
+    #[prost(fixed64, tag = "1")]
+    pub(super) from: u64,
+    /// The compressed rows that have changed.
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) rows: Vec<u8>,
+}
+
+/// Why a page cannot be written or read.
+#[derive(Debug, thiserror::Error)]
+pub enum PageError {
+    #[error("a page of the catalogue cannot be decoded: {0}")]
+    Encoding(#[from] prost::DecodeError),
+    #[error("a page of the catalogue cannot be compressed or decompressed: {0}")]
+    Compression(#[from] std::io::Error),
+    #[error("a page of the catalogue has more than {MAX_BYTES} bytes")]
+    TooLarge,
+    #[error("a change of the catalogue is for another version of its page")]
+    OtherVersion,
+}
+
+/// The values of rows, by their service and id.
+pub(super) type Content = BTreeMap<(String, String), Bytes>;
+
+fn compress(rows: Vec<Row>) -> Result<Vec<u8>, PageError> {
+    let encoded = Rows { rows }.encode_to_vec();
+    if encoded.len() as u64 > MAX_BYTES {
+        return Err(PageError::TooLarge);
+    }
+    let mut compressed = zstd::bulk::compress(&encoded, COMPRESSION_LEVEL)?;
+    compressed.shrink_to_fit();
+    Ok(compressed)
+}
+
+impl Update {
+    pub(super) fn of(content: Content) -> Result<Update, PageError> {
+        let rows = content.into_iter().map(|((service, id), value)| Row {
+            service,
+            id,
+            value: Some(value),
+        });
+        Ok(Update {
+            whole: Some(compress(rows.collect())?),
+            changes: Vec::new(),
+        })
+    }
+
+    /// Its rows, of which later ones replace earlier ones.
+    pub fn rows(&self) -> Result<Vec<Row>, PageError> {
+        let mut encoded = Vec::new();
+        let changes = self.changes.iter().map(|change| &change.rows);
+        for compressed in self.whole.iter().chain(changes) {
+            zstd::stream::read::Decoder::with_buffer(compressed.as_slice())?
+                .take(MAX_BYTES + 1 - encoded.len() as u64)
+                .read_to_end(&mut encoded)?;
+            if encoded.len() as u64 > MAX_BYTES {
+                return Err(PageError::TooLarge);
+            }
+        }
+        Ok(Rows::decode(Bytes::from(encoded))?.rows)
+    }
+
+    pub(super) fn content(&self) -> Result<Content, PageError> {
+        let mut content = Content::new();
+        apply(&mut content, self.rows()?);
+        Ok(content)
+    }
+}
+
+/// Returns the rows that have made a difference.
+fn apply(content: &mut Content, mut rows: Vec<Row>) -> Vec<Row> {
+    rows.retain(|row| {
+        let key = (row.service.clone(), row.id.clone());
+        let before = match &row.value {
+            Some(value) => content.insert(key, value.clone()),
+            None => content.remove(&key),
+        };
+        before != row.value
+    });
+    rows
+}
+
+/// One version of a page, as a node holds it.
+#[derive(Clone, Debug)]
+pub struct Page {
+    name: Arc<str>,
+    version: u64,
+    row_count: usize,
+    /// The encoded [`Update`] with all rows.
+    whole: Bytes,
+    /// The encoded updates that have led to this version. They are never larger than `whole`.
+    log: Bytes,
+    /// Each earlier version that the log covers, with the length of its update.
+    earlier: Vec<(u64, usize)>,
+}
+
+impl Page {
+    /// A page without rows, which is never sent.
+    pub fn empty(name: &str) -> Page {
+        Page {
+            name: name.into(),
+            version: 0,
+            row_count: 0,
+            whole: Bytes::new(),
+            log: Bytes::new(),
+            earlier: Vec::new(),
+        }
+    }
+
+    pub fn name(&self) -> &Arc<str> {
+        &self.name
+    }
+
+    /// The hash of its rows, which is the same on every node.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.row_count == 0
+    }
+
+    /// The bytes that it holds.
+    pub fn size(&self) -> usize {
+        self.whole.len() + self.log.len() + size_of_val(self.earlier.as_slice())
+    }
+
+    /// The encoded [`Update`] for a sidecar that lacks the page.
+    pub fn whole(&self) -> &Bytes {
+        &self.whole
+    }
+
+    /// The encoded [`Update`] for a sidecar that has this version, unless that is too old.
+    pub fn since(&self, version: u64) -> Option<Bytes> {
+        let mut start = self.log.len();
+        for (earlier, length) in self.earlier.iter().rev() {
+            start -= length;
+            if *earlier == version {
+                return Some(self.log.slice(start..));
+            }
+        }
+        None
+    }
+
+    /// Writes and removes rows, and returns the services of those that have made a difference.
+    pub fn change(&mut self, rows: Vec<Row>) -> Result<Vec<String>, PageError> {
+        let mut content = Update::decode(self.whole.clone())?.content()?;
+        let changed = apply(&mut content, rows);
+        let services: Vec<String> = changed.iter().map(|row| row.service.clone()).collect();
+        if changed.is_empty() {
+            return Ok(services);
+        }
+        let row_count = content.len();
+        let whole = Update::of(content)?.encode_to_vec();
+        if !self.is_empty() {
+            let change = Change {
+                from: self.version,
+                rows: compress(changed)?,
+            };
+            self.append(change, whole.len());
+        }
+        let digest = Sha256::digest(&whole);
+        let first_bytes = digest.iter().take(8);
+        self.version = first_bytes.fold(0, |hash, byte| hash << 8 | u64::from(*byte)) | 1;
+        self.row_count = row_count;
+        self.whole = whole.into();
+        Ok(services)
+    }
+
+    /// Adds a change to the log, and drops the oldest ones above `limit` bytes.
+    fn append(&mut self, change: Change, limit: usize) {
+        let update = Update {
+            whole: None,
+            changes: vec![change],
+        };
+        let update = update.encode_to_vec();
+        self.earlier.push((self.version, update.len()));
+        let mut log = [&self.log[..], &update].concat();
+        while log.len() > limit {
+            let (_, length) = self.earlier.remove(0);
+            log.drain(..length);
+        }
+        self.log = log.into();
+    }
+}

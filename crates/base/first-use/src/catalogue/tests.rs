@@ -1,0 +1,103 @@
+use super::*;
+use bytes::Bytes;
+use proptest::{collection::vec, option, prelude::*, test_runner::RngSeed};
+
+fn row(service: u8, value: Option<Vec<u8>>) -> Row {
+    Row {
+        service: format!("service-{service}"),
+        id: String::new(),
+        value: value.map(Bytes::from),
+    }
+}
+
+fn full_page() -> Page {
+    let mut page = Page::empty("page");
+    let rows = (0..200).map(|service| row(service, Some(vec![service; 8])));
+    page.change(rows.collect()).unwrap();
+    page
+}
+
+#[test]
+fn a_change_is_small_and_applies_only_to_its_version() {
+    let mut page = full_page();
+    let first = page.clone();
+    page.change(vec![row(7, None)]).unwrap();
+    let change = page.since(first.version()).unwrap();
+    assert!(change.len() * 10 < page.whole().len());
+
+    let mut replica = Replica::default();
+    let early = replica.apply("page", page.version(), &change);
+    assert!(matches!(early, Err(PageError::OtherVersion)));
+    replica
+        .apply("page", first.version(), first.whole())
+        .unwrap();
+    let changed = replica.apply("page", page.version(), &change).unwrap();
+    assert_eq!(Vec::from_iter(changed), ["service-7"]);
+    let repeated = replica.apply("page", page.version(), &change);
+    assert!(matches!(repeated, Err(PageError::OtherVersion)));
+}
+
+#[test]
+fn the_version_does_not_depend_on_the_history() {
+    let mut page = full_page();
+    page.change(vec![row(250, Some(vec![1]))]).unwrap();
+    assert_ne!(page.version(), full_page().version());
+    page.change(vec![row(250, None)]).unwrap();
+    assert_eq!(page.version(), full_page().version());
+}
+
+#[test]
+fn a_service_stays_on_its_page_in_every_release() {
+    assert_eq!(Table::Addresses.page_of("web"), "addresses/0");
+    assert_eq!(Table::Destinations.page_of("web"), "destinations/24");
+    let table = Table::Policies(0xab);
+    assert_eq!(table.page_of("web"), "policies/ab/0");
+    assert_eq!(Table::of_page(&table.page_of(EVERY_SERVICE)), Some(table));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 24,
+        rng_seed: RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn a_replica_follows_a_page_whichever_versions_it_skips(
+        steps in vec((0..40_u8, option::of(vec(any::<u8>(), 0..40)), any::<bool>()), 1..120),
+    ) {
+        let mut page = Page::empty("page");
+        let mut replica = Replica::default();
+        let mut expected = BTreeMap::new();
+        let mut held = 0;
+        for (service, value, is_sent) in steps {
+            let row = row(service, value);
+            let key = (row.service.clone(), row.id.clone());
+            match row.value.clone() {
+                Some(value) => expected.insert(key, value),
+                None => expected.remove(&key),
+            };
+            page.change(vec![row]).unwrap();
+            prop_assert!(page.size() <= 3 * page.whole().len());
+            if is_sent && held != page.version() {
+                let body = page.since(held).unwrap_or_else(|| page.whole().clone());
+                held = page.version();
+                replica.apply("page", held, &body).unwrap();
+                prop_assert_eq!(&replica.content("page").unwrap(), &expected);
+            }
+        }
+    }
+
+    #[test]
+    fn a_damaged_update_is_rejected_or_readable(flips in vec(any::<(usize, u8)>(), 1..4)) {
+        let page = full_page();
+        let mut body = page.whole().to_vec();
+        for (at, bits) in flips {
+            body[at % page.whole().len()] ^= bits;
+        }
+        let mut replica = Replica::default();
+        let is_applied = replica.apply("page", 1, &body).is_ok();
+        prop_assert_eq!(replica.versions().count(), usize::from(is_applied));
+        prop_assert!(replica.content("page").is_ok());
+    }
+}
