@@ -10,7 +10,7 @@ use crate::{
         failover,
         renewal::renew_connections,
     },
-    memo::{ByPtr, Remembered},
+    memo::{ByPtr, Remembered, weight},
     policies::{
         self,
         legacy::outbound::LegacyCluster,
@@ -57,9 +57,9 @@ struct ClusterKey {
 
 impl Remembered for ClusterKey {
     type Value = EncodedCluster;
-    const LIMIT: usize = 64 << 20;
-    fn weight(cluster: &EncodedCluster) -> usize {
-        512 + cluster.cluster.bytes.len()
+    const NAME: &'static str = "clusters";
+    fn weight(&self, cluster: &EncodedCluster) -> usize {
+        weight::of_resource(&cluster.cluster)
     }
 }
 

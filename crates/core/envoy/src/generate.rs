@@ -75,6 +75,10 @@ pub struct Generation {
 
 /// [`generate_shared`], and what it depended on.
 pub fn generate_traced(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
+    memo.for_proxy(&context.dataplane.key, || generate_proxy(context, memo))
+}
+
+fn generate_proxy(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
     if let Some(role) = ingress::role(context).or_else(|| egress::role(context)) {
         // What concerns a zone proxy follows from its type.
         let resources = budget::within(context, || {

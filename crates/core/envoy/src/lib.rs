@@ -64,7 +64,7 @@ pub use generate::{
 pub use ikada_policy::budget::Limits as Budget;
 pub use inspect::{config_view, json_patch_diff};
 pub use memo::{
-    Memo,
+    CacheSize, Memo,
     inputs::Instances,
     reach::{Client, Reach, Read, Reads},
     zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},

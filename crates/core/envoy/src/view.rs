@@ -5,11 +5,12 @@ use crate::{
     memo::{
         Memo, Remembered,
         inputs::{Trace, Tracked},
+        measure,
     },
     wire::{naming::Naming, tls::Membership},
 };
 use ikada_model::{Dataplane, Mesh, mesh::TlsMode};
-use ikada_policy::budget;
+use ikada_world::World;
 use std::{ops::Deref, sync::Arc};
 
 /// What outbounds are made from: a mesh as proxies with the same features see it, and nothing of a
@@ -63,11 +64,16 @@ struct InView<K> {
 }
 
 impl<K: Remembered> Remembered for InView<K> {
-    /// With the weight of its trace.
-    type Value = (K::Value, usize);
-    const LIMIT: usize = K::LIMIT;
-    fn weight((value, of_trace): &Self::Value) -> usize {
-        K::weight(value) + of_trace
+    type Value = K::Value;
+    const NAME: &'static str = K::NAME;
+    fn weight(&self, value: &K::Value) -> usize {
+        self.key.weight(value)
+    }
+    fn is_superseded(&self, world: &World) -> bool {
+        self.key.is_superseded(world)
+    }
+    fn own_trace(value: &K::Value) -> Option<&Arc<Trace>> {
+        K::own_trace(value)
     }
 }
 
@@ -147,7 +153,7 @@ impl<'a> MeshView<'a> {
     }
     /// [`MeshView::remembered_while`] with a key that cannot be incomplete. `make` is a plain
     /// function, so it sees only the key and the view. The view's own fields are added to the key
-    /// here, and its reads of the world are tracked. The key's weights are bytes.
+    /// here, and its reads of the world are tracked.
     pub(crate) fn derived<K: Remembered>(
         &self,
         key: K,
@@ -172,13 +178,12 @@ impl<'a> MeshView<'a> {
             membership: membership.clone(),
             ipv6,
         };
-        let known = memo.get_if(tick, &key, |(value, _)| holds(value));
-        let ((value, _), trace) = known.unwrap_or_else(|| {
+        let known = memo.get_if(tick, &key, holds);
+        let (value, trace) = known.unwrap_or_else(|| {
             let mesh_view = self.again();
-            let (value, cost) = budget::measure(|| make(&mesh_view, &key.key));
+            let (value, effort) = measure(|| make(&mesh_view, &key.key));
             let trace = mesh_view.world.trace(tick);
-            let value = (value, trace.weight());
-            memo.put(key, value.clone(), trace.clone(), cost);
+            memo.put(key, value.clone(), trace.clone(), effort);
             (value, trace)
         });
         self.world.note_all(trace);
@@ -190,11 +195,11 @@ impl<'a> MeshView<'a> {
         make: impl FnOnce(&MeshView<'a>) -> Result<K::Value, Refusal>,
     ) -> Result<(K::Value, Arc<Trace>), Refusal> {
         let mesh_view = self.again();
-        let (value, cost) = budget::measure(|| make(&mesh_view));
+        let (value, effort) = measure(|| make(&mesh_view));
         let trace = mesh_view.world.trace(self.tick);
         // A refusal depends on what was read too.
         let value = value.inspect_err(|_| self.world.note_all(trace.clone()))?;
-        self.memo.put(key, value.clone(), trace.clone(), cost);
+        self.memo.put(key, value.clone(), trace.clone(), effort);
         Ok((value, trace))
     }
     /// `ipam.knownInternalCIDRs`, without the IPv6 ones when the proxy has no IPv6.

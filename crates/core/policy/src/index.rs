@@ -71,6 +71,10 @@ impl PolicyIndex {
     pub fn is_empty(&self) -> bool {
         self.policies.is_empty()
     }
+    /// The approximate bytes of the index, without the policies themselves.
+    pub fn weight(&self) -> usize {
+        32 * self.policies.len() + 64 * self.classes.len() + 256 * self.by.len()
+    }
     /// Those that may select the proxy, in the order of the list. The others do not, and warn of
     /// nothing.
     pub fn candidates(&self, proxy: &Proxy<'_>) -> Vec<&Arc<Resource>> {

@@ -9,6 +9,7 @@ use crate::{
     memo::{
         ByPtr, Memo, Remembered,
         inputs::{Instances, Trace, Tracked},
+        weight,
     },
     view::{MeshView, ProxyView, Refusal},
     wire::{naming::Naming, resources::encoded, tls::Membership},
@@ -59,6 +60,14 @@ impl MadeList {
     /// These and some more, which are right at this tick too.
     pub(crate) fn and(&self, tick: u64, more: Vec<Made>) -> Self {
         MadeList::new(tick, self.shared.each.iter().cloned().chain(more).collect())
+    }
+    /// The bytes of the list, and of its trace's pointer to each item.
+    pub(crate) fn weight(&self) -> usize {
+        let spreads = self.shared.each.iter().filter(|made| made.spread.is_some());
+        size_of::<Trace>()
+            + 4 * weight::ALLOCATION
+            + (size_of::<Made>() + size_of::<Arc<Trace>>()) * self.shared.each.len()
+            + (size_of::<Spread>() + weight::ALLOCATION) * spreads.count()
     }
     /// All are right in this world.
     pub(crate) fn is_right(&self, mesh_view: &MeshView<'_>) -> bool {
@@ -270,9 +279,9 @@ struct EndpointsKey(ByPtr<Destination>, Option<Arc<Spread>>);
 
 impl Remembered for EndpointsKey {
     type Value = Generated;
-    const LIMIT: usize = 64 << 20;
-    fn weight(endpoints: &Generated) -> usize {
-        512 + endpoints.bytes.len()
+    const NAME: &'static str = "endpoints";
+    fn weight(&self, endpoints: &Generated) -> usize {
+        weight::of_resource(endpoints)
     }
 }
 

@@ -3,7 +3,7 @@
 
 use crate::{
     destination::{Destination, Target},
-    memo::{FEW, Remembered, inputs::Input, reach::Read},
+    memo::{Remembered, inputs::Input, reach::Read, weight},
     view::MeshView,
 };
 use ikada_model::{
@@ -39,7 +39,12 @@ struct EgressesKey(String);
 
 impl Remembered for EgressesKey {
     type Value = Option<Arc<Egresses>>;
-    const LIMIT: usize = FEW;
+    const NAME: &'static str = "egresses";
+    fn weight(&self, egresses: &Self::Value) -> usize {
+        egresses.as_ref().map_or(0, |all| {
+            weight::TREE_NODE + weight::of_hashed(&(&all.listeners, &all.names))
+        })
+    }
 }
 
 impl Destination {

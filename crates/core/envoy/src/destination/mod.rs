@@ -16,7 +16,7 @@ pub(crate) mod virtual_services;
 
 use crate::{
     context::GenerateError,
-    memo::{ByPtr, MANY, Remembered, inputs::Trace},
+    memo::{ByPtr, Remembered, inputs::Trace, weight},
     view::{MeshView, Refusal},
     wire::resources::Protocol,
 };
@@ -83,7 +83,10 @@ pub(crate) enum DestinationKey {
 
 impl Remembered for DestinationKey {
     type Value = Arc<Destination>;
-    const LIMIT: usize = MANY;
+    const NAME: &'static str = "destinations";
+    fn weight(&self, destination: &Arc<Destination>) -> usize {
+        destination.weight()
+    }
 }
 
 /// A reference of an outbound, and as what it is seen.
@@ -99,10 +102,24 @@ pub(crate) struct OutboundKey {
 
 impl Remembered for OutboundKey {
     type Value = Option<Arc<Destination>>;
-    const LIMIT: usize = MANY;
+    const NAME: &'static str = "backend_refs";
+    /// The cache of destinations owns the value.
+    fn weight(&self, _: &Self::Value) -> usize {
+        0
+    }
 }
 
 impl Destination {
+    /// The bytes that it takes in a cache.
+    pub(crate) fn weight(&self) -> usize {
+        let target = match &self.target {
+            Target::Resource { port, .. } => weight::of_hashed(port),
+            Target::Legacy { tags } => weight::TREE_NODE + weight::of_hashed(tags),
+        };
+        let names = weight::of_hashed(&(&self.cluster, &self.kri, &self.section_kri));
+        size_of::<Destination>() + target + names
+    }
+
     /// One port of a resource. `section` is how the port was referred to.
     fn interned(
         mesh_view: &MeshView<'_>,
@@ -408,7 +425,10 @@ struct ServiceKey {
 
 impl Remembered for ServiceKey {
     type Value = Protocol;
-    const LIMIT: usize = MANY;
+    const NAME: &'static str = "protocols";
+    fn weight(&self, _: &Protocol) -> usize {
+        0
+    }
 }
 
 /// The protocol that all inbounds of a service can be spoken to in.

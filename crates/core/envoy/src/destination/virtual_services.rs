@@ -5,7 +5,7 @@ use crate::{
         Destination,
         resource::{KINDS, ports},
     },
-    memo::{ByPtr, FEW, MANY, Remembered},
+    memo::{ByPtr, Remembered, weight},
     view::MeshView,
 };
 use ikada_model::Resource;
@@ -41,7 +41,14 @@ struct VirtualServicesKey {
 
 impl Remembered for VirtualServicesKey {
     type Value = Arc<VirtualServices>;
-    const LIMIT: usize = FEW;
+    const NAME: &'static str = "virtual_service_lists";
+    fn weight(&self, services: &Arc<VirtualServices>) -> usize {
+        let names = services
+            .by_name
+            .keys()
+            .map(|name| 4 * weight::ALLOCATION + name.len());
+        weight::of_slice(&services.all) + names.sum::<usize>()
+    }
 }
 
 #[derive(PartialEq, Eq, Hash)]
@@ -52,7 +59,12 @@ struct VirtualServiceKey {
 
 impl Remembered for VirtualServiceKey {
     type Value = Arc<VirtualService>;
-    const LIMIT: usize = MANY;
+    const NAME: &'static str = "virtual_services";
+    fn weight(&self, service: &Arc<VirtualService>) -> usize {
+        size_of::<VirtualService>()
+            + weight::of_hashed(&service.names)
+            + 2 * weight::of_slice(&service.ports)
+    }
 }
 
 /// Of the proxy's mesh. The status of one service changes often, so each is remembered by itself

@@ -8,7 +8,7 @@
 use super::marks::Content;
 use crate::{
     context::{Generated, type_urls},
-    memo::Remembered,
+    memo::{Remembered, weight},
     view::ProxyView,
     wire::{
         encode::encode,
@@ -130,9 +130,10 @@ struct ClusterIpsKey(Content, Arc<BTreeSet<SocketAddr>>);
 
 impl Remembered for ClusterIpsKey {
     type Value = (Generated, Arc<BTreeSet<SocketAddr>>);
-    const LIMIT: usize = 64 << 20;
-    fn weight((listener, _): &Self::Value) -> usize {
-        512 + 2 * listener.bytes.len()
+    const NAME: &'static str = "cluster_ip_listeners";
+    fn weight(&self, (listener, held): &Self::Value) -> usize {
+        let ClusterIpsKey(Content(original), _) = self;
+        weight::of_resources([original, listener]) + 2 * size_of::<SocketAddr>() * held.len()
     }
 }
 

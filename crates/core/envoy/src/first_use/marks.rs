@@ -4,7 +4,7 @@
 use super::detour::Detour;
 use crate::{
     context::{Generated, type_urls},
-    memo::{ByPtr, Memo, Remembered},
+    memo::{ByPtr, Memo, Remembered, weight},
     wire::{
         encode::each_string,
         resources::{SharedResources, find, of_bytes},
@@ -68,37 +68,28 @@ struct ListKey(Vec<Content>, Surroundings);
 #[derive(PartialEq, Eq, Hash)]
 struct ResourceKey(Content, Needs);
 
-const LIMIT: usize = 64 << 20;
-
-fn weight_of(marked: &Marked) -> usize {
-    2048 + marked
-        .resources
-        .iter()
-        .map(|resource| 128 + resource.bytes.len())
-        .sum::<usize>()
-}
-
 impl Remembered for SharedKey {
     type Value = Marked;
-    const LIMIT: usize = LIMIT;
-    fn weight(marked: &Marked) -> usize {
-        weight_of(marked)
+    const NAME: &'static str = "marked_outbounds";
+    fn weight(&self, marked: &Marked) -> usize {
+        let SharedKey(ByPtr(unmarked), _) = self;
+        unmarked.weight() + marked.resources.weight()
     }
 }
 
 impl Remembered for ListKey {
     type Value = Marked;
-    const LIMIT: usize = LIMIT;
-    fn weight(marked: &Marked) -> usize {
-        weight_of(marked)
+    const NAME: &'static str = "marked_lists";
+    fn weight(&self, marked: &Marked) -> usize {
+        weight::of_slice(&self.0) + marked.resources.weight()
     }
 }
 
 impl Remembered for ResourceKey {
     type Value = Generated;
-    const LIMIT: usize = 2 * LIMIT;
-    fn weight(marked: &Generated) -> usize {
-        512 + 2 * marked.bytes.len()
+    const NAME: &'static str = "marked_resources";
+    fn weight(&self, marked: &Generated) -> usize {
+        weight::of_resource(marked)
     }
 }
 

@@ -4,7 +4,7 @@
 use super::marks::Content;
 use crate::{
     context::{Generated, type_urls},
-    memo::{Memo, Remembered},
+    memo::{Memo, Remembered, weight},
     policies::ROUTE_LOG_SCRIPT,
     wire::json,
 };
@@ -95,11 +95,12 @@ const MAX_QUOTED: usize = 200;
 struct ChoiceKey(Content);
 
 impl Remembered for ChoiceKey {
-    /// What in the resource may use any cluster, and the size of the resource.
-    type Value = (Option<String>, usize);
-    const LIMIT: usize = 64 << 20;
-    fn weight((_, bytes): &Self::Value) -> usize {
-        512 + bytes
+    /// What in the resource may use any cluster.
+    type Value = Option<String>;
+    const NAME: &'static str = "cluster_choices";
+    fn weight(&self, choice: &Self::Value) -> usize {
+        let ChoiceKey(Content(resource)) = self;
+        weight::of_resource(resource) + weight::of_hashed(choice)
     }
 }
 
@@ -112,15 +113,12 @@ pub(super) fn obstacle<'r>(
     changed
         .filter(|resource| matches!(resource.type_url, type_urls::CLUSTER | type_urls::LISTENER))
         .find_map(|resource| {
-            let (choice, _) = memo.intern(ChoiceKey(Content(resource.clone())), || {
+            let choice = memo.intern(ChoiceKey(Content(resource.clone())), || {
                 budget::steps(resource.bytes.len() / 16);
                 let value = json::to_value(resource.type_url, &resource.bytes);
-                (
-                    value.map_or_else(
-                        |_| Some("an unknown extension".to_owned()),
-                        |value| choice_in(&value).map(quoted),
-                    ),
-                    resource.bytes.len(),
+                value.map_or_else(
+                    |_| Some("an unknown extension".to_owned()),
+                    |value| choice_in(&value).map(quoted),
                 )
             });
             Some(format!(

@@ -17,7 +17,7 @@ use crate::{
         renewal::renew_connections,
         spread::Spread,
     },
-    memo::{ByPtr, MANY, Remembered},
+    memo::{ByPtr, Remembered, weight},
     parts::web_sockets,
     policies::{self, gateway::BackendPolicies},
     view::{ProxyView, Refusal},
@@ -201,7 +201,10 @@ struct RenamedKey(ByPtr<Destination>, String);
 
 impl Remembered for RenamedKey {
     type Value = Arc<Destination>;
-    const LIMIT: usize = MANY;
+    const NAME: &'static str = "gateway_destinations";
+    fn weight(&self, destination: &Arc<Destination>) -> usize {
+        destination.weight()
+    }
 }
 
 /// A renamed destination behind the front with this number.
@@ -219,9 +222,9 @@ struct EncodedCluster {
 
 impl Remembered for ClusterKey {
     type Value = EncodedCluster;
-    const LIMIT: usize = 32 << 20;
-    fn weight(made: &EncodedCluster) -> usize {
-        512 + made.cluster.bytes.len()
+    const NAME: &'static str = "gateway_clusters";
+    fn weight(&self, made: &EncodedCluster) -> usize {
+        weight::of_resource(&made.cluster)
     }
 }
 

@@ -19,7 +19,7 @@ mod unrouted;
 use crate::{
     context::{GenerateError, Generated, type_urls},
     destination::{Destination, assignments::Made},
-    memo::{ByPtr, Remembered},
+    memo::{ByPtr, Remembered, weight},
     policies::POLICIES,
     view::{ProxyView, Refusal},
     wire::{
@@ -75,12 +75,10 @@ struct FrontKey {
 
 impl Remembered for FrontKey {
     type Value = Arc<Front>;
-    const LIMIT: usize = 64 << 20;
-    /// The rules that the key keeps alive are several times larger than the routes that are made
-    /// from them.
-    fn weight(front: &Arc<Front>) -> usize {
-        8192 + 512 * front.backends.len()
-            + 4 * front.resources.iter().map(|r| r.bytes.len()).sum::<usize>()
+    const NAME: &'static str = "gateway_listeners";
+    fn weight(&self, front: &Arc<Front>) -> usize {
+        weight::of_resources(&front.resources)
+            + (size_of::<Backend>() + weight::TREE_NODE) * front.backends.len()
     }
 }
 

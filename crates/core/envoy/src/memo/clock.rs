@@ -1,8 +1,9 @@
 //! When which input changed last, in worlds as they are seen one after another.
 
-use super::{HashMap, inputs::Input};
+use super::{CacheSize, HashMap, inputs::Input, retention::Retention};
 use crate::context::Settings;
 use ikada_world::World;
+use std::hash::BuildHasher;
 
 /// Changes that are remembered. Above, the older half is forgotten, and what was made before them
 /// counts as out of date.
@@ -14,8 +15,9 @@ pub(crate) struct Clock {
     now: u64,
     world: World,
     settings: Settings,
-    /// Tick at which an input changed last.
-    changed: HashMap<Input, u64>,
+    /// The tick at which an input changed last, by the input's hash. So an entry is small however
+    /// long the names are, and a collision only makes something count as out of date.
+    changed: HashMap<u64, u64>,
     /// What was made before this tick is out of date.
     floor: u64,
 }
@@ -28,35 +30,64 @@ impl Clock {
     }
 
     /// The tick of this world. Costs as much as differs from the world before.
-    pub(crate) fn see(&mut self, world: &World, settings: &Settings) -> u64 {
+    pub(super) fn see(&mut self, world: &World, settings: &Settings, retention: &Retention) -> u64 {
         if let Some(now) = self.at(world, settings) {
             return now;
         }
+        let bytes = self.size().bytes;
         self.now += 1;
         if self.now == 1 {
             self.floor = 1;
         } else {
-            self.note_changes(world, settings);
+            self.note_changes(world, settings, retention);
         }
         if self.settings != *settings {
             if !self.settings.same_but_hosts(settings) {
                 self.floor = self.now;
             }
             self.settings = settings.clone();
+            retention.account.note_change();
         }
         self.world = world.clone();
         self.forget_oldest();
+        retention.account.resize(bytes, self.size().bytes);
         self.now
     }
 
-    fn note_changes(&mut self, world: &World, settings: &Settings) {
+    /// The settings that were seen last.
+    pub(super) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    pub(super) fn size(&self) -> CacheSize {
+        CacheSize {
+            name: "changes",
+            entries: self.changed.len(),
+            bytes: self.changed.capacity() * size_of::<(u64, u64)>(),
+        }
+    }
+
+    fn hash_of(&self, input: &Input) -> u64 {
+        self.changed.hasher().hash_one(input)
+    }
+
+    fn note_changes(&mut self, world: &World, settings: &Settings, retention: &Retention) {
         let changes = world.changes_since(&self.world);
         let policy = changes.policy.iter().map(|c| (c, false));
         let status = changes.status.iter().map(|c| (c, true));
         for (change, status) in policy.chain(status) {
             for input in Input::changed_by(change, status) {
-                self.changed.insert(input, self.now);
+                self.changed.insert(self.hash_of(&input), self.now);
+                retention.account.note_change();
             }
+        }
+        // A deleted resource may be a proxy.
+        let deletions = changes
+            .policy
+            .iter()
+            .filter(|change| change.after.is_none());
+        for key in deletions.filter_map(|change| change.key()) {
+            retention.release(key);
         }
         let before = &self.settings.hosts;
         let after = &settings.hosts;
@@ -66,7 +97,7 @@ impl Clock {
             .filter(|n| before.get(*n) != after.get(*n))
         {
             self.changed
-                .insert(Input::Host(name.as_str().into()), self.now);
+                .insert(self.hash_of(&Input::Host(name.as_str().into())), self.now);
         }
     }
 
@@ -78,6 +109,7 @@ impl Clock {
         let (_, median, _) = ticks.select_nth_unstable(MAX_CHANGES / 2);
         let floor = *median;
         self.changed.retain(|_, t| *t > floor);
+        self.changed.shrink_to_fit();
         self.floor = self.floor.max(floor);
     }
 
@@ -85,7 +117,7 @@ impl Clock {
     pub(crate) fn last_change(&self, inputs: &[Input]) -> u64 {
         inputs
             .iter()
-            .filter_map(|i| self.changed.get(i).copied())
+            .filter_map(|i| self.changed.get(&self.hash_of(i)).copied())
             .fold(self.floor, u64::max)
     }
 }

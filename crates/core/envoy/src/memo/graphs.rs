@@ -1,46 +1,59 @@
 //! The graph of reachable services of each mesh. A graph compares worlds itself, so it leaves no
 //! inputs in a trace, and the planner follows its own copy.
 
+use super::{Memo, Remembered, leases::Effort, lock, table::OnConflict};
 use crate::context::ProxyContext;
 use ikada_policy::reachable::{Graph, Table};
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::sync::{Arc, Mutex};
 
-/// A graph holds on to its last world, so it is dropped when this many other worlds have been seen
-/// since.
-const MAX_IDLE_TICKS: u64 = 10_000;
+/// A Dataplane or a service takes about this many bytes in a graph and its table.
+const VERTEX_BYTES: usize = 512;
 
-/// Each mesh has its own lock, so that evaluating one does not hold up the others.
-type Slot = Arc<Mutex<Option<Graph>>>;
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct GraphKey {
+    mesh: Arc<str>,
+    include_shadow: bool,
+}
 
-type GraphKey = (Arc<str>, bool);
+#[derive(Clone, Default)]
+struct SharedGraph {
+    /// Each mesh has its own lock, so that evaluating one does not hold up the others.
+    graph: Arc<Mutex<Option<Graph>>>,
+    /// The size that the graph had when it was last weighed.
+    vertices: usize,
+}
 
-/// By mesh, and by whether shadow policies count. Each has the tick of its last use.
-#[derive(Default)]
-pub(crate) struct Graphs(Mutex<HashMap<GraphKey, (u64, Slot)>>);
+impl Remembered for GraphKey {
+    type Value = SharedGraph;
+    const NAME: &'static str = "reachable_services";
+    fn weight(&self, shared: &SharedGraph) -> usize {
+        size_of::<Graph>() + VERTEX_BYTES * shared.vertices
+    }
+}
 
-impl Graphs {
+impl Memo {
     /// The services of the proxy's mesh in its world.
-    pub(crate) fn table(&self, context: &ProxyContext<'_>, tick: u64) -> Arc<Table> {
+    pub(crate) fn reachable_services(&self, context: &ProxyContext<'_>) -> Arc<Table> {
         let mesh = &context.dataplane.key.mesh;
         let zone = &context.settings.zone;
-        let slot = {
-            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            all.retain(|_, (used, _)| tick.saturating_sub(*used) < MAX_IDLE_TICKS);
-            let (used, slot) = all
-                .entry((mesh.clone(), context.include_shadow))
-                .or_default();
-            *used = tick;
-            slot.clone()
+        let key = GraphKey {
+            mesh: mesh.clone(),
+            include_shadow: context.include_shadow,
         };
-        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let shared = self.intern(key.clone(), SharedGraph::default);
+        let mut slot = lock(&shared.graph);
         // It is taken out while it changes, so that a panic leaves no half-updated graph behind.
         let known = slot.take().filter(|graph| graph.zone() == zone);
         let mut graph =
             known.unwrap_or_else(|| Graph::new(context.world, mesh, zone, context.include_shadow));
         graph.follow(context.world);
-        slot.insert(graph).table()
+        let vertices = graph.vertices();
+        let table = slot.insert(graph).table();
+        drop(slot);
+        if vertices != shared.vertices {
+            let resized = SharedGraph { vertices, ..shared };
+            self.insert(key, resized, None, Effort::default(), OnConflict::Replace);
+        }
+        table
     }
 }

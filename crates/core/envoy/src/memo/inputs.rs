@@ -1,6 +1,6 @@
 //! What of the world a piece of configuration was made from, recorded while it is read.
 
-use super::{clock::Clock, zones};
+use super::{clock::Clock, weight, zones};
 use crate::{
     context::Settings,
     memo::reach::{Reach, Read, Reader, Reads, print},
@@ -207,16 +207,20 @@ impl Trace {
             parts.into_iter().collect(),
         )
     }
-    /// The bytes that it keeps alive, about. A part may list every service of the mesh, and be
-    /// outdated for everybody else.
-    pub(crate) fn weight(&self) -> usize {
-        size_of::<Read>() * self.reads.len()
-            + size_of::<usize>()
-                * self
-                    .parts
-                    .iter()
-                    .map(|part| 1 + part.parts.len())
-                    .sum::<usize>()
+    /// The bytes that it keeps alive, about. It has a share in each part, because a part that lists
+    /// every service of the mesh can outlive the entry that made it.
+    pub(super) fn weight(&self) -> usize {
+        let shares = self
+            .parts
+            .iter()
+            .map(|part| part.own_weight() / Arc::strong_count(part));
+        self.own_weight() + shares.sum::<usize>()
+    }
+    fn own_weight(&self) -> usize {
+        size_of::<Trace>()
+            + (size_of::<Input>() + weight::ALLOCATION) * self.inputs.len()
+            + (size_of::<Read>() + weight::ALLOCATION) * self.reads.len()
+            + weight::of_slice(&self.parts)
     }
     pub(crate) fn tick(&self) -> u64 {
         self.tick.load(Ordering::Relaxed)

@@ -2,7 +2,7 @@
 
 use crate::{
     context::{GenerateError, Generated, type_urls},
-    memo::{FEW, Remembered},
+    memo::{Remembered, weight},
     view::ProxyView,
     wire::{
         hcm::{http, manager, prefix_route, static_cluster, to_cluster},
@@ -37,7 +37,10 @@ struct LocalCluster {
 
 impl Remembered for LocalCluster {
     type Value = Generated;
-    const LIMIT: usize = FEW;
+    const NAME: &'static str = "admin_clusters";
+    fn weight(&self, cluster: &Generated) -> usize {
+        weight::of_resource(cluster)
+    }
 }
 
 impl LocalCluster {
@@ -63,7 +66,13 @@ struct FiltersKey {
 
 impl Remembered for FiltersKey {
     type Value = [Box<Filter>; 2];
-    const LIMIT: usize = FEW;
+    const NAME: &'static str = "admin_filters";
+    fn weight(&self, filters: &Self::Value) -> usize {
+        filters
+            .iter()
+            .map(|filter| size_of::<Filter>() + prost::Message::encoded_len(filter))
+            .sum()
+    }
 }
 
 /// For everybody, and for the control plane.

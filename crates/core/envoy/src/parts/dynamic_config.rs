@@ -2,7 +2,7 @@
 
 use crate::{
     context::{Generated, type_urls},
-    memo::{ByPtr, Remembered},
+    memo::{ByPtr, Remembered, weight},
     parts::relay::{self, Relays},
     view::{MeshView, ProxyView},
     wire::{
@@ -93,10 +93,9 @@ struct ListenerKey {
 
 impl Remembered for ListenerKey {
     type Value = Generated;
-    const LIMIT: usize = 64 << 20;
-    /// The key holds the bodies too.
-    fn weight(listener: &Generated) -> usize {
-        1024 + 2 * listener.bytes.len()
+    const NAME: &'static str = "dynamic_config_listeners";
+    fn weight(&self, listener: &Generated) -> usize {
+        weight::TREE_NODE + weight::of_resource(listener)
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::{
     context::GenerateError,
     destination::endpoints::PLACEHOLDER_PORT,
-    memo::{FEW, Remembered},
+    memo::Remembered,
     view::ProxyView,
     wire::{
         hcm::{http, manager, prefix_route, static_cluster, tcp_proxy, to_cluster},
@@ -52,7 +52,10 @@ struct ServerKey(Arc<tls::Membership>);
 
 impl Remembered for ServerKey {
     type Value = TransportSocket;
-    const LIMIT: usize = FEW;
+    const NAME: &'static str = "inbound_tls";
+    fn weight(&self, socket: &TransportSocket) -> usize {
+        prost::Message::encoded_len(socket)
+    }
 }
 
 /// An inbound with what its names are made of.

@@ -72,7 +72,7 @@ impl Permissions {
         });
         proxy.world.reader.read(Read::Permitted(client.clone()));
         Some(Permissions {
-            table: proxy.memo.graphs.table(context, proxy.tick),
+            table: proxy.memo.reachable_services(context),
             client,
         })
     }

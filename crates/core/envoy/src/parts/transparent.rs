@@ -3,7 +3,7 @@
 use crate::{
     context::{GenerateError, Generated, type_urls},
     destination::{Destination, endpoints::PLACEHOLDER_PORT, service_kind, virtual_services},
-    memo::{ByPtr, MANY, Remembered, reach::Read},
+    memo::{ByPtr, Remembered, reach::Read, weight},
     parts::{
         dynamic_config::{Body, DynamicConfig},
         outbound::Outbound,
@@ -341,9 +341,10 @@ pub(crate) type Domains = BTreeMap<String, BTreeSet<IpAddr>>;
 /// Equal tables are one object, so that keys can name them by their address.
 impl Remembered for Arc<Domains> {
     type Value = Arc<Domains>;
-    const LIMIT: usize = MANY;
-    fn weight(domains: &Arc<Domains>) -> usize {
-        1 + domains.len()
+    const NAME: &'static str = "dns_tables";
+    /// The key is the value, so this adds only the nodes of its trees.
+    fn weight(&self, domains: &Arc<Domains>) -> usize {
+        weight::TREE_NODE * (1 + domains.len() / 2)
     }
 }
 
@@ -599,9 +600,13 @@ struct LegacyVipsKey {
 
 impl Remembered for LegacyVipsKey {
     type Value = Arc<LegacyVips>;
-    const LIMIT: usize = MANY;
-    fn weight(vips: &Arc<LegacyVips>) -> usize {
-        vips.all.len()
+    const NAME: &'static str = "legacy_virtual_ips";
+    fn weight(&self, vips: &Arc<LegacyVips>) -> usize {
+        let each = vips.all.iter().map(|address| {
+            weight::TREE_NODE * (1 + address.ports.len())
+                + weight::of_hashed(&(&address.names, &address.ports))
+        });
+        each.sum()
     }
 }
 
@@ -736,10 +741,9 @@ struct RecordsKey {
 
 impl Remembered for RecordsKey {
     type Value = Arc<str>;
-    const LIMIT: usize = 16 << 20;
-    /// The key keeps the table alive, which is larger than its text.
-    fn weight(text: &Arc<str>) -> usize {
-        512 + 4 * text.len()
+    const NAME: &'static str = "dns_records";
+    fn weight(&self, text: &Arc<str>) -> usize {
+        text.len()
     }
 }
 
@@ -778,8 +782,10 @@ pub(crate) struct DnsKey {
 
 impl Remembered for DnsKey {
     type Value = Generated;
-    /// Of a mesh of a thousand names one has some 100 KiB.
-    const LIMIT: usize = 256;
+    const NAME: &'static str = "dns_listeners";
+    fn weight(&self, listener: &Generated) -> usize {
+        weight::of_resource(listener)
+    }
 }
 
 fn dns_listener(name: &str, ipv6: bool, port: u32, domains: &Domains) -> Listener {

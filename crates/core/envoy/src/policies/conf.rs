@@ -3,7 +3,7 @@
 
 pub(crate) use crate::wire::proto::duration;
 use crate::{
-    memo::{ByPtr, MANY, Remembered},
+    memo::{ByPtr, Remembered, weight},
     view::MeshView,
 };
 use envoy_types::pb::{
@@ -70,7 +70,15 @@ impl<C> Hash for AllTraffic<C> {
 
 impl<C: Send + Sync + 'static> Remembered for AllTraffic<C> {
     type Value = Option<Arc<C>>;
-    const LIMIT: usize = MANY;
+    const NAME: &'static str = "inbound_confs";
+    /// The conf has at most the strings of those that it is merged from.
+    fn weight(&self, _: &Self::Value) -> usize {
+        let merged = self.rules.0.iter().filter(|rule| rule.r#match.is_none());
+        size_of::<C>()
+            + merged
+                .map(|rule| weight::of_hashed(&rule.conf))
+                .sum::<usize>()
+    }
 }
 
 fn without_odd_parts<C: DeserializeOwned + Default>(mut conf: Value) -> C {

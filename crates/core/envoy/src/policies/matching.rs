@@ -1,7 +1,7 @@
 //! Policies of a proxy, with rules that proxies share which the same policies select.
 
 use crate::{
-    memo::{ByPtr, FEW, Remembered, inputs::Input},
+    memo::{ByPtr, Remembered, inputs::Input, weight},
     policies::{POLICIES, Policy},
     view::MeshView,
 };
@@ -11,6 +11,7 @@ use ikada_policy::{
     PolicyIndex, PolicySpec, Proxy, RuleSource, ToRules, TypedMatch, budget, match_with,
     spec::is_shadow,
 };
+use ikada_world::World;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// What policies say about a proxy, without warnings.
@@ -53,9 +54,12 @@ struct SelectedKey {
 
 impl Remembered for SelectedKey {
     type Value = Arc<TypedMatch>;
-    const LIMIT: usize = 64 * FEW;
-    fn weight(matched: &Arc<TypedMatch>) -> usize {
-        64 + matched.policies.len()
+    const NAME: &'static str = "matched_policies";
+    fn weight(&self, matched: &Arc<TypedMatch>) -> usize {
+        size_of::<TypedMatch>()
+            + weight::of_slice(&matched.policies)
+            + weight::TREE_NODE * matched.inbound.len()
+            + matched.single.as_ref().map_or(0, weight::of_subset_rule)
     }
 }
 
@@ -139,7 +143,10 @@ struct IndicesKey(String);
 
 impl Remembered for IndicesKey {
     type Value = Arc<[(Kind, Arc<PolicyIndex>)]>;
-    const LIMIT: usize = FEW;
+    const NAME: &'static str = "policy_kinds";
+    fn weight(&self, indices: &Self::Value) -> usize {
+        weight::of_slice(indices)
+    }
 }
 
 fn indices(mesh_view: &MeshView<'_>) -> Arc<[(Kind, Arc<PolicyIndex>)]> {
@@ -170,7 +177,10 @@ struct IndexKey {
 
 impl Remembered for IndexKey {
     type Value = Arc<PolicyIndex>;
-    const LIMIT: usize = FEW;
+    const NAME: &'static str = "policy_indices";
+    fn weight(&self, index: &Arc<PolicyIndex>) -> usize {
+        index.weight()
+    }
 }
 
 /// The first policy that must be readable and is not.
@@ -184,7 +194,10 @@ struct UnreadableKey {
 
 impl Remembered for UnreadableKey {
     type Value = Option<Arc<Resource>>;
-    const LIMIT: usize = FEW;
+    const NAME: &'static str = "unreadable_policies";
+    fn weight(&self, _: &Self::Value) -> usize {
+        0
+    }
 }
 
 /// What `from` of these policies says together.
@@ -193,7 +206,13 @@ struct FromRulesKey(Policies);
 
 impl Remembered for FromRulesKey {
     type Value = Built<ClientRules>;
-    const LIMIT: usize = FEW;
+    const NAME: &'static str = "from_rules";
+    fn weight(&self, built: &Built<ClientRules>) -> usize {
+        let subsets = built.rules.subsets.iter().map(weight::of_subset_rule);
+        subsets.sum::<usize>()
+            + weight::of_slice(&built.rules.policies)
+            + weight::of_hashed(&built.warnings)
+    }
 }
 
 /// What they say about inbounds.
@@ -202,7 +221,11 @@ struct InboundRulesKey(Policies);
 
 impl Remembered for InboundRulesKey {
     type Value = Built<Vec<InboundRule>>;
-    const LIMIT: usize = FEW;
+    const NAME: &'static str = "inbound_rules";
+    fn weight(&self, built: &Self::Value) -> usize {
+        let confs = built.rules.iter().map(|rule| weight::of_conf(&rule.conf));
+        confs.sum::<usize>() + weight::of_slice(&built.rules) + weight::of_hashed(&built.warnings)
+    }
 }
 
 /// What they say about destinations.
@@ -211,7 +234,20 @@ struct ToRulesKey(Policies, Outgoing);
 
 impl Remembered for ToRulesKey {
     type Value = Built<ToRules>;
-    const LIMIT: usize = FEW;
+    const NAME: &'static str = "to_rules";
+    fn weight(&self, built: &Built<ToRules>) -> usize {
+        // The rules for legacy destinations are merged at their first use, so they are estimated.
+        let text: usize = self
+            .0
+            .iter()
+            .map(|ByPtr(policy)| policy.spec.text().len())
+            .sum();
+        let rules = built.rules.resource.values().map(weight::of_resource_rule);
+        weight::PER_BYTE_OF_JSON * text + rules.sum::<usize>() + weight::of_hashed(&built.warnings)
+    }
+    fn is_superseded(&self, world: &World) -> bool {
+        self.0.iter().any(|policy| policy.is_replaced_in(world))
+    }
 }
 
 fn index(mesh_view: &MeshView<'_>, kind: Kind) -> Arc<PolicyIndex> {

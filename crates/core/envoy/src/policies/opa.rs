@@ -260,10 +260,10 @@ impl std::hash::Hash for DocumentKey {
 
 impl Remembered for DocumentKey {
     type Value = Arc<str>;
-    const LIMIT: usize = 32 << 20;
-    /// The key holds the modules too.
-    fn weight(text: &Arc<str>) -> usize {
-        1024 + 2 * text.len()
+    const NAME: &'static str = "opa_documents";
+    /// The key holds the modules too, and does not hash them.
+    fn weight(&self, text: &Arc<str>) -> usize {
+        2 * text.len()
     }
 }
 

@@ -6,7 +6,7 @@ use crate::{
         external::Caller,
         spread::{self, Spread},
     },
-    memo::{ByPtr, FEW, Interned, MANY, Memo, Remembered},
+    memo::{ByPtr, Memo, Remembered},
     policies::{
         POLICIES, Reporter, conf,
         http_route::service_of,
@@ -19,18 +19,13 @@ use crate::{
 };
 use ikada_model::{Kind, Kri, Tags, kinds::mesh_load_balancing_strategy};
 use ikada_policy::{Matched, ResourceRule, ToRules, budget};
+use ikada_world::World;
 use serde_json::Value;
 use std::{
     array,
     hash::{Hash, Hasher},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Weak},
 };
-
-/// Destinations whose rules one list of policies remembers.
-const DESTINATIONS: usize = 16_384;
 
 /// How the rule for a real destination is found.
 #[derive(Clone, Copy)]
@@ -74,6 +69,9 @@ impl Lists {
             matched.of(policy.kind).to.clone()
         }))
     }
+    fn id(&self) -> ListsId {
+        ListsId(self.0.each_ref().map(Arc::downgrade))
+    }
     /// Some policy tells destinations who the client is.
     fn names_client(&self) -> bool {
         POLICIES
@@ -87,16 +85,25 @@ impl Lists {
     }
 }
 
-/// The very same rules.
-impl PartialEq for Lists {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.iter().zip(&other.0).all(|(a, b)| Arc::ptr_eq(a, b))
+/// Stands for the very same [`Lists`] without keeping them alive. A proxy that an edit does not
+/// affect is not regenerated, and would otherwise keep its own version of all rules.
+struct ListsId([Weak<ToRules>; POLICIES.len()]);
+
+impl ListsId {
+    fn is_dropped(&self) -> bool {
+        self.0.iter().any(|rules| rules.strong_count() == 0)
     }
 }
-impl Eq for Lists {}
-impl Hash for Lists {
+
+impl PartialEq for ListsId {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.iter().zip(&other.0).all(|(a, b)| a.ptr_eq(b))
+    }
+}
+impl Eq for ListsId {}
+impl Hash for ListsId {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.0.iter().for_each(|r| Arc::as_ptr(r).hash(state));
+        self.0.iter().for_each(|rules| rules.as_ptr().hash(state));
     }
 }
 
@@ -154,7 +161,7 @@ impl Effective {
 
 /// What policies say about the outbounds of one proxy.
 pub(crate) struct OutboundPolicies {
-    rules: Arc<OutboundRules>,
+    lists: Lists,
     pub(crate) client: Client,
 }
 
@@ -162,8 +169,7 @@ pub(crate) struct OutboundPolicies {
 /// that many proxies are the same client.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Client {
-    /// Stands for its [`OutboundRules`], without keeping them alive.
-    rules: u64,
+    rules: ByPtr<ListsId>,
     /// See [`spread::whereabouts`].
     whereabouts: Tags,
     /// Its tags, as headers have them; empty where no policy needs them.
@@ -181,6 +187,10 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// Whether newer rules have replaced its own.
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.rules.0.is_dropped()
+    }
     /// No other proxy is the same.
     pub(crate) fn is_unique(&self) -> bool {
         self.reporter.is_some() || self.legacy.as_ref().is_some_and(LegacyClient::is_unique)
@@ -190,7 +200,7 @@ impl Client {
 impl OutboundPolicies {
     /// Of what matched it.
     pub(crate) fn of(proxy: &ProxyView<'_>, matched: &Matched) -> Self {
-        let lists = Arc::new(Lists::of(matched));
+        let lists = Lists::of(matched);
         let marked = |kind| proxy.world.list_in(kind, proxy.mesh_name).next().is_some();
         let to_destinations = lists.names_client();
         let in_requests = POLICIES
@@ -206,9 +216,7 @@ impl OutboundPolicies {
         };
         let [tags, sender] = [to_destinations, in_requests]
             .map(|said| if said { tags.clone() } else { Arc::default() });
-        let rules = proxy.memo.intern(lists.clone(), || {
-            Arc::new(OutboundRules::new(lists, proxy.memo))
-        });
+        let id = proxy.memo.intern(lists.id(), || Arc::new(lists.id()));
         let logs = matched.of(Kind::MeshAccessLog);
         let traces = matched.of(Kind::MeshTrace);
         let reports = !logs.to.is_empty() || traces.single.is_some();
@@ -217,7 +225,7 @@ impl OutboundPolicies {
         let tls = Arc::new(tls::limits(matched.of(Kind::MeshTLS)));
         OutboundPolicies {
             client: Client {
-                rules: rules.number,
+                rules: ByPtr(id),
                 whereabouts,
                 tags,
                 sender,
@@ -226,7 +234,7 @@ impl OutboundPolicies {
                 caller: Caller::of(proxy),
                 legacy: None,
             },
-            rules,
+            lists,
         }
     }
     /// The same with the legacy policies, which apply only to the outbounds of a sidecar.
@@ -253,8 +261,12 @@ impl OutboundPolicies {
     }
     /// What is said about a destination.
     pub(crate) fn parts(&self, mesh_view: &MeshView<'_>, destination: &Arc<Destination>) -> Parts {
-        self.rules.of.get_or(ByPtr(destination.clone()), || {
-            self.rules
+        let key = PartsKey {
+            rules: self.client.rules.clone(),
+            destination: ByPtr(destination.clone()),
+        };
+        mesh_view.memo.intern(key, || {
+            self.lists
                 .look_up(destination, mesh_view.mesh_name)
                 .parts(mesh_view.memo)
         })
@@ -269,7 +281,7 @@ impl OutboundPolicies {
         let kind = POLICIES
             .iter()
             .position(|p| p.kind == Kind::MeshLoadBalancingStrategy)?;
-        if self.rules.lists.at(kind).is_empty() {
+        if self.lists.at(kind).is_empty() {
             return None;
         }
         let effective = self.effective(mesh_view, destination);
@@ -313,32 +325,46 @@ impl OutboundPolicies {
     }
 }
 
-impl Remembered for Arc<Lists> {
-    type Value = Arc<OutboundRules>;
-    /// Each has an entry for every destination that was looked up.
-    const LIMIT: usize = 64;
+impl Remembered for ListsId {
+    type Value = Arc<ListsId>;
+    const NAME: &'static str = "rule_lists";
+    fn weight(&self, _: &Arc<ListsId>) -> usize {
+        size_of::<ListsId>()
+    }
+    fn is_superseded(&self, _: &World) -> bool {
+        self.is_dropped()
+    }
 }
 
-/// Lists keep their number far longer than their [`OutboundRules`].
+/// A destination of the proxies that have these rules.
 #[derive(PartialEq, Eq, Hash)]
-struct NumberKey(Arc<Lists>);
+struct PartsKey {
+    rules: ByPtr<ListsId>,
+    destination: ByPtr<Destination>,
+}
 
-impl Remembered for NumberKey {
-    type Value = u64;
-    const LIMIT: usize = FEW;
+impl Remembered for PartsKey {
+    type Value = Parts;
+    const NAME: &'static str = "destination_rules";
+    /// Each part has an entry of its own.
+    fn weight(&self, _: &Parts) -> usize {
+        0
+    }
+    fn is_superseded(&self, _: &World) -> bool {
+        self.rules.0.is_dropped()
+    }
 }
 
 impl Remembered for Effective {
     type Value = Arc<Effective>;
-    const LIMIT: usize = MANY;
-}
-
-/// Rules by destination.
-pub(crate) struct OutboundRules {
-    /// No other lists ever have it.
-    number: u64,
-    lists: Arc<Lists>,
-    of: Interned<ByPtr<Destination>, Parts>,
+    const NAME: &'static str = "effective_confs";
+    /// The key and the value share their confs.
+    fn weight(&self, _: &Arc<Effective>) -> usize {
+        let confs = self.confs.iter().flatten().map(|conf| budget::weight(conf));
+        size_of::<Effective>()
+            + confs.sum::<usize>()
+            + self.routes.as_ref().map_or(0, |routes| routes.weight())
+    }
 }
 
 fn without(conf: &Arc<Value>, fields: &[&str]) -> Arc<Value> {
@@ -360,20 +386,7 @@ fn conf_of(rule: &ResourceRule) -> Arc<Value> {
     rule.conf.first().cloned().unwrap_or_default()
 }
 
-impl OutboundRules {
-    /// Nothing is looked up yet.
-    fn new(lists: Arc<Lists>, memo: &Memo) -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = memo.intern(NumberKey(lists.clone()), || {
-            NEXT.fetch_add(1, Ordering::Relaxed)
-        });
-        OutboundRules {
-            number,
-            lists,
-            of: Interned::new(DESTINATIONS),
-        }
-    }
-
+impl Lists {
     fn look_up(&self, destination: &Destination, mesh: &str) -> Effective {
         let of_service = |rules: &ToRules| {
             service_of(destination)
@@ -388,7 +401,7 @@ impl OutboundRules {
         };
         Effective {
             confs: array::from_fn(|i| {
-                let rules = self.lists.at(i);
+                let rules = self.at(i);
                 let lookup = POLICIES[i].lookup()?;
                 budget::for_kind(POLICIES[i].kind, || {
                     let conf = destination
@@ -401,9 +414,9 @@ impl OutboundRules {
             }),
             routes: POLICIES
                 .iter()
-                .zip(&self.lists.0)
+                .zip(&self.0)
                 .any(|(policy, rules)| policy.routes() && routed(rules))
-                .then(|| Arc::new(RouteRules::new(&self.lists.0, destination, mesh))),
+                .then(|| Arc::new(RouteRules::new(&self.0, destination, mesh))),
         }
     }
 }

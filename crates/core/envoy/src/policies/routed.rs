@@ -3,7 +3,7 @@
 
 use crate::{
     destination::Destination,
-    memo::ByPtr,
+    memo::{ByPtr, weight},
     policies::{POLICIES, http_route::service_of},
 };
 use ikada_model::{Kind, Kri, Resource, labels::TAG_SERVICE};
@@ -100,6 +100,16 @@ impl RouteRules {
             .flat_map(|(kind, rules)| content(rules).map(move |c| (kind, c)))
             .collect();
         RouteRules { rules, content }
+    }
+    /// The bytes that it keeps alive. Its confs outlive the rules that they were taken from.
+    pub(crate) fn weight(&self) -> usize {
+        let each = self.content.iter().map(|(_, content)| match content {
+            Content::Resource(_, confs, _) => confs.iter().map(|conf| budget::weight(conf)).sum(),
+            Content::Subset(_, conf, _) => budget::weight(conf),
+        });
+        // Most rules are alone in the node of a tree.
+        let nodes = 4 * weight::TREE_NODE * self.content.len();
+        size_of::<RouteRules>() + nodes + each.sum::<usize>()
     }
     /// Of the kind with this index.
     pub(crate) fn at(&self, kind: usize) -> &ToRules {

@@ -3,7 +3,7 @@
 
 use crate::{
     context::{GenerateError, Generated},
-    memo::{ByPtr, Remembered},
+    memo::{ByPtr, Remembered, weight},
     parts::{admin, inbound, probes},
     policies::{self, POLICIES},
     view::{ProxyView, Refusal},
@@ -42,14 +42,11 @@ pub(crate) struct LocalResourcesKey {
 
 impl Remembered for LocalResourcesKey {
     type Value = Arc<LocalResources>;
-    const LIMIT: usize = 128 << 20;
-    fn weight(own: &Arc<LocalResources>) -> usize {
-        1024 + own
-            .clusters
-            .iter()
-            .chain(&own.listeners)
-            .map(|g| 256 + g.bytes.len())
-            .sum::<usize>()
+    const NAME: &'static str = "inbounds";
+    fn weight(&self, own: &Arc<LocalResources>) -> usize {
+        weight::of_resources(own.clusters.iter().chain(&own.listeners))
+            + weight::of_slice(&self.inbound)
+            + weight::of_slice(&self.from)
     }
 }
 

@@ -4,7 +4,7 @@ use crate::{
     clusters,
     context::{Generated, type_urls},
     destination::{Destination, assignments::Made},
-    memo::{ByPtr, Remembered},
+    memo::{ByPtr, Remembered, measure, weight},
     parts::outbound::{Outbound, listener},
     policies::{
         self, Reporter, http_route,
@@ -69,19 +69,20 @@ pub(crate) struct TrafficPathKey {
 
 impl Remembered for EncodedOutboundKey {
     type Value = Arc<EncodedOutbound>;
-    const LIMIT: usize = 128 << 20;
-    fn weight(outbound: &Arc<EncodedOutbound>) -> usize {
-        512 + outbound.listener.as_ref().map_or(0, |l| l.bytes.len())
-            + 64 * (outbound.leads_to.len() + outbound.hops.len())
+    const NAME: &'static str = "outbound_listeners";
+    fn weight(&self, outbound: &Arc<EncodedOutbound>) -> usize {
+        size_of::<EncodedOutbound>() + weight::of_resources(&outbound.listener)
     }
 }
 
 impl Remembered for TrafficPathKey {
     type Value = Arc<TrafficPath>;
-    const LIMIT: usize = 16 << 20;
-    fn weight(path: &Arc<TrafficPath>) -> usize {
-        512 + path.chains.as_ref().map_or(0, Vec::len)
-            + 64 * (path.leads_to.len() + path.hops.len())
+    const NAME: &'static str = "outbound_chains";
+    fn weight(&self, path: &Arc<TrafficPath>) -> usize {
+        size_of::<TrafficPath>()
+            + path.chains.as_ref().map_or(0, Vec::capacity)
+            + weight::of_slice(&path.leads_to)
+            + weight::of_slice(&path.hops)
     }
 }
 
@@ -170,7 +171,7 @@ fn ready(
     let make = |mesh_view: &MeshView<'_>| {
         budget::temporary(|| make_way(mesh_view, said, &effective, outbound, legacy.as_deref()))
     };
-    let (made, cost) = budget::measure(|| {
+    let (made, effort) = measure(|| {
         let (way, trace) = mesh_view.traced(key.way.clone(), make)?;
         let listener = way.chains.as_ref().map(|chains| {
             let listener = listener(mesh_view, outbound);
@@ -190,7 +191,7 @@ fn ready(
         ))
     });
     let (made, trace) = made?;
-    mesh_view.memo.put(key, made.clone(), trace.clone(), cost);
+    mesh_view.memo.put(key, made.clone(), trace.clone(), effort);
     mesh_view.world.note_all(trace);
     Ok(made)
 }

@@ -8,7 +8,7 @@ use crate::{
         Destination,
         assignments::{Made, MadeList},
     },
-    memo::{ByPtr, Remembered},
+    memo::{ByPtr, Remembered, inputs::Trace, weight},
     parts::{
         outbound::Outbound,
         permitted::Permissions,
@@ -23,6 +23,7 @@ use crate::{
     },
 };
 use ikada_model::{dataplane, labels::TAG_SERVICE};
+use ikada_world::World;
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
@@ -30,7 +31,7 @@ use std::{
 };
 
 /// Bytes that an outbound takes in a list, about.
-const OUTBOUND_WEIGHT: usize = 256;
+const OUTBOUND_WEIGHT: usize = 160;
 
 /// The outbounds of a proxy.
 #[derive(Clone)]
@@ -49,15 +50,16 @@ pub(crate) struct Virtual {
     pub(super) domains: Arc<Domains>,
     /// The addresses of the outbounds.
     addresses: Arc<BTreeSet<(IpAddr, u32)>>,
-    /// The bytes that it takes in the cache, with its key.
-    weight: usize,
 }
 
 impl Remembered for VirtualKey {
     type Value = Virtual;
-    const LIMIT: usize = 64 << 20;
-    fn weight(all: &Virtual) -> usize {
-        all.weight
+    const NAME: &'static str = "virtual_outbounds";
+    fn weight(&self, all: &Virtual) -> usize {
+        let backends = self.lists.reachable_backends.as_ref();
+        backends.map_or(0, |backends| weight::of_slice(&backends.refs))
+            + weight::of_slice(&self.lists.reachable_services)
+            + all.outbounds.weight()
     }
 }
 
@@ -105,9 +107,6 @@ impl Virtual {
         let (outbounds, domains) = virtual_outbounds(mesh_view, key, permissions);
         let domains = Arc::new(domains);
         Virtual {
-            weight: 1024
-                + weight_of(&key.lists)
-                + OUTBOUND_WEIGHT * (outbounds.len() + domains.len()),
             addresses: Arc::new(
                 outbounds
                     .iter()
@@ -120,26 +119,6 @@ impl Virtual {
     }
 }
 
-/// The bytes that a copy of a proxy's lists takes, about.
-fn weight_of(lists: &dataplane::TransparentProxying) -> usize {
-    let refs = lists
-        .reachable_backends
-        .iter()
-        .flat_map(|backends| &backends.refs);
-    let of_refs = refs.flat_map(|r| {
-        [&r.kind, &r.name, &r.namespace]
-            .into_iter()
-            .chain(r.labels.keys())
-            .chain(r.labels.values())
-    });
-    of_refs
-        .chain(&lists.reachable_services)
-        .chain(&lists.direct_access_services)
-        .chain([&lists.ip_family_mode])
-        .map(|text| 64 + text.len())
-        .sum()
-}
-
 /// What Dataplanes say about their outbounds.
 #[derive(PartialEq, Eq, Hash)]
 struct ListKey {
@@ -149,11 +128,10 @@ struct ListKey {
 }
 
 impl Remembered for ListKey {
-    /// With the number of those that the key keeps alive.
-    type Value = (Outbounds, usize);
-    const LIMIT: usize = 32 << 20;
-    fn weight((_, listed): &(Outbounds, usize)) -> usize {
-        1024 + 2 * OUTBOUND_WEIGHT * listed
+    type Value = Outbounds;
+    const NAME: &'static str = "listed_outbounds";
+    fn weight(&self, outbounds: &Outbounds) -> usize {
+        outbounds.weight()
     }
 }
 
@@ -172,17 +150,23 @@ struct ResourcesKey {
 impl Remembered for ResourcesKey {
     /// With what the endpoints are made from.
     type Value = (Arc<SharedResources>, MadeList);
-    /// Most of the bytes are those of the single resources, which are remembered anyway.
-    const LIMIT: usize = 128 << 20;
-    fn weight((resources, _): &Self::Value) -> usize {
-        2048 + resources
-            .iter()
-            .map(|g| OUTBOUND_WEIGHT + g.bytes.len())
-            .sum::<usize>()
+    const NAME: &'static str = "outbound_resources";
+    fn weight(&self, (resources, assigned): &Self::Value) -> usize {
+        weight::of_slice(&self.outbounds) + resources.weight() + assigned.weight()
+    }
+    fn is_superseded(&self, _: &World) -> bool {
+        self.client.is_superseded()
+    }
+    fn own_trace((_, assigned): &Self::Value) -> Option<&Arc<Trace>> {
+        Some(&assigned.trace)
     }
 }
 
 impl Outbounds {
+    fn weight(&self) -> usize {
+        OUTBOUND_WEIGHT * self.all.len() + self.protocols.weight()
+    }
+
     /// These, which have just been found.
     fn of(mesh_view: &MeshView<'_>, all: Vec<Outbound>) -> Outbounds {
         let protocol = |o: &Outbound| {
@@ -216,15 +200,10 @@ impl Outbounds {
             let found = listed
                 .iter()
                 .filter_map(|o| resolve(mesh_view, o).transpose());
-            Ok((
-                Outbounds::of(mesh_view, found.collect::<Result<_, _>>()?),
-                listed.len(),
-            ))
+            Ok(Outbounds::of(mesh_view, found.collect::<Result<_, _>>()?))
         };
-        let found = proxy.remembered_while(key, |(known, _)| known.protocols.is_right(proxy), make);
-        found
-            .map(|(outbounds, _)| outbounds)
-            .map_err(|r| proxy.refused(r))
+        let found = proxy.remembered_while(key, |known| known.protocols.is_right(proxy), make);
+        found.map_err(|r| proxy.refused(r))
     }
 
     /// Adds their listeners, clusters and endpoints, and gives what the endpoints are made from;

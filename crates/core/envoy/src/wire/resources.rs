@@ -411,6 +411,11 @@ pub(crate) struct SharedResources {
 }
 
 impl SharedResources {
+    /// The bytes of the lists. Each resource in them has a cache entry of its own.
+    pub(crate) fn weight(&self) -> usize {
+        let resources = self.clusters.len() + self.endpoints.len() + self.listeners.len();
+        size_of::<SharedResources>() + size_of::<Generated>() * resources
+    }
     /// All of them.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Generated> {
         self.clusters

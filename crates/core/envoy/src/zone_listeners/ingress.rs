@@ -4,7 +4,7 @@ use super::{ServedPort, ways};
 use crate::{
     context::{Generated, type_urls},
     destination::{Destination, resource::is_remote},
-    memo::{ByPtr, Remembered},
+    memo::{ByPtr, Remembered, weight},
     view::{MeshView, ProxyView},
     wire::resources::{Chain, ResourceSet, encoded},
     zone_proxy::{eds_cluster, pass},
@@ -20,10 +20,9 @@ struct InstancesKey(ByPtr<Destination>, String);
 impl Remembered for InstancesKey {
     /// Cluster and endpoints.
     type Value = [Generated; 2];
-    const LIMIT: usize = 64 << 20;
-
-    fn weight(both: &[Generated; 2]) -> usize {
-        both.iter().map(|g| 256 + g.bytes.len()).sum()
+    const NAME: &'static str = "ingress_clusters";
+    fn weight(&self, both: &Self::Value) -> usize {
+        weight::of_resources(both)
     }
 }
 

@@ -8,7 +8,7 @@ pub(crate) use crate::clusters::eds as eds_cluster;
 use crate::{
     context::{Generated, type_urls},
     destination::Destination,
-    memo::{ByPtr, Remembered},
+    memo::{ByPtr, Remembered, measure},
     view::ProxyView,
     wire::{
         hcm::tcp_proxy,
@@ -82,9 +82,8 @@ struct PassageKey {
 
 impl Remembered for PassageKey {
     type Value = Arc<Passage>;
-    const LIMIT: usize = 64 << 20;
-
-    fn weight(passage: &Arc<Passage>) -> usize {
+    const NAME: &'static str = "zone_proxy_passages";
+    fn weight(&self, passage: &Arc<Passage>) -> usize {
         let encoded = passage
             .endpoints
             .iter()
@@ -116,14 +115,14 @@ pub(crate) fn passage(
         mesh_view: proxy.mesh_view.again(),
         ..*proxy
     };
-    let (made, cost) = budget::measure(|| {
+    let (made, effort) = measure(|| {
         let made = budget::temporary(|| Arc::new(make(&again)));
-        budget::bytes(PassageKey::weight(&made));
+        budget::bytes(key.weight(&made));
         made
     });
     proxy
         .memo
-        .put(key, made.clone(), again.world.trace(proxy.tick), cost);
+        .put(key, made.clone(), again.world.trace(proxy.tick), effort);
     made
 }
 

@@ -3,7 +3,7 @@
 
 use crate::{
     destination::spread,
-    memo::{FEW, Remembered},
+    memo::{Remembered, weight},
     view::MeshView,
     wire::{naming::legacy_sni, resources::ClusterItem},
 };
@@ -53,7 +53,11 @@ struct SelectionsKey {
 
 impl Remembered for SelectionsKey {
     type Value = Arc<Selections>;
-    const LIMIT: usize = FEW;
+    const NAME: &'static str = "subsets";
+    fn weight(&self, selections: &Arc<Selections>) -> usize {
+        let trees: usize = selections.values().map(|subsets| 1 + subsets.len()).sum();
+        weight::TREE_NODE * trees + weight::of_hashed(selections)
+    }
 }
 
 /// Finds the references to subsets in a part of a route: of backends and of mirrors.

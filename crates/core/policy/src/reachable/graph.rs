@@ -117,6 +117,11 @@ impl Graph {
         graph
     }
 
+    /// The number of Dataplanes and services that the graph holds.
+    pub fn vertices(&self) -> usize {
+        self.dataplanes.len() + self.audiences.len()
+    }
+
     /// The zone that the graph was built for.
     pub fn zone(&self) -> &str {
         &self.zone

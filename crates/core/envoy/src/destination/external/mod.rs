@@ -11,7 +11,7 @@ use crate::{
         failover, gates,
         resource::is_called_here,
     },
-    memo::{MANY, Remembered, inputs::Input},
+    memo::{Remembered, inputs::Input, weight},
     view::{MeshView, ProxyView},
     wire::{
         proto::string_struct,
@@ -129,7 +129,10 @@ struct UsableKey {
 
 impl Remembered for UsableKey {
     type Value = Arc<[Arc<Resource>]>;
-    const LIMIT: usize = MANY;
+    const NAME: &'static str = "external_services";
+    fn weight(&self, services: &Arc<[Arc<Resource>]>) -> usize {
+        weight::of_slice(services)
+    }
 }
 
 /// The ExternalServices with this `kuma.io/service` that proxies call themselves, in whatever zone

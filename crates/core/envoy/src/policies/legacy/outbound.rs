@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     destination::{Destination, Target, gates},
-    memo::{ByPtr, MANY, Remembered, reach::Read},
+    memo::{ByPtr, Remembered, reach::Read, weight},
     parts::{inbound::grpc_stats, web_sockets},
     policies::{POLICIES, Reporter, split::Split},
     view::{MeshView, ProxyView},
@@ -45,9 +45,9 @@ struct ConnectionsKey {
 
 impl Remembered for ConnectionsKey {
     type Value = Arc<Connections>;
-    const LIMIT: usize = 4 * MANY;
-    fn weight(connections: &Arc<Connections>) -> usize {
-        8 + connections.entries()
+    const NAME: &'static str = "legacy_connections";
+    fn weight(&self, connections: &Arc<Connections>) -> usize {
+        weight::TREE_NODE * (1 + self.tags.len() + connections.entries())
     }
 }
 

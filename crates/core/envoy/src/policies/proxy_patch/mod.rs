@@ -16,7 +16,7 @@ pub use error::{ChangeError, JsonPatchError, PatchError};
 
 use crate::{
     context::{GenerateError, Generated, type_urls},
-    memo::{ByPtr, Remembered},
+    memo::{ByPtr, Remembered, weight},
     parts::outbound::Outbound,
     policies::conf,
     view::ProxyView,
@@ -156,14 +156,9 @@ struct PatchedKey {
 
 impl Remembered for PatchedKey {
     type Value = Patched;
-    const LIMIT: usize = 64 << 20;
-    /// The key holds the resource as it was, which has about the same size.
-    fn weight(patched: &Patched) -> usize {
-        4096 + 2 * patched
-            .iter()
-            .flatten()
-            .map(|resource| resource.bytes.len())
-            .sum::<usize>()
+    const NAME: &'static str = "patched_resources";
+    fn weight(&self, patched: &Patched) -> usize {
+        weight::of_resources(patched.iter().flatten())
     }
 }
 

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     context::{GenerateError, Generated, type_urls},
-    memo::{ByPtr, FEW, Remembered, inputs::Input},
+    memo::{ByPtr, Remembered, inputs::Input, weight},
     policies::legacy::Legacy,
     view::ProxyView,
     wire::{lenient, merge, resources::of_bytes},
@@ -44,13 +44,9 @@ struct RawKey(ByPtr<Resource>);
 
 impl Remembered for RawKey {
     type Value = Result<Vec<Generated>, PatchError>;
-    const LIMIT: usize = 4096 * FEW;
-    fn weight(raw: &Self::Value) -> usize {
-        4096 + raw
-            .iter()
-            .flatten()
-            .map(|resource| resource.bytes.len())
-            .sum::<usize>()
+    const NAME: &'static str = "template_resources";
+    fn weight(&self, raw: &Self::Value) -> usize {
+        weight::of_resources(raw.iter().flatten())
     }
 }
 
