@@ -9,6 +9,7 @@ use crate::{
         external::{self, Caller},
         failover,
         renewal::renew_connections,
+        traits::{Peer, Traits},
     },
     memo::{ByPtr, Remembered, weight},
     policies::{
@@ -117,7 +118,12 @@ fn cluster(
         let item = of_legacy
             .or_else(|| destination.direct_service_cluster(mesh_view, &said.client.caller));
         let is_direct = item.is_some();
-        let mut item = item.unwrap_or_else(|| in_mesh(mesh_view, said, destination));
+        let traits = if is_direct {
+            Traits::default()
+        } else {
+            destination.traits(mesh_view)
+        };
+        let mut item = item.unwrap_or_else(|| in_mesh(mesh_view, said, destination, &traits));
         let uses_mesh_secrets = item.cluster.transport_socket.is_some();
         legacy
             .into_iter()
@@ -130,12 +136,14 @@ fn cluster(
         }
         // Kuma takes the protocol of a MeshMultiZoneService from its local endpoints, and sets no
         // HTTP timeouts without one.
-        if destination.is_only_in_other_zones(mesh_view) {
+        if traits.is_only_in_other_zones {
             policies::omit_default_http_timeouts(&mut item);
         }
         if !is_direct {
             crate::parts::web_sockets::carry(mesh_view, &mut item);
-            renew_connections(mesh_view, destination, &mut item);
+        }
+        if traits.renews_connections {
+            renew_connections(&mut item);
         }
         let cluster = encoded(type_urls::CLUSTER, &destination.cluster, &item.finish());
         Ok(EncodedCluster {
@@ -177,20 +185,21 @@ fn in_mesh(
     mesh_view: &MeshView<'_>,
     said: &OutboundPolicies,
     destination: &Destination,
+    traits: &Traits,
 ) -> ClusterItem {
     let mut item = eds(&destination.cluster);
-    if destination.is_external(mesh_view) {
+    if traits.is_external {
         item.speak_as(destination.protocol);
     } else {
         // Sidecars speak HTTP/2 to each other whatever the application's protocol; TCP traffic does
         // not look at the option.
         item.speak(HttpVersion::Two);
     }
-    if destination.has_way_around(mesh_view) {
+    if traits.has_way_around {
         failover::watch(&mut item);
     }
-    if destination.uses_tls(mesh_view) {
-        secure(mesh_view, &mut item, destination, &said.client.tls);
+    if let Some(peer) = &traits.peer {
+        secure_to(mesh_view, &mut item, destination, peer, &said.client.tls);
     }
     item
 }
@@ -212,7 +221,18 @@ pub(crate) fn secure(
     destination: &Destination,
     limits: &Limits,
 ) {
-    let servers = destination.servers(mesh_view);
+    let peer = Peer::of(mesh_view, destination);
+    secure_to(mesh_view, item, destination, &peer, limits);
+}
+
+fn secure_to(
+    mesh_view: &MeshView<'_>,
+    item: &mut ClusterItem,
+    destination: &Destination,
+    peer: &Peer,
+    limits: &Limits,
+) {
+    let servers = peer.servers();
     let across = destination.other_mesh(mesh_view).map(|mesh| {
         mesh_view
             .membership
@@ -227,10 +247,10 @@ pub(crate) fn secure(
         limits.apply(&mut socket);
         socket
     };
-    item.cluster.transport_socket = Some(socket(&destination.sni(mesh_view)));
-    item.cluster.transport_socket_matches = destination
-        .older_snis(mesh_view)
-        .into_iter()
-        .map(|(zone, sni)| tls::for_zone(zone, socket(&sni)))
+    item.cluster.transport_socket = Some(socket(&peer.sni));
+    item.cluster.transport_socket_matches = peer
+        .older_snis
+        .iter()
+        .map(|(zone, sni)| tls::for_zone(zone.clone(), socket(sni)))
         .collect();
 }

@@ -17,7 +17,7 @@ use crate::{
 };
 use ikada_model::{Dataplane, Mesh, mesh::MeshServicesMode};
 use ikada_policy::{MatchOptions, Matched};
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Everything that one proxy gets, ordered by type (as [`crate::type_urls::ALL`]) and name.
 ///
@@ -91,6 +91,16 @@ fn generate_proxy(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
             first_use: None,
         };
     }
+    generate_sidecar(context, memo, None)
+}
+
+/// Generates a Dataplane. With `only`, it gets a manifest of the catalogue in place of all other
+/// services, if it can.
+pub(crate) fn generate_sidecar(
+    context: &ProxyContext<'_>,
+    memo: &Memo,
+    only: Option<&BTreeSet<String>>,
+) -> Generation {
     let failed = |e| Generation {
         resources: Err(e),
         reach: Reach {
@@ -112,7 +122,7 @@ fn generate_proxy(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
     let mut assigned = None;
     let mut first_use = None;
     let resources = budget::within(context, || {
-        sidecar::generate(&proxy, &mut protocols, &mut assigned, &mut first_use)
+        sidecar::generate(&proxy, only, &mut protocols, &mut assigned, &mut first_use)
             .inspect(|all| budget::deliver(all))
     });
     let others = proxy.world.on_dataplanes().filter(|_| resources.is_ok());
@@ -140,14 +150,14 @@ pub fn generate_base(context: &ProxyContext<'_>) -> Result<Vec<Generated>, Gener
 }
 
 /// The mesh of a proxy, and how it takes part there.
-struct MeshOfProxy<'a> {
+pub(crate) struct MeshOfProxy<'a> {
     mesh: &'a Mesh,
-    naming: Naming,
-    membership: Arc<Membership>,
+    pub(crate) naming: Naming,
+    pub(crate) membership: Arc<Membership>,
 }
 
 impl<'a> MeshOfProxy<'a> {
-    fn of(context: &ProxyContext<'a>) -> Result<MeshOfProxy<'a>, GenerateError> {
+    pub(crate) fn of(context: &ProxyContext<'a>) -> Result<MeshOfProxy<'a>, GenerateError> {
         let name = context.dataplane.mesh();
         let stored = context
             .world
@@ -213,6 +223,7 @@ fn view<'a>(
         naming: *naming,
         membership,
         ipv6: context.metadata.ipv6_enabled,
+        excerpt: None,
     };
     Ok(ProxyView {
         mesh_view,

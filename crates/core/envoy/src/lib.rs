@@ -19,6 +19,7 @@
 //! - `ports`: lists the inbounds and outbounds of a proxy and the confs that apply to each, for
 //!   people.
 //! - `first_use`: marks what a sidecar can load at its first use.
+//! - `catalogue`: lets a sidecar generate its outbounds itself, from rows that all proxies share.
 //! - `scrape`: the addresses at which Prometheus finds the metrics of proxies.
 //! - `native`: validates Envoy resources that users write.
 //! - `budget`: limits what generating one proxy may take. `trial` applies the limits to a policy
@@ -26,6 +27,7 @@
 
 pub mod bootstrap;
 mod budget;
+pub mod catalogue;
 mod clusters;
 mod context;
 mod destination;

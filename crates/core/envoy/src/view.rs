@@ -2,6 +2,7 @@
 
 use crate::{
     context::{GenerateError, ProxyContext},
+    destination::traits::Excerpt,
     memo::{
         Memo, Remembered,
         inputs::{Trace, Tracked},
@@ -27,6 +28,8 @@ pub(crate) struct MeshView<'a> {
     pub(crate) membership: &'a Arc<Membership>,
     /// The proxies have IPv6.
     pub(crate) ipv6: bool,
+    /// In a sidecar, this stands in for the instances and zone proxies that its world lacks.
+    pub(crate) excerpt: Option<&'a Excerpt>,
 }
 
 /// One proxy of any type during one generation.
@@ -170,6 +173,8 @@ impl<'a> MeshView<'a> {
             naming,
             membership,
             ipv6,
+            // Each excerpt has a memo of its own.
+            excerpt: _,
         } = *self;
         let key = InView {
             key,

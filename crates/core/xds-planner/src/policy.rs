@@ -148,6 +148,15 @@ fn inbound_rules(policy: Option<&Arc<Resource>>) -> [Vec<Value>; 2] {
     })
 }
 
+/// Whether the rules for inbounds differ, or their precedence does.
+fn changes_inbounds(before: Side<'_>, after: Side<'_>) -> bool {
+    let [old, new] = [before, after].map(|side| inbound_rules(side.map(|(policy, _)| policy)));
+    let is_same = before.zip(after).is_some_and(|(before, after)| {
+        before.0.labels == after.0.labels && before.1.target_ref == after.1.target_ref && old == new
+    });
+    !is_same && !old.iter().chain(&new).all(Vec::is_empty)
+}
+
 /// Items of `to` that are not the same on both sides; all when anything else is different that
 /// decides about their weight.
 fn changed_items<'a>(before: Side<'a>, after: Side<'a>) -> (Vec<&'a Item>, Vec<&'a Item>) {
@@ -218,7 +227,14 @@ impl Planner {
         }
         let before = side(change.before.as_ref());
         let after = side(change.after.as_ref());
-        let reaching = self.reaching_targets(wake, key, before, after);
+        let reaching = self.reaching_targets(wake, key, before, after).or_else(|| {
+            // The catalogue brings such a change to these proxies.
+            let with_catalogue = self.index.of(&Fact::Read(mesh.clone(), Read::Catalogue));
+            let is_spared = !with_catalogue.is_empty()
+                && kind.is_to_only_for_outbounds()
+                && !changes_inbounds(before, after);
+            is_spared.then(|| self.index.of(&Fact::Mesh(mesh.clone())) - with_catalogue)
+        });
         for (world, side) in [(wake.before, before), (wake.after, after)] {
             self.selected(wake, world, side, reaching.as_ref());
         }
@@ -373,19 +389,8 @@ impl Planner {
         {
             return None;
         }
-        // Rules for inbounds: the same on both sides, and of the same weight.
-        if info.from || info.rules {
-            let [b, a] = [before, after].map(|side| inbound_rules(side.map(|(p, _)| p)));
-            let same = match (before, after) {
-                (Some((bp, bs)), Some((ap, as_))) => {
-                    bp.labels == ap.labels && bs.target_ref == as_.target_ref && b == a
-                }
-                _ => false,
-            };
-            let neither = b.iter().chain(&a).all(Vec::is_empty);
-            if !same && !neither {
-                return None;
-            }
+        if (info.from || info.rules) && changes_inbounds(before, after) {
+            return None;
         }
         let (b, a) = changed_items(before, after);
         let mesh = &key.mesh;

@@ -245,6 +245,7 @@ impl Assignments {
             naming: self.naming,
             membership: &self.membership,
             ipv6: self.ipv6,
+            excerpt: None,
         };
         self.protocols.renew(&mesh_view, |made| {
             let (protocol, trace) = made.destination.legacy_protocol(&mesh_view)?;

@@ -46,6 +46,13 @@ impl Destination {
     /// Its endpoints in all zones, under the name of its cluster. Those whose address cannot be
     /// resolved are left out.
     pub(crate) fn endpoints(&self, mesh_view: &MeshView<'_>) -> ClusterLoadAssignment {
+        if let Some(excerpt) = mesh_view.excerpt {
+            return excerpt
+                .endpoints
+                .get(&self.cluster)
+                .cloned()
+                .unwrap_or_default();
+        }
         let mut out = Localities::new();
         match &self.target {
             Target::Resource { resource, .. } if !is_called_here(mesh_view, resource) => {

@@ -12,6 +12,7 @@ pub(crate) mod renewal;
 pub(crate) mod resource;
 pub(crate) mod security;
 pub(crate) mod spread;
+pub(crate) mod traits;
 pub(crate) mod virtual_services;
 
 use crate::{
@@ -447,6 +448,13 @@ fn legacy_protocol(mesh_view: &MeshView<'_>, tags: &Tags) -> (Protocol, Option<A
 }
 
 fn common_protocol(mesh_view: &MeshView<'_>, service: &str) -> Protocol {
+    if let Some(excerpt) = mesh_view.excerpt {
+        return excerpt
+            .protocols
+            .get(service)
+            .copied()
+            .unwrap_or(Protocol::Unknown);
+    }
     let direct = external::direct_services(mesh_view, service);
     if !direct.is_empty() {
         return Protocol::common(

@@ -16,36 +16,27 @@ const REQUESTS_PER_CONNECTION: u32 = 50;
 /// limit, a few long streams would block all requests.
 pub(crate) const MIN_CONNECTIONS: u32 = 100;
 
-/// Limits the requests per connection if some instances of an HTTP destination are behind a zone
-/// ingress.
-pub(crate) fn renew_connections(
-    mesh_view: &MeshView<'_>,
-    destination: &Destination,
-    item: &mut ClusterItem,
-) {
+/// Whether some instances of an HTTP destination are behind a zone ingress.
+pub(crate) fn is_needed(mesh_view: &MeshView<'_>, destination: &Destination) -> bool {
     // An egress decrypts and picks an endpoint per request.
     if !destination.protocol.is_http() || destination.is_external(mesh_view) {
-        return;
+        return false;
     }
-    let mut thresholds = item
-        .cluster
-        .circuit_breakers
-        .iter()
-        .flat_map(|breakers| &breakers.thresholds);
-    if thresholds.any(|limits| {
-        limits
-            .max_connections
-            .is_some_and(|max| max.value < MIN_CONNECTIONS)
-    }) {
-        return;
-    }
-    let crosses_zones = match &destination.target {
+    match &destination.target {
         Target::Resource { resource, .. } => resource::members(mesh_view, resource)
             .into_iter()
             .any(|(r, _)| resource::is_remote(r)),
         Target::Legacy { .. } => !gates::offers(mesh_view, destination.label()).is_empty(),
-    };
-    if crosses_zones {
+    }
+}
+
+/// Limits the requests per connection, unless the cluster may have only a few connections.
+pub(crate) fn renew_connections(item: &mut ClusterItem) {
+    let breakers = item.cluster.circuit_breakers.iter();
+    let mut limits = breakers
+        .flat_map(|breakers| &breakers.thresholds)
+        .filter_map(|limits| limits.max_connections);
+    if limits.all(|limit| limit.value >= MIN_CONNECTIONS) {
         limit_requests(item);
     }
 }

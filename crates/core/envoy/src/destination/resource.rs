@@ -25,6 +25,14 @@ pub(crate) fn is_remote(resource: &Resource) -> bool {
     resource.label(labels::ORIGIN) == Some("global")
 }
 
+/// Whether its address is the ClusterIP of a Service. A headless Service has the addresses of its
+/// Pods instead.
+pub(crate) fn has_cluster_ip(resource: &Resource) -> bool {
+    let spec = resource.view::<MeshService>();
+    resource.is_derived_from_kubernetes()
+        && spec.is_some_and(|spec| spec.selector.dataplane_ref.is_none())
+}
+
 /// The zone that a MeshExternalService of the global names in its label `kuma.io/zone`. Only the
 /// egress of that zone may call the service: in another zone, its private address may belong to
 /// another machine.

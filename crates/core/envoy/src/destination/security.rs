@@ -23,6 +23,9 @@ pub const EGRESS_SERVICE: &str = "zone-egress";
 impl Destination {
     /// It is outside of the mesh: an egress answers for it.
     pub(crate) fn is_external(&self, mesh_view: &MeshView<'_>) -> bool {
+        if mesh_view.excerpt.is_some() {
+            return self.traits(mesh_view).is_external;
+        }
         match &self.target {
             Target::Resource { resource, .. } => resource.kind() == Kind::MeshExternalService,
             Target::Legacy { .. } => {

@@ -103,16 +103,17 @@ pub(crate) fn whereabouts(proxy: &ProxyView<'_>, strategies: &TypedMatch) -> Tag
     if keys.is_empty() {
         return Tags::new();
     }
-    let tags = proxy.dataplane.tag_set();
-    let value = |key: &str| {
-        tags.get(key)
-            .and_then(BTreeSet::first)
-            .map(String::as_str)
-            .or_else(|| proxy.context.dataplane.label(key))
-    };
-    keys.into_iter()
-        .filter_map(|key| Some((key.to_owned(), value(key)?.to_owned())))
-        .collect()
+    let mut all = all_whereabouts(proxy);
+    all.retain(|key, _| keys.contains(key.as_str()));
+    all
+}
+
+/// The same for every key that a strategy could name.
+pub(crate) fn all_whereabouts(proxy: &ProxyView<'_>) -> Tags {
+    let mut all = Tags::clone(&proxy.context.dataplane.labels);
+    let tags = proxy.dataplane.tag_set().into_iter();
+    all.extend(tags.filter_map(|(key, mut values)| Some((key, values.pop_first()?))));
+    all
 }
 
 impl Spread {

@@ -103,7 +103,7 @@ pub(crate) fn of_mesh(mesh_view: &MeshView<'_>) -> Arc<VirtualServices> {
     made.unwrap_or_default()
 }
 
-fn addresses(mesh_view: &MeshView<'_>, resource: &Arc<Resource>) -> VirtualService {
+pub(crate) fn addresses(mesh_view: &MeshView<'_>, resource: &Arc<Resource>) -> VirtualService {
     let mut out = VirtualService {
         resource: resource.clone(),
         names: Vec::new(),

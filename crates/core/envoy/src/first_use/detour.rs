@@ -38,8 +38,9 @@ use envoy_types::pb::{
 use ikada_first_use::{DESTINATION, HOLD_CLUSTER, HOLD_TIMEOUT, NAME, RETURN_CLUSTER};
 use ikada_policy::budget;
 use prost::Message;
+use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
@@ -52,7 +53,7 @@ const INSPECTORS: [&str; 3] = [
 ];
 
 /// A range of addresses. Wider ranges come first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct Range {
     length: u32,
     first: IpAddr,
@@ -112,16 +113,16 @@ fn socket_of(address: &Address) -> Option<SocketAddr> {
 }
 
 /// The connections that are held when they have no listener.
-#[derive(Clone, Default, PartialEq, Eq, Hash)]
-pub(super) struct Detour {
+#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Detour {
     pools: Vec<Range>,
     /// The parts of the pools that other filter chains take.
     taken: Vec<Range>,
     /// Envoy hands a connection without a listener of its own to one that has its port on every
     /// address.
     wildcard_ports: BTreeSet<u16>,
-    /// The ClusterIPs that have chains, for each listener.
-    cluster_ips: Vec<Arc<BTreeSet<SocketAddr>>>,
+    /// The listeners that hold connections, each with the ClusterIPs that it has chains for.
+    listeners: BTreeMap<Arc<str>, Arc<BTreeSet<SocketAddr>>>,
 }
 
 /// A passthrough listener and the ClusterIPs of a proxy.
@@ -262,17 +263,35 @@ impl Detour {
                     detour.chains(resource, &proxy.world.settings().virtual_ip_pools)
             {
                 *resource = with_chains(resource, filter_chains);
+                detour
+                    .listeners
+                    .insert(resource.name.clone(), Arc::default());
                 if !cluster_ips.is_empty() {
                     let key = ClusterIpsKey(Content(resource.clone()), cluster_ips.clone());
                     let (listener, held) = proxy
                         .memo
                         .intern(key, || hold_cluster_ips(resource, cluster_ips));
                     *resource = listener;
-                    detour.cluster_ips.push(held);
+                    detour.listeners.insert(resource.name.clone(), held);
                 }
             }
         }
         detour
+    }
+
+    /// Adds the chains for ClusterIPs to a listener that [`Detour::add`] has given none. It returns
+    /// `None` if the listener needs none.
+    pub(crate) fn add_cluster_ips(
+        &mut self,
+        name: &str,
+        listener: &[u8],
+        cluster_ips: impl Iterator<Item = SocketAddr>,
+    ) -> Option<Generated> {
+        let known = self.listeners.get_mut(name)?;
+        let plain = of_bytes(type_urls::LISTENER, name, listener.to_vec());
+        let (listener, held) = hold_cluster_ips(&plain, &cluster_ips.collect());
+        *known = held;
+        (!known.is_empty()).then_some(listener)
     }
 
     /// The chains for one listener. A patch can leave it unfit for them.
@@ -333,12 +352,16 @@ impl Detour {
     pub(super) fn held_address(&self, listener: &Generated) -> Option<SocketAddr> {
         let found = Addresses::decode(&*listener.bytes).ok()?;
         let address = socket_of(found.address.as_ref()?)?;
-        let is_in = |ranges: &[Range]| ranges.iter().any(|range| range.contains(address.ip()));
         let is_virtual = !found.bind_to_port?.value && found.additional_addresses.is_empty();
+        (is_virtual && self.holds(address)).then_some(address)
+    }
+
+    /// Whether the connections to an address are held while it has no listener.
+    pub(crate) fn holds(&self, address: SocketAddr) -> bool {
+        let is_in = |ranges: &[Range]| ranges.iter().any(|range| range.contains(address.ip()));
         let has_chain = is_in(&self.pools) && !is_in(&self.taken)
-            || self.cluster_ips.iter().any(|held| held.contains(&address));
-        (is_virtual && has_chain && !self.wildcard_ports.contains(&address.port()))
-            .then_some(address)
+            || self.listeners.values().any(|held| held.contains(&address));
+        has_chain && !self.wildcard_ports.contains(&address.port())
     }
 }
 

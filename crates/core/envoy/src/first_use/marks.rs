@@ -21,17 +21,17 @@ use std::{
 };
 
 /// What the marks depend on besides the resources themselves.
-#[derive(Clone, PartialEq, Eq, Hash)]
-pub(super) struct Surroundings {
-    pub(super) detour: Detour,
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Surroundings {
+    pub(crate) detour: Detour,
     /// The names of the proxy's secrets.
-    pub(super) secrets: Vec<Arc<str>>,
+    pub(crate) secrets: Vec<Arc<str>>,
 }
 
 /// The resources of outbounds with their marks.
 #[derive(Clone)]
-pub(super) struct Marked {
-    pub(super) resources: Arc<SharedResources>,
+pub(crate) struct Marked {
+    pub(crate) resources: Arc<SharedResources>,
     /// The number of marked listeners.
     pub(super) listeners: usize,
 }
@@ -114,7 +114,7 @@ pub(super) fn named_in<'c>(resource: &Generated, clusters: &'c [Generated]) -> V
 }
 
 /// Marks resources that many proxies have as a whole.
-pub(super) fn mark_shared(
+pub(crate) fn mark_shared(
     memo: &Memo,
     shared: &Arc<SharedResources>,
     around: &Surroundings,

@@ -7,8 +7,10 @@
 //! to be held ([`detour`]).
 
 mod detour;
-mod marks;
-mod patches;
+pub(crate) mod marks;
+pub(crate) mod patches;
+
+pub(crate) use marks::Surroundings;
 
 use crate::{
     context::{GenerateError, Generated, type_urls},
@@ -19,7 +21,7 @@ use crate::{
 };
 use detour::Detour;
 use ikada_policy::TypedMatch;
-use marks::{Surroundings, named_in};
+use marks::named_in;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
 /// What of a proxy's configuration waits for a first use.
@@ -37,7 +39,7 @@ pub(crate) fn finish(
     rules: &TypedMatch,
     (outbounds, cluster_ips): (&[Outbound], &Arc<BTreeSet<SocketAddr>>),
     mut set: ResourceSet,
-) -> Result<(Vec<Generated>, FirstUse), GenerateError> {
+) -> Result<(Vec<Generated>, FirstUse, Surroundings), GenerateError> {
     let is_patched = proxy_patch::applies(proxy, rules);
     // Otherwise only the listeners of outbounds lead to their clusters, and the proxy's own
     // resources need not be searched.
@@ -73,6 +75,7 @@ pub(crate) fn finish(
                 listeners: 0,
                 obstacle,
             },
+            Surroundings::default(),
         ));
     }
     let secrets = own
@@ -103,6 +106,7 @@ pub(crate) fn finish(
             listeners: marked.listeners,
             obstacle: None,
         },
+        around,
     ))
 }
 

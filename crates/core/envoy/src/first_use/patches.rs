@@ -13,7 +13,7 @@ use serde_json::Value;
 
 /// The extensions that use only the clusters which their configuration names, by the start of their
 /// types. Any other is taken to use every cluster.
-const NAMING_TYPES: &[&str] = &[
+pub(crate) const NAMING_TYPES: &[&str] = &[
     "envoy.config.rbac.",
     "envoy.config.trace.",
     "envoy.extensions.access_loggers.file.",
@@ -75,7 +75,7 @@ const NAMING_TYPES: &[&str] = &[
 ];
 const LUA: &str = "envoy.extensions.filters.http.lua.v3.Lua";
 /// The fields that choose a cluster at run time, or take configuration from another resource.
-const CHOOSING_FIELDS: [&str; 9] = [
+pub(crate) const CHOOSING_FIELDS: [&str; 9] = [
     "clusterHeader",
     "clusterSpecifierPlugin",
     "inlineClusterSpecifierPlugin",
@@ -87,7 +87,7 @@ const CHOOSING_FIELDS: [&str; 9] = [
     "fcdsConfig",
 ];
 /// The key of the filter state that replaces the cluster of a TCP proxy.
-const CLUSTER_STATE: &str = "envoy.tcp_proxy.cluster";
+pub(crate) const CLUSTER_STATE: &str = "envoy.tcp_proxy.cluster";
 /// The longest part of a user's name or type that the reason repeats.
 const MAX_QUOTED: usize = 200;
 

@@ -13,8 +13,7 @@ use crate::{
         Destination, Target,
         assignments::{Made, endpoints},
         external::{Caller, direct_cluster},
-        failover, legacy_name,
-        renewal::renew_connections,
+        failover, legacy_name, renewal,
         spread::Spread,
     },
     memo::{ByPtr, Remembered, weight},
@@ -364,7 +363,9 @@ impl Backend {
         );
         if protocol.is_http() && !is_direct {
             web_sockets::carry(proxy, &mut item);
-            renew_connections(proxy, destination, &mut item);
+            if renewal::is_needed(proxy, destination) {
+                renewal::renew_connections(&mut item);
+            }
         }
         let uses_mesh_secrets = item.cluster.transport_socket.is_some();
         EncodedCluster {

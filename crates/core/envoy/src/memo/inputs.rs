@@ -251,6 +251,12 @@ impl Trace {
             self.parts.iter().for_each(|t| t.add_reads(to));
         }
     }
+    /// Visits its inputs, and those of its parts.
+    pub(crate) fn each_input(&self, visit: &mut dyn FnMut(&Input)) {
+        self.inputs.iter().for_each(&mut *visit);
+        self.parts.iter().for_each(|part| part.each_input(visit));
+    }
+
     /// Adds its lookups of Dataplanes, and those of its parts.
     pub(crate) fn add_instances(&self, to: &mut BTreeSet<Instances>) {
         to.extend(

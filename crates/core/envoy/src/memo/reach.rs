@@ -56,6 +56,8 @@ pub enum Read {
     Permissions,
     /// A Secret by name.
     Secret(Arc<str>),
+    /// No `to` item, because all its outbounds come from the catalogue.
+    Catalogue,
     /// Which services the permissions leave to this client.
     Permitted(Arc<Client>),
 }

@@ -1,13 +1,13 @@
 //! An outbound: an address of the proxy, and the destination that it leads to.
 
 use crate::{
-    destination::{Destination, Target},
+    destination::{Destination, Target, resource::has_cluster_ip},
     memo::inputs::Trace,
     view::MeshView,
     wire::proto::{boolv, socket, tags_metadata, unified_name_metadata},
 };
 use envoy_types::pb::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
-use ikada_model::{Kri, MeshService, Tags};
+use ikada_model::{Kri, Tags};
 use std::{
     hash::{Hash, Hasher},
     net::SocketAddr,
@@ -31,20 +31,12 @@ pub(crate) struct Outbound {
 }
 
 impl Outbound {
-    /// Its address, if that is the ClusterIP of a Service. A headless Service has the addresses of
-    /// its Pods instead.
+    /// Its address, if that is the ClusterIP of a Service.
     pub(crate) fn cluster_ip(&self) -> Option<SocketAddr> {
         let Target::Resource { resource, .. } = &self.destination.target else {
             return None;
         };
-        if self.bind
-            || !resource.is_derived_from_kubernetes()
-            || resource
-                .view::<MeshService>()?
-                .selector
-                .dataplane_ref
-                .is_some()
-        {
+        if self.bind || !has_cluster_ip(resource) {
             return None;
         }
         Some(SocketAddr::new(

@@ -5,6 +5,7 @@ use ikada_model::{
     GoDuration, JsonExt,
     kinds::mesh_open_telemetry_backend::{EnvMode, EnvPolicy},
 };
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -16,13 +17,13 @@ pub(crate) const OWN_FEATURE: &str = "feature-otel-via-ikada-dp";
 pub(crate) const PATH: &str = "/otel";
 
 /// A MeshOpenTelemetryBackend that is reached by way of the sidecar.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Relay {
     pub(crate) name: String,
     /// Where Envoy sends.
     pub(crate) socket: String,
     /// Of its requests; empty: the name of the cluster.
-    pub(crate) authority: &'static str,
+    pub(crate) authority: String,
     /// `host:port`; the sidecar fills in a missing host.
     pub(crate) endpoint: String,
     pub(crate) http: bool,

@@ -61,7 +61,7 @@ const DNS_TTL: i64 = 30;
 pub(crate) struct Transparent {
     inbound_port: u32,
     outbound_port: u32,
-    ipv6: bool,
+    pub(crate) ipv6: bool,
 }
 
 impl Transparent {
@@ -354,6 +354,8 @@ pub(crate) struct VirtualKey {
     pub(crate) lists: TransparentProxying,
     /// The virtual addresses are the machine's own, so the listeners bind them.
     pub(crate) binds: bool,
+    /// The services that the node generates for a proxy that has the catalogue.
+    pub(crate) only: Option<BTreeSet<String>>,
     /// The addresses that get no outbound, because the proxy has an inbound there.
     pub(crate) taken: BTreeSet<(IpAddr, u32)>,
 }
@@ -370,7 +372,22 @@ pub(crate) fn virtual_outbounds(
     let reach = &key.lists;
     let binds = key.binds;
     let permitted = permissions.map(Permissions::services);
-    let reads_each = read_virtual(mesh_view, reach, permitted.as_ref());
+    let only: Option<Vec<&str>> = key
+        .only
+        .as_ref()
+        .map(|only| only.iter().map(String::as_str).collect());
+    let is_kept = |service: &str| key.only.as_ref().is_none_or(|only| only.contains(service));
+    let reads_each = match only.as_deref() {
+        Some([]) => {
+            mesh_view.world.reader.read(Read::Catalogue);
+            return (out, domains);
+        }
+        Some(services) => {
+            read_services(mesh_view, services);
+            true
+        }
+        None => read_virtual(mesh_view, reach, permitted.as_ref()),
+    };
     // Two headless Services have the address of a Pod that both select, and a ClusterIP can also
     // lead to a legacy service. The first one wins.
     let mut used = HashSet::new();
@@ -400,12 +417,14 @@ pub(crate) fn virtual_outbounds(
         }
     };
     let no_tags = Arc::<Tags>::default();
-    for service in
-        virtual_services::of_mesh(mesh_view).named(resource_names(reach, permitted.as_ref()))
-    {
-        if permitted
-            .as_ref()
-            .is_some_and(|permitted| !permitted.keeps(&service.resource))
+    let names = only
+        .clone()
+        .or_else(|| resource_names(reach, permitted.as_ref()));
+    for service in virtual_services::of_mesh(mesh_view).named(names) {
+        if !is_kept(service.resource.display_name())
+            || permitted
+                .as_ref()
+                .is_some_and(|permitted| !permitted.keeps(&service.resource))
         {
             continue;
         }
@@ -443,7 +462,7 @@ pub(crate) fn virtual_outbounds(
         let candidates = virtual_services::pick(
             &vips.all,
             &vips.by_service,
-            legacy_names(reach, permitted.as_ref()),
+            only.or_else(|| legacy_names(reach, permitted.as_ref())),
         );
         for address in candidates
             .into_iter()
@@ -451,6 +470,7 @@ pub(crate) fn virtual_outbounds(
         {
             let is_reachable = |service: &String| match &permitted {
                 Some(permitted) => permitted.keeps_legacy(service),
+                None if !is_kept(service) => false,
                 None => {
                     reach.reachable_services.is_empty()
                         || reach.reachable_services.contains(service)
@@ -516,6 +536,21 @@ fn legacy_names<'a>(
                 .map(String::as_str)
                 .collect()
         }),
+    }
+}
+
+/// Records a read of everything that has one of these names.
+fn read_services(mesh_view: &MeshView<'_>, services: &[&str]) {
+    let reader = &mesh_view.world.reader;
+    reader.read(Read::VirtualAddresses);
+    for &service in services {
+        for kind in crate::destination::resource::KINDS {
+            reader.read(Read::Destination(kind, service.into()));
+        }
+        if mesh_view.mesh.mesh_services.mode != MeshServicesMode::Exclusive {
+            reader.read(Read::Address(service.into()));
+            reader.service(service);
+        }
     }
 }
 
@@ -620,7 +655,8 @@ fn legacy_vips(mesh_view: &MeshView<'_>) -> Arc<LegacyVips> {
         .unwrap_or_default()
 }
 
-fn read_legacy_vips(mesh_view: &MeshView<'_>) -> LegacyVips {
+/// The legacy virtual addresses of a mesh, as they are stored.
+pub(crate) fn legacy_addresses(mesh_view: &MeshView<'_>) -> Vec<addresses::Address> {
     let records = addresses::records(mesh_view.mesh_name, |name| {
         mesh_view.world.find(Kind::Config, "", name)
     });
@@ -629,7 +665,11 @@ fn read_legacy_vips(mesh_view: &MeshView<'_>) -> LegacyVips {
     records
         .into_iter()
         .for_each(|record| entries.extend(addresses::entries(record)));
-    let all = addresses::addresses(entries, &settings.dns_domain, settings.service_vip_port);
+    addresses::addresses(entries, &settings.dns_domain, settings.service_vip_port)
+}
+
+fn read_legacy_vips(mesh_view: &MeshView<'_>) -> LegacyVips {
+    let all = legacy_addresses(mesh_view);
     let mut by_service = HashMap::<_, Vec<_>>::new();
     for (position, address) in all.iter().enumerate() {
         for service in address

@@ -21,6 +21,7 @@ use ikada_model::{
     policy::otel::Collector,
 };
 use ikada_policy::{backend::oldest_with_labels, budget};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::net::IpAddr;
 
@@ -28,7 +29,7 @@ use std::net::IpAddr;
 const OTLP: u32 = 4317;
 
 /// A server, as Envoy speaks to it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Target {
     /// Of the backend, or its address.
     pub(super) name: String,
@@ -114,7 +115,7 @@ pub(super) fn resolve(proxy: &ProxyView<'_>, given: &Collector) -> Option<Target
     }
     let socket = socket_path(&meta.workdir, &format!("kuma-otel-{name}"));
     let endpoint = host_port(&host.unwrap_or_default(), port);
-    let authority = if is_own { "localhost" } else { "" };
+    let authority = if is_own { "localhost" } else { "" }.to_owned();
     let relay = Relay {
         name: name.clone(),
         socket,
@@ -185,7 +186,7 @@ impl Target {
             let authority = self
                 .relay
                 .as_ref()
-                .map_or("", |relay| relay.authority)
+                .map_or("", |relay| &relay.authority)
                 .to_owned();
             let envoy = grpc_service::EnvoyGrpc {
                 cluster_name: cluster.to_owned(),

@@ -20,6 +20,16 @@ pub(crate) fn matched(
     dataplane: &Resource,
     options: &MatchOptions,
 ) -> Matched {
+    matched_for(mesh_view, dataplane, options, true)
+}
+
+/// The same. Without `has_outbounds`, the rules that only outbounds need are left out.
+pub(crate) fn matched_for(
+    mesh_view: &MeshView<'_>,
+    dataplane: &Resource,
+    options: &MatchOptions,
+    has_outbounds: bool,
+) -> Matched {
     let mut matched = Matched::default();
     let world = mesh_view.world.unrecorded();
     mesh_view
@@ -33,9 +43,17 @@ pub(crate) fn matched(
         return matched;
     };
     for (kind, index) in indices(mesh_view).iter() {
+        let skipped =
+            Policy::of(*kind).filter(|policy| !has_outbounds && policy.is_to_only_for_outbounds());
+        if skipped.is_some_and(|policy| !policy.edits_own()) {
+            continue;
+        }
+        let has_to = skipped.is_none();
         matched.insert(
             *kind,
-            budget::for_kind(*kind, || of_kind(mesh_view, &proxy, *kind, index, options)),
+            budget::for_kind(*kind, || {
+                of_kind(mesh_view, &proxy, *kind, index, options, has_to)
+            }),
         );
     }
     matched
@@ -47,6 +65,7 @@ struct SelectedKey {
     mesh: String,
     kind: Kind,
     include_shadow: bool,
+    has_to: bool,
     /// Classes of the [`PolicyIndex`], each with the places of its inbounds among all that are
     /// selected.
     classes: Vec<(usize, Vec<usize>)>,
@@ -69,6 +88,7 @@ fn of_kind(
     kind: Kind,
     index: &PolicyIndex,
     options: &MatchOptions,
+    has_to: bool,
 ) -> TypedMatch {
     let world = mesh_view.world.unrecorded();
     let make = |mesh_view: &MeshView<'_>| {
@@ -77,7 +97,11 @@ fn of_kind(
             proxy,
             index.candidates(proxy),
             options,
-            &Source { mesh_view, options },
+            &Source {
+                mesh_view,
+                options,
+                has_to,
+            },
         )
     };
     if proxy.gateway.is_some() {
@@ -99,6 +123,7 @@ fn of_kind(
         mesh: mesh_view.mesh_name.to_owned(),
         kind,
         include_shadow: options.include_shadow,
+        has_to,
         classes,
     };
     let shared = mesh_view.remembered(key, |mesh_view| {
@@ -287,6 +312,8 @@ pub(crate) fn unreadable(mesh_view: &MeshView<'_>, include_shadow: bool) -> Opti
 struct Source<'p, 'a> {
     mesh_view: &'p MeshView<'a>,
     options: &'p MatchOptions,
+    /// Whether the rules for outgoing traffic are needed.
+    has_to: bool,
 }
 
 /// Those that say something in this respect: the rules of the others would be the same without
@@ -325,7 +352,7 @@ impl RuleSource for Source<'_, '_> {
             .intern(InboundRulesKey(key), || self.build().inbound(&policies))
     }
     fn to(&self, policies: &[&Arc<Resource>], what: Outgoing) -> Built<ToRules> {
-        let (policies, key) = speaking(policies, |s| !s.to.is_empty());
+        let (policies, key) = speaking(policies, |s| self.has_to && !s.to.is_empty());
         let made = self
             .mesh_view
             .remembered(ToRulesKey(key, what), |mesh_view| {

@@ -289,6 +289,11 @@ impl Policy {
     pub(crate) fn edits_outbounds(&self) -> bool {
         !matches!(self.outbound, OnOutbounds::Nothing)
     }
+    /// On a sidecar, its `to` items change outbounds and nothing else.
+    pub fn is_to_only_for_outbounds(&self) -> bool {
+        self.edits_outbounds() && !self.adds()
+    }
+
     /// Its `to` items say where traffic goes.
     pub(crate) fn routes(&self) -> bool {
         matches!(self.outbound, OnOutbounds::Routes)

@@ -20,6 +20,7 @@ use crate::{
 use ikada_model::{Kind, Kri, Tags, kinds::mesh_load_balancing_strategy};
 use ikada_policy::{Matched, ResourceRule, ToRules, budget};
 use ikada_world::World;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::{
     array,
@@ -167,8 +168,9 @@ pub(crate) struct OutboundPolicies {
 
 /// All that outbounds depend on of the proxy that has them. What no policy asks for is left out, so
 /// that many proxies are the same client.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Client {
+    #[serde(skip, default = "no_rules")]
     rules: ByPtr<ListsId>,
     /// See [`spread::whereabouts`].
     whereabouts: Tags,
@@ -181,9 +183,15 @@ pub(crate) struct Client {
     /// The proxy, where policies have it log or trace.
     reporter: Option<Arc<Reporter>>,
     /// How it calls ExternalServices.
+    #[serde(skip)]
     pub(crate) caller: Caller,
     /// Its legacy policies, in a mesh that has a TrafficRoute.
+    #[serde(skip)]
     pub(crate) legacy: Option<LegacyClient>,
+}
+
+fn no_rules() -> ByPtr<ListsId> {
+    ByPtr(Arc::new(Lists::of(&Matched::default()).id()))
 }
 
 impl Client {
@@ -191,6 +199,21 @@ impl Client {
     pub(crate) fn is_superseded(&self) -> bool {
         self.rules.0.is_dropped()
     }
+    /// The same with all that any `to` item may ask for, so that it stays right when they change.
+    pub(crate) fn for_any_policy(&self, proxy: &ProxyView<'_>, matched: &Matched) -> Client {
+        let logs = matched.of(Kind::MeshAccessLog);
+        let of_logs = || {
+            let traces = matched.of(Kind::MeshTrace);
+            (!logs.policies.is_empty()).then(|| Arc::new(Reporter::new(proxy, logs, traces)))
+        };
+        Client {
+            whereabouts: spread::all_whereabouts(proxy),
+            tags: crate::wire::naming::sender(proxy.dataplane).into(),
+            reporter: self.reporter.clone().or_else(of_logs),
+            ..self.clone()
+        }
+    }
+
     /// No other proxy is the same.
     pub(crate) fn is_unique(&self) -> bool {
         self.reporter.is_some() || self.legacy.as_ref().is_some_and(LegacyClient::is_unique)
@@ -237,6 +260,16 @@ impl OutboundPolicies {
             lists,
         }
     }
+    /// For a client that [`Client::for_any_policy`] has described.
+    pub(crate) fn of_client(client: &Client, matched: &Matched) -> Self {
+        let lists = Lists::of(matched);
+        let client = Client {
+            rules: ByPtr(Arc::new(lists.id())),
+            ..client.clone()
+        };
+        OutboundPolicies { lists, client }
+    }
+
     /// The same with the legacy policies, which apply only to the outbounds of a sidecar.
     pub(crate) fn with_legacy(mut self, proxy: &ProxyView<'_>, matched: &Matched) -> Self {
         self.client.legacy = LegacyClient::of(proxy, matched);

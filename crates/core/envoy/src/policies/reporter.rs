@@ -10,10 +10,11 @@ use crate::{
 };
 use ikada_model::{Kind, Kri, kinds::mesh_access_log, labels, policy::otel::Collector};
 use ikada_policy::{PolicySpec, TypedMatch, budget};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Facts of one proxy: what is made with them is for it alone.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Reporter {
     pub(super) mesh: String,
     pub(super) zone: String,

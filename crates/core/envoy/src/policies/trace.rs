@@ -38,6 +38,7 @@ use ikada_model::{
     url::RequestUri,
 };
 use ikada_policy::{InboundKey, TypedMatch, budget};
+use serde::{Deserialize, Serialize};
 
 pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
     found: Lookup::Context,
@@ -49,7 +50,7 @@ pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
 const ZIPKIN_PATH: &str = "/api/v2/spans";
 
 /// What a MeshTrace says of a proxy, with the cluster of its collector.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Tracer {
     /// As JSON.
     conf: String,

@@ -5,6 +5,7 @@ mod outbound;
 mod outbounds;
 
 use crate::{
+    catalogue::manifest,
     context::{GenerateError, Generated},
     destination::assignments::MadeList,
     first_use::{self, FirstUse},
@@ -17,18 +18,23 @@ use crate::{
         transparent::{Transparent, limit_wait_of_handoffs},
     },
     policies::{self, Added, legacy, matching, outbound_rules::OutboundPolicies, proxy_patch},
-    view::ProxyView,
-    wire::{resources::ResourceSet, tls},
+    view::{MeshView, ProxyView, Refusal},
+    wire::{
+        resources::{ResourceSet, SharedResources},
+        tls,
+    },
     zone_listeners,
 };
 use ikada_model::Kind;
 use ikada_policy::MatchOptions;
 use outbounds::{Outbounds, Virtual};
+use std::{collections::BTreeSet, sync::Arc};
 
 /// `protocols` and `assigned`: what those of legacy outbounds and the endpoints are made from; to
-/// be noted, also after an error.
+/// be noted, also after an error. With `only`, the other services are left to the catalogue.
 pub(crate) fn generate(
     proxy: &ProxyView<'_>,
+    only: Option<&BTreeSet<String>>,
     protocols: &mut Option<MadeList>,
     assigned: &mut Option<MadeList>,
     deferred: &mut Option<FirstUse>,
@@ -39,14 +45,17 @@ pub(crate) fn generate(
         outbounds,
         mut dynamic,
         transparent,
-    } = base(proxy)?;
+    } = base(proxy, only)?;
+    set.has_catalogue = only.is_some();
+    set.uses_mesh_secrets |= set.has_catalogue && proxy.inbound_tls().is_some();
     identity::add_agent(proxy, &mut set);
     *protocols = Some(outbounds.protocols.clone());
     let options = MatchOptions {
         include_shadow: context.include_shadow,
         ..Default::default()
     };
-    let matched = matching::matched(proxy, context.dataplane, &options);
+    let has_outbounds = only.is_none_or(|services| !services.is_empty());
+    let matched = matching::matched_for(proxy, context.dataplane, &options, has_outbounds);
     // Matching leaves out what it cannot read.
     if let Some(lost) = matching::unreadable(proxy, context.include_shadow) {
         return Err(GenerateError::unreadable(&lost));
@@ -93,14 +102,33 @@ pub(crate) fn generate(
     if !context.metadata.has_feature(ikada_first_use::FEATURE) {
         return proxy_patch::patch(proxy, patches, &outbounds.all, set);
     }
-    let (resources, summary) = first_use::finish(
-        proxy,
-        patches,
-        (&outbounds.all[..], &outbounds.cluster_ips),
-        set,
-    )?;
+    // A sidecar with a catalogue adds the chains for ClusterIPs itself.
+    let cluster_ips = only.map_or(outbounds.cluster_ips, |_| Arc::default());
+    let (mut resources, summary, around) =
+        first_use::finish(proxy, patches, (&outbounds.all[..], &cluster_ips), set)?;
+    if only.is_some() && summary.obstacle.is_none() {
+        resources.extend(manifest::of(proxy, (&matched, &said), &around, &resources));
+    }
     *deferred = Some(summary);
     Ok(resources)
+}
+
+/// The listener of one outbound with its clusters and endpoints, before any patch.
+pub(crate) fn one_outbound(
+    mesh_view: &MeshView<'_>,
+    said: &OutboundPolicies,
+    outbound: Outbound,
+) -> Result<SharedResources, Refusal> {
+    let mut set = ResourceSet::default();
+    let taken = BTreeSet::new();
+    outbound::add_all(
+        mesh_view,
+        &mut set,
+        (said, &taken),
+        &[outbound],
+        &mut Vec::new(),
+    )?;
+    Ok(set.into_shared())
 }
 
 /// What the generators make before any policy.
@@ -109,7 +137,7 @@ pub(crate) fn base_only(proxy: &ProxyView<'_>) -> Result<Vec<Generated>, Generat
         mut set,
         transparent,
         ..
-    } = base(proxy)?;
+    } = base(proxy, None)?;
     admin::generate(proxy, &mut set, false)?;
     local::generate(proxy, &mut set, transparent)?;
     set.finish()
@@ -118,8 +146,8 @@ pub(crate) fn base_only(proxy: &ProxyView<'_>) -> Result<Vec<Generated>, Generat
 /// The outbounds of a proxy, and whether traffic is redirected to it.
 pub(crate) fn outbounds_of(
     proxy: &ProxyView<'_>,
-) -> Result<(std::sync::Arc<[Outbound]>, bool), GenerateError> {
-    base(proxy).map(|base| (base.outbounds.all, base.transparent))
+) -> Result<(Arc<[Outbound]>, bool), GenerateError> {
+    base(proxy, None).map(|base| (base.outbounds.all, base.transparent))
 }
 
 struct Base {
@@ -131,20 +159,20 @@ struct Base {
 }
 
 /// Outbounds, and what redirected traffic needs.
-fn base(proxy: &ProxyView<'_>) -> Result<Base, GenerateError> {
+fn base(proxy: &ProxyView<'_>, only: Option<&BTreeSet<String>>) -> Result<Base, GenerateError> {
     let mut set = ResourceSet::default();
     let mut dynamic = DynamicConfig::default();
     let transparent = Transparent::of(proxy)?;
     let outbounds = match transparent {
         // Virtual addresses are the machine's own, and nothing is redirected to get there.
         _ if proxy.context.metadata.has_feature("feature-bind-outbounds") => {
-            Virtual::of(proxy, true).outbounds
+            Virtual::of(proxy, true, None).outbounds
         }
         None => Outbounds::listed(proxy)?,
         Some(t) => {
             let Virtual {
                 outbounds, domains, ..
-            } = Virtual::of(proxy, false);
+            } = Virtual::of(proxy, false, only);
             t.generate(proxy, &mut set);
             api_server::add_bypass(proxy, &mut set);
             direct_access::generate(proxy, &mut set, &outbounds.all);

@@ -66,7 +66,11 @@ impl Remembered for VirtualKey {
 impl Virtual {
     /// Those of a proxy. All proxies with the same lists share them, however many services they
     /// reach.
-    pub(super) fn of(proxy: &ProxyView<'_>, binds: bool) -> Virtual {
+    pub(super) fn of(
+        proxy: &ProxyView<'_>,
+        binds: bool,
+        only: Option<&BTreeSet<String>>,
+    ) -> Virtual {
         let lists = proxy
             .dataplane
             .networking
@@ -76,6 +80,7 @@ impl Virtual {
         let key = VirtualKey {
             lists,
             binds,
+            only: only.cloned(),
             taken: BTreeSet::new(),
         };
         let mut own = own_ports(proxy);

@@ -397,6 +397,8 @@ pub(crate) struct ResourceSet {
     ready_listeners: BTreeMap<Arc<str>, Generated>,
     /// Takes the place of listeners that were there before it, and gives way to what comes after.
     shared: Option<Arc<SharedResources>>,
+    /// The sidecar generates further outbounds from the catalogue.
+    pub(crate) has_catalogue: bool,
     /// Some TLS context refers to the secrets of the mesh.
     pub(crate) uses_mesh_secrets: bool,
 }

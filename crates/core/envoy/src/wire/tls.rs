@@ -28,6 +28,7 @@ use envoy_types::pb::envoy::{
     r#type::matcher::v3::StringMatcher,
 };
 use ikada_model::{Kri, labels::ZONE};
+use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     hash::{Hash, Hasher},
@@ -48,7 +49,7 @@ const AGENT_BUNDLE: &str = "ALL";
 pub(crate) const SPIRE_AGENT: &str = "system_identity_sds-spire-agent";
 
 /// Who vouches for a proxy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Issuer {
     /// The CA of the mesh.
     Mesh,
@@ -60,7 +61,7 @@ pub(crate) enum Issuer {
 
 /// How a proxy shows who it is, and how it finds out who others are. The same for all proxies with
 /// the same identity, so that they share what is made with it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Membership {
     pub(crate) issuer: Issuer,
     /// Secret with its own certificate.
@@ -128,6 +129,21 @@ impl Membership {
             shares_domain: false,
         }
     }
+    /// Stands for all proxies that give these answers. It names no certificate.
+    pub(crate) fn of_kind(has_identity: bool, has_bundle: bool) -> Self {
+        Membership {
+            issuer: if has_identity {
+                Issuer::Identity
+            } else {
+                Issuer::Mesh
+            },
+            certificate: String::new(),
+            authorities: if has_bundle { TRUST_BUNDLE } else { "" }.to_owned(),
+            domains: Vec::new(),
+            shares_domain: false,
+        }
+    }
+
     /// It has a MeshIdentity.
     pub(crate) fn has_identity(&self) -> bool {
         self.issuer != Issuer::Mesh
@@ -263,7 +279,7 @@ pub(crate) fn for_zone(zone: String, socket: TransportSocket) -> TransportSocket
 }
 
 /// TLS versions and ciphers; what is not said is Envoy's to choose.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Limits {
     /// Values of `TlsProtocol`, lowest and highest.
     pub(crate) versions: Option<(i32, i32)>,

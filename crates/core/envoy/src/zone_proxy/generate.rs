@@ -61,6 +61,7 @@ pub(crate) fn generate(
         naming,
         membership: &Arc::new(Membership::of_mesh(naming, "", [].iter())),
         ipv6: context.metadata.ipv6_enabled,
+        excerpt: None,
     };
     let proxy = ProxyView {
         mesh_view,

@@ -39,7 +39,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 const TLS_TAG: &str = "kuma.io/external-service-name";
 
 /// What the cluster depends on of the proxy that calls the servers.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Caller {
     has_ipv6_address: bool,
     /// The file with the CAs of its machine; empty if it names none.

@@ -41,7 +41,7 @@ use ikada_model::{
     kinds::mesh_access_log::{Backend, Conf},
     labels::TAG_SERVICE,
 };
-use ikada_policy::{InboundKey, TypedMatch};
+use ikada_policy::{InboundKey, PolicySpec, TypedMatch};
 use std::collections::BTreeMap;
 
 pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
@@ -168,8 +168,13 @@ pub(super) fn clusters(proxy: &ProxyView<'_>, to: &mut Added<'_>, rules: &TypedM
         return;
     }
     let reporter = Reporter::new(proxy, rules, &TypedMatch::default());
+    let mut specs = rules
+        .policies
+        .iter()
+        .filter_map(|policy| policy.view::<PolicySpec>());
+    let may_log_later = to.set.has_catalogue && specs.any(|spec| !spec.to.is_empty());
     for (name, target) in reporter.collectors.values() {
-        if !to.set.listeners_mention(name) {
+        if !may_log_later && !to.set.listeners_mention(name) {
             continue;
         }
         to.dynamic.relays.add(target.relay.as_ref(), "logs", None);

@@ -24,7 +24,7 @@ use crate::{
         encode::version,
         json::{self, JsonError},
         merge,
-        resources::ResourceSet,
+        resources::{ResourceSet, SharedResources},
     },
 };
 use bytes::Bytes;
@@ -41,6 +41,8 @@ use template::Template;
 /// The JSON form of a message takes about this many bytes of memory for each encoded byte.
 const JSON_BYTES: usize = 24;
 
+/// The origin of the listeners and clusters of outbounds.
+pub(crate) const ORIGIN_OF_OUTBOUND: &str = "outbound";
 /// The origin of a cluster that a modification added.
 const ORIGIN_OF_CLUSTER: &str = "proxy-template-modifications";
 
@@ -60,7 +62,27 @@ const OF_PATCH: Names = Names {
 
 /// Whether the proxy has a MeshProxyPatch or a ProxyTemplate.
 pub(crate) fn applies(proxy: &ProxyView<'_>, rules: &TypedMatch) -> bool {
-    rules.single.is_some() || Template::of(proxy).is_some()
+    rules.single.is_some() || has_template(proxy)
+}
+
+pub(crate) fn has_template(proxy: &ProxyView<'_>) -> bool {
+    Template::of(proxy).is_some()
+}
+
+/// Applies modifications that add no cluster or listener to the resources of an outbound.
+pub(crate) fn patch_outbound(
+    outbound: &SharedResources,
+    modifications: &[Modification],
+) -> Result<Vec<Generated>, PatchError> {
+    let resources = outbound
+        .iter()
+        .map(|resource| (ORIGIN_OF_OUTBOUND.to_owned(), resource.clone()));
+    apply_with(
+        resources.collect(),
+        OF_PATCH,
+        modifications,
+        |item, modifications| item.modify(modifications, settle::settle),
+    )
 }
 
 /// Encodes the resources of a proxy, and applies its MeshProxyPatches and then its ProxyTemplate.

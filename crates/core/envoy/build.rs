@@ -1,0 +1,40 @@
+//! Computes the fingerprint of the source that generation depends on. A node and a sidecar with the
+//! same fingerprint generate the same resources, and nobody has to remember to change it.
+
+use std::{
+    fs,
+    hash::{DefaultHasher, Hash, Hasher},
+    io,
+    path::Path,
+};
+
+const SOURCES: [&str; 5] = [
+    "src",
+    "assets",
+    "../policy/src",
+    "../../base/first-use/src",
+    "../../base/model/src",
+];
+
+fn add(path: &Path, hasher: &mut DefaultHasher) -> io::Result<()> {
+    if !path.is_dir() {
+        fs::read(path)?.hash(hasher);
+        return Ok(());
+    }
+    let mut children = Vec::new();
+    for entry in fs::read_dir(path)? {
+        children.push(entry?.path());
+    }
+    children.sort();
+    children.iter().try_for_each(|child| add(child, hasher))
+}
+
+fn main() -> io::Result<()> {
+    let mut hasher = DefaultHasher::new();
+    for source in SOURCES {
+        println!("cargo::rerun-if-changed={source}");
+        add(Path::new(source), &mut hasher)?;
+    }
+    println!("cargo::rustc-env=SOURCE_HASH={:016x}", hasher.finish());
+    Ok(())
+}

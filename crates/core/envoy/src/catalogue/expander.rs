@@ -1,0 +1,384 @@
+//! Generates the outbounds of one address in the sidecar.
+
+use super::{
+    Directory,
+    manifest::Profile,
+    rows::{DestinationRow, PolicyRow, Stub},
+};
+use crate::{
+    Budget, GenerateError, Generated, Memo, POLICIES, PatchError, Settings,
+    destination::{Destination, resource, traits::Excerpt},
+    first_use::{Surroundings, marks},
+    memo::inputs::Tracked,
+    parts::outbound::Outbound,
+    policies::{outbound_rules::OutboundPolicies, proxy_patch},
+    sidecar,
+    view::{MeshView, Refusal},
+    wire::{
+        naming::Naming,
+        resources::{Protocol, ResourceSet},
+    },
+};
+use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
+use ikada_first_use::catalogue::{Addresses, EVERY_SERVICE, Manifest, PageError, Replica, Table};
+use ikada_model::{Key, Kind, Mesh, Resource, Tags, Timestamp};
+use ikada_policy::{
+    MatchOptions, Matched, PolicySpec, TypedMatch,
+    budget::{self, Limit},
+    matching::to_rules,
+    order,
+};
+use ikada_world::World;
+use prost::Message;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+/// Why an address has no new resources.
+#[derive(Debug, thiserror::Error)]
+pub enum ExpandError {
+    #[error("this release of ikada-dp cannot read {0} of the control plane's catalogue")]
+    Unreadable(&'static str),
+    #[error(transparent)]
+    Page(#[from] PageError),
+    #[error(transparent)]
+    Generate(#[from] GenerateError),
+    #[error("MeshProxyPatch: {0}")]
+    Patch(#[from] PatchError),
+    #[error("generating the service needs {0}")]
+    OverBudget(Limit),
+}
+
+/// The result for one address.
+pub struct Expansion {
+    /// The services whose rows it depends on, besides those for every service.
+    pub services: BTreeSet<String>,
+    /// The marked clusters, their endpoints and the marked listeners. A port that leads to a
+    /// cluster which only the node can generate is left out.
+    pub resources: Result<Vec<Generated>, ExpandError>,
+}
+
+/// Generates outbounds for the proxy of one manifest.
+pub struct Expander {
+    /// It is `None` if a later release has written it in a way that this one cannot read.
+    profile: Option<Profile>,
+    around: Surroundings,
+    taken: BTreeSet<SocketAddr>,
+}
+
+/// The part of the mesh that one address depends on.
+#[derive(Default)]
+struct Slice {
+    world: World,
+    excerpt: Excerpt,
+    /// The policies that select the proxy.
+    policies: BTreeSet<Key>,
+    /// The resources of services, by the ids of their rows.
+    services: BTreeMap<String, Key>,
+}
+
+/// A port of the address, with the id of its row.
+struct Target {
+    id: String,
+    port: u32,
+    tags: Arc<Tags>,
+}
+
+impl Expander {
+    pub fn new(manifest: &Manifest) -> Expander {
+        Expander {
+            profile: serde_json::from_slice(&manifest.client).ok(),
+            around: Surroundings {
+                detour: serde_json::from_slice(&manifest.detour).unwrap_or_default(),
+                secrets: manifest
+                    .secrets
+                    .iter()
+                    .map(|name| name.as_str().into())
+                    .collect(),
+            },
+            taken: manifest
+                .taken
+                .iter()
+                .filter_map(|text| text.parse().ok())
+                .collect(),
+        }
+    }
+
+    /// If this listener of the node holds connections, returns it with chains for the ClusterIPs.
+    pub fn hold_cluster_ips(
+        &mut self,
+        name: &str,
+        listener: &[u8],
+        directory: &Directory,
+    ) -> Option<Generated> {
+        let addresses = directory
+            .ports()
+            .filter(|port| port.is_cluster_ip && !self.taken.contains(&port.address))
+            .map(|port| port.address);
+        self.around
+            .detour
+            .add_cluster_ips(name, listener, addresses)
+    }
+
+    /// Whether Envoy holds the connections to an address while it lacks the listener.
+    pub fn holds(&self, address: SocketAddr) -> bool {
+        self.around.detour.holds(address)
+    }
+
+    /// Generates all ports of an address.
+    pub fn expand(&self, replica: &Replica, directory: &Directory, ip: IpAddr) -> Expansion {
+        let mut services = directory.services_at(ip);
+        let resources = self.resources(replica, ip, &mut services);
+        Expansion {
+            services,
+            resources,
+        }
+    }
+
+    fn resources(
+        &self,
+        replica: &Replica,
+        ip: IpAddr,
+        services: &mut BTreeSet<String>,
+    ) -> Result<Vec<Generated>, ExpandError> {
+        let targets = self.targets(replica, ip, services)?;
+        if targets.is_empty() {
+            return Ok(Vec::new());
+        }
+        let profile = self
+            .profile
+            .as_ref()
+            .ok_or(ExpandError::Unreadable("the manifest"))?;
+        let slice = Slice::read(replica, profile, services)?;
+        let limits = Budget {
+            bytes: profile.budget_bytes,
+            steps: profile.budget_steps,
+        };
+        budget::run(limits, || self.generate(profile, &slice, ip, &targets))
+            .map_err(|exceeded| ExpandError::OverBudget(exceeded.limit))?
+    }
+
+    /// The winner of each port.
+    fn targets(
+        &self,
+        replica: &Replica,
+        ip: IpAddr,
+        services: &BTreeSet<String>,
+    ) -> Result<Vec<Target>, PageError> {
+        let mut rows = BTreeMap::new();
+        for service in services {
+            rows.extend(replica.rows::<Addresses>(Table::Addresses, service)?);
+        }
+        let taken = self.taken.iter().filter(|taken| taken.ip() == ip);
+        let mut used: BTreeSet<u32> = taken.map(|taken| taken.port().into()).collect();
+        let mut targets = Vec::new();
+        for (id, row) in rows {
+            for outbound in row.outbounds {
+                if outbound.ip.parse() == Ok(ip) && used.insert(outbound.port) {
+                    targets.push(Target {
+                        id: id.clone(),
+                        port: outbound.port,
+                        tags: Arc::new(outbound.tags),
+                    });
+                }
+            }
+        }
+        Ok(targets)
+    }
+
+    fn generate(
+        &self,
+        profile: &Profile,
+        slice: &Slice,
+        ip: IpAddr,
+        targets: &[Target],
+    ) -> Result<Vec<Generated>, ExpandError> {
+        let settings = Settings {
+            zone: profile.zone.clone(),
+            known_internal_cidrs: profile.known_internal_cidrs.clone(),
+            ..Settings::default()
+        };
+        let mesh = slice
+            .world
+            .mesh(&profile.mesh_name)
+            .and_then(|mesh| mesh.view::<Mesh>());
+        let memo = Memo::default();
+        let mesh_view = MeshView {
+            world: Tracked::new(&slice.world, &settings),
+            memo: &memo,
+            tick: memo.see(&slice.world, &settings),
+            mesh_name: &profile.mesh_name,
+            mesh: mesh.ok_or(ExpandError::Unreadable("the Mesh"))?,
+            naming: Naming {
+                unified: profile.has_unified_naming,
+            },
+            membership: &profile.membership,
+            ipv6: profile.has_ipv6,
+            excerpt: Some(&slice.excerpt),
+        };
+        let said = OutboundPolicies::of_client(&profile.client, &slice.matched()?);
+        let mut all = ResourceSet::default();
+        for target in targets {
+            let Some(destination) = slice.destination(&mesh_view, target) else {
+                continue;
+            };
+            let outbound = Outbound {
+                address: ip.to_string(),
+                port: target.port,
+                destination,
+                bind: false,
+                tags: target.tags.clone(),
+                protocol: None,
+            };
+            let generated = sidecar::one_outbound(&mesh_view, &said, outbound);
+            let generated = generated.map_err(|refusal| match refusal {
+                Refusal::Other(error) => error,
+                Refusal::Invalid(message) => GenerateError::Invalid {
+                    resource: format!("outbound {ip}"),
+                    message,
+                },
+            })?;
+            let is_described =
+                |cluster: &Generated| slice.excerpt.traits.contains_key(&*cluster.name);
+            if generated.clusters.iter().all(is_described) {
+                let patched = proxy_patch::patch_outbound(&generated, &profile.modifications)?;
+                patched
+                    .into_iter()
+                    .for_each(|resource| all.add_ready(resource));
+            }
+        }
+        let marked = marks::mark_shared(&memo, &Arc::new(all.into_shared()), &self.around);
+        Ok(marked.resources.iter().cloned().collect())
+    }
+}
+
+impl Slice {
+    /// Reads the rows of the services at an address. Adds those that they lead to, to `services`.
+    fn read(
+        replica: &Replica,
+        profile: &Profile,
+        services: &mut BTreeSet<String>,
+    ) -> Result<Slice, ExpandError> {
+        let mesh = &profile.mesh_name;
+        let resource_of = |stub: Stub| {
+            stub.into_resource(mesh)
+                .ok_or(ExpandError::Unreadable("a resource"))
+        };
+        let mut slice = Slice::default();
+        slice.add(Resource::new(
+            Key::new(Kind::Mesh, "", mesh),
+            profile.mesh.clone().into(),
+        ));
+
+        let mut tables = replica.tables();
+        tables.retain(|table| matches!(table, Table::Policies(_)));
+        let policies_of = |names: &BTreeSet<String>| {
+            let mut rows = BTreeMap::new();
+            for table in &tables {
+                for name in names {
+                    rows.extend(replica.rows::<PolicyRow>(*table, name)?);
+                }
+            }
+            Ok::<_, PageError>(rows.into_values())
+        };
+        let mut own = services.clone();
+        own.insert(EVERY_SERVICE.to_owned());
+        let mut destinations = services.clone();
+        let mut creation_times = BTreeMap::new();
+        for row in policies_of(&own)? {
+            let policy = resource_of(row.policy)?;
+            if policy.kind() == Kind::MeshHTTPRoute {
+                services.insert(policy.display_name().to_owned());
+            }
+            destinations.extend(row.backends);
+            creation_times.extend(row.creation_times);
+            if let Some(route) = row.route {
+                slice.add(resource_of(route)?);
+            }
+            slice.add_policy(policy);
+        }
+        // These policies are about the routes, and about the clusters of their backends.
+        services.extend(destinations.iter().cloned());
+        for row in policies_of(&(&*services - &own))? {
+            slice.add_policy(resource_of(row.policy)?);
+        }
+
+        for service in destinations {
+            for (id, row) in replica.rows::<DestinationRow>(Table::Destinations, &service)? {
+                slice.describe(&service, &row)?;
+                if let Some(stub) = row.resource {
+                    let mut resource = resource_of(stub)?;
+                    let created = creation_times.get(&id).copied().unwrap_or(i64::MAX);
+                    resource.creation_time = Timestamp(created);
+                    slice.services.insert(id, resource.key.clone());
+                    slice.add(resource);
+                }
+            }
+        }
+        Ok(slice)
+    }
+
+    fn add(&mut self, resource: Resource) {
+        self.world = std::mem::take(&mut self.world).with_resource(resource);
+    }
+
+    fn add_policy(&mut self, policy: Resource) {
+        self.policies.insert(policy.key.clone());
+        self.add(policy);
+    }
+
+    fn describe(&mut self, service: &str, row: &DestinationRow) -> Result<(), PageError> {
+        let excerpt = &mut self.excerpt;
+        if row.resource.is_none() {
+            excerpt
+                .protocols
+                .insert(service.to_owned(), Protocol::parse(&row.protocol));
+        }
+        for cluster in &row.clusters {
+            let endpoints = ClusterLoadAssignment::decode(cluster.endpoints.as_slice())?;
+            let name = endpoints.cluster_name.clone();
+            excerpt
+                .traits
+                .entry(name.clone())
+                .or_insert_with(|| cluster.traits.clone());
+            excerpt.endpoints.entry(name).or_insert(endpoints);
+        }
+        Ok(())
+    }
+
+    /// The `to` rules of its policies.
+    fn matched(&self) -> Result<Matched, ExpandError> {
+        let mut matched = Matched::default();
+        for kind in POLICIES.iter().map(|policy| policy.kind) {
+            let keys = self.policies.iter().filter(|key| key.kind == kind);
+            let policies: Option<Vec<_>> = keys
+                .filter_map(|key| self.world.get(key))
+                .map(|policy| Some((policy, &policy.view::<PolicySpec>()?.target_ref)))
+                .collect();
+            let policies = policies.ok_or(ExpandError::Unreadable("a policy"))?;
+            let sorted =
+                order::stable_sort(policies, |a, b| order::policies((a.0, a.1), (b.0, b.1)));
+            let policies: Vec<_> = sorted.into_iter().map(|(policy, _)| policy).collect();
+            let (rules, _) = to_rules(&self.world, &policies, &MatchOptions::default());
+            let of_kind = TypedMatch {
+                policies: policies.into_iter().cloned().collect(),
+                to: Arc::new(rules),
+                ..TypedMatch::default()
+            };
+            matched.insert(kind, of_kind);
+        }
+        Ok(matched)
+    }
+
+    fn destination(&self, mesh_view: &MeshView<'_>, target: &Target) -> Option<Arc<Destination>> {
+        if !target.tags.is_empty() {
+            return Some(Destination::legacy(mesh_view, target.tags.clone()));
+        }
+        let service = self.world.get(self.services.get(&target.id)?)?;
+        let ports = resource::ports(service)?;
+        let port = ports.iter().find(|port| port.port == target.port)?;
+        Some(Destination::of_port(mesh_view, service, port))
+    }
+}

@@ -1,0 +1,362 @@
+//! The rows of each part of a mesh.
+
+use super::{
+    audiences,
+    rows::{ClusterRow, DestinationRow, PolicyRow, Stub},
+};
+use crate::{
+    Policy,
+    destination::{Destination, resource, virtual_services},
+    encode::encode,
+    memo::inputs::Input,
+    parts::transparent::legacy_addresses,
+    view::MeshView,
+};
+use ikada_first_use::catalogue::{Addresses, EVERY_SERVICE, Outbound, Row, Table};
+use ikada_model::{
+    BackendRef, Key, Kind, Resource, Tags, TargetRef, TargetRefKind,
+    kinds::mesh::MeshServicesMode,
+    labels::{DISPLAY_NAME, TAG_SERVICE},
+};
+use ikada_policy::{
+    Backend, PolicySpec,
+    backend::{is_real, oldest_with_labels},
+    budget,
+    http_route::item_conf,
+    resolve_backend_ref,
+    select::{labels_match, route_by_display_name},
+    spec::is_shadow,
+};
+use prost::Message;
+use serde::Deserialize;
+use serde_json::Value;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
+
+/// A policy that names more services than this has one row for all of them.
+const MAX_COPIES: usize = 8;
+
+/// A part of a mesh whose rows are written together.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Unit {
+    Service(Key),
+    Policy(Key),
+    LegacyAddresses,
+    /// It exists while one of the units above needs it, so it is written after them.
+    LegacyService(Arc<Tags>),
+}
+
+/// What a unit contributes to the catalogue.
+#[derive(Default)]
+pub(super) struct Output {
+    pub(super) rows: Vec<(Table, Row)>,
+    /// The legacy services that its rows lead to.
+    pub(super) legacy: BTreeSet<Arc<Tags>>,
+    pub(super) notes: Notes,
+}
+
+/// What decides which services are reserved to the node, and for whom.
+#[derive(Default, PartialEq)]
+pub(super) struct Notes {
+    /// Each address and port, with its service.
+    pub(super) addresses: Vec<((IpAddr, u32), String)>,
+    /// The service that sidecars cannot generate.
+    pub(super) reserved: Option<String>,
+    pub(super) policy: Option<Box<PolicyNotes>>,
+}
+
+#[derive(Default, PartialEq)]
+pub(super) struct PolicyNotes {
+    pub(super) audience: u64,
+    /// The services that it applies to.
+    pub(super) targets: BTreeSet<String>,
+    pub(super) backends: BTreeSet<String>,
+    /// Whether the node generates its targets, wherever they lead.
+    pub(super) is_reserving: bool,
+}
+
+impl Unit {
+    pub(super) fn of(key: &Key) -> Option<Unit> {
+        if resource::KINDS.contains(&key.kind) {
+            return Some(Unit::Service(key.clone()));
+        }
+        let has_effect = Policy::of(key.kind)?.edits_outbounds();
+        has_effect.then(|| Unit::Policy(key.clone()))
+    }
+
+    /// A unit that exceeds the budget is left to the node, whose generation names the cause.
+    pub(super) fn output(&self, mesh_view: &MeshView<'_>) -> Output {
+        let world = &mesh_view.world;
+        let resource = match self {
+            Unit::Service(key) | Unit::Policy(key) => world.unrecorded().get(key),
+            Unit::LegacyAddresses | Unit::LegacyService(_) => None,
+        };
+        let mut output = Output::default();
+        let result = budget::run(world.settings().budget, || match (self, resource) {
+            (Unit::Service(_), Some(service)) => output.add_service(mesh_view, service),
+            (Unit::Policy(_), Some(policy)) => output.add_policy(mesh_view, policy),
+            (Unit::LegacyAddresses, _) => output.add_legacy_addresses(mesh_view),
+            (Unit::LegacyService(tags), _) => output.add_legacy_service(mesh_view, tags),
+            (_, None) => {}
+        });
+        if result.is_err() {
+            let service = match (self, resource) {
+                (Unit::Service(_), Some(service)) => service.display_name(),
+                (Unit::LegacyService(tags), _) => service_of(tags),
+                _ => EVERY_SERVICE,
+            };
+            output.notes.reserved = Some(service.to_owned());
+        }
+        output
+    }
+}
+
+fn service_of(tags: &Tags) -> &str {
+    tags.get(TAG_SERVICE).map_or("", String::as_str)
+}
+
+/// Of two services with one address and port, the one with the lower id gets the outbound.
+fn id_of_service(service: &Resource) -> String {
+    let rank = resource::KINDS
+        .iter()
+        .position(|kind| *kind == service.kind());
+    format!("{}{}", rank.unwrap_or_default(), service.name())
+}
+
+impl Output {
+    fn add_row(&mut self, table: Table, service: &str, id: &str, value: &impl Message) {
+        let row = Row {
+            service: service.to_owned(),
+            id: id.to_owned(),
+            value: Some(value.encode_to_vec().into()),
+        };
+        self.rows.push((table, row));
+    }
+
+    fn add_addresses(&mut self, service: &str, id: &str, mut row: Addresses) {
+        row.outbounds
+            .retain(|outbound| (1..=65535).contains(&outbound.port));
+        let noted = row.outbounds.iter().filter_map(|outbound| {
+            let address = (outbound.ip.parse().ok()?, outbound.port);
+            Some((address, service.to_owned()))
+        });
+        self.notes.addresses.extend(noted);
+        if !row.outbounds.is_empty() {
+            self.add_row(Table::Addresses, service, id, &row);
+        }
+    }
+
+    /// Describes the cluster of a destination, or reserves its service.
+    fn cluster(
+        &mut self,
+        mesh_view: &MeshView<'_>,
+        service: &str,
+        destination: &Destination,
+    ) -> Option<ClusterRow> {
+        if destination.named_mesh().is_some()
+            || destination.direct_service(mesh_view).is_some()
+            || !destination.direct_servers(mesh_view).is_empty()
+        {
+            self.notes.reserved = Some(service.to_owned());
+            return None;
+        }
+        Some(ClusterRow {
+            traits: destination.traits(mesh_view),
+            endpoints: encode(&destination.endpoints(mesh_view)),
+        })
+    }
+
+    fn add_service(&mut self, mesh_view: &MeshView<'_>, resource: &Arc<Resource>) {
+        let service = resource.display_name();
+        let id = id_of_service(resource);
+        let Some(ports) = resource::ports(resource) else {
+            self.notes.reserved = Some(service.to_owned());
+            return;
+        };
+        if mesh_view.mesh.mesh_services.mode != MeshServicesMode::ReachableBackends {
+            let found = virtual_services::addresses(mesh_view, resource);
+            let outbounds = found.ports.into_iter().map(|(_, ip, port, _)| Outbound {
+                ip,
+                port,
+                is_cluster_ip: resource::has_cluster_ip(resource),
+                tags: Tags::new(),
+            });
+            let row = Addresses {
+                names: found.names,
+                outbounds: outbounds.collect(),
+            };
+            self.add_addresses(service, &id, row);
+        }
+        let clusters = ports.iter().filter_map(|port| {
+            let destination = Destination::of_port(mesh_view, resource, port);
+            self.cluster(mesh_view, service, &destination)
+        });
+        let row = DestinationRow {
+            resource: Some(Stub::of_service(resource)),
+            protocol: String::new(),
+            clusters: clusters.collect(),
+        };
+        self.add_row(Table::Destinations, service, &id, &row);
+    }
+
+    fn add_legacy_addresses(&mut self, mesh_view: &MeshView<'_>) {
+        if mesh_view.mesh.mesh_services.mode == MeshServicesMode::Exclusive {
+            return;
+        }
+        // Several entries can have one IP, and the earlier one wins.
+        let mut entries_by_ip = BTreeMap::<IpAddr, usize>::new();
+        for address in legacy_addresses(mesh_view) {
+            let earlier = entries_by_ip.entry(address.ip).or_default();
+            for (port, tags) in address.ports {
+                let Some(service) = tags.get(TAG_SERVICE) else {
+                    continue;
+                };
+                let outbound = Outbound {
+                    ip: address.ip.to_string(),
+                    port,
+                    is_cluster_ip: false,
+                    tags: Tags::clone(&tags),
+                };
+                let row = Addresses {
+                    names: address.names.clone(),
+                    outbounds: vec![outbound],
+                };
+                let id = format!("legacy/{earlier:04}/{port}/{}", address.ip);
+                self.add_addresses(service, &id, row);
+                self.legacy.insert(tags);
+            }
+            *earlier += 1;
+        }
+    }
+
+    fn add_legacy_service(&mut self, mesh_view: &MeshView<'_>, tags: &Arc<Tags>) {
+        let service = service_of(tags);
+        let destination = Destination::legacy(mesh_view, tags.clone());
+        let row = DestinationRow {
+            resource: None,
+            protocol: format!("{:?}", destination.protocol).to_lowercase(),
+            clusters: Vec::from_iter(self.cluster(mesh_view, service, &destination)),
+        };
+        self.add_row(Table::Destinations, service, &format!("{tags:?}"), &row);
+    }
+
+    fn add_policy(&mut self, mesh_view: &MeshView<'_>, policy: &Resource) {
+        let spec = policy.view::<PolicySpec>();
+        let Some(spec) = spec.filter(|spec| !spec.to.is_empty() && !is_shadow(policy)) else {
+            return;
+        };
+        let world = mesh_view.world.unrecorded();
+        let is_route = Policy::of(policy.kind()).is_some_and(Policy::routes);
+        let mut notes = PolicyNotes {
+            audience: audiences::id_of(world, policy),
+            // Envoy uses a cluster only after its first checks, which a first use cannot await.
+            is_reserving: policy.kind() == Kind::MeshHealthCheck,
+            ..PolicyNotes::default()
+        };
+        let mut row = PolicyRow {
+            policy: Stub::of_policy(policy),
+            ..PolicyRow::default()
+        };
+        if spec.target_ref.kind == TargetRefKind::MeshHTTPRoute {
+            mesh_view
+                .world
+                .note(Input::All(Kind::MeshHTTPRoute, policy.key.mesh.clone()));
+            let route = route_by_display_name(world, policy.mesh(), &spec.target_ref.name);
+            row.route = route.map(|route| Stub::of_policy(route));
+            notes.targets.insert(EVERY_SERVICE.to_owned());
+        }
+        for item in &spec.to {
+            let is_exact = is_route || notes.is_reserving;
+            notes
+                .targets
+                .extend(targets(mesh_view, &item.target_ref, is_exact));
+            if is_route {
+                each_backend_ref(&item_conf(policy.kind(), item), &mut |reference| {
+                    let backend = self.backend(mesh_view, policy, reference, &mut row);
+                    notes
+                        .backends
+                        .extend(backend.filter(|service| !service.is_empty()));
+                });
+            }
+        }
+        row.backends = notes.backends.iter().cloned().collect();
+        let table = Table::Policies(notes.audience);
+        let id = format!("{}/{}", policy.kind(), policy.name());
+        if notes.targets.len() > MAX_COPIES || notes.targets.contains(EVERY_SERVICE) {
+            self.add_row(table, EVERY_SERVICE, &id, &row);
+        } else {
+            for service in &notes.targets {
+                self.add_row(table, service, &id, &row);
+            }
+        }
+        self.notes.policy = Some(Box::new(notes));
+    }
+
+    /// Returns the service that a reference leads to, and notes what a sidecar needs to resolve it.
+    fn backend(
+        &mut self,
+        mesh_view: &MeshView<'_>,
+        policy: &Resource,
+        reference: &BackendRef,
+        row: &mut PolicyRow,
+    ) -> Option<String> {
+        let world = &mesh_view.world;
+        let target = &reference.target_ref;
+        if is_real(reference) && !target.labels.is_empty() {
+            let all = world.list_in(target.kind.resource()?, policy.mesh());
+            let oldest = oldest_with_labels(all, &target.labels)?;
+            row.creation_times
+                .insert(id_of_service(oldest), oldest.creation_time.0);
+            return Some(oldest.display_name().to_owned());
+        }
+        if let Backend::Legacy(tags) = resolve_backend_ref(world.unrecorded(), policy, reference)?
+            && !target.name.is_empty()
+        {
+            self.legacy.insert(Arc::new(tags));
+        }
+        Some(target.name.clone())
+    }
+}
+
+/// The services that a `to` item may apply to. For an item on a MeshHTTPRoute, the route's name
+/// stands in their place. Labels are resolved only if `is_exact`, because that takes a search after
+/// each change of a service.
+fn targets(mesh_view: &MeshView<'_>, target: &TargetRef, is_exact: bool) -> Vec<String> {
+    let everything = || vec![EVERY_SERVICE.to_owned()];
+    let kind = target.kind.resource().filter(|kind| *kind != Kind::Mesh);
+    let Some(kind) = kind.filter(|_| target.tags.is_empty() && target.name != "*") else {
+        return everything();
+    };
+    let mut names = vec![target.name.as_str()];
+    if target.labels.is_empty() {
+        // `web_shop_svc_80` also means the MeshService `web`.
+        names.extend(target.name.split('_').next());
+    } else if let Some(name) = target.labels.get(DISPLAY_NAME) {
+        names.push(name);
+    } else if is_exact {
+        let all = mesh_view.world.list_in(kind, mesh_view.mesh_name);
+        let selected = all.filter(|resource| labels_match(&target.labels, &resource.labels));
+        names.extend(selected.map(|resource| resource.display_name()));
+    } else {
+        return everything();
+    }
+    names.retain(|name| !name.is_empty());
+    names.into_iter().map(str::to_owned).collect()
+}
+
+/// Visits the references of a route's conf at any depth, so that no filter has to declare its own.
+fn each_backend_ref(conf: &Value, visit: &mut dyn FnMut(&BackendRef)) {
+    match conf {
+        Value::Object(fields) if fields.contains_key("kind") => {
+            BackendRef::deserialize(conf).iter().for_each(visit);
+        }
+        Value::Object(fields) => fields
+            .values()
+            .for_each(|field| each_backend_ref(field, visit)),
+        Value::Array(items) => items.iter().for_each(|item| each_backend_ref(item, visit)),
+        _ => {}
+    }
+}
