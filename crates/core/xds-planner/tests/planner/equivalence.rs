@@ -17,7 +17,7 @@ const FEW_SEEDS: u64 = 6;
 const MANY_SEEDS: u64 = 300;
 const STEPS: u64 = 100;
 
-fn number(name: &str) -> Option<u64> {
+pub fn number(name: &str) -> Option<u64> {
     env::var(name)
         .ok()
         .map(|v| v.parse().unwrap_or_else(|e| panic!("{name}={v}: {e}")))

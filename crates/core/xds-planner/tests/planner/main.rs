@@ -3,6 +3,7 @@
 
 mod authorities;
 mod cases;
+mod catalogue;
 mod equivalence;
 mod gateways;
 mod legacy;

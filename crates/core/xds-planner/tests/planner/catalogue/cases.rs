@@ -1,0 +1,176 @@
+//! What the catalogue spares a node, what it keeps from a sidecar, and who cannot use it.
+
+use super::{
+    Bed,
+    changes::{ask, http_filter},
+};
+use crate::node::{id, labelled, put};
+use ikada_first_use::catalogue::{Manifest, Update};
+use ikada_model::Kind;
+use ikada_world::{Op, Put};
+use prost::Message;
+use serde_json::{Value, json};
+
+const MESH: &str = "default";
+
+fn instance(service: &str, number: u8) -> Op {
+    let networking = json!({
+        "address": format!("10.0.0.{number}"),
+        "inbound": [{"port": 80, "tags": {"kuma.io/service": service, "kuma.io/protocol": "http"}}],
+        "transparentProxying": {"redirectPortInbound": 15006, "redirectPortOutbound": 15001},
+    });
+    let name = format!("{service}-{number}");
+    labelled(
+        Kind::Dataplane,
+        MESH,
+        &name,
+        &[("team", service)],
+        json!({"networking": networking}),
+    )
+}
+
+fn with_address(operation: Op, number: u8) -> Op {
+    let Op::Put(put) = operation else {
+        unreachable!()
+    };
+    let status = Some(json!({"vips": [{"ip": format!("241.0.0.{number}")}]}).into());
+    Op::Put(Put { status, ..put })
+}
+
+fn service(name: &str, number: u8) -> Op {
+    let spec = json!({
+        "selector": {"dataplaneTags": {"kuma.io/service": name}},
+        "ports": [{"port": 80, "targetPort": 80, "appProtocol": "http"}],
+    });
+    with_address(put(Kind::MeshService, MESH, name, spec), number)
+}
+
+fn timeout(name: &str, proxies: Value, destination: Value) -> Op {
+    let item = json!({"targetRef": destination, "default": {"connectionTimeout": "7s"}});
+    put(
+        Kind::MeshTimeout,
+        MESH,
+        name,
+        json!({"targetRef": proxies, "to": [item]}),
+    )
+}
+
+fn bed() -> Bed {
+    let backend = json!({"name": "ca", "type": "builtin", "conf": {"token": "hidden"}});
+    let mesh = json!({
+        "meshServices": {"mode": "Exclusive"},
+        "mtls": {"enabledBackend": "ca", "backends": [backend]},
+    });
+    let mut bed = Bed::new();
+    bed.node.apply(vec![
+        put(Kind::Mesh, "", MESH, mesh),
+        put(
+            Kind::Secret,
+            MESH,
+            "default.ca-builtin-cert-ca",
+            json!({"data": "0"}),
+        ),
+        instance("web", 1),
+        instance("db", 2),
+        service("db", 1),
+    ]);
+    bed.connect("web-1", false, false);
+    assert_eq!(bed.compare("at first"), 1);
+    bed
+}
+
+fn manifest(bed: &Bed) -> Option<&Manifest> {
+    bed.proxies[&id(MESH, "web-1")].sidecar.manifest.as_ref()
+}
+
+#[test]
+fn services_instances_and_outbound_policies_regenerate_no_proxy() {
+    let mut bed = bed();
+    let mesh = json!({"kind": "Mesh"});
+    for change in [
+        service("api", 2),
+        instance("db", 3),
+        timeout(
+            "one",
+            mesh.clone(),
+            json!({"kind": "MeshService", "name": "db"}),
+        ),
+        timeout("all", mesh.clone(), mesh),
+    ] {
+        bed.node.apply(vec![change]);
+        assert_eq!(bed.settle(), 0);
+        assert_eq!(bed.compare("after a change"), 2);
+    }
+}
+
+#[test]
+fn a_sidecar_gets_no_backend_no_server_behind_an_egress_and_no_policy_of_others() {
+    let mut bed = bed();
+    let team = |name: &str| json!({"kind": "Dataplane", "labels": {"team": name}});
+    let external = json!({
+        "match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"},
+        "endpoints": [{"address": "hidden.example", "port": 80}],
+    });
+    bed.node.apply(vec![
+        timeout("hidden", team("db"), json!({"kind": "Mesh"})),
+        timeout("visible", team("web"), json!({"kind": "Mesh"})),
+        with_address(put(Kind::MeshExternalService, MESH, "bank", external), 9),
+    ]);
+    bed.settle();
+    let world = &bed.node.world;
+    let catalogue = bed.builders.values().next().unwrap().catalogue();
+    let own = catalogue.policy_pages(world, world.find(Kind::Dataplane, MESH, "web-1").unwrap());
+    let mut sent = manifest(&bed).unwrap().encode_to_vec();
+    for page in own.iter().chain(catalogue.pages()) {
+        let rows = Update::decode(page.whole().clone())
+            .unwrap()
+            .rows()
+            .unwrap();
+        sent.extend(rows.iter().flat_map(Message::encode_to_vec));
+    }
+    let sent = String::from_utf8_lossy(&sent);
+    assert!(sent.contains("visible") && sent.contains("bank"));
+    assert!(!sent.contains("hidden"));
+}
+
+#[test]
+fn a_patch_that_ties_outbounds_together_takes_the_catalogue_away() {
+    let change = |part: &str, operation: &str, origin: &str, value: Value| {
+        let matching = json!({"origin": origin});
+        json!({part: {"operation": operation, "match": matching, "value": value.to_string()}})
+    };
+    let filter = |origin, value| change("httpFilter", "AddFirst", origin, value);
+    let auth = change("cluster", "Add", "", json!({"name": "auth"}));
+    let binding = json!({"op": "replace", "path": "/bindToPort", "value": true});
+    let binding =
+        json!({"operation": "Patch", "match": {"origin": "outbound"}, "jsonPatches": [binding]});
+    let checks = json!({"health_checks": [{"timeout": "1s"}]});
+    let mut bed = bed();
+    for (modification, has_catalogue) in [
+        (filter("outbound", ask("auth")), true),
+        (filter("outbound", ask("default_db___msvc_80")), false),
+        (filter("inbound", ask("default_db___msvc_80")), false),
+        (
+            filter("outbound", http_filter("cors.v3.Cors", json!({}))),
+            true,
+        ),
+        (
+            filter("outbound", http_filter("lua.v3.Lua", json!({}))),
+            false,
+        ),
+        (
+            filter("inbound", http_filter("lua.v3.Lua", json!({}))),
+            false,
+        ),
+        (change("cluster", "Patch", "inbound", checks.clone()), true),
+        (change("cluster", "Patch", "outbound", checks), false),
+        (json!({"listener": binding}), false),
+    ] {
+        let spec = json!({"default": {"appendModifications": [auth, modification]}});
+        bed.node
+            .apply(vec![put(Kind::MeshProxyPatch, MESH, "patch", spec)]);
+        bed.settle();
+        assert_eq!(manifest(&bed).is_some(), has_catalogue, "{modification}");
+        assert_eq!(bed.compare("with a patch"), usize::from(has_catalogue));
+    }
+}
