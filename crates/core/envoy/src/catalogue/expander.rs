@@ -55,8 +55,9 @@ pub enum ExpandError {
 pub struct Expansion {
     /// The services whose rows it depends on, besides those for every service.
     pub services: BTreeSet<String>,
-    /// The marked clusters, their endpoints and the marked listeners. A port that leads to a
-    /// cluster which only the node can generate is left out.
+    /// The ports that lead to a cluster which only the node can generate.
+    pub left_to_node: Vec<SocketAddr>,
+    /// The marked clusters, their endpoints and the marked listeners of the other ports.
     pub resources: Result<Vec<Generated>, ExpandError>,
 }
 
@@ -82,7 +83,7 @@ struct Slice {
 /// A port of the address, with the id of its row.
 struct Target {
     id: String,
-    port: u32,
+    address: SocketAddr,
     tags: Arc<Tags>,
 }
 
@@ -130,8 +131,10 @@ impl Expander {
     /// Generates all ports of an address.
     pub fn expand(&self, replica: &Replica, directory: &Directory, ip: IpAddr) -> Expansion {
         let mut services = directory.services_at(ip);
-        let resources = self.resources(replica, ip, &mut services);
+        let mut left_to_node = Vec::new();
+        let resources = self.resources(replica, ip, &mut services, &mut left_to_node);
         Expansion {
+            left_to_node,
             services,
             resources,
         }
@@ -142,6 +145,7 @@ impl Expander {
         replica: &Replica,
         ip: IpAddr,
         services: &mut BTreeSet<String>,
+        left_to_node: &mut Vec<SocketAddr>,
     ) -> Result<Vec<Generated>, ExpandError> {
         let targets = self.targets(replica, ip, services)?;
         if targets.is_empty() {
@@ -156,8 +160,10 @@ impl Expander {
             bytes: profile.budget_bytes,
             steps: profile.budget_steps,
         };
-        budget::run(limits, || self.generate(profile, &slice, ip, &targets))
-            .map_err(|exceeded| ExpandError::OverBudget(exceeded.limit))?
+        budget::run(limits, || {
+            self.generate(profile, &slice, &targets, left_to_node)
+        })
+        .map_err(|exceeded| ExpandError::OverBudget(exceeded.limit))?
     }
 
     /// The winner of each port.
@@ -172,14 +178,17 @@ impl Expander {
             rows.extend(replica.rows::<Addresses>(Table::Addresses, service)?);
         }
         let taken = self.taken.iter().filter(|taken| taken.ip() == ip);
-        let mut used: BTreeSet<u32> = taken.map(|taken| taken.port().into()).collect();
+        let mut used: BTreeSet<u16> = taken.map(SocketAddr::port).collect();
         let mut targets = Vec::new();
         for (id, row) in rows {
             for outbound in row.outbounds {
-                if outbound.ip.parse() == Ok(ip) && used.insert(outbound.port) {
+                if outbound.ip.parse() == Ok(ip)
+                    && let Ok(port) = outbound.port.try_into()
+                    && used.insert(port)
+                {
                     targets.push(Target {
                         id: id.clone(),
-                        port: outbound.port,
+                        address: SocketAddr::new(ip, port),
                         tags: Arc::new(outbound.tags),
                     });
                 }
@@ -192,8 +201,8 @@ impl Expander {
         &self,
         profile: &Profile,
         slice: &Slice,
-        ip: IpAddr,
         targets: &[Target],
+        left_to_node: &mut Vec<SocketAddr>,
     ) -> Result<Vec<Generated>, ExpandError> {
         let settings = Settings {
             zone: profile.zone.clone(),
@@ -221,12 +230,14 @@ impl Expander {
         let said = OutboundPolicies::of_client(&profile.client, &slice.matched()?);
         let mut all = ResourceSet::default();
         for target in targets {
+            let address = target.address;
             let Some(destination) = slice.destination(&mesh_view, target) else {
+                left_to_node.push(address);
                 continue;
             };
             let outbound = Outbound {
-                address: ip.to_string(),
-                port: target.port,
+                address: address.ip().to_string(),
+                port: address.port().into(),
                 destination,
                 bind: false,
                 tags: target.tags.clone(),
@@ -236,21 +247,26 @@ impl Expander {
             let generated = generated.map_err(|refusal| match refusal {
                 Refusal::Other(error) => error,
                 Refusal::Invalid(message) => GenerateError::Invalid {
-                    resource: format!("outbound {ip}"),
+                    resource: format!("outbound {address}"),
                     message,
                 },
             })?;
             let is_described =
                 |cluster: &Generated| slice.excerpt.traits.contains_key(&*cluster.name);
-            if generated.clusters.iter().all(is_described) {
-                let patched = proxy_patch::patch_outbound(&generated, &profile.modifications)?;
-                patched
-                    .into_iter()
-                    .for_each(|resource| all.add_ready(resource));
+            if !generated.clusters.iter().all(is_described) {
+                left_to_node.push(address);
+                continue;
+            }
+            for resource in proxy_patch::patch_outbound(&generated, &profile.modifications)? {
+                all.add_ready(marks::mark_one(
+                    resource,
+                    address,
+                    &generated.clusters,
+                    &self.around,
+                ));
             }
         }
-        let marked = marks::mark_shared(&memo, &Arc::new(all.into_shared()), &self.around);
-        Ok(marked.resources.iter().cloned().collect())
+        Ok(all.finish()?)
     }
 }
 
@@ -378,7 +394,9 @@ impl Slice {
         }
         let service = self.world.get(self.services.get(&target.id)?)?;
         let ports = resource::ports(service)?;
-        let port = ports.iter().find(|port| port.port == target.port)?;
+        let port = ports
+            .iter()
+            .find(|port| port.port == u32::from(target.address.port()))?;
         Some(Destination::of_port(mesh_view, service, port))
     }
 }

@@ -17,6 +17,7 @@ use prost::Message;
 use std::{
     collections::BTreeSet,
     hash::{Hash, Hasher},
+    net::SocketAddr,
     sync::Arc,
 };
 
@@ -30,8 +31,8 @@ pub(crate) struct Surroundings {
 
 /// The resources of outbounds with their marks.
 #[derive(Clone)]
-pub(crate) struct Marked {
-    pub(crate) resources: Arc<SharedResources>,
+pub(super) struct Marked {
+    pub(super) resources: Arc<SharedResources>,
     /// The number of marked listeners.
     pub(super) listeners: usize,
 }
@@ -114,7 +115,7 @@ pub(super) fn named_in<'c>(resource: &Generated, clusters: &'c [Generated]) -> V
 }
 
 /// Marks resources that many proxies have as a whole.
-pub(crate) fn mark_shared(
+pub(super) fn mark_shared(
     memo: &Memo,
     shared: &Arc<SharedResources>,
     around: &Surroundings,
@@ -153,6 +154,38 @@ pub(super) fn mark(memo: &Memo, shared: &SharedResources, around: &Surroundings)
     })
 }
 
+fn secrets_in(resource: &Generated, around: &Surroundings) -> Vec<String> {
+    let mut secrets = BTreeSet::new();
+    each_string(&resource.bytes, |text| {
+        secrets.extend(around.secrets.iter().filter(|name| name.as_bytes() == text))
+    });
+    secrets.into_iter().map(ToString::to_string).collect()
+}
+
+/// Marks a resource of the outbound at this address, which has these clusters. The sidecar that has
+/// generated it decides whether it waits.
+pub(crate) fn mark_one(
+    resource: Generated,
+    address: SocketAddr,
+    clusters: &[Generated],
+    around: &Surroundings,
+) -> Generated {
+    if resource.type_url == type_urls::ENDPOINT {
+        return resource;
+    }
+    let mut needs = Needs {
+        secrets: secrets_in(&resource, around),
+        ..Needs::default()
+    };
+    if resource.type_url == type_urls::LISTENER {
+        let named = named_in(&resource, clusters).into_iter();
+        needs.clusters = named.map(|cluster| cluster.name.to_string()).collect();
+        needs.addresses = vec![address.to_string()];
+    }
+    let marked = ikada_first_use::mark(&resource.bytes, &needs);
+    of_bytes(resource.type_url, &resource.name, marked)
+}
+
 fn mark_all(memo: &Memo, shared: &SharedResources, around: &Surroundings) -> Marked {
     let is_slow = |cluster: &&Generated| {
         !Checks::decode(&*cluster.bytes).is_ok_and(|checks| checks.health_checks.is_empty())
@@ -174,11 +207,7 @@ fn mark_all(memo: &Memo, shared: &SharedResources, around: &Surroundings) -> Mar
         );
     }
     let marked = |resource: &Generated, mut needs: Needs| {
-        let mut secrets = BTreeSet::new();
-        each_string(&resource.bytes, |text| {
-            secrets.extend(around.secrets.iter().filter(|name| name.as_bytes() == text))
-        });
-        needs.secrets = secrets.into_iter().map(ToString::to_string).collect();
+        needs.secrets = secrets_in(resource, around);
         memo.intern(
             ResourceKey(Content(resource.clone()), needs.clone()),
             || {
