@@ -7,7 +7,9 @@ use crate::{
     scenario::Variant,
     wire::{self, Malformed, Message, Value},
 };
+use ikada_first_use::Report;
 use parking_lot::Mutex;
+use prost::Message as _;
 use std::{
     collections::{HashMap, HashSet},
     sync::{Arc, LazyLock},
@@ -17,7 +19,7 @@ use std::{
 pub type Name = Arc<str>;
 
 /// Names are few and used by many.
-fn intern(text: &str) -> Name {
+pub(crate) fn intern(text: &str) -> Name {
     const SHARDS: usize = 64;
     static NAMES: LazyLock<[Mutex<HashSet<Name>>; SHARDS]> =
         LazyLock::new(|| std::array::from_fn(|_| Mutex::default()));
@@ -159,10 +161,7 @@ impl<'a> Response<'a> {
         let delta = self.delta;
         wire::all(self.body, 2).filter_map(move |r| {
             if delta {
-                let resource = wire::one(r, 2)
-                    .and_then(|any| wire::one(any, 2))
-                    .unwrap_or_default();
-                Some((wire::text(r, 3)?, wire::text(r, 1).unwrap_or(""), resource))
+                delta_entry(r)
             } else {
                 let resource = wire::one(r, 2)?;
                 Some((names::name_of(resource)?, "", resource))
@@ -174,6 +173,13 @@ impl<'a> Response<'a> {
     pub fn resources(&self) -> impl Iterator<Item = &'a [u8]> {
         self.entries().map(|(_, _, r)| r)
     }
+}
+
+/// The name, version and body of a resource in a delta response.
+pub(crate) fn delta_entry(resource: &[u8]) -> Option<(&str, &str, &[u8])> {
+    let body = wire::one(resource, 2).and_then(|any| wire::one(any, 2));
+    let version = wire::text(resource, 1).unwrap_or_default();
+    Some((wire::text(resource, 3)?, version, body.unwrap_or_default()))
 }
 
 /// Not cryptographic: tells whether a resource changed.
@@ -252,7 +258,7 @@ impl Client {
     }
 
     /// A change of what is asked for.
-    fn subscribe(&mut self, t: Type, add: &[Name], remove: &[Name]) -> Option<Vec<u8>> {
+    pub(crate) fn subscribe(&mut self, t: Type, add: &[Name], remove: &[Name]) -> Option<Vec<u8>> {
         let kind = &mut self.kinds[t as usize];
         let add: Vec<_> = add
             .iter()
@@ -495,28 +501,33 @@ impl Client {
     /// The request with which `ikada-dp` says that it has loaded the clusters of these services,
     /// and no others.
     pub fn report_loaded(&self, services: &[String]) -> Vec<u8> {
+        let mut m = Message::default();
+        m.text(2, ikada_first_use::REPORT_TYPE);
+        m.bytes(
+            ikada_first_use::REPORT_FIELD,
+            &self.loaded(services).encode_to_vec(),
+        );
+        m.0
+    }
+
+    /// The clusters and assignments of these services.
+    pub(crate) fn loaded(&self, services: &[String]) -> Report {
         // A service's name is one part of its cluster's name, with every naming.
         let is_loaded = |cluster: &str| {
             cluster
                 .split('_')
                 .any(|part| services.iter().any(|service| service == part))
         };
-        let mut m = Message::default();
-        m.text(2, ikada_first_use::REPORT_TYPE);
-        m.message(ikada_first_use::REPORT_FIELD, |report| {
-            for (name, known) in self.kinds[Type::Cluster as usize]
-                .known
-                .iter()
-                .filter(|(name, _)| is_loaded(name))
-            {
-                report.element(2, name);
-                known
+        let mut report = Report::default();
+        for (name, known) in &self.kinds[Type::Cluster as usize].known {
+            if is_loaded(name) {
+                report.clusters.push(name.to_string());
+                report
                     .endpoints
-                    .iter()
-                    .for_each(|assignment| report.element(3, assignment));
+                    .extend(known.endpoints.as_deref().map(str::to_owned));
             }
-        });
-        m.0
+        }
+        report
     }
 
     /// Resources that it has, of each type.

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// Longest time of a request.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// A batch ends at this size. The store allows 1,900,000 bytes, including what it adds.
+const BATCH_BYTES: usize = 500_000;
 
 /// A client.
 #[derive(Clone)]
@@ -81,6 +83,30 @@ impl Api {
             (200 | 201, _) => Ok(()),
             (status, text) => bail!("PUT {path}: {status} {text}"),
         }
+    }
+
+    /// Puts many resources in batches, which only Ikada has.
+    ///
+    /// # Errors
+    /// One of them is not accepted.
+    pub async fn put_all(&self, resources: impl Iterator<Item = Value>) -> Result<()> {
+        let mut resources = resources.peekable();
+        while resources.peek().is_some() {
+            let mut batch = Vec::new();
+            let mut bytes = 0;
+            while let Some(resource) = resources.next_if(|_| bytes < BATCH_BYTES) {
+                bytes += serde_json::to_vec(&resource)?.len();
+                batch.push(resource);
+            }
+            let body = Value::from_iter([("resources", batch)]);
+            let (status, text) = self
+                .ask(reqwest::Method::POST, "/_batch", Some(&body))
+                .await?;
+            if status != 200 {
+                bail!("POST /_batch: {status} {text:.1000}");
+            }
+        }
+        Ok(())
     }
 
     /// Deletes a resource; that it is not there is fine.

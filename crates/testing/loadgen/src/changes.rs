@@ -1,13 +1,16 @@
 //! A change that was made, by what it can be recognised, and when each proxy that it concerns
 //! acknowledged it.
 
-use crate::{names::Type, wire::Message};
+use crate::{installed::sidecar::PageUpdate, names::Type, topology::Topology, wire::Message};
+use ikada_first_use::catalogue::{Table, Update};
 use memchr::memmem::Finder;
 use parking_lot::Mutex;
+use prost::Message as _;
 use std::{
+    collections::HashMap,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -22,12 +25,33 @@ enum Sign {
     Gone(Finder<'static>, Box<Finder<'static>>),
 }
 
+/// How the catalogue shows a change.
+#[derive(Debug)]
+enum InCatalogue {
+    /// A row of the page with this name has the [`Sign`].
+    Page(String),
+    /// A row of policies has this duration, as it was written or in seconds.
+    Policy(Duration),
+}
+
+impl InCatalogue {
+    fn page(table: Table, service: usize) -> Self {
+        InCatalogue::Page(table.page_of(&Topology::service_name(service)))
+    }
+}
+
 /// A change.
 #[derive(Debug)]
 pub struct Change {
     /// Type of the resources that show it.
     pub kind: Type,
     sign: Sign,
+    in_catalogue: InCatalogue,
+    /// Whether each update of a page shows it, by the update's version and size. So an update is
+    /// decompressed once for all proxies.
+    updates: Mutex<HashMap<(u64, usize), bool>>,
+    /// The proxies use the service that it changes.
+    is_in_use: AtomicBool,
     /// Resources that must show it, for one proxy.
     needed: u32,
     started: OnceLock<Instant>,
@@ -57,11 +81,20 @@ pub fn connect_timeout(time: Duration) -> Vec<u8> {
 }
 
 impl Change {
-    fn new(kind: Type, sign: Sign, needed: u32, concerned: Vec<usize>) -> Arc<Change> {
+    fn new(
+        kind: Type,
+        sign: Sign,
+        in_catalogue: InCatalogue,
+        needed: u32,
+        concerned: Vec<usize>,
+    ) -> Arc<Change> {
         let left = AtomicUsize::new(concerned.len());
         Arc::new(Change {
             kind,
             sign,
+            in_catalogue,
+            updates: Mutex::default(),
+            is_in_use: AtomicBool::new(true),
             needed,
             started: OnceLock::new(),
             answered: OnceLock::new(),
@@ -73,22 +106,34 @@ impl Change {
     }
 
     /// An endpoint with this address is added.
-    pub fn endpoint_added(text: &str, concerned: Vec<usize>) -> Arc<Change> {
+    pub fn endpoint_added(service: usize, text: &str, concerned: Vec<usize>) -> Arc<Change> {
         Self::new(
             Type::Endpoints,
             Sign::Appears(Finder::new(&address(text)).into_owned()),
+            InCatalogue::page(Table::Destinations, service),
             1,
             concerned,
         )
     }
 
     /// An endpoint is removed from an assignment that keeps another one.
-    pub fn endpoint_removed(text: &str, other: &str, concerned: Vec<usize>) -> Arc<Change> {
+    pub fn endpoint_removed(
+        service: usize,
+        text: &str,
+        other: &str,
+        concerned: Vec<usize>,
+    ) -> Arc<Change> {
         let sign = Sign::Gone(
             Finder::new(&address(text)).into_owned(),
             Box::new(Finder::new(&address(other)).into_owned()),
         );
-        Self::new(Type::Endpoints, sign, 1, concerned)
+        Self::new(
+            Type::Endpoints,
+            sign,
+            InCatalogue::page(Table::Destinations, service),
+            1,
+            concerned,
+        )
     }
 
     /// The connection timeout of this many clusters of each proxy changes.
@@ -97,9 +142,24 @@ impl Change {
         Self::new(
             Type::Cluster,
             Sign::Appears(Finder::new(&connect_timeout(time)).into_owned()),
+            InCatalogue::Policy(time),
             needed,
             concerned,
         )
+    }
+
+    /// A service gets its host name. Without a catalogue, a listener has the names.
+    pub fn service_added(service: usize, concerned: Vec<usize>) -> Arc<Change> {
+        let host = format!("{}.svc.", Topology::service_name(service));
+        let sign = Sign::Appears(Finder::new(&host).into_owned());
+        let page = InCatalogue::page(Table::Addresses, service);
+        Self::new(Type::Listener, sign, page, 1, concerned).of_unused_service()
+    }
+
+    /// Says that no proxy has loaded the service, so that a page always completes the change.
+    pub fn of_unused_service(self: Arc<Self>) -> Arc<Change> {
+        self.is_in_use.store(false, Ordering::Relaxed);
+        self
     }
 
     /// Whom it concerns.
@@ -131,6 +191,41 @@ impl Change {
         }
     }
 
+    fn may_be_on(&self, page: &str) -> bool {
+        match &self.in_catalogue {
+            InCatalogue::Page(name) => name == page,
+            InCatalogue::Policy(_) => matches!(Table::of_page(page), Some(Table::Policies(_))),
+        }
+    }
+
+    fn in_rows(&self, update: &[u8]) -> bool {
+        let rows = Update::decode(update)
+            .ok()
+            .and_then(|update| update.rows().ok());
+        let mut values = rows.into_iter().flatten().filter_map(|row| row.value);
+        match self.in_catalogue {
+            InCatalogue::Page(_) => values.any(|value| self.shown_by(&value)),
+            InCatalogue::Policy(time) => {
+                let texts = [
+                    format!("\"{}ms\"", time.as_millis()),
+                    format!("\"{time:?}\""),
+                ];
+                let texts = texts.each_ref().map(Finder::new);
+                values.any(|value| texts.iter().any(|text| text.find(&value).is_some()))
+            }
+        }
+    }
+
+    fn is_on(&self, page: &PageUpdate<'_>) -> bool {
+        let key = (page.version, page.body.len());
+        self.may_be_on(page.name)
+            && *self
+                .updates
+                .lock()
+                .entry(key)
+                .or_insert_with(|| self.in_rows(page.body))
+    }
+
     fn acknowledged(&self, proxy: usize, at: Instant) {
         self.acks.lock().push((proxy, at));
         if self.left.fetch_sub(1, Ordering::AcqRel) == 1 {
@@ -138,12 +233,21 @@ impl Change {
         }
     }
 
-    /// Waits until all have acknowledged it. Gives those that have not.
-    pub async fn wait(&self, limit: Duration) -> Vec<usize> {
-        if self.left.load(Ordering::Acquire) > 0 {
-            tokio::time::timeout(limit, self.done.notified()).await.ok();
+    /// How many proxies have not acknowledged it.
+    pub fn left(&self) -> usize {
+        self.left.load(Ordering::Acquire)
+    }
+
+    /// Waits until all have acknowledged it.
+    pub async fn completed(&self) {
+        if self.left() > 0 {
+            self.done.notified().await;
         }
-        if self.left.load(Ordering::Acquire) == 0 {
+    }
+
+    /// The proxies that have not acknowledged it.
+    pub fn missing(&self) -> Vec<usize> {
+        if self.left() == 0 {
             return Vec::new();
         }
         let mut acks: Vec<usize> = self.acks.lock().iter().map(|(p, _)| *p).collect();
@@ -214,6 +318,23 @@ impl Pendings {
         }
     }
 
+    /// Whether a page may show a change that the proxy has to see.
+    pub(crate) fn awaits_page(&self, name: &str) -> bool {
+        self.0.lock().iter().any(|p| p.change.may_be_on(name))
+    }
+
+    /// Completes the changes that a page shows. If the node generates the services in use
+    /// (`is_pinned`), their changes are complete only with its resources.
+    pub(crate) fn acknowledge_page(&self, page: &PageUpdate<'_>, is_pinned: bool, proxy: usize) {
+        let completes = |p: &mut Pending| {
+            let needs_resources = is_pinned && p.change.is_in_use.load(Ordering::Relaxed);
+            !needs_resources && p.change.is_on(page)
+        };
+        for seen in self.0.lock().extract_if(.., completes) {
+            seen.change.acknowledged(proxy, Instant::now());
+        }
+    }
+
     /// Completes the changes of these types that the proxy has seen.
     pub fn acknowledge(&self, kinds: &[Type], proxy: usize) {
         for seen in self
@@ -229,28 +350,24 @@ impl Pendings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ikada_first_use::catalogue::{Page, Row};
 
     fn assignment(addresses: &[&str]) -> Vec<u8> {
         addresses.iter().flat_map(|a| address(a)).collect()
     }
 
     /// Whether a change is complete after one more response and its acknowledgement.
-    async fn completes(
-        pendings: &Pendings,
-        change: &Change,
-        kind: Type,
-        resources: &[&[u8]],
-    ) -> bool {
+    fn completes(pendings: &Pendings, change: &Change, kind: Type, resources: &[&[u8]]) -> bool {
         pendings.look(kind, resources.iter().copied());
         pendings.acknowledge(&[kind], 7);
-        change.wait(Duration::ZERO).await.is_empty()
+        change.missing().is_empty()
     }
 
-    #[tokio::test]
-    async fn a_change_is_recognised_where_it_is() {
+    #[test]
+    fn a_change_is_recognised_where_it_is() {
         let pendings = Pendings::default();
-        let added = Change::endpoint_added("10.128.0.1", vec![7]);
-        let removed = Change::endpoint_removed("10.128.0.1", "10.0.0.1", vec![7]);
+        let added = Change::endpoint_added(0, "10.128.0.1", vec![7]);
+        let removed = Change::endpoint_removed(0, "10.128.0.1", "10.0.0.1", vec![7]);
         pendings.expect(&added);
         pendings.expect(&removed);
         assert!(
@@ -259,41 +376,66 @@ mod tests {
                 &added,
                 Type::Endpoints,
                 &[&assignment(&["10.128.0.10"])]
-            )
-            .await,
+            ),
             "another address, and another service"
         );
         let with = assignment(&["10.0.0.1", "10.128.0.1"]);
         assert!(
-            !completes(&pendings, &added, Type::Cluster, &[&with]).await,
+            !completes(&pendings, &added, Type::Cluster, &[&with]),
             "another type"
         );
-        assert!(completes(&pendings, &added, Type::Endpoints, &[&with]).await);
-        assert_eq!(removed.wait(Duration::ZERO).await, [7]);
-        assert!(
-            completes(
-                &pendings,
-                &removed,
-                Type::Endpoints,
-                &[&assignment(&["10.0.0.1"])]
-            )
-            .await
-        );
+        assert!(completes(&pendings, &added, Type::Endpoints, &[&with]));
+        assert_eq!(removed.missing(), [7]);
+        assert!(completes(
+            &pendings,
+            &removed,
+            Type::Endpoints,
+            &[&assignment(&["10.0.0.1"])]
+        ));
     }
 
-    #[tokio::test]
-    async fn all_clusters_must_show_a_policy_and_be_acknowledged() {
+    #[test]
+    fn all_clusters_must_show_a_policy_and_be_acknowledged() {
         let pendings = Pendings::default();
         let change = Change::timeout(Duration::from_millis(5007), 2, vec![7]);
         pendings.expect(&change);
         let new = connect_timeout(Duration::from_millis(5007));
         let old = connect_timeout(Duration::from_millis(5006));
-        assert!(!completes(&pendings, &change, Type::Cluster, &[&old, &new]).await);
+        assert!(!completes(&pendings, &change, Type::Cluster, &[&old, &new]));
         pendings.look(Type::Cluster, [&*new].into_iter());
         assert!(
-            !completes(&pendings, &change, Type::Endpoints, &[]).await,
+            !completes(&pendings, &change, Type::Endpoints, &[]),
             "seen is not acknowledged"
         );
-        assert!(completes(&pendings, &change, Type::Cluster, &[]).await);
+        assert!(completes(&pendings, &change, Type::Cluster, &[]));
+    }
+
+    #[test]
+    fn a_page_completes_only_the_change_that_it_has() {
+        let change = Change::endpoint_added(0, "10.128.0.1", vec![7]);
+        let pendings = Pendings::default();
+        pendings.expect(&change);
+        let mut page = Page::empty(&Table::Destinations.page_of("svc-0"));
+        assert!(pendings.awaits_page(page.name()));
+        assert!(!pendings.awaits_page("addresses/0"));
+        for (ip, is_pinned, left) in [
+            ("10.128.0.10", false, 1),
+            ("10.128.0.1", true, 1),
+            ("10.128.0.1", false, 0),
+        ] {
+            let row = Row {
+                service: "svc-0".into(),
+                id: String::new(),
+                value: Some(address(ip).into()),
+            };
+            page.change(vec![row]).unwrap();
+            let update = PageUpdate {
+                name: page.name(),
+                version: page.version(),
+                body: page.whole(),
+            };
+            pendings.acknowledge_page(&update, is_pinned, 7);
+            assert_eq!(change.left(), left, "{ip}, pinned: {is_pinned}");
+        }
     }
 }

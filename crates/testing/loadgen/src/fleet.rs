@@ -3,9 +3,10 @@
 use crate::{
     api::Api,
     changes::Change,
+    installed,
     proxy::{self, Counters, FleetState, Proxy},
     report::{Report, Spread},
-    scenario::{Scenario, Tokens},
+    scenario::{MeshServices, Scenario, Tokens},
     topology::Topology,
     transport::Transport,
     usage::{self, Usage},
@@ -21,12 +22,16 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::task::JoinHandle;
+use tokio::{task::JoinHandle, time::timeout};
 
 /// Descriptors that are not connections of proxies.
 const SPARE_DESCRIPTORS: u64 = 128;
 /// While the fleet grows, at most this many new proxies wait for their first response.
 const STARTING: usize = 1000;
+/// In the installed mesh, at most this many proxies are connecting or not yet configured.
+const STARTING_INSTALLED: usize = 500;
+/// A wait in the installed mesh logs its progress at this interval.
+const PROGRESS: Duration = Duration::from_secs(5);
 
 /// Where the control plane is.
 pub struct Target {
@@ -51,8 +56,7 @@ pub struct Fleet {
     pub(crate) proxies: Vec<Arc<Proxy>>,
     tasks: Vec<JoinHandle<()>>,
     pid: Option<u32>,
-    /// Numbers of instances and of policies' values are never used twice.
-    extras: AtomicUsize,
+    /// The values of policies are never used twice.
     values: AtomicUsize,
 }
 
@@ -77,6 +81,9 @@ impl Fleet {
         let connections = topology.sidecars().div_ceil(per_connection);
         descriptors(connections + scenario.first_use)?;
         set_up(scenario, &target.api).await?;
+        if let Some(installed) = &scenario.installed {
+            installed::mesh::store(&topology, installed, &target.api).await?;
+        }
         let tokens = tokens(scenario, &target.api).await?;
         let zones = target.dp_addresses.len();
         if !topology.instances().is_multiple_of(zones) {
@@ -106,13 +113,24 @@ impl Fleet {
             tokens,
             counters: Counters::default(),
             configured: tokio::sync::Notify::new(),
+            installed: scenario.installed.clone(),
+            starting: tokio::sync::Semaphore::new(STARTING_INSTALLED),
+            skips_churn: false.into(),
+            churn_pause: Default::default(),
+            extras: topology.stored().into(),
         });
         let proxies: Vec<Arc<Proxy>> = (0..n).map(|_| Arc::default()).collect();
-        let tasks = proxies
+        let mut tasks: Vec<_> = proxies
             .iter()
             .enumerate()
             .map(|(i, p)| tokio::spawn(proxy::run(shared.clone(), p.clone(), i)))
             .collect();
+        if let Some(installed) = &scenario.installed
+            && installed.churn > 0.0
+        {
+            let churn = installed::mesh::churn(shared.clone(), target.api.clone(), installed.churn);
+            tasks.push(tokio::spawn(churn));
+        }
         Ok(Fleet {
             api: target.api,
             topology,
@@ -120,7 +138,6 @@ impl Fleet {
             proxies,
             tasks,
             pid: target.pid,
-            extras: AtomicUsize::new(0),
             values: AtomicUsize::new(0),
         })
     }
@@ -133,11 +150,6 @@ impl Fleet {
     /// What happened so far.
     pub fn counters(&self) -> &Counters {
         &self.shared.counters
-    }
-
-    /// A number that no instance had.
-    pub(crate) fn next_extra(&self) -> usize {
-        self.extras.fetch_add(1, Ordering::Relaxed)
     }
 
     /// A connection timeout that no policy had.
@@ -162,7 +174,11 @@ impl Fleet {
 
     /// The numbers of the sidecars that take part.
     pub(crate) fn sidecars(&self) -> Range<usize> {
-        0..self.shared.instances.load(Ordering::Acquire) * self.topology.services()
+        let instances = self.shared.instances.load(Ordering::Acquire);
+        0..self
+            .topology
+            .sidecars()
+            .min(instances * self.topology.services())
     }
 
     /// The numbers of the proxies on first use.
@@ -207,6 +223,13 @@ impl Fleet {
             bail!("each service has {running} instances already");
         }
         self.shared.instances.store(instances, Ordering::Release);
+        if self.shared.installed.is_some() {
+            for n in self.topology.start_order(running..instances) {
+                self.want(n, true, false);
+            }
+            self.configured(limit).await?;
+            return Ok(running * services..self.sidecars().end);
+        }
         self.proxies.iter().for_each(|p| p.set(&self.shared, false));
         let unanswered = |started: usize| {
             started.saturating_sub(self.counters().answered.load(Ordering::Relaxed))
@@ -242,7 +265,6 @@ impl Fleet {
     /// # Errors
     /// They are not within `limit`.
     pub async fn configured(&self, limit: Duration) -> Result<()> {
-        let end = tokio::time::Instant::now() + limit;
         let wanted = || {
             self.proxies
                 .iter()
@@ -250,28 +272,56 @@ impl Fleet {
                 .filter(|(_, p)| p.wanted.load(Ordering::Acquire))
         };
         let all = wanted().count();
-        while self.counters().configured.load(Ordering::Acquire) < all {
-            if tokio::time::timeout_at(end, self.shared.configured.notified())
-                .await
-                .is_err()
-            {
-                let missing: Vec<_> = wanted()
-                    .filter(|(_, p)| !p.configured.load(Ordering::Acquire))
-                    .collect();
-                let names: Vec<_> = missing
-                    .iter()
-                    .take(5)
-                    .map(|(i, _)| self.topology.name(*i))
-                    .collect();
-                let lost = proxy::lost(self.counters()).unwrap_or_default();
-                bail!(
-                    "{} proxies are not configured within {limit:.0?}, {} among them. {lost}",
-                    missing.len(),
-                    names.join(", ")
-                );
+        let left = || all.saturating_sub(self.counters().configured.load(Ordering::Acquire));
+        let done = async {
+            while left() > 0 {
+                self.shared.configured.notified().await;
             }
+        };
+        if !self.wait_for(done, left, limit).await {
+            let missing: Vec<_> = wanted()
+                .filter(|(_, p)| !p.configured.load(Ordering::Acquire))
+                .collect();
+            let names: Vec<_> = missing
+                .iter()
+                .take(5)
+                .map(|(i, _)| self.topology.name(*i))
+                .collect();
+            let lost = proxy::lost(self.counters()).unwrap_or_default();
+            bail!(
+                "{} proxies are not configured within {limit:.0?}, {} among them. {lost}",
+                missing.len(),
+                names.join(", ")
+            );
         }
         Ok(())
+    }
+
+    /// Returns whether `done` completes within `limit`. In the installed mesh, that time starts
+    /// again whenever fewer proxies are `left` than ever before.
+    pub(crate) async fn wait_for(
+        &self,
+        done: impl Future,
+        left: impl Fn() -> usize,
+        limit: Duration,
+    ) -> bool {
+        if self.shared.installed.is_none() {
+            return timeout(limit, done).await.is_ok();
+        }
+        let mut done = std::pin::pin!(done);
+        let mut fewest = left();
+        let mut since = Instant::now();
+        while timeout(PROGRESS.min(limit), &mut done).await.is_err() {
+            let left = left();
+            eprintln!("waiting for {left} proxies");
+            if left < fewest {
+                fewest = left;
+                since = Instant::now();
+            } else if since.elapsed() >= limit {
+                return false;
+            }
+        }
+        true
     }
 
     /// Times until each proxy was configured; `resume`: until its last acknowledgement.
@@ -295,8 +345,9 @@ impl Fleet {
         Spread::of(times.collect())
     }
 
-    /// Waits until nothing was sent for so long.
+    /// Waits until nothing was sent for so long. The churn of the installed mesh pauses meanwhile.
     pub async fn quiet(&self, silence: Duration, limit: Duration) {
+        let _paused = self.shared.churn_pause.lock().await;
         let end = Instant::now() + limit;
         let mut before = self.sent().1;
         let mut since = Instant::now();
@@ -313,7 +364,7 @@ impl Fleet {
     /// Bytes, responses and resources so far.
     fn sent(&self) -> (u64, u64, u64) {
         let c = self.counters();
-        let responses = c.responses.iter().map(|r| r.load(Ordering::Relaxed)).sum();
+        let responses = c.responses.load(Ordering::Relaxed);
         (
             c.bytes.load(Ordering::Relaxed),
             responses,
@@ -346,6 +397,14 @@ impl Fleet {
             seconds,
             streams: c.streams.load(Ordering::Acquire),
             configured: c.configured.load(Ordering::Acquire),
+            catalogues: self
+                .proxies
+                .iter()
+                .filter(|p| p.has_catalogue.load(Ordering::Relaxed))
+                .count(),
+            lost: c.lost_by_node.lock().clone(),
+            total_churn: c.churned.load(Ordering::Relaxed),
+            total_bytes: sent.0,
             bytes: sent.0 - m.sent.0,
             responses: sent.1 - m.sent.1,
             resources: sent.2 - m.sent.2,
@@ -381,6 +440,10 @@ fn descriptors(connections: usize) -> Result<()> {
 
 async fn set_up(s: &Scenario, api: &Api) -> Result<()> {
     let name = &s.mesh.name;
+    let mode = match s.installed {
+        Some(_) => MeshServices::Exclusive,
+        None => s.mesh.mesh_services,
+    };
     let mut mesh = api
         .get("Mesh", "", name)
         .await?
@@ -392,10 +455,7 @@ async fn set_up(s: &Scenario, api: &Api) -> Result<()> {
                 "creationTime" | "modificationTime" | "kri" | "status"
             )
         });
-        fields.insert(
-            "meshServices".into(),
-            json!({"mode": s.mesh.mesh_services.name()}),
-        );
+        fields.insert("meshServices".into(), json!({"mode": mode.name()}));
         if s.mesh.mtls {
             fields.insert(
                 "mtls".into(),
@@ -409,7 +469,7 @@ async fn set_up(s: &Scenario, api: &Api) -> Result<()> {
         }
     }
     api.put(&mesh, name).await?;
-    if s.mesh.mtls {
+    if s.mesh.mtls && s.installed.is_none() {
         let allow = json!({
             "targetRef": {"kind": "Mesh"},
             "from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}],

@@ -5,6 +5,7 @@
 //!   so which proxies a change affects.
 //! - [`proxy`] is the task of one proxy, and [`ads`] its xDS state. [`names`] and [`wire`] read
 //!   fields without decoding whole resources.
+//! - `installed` has the mesh that Ikada installs, and what `ikada-dp` adds to the protocol.
 //! - [`changes`] tracks when each proxy acknowledged a change.
 //! - [`fleet`] holds all proxies, `steps` runs the scenario, and [`report`] prints the results.
 
@@ -12,6 +13,8 @@ pub mod ads;
 pub mod api;
 pub mod changes;
 pub mod fleet;
+mod installed;
+mod messages;
 pub mod names;
 mod node;
 pub mod proxy;

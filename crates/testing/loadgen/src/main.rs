@@ -92,6 +92,9 @@ struct RunArgs {
     /// How proxies speak, instead of what the scenario says.
     #[arg(long)]
     variant: Option<Variant>,
+    /// Claim this generator in the installed mesh, as sidecars of another release do.
+    #[arg(long)]
+    generator: Option<String>,
     /// Process id of a control plane on this machine: its CPU time and memory are reported.
     #[arg(long)]
     pid: Option<u32>,
@@ -115,6 +118,12 @@ async fn run(args: RunArgs) -> Result<bool> {
     }
     if let Some(variant) = args.variant {
         scenario.variant = variant;
+    }
+    if let Some(generator) = args.generator {
+        let installed = scenario.installed.as_mut();
+        installed
+            .context("--generator needs a scenario with the field installed")?
+            .generator = generator;
     }
     scenario.check()?;
     if scenario.steps.is_empty() && !args.stdin {

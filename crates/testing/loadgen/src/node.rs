@@ -1,6 +1,7 @@
-//! What a stock proxy says of itself in the first request of a stream.
+//! What a proxy says of itself in the first request of a stream.
 
 use crate::wire::Message;
+use serde_json::{Value, json};
 use std::sync::LazyLock;
 
 /// Envoy lists the extensions of its build in the node. In Envoy 1.40 they take about this many
@@ -25,101 +26,120 @@ static EXTENSIONS: LazyLock<Vec<u8>> = LazyLock::new(|| {
     m.0
 });
 
-/// The node of a sidecar, with its Dataplane in REST form, as the bootstrap of a stock control
-/// plane has it. One on first use also serves DNS.
+/// What runs beside Envoy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Launcher {
+    Stock,
+    /// It also asks for marks, and serves DNS.
+    OnFirstUse,
+    /// It is `ikada-dp` after `join --transparent-proxy`.
+    Installed,
+}
+
+/// The metadata of the bootstrap, without the Dataplane.
+fn metadata(launcher: Launcher) -> Value {
+    let mut metadata = json!({
+        "dataplane.proxyType": "dataplane",
+        "dataplane.admin.port": "9901",
+        "dataplane.admin.address": "127.0.0.1",
+        "dataplane.readinessReporter.port": "9902",
+        "workdir": "/tmp/kuma-dp",
+        "metricsCertPath": "",
+        "metricsKeyPath": "",
+        "systemCaPath": "",
+        "ipv6Enabled": true,
+        "version": {
+            "kumaDp": {
+                "version": "2.14.3",
+                "gitTag": "v2.14.3",
+                "gitCommit": "unknown",
+                "buildDate": "unknown",
+            },
+            "envoy": {"version": "1.38.2", "build": "unknown/1.38.2/Clean/RELEASE/BoringSSL"},
+        },
+    });
+    let mut features = vec![
+        "feature-tcp-accesslog-via-named-pipe",
+        "feature-strict-inbound-ports",
+        "feature-reuse-port",
+        "feature-delta-grpc",
+    ];
+    if launcher != Launcher::Stock {
+        features.extend([ikada_first_use::FEATURE, "feature-embedded-dns"]);
+        metadata["dataplane.dns.port"] = json!("15053");
+    }
+    if launcher == Launcher::Installed {
+        features.extend([
+            "feature-strict-inbound-addresses",
+            "feature-otel-via-ikada-dp",
+            "feature-transparent-proxy-in-dataplane-metadata",
+            ikada_model::kinds::mesh_opa::FEATURE,
+        ]);
+        let tag = concat!("ikada-dp-", env!("CARGO_PKG_VERSION"));
+        metadata["version"]["kumaDp"]["gitTag"] = json!(tag);
+        metadata["systemCaPath"] = json!("/etc/ssl/certs/ca-certificates.crt");
+        metadata["dynamicMetadata"] = json!({"ikada.cpus": "2"});
+        metadata["otelEnvInventory"] = json!({"pipeEnabled": true});
+        metadata["transparentProxy"] = json!({
+            "ipFamilyMode": "dualstack",
+            "redirect": {
+                "inbound": {"enabled": true, "port": 15006},
+                "outbound": {"enabled": true, "port": 15001},
+                "dns": {"enabled": true, "port": 15053},
+                "vnet": {"networks": []},
+            },
+        });
+    }
+    metadata["features"] = json!(features);
+    metadata
+}
+
+/// The node of a sidecar. One that registers itself has its Dataplane in REST form.
 pub fn node(
     mesh: &str,
     name: &str,
     service: &str,
-    dataplane: &str,
-    is_on_first_use: bool,
+    dataplane: Option<&str>,
+    launcher: Launcher,
 ) -> Vec<u8> {
+    let mut metadata = metadata(launcher);
+    if let Some(dataplane) = dataplane {
+        metadata["dataplane.resource"] = json!(dataplane);
+    }
     let mut m = Message::default();
     m.text(1, &format!("{mesh}.{name}"));
     m.text(2, service);
-    m.message(3, |m| {
-        let mut field = |key: &str, value: &dyn Fn(&mut Message)| {
-            m.message(1, |m| {
-                m.text(1, key);
-                m.message(2, |m| value(m));
-            });
-        };
-        let text = |t: &str| {
-            let t = t.to_owned();
-            move |m: &mut Message| m.element(3, &t)
-        };
-        field("dataplane.proxyType", &text("dataplane"));
-        field("dataplane.resource", &text(dataplane));
-        field("dataplane.admin.port", &text("9901"));
-        field("dataplane.admin.address", &text("127.0.0.1"));
-        field("dataplane.readinessReporter.port", &text("9902"));
-        field("workdir", &text("/tmp/kuma-dp"));
-        for empty in ["metricsCertPath", "metricsKeyPath", "systemCaPath"] {
-            field(empty, &text(""));
-        }
-        if is_on_first_use {
-            field("dataplane.dns.port", &text("15053"));
-        }
-        field("ipv6Enabled", &|m| m.number(4, 1));
-        field("features", &|m| {
-            m.message(6, |m| {
-                let stock = [
-                    "feature-tcp-accesslog-via-named-pipe",
-                    "feature-strict-inbound-ports",
-                    "feature-reuse-port",
-                    "feature-delta-grpc",
-                ];
-                let own = [ikada_first_use::FEATURE, "feature-embedded-dns"]
-                    .into_iter()
-                    .filter(|_| is_on_first_use);
-                for feature in stock.into_iter().chain(own) {
-                    m.message(1, |m| m.element(3, feature));
-                }
-            });
-        });
-        field("version", &|m| {
-            m.message(5, |m| {
-                structure(
-                    m,
-                    "kumaDp",
-                    &[
-                        ("version", "2.14.3"),
-                        ("gitTag", "v2.14.3"),
-                        ("gitCommit", "unknown"),
-                        ("buildDate", "unknown"),
-                    ],
-                );
-                structure(
-                    m,
-                    "envoy",
-                    &[
-                        ("version", "1.38.2"),
-                        ("build", "unknown/1.38.2/Clean/RELEASE/BoringSSL"),
-                    ],
-                );
-            });
-        });
-    });
+    m.message(3, |m| write_struct(m, &metadata));
     m.text(6, "envoy");
     m.0.extend_from_slice(&EXTENSIONS);
     m.0
 }
 
-/// An entry of a struct that is a struct of texts.
-fn structure(m: &mut Message, key: &str, fields: &[(&str, &str)]) {
-    m.message(1, |m| {
-        m.text(1, key);
-        m.message(2, |m| {
-            m.message(5, |m| {
-                for (key, value) in fields {
-                    m.message(1, |m| {
-                        m.text(1, key);
-                        m.message(2, |m| m.element(3, value));
-                    });
-                }
-            });
+/// Writes a `google.protobuf.Struct`.
+fn write_struct(m: &mut Message, object: &Value) {
+    for (key, value) in object.as_object().into_iter().flatten() {
+        m.message(1, |m| {
+            m.text(1, key);
+            m.message(2, |m| write_value(m, value));
         });
-    });
+    }
+}
+
+/// Writes a `google.protobuf.Value`.
+fn write_value(m: &mut Message, value: &Value) {
+    use prost::encoding;
+    match value {
+        Value::Null => encoding::int32::encode(1, &0, &mut m.0),
+        Value::Number(n) => encoding::double::encode(2, &n.as_f64().unwrap_or(0.0), &mut m.0),
+        Value::String(text) => m.element(3, text),
+        Value::Bool(flag) => encoding::bool::encode(4, flag, &mut m.0),
+        Value::Object(_) => m.message(5, |m| write_struct(m, value)),
+        Value::Array(items) => m.message(6, |m| {
+            for item in items {
+                m.message(1, |m| write_value(m, item));
+            }
+        }),
+    }
 }
 
 #[cfg(test)]
@@ -133,8 +153,8 @@ mod tests {
             "default",
             "web-1",
             "web",
-            "{\"type\":\"Dataplane\"}",
-            false,
+            Some("{\"type\":\"Dataplane\"}"),
+            super::Launcher::Stock,
         ))
         .unwrap();
         assert_eq!((&*node.id, &*node.cluster), ("default.web-1", "web"));

@@ -4,19 +4,25 @@
 use crate::{
     ads::{Client, Expected, Outcome, Response},
     changes::Pendings,
+    installed::{calls, sidecar::Sidecar},
+    messages::{Messages, Received, Skips, framed},
     names::{TYPES, Type},
-    node::node,
-    scenario::Variant,
+    node::{Launcher, node},
+    scenario::{Installed, Variant},
     topology::Topology,
-    transport::{Group, Transport},
+    transport::{Channel, Group, Transport},
+    wire,
 };
 use anyhow::{Result, anyhow, bail};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
+use ikada_first_use::catalogue::{self, Table};
 use ikada_net::backoff::Backoff;
 use parking_lot::Mutex;
 use std::{
+    collections::BTreeMap,
     future::poll_fn,
-    pin::{Pin, pin},
+    net::SocketAddr,
+    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
@@ -24,15 +30,13 @@ use std::{
     task::Poll,
     time::{Duration, Instant},
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 /// Envoy's pause before a stream is opened again: random, up to this, doubled each time.
 const BASE_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Envoy's initial fetch timeout: how long clusters wait for endpoints.
 const WARMING: Duration = Duration::from_secs(15);
-/// Largest response.
-const MAX_MESSAGE: usize = 256 << 20;
 
 /// What all proxies share.
 pub struct FleetState {
@@ -58,9 +62,47 @@ pub struct FleetState {
     pub counters: Counters,
     /// A proxy was configured.
     pub configured: Notify,
+    /// See [`crate::scenario::Scenario::installed`].
+    pub installed: Option<Installed>,
+    /// A proxy of the installed mesh holds a permit from its connection until it is configured.
+    pub starting: Semaphore,
+    /// The churn of the installed mesh pauses while this is locked.
+    pub churn_pause: tokio::sync::Mutex<()>,
+    /// A step has made the next change of that churn.
+    pub skips_churn: AtomicBool,
+    /// The number of the next instance without a sidecar.
+    pub extras: AtomicUsize,
 }
 
 impl FleetState {
+    /// A number that no instance had.
+    pub(crate) fn next_extra(&self) -> usize {
+        self.extras.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// What a proxy says of itself in its first request.
+    fn node(&self, proxy: usize) -> Vec<u8> {
+        let topology = &self.topology;
+        let launcher = match self.installed {
+            Some(_) => Launcher::Installed,
+            None if topology.is_on_first_use(proxy) => Launcher::OnFirstUse,
+            None => Launcher::Stock,
+        };
+        let registers = self
+            .installed
+            .as_ref()
+            .is_none_or(|installed| installed.register);
+        let dataplane = registers.then(|| topology.dataplane(proxy).to_string());
+        let service = Topology::service_name(topology.service_of(proxy));
+        node(
+            topology.mesh(),
+            &topology.name(proxy),
+            &service,
+            dataplane.as_deref(),
+            launcher,
+        )
+    }
+
     /// The way to the zone of a sidecar.
     fn transport(&self, sidecar: usize) -> &Transport {
         &self.transports[sidecar / self.topology.services() % self.transports.len()]
@@ -99,8 +141,8 @@ pub struct Counters {
     pub answered: AtomicUsize,
     /// Bytes of responses.
     pub bytes: AtomicU64,
-    /// Responses of each type.
-    pub responses: [AtomicU64; TYPES.len()],
+    /// Responses.
+    pub responses: AtomicU64,
     /// Resources in them.
     pub resources: AtomicU64,
     /// Responses that were rejected.
@@ -111,6 +153,14 @@ pub struct Counters {
     pub lost: AtomicU64,
     /// Why, the last time.
     pub reason: Mutex<String>,
+    /// Those of them that had been open, by node.
+    pub lost_by_node: Mutex<BTreeMap<SocketAddr, usize>>,
+    /// Pings whose answer came later than `ikada-dp` waits.
+    pub late_pings: AtomicU64,
+    /// Instances that have come or gone in the background.
+    pub churned: AtomicU64,
+    /// Writes of such instances that have failed.
+    pub failed_writes: AtomicU64,
 }
 
 /// What the proxy is told.
@@ -128,6 +178,8 @@ pub struct Proxy {
     pub rejected: AtomicU32,
     /// It has had a response at some time.
     pub answered: AtomicBool,
+    /// It holds a catalogue.
+    pub has_catalogue: AtomicBool,
     /// It is configured.
     pub configured: AtomicBool,
     /// When it was, the last time.
@@ -155,15 +207,39 @@ impl Proxy {
     }
 }
 
+/// What the task of a proxy keeps from one stream to the next.
+struct Task<'a> {
+    shared: &'a FleetState,
+    proxy: &'a Proxy,
+    n: usize,
+    client: Client,
+    /// Only the installed mesh has it.
+    sidecar: Option<Sidecar<'a>>,
+    starting: Option<SemaphorePermit<'a>>,
+}
+
 /// Runs proxy `n` for ever.
 pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
-    let mut client = Client::new(shared.variant, shared.warming);
+    let topology = &shared.topology;
+    let sidecar = shared
+        .installed
+        .as_ref()
+        .map(|installed| Sidecar::new(topology, topology.service_of(n), &installed.generator));
+    let mut task = Task {
+        shared: &shared,
+        proxy: &proxy,
+        n,
+        client: Client::new(shared.variant, shared.warming),
+        sidecar,
+        starting: None,
+    };
     let mut backoff = Backoff::new(BASE_BACKOFF, MAX_BACKOFF).with_jitter(0.0..=1.0);
     for attempt in 0.. {
         while !proxy.wanted.load(Ordering::Acquire) {
             proxy.wake.notified().await;
         }
-        let ended = session(&shared, &proxy, n, attempt, &mut client).await;
+        let ended = task.session(attempt).await;
+        task.starting = None;
         let was_configured = proxy.configured.load(Ordering::Acquire);
         proxy.set(&shared, false);
         if !proxy.wanted.load(Ordering::Acquire) {
@@ -174,10 +250,10 @@ pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
             shared.counters.lost.fetch_add(1, Ordering::Relaxed);
             *shared.counters.reason.lock() = format!("{e:#}");
         }
-        // Envoy keeps what it has when it loses its connection.
-        proxy.resume.store(
+        // Envoy keeps what it has when it loses its connection, however many attempts fail.
+        proxy.resume.fetch_or(
             shared.variant == Variant::Delta && was_configured,
-            Ordering::Release,
+            Ordering::AcqRel,
         );
         if was_configured {
             backoff.reset();
@@ -189,70 +265,35 @@ pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
     }
 }
 
-struct Open<'a>(&'a Counters);
+/// Counts an open stream, and its loss if it ends while its proxy is wanted.
+struct Open<'a> {
+    counters: &'a Counters,
+    proxy: &'a Proxy,
+    node: SocketAddr,
+}
 
 impl<'a> Open<'a> {
-    fn new(counters: &'a Counters) -> Self {
+    fn new(counters: &'a Counters, proxy: &'a Proxy, node: SocketAddr) -> Self {
         counters.streams.fetch_add(1, Ordering::Relaxed);
-        Open(counters)
+        Open {
+            counters,
+            proxy,
+            node,
+        }
     }
 }
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
-        self.0.streams.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// One stream. Ends without an error only when the proxy is not wanted any more.
-async fn session(
-    shared: &FleetState,
-    proxy: &Proxy,
-    n: usize,
-    attempt: usize,
-    client: &mut Client,
-) -> Result<()> {
-    let number = n / shared.per_connection;
-    if let Some(group) = shared
-        .groups
-        .get(number)
-        .filter(|_| !shared.topology.is_on_first_use(n))
-    {
-        let connection = tokio::select! {
-            opened = Box::pin(shared.transport(n).share(number, group)) => opened?,
-            () = unwanted(proxy) => return Ok(()),
-        };
-        return stream(shared, proxy, n, client, connection.send.clone()).await;
-    }
-    Box::pin(own_connection(shared, proxy, n, attempt, client)).await
-}
-
-async fn own_connection(
-    shared: &FleetState,
-    proxy: &Proxy,
-    n: usize,
-    attempt: usize,
-    client: &mut Client,
-) -> Result<()> {
-    let (send, mut connection) = tokio::select! {
-        opened = shared.transport(n).connect(n, attempt) => opened?,
-        () = unwanted(proxy) => return Ok(()),
-    };
-    // Connection and stream are driven by one task; a paused proxy does not even read from its
-    // socket.
-    let driven = poll_fn(|cx| {
-        if proxy.paused.load(Ordering::Acquire) {
-            Poll::Pending
-        } else {
-            Pin::new(&mut connection).poll(cx)
+        if self.proxy.wanted.load(Ordering::Acquire) {
+            *self
+                .counters
+                .lost_by_node
+                .lock()
+                .entry(self.node)
+                .or_default() += 1;
         }
-    });
-    tokio::select! {
-        ended = driven => match ended {
-            Ok(()) => Err(anyhow!("the connection was closed")),
-            Err(error) => Err(error.into()),
-        },
-        ended = stream(shared, proxy, n, client, send) => ended,
+        self.counters.streams.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -262,181 +303,270 @@ async fn unwanted(proxy: &Proxy) {
     }
 }
 
-/// A gRPC message in its frame.
-fn framed(message: &[u8]) -> Bytes {
-    let mut out = BytesMut::with_capacity(5 + message.len());
-    out.put_u8(0);
-    out.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
-    out.put_slice(message);
-    out.freeze()
-}
+type Requests = h2::SendStream<Bytes>;
 
-async fn stream(
-    shared: &FleetState,
-    proxy: &Proxy,
-    n: usize,
-    client: &mut Client,
-    send: h2::client::SendRequest<Bytes>,
-) -> Result<()> {
-    let method = match shared.variant {
-        Variant::Delta => "DeltaAggregatedResources",
-        Variant::Sotw => "StreamAggregatedResources",
-    };
-    let uri = format!(
-        "https://{}/envoy.service.discovery.v3.AggregatedDiscoveryService/{method}",
-        shared.transport(n).authority()
-    );
-    let mut request = http::Request::post(uri)
-        .header("content-type", "application/grpc")
-        .header("te", "trailers")
-        .header("user-agent", "ikada-loadgen");
-    if let Some(token) = shared.token(n) {
-        request = request.header("authorization", token);
+fn send_all(requests: &mut Requests, messages: impl IntoIterator<Item = Vec<u8>>) -> Result<()> {
+    for message in messages {
+        requests.send_data(framed(&message), false)?;
     }
-    let mut send = send.ready().await?;
-    let (response, mut requests) = send.send_request(request.body(())?, false)?;
-    {
-        let t = &shared.topology;
-        let service = Topology::service_name(t.service_of(n));
-        let node = node(
-            t.mesh(),
-            &t.name(n),
-            &service,
-            &t.dataplane(n).to_string(),
-            t.is_on_first_use(n),
-        );
-        for message in client.start(&node, proxy.resume.load(Ordering::Acquire)) {
-            requests.send_data(framed(&message), false)?;
-        }
-    }
-    let mut response = pin!(response);
-    let response = tokio::select! {
-        r = &mut response => r?,
-        () = unwanted(proxy) => return Ok(()),
-    };
-    if !response.status().is_success() {
-        bail!("HTTP status {}", response.status());
-    }
-    grpc_status(response.headers())?;
-    let _open = Open::new(&shared.counters);
-    *proxy.acknowledged_at.lock() = Some(Instant::now());
-    if proxy.resume.load(Ordering::Acquire) {
-        // The versions in its first requests acknowledge what it had received when it lost its
-        // stream. That is not sent again.
-        proxy.pendings.acknowledge(&TYPES, n);
-    }
-    note_configured(shared, proxy, n, client, &mut requests)?;
-    let mut body = response.into_body();
-    let mut buffer = Messages::default();
-    let mut cold_at: Option<tokio::time::Instant> = None;
-    loop {
-        let data = tokio::select! {
-            data = body.data() => data,
-            () = proxy.wake.notified() => {
-                if !proxy.wanted.load(Ordering::Acquire) {
-                    return Ok(());
-                }
-                continue;
-            }
-            () = async {
-                tokio::time::sleep_until(cold_at.unwrap_or_else(tokio::time::Instant::now)).await
-            }, if cold_at.is_some() => {
-                shared.counters.cold.fetch_add(1, Ordering::Relaxed);
-                let mut outcome = Outcome::default();
-                client.warm(&mut outcome);
-                cold_at = None;
-                finish(shared, proxy, n, client, &mut requests, outcome)?;
-                continue;
-            }
-        };
-        let Some(data) = data else {
-            let trailers = body.trailers().await?;
-            trailers.as_ref().map_or(Ok(()), grpc_status)?;
-            bail!("the server ended the stream");
-        };
-        let data = data?;
-        body.flow_control().release_capacity(data.len())?;
-        buffer.push(data)?;
-        while let Some(message) = buffer.next()? {
-            let outcome = take(shared, proxy, client, &message)?;
-            finish(shared, proxy, n, client, &mut requests, outcome)?;
-        }
-        cold_at = client
-            .is_warming()
-            .then(|| cold_at.unwrap_or_else(|| tokio::time::Instant::now() + WARMING));
-    }
-}
-
-/// Notes the changes that a response shows, and returns what is to be sent for it.
-fn take(
-    shared: &FleetState,
-    proxy: &Proxy,
-    client: &mut Client,
-    message: &[u8],
-) -> Result<Outcome> {
-    let c = &shared.counters;
-    c.answered.fetch_add(
-        usize::from(!proxy.answered.swap(true, Ordering::Relaxed)),
-        Ordering::Relaxed,
-    );
-    c.bytes.fetch_add(message.len() as u64, Ordering::Relaxed);
-    let Some(response) = Response::read(shared.variant, message)? else {
-        return Ok(Outcome::default());
-    };
-    c.responses[response.kind as usize].fetch_add(1, Ordering::Relaxed);
-    c.resources
-        .fetch_add(response.resources().count() as u64, Ordering::Relaxed);
-    if response.kind == Type::Cluster && proxy.rejects.load(Ordering::Acquire) {
-        proxy.rejected.fetch_add(1, Ordering::AcqRel);
-        c.nacks.fetch_add(1, Ordering::Relaxed);
-        return Ok(client.reject(&response, "rejected by the load generator"));
-    }
-    proxy.pendings.look(response.kind, response.resources());
-    Ok(client.accept(&response))
-}
-
-fn finish(
-    shared: &FleetState,
-    proxy: &Proxy,
-    n: usize,
-    client: &Client,
-    requests: &mut h2::SendStream<Bytes>,
-    outcome: Outcome,
-) -> Result<()> {
-    for message in &outcome.requests {
-        requests.send_data(framed(message), false)?;
-    }
-    if outcome.acknowledged.is_empty() {
-        return Ok(());
-    }
-    *proxy.acknowledged_at.lock() = Some(Instant::now());
-    proxy.pendings.acknowledge(&outcome.acknowledged, n);
-    note_configured(shared, proxy, n, client, requests)
-}
-
-/// Counts a proxy that has got all that it needs. One on first use then loads its services.
-fn note_configured(
-    shared: &FleetState,
-    proxy: &Proxy,
-    n: usize,
-    client: &Client,
-    requests: &mut h2::SendStream<Bytes>,
-) -> Result<()> {
-    if proxy.configured.load(Ordering::Relaxed) || !client.is_configured(&shared.expected(n)) {
-        return Ok(());
-    }
-    if shared.topology.is_on_first_use(n) {
-        let services = Vec::from_iter(
-            shared
-                .topology
-                .in_use()
-                .into_iter()
-                .map(Topology::service_name),
-        );
-        requests.send_data(framed(&client.report_loaded(&services)), false)?;
-    }
-    proxy.set(shared, true);
     Ok(())
+}
+
+impl Task<'_> {
+    /// One stream. Ends without an error only when the proxy is not wanted any more.
+    async fn session(&mut self, attempt: usize) -> Result<()> {
+        let shared = self.shared;
+        if self.sidecar.is_some() {
+            self.starting = tokio::select! {
+                permit = shared.starting.acquire() => Some(permit?),
+                () = unwanted(self.proxy) => return Ok(()),
+            };
+        }
+        let number = self.n / shared.per_connection;
+        let group = shared.groups.get(number);
+        if let Some(group) = group.filter(|_| !shared.topology.is_on_first_use(self.n)) {
+            let connection = tokio::select! {
+                opened = Box::pin(shared.transport(self.n).share(number, group)) => opened?,
+                () = unwanted(self.proxy) => return Ok(()),
+            };
+            return self.use_channel(&connection.channel).await;
+        }
+        Box::pin(self.own_connection(attempt)).await
+    }
+
+    async fn own_connection(&mut self, attempt: usize) -> Result<()> {
+        let proxy = self.proxy;
+        let (channel, mut connection) = tokio::select! {
+            opened = self.shared.transport(self.n).connect(self.n, attempt) => opened?,
+            () = unwanted(proxy) => return Ok(()),
+        };
+        // Connection and stream are driven by one task; a paused proxy does not even read from its
+        // socket.
+        let driven = poll_fn(|cx| {
+            if proxy.paused.load(Ordering::Acquire) {
+                Poll::Pending
+            } else {
+                Pin::new(&mut connection).poll(cx)
+            }
+        });
+        tokio::select! {
+            ended = driven => match ended {
+                Ok(()) => Err(anyhow!("the connection was closed")),
+                Err(error) => Err(error.into()),
+            },
+            ended = self.use_channel(&channel) => ended,
+        }
+    }
+
+    async fn use_channel(&mut self, channel: &Channel) -> Result<()> {
+        if self.sidecar.is_none() {
+            return self.stream(channel).await;
+        }
+        let shared = self.shared;
+        let authority = shared.transport(self.n).authority();
+        Box::pin(calls::probe(channel, authority)).await?;
+        tokio::select! {
+            never = calls::check_in(channel, authority, shared.token(self.n)) => match never {},
+            never = calls::ping(channel, self.proxy, &shared.counters) => match never {},
+            ended = self.stream(channel) => ended,
+        }
+    }
+
+    /// Opens the stream, and sends its first requests.
+    async fn open(&mut self, channel: &Channel) -> Result<(h2::client::ResponseFuture, Requests)> {
+        let mut send = channel.send.clone().ready().await?;
+        let method = match self.shared.variant {
+            Variant::Delta => "DeltaAggregatedResources",
+            Variant::Sotw => "StreamAggregatedResources",
+        };
+        let uri = format!(
+            "https://{}/envoy.service.discovery.v3.AggregatedDiscoveryService/{method}",
+            self.shared.transport(self.n).authority()
+        );
+        let mut request = http::Request::post(uri)
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .header("user-agent", "ikada-loadgen");
+        if let Some(token) = self.shared.token(self.n) {
+            request = request.header("authorization", token);
+        }
+        let (response, mut requests) = send.send_request(request.body(())?, false)?;
+        let resume = self.proxy.resume.load(Ordering::Acquire);
+        let mut messages = self.client.start(&self.shared.node(self.n), resume);
+        if let Some(sidecar) = &mut self.sidecar
+            && let Some(first) = messages.first_mut()
+        {
+            sidecar.start(&self.client, first, resume);
+        }
+        send_all(&mut requests, messages)?;
+        Ok((response, requests))
+    }
+
+    async fn stream(&mut self, channel: &Channel) -> Result<()> {
+        let proxy = self.proxy;
+        let (response, mut requests) = self.open(channel).await?;
+        let response = tokio::select! {
+            response = response => response?,
+            () = unwanted(proxy) => return Ok(()),
+        };
+        if !response.status().is_success() {
+            bail!("HTTP status {}", response.status());
+        }
+        grpc_status(response.headers())?;
+        let _open = Open::new(&self.shared.counters, proxy, channel.node);
+        *proxy.acknowledged_at.lock() = Some(Instant::now());
+        if proxy.resume.load(Ordering::Acquire) {
+            // The versions in its first requests acknowledge what it had received when it lost its
+            // stream. That is not sent again.
+            proxy.pendings.acknowledge(&TYPES, self.n);
+        }
+        let mut gets_pages = false;
+        if let Some(sidecar) = &mut self.sidecar {
+            send_all(
+                &mut requests,
+                sidecar.on_headers(&self.client, response.headers()),
+            )?;
+            gets_pages = response.headers().contains_key(catalogue::HEADER);
+        }
+        self.note_configured(&mut requests)?;
+        let skips: Skips<'_> =
+            &|name| Table::of_page(name).is_some() && !proxy.pendings.awaits_page(name);
+        self.follow(response.into_body(), requests, gets_pages.then_some(skips))
+            .await
+    }
+
+    /// Answers the responses of an open stream.
+    async fn follow(
+        &mut self,
+        mut body: h2::RecvStream,
+        mut requests: Requests,
+        skips: Option<Skips<'_>>,
+    ) -> Result<()> {
+        let mut buffer = Messages::default();
+        let mut cold_at: Option<tokio::time::Instant> = None;
+        loop {
+            let cold = async move {
+                match cold_at {
+                    Some(at) => tokio::time::sleep_until(at).await,
+                    None => std::future::pending().await,
+                }
+            };
+            let data = tokio::select! {
+                data = body.data() => data,
+                () = unwanted(self.proxy) => return Ok(()),
+                () = cold => {
+                    self.shared.counters.cold.fetch_add(1, Ordering::Relaxed);
+                    let mut outcome = Outcome::default();
+                    self.client.warm(&mut outcome);
+                    cold_at = None;
+                    self.finish(&mut requests, outcome)?;
+                    continue;
+                }
+            };
+            let Some(data) = data else {
+                let trailers = body.trailers().await?;
+                trailers.as_ref().map_or(Ok(()), grpc_status)?;
+                bail!("the server ended the stream");
+            };
+            let data = data?;
+            body.flow_control().release_capacity(data.len())?;
+            buffer.push(data);
+            while let Some(received) = buffer.next(skips)? {
+                self.take(&received, &mut requests)?;
+            }
+            cold_at = self
+                .client
+                .is_warming()
+                .then(|| cold_at.unwrap_or_else(|| tokio::time::Instant::now() + WARMING));
+        }
+    }
+
+    /// Notes the changes that a response shows, and answers it.
+    fn take(&mut self, received: &Received, requests: &mut Requests) -> Result<()> {
+        let proxy = self.proxy;
+        let counters = &self.shared.counters;
+        let is_first = !proxy.answered.swap(true, Ordering::Relaxed);
+        let resources = wire::all(&received.message, 2).count() as u64;
+        counters
+            .answered
+            .fetch_add(usize::from(is_first), Ordering::Relaxed);
+        counters
+            .bytes
+            .fetch_add(received.size as u64, Ordering::Relaxed);
+        counters.responses.fetch_add(1, Ordering::Relaxed);
+        counters.resources.fetch_add(resources, Ordering::Relaxed);
+        let Some(response) = Response::read(self.shared.variant, &received.message)? else {
+            return self.take_as_sidecar(&received.message, requests);
+        };
+        let outcome = if response.kind == Type::Cluster && proxy.rejects.load(Ordering::Acquire) {
+            proxy.rejected.fetch_add(1, Ordering::AcqRel);
+            counters.nacks.fetch_add(1, Ordering::Relaxed);
+            self.client
+                .reject(&response, "rejected by the load generator")
+        } else {
+            proxy.pendings.look(response.kind, response.resources());
+            self.client.accept(&response)
+        };
+        self.finish(requests, outcome)
+    }
+
+    fn take_as_sidecar(&mut self, response: &[u8], requests: &mut Requests) -> Result<()> {
+        let Some(sidecar) = &mut self.sidecar else {
+            return Ok(());
+        };
+        let is_pinned = sidecar.is_pinned();
+        let answers = sidecar.on_response(&mut self.client, response, |page| {
+            self.proxy
+                .pendings
+                .acknowledge_page(page, is_pinned, self.n);
+        })?;
+        send_all(requests, answers)?;
+        self.proxy
+            .has_catalogue
+            .store(sidecar.has_catalogue(), Ordering::Relaxed);
+        *self.proxy.acknowledged_at.lock() = Some(Instant::now());
+        self.note_configured(requests)
+    }
+
+    fn finish(&mut self, requests: &mut Requests, outcome: Outcome) -> Result<()> {
+        send_all(requests, outcome.requests)?;
+        if outcome.acknowledged.is_empty() {
+            return Ok(());
+        }
+        *self.proxy.acknowledged_at.lock() = Some(Instant::now());
+        self.proxy
+            .pendings
+            .acknowledge(&outcome.acknowledged, self.n);
+        self.note_configured(requests)
+    }
+
+    /// Counts a proxy that has got all that it needs. One on first use loads its services first.
+    fn note_configured(&mut self, requests: &mut Requests) -> Result<()> {
+        if self.proxy.configured.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let expected = match &self.sidecar {
+            Some(sidecar) => sidecar.expected(),
+            None => self.shared.expected(self.n),
+        };
+        if !self.client.is_configured(&expected) {
+            return Ok(());
+        }
+        let topology = &self.shared.topology;
+        if let Some(sidecar) = &mut self.sidecar {
+            send_all(requests, sidecar.load(&self.client))?;
+            if !sidecar.is_current() {
+                return Ok(());
+            }
+        } else if topology.is_on_first_use(self.n) {
+            let services =
+                Vec::from_iter(topology.in_use().into_iter().map(Topology::service_name));
+            send_all(requests, [self.client.report_loaded(&services)])?;
+        }
+        self.starting = None;
+        self.proxy.set(self.shared, true);
+        Ok(())
+    }
 }
 
 fn grpc_status(headers: &http::HeaderMap) -> Result<()> {
@@ -444,60 +574,6 @@ fn grpc_status(headers: &http::HeaderMap) -> Result<()> {
     match text("grpc-status") {
         None | Some("0") => Ok(()),
         Some(code) => bail!("gRPC status {code}: {}", text("grpc-message").unwrap_or("")),
-    }
-}
-
-/// Messages from the pieces in which they come. A message that is whole in its piece is not copied.
-#[derive(Debug, Default)]
-struct Messages {
-    piece: Bytes,
-    begun: BytesMut,
-}
-
-impl Messages {
-    fn push(&mut self, piece: Bytes) -> Result<()> {
-        if self.begun.is_empty() && self.piece.is_empty() {
-            self.piece = piece;
-        } else {
-            self.begun
-                .extend_from_slice(&std::mem::take(&mut self.piece));
-            self.begun.extend_from_slice(&piece);
-        }
-        if self.begun.len() > MAX_MESSAGE {
-            bail!("a response has more than {MAX_MESSAGE} bytes");
-        }
-        Ok(())
-    }
-
-    fn next(&mut self) -> Result<Option<Bytes>> {
-        let from: &[u8] = if self.begun.is_empty() {
-            &self.piece
-        } else {
-            &self.begun
-        };
-        let Some((head, rest)) = from.split_first_chunk::<5>() else {
-            return Ok(None);
-        };
-        let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
-        if head[0] != 0 {
-            bail!("a compressed response was not asked for");
-        }
-        if rest.len() < length {
-            return Ok(None);
-        }
-        Ok(Some(if self.begun.is_empty() {
-            let message = self.piece.split_to(5 + length).slice(5..);
-            if self.piece.is_empty() {
-                self.piece = Bytes::new();
-            }
-            message
-        } else {
-            let message = self.begun.split_to(5 + length).freeze().slice(5..);
-            if self.begun.is_empty() {
-                self.begun = BytesMut::new();
-            }
-            message
-        }))
     }
 }
 
@@ -510,31 +586,4 @@ pub fn lost(counters: &Counters) -> Option<String> {
             counters.reason.lock()
         )
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn messages_come_out_whole_however_they_come_in() {
-        let all: Vec<u8> = [b"one".as_slice(), b"", &[7; 40_000], b"last"]
-            .iter()
-            .flat_map(|m| framed(m).to_vec())
-            .collect();
-        for size in [1, 2, 7, 4096, 1 << 20] {
-            let mut m = Messages::default();
-            let mut out = Vec::new();
-            for piece in all.chunks(size) {
-                m.push(Bytes::copy_from_slice(piece)).unwrap();
-                while let Some(message) = m.next().unwrap() {
-                    out.push(message.len());
-                }
-            }
-            assert_eq!(out, [3, 0, 40_000, 4], "pieces of {size}");
-        }
-        let mut m = Messages::default();
-        m.push(Bytes::from_static(&[1, 0, 0, 0, 0])).unwrap();
-        assert!(m.next().is_err());
-    }
 }

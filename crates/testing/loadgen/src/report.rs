@@ -2,6 +2,7 @@
 
 use crate::usage::Usage;
 use serde::Serialize;
+use std::{collections::BTreeMap, net::SocketAddr};
 
 /// Times in milliseconds.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -61,6 +62,14 @@ pub struct Report {
     pub streams: usize,
     /// Proxies configured at its end.
     pub configured: usize,
+    /// Proxies that hold a catalogue at its end.
+    pub catalogues: usize,
+    /// The open streams that each node has lost, in all steps so far.
+    pub lost: BTreeMap<SocketAddr, usize>,
+    /// Instances that have come or gone in the background, in all steps so far.
+    pub total_churn: u64,
+    /// Bytes of responses, in and between all steps so far.
+    pub total_bytes: u64,
     /// Until each proxy was configured, since all began to connect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connect: Option<Spread>,

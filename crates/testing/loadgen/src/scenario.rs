@@ -45,9 +45,66 @@ pub struct Scenario {
     /// [`Step::FirstUse`] connects them.
     #[serde(default)]
     pub first_use: usize,
+    /// Simulates the mesh that Ikada installs. Its proxies are transparent and its `meshServices`
+    /// are `Exclusive`, whatever the other fields say.
+    pub installed: Option<Installed>,
     /// What is done, in this order.
     #[serde(default)]
     pub steps: Vec<Step>,
+}
+
+/// The mesh that Ikada installs. Each sidecar loads `reach.services` on first use.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Installed {
+    /// Only this many of the sidecars exist.
+    pub proxies: Option<usize>,
+    /// Each service has this many further instances, whose proxies are not simulated.
+    pub stored: usize,
+    /// Whether proxies register their Dataplanes. Otherwise those are stored at the start.
+    pub register: bool,
+    /// This many instances come or go each second, during all steps.
+    pub churn: f64,
+    /// The fingerprint that the sidecars claim for their generator.
+    pub generator: String,
+}
+
+impl Default for Installed {
+    fn default() -> Self {
+        Installed {
+            proxies: None,
+            stored: 3,
+            register: true,
+            churn: 2.0,
+            generator: ikada_envoy::catalogue::GENERATOR.to_owned(),
+        }
+    }
+}
+
+impl Installed {
+    fn check(&self, scenario: &Scenario) -> Result<()> {
+        if scenario.variant != Variant::Delta
+            || scenario.reach.services.is_none()
+            || !scenario.mesh.mtls
+            || scenario.first_use > 0
+        {
+            bail!("installed needs the variant delta, reach.services and mTLS, and no firstUse");
+        }
+        let all = scenario.services * scenario.instances;
+        if self
+            .proxies
+            .is_some_and(|proxies| !(1..=all).contains(&proxies))
+        {
+            bail!("installed.proxies must be from 1 to services times instances ({all})");
+        }
+        if !(1..=4_000_000).contains(&self.stored.saturating_mul(scenario.services)) {
+            bail!("installed.stored must be at least 1, and give at most 4 000 000 instances");
+        }
+        if self.churn != 0.0 && !(0.001..=1000.0).contains(&self.churn) {
+            bail!("installed.churn must be 0, or from 0.001 to 1000");
+        }
+        Ok(())
+    }
 }
 
 fn http() -> String {
@@ -194,6 +251,14 @@ pub enum Step {
     UsedEndpoints(Times),
     /// The same for a service that they do not use.
     UnusedEndpoints(Times),
+    /// Instances are added to a service of the installed mesh that no proxy uses. It ends when all
+    /// proxies have the last one, so one batch can carry them all. The last one replaces a change
+    /// of the churn, so a single one waits for a batch and adds no load.
+    UnusedInstances(Times),
+    /// A MeshTimeout for that service changes, until all proxies have acknowledged it.
+    UnusedPolicy(Times),
+    /// A service is added to the installed mesh, until all proxies have its host name.
+    NewService(Times),
     /// Nothing is done, nothing is measured.
     Settle(Span),
     /// Nothing is done; CPU and messages are measured.
@@ -392,6 +457,9 @@ impl Scenario {
                  in use"
             );
         }
+        if let Some(installed) = &self.installed {
+            installed.check(self)?;
+        }
         self.steps.iter().try_for_each(|step| self.check_step(step))
     }
 
@@ -432,17 +500,54 @@ impl Scenario {
                     step.name()
                 )
             }
+            Step::UnusedInstances(_) | Step::UnusedPolicy(_) | Step::NewService(_)
+                if self.installed.is_none() =>
+            {
+                bail!("the step {} needs the field installed", step.name())
+            }
+            Step::Nack(_) if self.installed.is_some() => {
+                bail!("the step nack is not available with the field installed")
+            }
             _ => Ok(()),
         }
     }
 
     /// Number of proxies.
     pub fn sidecars(&self) -> usize {
-        self.services * self.instances
+        let only = self
+            .installed
+            .as_ref()
+            .and_then(|installed| installed.proxies);
+        only.unwrap_or(self.services * self.instances)
     }
 
     /// The same with about this many sidecars: instances per service change.
     pub fn resize(&mut self, sidecars: usize) {
         self.instances = sidecars.div_ceil(self.services).max(1);
+        if let Some(installed) = &mut self.installed {
+            installed.proxies = Some(sidecars);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_installed_mesh_is_checked() {
+        let example = Scenario::parse(include_str!("../scenarios/installed.yaml")).unwrap();
+        assert_eq!(example.sidecars(), 1000);
+        for fields in [
+            "installed: {proxies: 31}",
+            "installed: {stored: 0}",
+            "installed: {churn: -1}",
+            "installed: {}, variant: sotw",
+            "steps: [{newService: {times: 1}}]",
+        ] {
+            let text = format!("{{name: t, services: 30, instances: 1, {fields}}}");
+            let error = Scenario::parse(&text).unwrap_err().to_string();
+            assert!(error.contains("installed"), "{fields}: {error}");
+        }
     }
 }

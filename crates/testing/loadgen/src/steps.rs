@@ -24,7 +24,7 @@ const SILENCE: Duration = Duration::from_secs(1);
 /// The same after a reconnection: the control plane may still be busy with the requests.
 const RESUMED: Duration = Duration::from_secs(3);
 /// Distance between services that change one after the other: a prime, so that all have their turn.
-const NEXT_SERVICE: usize = 37;
+pub(crate) const NEXT_SERVICE: usize = 37;
 /// How long an instance that comes by churn stays.
 const INSTANCE_LIFE: Duration = Duration::from_secs(3);
 const MESH_POLICY: &str = "loadgen-mesh";
@@ -38,6 +38,9 @@ impl Step {
             Step::FirstUse(_) => "firstUse",
             Step::UsedEndpoints(_) => "usedEndpoints",
             Step::UnusedEndpoints(_) => "unusedEndpoints",
+            Step::UnusedInstances(_) => "unusedInstances",
+            Step::UnusedPolicy(_) => "unusedPolicy",
+            Step::NewService(_) => "newService",
             Step::Settle(_) => "settle",
             Step::Idle(_) => "idle",
             Step::Endpoints(_) => "endpoints",
@@ -124,7 +127,13 @@ impl Fleet {
                 self.endpoints(t, |_| 0, |_| self.on_first_use().collect())
                     .await
             }
-            Step::ServicePolicy(t) => self.service_policy(t).await,
+            Step::UnusedInstances(t) => self.unused_instances(t).await,
+            Step::UnusedPolicy(t) => self.service_policy(t, self.topology.unused()).await,
+            Step::NewService(t) => self.new_service(t).await,
+            Step::ServicePolicy(t) => {
+                self.service_policy(t, NEXT_SERVICE % self.topology.services())
+                    .await
+            }
             Step::MeshPolicy(t) => self.mesh_policy(t).await,
             Step::Churn(c) => self.churn(c).await,
             Step::Reconnect(r) => self.reconnect(r).await,
@@ -137,11 +146,19 @@ impl Fleet {
         });
         step.name().clone_into(&mut report.step);
         report.notes.extend(proxy::lost(self.counters()));
-        let cold = self.counters().cold.load(Ordering::Relaxed);
-        if cold > 0 {
-            report.notes.push(format!(
-                "clusters got no endpoints within 15 s, {cold} times so far"
-            ));
+        let counters = self.counters();
+        for (counter, what) in [
+            (&counters.cold, "clusters got no endpoints within 15 s"),
+            (
+                &counters.late_pings,
+                "a ping took longer than ikada-dp waits",
+            ),
+            (&counters.failed_writes, "a write of the churn failed"),
+        ] {
+            let count = counter.load(Ordering::Relaxed);
+            if count > 0 {
+                report.notes.push(format!("{what}, {count} times so far"));
+            }
         }
         report
     }
@@ -193,6 +210,13 @@ impl Fleet {
         self.connect_all(r.resume, r.timeout.0).await
     }
 
+    /// Waits for a change, and returns the proxies that have not acknowledged it.
+    async fn missing(&self, change: &Change, limit: Duration) -> Vec<usize> {
+        self.wait_for(change.completed(), || change.left(), limit)
+            .await;
+        change.missing()
+    }
+
     /// Makes a change and waits for it.
     async fn change<F: Future<Output = Result<()>>>(
         &self,
@@ -206,7 +230,7 @@ impl Fleet {
         let written = write.await;
         change.answer();
         if written.is_ok() {
-            let missing = change.wait(limit).await;
+            let missing = self.missing(change, limit).await;
             into.add(change, &missing, &self.topology);
         }
         self.forget(change);
@@ -226,9 +250,9 @@ impl Fleet {
         for i in 0..t.times {
             let service = service_of(i);
             let concerned = clients(service);
-            let n = self.next_extra();
-            let address = Topology::extra_address(n);
-            let added = Change::endpoint_added(&address, concerned.clone());
+            let n = self.shared.next_extra();
+            let address = self.topology.address_of_extra(n);
+            let added = Change::endpoint_added(service, &address, concerned.clone());
             let extra = self.topology.extra(n, service);
             self.change(
                 &added,
@@ -238,8 +262,12 @@ impl Fleet {
             )
             .await?;
             sleep(t.pause.0).await;
-            let removed =
-                Change::endpoint_removed(&address, &Topology::address(service), concerned);
+            let removed = Change::endpoint_removed(
+                service,
+                &address,
+                &self.topology.lasting_address(service),
+                concerned,
+            );
             let name = Topology::extra_name(n);
             self.change(
                 &removed,
@@ -256,6 +284,55 @@ impl Fleet {
         })
     }
 
+    async fn unused_instances(&self, t: &Times) -> Result<Report> {
+        let mut collected = Collected::default();
+        let measure = self.measure();
+        let service = self.topology.unused();
+        for turn in 1..=t.times {
+            let n = self.shared.next_extra();
+            let instance = self.topology.extra(n, service);
+            let write = self.api.put(&instance, self.topology.mesh());
+            if turn < t.times {
+                write.await?;
+                sleep(t.pause.0).await;
+            } else {
+                let address = self.topology.address_of_extra(n);
+                self.shared.skips_churn.store(true, Ordering::Relaxed);
+                let change = Change::endpoint_added(service, &address, self.everybody());
+                self.change(
+                    &change.of_unused_service(),
+                    write,
+                    t.timeout.0,
+                    &mut collected,
+                )
+                .await?;
+            }
+        }
+        Ok(Report {
+            propagation: Some(collected.propagation()),
+            ..self.measured("unusedInstances", &measure)
+        })
+    }
+
+    async fn new_service(&self, t: &Times) -> Result<Report> {
+        let mut collected = Collected::default();
+        let measure = self.measure();
+        for _ in 0..t.times {
+            // The stored instances have taken the numbers of all existing services.
+            let service = self.shared.next_extra();
+            let instance = self.topology.extra(service, service);
+            let write = self.api.put(&instance, self.topology.mesh());
+            let change = Change::service_added(service, self.everybody());
+            self.change(&change, write, t.timeout.0, &mut collected)
+                .await?;
+            sleep(t.pause.0).await;
+        }
+        Ok(Report {
+            propagation: Some(collected.propagation()),
+            ..self.measured("newService", &measure)
+        })
+    }
+
     fn policy(&self, name: &str, target: &Value, time: Duration) -> Value {
         let to = json!([{
             "targetRef": target,
@@ -269,15 +346,18 @@ impl Fleet {
         })
     }
 
-    async fn service_policy(&self, t: &Times) -> Result<Report> {
+    async fn service_policy(&self, t: &Times, service: usize) -> Result<Report> {
         let mut collected = Collected::default();
         let measure = self.measure();
-        let service = NEXT_SERVICE % self.topology.services();
         let name = format!("loadgen-{}", Topology::service_name(service));
         let target = json!({"kind": "MeshService", "name": Topology::service_name(service)});
         for _ in 0..t.times {
             let time = self.next_timeout();
-            let change = Change::timeout(time, 1, self.reaching(service));
+            let change = if service == self.topology.unused() {
+                Change::timeout(time, 1, self.everybody()).of_unused_service()
+            } else {
+                Change::timeout(time, 1, self.reaching(service))
+            };
             let policy = self.policy(&name, &target, time);
             self.change(
                 &change,
@@ -360,8 +440,9 @@ impl Fleet {
                 Some((n, service, _)) if due && turn % 2 == 0 => {
                     alive.pop_front();
                     let change = Change::endpoint_removed(
-                        &Topology::extra_address(n),
-                        &Topology::address(service),
+                        service,
+                        &self.topology.address_of_extra(n),
+                        &self.topology.lasting_address(service),
                         self.reaching(service),
                     );
                     self.begin(&change);
@@ -375,11 +456,14 @@ impl Fleet {
                     )
                 }
                 _ => {
-                    let n = self.next_extra();
+                    let n = self.shared.next_extra();
                     let service = turn * NEXT_SERVICE % self.topology.services();
                     alive.push_back((n, service, Instant::now()));
-                    let change =
-                        Change::endpoint_added(&Topology::extra_address(n), self.reaching(service));
+                    let change = Change::endpoint_added(
+                        service,
+                        &self.topology.address_of_extra(n),
+                        self.reaching(service),
+                    );
                     let extra = self.topology.extra(n, service);
                     self.begin(&change);
                     (
@@ -398,7 +482,7 @@ impl Fleet {
         let mut collected = Collected::default();
         for (change, written) in waiting {
             change.answer_at(written.await.context("a write")??);
-            let missing = change.wait(c.timeout.0).await;
+            let missing = self.missing(&change, c.timeout.0).await;
             collected.add(&change, &missing, &self.topology);
             self.forget(&change);
         }

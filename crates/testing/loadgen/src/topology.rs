@@ -5,9 +5,11 @@ use crate::scenario::{MeshServices, Scenario};
 use serde_json::{Value, json};
 
 /// Port of every inbound.
-const INBOUND_PORT: u16 = 8080;
+pub(crate) const INBOUND_PORT: u16 = 8080;
 /// Port of the first explicit outbound.
 const FIRST_OUTBOUND: usize = 20_000;
+/// A team of the installed mesh has this many services.
+const TEAM: usize = 10;
 
 /// The services and sidecars of a scenario. Sidecar `i` is instance `i / services` of service
 /// `i % services`. The proxies on first use have the numbers after those of the sidecars.
@@ -15,6 +17,9 @@ const FIRST_OUTBOUND: usize = 20_000;
 pub struct Topology {
     services: usize,
     instances: usize,
+    sidecars: usize,
+    /// In the installed mesh, each service has this many instances without a sidecar here.
+    stored: Option<usize>,
     reach: Option<usize>,
     transparent: bool,
     mesh: String,
@@ -28,6 +33,8 @@ impl Topology {
         Topology {
             services: s.services,
             instances: s.instances,
+            sidecars: s.sidecars(),
+            stored: s.installed.as_ref().map(|installed| installed.stored),
             reach: s.reach.services,
             transparent: s.reach.transparent,
             mesh: s.mesh.name.clone(),
@@ -38,7 +45,27 @@ impl Topology {
 
     /// Number of sidecars.
     pub fn sidecars(&self) -> usize {
-        self.services * self.instances
+        self.sidecars
+    }
+
+    /// The service of the installed mesh that no proxy uses. It is one more than the scenario has.
+    pub(crate) fn unused(&self) -> usize {
+        self.services
+    }
+
+    /// The number of the [`Topology::extra`] instances that are stored at the start.
+    pub(crate) fn stored(&self) -> usize {
+        self.stored.unwrap_or(0) * (self.services + 1)
+    }
+
+    pub(crate) fn teams(&self) -> usize {
+        self.services.div_ceil(TEAM)
+    }
+
+    /// The name of a service's team. Neighbours are in different teams, so that a few proxies share
+    /// no more than a sample of all would.
+    pub(crate) fn team_name(&self, service: usize) -> String {
+        format!("team-{}", service % self.teams())
     }
 
     /// Number of services.
@@ -93,6 +120,7 @@ impl Topology {
     pub fn start_order(&self, instances: std::ops::Range<usize>) -> Vec<usize> {
         let mut all =
             Vec::from_iter(instances.start * self.services..instances.end * self.services);
+        all.retain(|sidecar| *sidecar < self.sidecars);
         all.sort_by_key(|sidecar| {
             (
                 self.service_of(*sidecar) % self.stride(),
@@ -122,18 +150,24 @@ impl Topology {
         }
     }
 
-    /// The sidecars that reach a service.
-    pub fn reaching(&self, service: usize) -> Vec<usize> {
-        let from: Vec<usize> = match self.reach {
+    /// The services that reach a service.
+    pub(crate) fn clients(&self, service: usize) -> Vec<usize> {
+        match self.reach {
             None => (0..self.services).collect(),
             Some(n) => (0..n)
                 .map(|j| {
                     (service + self.services * (n + 2) - 1 - j * self.stride()) % self.services
                 })
                 .collect(),
-        };
-        from.iter()
+        }
+    }
+
+    /// The sidecars that reach a service.
+    pub fn reaching(&self, service: usize) -> Vec<usize> {
+        self.clients(service)
+            .iter()
             .flat_map(|s| (0..self.instances).map(move |i| i * self.services + s))
+            .filter(|sidecar| *sidecar < self.sidecars)
             .collect()
     }
 
@@ -154,10 +188,37 @@ impl Topology {
         )
     }
 
+    /// Shuffles the numbers within each /14 of the installed mesh, because consecutive addresses
+    /// would compress better than real ones.
+    fn scatter(&self, n: usize) -> usize {
+        const HOSTS: usize = (1 << 18) - 1;
+        match self.stored {
+            Some(_) => (n & !HOSTS) | (n.wrapping_mul(162_013) & HOSTS),
+            None => n,
+        }
+    }
+
+    /// The address in the Dataplane that [`Topology::extra`] returns.
+    pub(crate) fn address_of_extra(&self, n: usize) -> String {
+        Self::extra_address(self.scatter(n))
+    }
+
+    /// The address of an instance that a service always has.
+    pub(crate) fn lasting_address(&self, service: usize) -> String {
+        match self.stored {
+            Some(stored) => self.address_of_extra(service * stored),
+            None => Self::address(service),
+        }
+    }
+
     /// The Dataplane of a sidecar, in REST form.
     pub fn dataplane(&self, sidecar: usize) -> Value {
         let service = self.service_of(sidecar);
-        let mut networking = self.networking(service, &Self::address(sidecar));
+        let mut networking = self.networking(service, &Self::address(self.scatter(sidecar)));
+        if self.stored.is_some() {
+            // `ikada-dp` says in its metadata that it is transparent.
+            return self.resource(&self.name(sidecar), service, networking);
+        }
         if self.transparent || self.is_on_first_use(sidecar) {
             let mut tp = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
             if self.reach.is_some() && !self.is_on_first_use(sidecar) {
@@ -192,14 +253,15 @@ impl Topology {
             });
             networking["outbound"] = outbounds.collect();
         }
-        self.resource(&self.name(sidecar), networking)
+        self.resource(&self.name(sidecar), service, networking)
     }
 
     /// The Dataplane of an instance that has no sidecar here.
     pub fn extra(&self, n: usize, service: usize) -> Value {
         self.resource(
             &Self::extra_name(n),
-            self.networking(service, &Self::extra_address(n)),
+            service,
+            self.networking(service, &self.address_of_extra(n)),
         )
     }
 
@@ -219,8 +281,15 @@ impl Topology {
         })
     }
 
-    fn resource(&self, name: &str, networking: Value) -> Value {
-        json!({"type": "Dataplane", "mesh": self.mesh, "name": name, "networking": networking})
+    fn resource(&self, name: &str, service: usize, networking: Value) -> Value {
+        let mut resource =
+            json!({"type": "Dataplane", "mesh": self.mesh, "name": name, "networking": networking});
+        if self.stored.is_some() {
+            let app = Self::service_name(service);
+            let team = self.team_name(service);
+            resource["labels"] = json!({"app": app, "kuma.io/workload": app, "team": team});
+        }
+        resource
     }
 }
 

@@ -24,16 +24,23 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const STREAM_WINDOW: u32 = 16 << 20;
 const CONNECTION_WINDOW: u32 = 24 << 20;
 
+/// The sending side of a connection.
+pub struct Channel {
+    /// Opens streams.
+    pub send: h2::client::SendRequest<Bytes>,
+    /// A connection has one ping at a time.
+    pub pings: Mutex<h2::PingPong>,
+    /// The node at its other end.
+    pub node: SocketAddr,
+}
+
 /// An open connection: the way to make requests, and what drives it.
-pub type Http2 = (
-    h2::client::SendRequest<Bytes>,
-    h2::client::Connection<TlsStream<TcpStream>, Bytes>,
-);
+pub type Http2 = (Channel, h2::client::Connection<TlsStream<TcpStream>, Bytes>);
 
 /// A connection that several proxies use. It closes when the last of them drops it.
 pub struct Shared {
     /// Opens streams.
-    pub send: h2::client::SendRequest<Bytes>,
+    pub channel: Channel,
     driver: JoinHandle<()>,
 }
 
@@ -127,12 +134,12 @@ impl Transport {
         }
         let attempt = group.attempts;
         group.attempts += 1;
-        let (send, connection) = self.connect(n, attempt).await?;
+        let (channel, connection) = self.connect(n, attempt).await?;
         // Its streams learn of an error by themselves.
         let driver = tokio::spawn(async move {
             connection.await.ok();
         });
-        let open = Arc::new(Shared { send, driver });
+        let open = Arc::new(Shared { channel, driver });
         group.open = Arc::downgrade(&open);
         Ok(open)
     }
@@ -172,6 +179,15 @@ impl Transport {
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .enable_push(false);
-        Ok(builder.handshake(stream).await?)
+        let (send, mut connection) = builder.handshake(stream).await?;
+        let pings = connection
+            .ping_pong()
+            .context("the connection cannot ping")?;
+        let channel = Channel {
+            send,
+            pings: Mutex::new(pings),
+            node: address,
+        };
+        Ok((channel, connection))
     }
 }

@@ -29,7 +29,6 @@ use envoy_types::pb::{
     },
     google::protobuf::Any,
 };
-use prost::Message as _;
 
 fn any(t: &str, m: &impl prost::Message) -> Any {
     Any {
