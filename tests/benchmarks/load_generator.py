@@ -22,7 +22,9 @@ class LoadGenerator(Process):
         self, nodes: Sequence[Node], scenario: Json, program: Path = PROGRAMS / "ikada-loadgen"
     ) -> None:
         addresses = ",".join(f"127.0.0.1:{node.dp_port}" for node in nodes)
-        flags = ["--stdin", "--skip-verify", "--api", nodes[0].api, "--cp-address", addresses]
+        # The churn of the installed mesh must go on when the first node, which leads, is killed.
+        api = nodes[-1 if "installed" in scenario else 0].api
+        flags = ["--stdin", "--skip-verify", "--api", api, "--cp-address", addresses]
         super().__init__(nodes[0].folder, "loadgen", program, "run", "scenario.yaml", *flags)
         (self.home / "scenario.yaml").write_text(json.dumps(scenario))
         # Its latest notes, which count lost streams and late endpoints since its start.
@@ -30,8 +32,15 @@ class LoadGenerator(Process):
 
     def step(self, name: str, **fields: object) -> Json:
         """Runs a step, and returns its report."""
+        return self.ask({name: fields})
+
+    def status(self) -> Json:
+        """Returns the counters, once the mesh is set up."""
+        return self.ask({"idle": "1ms"})
+
+    def ask(self, step: Json) -> Json:
         assert self.child and self.child.stdin and self.child.stdout
-        self.child.stdin.write(json.dumps({name: fields}).encode() + b"\n")
+        self.child.stdin.write(json.dumps(step).encode() + b"\n")
         self.child.stdin.flush()
         line = self.child.stdout.readline()
         if not line:

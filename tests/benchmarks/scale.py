@@ -1,13 +1,15 @@
 """Grows a mesh on three nodes to 100,000 simulated proxies, and measures the same steps at each
 size.
 
+The rows "each proxy" divide the cost for all nodes by the number of proxies. `--only costs`
+measures just those, and `--nodes 1 --sizes 1000` does so for one node.
+
 A step that fails is reported, and the run goes on. A size that would not fit into the memory or the
 time is reduced, and the run ends at once if it reaches either limit. The exit code is 1 if a step
 has failed or was cut short.
 """
 
 import argparse
-import contextlib
 import json
 import math
 import os
@@ -23,27 +25,22 @@ from functools import partial
 from http.client import HTTPException
 from pathlib import Path
 
-from tests.system.harness import (
-    PROGRAMS,
-    Cluster,
-    Failure,
-    Node,
-    Process,
-    cpu_seconds,
-    fetch,
-    memory_bytes,
-    wait_until,
-)
+from tests.system.harness import PROGRAMS, Failure, Json, Process, memory_bytes, wait_until
 
 from .load_generator import LoadGenerator, proxies_per_connection
+from .measured_nodes import MIB, CpuMeter, Nodes, read, resident_bytes
+from .proxy_cost import Costs
 
 MESH = "/meshes/default"
-MIB = 1 << 20
 GIB = 1 << 30
 # The longest time of a step, in seconds.
 STEP_LIMIT = 1200
-# The nodes are quiet when they use less than this share of a core together.
-QUIET = 0.25
+# In the installed mesh, a step ends only after this many seconds without progress.
+STALL_LIMIT = 180
+# A step prints its progress at this interval, in seconds.
+PROGRESS = 20
+# A service of the installed mesh has at least this many instances, including the proxies.
+INSTANCES = 3
 ONE_SERVICE_POLICY = {
     "type": "MeshTimeout",
     "mesh": "default",
@@ -57,49 +54,6 @@ ONE_SERVICE_POLICY = {
         ]
     },
 }
-
-
-def read(url: str) -> str:
-    return fetch(url, timeout=120)
-
-
-def resident_bytes(process: Process) -> int:
-    if child := process.child:
-        with contextlib.suppress(OSError):
-            return memory_bytes(f"/proc/{child.pid}/status", "VmRSS")
-    return 0
-
-
-class CpuMeter:
-    """Adds up the CPU time of programs across their restarts."""
-
-    def __init__(self, *processes: Process) -> None:
-        self.processes = processes
-        self.by_pid: dict[int, float] = {}
-
-    def read(self) -> float:
-        for process in self.processes:
-            if process.is_running():
-                with contextlib.suppress(OSError):
-                    self.by_pid[process.pid] = cpu_seconds(process.pid)
-        return sum(self.by_pid.values())
-
-
-class MeasuredNode(Node):
-    def __init__(self, programs: Path, folder: Path, name: str) -> None:
-        self.programs = programs
-        super().__init__(
-            folder,
-            name,
-            MONITORING_ASSIGNMENT_SERVER_ENABLED="false",
-            # The nodes wait for shared cores, which the timeouts of `lan` would take for a failure.
-            RAFT_PROFILE="wan",
-            # Rebalancing after a restart would add its reconnects to the later steps.
-            DP_SERVER_REBALANCE_INTERVAL="0s",
-        )
-
-    def proxies(self) -> int:
-        return int(json.loads(read(f"{self.diagnostics}/propagation?last=1"))["proxies"])
 
 
 @dataclass
@@ -122,14 +76,52 @@ class Row:
         )
 
 
+def scenario(options: argparse.Namespace) -> Json:
+    proxies = options.sizes[-1]
+    common = {
+        "name": "scale",
+        "services": options.services,
+        "instances": math.ceil(proxies / options.services),
+        "proxiesPerConnection": options.per_connection,
+    }
+    if options.scenario == "outbounds":
+        return common
+    if options.scenario == "lists":
+        return common | {
+            "reach": {"services": 20, "transparent": True},
+            "mesh": {"meshServices": options.mesh_services},
+            "firstUse": options.first_use,
+        }
+    installed = {
+        "proxies": proxies,
+        "stored": max(1, INSTANCES - options.sizes[0] // options.services),
+        "register": not options.stored_dataplanes,
+        "churn": options.churn,
+    }
+    if options.generator:
+        installed["generator"] = options.generator
+    return common | {"installed": installed}
+
+
 class Run:
     """The nodes, the load generator, and a watchdog that enforces the memory and time limits."""
 
     def __init__(self, options: argparse.Namespace, folder: Path) -> None:
         self.options = options
         self.folder = folder
-        self.nodes: list[MeasuredNode] = []
-        self.programs: list[Process] = []
+        self.is_installed = options.scenario == "installed"
+        self.timeout = f"{STALL_LIMIT if self.is_installed else STEP_LIMIT}s"
+        self.nodes = Nodes(options.programs, folder, options.nodes)
+        program = options.loadgen or options.programs / "ikada-loadgen"
+        self.generator = LoadGenerator(self.nodes, scenario(options), program)
+        self.generator_cpu = CpuMeter(self.generator)
+        self.programs: list[Process] = [*self.nodes, self.generator]
+        has_churn = self.is_installed and options.churn > 0
+        self.costs = Costs(self.nodes, self.generator, has_churn, options.times, self.timeout)
+        self.step = "start"
+        self.progress_at = time.monotonic() + PROGRESS
+        # The streams that ended because their node was killed.
+        self.killed_streams = 0
         self.rows: list[Row] = []
         self.proxies = 0
         self.peak = 0
@@ -155,7 +147,20 @@ class Run:
                 self.stopped = self.stopped or f"{self.options.minutes:g} minutes have passed"
             if self.stopped:
                 self.kill()
+            elif time.monotonic() > self.progress_at:
+                self.print_progress()
             time.sleep(0.2)
+
+    def print_progress(self) -> None:
+        self.progress_at = time.monotonic() + PROGRESS
+        log = self.generator.log
+        is_recent = log.exists() and time.time() - log.stat().st_mtime < PROGRESS / 2
+        print(
+            f"{self.step}: {self.memory() / GIB:.1f} GiB in use, "
+            f"{self.spare_memory() / GIB:.1f} GiB, {self.deadline - time.monotonic():.0f} s left",
+            self.generator.last_lines(1).rstrip() if is_recent else "",
+            file=sys.stderr,
+        )
 
     def kill(self) -> None:
         """The watchdog calls this too, so it changes no field of a `Process`."""
@@ -170,44 +175,30 @@ class Run:
             raise Failure(self.stopped)
 
     def start(self) -> None:
-        options = self.options
-        self.nodes = [
-            MeasuredNode(options.programs, self.folder, f"node-{number}") for number in range(3)
-        ]
-        self.programs += self.nodes
-        Cluster(self.nodes).start()
+        if self.options.profiles:
+            self.options.profiles.mkdir(parents=True, exist_ok=True)
+            self.nodes[-1].set(
+                DIAGNOSTICS_DEBUG_ENDPOINTS="true", DIAGNOSTICS_HEAP_PROFILING="true"
+            )
+        self.nodes.start()
         self.wait_unless_stopped(lambda: all(node.get(MESH) for node in self.nodes), "all serve")
-        scenario = {
-            "name": "scale",
-            "services": options.services,
-            "instances": options.sizes[-1] // options.services,
-            "reach": {"services": 20, "transparent": True},
-            "mesh": {"meshServices": options.mesh_services},
-            "proxiesPerConnection": options.per_connection,
-            "firstUse": options.first_use,
-        }
-        program = options.loadgen or options.programs / "ikada-loadgen"
-        self.generator = LoadGenerator(self.nodes, scenario, program)
-        self.programs.append(self.generator)
         self.generator.launch()
-        self.nodes_cpu = CpuMeter(*self.nodes)
-        self.generator_cpu = CpuMeter(self.generator)
-
-    def settle(self, seconds: float) -> None:
-        """Waits until the nodes are quiet, for at most this long."""
-        end = time.monotonic() + seconds
-        while time.monotonic() < end:
-            before = self.nodes_cpu.read()
-            time.sleep(0.5)
-            if self.nodes_cpu.read() - before < QUIET * 0.5:
-                return
 
     def measure(self, step: str, work: Callable[[], str]) -> bool:
+        self.step = step
+        self.progress_at = time.monotonic() + PROGRESS
+        if not self.options.profiles:
+            return self.add_row(step, work)
+        name = "-".join([str(self.proxies), *step.replace(":", "").split()])
+        with self.nodes[-1].profiled(self.options.profiles / name):
+            return self.add_row(step, work)
+
+    def add_row(self, step: str, work: Callable[[], str]) -> bool:
         """Prints the row of a step. Its CPU time includes what the nodes do afterwards, and its
         wall time does not.
         """
         start = time.monotonic()
-        cpu = self.nodes_cpu.read()
+        cpu = self.nodes.cpu.read()
         own = self.generator_cpu.read()
         notes = self.generator.notes
         try:
@@ -221,8 +212,10 @@ class Run:
             filter(None, [result, *(note for note in self.generator.notes if note not in notes)])
         )
         # Proxies that have connected cause certificates, insights and statuses for a while.
-        self.settle(45 if step in ("connect", "kill the leader") else 2)
-        cpu = self.nodes_cpu.read() - cpu
+        longest = 10 if self.is_installed else 45
+        limit = longest if step in ("connect", "kill the leader") else 2
+        self.nodes.settle(limit, self.costs.background_cpu)
+        cpu = self.nodes.cpu.read() - cpu
         own = self.generator_cpu.read() - own
         memory = [resident_bytes(node) // MIB for node in self.nodes]
         self.rows.append(
@@ -243,11 +236,14 @@ class Run:
         return not has_failed
 
     def grow(self, proxies: int) -> str:
-        added = proxies - self.proxies
         self.proxies = proxies
-        instances = proxies // self.options.services
-        report = self.generator.step("grow", instances=instances, timeout=f"{STEP_LIMIT}s")
-        return f"{added:,} new proxies, {report['responses']:,} responses"
+        self.costs.begin_growth(proxies)
+        instances = math.ceil(proxies / self.options.services)
+        report = self.generator.step("grow", instances=instances, timeout=self.timeout)
+        return (
+            f"{self.costs.added:,} new proxies, {report['responses']:,} responses, "
+            f"{report['bytes'] / 1e6:,.0f} MB, {report['catalogues']:,} proxies have a catalogue"
+        )
 
     def change(self, step: str, **fields: object) -> str:
         times = self.generator.step(step, **{"timeout": "2m", **fields})["propagation"]
@@ -256,7 +252,11 @@ class Run:
         return f"{times['changes']} changes: {percentiles}"
 
     def check(self) -> str:
-        if findings := self.nodes[0].findings("--ignore", "backups,ports,disks"):
+        findings = self.nodes[0].findings("--ignore", "backups,ports,disks")
+        if self.is_installed:
+            # Its stored instances never connect, which `check` reports.
+            return f"{len(findings):,} findings"
+        if findings:
             raise Failure(
                 "; ".join(
                     {
@@ -272,7 +272,8 @@ class Run:
         impact = json.loads(self.nodes[0].ctl("diff", "-f", file, "-o", "json"))["impact"]
         affected = len(impact["proxies"])
         clients = 20 * self.proxies // self.options.services
-        if affected != clients:
+        # A proxy on first use may use any service.
+        if not self.is_installed and affected != clients:
             raise Failure(f"{affected} proxies are affected, but the service has {clients} clients")
         return f"{affected} proxies are affected"
 
@@ -340,12 +341,29 @@ class Run:
         others = [node for node in self.nodes if node is not leader]
         moved = leader.proxies()
         # The leader's CPU time cannot be read after its exit.
-        self.nodes_cpu.read()
+        self.nodes.cpu.read()
+        address = f"127.0.0.1:{leader.dp_port}"
+        before = self.generator.status()["lost"].get(address, 0)
         leader.kill()
-        self.wait_unless_stopped(
-            lambda: sum(node.proxies() for node in others) >= self.proxies, "its proxies have moved"
-        )
-        return f"{moved:,} proxies moved"
+
+        def have_moved() -> bool:
+            configured = self.generator.status()["configured"]
+            self.step = f"kill the leader, {configured:,} proxies are configured"
+            if configured < self.proxies:
+                return False
+            return sum(node.proxies() for node in others) >= self.proxies
+
+        self.wait_unless_stopped(have_moved, "its proxies have moved")
+        self.wait_unless_stopped(lambda: any(node.is_leader() for node in others), "a node leads")
+        self.killed_streams += self.generator.status()["lost"].get(address, 0) - before
+        return f"{moved:,} proxies moved; {self.lost_streams()}"
+
+    def lost_streams(self) -> str:
+        others = sum(self.generator.status()["lost"].values()) - self.killed_streams
+        result = f"lost streams: {self.killed_streams:,} of a killed leader, {others:,} others"
+        if others:
+            raise Failure(result)
+        return result
 
     def restart(self) -> str:
         for node in self.nodes:
@@ -357,11 +375,22 @@ class Run:
         return "proxies per node: " + ", ".join(f"{node.proxies():,}" for node in self.nodes)
 
     def steps(self) -> Iterator[tuple[str, str, Callable[[], str]]]:
-        """The steps that follow each growth: the name that --only takes, the name of the row, and
+        """The steps that follow each growth: the names that --only takes, the name of the row, and
         the work.
         """
         change = self.change
         churn = {"rate": 20, "for": "5s"}
+        costs = self.costs
+        yield "costs policies", "each proxy: connect", costs.connect
+        yield "costs policies", "each proxy: background", costs.background
+        yield "costs policies", "each proxy: memory", costs.memory
+        if self.is_installed:
+            instances = partial(costs.change, "unusedInstances", 50)
+            yield "costs", "each proxy: unused instance", instances
+            yield "costs", "each proxy: unused policy", partial(costs.change, "unusedPolicy")
+            yield "costs", "each proxy: new service", partial(costs.change, "newService")
+        yield "costs policies", "each proxy: mesh-wide policy", partial(costs.change, "meshPolicy")
+        yield "costs", "each proxy: memory afterwards", costs.memory
         yield "idle", "idle", self.idle
         yield "lists", "lists", self.lists
         yield "metrics", "metrics", self.scrape
@@ -374,12 +403,7 @@ class Run:
             "policy on one service",
             lambda: change("servicePolicy", times=3, pause="200ms"),
         )
-        yield (
-            "policies",
-            "mesh-wide policy",
-            lambda: change("meshPolicy", times=1, keep=True, timeout=f"{STEP_LIMIT}s"),
-        )
-        if self.options.first_use:
+        if self.options.scenario == "lists" and self.options.first_use:
             yield "first-use", "first use: connect", lambda: self.first_use(True)
             yield (
                 "first-use",
@@ -393,6 +417,8 @@ class Run:
             )
             yield "first-use", "first use: churn", lambda: change("churn", **churn)
             yield "first-use", "first use: leave", lambda: self.first_use(False)
+        if len(self.nodes) == 1:
+            return
         yield "kill", "kill the leader", self.kill_leader
         yield "kill", "restart it", self.restart
         yield "kill", "endpoint afterwards", lambda: change("endpoints", times=2, pause="0s")
@@ -402,7 +428,9 @@ class Run:
             "| Proxies | Step | Wall s | Nodes' CPU s | Generator's CPU s "
             "| Nodes' MiB | Generator's MiB | Result |\n" + "|---" * 8 + "|"
         )
-        memory = [(0, 0.0)]
+        if not self.measure("set up", partial(self.costs.without_proxies, not self.is_installed)):
+            return
+        memory = [(0, float(self.memory()))]
         seconds = [(0, 0.0)]
         for wanted in self.options.sizes:
             fitting = min(
@@ -410,7 +438,8 @@ class Run:
                 largest(memory, self.memory() + self.spare_memory() - GIB),
                 largest(seconds, self.deadline - time.monotonic()),
             )
-            size = int(fitting) // self.options.services * self.options.services
+            services = self.options.services
+            size = wanted if fitting == wanted else int(fitting) // services * services
             start = time.monotonic()
             if size < wanted:
                 print(
@@ -420,13 +449,14 @@ class Run:
                 )
             if size <= self.proxies or not self.measure("connect", partial(self.grow, size)):
                 return
-            for group, name, work in self.steps():
-                if not self.stopped and group in (self.options.only or [group]):
+            for groups, name, work in self.steps():
+                if not self.stopped and set(groups.split()) & set(self.options.only):
                     self.measure(name, work)
             memory.append((size, self.peak))
             seconds.append((size, time.monotonic() - start))
             if self.stopped:
                 return
+            self.measure("streams", self.lost_streams)
 
 
 def largest(costs: list[tuple[int, float]], limit: float) -> float:
@@ -442,6 +472,7 @@ def arguments() -> argparse.Namespace:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     groups = [
+        "costs",
         "idle",
         "lists",
         "metrics",
@@ -457,12 +488,43 @@ def arguments() -> argparse.Namespace:
         "--programs",
         type=real_path,
         default=PROGRAMS,
-        help="the folder with ikada-cp, ikadactl and ikada-loadgen",
+        help="the folder with ikada-cp and ikada-loadgen, and ikadactl for check, diff and backup",
     )
     parser.add_argument(
         "--loadgen",
         type=real_path,
         help="another ikada-loadgen, to measure the programs of an earlier release",
+    )
+    parser.add_argument(
+        "--scenario",
+        default="installed",
+        choices=["installed", "lists", "outbounds"],
+        help="proxies load services on first use among many policies, list reachable services, "
+        "or have explicit outbounds to legacy services; default: %(default)s",
+    )
+    parser.add_argument("--nodes", type=int, default=3, choices=[1, 3], help="default: %(default)s")
+    parser.add_argument(
+        "--churn",
+        type=float,
+        default=2,
+        help="the installed mesh's changes of instances a second; default: %(default)s",
+    )
+    parser.add_argument(
+        "--stored-dataplanes",
+        action="store_true",
+        help="store the installed mesh's Dataplanes first, so that the proxies register none",
+    )
+    parser.add_argument("--generator", help="the generator that sidecars claim; default: their own")
+    parser.add_argument(
+        "--times",
+        type=int,
+        default=3,
+        help="the most repetitions in a row of costs; default: %(default)s",
+    )
+    parser.add_argument(
+        "--profiles",
+        type=real_path,
+        help="a folder for each step's profiles of the last node; they distort the figures",
     )
     parser.add_argument("--services", type=int, default=10_000, help="default: %(default)s")
     parser.add_argument(
@@ -476,13 +538,13 @@ def arguments() -> argparse.Namespace:
         "--mesh-services",
         default="Exclusive",
         choices=["Exclusive", "Disabled"],
-        help="default: %(default)s",
+        help="the mode of the scenario lists; default: %(default)s",
     )
     parser.add_argument(
         "--first-use",
         type=int,
         default=12,
-        help="the proxies that follow the whole mesh; default: %(default)s",
+        help="the proxies that follow the whole mesh in the scenario lists; default: %(default)s",
     )
     parser.add_argument(
         "--per-connection",
@@ -490,7 +552,11 @@ def arguments() -> argparse.Namespace:
         help="the proxies that share a connection; default: the fewest that the open files allow",
     )
     parser.add_argument(
-        "--only", nargs="+", choices=groups, help="the steps that follow each growth; default: all"
+        "--only",
+        nargs="+",
+        choices=groups,
+        default=groups,
+        help="the steps that follow each growth; default: all",
     )
     parser.add_argument(
         "--keep-free",
@@ -508,14 +574,21 @@ def arguments() -> argparse.Namespace:
         "--json", type=real_path, default="target/bench/scale.json", help="default: %(default)s"
     )
     options = parser.parse_args()
+    if options.times < 1:
+        parser.error("--times must be at least 1")
+    if options.scenario != "lists":
+        options.mesh_services = "Exclusive" if options.scenario == "installed" else "Disabled"
+    multiples = options.sizes[:-1] if options.scenario == "installed" else options.sizes
     if (
         options.services <= 20
         or options.sizes != sorted(set(options.sizes))
-        or any(size <= 0 or size % options.services for size in options.sizes)
+        or options.sizes[0] <= 0
+        or any(size % options.services for size in multiples)
     ):
         parser.error(
             "there must be more than 20 services, "
-            "and the sizes must be rising multiples of their number"
+            "and the sizes must be rising multiples of their number, "
+            "except for the last size of the installed mesh"
         )
     if options.keep and options.keep.exists():
         parser.error(f"{options.keep} exists already")
@@ -538,9 +611,10 @@ def main() -> int:
         flush=True,
     )
     with tempfile.TemporaryDirectory() as temporary:
-        run = Run(options, options.keep or Path(temporary))
+        folder = options.keep or Path(temporary)
+        folder.mkdir(parents=True, exist_ok=True)
+        run = Run(options, folder)
         try:
-            run.folder.mkdir(parents=True, exist_ok=True)
             run.start()
             run.through_sizes()
         except (Failure, OSError, AssertionError) as error:

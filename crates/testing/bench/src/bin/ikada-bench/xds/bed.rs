@@ -27,7 +27,7 @@ pub struct Bed {
     pub cp: Node,
     /// The proxies.
     pub fleet: Fleet,
-    /// The process before anything was in it.
+    /// The process before anything was in it, or with the installed mesh but no proxies.
     pub empty: Usage,
 }
 
@@ -47,18 +47,19 @@ impl Bed {
         let cp = nodes::config(program, dir, "cp")?.launch()?;
         nodes::serves(&cp).await?;
         tokio::time::sleep(BEFORE_EMPTY).await;
-        let empty = usage::of(cp.process.id())?;
+        let mut empty = usage::of(cp.process.id())?;
         let target = Target {
             dp_addresses: vec![nodes::dp_address(&cp)],
             ca: None,
             api: api(&cp)?,
             pid: Some(cp.process.id()),
         };
-        Ok(Bed {
-            fleet: Fleet::new(scenario, target).await?,
-            cp,
-            empty,
-        })
+        let fleet = Fleet::new(scenario, target).await?;
+        if scenario.installed.is_some() {
+            tokio::time::sleep(BEFORE_EMPTY).await;
+            empty = usage::of(cp.process.id())?;
+        }
+        Ok(Bed { fleet, cp, empty })
     }
 
     /// A step, told on standard error.

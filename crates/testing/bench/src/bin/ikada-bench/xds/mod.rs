@@ -26,6 +26,9 @@ pub struct Args {
     /// Numbers of sidecars at which the scenario with 1000 services is measured.
     #[arg(long, value_delimiter = ',', default_values_t = [1000, 10_000])]
     sizes: Vec<usize>,
+    /// The scenario of the groups scale and full. A comparison always has lists.
+    #[arg(long, default_value = "installed", conflicts_with = "base")]
+    scenario: Scenario,
     /// Seconds of the idle rows.
     #[arg(long, default_value_t = 30)]
     idle: u64,
@@ -56,6 +59,15 @@ pub struct Args {
     /// which is emptied first. Default: target/bench.
     #[arg(long)]
     dir: Option<PathBuf>,
+}
+
+/// How each sidecar reaches its 20 services.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Scenario {
+    /// On first use, with teams' policies, logs, traces, metrics and constant churn.
+    Installed,
+    /// By explicit outbounds, with the default policies.
+    Lists,
 }
 
 /// A group of rows.

@@ -10,12 +10,52 @@ use ikada_bench::{
     rows::{MIB, cpu, failure, memory, propagation, row},
 };
 use ikada_harness::Program;
-use ikada_loadgen::scenario::{Churn, Scenario, Span, Step};
+use ikada_loadgen::scenario::{Churn, Installed, Scenario, Span, Step, Times};
 use std::{path::Path, time::Duration};
 
-/// 1000 services, `size` sidecars, each reaching 20 by explicit outbounds; mTLS, default policies.
+/// What the changes of services that it does not use cost for each proxy of the installed mesh.
+async fn unused_services(bed: &Bed, background_cores: f64) -> Vec<Row> {
+    let proxies = bed.fleet.topology.sidecars();
+    let few = Times {
+        keep: true,
+        ..times(3, Duration::ZERO)
+    };
+    // The last of these replaces a change of the background.
+    let many = times(51, Duration::from_millis(50));
+    let mut rows = Vec::new();
+    for (what, step, changes, limit) in [
+        ("new service", Step::NewService(few), few.times, 0.05),
+        (
+            "policy on an unused service",
+            Step::UnusedPolicy(few),
+            few.times,
+            0.05,
+        ),
+        (
+            "instance of an unused service",
+            Step::UnusedInstances(many),
+            many.times - 1,
+            0.01,
+        ),
+    ] {
+        let what = format!("{proxies} sidecars: {what}, for each proxy");
+        let target = format!("≤ {limit} ms of CPU");
+        let step = bed.step(step).await;
+        let each = |total: f64| total / (proxies * changes) as f64;
+        let gross = each(1000.0 * cpu(&step));
+        let net = gross - each(1000.0 * background_cores * step.seconds);
+        let bytes = each(step.bytes as f64);
+        let text = format!("{net:.3} ms of CPU; {gross:.3} ms and {bytes:.0} B with background");
+        rows.push(failure(&what, &step, &target).unwrap_or(row(what, text, &target, net <= limit)));
+    }
+    rows
+}
+
+/// 1000 services, `size` sidecars, each reaching 20; mTLS.
 pub async fn sidecars(size: usize, args: &Args, dir: &Path) -> Result<Vec<Row>> {
-    let scenario = mesh(1000, size)?;
+    let is_installed = args.scenario == super::Scenario::Installed;
+    let mut scenario = mesh(1000, size)?;
+    scenario.installed = is_installed.then(Installed::default);
     let n = scenario.sidecars();
     let mut bed = Bed::start(&Program::built()?, dir, &scenario).await?;
     let mut rows = Vec::new();
@@ -39,25 +79,39 @@ pub async fn sidecars(size: usize, args: &Args, dir: &Path) -> Result<Vec<Row>> 
         .step(Step::Idle(Span(Duration::from_secs(args.idle))))
         .await;
     let percent = 100.0 * cpu(&step) / step.seconds;
-    rows.push(row(
-        named("idle"),
-        format!("{percent:.2} % of a core"),
-        "≤ 1 % of a core",
-        percent <= 1.0 && step.streams == n,
-    ));
+    let text = format!("{percent:.2} % of a core");
+    rows.push(if is_installed {
+        row(
+            named("background of pings and churn"),
+            text,
+            "none",
+            step.streams == n,
+        )
+    } else {
+        row(
+            named("idle"),
+            text,
+            "≤ 1 % of a core",
+            percent <= 1.0 && step.streams == n,
+        )
+    });
     let (steady, _) = memory(&step);
     let each = (steady - bed.empty.resident as f64) / n as f64 / 1024.0;
     let text = format!(
-        "{each:.0} KiB per proxy; {:.0} MiB resident, {:.0} MiB empty",
+        "{each:.0} KiB per proxy; {:.0} MiB resident, {:.0} MiB without proxies",
         steady / MIB,
         bed.empty.resident as f64 / MIB
     );
+    let limit = if is_installed { 100.0 } else { 50.0 };
     rows.push(row(
         named("memory"),
         text,
-        "≤ 64 KiB per proxy",
-        each <= 64.0,
+        &format!("≤ {limit} KiB per proxy"),
+        each <= limit,
     ));
+    if is_installed {
+        rows.extend(unused_services(&bed, percent / 100.0).await);
+    }
 
     let step = bed
         .step(Step::Endpoints(times(
