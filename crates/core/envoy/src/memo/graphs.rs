@@ -47,10 +47,11 @@ impl Memo {
         let mut graph =
             known.unwrap_or_else(|| Graph::new(context.world, mesh, zone, context.include_shadow));
         graph.follow(context.world);
+        // Storing it again counts towards a sweep, so small changes of its size are ignored.
         let vertices = graph.vertices();
         let table = slot.insert(graph).table();
         drop(slot);
-        if vertices != shared.vertices {
+        if vertices.abs_diff(shared.vertices) > shared.vertices / 8 {
             let resized = SharedGraph { vertices, ..shared };
             self.insert(key, resized, None, Effort::default(), OnConflict::Replace);
         }

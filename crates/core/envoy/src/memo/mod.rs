@@ -168,7 +168,6 @@ impl Memo {
         let staying = self
             .table::<K>()
             .insert(account, key, value, trace, effort, on_conflict);
-        account.note_change();
         self.sweep_if_over_budget();
         staying
     }

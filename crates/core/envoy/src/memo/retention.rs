@@ -1,7 +1,7 @@
 //! Decides what the caches keep: what the latest generation of some proxy has used.
 //!
-//! - A sweep removes the entries whose lease nobody holds. It runs when the caches have grown in
-//!   proportion to their number of entries, so its cost is a fixed share of making that much.
+//! - A sweep removes the entries whose lease nobody holds. It runs when enough new bytes were
+//!   stored for each entry that it visits, so its cost is a fixed share of making them.
 //! - [`Memo::tidy`] also drops what has become outdated while no proxy was regenerated.
 //! - Above the budget, the proxies that were generated longest ago lose their leases.
 
@@ -22,9 +22,9 @@ use std::sync::{
 
 /// The budget of all caches is this many times the bytes of `xdsServer.generationBudget`.
 const GENERATION_BUDGETS: usize = 8;
-/// The caches grow by this many bytes between two sweeps, and by [`GROWTH_PER_ENTRY`].
-const MIN_GROWTH: usize = 1 << 20;
-const GROWTH_PER_ENTRY: usize = 64;
+/// This many bytes are stored between two sweeps, and [`SWEEP_BYTES_PER_ENTRY`] for each entry.
+const SWEEP_BYTES: usize = 1 << 20;
+const SWEEP_BYTES_PER_ENTRY: usize = 64;
 /// A removed entry releases those that it was made from. No such chain is longer than this.
 const MAX_PASSES: usize = 8;
 /// Above the budget, the proxies lose their leases in this many steps at most.
@@ -45,8 +45,11 @@ pub struct CacheSize {
 #[derive(Default)]
 pub(super) struct Account {
     bytes: AtomicUsize,
-    /// The next sweep is due at [`MIN_GROWTH`] more than this.
-    allowance: AtomicUsize,
+    /// The bytes stored since the last sweep. What they replace is not subtracted, because an
+    /// unused key may keep it alive until the next sweep.
+    stored: AtomicUsize,
+    /// The number of entries after the last sweep.
+    entries: AtomicUsize,
     /// An entry, a lease or an input has changed since [`Memo::tidy`] last began.
     has_changed: AtomicBool,
 }
@@ -56,6 +59,12 @@ impl Account {
     pub(super) fn resize(&self, before: usize, after: usize) {
         // The addition wraps, so it subtracts if the size has fallen.
         self.bytes.fetch_add(after.wrapping_sub(before), Relaxed);
+    }
+
+    /// Notes a new value, which brings the next sweep closer.
+    pub(super) fn note_stored(&self, bytes: usize) {
+        self.stored.fetch_add(bytes, Relaxed);
+        self.note_change();
     }
 
     /// Makes the next [`Memo::tidy`] look at the entries.
@@ -68,7 +77,7 @@ impl Account {
     }
 
     fn is_sweep_due(&self) -> bool {
-        self.bytes() > self.allowance.load(Relaxed) + MIN_GROWTH
+        self.stored.load(Relaxed) > SWEEP_BYTES + SWEEP_BYTES_PER_ENTRY * self.entries.load(Relaxed)
     }
 }
 
@@ -177,8 +186,8 @@ impl Retention {
             self.evict(budget);
         }
         let entries: usize = self.caches().iter().map(|cache| cache.size().entries).sum();
-        let allowance = self.account.bytes() + GROWTH_PER_ENTRY * entries;
-        self.account.allowance.store(allowance, Relaxed);
+        self.account.entries.store(entries, Relaxed);
+        self.account.stored.store(0, Relaxed);
     }
 }
 

@@ -138,6 +138,7 @@ impl<K: Remembered> Table<K> {
         entry.key_bytes = key_bytes;
         entry.value_bytes = value_bytes;
         entries.resize(account, before, key_bytes + value_bytes);
+        account.note_stored(key_bytes + value_bytes);
         drop(entries);
         None
     }

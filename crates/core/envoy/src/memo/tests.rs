@@ -161,3 +161,27 @@ fn a_key_is_weighed_without_saying_so() {
             .any(|size| size.name == "named" && size.bytes > MIB)
     );
 }
+
+#[test]
+fn a_replaced_value_does_not_pile_up_in_unused_keys() {
+    #[derive(PartialEq, Eq, Hash)]
+    struct Derived(ByPtr<()>);
+    impl Remembered for Derived {
+        type Value = ();
+        const NAME: &'static str = "derived";
+        fn weight(&self, (): &()) -> usize {
+            0
+        }
+    }
+    let memo = Memo::default();
+    let generate = || {
+        let (value, effort) = measure(Arc::<()>::default);
+        memo.put(Large(0), value.clone(), Trace::of_all(1, []), effort);
+        memo.intern(Derived(ByPtr(value.clone())), || ());
+        Arc::downgrade(&value)
+    };
+    let versions: Vec<_> = (0..100)
+        .map(|_| memo.for_proxy(&proxy(0), generate))
+        .collect();
+    assert!(alive(&versions) <= 2);
+}
