@@ -157,6 +157,7 @@ async fn metrics_count_what_happened_and_are_in_the_manual() -> Result<()> {
         ),
         ("grpc_server_msg_received_total", "StreamHealthCheck"),
         ("grpc_server_msg_sent_total", "DeltaAggregatedResources"),
+        ("ikada_cache_bytes", "cache=\"inbounds\""),
         ("ikada_data_dir_free_bytes", ""),
         (
             "ikada_mesh_ca_expiration_timestamp_seconds",

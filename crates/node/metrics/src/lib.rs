@@ -4,6 +4,7 @@
 //! [`Metrics::registry`].
 
 mod backups;
+mod caches;
 mod components;
 mod credentials;
 mod grpc;
@@ -121,6 +122,8 @@ pub struct Metrics {
     pub components: components::ComponentMetrics,
     /// When certificates and tokens expire.
     pub credentials: credentials::CredentialMetrics,
+    /// The caches of generation.
+    pub caches: caches::CacheMetrics,
     /// The OTLP export.
     pub otlp: otlp::OtlpMetrics,
     /// Settings in which the members of the cluster differ.
@@ -223,6 +226,7 @@ impl Metrics {
             store: store::StoreMetrics::new(&mut registry),
             components: components::ComponentMetrics::new(&mut registry),
             credentials: credentials::CredentialMetrics::new(&mut registry),
+            caches: caches::CacheMetrics::new(&mut registry),
             otlp: otlp::OtlpMetrics::new(&mut registry),
             differing_settings: Gauge::default(),
             registry: Registry::default(),

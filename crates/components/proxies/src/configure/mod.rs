@@ -2,6 +2,7 @@
 
 pub(crate) mod assemble;
 pub(crate) mod batches;
+mod caches;
 pub(crate) mod hosts;
 pub(crate) mod inspect;
 pub(crate) mod plan;

@@ -88,6 +88,7 @@ fn client_version(metadata: &ikada_envoy::ProxyMetadata) -> &str {
 impl Proxies {
     /// Collects the values that are computed when the metrics are scraped.
     pub fn observed(&self) -> Observed {
+        self.observe_caches();
         let mut observed = Observed {
             interned: self.configure.interner.len(),
             ca_lookups: self.certificates.ca_lookups(),

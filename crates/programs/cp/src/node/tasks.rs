@@ -69,6 +69,10 @@ impl Node {
             proxies.clone().run_external_cas(self.stop.clone()),
         ));
         self.tracker.spawn(tasks.named(
+            "cache cleanup",
+            proxies.clone().run_cache_cleanup(self.stop.clone()),
+        ));
+        self.tracker.spawn(tasks.named(
             "token revocations",
             proxies.clone().run_revocations(self.stop.clone()),
         ));
