@@ -14,6 +14,7 @@
 //! | `#[ignore = "needs shared"]` | `make conformance`; only these tests may call [`shared`] |
 //! | `#[ignore = "soak"]` | `make soak` |
 
+pub mod edits;
 pub mod exceptions;
 #[cfg(test)]
 mod layers;

@@ -8,7 +8,8 @@ use std::{
 /// Bytes since the last reset.
 #[derive(Clone, Copy, Debug)]
 pub struct Usage {
-    held: isize,
+    /// What was allocated, less what was freed.
+    pub held: isize,
     /// The most that was held at one time.
     pub peak: usize,
     /// The sum of all allocations.

@@ -5,6 +5,7 @@ mod allocator;
 mod budget;
 mod envoy;
 mod limits;
+mod memory;
 mod mesh;
 mod patches;
 mod warnings;
