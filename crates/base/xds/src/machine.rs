@@ -14,8 +14,9 @@
 //! For the same reason a newer set of clusters replaces an unanswered one. Clusters are removed
 //! last, when listeners and routes have settled (make before break). Secrets and runtime wait for
 //! nobody. Listeners are added and removed in one response: Envoy removes first, and a renamed
-//! listener keeps its port.
+//! listener keeps its port. The [`catalogue`] has rules of its own.
 
+mod catalogue;
 mod names;
 mod order;
 mod request;
@@ -25,8 +26,9 @@ use crate::{
     options::Options,
     resource::Encoded,
     snapshot::Snapshot,
-    type_url::{CLUSTER, ENDPOINTS, LISTENER, ROUTE, rank},
+    type_url::{CATALOGUE, CLUSTER, ENDPOINTS, LISTENER, ROUTE, rank},
 };
+use ikada_first_use::catalogue::MANIFEST;
 use order::Release;
 use request::Answer;
 pub(crate) use request::{Refusal, Request, Update};
@@ -319,14 +321,23 @@ impl Machine {
                     verdict = Some((pending, None));
                 }
                 Answer::Nack(pending, message) => {
-                    let rejected =
-                        t.reject(variant, &pending, &message, now + self.limits.nack_retry);
+                    let retry_at = now + self.limits.nack_retry;
+                    let is_catalogue = &*request.type_url == CATALOGUE;
+                    let rejected = if is_catalogue && catalogue::blames_manifest(&message) {
+                        t.accept(variant, &pending);
+                        let sent = pending.upserts.iter().find(|e| &**e.name() == MANIFEST);
+                        let manifest = sent.or_else(|| typed?.get(MANIFEST));
+                        Vec::from_iter(manifest.map(|manifest| t.reject_one(manifest, retry_at)))
+                    } else {
+                        t.reject(variant, &pending, &message, retry_at)
+                    };
                     // A failed retry must not delay the next change.
                     let is_retry = t.is_retrying;
                     // A client that loads services at their first use can reject what it has
                     // accepted before.
                     self.synced_told = false;
-                    t.hold_until = (!is_retry).then(|| now + self.limits.nack_backoff);
+                    t.hold_until =
+                        (!is_retry && !is_catalogue).then(|| now + self.limits.nack_backoff);
                     verdict = Some((pending, Some((message, rejected, is_retry))));
                 }
             }
@@ -396,7 +407,11 @@ impl Machine {
                 && !t.has_rejected()
                 && t.diff.as_ref().is_some_and(|d| d.is_empty() && !d.waits)
         };
-        if self.synced_told || self.types.is_empty() || !self.types.iter().all(settled) {
+        if self.synced_told
+            || self.types.is_empty()
+            || !self.types.iter().all(settled)
+            || !self.has_sent_catalogue()
+        {
             return None;
         }
         self.synced_told = true;
@@ -520,24 +535,23 @@ impl Machine {
                 };
             }
         }
+        self.release_pages();
         // While the client rejects a listener or route, what it has instead may refer to clusters
         // that are gone from the snapshot.
-        let settled = |m: &Self, url: &str| {
-            m.state(url).is_none_or(|t| {
-                t.pending.is_none()
-                    && !t.has_rejected()
-                    && t.diff.as_ref().is_none_or(Diff::is_empty)
-            })
-        };
         let listeners_asked =
             self.state(LISTENER).is_some() || self.settle_until.is_none_or(|until| until <= now);
-        let cluster_removals = listeners_asked && settled(self, LISTENER) && settled(self, ROUTE);
+        let cluster_removals =
+            listeners_asked && self.is_settled(LISTENER) && self.is_settled(ROUTE);
         let (at, removals, release) = self.types.iter().enumerate().find_map(|(at, t)| {
-            let removals = &**t.type_url() != CLUSTER || cluster_removals;
-            let diff = t
-                .diff
-                .as_ref()
-                .filter(|d| d.adds() || (removals && !d.removals.is_empty()))?;
+            let diff = t.diff.as_ref().filter(|diff| !diff.is_empty())?;
+            let removals = match &**t.type_url() {
+                CLUSTER => cluster_removals && self.has_sent_catalogue(),
+                CATALOGUE => self.may_remove_pages(t),
+                _ => true,
+            };
+            if !diff.adds() && !removals {
+                return None;
+            }
             if t.pending.is_some() || t.hold_until.is_some_and(|until| until > now) {
                 return None;
             }
@@ -591,6 +605,8 @@ impl Machine {
     }
 }
 
+#[cfg(test)]
+mod catalogue_tests;
 #[cfg(test)]
 mod hostile_tests;
 #[cfg(test)]

@@ -190,6 +190,17 @@ impl Encoded {
         }
     }
 
+    /// The same name and version with another body.
+    pub(crate) fn with_body(&self, body: Bytes) -> Arc<Self> {
+        let resource = Resource {
+            name: self.name.clone(),
+            type_url: self.type_url,
+            version: self.version,
+            body,
+        };
+        Arc::new(Encoded::new(&resource, self.version, self.version_text()))
+    }
+
     /// Name of the resource.
     pub fn name(&self) -> &Arc<str> {
         &self.name

@@ -143,9 +143,11 @@ where
             header::CONTENT_TYPE,
             HeaderValue::from_static("application/grpc"),
         );
-        response
-            .headers_mut()
-            .insert(ikada_first_use::HEADER, HeaderValue::from_static("1"));
+        for name in [ikada_first_use::HEADER, ikada_first_use::catalogue::HEADER] {
+            response
+                .headers_mut()
+                .insert(name, HeaderValue::from_static("1"));
+        }
         ready(Ok(response))
     }
 }

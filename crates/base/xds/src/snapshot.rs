@@ -1,16 +1,24 @@
 //! What a proxy should have: immutable, shared, cheap to compare.
 
 use crate::{
-    resource::{Encoded, Interner, Resource, content_hash, mix},
-    type_url::{CLUSTER, ENDPOINTS, ORDER, rank},
+    resource::{Encoded, Interner, Resource, mix},
+    type_url::{CATALOGUE, CLUSTER, ENDPOINTS, ORDER, rank},
 };
-use std::{cmp::Ordering, sync::Arc};
+use bytes::Bytes;
+use ikada_first_use::catalogue::{MANIFEST, Page};
+use std::{
+    cmp::Ordering,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 /// All resources of one type, in order of name.
 #[derive(Debug, Default)]
 pub struct Typed {
     entries: Box<[Arc<Encoded>]>,
     digest: u64,
+    /// The pages of a catalogue in order of name, until the client has them. Their entries have no
+    /// bodies, because what is sent depends on the version that the client has.
+    pages: Mutex<Box<[Arc<Page>]>>,
 }
 
 impl Typed {
@@ -18,6 +26,7 @@ impl Typed {
         Typed {
             digest: digest(&entries),
             entries,
+            pages: Mutex::default(),
         }
     }
     /// By name.
@@ -48,6 +57,17 @@ impl Typed {
     pub fn digest(&self) -> u64 {
         self.digest
     }
+    /// The page with this name, unless the pages were released.
+    pub fn page(&self, name: &Arc<str>) -> Option<Arc<Page>> {
+        let pages = self.pages.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = pages.binary_search_by(|page| by_name(page.name(), name));
+        pages.get(at.ok()?).cloned()
+    }
+
+    pub(crate) fn release_pages(&self) {
+        *self.pages.lock().unwrap_or_else(PoisonError::into_inner) = Box::default();
+    }
+
     /// No resource has come or gone between the two.
     pub(crate) fn has_names_of(&self, other: &Typed) -> bool {
         self.len() == other.len()
@@ -88,6 +108,14 @@ pub struct Snapshot {
     /// In serving order.
     types: Box<[(&'static str, Arc<Typed>)]>,
     digest: u64,
+}
+
+/// The result of [`Snapshot::with_pages`].
+#[derive(Debug)]
+pub struct Paged {
+    pub snapshot: Snapshot,
+    /// The bytes that a client with the earlier snapshot is sent.
+    pub bytes: usize,
 }
 
 impl Snapshot {
@@ -131,22 +159,66 @@ impl Snapshot {
             *entries.get_mut(at)? = interner.encoded(&r, version);
         }
         let typed = interner.list(Typed::new(entries));
-        let types = self.types.iter().map(|(url, t)| {
-            (
-                *url,
-                if *url == ENDPOINTS {
-                    typed.clone()
-                } else {
-                    t.clone()
-                },
-            )
-        });
-        Some(Snapshot::of(types.collect()))
+        Some(self.with_type(ENDPOINTS, &typed))
     }
-    fn of(types: Box<[(&'static str, Arc<Typed>)]>) -> Snapshot {
-        let digest = types.iter().fold(0, |d, (url, t)| {
-            mix(mix(d, content_hash([url.as_bytes()])), t.digest)
+
+    /// The manifest and the pages, if there is a manifest.
+    pub fn catalogue(&self) -> Option<&Typed> {
+        let typed = self.typed(CATALOGUE)?;
+        typed.get(MANIFEST).map(|_| &**typed)
+    }
+
+    /// The same with these pages in place of its own, or `None` if it has no manifest. The result
+    /// serves only one stream, which releases the pages when its client has them.
+    pub fn with_pages(&self, interner: &Interner, mut pages: Vec<Arc<Page>>) -> Option<Paged> {
+        let before = self.typed(CATALOGUE)?;
+        let manifest = before.get(MANIFEST)?;
+        pages.retain(|page| !page.is_empty());
+        pages.sort_by(|a, b| a.name().cmp(b.name()));
+        let mut earlier = before.iter().peekable();
+        let mut entries = Vec::with_capacity(pages.len() + 1);
+        let mut bytes = 0;
+        for page in &pages {
+            while earlier
+                .next_if(|e| by_name(e.name(), page.name()).is_lt())
+                .is_some()
+            {}
+            let known = earlier.next_if(|e| by_name(e.name(), page.name()).is_eq());
+            if let Some(same) = known.filter(|known| known.version() == page.version()) {
+                entries.push(same.clone());
+                continue;
+            }
+            let changes = known.and_then(|known| page.since(known.version()));
+            bytes += changes.as_ref().unwrap_or(page.whole()).len();
+            let entry = Resource {
+                name: page.name().clone(),
+                type_url: CATALOGUE,
+                version: page.version(),
+                body: Bytes::new(),
+            };
+            entries.push(interner.encoded(&entry, entry.version));
+        }
+        let at = entries.partition_point(|e| e.name() < manifest.name());
+        entries.insert(at, manifest.clone());
+        let typed = Typed {
+            pages: Mutex::new(pages.into()),
+            ..Typed::new(entries.into())
+        };
+        let snapshot = self.with_type(CATALOGUE, &Arc::new(typed));
+        Some(Paged { snapshot, bytes })
+    }
+
+    fn with_type(&self, type_url: &str, typed: &Arc<Typed>) -> Snapshot {
+        let types = self.types.iter().map(|(url, before)| {
+            let kept = if *url == type_url { typed } else { before };
+            (*url, kept.clone())
         });
+        Snapshot::of(types.collect())
+    }
+
+    fn of(types: Box<[(&'static str, Arc<Typed>)]>) -> Snapshot {
+        // The digest of a type covers its URL.
+        let digest = types.iter().fold(0, |d, (_, t)| mix(d, t.digest));
         Snapshot { types, digest }
     }
     /// Number of resources of all types.
@@ -370,6 +442,7 @@ pub struct MissingEndpoints {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::resource::content_hash;
     use crate::type_url::LISTENER;
     use envoy_types::pb::envoy::config::cluster::v3::{Cluster, cluster::EdsClusterConfig};
     use prost::Message;

@@ -28,6 +28,8 @@ pub struct StreamOpen {
     pub resumes: bool,
     /// It has had something from an earlier stream, whether or not it says what.
     pub returns: bool,
+    /// The report in the first request, with which a sidecar asks for the catalogue.
+    pub report: Option<Report>,
     /// Address of the peer, when the transport tells it (see [`crate::PeerAddr`]).
     pub peer: Option<SocketAddr>,
     /// Ends the stream from outside, e.g. when a newer stream of the same proxy took over. Keep a
@@ -114,7 +116,7 @@ pub trait Session: Send + Sync + 'static {
     fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
         let _ = (type_url, names);
     }
-    /// The client says which services it has loaded. If the endpoints in its snapshot may be out of
+    /// The client says which services it has loaded. If its endpoints or pages may be out of
     /// date, the result is a channel that closes when they are current. A report with a nonce is
     /// answered after that.
     fn on_report(&self, report: Report) -> Option<oneshot::Receiver<()>> {

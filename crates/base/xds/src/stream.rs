@@ -14,7 +14,7 @@ use crate::{
 use bytes::Bytes;
 use envoy_types::pb::envoy::config::core::v3 as envoy_core;
 use http_body::Body;
-use ikada_first_use::REPORT_TYPE;
+use ikada_first_use::{REPORT_TYPE, Report};
 use ikada_request_budget::grpc::{Messages, is_transport_error};
 use std::{net::SocketAddr, pin::Pin, sync::Arc, task::Poll};
 use tokio::{
@@ -132,12 +132,18 @@ impl<S: Session> Drop for Closing<S> {
     }
 }
 
+/// The first request of a stream.
+enum First {
+    Request(Request),
+    Report { report: Report, nonce: String },
+}
+
 /// A stream whose client is known.
 struct Opened<S: Session, B> {
     closing: Closing<S>,
     requests: Messages<B>,
     /// Until it is served.
-    first: Option<Box<Request>>,
+    first: Option<Box<First>>,
     node_id: Box<str>,
     handle: StreamHandle,
     id: u64,
@@ -185,6 +191,10 @@ where
         // The message holds its share of the budget until the node is admitted, because its decoded
         // form is kept until then.
         let _reserved = first.clone();
+        let report = match P::VARIANT {
+            Variant::Delta => decode::<ReportRequest>(first.clone()).map_err(Some)?.report,
+            Variant::StateOfTheWorld => None,
+        };
         let (node, first) = P::read(first).map_err(Some)?;
         let Some(node) = node.filter(|n| !n.id.is_empty()) else {
             return Err(Some(Status::invalid_argument(
@@ -206,12 +216,20 @@ where
                 &first.update,
                 Update::Full { version_info, .. } if !version_info.is_empty()
             );
+        let first = match &report {
+            Some(report) if &*first.type_url == REPORT_TYPE => First::Report {
+                report: report.clone(),
+                nonce: first.response_nonce,
+            },
+            _ => First::Request(first),
+        };
         let open = StreamOpen {
             stream_id: id,
             node,
             credential,
             resumes,
             returns,
+            report,
             delta: P::VARIANT == Variant::Delta,
             peer,
             handle: handle.clone(),
@@ -310,7 +328,7 @@ impl<S: Session> Stream<'_, S> {
     async fn serve<P: Protocol, B>(
         &mut self,
         requests: &mut Messages<B>,
-        first: Box<Request>,
+        first: Box<First>,
         handle: &StreamHandle,
     ) -> End
     where
@@ -321,7 +339,7 @@ impl<S: Session> Stream<'_, S> {
         if let Some(s) = snapshots.borrow_and_update().clone() {
             self.machine.on_snapshot(s);
         }
-        if let Err(end) = self.on_request(*first) {
+        if let Err(end) = self.on_first(*first) {
             return end;
         }
         loop {
@@ -387,7 +405,7 @@ impl<S: Session> Stream<'_, S> {
             while let Some((type_url, names)) = self.machine.missing() {
                 self.session.on_missing(&type_url, &names);
             }
-            let Some(out) = out else {
+            let Some(mut out) = out else {
                 if let Some(answer) = self.answer() {
                     self.responses.send(answer);
                     self.unread_since = Some(now);
@@ -398,6 +416,9 @@ impl<S: Session> Stream<'_, S> {
                 }
                 return Ok(self.machine.wake_at(now));
             };
+            self.machine
+                .fill_pages(&mut out)
+                .map_err(|refusal| refused(refusal.to_string()))?;
             let nonce = out.nonce.to_string();
             let sent = Sent {
                 type_url: &out.type_url.clone(),
@@ -422,12 +443,12 @@ impl<S: Session> Stream<'_, S> {
         }
     }
 
-    /// The answer to a report, once the client has ACKed its current endpoints. The client does not
-    /// ACK it.
+    /// The answer to a report, once the client has its current endpoints and pages. The client does
+    /// not ACK it.
     fn answer(&mut self) -> Option<Response> {
-        let question = self.question.take_if(|question| {
-            question.outdated.is_none() && self.machine.is_quiet(type_url::ENDPOINTS)
-        })?;
+        let question = self
+            .question
+            .take_if(|question| question.outdated.is_none() && self.machine.can_answer_report())?;
         let out = Outgoing {
             type_url: REPORT_TYPE.into(),
             nonce: question.nonce,
@@ -450,21 +471,30 @@ impl<S: Session> Stream<'_, S> {
         if P::VARIANT != Variant::Delta || &*request.type_url != REPORT_TYPE {
             return self.on_request(request);
         }
-        self.options.counts(P::VARIANT).received();
-        let outdated = self.session.on_report(
-            decode::<ReportRequest>(message.clone())
-                .map_err(unreadable)?
-                .report
-                .unwrap_or_default(),
-        );
+        let report = decode::<ReportRequest>(message.clone())
+            .map_err(unreadable)?
+            .report;
+        self.on_report(report.unwrap_or_default(), &request.response_nonce);
+        Ok(())
+    }
+
+    fn on_first(&mut self, first: First) -> Result<(), End> {
+        match first {
+            First::Request(request) => self.on_request(request)?,
+            First::Report { report, nonce } => self.on_report(report, &nonce),
+        }
+        Ok(())
+    }
+
+    fn on_report(&mut self, report: Report, nonce: &str) {
+        self.options.counts(Variant::Delta).received();
+        let outdated = self.session.on_report(report);
         // A report without a nonce does not cancel an earlier question.
-        let nonce = request
-            .response_nonce
+        let nonce = nonce
             .parse()
             .ok()
             .or_else(|| self.question.as_ref().map(|question| question.nonce));
         self.question = nonce.map(|nonce| Box::new(Question { nonce, outdated }));
-        Ok(())
     }
 
     fn check_node(&self, node: Option<Node>) -> Result<(), End> {

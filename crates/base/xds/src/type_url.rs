@@ -15,8 +15,13 @@ pub const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets
 /// Runtime layers.
 pub const RUNTIME: &str = "type.googleapis.com/envoy.service.runtime.v3.Runtime";
 
+/// The pages of the catalogue, and a proxy's manifest. Only `ikada-dp` subscribes to them.
+pub const CATALOGUE: &str = ikada_first_use::catalogue::TYPE_URL;
+
 /// Serving order; types that are not listed come after these.
-pub const ORDER: [&str; 6] = [CLUSTER, ENDPOINTS, LISTENER, ROUTE, SECRET, RUNTIME];
+pub const ORDER: [&str; 7] = [
+    CLUSTER, ENDPOINTS, LISTENER, ROUTE, SECRET, RUNTIME, CATALOGUE,
+];
 
 /// A type URL; the text of one in [`ORDER`] exists once.
 pub(crate) fn shared(type_url: &str) -> Arc<str> {

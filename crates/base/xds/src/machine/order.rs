@@ -33,6 +33,13 @@ impl Machine {
             .is_none_or(|t| t.pending.is_none() && t.diff.as_ref().is_none_or(|d| !d.adds()))
     }
 
+    /// True when the client has ACKed everything of this type, including its removals.
+    pub(super) fn is_settled(&self, type_url: &str) -> bool {
+        self.state(type_url).is_none_or(|t| {
+            t.pending.is_none() && !t.has_rejected() && t.diff.as_ref().is_none_or(Diff::is_empty)
+        })
+    }
+
     pub(super) fn release_of(
         &self,
         t: &TypeState,
@@ -51,6 +58,9 @@ impl Machine {
             .waiting_since
             .map(|since| now.saturating_duration_since(since))
             .unwrap_or_default();
+        if !is_route && self.listeners_await_catalogue(t, diff, waited) {
+            return Release::Nothing;
+        }
         if (clusters_quiet && (!is_route || self.is_quiet(LISTENER)))
             || waited >= self.limits.warming_limit
         {

@@ -64,6 +64,8 @@ pub(crate) enum Refusal {
     TooManyNames { type_url: Arc<str>, limit: usize },
     #[error("a name of {0} bytes, at most {MAX_NAME_BYTES} are accepted")]
     LongName(usize),
+    #[error("an acknowledged page of the catalogue is sent again only on a new stream")]
+    ReleasedPage,
 }
 
 /// What a nonce answers.

@@ -180,6 +180,16 @@ impl TypeState {
         }
     }
 
+    /// The version of a resource that the client has.
+    pub fn known(&self, name: &str) -> Option<u64> {
+        self.names.get(name)?.known()
+    }
+
+    /// Whether a response has been sent on this stream.
+    pub fn has_responded(&self) -> bool {
+        self.last_nonce != 0
+    }
+
     /// Whether the client wants this name.
     pub fn wants(&self, name: &str) -> bool {
         self.wildcard || self.names.get(name).is_some_and(|s| s.is_subscribed())
@@ -311,6 +321,18 @@ impl TypeState {
                 .extend(pending.removals.iter().map(|n| (n.clone(), None)));
         }
         at_fault
+    }
+
+    /// Records that the client rejects one resource, whichever response has brought it.
+    pub fn reject_one(&mut self, resource: &Encoded, retry_at: Instant) -> (Arc<str>, u64) {
+        let name = resource.name();
+        if let Some(slot) = self.names.get_mut(name) {
+            slot.set_known(Some(UNKNOWN_VERSION));
+        }
+        let rare = self.rare();
+        rare.retry_at = Some(retry_at);
+        rare.rejected.insert(name.clone(), Some(resource.version()));
+        (name.clone(), resource.version())
     }
 
     /// State of the world: the names of a request. `first` = the version that a new stream came
