@@ -118,6 +118,7 @@ pub struct Proxy {
     grant: authentication::Grant,
     /// The start and the end of its token's life, in seconds since 1970.
     token_validity: Option<(i64, i64)>,
+    /// Locked before `sync`.
     state: Mutex<State>,
     sync: Mutex<progress::sync::State>,
 }
@@ -141,6 +142,8 @@ struct State {
     first_use: Option<FirstUse>,
     /// What it has loaded of that.
     loaded: Option<Box<configure::batches::Loaded>>,
+    /// It is set if the proxy has asked for the catalogue.
+    usage: Option<configure::catalogues::Usage>,
     /// Why the last generation failed.
     error: Option<String>,
     /// The policies that select it and need a newer Envoy.

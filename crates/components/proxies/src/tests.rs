@@ -3,6 +3,7 @@
 mod authenticator;
 mod batches;
 mod budget;
+mod catalogues;
 mod external;
 mod first_report;
 mod grants;
@@ -182,6 +183,7 @@ impl Bench {
             delta: true,
             resumes,
             returns: resumes,
+            report: None,
             peer: None,
             handle: StreamHandle::default(),
         }

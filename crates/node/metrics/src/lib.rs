@@ -96,6 +96,7 @@ pub struct Metrics {
     certificates_kept: Family<MeshLabel, Plain>,
     certificate_failures: Family<MeshLabel, Plain>,
     interned: Gauge,
+    catalogue_bytes: Gauge,
     ca_cache: Family<CacheResult, Gauge>,
     propagation: [Histogram; Stage::ALL.len()],
     woken: Histogram,
@@ -175,6 +176,8 @@ pub struct Observed {
     pub waiting: BTreeMap<&'static str, usize>,
     /// Different resources of all configurations.
     pub interned: usize,
+    /// The size of all catalogues.
+    pub catalogue_bytes: usize,
     /// When the first certificate of a mesh ends, in seconds since 1970.
     pub expirations: BTreeMap<String, i64>,
     /// The lookups in the cache of parsed CAs so far, by their result.
@@ -206,6 +209,7 @@ impl Metrics {
             certificates_kept: Family::default(),
             certificate_failures: Family::default(),
             interned: Gauge::default(),
+            catalogue_bytes: Gauge::default(),
             ca_cache: Family::default(),
             propagation: Stage::ALL.map(|stage| {
                 propagation.get_or_create_owned(&StageLabel {
@@ -341,6 +345,11 @@ impl Metrics {
             "ikada_xds_resources",
             "Different resources that the configurations of connected proxies consist of",
             m.interned.clone(),
+        );
+        registry.register(
+            "ikada_xds_catalogue_bytes",
+            "Bytes of the catalogues that proxies on first use share",
+            m.catalogue_bytes.clone(),
         );
         registry.register(
             "ikada_log_lines_lost",
@@ -532,6 +541,7 @@ impl Metrics {
                 .set(number(n));
         }
         self.interned.set(number(observed.interned));
+        self.catalogue_bytes.set(number(observed.catalogue_bytes));
         for (result, lookups) in observed.ca_lookups {
             self.ca_cache
                 .get_or_create(&CacheResult {

@@ -8,6 +8,7 @@
 use crate::{
     Proxies, Proxy, ProxyId,
     configure::{
+        deferred::Schedule,
         plan::Plan,
         queue::{Changed, Priority},
     },
@@ -15,99 +16,33 @@ use crate::{
 use ikada_first_use::{FEATURE, Report};
 use ikada_model::Kind;
 use ikada_world::{Change, ChangeSet};
-use parking_lot::Mutex;
-use std::{
-    collections::{HashMap, VecDeque},
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Instant};
 use tokio::sync::oneshot;
 
-/// The pause after a batch is this many times as long as the batch took, up to [`LONGEST_PAUSE`].
-const PAUSE_FACTOR: u32 = 4;
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// A batch adds this many proxies to each round, so that it never queues up in front of another
 /// change.
 const PER_ROUND: usize = 16;
 /// A proxy that uses more assignments than this, or whose names have more bytes, gets no batches.
 const MAX_IN_USE: usize = 1000;
 const MAX_NAME_BYTES: usize = 128 << 10;
-/// The number of deferred revisions that are kept for each mesh.
-const MAX_REVISIONS: usize = 1024;
 
 /// The last report of a proxy.
 pub(crate) struct Loaded {
     /// The number of listeners that it has loaded at their first use.
     pub(crate) listeners: usize,
-    /// The assignments that it uses, in order and each once. It is `None` if they are too many.
-    assignments: Option<Vec<String>>,
+    /// The assignments that it uses, in order and each once. It is `None` if they are too many, or
+    /// if the proxy has the catalogue.
+    pub(super) assignments: Option<Vec<String>>,
     /// Is dropped when the proxy has been generated from this revision.
     waiter: Option<(u64, oneshot::Sender<()>)>,
 }
 
-/// The revisions that the planner has left for batches, by mesh.
-#[derive(Default)]
-pub(crate) struct Deferred(Mutex<HashMap<Arc<str>, Revisions>>);
-
-#[derive(Default)]
-struct Revisions {
-    /// The latest ones, in order.
-    kept: VecDeque<u64>,
-    /// Any revision up to this one may have been deferred too.
-    forgotten: u64,
-    /// The latest one that somebody waits for.
-    awaited: u64,
-}
-
-impl Deferred {
-    fn add(&self, mesh: &Arc<str>, revision: u64) {
-        let mut all = self.0.lock();
-        let revisions = all.entry(mesh.clone()).or_default();
-        revisions.kept.push_back(revision);
-        if revisions.kept.len() > MAX_REVISIONS {
-            revisions.forgotten = revisions.kept.pop_front().unwrap_or_default();
-        }
-    }
-
-    fn last(&self, mesh: &str) -> u64 {
-        self.0
-            .lock()
-            .get(mesh)
-            .and_then(|revisions| revisions.kept.back().copied())
-            .unwrap_or_default()
-    }
-
-    fn awaited(&self, mesh: &str) -> u64 {
-        self.0
-            .lock()
-            .get(mesh)
-            .map_or(0, |revisions| revisions.awaited)
-    }
-}
-
 /// The batches of one mesh.
+#[derive(Default)]
 pub(crate) struct Batches {
-    /// The end of the interval that began with the first change that no batch covers yet.
-    gathered_at: Option<Instant>,
-    /// The last batch covers the changes up to this revision.
-    covered: u64,
-    /// The proxies of that batch that are not queued yet.
+    schedule: Schedule,
+    /// The proxies of the last batch that are not queued yet.
     rest: Vec<ProxyId>,
-    began: Instant,
-    paused_until: Instant,
-}
-
-impl Batches {
-    /// When the next batch begins, or `None` while none is needed.
-    fn due(&self, awaited: u64) -> Option<Instant> {
-        self.gathered_at.map(|at| {
-            if awaited > self.covered {
-                self.began
-            } else {
-                at.max(self.paused_until)
-            }
-        })
-    }
 }
 
 impl Proxy {
@@ -124,8 +59,8 @@ impl Proxy {
 }
 
 impl Proxies {
-    /// Takes a proxy's report. If a batch would change its endpoints, the result closes when they
-    /// have been regenerated.
+    /// Takes a proxy's report. If a batch would change its endpoints or pages, the result closes
+    /// when they are current.
     pub(crate) fn reported(&self, proxy: &Proxy, report: Report) -> Option<oneshot::Receiver<()>> {
         if !proxy.metadata().has_feature(FEATURE) {
             return None;
@@ -139,6 +74,7 @@ impl Proxies {
         let (sender, receiver) = (is_batched && proxy.is_older_than(last))
             .then(oneshot::channel)
             .unzip();
+
         let mut assignments = Some(report.endpoints).filter(is_small);
         if let Some(names) = &mut assignments {
             names.sort_unstable();
@@ -146,17 +82,29 @@ impl Proxies {
         }
         let waiter = sender.map(|sender| (last, sender));
         let mut state = proxy.state.lock();
+        let has_pages = proxy.has_pages();
+        assignments.take_if(|_| has_pages);
         let has_changed = state
             .loaded
             .as_ref()
             .is_none_or(|before| before.assignments != assignments);
+        let listeners = state.loaded.as_ref().map_or(0, |before| before.listeners);
+        // A generation that is running may be about to give it pages.
+        let may_have_pages = has_pages || state.assignments.is_none();
+        let turn = state.usage.as_mut().and_then(|usage| {
+            usage.set_services(&report.services);
+            may_have_pages.then(|| usage.await_turn())
+        });
+        let receiver = turn.or(receiver);
         state.loaded = Some(Box::new(Loaded {
             listeners: report.listeners.len(),
             assignments,
             waiter,
         }));
         drop(state);
-        self.count_changed(proxy);
+        if listeners != report.listeners.len() {
+            self.count_changed(proxy);
+        }
         if has_changed || receiver.is_some() {
             self.configure
                 .inbox
@@ -167,37 +115,12 @@ impl Proxies {
         }
         receiver
     }
-
-    /// Starts the batches with this revision, and with `or_earlier` those with any before it.
-    /// Returns the revision that the batched proxies of each such mesh need.
-    pub(crate) fn await_batches(&self, revision: u64, or_earlier: bool) -> HashMap<Arc<str>, u64> {
-        let mut needed = HashMap::new();
-        for (mesh, revisions) in self.configure.deferred.0.lock().iter_mut() {
-            let kept = revisions
-                .kept
-                .iter()
-                .rev()
-                .copied()
-                .find(|kept| *kept <= revision);
-            let found = kept
-                .or_else(|| Some(revision.min(revisions.forgotten)))
-                .filter(|found| or_earlier || *found == revision);
-            let Some(found) = found else { continue };
-            needed.insert(mesh.clone(), found);
-            if found > revisions.awaited {
-                revisions.awaited = found;
-                self.configure.wake.notify_one();
-            }
-        }
-        needed
-    }
 }
 
 impl Plan {
     /// Records what the planner has left for batches. It must be recorded before the changes count
     /// as planned.
     pub(super) fn defer(&mut self, sets: &[Arc<ChangeSet>], last: u64) {
-        let now = Instant::now();
         for mesh in self.planner.take_deferred() {
             let has_dataplane = |set: &&Arc<ChangeSet>| {
                 set.policy
@@ -214,21 +137,14 @@ impl Plan {
                 // The bus has lost the change set.
                 revisions.push(last);
             }
-            revisions
-                .into_iter()
-                .for_each(|revision| self.proxies.configure.deferred.add(&mesh, revision));
-            let none = Batches {
-                gathered_at: None,
-                covered: 0,
-                rest: Vec::new(),
-                began: now,
-                paused_until: now,
-            };
-            self.batches
-                .entry(mesh)
-                .or_insert(none)
-                .gathered_at
-                .get_or_insert(now + self.proxies.options.batch_interval);
+            revisions.into_iter().for_each(|revision| {
+                self.proxies
+                    .configure
+                    .deferred
+                    .add(&mesh, revision..=revision)
+            });
+            let batches = self.batches.entry(mesh).or_default();
+            batches.schedule.gather(self.proxies.options.batch_interval);
         }
     }
 
@@ -238,6 +154,9 @@ impl Plan {
         let Some(proxy) = self.proxies.connected(id) else {
             return;
         };
+        if proxy.awaits_turn() {
+            self.queue.add(id.clone(), Priority::Few, Changed::Pages);
+        }
         let in_use = {
             let state = proxy.state.lock();
             let names = state
@@ -269,17 +188,10 @@ impl Plan {
         let now = Instant::now();
         let deferred = &self.proxies.configure.deferred;
         self.batches.retain(|mesh, batches| {
-            if batches.rest.is_empty()
-                && batches
-                    .due(deferred.awaited(mesh))
-                    .is_some_and(|due| due <= now)
-            {
-                batches.gathered_at = None;
-                batches.covered = deferred.last(mesh);
-                batches.began = now;
+            if batches.rest.is_empty() && batches.schedule.begin(deferred, mesh, now) {
                 batches.rest = self.planner.batched(mesh);
                 if batches.rest.is_empty() {
-                    deferred.0.lock().remove(mesh);
+                    deferred.remove(mesh);
                     return false;
                 }
             }
@@ -287,7 +199,7 @@ impl Plan {
                 let lacks_it = |id: &ProxyId| {
                     self.proxies
                         .connected(id)
-                        .is_some_and(|proxy| proxy.is_older_than(batches.covered))
+                        .is_some_and(|proxy| proxy.is_older_than(batches.schedule.covered))
                 };
                 for id in std::iter::from_fn(|| batches.rest.pop())
                     .filter(lacks_it)
@@ -295,8 +207,7 @@ impl Plan {
                 {
                     self.queue.add(id, Priority::Few, Changed::Others);
                 }
-                batches.paused_until =
-                    now + (now.duration_since(batches.began) * PAUSE_FACTOR).min(LONGEST_PAUSE);
+                batches.schedule.lasted(now);
             }
             true
         });
@@ -310,8 +221,10 @@ impl Plan {
             .iter()
             .filter(|(mesh, _)| !self.queue.is_busy(mesh));
         let due = |(mesh, batches): (&Arc<str>, &Batches)| match batches.rest.is_empty() {
-            true => batches.due(self.proxies.configure.deferred.awaited(mesh)),
-            false => Some(batches.began),
+            true => batches
+                .schedule
+                .due(self.proxies.configure.deferred.awaited(mesh)),
+            false => Some(batches.schedule.began),
         };
         idle.filter_map(due).min()
     }

@@ -3,8 +3,11 @@
 pub(crate) mod assemble;
 pub(crate) mod batches;
 mod caches;
+pub(crate) mod catalogues;
+pub(crate) mod deferred;
 pub(crate) mod hosts;
 pub(crate) mod inspect;
+pub(crate) mod pace;
 pub(crate) mod plan;
 pub(crate) mod queue;
 pub(crate) mod reconcile;
@@ -14,7 +17,7 @@ use arc_swap::ArcSwap;
 use ikada_envoy::{GenerateError, Memo, Settings};
 use ikada_xds::{Interner, MissingEndpoints};
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicUsize};
 use tokio::sync::{Notify, Semaphore};
 
 /// Why a proxy gets no new configuration. Users see the text as `lastError` in its insight.
@@ -37,7 +40,15 @@ pub(crate) struct Configure {
     /// Caches what proxies have in common.
     pub(super) memo: Arc<Memo>,
     pub(crate) inbox: Mutex<plan::Inbox>,
-    pub(super) deferred: batches::Deferred,
+    /// The revisions that have changed endpoints which some proxies have not loaded.
+    pub(super) deferred: deferred::Deferred,
+    /// The revisions that have changed a catalogue.
+    pub(super) deferred_pages: deferred::Deferred,
+    pub(super) pace: pace::Pace,
+    /// The size of all catalogues.
+    pub(super) catalogue_bytes: AtomicUsize,
+    #[cfg(test)]
+    pub(super) before_follow: Mutex<Option<catalogues::FollowHook>>,
     pub(super) wake: Notify,
     /// Signals that a round of DNS lookups has ended.
     pub(super) looked_up: Notify,
@@ -54,7 +65,12 @@ impl Configure {
             settings: ArcSwap::from_pointee(settings),
             memo: Arc::default(),
             inbox: Mutex::default(),
-            deferred: batches::Deferred::default(),
+            deferred: deferred::Deferred::default(),
+            deferred_pages: deferred::Deferred::default(),
+            pace: pace::Pace::default(),
+            catalogue_bytes: AtomicUsize::new(0),
+            #[cfg(test)]
+            before_follow: Mutex::default(),
             wake: Notify::new(),
             looked_up: Notify::new(),
             interner: Interner::default(),

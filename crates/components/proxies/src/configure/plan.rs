@@ -1,9 +1,10 @@
 //! Finds the proxies that changes affect, and queues them.
 
 use crate::{
-    Proxies, ProxyId,
+    Proxies, Proxy, ProxyId,
     configure::{
         batches::Batches,
+        catalogues::Served,
         queue::{Changed, Priority, Queues},
     },
     progress::changes::TRACE,
@@ -35,6 +36,8 @@ pub(crate) struct Inbox {
     pub(crate) marked: Vec<ProxyId>,
     /// The proxies whose streams have closed.
     gone: Vec<ProxyId>,
+    /// The meshes and ids of closed streams that had asked for the catalogue.
+    closed: Vec<(Arc<str>, u64)>,
     /// DNS names that have another address now.
     resolved: BTreeSet<String>,
     /// The proxies that have reported what they have loaded.
@@ -64,6 +67,15 @@ impl Proxies {
         self.configure.inbox.lock().gone.push(id);
         self.configure.wake.notify_one();
     }
+    /// Takes a closed stream out of its catalogue. It must have left the table before.
+    pub(crate) fn leave_catalogue(&self, proxy: &Proxy) {
+        if proxy.wants_catalogue() {
+            let closed = (proxy.id.mesh.clone(), proxy.stream_id);
+            self.configure.inbox.lock().closed.push(closed);
+            self.configure.wake.notify_one();
+        }
+    }
+
     /// Tells the planner that these names have other addresses now.
     pub(crate) fn resolved(&self, names: BTreeSet<String>) {
         self.configure.inbox.lock().resolved.extend(names);
@@ -85,6 +97,7 @@ pub(crate) struct Plan {
     pub(crate) planner: Planner,
     pub(crate) queue: Queues,
     pub(super) batches: HashMap<Arc<str>, Batches>,
+    pub(super) catalogues: HashMap<Arc<str>, Served>,
     bus: Receiver<Arc<ChangeSet>>,
     /// What the bus delivered while the planner was idle.
     first: Option<Result<Arc<ChangeSet>, RecvError>>,
@@ -108,6 +121,7 @@ impl Plan {
             planner: Planner::new(world),
             queue: Queues::default(),
             batches: HashMap::new(),
+            catalogues: HashMap::new(),
             bus,
             first: None,
             taken,
@@ -130,7 +144,8 @@ impl Plan {
         // world is read after them.
         let world = self.proxies.store.world();
         let last = changed(&world);
-        let affected = if world.index() == self.planner.world().index() {
+        let before = self.planner.world().clone();
+        let affected = if world.index() == before.index() {
             Vec::new()
         } else {
             self.planner.advance(world)
@@ -139,9 +154,14 @@ impl Plan {
         self.defer(&sets, last);
         self.record_changes(&affected, &sets, last);
         for (key, ids) in affected {
+            let endpoints = if before.get(&key).is_none() {
+                Changed::Additions
+            } else {
+                Changed::Others
+            };
             self.wake(ids, |id| {
                 if ikada_xds_planner::has_only_endpoints(&key, id) {
-                    Changed::Others
+                    endpoints
                 } else {
                     Changed::Anything
                 }
@@ -172,6 +192,13 @@ impl Plan {
             .iter()
             .for_each(|id| self.follow_use(id, true));
         self.continue_batches();
+        for (mesh, stream) in inbox.closed {
+            if let Some(served) = self.catalogues.get_mut(&mesh) {
+                served.closed.push(stream);
+            }
+        }
+        self.prune_catalogues();
+        self.queue_pushes();
     }
 
     fn wake(&mut self, mut ids: Vec<ProxyId>, what: impl Fn(&ProxyId) -> Changed) {

@@ -28,6 +28,10 @@ const OTHERS: usize = 4;
 /// What may have changed for a proxy since its last generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Changed {
+    /// The pages of its catalogue.
+    Pages,
+    /// New Dataplanes of its mesh. It loses no request while it lacks them.
+    Additions,
     /// Other Dataplanes of its mesh.
     Others,
     /// Anything.

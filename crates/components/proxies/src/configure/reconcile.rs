@@ -9,15 +9,18 @@ use crate::{
     configure::{
         GenerationError,
         assemble::wire,
+        catalogues::{MeshCatalogues, Turn},
+        pace::CORES,
         plan::{Plan, Round},
         queue::Changed,
     },
     progress::changes::TRACE,
 };
-use ikada_envoy::{Generation, Memo, ProxyContext, Settings, generate_traced, version_warnings};
+use ikada_envoy::{Generation, Memo, ProxyContext, Settings, version_warnings};
 use ikada_world::World;
 use ikada_xds::Snapshot;
 use ikada_xds_planner::Outcome;
+use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     panic::AssertUnwindSafe,
@@ -32,6 +35,8 @@ use tokio_util::sync::CancellationToken;
 
 /// After a large change, further large changes within this time are merged into one.
 const MERGE: Duration = Duration::from_millis(100);
+/// During a storm, new instances wait until this long after a proxy's last push.
+const STORM_MERGE: Duration = Duration::from_secs(2);
 /// The most proxies that are generated before the planner looks at changes again.
 const ROUND: usize = 64;
 /// Up to this many proxies are generated on the planner's task, if each took at most
@@ -42,15 +47,21 @@ const INLINE: usize = 2;
 const INLINE_TIME: Duration = Duration::from_micros(500);
 /// After this long the other meshes continue without one whose round is still running.
 const SLOW_ROUND: Duration = Duration::from_millis(50);
+/// The same during a storm, in which most rounds are slow. Once the planner has continued, the new
+/// proxies of a round have to be generated a second time.
+const SLOW_STORM_ROUND: Duration = Duration::from_millis(250);
 /// The longest sleep between two checks of the certificates.
 const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 
 /// What all proxies of one round are generated from.
-struct Inputs {
-    world: Arc<World>,
-    settings: Arc<Settings>,
+#[derive(Clone)]
+pub(crate) struct Inputs {
+    pub(super) world: Arc<World>,
+    pub(super) settings: Arc<Settings>,
     /// Caches what they have in common.
-    shared: Arc<Memo>,
+    pub(super) shared: Arc<Memo>,
+    /// The catalogues of the round's mesh. The planner's own task generates without them.
+    pub(super) catalogues: Option<Arc<Mutex<MeshCatalogues>>>,
 }
 
 impl Proxies {
@@ -65,10 +76,20 @@ impl Proxies {
             if !renewals.is_empty() {
                 self.mark(renewals);
             }
+            while let Some(done) = running.try_join_next() {
+                plan.end(done.ok());
+            }
             plan.catch_up().await;
             let now = Instant::now();
             let large = now >= merging && plan.queue.has_many();
             let round = self.next_round(&mut plan, now, now >= merging);
+            let inputs = Inputs {
+                world: plan.planner.world().clone(),
+                settings: self.configure.settings.load_full(),
+                shared: self.configure.memo.clone(),
+                catalogues: None,
+            };
+            self.follow_catalogues(&inputs, &round, &mut plan, &mut running);
             if round.is_empty() {
                 let certificate = due
                     .and_then(|at| at.duration_since(SystemTime::now()).ok())
@@ -79,7 +100,8 @@ impl Proxies {
                     .due()
                     .into_iter()
                     .chain(plan.queue.has_many().then_some(merging))
-                    .chain(plan.batch_due());
+                    .chain(plan.batch_due())
+                    .chain(plan.catalogue_due());
                 for at in postponed {
                     sleep = sleep.min(at.saturating_duration_since(Instant::now()));
                 }
@@ -92,24 +114,50 @@ impl Proxies {
                 }
                 continue;
             }
-            let settings = self.configure.settings.load_full();
-            let world = plan.planner.world();
-            let inputs = Arc::new(Inputs {
-                world: world.clone(),
-                settings,
-                shared: self.configure.memo.clone(),
-            });
             self.generate_all(&inputs, round, &mut plan, &mut running)
                 .await;
+            self.follow_catalogues(&inputs, &[], &mut plan, &mut running);
             if large && !plan.queue.has_many() {
                 merging = Instant::now() + MERGE;
             }
         }
     }
 
+    /// Starts a round without proxies for each mesh with stale catalogues, unless it is in `round`.
+    fn follow_catalogues(
+        self: &Arc<Self>,
+        inputs: &Inputs,
+        round: &[(Arc<Proxy>, Changed)],
+        plan: &mut Plan,
+        running: &mut JoinSet<Round>,
+    ) {
+        for mesh in plan.stale_catalogues(inputs) {
+            if round.iter().all(|(proxy, _)| proxy.id.mesh != mesh) {
+                self.begin_round(inputs, mesh, Vec::new(), plan, running);
+            }
+        }
+    }
+
+    fn begin_round(
+        self: &Arc<Self>,
+        inputs: &Inputs,
+        mesh: Arc<str>,
+        proxies: Vec<(Arc<Proxy>, Changed)>,
+        plan: &mut Plan,
+        running: &mut JoinSet<Round>,
+    ) {
+        let is_wanted = proxies.iter().any(|(proxy, _)| proxy.wants_catalogue());
+        let inputs = Arc::new(Inputs {
+            catalogues: plan.catalogues_for(&mesh, inputs, is_wanted),
+            ..inputs.clone()
+        });
+        plan.queue.set_busy(&mesh, true);
+        running.spawn(self.clone().generate_mesh(inputs, mesh, proxies));
+    }
+
     /// Takes the next proxies. One that got a snapshot within the refresh interval is postponed.
     fn next_round(&self, plan: &mut Plan, now: Instant, many: bool) -> Vec<(Arc<Proxy>, Changed)> {
-        let interval = self.options.refresh_interval;
+        let is_storm = self.configure.pace.is_storm(now);
         let mut round = Vec::new();
         while round.is_empty() {
             let ids = plan.queue.next(now, ROUND, many);
@@ -120,6 +168,15 @@ impl Proxies {
                 let Some(proxy) = self.connected(&id) else {
                     continue;
                 };
+                let mut interval = self.options.refresh_interval;
+                // A push of pages would overtake what is postponed, and count as having it.
+                if is_storm
+                    && what == Changed::Additions
+                    && !proxy.has_pages()
+                    && !proxy.awaits_turn()
+                {
+                    interval = interval.max(STORM_MERGE);
+                }
                 let pushed = if interval.is_zero() {
                     None
                 } else {
@@ -138,7 +195,7 @@ impl Proxies {
     /// own, and a slow round continues in the background.
     async fn generate_all(
         self: &Arc<Self>,
-        inputs: &Arc<Inputs>,
+        inputs: &Inputs,
         mut round: Vec<(Arc<Proxy>, Changed)>,
         plan: &mut Plan,
         running: &mut JoinSet<Round>,
@@ -148,9 +205,12 @@ impl Proxies {
         round.retain(|(proxy, what)| {
             *what == Changed::Anything
                 || start.elapsed() > INLINE_TIME
+                || proxy.depends_on_catalogue()
+                || proxy.awaits_turn()
                 || !self.regenerate_endpoints(inputs, proxy)
         });
         if round.len() <= INLINE
+            && !round.iter().any(|(proxy, _)| proxy.wants_catalogue())
             && round
                 .iter()
                 .all(|(p, _)| p.state.lock().took.is_some_and(|took| took <= INLINE_TIME))
@@ -170,10 +230,14 @@ impl Proxies {
         });
         let mut begun = meshes.len();
         for (mesh, proxies) in meshes {
-            plan.queue.set_busy(&mesh, true);
-            running.spawn(self.clone().generate_mesh(inputs.clone(), mesh, proxies));
+            self.begin_round(inputs, mesh, proxies, plan, running);
         }
-        let slow_round = tokio::time::sleep(SLOW_ROUND);
+        let is_storm = self.configure.pace.is_storm(start);
+        let slow_round = tokio::time::sleep(if is_storm {
+            SLOW_STORM_ROUND
+        } else {
+            SLOW_ROUND
+        });
         tokio::pin!(slow_round);
         while begun > 0 {
             tokio::select! {
@@ -193,10 +257,15 @@ impl Proxies {
         mesh: Arc<str>,
         proxies: Vec<(Arc<Proxy>, Changed)>,
     ) -> Round {
-        // The call reads files of the cgroup.
-        static CORES: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
-            std::thread::available_parallelism().map_or(2, |n| n.get())
-        });
+        let stale = inputs
+            .catalogues
+            .clone()
+            .filter(|catalogues| catalogues.lock().is_stale(&inputs));
+        if let Some(catalogues) = stale {
+            let inputs = inputs.clone();
+            let follow = move || catalogues.lock().follow(&inputs);
+            tokio::task::spawn_blocking(follow).await.ok();
+        }
         let workers = proxies.len().min(*CORES);
         let work = Arc::new((proxies, AtomicUsize::new(0)));
         let tasks: Vec<_> = (0..workers)
@@ -230,9 +299,6 @@ impl Proxies {
     /// generation.
     fn regenerate_endpoints(&self, inputs: &Inputs, proxy: &Proxy) -> bool {
         let start = Instant::now();
-        let Some(mut assignments) = proxy.state.lock().assignments.take() else {
-            return false;
-        };
         let _span = tracing::debug_span!(
             target: TRACE,
             "generate",
@@ -241,6 +307,17 @@ impl Proxies {
             endpoints = true
         )
         .entered();
+        let Some(snapshot) = self.with_new_endpoints(inputs, proxy) else {
+            return false;
+        };
+        let changed = self.publish(inputs, proxy, snapshot);
+        self.report(proxy, start.elapsed(), Ok(changed));
+        true
+    }
+
+    /// The proxy's snapshot with its current endpoints, or `None` if it needs a whole generation.
+    pub(super) fn with_new_endpoints(&self, inputs: &Inputs, proxy: &Proxy) -> Option<Snapshot> {
+        let mut assignments = proxy.state.lock().assignments.take()?;
         let renewed = std::panic::catch_unwind(AssertUnwindSafe(|| {
             let changed = assignments.renew(
                 &inputs.world,
@@ -252,31 +329,38 @@ impl Proxies {
             before.with_endpoints(&self.configure.interner, changed.into_iter().map(wire))
         }));
         let snapshot = match renewed {
-            Ok(Some(snapshot)) => snapshot,
-            Ok(None) => return false,
+            Ok(snapshot) => snapshot?,
             Err(_) => {
                 tracing::error!(
                     proxy = %proxy.id,
                     "endpoint generation panicked; this is a defect, please report it with the \
                      log. Regenerating the whole configuration"
                 );
-                return false;
+                return None;
             }
         };
         proxy.state.lock().assignments = Some(assignments);
-        let changed = self.publish(inputs, proxy, snapshot);
-        self.report(proxy, start.elapsed(), Ok(changed));
-        true
+        Some(snapshot)
     }
 
     /// Regenerates one proxy. After an error or a panic it keeps its configuration, and no other
     /// proxy is affected. Returns `None` if its dependencies have not changed.
     fn regenerate(&self, inputs: &Inputs, proxy: &Proxy, what: Changed) -> Option<Outcome> {
-        if what == Changed::Others && self.regenerate_endpoints(inputs, proxy) {
+        let turn = proxy.begin_turn();
+        let is_done = what != Changed::Anything
+            && match &turn {
+                Some(turn) if turn.is_outdated => false,
+                Some(turn) if proxy.has_pages() => {
+                    self.push_pages(inputs, proxy, turn, what).is_some()
+                }
+                _ => self.regenerate_endpoints(inputs, proxy),
+            };
+        if is_done {
             return None;
         }
         // The stored Dataplane is then that of another machine.
         if self.end_if_replaced(&inputs.world, proxy) {
+            proxy.outdate();
             return None;
         }
         let _span = tracing::debug_span!(
@@ -289,7 +373,7 @@ impl Proxies {
         let start = Instant::now();
         let mut outcome = Outcome::failed(proxy.metadata().admin_port != 0);
         let result = std::panic::catch_unwind(AssertUnwindSafe(|| {
-            self.snapshot_of(inputs, proxy, &mut outcome)
+            self.snapshot_of(inputs, proxy, turn.as_ref(), &mut outcome)
         }))
         .unwrap_or(Err(GenerationError::Panicked));
         let took = start.elapsed();
@@ -297,7 +381,14 @@ impl Proxies {
         if self.certificates.end_generation(&proxy.certificates) {
             self.insight_changed(proxy);
         }
-        proxy.state.lock().took = Some(took);
+        let is_first = proxy.state.lock().took.replace(took).is_none();
+        if is_first {
+            self.configure.pace.arrived(Instant::now());
+        }
+        if !matches!(result, Ok(Some(_))) {
+            // Newer pages may not fit the resources that it keeps.
+            proxy.outdate();
+        }
         let changed = match result {
             Ok(None) => Ok(self.generated(proxy, inputs.world.index(), None)),
             Ok(Some(snapshot)) => {
@@ -319,7 +410,7 @@ impl Proxies {
     }
 
     /// Publishes a snapshot, and returns whether it differs from the last one.
-    fn publish(&self, inputs: &Inputs, proxy: &Proxy, snapshot: Snapshot) -> bool {
+    pub(super) fn publish(&self, inputs: &Inputs, proxy: &Proxy, snapshot: Snapshot) -> bool {
         let digest = snapshot.digest();
         let changed = self.generated(proxy, inputs.world.index(), Some(digest));
         if changed {
@@ -391,6 +482,7 @@ impl Proxies {
         &self,
         inputs: &Inputs,
         proxy: &Proxy,
+        turn: Option<&Turn>,
         outcome: &mut Outcome,
     ) -> Result<Option<Snapshot>, GenerationError> {
         proxy.state.lock().assignments = None;
@@ -414,15 +506,19 @@ impl Proxies {
             secrets: &secrets,
             include_shadow: false,
         };
+        let (generation, catalogue) = inputs.generate(proxy, turn, &context)?;
         let Generation {
             resources,
             reach,
             assignments,
             first_use,
-        } = generate_traced(&context, &inputs.shared);
+        } = generation;
         outcome.reach = reach;
         self.set_warnings(proxy, version_warnings(&context, &inputs.shared));
-        let snapshot = self.assemble(world, proxy, dataplane, resources?)?;
+        let mut snapshot = self.assemble(world, proxy, dataplane, resources?)?;
+        if let Some(catalogue) = &catalogue {
+            snapshot = self.add_pages(proxy, &context, catalogue, snapshot);
+        }
         let mut state = proxy.state.lock();
         // Its numbers are written with the response counters.
         if state.first_use.as_ref().map(|known| &known.obstacle)

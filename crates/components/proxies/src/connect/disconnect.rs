@@ -75,6 +75,7 @@ impl Proxies {
             {
                 // A newer stream has taken over, and its insight closes this one's subscription.
                 drop(table);
+                self.leave_catalogue(&proxy);
                 return self.end_first_generation(&proxy);
             }
             table.remove(&proxy.id);
@@ -85,6 +86,7 @@ impl Proxies {
                 .insert(proxy.id.clone(), proxy.clone());
         }
         self.end_first_generation(&proxy);
+        self.leave_catalogue(&proxy);
         self.gone(proxy.id.clone());
         self.progress.insight_wake.notify_one();
         if proxy.registered && !self.stopping.load(Ordering::Relaxed) {

@@ -6,6 +6,7 @@ use crate::{
     CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, Proxy, ProxyId, State,
     authentication::{Grant, check_exists, is_of_service_account},
     certificates::Holder,
+    configure::catalogues::Usage,
     connect::{disconnect::deregistered, name_conflict, session::ProxySession},
     health,
     progress::{insight::Subscription, sync},
@@ -357,6 +358,12 @@ impl Proxies {
     ) -> ProxySession {
         let node_metadata = self.connect.metadata.keep(node_metadata);
         let shared_metadata = node_metadata.shared().clone();
+        let is_on_first_use = shared_metadata
+            .metadata
+            .has_feature(ikada_first_use::FEATURE);
+        let report = open
+            .report
+            .filter(|_| is_on_first_use && id.kind == ProxyKind::Dataplane);
         let state = State {
             subscription,
             pushed: None,
@@ -367,6 +374,7 @@ impl Proxies {
             assignments: None,
             first_use: None,
             loaded: None,
+            usage: report.as_ref().and_then(Usage::new),
             error: None,
             warnings: Vec::new(),
             name_conflict: None,
@@ -391,6 +399,9 @@ impl Proxies {
             state: Mutex::new(state),
             sync: Mutex::new(sync::State::default()),
         });
+        if let Some(report) = report {
+            self.reported(&proxy, report);
+        }
         // A proxy that had a configuration on its older stream does not wait for a permit again.
         let known;
         let old = {

@@ -20,7 +20,10 @@ impl ProxySession {
         ProxySession { proxies, proxy }
     }
     fn count(&self, url: &str, event: Event) {
-        self.proxies.counted(&self.proxy, url, event);
+        // Every change of the mesh reaches every catalogue, which must not rewrite every insight.
+        if url != type_url::CATALOGUE {
+            self.proxies.counted(&self.proxy, url, event);
+        }
     }
 }
 
@@ -92,7 +95,12 @@ impl Session for ProxySession {
             "nack"
         );
         let names: Vec<_> = nack.rejected.iter().map(|(n, _)| &**n).collect();
+        let reason = format!("{} {names:?}: {}", nack.type_url, nack.message);
         if nack.is_retry {
+            if nack.type_url == type_url::CATALOGUE {
+                // The pages since the first NACK have not removed its cause.
+                self.proxies.rejected(&self.proxy, &reason);
+            }
             // The log and the insight have this rejection already.
             return;
         }
@@ -103,10 +111,7 @@ impl Session for ProxySession {
             reason = nack.message,
             "the proxy rejected a configuration; the rejected resources are retried"
         );
-        self.proxies.rejected(
-            &self.proxy,
-            &format!("{} {names:?}: {}", nack.type_url, nack.message),
-        );
+        self.proxies.rejected(&self.proxy, &reason);
         let mut state = self.proxy.state.lock();
         state.subscription.rejected(format!(
             "{} {names:?} rejected: {}",

@@ -6,11 +6,12 @@
 
 use crate::{Proxies, Proxy, ProxyId};
 use ikada_metrics::{Metrics, Stage};
-use ikada_model::{Key, Timestamp};
+use ikada_model::{Key, Kind, Timestamp};
 use ikada_world::{Change, ChangeSet};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
+    ops::RangeInclusive,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -25,6 +26,8 @@ pub const HISTORY: usize = 128;
 const NAMED: usize = 8;
 /// The number of slowest proxies that a record names.
 const SLOWEST: usize = 5;
+/// Of the changes that a catalogue follows in one step, this many count its proxies.
+const MAX_MERGED: usize = 4;
 
 /// A histogram of durations in microseconds, with an error of about 3%. It has sixteen buckets for
 /// each power of two.
@@ -288,6 +291,49 @@ impl Changes {
 }
 
 impl Proxies {
+    /// Adds the proxies that these planned revisions affect through the catalogue of a mesh. The
+    /// catalogue does not tell which of the revisions has affected which proxy.
+    pub(crate) fn planned_late(
+        &self,
+        mesh: &str,
+        revisions: &RangeInclusive<u64>,
+        affected: &[Arc<Proxy>],
+    ) {
+        if revisions.is_empty() || affected.is_empty() {
+            return;
+        }
+        let is_of_mesh =
+            |touched: &Touched| touched.key.mesh.is_empty() || *touched.key.mesh == *mesh;
+        let mut records = self.progress.changes.latest(HISTORY);
+        records.retain(|record| {
+            revisions.contains(&record.revision)
+                && (record.resources > NAMED || record.touched.iter().any(is_of_mesh))
+        });
+        // People wait for their policies, and rarely for a registration.
+        records.sort_by_key(|record| {
+            record
+                .touched
+                .iter()
+                .all(|touched| touched.key.kind == Kind::Dataplane)
+        });
+        if records.is_empty() {
+            self.record_affected(*revisions.end(), affected);
+        }
+        for record in records.iter().take(MAX_MERGED) {
+            let is_traced = record.outcome.lock().affected > 0;
+            for proxy in affected {
+                let mut sync = proxy.sync.lock();
+                if !sync.is_pending(record.revision) {
+                    record.outcome.lock().affected += 1;
+                    sync.add_pending(record);
+                }
+            }
+            if let Some(traces) = self.progress.traces.get().filter(|_| !is_traced) {
+                traces.follow(record);
+            }
+        }
+    }
+
     /// Records the proxies that a change set affects, each once. The planner calls this for every
     /// change set in order, before it generates from it.
     pub(crate) fn planned(&self, changes: &ChangeSet, affected: &[Arc<Proxy>]) {

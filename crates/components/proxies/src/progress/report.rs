@@ -15,7 +15,7 @@ use ikada_api_types::propagation::{
 use ikada_metrics::Stage;
 use ikada_metrics::{Line, Observed};
 use ikada_model::JsonExt;
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::atomic::Ordering, time::Duration};
 
 /// The default number of changes in a report.
 const SHOWN: usize = 20;
@@ -91,6 +91,7 @@ impl Proxies {
         self.observe_caches();
         let mut observed = Observed {
             interned: self.configure.interner.len(),
+            catalogue_bytes: self.configure.catalogue_bytes.load(Ordering::Relaxed),
             ca_lookups: self.certificates.ca_lookups(),
             ..Observed::default()
         };

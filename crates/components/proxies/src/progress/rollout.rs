@@ -21,7 +21,11 @@ impl Proxies {
             let (waiting, rejection) = if is_planned {
                 let sync = proxy.sync.lock();
                 sync.lacks(revision, may_be_affected, &self.progress.commits)
-                    .or_else(|| sync.lacks_batch(batches.get(&proxy.id.mesh).copied()))?
+                    .or_else(|| {
+                        batches
+                            .lacked_by(&proxy.id.mesh, &sync)
+                            .filter(|_| may_be_affected)
+                    })?
             } else {
                 may_be_affected.then_some((Waiting::Generate, None))?
             };

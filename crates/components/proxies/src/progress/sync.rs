@@ -5,6 +5,7 @@
 
 use crate::{
     Proxies, Proxy, ProxyId,
+    configure::deferred::Awaited,
     progress::changes::{HISTORY, PendingChange, Record},
 };
 pub use ikada_api_types::propagation::Waiting;
@@ -14,7 +15,7 @@ use ikada_world::ChangeSet;
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::VecDeque,
     fmt,
     sync::Arc,
     time::{Duration, Instant},
@@ -109,6 +110,8 @@ pub struct State {
     /// It gets the endpoints that it does not use in batches. Their changes are neither due nor
     /// pending.
     pub(crate) is_batched: bool,
+    /// It has the catalogue, and gets the changes of services that it does not use in batches.
+    pub(crate) has_pages: bool,
     /// The first and the last revision that affect it and that it was not generated from yet.
     due: Option<(u64, u64)>,
     periods: VecDeque<Period>,
@@ -133,6 +136,12 @@ impl State {
             self.close(first - 1);
         }
     }
+    pub(super) fn is_pending(&self, revision: u64) -> bool {
+        self.pending
+            .iter()
+            .any(|pending| pending.record.revision == revision)
+    }
+
     /// Records that a change affects the proxy.
     pub(crate) fn add_pending(&mut self, record: &Arc<Record>) {
         let pending = PendingChange::new(record.clone());
@@ -140,7 +149,10 @@ impl State {
             return pending.left();
         }
         self.affect(record.revision, record.revision);
-        self.pending.push_back(pending);
+        let at = self
+            .pending
+            .partition_point(|earlier| earlier.record.revision <= record.revision);
+        self.pending.insert(at, pending);
         // The oldest change has then left the history too.
         if self.pending.len() > HISTORY
             && let Some(oldest) = self.pending.pop_front()
@@ -151,6 +163,8 @@ impl State {
     /// Records a generation from the world at `index`. Returns whether the snapshot has changed.
     fn generated(&mut self, index: u64, digest: Option<u64>, settled: u64) -> bool {
         let before = std::mem::replace(&mut self.generated, index);
+        // A batch of pages has nothing that the proxy uses, so it does not end a rejection.
+        let is_batch = self.has_pages && self.due.is_none_or(|(first, _)| first > index);
         self.due = self
             .due
             .filter(|(_, last)| *last > index)
@@ -161,7 +175,7 @@ impl State {
             self.published = digest;
             self.since = Some(Instant::now());
             self.acknowledged = None;
-            self.rejected = None;
+            self.rejected.take_if(|_| !is_batch);
             self.close(settled);
         }
         let now = Instant::now();
@@ -229,19 +243,22 @@ impl State {
             }
             !has
         });
+        if self.pending.is_empty() {
+            self.pending.shrink_to_fit();
+        }
         if self.open().is_none() {
             // The period ends before a revision that affects the proxy and is not generated yet.
             let until = self
                 .due
                 .map_or(u64::MAX, |(first, _)| self.generated.max(first - 1));
+            if self.periods.len() == MAX_PERIODS {
+                self.periods.pop_front();
+            }
             self.periods.push_back(Period {
                 from: Instant::now(),
                 revision: self.generated,
                 until,
             });
-            if self.periods.len() > MAX_PERIODS {
-                self.periods.pop_front();
-            }
         }
     }
     /// The digest of the published snapshot, once the proxy has acknowledged it.
@@ -254,8 +271,8 @@ impl State {
     }
 
     /// What it waits for to have the batch with a revision, if it gets batches.
-    pub(super) fn lacks_batch(&self, revision: Option<u64>) -> Option<(Waiting, Option<String>)> {
-        let revision = revision.filter(|_| self.is_batched && !self.left)?;
+    pub(crate) fn lacks_batch(&self, revision: Option<u64>) -> Option<(Waiting, Option<String>)> {
+        let revision = revision.filter(|_| (self.is_batched || self.has_pages) && !self.left)?;
         let waiting = match self {
             _ if self
                 .periods
@@ -264,6 +281,7 @@ impl State {
             {
                 return None;
             }
+            _ if self.failed && self.failed_at >= revision => Waiting::Failed,
             _ if self.generated < revision => Waiting::Generate,
             _ if self.published == self.acknowledged => return None,
             State {
@@ -454,17 +472,10 @@ impl Proxies {
     }
     /// When a proxy got what it uses of a revision. It is `None` until it also has the `batches` up
     /// to that revision.
-    fn synced_at(
-        &self,
-        proxy: &Proxy,
-        revision: u64,
-        batches: &HashMap<Arc<str>, u64>,
-    ) -> Option<Instant> {
+    fn synced_at(&self, proxy: &Proxy, revision: u64, batches: &Awaited) -> Option<Instant> {
         let sync = proxy.sync.lock();
-        sync.at(revision, &self.progress.commits).filter(|_| {
-            sync.lacks_batch(batches.get(&proxy.id.mesh).copied())
-                .is_none()
-        })
+        sync.at(revision, &self.progress.commits)
+            .filter(|_| batches.lacked_by(&proxy.id.mesh, &sync).is_none())
     }
 
     /// Whether all connected proxies have a revision.

@@ -7,11 +7,11 @@ use ikada_first_use::{FEATURE, Report};
 use session::ProxySession;
 use tokio_util::sync::DropGuard;
 
-const NEVER: Duration = Duration::from_secs(3600);
+pub(super) const NEVER: Duration = Duration::from_secs(3600);
 /// Each selects its instances in another way.
 const SERVICES: [&str; 3] = ["by-tag", "by-label", "by-name"];
 
-fn put(kind: Kind, name: &str, labels: &[(&str, &str)], spec: &Value) -> Put {
+pub(super) fn put(kind: Kind, name: &str, labels: &[(&str, &str)], spec: &Value) -> Put {
     let labels: Labels = labels
         .iter()
         .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
@@ -23,12 +23,12 @@ fn put(kind: Kind, name: &str, labels: &[(&str, &str)], spec: &Value) -> Put {
     )
 }
 
-fn cluster(service: &str) -> String {
+pub(super) fn cluster(service: &str) -> String {
     format!("default_{service}___msvc_80")
 }
 
 /// Whether the endpoints of a service, as published for a proxy, have this address.
-fn has(session: &ProxySession, service: &str, address: &str) -> bool {
+pub(super) fn has(session: &ProxySession, service: &str, address: &str) -> bool {
     let snapshot = session.snapshots().borrow().clone().unwrap();
     String::from_utf8_lossy(
         snapshot
@@ -41,7 +41,7 @@ fn has(session: &ProxySession, service: &str, address: &str) -> bool {
     .contains(address)
 }
 
-fn ack(session: &ProxySession) {
+pub(super) fn ack(session: &ProxySession) {
     let digest = session.snapshots().borrow().as_ref().unwrap().digest();
     session.on_synced(digest);
 }
@@ -57,7 +57,7 @@ fn report(services: &[&str]) -> Report {
 }
 
 impl Bench {
-    async fn with_services(batch_interval: Duration) -> (Bench, DropGuard) {
+    pub(super) async fn with_services(batch_interval: Duration) -> (Bench, DropGuard) {
         let b = Bench::new(NEVER).await;
         let options = ProxiesOptions {
             batch_interval,
@@ -94,7 +94,7 @@ impl Bench {
     }
 
     /// Returns the revision.
-    async fn move_instance(&self, service: &str, address: &str) -> u64 {
+    pub(super) async fn move_instance(&self, service: &str, address: &str) -> u64 {
         let spec = json!({
             "networking": {
                 "address": address,
@@ -113,7 +113,7 @@ impl Bench {
 
     /// Connects a transparent proxy. With `loaded` it has the feature, reports those services, and
     /// gets batches.
-    async fn client(&self, name: &str, loaded: Option<&[&str]>) -> ProxySession {
+    pub(super) async fn client(&self, name: &str, loaded: Option<&[&str]>) -> ProxySession {
         let mut dataplane = resource(name);
         dataplane["networking"]["transparentProxying"] =
             json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
@@ -147,7 +147,7 @@ impl Bench {
     }
 
     /// The number of proxies that a revision has regenerated at once.
-    async fn affected_by(&self, revision: u64) -> usize {
+    pub(super) async fn affected_by(&self, revision: u64) -> usize {
         let find = || {
             self.proxies
                 .propagation_report(None)

@@ -70,6 +70,7 @@ pub(super) async fn connect(
         delta: true,
         resumes: false,
         returns: false,
+        report: None,
         peer: None,
         handle: StreamHandle::default(),
     };

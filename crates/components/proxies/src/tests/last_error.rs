@@ -128,6 +128,7 @@ async fn the_insight_warns_while_a_policy_needs_a_newer_envoy() {
         delta: true,
         resumes: false,
         returns: false,
+        report: None,
         peer: None,
         handle,
     };

@@ -1,0 +1,235 @@
+//! Keeps one catalogue current for each edition that the proxies of a mesh use.
+
+use super::{Turn, members::Members};
+use crate::{
+    Proxies, Proxy, ProxyId,
+    configure::{deferred::Schedule, reconcile::Inputs},
+};
+use ikada_envoy::{
+    Settings,
+    catalogue::{Builder, Catalogue, Changes, Edition},
+};
+use std::{
+    collections::BTreeMap,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
+
+/// The pause after a new builder has panicked.
+const RETRY: Duration = Duration::from_secs(5);
+
+enum Build {
+    Current(Box<Builder>),
+    /// Its proxies fail to be generated, and so keep their configuration.
+    Panicked {
+        retry_at: Instant,
+    },
+}
+
+fn log_panic(edition: &Edition) {
+    tracing::error!(
+        ?edition,
+        "building a catalogue panicked; this is a defect, please report it with the log"
+    );
+}
+
+impl Proxies {
+    fn follow_world(&self, builder: &mut Builder, mesh: &str, inputs: &Inputs) -> Changes {
+        let _span =
+            tracing::debug_span!("catalogue", mesh, revision = inputs.world.index()).entered();
+        #[cfg(test)]
+        {
+            let hook = self.configure.before_follow.lock().clone();
+            hook.iter().for_each(|hook| hook(mesh));
+        }
+        builder.follow(&inputs.world, &inputs.settings)
+    }
+}
+
+impl Build {
+    fn new(proxies: &Proxies, edition: &Edition, inputs: &Inputs) -> Build {
+        let built = catch_unwind(AssertUnwindSafe(|| {
+            let mut builder = Builder::new(edition.clone());
+            proxies.follow_world(&mut builder, edition.mesh(), inputs);
+            Build::Current(Box::new(builder))
+        }));
+        built.unwrap_or_else(|_| {
+            log_panic(edition);
+            Build::Panicked {
+                retry_at: Instant::now() + RETRY,
+            }
+        })
+    }
+
+    fn catalogue(&self) -> Option<Arc<Catalogue>> {
+        match self {
+            Build::Current(builder) => Some(builder.catalogue()),
+            Build::Panicked { .. } => None,
+        }
+    }
+}
+
+/// The catalogues of one mesh, and their proxies.
+pub(crate) struct MeshCatalogues {
+    proxies: Arc<Proxies>,
+    mesh: Arc<str>,
+    /// Each member holds the key of its edition.
+    editions: BTreeMap<Arc<Edition>, Build>,
+    members: Members,
+    /// The index of the world that the catalogues have followed last.
+    index: u64,
+    settings: Arc<Settings>,
+    schedule: Schedule,
+    /// What the catalogues have added to the metric of their size.
+    bytes: usize,
+}
+
+impl MeshCatalogues {
+    pub(super) fn new(proxies: Arc<Proxies>, mesh: Arc<str>, inputs: &Inputs) -> MeshCatalogues {
+        let index = inputs.world.index();
+        proxies.configure.deferred_pages.set_followed(&mesh, index);
+        MeshCatalogues {
+            proxies,
+            mesh,
+            editions: BTreeMap::new(),
+            members: Members::default(),
+            index,
+            settings: inputs.settings.clone(),
+            schedule: Schedule::default(),
+            bytes: 0,
+        }
+    }
+
+    /// When a catalogue is built again after a panic.
+    pub(super) fn retry_at(&self) -> Option<Instant> {
+        let times = self.editions.values().filter_map(|build| match build {
+            Build::Current(_) => None,
+            Build::Panicked { retry_at } => Some(*retry_at),
+        });
+        times.min()
+    }
+
+    pub(crate) fn is_stale(&self, inputs: &Inputs) -> bool {
+        self.index != inputs.world.index()
+            || !Arc::ptr_eq(&self.settings, &inputs.settings)
+            || self.retry_at().is_some_and(|at| at <= Instant::now())
+    }
+
+    /// Follows these inputs, and lines up the affected proxies. It can take seconds.
+    pub(crate) fn follow(&mut self, inputs: &Inputs) {
+        let revisions = self.index + 1..=inputs.world.index();
+        let mut has_changed = false;
+        for (edition, build) in &mut self.editions {
+            let followed = match build {
+                Build::Current(builder) => catch_unwind(AssertUnwindSafe(|| {
+                    let changes = self.proxies.follow_world(builder, &self.mesh, inputs);
+                    (!changes.is_empty())
+                        .then(|| self.members.affect(edition, &changes, &inputs.world))
+                }))
+                .inspect_err(|_| log_panic(edition))
+                .ok(),
+                Build::Panicked { retry_at } if *retry_at <= Instant::now() => None,
+                // Any of these revisions may be one that its proxies lack.
+                Build::Panicked { .. } => Some(Some(Vec::new())),
+            };
+            let affected = followed.unwrap_or_else(|| {
+                *build = Build::new(&self.proxies, edition, inputs);
+                Some(self.members.outdate(edition))
+            });
+            if let Some(affected) = affected {
+                has_changed = true;
+                self.proxies.planned_late(&self.mesh, &revisions, &affected);
+            }
+        }
+        if has_changed {
+            self.schedule.gather(self.proxies.options.batch_interval);
+            self.weigh();
+        }
+        let deferred = &self.proxies.configure.deferred_pages;
+        if has_changed && !revisions.is_empty() {
+            deferred.add(&self.mesh, revisions);
+        }
+        self.index = inputs.world.index();
+        self.settings = inputs.settings.clone();
+        deferred.set_followed(&self.mesh, self.index);
+    }
+
+    fn weigh(&mut self) {
+        let catalogues = self.editions.values().filter_map(Build::catalogue);
+        let bytes = catalogues.map(|catalogue| catalogue.size()).sum();
+        let total = &self.proxies.configure.catalogue_bytes;
+        total.fetch_add(bytes, Ordering::Relaxed);
+        total.fetch_sub(std::mem::replace(&mut self.bytes, bytes), Ordering::Relaxed);
+    }
+
+    /// Makes a proxy a member of an edition, whose catalogue is built for its first member. Returns
+    /// `None` if the builder has panicked.
+    pub(super) fn join(
+        &mut self,
+        proxy: &Proxy,
+        edition: &Edition,
+        turn: &Turn,
+        inputs: &Inputs,
+    ) -> Option<Arc<Catalogue>> {
+        if !self.editions.contains_key(edition) {
+            let build = Build::new(&self.proxies, edition, inputs);
+            self.editions.insert(Arc::new(edition.clone()), build);
+            self.weigh();
+        }
+        let (edition, build) = self.editions.get_key_value(edition)?;
+        self.members.serve(proxy, edition.clone(), turn);
+        build.catalogue()
+    }
+
+    /// Returns the catalogue of a member for a push.
+    pub(super) fn serve(&mut self, proxy: &Proxy, turn: &Turn) -> Option<Arc<Catalogue>> {
+        let edition = self.members.edition_of(proxy)?;
+        let catalogue = self.editions.get(&edition)?.catalogue()?;
+        self.members.serve(proxy, edition, turn);
+        Some(catalogue)
+    }
+
+    pub(super) fn leave(&mut self, proxy: &Proxy) {
+        self.members.remove(proxy.stream_id);
+    }
+
+    /// Forgets these streams and the editions without members. Returns whether any is left.
+    pub(super) fn prune(&mut self, closed: Vec<u64>) -> bool {
+        closed
+            .into_iter()
+            .for_each(|stream| self.members.remove(stream));
+        let unused = self
+            .editions
+            .keys()
+            .filter(|edition| Arc::strong_count(edition) == 1);
+        let unused: Vec<_> = unused.cloned().collect();
+        for edition in &unused {
+            let build = self.editions.remove(edition);
+            // Freeing a large catalogue takes too long for a thread that serves streams.
+            tokio::task::spawn_blocking(move || drop(build));
+            self.weigh();
+        }
+        !self.editions.is_empty()
+    }
+
+    /// When [`MeshCatalogues::next_pushes`] has work next.
+    pub(super) fn push_due(&self, now: Instant) -> Option<Instant> {
+        if self.members.are_waiting() {
+            return Some(now);
+        }
+        self.schedule
+            .due(self.proxies.configure.deferred_pages.awaited(&self.mesh))
+    }
+
+    /// Begins a batch if one is due, and takes about `count` waiting proxies.
+    pub(super) fn next_pushes(&mut self, count: usize, now: Instant) -> Vec<ProxyId> {
+        let deferred = &self.proxies.configure.deferred_pages;
+        if self.members.is_in_batch() {
+            self.schedule.lasted(now);
+        } else if self.schedule.begin(deferred, &self.mesh, now) {
+            self.members.begin_batch();
+        }
+        self.members.take(count)
+    }
+}

@@ -1,0 +1,106 @@
+//! Puts the catalogue into the snapshots of proxies.
+
+use super::Turn;
+use crate::{
+    Proxies, Proxy,
+    configure::{GenerationError, queue::Changed, reconcile::Inputs},
+};
+use ikada_envoy::{
+    Generation, ProxyContext,
+    catalogue::{self, Catalogue, Edition},
+    generate_traced,
+};
+use ikada_model::Resource;
+use ikada_world::World;
+use ikada_xds::{Paged, Snapshot};
+use std::{
+    collections::BTreeSet,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    time::Instant,
+};
+
+impl Inputs {
+    /// Generates a proxy's own resources, and returns the catalogue that has the others, if any.
+    pub(crate) fn generate(
+        &self,
+        proxy: &Proxy,
+        turn: Option<&Turn>,
+        context: &ProxyContext<'_>,
+    ) -> Result<(Generation, Option<Arc<Catalogue>>), GenerationError> {
+        let Some((turn, catalogues)) = turn.zip(self.catalogues.as_ref()) else {
+            return Ok((generate_traced(context, &self.shared), None));
+        };
+        let Some(edition) = Edition::of(context) else {
+            catalogues.lock().leave(proxy);
+            proxy.sync.lock().has_pages = false;
+            return Ok((generate_traced(context, &self.shared), None));
+        };
+        let catalogue = catalogues.lock().join(proxy, &edition, turn, self);
+        let catalogue = catalogue.ok_or(GenerationError::Panicked)?;
+        let none = BTreeSet::new();
+        let pinned = turn.pinned.as_deref().unwrap_or(&none);
+        let generation = catalogue::generate(context, &self.shared, &catalogue, pinned);
+        Ok((generation, Some(catalogue)))
+    }
+}
+
+impl Proxies {
+    fn with_pages(
+        &self,
+        snapshot: &Snapshot,
+        catalogue: &Catalogue,
+        world: &World,
+        dataplane: &Resource,
+    ) -> Option<Paged> {
+        let own = catalogue.policy_pages(world, dataplane);
+        let pages = catalogue.pages().iter().cloned().chain(own).collect();
+        snapshot.with_pages(&self.configure.interner, pages)
+    }
+
+    /// Completes a generated snapshot, unless the proxy has fallen back to marked resources.
+    pub(crate) fn add_pages(
+        &self,
+        proxy: &Proxy,
+        context: &ProxyContext<'_>,
+        catalogue: &Catalogue,
+        snapshot: Snapshot,
+    ) -> Snapshot {
+        let paged = self.with_pages(&snapshot, catalogue, context.world, context.dataplane);
+        proxy.sync.lock().has_pages = paged.is_some();
+        let Some(paged) = paged else { return snapshot };
+        if let Some(loaded) = &mut proxy.state.lock().loaded {
+            loaded.assignments = None;
+        }
+        paged.snapshot
+    }
+
+    /// Replaces the pages of a proxy's snapshot, and its own endpoints if those may have changed.
+    /// Returns `None` if it needs a whole generation, which also reports a panic.
+    pub(crate) fn push_pages(
+        &self,
+        inputs: &Inputs,
+        proxy: &Proxy,
+        turn: &Turn,
+        what: Changed,
+    ) -> Option<()> {
+        let catalogue = inputs.catalogues.as_ref()?.lock().serve(proxy, turn)?;
+        let dataplane = inputs.world.get(&proxy.id.key())?;
+        let before = match what {
+            Changed::Pages => proxy.snapshot.borrow().clone()?,
+            _ => Arc::new(self.with_new_endpoints(inputs, proxy)?),
+        };
+        let replace = || self.with_pages(&before, &catalogue, &inputs.world, dataplane);
+        let paged = catch_unwind(AssertUnwindSafe(replace)).ok()??;
+        // The insight shows the new number when it is next written for another reason.
+        if let Some(first_use) = &mut proxy.state.lock().first_use {
+            first_use.listeners = catalogue.outbounds();
+        }
+        let has_changed = self.publish(inputs, proxy, paged.snapshot);
+        // The other pushes do not wait for the pace, so they could use up all of it.
+        if has_changed && what == Changed::Pages && turn.waiter.is_none() {
+            self.configure.pace.pushed(paged.bytes, Instant::now());
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,437 @@
+//! Sidecars that ask for the catalogue.
+
+use super::{
+    batches::{NEVER, ack, cluster, has, put},
+    *,
+};
+use configure::pace::STORM_ARRIVALS;
+use envoy_types::pb::google::protobuf::{ListValue, Value as Pb, value::Kind as PbKind};
+use ikada_api_types::batch::ProxyState;
+use ikada_envoy::catalogue::GENERATOR;
+use ikada_first_use::{
+    FEATURE, Report,
+    catalogue::{Page, Table, Update},
+};
+use prost::Message;
+use session::ProxySession;
+
+fn report(services: &[&str]) -> Report {
+    Report {
+        services: services.iter().map(|name| (*name).to_owned()).collect(),
+        ..Report::default()
+    }
+}
+
+fn snapshot(session: &ProxySession) -> Arc<Snapshot> {
+    session.snapshots().borrow().clone().unwrap()
+}
+
+fn page(session: &ProxySession, table: Table, service: &str) -> Option<Arc<Page>> {
+    snapshot(session)
+        .catalogue()?
+        .page(&table.page_of(service).into())
+}
+
+/// Whether any row of the proxy's pages contains this text.
+fn knows(session: &ProxySession, text: &str) -> bool {
+    let snapshot = snapshot(session);
+    let catalogue = snapshot.catalogue().unwrap();
+    let pages = catalogue
+        .iter()
+        .filter_map(|entry| catalogue.page(entry.name()));
+    pages
+        .flat_map(|page| {
+            Update::decode(page.whole().clone())
+                .unwrap()
+                .rows()
+                .unwrap()
+        })
+        .any(|row| String::from_utf8_lossy(&row.value.unwrap()).contains(text))
+}
+
+fn has_cluster(session: &ProxySession, service: &str) -> bool {
+    snapshot(session)
+        .typed(type_url::CLUSTER)
+        .unwrap()
+        .get(&cluster(service))
+        .is_some()
+}
+
+async fn ask(session: &ProxySession, report: Report) {
+    let outdated = session.on_report(report).expect("the answer waits");
+    tokio::time::timeout(LIMIT, outdated).await.unwrap().ok();
+}
+
+impl Bench {
+    async fn sidecar(&self, name: &str, services: &[&str]) -> ProxySession {
+        self.sidecar_of("default", GENERATOR, name, services).await
+    }
+
+    async fn sidecar_of(
+        &self,
+        mesh: &str,
+        generator: &str,
+        name: &str,
+        services: &[&str],
+    ) -> ProxySession {
+        let mut dataplane = resource(name);
+        dataplane["mesh"] = mesh.into();
+        dataplane["networking"]["transparentProxying"] =
+            json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
+        let metadata = json!({"dataplane.resource": dataplane.to_string()});
+        let mut open = self.opening(name, &metadata, false);
+        let values = vec![Pb {
+            kind: Some(PbKind::StringValue(FEATURE.into())),
+        }];
+        let features = Pb {
+            kind: Some(PbKind::ListValue(ListValue { values })),
+        };
+        open.node
+            .metadata
+            .as_mut()
+            .unwrap()
+            .fields
+            .insert("features".into(), features);
+        open.node.id = format!("{mesh}.{name}");
+        open.report = Some(Report {
+            generator: generator.into(),
+            ..report(services)
+        });
+        let session = ProxySource(self.proxies.clone()).open(open).await.unwrap();
+        // The second answer comes after any generation that repeats the first one.
+        for _ in 0..2 {
+            ask(&session, report(services)).await;
+        }
+        ack(&session);
+        session
+    }
+
+    /// Writes an outbound policy for a service or for all of them, and returns the revision.
+    async fn outbound_policy(&self, kind: Kind, service: Option<&str>, conf: Value) -> u64 {
+        let target = match service {
+            Some(name) => json!({"kind": "MeshService", "name": name}),
+            None => json!({"kind": "Mesh"}),
+        };
+        let spec = json!({"to": [{"targetRef": target, "default": conf}]});
+        self.apply(vec![Op::Put(put(
+            kind,
+            service.unwrap_or("all"),
+            &[],
+            &spec,
+        ))])
+        .await;
+        self.store.world().index()
+    }
+
+    fn pending_states(&self, revision: u64) -> Vec<ProxyState> {
+        let rollout = self.proxies.rollout(revision, &["default".into()], "here");
+        rollout.proxies.iter().map(|proxy| proxy.state).collect()
+    }
+
+    async fn until_followed(&self, revision: u64) {
+        let deferred = &self.proxies.configure.deferred_pages;
+        eventually("the catalogue", LIMIT, || {
+            deferred.last("default") >= revision
+        })
+        .await;
+    }
+
+    fn before_follow(&self, hook: impl Fn(&str) + Send + Sync + 'static) {
+        *self.proxies.configure.before_follow.lock() = Some(Arc::new(hook));
+    }
+}
+
+#[tokio::test]
+async fn a_changed_service_is_pushed_to_its_users_and_to_others_when_they_report() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let user = b.sidecar("user", &["by-tag"]).await;
+    let idle = b.sidecar("idle", &["by-name"]).await;
+    let greedy = b.sidecar("greedy", &["other"; 1001]).await;
+    assert!(!has_cluster(&user, "by-tag"));
+    let generation = b.proxy("user").state.lock().took;
+
+    b.move_instance("by-tag", "10.2.0.2").await;
+    eventually("the push", LIMIT, || {
+        knows(&user, "10.2.0.2") && knows(&greedy, "10.2.0.2")
+    })
+    .await;
+    assert!(!knows(&idle, "10.2.0.2"));
+    assert_eq!(b.proxy("user").state.lock().took, generation);
+
+    ask(&idle, report(&["by-tag"])).await;
+    let pages = [&user, &idle].map(|session| page(session, Table::Destinations, "by-tag").unwrap());
+    assert!(Arc::ptr_eq(&pages[0], &pages[1]));
+    ask(&user, report(&[])).await;
+    b.move_instance("by-tag", "10.3.0.3").await;
+    eventually("the new user", LIMIT, || knows(&idle, "10.3.0.3")).await;
+    assert!(!knows(&user, "10.3.0.3"));
+}
+
+#[tokio::test]
+async fn a_new_address_and_a_mesh_wide_policy_reach_everybody_without_an_insight() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let idle = b.sidecar("idle", &[]).await;
+    b.proxies.flush_insights().await;
+    let spec = json!({"ports": [{"port": 80, "appProtocol": "tcp"}]});
+    let status = Some(Json::from_value(&json!({"vips": [{"ip": "241.0.0.77"}]})));
+    b.apply(vec![Op::Put(Put {
+        status,
+        ..put(Kind::MeshService, "new", &[], &spec)
+    })])
+    .await;
+    eventually("the address", LIMIT, || knows(&idle, "241.0.0.77")).await;
+    b.outbound_policy(Kind::MeshTimeout, None, json!({"connectionTimeout": "47s"}))
+        .await;
+    eventually("the policy", LIMIT, || knows(&idle, "47s")).await;
+    idle.on_ack(type_url::CATALOGUE, "1");
+    ack(&idle);
+    assert_eq!(b.proxies.flush_insights().await, 0);
+    assert_eq!(b.proxy("idle").sync.lock().waits().count(), 0);
+
+    let listeners = vec!["outbound".to_owned()];
+    ask(
+        &idle,
+        Report {
+            listeners,
+            ..report(&["new"])
+        },
+    )
+    .await;
+    b.proxies.flush_insights().await;
+    let insight = b
+        .store
+        .world()
+        .get(&b.id("idle").insight())
+        .unwrap()
+        .spec
+        .parsed();
+    assert_eq!(insight["firstUse"], json!({"known": 4, "loaded": 1}));
+}
+
+#[tokio::test]
+async fn a_batch_of_pages_comes_by_itself_to_more_proxies_than_one_round_has() {
+    let (b, _running) = Bench::with_services(Duration::from_millis(50)).await;
+    let mut idle = Vec::new();
+    for n in 0..50 {
+        idle.push(b.sidecar(&format!("idle-{n}"), &[]).await);
+    }
+    for address in ["10.2.0.2", "10.3.0.3"] {
+        let revision = b.move_instance("by-tag", address).await;
+        eventually("the batch", LIMIT, || {
+            idle.iter().all(|session| knows(session, address))
+        })
+        .await;
+        assert_eq!(b.affected_by(revision).await, 0);
+    }
+}
+
+#[tokio::test]
+async fn a_rollout_waits_for_the_ack_of_pages_and_shows_their_rejection() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let user = b.sidecar("user", &["by-tag"]).await;
+    let idle = b.sidecar("idle", &[]).await;
+    let revision = b
+        .outbound_policy(
+            Kind::MeshTimeout,
+            Some("by-tag"),
+            json!({"connectionTimeout": "47s"}),
+        )
+        .await;
+    eventually("both pushes", LIMIT, || {
+        assert_eq!(b.pending_states(revision).len(), 2);
+        knows(&user, "47s") && knows(&idle, "47s")
+    })
+    .await;
+    ack(&idle);
+    assert_eq!(b.pending_states(revision), [ProxyState::Unacknowledged]);
+
+    user.on_nack(&ikada_xds::Nack {
+        type_url: type_url::CATALOGUE,
+        nonce: "2",
+        message: "manifest: invalid",
+        rejected: &[],
+        is_retry: false,
+    });
+    b.move_instance("by-name", "10.2.0.2").await;
+    ask(&user, report(&["by-tag"])).await;
+    assert!(knows(&user, "10.2.0.2"));
+    assert_eq!(b.pending_states(revision), [ProxyState::Rejected]);
+    assert!(!b.proxies.sync_report(revision).synced);
+
+    ack(&user);
+    assert!(b.pending_states(revision).is_empty());
+    assert!(b.proxies.sync_report(revision).synced);
+    assert!(b.proxies.rollout(revision, &[], "here").acknowledged > 0);
+}
+
+#[tokio::test]
+async fn changes_merge_while_pushes_wait_and_new_proxies_do_not_wait() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let user = b.sidecar("user", &["by-tag"]).await;
+    let pace = &b.proxies.configure.pace;
+    pace.pushed(0, Instant::now() + NEVER);
+    let mut revision = 0;
+    for n in 10..30 {
+        revision = b.move_instance("by-tag", &format!("10.2.0.{n}")).await;
+        b.until_followed(revision).await;
+    }
+    assert!(!knows(&user, "10.2.0."));
+    assert_eq!(b.proxy("user").sync.lock().waits().count(), 1);
+    assert_eq!(b.pending_states(revision), [ProxyState::Generating]);
+    assert!(knows(&b.sidecar("new", &["by-tag"]).await, "10.2.0.29"));
+
+    pace.reset();
+    b.proxies.configure.wake.notify_one();
+    eventually("the push", LIMIT, || knows(&user, "10.2.0.29")).await;
+}
+
+#[tokio::test]
+async fn a_storm_postpones_new_instances_but_no_other_change_of_endpoints() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let all = b.client("all", None).await;
+    b.move_instance("by-name", "10.4.0.4").await;
+    eventually("its last generation", LIMIT, || {
+        has(&all, "by-name", "10.4.0.4")
+    })
+    .await;
+    // This proxy is generated in a later round, so the other one's has ended.
+    let later = b.client("first", None).await;
+    let future = Instant::now() + NEVER;
+    (0..STORM_ARRIVALS).for_each(|_| b.proxies.configure.pace.arrived(future));
+    b.proxy("all").state.lock().pushed = Some(future);
+    let mut instance = json!({"networking": resource("by-tag")["networking"]});
+    instance["networking"]["address"] = "10.2.0.2".into();
+    b.apply(vec![Op::Put(put(
+        Kind::Dataplane,
+        "second",
+        &[],
+        &instance,
+    ))])
+    .await;
+    eventually("the end of a delay", LIMIT, || {
+        has(&later, "by-tag", "10.2.0.2")
+    })
+    .await;
+    assert!(!has(&all, "by-tag", "10.2.0.2"));
+
+    b.apply(vec![Op::Delete {
+        key: b.id("by-tag").key(),
+        expect: Expect::Any,
+    }])
+    .await;
+    eventually("the removal", LIMIT, || !has(&all, "by-tag", "10.1.0.1")).await;
+    assert!(has(&all, "by-tag", "10.2.0.2"));
+}
+
+#[tokio::test]
+async fn the_node_generates_the_reported_services_for_another_generator() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let other = b.sidecar_of("default", "other", "old", &["by-tag"]).await;
+    assert!(has_cluster(&other, "by-tag") && !has_cluster(&other, "by-name"));
+    ask(&other, report(&["by-name"])).await;
+    assert!(has_cluster(&other, "by-name") && !has_cluster(&other, "by-tag"));
+
+    b.move_instance("by-name", "10.2.0.2").await;
+    eventually("its endpoints", LIMIT, || {
+        has(&other, "by-name", "10.2.0.2")
+    })
+    .await;
+    assert!(knows(&other, "10.2.0.2"));
+    let clusters = || snapshot(&other).typed(type_url::CLUSTER).unwrap().digest();
+    let before = clusters();
+    let random = json!({"loadBalancer": {"type": "Random"}});
+    b.outbound_policy(Kind::MeshLoadBalancingStrategy, Some("by-name"), random)
+        .await;
+    eventually("its cluster", LIMIT, || clusters() != before).await;
+}
+
+#[tokio::test]
+async fn health_checks_move_services_to_the_node_and_back() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let idle = b.sidecar("idle", &[]).await;
+    let check = || json!({"tcp": {}});
+    b.outbound_policy(Kind::MeshHealthCheck, Some("by-tag"), check())
+        .await;
+    eventually("its cluster", LIMIT, || has_cluster(&idle, "by-tag")).await;
+    b.move_instance("by-tag", "10.2.0.2").await;
+    eventually("its endpoints", LIMIT, || has(&idle, "by-tag", "10.2.0.2")).await;
+
+    b.outbound_policy(Kind::MeshHealthCheck, None, check())
+        .await;
+    eventually("the fallback", LIMIT, || {
+        snapshot(&idle).catalogue().is_none()
+    })
+    .await;
+    assert!(has_cluster(&idle, "by-name"));
+    b.apply(vec![Op::Delete {
+        key: Key::new(Kind::MeshHealthCheck, "default", "all"),
+        expect: Expect::Any,
+    }])
+    .await;
+    eventually("the return", LIMIT, || !has_cluster(&idle, "by-name")).await;
+    assert!(page(&idle, Table::Destinations, "by-name").is_some());
+}
+
+#[tokio::test]
+async fn a_catalogue_is_dropped_with_its_last_stream() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let replaced = b.sidecar("web", &["by-tag"]).await;
+    let current = b.sidecar("web", &["by-tag"]).await;
+    replaced.closed(&client_left());
+    b.move_instance("by-tag", "10.2.0.2").await;
+    eventually("the push", LIMIT, || knows(&current, "10.2.0.2")).await;
+    assert!(b.proxies.observed().catalogue_bytes > 0);
+    current.closed(&client_left());
+    eventually("no catalogue", LIMIT, || {
+        b.proxies.observed().catalogue_bytes == 0
+    })
+    .await;
+}
+
+/// The planner shares the test's only thread, so a builder on it would stall the test.
+#[tokio::test]
+async fn a_stalled_builder_delays_its_rollout_and_no_other_mesh() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let mesh = Json::from_value(&json!({"meshServices": {"mode": "Exclusive"}}));
+    b.apply(vec![Op::Put(Put::new(
+        Key::new(Kind::Mesh, "", "other"),
+        Labels::new(),
+        mesh,
+    ))])
+    .await;
+    let user = b.sidecar("user", &["by-tag"]).await;
+    let (release, stalled) = std::sync::mpsc::channel::<()>();
+    let stalled = Mutex::new(stalled);
+    b.before_follow(move |mesh| {
+        if mesh == "default" {
+            stalled.lock().recv().ok();
+        }
+    });
+    let revision = b.move_instance("by-tag", "10.2.0.2").await;
+    let other = b.sidecar_of("other", GENERATOR, "web", &[]).await;
+    assert!(snapshot(&other).catalogue().is_some());
+    assert_eq!(b.pending_states(revision), [ProxyState::Generating]);
+    assert!(!b.proxies.sync_report(revision).synced);
+    drop(release);
+    eventually("the push", LIMIT, || knows(&user, "10.2.0.2")).await;
+}
+
+#[tokio::test]
+async fn proxies_keep_their_configuration_while_the_builder_panics() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let user = b.sidecar("user", &["by-tag"]).await;
+    let before = snapshot(&user).digest();
+    b.before_follow(|_| panic!("a defect"));
+    let revision = b.move_instance("by-tag", "10.2.0.2").await;
+    eventually("the failure", LIMIT, || {
+        b.pending_states(revision) == [ProxyState::Failed]
+    })
+    .await;
+    assert_eq!(snapshot(&user).digest(), before);
+
+    b.before_follow(|_| {});
+    eventually("the retry", LIMIT, || knows(&user, "10.2.0.2")).await;
+    ack(&user);
+    assert!(b.pending_states(revision).is_empty());
+    assert_eq!(b.proxy("user").state.lock().error, None);
+}
