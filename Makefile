@@ -225,7 +225,7 @@ sim-mutants: ## Break the replicated store in one way at a time, and show which 
 	@$(PYTHON) crates/components/raft/tests/sim/mutants.py $(ARGS)
 
 # The benchmarks measure the programs of the packages, and are compiled like them.
-$(addprefix bench-,store zones xds policies envoy rate-limit opa scale kubernetes ca planner): setup gui-if-possible
+$(addprefix bench-,store zones xds policies envoy gateway rate-limit opa scale kubernetes ca planner): setup gui-if-possible
 PREPARE = $(PYTHON) -m tests.runner.targets --fetch $@ && $(COMPILE)
 
 .PHONY: bench-store
@@ -257,6 +257,11 @@ bench-policies: ## Measure matching of policies and generation; writes target/be
 bench-envoy: ## Measure a real sidecar in meshes of 20 to 10,000 services, and the CPU time of a request. Needs root. Options in ARGS, e.g. ARGS="--only requests".
 	$(PREPARE)
 	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.envoy $(ARGS)
+
+.PHONY: bench-gateway
+bench-gateway: ## Measure one edit among a gateway's 3,000 routes: the node's CPU, and the time until real Envoys serve it. Options in ARGS, e.g. ARGS="--replicas 1".
+	$(PREPARE)
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.gateway $(ARGS)
 
 .PHONY: bench-rate-limit
 bench-rate-limit: ## Measure the latency and CPU time that a MeshGlobalRateLimit adds to a request, and the service's decisions per CPU second.

@@ -89,6 +89,7 @@ def table() -> dict[str, Target]:
         "bench-store": (tools.ETCD,),
         "bench-kubernetes": suites.API_SERVER,
         "bench-ca": (tools.VAULT, *NAMESPACES),
+        "bench-gateway": NAMESPACES,
         "bench-rate-limit": (*NAMESPACES, h2load),
         "bench-opa": (*NAMESPACES, h2load),
         "bench-envoy": (*FIREWALL, program("openssl")),
