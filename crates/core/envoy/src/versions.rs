@@ -3,8 +3,9 @@
 //! An older Envoy ignores a field that it does not know, or rejects the listener. Neither tells the
 //! operator that the version is the cause.
 
-use crate::{context::ProxyContext, generate::match_shared, memo::Memo};
+use crate::{context::ProxyContext, generate::with_view, memo::Memo, policies::matching};
 use ikada_model::{JsonExt, Kind};
+use ikada_policy::MatchOptions;
 use serde_json::Value;
 
 /// At most this many policies are named for one proxy.
@@ -75,7 +76,18 @@ pub fn version_warnings(context: &ProxyContext<'_>, memo: &Memo) -> Vec<String> 
     if context.dataplane.kind() != Kind::Dataplane || unmet().next().is_none() {
         return Vec::new();
     }
-    let Ok(matched) = match_shared(context, memo) else {
+    let options = MatchOptions {
+        include_shadow: context.include_shadow,
+        ..Default::default()
+    };
+    let matched = with_view(context, memo, |proxy| {
+        Ok(matching::without_http_routes(
+            proxy,
+            context.dataplane,
+            &options,
+        ))
+    });
+    let Ok(matched) = matched else {
         return Vec::new();
     };
     let mut warnings = Vec::new();

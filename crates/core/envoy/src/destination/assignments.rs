@@ -58,7 +58,11 @@ impl MadeList {
         }
     }
     /// These and some more, which are right at this tick too.
-    pub(crate) fn and(&self, tick: u64, more: Vec<Made>) -> Self {
+    pub(crate) fn and(&self, tick: u64, more: MadeList) -> Self {
+        if self.shared.each.is_empty() {
+            return more;
+        }
+        let more = more.shared.each.iter().cloned();
         MadeList::new(tick, self.shared.each.iter().cloned().chain(more).collect())
     }
     /// The bytes of the list, and of its trace's pointer to each item.

@@ -2,7 +2,7 @@
 //! because policies select listeners by them.
 
 use super::{
-    Reached, RoutedBackend,
+    RoutedBackend,
     edge::{BUFFER_BYTES, edge_http2},
     legacy::{self, ClusterPolicies, Legacy},
 };
@@ -11,19 +11,18 @@ use crate::{
     context::{Generated, type_urls},
     destination::{
         Destination, Target,
-        assignments::{Made, endpoints},
         external::{Caller, direct_cluster},
         failover, legacy_name, renewal,
         spread::Spread,
     },
-    memo::{ByPtr, Remembered, weight},
+    memo::{ByPtr, Remembered, inputs::Trace},
     parts::web_sockets,
     policies::{self, gateway::BackendPolicies},
     view::{ProxyView, Refusal},
     wire::{
         naming::{gateway_cluster, sender},
         proto::u32v,
-        resources::{ClusterItem, Protocol, ResourceSet, encoded},
+        resources::{ClusterItem, Protocol, encoded},
     },
 };
 use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_options::{
@@ -35,7 +34,7 @@ use ikada_model::{
     policy::target_ref::UNRESOLVED_BACKEND,
 };
 use ikada_policy::{
-    ListenerKey, Matched,
+    InboundKey, ListenerKey, Matched,
     backend::is_real,
     budget,
     gateway::{Listener, Rule},
@@ -43,6 +42,7 @@ use ikada_policy::{
 use std::{collections::BTreeMap, sync::Arc};
 
 /// What a reference means.
+#[derive(Clone, PartialEq, Eq)]
 enum Goal {
     /// A legacy service. Its protocol depends on its Dataplanes, so it is looked up only when the
     /// cluster is made.
@@ -50,16 +50,19 @@ enum Goal {
         tags: Arc<Tags>,
         policies: ClusterPolicies,
         /// The ExternalServices that the gateway calls itself.
-        servers: Vec<Arc<Resource>>,
+        servers: Vec<ByPtr<Resource>>,
     },
-    Port(Arc<Destination>),
+    Port(ByPtr<Destination>),
 }
 
 /// A cluster that some route refers to.
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Backend {
-    name: String,
+    pub(super) name: Arc<str>,
     goal: Goal,
-    listener: ListenerKey,
+    /// The port and the host name of its listener.
+    port: u32,
+    hostname: String,
     /// It gets requests rather than connections.
     is_http: bool,
 }
@@ -74,20 +77,26 @@ pub(super) struct Share {
     pub(super) leaves_mesh: bool,
 }
 
-/// The backends of all routes.
-#[derive(Default)]
+/// The backends of some routes.
 pub(super) struct Backends<'a> {
     by_cluster: BTreeMap<String, Backend>,
-    pub(super) legacy: Legacy<'a>,
+    pub(super) legacy: &'a Legacy<'a>,
 }
 
 impl<'a> Backends<'a> {
+    pub(super) fn new(legacy: &'a Legacy<'a>) -> Self {
+        Backends {
+            by_cluster: BTreeMap::new(),
+            legacy,
+        }
+    }
+
     /// Divides traffic among the backends of some rules, in the order of their clusters. If no
     /// backend has a weight, all get the same share. The share of one that does not exist goes to a
     /// cluster that no proxy has.
     pub(super) fn split<'r>(
         &mut self,
-        proxy: &ProxyView<'a>,
+        proxy: &ProxyView<'_>,
         rules: impl IntoIterator<Item = (&'r Listener<'r>, &'r Rule)>,
         is_http: bool,
     ) -> Result<Vec<Share>, Refusal> {
@@ -130,7 +139,7 @@ impl<'a> Backends<'a> {
     /// The cluster of one reference, without a weight. `None` if the reference leads nowhere.
     pub(super) fn resolve(
         &mut self,
-        proxy: &ProxyView<'a>,
+        proxy: &ProxyView<'_>,
         listener: &Listener<'_>,
         route: &Resource,
         reference: &BackendRef,
@@ -144,7 +153,10 @@ impl<'a> Backends<'a> {
             let Target::Resource { resource, port } = &destination.target else {
                 return Ok(None);
             };
-            (of_service(legacy_name(resource, port)), Some(destination))
+            (
+                of_service(legacy_name(resource, port)),
+                Some(ByPtr(destination)),
+            )
         } else {
             let Some(ikada_policy::Backend::Legacy(tags)) =
                 proxy.world.resolve_backend_ref(route, reference)
@@ -159,23 +171,22 @@ impl<'a> Backends<'a> {
         let name = gateway_cluster(&tags, &listener.tags);
         let backend = self.by_cluster.entry(name.clone()).or_insert_with(|| {
             let goal = port.map(Goal::Port).unwrap_or_else(|| Goal::Tags {
-                policies: self.legacy.of_cluster(proxy, listener, &tags),
+                policies: self.legacy.of_cluster(listener, &tags),
                 servers: legacy::external_servers(proxy, &tags),
                 tags: tags.clone(),
             });
             budget::bytes(size_of::<Backend>() + 512 + 2 * name.len());
             Backend {
-                name: name.clone(),
+                name: name.as_str().into(),
                 goal,
-                listener: listener.key.clone(),
+                port: listener.key.listener.port,
+                hostname: listener.key.hostname.clone(),
                 is_http,
             }
         });
-        // A TCP proxy ignores the HTTP options of its cluster, so one cluster serves both.
-        backend.is_http |= is_http;
         let leaves_mesh = match &backend.goal {
             Goal::Tags { servers, .. } => !servers.is_empty(),
-            Goal::Port(destination) => destination.direct_service(proxy).is_some(),
+            Goal::Port(ByPtr(destination)) => destination.direct_service(proxy).is_some(),
         };
         Ok(Some(Share {
             cluster: name,
@@ -185,9 +196,26 @@ impl<'a> Backends<'a> {
         }))
     }
 
-    pub(super) fn into_list(self) -> Vec<Backend> {
-        self.by_cluster.into_values().collect()
+    pub(super) fn into_list(self) -> Vec<Arc<Backend>> {
+        self.by_cluster.into_values().map(Arc::new).collect()
     }
+}
+
+/// The first backend of each cluster, in the order of their names.
+pub(super) fn distinct(all: &[Arc<Backend>]) -> Vec<Arc<Backend>> {
+    let mut by_name: foldhash::HashMap<&str, Arc<Backend>> = Default::default();
+    for backend in all {
+        let first = by_name
+            .entry(&backend.name)
+            .or_insert_with(|| backend.clone());
+        // A TCP proxy ignores the HTTP options of its cluster, so one cluster serves both.
+        if backend.is_http && !first.is_http {
+            Arc::make_mut(first).is_http = true;
+        }
+    }
+    let mut distinct: Vec<_> = by_name.into_values().collect();
+    distinct.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    distinct
 }
 
 fn of_service(service: String) -> Arc<Tags> {
@@ -206,88 +234,66 @@ impl Remembered for RenamedKey {
     }
 }
 
-/// A renamed destination behind the front with this number.
-#[derive(PartialEq, Eq, Hash)]
-struct ClusterKey(u64, ByPtr<Destination>);
-
-#[derive(Clone)]
-struct EncodedCluster {
-    cluster: Generated,
-    uses_mesh_secrets: bool,
+pub(super) struct EncodedCluster {
+    pub(super) cluster: Generated,
+    pub(super) uses_mesh_secrets: bool,
     /// It contains its endpoints.
-    is_direct: bool,
-    spread: Option<Arc<Spread>>,
-}
-
-impl Remembered for ClusterKey {
-    type Value = EncodedCluster;
-    const NAME: &'static str = "gateway_clusters";
-    fn weight(&self, made: &EncodedCluster) -> usize {
-        weight::of_resource(&made.cluster)
-    }
+    pub(super) is_direct: bool,
+    pub(super) spread: Option<Arc<Spread>>,
 }
 
 impl Backend {
-    /// Adds its cluster and endpoints. `front` is the number of the front that it belongs to.
-    pub(super) fn add(
+    /// Returns where it leads, and what the protocol of a legacy service was found by.
+    pub(super) fn destination(
         &self,
         proxy: &ProxyView<'_>,
-        set: &mut ResourceSet,
-        (front, matched): (u64, &Matched),
-        reached: &mut Reached,
-    ) -> Result<(), Refusal> {
-        let (found, protocol) = match &self.goal {
+    ) -> (Arc<Destination>, Option<Arc<Trace>>) {
+        match &self.goal {
             Goal::Tags { tags, .. } => Destination::legacy_traced(proxy, tags.clone()),
-            Goal::Port(destination) => (destination.clone(), None),
-        };
-        reached.protocols.extend(protocol.map(|trace| Made {
-            destination: found.clone(),
-            spread: None,
-            trace,
-        }));
-        let renamed = || {
-            Arc::new(Destination {
-                cluster: self.name.clone(),
-                ..Destination::clone(&found)
-            })
-        };
-        let destination = proxy
-            .memo
-            .intern(RenamedKey(ByPtr(found.clone()), self.name.clone()), renamed);
-        let make = |proxy: &ProxyView<'_>| {
-            Ok(budget::temporary(|| {
-                self.cluster(proxy, matched, &destination)
-            }))
-        };
-        let made =
-            proxy.remembered_for_proxy(ClusterKey(front, ByPtr(destination.clone())), make)?;
-        set.uses_mesh_secrets |= made.uses_mesh_secrets;
-        if set.add_ready_cluster(&made.cluster) && !made.is_direct {
-            let (endpoints, trace) = endpoints(proxy, &destination, made.spread.clone())?;
-            set.add_endpoints(endpoints);
-            reached.endpoints.push(Made {
-                destination,
-                spread: made.spread,
-                trace,
-            });
+            Goal::Port(ByPtr(destination)) => (destination.clone(), None),
         }
-        Ok(())
+    }
+
+    /// Gives its destination the name of its cluster.
+    pub(super) fn rename(
+        &self,
+        proxy: &ProxyView<'_>,
+        found: &Arc<Destination>,
+    ) -> Arc<Destination> {
+        let key = RenamedKey(ByPtr(found.clone()), self.name.to_string());
+        proxy.memo.intern(key, || {
+            Arc::new(Destination {
+                cluster: self.name.to_string(),
+                ..Destination::clone(found)
+            })
+        })
+    }
+
+    /// Its listener on this replica.
+    fn listener(&self, proxy: &ProxyView<'_>) -> ListenerKey {
+        ListenerKey {
+            listener: InboundKey {
+                address: proxy.dataplane.networking.address.clone(),
+                port: self.port,
+            },
+            hostname: self.hostname.clone(),
+        }
     }
 
     pub(super) fn routed(&self, proxy: &ProxyView<'_>) -> RoutedBackend {
         let destination = match &self.goal {
             Goal::Tags { tags, .. } => Destination::legacy(proxy, tags.clone()),
-            Goal::Port(destination) => destination.clone(),
+            Goal::Port(ByPtr(destination)) => destination.clone(),
         };
         RoutedBackend {
-            cluster: self.name.clone(),
-            listener: self.listener.clone(),
+            cluster: self.name.to_string(),
+            listener: self.listener(proxy),
             protocol: self.protocol(&destination),
             destination,
         }
     }
 
-    fn servers(&self) -> &[Arc<Resource>] {
+    fn servers(&self) -> &[ByPtr<Resource>] {
         match &self.goal {
             Goal::Tags { servers, .. } => servers,
             Goal::Port(_) => &[],
@@ -325,7 +331,7 @@ impl Backend {
                 &Caller::of(proxy),
                 &self.name,
                 protocol,
-                &servers.iter().collect::<Vec<_>>(),
+                &servers.iter().map(|server| &server.0).collect::<Vec<_>>(),
             ),
         };
         speak_from_edge(&mut item, protocol);
@@ -338,14 +344,15 @@ impl Backend {
         Some(item)
     }
 
-    fn cluster(
+    pub(super) fn cluster(
         &self,
         proxy: &ProxyView<'_>,
         matched: &Matched,
         destination: &Destination,
     ) -> EncodedCluster {
         let protocol = self.protocol(destination);
-        let said = BackendPolicies::of(proxy.mesh_name, matched, &self.listener, destination);
+        let said =
+            BackendPolicies::of(proxy.mesh_name, matched, &self.listener(proxy), destination);
         let spread = said.spread(proxy, matched, destination).map(Arc::new);
         let outside = self.outside(proxy, destination, protocol, spread.as_deref());
         let is_direct = outside.is_some();

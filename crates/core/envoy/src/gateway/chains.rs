@@ -1,13 +1,11 @@
 //! The Envoy listener of one port of a gateway.
 
 use super::{
-    backends::Backends,
     certificates::Certificates,
     cors,
     edge::{self, BUFFER_BYTES},
-    legacy, routes,
-    table::{route_kind, virtual_hosts},
-    unrouted::Unrouted,
+    legacy,
+    routing::{Forwarding, Outline},
 };
 use crate::{
     context::{GenerateError, Generated, type_urls},
@@ -15,7 +13,7 @@ use crate::{
     view::{ProxyView, Refusal},
     wire::{
         hcm::{http, manager, tcp_proxy},
-        naming::{SENDER, gateway_listener},
+        naming::gateway_listener,
         proto::{ads, boolv, socket, u32v},
         resources::{
             Chain, HCM, Hcm, ListenerItem, NetworkFilter, ProxyPart, encoded, network_filter,
@@ -35,28 +33,30 @@ use envoy_types::pb::envoy::{
         },
     },
 };
-use ikada_model::{Kind, Resource, Tags};
+use ikada_model::Resource;
 use ikada_policy::{
-    Matched, budget,
-    gateway::{Host, Listener, Port, hostname},
+    Matched,
+    gateway::{Listener, Port, hostname},
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Collects the resources of all ports.
 pub(super) struct Builder<'p, 'a> {
     pub(super) proxy: &'p ProxyView<'a>,
     pub(super) matched: &'p Matched,
-    pub(super) backends: Backends<'a>,
+    /// The route configurations that the listeners refer to.
+    pub(super) tables: BTreeSet<Arc<str>>,
     pub(super) certificates: Certificates,
     pub(super) resources: Vec<Generated>,
 }
 
 impl Builder<'_, '_> {
-    /// Adds the listener of a port with its route configurations, and returns its name.
+    /// Adds the listener of a port, and returns its name.
     pub(super) fn add_port(
         &mut self,
         gateway: &Resource,
         port: &Port<'_>,
+        outlines: &[Outline],
     ) -> Result<String, Refusal> {
         let proxy = self.proxy;
         let name = gateway_listener(gateway.name(), port.protocol, port.key.port);
@@ -84,7 +84,7 @@ impl Builder<'_, '_> {
         };
         let mut item = ListenerItem {
             listener,
-            chains: self.chains(gateway, port, &name)?,
+            chains: self.chains(gateway, port, outlines)?,
             part: ProxyPart::System,
         };
         // Envoy rejects a listener without filter chains.
@@ -107,22 +107,15 @@ impl Builder<'_, '_> {
         &mut self,
         gateway: &Resource,
         port: &Port<'_>,
-        name: &str,
+        outlines: &[Outline],
     ) -> Result<Vec<Chain>, Refusal> {
-        let proxy = self.proxy;
-        let kind = route_kind(port, self.matched);
-        let older: Vec<&Arc<Resource>> = if kind == Kind::MeshGatewayRoute {
-            proxy.world.list_in(kind, proxy.mesh_name).collect()
-        } else {
-            Vec::new()
-        };
         let mut chains = Vec::new();
-        for listeners in port.chains() {
+        for (listeners, outline) in port.chains().zip(outlines) {
+            // Validation makes the listeners of a filter chain agree.
             let Some(first) = listeners.first() else {
                 continue;
             };
-            let hosts = virtual_hosts(kind, port, listeners, self.matched, &older);
-            let is_unused = hosts.is_empty() && port.has_server_names();
+            let is_unused = !outline.has_hosts && port.has_server_names();
             if is_unused && !port.is_http() {
                 continue;
             }
@@ -132,22 +125,15 @@ impl Builder<'_, '_> {
                 Err(_) if is_unused => continue,
                 chain => chain?,
             };
-            let routes = format!(
-                "{name}:{}",
-                if port.has_server_names() {
-                    first.key.hostname.as_str()
-                } else {
-                    hostname::ANY
+            chain.filters.extend(match &outline.forwarding {
+                Forwarding::Requests { table, has_cors } => {
+                    Some(self.requests(port, first, table, *has_cors))
                 }
-            );
-            let filter = budget::for_kind(kind, || {
-                if port.is_http() {
-                    self.requests(port, listeners, &routes, &hosts)
-                } else {
-                    self.connections(&hosts)
-                }
-            })?;
-            chain.filters.extend(filter);
+                Forwarding::Connections {
+                    clusters,
+                    connect_attempts,
+                } => self.connections(clusters, *connect_attempts),
+            });
             chains.push(chain);
         }
         Ok(chains)
@@ -207,57 +193,43 @@ impl Builder<'_, '_> {
     fn requests(
         &mut self,
         port: &Port<'_>,
-        listeners: &[Listener<'_>],
-        name: &str,
-        hosts: &[Host<'_>],
-    ) -> Result<Option<NetworkFilter>, Refusal> {
-        // Validation makes the listeners of a filter chain agree.
-        let Some(first) = listeners.first() else {
-            return Ok(None);
-        };
+        first: &Listener<'_>,
+        table: &Arc<str>,
+        has_cors: bool,
+    ) -> NetworkFilter {
+        self.tables.insert(table.clone());
         let internal = edge::internal_networks(self.proxy, port, first.spec);
         let mut hcm = manager(
             &self.proxy.dataplane.identifying_service(),
             &internal,
-            name,
+            table,
             "",
             Vec::new(),
         );
         edge::face_the_internet(&mut hcm.manager, first.spec);
         crate::parts::web_sockets::accept(self.proxy, &mut hcm);
-        hcm.routes.ignore_port_in_host_matching = true;
-        hcm.routes.request_headers_to_remove = vec![SENDER.to_owned()];
-        hcm.routes.virtual_hosts =
-            routes::virtual_hosts(self.proxy, &mut self.backends, port, hosts)?;
-        hcm.routes
-            .virtual_hosts
-            .extend(Unrouted::of(port, listeners, hosts).virtual_hosts(port, first));
-        cors::add_filter(&mut hcm);
-        Ok(Some(http(hcm)))
+        hcm.routes.virtual_hosts.clear();
+        if has_cors {
+            cors::add_filter(&mut hcm);
+        }
+        http(hcm)
     }
 
     /// `None` without backends: Envoy closes the connections of a chain without filters.
-    fn connections(&mut self, hosts: &[Host<'_>]) -> Result<Option<NetworkFilter>, Refusal> {
-        let all = hosts
-            .iter()
-            .flat_map(|host| host.rules.iter().map(|rule| (host.listener, &**rule)));
-        let mut shares = self.backends.split(self.proxy, all, false)?;
-        // Envoy's TCP proxy rejects a weight of 0.
-        shares.retain(|share| share.weight > 0);
+    fn connections(
+        &self,
+        clusters: &[(String, u32)],
+        attempts: Option<u32>,
+    ) -> Option<NetworkFilter> {
         let mut tcp = tcp_proxy(&self.proxy.dataplane.identifying_service(), "");
-        let destinations: Vec<&Tags> = shares.iter().map(|share| &*share.tags).collect();
-        tcp.max_connect_attempts = hosts.iter().find_map(|host| {
-            self.backends
-                .legacy
-                .connect_attempts(self.proxy, host.listener, &destinations)
-        });
-        tcp.cluster_specifier = Some(match shares.as_slice() {
-            [] => return Ok(None),
-            [one] => ClusterSpecifier::Cluster(one.cluster.clone()),
+        tcp.max_connect_attempts = attempts.and_then(u32v);
+        tcp.cluster_specifier = Some(match clusters {
+            [] => return None,
+            [(name, _)] => ClusterSpecifier::Cluster(name.clone()),
             many => {
-                let clusters = many.iter().map(|share| ClusterWeight {
-                    name: share.cluster.clone(),
-                    weight: share.weight,
+                let clusters = many.iter().map(|(name, weight)| ClusterWeight {
+                    name: name.clone(),
+                    weight: *weight,
                     ..Default::default()
                 });
                 ClusterSpecifier::WeightedClusters(WeightedCluster {
@@ -265,10 +237,10 @@ impl Builder<'_, '_> {
                 })
             }
         });
-        Ok(Some(NetworkFilter::TcpProxy(Box::new(tcp))))
+        Some(NetworkFilter::TcpProxy(Box::new(tcp)))
     }
 
-    /// Encodes a listener. Its routes become resources of their own, so that Envoy changes them
+    /// Encodes a listener. Its routes are resources of their own, so that Envoy changes them
     /// without closing connections.
     fn finish(&mut self, mut item: ListenerItem) {
         for filter in item.chains.iter_mut().flat_map(|chain| &mut chain.filters) {
@@ -280,8 +252,6 @@ impl Builder<'_, '_> {
                 config_source: Some(ads()),
                 route_config_name: routes.name.clone(),
             }));
-            self.resources
-                .push(encoded(type_urls::ROUTE, &routes.name, routes));
             *filter = NetworkFilter::Other(Box::new(network_filter(HCM, manager)));
         }
         // Kuma's TCP listeners wait for the client's first bytes, so the wait is not shortened

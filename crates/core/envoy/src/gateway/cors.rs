@@ -262,18 +262,14 @@ fn with_filter(mut route: Route, conf: &Cors) -> Route {
     route
 }
 
-/// Adds the HTTP filter if a route needs it. It comes first, because a preflight request has no
+/// Adds the HTTP filter. It comes first, because a preflight request has no
 /// credentials, and a page must be able to read a denial.
 pub(super) fn add_filter(hcm: &mut Hcm) {
-    if hcm
-        .routes
-        .virtual_hosts
-        .iter()
-        .flat_map(|host| &host.routes)
-        .any(|route| route.typed_per_filter_config.contains_key(FILTER))
-    {
-        hcm.manager
-            .http_filters
-            .insert(0, http_filter(FILTER, &envoy_cors::Cors {}));
-    }
+    hcm.manager
+        .http_filters
+        .insert(0, http_filter(FILTER, &envoy_cors::Cors {}));
+}
+
+pub(super) fn needs_filter(route: &Route) -> bool {
+    route.typed_per_filter_config.contains_key(FILTER)
 }

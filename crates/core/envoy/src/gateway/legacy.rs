@@ -4,6 +4,7 @@
 use crate::{
     Read,
     destination::external::direct_services,
+    memo::ByPtr,
     policies::{
         Reporter,
         legacy::{circuit_breaker, health_check, log, rate_limit, retry, timeout, trace},
@@ -19,12 +20,12 @@ use ikada_model::{
     Kind, Resource, Tags, kinds::external_service::ExternalService, labels::TAG_SERVICE,
 };
 use ikada_policy::{
-    ListenerKey, budget,
-    gateway::{Candidates, Listener},
+    budget,
+    gateway::{CONNECTION_KINDS, Candidates, Listener},
     legacy::{Connections, PASS_THROUGH, permits, tags_of},
     select::tags_match,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 type ClusterEdit = fn(&mut ClusterItem, Option<&Resource>, Protocol);
 
@@ -34,58 +35,62 @@ const ON_CLUSTERS: [(Kind, ClusterEdit); 3] = [
     (Kind::HealthCheck, health_check::cluster),
 ];
 
-/// The policies that select each listener, found when they are first needed.
-#[derive(Default)]
-pub(super) struct Legacy<'a>(BTreeMap<ListenerKey, BTreeMap<Kind, Candidates<'a>>>);
+/// The policies that select each listener of a port, by its host name.
+pub(super) struct Legacy<'a>(BTreeMap<Kind, BTreeMap<&'a str, Candidates<'a>>>);
 
 /// The winner of each kind in [`ON_CLUSTERS`].
-pub(super) struct ClusterPolicies([Option<Arc<Resource>>; ON_CLUSTERS.len()]);
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct ClusterPolicies([Option<ByPtr<Resource>>; ON_CLUSTERS.len()]);
 
 impl ClusterPolicies {
     /// Without a Timeout, the idle timeout of HTTP connections is turned off.
     pub(super) fn edit(&self, item: &mut ClusterItem, protocol: Protocol) {
         for ((kind, edit), policy) in ON_CLUSTERS.iter().zip(&self.0) {
-            budget::for_kind(*kind, || edit(item, policy.as_deref(), protocol));
+            let policy = policy.as_ref().map(|policy| &*policy.0);
+            budget::for_kind(*kind, || edit(item, policy, protocol));
         }
     }
 }
 
 impl<'a> Legacy<'a> {
-    fn candidates(
-        &mut self,
-        proxy: &ProxyView<'a>,
-        listener: &Listener<'_>,
-        kind: Kind,
-    ) -> &Candidates<'a> {
-        let of_listener = self.0.entry(listener.key.clone()).or_default();
-        of_listener.entry(kind).or_insert_with(|| {
-            Candidates::of(proxy.world.list_in(kind, proxy.mesh_name), &listener.tags)
-        })
+    pub(super) fn of(proxy: &ProxyView<'a>, listeners: &'a [Listener<'_>]) -> Self {
+        let of_kind = |kind| {
+            let policies: Vec<_> = proxy.world.list_in(kind, proxy.mesh_name).collect();
+            let each = listeners.iter().map(|listener| {
+                let candidates = Candidates::of(policies.iter().copied(), &listener.tags);
+                (listener.key.hostname.as_str(), candidates)
+            });
+            (!policies.is_empty()).then(|| (kind, each.collect()))
+        };
+        Legacy(CONNECTION_KINDS.into_iter().filter_map(of_kind).collect())
+    }
+
+    fn candidates(&self, listener: &Listener<'_>, kind: Kind) -> Option<&Candidates<'a>> {
+        self.0.get(&kind)?.get(listener.key.hostname.as_str())
     }
 
     pub(super) fn of_cluster(
-        &mut self,
-        proxy: &ProxyView<'a>,
+        &self,
         listener: &Listener<'_>,
         destination: &Tags,
     ) -> ClusterPolicies {
         ClusterPolicies(ON_CLUSTERS.map(|(kind, _)| {
-            self.candidates(proxy, listener, kind)
+            self.candidates(listener, kind)?
                 .for_destination(destination)
                 .cloned()
+                .map(ByPtr)
         }))
     }
 
     /// Edits a route that forwards to these destinations.
     pub(super) fn edit_route(
-        &mut self,
-        proxy: &ProxyView<'a>,
+        &self,
         listener: &Listener<'_>,
         route: &mut Route,
         destinations: &[&Tags],
     ) {
-        let mut winner = |kind| {
-            self.candidates(proxy, listener, kind)
+        let winner = |kind| {
+            self.candidates(listener, kind)?
                 .for_route(destinations.iter().copied())
         };
         if let Some(Action::Route(action)) = &mut route.action {
@@ -101,13 +106,12 @@ impl<'a> Legacy<'a> {
 
     /// How often a TCP proxy tries to connect to these destinations.
     pub(super) fn connect_attempts(
-        &mut self,
-        proxy: &ProxyView<'a>,
+        &self,
         listener: &Listener<'_>,
         destinations: &[&Tags],
     ) -> Option<UInt32Value> {
         retry::connect_attempts(
-            self.candidates(proxy, listener, Kind::Retry)
+            self.candidates(listener, Kind::Retry)?
                 .for_route(destinations.iter().copied())?,
         )
     }
@@ -132,7 +136,7 @@ pub(super) fn edit_chains(proxy: &ProxyView<'_>, chains: &mut [Chain]) {
 
 /// The ExternalServices with these tags that the gateway calls itself. It needs a TrafficPermission
 /// only in a mesh that has some.
-pub(super) fn external_servers(proxy: &ProxyView<'_>, tags: &Tags) -> Vec<Arc<Resource>> {
+pub(super) fn external_servers(proxy: &ProxyView<'_>, tags: &Tags) -> Vec<ByPtr<Resource>> {
     let permissions = || {
         proxy.world.reader.read(Read::Permissions);
         proxy
@@ -154,5 +158,6 @@ pub(super) fn external_servers(proxy: &ProxyView<'_>, tags: &Tags) -> Vec<Arc<Re
             .is_some_and(|spec| tags_match(tags, &spec.tags) && may_call(spec))
     })
     .cloned()
+    .map(ByPtr)
     .collect()
 }

@@ -1,9 +1,12 @@
 //! The virtual hosts that MeshHTTPRoutes and MeshTCPRoutes give a listener.
 
 use crate::policies::conf;
-use ikada_model::kinds::{
-    mesh_http_route::{Conf, Match},
-    mesh_tcp_route,
+use ikada_model::{
+    Resource,
+    kinds::{
+        mesh_http_route::{self, Conf, Match},
+        mesh_tcp_route,
+    },
 };
 use ikada_policy::{
     ListenerKey, SubsetRule, TypedMatch, budget,
@@ -78,11 +81,7 @@ pub(super) fn http_hosts<'l>(
             .collect();
         names.sort_by_key(|name| hostname::exactness(name));
         names.dedup();
-        names.retain(|name| {
-            hostname::containing(name)
-                .find(|wider| of_port.contains(wider.as_str()))
-                .is_some_and(|closest| closest == own)
-        });
+        names.retain(|name| is_closest(own, name, &of_port));
         for name in names {
             let rules: Vec<Arc<Rule>> = hostname::containing(name)
                 .filter_map(|wider| by_hostname.get(&wider))
@@ -100,6 +99,30 @@ pub(super) fn http_hosts<'l>(
     hosts
 }
 
+/// Whether `own` is the most exact of a port's listeners that cover this host name.
+pub(super) fn is_closest(own: &str, name: &str, of_port: &HashSet<&str>) -> bool {
+    hostname::containing(name)
+        .find(|wider| of_port.contains(wider.as_str()))
+        .is_some_and(|closest| closest == own)
+}
+
+/// `rule` is the typed form of `written`, and `name` the hash of its matches.
+pub(super) fn rule_of(
+    name: String,
+    route: &Arc<Resource>,
+    rule: mesh_http_route::Rule,
+    written: &Value,
+) -> Arc<Rule> {
+    Arc::new(Rule {
+        name,
+        route: route.clone(),
+        matches: rule.matches,
+        filters: rule.default.filters.unwrap_or_default(),
+        backends: rule.default.backend_refs.unwrap_or_default(),
+        weight: written.get("default").map_or(0, budget::weight),
+    })
+}
+
 fn http_rules(merged: &SubsetRule) -> impl Iterator<Item = Arc<Rule>> {
     let written = merged
         .conf
@@ -113,18 +136,11 @@ fn http_rules(merged: &SubsetRule) -> impl Iterator<Item = Arc<Rule>> {
         .zip(written)
         .filter_map(|(rule, written)| {
             let name = matches_hash(written.get("matches").unwrap_or(&Value::Null));
-            Some(Arc::new(Rule {
-                route: merged
-                    .origin_by_matches
-                    .get(&name)
-                    .or(merged.origins.last())?
-                    .clone(),
-                name,
-                matches: rule.matches,
-                filters: rule.default.filters.unwrap_or_default(),
-                backends: rule.default.backend_refs.unwrap_or_default(),
-                weight: written.get("default").map_or(0, budget::weight),
-            }))
+            let route = merged
+                .origin_by_matches
+                .get(&name)
+                .or(merged.origins.last())?;
+            Some(rule_of(name, route, rule, written))
         })
 }
 

@@ -51,7 +51,7 @@ use ikada_model::{
 };
 use ikada_policy::{
     budget,
-    gateway::{Entry, Host, Listener, Port, ordered},
+    gateway::{Entry, Listener, Port},
 };
 
 /// Seconds for which a request may be idle unless a policy says otherwise.
@@ -59,58 +59,13 @@ pub(super) const STREAM_IDLE: i64 = 5;
 const NO_ROUTES: &str = "This is a Kuma MeshGateway. No routes match this MeshGateway!\n";
 const NO_BACKENDS: &str = "The matching rule of this MeshGateway has no backends.\n";
 
-/// The virtual hosts of one filter chain.
-pub(super) fn virtual_hosts<'a>(
-    proxy: &ProxyView<'a>,
-    backends: &mut Backends<'a>,
-    port: &Port<'_>,
-    hosts: &[Host<'_>],
-) -> Result<Vec<VirtualHost>, Refusal> {
-    let mut builder = Routes {
-        proxy,
-        backends,
-        sender: headers::option(
-            SENDER,
-            &sender(proxy.dataplane),
-            HeaderAppendAction::default(),
-        ),
-    };
-    let mut all = Vec::with_capacity(hosts.len());
-    for host in hosts {
-        let entries = ordered(&host.rules);
-        let mut routes = Vec::with_capacity(entries.len());
-        for entry in &entries {
-            let route = builder.route(host.listener, entry)?;
-            match entry
-                .rule
-                .filters
-                .iter()
-                .find_map(|filter| filter.cors.as_ref())
-            {
-                Some(conf) => routes.extend(cors::routes(route, entry.matcher, conf)),
-                None => routes.push(route),
-            }
-        }
-        all.push(virtual_host(&host.name, port, host.listener, routes));
-    }
-    Ok(all)
-}
-
-/// Without routes, it answers every request with 404.
-pub(super) fn virtual_host(
-    name: &str,
-    port: &Port<'_>,
-    listener: &Listener<'_>,
-    mut routes: Vec<Route>,
-) -> VirtualHost {
+/// A virtual host that answers every request with 404.
+pub(super) fn virtual_host(name: &str, port: &Port<'_>, listener: &Listener<'_>) -> VirtualHost {
     budget::bytes(size_of::<VirtualHost>() + size_of::<Route>() + 2 * name.len());
-    if routes.is_empty() {
-        routes.push(answer_all(404, NO_ROUTES));
-    }
     let mut host = VirtualHost {
         name: name.to_owned(),
         domains: vec![name.to_owned()],
-        routes,
+        routes: vec![answer_all(404, NO_ROUTES)],
         ..Default::default()
     };
     if port.protocol == Protocol::Https || port.is_cross_mesh() {
@@ -158,14 +113,41 @@ fn answer(status: u32, text: &str) -> Action {
     })
 }
 
-struct Routes<'p, 'a> {
-    proxy: &'p ProxyView<'a>,
+/// Builds routes, and collects their backends.
+pub(super) struct Routes<'p, 'a> {
+    proxy: &'p ProxyView<'p>,
     backends: &'p mut Backends<'a>,
     /// The header that tells a backend in the mesh who calls.
     sender: Option<HeaderValueOption>,
 }
 
-impl Routes<'_, '_> {
+impl<'p, 'a> Routes<'p, 'a> {
+    pub(super) fn new(proxy: &'p ProxyView<'p>, backends: &'p mut Backends<'a>) -> Self {
+        Routes {
+            proxy,
+            backends,
+            sender: headers::option(
+                SENDER,
+                &sender(proxy.dataplane),
+                HeaderAppendAction::default(),
+            ),
+        }
+    }
+
+    /// An entry has one route, unless it needs more for CORS.
+    pub(super) fn of_entry(
+        &mut self,
+        listener: &Listener<'_>,
+        entry: &Entry<'_>,
+    ) -> Result<Vec<Route>, Refusal> {
+        let route = self.route(listener, entry)?;
+        let mut filters = entry.rule.filters.iter();
+        Ok(match filters.find_map(|filter| filter.cors.as_ref()) {
+            Some(conf) => cors::routes(route, entry.matcher, conf),
+            None => vec![route],
+        })
+    }
+
     fn route(&mut self, listener: &Listener<'_>, entry: &Entry<'_>) -> Result<Route, Refusal> {
         let rule = entry.rule;
         budget::bytes(size_of::<Route>() + 3 * rule.weight);
@@ -194,7 +176,6 @@ impl Routes<'_, '_> {
             ..Default::default()
         };
         self.backends.legacy.edit_route(
-            self.proxy,
             listener,
             &mut route,
             &shares.iter().map(|share| &*share.tags).collect::<Vec<_>>(),

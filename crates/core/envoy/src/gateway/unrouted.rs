@@ -1,13 +1,17 @@
 //! The host names that a filter chain answers itself: those of listeners without routes, and those
 //! of the other listeners of its port.
 
-use super::routes::{answer_all, virtual_host};
+use super::{
+    encoding::ListenerHost,
+    routes::{answer_all, virtual_host},
+};
 use envoy_types::pb::envoy::config::route::v3::VirtualHost;
+use foldhash::HashSet;
 use ikada_policy::{
     budget,
-    gateway::{Host, Listener, Port, hostname},
+    gateway::{Listener, Port, hostname},
 };
-use std::collections::BTreeSet;
+use std::cell::LazyCell;
 
 /// Up to this many listeners on a port, each filter chain names all the others. Beyond it, a host
 /// name of no listener gets 421 too.
@@ -28,9 +32,9 @@ impl<'p> Unrouted<'p> {
     pub(super) fn of(
         port: &'p Port<'_>,
         listeners: &'p [Listener<'_>],
-        hosts: &[Host<'_>],
+        hosts: &[ListenerHost<'_>],
     ) -> Self {
-        let routed: BTreeSet<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
+        let routed = LazyCell::new(|| HashSet::from_iter(hosts.iter().map(|one| &*one.host.name)));
         let mut not_found = Vec::new();
         let mut misdirected = Vec::new();
         if let ([listener], true) = (listeners, port.has_server_names()) {
@@ -45,15 +49,15 @@ impl<'p> Unrouted<'p> {
             misdirected.extend(others.filter(|other| !is_large || hostname::contains(own, other)));
             misdirected.extend((is_large && own != hostname::ANY).then_some(hostname::ANY));
             not_found.extend(
-                (!routed.contains(own)
-                    && misdirected
-                        .iter()
-                        .any(|wider| hostname::contains(wider, own)))
+                (misdirected
+                    .iter()
+                    .any(|wider| hostname::contains(wider, own))
+                    && !routed.contains(own))
                 .then_some(own),
             );
         } else {
             // The routes of a wildcard would take the requests of a listener that has none.
-            let used: BTreeSet<&str> = hosts
+            let used: HashSet<&str> = hosts
                 .iter()
                 .map(|host| host.listener.key.hostname.as_str())
                 .collect();
@@ -80,7 +84,7 @@ impl<'p> Unrouted<'p> {
         let mut all: Vec<VirtualHost> = self
             .not_found
             .iter()
-            .map(|name| virtual_host(name, port, listener, Vec::new()))
+            .map(|name| virtual_host(name, port, listener))
             .collect();
         if !self.misdirected.is_empty() {
             budget::bytes(

@@ -1,6 +1,10 @@
 //! When which input changed last, in worlds as they are seen one after another.
 
-use super::{CacheSize, HashMap, inputs::Input, retention::Retention};
+use super::{
+    CacheSize, HashMap,
+    inputs::{Input, TOPICS},
+    retention::Retention,
+};
 use crate::context::Settings;
 use ikada_world::World;
 use std::hash::BuildHasher;
@@ -18,6 +22,8 @@ pub(crate) struct Clock {
     /// The tick at which an input changed last, by the input's hash. So an entry is small however
     /// long the names are, and a collision only makes something count as out of date.
     changed: HashMap<u64, u64>,
+    /// The same by topic. It is empty until something changes.
+    topics: Vec<u64>,
     /// What was made before this tick is out of date.
     floor: u64,
 }
@@ -77,7 +83,7 @@ impl Clock {
         let status = changes.status.iter().map(|c| (c, true));
         for (change, status) in policy.chain(status) {
             for input in Input::changed_by(change, status) {
-                self.changed.insert(self.hash_of(&input), self.now);
+                self.note(&input);
                 retention.account.note_change();
             }
         }
@@ -91,14 +97,18 @@ impl Clock {
         }
         let before = &self.settings.hosts;
         let after = &settings.hosts;
-        for name in before
-            .keys()
-            .chain(after.keys())
-            .filter(|n| before.get(*n) != after.get(*n))
-        {
-            self.changed
-                .insert(self.hash_of(&Input::Host(name.as_str().into())), self.now);
-        }
+        let names = before.keys().chain(after.keys());
+        let hosts: Vec<Input> = names
+            .filter(|name| before.get(*name) != after.get(*name))
+            .map(|name| Input::Host(name.as_str().into()))
+            .collect();
+        hosts.iter().for_each(|host| self.note(host));
+    }
+
+    fn note(&mut self, input: &Input) {
+        self.changed.insert(self.hash_of(input), self.now);
+        self.topics.resize(TOPICS, 0);
+        self.topics[input.topic()] = self.now;
     }
 
     fn forget_oldest(&mut self) {
@@ -111,6 +121,17 @@ impl Clock {
         self.changed.retain(|_, t| *t > floor);
         self.changed.shrink_to_fit();
         self.floor = self.floor.max(floor);
+    }
+
+    /// The tick of the last change in any topic whose bit is set.
+    pub(super) fn last_change_of_topics(&self, mut topics: u64) -> u64 {
+        let mut last = self.floor;
+        // Without a bit, the index is past the end.
+        while let Some(tick) = self.topics.get(topics.trailing_zeros() as usize) {
+            last = last.max(*tick);
+            topics &= topics - 1;
+        }
+        last
     }
 
     /// Tick of the last change of any of these.

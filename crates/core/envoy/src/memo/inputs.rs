@@ -45,7 +45,21 @@ pub(crate) enum Input {
     ZoneProxies,
 }
 
+/// The number of [topics](Input::topic), so that a set of them fits into a `u64`.
+pub(super) const TOPICS: usize = u64::BITS as usize;
+
 impl Input {
+    /// A coarse class of inputs. While no input of its topics changes, a trace is up to date
+    /// without a look at its parts, of which it may have thousands.
+    pub(super) fn topic(&self) -> usize {
+        let kind = match self {
+            Input::Resource(key) | Input::Status(key) => key.kind,
+            Input::All(kind, _) => *kind,
+            Input::Service(..) | Input::Label(..) | Input::Tag(..) => Kind::Dataplane,
+            Input::Host(_) | Input::Offered(..) | Input::ZoneProxies => return TOPICS - 1,
+        };
+        kind as usize % TOPICS
+    }
     /// A change of a Dataplane may change it.
     pub(crate) fn is_of_dataplanes(&self) -> bool {
         match self {
@@ -175,6 +189,8 @@ pub(crate) struct Trace {
     pub(crate) print: u64,
     /// A change of a Dataplane may change some input.
     of_dataplanes: bool,
+    /// It has a bit for the topic of each input, also of those of the parts.
+    topics: u64,
 }
 
 impl Trace {
@@ -189,6 +205,8 @@ impl Trace {
         let print = parts
             .iter()
             .fold(print(&reads), |p, t| p.wrapping_add(t.print));
+        let own = inputs.iter().fold(0, |all, input| all | 1 << input.topic());
+        let topics = parts.iter().fold(own, |all, part| all | part.topics);
         Arc::new(Trace {
             tick: tick.into(),
             inputs,
@@ -196,6 +214,7 @@ impl Trace {
             parts,
             print,
             of_dataplanes,
+            topics,
         })
     }
     /// Several as one. All are right at this tick.
@@ -235,6 +254,7 @@ impl Trace {
         // Up to date at the one tick, and nothing has changed between the two: then at the other
         // too, whichever is earlier.
         let right = known == tick
+            || clock.last_change_of_topics(self.topics) <= known.min(tick)
             || (clock.last_change(&self.inputs) <= known.min(tick)
                 && self.parts.iter().all(|t| t.has_stayed(tick, clock)));
         if right && known < tick {

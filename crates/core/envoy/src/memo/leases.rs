@@ -100,3 +100,28 @@ pub(crate) fn measure<T>(make: impl FnOnce() -> T) -> (T, Effort) {
     let ((value, cost), uses) = record(|| budget::measure(make));
     (value, Effort { cost, uses })
 }
+
+/// The [`Effort`] of a value that is kept inside of an entry, and is reused without a lookup.
+pub(crate) struct Receipt {
+    cost: Cost,
+    /// They keep the entries that the value was made from.
+    _uses: Uses,
+}
+
+impl Receipt {
+    pub(crate) fn of<T>(make: impl FnOnce() -> T) -> (T, Receipt) {
+        let (value, Effort { cost, uses }) = measure(make);
+        (
+            value,
+            Receipt {
+                cost,
+                _uses: uses.into(),
+            },
+        )
+    }
+
+    /// Charges the generation budget as the work did.
+    pub(crate) fn repeat(&self) {
+        budget::charge(self.cost);
+    }
+}

@@ -37,7 +37,7 @@ use std::{
 use table::{OnConflict, Table};
 
 pub(crate) use by_ptr::ByPtr;
-pub(crate) use leases::measure;
+pub(crate) use leases::{Receipt, measure};
 pub use retention::CacheSize;
 
 /// Keys are hashed for every proxy and everything that it has: that has to be quick.

@@ -11,7 +11,7 @@ use envoy_types::pb::envoy::{
     config::{
         core::v3::{DataSource, SubstitutionFormatString, data_source, substitution_format_string},
         listener::v3::filter::ConfigType,
-        route::v3::{Route, VirtualHost, route, route_action::ClusterSpecifier},
+        route::v3::{Route, route, route_action::ClusterSpecifier},
     },
     extensions::filters::{
         common::set_filter_state::v3::{FilterStateValue, filter_state_value},
@@ -78,10 +78,23 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
         {
             remember(chain, &values);
             for host in chain.hcms_mut().flat_map(|h| &mut h.routes.virtual_hosts) {
-                self.condition(mesh, host, &effective);
+                self.condition(mesh, &mut host.routes, &effective);
             }
         }
         true
+    }
+
+    /// Does the same for routes that are kept apart from their listener.
+    pub(super) fn apply_to_routes(
+        &self,
+        mesh: &str,
+        routes: &mut Vec<Route>,
+        rules: &[InboundRule],
+    ) {
+        let effective = self.effective(rules, None);
+        if !effective.is_empty() {
+            self.condition(mesh, routes, &effective);
+        }
     }
 
     fn effective<'r>(
@@ -129,17 +142,17 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
         out
     }
 
-    fn condition(&self, mesh: &str, host: &mut VirtualHost, effective: &[Effective<'_, C>]) {
-        let originals = std::mem::take(&mut host.routes);
+    fn condition(&self, mesh: &str, routes: &mut Vec<Route>, effective: &[Effective<'_, C>]) {
+        let originals = std::mem::take(routes);
         for original in originals {
             if leads_somewhere(&original) {
-                host.routes.extend(
+                routes.extend(
                     effective
                         .iter()
                         .map(|e| self.conditioned(mesh, &original, e)),
                 );
             }
-            host.routes.push(original);
+            routes.push(original);
         }
     }
 

@@ -10,7 +10,7 @@ use crate::{
     view::ProxyView,
     wire::resources::{ClusterItem, ListenerItem, Protocol},
 };
-use envoy_types::pb::envoy::config::route::v3::Route;
+use envoy_types::pb::envoy::config::route::v3::{Route, VirtualHost};
 use ikada_model::{Kind, Tags, kinds::mesh_load_balancing_strategy};
 use ikada_policy::{
     InboundKey, InboundRule, ListenerKey, Matched, ToRules, TypedMatch, budget,
@@ -18,12 +18,19 @@ use ikada_policy::{
 };
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::{array, collections::HashMap, sync::Arc};
+use std::{array, sync::Arc};
 
-/// What a kind of policies does to a builtin gateway.
+type Edit<T> = fn(&mut T, &Listening<'_>);
+
+/// What a kind of policies does to a builtin gateway. Replicas share hosts and routes, so the edits
+/// of those may read only the tags of the proxy.
 pub(super) struct OnGateways {
-    /// Edits the listener of a port, and its routes.
-    pub(super) listener: Option<fn(&mut ListenerItem, &Listening<'_>)>,
+    /// Edits the listener of a port, which does not contain its routes.
+    listener: Option<Edit<ListenerItem>>,
+    /// Edits a virtual host, apart from its routes.
+    host: Option<Edit<VirtualHost>>,
+    /// Edits some routes of a virtual host.
+    routes: Option<Edit<Vec<Route>>>,
     /// Which rules shape the clusters of backends, in the way in which they shape those of
     /// outbounds.
     pub(super) backends: Option<Scope>,
@@ -32,14 +39,35 @@ pub(super) struct OnGateways {
 impl OnGateways {
     pub(super) const NOTHING: OnGateways = OnGateways {
         listener: None,
+        host: None,
+        routes: None,
         backends: None,
     };
 
-    pub(super) const fn listener(edit: fn(&mut ListenerItem, &Listening<'_>)) -> OnGateways {
+    pub(super) const fn listener(edit: Edit<ListenerItem>) -> OnGateways {
         OnGateways {
             listener: Some(edit),
-            backends: None,
+            ..OnGateways::NOTHING
         }
+    }
+
+    pub(super) const fn host(self, edit: Edit<VirtualHost>) -> OnGateways {
+        OnGateways {
+            host: Some(edit),
+            ..self
+        }
+    }
+
+    pub(super) const fn routes(self, edit: Edit<Vec<Route>>) -> OnGateways {
+        OnGateways {
+            routes: Some(edit),
+            ..self
+        }
+    }
+
+    /// Whether it edits a port's listener or anything that the listener routes by.
+    pub(super) fn edits_ports(&self) -> bool {
+        self.listener.is_some() || self.host.is_some() || self.routes.is_some()
     }
 
     pub(super) const fn backends(self, scope: Scope) -> OnGateways {
@@ -96,36 +124,26 @@ impl Listening<'_> {
 
     /// Edits each route that has a conf: that of a policy on its MeshHTTPRoute, or else that of the
     /// listener.
-    pub(super) fn edit_routes<C: DeserializeOwned + Default>(
+    pub(super) fn edit_routes<'r, C: DeserializeOwned + Default>(
         &self,
-        item: &mut ListenerItem,
+        routes: impl IntoIterator<Item = &'r mut Route>,
         edit: impl Fn(&mut Route, &C),
     ) {
         if self.rules.policies.is_empty() {
             return;
         }
-        let mut read: HashMap<*const Value, C> = HashMap::new();
-        for route in item
-            .chains
-            .iter_mut()
-            .flat_map(|chain| chain.hcms_mut())
-            .flat_map(|hcm| hcm.routes_mut())
-        {
+        for route in routes {
             if let Some(found) = self.rule(&Tags::from([(
                 RULE_MATCHES_HASH_TAG.to_owned(),
                 route.name.clone(),
             )])) {
-                edit(
-                    route,
-                    read.entry(Arc::as_ptr(found))
-                        .or_insert_with(|| conf::read(found)),
-                );
+                edit(route, &conf::read(found));
             }
         }
     }
 }
 
-/// Edits the listener of a port, whose routes are still inside it.
+/// Edits the listener of a port.
 pub(crate) fn edit_listener(
     proxy: &ProxyView<'_>,
     item: &mut ListenerItem,
@@ -133,8 +151,39 @@ pub(crate) fn edit_listener(
     is_http: bool,
     matched: &Matched,
 ) {
+    edit_all(proxy, item, key, is_http, matched, |on| on.listener);
+}
+
+/// Edits a virtual host of a port.
+pub(crate) fn edit_host(
+    proxy: &ProxyView<'_>,
+    host: &mut VirtualHost,
+    key: &InboundKey,
+    matched: &Matched,
+) {
+    edit_all(proxy, host, key, true, matched, |on| on.host);
+}
+
+/// Edits some routes of a port.
+pub(crate) fn edit_routes(
+    proxy: &ProxyView<'_>,
+    routes: &mut Vec<Route>,
+    key: &InboundKey,
+    matched: &Matched,
+) {
+    edit_all(proxy, routes, key, true, matched, |on| on.routes);
+}
+
+fn edit_all<T>(
+    proxy: &ProxyView<'_>,
+    item: &mut T,
+    key: &InboundKey,
+    is_http: bool,
+    matched: &Matched,
+    edit_of: fn(&OnGateways) -> Option<Edit<T>>,
+) {
     for policy in POLICIES {
-        if let Some(edit) = policy.gateway.listener {
+        if let Some(edit) = edit_of(&policy.gateway) {
             budget::for_kind(policy.kind, || {
                 edit(
                     item,

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     policies::outbound_rules::Lookup,
-    wire::resources::{Chain, ClusterItem, ListenerItem},
+    wire::resources::{Chain, ClusterItem},
 };
 use envoy_types::pb::{
     envoy::config::{
@@ -19,7 +19,7 @@ use envoy_types::pb::{
         },
         core::v3::RuntimeDouble,
         route::v3::{
-            route,
+            Route, route,
             route_action::{
                 HashPolicy,
                 hash_policy::{
@@ -230,8 +230,8 @@ fn hash_policy(conf: &model::HashPolicy) -> Option<HashPolicy> {
 
 /// The routes of a gateway. As in Kuma, they get hash policies only from a conf that also has a
 /// `loadBalancer`.
-pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
-    port.edit_routes(item, |r, conf: &Conf| {
+pub(super) fn gateway_routes(routes: &mut Vec<Route>, port: &Listening<'_>) {
+    port.edit_routes(routes, |r, conf: &Conf| {
         if let (Some(route::Action::Route(action)), Some(_)) = (&mut r.action, &conf.load_balancer)
         {
             action.hash_policy.extend(

@@ -30,6 +30,37 @@ pub(crate) fn matched_for(
     options: &MatchOptions,
     has_outbounds: bool,
 ) -> Matched {
+    of_kinds(
+        mesh_view,
+        dataplane,
+        options,
+        has_outbounds,
+        &indices(mesh_view),
+    )
+}
+
+/// The same without the MeshHTTPRoutes, of which a builtin gateway keeps an index of its own.
+pub(crate) fn without_http_routes(
+    mesh_view: &MeshView<'_>,
+    dataplane: &Resource,
+    options: &MatchOptions,
+) -> Matched {
+    let indices: Vec<_> = POLICIES
+        .iter()
+        .filter(|policy| policy.kind != Kind::MeshHTTPRoute)
+        .map(|policy| (policy.kind, index(mesh_view, policy.kind)))
+        .filter(|(_, index)| !index.is_empty())
+        .collect();
+    of_kinds(mesh_view, dataplane, options, true, &indices)
+}
+
+fn of_kinds(
+    mesh_view: &MeshView<'_>,
+    dataplane: &Resource,
+    options: &MatchOptions,
+    has_outbounds: bool,
+    indices: &[(Kind, Arc<PolicyIndex>)],
+) -> Matched {
     let mut matched = Matched::default();
     let world = mesh_view.world.unrecorded();
     mesh_view
@@ -42,7 +73,7 @@ pub(crate) fn matched_for(
     let Some(proxy) = Proxy::new(world, dataplane) else {
         return matched;
     };
-    for (kind, index) in indices(mesh_view).iter() {
+    for (kind, index) in indices {
         let skipped =
             Policy::of(*kind).filter(|policy| !has_outbounds && policy.is_to_only_for_outbounds());
         if skipped.is_some_and(|policy| !policy.edits_own()) {

@@ -146,7 +146,9 @@ pub const POLICIES: &[Policy] = &[
     },
     Policy {
         outbound: load_balancing::OUTBOUND,
-        gateway: OnGateways::listener(load_balancing::gateway).backends(Scope::Port),
+        gateway: OnGateways::NOTHING
+            .routes(load_balancing::gateway_routes)
+            .backends(Scope::Port),
         ..policy(Kind::MeshLoadBalancingStrategy)
     },
     Policy {
@@ -194,13 +196,14 @@ pub const POLICIES: &[Policy] = &[
     Policy {
         own: Some(rate_limit::own),
         zone_listener: OnZoneListeners::AsInbounds(zone_listener::of_chain),
-        gateway: OnGateways::listener(rate_limit::gateway),
+        gateway: OnGateways::listener(rate_limit::gateway).routes(rate_limit::gateway_routes),
         predecessor: Some(&legacy::rate_limit::LEGACY),
         ..policy(Kind::MeshRateLimit)
     },
     Policy {
         own: Some(global_rate_limit::own),
-        gateway: OnGateways::listener(global_rate_limit::gateway),
+        gateway: OnGateways::listener(global_rate_limit::gateway)
+            .host(global_rate_limit::gateway_host),
         ..policy(Kind::MeshGlobalRateLimit)
     },
     Policy {
@@ -208,7 +211,9 @@ pub const POLICIES: &[Policy] = &[
         outbound: timeout::OUTBOUND,
         cluster_fields: &["connectionTimeout"],
         zone_listener: OnZoneListeners::AsInbounds(zone_listener::of_chain),
-        gateway: OnGateways::listener(timeout::gateway).backends(Scope::PortOrProxy),
+        gateway: OnGateways::listener(timeout::gateway)
+            .routes(timeout::gateway_routes)
+            .backends(Scope::PortOrProxy),
         predecessor: Some(&legacy::timeout::LEGACY),
         ..policy(Kind::MeshTimeout)
     },
@@ -244,7 +249,7 @@ pub const POLICIES: &[Policy] = &[
     },
     Policy {
         outbound: retry::OUTBOUND,
-        gateway: OnGateways::listener(retry::gateway),
+        gateway: OnGateways::listener(retry::gateway).routes(retry::gateway_routes),
         predecessor: Some(&legacy::retry::LEGACY),
         ..policy(Kind::MeshRetry)
     },

@@ -20,6 +20,7 @@ use envoy_types::pb::envoy::{
     config::core::v3::{
         HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction,
     },
+    config::route::v3::Route,
     extensions::filters::{
         http::local_ratelimit::v3::LocalRateLimit as HttpLimit,
         network::http_connection_manager::v3::HttpFilter,
@@ -214,9 +215,9 @@ fn tcp_limit(conf: &Conf) -> Option<TcpLimit> {
     })
 }
 
-/// Each route of a gateway counts its own requests. Connections are counted for each filter chain.
-pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
-    port.edit_routes(item, |route, conf: &Conf| {
+/// Each route of a gateway counts its own requests.
+pub(super) fn gateway_routes(routes: &mut Vec<Route>, port: &Listening<'_>) {
+    port.edit_routes(routes, |route, conf: &Conf| {
         if let Some(limit) = http_limit(conf) {
             route
                 .typed_per_filter_config
@@ -224,6 +225,10 @@ pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
                 .or_insert_with(|| pack(&limit));
         }
     });
+}
+
+/// The connections of a gateway are counted for each filter chain.
+pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
     if let Some(limit) = port.to_mesh().and_then(|conf| tcp_limit(&conf::read(conf))) {
         item.chains
             .iter_mut()

@@ -278,11 +278,15 @@ fn host_selection(out: &mut RetryPolicy, conf: &Predicate) {
     }
 }
 
-/// The routes of a gateway. Kuma gives the attempts to connect to the first filter chain alone.
-pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
-    port.edit_routes(item, |r, conf: &Conf| {
+/// The routes of a gateway.
+pub(super) fn gateway_routes(routes: &mut Vec<Route>, port: &Listening<'_>) {
+    port.edit_routes(routes, |r, conf: &Conf| {
         set_policy(r, policy(Protocol::Http, conf))
     });
+}
+
+/// Kuma gives the attempts to connect to the first filter chain of a gateway's port alone.
+pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
     let attempts = port
         .to_mesh()
         .and_then(|conf| wrapped(super::conf::read::<Conf>(conf).tcp?.max_connect_attempt));

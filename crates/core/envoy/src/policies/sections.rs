@@ -518,7 +518,7 @@ impl Sections<'_, '_> {
         let everything = Tags::new();
         for kind in POLICIES
             .iter()
-            .filter(|policy| policy.gateway.listener.is_some())
+            .filter(|policy| policy.gateway.edits_ports())
             .map(|policy| policy.kind)
         {
             let mut sections = inbound_sections(kind, self.inbound_rules(kind, key));

@@ -245,11 +245,17 @@ pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
             manager.request_timeout = duration(http.request_timeout);
         }
     }
-    port.edit_routes(item, route_timeouts);
     BY_CLIENT.apply(
         port.proxy.mesh_name,
         item,
         rules.map_or(&[][..], |rules| rules.as_slice()),
         None,
     );
+}
+
+pub(super) fn gateway_routes(routes: &mut Vec<Route>, port: &Listening<'_>) {
+    port.edit_routes(&mut *routes, route_timeouts);
+    if let Some(rules) = port.inbound() {
+        BY_CLIENT.apply_to_routes(port.proxy.mesh_name, routes, rules);
+    }
 }

@@ -55,7 +55,14 @@ pub(crate) fn generate(
         ..Default::default()
     };
     let has_outbounds = only.is_none_or(|services| !services.is_empty());
-    let matched = matching::matched_for(proxy, context.dataplane, &options, has_outbounds);
+    let is_only_gateway = proxy.dataplane.is_builtin_gateway()
+        && outbounds.all.is_empty()
+        && proxy.dataplane.networking.listeners.is_empty();
+    let matched = if is_only_gateway {
+        matching::without_http_routes(proxy, context.dataplane, &options)
+    } else {
+        matching::matched_for(proxy, context.dataplane, &options, has_outbounds)
+    };
     // Matching leaves out what it cannot read.
     if let Some(lost) = matching::unreadable(proxy, context.include_shadow) {
         return Err(GenerateError::unreadable(&lost));

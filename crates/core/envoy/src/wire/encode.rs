@@ -7,7 +7,8 @@
 //! [`pack`] makes its value canonical when it is built. The walk is linear in the size of the
 //! message and allocates only for maps of several entries.
 //!
-//! A version is the first 64 bits of SHA-256 over these bytes, thus the same on every node.
+//! A version is the first 64 bits of SHA-256 over these bytes, thus the same on every node. A
+//! gateway hashes a large route configuration piece by piece.
 
 use envoy_types::pb::google::protobuf::Any;
 use ikada_pki::sha256;

@@ -390,6 +390,8 @@ pub(crate) struct ResourceSet {
     /// Those of a builtin gateway.
     routes: BTreeMap<Arc<str>, Generated>,
     runtime: Option<Generated>,
+    /// The backends of a builtin gateway without outbounds.
+    backends: Option<Arc<SharedResources>>,
     /// Inbounds that an older policy of a kind has edited.
     pub(crate) older: BTreeSet<(Kind, InboundKey)>,
     /// Clusters and listeners that are encoded already.
@@ -482,6 +484,20 @@ impl ResourceSet {
         self.uses_mesh_secrets |= shared.uses_mesh_secrets;
         self.shared = Some(shared);
     }
+    /// Adds the clusters and endpoints of a gateway, after its outbounds.
+    pub(crate) fn add_backends(&mut self, backends: Arc<SharedResources>) {
+        self.uses_mesh_secrets |= backends.uses_mesh_secrets;
+        if self.shared().iter().next().is_none() {
+            self.backends = Some(backends);
+            return;
+        }
+        for cluster in &backends.clusters {
+            self.add_ready_cluster(cluster);
+        }
+        for endpoints in &backends.endpoints {
+            self.add_endpoints(endpoints.clone());
+        }
+    }
     /// Whether this text, such as the name of a cluster, occurs in any listener.
     pub(crate) fn listeners_mention(&self, text: &str) -> bool {
         let Ok(pattern) = regex::bytes::Regex::new(&regex::escape(text)) else {
@@ -566,7 +582,8 @@ impl ResourceSet {
     /// must have its endpoints.
     pub(crate) fn finish(self) -> Result<Vec<Generated>, GenerateError> {
         let nothing = SharedResources::default();
-        let shared = self.shared.as_deref().unwrap_or(&nothing);
+        let shared = self.backends.as_deref().or(self.shared.as_deref());
+        let shared = shared.unwrap_or(&nothing);
         let ready = self.ready_clusters.len()
             + self.ready_listeners.len()
             + self.endpoints.len()

@@ -26,6 +26,7 @@ use envoy_types::pb::envoy::{
             grpc_service, retry_policy,
         },
         ratelimit::v3::RateLimitServiceConfig,
+        route::v3::VirtualHost,
     },
     extensions::{
         filters::http::ratelimit::v3::{RateLimit, rate_limit::XRateLimitHeadersRfcVersion},
@@ -234,5 +235,13 @@ pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
         .and_then(|conf| Limited::of_gateway(port.proxy, conf, port.key.port))
     {
         limited.apply(port.proxy.mesh_name, item);
+    }
+}
+
+pub(super) fn gateway_host(host: &mut VirtualHost, port: &Listening<'_>) {
+    if let Some(conf) = port.to_mesh()
+        && let Some(limited) = Limited::of_gateway(port.proxy, conf, port.key.port)
+    {
+        host.rate_limits = descriptors::all(&limited);
     }
 }
