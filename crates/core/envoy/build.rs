@@ -8,12 +8,14 @@ use std::{
     path::Path,
 };
 
-const SOURCES: [&str; 5] = [
+const SOURCES: [&str; 7] = [
     "src",
     "assets",
     "../policy/src",
     "../../base/first-use/src",
     "../../base/model/src",
+    "../../base/world/src",
+    "../../../Cargo.lock",
 ];
 
 fn add(path: &Path, hasher: &mut DefaultHasher) -> io::Result<()> {

@@ -151,7 +151,7 @@ pub fn generate_base(context: &ProxyContext<'_>) -> Result<Vec<Generated>, Gener
 
 /// The mesh of a proxy, and how it takes part there.
 pub(crate) struct MeshOfProxy<'a> {
-    mesh: &'a Mesh,
+    pub(crate) mesh: &'a Mesh,
     pub(crate) naming: Naming,
     pub(crate) membership: Arc<Membership>,
 }

@@ -71,6 +71,12 @@ enum DataplaneSelector {
     Name,
 }
 
+/// Among all three selectors, Kuma's precedence is not transitive. The order of one service's
+/// policies then depends on those of all other services.
+fn is_ambiguous(selectors: &BTreeSet<DataplaneSelector>) -> bool {
+    selectors.len() == 3
+}
+
 impl Audience {
     fn dataplane_selector(&self) -> Option<DataplaneSelector> {
         let target = &self.sample.view::<PolicySpec>()?.target_ref;
@@ -110,16 +116,25 @@ impl Audiences {
             reserved: reserved.collect(),
             ..Audiences::default()
         };
+        // Which of two clusters with one name a proxy gets depends on all its outbounds.
+        let mut owners = foldhash::HashMap::default();
+        for (cluster, service) in units.iter().flat_map(|(_, notes)| &notes.clusters) {
+            if let Some(other) = owners.insert(cluster, service) {
+                all.reserved.extend([service.clone(), other.clone()]);
+            }
+        }
         let policies = units.iter().filter_map(|(unit, notes)| match unit {
             Unit::Policy(key) => Some((world.get(key)?, notes.policy.as_deref()?)),
             _ => None,
         });
         let policies: Vec<_> = policies.collect();
-        let checked: BTreeSet<&String> = policies
-            .iter()
-            .filter(|(_, notes)| notes.is_reserving)
-            .flat_map(|(_, notes)| &notes.targets)
-            .collect();
+        // Each backend, with the services whose routes lead to it.
+        let mut sources = HashMap::<&String, Vec<&BTreeSet<String>>>::new();
+        for (_, notes) in &policies {
+            for backend in &notes.backends {
+                sources.entry(backend).or_default().push(&notes.targets);
+            }
+        }
         let mut samples = BTreeMap::<&str, Vec<&Arc<Resource>>>::new();
         for (policy, notes) in policies {
             let audience = all.by_id.entry(notes.audience).or_insert_with(|| {
@@ -134,9 +149,17 @@ impl Audiences {
                     reserved: BTreeSet::new(),
                 }
             });
-            let is_reserved = |service| all.reserved.contains(service) || checked.contains(service);
-            if notes.is_reserving || notes.backends.iter().any(is_reserved) {
+            if notes.is_reserving || !notes.backends.is_disjoint(&all.reserved) {
                 audience.reserved.extend(notes.targets.iter().cloned());
+            }
+            if notes.is_reserving {
+                let routed = notes
+                    .targets
+                    .iter()
+                    .filter_map(|target| sources.get(target));
+                audience
+                    .reserved
+                    .extend(routed.flatten().copied().flatten().cloned());
             }
         }
         for (scope, policies) in samples {
@@ -199,9 +222,7 @@ impl Audiences {
             reserved.extend(audience.reserved.iter().cloned());
             selectors.extend(audience.dataplane_selector());
         }
-        // Among all three selectors, Kuma's precedence is not transitive. The order of one
-        // service's policies then depends on those of all other services.
-        (selectors.len() < 3 && !reserved.contains(EVERY_SERVICE)).then_some(reserved)
+        (!is_ambiguous(&selectors) && !reserved.contains(EVERY_SERVICE)).then_some(reserved)
     }
 }
 
@@ -268,11 +289,14 @@ impl Changes {
             self.on_everybody = Some(Effect::Generation);
         }
         for (one, other) in [(before, after), (after, before)] {
+            let selectors = one.by_id.values().filter_map(Audience::dataplane_selector);
+            let may_be_ambiguous = is_ambiguous(&selectors.collect());
             for (id, audience) in &one.by_id {
                 let differs = match other.by_id.get(id) {
                     Some(same) => same.reserved != audience.reserved,
                     None => {
-                        !audience.reserved.is_empty() || audience.dataplane_selector().is_some()
+                        !audience.reserved.is_empty()
+                            || may_be_ambiguous && audience.dataplane_selector().is_some()
                     }
                 };
                 if differs {

@@ -3,10 +3,11 @@
 use super::{
     Directory,
     manifest::Profile,
+    names,
     rows::{DestinationRow, PolicyRow, Stub},
 };
 use crate::{
-    Budget, GenerateError, Generated, Memo, POLICIES, PatchError, Settings,
+    Budget, GenerateError, Generated, Memo, POLICIES, PatchError, Policy, Settings,
     destination::{Destination, resource, traits::Excerpt},
     first_use::{Surroundings, marks},
     memo::inputs::Tracked,
@@ -179,17 +180,27 @@ impl Expander {
         }
         let taken = self.taken.iter().filter(|taken| taken.ip() == ip);
         let mut used: BTreeSet<u16> = taken.map(SocketAddr::port).collect();
+        // A unified name lacks the address, so only the last address of a service has a listener.
+        let has_unified_naming = self
+            .profile
+            .as_ref()
+            .is_some_and(|own| own.has_unified_naming);
         let mut targets = Vec::new();
         for (id, row) in rows {
-            for outbound in row.outbounds {
+            let outbounds = row.outbounds.iter();
+            let last_ips: BTreeMap<_, _> = outbounds
+                .map(|outbound| (outbound.port, &outbound.ip))
+                .collect();
+            for outbound in &row.outbounds {
                 if outbound.ip.parse() == Ok(ip)
                     && let Ok(port) = outbound.port.try_into()
                     && used.insert(port)
+                    && (!has_unified_naming || last_ips.get(&outbound.port) == Some(&&outbound.ip))
                 {
                     targets.push(Target {
                         id: id.clone(),
                         address: SocketAddr::new(ip, port),
-                        tags: Arc::new(outbound.tags),
+                        tags: Arc::new(outbound.tags.clone()),
                     });
                 }
             }
@@ -270,6 +281,13 @@ impl Expander {
     }
 }
 
+fn in_any_namespace(services: &BTreeSet<String>) -> impl Iterator<Item = String> {
+    let plain = services
+        .iter()
+        .filter_map(|service| names::without_namespace(service));
+    plain.map(names::in_any_namespace)
+}
+
 impl Slice {
     /// Reads the rows of the services at an address. Adds those that they lead to, to `services`.
     fn read(
@@ -299,15 +317,22 @@ impl Slice {
             }
             Ok::<_, PageError>(rows.into_values())
         };
+        let mut destinations = services.clone();
+        services.extend(in_any_namespace(&destinations));
         let mut own = services.clone();
         own.insert(EVERY_SERVICE.to_owned());
-        let mut destinations = services.clone();
+        let mut relative_backends = BTreeSet::new();
+        let mut namespaces = BTreeSet::new();
         let mut creation_times = BTreeMap::new();
         for row in policies_of(&own)? {
             let policy = resource_of(row.policy)?;
             if policy.kind() == Kind::MeshHTTPRoute {
                 services.insert(policy.display_name().to_owned());
             }
+            if Policy::of(policy.kind()).is_some_and(Policy::routes) {
+                namespaces.insert(policy.namespace().to_owned());
+            }
+            relative_backends.extend(row.relative_backends);
             destinations.extend(row.backends);
             creation_times.extend(row.creation_times);
             if let Some(route) = row.route {
@@ -315,8 +340,13 @@ impl Slice {
             }
             slice.add_policy(policy);
         }
+        for namespace in &namespaces {
+            let qualify = |name: &String| names::qualified(Kind::MeshService, name, namespace);
+            destinations.extend(relative_backends.iter().map(qualify));
+        }
         // These policies are about the routes, and about the clusters of their backends.
         services.extend(destinations.iter().cloned());
+        services.extend(in_any_namespace(&destinations));
         for row in policies_of(&(&*services - &own))? {
             slice.add_policy(resource_of(row.policy)?);
         }

@@ -7,14 +7,15 @@
 //! and its `manifest`. In the sidecar, the [`Expander`] puts the rows of one address into a small
 //! `World`, and runs the ordinary generator on it.
 //!
-//! The node still generates the services that are *reserved* to it: those whose clusters contain
-//! keys or need another mesh's CA, those with a health check, and those with a route to either.
+//! The node still generates the services that are *reserved* to it: ExternalServices, those whose
+//! clusters need a key or another CA, those with a health check, and those with a route to any.
 
 mod audiences;
 mod builder;
 mod directory;
 mod expander;
 pub(crate) mod manifest;
+pub(crate) mod names;
 mod patches;
 mod rows;
 mod units;
@@ -31,7 +32,7 @@ use crate::{
 };
 use audiences::Audiences;
 use ikada_first_use::catalogue::{Page, TYPE_URL};
-use ikada_model::{Dataplane, Kind, Resource};
+use ikada_model::{Dataplane, Kind, Resource, mesh::MeshServicesMode};
 use ikada_world::World;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -83,6 +84,9 @@ impl Edition {
             return None;
         }
         let own = MeshOfProxy::of(context).ok()?;
+        if own.mesh.mesh_services.mode == MeshServicesMode::ReachableBackends {
+            return None;
+        }
         Some(Edition {
             mesh: mesh.clone(),
             has_unified_naming: own.naming.unified,

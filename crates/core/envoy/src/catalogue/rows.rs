@@ -27,8 +27,12 @@ pub(super) fn only(spec: &Value, fields: &[&str]) -> Map<String, Value> {
 }
 
 impl Stub {
-    pub(super) fn of_service(resource: &Resource) -> Stub {
-        Stub::of(resource, &["ports", "match"])
+    pub(super) fn of_service(resource: &Resource, with_servers: bool) -> Stub {
+        if with_servers {
+            Stub::of(resource, &["match", "direct", "endpoints", "tls"])
+        } else {
+            Stub::of(resource, &["ports", "match"])
+        }
     }
 
     pub(super) fn of_policy(resource: &Resource) -> Stub {
@@ -90,4 +94,8 @@ pub(super) struct PolicyRow {
     /// of such services, by the ids of their rows.
     #[prost(btree_map = "string, int64", tag = "4")]
     pub(super) creation_times: BTreeMap<String, i64>,
+    /// The MeshServices that it names without a namespace. Where rules are merged, they are looked
+    /// up in the namespace of the strongest route.
+    #[prost(string, repeated, tag = "5")]
+    pub(super) relative_backends: Vec<String>,
 }

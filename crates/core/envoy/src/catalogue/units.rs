@@ -1,7 +1,7 @@
 //! The rows of each part of a mesh.
 
 use super::{
-    audiences,
+    audiences, names,
     rows::{ClusterRow, DestinationRow, PolicyRow, Stub},
 };
 use crate::{
@@ -15,8 +15,8 @@ use crate::{
 use ikada_first_use::catalogue::{Addresses, EVERY_SERVICE, Outbound, Row, Table};
 use ikada_model::{
     BackendRef, Key, Kind, Resource, Tags, TargetRef, TargetRefKind,
-    kinds::mesh::MeshServicesMode,
-    labels::{DISPLAY_NAME, TAG_SERVICE},
+    kinds::{mesh::MeshServicesMode, mesh_external_service::MeshExternalService},
+    labels::{DISPLAY_NAME, NAMESPACE, TAG_SERVICE},
 };
 use ikada_policy::{
     Backend, PolicySpec,
@@ -24,7 +24,7 @@ use ikada_policy::{
     budget,
     http_route::item_conf,
     resolve_backend_ref,
-    select::{labels_match, route_by_display_name},
+    select::route_by_display_name,
     spec::is_shadow,
 };
 use prost::Message;
@@ -36,8 +36,8 @@ use std::{
     sync::Arc,
 };
 
-/// A policy that names more services than this has one row for all of them.
-const MAX_COPIES: usize = 8;
+/// A policy whose copies would have more bytes than this has one row for all services.
+const MAX_BYTES_OF_COPIES: usize = 1 << 20;
 
 /// A part of a mesh whose rows are written together.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +63,8 @@ pub(super) struct Output {
 pub(super) struct Notes {
     /// Each address and port, with its service.
     pub(super) addresses: Vec<((IpAddr, u32), String)>,
+    /// The name of each port's cluster, with its service.
+    pub(super) clusters: Vec<(String, String)>,
     /// The service that sidecars cannot generate.
     pub(super) reserved: Option<String>,
     pub(super) policy: Option<Box<PolicyNotes>>,
@@ -103,8 +105,8 @@ impl Unit {
             (_, None) => {}
         });
         if result.is_err() {
-            let service = match (self, resource) {
-                (Unit::Service(_), Some(service)) => service.display_name(),
+            let service: &str = match (self, resource) {
+                (Unit::Service(_), Some(service)) => &names::of(service),
                 (Unit::LegacyService(tags), _) => service_of(tags),
                 _ => EVERY_SERVICE,
             };
@@ -124,6 +126,24 @@ fn id_of_service(service: &Resource) -> String {
         .iter()
         .position(|kind| *kind == service.kind());
     format!("{}{}", rank.unwrap_or_default(), service.name())
+}
+
+/// Whether it is a MeshExternalService that every proxy calls itself, without any credentials.
+fn has_public_servers(mesh_view: &MeshView<'_>, service: &Resource) -> bool {
+    let Some(spec) = service.view::<MeshExternalService>() else {
+        return false;
+    };
+    let mut verification = spec.tls.iter().flat_map(|tls| &tls.verification);
+    spec.direct == Some(true)
+        && spec.extension.is_none()
+        && resource::is_called_here(mesh_view, service)
+        && !mesh_view
+            .mesh
+            .routing
+            .default_forbid_mesh_external_service_access
+        && verification.all(|tls| {
+            tls.ca_cert.is_none() && tls.client_cert.is_none() && tls.client_key.is_none()
+        })
 }
 
 impl Output {
@@ -157,7 +177,9 @@ impl Output {
         destination: &Destination,
     ) -> Option<ClusterRow> {
         if destination.named_mesh().is_some()
-            || destination.direct_service(mesh_view).is_some()
+            || destination
+                .direct_service(mesh_view)
+                .is_some_and(|(service, _)| !has_public_servers(mesh_view, service))
             || !destination.direct_servers(mesh_view).is_empty()
         {
             self.notes.reserved = Some(service.to_owned());
@@ -170,32 +192,36 @@ impl Output {
     }
 
     fn add_service(&mut self, mesh_view: &MeshView<'_>, resource: &Arc<Resource>) {
-        let service = resource.display_name();
+        let service = &names::of(resource);
         let id = id_of_service(resource);
         let Some(ports) = resource::ports(resource) else {
             self.notes.reserved = Some(service.to_owned());
             return;
         };
-        if mesh_view.mesh.mesh_services.mode != MeshServicesMode::ReachableBackends {
-            let found = virtual_services::addresses(mesh_view, resource);
-            let outbounds = found.ports.into_iter().map(|(_, ip, port, _)| Outbound {
-                ip,
-                port,
-                is_cluster_ip: resource::has_cluster_ip(resource),
-                tags: Tags::new(),
-            });
-            let row = Addresses {
-                names: found.names,
-                outbounds: outbounds.collect(),
-            };
-            self.add_addresses(service, &id, row);
-        }
+        let found = virtual_services::addresses(mesh_view, resource);
+        let outbounds = found.ports.into_iter().map(|(_, ip, port, _)| Outbound {
+            ip,
+            port,
+            is_cluster_ip: resource::has_cluster_ip(resource),
+            tags: Tags::new(),
+        });
+        let row = Addresses {
+            names: found.names,
+            outbounds: outbounds.collect(),
+        };
+        self.add_addresses(service, &id, row);
         let clusters = ports.iter().filter_map(|port| {
             let destination = Destination::of_port(mesh_view, resource, port);
+            self.notes
+                .clusters
+                .push((destination.cluster.clone(), service.to_owned()));
             self.cluster(mesh_view, service, &destination)
         });
         let row = DestinationRow {
-            resource: Some(Stub::of_service(resource)),
+            resource: Some(Stub::of_service(
+                resource,
+                has_public_servers(mesh_view, resource),
+            )),
             protocol: String::new(),
             clusters: clusters.collect(),
         };
@@ -272,20 +298,20 @@ impl Output {
             let is_exact = is_route || notes.is_reserving;
             notes
                 .targets
-                .extend(targets(mesh_view, &item.target_ref, is_exact));
+                .extend(targets(mesh_view, policy, &item.target_ref, is_exact));
             if is_route {
                 each_backend_ref(&item_conf(policy.kind(), item), &mut |reference| {
                     let backend = self.backend(mesh_view, policy, reference, &mut row);
-                    notes
-                        .backends
-                        .extend(backend.filter(|service| !service.is_empty()));
+                    notes.backends.extend(backend);
                 });
             }
         }
         row.backends = notes.backends.iter().cloned().collect();
         let table = Table::Policies(notes.audience);
         let id = format!("{}/{}", policy.kind(), policy.name());
-        if notes.targets.len() > MAX_COPIES || notes.targets.contains(EVERY_SERVICE) {
+        if notes.targets.len() * row.encoded_len() > MAX_BYTES_OF_COPIES
+            || notes.targets.contains(EVERY_SERVICE)
+        {
             self.add_row(table, EVERY_SERVICE, &id, &row);
         } else {
             for service in &notes.targets {
@@ -306,45 +332,69 @@ impl Output {
         let world = &mesh_view.world;
         let target = &reference.target_ref;
         if is_real(reference) && !target.labels.is_empty() {
-            let all = world.list_in(target.kind.resource()?, policy.mesh());
-            let oldest = oldest_with_labels(all, &target.labels)?;
+            let all = resource::with_labels(mesh_view, target.kind.resource()?, &target.labels);
+            let oldest = oldest_with_labels(all.into_iter(), &target.labels)?;
             row.creation_times
                 .insert(id_of_service(oldest), oldest.creation_time.0);
-            return Some(oldest.display_name().to_owned());
+            return Some(names::of(oldest));
         }
-        if let Backend::Legacy(tags) = resolve_backend_ref(world.unrecorded(), policy, reference)?
-            && !target.name.is_empty()
-        {
-            self.legacy.insert(Arc::new(tags));
+        match resolve_backend_ref(world.unrecorded(), policy, reference)? {
+            _ if target.name.is_empty() => None,
+            Backend::Legacy(tags) => {
+                self.legacy.insert(Arc::new(tags));
+                Some(target.name.clone())
+            }
+            Backend::Real(kri) => {
+                if kri.kind == Kind::MeshService && target.namespace.is_empty() {
+                    row.relative_backends.push(target.name.clone());
+                }
+                Some(names::qualified(kri.kind, &kri.name, &kri.namespace))
+            }
         }
-        Some(target.name.clone())
     }
 }
 
 /// The services that a `to` item may apply to. For an item on a MeshHTTPRoute, the route's name
 /// stands in their place. Labels are resolved only if `is_exact`, because that takes a search after
 /// each change of a service.
-fn targets(mesh_view: &MeshView<'_>, target: &TargetRef, is_exact: bool) -> Vec<String> {
+fn targets(
+    mesh_view: &MeshView<'_>,
+    policy: &Resource,
+    target: &TargetRef,
+    is_exact: bool,
+) -> Vec<String> {
     let everything = || vec![EVERY_SERVICE.to_owned()];
     let kind = target.kind.resource().filter(|kind| *kind != Kind::Mesh);
     let Some(kind) = kind.filter(|_| target.tags.is_empty() && target.name != "*") else {
         return everything();
     };
-    let mut names = vec![target.name.as_str()];
-    if target.labels.is_empty() {
-        // `web_shop_svc_80` also means the MeshService `web`.
-        names.extend(target.name.split('_').next());
-    } else if let Some(name) = target.labels.get(DISPLAY_NAME) {
-        names.push(name);
-    } else if is_exact {
-        let all = mesh_view.world.list_in(kind, mesh_view.mesh_name);
-        let selected = all.filter(|resource| labels_match(&target.labels, &resource.labels));
-        names.extend(selected.map(|resource| resource.display_name()));
-    } else {
-        return everything();
+    // The plain name is that of a legacy service.
+    let mut all = vec![target.name.clone()];
+    match [DISPLAY_NAME, NAMESPACE].map(|label| target.labels.get(label)) {
+        _ if target.labels.is_empty() => {
+            let namespace = Some(target.namespace.as_str()).filter(|given| !given.is_empty());
+            all.push(names::qualified(
+                kind,
+                &target.name,
+                namespace.unwrap_or(policy.namespace()),
+            ));
+            // `web_shop_svc_80` also means the MeshService `web` in `shop`.
+            if let [name, namespace, _, ..] = Vec::from_iter(target.name.split('_'))[..] {
+                all.push(names::qualified(kind, name, namespace));
+            }
+        }
+        [Some(name), Some(namespace)] => all.push(names::qualified(kind, name, namespace)),
+        [Some(name), None] if !is_exact => {
+            all.extend([name.clone(), names::in_any_namespace(name)])
+        }
+        _ if is_exact => {
+            let selected = resource::with_labels(mesh_view, kind, &target.labels).into_iter();
+            all.extend(selected.map(|service| names::of(service)));
+        }
+        _ => return everything(),
     }
-    names.retain(|name| !name.is_empty());
-    names.into_iter().map(str::to_owned).collect()
+    all.retain(|name| !name.is_empty());
+    all
 }
 
 /// Visits the references of a route's conf at any depth, so that no filter has to declare its own.

@@ -1,9 +1,9 @@
 //! What MeshServices, MeshMultiZoneServices and MeshExternalServices have in common as
 //! destinations.
 
-use crate::{view::MeshView, wire::naming::resource_sni};
+use crate::{memo::Remembered, view::MeshView, wire::naming::resource_sni};
 use ikada_model::{
-    Kind, MeshService, Resource,
+    Key, Kind, MeshService, Resource, Tags,
     kinds::{
         mesh_external_service::{MeshExternalService, Protocol},
         mesh_multi_zone_service::MeshMultiZoneService,
@@ -11,7 +11,8 @@ use ikada_model::{
     kri, labels,
     mesh_service::Port,
 };
-use std::{borrow::Cow, sync::Arc};
+use ikada_policy::select::labels_match;
+use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
 /// The kinds.
 pub(crate) const KINDS: [Kind; 3] = [
@@ -76,6 +77,59 @@ pub(crate) fn ports(resource: &Resource) -> Option<Cow<'_, [Port]>> {
     })
 }
 
+/// The resources of a kind in a mesh, by the value of one label.
+#[derive(PartialEq, Eq, Hash)]
+struct ByLabelKey {
+    mesh: String,
+    kind: Kind,
+    label: String,
+}
+
+impl Remembered for ByLabelKey {
+    type Value = Arc<HashMap<String, Vec<Key>>>;
+    const NAME: &'static str = "services_by_label";
+    fn weight(&self, index: &Self::Value) -> usize {
+        let of_entry = |(value, keys): (&String, &Vec<Key>)| {
+            96 + value.len() + keys.capacity() * size_of::<Key>()
+        };
+        index.iter().map(of_entry).sum()
+    }
+}
+
+/// The resources of a kind that have all these labels, in the order of their names.
+pub(crate) fn with_labels<'a>(
+    mesh_view: &MeshView<'a>,
+    kind: Kind,
+    wanted: &Tags,
+) -> Vec<&'a Arc<Resource>> {
+    let by_name = wanted.get_key_value(labels::DISPLAY_NAME);
+    let Some((label, value)) = by_name.or(wanted.first_key_value()) else {
+        return mesh_view.world.list_in(kind, mesh_view.mesh_name).collect();
+    };
+    let key = ByLabelKey {
+        mesh: mesh_view.mesh_name.to_owned(),
+        kind,
+        label: label.clone(),
+    };
+    let index = mesh_view.remembered(key, |mesh_view| {
+        let mut index = HashMap::<String, Vec<Key>>::new();
+        for resource in mesh_view.world.list_in(kind, mesh_view.mesh_name) {
+            if let Some(value) = resource.labels.get(label) {
+                index
+                    .entry(value.clone())
+                    .or_default()
+                    .push(resource.key.clone());
+            }
+        }
+        Ok(Arc::new(index))
+    });
+    let index = index.unwrap_or_default();
+    let keys = index.get(value).into_iter().flatten();
+    keys.filter_map(|key| mesh_view.world.unrecorded().get(key))
+        .filter(|resource| labels_match(wanted, &resource.labels))
+        .collect()
+}
+
 /// The MeshServices behind a destination: itself, or those of all zones that it selects.
 pub(crate) fn members<'a>(
     mesh_view: &MeshView<'a>,
@@ -91,8 +145,8 @@ pub(crate) fn members<'a>(
         Kind::MeshService,
         selector.match_labels.clone(),
     ));
-    let selected = world
-        .list_in(Kind::MeshService, resource.mesh())
+    let selected = with_labels(mesh_view, Kind::MeshService, &selector.match_labels)
+        .into_iter()
         .filter(|r| selector.selects(&r.labels));
     selected
         .inspect(|r| world.reader.found(r))

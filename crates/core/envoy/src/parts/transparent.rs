@@ -1,6 +1,7 @@
 //! Transparent proxying: passthrough listeners, DNS and the outbounds that virtual addresses make.
 
 use crate::{
+    catalogue::names,
     context::{GenerateError, Generated, type_urls},
     destination::{Destination, endpoints::PLACEHOLDER_PORT, service_kind, virtual_services},
     memo::{ByPtr, Remembered, reach::Read, weight},
@@ -372,10 +373,12 @@ pub(crate) fn virtual_outbounds(
     let reach = &key.lists;
     let binds = key.binds;
     let permitted = permissions.map(Permissions::services);
-    let only: Option<Vec<&str>> = key
-        .only
-        .as_ref()
-        .map(|only| only.iter().map(String::as_str).collect());
+    let only: Option<Vec<&str>> = key.only.as_ref().map(|only| {
+        let plain = only
+            .iter()
+            .filter_map(|service| names::without_namespace(service));
+        only.iter().map(String::as_str).chain(plain).collect()
+    });
     let is_kept = |service: &str| key.only.as_ref().is_none_or(|only| only.contains(service));
     let reads_each = match only.as_deref() {
         Some([]) => {
@@ -402,7 +405,8 @@ pub(crate) fn virtual_outbounds(
         }
         budget::bytes(size_of::<Outbound>() + address.len());
         budget::steps(names.iter().map(|name| 2 + name.len() / 32).sum());
-        for name in names {
+        // The catalogue has all names.
+        for name in names.iter().filter(|_| key.only.is_none()) {
             domains.entry(name.clone()).or_default().insert(ip);
         }
         if used.insert((ip, port)) {
@@ -421,7 +425,7 @@ pub(crate) fn virtual_outbounds(
         .clone()
         .or_else(|| resource_names(reach, permitted.as_ref()));
     for service in virtual_services::of_mesh(mesh_view).named(names) {
-        if !is_kept(service.resource.display_name())
+        if (only.is_some() && !is_kept(&names::of(&service.resource)))
             || permitted
                 .as_ref()
                 .is_some_and(|permitted| !permitted.keeps(&service.resource))

@@ -183,7 +183,6 @@ pub(crate) struct Client {
     /// The proxy, where policies have it log or trace.
     reporter: Option<Arc<Reporter>>,
     /// How it calls ExternalServices.
-    #[serde(skip)]
     pub(crate) caller: Caller,
     /// Its legacy policies, in a mesh that has a TrafficRoute.
     #[serde(skip)]

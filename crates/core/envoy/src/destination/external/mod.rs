@@ -33,13 +33,14 @@ use ikada_model::{
     labels::{self, TAG_SERVICE},
 };
 use ikada_policy::{budget, select::tags_match};
+use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 /// Tag by which an endpoint finds its TLS settings.
 const TLS_TAG: &str = "kuma.io/external-service-name";
 
 /// What the cluster depends on of the proxy that calls the servers.
-#[derive(Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Caller {
     has_ipv6_address: bool,
     /// The file with the CAs of its machine; empty if it names none.

@@ -63,14 +63,30 @@ impl Random<'_> {
                 );
             }
         }
+        let kind = put.key.kind;
+        let has_namespace =
+            kind.is_target_ref_policy() || matches!(kind, Kind::MeshService | Kind::Dataplane);
+        if has_namespace && self.chance(45) {
+            put.labels.insert(labels::NAMESPACE.into(), "ns".into());
+            put.labels
+                .insert(labels::DISPLAY_NAME.into(), put.key.name.to_string());
+            if kind.is_target_ref_policy() {
+                put.labels.insert(
+                    labels::POLICY_ROLE.into(),
+                    self.one(&["producer", "consumer"]).into(),
+                );
+            }
+        }
         Op::Put(put)
     }
 
     fn direct_external_service(&mut self) -> Op {
+        let verification = self.chance(30).then(|| json!({"caCert": {"secret": "ca"}}));
         let spec = json!({
             "match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"},
             "endpoints": [{"address": "192.0.2.7", "port": 80}],
-            "direct": self.chance(50),
+            "direct": self.chance(70),
+            "tls": {"enabled": self.chance(50), "verification": verification},
         });
         put(Kind::MeshExternalService, MESH, self.service(), spec)
     }

@@ -27,6 +27,8 @@ use std::{
     net::IpAddr,
 };
 
+const SNI: &str = "/transportSocket/typedConfig/sni";
+
 struct Proxy {
     metadata: ProxyMetadata,
     /// Whether the sidecar has another generator, so that the node generates what it reports.
@@ -240,8 +242,20 @@ fn assert_equal(actual: &Configuration, expected: &Configuration, when: &str) {
                 .map(|body| json::to_value(type_url, body).unwrap());
             value.unwrap_or_default()
         });
-        let difference = Value::from(ikada_envoy::json_patch_diff(&expected, &actual));
-        panic!("{when}: {name} differs by {difference}");
+        let difference = ikada_envoy::json_patch_diff(&expected, &actual);
+        // With a MeshIdentity, Kuma's SNI has a named port as the first outbound that leads there
+        // refers to it. The catalogue always has its name, which is `p` here.
+        let [actual, expected] =
+            [&actual, &expected].map(|cluster| cluster.pointer(SNI).and_then(Value::as_str));
+        let is_same_port = actual
+            .and_then(|sni| sni.strip_suffix(".p"))
+            .is_some_and(|service| expected == Some(&format!("{service}.80")));
+        let is_only_sni = difference.iter().all(|step| step["path"] == SNI);
+        assert!(
+            is_same_port && is_only_sni,
+            "{when}: {name} differs by {}",
+            Value::from(difference)
+        );
     }
 }
 
@@ -286,6 +300,24 @@ fn run(seed: u64, steps: u64) -> usize {
         };
         bed.node.apply(operations);
         bed.settle();
+    }
+    for (edition, followed) in &bed.builders {
+        let mut fresh = Builder::new(edition.clone());
+        fresh.follow(&bed.node.world, &bed.node.settings);
+        let [fresh, followed] = [&fresh, followed].map(|builder| {
+            Vec::from_iter(
+                builder
+                    .catalogue()
+                    .pages()
+                    .iter()
+                    .map(|page| page.version()),
+            )
+        });
+        let has_mesh = bed.node.world.mesh(edition.mesh()).is_some();
+        assert!(
+            fresh == followed || !has_mesh,
+            "IKADA_SEED={seed}: a page depends on its history"
+        );
     }
     compared
 }
