@@ -235,10 +235,9 @@ class Run:
         self.options.json.write_text(json.dumps([asdict(row) for row in self.rows], indent=1))
         return not has_failed
 
-    def grow(self, proxies: int) -> str:
-        self.proxies = proxies
-        self.costs.begin_growth(proxies)
-        instances = math.ceil(proxies / self.options.services)
+    def grow(self) -> str:
+        self.costs.begin_growth(self.proxies)
+        instances = math.ceil(self.proxies / self.options.services)
         report = self.generator.step("grow", instances=instances, timeout=self.timeout)
         return (
             f"{self.costs.added:,} new proxies, {report['responses']:,} responses, "
@@ -447,7 +446,10 @@ class Run:
                     f"About {max(0, fitting):,.0f} fit.",
                     flush=True,
                 )
-            if size <= self.proxies or not self.measure("connect", partial(self.grow, size)):
+            if size <= self.proxies:
+                return
+            self.proxies = size
+            if not self.measure("connect", self.grow):
                 return
             for groups, name, work in self.steps():
                 if not self.stopped and set(groups.split()) & set(self.options.only):

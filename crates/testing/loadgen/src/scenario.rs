@@ -251,11 +251,11 @@ pub enum Step {
     UsedEndpoints(Times),
     /// The same for a service that they do not use.
     UnusedEndpoints(Times),
-    /// Instances are added to a service of the installed mesh that no proxy uses. It ends when all
+    /// Instances are added to services of the installed mesh that no proxy uses. It ends when all
     /// proxies have the last one, so one batch can carry them all. The last one replaces a change
     /// of the churn, so a single one waits for a batch and adds no load.
     UnusedInstances(Times),
-    /// A MeshTimeout for that service changes, until all proxies have acknowledged it.
+    /// A MeshTimeout for such a service changes, until all proxies have acknowledged it.
     UnusedPolicy(Times),
     /// A service is added to the installed mesh, until all proxies have its host name.
     NewService(Times),

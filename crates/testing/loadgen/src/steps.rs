@@ -128,7 +128,7 @@ impl Fleet {
                     .await
             }
             Step::UnusedInstances(t) => self.unused_instances(t).await,
-            Step::UnusedPolicy(t) => self.service_policy(t, self.topology.unused()).await,
+            Step::UnusedPolicy(t) => self.service_policy(t, self.topology.unused().start).await,
             Step::NewService(t) => self.new_service(t).await,
             Step::ServicePolicy(t) => {
                 self.service_policy(t, NEXT_SERVICE % self.topology.services())
@@ -287,8 +287,7 @@ impl Fleet {
     async fn unused_instances(&self, t: &Times) -> Result<Report> {
         let mut collected = Collected::default();
         let measure = self.measure();
-        let service = self.topology.unused();
-        for turn in 1..=t.times {
+        for (turn, service) in (1..=t.times).zip(self.topology.unused().cycle()) {
             let n = self.shared.next_extra();
             let instance = self.topology.extra(n, service);
             let write = self.api.put(&instance, self.topology.mesh());
@@ -353,7 +352,7 @@ impl Fleet {
         let target = json!({"kind": "MeshService", "name": Topology::service_name(service)});
         for _ in 0..t.times {
             let time = self.next_timeout();
-            let change = if service == self.topology.unused() {
+            let change = if self.topology.unused().contains(&service) {
                 Change::timeout(time, 1, self.everybody()).of_unused_service()
             } else {
                 Change::timeout(time, 1, self.reaching(service))

@@ -10,6 +10,8 @@ pub(crate) const INBOUND_PORT: u16 = 8080;
 const FIRST_OUTBOUND: usize = 20_000;
 /// A team of the installed mesh has this many services.
 const TEAM: usize = 10;
+/// It has this many further services that no proxy uses, or one for each team if that is fewer.
+const UNUSED: usize = 50;
 
 /// The services and sidecars of a scenario. Sidecar `i` is instance `i / services` of service
 /// `i % services`. The proxies on first use have the numbers after those of the sidecars.
@@ -48,14 +50,14 @@ impl Topology {
         self.sidecars
     }
 
-    /// The service of the installed mesh that no proxy uses. It is one more than the scenario has.
-    pub(crate) fn unused(&self) -> usize {
-        self.services
+    /// The services of the installed mesh that no proxy uses.
+    pub(crate) fn unused(&self) -> std::ops::Range<usize> {
+        self.services..self.services + UNUSED.min(self.teams())
     }
 
     /// The number of the [`Topology::extra`] instances that are stored at the start.
     pub(crate) fn stored(&self) -> usize {
-        self.stored.unwrap_or(0) * (self.services + 1)
+        self.stored.unwrap_or(0) * self.unused().end
     }
 
     pub(crate) fn teams(&self) -> usize {

@@ -106,7 +106,7 @@ pub async fn store(topology: &Topology, installed: &Installed, api: &Api) -> Res
     api.put_all((0..topology.stored()).map(|n| topology.extra(n, n / installed.stored)))
         .await?;
 
-    let last = Topology::service_name(topology.unused());
+    let last = Topology::service_name(topology.unused().end - 1);
     let start = Instant::now();
     loop {
         let service = api.get("MeshService", topology.mesh(), &last).await?;

@@ -257,7 +257,7 @@ impl<'a> Sidecar<'a> {
         let services = self.in_use();
         report.endpoints = client.loaded(&services).endpoints;
         if self.has_catalogue() {
-            if report.endpoints.is_empty() {
+            if self.has_loaded && report.endpoints.is_empty() {
                 let mesh = self.topology.mesh();
                 let name = |service| format!("{mesh}_{service}__default_msvc_{INBOUND_PORT}");
                 report.endpoints = services.iter().map(name).collect();
