@@ -7,7 +7,10 @@ use std::{collections::BTreeMap, io::Read, sync::Arc};
 
 /// The most bytes of a page before compression.
 const MAX_BYTES: u64 = 256 << 20;
-const COMPRESSION_LEVEL: i32 = 3;
+const COMPRESSION_LEVEL: i32 = 6;
+/// Changes are appended to a page, until they add more than one part in this many to its size.
+/// Only then is it compressed again, which takes far longer.
+const APPENDED_SHARE: usize = 6;
 
 /// One entry of a table.
 #[derive(Clone, PartialEq, Message)]
@@ -104,22 +107,22 @@ impl Update {
 
     pub(super) fn content(&self) -> Result<Content, PageError> {
         let mut content = Content::new();
-        apply(&mut content, self.rows()?);
+        for row in self.rows()? {
+            match row.value {
+                Some(value) => content.insert((row.service, row.id), value),
+                None => content.remove(&(row.service, row.id)),
+            };
+        }
         Ok(content)
     }
 }
 
-/// Returns the rows that have made a difference.
-fn apply(content: &mut Content, mut rows: Vec<Row>) -> Vec<Row> {
-    rows.retain(|row| {
-        let key = (row.service.clone(), row.id.clone());
-        let before = match &row.value {
-            Some(value) => content.insert(key, value.clone()),
-            None => content.remove(&key),
-        };
-        before != row.value
-    });
-    rows
+/// The first half of the SHA-256 of these parts.
+fn hash<P: AsRef<[u8]>>(parts: impl IntoIterator<Item = P>) -> u128 {
+    let mut hasher = Sha256::new();
+    parts.into_iter().for_each(|part| hasher.update(part));
+    let first_bytes = hasher.finalize().into_iter().take(16);
+    first_bytes.fold(0, |hash, byte| hash << 8 | u128::from(byte))
 }
 
 /// One version of a page, as a node holds it.
@@ -127,9 +130,12 @@ fn apply(content: &mut Content, mut rows: Vec<Row>) -> Vec<Row> {
 pub struct Page {
     name: Arc<str>,
     version: u64,
-    row_count: usize,
+    /// The hash of each row's service and id, with that of its value.
+    hashes: BTreeMap<u128, u128>,
     /// The encoded [`Update`] with all rows.
     whole: Bytes,
+    /// The length of `whole` without the appended changes.
+    compact_length: usize,
     /// The encoded updates that have led to this version. They are never larger than `whole`.
     log: Bytes,
     /// Each earlier version that the log covers, with the length of its update.
@@ -142,7 +148,8 @@ impl Page {
         Page {
             name: name.into(),
             version: 0,
-            row_count: 0,
+            hashes: BTreeMap::new(),
+            compact_length: 0,
             whole: Bytes::new(),
             log: Bytes::new(),
             earlier: Vec::new(),
@@ -159,12 +166,12 @@ impl Page {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.row_count == 0
+        self.hashes.is_empty()
     }
 
     /// The bytes that it holds.
     pub fn size(&self) -> usize {
-        self.whole.len() + self.log.len() + size_of_val(self.earlier.as_slice())
+        self.whole.len() + self.log.len() + 16 * self.earlier.len() + 64 * self.hashes.len()
     }
 
     /// The encoded [`Update`] for a sidecar that lacks the page.
@@ -185,40 +192,53 @@ impl Page {
     }
 
     /// Writes and removes rows, and returns the services of those that have made a difference.
-    pub fn change(&mut self, rows: Vec<Row>) -> Result<Vec<String>, PageError> {
-        let mut content = Update::decode(self.whole.clone())?.content()?;
-        let changed = apply(&mut content, rows);
-        let services: Vec<String> = changed.iter().map(|row| row.service.clone()).collect();
-        if changed.is_empty() {
+    /// After an error the page must not be used.
+    pub fn change(&mut self, mut rows: Vec<Row>) -> Result<Vec<String>, PageError> {
+        let was_empty = self.is_empty();
+        rows.retain(|row| self.note(row));
+        let services: Vec<String> = rows.iter().map(|row| row.service.clone()).collect();
+        if rows.is_empty() {
             return Ok(services);
         }
-        let row_count = content.len();
-        let whole = Update::of(content)?.encode_to_vec();
-        if !self.is_empty() {
-            let change = Change {
-                from: self.version,
-                rows: compress(changed)?,
-            };
-            self.append(change, whole.len());
-        }
-        let digest = Sha256::digest(&whole);
-        let first_bytes = digest.iter().take(8);
-        self.version = first_bytes.fold(0, |hash, byte| hash << 8 | u64::from(*byte)) | 1;
-        self.row_count = row_count;
-        self.whole = whole.into();
-        Ok(services)
-    }
-
-    /// Adds a change to the log, and drops the oldest ones above `limit` bytes.
-    fn append(&mut self, change: Change, limit: usize) {
+        let change = Change {
+            from: self.version,
+            rows: compress(rows)?,
+        };
         let update = Update {
             whole: None,
             changes: vec![change],
         };
         let update = update.encode_to_vec();
+        self.whole = [&self.whole[..], &update].concat().into();
+        if self.whole.len() > self.compact_length + self.compact_length / APPENDED_SHARE {
+            let content = Update::decode(self.whole.clone())?.content()?;
+            self.whole = Update::of(content)?.encode_to_vec().into();
+            self.compact_length = self.whole.len();
+        }
+        if !was_empty {
+            self.add_to_log(&update);
+        }
+        let hashes = self.hashes.iter().flat_map(|(key, value)| [key, value]);
+        self.version = hash(hashes.map(|hash| hash.to_le_bytes())) as u64 | 1;
+        Ok(services)
+    }
+
+    /// Records the hash of a row, and returns whether the row makes a difference.
+    fn note(&mut self, row: &Row) -> bool {
+        let key = hash([row.service.as_str(), "\0", &row.id]);
+        let value = row.value.as_ref().map(|value| hash([value]));
+        let before = match value {
+            Some(value) => self.hashes.insert(key, value),
+            None => self.hashes.remove(&key),
+        };
+        before != value
+    }
+
+    /// The oldest updates are dropped when the whole page is smaller.
+    fn add_to_log(&mut self, update: &[u8]) {
         self.earlier.push((self.version, update.len()));
-        let mut log = [&self.log[..], &update].concat();
-        while log.len() > limit {
+        let mut log = [&self.log[..], update].concat();
+        while log.len() > self.whole.len() {
             let (_, length) = self.earlier.remove(0);
             log.drain(..length);
         }

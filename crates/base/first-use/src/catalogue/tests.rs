@@ -78,7 +78,7 @@ proptest! {
                 None => expected.remove(&key),
             };
             page.change(vec![row]).unwrap();
-            prop_assert!(page.size() <= 3 * page.whole().len());
+            prop_assert!(page.size() <= 3 * page.whole().len() + 64 * expected.len());
             if is_sent && held != page.version() {
                 let body = page.since(held).unwrap_or_else(|| page.whole().clone());
                 held = page.version();
