@@ -537,11 +537,15 @@ impl Machine {
         }
         self.release_pages();
         // While the client rejects a listener or route, what it has instead may refer to clusters
-        // that are gone from the snapshot.
+        // that are gone from the snapshot. A sidecar with the catalogue keeps those itself, and
+        // would otherwise prefer them to its own, whose endpoints are current.
+        let has_listeners = match self.catalogue() {
+            Some(_) => self.is_answered(LISTENER),
+            None => self.is_settled(LISTENER),
+        };
         let listeners_asked =
             self.state(LISTENER).is_some() || self.settle_until.is_none_or(|until| until <= now);
-        let cluster_removals =
-            listeners_asked && self.is_settled(LISTENER) && self.is_settled(ROUTE);
+        let cluster_removals = listeners_asked && has_listeners && self.is_settled(ROUTE);
         let (at, removals, release) = self.types.iter().enumerate().find_map(|(at, t)| {
             let diff = t.diff.as_ref().filter(|diff| !diff.is_empty())?;
             let removals = match &**t.type_url() {

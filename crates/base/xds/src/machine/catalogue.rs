@@ -67,9 +67,14 @@ impl Machine {
         self.catalogue().is_some()
             || !pages.has_or_is_sent(MANIFEST)
             || ([CLUSTER, LISTENER].iter().all(|url| self.knows(url))
-                && [CLUSTER, LISTENER, ROUTE]
-                    .iter()
-                    .all(|url| self.is_settled(url)))
+                && [CLUSTER, ROUTE].iter().all(|url| self.is_quiet(url))
+                && self.is_answered(LISTENER))
+    }
+
+    /// Whether the client has accepted or rejected all changes of a type.
+    pub(super) fn is_answered(&self, type_url: &str) -> bool {
+        self.state(type_url)
+            .is_none_or(|t| t.pending.is_none() && t.diff.as_ref().is_none_or(Diff::is_empty))
     }
 
     /// Whether the client has all that it needs for the first use of a service.

@@ -244,3 +244,18 @@ fn a_rejected_manifest_neither_delays_nor_repeats_pages() {
     assert_eq!(sidecar.accept_all(), [CATALOGUE]);
     assert!(sidecar.machine.synced().is_some());
 }
+
+#[test]
+fn a_rejected_listener_keeps_no_cluster_from_moving_to_the_catalogue() {
+    let page = first_page();
+    let mut sidecar = Sidecar::synced(&["moving"], Some(&page));
+    sidecar.publish(&["bad"], Some(&page));
+    let clusters = sidecar.expect(CLUSTER);
+    sidecar.answer(&clusters, None);
+    let listeners = sidecar.expect(LISTENER);
+    sidecar.answer(&listeners, Some("bad: the port is taken"));
+    sidecar.now += Options::default().nack_backoff;
+    let removal = sidecar.expect(LISTENER);
+    sidecar.answer(&removal, None);
+    assert_eq!(sidecar.expect(CLUSTER).removed, ["moving".into()]);
+}

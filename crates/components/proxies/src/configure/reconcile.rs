@@ -228,7 +228,7 @@ impl Proxies {
                 .or_default()
                 .push((proxy, what))
         });
-        let mut begun = meshes.len();
+        let mut begun: Vec<Arc<str>> = meshes.keys().cloned().collect();
         for (mesh, proxies) in meshes {
             self.begin_round(inputs, mesh, proxies, plan, running);
         }
@@ -239,10 +239,10 @@ impl Proxies {
             SLOW_ROUND
         });
         tokio::pin!(slow_round);
-        while begun > 0 {
+        while !begun.is_empty() {
             tokio::select! {
                 Some(done) = running.join_next() => {
-                    begun -= usize::from(done.as_ref().map_or(true, |done| done.index == inputs.world.index()));
+                    begun.retain(|mesh| done.as_ref().is_ok_and(|done| done.mesh != *mesh));
                     plan.end(done.ok());
                 }
                 () = &mut slow_round => return,

@@ -240,6 +240,9 @@ pub enum Effect {
 pub struct Changes {
     /// The services whose rows have changed.
     pub services: BTreeSet<String>,
+    /// Those of them that have not merely gained instances. Requests can fail until their clients
+    /// know.
+    pub pressing: BTreeSet<String>,
     /// Whether an address or a DNS name has changed.
     pub has_addresses: bool,
     on_everybody: Option<Effect>,

@@ -14,7 +14,7 @@ use crate::{
     wire::{naming::Naming, tls::Membership},
 };
 use ikada_first_use::catalogue::{EVERY_SERVICE, Page, PageError, Row, Table};
-use ikada_model::{Mesh, Tags};
+use ikada_model::{Kind, Mesh, Tags};
 use ikada_world::World;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -37,6 +37,10 @@ struct Written {
 #[derive(Default)]
 struct Step {
     outdated: BTreeSet<Arc<Unit>>,
+    /// Those of them for which nothing has changed but that there are new Dataplanes.
+    gaining: BTreeSet<Arc<Unit>>,
+    /// The services in the rows of the other units.
+    pressing: BTreeSet<String>,
     /// The rows to write and to remove, by their table and page.
     rows: BTreeMap<(Table, String), Vec<Row>>,
     has_other_notes: bool,
@@ -86,10 +90,7 @@ impl Builder {
         else {
             return Changes::default();
         };
-        let mut step = Step {
-            outdated: self.outdated(world, settings),
-            ..Step::default()
-        };
+        let mut step = self.begin(world, settings);
         self.basis = Some((world.clone(), settings.clone()));
         if step.outdated.is_empty() {
             return Changes::default();
@@ -121,13 +122,13 @@ impl Builder {
         self.publish(world, step)
     }
 
-    /// The units that are new, or whose inputs differ in this world.
-    fn outdated(&self, world: &World, settings: &Settings) -> BTreeSet<Arc<Unit>> {
+    /// Finds the units that are new, or whose inputs differ in this world.
+    fn begin(&self, world: &World, settings: &Settings) -> Step {
         let mesh = &self.edition.mesh;
         let basis = self.basis.as_ref();
         let Some((before, old)) = basis.filter(|(_, old)| old.same_but_hosts(settings)) else {
             let policies = POLICIES.iter().map(|policy| policy.kind);
-            return policies
+            let outdated = policies
                 .chain(resource::KINDS)
                 .flat_map(|kind| world.list_in(kind, mesh))
                 .filter_map(|resource| Unit::of(&resource.key))
@@ -135,29 +136,52 @@ impl Builder {
                 .map(Arc::new)
                 .chain(self.units.keys().cloned())
                 .collect();
+            return Step {
+                outdated,
+                ..Step::default()
+            };
         };
         let changes = world.changes_since(before);
         let mut inputs = HashSet::new();
-        for (changes, is_status) in [(&changes.policy, false), (&changes.status, true)] {
-            inputs.extend(
-                changes
-                    .iter()
-                    .flat_map(|change| Input::changed_by(change, is_status)),
-            );
+        let mut additions = HashSet::new();
+        for change in &changes.policy {
+            let is_dataplane = change.key().is_some_and(|key| key.kind == Kind::Dataplane);
+            let set = if is_dataplane && change.before.is_none() {
+                &mut additions
+            } else {
+                &mut inputs
+            };
+            set.extend(Input::changed_by(change, false));
         }
+        inputs.extend(
+            changes
+                .status
+                .iter()
+                .flat_map(|change| Input::changed_by(change, true)),
+        );
         if !Arc::ptr_eq(&old.hosts, &settings.hosts) {
             let names = old.hosts.keys().chain(settings.hosts.keys());
             let moved = names.filter(|name| old.hosts.get(*name) != settings.hosts.get(*name));
             inputs.extend(moved.map(|name| Input::Host(name.as_str().into())));
         }
+        let pressing = self.depending_on(&inputs);
+        let gaining = &self.depending_on(&additions) - &pressing;
+        Step {
+            outdated: &pressing | &gaining,
+            gaining,
+            ..Step::default()
+        }
+    }
+
+    fn depending_on(&self, inputs: &HashSet<Input>) -> BTreeSet<Arc<Unit>> {
         let mut outdated = BTreeSet::new();
-        for input in &inputs {
+        for input in inputs {
             let hash = self.hasher.hash_one(input);
             let readers = self.readers.range((hash, None)..);
             let readers = readers.take_while(|(read, _)| *read == hash);
             outdated.extend(readers.filter_map(|(_, unit)| unit.clone()));
             if let Input::Resource(key) = input
-                && key.mesh == *mesh
+                && key.mesh == self.edition.mesh
             {
                 outdated.extend(Unit::of(key).map(Arc::new));
             }
@@ -184,6 +208,11 @@ impl Builder {
         };
         step.has_other_notes |= output.notes != before.notes;
         self.count_legacy_users(&before.legacy, &output.legacy, step);
+        if !step.gaining.contains(&unit) {
+            let rows = before.rows.iter().chain(&output.rows);
+            step.pressing
+                .extend(rows.map(|(_, row)| row.service.clone()));
+        }
         let rows = step.replace_rows(before.rows, output.rows);
         if !exists {
             return;
@@ -250,6 +279,7 @@ impl Builder {
                 };
             }
         }
+        changes.pressing = &changes.services & &step.pressing;
         let before = catalogue.audiences.clone();
         if !self.broken_pages.is_empty() {
             catalogue.audiences = Arc::new(Audiences::reserving_all());
@@ -259,7 +289,7 @@ impl Builder {
                 .iter()
                 .map(|(unit, written)| (&**unit, &written.notes));
             let units: Vec<_> = units.collect();
-            catalogue.outbounds = units.iter().map(|(_, notes)| notes.addresses.len()).sum();
+            catalogue.outbounds = units.iter().map(|(_, notes)| notes.waiting).sum();
             catalogue.audiences = Arc::new(Audiences::new(world, &units));
         }
         if !Arc::ptr_eq(&before, &catalogue.audiences) {

@@ -63,6 +63,8 @@ pub(super) struct Output {
 pub(super) struct Notes {
     /// Each address and port, with its service.
     pub(super) addresses: Vec<((IpAddr, u32), String)>,
+    /// How many of those can wait for a first use. The real address of a server cannot.
+    pub(super) waiting: usize,
     /// The name of each port's cluster, with its service.
     pub(super) clusters: Vec<(String, String)>,
     /// The service that sidecars cannot generate.
@@ -210,6 +212,9 @@ impl Output {
             outbounds: outbounds.collect(),
         };
         self.add_addresses(service, &id, row);
+        if !resource.is_derived_from_kubernetes() || resource::has_cluster_ip(resource) {
+            self.notes.waiting = self.notes.addresses.len();
+        }
         let clusters = ports.iter().filter_map(|port| {
             let destination = Destination::of_port(mesh_view, resource, port);
             self.notes
@@ -252,6 +257,7 @@ impl Output {
                 };
                 let id = format!("legacy/{earlier:04}/{port}/{}", address.ip);
                 self.add_addresses(service, &id, row);
+                self.notes.waiting += usize::from(address.is_virtual);
                 self.legacy.insert(tags);
             }
             *earlier += 1;

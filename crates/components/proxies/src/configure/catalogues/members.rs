@@ -16,7 +16,6 @@ struct Member {
     proxy: Arc<Proxy>,
     edition: Arc<Edition>,
     services: Arc<[ServiceHash]>,
-    is_pinned: bool,
     /// The value of [`Members::version`] at its last turn.
     version: u64,
 }
@@ -50,7 +49,9 @@ pub(super) struct Members {
     /// Counts the changes of the catalogues.
     version: u64,
     /// The users of changed services. They do not wait behind a change that affects everybody.
-    few: Line,
+    pressing: Line,
+    /// The users of services that have only gained instances. In a storm, that is everybody.
+    gaining: Line,
     many: Line,
     batch: Option<Batch>,
 }
@@ -72,7 +73,6 @@ impl Members {
             proxy,
             edition,
             services: turn.services.clone(),
-            is_pinned: turn.pinned.is_some(),
             version: self.version,
         };
         self.all.insert(stream, member);
@@ -89,7 +89,8 @@ impl Members {
     }
 
     fn stop_waiting(&mut self, stream: StreamId) {
-        self.few.streams.remove(&stream);
+        self.pressing.streams.remove(&stream);
+        self.gaining.streams.remove(&stream);
         self.many.streams.remove(&stream);
     }
 
@@ -117,6 +118,7 @@ impl Members {
     ) -> Vec<Arc<Proxy>> {
         self.version += 1;
         let users = self.users_of(&changes.services);
+        let pressed = self.users_of(&changes.pressing);
         let for_all = changes
             .services
             .contains(EVERY_SERVICE)
@@ -144,12 +146,13 @@ impl Members {
             if !is_used && !changes.has_addresses {
                 continue;
             }
-            let changes_pinned = is_used && member.is_pinned && proxy.has_pages();
-            if changes_pinned || effect == Some(Effect::Generation) {
+            if effect == Some(Effect::Generation) {
                 proxy.outdate();
             }
-            let line = if is_user {
-                &mut self.few
+            let line = if pressed.contains(&proxy.stream_id) {
+                &mut self.pressing
+            } else if is_user {
+                &mut self.gaining
             } else {
                 &mut self.many
             };
@@ -189,7 +192,10 @@ impl Members {
     }
 
     pub(super) fn are_waiting(&self) -> bool {
-        self.is_in_batch() || !self.few.streams.is_empty() || !self.many.streams.is_empty()
+        self.is_in_batch()
+            || !self.pressing.streams.is_empty()
+            || !self.gaining.streams.is_empty()
+            || !self.many.streams.is_empty()
     }
 
     fn pop_batch(&mut self) -> Option<StreamId> {
@@ -204,11 +210,16 @@ impl Members {
         Some(*stream)
     }
 
-    /// Takes about `count` waiting proxies. Both lines and the batch get equal shares.
+    /// Takes about `count` waiting proxies. The lines and the batch get equal shares.
     pub(super) fn take(&mut self, count: usize) -> Vec<ProxyId> {
         let mut taken = Vec::new();
         while taken.len() < count && self.are_waiting() {
-            let streams = [self.few.pop(), self.many.pop(), self.pop_batch()];
+            let streams = [
+                self.pressing.pop(),
+                self.gaining.pop(),
+                self.many.pop(),
+                self.pop_batch(),
+            ];
             let members = streams
                 .iter()
                 .flatten()

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 /// A sidecar that uses more services than this gets every change at once.
 const MAX_SERVICES: usize = 1000;
 /// The most bytes that the pinned names of a proxy take. Its sidecar generates further services.
-const MAX_PINNED_BYTES: usize = 1 << 20;
+const MAX_PINNED_BYTES: usize = 128 << 10;
 
 /// Stands for the name of a service. A collision only pushes a change earlier than necessary.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,7 +71,7 @@ impl Usage {
         }
         if let Some(pinned) = &mut self.next.pinned {
             let mut bytes = 0;
-            let fitting = services.iter().take_while(|name| {
+            let fitting = services.iter().take(MAX_SERVICES).take_while(|name| {
                 bytes += size_of::<String>() + name.len();
                 bytes <= MAX_PINNED_BYTES
             });

@@ -4,7 +4,7 @@ use super::{
     Bed,
     changes::{ask, http_filter},
 };
-use crate::node::{id, labelled, put};
+use crate::node::{delete, id, labelled, put};
 use ikada_first_use::catalogue::{Manifest, Update};
 use ikada_model::Kind;
 use ikada_world::{Op, Put};
@@ -172,5 +172,20 @@ fn a_patch_that_ties_outbounds_together_takes_the_catalogue_away() {
         bed.settle();
         assert_eq!(manifest(&bed).is_some(), has_catalogue, "{modification}");
         assert_eq!(bed.compare("with a patch"), usize::from(has_catalogue));
+    }
+}
+
+#[test]
+fn a_lost_instance_is_pressing_and_a_new_one_is_not() {
+    let mut bed = bed();
+    let builder = bed.builders.values_mut().next().unwrap();
+    for (change, is_pressing) in [
+        (instance("db", 3), false),
+        (delete(Kind::Dataplane, MESH, "db-2"), true),
+    ] {
+        bed.node.apply(vec![change]);
+        let changes = builder.follow(&bed.node.world, &bed.node.settings);
+        assert_eq!(Vec::from_iter(changes.services), ["db"]);
+        assert_eq!(changes.pressing.contains("db"), is_pressing);
     }
 }

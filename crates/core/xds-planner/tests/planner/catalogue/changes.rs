@@ -42,6 +42,10 @@ impl Random<'_> {
                 json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
             put.spec = spec.into();
         }
+        if put.key.kind == Kind::Mesh && self.chance(90) {
+            let text = put.spec.text().replace("ReachableBackends", "Everywhere");
+            put.spec = Json::from_text(&text).unwrap();
+        }
         if put.key.kind.descriptor().is_destination() && self.chance(85) {
             let is_of_kubernetes = put.key.kind == Kind::MeshService && self.chance(25);
             let network = if is_of_kubernetes {
@@ -64,6 +68,9 @@ impl Random<'_> {
             }
         }
         let kind = put.key.kind;
+        if kind == Kind::TrafficRoute && self.chance(90) {
+            return delete(kind, MESH, &put.key.name);
+        }
         let has_namespace =
             kind.is_target_ref_policy() || matches!(kind, Kind::MeshService | Kind::Dataplane);
         if has_namespace && self.chance(45) {
@@ -95,7 +102,7 @@ impl Random<'_> {
         if self.chance(40) {
             return delete(Kind::MeshProxyPatch, MESH, "patch");
         }
-        let modifications = self.several(3, Random::modification);
+        let modifications = self.several(2, Random::modification);
         let spec = json!({"default": {"appendModifications": modifications}});
         put(Kind::MeshProxyPatch, MESH, "patch", spec)
     }
