@@ -21,7 +21,7 @@ use ikada_policy::{
 };
 use std::sync::{
     Arc, Mutex, PoisonError,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 /// What one generation takes from the [`State`].
@@ -75,6 +75,8 @@ impl ReplicasKey {
 #[derive(Clone, Default)]
 pub(super) struct Slot {
     pub(super) state: Arc<Mutex<Option<State>>>,
+    /// Whether the latest generation has taken the state and put none back.
+    is_unfinished: Arc<AtomicBool>,
     weight: usize,
 }
 
@@ -105,8 +107,13 @@ impl Shared {
         let slot = proxy.memo.intern(key.clone(), Slot::default);
         // A generation that exceeds its budget unwinds with this lock. That is harmless, because
         // the slot is empty until the new state is complete.
-        let mut guard = slot.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let state = State::new(proxy, gateway, matched, guard.take())?;
+        let lock = || slot.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = lock();
+        let old = guard.take();
+        // After a failure, the replicas do not wait for each other to fail in turn.
+        let has_failed = slot.is_unfinished.swap(true, Ordering::Relaxed);
+        let guard = (!has_failed).then_some(guard);
+        let state = State::new(proxy, gateway, matched, old)?;
         let routing = &state.routing.value;
         let clusters = &state.clusters.value;
         let shared = Shared {
@@ -118,9 +125,12 @@ impl Shared {
             reached: clusters.reached.clone(),
         };
         let weight = size_of::<State>() + routing.weight + clusters.weight;
+        let mut guard = guard.unwrap_or_else(lock);
         *guard = Some(state);
+        slot.is_unfinished.store(false, Ordering::Relaxed);
         drop(guard);
-        if weight != slot.weight {
+        // Each store counts its whole weight towards the next sweep of all caches.
+        if weight.abs_diff(slot.weight) > slot.weight / 8 {
             let no_inputs = Trace::of_all(proxy.tick, []);
             proxy
                 .memo
