@@ -3,6 +3,7 @@
 
 use crate::base::{error::ApiError, interest::Interest};
 use http::StatusCode;
+use ikada_model::Resource;
 use ikada_world::{ChangeSet, Happened, History, HistoryLimits, Replicator};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
@@ -30,9 +31,19 @@ struct Inner {
     next: u64,
 }
 
+/// Replaces a resource by a copy that shares its text. The past weighs only that text, and the
+/// parsed forms that readers leave in a resource are over ten times as large.
+fn detach(resource: &mut Option<Arc<Resource>>) {
+    *resource = resource.as_deref().cloned().map(Arc::new);
+}
+
 impl Inner {
     fn push(&mut self, set: &ChangeSet) {
-        self.past.push(set);
+        let mut kept = set.clone();
+        for change in kept.policy.iter_mut().chain(&mut kept.status) {
+            detach(&mut change.after);
+        }
+        self.past.push(&kept);
         for w in self.waiters.values() {
             if set.index > w.after && (set.from_snapshot || w.interest.wants_any(set)) {
                 w.wake.notify_one();
@@ -173,7 +184,9 @@ impl Feed {
                 return Some((found, up_to));
             }
             if interest.wants_past(h) {
-                found.push(h.clone());
+                let mut happened = h.clone();
+                detach(&mut happened.after);
+                found.push(happened);
             }
         }
         let up_to = inner.past.head().max(after);
