@@ -12,16 +12,23 @@ const TIDY_INTERVAL: Duration = Duration::from_secs(30);
 impl Proxies {
     /// Drops the cache entries that no connected proxy can use, until `stop`.
     pub async fn run_cache_cleanup(self: Arc<Self>, stop: CancellationToken) {
-        while stop
-            .run_until_cancelled(tokio::time::sleep(TIDY_INTERVAL))
-            .await
-            .is_some()
-        {
+        let mut timer = tokio::time::interval(TIDY_INTERVAL);
+        timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            let work: fn(&Proxies) = tokio::select! {
+                () = stop.cancelled() => return,
+                () = self.configure.sweep_due.notified() => Proxies::sweep_caches,
+                _ = timer.tick() => Proxies::tidy_caches,
+            };
             let proxies = self.clone();
-            if let Err(error) = tokio::task::spawn_blocking(move || proxies.tidy_caches()).await {
+            if let Err(error) = tokio::task::spawn_blocking(move || work(&proxies)).await {
                 tracing::error!(%error, "cleanup of the generation caches failed");
             }
         }
+    }
+
+    fn sweep_caches(&self) {
+        self.configure.memo.sweep();
     }
 
     fn tidy_caches(&self) {

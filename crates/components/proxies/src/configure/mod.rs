@@ -39,6 +39,8 @@ pub(crate) struct Configure {
     pub(super) settings: ArcSwap<Settings>,
     /// Caches what proxies have in common.
     pub(super) memo: Arc<Memo>,
+    /// Signals that the caches need a sweep.
+    sweep_due: Arc<Notify>,
     pub(crate) inbox: Mutex<plan::Inbox>,
     /// The revisions that have changed endpoints which some proxies have not loaded.
     pub(super) deferred: deferred::Deferred,
@@ -61,9 +63,12 @@ pub(crate) struct Configure {
 
 impl Configure {
     pub(super) fn new(settings: Settings) -> Configure {
+        let sweep_due = Arc::new(Notify::new());
+        let sweeper = sweep_due.clone();
         Configure {
             settings: ArcSwap::from_pointee(settings),
-            memo: Arc::default(),
+            memo: Arc::new(Memo::with_sweeper(move || sweeper.notify_one())),
+            sweep_due,
             inbox: Mutex::default(),
             deferred: deferred::Deferred::default(),
             deferred_pages: deferred::Deferred::default(),

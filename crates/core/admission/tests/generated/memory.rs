@@ -9,6 +9,8 @@ use ikada_testkit::edits::{self, CALLED, Edit};
 use ikada_world::World;
 use serde_json::{Value, json};
 
+/// Transparent proxies get their outbounds with marks.
+const FIRST_USE: &str = "feature-services-on-first-use";
 const SERVICES: usize = 12;
 const PROXIES: [&str; 3] = ["edge", "client-0", "client-1"];
 /// At this rate, 10,000 edits add 10 MiB. The world keeps the outcome of each.
@@ -44,10 +46,11 @@ impl Node {
     }
 
     fn generate(&self, name: &str) -> Vec<Generated> {
+        let metadata = json!({"dataplane.dns.port": "15054", "features": [FIRST_USE]});
         let context = ProxyContext {
             world: &self.world,
             dataplane: self.world.find(Kind::Dataplane, "default", name).unwrap(),
-            metadata: &ProxyMetadata::from_json(&json!({"dataplane.dns.port": "15054"})),
+            metadata: &ProxyMetadata::from_json(&metadata),
             settings: &self.settings,
             secrets: &ProxySecrets::dummy(),
             include_shadow: false,

@@ -4,7 +4,7 @@
 use super::detour::Detour;
 use crate::{
     context::{Generated, type_urls},
-    memo::{ByPtr, Memo, Remembered, weight},
+    memo::{ByWeak, Memo, Remembered, weight},
     wire::{
         encode::each_string,
         resources::{SharedResources, find, of_bytes},
@@ -13,6 +13,7 @@ use crate::{
 use envoy_types::pb::envoy::config::core::v3::HealthCheck;
 use ikada_first_use::Needs;
 use ikada_policy::budget;
+use ikada_world::World;
 use prost::Message;
 use std::{
     collections::BTreeSet,
@@ -59,7 +60,7 @@ impl Hash for Content {
 
 /// Finds the result without looking at any resource.
 #[derive(PartialEq, Eq, Hash)]
-struct SharedKey(ByPtr<SharedResources>, Surroundings);
+struct SharedKey(ByWeak<SharedResources>, Surroundings);
 
 /// Finds it after endpoints have changed, or after a patch.
 #[derive(PartialEq, Eq, Hash)]
@@ -73,8 +74,10 @@ impl Remembered for SharedKey {
     type Value = Marked;
     const NAME: &'static str = "marked_outbounds";
     fn weight(&self, marked: &Marked) -> usize {
-        let SharedKey(ByPtr(unmarked), _) = self;
-        unmarked.weight() + marked.resources.weight()
+        marked.resources.weight()
+    }
+    fn is_superseded(&self, _: &World) -> bool {
+        self.0.is_dropped()
     }
 }
 
@@ -120,24 +123,27 @@ pub(super) fn mark_shared(
     shared: &Arc<SharedResources>,
     around: &Surroundings,
 ) -> Marked {
-    memo.intern(SharedKey(ByPtr(shared.clone()), around.clone()), || {
-        let Marked {
-            resources,
-            listeners,
-        } = mark(memo, shared, around);
-        let clusters = resources.clusters.clone();
-        let endpoints = shared.endpoints.clone();
-        let resources = SharedResources {
-            clusters,
-            endpoints,
-            listeners: resources.listeners.clone(),
-            uses_mesh_secrets: shared.uses_mesh_secrets,
-        };
-        Marked {
-            resources: Arc::new(resources),
-            listeners,
-        }
-    })
+    memo.intern(
+        SharedKey(ByWeak(Arc::downgrade(shared)), around.clone()),
+        || {
+            let Marked {
+                resources,
+                listeners,
+            } = mark(memo, shared, around);
+            let clusters = resources.clusters.clone();
+            let endpoints = shared.endpoints.clone();
+            let resources = SharedResources {
+                clusters,
+                endpoints,
+                listeners: resources.listeners.clone(),
+                uses_mesh_secrets: shared.uses_mesh_secrets,
+            };
+            Marked {
+                resources: Arc::new(resources),
+                listeners,
+            }
+        },
+    )
 }
 
 /// Marks clusters and listeners. The result has no endpoints.

@@ -4,7 +4,7 @@ use ikada_model::Resource;
 use ikada_world::World;
 use std::{
     hash::{Hash, Hasher},
-    sync::Arc,
+    sync::{Arc, Weak},
 };
 
 /// Key by identity: the same allocation, which the key keeps alive.
@@ -35,5 +35,27 @@ impl<T: ?Sized> Eq for ByPtr<T> {}
 impl<T: ?Sized> Hash for ByPtr<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         Arc::as_ptr(&self.0).cast::<()>().hash(state);
+    }
+}
+
+/// A key by identity that does not keep the value alive. Its address is not reused meanwhile.
+pub(crate) struct ByWeak<T>(pub(crate) Weak<T>);
+
+impl<T> ByWeak<T> {
+    /// Whether the value is gone, so that no equal key can be made.
+    pub(crate) fn is_dropped(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+}
+
+impl<T> PartialEq for ByWeak<T> {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
+    }
+}
+impl<T> Eq for ByWeak<T> {}
+impl<T> Hash for ByWeak<T> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.as_ptr().hash(state);
     }
 }

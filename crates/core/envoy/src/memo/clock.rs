@@ -87,11 +87,12 @@ impl Clock {
                 retention.account.note_change();
             }
         }
-        // A deleted resource may be a proxy.
+        // A deleted resource may be a proxy. An older world only lacks the new ones.
+        let is_newer = world.index() >= self.world.index();
         let deletions = changes
             .policy
             .iter()
-            .filter(|change| change.after.is_none());
+            .filter(|change| is_newer && change.after.is_none());
         for key in deletions.filter_map(|change| change.key()) {
             retention.release(key);
         }

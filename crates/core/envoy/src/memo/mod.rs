@@ -36,7 +36,7 @@ use std::{
 };
 use table::{OnConflict, Table};
 
-pub(crate) use by_ptr::ByPtr;
+pub(crate) use by_ptr::{ByPtr, ByWeak};
 pub(crate) use leases::{Receipt, measure};
 pub use retention::CacheSize;
 

@@ -25,6 +25,8 @@ const GENERATION_BUDGETS: usize = 8;
 /// This many bytes are stored between two sweeps, and [`SWEEP_BYTES_PER_ENTRY`] for each entry.
 const SWEEP_BYTES: usize = 1 << 20;
 const SWEEP_BYTES_PER_ENTRY: usize = 64;
+/// Generation itself sweeps if the sweeper has fallen this many bytes behind.
+const MAX_BACKLOG: usize = 32 << 20;
 /// A removed entry releases those that it was made from. No such chain is longer than this.
 const MAX_PASSES: usize = 8;
 /// Above the budget, the proxies lose their leases in this many steps at most.
@@ -76,8 +78,10 @@ impl Account {
         self.bytes.load(Relaxed)
     }
 
-    fn is_sweep_due(&self) -> bool {
-        self.stored.load(Relaxed) > SWEEP_BYTES + SWEEP_BYTES_PER_ENTRY * self.entries.load(Relaxed)
+    /// The bytes that were stored after a sweep had become due.
+    fn backlog(&self) -> usize {
+        let due_at = SWEEP_BYTES + SWEEP_BYTES_PER_ENTRY * self.entries.load(Relaxed);
+        self.stored.load(Relaxed).saturating_sub(due_at)
     }
 }
 
@@ -109,6 +113,7 @@ pub(super) struct Retention {
     users: Mutex<Users>,
     /// One thread sweeps at a time, and no generation waits for its turn.
     sweeping: Mutex<()>,
+    wake_sweeper: Option<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl Retention {
@@ -192,6 +197,13 @@ impl Retention {
 }
 
 impl Memo {
+    /// A memo whose sweeps delay no generation. `wake` makes another thread call [`Memo::sweep`].
+    pub fn with_sweeper(wake: impl Fn() + Send + Sync + 'static) -> Memo {
+        let mut memo = Memo::default();
+        memo.retention.wake_sweeper = Some(Box::new(wake));
+        memo
+    }
+
     /// The bytes that all caches may take together under these settings.
     pub fn budget(settings: &Settings) -> usize {
         settings.budget.bytes.saturating_mul(GENERATION_BUDGETS)
@@ -211,7 +223,18 @@ impl Memo {
     }
 
     pub(super) fn sweep_if_due(&self) {
-        if !self.retention.account.is_sweep_due() {
+        match (
+            self.retention.account.backlog(),
+            &self.retention.wake_sweeper,
+        ) {
+            (1..MAX_BACKLOG, Some(wake)) => wake(),
+            _ => self.sweep(),
+        }
+    }
+
+    /// Removes unused entries and enforces the budget, if a sweep is due.
+    pub fn sweep(&self) {
+        if self.retention.account.backlog() == 0 {
             return;
         }
         let turn = self.retention.sweeping.try_lock();
@@ -223,7 +246,7 @@ impl Memo {
 
     pub(super) fn sweep_if_over_budget(&self) {
         let account = &self.retention.account;
-        if account.is_sweep_due() && account.bytes() > self.current_budget() {
+        if account.backlog() > 0 && account.bytes() > self.current_budget() {
             self.sweep_if_due();
         }
     }

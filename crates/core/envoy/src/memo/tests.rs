@@ -185,3 +185,17 @@ fn a_replaced_value_does_not_pile_up_in_unused_keys() {
         .collect();
     assert!(alive(&versions) <= 2);
 }
+
+#[test]
+fn generation_leaves_sweeps_to_the_sweeper_unless_it_falls_behind() {
+    let (wake, woken) = std::sync::mpsc::channel();
+    let memo = Memo::with_sweeper(move || wake.send(()).unwrap());
+    let generate = |n| memo.for_proxy(&proxy(0), || large(&memo, n));
+    let mut versions: Vec<_> = (0..10).map(generate).collect();
+    assert_eq!(alive(&versions), 10);
+    assert!(woken.try_recv().is_ok());
+    memo.sweep();
+    assert_eq!(alive(&versions), 1);
+    versions.extend((10..200).map(generate));
+    assert!(alive(&versions) < 40);
+}
