@@ -4,4 +4,5 @@ mod admission;
 mod hostile;
 mod intake;
 mod lifecycle;
+mod memory;
 mod products;
