@@ -43,6 +43,8 @@ use std::{
 };
 
 const STATE_FILE: &str = "handover.json";
+/// The check creates this file if the new program will read a saved catalogue. 0.3.0 does not.
+pub const READS_CATALOGUE: &str = "checked-catalogue";
 const OUTCOME_FILE: &str = "reload.outcome";
 /// It has the time at which `ikada-dp reload` gives up.
 const DEADLINE_FILE: &str = "reload.deadline";
@@ -247,6 +249,8 @@ impl Handover {
         loader: &Loader,
     ) -> anyhow::Result<std::convert::Infallible> {
         self.write_state(envoy, serving)?;
+        let reads_catalogue = self.dir.join(READS_CATALOGUE);
+        let _ = std::fs::remove_file(&reads_catalogue);
         let mut check = tokio::process::Command::new(&self.program);
         check
             .args(Handover::arguments("check"))
@@ -272,6 +276,16 @@ impl Handover {
                 }
             );
         }
+        let _without_catalogue = if reads_catalogue.exists() {
+            None
+        } else {
+            tokio::time::timeout(
+                CHECK_TIMEOUT.min(time_left(&self.dir)),
+                loader.leave_catalogue(),
+            )
+            .await
+            .context("the control plane has not sent all services, which the new program needs")?
+        };
         if let Some(saved) = loader.save() {
             saved
                 .pass_on(self.state.epoch)

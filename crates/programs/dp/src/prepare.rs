@@ -80,6 +80,9 @@ pub async fn check_reload(
     );
     let plan = Plan::make_next(args, binary, dir, state.serving().as_ref()).await?;
     validate(&plan, binary, dir).await?;
+    if first_use::applies_to(&plan.bootstrap()?.yaml) {
+        dir.write_secret(handover::READS_CATALOGUE, &[])?;
+    }
     dir.write_secret(CHECKED_PLAN, &serde_json::to_vec(&plan)?)
         .map(drop)
 }

@@ -176,16 +176,16 @@ impl Server {
             u16::MAX
         };
         let known = self.records.borrow().clone();
+        let addresses = known
+            .as_ref()
+            .and_then(|records| records.addresses(&question, |name| self.loader.resolve(name)));
         let local = records::unsupported_version(&question).or_else(|| {
             known.as_ref().map_or_else(
                 || records::not_yet(&question),
-                |records| records.answer(&question, room),
+                |records| records.answer(&question, addresses.as_ref()?, room),
             )
         });
-        if let Some(addresses) = known
-            .as_ref()
-            .and_then(|records| records.addresses(&question))
-        {
+        if let Some(addresses) = &addresses {
             self.loader.load_for_query(addresses).await;
         }
         let (source, counter, answer) = match local {

@@ -123,7 +123,12 @@ impl Records {
     }
 
     /// All addresses of the name that is asked for; `None` when it is not the mesh's.
-    pub fn addresses(&self, question: &Message) -> Option<&[IpAddr]> {
+    /// `in_catalogue` resolves the names that the document leaves to the catalogue.
+    pub fn addresses(
+        &self,
+        question: &Message,
+        in_catalogue: impl Fn(&str) -> Vec<IpAddr>,
+    ) -> Option<Vec<IpAddr>> {
         let [query] = question.queries() else {
             return None;
         };
@@ -131,29 +136,37 @@ impl Records {
             return None;
         }
         let name = key(&query.name().to_ascii());
-        let wildcards = || {
-            name.match_indices('.')
-                .find_map(|(at, _)| self.addresses.get(&format!("*{}", &name[at..])))
+        let find = |name: &str| {
+            let listed = in_catalogue(name);
+            let published = self.addresses.get(name);
+            if listed.is_empty() {
+                return published.cloned();
+            }
+            let mut all = listed;
+            all.extend(published.into_iter().flatten());
+            // This is the order of the control plane, which puts mapped addresses last.
+            all.sort_by_key(|ip| (ip.to_canonical() != *ip, *ip));
+            all.dedup();
+            Some(all)
         };
-        self.addresses
-            .get(&name)
-            .or_else(wildcards)
-            .map(Vec::as_slice)
+        find(&name).or_else(|| {
+            name.match_indices('.')
+                .find_map(|(at, _)| find(&format!("*{}", &name[at..])))
+        })
     }
 
-    /// The answer in at most `room` bytes; `None` when the name is not the mesh's.
-    pub fn answer(&self, question: &Message, room: u16) -> Option<Vec<u8>> {
+    /// The answer with these addresses, in at most `room` bytes.
+    pub fn answer(&self, question: &Message, addresses: &[IpAddr], room: u16) -> Option<Vec<u8>> {
         let query = question.query()?;
-        let data =
-            self.addresses(question)?
-                .iter()
-                .filter_map(|ip| match (*ip, query.query_type()) {
-                    (IpAddr::V4(ip), RecordType::A | RecordType::ANY) => Some(RData::A(ip.into())),
-                    (IpAddr::V6(ip), RecordType::AAAA | RecordType::ANY) => {
-                        Some(RData::AAAA(ip.into()))
-                    }
-                    _ => None,
-                });
+        let data = addresses
+            .iter()
+            .filter_map(|ip| match (*ip, query.query_type()) {
+                (IpAddr::V4(ip), RecordType::A | RecordType::ANY) => Some(RData::A(ip.into())),
+                (IpAddr::V6(ip), RecordType::AAAA | RecordType::ANY) => {
+                    Some(RData::AAAA(ip.into()))
+                }
+                _ => None,
+            });
         let mut answer = reply(question, ResponseCode::NoError);
         answer
             .set_authoritative(true)

@@ -59,6 +59,36 @@ fn addresses(answer: &Message) -> Vec<String> {
         .collect()
 }
 
+#[test]
+fn the_names_of_the_catalogue_are_joined_with_those_of_the_document() {
+    let records = json!([
+        {"name": "both.mesh", "ips": ["240.0.0.1", "241.0.0.1", "fd00::1"]},
+        {"name": "*.mesh", "ips": ["240.0.0.2"]},
+    ]);
+    let records: Records = serde_json::from_value(json!({"records": records})).unwrap();
+    let in_catalogue = |name: &str| match name {
+        "both.mesh" | "web.mesh" | "*.web.mesh" => {
+            vec![[241, 0, 0, 1].into(), "::ffff:f100:1".parse().unwrap()]
+        }
+        _ => Vec::new(),
+    };
+    let resolve = |name: &str| {
+        let question = Message::from_vec(&question(name, RecordType::A)).unwrap();
+        records
+            .addresses(&question, in_catalogue)
+            .map(|all| format!("{all:?}"))
+    };
+    for name in ["WEB.Mesh.", "a.b.web.mesh."] {
+        assert_eq!(resolve(name).unwrap(), "[241.0.0.1, ::ffff:241.0.0.1]");
+    }
+    assert_eq!(
+        resolve("both.mesh.").unwrap(),
+        "[240.0.0.1, 241.0.0.1, fd00::1, ::ffff:241.0.0.1]"
+    );
+    assert_eq!(resolve("other.mesh.").unwrap(), "[240.0.0.2]");
+    assert_eq!(resolve("example.com."), None);
+}
+
 #[tokio::test]
 async fn names_of_the_mesh_are_answered_and_others_handed_on() {
     let broken = start(Value::Null, &[]).await;

@@ -4,6 +4,10 @@
 //! resources without a mark, the listeners on the addresses in use, and the clusters that those
 //! need. Nothing is evicted. Either stream may be missing, and may be replaced at any time.
 //!
+//! A node may send a `catalogue` in place of marked resources. The `generator` then makes the
+//! `expansions` of the addresses in use, and `merge` joins them with what the node has sent.
+//! `catalogue_stream` has that part of the protocol.
+//!
 //! Invariants:
 //! - Envoy gets a marked listener only when its clusters are warm, and loses a cluster only when it
 //!   has answered for all listeners.
@@ -11,15 +15,35 @@
 //!   that is loaded, with a NACK if Envoy has rejected one. A resource that Envoy rejects later is
 //!   requested again, so that there is a response to NACK.
 //! - A new stream to the control plane claims no version that Envoy has rejected or not yet ACKed.
+//! - The node's listener wins over a generated one by name or address, and its cluster by name.
 
+mod catalogue;
+mod catalogue_stream;
+mod expansions;
+mod generator;
+mod held;
+mod merge;
 mod resources;
 #[cfg(test)]
 mod tests;
 
-use super::wire::{CLUSTER, ENDPOINTS, LISTENER, Request, Response, SECRET};
+pub use catalogue::CatalogueError;
+
+use super::{
+    Saved,
+    names::Names,
+    wire::{CLUSTER, ENDPOINTS, LISTENER, Request, Response, SECRET},
+};
 use bytes::Bytes;
-use ikada_first_use::Report;
-use resources::{Held, Name, Outcome, Resources};
+use catalogue::Catalogue;
+use catalogue_stream::CatalogueStream;
+use expansions::Expansions;
+use generator::NewGenerator;
+use held::{Held, Name};
+use ikada_envoy::catalogue::GENERATOR;
+use ikada_first_use::{Report, catalogue::TYPE_URL as CATALOGUE};
+use merge::Outdated;
+use resources::{Outcome, Resources};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
@@ -52,6 +76,8 @@ pub struct Output {
 struct Upstream {
     has_node: bool,
     knows_feature: bool,
+    asks_for_catalogue: bool,
+    catalogue: CatalogueStream,
 }
 
 pub struct Machine {
@@ -60,9 +86,16 @@ pub struct Machine {
     secrets: Resources,
     listeners: Resources,
     others: Vec<Resources>,
-    /// The listeners that are or were marked, by address.
+    catalogue: Catalogue,
+    expansions: Expansions,
+    outdated: Outdated,
+    /// The addresses of all listeners of the control plane.
+    node_sockets: BTreeSet<SocketAddr>,
+    /// The listeners that are or were marked, or that have an address of the catalogue.
     by_address: BTreeMap<SocketAddr, Name>,
     in_use: BTreeSet<IpAddr>,
+    /// These addresses are reported, but not yet in use. See [`Machine::announce`].
+    announced: BTreeSet<IpAddr>,
     /// Envoy's, from the first request of its stream.
     node: Bytes,
     upstream: Option<Upstream>,
@@ -72,42 +105,55 @@ pub struct Machine {
 
 impl Machine {
     /// `saved` is what [`Machine::save`] has returned, or nothing.
-    pub fn new(in_use: BTreeSet<IpAddr>, saved: Vec<Response>) -> Machine {
-        let [clusters, endpoints, secrets, listeners] =
-            [CLUSTER, ENDPOINTS, SECRET, LISTENER].map(Resources::new);
-        let others = Vec::new();
-        let by_address = BTreeMap::new();
-        let node = Bytes::new();
+    pub fn new(in_use: BTreeSet<IpAddr>, saved: Saved) -> Machine {
+        Machine::with_generator(in_use, saved, generator::linked)
+    }
+
+    fn with_generator(in_use: BTreeSet<IpAddr>, saved: Saved, generator: NewGenerator) -> Machine {
         let mut machine = Machine {
-            clusters,
-            endpoints,
-            secrets,
-            listeners,
-            others,
-            by_address,
+            clusters: Resources::new(CLUSTER),
+            endpoints: Resources::new(ENDPOINTS),
+            secrets: Resources::new(SECRET),
+            listeners: Resources::new(LISTENER),
+            others: Vec::new(),
+            catalogue: Catalogue::default(),
+            expansions: Expansions::new(generator),
+            outdated: Outdated::default(),
+            node_sockets: BTreeSet::new(),
+            by_address: BTreeMap::new(),
             in_use,
-            node,
+            announced: BTreeSet::new(),
+            node: Bytes::new(),
             upstream: None,
             revision: 0,
         };
-        saved
-            .into_iter()
-            .for_each(|response| machine.on_response(response));
+        for response in saved.responses {
+            machine.on_response(response);
+        }
+        let changes = machine.catalogue.apply(saved.catalogue, &[]);
+        machine.on_catalogue_changed(changes);
+        let earlier = saved.earlier_manifests.unwrap_or_default();
+        machine.expansions.restore(saved.expansions, earlier);
+        machine.refresh();
         machine
     }
 
-    /// Returns all that the control plane has sent.
-    pub fn save(&self) -> Vec<Response> {
-        [
+    /// Returns all that the control plane has sent, and what was generated from it.
+    pub fn save(&self) -> Saved {
+        let types = [
             &self.clusters,
             &self.listeners,
             &self.endpoints,
             &self.secrets,
-        ]
-        .into_iter()
-        .chain(&self.others)
-        .filter_map(Resources::save)
-        .collect()
+        ];
+        let types = types.into_iter().chain(&self.others);
+        Saved {
+            responses: types.filter_map(Resources::save).collect(),
+            catalogue: self.catalogue.save(),
+            earlier_manifests: Some(self.expansions.earlier.clone()),
+            expansions: self.expansions.save(),
+            ..Saved::default()
+        }
     }
 
     fn all(&mut self) -> impl Iterator<Item = &mut Resources> {
@@ -149,8 +195,12 @@ impl Machine {
         self.on_upstream_closed();
     }
 
-    pub fn on_upstream_opened(&mut self) {
-        self.upstream = Some(Upstream::default());
+    pub fn on_upstream_opened(&mut self, asks_for_catalogue: bool) {
+        self.catalogue.error = None;
+        self.upstream = Some(Upstream {
+            asks_for_catalogue,
+            ..Upstream::default()
+        });
     }
 
     /// The response headers have said that the control plane knows the feature.
@@ -180,60 +230,32 @@ impl Machine {
     }
 
     pub fn on_response(&mut self, response: Response) {
+        match &*response.type_url {
+            CATALOGUE => return self.on_catalogue_response(response),
+            LISTENER => {
+                self.adopt(&response.removed);
+                self.note_listeners();
+                self.outdated.node_listeners = true;
+            }
+            CLUSTER => self.outdated.merged = true,
+            ENDPOINTS => {
+                let is_local = |name: &String| self.endpoints.is_local(name);
+                self.outdated.merged |= response.resources.iter().any(|one| is_local(&one.name));
+            }
+            _ => {}
+        }
         let type_url = response.type_url.clone();
         self.of_type(&type_url).on_response(response);
-        if type_url == LISTENER {
-            let addresses = self.listeners.held.iter().flat_map(|(name, held)| {
-                held.addresses
-                    .iter()
-                    .map(|address| (*address, name.clone()))
-            });
-            self.by_address = addresses.collect();
-            let in_use = self
-                .by_address
-                .iter()
-                .filter(|(address, _)| self.in_use.contains(&address.ip()));
-            self.listeners
-                .set_needed(in_use.map(|(_, name)| name.clone()).collect());
-            self.need_clusters();
-        }
-        if matches!(&*type_url, CLUSTER | LISTENER) {
-            self.revision += 1;
-            self.endpoints.set_needed(
-                self.clusters
-                    .held
-                    .values()
-                    .filter_map(|held| held.endpoints.clone())
-                    .collect(),
-            );
-            let secrets: BTreeSet<&String> = self
-                .clusters
-                .held
-                .values()
-                .chain(self.listeners.held.values())
-                .flat_map(Held::secrets)
-                .collect();
-            self.secrets.set_needed(
-                secrets
-                    .into_iter()
-                    .map(|name| name.as_str().into())
-                    .collect(),
-            );
-        }
     }
 
     fn need_clusters(&mut self) {
         let wanted = self
             .listeners
-            .held
             .iter()
             .filter(|(name, _)| self.listeners.is_wanted(name));
-        self.clusters.set_needed(
-            wanted
-                .flat_map(|(_, held)| held.clusters())
-                .map(|name| name.as_str().into())
-                .collect(),
-        );
+        let clusters = wanted.flat_map(|(_, held)| held.clusters());
+        self.clusters
+            .set_needed(clusters.map(|name| name.as_str().into()).collect());
     }
 
     fn listeners_at(&self, ip: IpAddr, port: Option<u16>) -> impl Iterator<Item = &Name> {
@@ -242,14 +264,28 @@ impl Machine {
         self.by_address.range(first..=last).map(|(_, name)| name)
     }
 
+    /// Begins a first use, which [`Machine::load`] completes. An address of the catalogue is only
+    /// reported until then. The node may hold back a change of its policies for a batch, or may
+    /// generate it differently, and a listener that is replaced drains its connections.
+    pub fn announce(&mut self, ip: IpAddr) {
+        if self.catalogue.has(ip) {
+            self.announced.insert(ip);
+        } else {
+            self.load(ip);
+        }
+    }
+
     /// Loads the listeners on all ports of an address, also those that come later.
     pub fn load(&mut self, ip: IpAddr) {
+        self.announced.remove(&ip);
         self.in_use.insert(ip);
         self.revision += 1;
+        if self.catalogue.has(ip) {
+            self.expansions.add(ip);
+        }
         for name in self.listeners_at(ip, None).cloned().collect::<Vec<_>>() {
             for cluster in self
                 .listeners
-                .held
                 .get(&name)
                 .into_iter()
                 .flat_map(Held::clusters)
@@ -275,17 +311,28 @@ impl Machine {
             }
             Some(_) => Progress::Pending,
         };
+        let lacks_listener = self.catalogue.ports_at(ip).any(|address| {
+            port.is_none_or(|port| port == address.port())
+                && !self.by_address.contains_key(&address)
+        });
+        let of_lacking = match self.expansions.get(ip) {
+            _ if !lacks_listener => Progress::Absent,
+            _ if self.listeners.envoy.is_none() => Progress::Unknown,
+            None => Progress::Pending,
+            Some(_) if self.expansions.has_stale() => Progress::Pending,
+            Some(expanded) if expanded.error.is_some() => Progress::Rejected,
+            Some(_) => Progress::Absent,
+        };
         self.listeners_at(ip, port)
             .map(of)
-            .max()
-            .unwrap_or(Progress::Absent)
+            .fold(of_lacking, Progress::max)
     }
 
     /// Envoy ACKs clusters when they are warm, but none while any cluster warms, which a health
     /// check can make last for a minute. So a cluster that waits for nothing but xDS counts as warm
     /// when Envoy has its endpoints and secrets.
     fn is_warm(&self, cluster: &str) -> bool {
-        let Some(held) = self.clusters.held.get(cluster) else {
+        let Some(held) = self.clusters.get(cluster) else {
             return true;
         };
         let is_sent = self
@@ -307,44 +354,54 @@ impl Machine {
             || (is_sent && !held.is_health_checked && has_endpoints() && has_secrets())
     }
 
-    /// Returns what can be sent now. It counts as sent.
-    pub fn poll(&mut self) -> Output {
-        let mut to_envoy = Vec::new();
-        let may_remove = self
+    fn has_warm_clusters(&self, listener: &str) -> bool {
+        let Some(held) = self.listeners.get(listener) else {
+            return true;
+        };
+        held.clusters().iter().all(|name| self.is_warm(name))
+    }
+
+    fn send_clusters(&mut self, to_envoy: &mut Vec<Response>) {
+        let is_quiet = self
             .listeners
             .envoy
             .as_ref()
             .is_some_and(|envoy| envoy.is_quiet());
+        // Envoy keeps the previous version of a rejected listener, which needs its clusters.
+        // Without a catalogue, the control plane sees to that.
+        self.clusters.defers_removals = self.has_catalogue() && self.listeners.has_old_version();
+        let may_remove = is_quiet && !self.clusters.defers_removals;
         let clusters = self
             .clusters
-            .due(|name| may_remove || self.clusters.held.contains_key(name));
-        // Envoy does not ask again for endpoints that another cluster has already, but it waits for
-        // them.
-        for name in clusters.iter().filter(|name| {
-            self.clusters
-                .envoy
-                .as_ref()
-                .is_some_and(|envoy| envoy.slot(name).is_none())
-        }) {
-            self.clusters
-                .held
+            .due(|name| self.clusters.get(name).is_some() || may_remove);
+        // A new or changed cluster waits for its endpoints, but Envoy does not ask again for those
+        // that it has. The control plane repeats its own after a change.
+        for name in &clusters {
+            if let Some(endpoints) = self
+                .clusters
                 .get(name)
                 .and_then(|held| held.endpoints.as_ref())
-                .into_iter()
-                .for_each(|name| self.endpoints.repeat(name));
+                && (self.clusters.slot(name).is_none() || self.endpoints.is_local(endpoints))
+            {
+                self.endpoints.repeat(endpoints);
+            }
         }
-        self.clusters.send(clusters, &mut to_envoy);
+        self.clusters.send(clusters, to_envoy);
+    }
+
+    /// Returns what can be sent now. It counts as sent.
+    pub fn poll(&mut self) -> Output {
+        self.drop_unsupported_catalogue();
+        self.refresh();
+        if self.is_generating() {
+            return Output::default();
+        }
+        let mut to_envoy = Vec::new();
+        self.send_clusters(&mut to_envoy);
         for resources in [&mut self.endpoints, &mut self.secrets] {
             resources.send(resources.due(|_| true), &mut to_envoy);
         }
-        let listeners = self.listeners.due(|name| {
-            self.listeners
-                .held
-                .get(name)
-                .into_iter()
-                .flat_map(Held::clusters)
-                .all(|name| self.is_warm(name))
-        });
+        let listeners = self.listeners.due(|name| self.has_warm_clusters(name));
         self.listeners.send(listeners, &mut to_envoy);
         for resources in &mut self.others {
             resources.send(resources.due(|_| true), &mut to_envoy);
@@ -361,15 +418,15 @@ impl Machine {
             .all()
             .filter_map(|resources| resources.subscribe(knows_feature))
             .collect();
+        self.demand_all_listeners(&mut to_control_plane);
         to_control_plane.extend(self.all().filter_map(Resources::answer));
-        if let Some((upstream, first)) = self
-            .upstream
-            .as_mut()
-            .filter(|upstream| !upstream.has_node)
-            .zip(to_control_plane.first_mut())
+        to_control_plane.extend(self.catalogue_request());
+        if let Some(upstream) = self.upstream.as_mut().filter(|upstream| !upstream.has_node)
+            && let Some(first) = to_control_plane.first_mut()
         {
-            first.node = self.node.clone();
             upstream.has_node = true;
+            first.node = self.node.clone();
+            first.report = upstream.asks_for_catalogue.then(|| self.report());
         }
         Output {
             to_envoy,
@@ -384,14 +441,11 @@ impl Machine {
             .is_some_and(|upstream| upstream.has_node && upstream.knows_feature)
     }
 
-    /// Whether the control plane may be late with the endpoints of what is not loaded.
+    /// Whether the control plane may be late with what a first use needs.
     pub fn may_be_batched(&self) -> bool {
-        self.can_report()
-            && self
-                .endpoints
-                .envoy
-                .as_ref()
-                .is_none_or(|envoy| envoy.subscribed.len() <= MAX_BATCHED)
+        let envoy = self.endpoints.envoy.as_ref();
+        let uses_few = envoy.is_none_or(|envoy| envoy.subscribed.len() <= MAX_BATCHED);
+        self.can_report() && (uses_few || !self.announced.is_empty())
     }
 
     pub fn revision(&self) -> u64 {
@@ -403,7 +457,7 @@ impl Machine {
             .clusters
             .needed
             .iter()
-            .filter_map(|name| self.clusters.held.get(name)?.endpoints.as_ref());
+            .filter_map(|name| self.clusters.get(name)?.endpoints.as_ref());
         let endpoints: BTreeSet<&Name> = self
             .endpoints
             .envoy
@@ -414,31 +468,66 @@ impl Machine {
         let endpoints = endpoints.into_iter().map(|name| name.to_string()).collect();
         let [listeners, clusters] = [&self.listeners, &self.clusters]
             .map(|resources| resources.loaded().map(|name| name.to_string()).collect());
-        Report {
+        let mut report = Report {
             listeners,
             clusters,
             endpoints,
             ..Report::default()
+        };
+        if self
+            .upstream
+            .as_ref()
+            .is_some_and(|upstream| upstream.asks_for_catalogue)
+        {
+            let mut services: BTreeSet<String> = self.expansions.services().cloned().collect();
+            for ip in self.announced.iter().chain(self.expansions.stale()) {
+                services.extend(self.catalogue.directory().services_at(*ip));
+            }
+            report.generator = GENERATOR.to_owned();
+            report.services = services.into_iter().collect();
         }
+        report
     }
 
-    /// Returns how many listeners are marked, and how many of those Envoy has.
+    /// Returns how many listeners can wait for their first use, and how many of those Envoy has.
     pub fn counts(&self) -> (usize, usize) {
+        let marked = self
+            .listeners
+            .held
+            .values()
+            .filter(|held| held.needs.is_some());
+        let mut listed: BTreeSet<SocketAddr> = self.catalogue.ports().collect();
+        listed.retain(|address| !self.node_sockets.contains(address));
         (
-            self.listeners
-                .held
-                .values()
-                .filter(|held| held.needs.is_some())
-                .count(),
+            marked.count() + listed.len(),
             self.listeners.loaded().count(),
         )
     }
 
-    /// Whether a listener or cluster is held back for its first use.
+    /// Whether a listener or cluster is held back for its first use. The names in a catalogue are
+    /// unknown before that, so any name may be one of them.
     pub fn is_held_back(&self, name: &str) -> bool {
-        [&self.listeners, &self.clusters]
+        let types = [&self.listeners, &self.clusters];
+        let mut having = types
             .iter()
-            .any(|resources| resources.held.contains_key(name) && !resources.is_wanted(name))
+            .filter(|resources| resources.get(name).is_some())
+            .peekable();
+        (having.peek().is_none() && self.has_catalogue())
+            || having.any(|resources| !resources.is_wanted(name))
+    }
+
+    pub fn has_catalogue(&self) -> bool {
+        self.expansions.manifest().is_some()
+    }
+
+    /// The DNS names of the catalogue, if there is one.
+    pub fn names(&self) -> Option<&Names> {
+        self.has_catalogue().then_some(&self.catalogue.names)
+    }
+
+    /// Takes the DNS names of a catalogue that has been dropped.
+    pub fn take_former_names(&mut self) -> Option<Names> {
+        self.catalogue.former_names.take()
     }
 
     /// Whether a new Envoy would get its configuration without the control plane.

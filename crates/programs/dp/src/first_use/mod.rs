@@ -3,10 +3,12 @@
 //!
 //! A `session` stands between one Envoy and the control plane, and its `machine` decides what each
 //! is sent. A service is first used by a DNS query, or by a connection that Envoy holds in the
-//! `detour`. `saved` has what outlasts an Envoy or this program.
+//! `detour`. `saved` has what outlasts an Envoy or this program, and `names` has the DNS names of a
+//! catalogue.
 
 mod detour;
 mod machine;
+mod names;
 mod saved;
 mod session;
 mod wire;
@@ -17,7 +19,8 @@ pub use session::{Session, serve};
 
 use crate::{cli::Run, proxy::Proxy};
 use ikada_model::ProxyKind;
-use machine::Progress;
+use machine::{Machine, Progress};
+use names::FormerNames;
 use parking_lot::Mutex;
 use saved::InUse;
 use serde::Serialize;
@@ -33,7 +36,7 @@ use std::{
 };
 use tokio::{
     sync::{Notify, watch},
-    time::timeout,
+    time::{Instant, timeout, timeout_at},
 };
 
 /// A DNS query is answered after this long, loaded or not. Its connection is then held.
@@ -41,7 +44,7 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 /// During a hot restart either Envoy may get a held connection. It waits this long for the slower
 /// one.
 const OTHER_ENVOY_TIMEOUT: Duration = Duration::from_secs(5);
-/// A first use waits this long for the control plane's newest endpoints, and for the services that
+/// A first use waits this long for the control plane's newest changes, and for the services that
 /// were first used before it.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -91,6 +94,8 @@ pub struct Status {
     /// Whether the relay has a stream to the control plane. It is `None` if Envoy has its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connected: Option<bool>,
+    /// Whether this program generates services from a catalogue.
+    pub catalogue: bool,
     /// The listeners that can wait for their first use.
     pub known: usize,
     pub loaded: usize,
@@ -106,6 +111,7 @@ pub struct Loader {
     /// The previous Envoy of a hot restart accepts connections until it is replaced.
     predecessor: Mutex<Weak<Session>>,
     in_use: Mutex<InUse>,
+    former_names: Arc<FormerNames>,
     /// These are in use, and their batch is not over.
     queued: Mutex<BTreeSet<IpAddr>>,
     has_batch: Notify,
@@ -125,6 +131,15 @@ impl Drop for HeldConnection<'_> {
     }
 }
 
+/// Keeps a proxy on marked resources until dropped.
+pub struct WithoutCatalogue(Arc<Session>);
+
+impl Drop for WithoutCatalogue {
+    fn drop(&mut self) {
+        self.0.ask_for_catalogue(true);
+    }
+}
+
 impl Loader {
     /// Returns the session of the Envoy with this restart epoch, and that of its predecessor if its
     /// configuration was `saved`. The addresses in use are kept in `dir`.
@@ -136,15 +151,12 @@ impl Loader {
     ) -> (Arc<Session>, Option<Arc<Session>>) {
         let mut in_use = self.in_use.lock();
         *in_use = InUse::read(dir, saved);
-        let of = |epoch: u32| {
-            saved
-                .filter(|saved| saved.epoch == epoch)
-                .map(|saved| saved.responses.clone())
-        };
-        let session = |responses| {
+        let of = |epoch: u32| saved.filter(|saved| saved.epoch == epoch).cloned();
+        let session = |saved| {
             Session::new(
-                machine::Machine::new(in_use.addresses.clone(), responses),
+                Machine::new(in_use.addresses.clone(), saved),
                 self.changed.clone(),
+                self.former_names.clone(),
             )
         };
         let predecessor = epoch.checked_sub(1).and_then(of).map(session);
@@ -163,22 +175,22 @@ impl Loader {
         loop {
             self.has_batch.notified().await;
             let batch = self.queued.lock().clone();
+            let deadline = Instant::now() + BATCH_TIMEOUT;
+            for session in self.sessions() {
+                session.step(|machine| batch.iter().for_each(|ip| machine.announce(*ip)));
+                session.ask_for_batch();
+            }
+            let is_current = || !self.sessions().any(|session| session.awaits_batch());
+            let _ = timeout_at(deadline, self.until(is_current)).await;
             for session in self.sessions() {
                 session.step(|machine| batch.iter().for_each(|ip| machine.load(*ip)));
-                session.ask_for_endpoints();
             }
             let is_loaded = || {
                 batch
                     .iter()
                     .all(|ip| !self.progress(*ip, None).contains(&Progress::Pending))
             };
-            let _ = timeout(
-                BATCH_TIMEOUT,
-                self.until(|| {
-                    !self.sessions().any(|session| session.awaits_endpoints()) && is_loaded()
-                }),
-            )
-            .await;
+            let _ = timeout_at(deadline, self.until(is_loaded)).await;
             self.queued.lock().retain(|ip| !batch.contains(ip));
             self.changed.send_replace(());
         }
@@ -216,6 +228,33 @@ impl Loader {
             self.has_batch.notify_one();
         }
         is_known
+    }
+
+    /// The addresses that the catalogue has for a name in lower case.
+    pub fn resolve(&self, name: &str) -> Vec<IpAddr> {
+        self.sessions()
+            .find_map(|session| session.read(|machine| Some(machine.names()?.resolve(name))))
+            .unwrap_or_else(|| self.former_names.resolve(name))
+    }
+
+    /// Has the control plane send all services and DNS names in place of the catalogue, for a next
+    /// program that would not read it.
+    pub async fn leave_catalogue(&self) -> Option<WithoutCatalogue> {
+        let session = self.own.get()?;
+        let guard = WithoutCatalogue(session.clone());
+        session.ask_for_catalogue(false);
+        self.until(|| !session.read(Machine::has_catalogue)).await;
+        Some(guard)
+    }
+
+    /// Says why a service that the previous Envoy serves cannot be generated for the new one.
+    pub fn lost_service(&self) -> Option<String> {
+        let predecessor = self.predecessor.lock().upgrade()?;
+        let failures: Vec<_> = self.own.get()?.read(|machine| machine.failures().collect());
+        let is_served = |ip| predecessor.read(|old| old.progress(ip, None)) == Progress::Loaded;
+        failures
+            .into_iter()
+            .find_map(|(ip, reason)| is_served(ip).then_some(reason))
     }
 
     /// Loads the services that a DNS answer leads to.
@@ -271,10 +310,9 @@ impl Loader {
     }
 
     fn save_of(&self, session: &Session, epoch: u32) -> Option<Saved> {
-        let responses = session.read(|machine| machine.is_complete().then(|| machine.save()))?;
+        let saved = session.read(|machine| machine.is_complete().then(|| machine.save()))?;
         Some(Saved {
             epoch,
-            responses,
             in_use: self
                 .in_use
                 .lock()
@@ -282,6 +320,7 @@ impl Loader {
                 .iter()
                 .map(IpAddr::to_string)
                 .collect(),
+            ..saved
         })
     }
 
@@ -310,6 +349,7 @@ impl Loader {
                 LoadServices::OnFirstUse
             },
             connected: self.is_connected(),
+            catalogue: session.read(Machine::has_catalogue),
             known,
             loaded,
             loads_by_dns: self.loads_by_dns.load(Relaxed),

@@ -1,8 +1,9 @@
 //! What outlasts an Envoy or this program: the addresses in use, and the configuration.
 
-use super::wire::Response;
+use super::wire::{Resource, Response};
 use crate::handover;
 use ikada_dp_common::logging::ThrottledWarning;
+use ikada_first_use::catalogue::Manifest;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use prost::Message;
 use std::{
@@ -84,6 +85,38 @@ pub struct Saved {
     pub(super) responses: Vec<Response>,
     #[prost(string, repeated, tag = "3")]
     pub(super) in_use: Vec<String>,
+    /// The pages and the manifest of the catalogue.
+    #[prost(message, repeated, tag = "4")]
+    pub(super) catalogue: Vec<Resource>,
+    #[prost(message, optional, tag = "5")]
+    pub(super) earlier_manifests: Option<EarlierManifests>,
+    #[prost(message, repeated, tag = "6")]
+    pub(super) expansions: Vec<SavedExpansion>,
+}
+
+/// What a first use falls back to if the current manifest fails.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct EarlierManifests {
+    /// The last one with which nothing has failed. It may never have been tried.
+    #[prost(message, optional, tag = "1")]
+    pub faultless: Option<Manifest>,
+    /// The last one with which something has also succeeded.
+    #[prost(message, optional, tag = "2")]
+    pub proven: Option<Manifest>,
+}
+
+/// The resources of an address, which the next program may be unable to generate.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct SavedExpansion {
+    #[prost(string, tag = "1")]
+    pub ip: String,
+    #[prost(message, repeated, tag = "2")]
+    pub resources: Vec<Resource>,
+    #[prost(string, repeated, tag = "3")]
+    pub services: Vec<String>,
+    /// It was generated from the saved catalogue, without an error.
+    #[prost(bool, tag = "4")]
+    pub is_current: bool,
 }
 
 impl Saved {

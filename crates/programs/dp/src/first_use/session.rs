@@ -1,7 +1,7 @@
 //! Joins a [`Machine`] to the delta ADS stream of one Envoy and to the control plane. Envoy's
 //! stream stays open while the other is down.
 
-use super::{machine::Machine, say_all_is_loaded, wire};
+use super::{machine::Machine, names::FormerNames, say_all_is_loaded, wire};
 use crate::control_plane::Relay;
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc};
@@ -12,7 +12,7 @@ use ikada_dp_common::{
     grpc::{self, Body, Messages, StreamError, framed},
     logging::ThrottledWarning,
 };
-use ikada_first_use::{HEADER, REPORT_TYPE};
+use ikada_first_use::{HEADER, REPORT_TYPE, catalogue};
 use ikada_net::backoff::Backoff;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
@@ -30,6 +30,8 @@ const BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(500), LONGEST_BACKOFF).with_jitter(0.0..=1.0);
 /// The shortest time between two reports of what is loaded.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// After a response with this many resources and removals, freed memory is given back.
+const LARGE_RESPONSE: usize = 32;
 
 /// The sending half of a stream. Its queue is short, because each peer waits for answers.
 struct Outbox(mpsc::UnboundedSender<Result<Frame<Bytes>, hyper::Error>>);
@@ -61,11 +63,27 @@ struct State {
 pub struct Session {
     state: Mutex<State>,
     changed: watch::Sender<()>,
+    former_names: Arc<FormerNames>,
+    /// A change opens a new stream to the control plane.
+    asks_for_catalogue: watch::Sender<bool>,
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
+        let machine = &mut self.state.get_mut().machine;
+        machine.drop_catalogue();
+        self.former_names.update(machine.take_former_names());
         self.changed.send_replace(());
+    }
+}
+
+/// Returns free pages to the kernel. glibc keeps all that lie below a live allocation.
+fn release_memory() {
+    // SAFETY: the function has no preconditions, and locks the heaps itself.
+    #[cfg(target_env = "gnu")]
+    #[allow(unsafe_code)]
+    unsafe {
+        nix::libc::malloc_trim(0);
     }
 }
 
@@ -110,11 +128,19 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
             };
         }
     };
-    tokio::join!(grpc::Server::default().serve(listener, handler), follow);
+    tokio::join!(
+        grpc::Server::default().serve(listener, handler),
+        follow,
+        session.generate()
+    );
 }
 
 impl Session {
-    pub(super) fn new(machine: Machine, changed: watch::Sender<()>) -> Arc<Session> {
+    pub(super) fn new(
+        machine: Machine,
+        changed: watch::Sender<()>,
+        former_names: Arc<FormerNames>,
+    ) -> Arc<Session> {
         let state = State {
             machine,
             envoy: None,
@@ -127,6 +153,8 @@ impl Session {
         Arc::new(Session {
             state: Mutex::new(state),
             changed,
+            former_names,
+            asks_for_catalogue: watch::Sender::new(true),
         })
     }
 
@@ -139,6 +167,7 @@ impl Session {
         let mut state = self.state.lock();
         event(&mut state.machine);
         let output = state.machine.poll();
+        self.former_names.update(state.machine.take_former_names());
         state.envoy.iter().for_each(|envoy| {
             output
                 .to_envoy
@@ -154,8 +183,26 @@ impl Session {
         self.changed.send_replace(());
     }
 
-    /// Asks the control plane for the changes to the endpoints in use that wait for its next batch.
-    pub(super) fn ask_for_endpoints(&self) {
+    /// Continues a generation that is too long for one step, until dropped. This thread also
+    /// answers DNS queries and probes.
+    async fn generate(&self) {
+        let mut changes = self.changed.subscribe();
+        loop {
+            if self.read(Machine::is_generating) {
+                self.step(|_| {});
+                tokio::task::yield_now().await;
+            } else if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn ask_for_catalogue(&self, asks: bool) {
+        self.asks_for_catalogue.send_replace(asks);
+    }
+
+    /// Asks the control plane for the changes that wait for its next batch.
+    pub(super) fn ask_for_batch(&self) {
         let mut state = self.state.lock();
         if state.machine.may_be_batched() {
             state.last_nonce += 1;
@@ -175,7 +222,7 @@ impl Session {
         }
     }
 
-    pub(super) fn awaits_endpoints(&self) -> bool {
+    pub(super) fn awaits_batch(&self) -> bool {
         self.state.lock().pending_nonce.is_some()
     }
 
@@ -214,11 +261,19 @@ impl Session {
         let mut failures = 0_u32;
         let mut last_status = String::new();
         let mut warning = ThrottledWarning::default();
+        let mut asks_for_catalogue = self.asks_for_catalogue.subscribe();
         loop {
             relay.turn().await;
             let start = Instant::now();
             let mut has_responded = false;
-            let end = self.stream(relay, &mut has_responded).await;
+            let asks = *asks_for_catalogue.borrow_and_update();
+            let end = tokio::select! {
+                end = self.stream(relay, asks, &mut has_responded) => end,
+                _ = asks_for_catalogue.changed() => {
+                    self.close_upstream();
+                    continue;
+                }
+            };
             let has_lasted = self.is_connected() && start.elapsed() > LONGEST_BACKOFF;
             self.close_upstream();
             failures = if has_responded || has_lasted {
@@ -243,11 +298,16 @@ impl Session {
         }
     }
 
-    async fn stream(&self, relay: &Relay, has_responded: &mut bool) -> anyhow::Result<()> {
+    async fn stream(
+        &self,
+        relay: &Relay,
+        asks_for_catalogue: bool,
+        has_responded: &mut bool,
+    ) -> anyhow::Result<()> {
         let (outbox, body) = Outbox::new();
         self.state.lock().control_plane = Some(outbox);
         // Kuma sends no headers before it has the first request.
-        self.step(Machine::on_upstream_opened);
+        self.step(|machine| machine.on_upstream_opened(asks_for_catalogue));
         let (head, body) = relay
             .open(
                 Request::post(PATH)
@@ -265,6 +325,9 @@ impl Session {
         let knows_feature = head.headers.contains_key(HEADER);
         if knows_feature {
             self.step(Machine::on_feature_known);
+        }
+        if head.headers.contains_key(catalogue::HEADER) {
+            self.step(Machine::on_catalogue_known);
         }
         let mut responses = Messages::new(body);
         let mut report = std::pin::pin!(self.report());
@@ -288,7 +351,16 @@ impl Session {
                     .take_if(|nonce| *nonce == response.nonce);
                 self.changed.send_replace(());
             } else {
+                let size = response.resources.len() + response.removed.len();
                 self.step(|machine| machine.on_response(response));
+                if size >= LARGE_RESPONSE {
+                    release_memory();
+                }
+            }
+            if let Some(error) = self.state.lock().machine.take_catalogue_error() {
+                // The next stream may bring the same page, so the backoff has to grow.
+                *has_responded = false;
+                return Err(error.into());
             }
         }
     }

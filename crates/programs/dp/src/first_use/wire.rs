@@ -3,12 +3,18 @@
 use bytes::Bytes;
 use ikada_first_use::Report;
 use prost::Message;
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
 
 pub const CLUSTER: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 pub const ENDPOINTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
 pub const LISTENER: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
 pub const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
+
+/// No resource has this version, so the control plane sends or removes one that is claimed with it.
+pub const UNKNOWN_VERSION: &str = "unknown";
 
 /// `DeltaDiscoveryRequest`.
 #[derive(Clone, PartialEq, Message)]
@@ -91,4 +97,36 @@ pub struct Cluster {
 pub struct EdsConfig {
     #[prost(string, tag = "2")]
     pub service_name: String,
+}
+
+/// The field of a `Listener` that says which connections it gets.
+#[derive(Clone, PartialEq, Message)]
+pub struct Listener {
+    #[prost(message, optional, tag = "2")]
+    pub address: Option<Address>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Address {
+    #[prost(message, optional, tag = "1")]
+    pub socket: Option<SocketAddress>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SocketAddress {
+    #[prost(string, tag = "2")]
+    pub ip: String,
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+}
+
+impl Listener {
+    pub fn socket(&self) -> Option<SocketAddr> {
+        let socket = self.address.as_ref()?.socket.as_ref()?;
+        let ip: IpAddr = socket.ip.parse().ok()?;
+        Some(SocketAddr::new(
+            ip.to_canonical(),
+            socket.port.try_into().ok()?,
+        ))
+    }
 }

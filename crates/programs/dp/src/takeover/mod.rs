@@ -39,6 +39,8 @@ pub enum TakeoverError {
     Rejected(String),
     #[error("the new Envoy is not ready in time (--timeout): it waits for {0}")]
     Late(String),
+    #[error("the new Envoy lacks a service that the old one serves: {0}")]
+    LostService(String),
     #[error("the proxy is stopping")]
     Stopping,
     #[error("cannot reach the old Envoy: {0}")]
@@ -110,6 +112,9 @@ impl Takeover<'_> {
                     &awaited,
                 )
                 .await?;
+            }
+            if let Some(reason) = self.loader.lost_service() {
+                return Err(TakeoverError::LostService(reason));
             }
             if self.is_trial {
                 return Ok(());

@@ -1,98 +1,15 @@
-//! The resources of one type: what the control plane has sent, what Envoy has of it, and what is
-//! owed to either.
+//! The resources of one type: what the control plane has sent, what was generated here, and what
+//! Envoy has of both.
 
-use crate::first_use::wire::{
-    Any, CLUSTER, Cluster, LISTENER, Request, Resource, Response, Status,
-};
-use bytes::Bytes;
-use ikada_first_use::{Needs, mark, unmark};
-use prost::Message;
+mod upstream;
+
+use super::held::{Held, Local, Name};
+use crate::first_use::wire::{Any, CLUSTER, LISTENER, Request, Resource, Response, Status};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    mem::take,
-    net::SocketAddr,
     sync::Arc,
 };
-
-pub type Name = Arc<str>;
-
-/// No resource has this version, so the control plane sends or removes one that is claimed with it.
-const UNKNOWN_VERSION: &str = "unknown";
-
-/// A resource of the control plane.
-pub struct Held {
-    version: Box<str>,
-    /// It lacks the mark.
-    body: Box<[u8]>,
-    pub needs: Option<Box<Needs>>,
-    /// A listener that loses its mark keeps these, because connections are held until Envoy has it.
-    pub addresses: Box<[SocketAddr]>,
-    /// The name of a cluster's assignment.
-    pub endpoints: Option<Name>,
-    pub is_health_checked: bool,
-}
-
-impl Held {
-    fn new(
-        type_url: &str,
-        name: &Name,
-        version: String,
-        marked: &[u8],
-        previous: Option<Held>,
-    ) -> Held {
-        let unmarked = if matches!(type_url, CLUSTER | LISTENER) {
-            unmark(marked)
-        } else {
-            None
-        };
-        let (body, needs) = unmarked.map_or((marked, None), |(body, needs)| (body, Some(needs)));
-        let parse = |text: &String| {
-            text.parse().ok().map(|address: SocketAddr| {
-                SocketAddr::new(address.ip().to_canonical(), address.port())
-            })
-        };
-        let addresses: Option<Box<[SocketAddr]>> = needs
-            .as_ref()
-            .and_then(|needs| needs.addresses.iter().map(parse).collect());
-        // Nothing could ever load a listener whose addresses are not known.
-        let needs = needs.filter(|_| {
-            type_url == CLUSTER
-                || addresses
-                    .as_ref()
-                    .is_some_and(|addresses| !addresses.is_empty())
-        });
-        let cluster = if type_url == CLUSTER {
-            Cluster::decode(body).unwrap_or_default()
-        } else {
-            Cluster::default()
-        };
-        Held {
-            version: version.into(),
-            body: body.into(),
-            // A clone has no spare capacity.
-            needs: needs.as_ref().map(|needs| Box::new(needs.clone())),
-            addresses: addresses
-                .or(previous.map(|previous| previous.addresses))
-                .unwrap_or_default(),
-            endpoints: cluster.eds.map(|eds| {
-                if eds.service_name.is_empty() {
-                    name.clone()
-                } else {
-                    eds.service_name.into()
-                }
-            }),
-            is_health_checked: !cluster.health_checks.is_empty(),
-        }
-    }
-
-    pub fn clusters(&self) -> &[String] {
-        self.needs.as_ref().map_or(&[][..], |needs| &needs.clusters)
-    }
-
-    pub fn secrets(&self) -> &[String] {
-        self.needs.as_ref().map_or(&[][..], |needs| &needs.secrets)
-    }
-}
+use upstream::Upstream;
 
 /// What has become of the last version or removal that Envoy was sent.
 #[derive(Clone, PartialEq)]
@@ -113,6 +30,8 @@ pub struct Slot {
     pub outcome: Outcome,
     /// Envoy has some version.
     pub is_active: bool,
+    /// The version that the outcome is about. It is `None` for a removal.
+    version: Option<Box<str>>,
 }
 
 /// Envoy's subscription.
@@ -142,6 +61,15 @@ impl Downstream {
         self.due.is_empty() && self.unanswered.is_empty()
     }
 
+    /// Whether Envoy has this version, or is about to get it.
+    fn has(&self, name: &str, version: &str) -> bool {
+        self.slot(name).is_some_and(|slot| {
+            let is_accepted = slot.outcome == Outcome::Accepted && slot.is_active;
+            slot.version.as_deref() == Some(version)
+                && (is_accepted || matches!(slot.outcome, Outcome::Sent(_)))
+        })
+    }
+
     fn is_pending(&self, name: &str) -> bool {
         self.due.contains(name)
             || self
@@ -150,22 +78,13 @@ impl Downstream {
     }
 }
 
-/// The subscription at the control plane.
-#[derive(Default)]
-pub struct Upstream {
-    subscribed: BTreeSet<Name>,
-    /// The nonce of the last response, and the names in all responses since the last answer.
-    unanswered: Option<(String, BTreeSet<Name>)>,
-    /// Envoy has rejected these after their response was ACKed.
-    rejected_late: BTreeSet<Name>,
-    /// The last response with each of these was NACKed for it.
-    nacked: BTreeSet<Name>,
-}
-
 #[derive(Default)]
 pub struct Resources {
     pub type_url: String,
+    /// What the control plane has sent.
     pub held: BTreeMap<Name, Held>,
+    /// Envoy gets these besides, and in place of those of the same name.
+    local: Local,
     /// The control plane has responded.
     pub is_complete: bool,
     system_version: String,
@@ -173,6 +92,9 @@ pub struct Resources {
     /// Of clusters and listeners, the marked ones to load. Of other types, those to hold although
     /// Envoy has not subscribed to them.
     pub needed: BTreeSet<Name>,
+    is_limited_to_needed: bool,
+    /// Envoy keeps what is removed for now, and the answers to the control plane do not wait.
+    pub defers_removals: bool,
     /// The subscription to these may have to change.
     touched: BTreeSet<Name>,
     pub envoy: Option<Downstream>,
@@ -203,6 +125,79 @@ impl Resources {
         matches!(&*self.type_url, CLUSTER | LISTENER)
     }
 
+    /// The resource that Envoy gets under this name.
+    pub fn get(&self, name: &str) -> Option<&Held> {
+        let local = self.local.get(name).map(Arc::as_ref);
+        local.or_else(|| self.held.get(name))
+    }
+
+    /// All that Envoy can get.
+    pub fn iter(&self) -> impl Iterator<Item = (&Name, &Held)> {
+        let held = self.held.iter().filter(|(name, _)| !self.is_local(name));
+        held.chain(self.local.iter().map(|(name, held)| (name, &**held)))
+    }
+
+    pub fn is_local(&self, name: &str) -> bool {
+        self.local.contains_key(name)
+    }
+
+    /// Replaces what was generated here. A cluster or listener that only changes its source does
+    /// not reach Envoy again.
+    pub fn set_local(&mut self, local: Local) {
+        let before = std::mem::replace(&mut self.local, local);
+        let added = self.local.keys().filter(|name| !before.contains_key(*name));
+        let names: Vec<Name> = before.keys().chain(added).cloned().collect();
+        for name in names {
+            let version = self.get(&name).map(|held| held.version.clone());
+            let is_changed = before.get(&name).map(|held| &held.version) != version.as_ref();
+            // Envoy unsubscribes from endpoints when their cluster has gone.
+            if is_changed && (version.is_some() || self.has_marks()) {
+                self.offer(&name);
+            }
+            if self.has_marks()
+                && let Some(envoy) = &mut self.envoy
+                && version.is_some_and(|version| envoy.has(&name, &version))
+            {
+                envoy.due.remove(&name);
+            }
+        }
+    }
+
+    /// The names for which Envoy has yet to answer.
+    pub fn pending(&self) -> impl Iterator<Item = &Name> {
+        let envoy = self.envoy.iter();
+        envoy.flat_map(|envoy| envoy.due.iter().chain(envoy.unanswered.values().flatten()))
+    }
+
+    /// Whether Envoy keeps the previous version of a resource that it has rejected.
+    pub fn has_old_version(&self) -> bool {
+        let mut slots = self.envoy.iter().flat_map(|envoy| envoy.slots.values());
+        slots.any(|slot| slot.is_active && matches!(slot.outcome, Outcome::Rejected(_)))
+    }
+
+    /// What Envoy has rejected of the resources that the control plane does not know.
+    pub fn local_rejections(&self) -> impl Iterator<Item = (&Name, &Status)> {
+        self.local
+            .keys()
+            .filter_map(|name| match &self.slot(name)?.outcome {
+                Outcome::Rejected(error) if !self.held.contains_key(name) => Some((name, &**error)),
+                _ => None,
+            })
+    }
+
+    /// Sends those again, because the cause may have gone.
+    pub fn retry_local_rejections(&mut self) {
+        let names: Vec<Name> = self
+            .local_rejections()
+            .map(|(name, _)| name.clone())
+            .collect();
+        names.iter().for_each(|name| self.offer(name));
+    }
+
+    pub fn slot(&self, name: &str) -> Option<&Slot> {
+        self.envoy.as_ref()?.slot(name)
+    }
+
     /// Whether Envoy is to have this resource, if it subscribes to all.
     pub fn is_wanted(&self, name: &str) -> bool {
         let has_it = self
@@ -211,7 +206,6 @@ impl Resources {
             .is_some_and(|envoy| envoy.slots.contains_key(name) || envoy.due.contains(name));
         has_it
             || self
-                .held
                 .get(name)
                 .is_some_and(|held| held.needs.is_none() || self.needed.contains(name))
     }
@@ -231,11 +225,7 @@ impl Resources {
             .flat_map(|envoy| &envoy.slots)
             .filter(|(_, slot)| slot.is_active)
             .map(|(name, _)| name);
-        active.filter(|name| {
-            self.held
-                .get(*name)
-                .is_some_and(|held| held.needs.is_some())
-        })
+        active.filter(|name| self.get(name).is_some_and(|held| held.needs.is_some()))
     }
 
     /// Queues the current version or the removal of a resource, if it affects Envoy.
@@ -251,7 +241,7 @@ impl Resources {
     }
 
     pub fn repeat(&mut self, name: &Name) {
-        if self.held.contains_key(name) {
+        if self.get(name).is_some() {
             self.offer(name);
         }
     }
@@ -301,12 +291,10 @@ impl Resources {
             envoy.is_wildcard = is_wildcard;
             envoy.awaits_first = is_wildcard && request.initial_versions.is_empty();
             envoy.needs_whole_sets = envoy.awaits_first && self.type_url == LISTENER;
-            for name in request
-                .initial_versions
-                .keys()
-                .map(|name| Name::from(name.as_str()))
-            {
-                if is_wildcard && self.is_complete && !self.held.contains_key(&name) {
+            for (name, version) in &request.initial_versions {
+                let name = Name::from(name.as_str());
+                let exists = self.held.contains_key(&name) || self.local.contains_key(&name);
+                if is_wildcard && self.is_complete && !exists {
                     envoy.due.insert(name.clone());
                 }
                 envoy.slots.insert(
@@ -314,15 +302,16 @@ impl Resources {
                     Slot {
                         outcome: Outcome::Accepted,
                         is_active: true,
+                        version: Some(version.as_str().into()),
                     },
                 );
             }
             if is_wildcard {
-                asked.extend(self.held.keys().cloned());
+                asked.extend(self.iter().map(|(name, _)| name.clone()));
             }
             asked.retain(|name| {
                 request.initial_versions.get(&**name).map(String::as_str)
-                    != self.held.get(name).map(|held| &*held.version)
+                    != self.get(name).map(|held| &*held.version)
             });
         }
         asked.iter().for_each(|name| self.repeat(name));
@@ -375,7 +364,9 @@ impl Resources {
             match slot.outcome {
                 // What was removed and is held again is due.
                 Outcome::Accepted if envoy.due.contains(name) => {}
-                Outcome::Accepted if !self.held.contains_key(name) => {
+                Outcome::Accepted
+                    if !self.held.contains_key(name) && !self.local.contains_key(name) =>
+                {
                     drop(envoy.slots.remove(name))
                 }
                 Outcome::Accepted => slot.is_active = true,
@@ -452,48 +443,23 @@ impl Resources {
             .collect()
     }
 
-    fn response(&self, names: &[Name], nonce: String, body: impl Fn(&Held) -> Bytes) -> Response {
-        let resource = |(name, held): (&Name, &Held)| Resource {
-            name: name.to_string(),
-            version: held.version.to_string(),
-            resource: Some(Any {
-                type_url: self.type_url.clone(),
-                value: body(held),
-            }),
-        };
+    fn response(&self, resources: Vec<Resource>) -> Response {
         Response {
             type_url: self.type_url.clone(),
             system_version: self.system_version.clone(),
             control_plane: self.control_plane.clone(),
-            resources: names
-                .iter()
-                .filter_map(|name| self.held.get_key_value(name))
-                .map(resource)
-                .collect(),
-            removed: names
-                .iter()
-                .filter(|name| !self.held.contains_key(*name))
-                .map(|name| name.to_string())
-                .collect(),
-            nonce,
+            resources,
+            ..Response::default()
         }
     }
 
+    /// Returns what the control plane has sent.
     pub fn save(&self) -> Option<Response> {
-        let marked = |held: &Held| {
-            Bytes::from(
-                held.needs
-                    .as_ref()
-                    .map_or_else(|| held.body.to_vec(), |needs| mark(&held.body, needs)),
-            )
-        };
-        self.is_complete.then(|| {
-            self.response(
-                &self.held.keys().cloned().collect::<Vec<_>>(),
-                String::new(),
-                marked,
-            )
-        })
+        let resources = self
+            .held
+            .iter()
+            .map(|(name, held)| held.marked(&self.type_url, name));
+        self.is_complete.then(|| self.response(resources.collect()))
     }
 
     /// Sends Envoy these of the names that are due.
@@ -522,9 +488,8 @@ impl Resources {
                 .is_some_and(|slot| slot.outcome == Outcome::Suspect)
         });
         // A removal comes first, because a new listener may need the address of the removed one.
-        let (removals, alone): (Vec<_>, Vec<_>) = alone
-            .into_iter()
-            .partition(|name| !self.held.contains_key(name));
+        let (removals, alone): (Vec<_>, Vec<_>) =
+            alone.into_iter().partition(|name| self.get(name).is_none());
         let together = (is_first || !together.is_empty()).then_some(together);
         for names in removals
             .into_iter()
@@ -532,163 +497,32 @@ impl Resources {
             .chain(together)
             .chain(alone.into_iter().map(|name| vec![name]))
         {
+            let mut response = self.response(Vec::new());
             let Some(envoy) = &mut self.envoy else { return };
             envoy.nonces += 1;
             let nonce = envoy.nonces;
             for name in &names {
-                let is_active = self.held.contains_key(name)
-                    && envoy.slot(name).is_some_and(|slot| slot.is_active);
-                envoy.slots.insert(
-                    name.clone(),
-                    Slot {
-                        outcome: Outcome::Sent(nonce),
-                        is_active,
-                    },
-                );
+                let held = self
+                    .local
+                    .get(name)
+                    .map(Arc::as_ref)
+                    .or(self.held.get(name));
+                match held {
+                    Some(held) => response.resources.push(held.unmarked(&self.type_url, name)),
+                    None => response.removed.push(name.to_string()),
+                }
+                let slot = Slot {
+                    outcome: Outcome::Sent(nonce),
+                    is_active: held.is_some()
+                        && envoy.slot(name).is_some_and(|slot| slot.is_active),
+                    version: held.map(|held| held.version.clone()),
+                };
+                envoy.slots.insert(name.clone(), slot);
                 envoy.due.remove(name);
             }
-            envoy.unanswered.insert(nonce, names.clone());
-            out.push(self.response(&names, nonce.to_string(), |held| {
-                Bytes::copy_from_slice(&held.body)
-            }));
+            envoy.unanswered.insert(nonce, names);
+            response.nonce = nonce.to_string();
+            out.push(response);
         }
-    }
-
-    fn claim(&self, name: &Name) -> Option<(String, String)> {
-        let (is_due, slot) = self.envoy.as_ref().map_or((false, None), |envoy| {
-            (envoy.due.contains(name), envoy.slot(name))
-        });
-        let version = match self.held.get(name) {
-            Some(held) if !is_due && slot.is_none_or(|slot| slot.outcome == Outcome::Accepted) => {
-                &*held.version
-            }
-            None if slot.is_none() => return None,
-            _ => UNKNOWN_VERSION,
-        };
-        Some((name.to_string(), version.to_owned()))
-    }
-
-    /// Drops what nobody wants any more, and returns the request that changes the subscription.
-    /// `knows_feature` is `None` without a stream.
-    pub fn subscribe(&mut self, knows_feature: Option<bool>) -> Option<Request> {
-        let is_wildcard = self.envoy.as_ref().is_some_and(|envoy| envoy.is_wildcard);
-        let mut request = Request::default();
-        for name in take(&mut self.touched).into_iter().filter(|_| !is_wildcard) {
-            let is_wanted = self.needed.contains(&name)
-                || self
-                    .envoy
-                    .as_ref()
-                    .is_some_and(|envoy| envoy.subscribed.contains(&name));
-            if !is_wanted {
-                self.held.remove(&name);
-            }
-            let Some(upstream) = &mut self.upstream else {
-                continue;
-            };
-            if is_wanted && upstream.subscribed.insert(name.clone()) {
-                request.subscribe.push(name.to_string());
-            } else if !is_wanted && upstream.subscribed.remove(&name) {
-                request.unsubscribe.push(name.to_string());
-            }
-        }
-        let knows_feature = knows_feature?;
-        let Some(upstream) = &mut self.upstream else {
-            return self.open(is_wildcard);
-        };
-        // For another control plane, a name may end the wildcard.
-        if knows_feature {
-            let rejected = take(&mut upstream.rejected_late)
-                .into_iter()
-                .filter(|name| self.held.contains_key(name));
-            request
-                .subscribe
-                .extend(rejected.map(|name| name.to_string()));
-        }
-        (request != Request::default()).then(|| Request {
-            type_url: self.type_url.clone(),
-            ..request
-        })
-    }
-
-    fn open(&mut self, is_wildcard: bool) -> Option<Request> {
-        let mut request = Request {
-            type_url: self.type_url.clone(),
-            ..Default::default()
-        };
-        let mut subscribed = BTreeSet::new();
-        if is_wildcard {
-            let names = self
-                .held
-                .keys()
-                .chain(self.envoy.iter().flat_map(|envoy| envoy.slots.keys()));
-            request.initial_versions = names.filter_map(|name| self.claim(name)).collect();
-            request
-                .subscribe
-                .extend((!self.has_marks()).then(|| "*".to_owned()));
-        } else {
-            subscribed.extend(
-                self.needed
-                    .iter()
-                    .chain(self.envoy.iter().flat_map(|envoy| &envoy.subscribed))
-                    .cloned(),
-            );
-            if self.has_marks() || subscribed.is_empty() {
-                return None;
-            }
-            request.initial_versions = subscribed
-                .iter()
-                .filter_map(|name| self.claim(name))
-                .collect();
-            request.subscribe = subscribed.iter().map(|name| name.to_string()).collect();
-        }
-        self.upstream = Some(Upstream {
-            subscribed,
-            ..Default::default()
-        });
-        Some(request)
-    }
-
-    /// Returns the ACK or NACK for the control plane, once Envoy has answered.
-    pub fn answer(&mut self) -> Option<Request> {
-        let envoy = self.envoy.as_ref();
-        let is_settled = |names: &BTreeSet<Name>| {
-            envoy.is_none_or(|envoy| {
-                !envoy.awaits_first && !names.iter().any(|name| envoy.is_pending(name))
-            })
-        };
-        let upstream = self.upstream.as_mut()?;
-        let (nonce, names) = upstream
-            .unanswered
-            .take_if(|(_, names)| is_settled(names))?;
-        let mut errors: Vec<&Arc<Status>> = Vec::new();
-        for name in names {
-            let Some(Slot {
-                outcome: Outcome::Rejected(error),
-                ..
-            }) = envoy.and_then(|envoy| envoy.slot(&name))
-            else {
-                upstream.nacked.remove(&name);
-                continue;
-            };
-            upstream.nacked.insert(name);
-            if !errors.iter().any(|known| Arc::ptr_eq(known, error)) {
-                errors.push(error);
-            }
-        }
-        let message = errors
-            .iter()
-            .map(|error| error.message.as_str())
-            .collect::<Vec<_>>()
-            .join("\n");
-        let error = errors.first().map(|first| Status {
-            code: first.code,
-            message,
-        });
-        Some(Request {
-            type_url: self.type_url.clone(),
-            nonce,
-            error,
-            ..Default::default()
-        })
     }
 }

@@ -1,8 +1,11 @@
 //! The machine between models of Envoy and of the control plane. Each message may be late, and each
 //! stream may break.
 
+mod catalogue;
+mod catalogue_model;
+
 use super::*;
-use crate::first_use::wire::{Any, Cluster, EdsConfig, Resource, Status};
+use crate::first_use::wire::{Address, Any, Cluster, EdsConfig, Resource, Status};
 use ikada_first_use::{Needs, mark};
 use proptest::prelude::*;
 use prost::Message;
@@ -38,7 +41,9 @@ const PLAIN: Service = Service {
 struct Listener {
     #[prost(string, repeated, tag = "1")]
     clusters: Vec<String>,
-    #[prost(bool, tag = "2")]
+    #[prost(message, optional, tag = "2")]
+    address: Option<Address>,
+    #[prost(bool, tag = "3")]
     is_invalid: bool,
 }
 
@@ -85,6 +90,7 @@ impl ControlPlane {
                 LISTENER => {
                     let body = Listener {
                         clusters: clusters.clone(),
+                        address: None,
                         is_invalid: service.is_invalid,
                     }
                     .encode_to_vec();
@@ -163,8 +169,15 @@ impl ControlPlane {
     }
 
     fn respond(&mut self, type_url: &str) -> Option<Response> {
-        let all = self.resources(type_url);
-        let is_wildcard = matches!(type_url, CLUSTER | LISTENER);
+        self.respond_with(type_url, self.resources(type_url))
+    }
+
+    fn respond_with(
+        &mut self,
+        type_url: &str,
+        all: BTreeMap<String, Resource>,
+    ) -> Option<Response> {
+        let is_wildcard = matches!(type_url, CLUSTER | LISTENER | CATALOGUE);
         let own = self
             .stream
             .as_mut()?
@@ -381,7 +394,7 @@ struct Simulation {
 
 impl Simulation {
     fn new(events: impl IntoIterator<Item = Event>) -> Simulation {
-        let machine = Machine::new(BTreeSet::new(), Vec::new());
+        let machine = Machine::new(BTreeSet::new(), Saved::default());
         let envoy = Envoy::default();
         let server = ControlPlane::default();
         let (to_envoy, to_server, from_server, used, allowed) = Default::default();
@@ -544,7 +557,7 @@ impl Simulation {
             Event::ControlPlaneReturns if self.server.stream.is_some() => {}
             Event::ControlPlaneReturns => {
                 self.server.stream = Some(BTreeMap::new());
-                self.machine.on_upstream_opened();
+                self.machine.on_upstream_opened(true);
                 self.machine.on_feature_known();
             }
             Event::Reload => self.restart(),
