@@ -1,12 +1,14 @@
 """Measures a sidecar with a real Envoy and transparent proxying: its cost as the mesh grows, and
 the CPU time of a request.
 
-The mesh has HTTP services with one instance each, strict mTLS and the default policies. The sidecar
-calls 20 of them, half by name and half by a cached address. It needs root and nftables.
+The mesh has HTTP services with one instance each, strict mTLS and the default policies. For the
+starts, it also has an outbound access log, and each ten services have a team's MeshTimeout. The
+sidecar calls 20 services, half by name and half by a cached address. It needs root and nftables.
 """
 
 import argparse
 import contextlib
+import math
 import re
 import socket
 import sys
@@ -18,6 +20,7 @@ from statistics import median
 from tests.system.harness import (
     HUB,
     HubSidecar,
+    Json,
     Machine,
     apps,
     cpu_seconds,
@@ -26,6 +29,7 @@ from tests.system.harness import (
     inbound,
     memory_bytes,
     paused,
+    resource,
     wait_until,
     wait_until_equal,
 )
@@ -48,6 +52,7 @@ IDLE_SECONDS = 5
 CONNECTIONS = 16
 REQUESTS = 50
 BATCH = 500
+TEAM_SIZE = 10
 BY_NAME = "First request by name, p50 in ms"
 BY_ADDRESS = "First request by a cached address, p50 in ms"
 Figures = defaultdict[str, list[float]]
@@ -59,6 +64,27 @@ def anonymous_mib(pid: int) -> float:
 
 def progress(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
+
+
+def in_team(proxy: Json, service: int) -> Json:
+    return proxy | {"labels": {"team": f"team-{service // TEAM_SIZE}"}}
+
+
+def team_timeout(team: int) -> Json:
+    """Returns a MeshTimeout for all calls of a team's proxies."""
+    timeouts = {"http": {"requestTimeout": f"{20 + team}s"}}
+    spec = {
+        "targetRef": {"kind": "Dataplane", "labels": {"team": f"team-{team}"}},
+        "to": [{"targetRef": {"kind": "Mesh"}, "default": timeouts}],
+    }
+    return resource("MeshTimeout", f"team-{team}", spec)
+
+
+def access_log() -> Json:
+    default = {"backends": [{"type": "File", "file": {"path": "/dev/null"}}]}
+    return resource(
+        "MeshAccessLog", "all", {"to": [{"targetRef": {"kind": "Mesh"}, "default": default}]}
+    )
 
 
 class Bench:
@@ -78,6 +104,7 @@ class Bench:
         others["networking"]["admin"] = {"port": 9911}
         self.others = HubSidecar(self.cp, others)
         self.client = Machine(self.cp, "client", f"--concurrency={concurrency}")
+        self.client.dataplane = in_team(self.client.dataplane, 0)
         self.cp.apply_batch(self.server.dataplane, others, self.client.dataplane)
         self.size = IN_USE
         self.server.start()
@@ -99,14 +126,20 @@ class Bench:
             numbers = range(first, min(first + BATCH, size))
             self.cp.apply_batch(
                 *(
-                    dataplane(
-                        f"service-{n}",
-                        f"127.9.{n // 250}.{1 + n % 250}",
-                        [inbound(f"service-{n}", 8080)],
+                    in_team(
+                        dataplane(
+                            f"service-{n}",
+                            f"127.9.{n // 250}.{1 + n % 250}",
+                            [inbound(f"service-{n}", 8080)],
+                        ),
+                        n,
                     )
                     for n in numbers
                 )
             )
+        teams = range(math.ceil(size / TEAM_SIZE))
+        for first in teams[::BATCH]:
+            self.cp.apply_batch(*map(team_timeout, teams[first : first + BATCH]))
         self.size = size
 
         def with_address() -> int:
@@ -167,6 +200,9 @@ class Bench:
         assert loaded == (self.size if mode == LOAD_ALL else IN_USE), (
             f"Envoy has endpoints for {loaded} of {self.size} services with {mode}"
         )
+        listeners = self.client.admin("/config_dump?resource=dynamic_listeners&name_regex=.*8000")
+        assert '"timeout": "20s"' in listeners, "the team's timeout does not apply"
+        assert "/dev/null" in listeners, "the access log does not apply"
         self.client.stop()
 
     def measure_requests(self, mode: str, rounds: int) -> None:
@@ -309,6 +345,7 @@ def main() -> None:
         bench.measure_requests(LOAD_ON_FIRST_USE, options.rounds)
     if options.only == "requests":
         return
+    bench.cp.apply_batch(access_log())
     results: dict[str, dict[int, Figures]] = {LOAD_ON_FIRST_USE: {}, LOAD_ALL: {}}
     for size in sorted(sizes[LOAD_ALL] | sizes[LOAD_ON_FIRST_USE]):
         bench.grow(size)

@@ -5,6 +5,7 @@ import itertools
 import json
 import os
 import signal
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -44,6 +45,7 @@ from .mesh import (
     route,
     server_first,
     set_header,
+    to,
     to_service,
     words,
 )
@@ -68,6 +70,7 @@ def mesh(running_mesh: Mesh, request: pytest.FixtureRequest) -> Mesh:
     with running_mesh.lazy.log.open("a") as log:
         print(f"--- {request.node.name}", file=log)
     running_mesh.lazy.start_cold()
+    assert running_mesh.load_counts()["catalogue"]
     return running_mesh
 
 
@@ -81,6 +84,18 @@ def outcome(machine: Machine, address: str, port: int) -> str:
             return call(stream)
     except ConnectionError:
         return "closed"
+
+
+def patch_virtual_hosts(name: str, path: str, value: object, *others: Json) -> Json:
+    """Returns a MeshProxyPatch that adds a value to the virtual host of each outbound."""
+    change = {
+        "virtualHost": {
+            "operation": "Patch",
+            "match": {"origin": "outbound"},
+            "jsonPatches": [{"op": "add", "path": path, "value": value}],
+        }
+    }
+    return resource("MeshProxyPatch", name, {"default": {"appendModifications": [change, *others]}})
 
 
 def crash_envoy(machine: Machine) -> None:
@@ -187,23 +202,8 @@ def test_a_new_service_on_an_inspected_port_keeps_open_connections(mesh: Mesh) -
 
 def test_patches_lead_to_other_clusters(mesh: Mesh) -> None:
     def patch(prefix: str, action: Json, *others: Json) -> Json:
-        operations = [
-            {
-                "op": "add",
-                "path": "/routes/0",
-                "value": {"match": {"prefix": prefix}, "route": action},
-            }
-        ]
-        change = {
-            "virtualHost": {
-                "operation": "Patch",
-                "match": {"origin": "outbound"},
-                "jsonPatches": operations,
-            }
-        }
-        return resource(
-            "MeshProxyPatch", prefix[1:], {"default": {"appendModifications": [change, *others]}}
-        )
+        first = {"match": {"prefix": prefix}, "route": action}
+        return patch_virtual_hosts(prefix[1:], "/routes/0", first, *others)
 
     address = {"socketAddress": {"address": HUB, "portValue": apps.serve("patched")}}
     endpoints = {
@@ -247,6 +247,33 @@ def test_patches_lead_to_other_clusters(mesh: Mesh) -> None:
             lambda: "clusterHeader" in mesh.get("dataplanes/lazy/_loaded").get("reason", ""),
             "the API says why all is loaded",
         )
+
+
+def test_no_request_fails_while_a_proxy_leaves_the_catalogue_and_returns(mesh: Mesh) -> None:
+    unknowable = {"match": {"prefix": "/any"}, "route": {"clusterHeader": "x-key"}}
+    obstacle = patch_virtual_hosts("any", "/routes/0", unknowable)
+    checked = to("MeshHealthCheck", "web", default={"tcp": {}})
+    is_over = threading.Event()
+
+    def keep_calling() -> None:
+        while not is_over.wait(0.01):
+            mesh.result(mesh.lazy, WEB, by_name=True)
+
+    with ThreadPoolExecutor(1) as pool, contextlib.ExitStack() as stack:
+        stack.callback(is_over.set)
+        calls = pool.submit(keep_calling)
+        wait_until(lambda: all(mesh.presence(WEB)), "the service is in use")
+        # Only the node generates a service that has a health check.
+        with mesh.applied(checked):
+            assert mesh.load_counts()["catalogue"]
+        with mesh.applied(obstacle):
+            wait_until(lambda: not mesh.load_counts()["catalogue"], "the catalogue has gone")
+            mesh.assert_same_result(CHAT, by_name=True)
+        with mesh.applied(route("blue", set_header("x-changed", "yes"))):
+            assert mesh.load_counts()["catalogue"]
+            mesh.assert_same_result(to_service("blue", get(), "x-changed: yes"), by_name=True)
+    calls.result()
+    assert mesh.lazy.admin("/stats?filter=listener_removed").strip().endswith(": 0")
 
 
 def test_changes_apply_when_the_rollout_ends(mesh: Mesh) -> None:
@@ -384,9 +411,10 @@ def test_a_failed_hot_restart_and_a_crash_lose_no_service(mesh: Mesh) -> None:
         wait_until(lambda: is_successor(mesh.lazy.envoy_pid()), "the new Envoy runs", interval=0.01)
         successor = mesh.lazy.envoy_pid()
         os.kill(successor, signal.SIGSTOP)
-        # The new ikada-dp can know this service only from its predecessor.
+        # The new ikada-dp can know these services only from its predecessor.
         with paused(mesh.cp.pid):
             mesh.assert_first_calls(CROWD_CALLS[0])
+            mesh.assert_first_calls(to_service("green", get(), "200 green"), by_name=True)
         # The new Envoy has no stream, so the old one follows the control plane.
         stack.enter_context(
             mesh.applied(
@@ -399,7 +427,7 @@ def test_a_failed_hot_restart_and_a_crash_lose_no_service(mesh: Mesh) -> None:
         stack.enter_context(paused(mesh.cp.pid))
         os.kill(successor, signal.SIGKILL)
         assert "nothing was reloaded" in str(reload.exception())
-        mesh.assert_first_calls(CROWD_CALLS[1])
+        mesh.assert_first_calls(CROWD_CALLS[1], to_service("store", get(), "200 store"))
         mesh.assert_same_result(changed)
         mesh.assert_same_result(new)
     wait_until(lambda: "new" not in words(mesh.lazy.clusters()), "the service has left Envoy")
@@ -421,6 +449,27 @@ def test_a_restart_keeps_the_services_in_use(mesh: Mesh) -> None:
     mesh.assert_first_calls(CROWD_CALLS[0])
 
 
+def test_policies_apply_to_a_first_request_without_the_control_plane(mesh: Mesh) -> None:
+    log = mesh.lazy.work_dir / "access.log"
+    line = "%KUMA_SOURCE_SERVICE% %REQ(x-routed)% %REQ(x-patched)% %RESPONSE_CODE%"
+    file = {"path": str(log), "format": {"type": "Plain", "plain": line}}
+    logged = to("MeshAccessLog", "blue", default={"backends": [{"type": "File", "file": file}]})
+    logged["spec"]["targetRef"] = {"kind": "Dataplane", "name": "lazy"}
+    header = {"header": {"key": "x-patched", "value": "patched"}}
+    with mesh.applied(
+        route("blue", set_header("x-routed", "routed")),
+        to("MeshTimeout", "blue", default={"http": {"requestTimeout": "200ms"}}),
+        logged,
+        patch_virtual_hosts("header", "/requestHeadersToAdd", [header]),
+    ):
+        assert mesh.load_counts()["catalogue"]
+        with paused(mesh.cp.pid):
+            mesh.assert_first_calls(to_service("blue", get("/hang"), "504 "), by_name=True)
+            # This signal makes Envoy flush its logs, which it otherwise does every 10 s.
+            os.kill(mesh.lazy.envoy_pid(), signal.SIGUSR1)
+            wait_until_equal(log.read_text, "client routed patched 504\n", "the request is logged")
+
+
 def test_first_use_outlives_the_control_plane_and_envoy(mesh: Mesh) -> None:
     mesh.cp.kill()
     try:
@@ -431,6 +480,8 @@ def test_first_use_outlives_the_control_plane_and_envoy(mesh: Mesh) -> None:
         mesh.assert_same_result(WEB)
         mesh.assert_first_calls(CROWD_CALLS[0])
         mesh.assert_first_calls(CROWD_CALLS[1], by_name=True)
+        # The node sends external services, but this one comes from the saved catalogue.
+        mesh.assert_first_calls(Call("store.mesh", 80, get(), ("200 store",), ()), by_name=True)
     finally:
         mesh.cp.start()
     # The rollout cannot wait for a proxy that has not connected again.
