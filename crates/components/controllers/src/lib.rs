@@ -274,6 +274,18 @@ impl Dirty {
                     (Some(before), Some(after)) if before.labels == after.labels => {
                         self.services(&key.mesh, [key.name.to_string()])
                     }
+                    // The plan that has created it has given out all host names. Identities publish
+                    // their names only in a plan of the whole mesh.
+                    (None, Some(after))
+                        if changes.author.is_none()
+                            && mesh_services::is_generated_here(after)
+                            && world
+                                .list_in(Kind::MeshIdentity, &key.mesh)
+                                .next()
+                                .is_none() =>
+                    {
+                        self.services(&key.mesh, [key.name.to_string()])
+                    }
                     // Others may get or lose a host name by it.
                     _ => self.all_services(&key.mesh),
                 },

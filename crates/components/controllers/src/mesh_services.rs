@@ -78,6 +78,13 @@ pub fn is_local(r: &Resource, zone: &str) -> bool {
     (r.zone().is_empty() || r.zone() == zone) && r.label(labels::ORIGIN) != Some("global")
 }
 
+/// Whether [`plan`] has written this MeshService with its status.
+pub fn is_generated_here(service: &Resource) -> bool {
+    service.label(labels::MANAGED_BY) == Some(MANAGED_BY)
+        && service.label(labels::ORIGIN) == Some("zone")
+        && !service.status.is_empty()
+}
+
 /// RFC 1035 label of at most 63 characters.
 fn is_dns_label(s: &str) -> bool {
     s.len() <= 63
