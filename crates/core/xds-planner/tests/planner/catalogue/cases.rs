@@ -189,3 +189,48 @@ fn a_lost_instance_is_pressing_and_a_new_one_is_not() {
         assert_eq!(changes.pressing.contains("db"), is_pressing);
     }
 }
+
+#[test]
+fn a_manifest_of_the_first_release_with_a_catalogue_stays_readable() {
+    let profile = json!({
+        "mesh_name": MESH,
+        "mesh": {},
+        "zone": "default",
+        "known_internal_cidrs": [],
+        "budget_bytes": 1 << 28,
+        "budget_steps": 1 << 26,
+        "has_unified_naming": false,
+        "has_ipv6": true,
+        "membership": {
+            "issuer": "Mesh",
+            "certificate": "own",
+            "authorities": "ca",
+            "domains": [MESH],
+            "shares_domain": false,
+        },
+        "client": {
+            "whereabouts": {},
+            "tags": "",
+            "sender": "",
+            "tls": {"ciphers": []},
+            "reporter": {
+                "mesh": MESH,
+                "zone": "",
+                "workload": "",
+                "service": "web",
+                "address": "10.0.0.1",
+                "socket": "log.sock",
+                "collectors": {},
+            },
+            "caller": {"has_ipv6_address": false, "system_ca": "", "redacted": false},
+        },
+        "modifications": [],
+    });
+    let mut bed = bed();
+    bed.node.apply(vec![instance("db", 3)]);
+    bed.settle();
+    let sidecar = &mut bed.proxies.values_mut().next().unwrap().sidecar;
+    sidecar.manifest.as_mut().unwrap().client = profile.to_string().into_bytes();
+    let (_, listeners) = sidecar.configuration();
+    assert_eq!(listeners, 1);
+}
