@@ -147,7 +147,7 @@ impl Node {
     }
 
     /// The secrets as a control plane makes them: of the CA that is stored.
-    pub fn secrets(&self, id: &ProxyId) -> Result<ProxySecrets, String> {
+    pub(crate) fn secrets(&self, id: &ProxyId) -> Result<ProxySecrets, String> {
         let text = |kind, mesh: &str, name: &str| {
             self.world
                 .find(kind, mesh, name)
