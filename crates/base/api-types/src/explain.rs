@@ -19,6 +19,9 @@ pub struct PreviewRequest {
     pub proxy: String,
     /// Compares only the resources, and leaves the impact empty.
     pub skip_impact: bool,
+    /// Finds only the proxies that drain a listener, and stops after a second.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub drains_only: bool,
 }
 
 /// What a change would do. Nothing was written.
@@ -116,6 +119,20 @@ pub struct AffectedProxy {
     /// proxy's name and address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub same_as: Option<String>,
+    /// Why the change closes connections of this proxy after the drain time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drains: Vec<Drain>,
+}
+
+/// The listeners of a proxy that a change drains for one reason.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct Drain {
+    /// The reason, for people.
+    pub reason: String,
+    /// The name of the first listener.
+    pub listener: String,
+    /// The number of further listeners.
+    pub others: usize,
 }
 
 /// What happens to an Envoy resource.

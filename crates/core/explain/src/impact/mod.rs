@@ -289,6 +289,7 @@ impl Comparison<'_> {
                     changes: changes.clone(),
                     error: error.clone(),
                     same_as: (member.key != proxy.key).then(|| proxy.name().to_owned()),
+                    drains: Vec::new(),
                 }));
         }
     }

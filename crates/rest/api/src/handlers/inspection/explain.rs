@@ -83,6 +83,7 @@ pub async fn preview(
             rollback,
             proxy,
             skip_impact,
+            ..
         }) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
         let checked = match (batch, rollback) {
             (Some(request), None) => batch::check(&call, &before, &request, true).await?,
