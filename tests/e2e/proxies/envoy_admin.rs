@@ -1,7 +1,7 @@
 //! Envoy's admin interface, in its zone and through the global.
 
 use ikada_harness::{
-    Global, Node, Zone,
+    Global, Node, Sidecar, Zone,
     apps::App,
     envoy, free_port, ikadactl,
     resources::{self, dataplane},
@@ -44,7 +44,17 @@ async fn every_node_shows_the_envoys_of_a_zone() {
         .await
         .unwrap();
     let _ingress = west.ingress(&global, &envoy, "in").await.unwrap();
-    let _egress = west.egress(&global, &envoy, "out").await.unwrap();
+    // Only an Envoy without delta xDS has the token, which its dump must not show.
+    let mut command = Sidecar::command(&[&west.cp], &envoy).unwrap();
+    command.args(["--proxy-type=egress", "--xds-variant=GRPC"]);
+    let networking = json!({
+        "address": resources::ADDRESS,
+        "port": free_port().unwrap(),
+        "admin": {"port": free_port().unwrap()},
+    });
+    let egress = json!({"type": "ZoneEgress", "name": "out", "networking": networking}).to_string();
+    let token = global.token("west", "egress").await.unwrap();
+    let _egress = Sidecar::spawn_with_files(command, &west.dir, "out", &egress, &token).unwrap();
 
     for cp in [&west.cp, &global.cp, &without_link.cp] {
         for (kind, list, name) in [
@@ -77,10 +87,9 @@ async fn every_node_shows_the_envoys_of_a_zone() {
             .await
             .unwrap();
             let token = std::fs::read_to_string(west.dir.join(format!("{name}.token"))).unwrap();
+            assert_eq!(dump.contains("\"authorization\""), name == "out", "{path}");
             assert!(
-                dump.contains("\"authorization\"")
-                    && !dump.contains(token.trim())
-                    && !dump.contains("PRIVATE KEY"),
+                !dump.contains(token.trim()) && !dump.contains("PRIVATE KEY"),
                 "{path}"
             );
             assert!(dump.contains("EndpointsConfigDump"));

@@ -5,7 +5,7 @@ use crate::{
     cli::Run,
     control_plane::{self, Nodes, Relay, check_in},
     envoy,
-    first_use::{self, Saved},
+    first_use::{self, LoadServices, Saved},
     handover,
     login::Login,
     plan::Plan,
@@ -167,14 +167,22 @@ fn start_relays(
     let earlier = |by: u32| epoch.checked_sub(by).map(|epoch| relay_socket(dir, epoch));
     let mut session = None;
     let mut previous_session = None;
-    if first_use::applies_to(&bootstrap.yaml) {
+    if first_use::has_session(&bootstrap.yaml) {
+        let mode = if first_use::applies_to(&bootstrap.yaml) {
+            LoadServices::OnFirstUse
+        } else {
+            LoadServices::All
+        };
         let (own, previous) = services.loader.start(
+            mode,
             args.state_dir.as_deref().unwrap_or(dir.path()),
             epoch,
             saved,
         );
         session = Some(own);
         previous_session = previous;
+    }
+    if services.loader.is_on_first_use() {
         services.tasks.spawn(services.loader.clone().run());
         services.tasks.spawn(first_use::hold(
             listen_for_questions(dir, HOLD_SOCKET)?,
@@ -254,7 +262,7 @@ pub async fn prepare(
         || is_in_pod
         || args.hot_restart
         || has_several_nodes
-        || first_use::applies_to(&bootstrap.yaml);
+        || first_use::has_session(&bootstrap.yaml);
     if let Some(token) = token
         .clone()
         .filter(|_| needs_relay || bootstrap.yaml.contains("file_based_metadata"))

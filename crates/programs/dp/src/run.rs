@@ -229,6 +229,7 @@ impl Runner<'_> {
                 }
                 (Ok(End::Failed(failure)), _)
                     if envoy.has_crashed()
+                        && prepared.services.loader.is_on_first_use()
                         && last_crash.is_none_or(|at| at.elapsed() > CRASH_LOOP) =>
                 {
                     // With services on first use this program has the whole configuration, which an

@@ -59,7 +59,7 @@ impl Sidecar {
     }
 
     /// Passes the resource and the token as files, and uses the working directory `dir/NAME`.
-    pub(crate) fn spawn_with_files(
+    pub fn spawn_with_files(
         mut command: Command,
         dir: &Path,
         name: &str,

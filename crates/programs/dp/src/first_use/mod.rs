@@ -1,5 +1,6 @@
 //! Holds the whole configuration, and gives Envoy a service at its first use
-//! (`--load-services on-first-use`).
+//! (`--load-services on-first-use`). Every proxy with delta xDS has a session. One that loads all
+//! services is sent nothing that waits.
 //!
 //! A `session` stands between one Envoy and the control plane, and its `machine` decides what each
 //! is sent. A service is first used by a DNS query, or by a connection that Envoy holds in the
@@ -61,7 +62,9 @@ pub enum LoadServices {
 pub fn is_asked_for(args: &Run, proxy: &Proxy) -> bool {
     let is_asked =
         args.load_services == LoadServices::OnFirstUse && args.proxy_type == ProxyKind::Dataplane;
-    if is_asked && !proxy.is_transparent() {
+    // Only the control plane knows a stored Dataplane. It sends all if that is not transparent.
+    let may_be_transparent = proxy.is_transparent() || proxy.identity.resource.is_none();
+    if is_asked && !may_be_transparent {
         say_all_is_loaded("the proxy is not transparent");
     } else if is_asked && args.xds_variant != "DELTA_GRPC" {
         say_all_is_loaded("the proxy does not use delta xDS");
@@ -71,10 +74,15 @@ pub fn is_asked_for(args: &Run, proxy: &Proxy) -> bool {
     false
 }
 
+/// Whether the Envoy of this bootstrap configuration uses delta xDS, and so gets a [`Session`].
+pub fn has_session(bootstrap: &str) -> bool {
+    bootstrap.contains("DELTA_GRPC")
+}
+
 /// Whether the Envoy of this bootstrap configuration gets marked resources over delta xDS.
 pub fn applies_to(bootstrap: &str) -> bool {
     let is_announced = bootstrap.contains(ikada_first_use::FEATURE);
-    let is_delta = bootstrap.contains("DELTA_GRPC");
+    let is_delta = has_session(bootstrap);
     if is_announced && !is_delta {
         say_all_is_loaded("the control plane does not use delta xDS");
     }
@@ -145,6 +153,7 @@ impl Loader {
     /// configuration was `saved`. The addresses in use are kept in `dir`.
     pub fn start(
         &self,
+        mode: LoadServices,
         dir: &Path,
         epoch: u32,
         saved: Option<&Saved>,
@@ -154,6 +163,7 @@ impl Loader {
         let of = |epoch: u32| saved.filter(|saved| saved.epoch == epoch).cloned();
         let session = |saved| {
             Session::new(
+                mode,
                 Machine::new(in_use.addresses.clone(), saved),
                 self.changed.clone(),
                 self.former_names.clone(),
@@ -194,6 +204,11 @@ impl Loader {
             self.queued.lock().retain(|ip| !batch.contains(ip));
             self.changed.send_replace(());
         }
+    }
+
+    /// Whether the proxy has asked for services on first use.
+    pub fn is_on_first_use(&self) -> bool {
+        self.own.get().is_some_and(|own| own.is_on_first_use())
     }
 
     fn sessions(&self) -> impl Iterator<Item = Arc<Session>> {
@@ -240,7 +255,7 @@ impl Loader {
     /// Has the control plane send all services and DNS names in place of the catalogue, for a next
     /// program that would not read it.
     pub async fn leave_catalogue(&self) -> Option<WithoutCatalogue> {
-        let session = self.own.get()?;
+        let session = self.own.get().filter(|_| self.is_on_first_use())?;
         let guard = WithoutCatalogue(session.clone());
         session.ask_for_catalogue(false);
         self.until(|| !session.read(Machine::has_catalogue)).await;
@@ -343,7 +358,7 @@ impl Loader {
         };
         let (known, loaded) = session.read(|machine| machine.counts());
         Status {
-            mode: if session.is_feature_unknown() {
+            mode: if !session.is_on_first_use() || session.is_feature_unknown() {
                 LoadServices::All
             } else {
                 LoadServices::OnFirstUse

@@ -1,7 +1,7 @@
 //! Joins a [`Machine`] to the delta ADS stream of one Envoy and to the control plane. Envoy's
 //! stream stays open while the other is down.
 
-use super::{machine::Machine, names::FormerNames, say_all_is_loaded, wire};
+use super::{LoadServices, machine::Machine, names::FormerNames, say_all_is_loaded, wire};
 use crate::control_plane::Relay;
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc};
@@ -61,6 +61,7 @@ struct State {
 }
 
 pub struct Session {
+    mode: LoadServices,
     state: Mutex<State>,
     changed: watch::Sender<()>,
     former_names: Arc<FormerNames>,
@@ -137,6 +138,7 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
 
 impl Session {
     pub(super) fn new(
+        mode: LoadServices,
         machine: Machine,
         changed: watch::Sender<()>,
         former_names: Arc<FormerNames>,
@@ -151,11 +153,16 @@ impl Session {
             last_nonce: 0,
         };
         Arc::new(Session {
+            mode,
             state: Mutex::new(state),
             changed,
             former_names,
-            asks_for_catalogue: watch::Sender::new(true),
+            asks_for_catalogue: watch::Sender::new(mode == LoadServices::OnFirstUse),
         })
+    }
+
+    pub(super) fn is_on_first_use(&self) -> bool {
+        self.mode == LoadServices::OnFirstUse
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
@@ -334,11 +341,11 @@ impl Session {
         loop {
             let response: wire::Response = tokio::select! {
                 response = responses.next() => response?,
-                () = &mut report => return Ok(()),
+                () = &mut report, if self.is_on_first_use() => return Ok(()),
             };
             if !std::mem::replace(has_responded, true) {
                 self.state.lock().is_feature_unknown = !knows_feature;
-                if !knows_feature {
+                if !knows_feature && self.is_on_first_use() {
                     say_all_is_loaded(
                         "the control plane does not know --load-services on-first-use",
                     );
