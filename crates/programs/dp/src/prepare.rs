@@ -14,6 +14,7 @@ use crate::{
     proxy::Proxy,
     readiness::{self, Readiness},
     services::Services,
+    takeover::NEXT_ADMIN_SOCKET,
     token::{Lifetime, Token},
     workdir::WorkDir,
 };
@@ -184,6 +185,16 @@ fn start_relays(
     }
     if services.loader.is_on_first_use() {
         services.tasks.spawn(services.loader.clone().run());
+        let next_admin = AdminAddress::Pipe(dir.socket(NEXT_ADMIN_SOCKET));
+        let admins = bootstrap
+            .admin
+            .iter()
+            .cloned()
+            .chain([next_admin])
+            .collect();
+        services
+            .tasks
+            .spawn(services.loader.clone().watch_warming(admins, epoch));
         services.tasks.spawn(first_use::hold(
             listen_for_questions(dir, HOLD_SOCKET)?,
             services.loader.clone(),

@@ -9,8 +9,8 @@
 //! `catalogue_stream` has that part of the protocol.
 //!
 //! Invariants:
-//! - Envoy gets a marked listener only when its clusters are warm, and loses a cluster only when it
-//!   has answered for all listeners.
+//! - Envoy gets a marked listener only when its clusters are warm, or when `warming` has ended the
+//!   wait. It loses a cluster only when it has answered for all listeners.
 //! - A response of the control plane is answered when Envoy has answered for each of its resources
 //!   that is loaded, with a NACK if Envoy has rejected one. A resource that Envoy rejects later is
 //!   requested again, so that there is a response to NACK.
@@ -23,11 +23,14 @@ mod expansions;
 mod generator;
 mod held;
 mod merge;
+mod question;
 mod resources;
 #[cfg(test)]
 mod tests;
+mod warming;
 
 pub use catalogue::CatalogueError;
+pub use warming::{TICK, WARMING_LIMIT};
 
 use super::{
     Saved,
@@ -41,16 +44,15 @@ use expansions::Expansions;
 use generator::NewGenerator;
 use held::{Held, Name};
 use ikada_envoy::catalogue::GENERATOR;
-use ikada_first_use::{Report, catalogue::TYPE_URL as CATALOGUE};
+use ikada_first_use::{REPORT_TYPE, Report, catalogue::TYPE_URL as CATALOGUE};
 use merge::Outdated;
+use question::Questions;
 use resources::{Outcome, Resources};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
 };
-
-/// The control plane sends every change at once to a proxy that reports more assignments than this.
-const MAX_BATCHED: usize = 1000;
+use warming::Wait;
 
 /// How far the listeners on an address are. Of several listeners, the greatest counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +61,8 @@ pub enum Progress {
     Absent,
     Rejected,
     Loaded,
-    /// Envoy has not subscribed to listeners on its present stream.
+    /// Envoy has not subscribed to listeners on its present stream, or the node may be about to
+    /// send the listener.
     Unknown,
     Pending,
 }
@@ -78,6 +81,7 @@ struct Upstream {
     knows_feature: bool,
     asks_for_catalogue: bool,
     catalogue: CatalogueStream,
+    questions: Questions,
 }
 
 pub struct Machine {
@@ -89,6 +93,8 @@ pub struct Machine {
     catalogue: Catalogue,
     expansions: Expansions,
     outdated: Outdated,
+    /// The clusters that warm. It stays empty if no service waits for its first use.
+    waits: BTreeMap<Name, Wait>,
     /// The addresses of all listeners of the control plane.
     node_sockets: BTreeSet<SocketAddr>,
     /// The listeners that are or were marked, or that have an address of the catalogue.
@@ -119,6 +125,7 @@ impl Machine {
             catalogue: Catalogue::default(),
             expansions: Expansions::new(generator),
             outdated: Outdated::default(),
+            waits: BTreeMap::new(),
             node_sockets: BTreeSet::new(),
             by_address: BTreeMap::new(),
             in_use,
@@ -192,6 +199,7 @@ impl Machine {
     pub fn on_envoy_closed(&mut self) {
         self.all().for_each(|resources| resources.envoy = None);
         self.node = Bytes::new();
+        self.waits.clear();
         self.on_upstream_closed();
     }
 
@@ -231,6 +239,7 @@ impl Machine {
 
     pub fn on_response(&mut self, response: Response) {
         match &*response.type_url {
+            REPORT_TYPE => return self.on_batch_answer(&response.nonce),
             CATALOGUE => return self.on_catalogue_response(response),
             LISTENER => {
                 self.adopt(&response.removed);
@@ -321,72 +330,12 @@ impl Machine {
             None => Progress::Pending,
             Some(_) if self.expansions.has_stale() => Progress::Pending,
             Some(expanded) if expanded.error.is_some() => Progress::Rejected,
+            Some(_) if self.has_open_question() => Progress::Unknown,
             Some(_) => Progress::Absent,
         };
         self.listeners_at(ip, port)
             .map(of)
             .fold(of_lacking, Progress::max)
-    }
-
-    /// Envoy ACKs clusters when they are warm, but none while any cluster warms, which a health
-    /// check can make last for a minute. So a cluster that waits for nothing but xDS counts as warm
-    /// when Envoy has its endpoints and secrets.
-    fn is_warm(&self, cluster: &str) -> bool {
-        let Some(held) = self.clusters.get(cluster) else {
-            return true;
-        };
-        let is_sent = self
-            .clusters
-            .envoy
-            .as_ref()
-            .is_some_and(|envoy| !envoy.due.contains(cluster) && envoy.slot(cluster).is_some());
-        let has_endpoints = || {
-            held.endpoints
-                .as_ref()
-                .is_some_and(|name| self.endpoints.is_answered(name))
-        };
-        let has_secrets = || {
-            held.secrets()
-                .iter()
-                .all(|name| self.secrets.is_answered(name))
-        };
-        self.clusters.is_answered(cluster)
-            || (is_sent && !held.is_health_checked && has_endpoints() && has_secrets())
-    }
-
-    fn has_warm_clusters(&self, listener: &str) -> bool {
-        let Some(held) = self.listeners.get(listener) else {
-            return true;
-        };
-        held.clusters().iter().all(|name| self.is_warm(name))
-    }
-
-    fn send_clusters(&mut self, to_envoy: &mut Vec<Response>) {
-        let is_quiet = self
-            .listeners
-            .envoy
-            .as_ref()
-            .is_some_and(|envoy| envoy.is_quiet());
-        // Envoy keeps the previous version of a rejected listener, which needs its clusters.
-        // Without a catalogue, the control plane sees to that.
-        self.clusters.defers_removals = self.has_catalogue() && self.listeners.has_old_version();
-        let may_remove = is_quiet && !self.clusters.defers_removals;
-        let clusters = self
-            .clusters
-            .due(|name| self.clusters.get(name).is_some() || may_remove);
-        // A new or changed cluster waits for its endpoints, but Envoy does not ask again for those
-        // that it has. The control plane repeats its own after a change.
-        for name in &clusters {
-            if let Some(endpoints) = self
-                .clusters
-                .get(name)
-                .and_then(|held| held.endpoints.as_ref())
-                && (self.clusters.slot(name).is_none() || self.endpoints.is_local(endpoints))
-            {
-                self.endpoints.repeat(endpoints);
-            }
-        }
-        self.clusters.send(clusters, to_envoy);
     }
 
     /// Returns what can be sent now. It counts as sent.
@@ -401,8 +350,7 @@ impl Machine {
         for resources in [&mut self.endpoints, &mut self.secrets] {
             resources.send(resources.due(|_| true), &mut to_envoy);
         }
-        let listeners = self.listeners.due(|name| self.has_warm_clusters(name));
-        self.listeners.send(listeners, &mut to_envoy);
+        self.send_listeners(&mut to_envoy);
         for resources in &mut self.others {
             resources.send(resources.due(|_| true), &mut to_envoy);
         }
@@ -439,13 +387,6 @@ impl Machine {
         self.upstream
             .as_ref()
             .is_some_and(|upstream| upstream.has_node && upstream.knows_feature)
-    }
-
-    /// Whether the control plane may be late with what a first use needs.
-    pub fn may_be_batched(&self) -> bool {
-        let envoy = self.endpoints.envoy.as_ref();
-        let uses_few = envoy.is_none_or(|envoy| envoy.subscribed.len() <= MAX_BATCHED);
-        self.can_report() && (uses_few || !self.announced.is_empty())
     }
 
     pub fn revision(&self) -> u64 {

@@ -12,6 +12,7 @@ mod machine;
 mod names;
 mod saved;
 mod session;
+mod warming;
 mod wire;
 
 pub use detour::{add_detour, hold};
@@ -190,8 +191,19 @@ impl Loader {
                 session.step(|machine| batch.iter().for_each(|ip| machine.announce(*ip)));
                 session.ask_for_batch();
             }
-            let is_current = || !self.sessions().any(|session| session.awaits_batch());
-            let _ = timeout_at(deadline, self.until(is_current)).await;
+            let is_current = || {
+                !self
+                    .sessions()
+                    .any(|session| session.read(Machine::awaits_batch))
+            };
+            if timeout_at(deadline, self.until(is_current)).await.is_err() {
+                tracing::info!(
+                    "the control plane has not answered within {BATCH_TIMEOUT:?}, so first uses \
+                     do not wait for it until it does"
+                );
+                self.sessions()
+                    .for_each(|session| session.step(Machine::give_up_batch));
+            }
             for session in self.sessions() {
                 session.step(|machine| batch.iter().for_each(|ip| machine.load(*ip)));
             }
@@ -284,8 +296,13 @@ impl Loader {
         }
         let is_done = |ip: &IpAddr| {
             let progress = self.progress(*ip, None);
+            let is_slow = self
+                .sessions()
+                .any(|session| session.read(|machine| machine.is_postponed(*ip)));
             !self.is_queued(*ip)
-                && (progress.contains(&Progress::Loaded) || !progress.contains(&Progress::Pending))
+                && (is_slow
+                    || progress.contains(&Progress::Loaded)
+                    || !progress.contains(&Progress::Pending))
         };
         let _ = timeout(DNS_TIMEOUT, self.until(|| known.iter().all(is_done))).await;
     }

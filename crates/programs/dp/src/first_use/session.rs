@@ -55,9 +55,6 @@ struct State {
     is_connected: bool,
     /// The last control plane that has sent configuration does not know the feature.
     is_feature_unknown: bool,
-    /// The nonce of the report that waits for an answer.
-    pending_nonce: Option<String>,
-    last_nonce: u64,
 }
 
 pub struct Session {
@@ -149,8 +146,6 @@ impl Session {
             control_plane: None,
             is_connected: false,
             is_feature_unknown: false,
-            pending_nonce: None,
-            last_nonce: 0,
         };
         Arc::new(Session {
             mode,
@@ -211,26 +206,11 @@ impl Session {
     /// Asks the control plane for the changes that wait for its next batch.
     pub(super) fn ask_for_batch(&self) {
         let mut state = self.state.lock();
-        if state.machine.may_be_batched() {
-            state.last_nonce += 1;
-            let nonce = state.last_nonce.to_string();
-            let report = Some(state.machine.report());
-            let request = wire::Request {
-                type_url: REPORT_TYPE.to_owned(),
-                nonce,
-                report,
-                ..Default::default()
-            };
-            state
-                .control_plane
-                .iter()
-                .for_each(|server| server.send(&request));
-            state.pending_nonce = Some(request.nonce);
+        if let Some(request) = state.machine.ask_for_batch()
+            && let Some(server) = &state.control_plane
+        {
+            server.send(&request);
         }
-    }
-
-    pub(super) fn awaits_batch(&self) -> bool {
-        self.state.lock().pending_nonce.is_some()
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -245,8 +225,8 @@ impl Session {
         let mut state = self.state.lock();
         state.control_plane = None;
         state.is_connected = false;
-        state.pending_nonce = None;
         state.machine.on_upstream_closed();
+        self.changed.send_replace(());
     }
 
     fn close_streams(&self) {
@@ -351,18 +331,10 @@ impl Session {
                     );
                 }
             }
-            if response.type_url == REPORT_TYPE {
-                self.state
-                    .lock()
-                    .pending_nonce
-                    .take_if(|nonce| *nonce == response.nonce);
-                self.changed.send_replace(());
-            } else {
-                let size = response.resources.len() + response.removed.len();
-                self.step(|machine| machine.on_response(response));
-                if size >= LARGE_RESPONSE {
-                    release_memory();
-                }
+            let size = response.resources.len() + response.removed.len();
+            self.step(|machine| machine.on_response(response));
+            if size >= LARGE_RESPONSE {
+                release_memory();
             }
             if let Some(error) = self.state.lock().machine.take_catalogue_error() {
                 // The next stream may bring the same page, so the backoff has to grow.

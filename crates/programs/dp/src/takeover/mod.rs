@@ -27,6 +27,9 @@ use gate::Gate;
 use ikada_dp_common::admin::AdminAddress;
 use std::{cell::Cell, path::PathBuf, process::ExitStatus, time::Duration};
 
+/// The new Envoy's admin API has this socket until it has taken over.
+pub const NEXT_ADMIN_SOCKET: &str = "kuma-next-admin";
+
 #[derive(Debug, thiserror::Error)]
 pub enum TakeoverError {
     #[error("the new Envoy exited ({0})")]
@@ -75,7 +78,7 @@ impl Takeover<'_> {
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<Envoy, TakeoverError> {
         // The new admin socket gets its real name last.
         let sockets: Option<(PathBuf, &PathBuf)> = match self.admin {
-            Some(AdminAddress::Pipe(real)) => Some((self.dir.socket("kuma-next-admin"), real)),
+            Some(AdminAddress::Pipe(real)) => Some((self.dir.socket(NEXT_ADMIN_SOCKET), real)),
             _ => None,
         };
         let admin = sockets

@@ -140,9 +140,11 @@ impl Machine {
     /// Whether Envoy has answered for all that was generated here. It answers for no cluster while
     /// another one warms, and the next pages must not wait for that.
     fn is_settled(&self) -> bool {
-        let is_cluster = |name: &Name| self.clusters.is_local(name) && !self.is_warm(name);
-        let is_listener =
-            |name: &Name| self.listeners.is_local(name) || self.listeners.get(name).is_none();
+        let is_cluster = |name: &Name| self.delays_catalogue(name);
+        let is_listener = |name: &Name| {
+            (self.listeners.is_local(name) || self.listeners.get(name).is_none())
+                && !self.listeners.postponed.contains(name)
+        };
         !self.clusters.pending().any(is_cluster)
             && !self.listeners.pending().any(is_listener)
             && !self

@@ -4,8 +4,14 @@ use crate::first_use::wire::{Any, CLUSTER, Cluster, LISTENER, Listener, Resource
 use bytes::Bytes;
 use ikada_envoy::Generated;
 use ikada_first_use::{Needs, mark, unmark};
-use prost::Message;
+use prost::{
+    Message,
+    encoding::{DecodeContext, decode_key, skip_field},
+};
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+
+/// The field `health_checks` of a `Cluster`.
+const HEALTH_CHECKS: u32 = 8;
 
 pub type Name = Arc<str>;
 
@@ -109,6 +115,27 @@ impl Held {
         match &self.needs {
             Some(needs) => self.with_body(type_url, name, mark(&self.body, needs).into()),
             None => self.unmarked(type_url, name),
+        }
+    }
+
+    /// A cluster without its health checks, under a version of its own.
+    pub fn stand_in(&self, name: &str) -> Resource {
+        let mut body = Vec::new();
+        let mut rest = &*self.body;
+        loop {
+            let from = rest;
+            let Ok((field, wire_type)) = decode_key(&mut rest) else {
+                break;
+            };
+            let is_valid =
+                skip_field(wire_type, field, &mut rest, DecodeContext::default()).is_ok();
+            if !is_valid || field != HEALTH_CHECKS {
+                body.extend_from_slice(&from[..from.len() - rest.len()]);
+            }
+        }
+        Resource {
+            version: format!("{}-unchecked", self.version),
+            ..self.with_body(CLUSTER, name, body.into())
         }
     }
 

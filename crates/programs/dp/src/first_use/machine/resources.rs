@@ -95,6 +95,8 @@ pub struct Resources {
     is_limited_to_needed: bool,
     /// Envoy keeps what is removed for now, and the answers to the control plane do not wait.
     pub defers_removals: bool,
+    /// Envoy is slow to load these for the first time, so nothing else waits for them.
+    pub postponed: BTreeSet<Name>,
     /// The subscription to these may have to change.
     touched: BTreeSet<Name>,
     pub envoy: Option<Downstream>,
@@ -198,6 +200,32 @@ impl Resources {
         self.envoy.as_ref()?.slot(name)
     }
 
+    /// Whether Envoy has some version.
+    pub fn is_active(&self, name: &str) -> bool {
+        self.slot(name).is_some_and(|slot| slot.is_active)
+    }
+
+    pub fn is_marked(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|held| held.needs.is_some())
+    }
+
+    /// Whether Envoy has accepted its first set of listeners.
+    pub fn has_accepted_set(&self) -> bool {
+        self.envoy.iter().any(|envoy| !envoy.needs_whole_sets)
+    }
+
+    /// Envoy uses this version, although it may not have answered for it.
+    pub fn on_active(&mut self, name: &str, version: &str) {
+        if let Some(envoy) = &mut self.envoy
+            && let Some(slot) = envoy.slots.get_mut(name)
+            && matches!(slot.outcome, Outcome::Sent(_))
+            && slot.version.as_deref() == Some(version)
+        {
+            slot.outcome = Outcome::Accepted;
+            slot.is_active = true;
+        }
+    }
+
     /// Whether Envoy is to have this resource, if it subscribes to all.
     pub fn is_wanted(&self, name: &str) -> bool {
         let has_it = self
@@ -225,7 +253,7 @@ impl Resources {
             .flat_map(|envoy| &envoy.slots)
             .filter(|(_, slot)| slot.is_active)
             .map(|(name, _)| name);
-        active.filter(|name| self.get(name).is_some_and(|held| held.needs.is_some()))
+        active.filter(|name| self.is_marked(name))
     }
 
     /// Queues the current version or the removal of a resource, if it affects Envoy.
@@ -363,7 +391,9 @@ impl Resources {
             };
             match slot.outcome {
                 // What was removed and is held again is due.
-                Outcome::Accepted if envoy.due.contains(name) => {}
+                Outcome::Accepted if envoy.due.contains(name) => {
+                    slot.is_active |= slot.version.is_some();
+                }
                 Outcome::Accepted
                     if !self.held.contains_key(name) && !self.local.contains_key(name) =>
                 {
@@ -462,6 +492,28 @@ impl Resources {
         self.is_complete.then(|| self.response(resources.collect()))
     }
 
+    /// Sends Envoy new clusters without their health checks. The real ones stay due.
+    pub fn send_stand_ins(&mut self, names: Vec<Name>, out: &mut Vec<Response>) {
+        if names.is_empty() {
+            return;
+        }
+        let stand_in = |name: &Name| Some(self.get(name)?.stand_in(name));
+        let mut response = self.response(names.iter().filter_map(stand_in).collect());
+        let Some(envoy) = &mut self.envoy else { return };
+        envoy.nonces += 1;
+        for resource in &response.resources {
+            let slot = Slot {
+                outcome: Outcome::Sent(envoy.nonces),
+                is_active: false,
+                version: Some(resource.version.as_str().into()),
+            };
+            envoy.slots.insert(resource.name.as_str().into(), slot);
+        }
+        envoy.unanswered.insert(envoy.nonces, names);
+        response.nonce = envoy.nonces.to_string();
+        out.push(response);
+    }
+
     /// Sends Envoy these of the names that are due.
     pub fn send(&mut self, mut names: Vec<Name>, out: &mut Vec<Response>) {
         let Some(envoy) = &mut self.envoy else { return };
@@ -470,7 +522,8 @@ impl Resources {
             return;
         }
         if envoy.needs_whole_sets {
-            if names.len() < envoy.due.len() || !envoy.unanswered.is_empty() {
+            if names.len() + self.postponed.len() < envoy.due.len() || !envoy.unanswered.is_empty()
+            {
                 return;
             }
             names.extend(

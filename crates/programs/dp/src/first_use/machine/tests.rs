@@ -3,6 +3,7 @@
 
 mod catalogue;
 mod catalogue_model;
+mod waits;
 
 use super::*;
 use crate::first_use::wire::{Address, Any, Cluster, EdsConfig, Resource, Status};

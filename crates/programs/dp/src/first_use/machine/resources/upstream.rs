@@ -126,7 +126,9 @@ impl Resources {
     /// Returns the ACK or NACK for the control plane, once Envoy has answered.
     pub fn answer(&mut self) -> Option<Request> {
         let envoy = self.envoy.as_ref();
-        let is_deferred = |name: &Name| self.defers_removals && !self.held.contains_key(name);
+        let is_deferred = |name: &Name| {
+            self.postponed.contains(name) || (self.defers_removals && !self.held.contains_key(name))
+        };
         let is_settled = |names: &BTreeSet<Name>| {
             envoy.is_none_or(|envoy| {
                 !envoy.awaits_first
