@@ -161,6 +161,11 @@ SUITES = {
         full=(pytest("first_use", seconds=50),),
         short=(pytest("first_use", seconds=50),),
     ),
+    "outages": Suite(
+        FIREWALL,
+        full=(pytest("outages", seconds=200),),
+        short=(pytest("outages", "-m", "short", seconds=20),),
+    ),
     "rate-limit": Suite(
         NAMESPACES,
         full=(pytest("rate_limit", "-m", "short", seconds=15),),
@@ -227,7 +232,10 @@ SUITES = {
     ),
     "cloud-identity": Suite(
         (*NAMESPACES, program("openssl")),
-        full=(pytest("cloud_identity/test_jwt.py", seconds=40),),
+        full=(
+            pytest("cloud_identity/test_jwt.py", seconds=40),
+            pytest("cloud_identity/test_outage.py", seconds=30),
+        ),
         short=(pytest("cloud_identity/test_jwt.py", seconds=20),),
     ),
     "aws-identity": Suite(

@@ -1,11 +1,17 @@
 //! Requests Envoy's bootstrap configuration from the control plane, with retries.
 
 use crate::{
-    cli::Run, control_plane::Nodes, envoy::EnvoyVersion, first_use, metrics::Application,
-    proxy::Proxy, token::Token,
+    cli::Run,
+    control_plane::{self, Nodes},
+    envoy::EnvoyVersion,
+    first_use,
+    metrics::Application,
+    proxy::Proxy,
+    token::Token,
 };
 use anyhow::{Context, anyhow, bail};
 use base64::{Engine, engine::general_purpose::STANDARD};
+use futures::{StreamExt, stream::FuturesUnordered};
 use ikada_cli::{ServerTrust, client_builder, parse_yaml};
 use ikada_dp_common::{admin::AdminAddress, host};
 use ikada_model::ProxyKind;
@@ -25,8 +31,12 @@ pub const WRONG_NAME: &str = "dial a name or address that the certificate has, o
                               general.tlsNames on every node and restart them";
 /// One call may take this long.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Without retries the next node is called after this long, so that one that is switched off does
+/// not look like an outage.
+const HEAD_START: Duration = Duration::from_secs(1);
 /// Largest answer that is read, in bytes.
 const MAX_ANSWER: usize = 16 << 20;
+const CPUS: &str = "ikada.cpus";
 
 /// Body of the call.
 #[derive(Debug, Serialize)]
@@ -108,7 +118,7 @@ impl Request {
         // report.
         let cpus = std::thread::available_parallelism()
             .ok()
-            .map(|cpus| ("ikada.cpus", cpus.to_string()));
+            .map(|cpus| (CPUS, cpus.to_string()));
         Request {
             mesh: identity.mesh.clone(),
             name: identity.name.clone(),
@@ -166,6 +176,14 @@ impl Request {
                 .as_ref()
                 .map(|environment| environment.inventory()),
         }
+    }
+
+    /// Drops what may change without making an earlier configuration unusable.
+    pub fn lasting_part(mut self) -> Request {
+        self.version.kuma_dp.git_tag = "";
+        self.dynamic_metadata.remove(CPUS);
+        self.resources.max_heap_size_bytes = 0;
+        self
     }
 }
 
@@ -266,11 +284,48 @@ pub struct Origin {
     body: String,
 }
 
+impl Origin {
+    /// The same answer without the proxy's token, which the relay adds itself.
+    pub fn without_token(&self) -> anyhow::Result<Origin> {
+        let config = control_plane::without_token(&read(self.clone())?.yaml)?;
+        // The fields that this release does not know stay.
+        let mut body: serde_json::Map<String, Value> = serde_json::from_str(&self.body)?;
+        body.insert("bootstrap".to_owned(), STANDARD.encode(config).into());
+        Ok(Origin {
+            url: self.url.clone(),
+            body: serde_json::to_string(&body)?,
+        })
+    }
+}
+
+/// A node has answered that the request is not valid.
+#[derive(Debug, thiserror::Error)]
+pub enum Rejected {
+    #[error("the control plane rejected the request (status {0})")]
+    Status(u16),
+    #[error("Invalid request: {0}")]
+    Reason(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the control plane sent no bootstrap configuration within {limit:?} (--retry-max-duration): \
+     {reason}"
+)]
+pub struct NoBootstrap {
+    limit: Duration,
+    pub reason: String,
+    /// A node has answered that the Dataplane or its mesh does not exist.
+    pub is_proxy_unknown: bool,
+}
+
 /// Why a call did not help.
 #[derive(Debug)]
 enum Failure {
     /// Worth another try.
     Again(String),
+    /// The Dataplane or its mesh may still be created.
+    UnknownProxy,
     /// The node's certificate is not trusted. Another node's may be.
     Untrusted(String),
     /// Not.
@@ -293,21 +348,41 @@ pub async fn fetch(
     let mut backoff = Backoff::new(Duration::from_millis(250), longest_pause);
     let mut last_warning: Option<(String, Instant)> = None;
     let mut failures = 0;
+    let head_start = if args.retry_max_duration.is_zero() {
+        HEAD_START
+    } else {
+        TIMEOUT
+    };
     loop {
         let urls = nodes.in_order(failures);
         let mut reasons = Vec::new();
         let mut untrusted = 0;
+        let mut is_proxy_unknown = false;
         anyhow::ensure!(!urls.is_empty(), "--cp-address is empty");
-        for url in &urls {
-            let builder = client_builder(url, trust, TIMEOUT)
-                .context("cannot connect to the control plane")?;
-            let client = ikada_net::http_client::after_failures(builder, failures)
-                .build()
-                .context("cannot create an HTTP client")?;
-            let reason = match call(&client, url, request).await {
+        let mut uncalled = urls.iter();
+        let mut calls = FuturesUnordered::new();
+        loop {
+            if let Some(url) = uncalled.next() {
+                let builder = client_builder(url, trust, TIMEOUT)
+                    .context("cannot connect to the control plane")?;
+                let client = ikada_net::http_client::after_failures(builder, failures)
+                    .build()
+                    .context("cannot create an HTTP client")?;
+                calls.push(async move { (url, call(&client, url, request).await) });
+            }
+            let (url, outcome) = match tokio::time::timeout(head_start, calls.next()).await {
+                Ok(Some(ended)) => ended,
+                Ok(None) => break,
+                Err(_) => continue,
+            };
+            let reason = match outcome {
                 Ok(bootstrap) => return Ok(bootstrap),
                 Err(Failure::Final(e)) => return Err(e),
                 Err(Failure::Again(reason)) => reason,
+                Err(Failure::UnknownProxy) => {
+                    is_proxy_unknown = true;
+                    "the Dataplane or its mesh does not exist yet".to_owned()
+                }
                 Err(Failure::Untrusted(reason)) => {
                     untrusted += 1;
                     reason
@@ -325,11 +400,11 @@ pub async fn fetch(
         anyhow::ensure!(untrusted < urls.len(), reason);
         let pause = backoff.next_delay();
         if start.elapsed() + pause > args.retry_max_duration {
-            bail!(
-                "the control plane sent no bootstrap configuration within {:?} \
-                 (--retry-max-duration): {reason}",
-                args.retry_max_duration
-            );
+            bail!(NoBootstrap {
+                limit: args.retry_max_duration,
+                reason,
+                is_proxy_unknown
+            });
         }
         // A reason is logged when it is new, and then twice a minute.
         if last_warning
@@ -412,18 +487,20 @@ async fn call(
             body: text.into_owned(),
         })
         .map_err(Failure::Final),
-        404 if text.trim().is_empty() => Err(Failure::Again(
-            "the Dataplane or its mesh does not exist yet".to_owned(),
-        )),
+        404 if text.trim().is_empty() => Err(Failure::UnknownProxy),
         404 => Err(Failure::Final(anyhow!(
             "{url} is not the control plane's data plane server ({}): that server's default port \
              is 5678, while 5681 and 5682 serve the REST API",
             text.trim()
         ))),
-        code @ 400..=499 if text.trim().is_empty() => Err(Failure::Final(anyhow!(
-            "the control plane rejected the request (status {code})"
-        ))),
-        400..=499 => Err(Failure::Final(anyhow!("Invalid request: {}", text.trim()))),
+        // An overloaded node or load balancer has not judged the request.
+        code @ 400..=499 if !matches!(code, 408 | 429) => {
+            let rejected = match text.trim() {
+                "" => Rejected::Status(code),
+                reason => Rejected::Reason(reason.to_owned()),
+            };
+            Err(Failure::Final(rejected.into()))
+        }
         code => Err(Failure::Again(
             format!("it returned status {code} {}", text.trim())
                 .trim_end()

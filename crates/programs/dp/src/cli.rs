@@ -126,9 +126,14 @@ pub struct Run {
     /// Ask the control plane for its current nodes, and connect to those directly
     #[arg(long, env = "IKADA_CONTROL_PLANE_FOLLOW_NODES", switch = false)]
     pub follow_nodes: bool,
-    /// Save the renewed token, the list of nodes and what identifies the machine in this directory
+    /// Save the renewed token, the list of nodes, what identifies the machine and the last good
+    /// configuration in this directory
     #[arg(long, env = "IKADA_DATAPLANE_STATE_DIR", value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
+    /// Keep the last good configuration with its private keys in --state-dir, and start from it
+    /// while the control plane is down
+    #[arg(long, env = "IKADA_DP_SAVE_CONFIGURATION", switch = true)]
+    pub save_configuration: bool,
     /// Allow `ikada-dp reload` and SIGHUP to replace ikada-dp and Envoy without closing
     /// connections; needs --work-dir
     #[arg(long, env = "IKADA_DATAPLANE_HOT_RESTART", switch = false)]

@@ -69,6 +69,16 @@ enum Verdict {
     Unknown,
 }
 
+/// A hash of the machine's id. It is empty if the machine has none.
+pub fn machine_id(args: &Run) -> String {
+    let id = fs::read_to_string(&args.machine_id_file).unwrap_or_default();
+    if ["", "uninitialized"].contains(&id.trim()) {
+        String::new()
+    } else {
+        ikada_enroll::fingerprint(&format!("ikada-dp {id}"))
+    }
+}
+
 impl MachineIdentity {
     fn compare(&self, now: &MachineIdentity) -> Verdict {
         let has_other_id = !self.machine_id.is_empty()
@@ -95,14 +105,8 @@ impl MachineIdentity {
                 .await?
                 .map_or(address, |ip| ip.to_string());
         }
-        let id = fs::read_to_string(&args.machine_id_file).unwrap_or_default();
-        let machine_id = if ["", "uninitialized"].contains(&id.trim()) {
-            String::new()
-        } else {
-            ikada_enroll::fingerprint(&format!("ikada-dp {id}"))
-        };
         Ok(MachineIdentity {
-            machine_id,
+            machine_id: machine_id(args),
             host_name: host::name()?,
             address,
         })
@@ -164,6 +168,12 @@ impl Record {
 
 fn read_record(file: &Path) -> Option<Record> {
     serde_json::from_slice(&fs::read(file).ok()?).ok()
+}
+
+/// The address of the machine that an enrolled proxy has last run on.
+pub fn recorded_address(args: &Run) -> Option<IpAddr> {
+    let record = read_record(&args.state_dir.as_ref()?.join(RECORD_FILE))?;
+    record.machine.address.parse().ok()
 }
 
 /// The name of the proxy that this text of a record is about.

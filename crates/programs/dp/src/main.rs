@@ -23,6 +23,7 @@ mod login;
 mod machine;
 mod metrics;
 mod otel;
+mod outage;
 mod own_address;
 mod plan;
 mod pod;

@@ -2,13 +2,22 @@
 
 use anyhow::{Context, bail};
 use ikada_dp_common::{
-    host::{Family, addresses},
+    host::{Family, addresses, has_address},
     logging::ThrottledWarning,
 };
 use std::{
     net::{IpAddr, SocketAddr, UdpSocket},
     time::{Duration, Instant},
 };
+
+/// Like [`address_towards`], but the name of the control plane or the route to it may have gone in
+/// an outage. The proxy then keeps its `last` address, if the machine still has that.
+pub fn choose(urls: &str, timeout: Duration, last: Option<IpAddr>) -> anyhow::Result<IpAddr> {
+    match last.filter(|ip| has_address(*ip)) {
+        Some(last) => Ok(address_towards(urls, Duration::ZERO).unwrap_or(last)),
+        None => address_towards(urls, timeout),
+    }
+}
 
 /// The address from which this machine reaches one of a list of URLs; where that is loopback, its
 /// only other address. Blocks for up to `timeout` while the name or the route is missing.

@@ -8,6 +8,7 @@ use crate::{
     control_plane::Nodes,
     envoy,
     login::Login,
+    outage::{Inputs, Reuse},
     proxy::Proxy,
     resource::Identity,
     token::{self, Token},
@@ -17,10 +18,15 @@ use anyhow::Context;
 use ikada_cli::ServerTrust;
 use ikada_dp_common::{host, input::read_file};
 use serde::{Deserialize, Serialize};
-use std::{net::TcpListener, os::unix::fs::DirBuilderExt, path::Path, time::Duration};
+use std::{
+    net::{IpAddr, TcpListener},
+    os::unix::fs::DirBuilderExt,
+    path::Path,
+    time::Duration,
+};
 
 /// A proxy that is serving waits this long for the control plane.
-const RETRIES: Duration = Duration::from_secs(10);
+pub const RETRIES: Duration = Duration::from_secs(10);
 
 /// What an Envoy is started from. One program passes it to the next across a reload, so fields may
 /// only be added.
@@ -29,6 +35,11 @@ const RETRIES: Duration = Duration::from_secs(10);
 pub struct Plan {
     pub identity: Identity,
     pub has_ipv6: bool,
+    /// A plan of 0.3.0 lacks them.
+    #[serde(default)]
+    pub inputs: Option<Inputs>,
+    #[serde(default)]
+    pub reuse: Reuse,
     origin: Origin,
     #[serde(default)]
     token_id: Option<String>,
@@ -81,6 +92,8 @@ impl Plan {
         if let Some(warning) = version.warning() {
             tracing::warn!("{warning}");
         }
+        let trust = trust(args)?;
+        let inputs = Inputs::new(args, &proxy, &version, trust.ca_pem.as_deref(), dir)?;
         // A token for one name would not be accepted for a new host name.
         if let Some(bound) = token
             .as_ref()
@@ -94,7 +107,6 @@ impl Plan {
         }
         proxy.identity.may_be_copy =
             clone::settle(args, &mut proxy.identity, token.as_ref(), serving).await?;
-        let trust = trust(args)?;
         let has_ipv6 = host::has_ipv6();
         let request = Request::new(
             args,
@@ -109,6 +121,8 @@ impl Plan {
         Ok(Plan {
             identity: proxy.identity,
             has_ipv6,
+            inputs: Some(inputs.with_token(token.as_ref())),
+            reuse: Reuse::Never,
             origin: bootstrap.origin,
             token_id,
         })
@@ -125,8 +139,7 @@ impl Plan {
             retry_max_duration: RETRIES,
             ..args.clone()
         };
-        let proxy = Proxy::read(args, None).await?;
-        proxy.check_user()?;
+        let proxy = Proxy::read_again(args, serving).await?;
         let binds = !proxy.is_transparent();
         let plan = Plan::make(args, proxy, binary, dir, serving).await?;
         if let Some(serving) = serving.filter(|_| binds) {
@@ -166,6 +179,37 @@ impl Plan {
         let old = &serving.identity;
         (old.has_hosts_address && new.address != old.address)
             || (old.may_be_copy && new.name != old.name)
+    }
+
+    /// Lets this new plan fall back to the configuration of an `earlier` one, if that fits.
+    pub fn succeeding(mut self, earlier: &Plan) -> Plan {
+        if self.inputs == earlier.inputs && self.identity == earlier.identity {
+            self.reuse = Reuse::InOutage;
+        }
+        self
+    }
+
+    /// This plan for another Envoy, for which the control plane has made none.
+    pub fn reused(&self) -> Plan {
+        Plan {
+            reuse: Reuse::AtOnce,
+            ..self.clone()
+        }
+    }
+
+    pub fn without_token(&self) -> anyhow::Result<Plan> {
+        Ok(Plan {
+            origin: self.origin.without_token()?,
+            ..self.clone()
+        })
+    }
+
+    /// The address in the definition, or in the stored Dataplane.
+    pub fn address(&self) -> Option<IpAddr> {
+        match &self.identity.address {
+            Some(address) => address.parse().ok(),
+            None => self.bootstrap().ok()?.address.parse().ok(),
+        }
     }
 
     pub fn bootstrap(&self) -> anyhow::Result<Bootstrap> {

@@ -5,9 +5,10 @@ use crate::{
     cli::Run,
     control_plane::{self, Nodes, Relay, check_in},
     envoy,
-    first_use::{self, LoadServices, Saved},
+    first_use::{self, Fallback, LoadServices, Saved},
     handover,
     login::Login,
+    outage::{self, Reuse},
     plan::Plan,
     pod,
     probes::Prober,
@@ -79,7 +80,7 @@ pub async fn check_reload(
         "the running Envoy has the hot restart version {running:?}, and the new one {new:?}: \
          restart the proxy instead"
     );
-    let plan = Plan::make_next(args, binary, dir, state.serving().as_ref()).await?;
+    let plan = outage::reload_plan(args, binary, dir, state.serving().as_ref()).await?;
     validate(&plan, binary, dir).await?;
     if first_use::applies_to(&plan.bootstrap()?.yaml) {
         dir.write_secret(handover::READS_CATALOGUE, &[])?;
@@ -230,8 +231,8 @@ fn start_relays(
     with_detour(rerouted.config, dir)
 }
 
-/// `epoch` counts the hot restarts so far. Without a plan, this waits for the control plane and
-/// makes one.
+/// `epoch` counts the hot restarts so far. Without a plan, this makes one with the control plane,
+/// or takes the saved one.
 pub async fn prepare(
     args: &Run,
     binary: &Path,
@@ -240,15 +241,18 @@ pub async fn prepare(
     plan: Option<Plan>,
     saved: Option<&Saved>,
 ) -> anyhow::Result<Prepared> {
-    let mut proxy = Proxy::read(args, plan.as_ref().map(|plan| plan.identity.clone())).await?;
+    let last = plan.is_none().then(|| outage::read(args)).flatten();
+    let last_address = last.as_ref().and_then(|last| last.own_address);
+    let known = plan.as_ref().map(|plan| plan.identity.clone());
+    let mut proxy = Proxy::read(args, known, last_address).await?;
     let hint = proxy.check_user()?;
     let give_hint = || hint.iter().for_each(|hint| tracing::warn!("{hint}"));
     give_hint();
     let mut services = Services::start(args, &proxy, dir);
     let start = Instant::now();
-    let plan = match plan {
-        Some(plan) => plan,
-        None => Plan::make(args, proxy.clone(), binary, dir, None)
+    let (plan, fallback) = match plan {
+        Some(plan) => (plan, Some(Fallback::Predecessor)),
+        None => outage::first_plan(args, &proxy, binary, dir, last)
             .await
             .inspect_err(|_| give_hint())?,
     };
@@ -263,7 +267,10 @@ pub async fn prepare(
     let login = Login::of(args)?.zip(token.clone());
     let is_renewable = is_renewable || login.is_some();
     if let Some((login, token)) = login {
-        services.tasks.spawn(login.repeat(token));
+        let loader = services.loader.clone();
+        services
+            .tasks
+            .spawn(login.repeat(token, move || loader.on_rejected()));
     }
     let has_several_nodes =
         args.follow_nodes || control_plane::addresses(&args.cp_address).len() > 1;
@@ -292,6 +299,14 @@ pub async fn prepare(
         )?,
         false => bootstrap.yaml.clone(),
     };
+    match (plan.reuse, fallback) {
+        (Reuse::AtOnce, Some(fallback)) => services.loader.fall_back(fallback),
+        (Reuse::InOutage, Some(fallback)) => {
+            let loader = services.loader.clone();
+            services.tasks.spawn(loader.fall_back_in_outage(fallback));
+        }
+        _ => {}
+    }
     let address = bootstrap
         .address
         .parse()
@@ -328,7 +343,8 @@ pub async fn prepare(
         work_dir = %dir.path().display(),
         readiness = %listener.local_addr().map(|a| a.to_string()).unwrap_or_default(),
         ms = start.elapsed().as_millis() as u64,
-        "got the bootstrap configuration from {} for {}",
+        "{} the bootstrap configuration from {} for {}",
+        if plan.reuse == Reuse::AtOnce { "reusing" } else { "got" },
         bootstrap.origin.url,
         binary.display()
     );

@@ -3,13 +3,14 @@
 use crate::{
     cli::Run,
     otel::Environment,
+    plan::{self, Plan},
     resource::{self, Identity},
 };
 use anyhow::{Context, ensure};
 use ikada_dp_common::host;
 use ikada_dp_firewall::config::{self, Config, DNS_PORT};
 use ikada_model::ProxyKind;
-use std::{path::PathBuf, sync::Arc};
+use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
 #[derive(Clone)]
 pub struct Proxy {
@@ -26,16 +27,36 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// The definition is read only if the `identity` is not known.
-    pub async fn read(args: &Run, identity: Option<Identity>) -> anyhow::Result<Proxy> {
+    /// The definition is read only if the `identity` is not known. `last_address` is the one
+    /// that the proxy had before.
+    pub async fn read(
+        args: &Run,
+        identity: Option<Identity>,
+        last_address: Option<IpAddr>,
+    ) -> anyhow::Result<Proxy> {
         let args = args.clone();
         // This may read standard input and resolve a name.
-        tokio::task::spawn_blocking(move || Proxy::read_blocking(&args, identity))
+        tokio::task::spawn_blocking(move || Proxy::read_blocking(&args, identity, last_address))
             .await
             .context("cannot read the dataplane definition")?
     }
 
-    fn read_blocking(args: &Run, identity: Option<Identity>) -> anyhow::Result<Proxy> {
+    /// Reads the files and the machine beside a proxy that is `serving`.
+    pub async fn read_again(args: &Run, serving: Option<&Plan>) -> anyhow::Result<Proxy> {
+        let args = Run {
+            retry_max_duration: plan::RETRIES,
+            ..args.clone()
+        };
+        let proxy = Proxy::read(&args, None, serving.and_then(Plan::address)).await?;
+        proxy.check_user()?;
+        Ok(proxy)
+    }
+
+    fn read_blocking(
+        args: &Run,
+        identity: Option<Identity>,
+        last_address: Option<IpAddr>,
+    ) -> anyhow::Result<Proxy> {
         args.unused.warn();
         if args.pod.application_probe_proxy_port != 0 && args.probe_port().is_none() {
             tracing::warn!(
@@ -69,7 +90,7 @@ impl Proxy {
             );
         }
         Ok(Proxy {
-            identity: identity.map_or_else(|| resource::identity(args), Ok)?,
+            identity: identity.map_or_else(|| resource::identity(args, last_address), Ok)?,
             redirect,
             is_injected: is_sidecar && args.pod_proxy().is_some(),
             dns_port,

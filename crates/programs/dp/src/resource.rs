@@ -1,6 +1,6 @@
 //! Reads and validates the proxy's Dataplane, ZoneIngress or ZoneEgress.
 
-use crate::{cli::Run, own_address::address_towards};
+use crate::{cli::Run, own_address};
 use anyhow::{Context, anyhow, bail};
 use ikada_cli::{Pairs, render, text_field, variables};
 use ikada_dp_common::{host, input::read_file_or_stdin};
@@ -115,7 +115,7 @@ impl Identity {
 ///
 /// # Errors
 /// The template, the YAML or the resource is wrong; or neither resource nor name is given.
-pub fn identity(args: &Run) -> anyhow::Result<Identity> {
+pub fn identity(args: &Run, last_address: Option<IpAddr>) -> anyhow::Result<Identity> {
     let text = match (&args.dataplane_file, &args.dataplane) {
         (Some(path), _) => Some(read_file_or_stdin(path, "dataplane definition")?),
         (None, Some(text)) => Some(text.clone()),
@@ -135,7 +135,7 @@ pub fn identity(args: &Run) -> anyhow::Result<Identity> {
                 );
             }
             let read = from_definition(&text, &args.dataplane_var, args.proxy_type, || {
-                address_towards(&args.cp_address, args.retry_max_duration)
+                own_address::choose(&args.cp_address, args.retry_max_duration, last_address)
             });
             match args
                 .dataplane_file

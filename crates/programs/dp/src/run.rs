@@ -5,6 +5,7 @@ use crate::{
     envoy::{self, Envoy, HotRestart, Launch},
     first_use::Saved,
     handover::{self, Handover},
+    outage::{self, Writer},
     plan::Plan,
     pod,
     prepare::{Prepared, check_reload, checked_plan, prepare},
@@ -83,7 +84,7 @@ pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
         args.reload_step,
         handover.as_ref().zip(args.work_dir.as_deref()),
     ) {
-        (None, _) => WorkDir::open(args.work_dir.as_deref())?,
+        (None, _) => open_work_dir(&args)?,
         (Some(ReloadStep::Check), Some((handover, dir))) => {
             return check_reload(&args, &binary, &WorkDir::borrow(dir)?, &handover.state).await;
         }
@@ -108,6 +109,18 @@ pub async fn run(args: Run, log_level: LogLevel) -> anyhow::Result<()> {
         hot_restart(&args, runner.dir.path(), 0).clean_up();
     }
     result
+}
+
+fn open_work_dir(args: &Run) -> anyhow::Result<WorkDir> {
+    match &args.state_dir {
+        Some(state) if args.save_configuration && args.work_dir.is_none() => {
+            WorkDir::open_for_state(state).or_else(|e| {
+                tracing::warn!("a saved configuration cannot be used without --work-dir: {e:#}");
+                WorkDir::open(None)
+            })
+        }
+        _ => WorkDir::open(args.work_dir.as_deref()),
+    }
 }
 
 fn hot_restart<'a>(args: &Run, work_dir: &'a Path, epoch: u32) -> HotRestart<'a> {
@@ -156,6 +169,12 @@ impl Runner<'_> {
                 .services
                 .tasks
                 .spawn(report_ready(prepared.readiness.clone(), Instant::now()));
+            let writer = Writer::new(self.args, &prepared);
+            let mut while_serving = tokio::task::JoinSet::new();
+            while_serving.spawn(outage::report_staleness(prepared.services.loader.clone()));
+            if let Some(writer) = &writer {
+                while_serving.spawn(writer.clone().run());
+            }
             let end = match start_outcome {
                 StartOutcome::KeptWhileStopping => Ok(End::Stop { is_drained: false }),
                 _ => {
@@ -182,6 +201,9 @@ impl Runner<'_> {
                         .await
                 }
             };
+            if let Some(writer) = &writer {
+                writer.flush().await;
+            }
             let plan = match (end, start_outcome) {
                 (Ok(End::Stop { is_drained }), _) => {
                     if let Some(admin) = prepared
@@ -250,6 +272,7 @@ impl Runner<'_> {
                 (Ok(End::Failed(error)) | Err(error), _) => Err(error),
             };
             envoy.finish_output().await;
+            while_serving.shutdown().await;
             prepared.services.tasks.shutdown().await;
             if let Some(plan) = plan? {
                 self.handover.iter_mut().for_each(Handover::start_over);

@@ -99,6 +99,7 @@ pub struct Token {
     pub copy: PathBuf,
     source: Option<PathBuf>,
     renewed: Option<PathBuf>,
+    is_from_login: bool,
 }
 
 fn cleaned(text: &str, origin: &dyn std::fmt::Display) -> anyhow::Result<String> {
@@ -115,13 +116,14 @@ impl Token {
     pub fn load(args: &Run, dir: &WorkDir) -> anyhow::Result<Option<Token>> {
         if args.auth.auth_type.is_some() {
             // The last login has left it, so a reload does not depend on the cloud once it has
-            // begun.
+            // begun. A proxy that starts from its saved configuration may not have logged in.
             let copy = dir.path().join(COPY);
             return Ok(Some(Token {
-                value: Arc::new(Mutex::new(read(&copy)?)),
+                value: Arc::new(Mutex::new(read(&copy).unwrap_or_default())),
                 copy,
                 source: None,
                 renewed: None,
+                is_from_login: true,
             }));
         }
         let value = match (&args.dataplane_token_file, &args.dataplane_token) {
@@ -137,11 +139,22 @@ impl Token {
             value: Arc::new(Mutex::new(value)),
             source: args.dataplane_token_file.clone(),
             renewed,
+            is_from_login: false,
         }))
     }
 
     pub fn current(&self) -> String {
         self.value.lock().clone()
+    }
+
+    /// Whether it comes from a login, and has expired.
+    pub fn needs_login(&self) -> bool {
+        self.is_from_login && crate::login::time_left(&self.current()).is_zero()
+    }
+
+    /// Whether no login has succeeded yet.
+    pub fn is_missing(&self) -> bool {
+        self.value.lock().is_empty()
     }
 
     /// Switches to a renewed token. An error means that it is in use, but was not saved.

@@ -4,7 +4,7 @@ use anyhow::{Context, bail};
 use std::{
     fs,
     io::Write,
-    os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
@@ -29,6 +29,31 @@ impl WorkDir {
         let dir = WorkDir::lock(given)?;
         dir.remove_stale_sockets()?;
         Ok(dir)
+    }
+
+    /// Makes a temporary directory that has the same path at each start with this state directory,
+    /// because a saved configuration names the sockets in it. It fails if somebody else has that.
+    pub fn open_for_state(state_dir: &Path) -> anyhow::Result<WorkDir> {
+        let mut hash =
+            ikada_enroll::fingerprint(&std::path::absolute(state_dir)?.to_string_lossy());
+        hash.truncate(6);
+        let name = format!("ikada-dp-{hash}");
+        let path = std::env::temp_dir().join(&name);
+        let user = nix::unistd::geteuid().as_raw();
+        // A proxy that was killed has left it.
+        if fs::symlink_metadata(&path).is_ok_and(|left| left.is_dir() && left.uid() == user) {
+            let _unused_by_others = WorkDir::lock(Some(&path))?;
+            fs::remove_dir_all(&path)?;
+        }
+        let temporary = tempfile::Builder::new()
+            .prefix(&name)
+            .rand_bytes(0)
+            .permissions(fs::Permissions::from_mode(0o711))
+            .tempdir()?;
+        Ok(WorkDir {
+            _temporary: Some(temporary),
+            ..WorkDir::lock(Some(&path))?
+        })
     }
 
     /// The directory of a running proxy, for the check before its hot restart.

@@ -13,4 +13,4 @@ mod reroute;
 
 pub use nodes::{Nodes, addresses};
 pub use relay::{Relay, park};
-pub use reroute::{add_static, pipe_cluster, reroute};
+pub use reroute::{add_static, pipe_cluster, reroute, without_token};

@@ -155,6 +155,11 @@ impl Relay {
     /// Sends a request with the current token. Envoy opens a second xDS stream only after the first
     /// has failed, so that one goes to the next node.
     pub async fn send(&self, mut request: Request<Body>) -> anyhow::Result<Response<Incoming>> {
+        // A node would reject the proxy, although only its cloud may be down.
+        ensure!(
+            !self.token.as_ref().is_some_and(Token::is_missing),
+            "the proxy has not logged in yet"
+        );
         let is_xds = is_xds(&request);
         let mut sender = {
             let mut upstream = self.upstream.lock().await;

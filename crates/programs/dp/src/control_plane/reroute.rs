@@ -86,6 +86,18 @@ pub fn add_static(
     Ok(())
 }
 
+/// Returns the configuration as JSON, without the headers that Envoy would send to a node.
+pub fn without_token(yaml: &str) -> anyhow::Result<String> {
+    let mut config = ikada_cli::parse_yaml(yaml)
+        .map_err(|e| anyhow!("the bootstrap configuration is not YAML: {e}"))?;
+    for path in [ADS, HDS] {
+        if let Some(service) = config.pointer_mut(path).and_then(Value::as_object_mut) {
+            service.remove("initialMetadata");
+        }
+    }
+    Ok(config.to_string())
+}
+
 pub fn reroute(yaml: &str, socket: &Path) -> anyhow::Result<Rerouted> {
     let mut config = ikada_cli::parse_yaml(yaml)
         .map_err(|e| anyhow!("the bootstrap configuration is not YAML: {e}"))?;
@@ -176,6 +188,8 @@ mod tests {
                 "hdsConfig": api,
                 "staticResources": {"clusters": clusters, "secrets": secrets},
             });
+            let saved = without_token(&config.to_string()).unwrap();
+            assert!(!saved.contains("SECRET") && reroute(&saved, Path::new("/s")).is_ok());
             let rerouted = reroute(&config.to_string(), Path::new("/w/xds.sock")).unwrap();
             assert_eq!(
                 (rerouted.server.as_str(), rerouted.ca_pem.as_str()),

@@ -25,11 +25,13 @@ mod held;
 mod merge;
 mod question;
 mod resources;
+mod standing;
 #[cfg(test)]
 mod tests;
 mod warming;
 
 pub use catalogue::CatalogueError;
+pub use standing::Unsaved;
 pub use warming::{TICK, WARMING_LIMIT};
 
 use super::{
@@ -48,6 +50,7 @@ use ikada_first_use::{REPORT_TYPE, Report, catalogue::TYPE_URL as CATALOGUE};
 use merge::Outdated;
 use question::Questions;
 use resources::{Outcome, Resources};
+use standing::Standing;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
@@ -105,6 +108,7 @@ pub struct Machine {
     /// Envoy's, from the first request of its stream.
     node: Bytes,
     upstream: Option<Upstream>,
+    standing: Standing,
     /// Counts the changes that may affect the [`Report`].
     revision: u64,
 }
@@ -132,30 +136,61 @@ impl Machine {
             announced: BTreeSet::new(),
             node: Bytes::new(),
             upstream: None,
+            standing: Standing::default(),
             revision: 0,
         };
-        for response in saved.responses {
-            machine.on_response(response);
-        }
-        let changes = machine.catalogue.apply(saved.catalogue, &[]);
-        machine.on_catalogue_changed(changes);
-        let earlier = saved.earlier_manifests.unwrap_or_default();
-        machine.expansions.restore(saved.expansions, earlier);
-        machine.refresh();
+        machine.restore(saved);
         machine
+    }
+
+    /// Takes an earlier configuration. There must be no stream to the control plane.
+    pub fn restore(&mut self, saved: Saved) {
+        self.drop_catalogue();
+        self.standing.is_stale = saved.is_stale;
+        self.secrets.reports_missing = saved.is_stale;
+        for mut response in saved.responses {
+            // A newer trust bundle must not be rolled back.
+            if response.type_url == SECRET {
+                response
+                    .resources
+                    .retain(|one| self.secrets.get(&one.name).is_none());
+            }
+            self.apply(response);
+        }
+        for one in saved.superseded {
+            let body = one.resource.unwrap_or_default();
+            let resources = self.of_type(&body.type_url);
+            resources.restore_superseded(one.name.into(), one.version, &body.value);
+        }
+        let changes = self.catalogue.apply(saved.catalogue, &[]);
+        self.on_catalogue_changed(changes);
+        let earlier = saved.earlier_manifests.unwrap_or_default();
+        self.expansions.restore(saved.expansions, earlier);
+        self.refresh();
     }
 
     /// Returns all that the control plane has sent, and what was generated from it.
     pub fn save(&self) -> Saved {
+        Saved {
+            responses: self.types().filter_map(Resources::save).collect(),
+            superseded: self.types().flat_map(Resources::save_superseded).collect(),
+            is_stale: self.standing.is_stale,
+            ..self.save_catalogue()
+        }
+    }
+
+    fn types(&self) -> impl Iterator<Item = &Resources> {
         let types = [
             &self.clusters,
             &self.listeners,
             &self.endpoints,
             &self.secrets,
         ];
-        let types = types.into_iter().chain(&self.others);
+        types.into_iter().chain(&self.others)
+    }
+
+    fn save_catalogue(&self) -> Saved {
         Saved {
-            responses: types.filter_map(Resources::save).collect(),
             catalogue: self.catalogue.save(),
             earlier_manifests: Some(self.expansions.earlier.clone()),
             expansions: self.expansions.save(),
@@ -221,9 +256,11 @@ impl Machine {
     pub fn on_upstream_closed(&mut self) {
         self.all().for_each(|resources| resources.upstream = None);
         self.upstream = None;
+        self.note_disconnection();
     }
 
     pub fn on_request(&mut self, request: Request) {
+        self.note_request(&request);
         if self.node.is_empty() {
             self.node = request.node.clone();
         }
@@ -238,6 +275,11 @@ impl Machine {
     }
 
     pub fn on_response(&mut self, response: Response) {
+        self.note_response(&response);
+        self.apply(response);
+    }
+
+    fn apply(&mut self, response: Response) {
         match &*response.type_url {
             REPORT_TYPE => return self.on_batch_answer(&response.nonce),
             CATALOGUE => return self.on_catalogue_response(response),

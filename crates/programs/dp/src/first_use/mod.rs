@@ -8,6 +8,7 @@
 //! catalogue.
 
 mod detour;
+mod last_good;
 mod machine;
 mod names;
 mod saved;
@@ -16,6 +17,8 @@ mod warming;
 mod wire;
 
 pub use detour::{add_detour, hold};
+pub use last_good::Fallback;
+pub use machine::Unsaved;
 pub use saved::Saved;
 pub use session::{Session, serve};
 
@@ -103,6 +106,8 @@ pub struct Status {
     /// Whether the relay has a stream to the control plane. It is `None` if Envoy has its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connected: Option<bool>,
+    /// Whether Envoy was started from an earlier configuration that no node has confirmed.
+    pub stale: bool,
     /// Whether this program generates services from a catalogue.
     pub catalogue: bool,
     /// The listeners that can wait for their first use.
@@ -172,12 +177,11 @@ impl Loader {
         };
         let predecessor = epoch.checked_sub(1).and_then(of).map(session);
         *self.predecessor.lock() = predecessor.as_ref().map(Arc::downgrade).unwrap_or_default();
-        (
-            self.own
-                .get_or_init(|| session(of(epoch).unwrap_or_default()))
-                .clone(),
-            predecessor,
-        )
+        let own = self
+            .own
+            .get_or_init(|| session(of(epoch).unwrap_or_default()));
+        own.step(last_good::drop_expired_certificates);
+        (own.clone(), predecessor)
     }
 
     /// Passes the addresses that are first used on to the sessions, until dropped. Those that come
@@ -238,7 +242,8 @@ impl Loader {
         self.queued.lock().contains(&ip)
     }
 
-    async fn until(&self, is_done: impl Fn() -> bool) {
+    /// Waits until a step of a session has made the condition true.
+    pub async fn until(&self, is_done: impl Fn() -> bool) {
         let mut changes = self.changed.subscribe();
         while !is_done() && changes.changed().await.is_ok() {}
     }
@@ -381,6 +386,7 @@ impl Loader {
                 LoadServices::OnFirstUse
             },
             connected: self.is_connected(),
+            stale: self.is_stale(),
             catalogue: session.read(Machine::has_catalogue),
             known,
             loaded,

@@ -74,7 +74,7 @@ impl InUse {
 }
 
 /// All that the control plane has sent for an Envoy. One program passes it to the next across a
-/// reload, so fields may only be added.
+/// reload or in the state directory, so fields may only be added.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub struct Saved {
@@ -85,6 +85,12 @@ pub struct Saved {
     pub(super) responses: Vec<Response>,
     #[prost(string, repeated, tag = "3")]
     pub(super) in_use: Vec<String>,
+    /// The versions that Envoy keeps, because it has not accepted those in the responses.
+    #[prost(message, repeated, tag = "30")]
+    pub(super) superseded: Vec<Resource>,
+    /// No node has confirmed it to the Envoy that uses it.
+    #[prost(bool, tag = "31")]
+    pub(super) is_stale: bool,
     /// The pages and the manifest of the catalogue.
     #[prost(message, repeated, tag = "4")]
     pub(super) catalogue: Vec<Resource>,

@@ -1,7 +1,9 @@
 //! Joins a [`Machine`] to the delta ADS stream of one Envoy and to the control plane. Envoy's
 //! stream stays open while the other is down.
 
-use super::{LoadServices, machine::Machine, names::FormerNames, say_all_is_loaded, wire};
+use super::{
+    LoadServices, last_good, machine::Machine, names::FormerNames, say_all_is_loaded, wire,
+};
 use crate::control_plane::Relay;
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc};
@@ -73,6 +75,17 @@ impl Drop for Session {
         self.former_names.update(machine.take_former_names());
         self.changed.send_replace(());
     }
+}
+
+/// Whether the control plane has ended a stream because it does not accept this proxy.
+fn is_rejection(error: &StreamError) -> bool {
+    // These are ALREADY_EXISTS, PERMISSION_DENIED, FAILED_PRECONDITION and UNAUTHENTICATED.
+    const CODES: [&str; 4] = ["6", "7", "9", "16"];
+    let StreamError::Status(code, message) = error else {
+        return false;
+    };
+    // Kuma has no code for it.
+    CODES.contains(&code.as_str()) || message.contains("authentication failed")
 }
 
 /// Returns free pages to the kernel. glibc keeps all that lie below a live allocation.
@@ -221,6 +234,12 @@ impl Session {
         self.state.lock().is_feature_unknown
     }
 
+    /// Replaces the stream to the control plane by one that claims what the machine has by then.
+    pub(super) fn reconnect(&self) {
+        self.close_upstream();
+        self.asks_for_catalogue.send_modify(|_| {});
+    }
+
     fn close_upstream(&self) {
         let mut state = self.state.lock();
         state.control_plane = None;
@@ -238,7 +257,8 @@ impl Session {
     async fn follow_envoy(&self, requests: Incoming) -> Result<(), StreamError> {
         let mut requests = Messages::new(requests);
         loop {
-            let request = requests.next().await?;
+            let request: wire::Request = requests.next().await?;
+            last_good::check_subscription(&mut self.state.lock().machine, &request);
             self.step(|machine| machine.on_request(request));
         }
     }
@@ -255,11 +275,12 @@ impl Session {
             let mut has_responded = false;
             let asks = *asks_for_catalogue.borrow_and_update();
             let end = tokio::select! {
-                end = self.stream(relay, asks, &mut has_responded) => end,
+                biased;
                 _ = asks_for_catalogue.changed() => {
                     self.close_upstream();
                     continue;
                 }
+                end = self.stream(relay, asks, &mut has_responded) => end,
             };
             let has_lasted = self.is_connected() && start.elapsed() > LONGEST_BACKOFF;
             self.close_upstream();
@@ -269,6 +290,11 @@ impl Session {
                 failures.saturating_add(1)
             };
             if let Err(e) = end {
+                // The token of a login expires in an outage, and the next login decides.
+                let needs_login = relay.token.iter().any(|token| token.needs_login());
+                if !needs_login && e.downcast_ref().is_some_and(is_rejection) {
+                    self.step(Machine::on_rejected);
+                }
                 // A new reason of the control plane, such as an expired token, must not be hidden
                 // by the outage before it.
                 if matches!(e.downcast_ref(), Some(StreamError::Status(..)))

@@ -130,3 +130,24 @@ impl Listener {
         ))
     }
 }
+
+/// The field of a `Secret` that has a certificate of the proxy itself.
+#[derive(Clone, PartialEq, Message)]
+pub struct Secret {
+    #[prost(message, optional, tag = "2")]
+    pub certificate: Option<TlsCertificate>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct TlsCertificate {
+    #[prost(message, optional, tag = "1")]
+    pub chain: Option<DataSource>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct DataSource {
+    #[prost(bytes = "vec", tag = "2")]
+    pub inline_bytes: Vec<u8>,
+    #[prost(bytes = "vec", tag = "3")]
+    pub inline_string: Vec<u8>,
+}

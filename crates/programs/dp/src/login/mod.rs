@@ -31,7 +31,7 @@ const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
 #[error("the control plane refused this proxy's identity: {0}")]
-struct Refused(String);
+pub struct Refused(String);
 
 pub struct Login {
     auth: Auth,
@@ -69,7 +69,7 @@ async fn read<T: DeserializeOwned>(mut response: reqwest::Response) -> anyhow::R
 }
 
 /// How long a token remains valid.
-fn time_left(token: &str) -> Duration {
+pub fn time_left(token: &str) -> Duration {
     let end = unverified_validity(token).and_then(|(_, end)| {
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(end.try_into().ok()?))
     });
@@ -216,8 +216,9 @@ impl Login {
         }
     }
 
-    /// Logs in again after a quarter of the token's remaining life, until dropped.
-    pub async fn repeat(self, token: Token) {
+    /// Logs in again after a quarter of the token's remaining life, until dropped. A refusal that
+    /// leaves the proxy without a valid token calls `on_refused`.
+    pub async fn repeat(self, token: Token, on_refused: impl Fn()) {
         let warning = ThrottledWarning::default();
         let mut longest = Duration::MAX;
         loop {
@@ -243,6 +244,9 @@ impl Login {
                 LONGEST_RETRY
             };
             if let Err(e) = outcome {
+                if e.is::<Refused>() && left.is_zero() {
+                    on_refused();
+                }
                 warning.log(format_args!(
                     "cannot log in again, and the token expires in {} s: {e:#}",
                     time_left(&token.current()).as_secs()

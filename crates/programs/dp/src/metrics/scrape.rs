@@ -270,6 +270,12 @@ impl Scraper {
                 lost,
             ),
             family(
+                "ikada_dp_configuration_stale",
+                Kind::Gauge,
+                "Whether the proxy has started from a configuration that no node has confirmed.",
+                single(status.stale.into()),
+            ),
+            family(
                 UP,
                 Kind::Gauge,
                 "Whether the metrics of a source could be read.",

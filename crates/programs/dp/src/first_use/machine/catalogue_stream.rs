@@ -109,11 +109,12 @@ impl Machine {
 
     /// Makes the first response with listeners complete, because it may replace the catalogue. A
     /// node leaves out the listeners whose clusters are not warm, unless it has one to remove.
+    /// It also has to respond then if nothing has changed, which confirms the configuration.
     pub(super) fn demand_all_listeners(&self, subscriptions: &mut [Request]) {
         let is_first = |request: &&mut Request| {
             request.type_url == LISTENER && !request.initial_versions.is_empty()
         };
-        if self.has_catalogue()
+        if (self.has_catalogue() || !self.standing.is_confirmed)
             && let Some(first) = subscriptions.iter_mut().find(is_first)
         {
             first

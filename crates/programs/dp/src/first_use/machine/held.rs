@@ -45,7 +45,7 @@ impl Held {
         name: &Name,
         version: String,
         marked: &[u8],
-        previous: Option<Held>,
+        previous: Option<&Held>,
     ) -> Held {
         let unmarked = if matches!(type_url, CLUSTER | LISTENER) {
             unmark(marked)
@@ -81,7 +81,7 @@ impl Held {
             // A clone has no spare capacity.
             needs: needs.as_ref().map(|needs| Box::new(needs.clone())),
             addresses: addresses
-                .or(previous.map(|previous| previous.addresses))
+                .or_else(|| previous.map(|previous| previous.addresses.clone()))
                 .unwrap_or_default(),
             endpoints: cluster.eds.map(|eds| {
                 if eds.service_name.is_empty() {

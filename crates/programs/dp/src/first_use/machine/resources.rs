@@ -1,6 +1,7 @@
 //! The resources of one type: what the control plane has sent, what was generated here, and what
 //! Envoy has of both.
 
+mod last_good;
 mod upstream;
 
 use super::held::{Held, Local, Name};
@@ -85,6 +86,10 @@ pub struct Resources {
     pub held: BTreeMap<Name, Held>,
     /// Envoy gets these besides, and in place of those of the same name.
     local: Local,
+    /// Envoy has these, and has not accepted what the control plane has sent in their place.
+    superseded: BTreeMap<Name, Held>,
+    /// Envoy is told that what is not held does not exist. It would otherwise wait 15 s for it.
+    pub reports_missing: bool,
     /// The control plane has responded.
     pub is_complete: bool,
     system_version: String,
@@ -163,6 +168,7 @@ impl Resources {
                 envoy.due.remove(&name);
             }
         }
+        self.release_superseded();
     }
 
     /// The names for which Envoy has yet to answer.
@@ -269,7 +275,7 @@ impl Resources {
     }
 
     pub fn repeat(&mut self, name: &Name) {
-        if self.get(name).is_some() {
+        if self.reports_missing || self.get(name).is_some() {
             self.offer(name);
         }
     }
@@ -338,14 +344,16 @@ impl Resources {
                 asked.extend(self.iter().map(|(name, _)| name.clone()));
             }
             asked.retain(|name| {
-                request.initial_versions.get(&**name).map(String::as_str)
-                    != self.get(name).map(|held| &*held.version)
+                self.get(name).is_none()
+                    || request.initial_versions.get(&**name).map(String::as_str)
+                        != self.get(name).map(|held| &*held.version)
             });
         }
         asked.iter().for_each(|name| self.repeat(name));
         if let Ok(nonce) = request.nonce.parse() {
             self.on_answer(nonce, request.error.map(Arc::new));
         }
+        self.release_superseded();
     }
 
     /// Envoy may apply all, some or none of the valid resources of a response that it rejects. So
@@ -424,7 +432,9 @@ impl Resources {
         self.control_plane = response.control_plane;
         let mut names = Vec::new();
         for name in response.removed {
-            self.held.remove(&*name);
+            if let Some((name, previous)) = self.held.remove_entry(&*name) {
+                self.supersede(&name, previous);
+            }
             names.push(Name::from(name));
         }
         for Resource {
@@ -442,8 +452,11 @@ impl Resources {
                 .map_or_else(|| (name.into(), None), |(name, held)| (name, Some(held)));
             self.held.insert(
                 name.clone(),
-                Held::new(&self.type_url, &name, version, &value, previous),
+                Held::new(&self.type_url, &name, version, &value, previous.as_ref()),
             );
+            if let Some(previous) = previous {
+                self.supersede(&name, previous);
+            }
             names.push(name);
         }
         names.iter().for_each(|name| self.offer(name));

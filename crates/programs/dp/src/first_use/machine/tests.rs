@@ -3,6 +3,7 @@
 
 mod catalogue;
 mod catalogue_model;
+mod last_good;
 mod waits;
 
 use super::*;

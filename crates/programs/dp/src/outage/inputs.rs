@@ -1,0 +1,131 @@
+//! What a configuration depends on at the proxy's end.
+
+use crate::{
+    bootstrap::Request,
+    cli::Run,
+    clone,
+    envoy::{self, EnvoyVersion},
+    plan::{self, Plan},
+    proxy::Proxy,
+    token::Token,
+    workdir::WorkDir,
+};
+use ikada_dp_common::host;
+use ikada_enroll::{check_in::RENEW_FOR, fingerprint};
+use ikada_pki::token::unverified_claims;
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+/// Two tokens of the same identity differ in these claims.
+const PASSING_CLAIMS: [&str; 5] = ["jti", "iat", "nbf", "exp", RENEW_FOR];
+
+/// Each field is a hash.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Inputs {
+    machine: String,
+    host_name: String,
+    address: String,
+    definition: String,
+    /// The flags of a login by cloud identity, whose token does not outlast a reboot.
+    login: Option<String>,
+    token: Option<String>,
+    envoy: String,
+    settings: String,
+}
+
+/// Why an earlier configuration does not fit this proxy.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+pub enum Difference {
+    #[error("it is that of an earlier release")]
+    Release,
+    #[error("it is that of a machine with another id")]
+    Machine,
+    #[error("it is that of a machine with another host name")]
+    HostName,
+    #[error("it is for another address")]
+    Address,
+    #[error("it is for another Dataplane")]
+    Definition,
+    #[error("it is for another token identity")]
+    Credential,
+    #[error("it is for another Envoy")]
+    Envoy,
+    #[error("it is for another control plane, or for other flags or features of ikada-dp")]
+    Settings,
+}
+
+fn identity_of(token: &str) -> String {
+    let Some(serde_json::Value::Object(mut claims)) = unverified_claims(token) else {
+        return fingerprint(token);
+    };
+    claims.retain(|name, _| !PASSING_CLAIMS.contains(&name.as_str()));
+    fingerprint(&serde_json::Value::Object(claims).to_string())
+}
+
+impl Inputs {
+    /// The result lacks the token.
+    pub fn new(
+        args: &Run,
+        proxy: &Proxy,
+        envoy: &EnvoyVersion,
+        ca_pem: Option<&str>,
+        dir: &WorkDir,
+    ) -> anyhow::Result<Inputs> {
+        let request = Request::new(args, proxy, None, envoy.clone(), ca_pem, dir.path());
+        let settings = (&args.cp_address, args.skip_verify, request.lasting_part());
+        let host_name = host::name().unwrap_or_default();
+        let login = args.auth.auth_type.map(|_| format!("{:?}", args.auth));
+        Ok(Inputs {
+            machine: clone::machine_id(args),
+            host_name: fingerprint(&host_name),
+            address: fingerprint(proxy.identity.address.as_deref().unwrap_or_default()),
+            definition: fingerprint(&serde_json::to_string(&proxy.identity)?),
+            login: login.as_deref().map(fingerprint),
+            token: None,
+            envoy: fingerprint(&envoy.build),
+            settings: fingerprint(&serde_json::to_string(&settings)?),
+        })
+    }
+
+    pub fn with_token(self, token: Option<&Token>) -> Inputs {
+        let token = token.filter(|_| self.login.is_none());
+        Inputs {
+            token: token.map(|token| identity_of(&token.current())),
+            ..self
+        }
+    }
+
+    pub(super) async fn read(
+        args: &Run,
+        proxy: &Proxy,
+        binary: &Path,
+        dir: &WorkDir,
+    ) -> anyhow::Result<Inputs> {
+        let version = envoy::version(binary).await?;
+        let ca_pem = plan::trust(args)?.ca_pem;
+        let inputs = Inputs::new(args, proxy, &version, ca_pem.as_deref(), dir)?;
+        Ok(inputs.with_token(Token::load(args, dir)?.as_ref()))
+    }
+
+    pub(super) fn difference(&self, earlier: &Plan) -> Option<Difference> {
+        let Some(earlier) = &earlier.inputs else {
+            return Some(Difference::Release);
+        };
+        let all = [
+            (self.machine != earlier.machine, Difference::Machine),
+            (self.host_name != earlier.host_name, Difference::HostName),
+            (self.address != earlier.address, Difference::Address),
+            (
+                self.definition != earlier.definition,
+                Difference::Definition,
+            ),
+            (self.login != earlier.login, Difference::Credential),
+            (self.token != earlier.token, Difference::Credential),
+            (self.envoy != earlier.envoy, Difference::Envoy),
+            (self.settings != earlier.settings, Difference::Settings),
+        ];
+        all.into_iter()
+            .find_map(|(differs, difference)| differs.then_some(difference))
+    }
+}

@@ -1,0 +1,192 @@
+//! Starts an Envoy from the last good configuration while the control plane is down or hangs.
+//!
+//! The `writer` keeps that configuration in a `file` of the state directory. It is used only if the
+//! `inputs` of the proxy are unchanged, and only after the control plane has failed to answer. A
+//! control plane that rejects the proxy has answered, and the file is then removed.
+
+mod file;
+mod inputs;
+mod writer;
+
+pub use file::LastGood;
+pub use inputs::Inputs;
+pub use writer::Writer;
+
+use crate::{
+    bootstrap::{self, NoBootstrap},
+    cli::Run,
+    control_plane::call,
+    first_use::{self, Fallback, Loader},
+    login,
+    plan::Plan,
+    proxy::Proxy,
+    workdir::WorkDir,
+};
+use file::StateFile;
+use ikada_dp_common::{host, net::within, systemd::notify};
+use inputs::Difference;
+use sd_notify::NotifyState;
+use serde::{Deserialize, Serialize};
+use std::{path::Path, sync::Arc, time::Duration};
+
+/// A proxy that has a saved configuration waits this long for its login and its bootstrap.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
+const ADDRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The warning about a stale configuration is repeated at this interval.
+const REMINDER: Duration = Duration::from_secs(600);
+const STALE: &str = "the configuration is stale: the proxy has started from its last good one, \
+                     which the control plane has not confirmed";
+const REJECTED: &str = "the control plane has rejected the proxy";
+
+/// When the Envoy of a plan gets the configuration of the Envoy before it.
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Reuse {
+    /// The control plane has not answered, so the plan is the earlier one too.
+    AtOnce,
+    InOutage,
+    #[default]
+    #[serde(other)]
+    Never,
+}
+
+fn is_rejection(error: &anyhow::Error) -> bool {
+    error.is::<bootstrap::Rejected>()
+        || error.is::<call::Rejected>()
+        || error.is::<login::Refused>()
+        || error
+            .downcast_ref()
+            .is_some_and(|none: &NoBootstrap| none.is_proxy_unknown)
+}
+
+/// Reads the state directory. A file that cannot be used only costs a warning.
+pub fn read(args: &Run) -> Option<LastGood> {
+    let mut file = StateFile::of(args)?;
+    if !args.save_configuration {
+        file.remove("--save-configuration is off");
+        return None;
+    }
+    file.read().unwrap_or_else(|e| {
+        tracing::warn!(%file, "the saved configuration is not used: {e}");
+        None
+    })
+}
+
+/// Makes the plan of the first Envoy, and returns what that can fall back to.
+pub async fn first_plan(
+    args: &Run,
+    proxy: &Proxy,
+    binary: &Path,
+    dir: &WorkDir,
+    last: Option<LastGood>,
+) -> anyhow::Result<(Plan, Option<Fallback>)> {
+    let wait_for_control_plane = || async {
+        let plan = Plan::make(args, proxy.clone(), binary, dir, None).await?;
+        anyhow::Ok((plan, None))
+    };
+    let Some((last, mut file)) = last.zip(StateFile::of(args)) else {
+        return wait_for_control_plane().await;
+    };
+    let inputs = Inputs::read(args, proxy, binary, dir).await?;
+    if let Some(difference) = inputs.difference(&last.plan) {
+        match difference {
+            // A clone must not keep the keys of its original.
+            Difference::Machine => file.remove(&difference.to_string()),
+            _ => tracing::info!(%file, "the saved configuration is not used: {difference}"),
+        }
+        return wait_for_control_plane().await;
+    }
+    if let Some(ip) = last.own_address.filter(|ip| !host::has_address(*ip)) {
+        tracing::info!(%file, "the saved configuration is not used while the machine lacks {ip}");
+        // A machine that boots may still get it.
+        let address_appears = async {
+            while !host::has_address(ip) {
+                tokio::time::sleep(ADDRESS_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            made = wait_for_control_plane() => return made,
+            () = address_appears => {}
+        }
+    }
+    let Some(plan) = ask_once(args, proxy, binary, dir, &last).await else {
+        file.remove(REJECTED);
+        return wait_for_control_plane().await;
+    };
+    Ok((plan, Some(Fallback::File(last.configuration))))
+}
+
+/// Returns a new plan, the `last` one during an outage, or `None` after a rejection.
+async fn ask_once(
+    args: &Run,
+    proxy: &Proxy,
+    binary: &Path,
+    dir: &WorkDir,
+    last: &LastGood,
+) -> Option<Plan> {
+    let without_retries = Run {
+        retry_max_duration: Duration::ZERO,
+        ..args.clone()
+    };
+    let make = Plan::make(&without_retries, proxy.clone(), binary, dir, None);
+    let error = match within(BOOTSTRAP_TIMEOUT, make).await {
+        Ok(plan) => return Some(plan.succeeding(&last.plan)),
+        Err(error) if is_rejection(&error) => return None,
+        Err(error) => error,
+    };
+    let reason = match error.downcast::<NoBootstrap>() {
+        Ok(none) => none.reason,
+        Err(other) => format!("{other:#}"),
+    };
+    tracing::warn!(
+        age_seconds = last.age.as_secs(),
+        "the control plane is not available, so the proxy starts from its saved configuration: \
+         {reason}"
+    );
+    Some(last.plan.reused())
+}
+
+/// Makes the plan of a hot restart. During an outage that is the one that is `serving`.
+pub async fn reload_plan(
+    args: &Run,
+    binary: &Path,
+    dir: &WorkDir,
+    serving: Option<&Plan>,
+) -> anyhow::Result<Plan> {
+    let made = Plan::make_next(args, binary, dir, serving).await;
+    let Some(serving) = serving else { return made };
+    let error = match made {
+        Ok(plan) => return Ok(plan.succeeding(serving)),
+        Err(error) => error,
+    };
+    let may_be_outage = error.is::<NoBootstrap>() || args.auth.auth_type.is_some();
+    if !may_be_outage || is_rejection(&error) || !first_use::has_session(&serving.bootstrap()?.yaml)
+    {
+        return Err(error);
+    }
+    let read = async {
+        let proxy = Proxy::read_again(args, Some(serving)).await?;
+        Inputs::read(args, &proxy, binary, dir).await
+    };
+    match read.await.map(|inputs| inputs.difference(serving)) {
+        Ok(None) => Ok(serving.reused()),
+        Ok(Some(difference)) if error.is::<NoBootstrap>() => Err(error.context(format!(
+            "the present configuration cannot be kept, because {difference}"
+        ))),
+        _ => Err(error),
+    }
+}
+
+/// Tells the log and systemd while the configuration is stale, until dropped.
+pub async fn report_staleness(loader: Arc<Loader>) {
+    // The previous Envoy may have left a status.
+    notify(NotifyState::Status(""));
+    loader.until(|| loader.is_stale()).await;
+    notify(NotifyState::Status(STALE));
+    while loader.is_stale() {
+        tracing::warn!("{STALE}");
+        let _ = tokio::time::timeout(REMINDER, loader.until(|| !loader.is_stale())).await;
+    }
+    notify(NotifyState::Status(""));
+    tracing::info!("the control plane has confirmed the configuration");
+}

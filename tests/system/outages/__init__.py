@@ -1,0 +1,1 @@
+"""Sidecars while the control plane, a name server or a health check does not answer."""
