@@ -54,6 +54,18 @@ class TestFaults:
             second.reboot()
             mesh.app.wait_for(f"curl -sf {WEB} | grep web-2")
 
+    def test_both_ends_reboot_while_no_node_runs(self, site: Site, mesh: Mesh) -> None:
+        in_parallel(SystemdMachine.cut_power, mesh.nodes)
+        with no_plain_answers(mesh.web):
+            in_parallel(SystemdMachine.reboot, [mesh.web, mesh.app])
+            mesh.app.wait_for(f"curl -sf {WEB} | grep web-1")
+        is_stale = "systemctl show --property StatusText ikada-dp@web | grep stale"
+        assert mesh.web.succeeds(is_stale)
+        in_parallel(SystemdMachine.power_on, mesh.nodes)
+        wait_until_healthy(mesh.nodes)
+        wait_until(lambda: not mesh.web.succeeds(is_stale), "a node confirms the configuration")
+        wait_until_online(mesh.nodes[0], proxies=3)
+
     def test_each_node_reboots_in_turn(self, site: Site, mesh: Mesh) -> None:
         with site.traffic(mesh.app, WEB), site.writes(mesh.nodes):
             for node in mesh.nodes:
