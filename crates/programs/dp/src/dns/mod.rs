@@ -1,4 +1,4 @@
-//! The DNS server. It answers queries for mesh host names and forwards all others.
+//! The DNS server. It answers queries for the addresses of mesh host names and forwards all others.
 
 mod records;
 mod sockets;
@@ -179,18 +179,23 @@ impl Server {
         let addresses = known
             .as_ref()
             .and_then(|records| records.addresses(&question, |name| self.loader.resolve(name)));
-        let local = records::unsupported_version(&question).or_else(|| {
-            known.as_ref().map_or_else(
-                || records::not_yet(&question),
-                |records| records.answer(&question, addresses.as_ref()?, room),
-            )
+        let is_owned = records::is_owned(&question);
+        let own_answer = || known.as_ref()?.answer(&question, addresses.as_ref()?, room);
+        let local = records::unsupported_version(&question).or_else(|| match known {
+            None => records::not_yet(&question),
+            Some(_) if is_owned => own_answer(),
+            Some(_) => None,
         });
-        if let Some(addresses) = &addresses {
+        if let Some(addresses) = addresses.as_ref().filter(|_| is_owned) {
             self.loader.load_for_query(addresses).await;
         }
         let (source, counter, answer) = match local {
             Some(answer) => ("local", &self.counters.local, answer),
             None => match self.hand_on(bytes, transport).await {
+                // A cache would apply NXDOMAIN to the mesh's addresses of the name too (RFC 2308).
+                Some(answer) if addresses.is_some() && records::denies_name(&answer) => {
+                    ("local", &self.counters.local, own_answer()?)
+                }
                 Some(answer) => ("upstream", &self.counters.upstream, answer),
                 None => (
                     "failed",

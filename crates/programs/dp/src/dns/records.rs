@@ -1,7 +1,7 @@
 //! The names of the mesh, and what a question gets. Pure.
 
 use hickory_proto::{
-    op::{Edns, Message, MessageType, OpCode, ResponseCode},
+    op::{Edns, Message, MessageType, OpCode, Query, ResponseCode},
     rr::{DNSClass, Name, RData, Record, RecordType, rdata::SOA},
 };
 use serde::Deserialize;
@@ -109,9 +109,32 @@ pub fn unsupported_version(question: &Message) -> Option<Vec<u8>> {
 /// SERVFAIL for the usual names of a mesh, while there are no records: clients would remember the
 /// NXDOMAIN of another server.
 pub fn not_yet(question: &Message) -> Option<Vec<u8>> {
-    let name = key(&question.query()?.name().to_ascii());
-    (name.ends_with(".mesh") || name.ends_with(".mesh.local"))
+    is_in_mesh_domain(question.query()?)
         .then(|| reply(question, ResponseCode::ServFail).to_vec().ok())?
+}
+
+/// No other server knows the names in these domains.
+fn is_in_mesh_domain(query: &Query) -> bool {
+    let name = key(&query.name().to_ascii());
+    name.ends_with(".mesh") || name.ends_with(".mesh.local")
+}
+
+/// Whether the mesh owns the records that are asked for, if it has addresses for the name. Outside
+/// its own domains it replaces only the addresses, so a real domain keeps its MX and TXT records.
+pub fn is_owned(question: &Message) -> bool {
+    question.query().is_some_and(|query| {
+        matches!(
+            query.query_type(),
+            RecordType::A | RecordType::AAAA | RecordType::ANY
+        ) || is_in_mesh_domain(query)
+    })
+}
+
+/// Whether a response is NXDOMAIN.
+pub fn denies_name(response: &[u8]) -> bool {
+    response
+        .get(3)
+        .is_some_and(|flags| flags & 0x0f == ResponseCode::NXDomain.low())
 }
 
 impl Records {

@@ -124,6 +124,66 @@ async fn names_of_the_mesh_are_answered_and_others_handed_on() {
     }
 }
 
+/// A name server whose responses have this code, and are not authoritative.
+async fn answering_with(code: ResponseCode) -> SocketAddr {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let address = socket.local_addr().unwrap();
+    tokio::spawn(async move {
+        let mut query = [0; 512];
+        while let Ok((length, client)) = socket.recv_from(&mut query).await {
+            let question = Message::from_vec(&query[..length]).unwrap();
+            let answer = records::reply(&question, code).to_vec().unwrap();
+            socket.send_to(&answer, client).await.unwrap();
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn the_mesh_owns_only_the_addresses_of_a_real_domain() {
+    use RecordType::{A, AAAA, ANY, CAA, HTTPS, MX, NS, SOA, SRV, TXT};
+    let names = [
+        "partner.example",
+        "*.partner.example",
+        "web.mesh",
+        "web.svc.mesh.local",
+    ];
+    let records = names.map(|name| json!({"name": name, "ips": ["240.0.0.1"]}));
+    let own = start(
+        json!(records),
+        &[answering_with(ResponseCode::NoError).await],
+    )
+    .await;
+    for kind in [A, AAAA, ANY, CAA, HTTPS, MX, NS, SOA, SRV, TXT] {
+        let is_address = [A, AAAA, ANY].contains(&kind);
+        for (name, is_local) in [
+            ("Partner.example.", is_address),
+            ("_dmarc.partner.example.", is_address),
+            ("web.MESH.", true),
+            ("web.svc.mesh.local.", true),
+        ] {
+            let answer = ask(own, name, kind, Transport::Udp).await;
+            assert_eq!(answer.response_code(), ResponseCode::NoError);
+            assert_eq!(answer.authoritative(), is_local, "{name} {kind}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn another_server_can_fail_but_cannot_deny_a_name_of_the_mesh() {
+    use ResponseCode::{NXDomain, NoError, ServFail};
+    for (name, upstream, expected) in [
+        ("web.corp.", NXDomain, NoError),
+        ("web.corp.", ServFail, ServFail),
+        ("other.corp.", NXDomain, NXDomain),
+    ] {
+        let records = json!([{"name": "web.corp", "ips": ["241.0.0.1"]}]);
+        let own = start(records, &[answering_with(upstream).await]).await;
+        let answer = ask(own, name, RecordType::MX, Transport::Udp).await;
+        assert_eq!(answer.response_code(), expected, "{name}");
+    }
+}
+
 #[tokio::test]
 async fn a_long_answer_needs_tcp() {
     let ips: Vec<String> = (0..100).map(|n| format!("241.0.0.{n}")).collect();
