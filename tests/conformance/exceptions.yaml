@@ -41,6 +41,13 @@
   kuma: null
   ikada: {maxRequestsPerConnection: 50}
 
+- name: upstream-keepalive
+  reason: Every cluster that leaves the machine has TCP keepalive, so that connections to a dead machine close within 30 seconds.
+  cases: ["*"]
+  paths: [upstreamConnectionOptions]
+  kuma: null
+  ikada: {tcpKeepalive: {keepaliveProbes: 4, keepaliveTime: 10, keepaliveInterval: 5}}
+
 - name: ads-keepalive
   reason: Envoy sends HTTP/2 pings to the control plane, so that it leaves a node that has lost power within 30 seconds.
   cases: [bootstrap/*, live/*/bootstrap-*]

@@ -166,6 +166,12 @@ SUITES = {
         full=(pytest("outages", seconds=200),),
         short=(pytest("outages", "-m", "short", seconds=20),),
     ),
+    "connections": Suite(
+        FIREWALL,
+        "needs root",
+        full=(pytest("connections", seconds=65),),
+        short=(pytest("connections", "-m", "short", seconds=10),),
+    ),
     "rate-limit": Suite(
         NAMESPACES,
         full=(pytest("rate_limit", "-m", "short", seconds=15),),

@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod counts;
+mod extensions;
 #[cfg(test)]
 mod fuzz_tests;
 mod grpc;
@@ -26,6 +27,7 @@ pub mod type_url;
 mod wire;
 
 pub use counts::CallCounts;
+pub use extensions::Extensions;
 pub use grpc::ResponseBody;
 pub use options::Options;
 pub use resource::{Encoded, Interner, Resource, content_hash};

@@ -1,6 +1,6 @@
 //! Where resources come from: what the owner of the service implements.
 
-use crate::snapshot::Snapshot;
+use crate::{Extensions, snapshot::Snapshot};
 use async_trait::async_trait;
 use envoy_types::pb::envoy::config::core::v3::Node;
 use ikada_first_use::Report;
@@ -20,6 +20,8 @@ pub struct StreamOpen {
     pub stream_id: u64,
     /// The id and the metadata of the node in the first request. The id is not empty.
     pub node: Node,
+    /// The extensions of that node.
+    pub extensions: Extensions,
     /// Value of the metadata `authorization`, raw. The service refuses streams with more than one.
     pub credential: Option<String>,
     /// Incremental variant.

@@ -3,6 +3,7 @@
 //! snapshots end.
 
 use crate::{
+    extensions::Extensions,
     grpc::{Responses, Transport},
     machine::{Limits, Machine, Outgoing, Request, Update, Variant, Verdict},
     options::Options,
@@ -191,6 +192,7 @@ where
         // The message holds its share of the budget until the node is admitted, because its decoded
         // form is kept until then.
         let _reserved = first.clone();
+        let extensions = Extensions::of_request(first.clone(), P::VARIANT == Variant::Delta);
         let report = match P::VARIANT {
             Variant::Delta => decode::<ReportRequest>(first.clone()).map_err(Some)?.report,
             Variant::StateOfTheWorld => None,
@@ -226,6 +228,7 @@ where
         let open = StreamOpen {
             stream_id: id,
             node,
+            extensions,
             credential,
             resumes,
             returns,

@@ -8,6 +8,7 @@ use crate::{
     object::{MESHES, collection},
     watch::{self, Update, Watch},
 };
+use ikada_admission::installed_mesh_labels;
 use ikada_k8s_resources::{
     API_VERSION, DEFAULTS_GENERATED, Object, default_policies,
     metadata::{OwnerReference, set_owner},
@@ -44,7 +45,7 @@ async fn create_mesh(leader: &Leader) -> Result<(), CreateMeshError> {
         let mesh = json!({
             "apiVersion": API_VERSION,
             "kind": MESHES.kind,
-            "metadata": {"name": DEFAULT},
+            "metadata": {"name": DEFAULT, "labels": installed_mesh_labels()},
             "spec": {},
         });
         unless_it_exists(runtime.api.create(MESHES, "", &mesh).await)?;

@@ -49,6 +49,8 @@ use tonic::Status;
 
 /// The usual [`ProxiesOptions::batch_interval`].
 pub const BATCH_INTERVAL: Duration = Duration::from_secs(5);
+/// The usual [`ProxiesOptions::small_mesh`].
+pub const SMALL_MESH: usize = 256;
 
 /// The settings of [`Proxies`].
 #[derive(Clone, Debug)]
@@ -72,6 +74,8 @@ pub struct ProxiesOptions {
     /// How long a change of endpoints waits for others before it goes to the proxies that have not
     /// loaded its service.
     pub batch_interval: Duration,
+    /// If a batch is for at most this many proxies, only new instances wait for the interval.
+    pub small_mesh: usize,
     /// The settings for insights.
     pub insights: ikada_config::Insights,
     /// The settings for health discovery.

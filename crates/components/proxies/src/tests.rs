@@ -70,6 +70,7 @@ impl Bench {
             settings: Settings::default(),
             refresh_interval: Duration::ZERO,
             batch_interval: BATCH_INTERVAL,
+            small_mesh: SMALL_MESH,
             insights,
             load: Default::default(),
         };
@@ -179,6 +180,7 @@ impl Bench {
         StreamOpen {
             stream_id,
             node,
+            extensions: ikada_xds::Extensions::default(),
             credential: None,
             delta: true,
             resumes,

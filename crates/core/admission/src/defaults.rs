@@ -170,7 +170,7 @@ fn ensure_zone(world: &World, name: &str) -> Vec<Op> {
 fn heal_labels(s: &Settings, world: &World) -> Vec<Op> {
     let mut ops = Vec::new();
     for mesh in world.list(Kind::Mesh) {
-        for (kind, name, _) in default_policies(mesh.name(), true) {
+        for (kind, name, _) in default_policies(mesh.name(), &mesh.labels, true) {
             let Some(r) = world.find(kind, mesh.name(), &name) else {
                 continue;
             };

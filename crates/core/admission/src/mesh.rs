@@ -1,6 +1,6 @@
 //! Meshes.
 
-use crate::{AdmissionError, Context, Settings, create};
+use crate::{AdmissionError, Context, Settings, create, mesh_labels};
 use ikada_ca::{
     generate,
     mesh_ca::{builtin_pair, source_text},
@@ -36,6 +36,7 @@ pub async fn create_mesh(
             ..Context::offline()
         },
         &put.key,
+        &put.labels,
         &put.spec,
     )
     .await?;
@@ -47,6 +48,7 @@ pub async fn create_mesh(
 pub(crate) async fn companions(
     cx: Context<'_>,
     owner: &Key,
+    labels: &Labels,
     spec: &Json,
 ) -> Result<Vec<Op>, AdmissionError> {
     let Context {
@@ -82,7 +84,8 @@ pub(crate) async fn companions(
         ));
     }
     let skip = &mesh.skip_creating_initial_policies;
-    for (kind, policy, spec) in default_policies(&name, settings.create_mesh_routing_resources) {
+    let policies = default_policies(&name, labels, settings.create_mesh_routing_resources);
+    for (kind, policy, spec) in policies {
         let key = Key::new(kind, &name, &policy);
         if skip.iter().any(|s| s == "*" || s == kind.name()) || world.get(&key).is_some() {
             continue;
@@ -246,13 +249,20 @@ pub(crate) fn check_backends(world: Option<&World>, name: &str, spec: &Value) ->
     found
 }
 
-/// Kind, name and canonical spec of the policies that a new mesh gets.
-pub fn default_policies(mesh: &str, routing: bool) -> Vec<(Kind, String, Value)> {
+/// Kind, name and canonical spec of the policies that a new mesh with these labels gets.
+pub fn default_policies(mesh: &str, labels: &Labels, routing: bool) -> Vec<(Kind, String, Value)> {
     let any = json!({"kind": "Mesh"});
     let proxies = |types: &[&str]| json!({"kind": "Mesh", "proxyTypes": types});
     let item = |default: Value| json!([{"targetRef": any, "default": default}]);
     let back_off = json!({"baseInterval": "25ms", "maxInterval": "250ms"});
-    let retries = json!({"numRetries": 5, "perTryTimeout": "16s", "backOff": back_off});
+    let is_streaming = mesh_labels::is_streaming(labels);
+    let request_timeout = if is_streaming { "0s" } else { "15s" };
+    // Without a request timeout, a limit on each attempt would repeat every slow request.
+    let retries = if is_streaming {
+        json!({"numRetries": 5, "backOff": back_off})
+    } else {
+        json!({"numRetries": 5, "perTryTimeout": "16s", "backOff": back_off})
+    };
     let mut all = vec![
         (
             Kind::MeshTimeout,
@@ -274,7 +284,7 @@ pub fn default_policies(mesh: &str, routing: bool) -> Vec<(Kind, String, Value)>
                     json!({
                         "connectionTimeout": "5s",
                         "idleTimeout": "1h0m0s",
-                        "http": {"requestTimeout": "15s", "streamIdleTimeout": "30m0s"},
+                        "http": {"requestTimeout": request_timeout, "streamIdleTimeout": "30m0s"},
                     })
                 ),
             }),

@@ -256,6 +256,7 @@ impl<'a> Candidate<'a> {
             companions = Box::pin(mesh::companions(
                 self.draft.cx,
                 self.draft.key,
+                &self.draft.labels,
                 self.draft.encoded(),
             ))
             .await?;

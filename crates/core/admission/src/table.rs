@@ -187,6 +187,7 @@ pub(crate) static WARNINGS: &[(Origins, Advice)] = &[
     (NOT_WRITING | OFFLINE, warnings::legacy_policy),
     (NO_READER | AS_IN_KUMA | OFFLINE, warnings::certificates),
     (NOT_WRITING | OFFLINE, warnings::display_name),
+    (NOT_WRITING | LEFT_TO_SERVER, warnings::mesh_labels),
     (NOT_WRITING | LEFT_TO_SERVER, warnings::unused_fields),
     (NO_READER | REPORT | LEFT_TO_SERVER, warnings::opa_settings),
     (NO_READER | OFFLINE, warnings::opa_modules),

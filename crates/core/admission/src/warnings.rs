@@ -1,8 +1,8 @@
 //! Typed warnings, and the rows of [`crate::table::WARNINGS`].
 
 use crate::{
-    Context, Origin, Settings, WriteRequest, certificates, display_name, native::PatchRemarks, opa,
-    own_fields, revocations, signing_keys, table,
+    Context, Origin, Settings, WriteRequest, certificates, display_name, mesh_labels,
+    native::PatchRemarks, opa, own_fields, revocations, signing_keys, table,
 };
 use ikada_model::{
     Decoded, Json, Key, Kind, Labels, Mode, Resource, Timestamp, Violations, decode, envoy_rules,
@@ -451,6 +451,14 @@ pub(crate) fn display_name(s: &Subject<'_>) -> Vec<Warning> {
         &[s.resource.kind()],
         display_name::collision(s.cx.settings.mode, s.world(), s.resource, is_new),
     )
+}
+
+pub(crate) fn mesh_labels(s: &Subject<'_>) -> Vec<Warning> {
+    if s.resource.kind() != Kind::Mesh {
+        return Vec::new();
+    }
+    let stored = s.cx.world.get(&s.resource.key).map(|mesh| &*mesh.labels);
+    WarningKind::UnusedField.of(mesh_labels::warnings(&s.resource.labels, stored))
 }
 
 pub(crate) fn unused_fields(s: &Subject<'_>) -> Vec<Warning> {

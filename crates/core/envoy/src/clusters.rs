@@ -12,6 +12,7 @@ use crate::{
         traits::{Peer, Traits},
     },
     memo::{ByPtr, Remembered, weight},
+    parts::resilience::{self, Resilience},
     policies::{
         self,
         legacy::outbound::LegacyCluster,
@@ -49,6 +50,7 @@ struct ClusterKey {
     client: Arc<str>,
     tls: Arc<Limits>,
     caller: Caller,
+    resilience: Resilience,
     legacy: Option<Box<LegacyCluster>>,
     /// How the proxy groups the endpoints that the cluster contains.
     whereabouts: Tags,
@@ -103,6 +105,7 @@ fn cluster(
         client: client.clone(),
         tls: said.client.tls.clone(),
         caller: said.client.caller.clone(),
+        resilience: said.client.resilience,
         legacy: legacy.cloned().map(Box::new),
         whereabouts: said.whereabouts_of_cluster(mesh_view),
         unified: mesh_view.naming.unified,
@@ -134,6 +137,7 @@ fn cluster(
             Some(_) => item.track(),
             None => policies::edit_cluster(mesh_view, &mut item, destination, &effective, &client),
         }
+        resilience::yield_to_health_checks(&mut item);
         // Kuma takes the protocol of a MeshMultiZoneService from its local endpoints, and sets no
         // HTTP timeouts without one.
         if traits.is_only_in_other_zones {
@@ -197,6 +201,8 @@ fn in_mesh(
     }
     if traits.has_way_around {
         failover::watch(&mut item);
+    } else if said.client.resilience.skips_instances && !traits.is_external {
+        resilience::eject_instances(&mut item);
     }
     if let Some(peer) = &traits.peer {
         secure_to(mesh_view, &mut item, destination, peer, &said.client.tls);

@@ -1,8 +1,9 @@
 //! What generation needs and what it gives.
 
+use crate::extensions::{MISSING_EXTENSIONS_KEY, MissingExtensions};
 use bytes::Bytes;
 use ikada_config_types::envoy::KNOWN_INTERNAL_CIDRS;
-use ikada_model::{ProxyKind, Resource, proxy::UnknownProxyKind};
+use ikada_model::{JsonExt, ProxyKind, Resource, proxy::UnknownProxyKind};
 use ikada_policy::budget::{Limit, Limits};
 use ikada_world::World;
 use serde_json::Value;
@@ -150,6 +151,8 @@ pub struct ProxyMetadata {
     pub dynamic: Value,
     /// `otelEnvInventory`: which `OTEL_…` variables the sidecar has.
     pub otel_env: Value,
+    /// `missingExtensions`, which the node derives from the list in Envoy's first request.
+    pub missing_extensions: MissingExtensions,
 }
 
 /// `transparentProxy` of the node metadata.
@@ -235,6 +238,12 @@ impl ProxyMetadata {
                 .and_then(Value::as_str)
                 .map(str::to_owned),
             version: v.get("version").cloned().unwrap_or(Value::Null),
+            missing_extensions: MissingExtensions::of_names(
+                v[MISSING_EXTENSIONS_KEY]
+                    .items()
+                    .iter()
+                    .filter_map(Value::as_str),
+            ),
             otel_env: v.get("otelEnvInventory").cloned().unwrap_or(Value::Null),
             dynamic: v.get("dynamicMetadata").cloned().unwrap_or(Value::Null),
         }
@@ -337,6 +346,17 @@ pub enum GenerateError {
         /// The policies that spent most of the budget. Empty if the proxy reaches too much of the
         /// mesh.
         policies: Vec<String>,
+    },
+    /// The proxy's Envoy lacks an extension that cannot be left out.
+    #[error(
+        "{resource:?} needs the extension {extension}, which this proxy's Envoy lacks; install a \
+         build that has it, or remove the policy that uses it"
+    )]
+    MissingExtension {
+        /// The name of the listener or cluster.
+        resource: String,
+        /// Envoy's name of the extension.
+        extension: &'static str,
     },
     /// A secret that the configuration refers to is not there (yet).
     #[error("secret {0:?} is not available yet")]

@@ -71,6 +71,21 @@ pub struct Generation {
     pub assignments: Option<Assignments>,
     /// What waits for a first use, if the proxy has asked for that.
     pub first_use: Option<FirstUse>,
+    /// Says what was left out because the proxy's Envoy lacks it.
+    pub warnings: Vec<String>,
+}
+
+/// The last step for every type of proxy.
+fn finish(
+    context: &ProxyContext<'_>,
+    memo: &Memo,
+    mut resources: Vec<Generated>,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Generated>, GenerateError> {
+    budget::deliver(&resources);
+    let missing = context.metadata.missing_extensions;
+    *warnings = missing.leave_out(memo, &mut resources)?;
+    Ok(resources)
 }
 
 /// [`generate_shared`], and what it depended on.
@@ -80,15 +95,18 @@ pub fn generate_traced(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
 
 fn generate_proxy(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
     if let Some(role) = ingress::role(context).or_else(|| egress::role(context)) {
+        let mut warnings = Vec::new();
         // What concerns a zone proxy follows from its type.
         let resources = budget::within(context, || {
-            zone_proxy::generate::generate(context, memo, role).inspect(|all| budget::deliver(all))
+            zone_proxy::generate::generate(context, memo, role)
+                .and_then(|all| finish(context, memo, all, &mut warnings))
         });
         return Generation {
             resources,
             reach: Reach::default(),
             assignments: None,
             first_use: None,
+            warnings,
         };
     }
     generate_sidecar(context, memo, None)
@@ -109,6 +127,7 @@ pub(crate) fn generate_sidecar(
         },
         assignments: None,
         first_use: None,
+        warnings: Vec::new(),
     };
     let own_mesh = match MeshOfProxy::of(context) {
         Ok(own_mesh) => own_mesh,
@@ -121,9 +140,10 @@ pub(crate) fn generate_sidecar(
     let mut protocols = None;
     let mut assigned = None;
     let mut first_use = None;
+    let mut warnings = Vec::new();
     let resources = budget::within(context, || {
         sidecar::generate(&proxy, only, &mut protocols, &mut assigned, &mut first_use)
-            .inspect(|all| budget::deliver(all))
+            .and_then(|all| finish(context, memo, all, &mut warnings))
     });
     let others = proxy.world.on_dataplanes().filter(|_| resources.is_ok());
     protocols
@@ -137,6 +157,7 @@ pub(crate) fn generate_sidecar(
         assignments: others
             .and_then(|others| Some(Assignments::new(&proxy, protocols?, assigned?, others))),
         first_use,
+        warnings,
     }
 }
 

@@ -20,6 +20,7 @@
 //!   people.
 //! - `first_use`: marks what a sidecar can load at its first use.
 //! - `catalogue`: lets a sidecar generate its outbounds itself, from rows that all proxies share.
+//! - `extensions`: fits finished resources to the extensions that an Envoy has.
 //! - `scrape`: the addresses at which Prometheus finds the metrics of proxies.
 //! - `native`: validates Envoy resources that users write.
 //! - `budget`: limits what generating one proxy may take. `trial` applies the limits to a policy
@@ -33,6 +34,7 @@ mod context;
 mod destination;
 pub mod dump;
 mod egress;
+mod extensions;
 mod first_use;
 mod gateway;
 mod generate;
@@ -58,6 +60,7 @@ pub use context::{
 };
 pub use destination::external::credentials::{CredentialsFlaw, credentials_flaw};
 pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};
+pub use extensions::{MISSING_EXTENSIONS_KEY, MissingExtensions};
 pub use first_use::FirstUse;
 pub use gateway::{CLIENT_CA_PREFIX, client_ca_flaw, listener_flaw, route_kind, virtual_hosts};
 pub use generate::{
@@ -70,6 +73,10 @@ pub use memo::{
     inputs::Instances,
     reach::{Client, Reach, Read, Reads},
     zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
+};
+pub use parts::{
+    http10::{HTTP10_ENABLED, HTTP10_LABEL},
+    resilience::RESILIENCE_FEATURE,
 };
 pub use policies::{
     OPA_CLUSTER, POLICIES, Policy, ROUTE_LOG_SCRIPT,

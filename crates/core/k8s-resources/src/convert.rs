@@ -181,8 +181,9 @@ struct MeshSpec {
 pub fn default_policies(zone: &Zone, mesh: &Object) -> Vec<Value> {
     let name = &mesh.metadata.name;
     let skipped = lenient::read::<MeshSpec>(&mesh.spec).skip_creating_initial_policies;
-    let all = ikada_admission::default_policies(name, zone.admission.create_mesh_routing_resources)
-        .into_iter();
+    let has_routing = zone.admission.create_mesh_routing_resources;
+    let all =
+        ikada_admission::default_policies(name, &mesh.metadata.labels, has_routing).into_iter();
     all.filter(|(kind, ..)| {
         !skipped
             .iter()

@@ -57,6 +57,11 @@ impl Planner {
         })
     }
 
+    /// The length of [`Planner::batched`].
+    pub fn count_batched(&self, mesh: &Arc<str>) -> usize {
+        self.index.of(&Fact::Batched(mesh.clone())).len()
+    }
+
     /// The meshes in which [`Planner::advance`] has left changes for a batch since the last call.
     pub fn take_deferred(&mut self) -> BTreeSet<Arc<str>> {
         std::mem::take(&mut self.deferred)

@@ -53,7 +53,7 @@ fn is_intended(resource: &Resource, mode: Mode) -> bool {
             "global"
         });
     let is_default = || {
-        ikada_admission::default_policies(resource.mesh(), true)
+        ikada_admission::default_policies(resource.mesh(), &labels::Labels::new(), true)
             .iter()
             .any(|(kind, name, _)| *kind == resource.kind() && name == resource.display_name())
     };

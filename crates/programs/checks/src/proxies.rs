@@ -189,10 +189,14 @@ struct Stream {
 /// What will fail later on a connected proxy.
 fn of_insight(proxy: &Key, insight: &Insight, now: Timestamp) -> Vec<Finding> {
     let warnings = insight.warnings.texts();
-    let mut all =
-        Vec::from_iter(warnings.map(|warning| {
-            Cause::EnvoyVersion.finding(Warning, proxy, warning, "Upgrade its Envoy.")
-        }));
+    let mut all = Vec::from_iter(warnings.map(|warning| {
+        Cause::EnvoyVersion.finding(
+            Warning,
+            proxy,
+            warning,
+            "Install an Envoy that has what the policy needs.",
+        )
+    }));
     let sidecar = insight
         .subscriptions
         .iter()

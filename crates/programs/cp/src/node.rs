@@ -625,6 +625,7 @@ impl Node {
             settings,
             refresh_interval: c.refresh_interval,
             batch_interval: ikada_proxies::BATCH_INTERVAL,
+            small_mesh: ikada_proxies::SMALL_MESH,
             zone_proxies: c.zone_proxies.clone(),
             insights: c.insights.clone(),
             health: c.health.clone(),

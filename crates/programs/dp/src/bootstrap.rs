@@ -203,6 +203,7 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
             "feature-strict-inbound-addresses",
         ),
         (args.reuse_port, "feature-reuse-port"),
+        (true, ikada_envoy::RESILIENCE_FEATURE),
         (
             args.rate_limit_service,
             ikada_model::kinds::mesh_global_rate_limit::FEATURE,

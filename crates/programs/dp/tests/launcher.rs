@@ -312,6 +312,7 @@ fn waits_starts_and_stops() {
             "feature-tcp-accesslog-via-named-pipe",
             "feature-strict-inbound-ports",
             "feature-reuse-port",
+            "feature-resilient-connections",
             "feature-otel-via-ikada-dp",
             "feature-embedded-dns",
             "feature-opa-via-ikada-dp"

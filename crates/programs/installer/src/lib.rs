@@ -243,6 +243,7 @@ impl Node {
         let mesh = json!({
             "type": "Mesh",
             "name": "default",
+            "labels": ikada_admission::installed_mesh_labels(),
             "meshServices": {"mode": "Exclusive"},
             "mtls": mtls,
         });

@@ -71,6 +71,7 @@ fn metadata(launcher: Launcher) -> Value {
     if launcher == Launcher::Installed {
         features.extend([
             "feature-strict-inbound-addresses",
+            ikada_envoy::RESILIENCE_FEATURE,
             "feature-otel-via-ikada-dp",
             "feature-transparent-proxy-in-dataplane-metadata",
             ikada_model::kinds::mesh_opa::FEATURE,

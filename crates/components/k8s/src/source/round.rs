@@ -283,7 +283,7 @@ impl Follower {
         self.accept(&write.key);
         // No user has written the default policies, or what is derived from a Pod.
         let is_default = |object: &Reference| {
-            default_policies(&write.key.mesh, true)
+            default_policies(&write.key.mesh, &ikada_model::Labels::new(), true)
                 .iter()
                 .any(|(_, name, _)| *name == object.id.name)
         };

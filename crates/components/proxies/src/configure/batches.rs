@@ -4,6 +4,7 @@
 //! their instances regenerates it at once. Any other instance costs nothing for that proxy until
 //! the next batch of its mesh, which covers all changes since the last one. A report makes its
 //! proxy current at once, and whoever waits for a revision starts the batch with that revision.
+//! In a small mesh, so does a changed or removed instance.
 
 use crate::{
     Proxies, Proxy, ProxyId,
@@ -143,8 +144,18 @@ impl Plan {
                     .deferred
                     .add(&mesh, revision..=revision)
             });
+            let is_small = self.planner.count_batched(&mesh) <= self.proxies.options.small_mesh;
+            let mut replaced = sets
+                .iter()
+                .flat_map(|set| &set.policy)
+                .filter_map(|change| change.before.as_ref());
+            let is_pressing = is_small
+                && replaced.any(|old| old.kind() == Kind::Dataplane && old.key.mesh == mesh);
             let batches = self.batches.entry(mesh).or_default();
             batches.schedule.gather(self.proxies.options.batch_interval);
+            if is_pressing {
+                batches.schedule.hurry();
+            }
         }
     }
 

@@ -162,6 +162,12 @@ impl Schedule {
         self.gathered_at.get_or_insert(Instant::now() + interval);
     }
 
+    /// Ends that wait, so that no proxy keeps a removed instance if the control plane fails next.
+    /// The pause after each batch still limits their share of the node's time.
+    pub(super) fn hurry(&mut self) {
+        self.gathered_at = Some(self.began);
+    }
+
     /// When the next batch begins, or `None` while none is needed.
     pub(super) fn due(&self, awaited: u64) -> Option<Instant> {
         self.gathered_at.map(|at| {

@@ -469,7 +469,7 @@ impl Proxies {
             .iter()
             .filter(|warning| !state.warnings.contains(warning))
         {
-            tracing::warn!(proxy = %proxy.id, warning, "the proxy's Envoy is too old for a policy");
+            tracing::warn!(proxy = %proxy.id, warning, "the proxy's Envoy cannot apply a policy");
         }
         state.warnings = warnings;
         state.insight_dirty = true;
@@ -512,9 +512,11 @@ impl Proxies {
             reach,
             assignments,
             first_use,
+            mut warnings,
         } = generation;
         outcome.reach = reach;
-        self.set_warnings(proxy, version_warnings(&context, &inputs.shared));
+        warnings.extend(version_warnings(&context, &inputs.shared));
+        self.set_warnings(proxy, warnings);
         let mut snapshot = self.assemble(world, proxy, dataplane, resources?)?;
         if let Some(catalogue) = &catalogue {
             snapshot = self.add_pages(proxy, &context, catalogue, snapshot);

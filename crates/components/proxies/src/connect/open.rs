@@ -14,7 +14,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use ikada_admission::{Context, Origin, WriteRequest, admit};
-use ikada_envoy::ProxyMetadata;
+use ikada_envoy::{MISSING_EXTENSIONS_KEY, MissingExtensions, ProxyMetadata};
 use ikada_model::{
     Json, ProxyKind, Resource,
     decode::{self, DecodeError},
@@ -353,9 +353,15 @@ impl Proxies {
         self: &Arc<Self>,
         id: ProxyId,
         open: StreamOpen,
-        (node_metadata, subscription): (Value, Subscription),
+        (mut node_metadata, subscription): (Value, Subscription),
         (registered, grant): (bool, Grant),
     ) -> ProxySession {
+        let missing = MissingExtensions::of_listed(open.extensions.config_types()).names();
+        if let Some(fields) = node_metadata.as_object_mut()
+            && !missing.is_empty()
+        {
+            fields.insert(MISSING_EXTENSIONS_KEY.to_owned(), missing.into());
+        }
         let node_metadata = self.connect.metadata.keep(node_metadata);
         let shared_metadata = node_metadata.shared().clone();
         let is_on_first_use = shared_metadata

@@ -57,10 +57,19 @@ fn report(services: &[&str]) -> Report {
 }
 
 impl Bench {
+    /// The mesh counts as large.
     pub(super) async fn with_services(batch_interval: Duration) -> (Bench, DropGuard) {
+        Bench::with_batches(batch_interval, 0).await
+    }
+
+    pub(super) async fn with_batches(
+        batch_interval: Duration,
+        small_mesh: usize,
+    ) -> (Bench, DropGuard) {
         let b = Bench::new(NEVER).await;
         let options = ProxiesOptions {
             batch_interval,
+            small_mesh,
             ..b.proxies.options.clone()
         };
         let b = Bench {

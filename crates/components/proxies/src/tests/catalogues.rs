@@ -435,3 +435,26 @@ async fn proxies_keep_their_configuration_while_the_builder_panics() {
     assert!(b.pending_states(revision).is_empty());
     assert_eq!(b.proxy("user").state.lock().error, None);
 }
+
+#[tokio::test]
+async fn only_a_small_mesh_gets_the_removal_of_an_unused_instance_at_once() {
+    let (b, _running) = Bench::with_batches(NEVER, 1).await;
+    b.move_instance("by-tag", "10.2.0.2").await;
+    let with_pages = b.sidecar("with-pages", &[]).await;
+    let with_marks = b.client("with-marks", Some(&[])).await;
+    assert!(knows(&with_pages, "10.2.0.2") && has(&with_marks, "by-tag", "10.2.0.2"));
+    b.apply(vec![Op::Delete {
+        key: b.id("by-tag").key(),
+        expect: Expect::Any,
+    }])
+    .await;
+    eventually("the removal", LIMIT, || {
+        !knows(&with_pages, "10.2.0.2") && !has(&with_marks, "by-tag", "10.2.0.2")
+    })
+    .await;
+
+    let user = b.sidecar("user", &["by-name"]).await;
+    b.move_instance("by-name", "10.3.0.3").await;
+    eventually("the push", LIMIT, || knows(&user, "10.3.0.3")).await;
+    assert!(!knows(&with_pages, "10.3.0.3"));
+}

@@ -65,6 +65,7 @@ pub(super) async fn connect(
     let credential = Some(token.to_owned());
     let open = StreamOpen {
         stream_id,
+        extensions: ikada_xds::Extensions::default(),
         node,
         credential,
         delta: true,

@@ -123,6 +123,7 @@ async fn the_insight_warns_while_a_policy_needs_a_newer_envoy() {
     let handle = StreamHandle::default();
     let open = StreamOpen {
         stream_id: 1,
+        extensions: ikada_xds::Extensions::default(),
         node,
         credential: None,
         delta: true,

@@ -7,7 +7,8 @@ use super::{
     rows::{DestinationRow, PolicyRow, Stub},
 };
 use crate::{
-    Budget, GenerateError, Generated, Memo, POLICIES, PatchError, Policy, Settings,
+    Budget, GenerateError, Generated, HTTP10_ENABLED, HTTP10_LABEL, Memo, MissingExtensions,
+    POLICIES, PatchError, Policy, Settings,
     destination::{Destination, resource, traits::Excerpt},
     first_use::{Surroundings, marks},
     memo::inputs::Tracked,
@@ -22,7 +23,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use ikada_first_use::catalogue::{Addresses, EVERY_SERVICE, Manifest, PageError, Replica, Table};
-use ikada_model::{Key, Kind, Mesh, Resource, Tags, Timestamp};
+use ikada_model::{Key, Kind, Labels, Mesh, Resource, Tags, Timestamp};
 use ikada_policy::{
     MatchOptions, Matched, PolicySpec, TypedMatch,
     budget::{self, Limit},
@@ -277,7 +278,10 @@ impl Expander {
                 ));
             }
         }
-        Ok(all.finish()?)
+        let mut resources = all.finish()?;
+        MissingExtensions::of_names(profile.missing_extensions.iter().map(String::as_str))
+            .leave_out(&memo, &mut resources)?;
+        Ok(resources)
     }
 }
 
@@ -301,10 +305,12 @@ impl Slice {
                 .ok_or(ExpandError::Unreadable("a resource"))
         };
         let mut slice = Slice::default();
-        slice.add(Resource::new(
-            Key::new(Kind::Mesh, "", mesh),
-            profile.mesh.clone().into(),
-        ));
+        let mut labels = Labels::new();
+        if profile.accepts_http10 {
+            labels.insert(HTTP10_LABEL.to_owned(), HTTP10_ENABLED.to_owned());
+        }
+        let key = Key::new(Kind::Mesh, "", mesh);
+        slice.add(Resource::new(key, profile.mesh.clone().into()).with_labels(labels));
 
         let mut tables = replica.tables();
         tables.retain(|table| matches!(table, Table::Policies(_)));

@@ -4,7 +4,10 @@ use super::{GENERATOR, patches, rows::only};
 use crate::{
     Generated,
     first_use::Surroundings,
-    parts::transparent::{Transparent, own_ports},
+    parts::{
+        http10,
+        transparent::{Transparent, own_ports},
+    },
     policies::{
         conf,
         outbound_rules::{Client, OutboundPolicies},
@@ -41,6 +44,10 @@ pub(super) struct Profile {
     pub(super) client: Client,
     /// Those that cannot change an outbound are empty, so that errors have the right index.
     pub(super) modifications: Vec<Modification>,
+    #[serde(default)]
+    pub(super) accepts_http10: bool,
+    #[serde(default)]
+    pub(super) missing_extensions: Vec<String>,
 }
 
 /// The manifest of a proxy with these finished resources. It is `None` if a patch needs all
@@ -69,6 +76,8 @@ pub(crate) fn of(
         membership: proxy.membership.clone(),
         client: said.client.for_any_policy(proxy, matched),
         modifications: patches::for_sidecar(modifications.unwrap_or_default(), resources)?,
+        accepts_http10: http10::is_enabled(proxy),
+        missing_extensions: proxy.context.metadata.missing_extensions.names(),
     };
     let text = |(ip, port)| Some(SocketAddr::new(ip, u16::try_from(port).ok()?).to_string());
     let manifest = Manifest {

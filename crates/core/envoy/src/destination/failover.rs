@@ -7,6 +7,7 @@ use crate::{
     destination::{Destination, Target, gates, resource},
     view::MeshView,
     wire::{
+        encode::pack,
         proto::{seconds, u32v},
         resources::ClusterItem,
     },
@@ -15,9 +16,13 @@ use envoy_types::pb::envoy::{
     config::{
         cluster::v3::{OutlierDetection, UpstreamConnectionOptions},
         core::v3::{KeepaliveSettings, TcpKeepalive},
+        route::v3::retry_policy::{RetryHostPredicate, retry_host_predicate::ConfigType},
     },
-    extensions::upstreams::http::v3::http_protocol_options::{
-        UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
+    extensions::{
+        retry::host::previous_hosts::v3::PreviousHostsPredicate,
+        upstreams::http::v3::http_protocol_options::{
+            UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
+        },
     },
     r#type::v3::Percent,
 };
@@ -72,7 +77,15 @@ impl Destination {
 /// The dead ones get traffic only when none is left.
 const PANIC_THRESHOLD: Percent = Percent { value: 1.0 };
 
-fn ejection() -> OutlierDetection {
+/// Makes a retry choose an endpoint that the request has not tried.
+pub(crate) fn omit_previous_hosts() -> RetryHostPredicate {
+    RetryHostPredicate {
+        name: "envoy.retry_host_predicates.previous_hosts".to_owned(),
+        config_type: Some(ConfigType::TypedConfig(pack(&PreviousHostsPredicate {}))),
+    }
+}
+
+pub(crate) fn ejection() -> OutlierDetection {
     OutlierDetection {
         split_external_local_origin_errors: true,
         consecutive_local_origin_failure: u32v(FAILURES),

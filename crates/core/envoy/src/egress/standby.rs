@@ -23,16 +23,11 @@ use envoy_types::pb::{
             core::v3::BackoffStrategy,
             route::v3::{
                 RetryPolicy,
-                retry_policy::{
-                    RetryHostPredicate, RetryPriority, retry_host_predicate, retry_priority,
-                },
+                retry_policy::{RetryPriority, retry_priority},
                 route,
             },
         },
-        extensions::retry::{
-            host::previous_hosts::v3::PreviousHostsPredicate,
-            priority::previous_priorities::v3::PreviousPrioritiesConfig,
-        },
+        extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig,
     },
     google::protobuf::Duration,
 };
@@ -126,12 +121,7 @@ impl Standby {
         RetryPolicy {
             retry_on: "connect-failure".to_owned(),
             num_retries: u32v(self.skipped),
-            retry_host_predicate: vec![RetryHostPredicate {
-                name: "envoy.retry_host_predicates.previous_hosts".to_owned(),
-                config_type: Some(retry_host_predicate::ConfigType::TypedConfig(pack(
-                    &PreviousHostsPredicate {},
-                ))),
-            }],
+            retry_host_predicate: vec![failover::omit_previous_hosts()],
             host_selection_retry_max_attempts: self.widest.into(),
             retry_priority: Some(RetryPriority {
                 name: "envoy.retry_priorities.previous_priorities".to_owned(),

@@ -253,6 +253,7 @@ fn filters(proxy: &ProxyView<'_>, i: &Inb<'_>) -> Vec<NetworkFilter> {
         routes,
     );
     super::web_sockets::accept(proxy, &mut hcm);
+    super::http10::accept(proxy, &mut hcm);
     hcm.routes.request_headers_to_remove = vec![SENDER.to_owned()];
     let m = &mut hcm.manager;
     m.common_http_protocol_options = Some(HttpProtocolOptions {
@@ -319,6 +320,8 @@ fn add_listener(proxy: &ProxyView<'_>, set: &mut ResourceSet, i: &Inb<'_>, trans
             stat_prefix: proxy.naming.stat_prefix(&i.listener),
             traffic_direction: TrafficDirection::Inbound as i32,
             enable_reuse_port: boolv(proxy.context.metadata.has_feature("feature-reuse-port")),
+            // A redirected connection has the socket options of the passthrough listener.
+            tcp_keepalive: super::resilience::client_probes(proxy).filter(|_| !transparent),
             bind_to_port: if transparent { boolv(false) } else { None },
             ..Default::default()
         },

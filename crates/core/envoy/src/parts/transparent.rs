@@ -9,6 +9,7 @@ use crate::{
         dynamic_config::{Body, DynamicConfig},
         outbound::Outbound,
         permitted::{Permissions, Permitted},
+        resilience::{self, Resilience},
     },
     view::{MeshView, ProxyView},
     wire::{
@@ -128,14 +129,16 @@ impl Transparent {
             if proxy.mesh.passthrough() {
                 set.add_cluster(original_dst(&name));
             }
-            set.add_listener(passthrough(
+            let mut outbound = passthrough(
                 proxy,
                 &name,
                 any,
                 self.outbound_port,
                 TrafficDirection::Outbound,
                 vec![to(&name)],
-            ));
+            );
+            outbound.listener.drain_type = Resilience::of(proxy).drain_type();
+            set.add_listener(outbound);
             if self.inbound_port == 0 {
                 continue;
             }
@@ -256,6 +259,7 @@ fn inbound_passthrough(
     );
     item.listener.enable_reuse_port =
         boolv(proxy.context.metadata.has_feature("feature-reuse-port"));
+    item.listener.tcp_keepalive = resilience::client_probes(proxy);
     item
 }
 

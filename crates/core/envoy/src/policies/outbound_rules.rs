@@ -7,6 +7,7 @@ use crate::{
         spread::{self, Spread},
     },
     memo::{ByPtr, Memo, Remembered},
+    parts::resilience::Resilience,
     policies::{
         POLICIES, Reporter, conf,
         http_route::service_of,
@@ -184,6 +185,8 @@ pub(crate) struct Client {
     reporter: Option<Arc<Reporter>>,
     /// How it calls ExternalServices.
     pub(crate) caller: Caller,
+    #[serde(default)]
+    pub(crate) resilience: Resilience,
     /// Its legacy policies, in a mesh that has a TrafficRoute.
     #[serde(skip)]
     pub(crate) legacy: Option<LegacyClient>,
@@ -254,6 +257,7 @@ impl OutboundPolicies {
                 tls,
                 reporter,
                 caller: Caller::of(proxy),
+                resilience: Resilience::of(proxy),
                 legacy: None,
             },
             lists,

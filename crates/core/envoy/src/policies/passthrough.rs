@@ -226,6 +226,7 @@ impl Allowed {
         let requests = |matcher: FilterChainMatch, name: String, hosts: Vec<VirtualHost>| {
             let mut hcm = manager(&name, &proxy.known_internal(), &name, "", Vec::new());
             hcm.routes.virtual_hosts = hosts;
+            crate::parts::http10::accept(proxy, &mut hcm);
             chain(name, matcher, http(hcm))
         };
         for ((port, compared), (place, protocol)) in &self.addresses {

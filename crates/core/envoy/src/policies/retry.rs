@@ -7,10 +7,12 @@ use super::{
     http_route::header,
 };
 use crate::{
+    destination::failover,
+    parts::resilience,
     policies::outbound_rules::Lookup,
     wire::{
         encode::pack,
-        proto::{exact, string_struct},
+        proto::{exact, string_struct, u32v},
         resources::{Chain, ListenerItem, Protocol},
     },
 };
@@ -28,10 +30,7 @@ use envoy_types::pb::envoy::{
         },
     },
     extensions::retry::{
-        host::{
-            omit_host_metadata::v3::OmitHostMetadataConfig,
-            previous_hosts::v3::PreviousHostsPredicate,
-        },
+        host::omit_host_metadata::v3::OmitHostMetadataConfig,
         priority::previous_priorities::v3::PreviousPrioritiesConfig,
     },
 };
@@ -63,12 +62,15 @@ pub(super) fn defaults(part: &str) -> serde_json::Value {
 fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
     let destination = outbound.destination;
     let conf: Conf = outbound.conf().unwrap_or_default();
-    if destination.protocol == Protocol::Tcp {
-        if let Some(attempts) = wrapped(conf.tcp.and_then(|tcp| tcp.max_connect_attempt)) {
-            chain
-                .tcp_proxies_mut()
-                .for_each(|t| t.max_connect_attempts = Some(attempts));
+    let is_tcp = destination.protocol == Protocol::Tcp;
+    let attempts = wrapped(conf.tcp.as_ref().and_then(|tcp| tcp.max_connect_attempt));
+    for tcp in chain.tcp_proxies_mut() {
+        // Kuma ignores the field for other protocols, but it must be able to replace the default.
+        if is_tcp || tcp.max_connect_attempts == u32v(resilience::ATTEMPTS) {
+            tcp.max_connect_attempts = attempts.or(tcp.max_connect_attempts);
         }
+    }
+    if is_tcp {
         return;
     }
     for hcm in chain.hcms_mut() {
@@ -76,13 +78,24 @@ fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
             let of_route: Option<Conf> = outbound.conf_of_route(&r.name);
             // A route of a real destination keeps that one's retries where its own conf has none.
             if of_route.is_none() || destination.section_kri.is_some() {
-                set_policy(r, policy(destination.protocol, &conf));
+                edit_route(r, destination.protocol, &conf);
             }
             if let Some(conf) = of_route {
-                set_policy(r, policy(destination.protocol, &conf));
+                edit_route(r, destination.protocol, &conf);
             }
         }
     }
+}
+
+fn edit_route(route: &mut Route, protocol: Protocol, conf: &Conf) {
+    let retries = match protocol {
+        Protocol::Grpc => conf.grpc.as_ref().and_then(|grpc| grpc.num_retries),
+        _ => conf.http.as_ref().and_then(|http| http.num_retries),
+    };
+    if retries == Some(0) {
+        resilience::stop_retrying(route);
+    }
+    set_policy(route, policy(protocol, conf));
 }
 
 fn set_policy(r: &mut Route, policy: Option<RetryPolicy>) {
@@ -246,10 +259,8 @@ fn host_selection(out: &mut RetryPolicy, conf: &Predicate) {
     };
     match conf.predicate {
         PredicateType::OmitPreviousHosts => {
-            out.retry_host_predicate.push(predicate(
-                "envoy.retry_host_predicates.previous_hosts",
-                pack(&PreviousHostsPredicate {}),
-            ));
+            out.retry_host_predicate
+                .push(failover::omit_previous_hosts());
         }
         PredicateType::OmitHostsWithTags => {
             let mut tags = conf.tags.clone().unwrap_or_default();

@@ -5,7 +5,11 @@ use crate::{
     context::{Generated, type_urls},
     destination::{Destination, assignments::Made},
     memo::{ByPtr, Remembered, measure, weight},
-    parts::outbound::{Outbound, listener},
+    parts::{
+        http10,
+        outbound::{Outbound, listener},
+        resilience::{self, Resilience},
+    },
     policies::{
         self, Reporter, http_route,
         legacy::outbound::{Hop, LegacyOutbound},
@@ -62,6 +66,7 @@ pub(crate) struct TrafficPathKey {
     sender: Arc<str>,
     reporter: Option<Arc<Reporter>>,
     legacy: Option<Arc<LegacyOutbound>>,
+    resilience: Resilience,
     unified: bool,
     membership: Arc<Membership>,
     ipv6: bool,
@@ -151,6 +156,7 @@ fn ready(
         sender: said.client.sender.clone(),
         reporter: said.reporter(&effective),
         legacy: legacy.clone(),
+        resilience: said.client.resilience,
         unified: mesh_view.naming.unified,
         membership: mesh_view.membership.clone(),
         ipv6: mesh_view.ipv6,
@@ -174,7 +180,10 @@ fn ready(
     let (made, effort) = measure(|| {
         let (way, trace) = mesh_view.traced(key.way.clone(), make)?;
         let listener = way.chains.as_ref().map(|chains| {
-            let listener = listener(mesh_view, outbound);
+            let listener = Listener {
+                drain_type: said.client.resilience.drain_type(),
+                ..listener(mesh_view, outbound)
+            };
             of_bytes(
                 type_urls::LISTENER,
                 &listener.name,
@@ -233,6 +242,12 @@ fn make_way(
         sender = tags.unwrap_or(sender);
     }
     let chains = chain.map(|mut chain| {
+        for hcm in chain.hcms_mut() {
+            http10::accept(mesh_view, hcm);
+        }
+        if said.client.resilience.skips_instances {
+            resilience::retry_connections(&mut chain);
+        }
         policies::edit_chain(
             mesh_view,
             &mut chain,
@@ -241,6 +256,9 @@ fn make_way(
             said.reporter(effective).as_deref(),
             skipped,
         );
+        if said.client.resilience.skips_instances {
+            resilience::retry_elsewhere(&mut chain);
+        }
         if !sender.is_empty() {
             let header = headers::option(SENDER, sender, Default::default());
             chain

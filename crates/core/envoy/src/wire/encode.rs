@@ -14,7 +14,7 @@ use envoy_types::pb::google::protobuf::Any;
 use ikada_pki::sha256;
 use ikada_policy::budget;
 use prost::{Message, Name};
-use std::sync::OnceLock;
+use std::{ops::Range, sync::OnceLock};
 
 /// Names and numbers of fields are the same in every process, and a lookup must be quick.
 type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::FixedState>;
@@ -91,6 +91,29 @@ fn field(bytes: &[u8], at: &mut usize) -> Option<(u32, Option<usize>)> {
     let content = (tag & 7 == 2).then_some(*at);
     *at = at.checked_add(len).filter(|end| *end <= bytes.len())?;
     Some((u32::try_from(tag >> 3).ok()?, content))
+}
+
+/// A field of an encoded message.
+pub(crate) struct Field<'m> {
+    pub(crate) number: u32,
+    /// Its place in the message, including its key.
+    pub(crate) range: Range<usize>,
+    /// It is empty for a field without a length.
+    pub(crate) content: &'m [u8],
+}
+
+/// The fields of a message, up to the first that cannot be read.
+pub(crate) fn fields(message: &[u8]) -> impl Iterator<Item = Field<'_>> {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        let start = at;
+        let (number, content) = field(message, &mut at)?;
+        Some(Field {
+            number,
+            range: start..at,
+            content: message.get(content.unwrap_or(at)..at)?,
+        })
+    })
 }
 
 /// Visits the content of every field that has a length, at any depth and also inside an `Any`.

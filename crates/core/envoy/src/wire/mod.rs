@@ -6,6 +6,7 @@ pub(crate) mod hcm;
 pub(crate) mod headers;
 pub(crate) mod inspectors;
 pub mod json;
+pub(crate) mod keepalive;
 pub(crate) mod lenient;
 pub(crate) mod merge;
 pub(crate) mod naming;

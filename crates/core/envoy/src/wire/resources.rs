@@ -6,7 +6,7 @@ use crate::{
     context::{GenerateError, Generated, type_urls},
     wire::{
         encode::{TYPE_PREFIX, canonical, pack, version},
-        inspectors,
+        inspectors, keepalive,
         proto::{sanitize, seconds, u32v},
     },
 };
@@ -219,6 +219,7 @@ impl ClusterItem {
         );
     }
     pub(crate) fn finish(mut self) -> Cluster {
+        keepalive::probe_servers(&mut self.cluster);
         if let Some(mut http) = self.http {
             // Envoy refuses options without a protocol choice.
             http.upstream_protocol_options.get_or_insert_with(|| {

@@ -106,6 +106,7 @@ fn listen(
         stat_prefix: name.clone(),
         name,
         traffic_direction: TrafficDirection::Inbound as i32,
+        tcp_keepalive: crate::parts::resilience::client_probes(proxy),
         enable_reuse_port: boolv(proxy.context.metadata.has_feature("feature-reuse-port")),
         ..Default::default()
     };

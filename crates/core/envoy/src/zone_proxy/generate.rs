@@ -178,6 +178,7 @@ fn listener(proxy: &ProxyView<'_>, role: &Role<'_>) -> Result<Listener, Generate
         stat_prefix: unified.unwrap_or_default(),
         address: socket(address, role.port),
         traffic_direction: TrafficDirection::Inbound as i32,
+        tcp_keepalive: crate::parts::resilience::client_probes(proxy),
         enable_reuse_port: boolv(proxy.context.metadata.has_feature("feature-reuse-port")),
         ..Default::default()
     };

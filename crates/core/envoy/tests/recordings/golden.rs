@@ -20,7 +20,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const ZONE: &str = "east";
+pub const ZONE: &str = "east";
 
 fn input(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -28,7 +28,14 @@ fn input(name: &str) -> PathBuf {
         .join(name)
 }
 
-fn zone() -> Filler {
+/// Adds the sample policies of a kind.
+pub fn add_policies(zone: &mut Filler, kind: &str) {
+    for policy in yaml(&input(&format!("policies/{kind}.yaml"))) {
+        zone.put_in_zone(&policy, ZONE);
+    }
+}
+
+pub fn zone() -> Filler {
     zone_of("mesh.yaml")
 }
 
@@ -143,9 +150,7 @@ fn each_legacy_policy() {
 #[test]
 fn a_proxy_without_an_evaluator_denies_requests_and_gets_no_modules() {
     let mut zone = zone();
-    yaml(&input("policies/MeshOPA.yaml"))
-        .iter()
-        .for_each(|policy| zone.put_in_zone(policy, ZONE));
+    add_policies(&mut zone, "MeshOPA");
     let own = generated(&zone, "shop").to_string();
     let stock = configuration(&zone.world, ZONE, "shop", &ProxyMetadata::default()).to_string();
     assert!(own.contains("failureModeAllow") && own.contains("package reads"));

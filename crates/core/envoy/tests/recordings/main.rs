@@ -5,6 +5,8 @@ mod additions;
 mod bootstrap;
 mod cases;
 mod common;
+mod connections;
+mod extensions;
 mod first_use;
 mod forwarding;
 mod gateways;

@@ -76,7 +76,8 @@ fn resources(case: &Case) -> Result<Vec<Resource>> {
         .filter(|r| r.kind() == Kind::Mesh && case.spec["initial_policies"] == true);
     let defaults: Vec<Resource> = meshes
         .flat_map(|mesh| {
-            let policies = ikada_admission::default_policies(mesh.name(), false).into_iter();
+            let policies =
+                ikada_admission::default_policies(mesh.name(), &mesh.labels, false).into_iter();
             policies.map(|(kind, name, spec)| {
                 Resource::new(Key::new(kind, mesh.name(), &name), Json::from_value(&spec))
             })

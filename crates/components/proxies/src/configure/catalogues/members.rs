@@ -94,6 +94,10 @@ impl Members {
         self.many.streams.remove(&stream);
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.all.len()
+    }
+
     pub(super) fn edition_of(&self, proxy: &Proxy) -> Option<Arc<Edition>> {
         Some(self.all.get(&proxy.stream_id)?.edition.clone())
     }

@@ -124,6 +124,10 @@ impl MeshCatalogues {
             let followed = match build {
                 Build::Current(builder) => catch_unwind(AssertUnwindSafe(|| {
                     let changes = self.proxies.follow_world(builder, &self.mesh, inputs);
+                    let is_small = self.members.count() <= self.proxies.options.small_mesh;
+                    if is_small && !changes.pressing.is_empty() {
+                        self.schedule.hurry();
+                    }
                     (!changes.is_empty())
                         .then(|| self.members.affect(edition, &changes, &inputs.world))
                 }))

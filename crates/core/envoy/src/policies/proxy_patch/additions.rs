@@ -10,6 +10,7 @@ use super::ChangeError;
 use crate::{
     context::type_urls,
     destination::{failover, renewal},
+    parts::resilience,
     wire::{
         json,
         resources::{ClusterItem, HttpVersion, ProxyPart, encoded},
@@ -18,6 +19,7 @@ use crate::{
 use envoy_types::pb::envoy::config::cluster::v3::cluster::DiscoveryType;
 use ikada_model::JsonExt;
 use ikada_policy::budget;
+use prost::Message;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
@@ -42,6 +44,16 @@ const PINGS: Path = &[
     "connectionKeepalive",
 ];
 const TCP_KEEPALIVE: Path = &["upstreamConnectionOptions", "tcpKeepalive"];
+const UNIX_SOCKETS: Path = &[
+    "loadAssignment",
+    "endpoints",
+    EACH,
+    "lbEndpoints",
+    EACH,
+    "endpoint",
+    "address",
+    "pipe",
+];
 const EJECTION: Path = &["outlierDetection"];
 const RETRY_BUDGET: Path = &["circuitBreakers", "thresholds", EACH, "retryBudget"];
 const INSPECTOR_WAIT: &[Path] = &[
@@ -60,7 +72,7 @@ struct Addition {
     /// A modification that sets one of these takes its place.
     rivals: &'static [Path],
     /// Whether it would do harm in this resource.
-    is_harmful: fn(&Value) -> bool,
+    is_harmful: Option<fn(&Value) -> bool>,
 }
 
 const OF_CLUSTER: Addition = Addition {
@@ -68,7 +80,7 @@ const OF_CLUSTER: Addition = Addition {
     fields: &[],
     is_own: is_in_sample,
     rivals: &[],
-    is_harmful: |_| false,
+    is_harmful: None,
 };
 
 /// A single value without a rival elsewhere needs no row, because a modification replaces it.
@@ -76,7 +88,7 @@ const ADDITIONS: &[Addition] = &[
     Addition {
         fields: &[REQUEST_LIMIT],
         rivals: &[REQUEST_LIMIT, &["maxRequestsPerConnection"]],
-        is_harmful: |cluster| {
+        is_harmful: Some(|cluster| {
             let limits = select(
                 cluster,
                 &["circuitBreakers", "thresholds", EACH, "maxConnections"],
@@ -85,7 +97,7 @@ const ADDITIONS: &[Addition] = &[
                 .into_iter()
                 .filter_map(Value::as_u64)
                 .any(|limit| limit < u64::from(renewal::MIN_CONNECTIONS))
-        },
+        }),
         ..OF_CLUSTER
     },
     Addition {
@@ -103,7 +115,11 @@ const ADDITIONS: &[Addition] = &[
     },
     Addition {
         fields: &[TCP_KEEPALIVE],
-        rivals: &[TCP_KEEPALIVE],
+        rivals: &[
+            TCP_KEEPALIVE,
+            UNIX_SOCKETS,
+            &["upstreamBindConfig", "socketOptions"],
+        ],
         ..OF_CLUSTER
     },
     Addition {
@@ -127,14 +143,22 @@ const ADDITIONS: &[Addition] = &[
         rivals: INSPECTOR_WAIT,
         ..OF_CLUSTER
     },
+    Addition {
+        type_url: type_urls::LISTENER,
+        fields: &[&["tcpKeepalive"]],
+        is_own: |_, probes| is_in_sample(TCP_KEEPALIVE, probes),
+        rivals: &[&["tcpKeepalive"], &["socketOptions"], &["enableReusePort"]],
+        ..OF_CLUSTER
+    },
     // The retries of a route hide those of its virtual host.
     Addition {
         type_url: VIRTUAL_HOST,
         fields: &[&["routes", EACH, "route", "retryPolicy"]],
         is_own: |_, retries| {
-            retries["retryOn"] == "connect-failure"
+            let is_of_egress = retries["retryOn"] == "connect-failure"
                 && retries["retryPriority"].is_object()
-                && retries["retryBackOff"].is_null()
+                && retries["retryBackOff"].is_null();
+            is_of_egress || *retries == *CONNECT_RETRIES
         },
         rivals: &[&["retryPolicy"], &["routes", EACH, "route", "retryPolicy"]],
         ..OF_CLUSTER
@@ -153,18 +177,37 @@ fn cluster(edit: fn(&mut ClusterItem)) -> Value {
     .unwrap_or_default()
 }
 
-/// A cluster with what Ikada adds for the way to other zones. The first proxy that needs it does
-/// not pay for it.
-static SAMPLE: LazyLock<Value> = LazyLock::new(|| {
-    let edit = |item: &mut ClusterItem| {
+/// Clusters with what Ikada adds for the way to other zones, and within a zone. The first proxy
+/// that needs them does not pay for them.
+static SAMPLES: LazyLock<[Value; 2]> = LazyLock::new(|| {
+    let to_other_zones = |item: &mut ClusterItem| {
         failover::watch(item);
         renewal::limit_requests(item);
     };
-    budget::run(budget::Limits::POLICY, || cluster(edit)).unwrap_or_default()
+    let both = || {
+        [
+            cluster(to_other_zones),
+            cluster(resilience::eject_instances),
+        ]
+    };
+    budget::run(budget::Limits::POLICY, both).unwrap_or_default()
+});
+
+static CONNECT_RETRIES: LazyLock<Value> = LazyLock::new(|| {
+    let as_json = || {
+        let bytes = resilience::connect_retries().encode_to_vec();
+        json::to_value("envoy.config.route.v3.RetryPolicy", &bytes).unwrap_or_default()
+    };
+    budget::run(budget::Limits::POLICY, as_json).unwrap_or_default()
 });
 
 fn is_in_sample(path: Path, value: &Value) -> bool {
-    select(&SAMPLE, path) == [value]
+    SAMPLES.iter().any(|sample| select(sample, path) == [value])
+}
+
+/// Whether a key is this field, in either of protobuf's spellings.
+fn is_spelling_of(key: &str, field: &str) -> bool {
+    key.replace('_', "").eq_ignore_ascii_case(field)
 }
 
 fn select(value: &Value, path: Path) -> Vec<&Value> {
@@ -213,12 +256,23 @@ impl Addition {
             .for_each(|&path| remove(resource, path, &|value| (self.is_own)(path, value)));
     }
 
+    /// Nearly every cluster has an addition, so a modification of other fields is spared the trial.
+    fn may_be_contested(&self, written: &[&str]) -> bool {
+        let is_written = |field: &str| {
+            written
+                .iter()
+                .any(|key| key.is_empty() || is_spelling_of(key, field))
+        };
+        let mut rivals = self.rivals.iter().filter_map(|path| path.first().copied());
+        self.is_harmful.is_some() || rivals.any(is_written)
+    }
+
     /// A merge cannot set a boolean to false, so only the text of a patch shows that wish.
     fn is_turned_off_by(&self, patch: &Value) -> bool {
         let is_field = |key: &str| {
-            self.fields.iter().any(
-                |path| matches!(path, [name] if key.replace('_', "").eq_ignore_ascii_case(name)),
-            )
+            self.fields
+                .iter()
+                .any(|path| matches!(path, [name] if is_spelling_of(key, name)))
         };
         patch
             .entries()
@@ -227,18 +281,20 @@ impl Addition {
 }
 
 /// Edits a message of this type with `apply`, without the additions that it contests. `patch` is
-/// the value that is merged, if there is one.
+/// the value that is merged, if there is one. `written` has the message's own fields that it may
+/// change, where an empty name stands for all.
 pub(super) fn give_way(
     target: &mut Value,
     type_url: &str,
     patch: &Value,
+    written: &[&str],
     apply: impl Fn(&mut Value) -> Result<(), ChangeError>,
 ) -> Result<(), ChangeError> {
     for addition in ADDITIONS
         .iter()
         .filter(|addition| addition.type_url == type_url)
     {
-        if !addition.is_in(target) {
+        if !addition.is_in(target) || !addition.may_be_contested(written) {
             continue;
         }
         let is_contested = budget::temporary(|| {
@@ -247,7 +303,7 @@ pub(super) fn give_way(
             addition.remove_from(&mut plain);
             let mut trial = plain.clone();
             apply(&mut trial).is_ok()
-                && ((addition.is_harmful)(&trial)
+                && (addition.is_harmful.is_some_and(|harms| harms(&trial))
                     || addition
                         .rivals
                         .iter()
@@ -296,12 +352,15 @@ mod tests {
     }
 
     #[test]
-    fn every_field_that_is_added_for_other_zones_has_a_row() {
-        let mut rest = SAMPLE.clone();
-        assert!(leaves(&rest).len() > leaves(&cluster(|_| {})).len());
-        ADDITIONS
-            .iter()
-            .for_each(|addition| addition.remove_from(&mut rest));
-        assert_eq!(leaves(&rest), leaves(&cluster(|_| {})));
+    fn every_field_that_is_added_to_clusters_has_a_row() {
+        let mut plain = cluster(|_| {});
+        remove(&mut plain, TCP_KEEPALIVE, &|_| true);
+        for mut rest in SAMPLES.clone() {
+            assert!(leaves(&rest).len() > leaves(&plain).len());
+            for addition in ADDITIONS {
+                addition.remove_from(&mut rest);
+            }
+            assert_eq!(leaves(&rest), leaves(&plain));
+        }
     }
 }

@@ -10,6 +10,7 @@ use crate::{
     wire::{json, lenient, merge, naming::Naming, resources::HCM},
 };
 use ikada_model::{
+    JsonExt,
     kinds::mesh_proxy_patch::{
         Change, FilterMatch, FilterOperation, Modification, Operation, VirtualHostMatch,
     },
@@ -281,14 +282,20 @@ fn patch_value<O, M>(
     change: &Change<O, M>,
 ) -> Result<(), ChangeError> {
     if change.value.is_none() {
-        return give_way(target, type_url, &Value::Null, |target| {
-            json_patch::apply(target, change.json_patches.as_deref().unwrap_or_default())?;
+        let operations = change.json_patches.as_deref().unwrap_or_default();
+        let fields: Vec<&str> = operations
+            .iter()
+            .map(|operation| operation.path.split('/').nth(1).unwrap_or_default())
+            .collect();
+        return give_way(target, type_url, &Value::Null, &fields, |target| {
+            json_patch::apply(target, operations)?;
             *target = normal(type_url, target)?;
             Ok(())
         });
     }
     let patch = parsed(change.value.as_deref())?;
-    give_way(target, type_url, &patch, |target| {
+    let fields: Vec<&str> = patch.entries().map(|(key, _)| key.as_str()).collect();
+    give_way(target, type_url, &patch, &fields, |target| {
         merge_into(target, type_url, &patch)
     })
 }

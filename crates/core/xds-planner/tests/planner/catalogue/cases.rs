@@ -104,6 +104,20 @@ fn services_instances_and_outbound_policies_regenerate_no_proxy() {
 }
 
 #[test]
+fn a_sidecar_follows_the_labels_of_its_mesh_and_the_extensions_of_its_envoy() {
+    let mut bed = bed();
+    let labels = [(ikada_envoy::HTTP10_LABEL, ikada_envoy::HTTP10_ENABLED)];
+    let mesh = bed.node.world.mesh(MESH).unwrap().spec.parsed();
+    let broker = json!({"ports": [{"port": 9092, "appProtocol": "kafka"}]});
+    bed.node.apply(vec![
+        labelled(Kind::Mesh, "", MESH, &labels, mesh),
+        with_address(put(Kind::MeshService, MESH, "broker", broker), 2),
+    ]);
+    assert_eq!(bed.settle(), 1);
+    assert_eq!(bed.compare("after the change"), 2);
+}
+
+#[test]
 fn a_sidecar_gets_no_backend_no_server_behind_an_egress_and_no_policy_of_others() {
     let mut bed = bed();
     let team = |name: &str| json!({"kind": "Dataplane", "labels": {"team": name}});

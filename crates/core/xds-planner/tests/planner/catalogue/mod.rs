@@ -11,7 +11,7 @@ use crate::{
     random::{MESHES, Random},
 };
 use ikada_envoy::{
-    Generation, Memo, ProxyContext, ProxyMetadata,
+    Generation, MISSING_EXTENSIONS_KEY, Memo, ProxyContext, ProxyMetadata, RESILIENCE_FEATURE,
     catalogue::{self, Builder, Changes, Edition, Effect},
     generate_shared, generate_traced, json,
     type_urls::{CLUSTER, SECRET},
@@ -73,9 +73,13 @@ impl Bed {
 
     fn connect(&mut self, name: &str, has_unified_naming: bool, is_of_other_release: bool) {
         self.settle();
-        let mut features = vec![FEATURE, "feature-embedded-dns"];
+        let mut features = vec![FEATURE, RESILIENCE_FEATURE, "feature-embedded-dns"];
         features.extend(has_unified_naming.then_some("feature-unified-resource-naming"));
-        let metadata = json!({"features": features, "dataplane.dns.port": "15053"});
+        let metadata = json!({
+            "features": features,
+            "dataplane.dns.port": "15053",
+            MISSING_EXTENSIONS_KEY: ["envoy.filters.network.kafka_broker"],
+        });
         let proxy = Proxy {
             metadata: ProxyMetadata::from_json(&metadata),
             is_of_other_release,

@@ -177,7 +177,7 @@ export function insightProblems(insight: Insight | undefined, now = Date.now()):
     problems.unshift({ tone: "bad", title: "Stale address", detail });
   }
   for (const detail of insight.warnings ?? [])
-    problems.push({ tone: "warn", title: "Envoy is too old for a policy", detail });
+    problems.push({ tone: "warn", title: "Envoy cannot apply a policy", detail });
   if (kumaDp?.version?.startsWith("2.") && !kumaDp.kumaCpCompatible) {
     problems.push({
       tone: "warn",

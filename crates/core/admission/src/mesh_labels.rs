@@ -1,0 +1,89 @@
+//! The labels of a Mesh that are settings. Without them, a mesh behaves as in Kuma.
+
+use ikada_envoy::{HTTP10_ENABLED, HTTP10_LABEL};
+use ikada_model::Labels;
+
+/// This label chooses the default policies, so it counts only when the mesh is created.
+const INITIAL_POLICIES: &str = "ikada.io/initial-policies";
+const STREAMING: &str = "streaming";
+
+/// Each label, with the value that turns it on and the one that is the default.
+const SETTINGS: [[&str; 3]; 2] = [
+    [HTTP10_LABEL, HTTP10_ENABLED, "disabled"],
+    [INITIAL_POLICIES, STREAMING, "kuma"],
+];
+
+/// The labels of the mesh that `ikada-cp init` or an installation on Kubernetes creates.
+pub fn installed_mesh_labels() -> Labels {
+    SETTINGS
+        .map(|[label, on, _]| (label.to_owned(), on.to_owned()))
+        .into()
+}
+
+/// Whether the default policies let a request last for any time.
+pub(crate) fn is_streaming(labels: &Labels) -> bool {
+    labels
+        .get(INITIAL_POLICIES)
+        .is_some_and(|value| value == STREAMING)
+}
+
+/// `stored` has the labels of the mesh before the write, if it exists.
+pub(crate) fn warnings(labels: &Labels, stored: Option<&Labels>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for [label, on, off] in SETTINGS {
+        if labels
+            .get(label)
+            .is_some_and(|value| value != on && value != off)
+        {
+            warnings.push(format!(
+                "labels[{label:?}]: the value has no effect; use {on:?} or {off:?}"
+            ));
+        }
+    }
+    let Some(stored) = stored else {
+        return warnings;
+    };
+    if is_streaming(labels) && !is_streaming(stored) {
+        warnings.push(format!(
+            "labels[{INITIAL_POLICIES:?}]: has no effect on an existing mesh; set requestTimeout \
+             in its MeshTimeout and perTryTimeout in its MeshRetry to 0s"
+        ));
+    }
+    let was_enabled = stored
+        .get(HTTP10_LABEL)
+        .is_some_and(|value| value == HTTP10_ENABLED);
+    if was_enabled && !labels.contains_key(HTTP10_LABEL) {
+        warnings.push(format!(
+            "labels[{HTTP10_LABEL:?}]: this write removes the label, so sidecars reject HTTP/1.0"
+        ));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::default_policies;
+
+    #[test]
+    fn only_a_streaming_mesh_has_no_limit_on_requests_or_attempts() {
+        for (labels, has_limits) in [(Labels::new(), true), (installed_mesh_labels(), false)] {
+            let policies = format!("{:?}", default_policies("m", &labels, false));
+            assert_eq!(policies.contains("15s"), has_limits);
+            assert_eq!(policies.contains("16s"), has_limits);
+        }
+    }
+
+    #[test]
+    fn a_label_that_is_wrong_late_or_lost_gets_a_warning() {
+        let installed = installed_mesh_labels();
+        let none = Labels::new();
+        let http10 = |value: &str| Labels::from([(HTTP10_LABEL.to_owned(), value.to_owned())]);
+        assert!(warnings(&installed, None).is_empty());
+        assert!(warnings(&installed, Some(&installed)).is_empty());
+        assert!(warnings(&http10("disabled"), Some(&installed)).is_empty());
+        assert!(warnings(&http10("true"), None)[0].contains("use \"enabled\""));
+        assert!(warnings(&installed, Some(&none))[0].contains("an existing mesh"));
+        assert!(warnings(&none, Some(&installed))[0].contains("reject HTTP/1.0"));
+    }
+}

@@ -1,0 +1,67 @@
+//! TCP keepalive between machines. The probes of an application end at its own sidecar, so the
+//! sidecar has to notice a dead peer and close the application's connection.
+//!
+//! `TCP_USER_TIMEOUT` is not set, because Linux also applies it to a live peer that reads slowly.
+
+use super::proto::u32v;
+use envoy_types::pb::envoy::config::{
+    cluster::v3::{
+        Cluster,
+        cluster::{ClusterDiscoveryType, DiscoveryType},
+    },
+    core::v3::{TcpKeepalive, address::Address},
+    endpoint::v3::{LbEndpoint, lb_endpoint::HostIdentifier},
+};
+use std::net::IpAddr;
+
+/// These probes close a connection 30 seconds after the last packet of its peer.
+pub(crate) fn probes() -> TcpKeepalive {
+    TcpKeepalive {
+        keepalive_time: u32v(10),
+        keepalive_interval: u32v(5),
+        keepalive_probes: u32v(4),
+    }
+}
+
+/// Makes a cluster probe its connections, unless it does so already or they stay on the machine.
+pub(crate) fn probe_servers(cluster: &mut Cluster) {
+    if !is_local(cluster) {
+        let options = cluster.upstream_connection_options.get_or_insert_default();
+        options.tcp_keepalive.get_or_insert_with(probes);
+    }
+}
+
+fn is_local(cluster: &Cluster) -> bool {
+    let is_static = cluster.cluster_discovery_type
+        == Some(ClusterDiscoveryType::Type(DiscoveryType::Static as i32));
+    let mut addresses = cluster
+        .load_assignment
+        .iter()
+        .flat_map(|assignment| &assignment.endpoints)
+        .flat_map(|locality| &locality.lb_endpoints)
+        .filter_map(address_of);
+    // With these options, Envoy cannot connect to a Unix socket.
+    let has_pipe = addresses
+        .clone()
+        .any(|address| matches!(address, Address::Pipe(_)));
+    // Only the clusters that lead to the proxy's own application choose their source address.
+    let is_inbound = cluster.upstream_bind_config.is_some();
+    has_pipe || is_inbound || is_static && addresses.all(is_loopback)
+}
+
+fn address_of(endpoint: &LbEndpoint) -> Option<&Address> {
+    let HostIdentifier::Endpoint(endpoint) = endpoint.host_identifier.as_ref()? else {
+        return None;
+    };
+    endpoint.address.as_ref()?.address.as_ref()
+}
+
+fn is_loopback(address: &Address) -> bool {
+    let Address::SocketAddress(socket) = address else {
+        return false;
+    };
+    socket
+        .address
+        .parse()
+        .is_ok_and(|ip: IpAddr| ip.is_loopback())
+}

@@ -1,0 +1,1 @@
+"""Connections through sidecars: dead peers, removed instances, draining and protocols."""
