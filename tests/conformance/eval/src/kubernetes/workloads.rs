@@ -227,6 +227,13 @@ pub fn bypass(case: &Case) -> anyhow::Result<Value> {
     {
         let mut resource = to_value(added.type_url, &added.bytes)?;
         resource["@type"] = added.type_url.into();
+        // The runner of these cases does not read exceptions.yaml, which lists the keepalive.
+        if added.type_url == ikada_envoy::type_urls::CLUSTER {
+            resource
+                .as_object_mut()
+                .and_then(|cluster| cluster.remove("upstreamConnectionOptions"))
+                .context("the cluster has no keepalive")?;
+        }
         resources.push(json!({"name": &*added.name, "resource": resource}));
     }
     Ok(json!({"resources": resources}))
