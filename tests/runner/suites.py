@@ -158,8 +158,8 @@ SUITES = {
     "root": Suite(
         FIREWALL,
         "needs root",
-        full=(pytest("first_use", seconds=50),),
-        short=(pytest("first_use", seconds=50),),
+        full=(pytest("first_use", seconds=65),),
+        short=(pytest("first_use", seconds=65),),
     ),
     "outages": Suite(
         FIREWALL,

@@ -6,7 +6,16 @@ import sys
 
 import pytest
 
-from tests.system.harness import Kubernetes, Node, Process, ip, wait_until, wait_until_equal
+from tests.system.harness import (
+    Json,
+    Kubernetes,
+    Node,
+    Process,
+    fetch,
+    ip,
+    wait_until,
+    wait_until_equal,
+)
 from tests.system.harness.kubernetes import API_SERVER
 
 from .objects import KUMA
@@ -29,6 +38,10 @@ print(connection.recv(12).decode())"""
 def has_outbound(node: Node, address: str) -> bool:
     configs = node.get("/meshes/paths/dataplanes/web-1.paths/xds")["configs"]
     return f"outbound:{address}:80" in json.dumps(configs)
+
+
+def load_counts(web: SimulatedPod) -> Json:
+    return dict(json.loads(fetch(f"http://{web.address}:9902/services")))
 
 
 @pytest.fixture(scope="module")
@@ -54,9 +67,12 @@ class TestAddresses:
         wait_until_equal(lambda: web.curl(f"http://{OUTSIDE}:8081"), 200)
 
     def test_a_first_connection_loads_its_service_and_survives_a_new_one(self, node, web):
+        before = load_counts(web)
+        assert before["catalogue"]
         command = [*web.enter, sys.executable, "-c", CLIENT, UNUSED]
         held = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         wait_until(lambda: has_outbound(node, UNUSED))
+        assert load_counts(web)["loadsByConnection"] == before["loadsByConnection"] + 1
         address = web.add_service("late")
         wait_until_equal(lambda: web.call(address), 404)
         assert held.communicate("\n")[0].strip() == "HTTP/1.1 404"

@@ -1,6 +1,6 @@
 //! Finds, starts and stops the Envoy process.
 
-use crate::{envoy_output, handover};
+use crate::{envoy_output, first_use::Library, handover};
 use anyhow::{Context, anyhow, bail};
 use nix::{
     sys::{
@@ -212,6 +212,7 @@ pub async fn try_out(binary: &Path, work_dir: &Path) -> anyhow::Result<()> {
         concurrency: 1,
         log_level: "error",
         component_log_level: None,
+        library: None,
     };
     let mut envoy = launch.start(&config, Some(&alone))?;
     let exit = tokio::time::timeout(TIME, envoy.wait()).await.ok();
@@ -327,6 +328,8 @@ pub struct Launch<'a> {
     pub log_level: &'a str,
     /// `--component-log-level`.
     pub component_log_level: Option<&'a str>,
+    /// The library that holds connections until their services are loaded.
+    pub library: Option<&'a Library>,
 }
 
 impl Launch<'_> {
@@ -371,6 +374,9 @@ impl Launch<'_> {
             .args(self.arguments(config, hot_restart))
             .stdin(Stdio::null())
             .process_group(0);
+        if let Some(library) = self.library {
+            library.add_to(&mut command);
+        }
         let pipe = || io::pipe().context("cannot create a pipe for Envoy's output");
         let stdout = pipe()?;
         let stderr = pipe()?;
@@ -560,6 +566,7 @@ mod tests {
             concurrency: 0,
             log_level: "info",
             component_log_level: None,
+            library: None,
         };
         let config = Path::new("/w/bootstrap.yaml");
         let common = "--config-path /w/bootstrap.yaml --drain-time-s 30 --drain-strategy \

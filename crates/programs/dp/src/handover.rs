@@ -43,7 +43,8 @@ use std::{
 };
 
 const STATE_FILE: &str = "handover.json";
-/// The check creates this file if the new program will read a saved catalogue. 0.3.0 does not.
+/// The check creates this file if the new program will read a saved catalogue, and take over the
+/// held connections. 0.3.0 does neither.
 pub const READS_CATALOGUE: &str = "checked-catalogue";
 const OUTCOME_FILE: &str = "reload.outcome";
 /// It has the time at which `ikada-dp reload` gives up.
@@ -109,6 +110,15 @@ pub fn keep(name: &str, descriptor: OwnedFd) {
 /// Takes a descriptor back, so that the next program does not get it.
 pub fn release(name: &str) -> Option<OwnedFd> {
     KEPT.lock().as_mut()?.remove(name)
+}
+
+/// Takes back all descriptors whose names start with this.
+pub fn release_all(prefix: &str) -> Vec<OwnedFd> {
+    KEPT.lock()
+        .iter_mut()
+        .flat_map(|kept| kept.extract_if(.., |name, _| name.starts_with(prefix)))
+        .map(|(_, descriptor)| descriptor)
+        .collect()
 }
 
 fn handled_signals() -> SigSet {
@@ -285,6 +295,16 @@ impl Handover {
             )
             .await
             .context("the control plane has not sent all services, which the new program needs")?
+        };
+        let _on_detour = if reads_catalogue.exists() {
+            None
+        } else {
+            tokio::time::timeout(
+                CHECK_TIMEOUT.min(time_left(&self.dir)),
+                loader.switch_to_detour(),
+            )
+            .await
+            .context("Envoy does not yet hold connections as the new program expects")?
         };
         if let Some(saved) = loader.save() {
             saved

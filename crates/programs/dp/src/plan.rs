@@ -7,6 +7,7 @@ use crate::{
     clone,
     control_plane::Nodes,
     envoy,
+    first_use::{self, LoadServices},
     login::Login,
     outage::{Inputs, Reuse},
     proxy::Proxy,
@@ -40,6 +41,9 @@ pub struct Plan {
     pub inputs: Option<Inputs>,
     #[serde(default)]
     pub reuse: Reuse,
+    /// Envoy is started with the library that holds connections.
+    #[serde(default)]
+    pub has_library: bool,
     origin: Origin,
     #[serde(default)]
     token_id: Option<String>,
@@ -108,6 +112,17 @@ impl Plan {
         proxy.identity.may_be_copy =
             clone::settle(args, &mut proxy.identity, token.as_ref(), serving).await?;
         let has_ipv6 = host::has_ipv6();
+        let has_library =
+            first_use::is_asked_for(args, &proxy) && first_use::can_hold(binary).await;
+        let load_services = if has_library {
+            LoadServices::OnFirstUse
+        } else {
+            LoadServices::All
+        };
+        let args = &Run {
+            load_services,
+            ..args.clone()
+        };
         let request = Request::new(
             args,
             &proxy,
@@ -123,6 +138,7 @@ impl Plan {
             has_ipv6,
             inputs: Some(inputs.with_token(token.as_ref())),
             reuse: Reuse::Never,
+            has_library,
             origin: bootstrap.origin,
             token_id,
         })
@@ -183,7 +199,10 @@ impl Plan {
 
     /// Lets this new plan fall back to the configuration of an `earlier` one, if that fits.
     pub fn succeeding(mut self, earlier: &Plan) -> Plan {
-        if self.inputs == earlier.inputs && self.identity == earlier.identity {
+        if self.inputs == earlier.inputs
+            && self.identity == earlier.identity
+            && self.has_library == earlier.has_library
+        {
             self.reuse = Reuse::InOutage;
         }
         self

@@ -5,7 +5,7 @@ use crate::{
     cli::Run,
     control_plane::{self, Nodes, Relay, check_in},
     envoy,
-    first_use::{self, Fallback, LoadServices, Saved},
+    first_use::{self, Fallback, Holder, Library, LoadServices, Saved},
     handover,
     login::Login,
     outage::{self, Reuse},
@@ -34,6 +34,7 @@ use tokio::sync::oneshot;
 /// The plan that the check before a hot restart has made.
 const CHECKED_PLAN: &str = "checked-plan.json";
 const HOLD_SOCKET: &str = "kuma-hold";
+const LIBRARY_SOCKET: &str = "kuma-held";
 const RETURN_SOCKET: &str = "kuma-back";
 
 pub struct Prepared {
@@ -44,6 +45,7 @@ pub struct Prepared {
     pub token: Option<Token>,
     /// The bootstrap configuration that Envoy starts with.
     pub config: String,
+    pub library: Option<Library>,
     /// The previous Envoy can reach the control plane until this is taken.
     pub predecessor: Option<oneshot::Sender<()>>,
 }
@@ -73,6 +75,14 @@ pub async fn check_reload(
     dir: &WorkDir,
     state: &handover::State,
 ) -> anyhow::Result<()> {
+    // An Envoy that loads a large mesh beside the running one could exhaust the memory.
+    if let Some(serving) = state.serving()
+        && first_use::applies_to(&serving.bootstrap()?.yaml)
+    {
+        first_use::check_library(binary)
+            .await
+            .context("the new Envoy would load all services: restart the proxy to accept that")?;
+    }
     let running = &state.hot_restart_version;
     let new = envoy::hot_restart_version(binary).await?;
     ensure!(
@@ -196,7 +206,7 @@ fn start_relays(
         services
             .tasks
             .spawn(services.loader.clone().watch_warming(admins, epoch));
-        services.tasks.spawn(first_use::hold(
+        services.tasks.spawn(first_use::serve_detour(
             listen_for_questions(dir, HOLD_SOCKET)?,
             services.loader.clone(),
         ));
@@ -229,6 +239,14 @@ fn start_relays(
     }
     services.tasks.spawn(check_in::run(relay, name.to_owned()));
     with_detour(rerouted.config, dir)
+}
+
+/// Returns the library that passes the connections of this epoch's Envoy to the holder.
+fn start_holder(dir: &WorkDir, epoch: u32, services: &mut Services) -> anyhow::Result<Library> {
+    let holder = Holder::new(listen_for_questions(dir, LIBRARY_SOCKET)?)?;
+    let library = Library::new(&holder, &dir.socket(LIBRARY_SOCKET), dir.path(), epoch)?;
+    services.tasks.spawn(holder.run(services.loader.clone()));
+    Ok(library)
 }
 
 /// `epoch` counts the hot restarts so far. Without a plan, this makes one with the control plane,
@@ -307,6 +325,15 @@ pub async fn prepare(
         }
         _ => {}
     }
+    let has_library = plan.has_library && first_use::applies_to(&bootstrap.yaml);
+    services
+        .loader
+        .keep_lists(dir.path(), epoch, has_library)
+        .context("cannot write to the work directory")?;
+    let library = has_library
+        .then(|| start_holder(dir, epoch, &mut services))
+        .transpose()
+        .context("cannot hold connections until their services are loaded")?;
     let address = bootstrap
         .address
         .parse()
@@ -372,6 +399,7 @@ pub async fn prepare(
         admin: bootstrap.admin,
         token,
         config,
+        library,
         predecessor: Some(predecessor),
     })
 }

@@ -131,7 +131,12 @@ fn hot_restart<'a>(args: &Run, work_dir: &'a Path, epoch: u32) -> HotRestart<'a>
     }
 }
 
-fn launch<'a>(args: &'a Run, binary: &'a Path, log_level: &'a str) -> Launch<'a> {
+fn launch<'a>(
+    args: &'a Run,
+    binary: &'a Path,
+    log_level: &'a str,
+    prepared: &'a Prepared,
+) -> Launch<'a> {
     let component_log_level = args.envoy_component_log_level.as_deref();
     Launch {
         binary,
@@ -139,6 +144,7 @@ fn launch<'a>(args: &'a Run, binary: &'a Path, log_level: &'a str) -> Launch<'a>
         concurrency: args.concurrency,
         log_level,
         component_log_level,
+        library: prepared.library.as_ref(),
     }
 }
 
@@ -302,8 +308,8 @@ impl Runner<'_> {
             .args
             .hot_restart
             .then(|| hot_restart(self.args, self.dir.path(), 0));
-        let envoy =
-            launch(self.args, &self.binary, self.log_level).start(&config, hot_restart.as_ref())?;
+        let envoy = launch(self.args, &self.binary, self.log_level, &prepared)
+            .start(&config, hot_restart.as_ref())?;
         Ok(Some(Running {
             envoy,
             prepared,
@@ -319,7 +325,7 @@ impl Runner<'_> {
         is_trial: bool,
     ) -> Result<Envoy, TakeoverError> {
         let takeover = Takeover {
-            launch: launch(self.args, &self.binary, self.log_level),
+            launch: launch(self.args, &self.binary, self.log_level, prepared),
             hot_restart: hot_restart(self.args, self.dir.path(), self.epoch()),
             dir: &self.dir,
             config: &prepared.config,

@@ -1,8 +1,9 @@
-//! Holds a connection to a service that is not loaded, until it is.
+//! The way in which `ikada-dp` 0.3.0 holds a connection. Only the old Envoy of a reload from or to
+//! that release uses it, but its connections may come back through the new one.
 //!
-//! Envoy holds it in a rate limit filter, whose service is [`hold`]. Then Envoy connects to a
-//! socket of its own, names the original addresses in a PROXY protocol header, and hands the
-//! connection to the service's listener. No traffic passes this program, so a reload closes none.
+//! Envoy holds a connection in a rate limit filter, which asks [`serve_detour`]. Then Envoy
+//! connects to a socket of its own, names the original addresses in a PROXY protocol header, and
+//! hands the connection to the service's listener.
 
 use super::Loader;
 use crate::control_plane::{add_static, pipe_cluster};
@@ -49,7 +50,7 @@ const OK: RateLimitResponse = RateLimitResponse { code: 1 };
 const OVER_LIMIT: RateLimitResponse = RateLimitResponse { code: 2 };
 
 /// Returns the bootstrap configuration with the detour. All Envoys of a proxy share the sockets:
-/// that of [`hold`], and the one that leads `back`.
+/// that of [`serve_detour`], and the one that leads `back`.
 pub fn add_detour(config: &str, hold: &Path, back: &Path) -> anyhow::Result<String> {
     let extension = |name: &str| format!("type.googleapis.com/envoy.extensions.{name}");
     let limits = |most: u32| {
@@ -107,7 +108,7 @@ pub fn add_detour(config: &str, hold: &Path, back: &Path) -> anyhow::Result<Stri
 }
 
 /// Answers Envoy's rate limit filter when the service is loaded, until dropped.
-pub async fn hold(listener: UnixListener, loader: Arc<Loader>) {
+pub async fn serve_detour(listener: UnixListener, loader: Arc<Loader>) {
     grpc::Server::default()
         .with_max_streams(MAX_HELD)
         .serve(&listener, move |request| answer(request, loader.clone()))

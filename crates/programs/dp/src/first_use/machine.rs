@@ -17,6 +17,7 @@
 //! - A new stream to the control plane claims no version that Envoy has rejected or not yet ACKed.
 //! - The node's listener wins over a generated one by name or address, and its cluster by name.
 
+mod addresses;
 mod catalogue;
 mod catalogue_stream;
 mod expansions;
@@ -111,6 +112,7 @@ pub struct Machine {
     standing: Standing,
     /// Counts the changes that may affect the [`Report`].
     revision: u64,
+    address_revision: u64,
 }
 
 impl Machine {
@@ -138,6 +140,7 @@ impl Machine {
             upstream: None,
             standing: Standing::default(),
             revision: 0,
+            address_revision: 0,
         };
         machine.restore(saved);
         machine

@@ -3,11 +3,12 @@
 //! services is sent nothing that waits.
 //!
 //! A `session` stands between one Envoy and the control plane, and its `machine` decides what each
-//! is sent. A service is first used by a DNS query, or by a connection that Envoy holds in the
-//! `detour`. `saved` has what outlasts an Envoy or this program, and `names` has the DNS names of a
+//! is sent. A service is first used by a DNS query, or by a connection that waits in the
+//! `hold`. `saved` has what outlasts an Envoy or this program, and `names` has the DNS names of a
 //! catalogue.
 
 mod detour;
+mod hold;
 mod last_good;
 mod machine;
 mod names;
@@ -16,7 +17,8 @@ mod session;
 mod warming;
 mod wire;
 
-pub use detour::{add_detour, hold};
+pub use detour::{add_detour, serve_detour};
+pub use hold::{Holder, Library, can_hold, check_library};
 pub use last_good::Fallback;
 pub use machine::Unsaved;
 pub use saved::Saved;

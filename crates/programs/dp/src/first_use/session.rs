@@ -2,7 +2,8 @@
 //! stream stays open while the other is down.
 
 use super::{
-    LoadServices, last_good, machine::Machine, names::FormerNames, say_all_is_loaded, wire,
+    LoadServices, hold::Lists, last_good, machine::Machine, names::FormerNames, say_all_is_loaded,
+    wire,
 };
 use crate::control_plane::Relay;
 use bytes::Bytes;
@@ -52,6 +53,8 @@ impl Outbox {
 
 struct State {
     machine: Machine,
+    /// These are `None` if Envoy lacks the library that holds connections.
+    lists: Option<Lists>,
     envoy: Option<Outbox>,
     control_plane: Option<Outbox>,
     is_connected: bool,
@@ -155,6 +158,7 @@ impl Session {
     ) -> Arc<Session> {
         let state = State {
             machine,
+            lists: None,
             envoy: None,
             control_plane: None,
             is_connected: false,
@@ -179,9 +183,12 @@ impl Session {
 
     /// Tells the machine of an event, and sends what follows from it.
     pub(super) fn step(&self, event: impl FnOnce(&mut Machine)) {
-        let mut state = self.state.lock();
+        let state = &mut *self.state.lock();
         event(&mut state.machine);
-        let output = state.machine.poll();
+        let mut output = state.machine.poll();
+        if let Some(lists) = &mut state.lists {
+            lists.follow(&state.machine, &mut output.to_envoy);
+        }
         self.former_names.update(state.machine.take_former_names());
         state.envoy.iter().for_each(|envoy| {
             output
@@ -196,6 +203,15 @@ impl Session {
                 .for_each(|request| server.send(request))
         });
         self.changed.send_replace(());
+    }
+
+    /// Changes how Envoy holds connections, and sends what follows from that.
+    pub(super) fn with_lists(&self, change: impl FnOnce(&mut Option<Lists>, &mut Machine)) {
+        {
+            let state = &mut *self.state.lock();
+            change(&mut state.lists, &mut state.machine);
+        }
+        self.step(|_| {});
     }
 
     /// Continues a generation that is too long for one step, until dropped. This thread also

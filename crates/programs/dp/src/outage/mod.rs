@@ -113,6 +113,13 @@ pub async fn first_plan(
         file.remove(REJECTED);
         return wait_for_control_plane().await;
     };
+    if plan.reuse == Reuse::AtOnce
+        && plan.has_library
+        && let Err(e) = crate::first_use::check_library(binary).await
+    {
+        tracing::warn!(%file, "the saved configuration cannot be used after all: {e:#}");
+        return wait_for_control_plane().await;
+    }
     Ok((plan, Some(Fallback::File(last.configuration))))
 }
 

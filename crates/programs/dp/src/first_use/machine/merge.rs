@@ -36,6 +36,7 @@ impl Machine {
         for ip in self.in_use.iter().filter(|ip| self.catalogue.has(**ip)) {
             self.expansions.add(*ip);
         }
+        self.address_revision += 1;
         self.outdated.detour = true;
         self.outdated.merged = true;
     }
@@ -119,6 +120,7 @@ impl Machine {
                 .filter_map(|held| held.socket)
                 .collect();
             self.expansions.on_node_listeners_changed();
+            self.address_revision += 1;
             self.outdated.detour = true;
             self.outdated.merged = true;
         }

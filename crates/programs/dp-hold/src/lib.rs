@@ -1,0 +1,32 @@
+//! The library that `ikada-dp` preloads into Envoy, so that Envoy accepts a connection only when it
+//! has the listener of that connection's service.
+//!
+//! The library wraps `accept4` on the outbound passthrough listeners. If the original destination
+//! is a service that is not loaded, it passes the socket to `ikada-dp` and tells Envoy that nobody
+//! has connected. `ikada-dp` loads the service, and puts the socket into a queue. The library also
+//! wraps `epoll_ctl`, so that a listener counts as readable while that queue is, and the next
+//! `accept4` returns the socket. Envoy cannot tell it from one that has waited in the backlog.
+//!
+//! The library has no thread, lock or heap, and never waits for `ikada-dp`.
+//!
+//! A listener filter in a dynamic module cannot do this. Envoy drops a client that half-closes
+//! while such a filter waits, the filter shares one timeout with the inspectors, and Envoy 1.38
+//! does not deliver the events that would wake it.
+#![cfg_attr(not(test), no_std)]
+
+#[allow(unsafe_code)]
+pub mod hooks;
+mod listeners;
+pub mod protocol;
+#[allow(unsafe_code)]
+mod sys;
+
+/// This crate as a shared library. It is empty on an architecture that the crate does not support.
+#[cfg(not(preload))]
+pub static LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/libikada_hold.so"));
+
+#[cfg(preload)]
+#[panic_handler]
+fn on_panic(_: &core::panic::PanicInfo<'_>) -> ! {
+    sys::exit(1)
+}

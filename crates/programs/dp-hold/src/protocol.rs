@@ -1,0 +1,129 @@
+//! What the library and `ikada-dp` agree on. After a reload, an Envoy keeps the library of the
+//! previous release, so this may only be added to.
+
+use core::{
+    cmp::Ordering,
+    ffi::CStr,
+    net::{IpAddr, SocketAddr},
+};
+
+/// The variable with the path of `ikada-dp`'s stream socket. For each held connection the library
+/// connects once, and sends the [`Record`] of the destination with the connection's descriptor.
+pub const SOCKET: &CStr = c"IKADA_HOLD_SOCKET";
+/// If this variable is set, Envoy exits with [`PROBE_STATUS`] at its first call of the library.
+pub const PROBE: &CStr = c"IKADA_HOLD_PROBE";
+pub const PROBE_STATUS: i32 = 77;
+
+/// Each address family has a passthrough listener, and a queue of released connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Family {
+    Ipv4,
+    Ipv6,
+}
+
+impl Family {
+    pub fn of(address: SocketAddr) -> Family {
+        match address {
+            SocketAddr::V4(_) => Family::Ipv4,
+            SocketAddr::V6(_) => Family::Ipv6,
+        }
+    }
+
+    /// The variable with the descriptor of the queue. Each datagram in it carries one connection.
+    pub fn queue_variable(self) -> &'static CStr {
+        match self {
+            Family::Ipv4 => c"IKADA_HOLD_QUEUE_IPV4",
+            Family::Ipv6 => c"IKADA_HOLD_QUEUE_IPV6",
+        }
+    }
+}
+
+/// A file of sorted [`Record`]s, which `ikada-dp` replaces in one step. A missing file is empty.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum List {
+    /// The addresses of the outbound passthrough listeners.
+    Passthrough,
+    /// The addresses of the services that can wait for their first use.
+    Known,
+    /// The addresses of the listeners that Envoy has.
+    Loaded,
+}
+
+impl List {
+    pub const ALL: [List; 3] = [List::Passthrough, List::Known, List::Loaded];
+
+    /// The variable with the path of the file.
+    pub fn variable(self) -> &'static CStr {
+        match self {
+            List::Passthrough => c"IKADA_HOLD_PASSTHROUGH",
+            List::Known => c"IKADA_HOLD_KNOWN",
+            List::Loaded => c"IKADA_HOLD_LOADED",
+        }
+    }
+}
+
+/// An IPv6 or IPv4-mapped address and a port, in network byte order.
+pub type Record = [u8; 18];
+
+pub fn encode(address: SocketAddr) -> Record {
+    let mut record = Record::default();
+    let [ip @ .., high, low] = &mut record;
+    *ip = match address.ip() {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
+        IpAddr::V6(ip) => ip.octets(),
+    };
+    [*high, *low] = address.port().to_be_bytes();
+    record
+}
+
+pub fn decode(record: Record) -> SocketAddr {
+    let [ip @ .., high, low] = record;
+    let port = u16::from_be_bytes([high, low]);
+    SocketAddr::new(IpAddr::from(ip).to_canonical(), port)
+}
+
+/// Searches a list of `count` records, of which `read` returns one by its index.
+pub(crate) fn contains<E>(
+    count: usize,
+    read: impl Fn(usize) -> Result<Record, E>,
+    address: SocketAddr,
+) -> Result<bool, E> {
+    let wanted = encode(address);
+    let mut range = 0..count;
+    while !range.is_empty() {
+        let middle = range.start.midpoint(range.end);
+        match read(middle)?.cmp(&wanted) {
+            Ordering::Less => range.start = middle + 1,
+            Ordering::Equal => return Ok(true),
+            Ordering::Greater => range.end = middle,
+        }
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_contains_exactly_its_addresses() {
+        let all = [
+            "241.0.0.1:80",
+            "[::]:15001",
+            "241.0.0.1:20480",
+            "[fd00::1]:80",
+            "0.0.0.0:15001",
+            "10.96.0.1:65535",
+        ];
+        let all = all.map(|text| text.parse::<SocketAddr>().unwrap());
+        for count in 0..=all.len() {
+            let mut list: Vec<Record> = all[..count].iter().copied().map(encode).collect();
+            list.sort_unstable();
+            for (index, address) in all.into_iter().enumerate() {
+                let found = contains(count, |at| list.get(at).copied().ok_or(at), address);
+                assert_eq!(found, Ok(index < count), "{address} among {count}");
+                assert_eq!(decode(encode(address)), address);
+            }
+        }
+    }
+}

@@ -1,0 +1,317 @@
+//! The system calls of the library, for Linux on x86-64 and AArch64. It has no `std`, because the C
+//! library of `ikada-dp` need not be that of Envoy.
+
+use crate::protocol::{Family, Record};
+use core::{
+    ffi::{CStr, c_char, c_int, c_long, c_void},
+    mem::ManuallyDrop,
+    net::{IpAddr, SocketAddr},
+    ptr::null_mut,
+};
+
+const IS_X86: bool = cfg!(target_arch = "x86_64");
+const SYS_ACCEPT4: c_long = if IS_X86 { 288 } else { 242 };
+const SYS_EPOLL_CTL: c_long = if IS_X86 { 233 } else { 21 };
+const AF_UNIX: u16 = 1;
+const AF_INET: u16 = 2;
+const AF_INET6: u16 = 10;
+const SOCK_STREAM: c_int = 1;
+const O_NONBLOCK: c_int = 0o4000;
+const O_CLOEXEC: c_int = 0o200_0000;
+const F_DUPFD_CLOEXEC: c_int = 1030;
+const SEEK_END: c_int = 2;
+const SOL_IP: c_int = 0;
+const SOL_SOCKET: c_int = 1;
+const SOL_IPV6: c_int = 41;
+const SO_ACCEPTCONN: c_int = 30;
+const SO_ORIGINAL_DST: c_int = 80;
+const SCM_RIGHTS: c_int = 1;
+const MSG_DONTWAIT: c_int = 0x40;
+const MSG_NOSIGNAL: c_int = 0x4000;
+const STDERR: c_int = 2;
+pub const EPOLL_CTL_ADD: c_int = 1;
+pub const EPOLL_CTL_DEL: c_int = 2;
+pub const EPOLLET: u32 = 1 << 31;
+
+unsafe extern "C" {
+    safe fn __errno_location() -> *mut c_int;
+    #[link_name = "_exit"]
+    pub safe fn exit(status: c_int) -> !;
+    safe fn socket(domain: c_int, kind: c_int, protocol: c_int) -> c_int;
+    safe fn lseek(fd: c_int, offset: c_long, whence: c_int) -> c_long;
+    fn syscall(number: c_long, ...) -> c_long;
+    fn getenv(name: *const c_char) -> *const c_char;
+    fn open(path: *const c_char, flags: c_int, ...) -> c_int;
+    fn fcntl(fd: c_int, command: c_int, ...) -> c_int;
+    fn close(fd: c_int) -> c_int;
+    fn pread(fd: c_int, buffer: *mut c_void, length: usize, offset: c_long) -> isize;
+    fn write(fd: c_int, buffer: *const c_void, length: usize) -> isize;
+    fn connect(fd: c_int, address: *const UnixAddress, length: u32) -> c_int;
+    fn getsockname(fd: c_int, address: *mut IpAddress, length: *mut u32) -> c_int;
+    pub fn getpeername(fd: c_int, address: *mut c_void, length: *mut u32) -> c_int;
+    fn getsockopt(fd: c_int, level: c_int, name: c_int, to: *mut c_void, size: *mut u32) -> c_int;
+    fn sendmsg(fd: c_int, message: *const Message, flags: c_int) -> isize;
+    fn recvmsg(fd: c_int, message: *mut Message, flags: c_int) -> isize;
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Errno(c_int);
+
+impl Errno {
+    pub const ENOENT: Errno = Errno(2);
+    pub const EIO: Errno = Errno(5);
+    pub const EAGAIN: Errno = Errno(11);
+    pub const ENAMETOOLONG: Errno = Errno(36);
+
+    /// Fails as a C function does.
+    pub fn report(self) -> c_int {
+        // SAFETY: each thread has a valid `errno`.
+        unsafe { *__errno_location() = self.0 };
+        -1
+    }
+}
+
+fn checked<T: PartialOrd + Default>(result: T) -> Result<T, Errno> {
+    if result < T::default() {
+        // SAFETY: each thread has a valid `errno`.
+        return Err(Errno(unsafe { *__errno_location() }));
+    }
+    Ok(result)
+}
+
+/// `epoll_event`.
+#[derive(Clone, Copy)]
+#[repr(C)]
+#[cfg_attr(target_arch = "x86_64", repr(packed))]
+pub struct EpollEvent {
+    pub events: u32,
+    data: u64,
+}
+
+/// `sockaddr_un`.
+#[repr(C)]
+struct UnixAddress {
+    family: u16,
+    path: [u8; 108],
+}
+
+/// `sockaddr_in6`. A `sockaddr_in` has its address in place of the flow label.
+#[derive(Default)]
+#[repr(C)]
+struct IpAddress {
+    family: u16,
+    port: [u8; 2],
+    ipv4: [u8; 4],
+    ipv6: [u8; 16],
+    scope: u32,
+}
+
+impl IpAddress {
+    /// Returns the address that a call writes into a buffer with a length.
+    fn from_call(call: impl FnOnce(*mut IpAddress, *mut u32) -> c_int) -> Option<SocketAddr> {
+        let mut address = IpAddress::default();
+        let mut length = size_of::<IpAddress>() as u32;
+        checked(call(&raw mut address, &raw mut length)).ok()?;
+        let ip = match address.family {
+            AF_INET => IpAddr::from(address.ipv4),
+            AF_INET6 => IpAddr::from(address.ipv6),
+            _ => return None,
+        };
+        Some(SocketAddr::new(ip, u16::from_be_bytes(address.port)))
+    }
+}
+
+/// `iovec`.
+#[repr(C)]
+struct Slice {
+    start: *const u8,
+    length: usize,
+}
+
+/// A `cmsghdr` with one descriptor.
+#[derive(Default)]
+#[repr(C)]
+struct Rights {
+    length: usize,
+    level: c_int,
+    kind: c_int,
+    fd: c_int,
+}
+
+impl Rights {
+    /// The length leaves out the padding, which would count as a second descriptor.
+    const LENGTH: usize = core::mem::offset_of!(Rights, fd) + size_of::<c_int>();
+}
+
+/// `msghdr`.
+#[repr(C)]
+struct Message {
+    name: *mut c_void,
+    name_length: u32,
+    slices: *const Slice,
+    slice_count: usize,
+    control: *mut Rights,
+    control_length: usize,
+    flags: c_int,
+}
+
+impl Message {
+    fn new(slices: &[Slice], rights: &mut Rights) -> Message {
+        Message {
+            name: null_mut(),
+            name_length: 0,
+            slices: slices.as_ptr(),
+            slice_count: slices.len(),
+            control: rights,
+            control_length: Rights::LENGTH,
+            flags: 0,
+        }
+    }
+}
+
+/// A descriptor that is closed when dropped.
+pub struct Fd(pub c_int);
+
+impl Drop for Fd {
+    fn drop(&mut self) {
+        // SAFETY: this value owns the descriptor.
+        unsafe { close(self.0) };
+    }
+}
+
+impl Fd {
+    pub fn into_raw(self) -> c_int {
+        ManuallyDrop::new(self).0
+    }
+
+    pub fn duplicate(fd: c_int) -> Result<Fd, Errno> {
+        // SAFETY: this command takes an integer.
+        checked(unsafe { fcntl(fd, F_DUPFD_CLOEXEC, 0) }).map(Fd)
+    }
+
+    pub fn open(path: &CStr) -> Result<Fd, Errno> {
+        // SAFETY: the path ends with a zero.
+        checked(unsafe { open(path.as_ptr(), O_CLOEXEC) }).map(Fd)
+    }
+
+    pub fn record_count(&self) -> Result<usize, Errno> {
+        Ok(checked(lseek(self.0, 0, SEEK_END))? as usize / size_of::<Record>())
+    }
+
+    pub fn read_record(&self, index: usize) -> Result<Record, Errno> {
+        let mut record = Record::default();
+        let offset = (index * record.len()) as c_long;
+        // SAFETY: the buffer has this length.
+        let read = unsafe { pread(self.0, record.as_mut_ptr().cast(), record.len(), offset) };
+        let is_whole = checked(read)? as usize == record.len();
+        is_whole.then_some(record).ok_or(Errno::EIO)
+    }
+
+    /// Connects to a Unix socket. This fails at once if its backlog is full.
+    pub fn connect(path: &CStr) -> Result<Fd, Errno> {
+        let mut address = UnixAddress {
+            family: AF_UNIX,
+            path: [0; _],
+        };
+        let path = path.to_bytes_with_nul();
+        let room = address.path.get_mut(..path.len());
+        room.ok_or(Errno::ENAMETOOLONG)?.copy_from_slice(path);
+        let kind = SOCK_STREAM | O_NONBLOCK | O_CLOEXEC;
+        let stream = Fd(checked(socket(AF_UNIX.into(), kind, 0))?);
+        // SAFETY: the address has this length.
+        checked(unsafe { connect(stream.0, &address, size_of::<UnixAddress>() as u32) })?;
+        Ok(stream)
+    }
+
+    pub fn send(&self, record: &Record, passed: &Fd) -> Result<(), Errno> {
+        let slices = [Slice {
+            start: record.as_ptr(),
+            length: record.len(),
+        }];
+        let mut rights = Rights {
+            length: Rights::LENGTH,
+            level: SOL_SOCKET,
+            kind: SCM_RIGHTS,
+            fd: passed.0,
+        };
+        // SAFETY: all that the message points to outlives the call.
+        let sent = unsafe { sendmsg(self.0, &Message::new(&slices, &mut rights), MSG_NOSIGNAL) };
+        checked(sent).map(drop)
+    }
+
+    /// Takes the descriptor of the next datagram, if there is one.
+    pub fn receive(queue: c_int) -> Option<Fd> {
+        let mut rights = Rights::default();
+        // SAFETY: all that the message points to outlives the call.
+        let read = unsafe { recvmsg(queue, &mut Message::new(&[], &mut rights), MSG_DONTWAIT) };
+        checked(read).ok()?;
+        (rights.length == Rights::LENGTH && rights.kind == SCM_RIGHTS).then(|| Fd(rights.fd))
+    }
+
+    /// The address that the client has dialled, before the firewall redirected it.
+    pub fn original_destination(&self) -> Option<SocketAddr> {
+        let level = match Family::of(local_address(self.0)?) {
+            Family::Ipv4 => SOL_IP,
+            Family::Ipv6 => SOL_IPV6,
+        };
+        // SAFETY: the buffer has this length.
+        IpAddress::from_call(|address, length| unsafe {
+            getsockopt(self.0, level, SO_ORIGINAL_DST, address.cast(), length)
+        })
+    }
+}
+
+pub fn local_address(fd: c_int) -> Option<SocketAddr> {
+    // SAFETY: the buffer has this length.
+    IpAddress::from_call(|address, length| unsafe { getsockname(fd, address, length) })
+}
+
+pub fn is_listening(fd: c_int) -> bool {
+    let mut value: c_int = 0;
+    let mut size = size_of::<c_int>() as u32;
+    let buffer = (&raw mut value).cast();
+    // SAFETY: the buffer has this size.
+    unsafe { getsockopt(fd, SOL_SOCKET, SO_ACCEPTCONN, buffer, &raw mut size) };
+    value != 0
+}
+
+pub fn variable(name: &CStr) -> Option<&'static CStr> {
+    // SAFETY: both strings end with a zero, and Envoy does not change these variables.
+    unsafe {
+        let value = getenv(name.as_ptr());
+        (!value.is_null()).then(|| CStr::from_ptr(value))
+    }
+}
+
+/// Writes to Envoy's standard error, which `ikada-dp` forwards.
+pub fn log(line: &str) {
+    // SAFETY: the buffer has this length.
+    unsafe { write(STDERR, line.as_ptr().cast(), line.len()) };
+}
+
+/// Calls the kernel, because the C library's function is the one that this library replaces.
+pub fn epoll_ctl(
+    epoll: c_int,
+    operation: c_int,
+    fd: c_int,
+    event: Option<&EpollEvent>,
+) -> Result<(), Errno> {
+    let event = event.map_or(core::ptr::null(), core::ptr::from_ref);
+    // SAFETY: the event is valid or null.
+    checked(unsafe { syscall(SYS_EPOLL_CTL, epoll, operation, fd, event) }).map(drop)
+}
+
+/// Calls the kernel, as [`epoll_ctl`] does.
+///
+/// # Safety
+/// `peer` is null, or has room for `length` bytes.
+pub unsafe fn accept4(
+    listener: c_int,
+    peer: *mut c_void,
+    length: *mut u32,
+    flags: c_int,
+) -> Result<Fd, Errno> {
+    // SAFETY: the caller vouches for the buffer.
+    let fd = checked(unsafe { syscall(SYS_ACCEPT4, listener, peer, length, flags) })?;
+    Ok(Fd(fd as c_int))
+}

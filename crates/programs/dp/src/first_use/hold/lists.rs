@@ -1,0 +1,155 @@
+//! Writes the files from which the library in one Envoy learns which connections must wait. It
+//! needs no answer from this program for any other connection.
+
+use super::chains;
+use crate::first_use::{machine::Machine, wire::Response};
+use ikada_dp_common::logging::ThrottledWarning;
+use ikada_dp_hold::protocol::{List, Record, encode};
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{self, Write},
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+
+/// Where Envoy holds connections. A reload to 0.3.0 takes these steps in order.
+#[derive(Clone, Copy, PartialEq)]
+enum Holding {
+    Library,
+    /// Envoy is getting the filter chains of the detour.
+    Both,
+    Detour,
+}
+
+pub struct Lists {
+    work_dir: PathBuf,
+    epoch: u32,
+    holding: Holding,
+    /// The hash of each file's content.
+    written: BTreeMap<List, [u8; 32]>,
+    /// The machine's revisions that the files reflect.
+    revision: Option<u64>,
+    address_revision: Option<u64>,
+    warning: ThrottledWarning,
+}
+
+impl Lists {
+    pub(super) fn path(work_dir: &Path, epoch: u32, list: List) -> PathBuf {
+        let name = match list {
+            List::Passthrough => "passthrough",
+            List::Known => "known",
+            List::Loaded => "loaded",
+        };
+        work_dir.join(format!("hold-{epoch}.{name}"))
+    }
+
+    fn new(work_dir: &Path, epoch: u32) -> Lists {
+        Lists {
+            work_dir: work_dir.to_owned(),
+            epoch,
+            holding: Holding::Library,
+            written: BTreeMap::new(),
+            revision: None,
+            address_revision: None,
+            warning: ThrottledWarning::default(),
+        }
+    }
+
+    /// Returns the lists of an Envoy whose library holds connections.
+    pub(super) fn existing(work_dir: &Path, epoch: u32) -> Option<Lists> {
+        let exists = Lists::path(work_dir, epoch, List::Known).exists();
+        exists.then(|| Lists::new(work_dir, epoch))
+    }
+
+    /// Files that exist stay, because after a failed reload their Envoy is running.
+    pub(super) fn create(work_dir: &Path, epoch: u32) -> io::Result<Lists> {
+        if let Some(lists) = Lists::existing(work_dir, epoch) {
+            return Ok(lists);
+        }
+        let mut lists = Lists::new(work_dir, epoch);
+        lists.write(List::Known, std::iter::empty())?;
+        Ok(lists)
+    }
+
+    pub(super) fn remove(work_dir: &Path, epoch: u32) {
+        for list in List::ALL {
+            // The file may never have been written.
+            let _ = fs::remove_file(Lists::path(work_dir, epoch, list));
+        }
+    }
+
+    pub(super) fn restore_chains(&mut self, machine: &mut Machine) {
+        self.holding = Holding::Both;
+        machine.repeat_passthrough();
+    }
+
+    /// Makes the library pass every connection to Envoy.
+    pub(super) fn suspend(&mut self) {
+        self.holding = Holding::Detour;
+        Lists::remove(&self.work_dir, self.epoch);
+    }
+
+    /// Undoes [`Lists::restore_chains`] and [`Lists::suspend`].
+    pub(super) fn resume(&mut self, machine: &mut Machine) {
+        *self = Lists::new(&self.work_dir, self.epoch);
+        machine.repeat_passthrough();
+    }
+
+    /// Call this before Envoy gets the `responses` of a step. The library looks a passthrough
+    /// listener up only once, when Envoy starts it.
+    pub fn follow(&mut self, machine: &Machine, responses: &mut [Response]) {
+        if self.holding == Holding::Library {
+            responses.iter_mut().for_each(chains::remove_detour);
+        }
+        if self.holding != Holding::Detour
+            && machine.knows_addresses()
+            && let Err(e) = self.update(machine)
+        {
+            self.warning.log(format_args!(
+                "cannot write to {}, so connections to new services may fail: {e}",
+                self.work_dir.display()
+            ));
+        }
+    }
+
+    fn update(&mut self, machine: &Machine) -> io::Result<()> {
+        // A cleaner of temporary files may have deleted one.
+        let exists = |list: &List| Lists::path(&self.work_dir, self.epoch, *list).exists();
+        if self.revision != Some(machine.revision()) && !List::ALL.iter().all(exists) {
+            self.written.clear();
+            self.address_revision = None;
+        }
+        // A list that cannot be written must not keep the other one out of date.
+        let known = self.update_known(machine);
+        if self.revision != Some(machine.revision()) {
+            self.write(List::Loaded, machine.loaded_addresses())?;
+            self.revision = Some(machine.revision());
+        }
+        known
+    }
+
+    fn update_known(&mut self, machine: &Machine) -> io::Result<()> {
+        if self.address_revision != Some(machine.address_revision()) {
+            self.write(List::Passthrough, machine.passthrough_addresses())?;
+            self.write(List::Known, machine.known_addresses())?;
+            self.address_revision = Some(machine.address_revision());
+        }
+        Ok(())
+    }
+
+    /// The file is not synced, because no Envoy outlasts the machine.
+    fn write(&mut self, list: List, addresses: impl Iterator<Item = SocketAddr>) -> io::Result<()> {
+        let mut records: Vec<Record> = addresses.map(encode).collect();
+        records.sort_unstable();
+        records.dedup();
+        let hash = ikada_pki::sha256(records.as_flattened());
+        if self.written.get(&list) != Some(&hash) {
+            let mut file = tempfile::NamedTempFile::new_in(&self.work_dir)?;
+            file.write_all(records.as_flattened())?;
+            file.persist(Lists::path(&self.work_dir, self.epoch, list))?;
+            self.written.insert(list, hash);
+        }
+        Ok(())
+    }
+}
