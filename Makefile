@@ -254,7 +254,7 @@ bench-policies: ## Measure matching of policies and generation; writes target/be
 	@$(DIST)/ikada-bench policies $(ARGS)
 
 .PHONY: bench-envoy
-bench-envoy: ## Measure a real sidecar in meshes of 20 to 10,000 services, and the CPU time of a request. Needs root. Options in ARGS, e.g. ARGS="--only requests".
+bench-envoy: ## Measure a real sidecar in meshes of 20 to 10,000 services, and the CPU time and latency of a request. Needs root. Options in ARGS, e.g. ARGS="--only requests".
 	$(PREPARE)
 	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.envoy $(ARGS)
 

@@ -1,5 +1,5 @@
 """Measures a sidecar with a real Envoy and transparent proxying: its cost as the mesh grows, and
-the CPU time of a request.
+the CPU time and latency of a request.
 
 The mesh has HTTP services with one instance each, strict mTLS and the default policies. For the
 starts, it also has an outbound access log, and each ten services have a team's MeshTimeout. The
@@ -7,7 +7,6 @@ sidecar calls 20 services, half by name and half by a cached address. It needs r
 """
 
 import argparse
-import contextlib
 import math
 import re
 import socket
@@ -41,6 +40,7 @@ from tests.system.harness.hub import (
 )
 
 from . import bare_envoys
+from .request_cost import Route, print_added_latency, print_cpu_in_bursts
 
 IN_USE = 20
 FIRST_PORT = 8000
@@ -48,9 +48,7 @@ DEADLINE = 3600
 # Envoy's first flush of statistics allocates too. It comes after 5 s, and the idle time has one
 # flush.
 IDLE_SECONDS = 5
-# One round of load sends this many requests on each connection.
 CONNECTIONS = 16
-REQUESTS = 50
 BATCH = 500
 TEAM_SIZE = 10
 BY_NAME = "First request by name, p50 in ms"
@@ -205,75 +203,41 @@ class Bench:
         assert "/dev/null" in listeners, "the access log does not apply"
         self.client.stop()
 
-    def measure_requests(self, mode: str, rounds: int) -> None:
+    def measure_requests(self, rounds: int, rate: int) -> None:
         progress(f"sending {rounds} rounds of requests")
-        self.client.load_services(mode)
+        self.client.load_services(LOAD_ON_FIRST_USE)
         self.client.start_cold()
-        pair = bare_envoys.start(
-            self.client, apps.serve("bare", apps.answer_briefly), self.concurrency
-        )
+        app_port = apps.serve("bare", apps.answer_briefly)
+        pair = bare_envoys.start(self.client, app_port, self.concurrency)
         sidecars = [
             self.client.envoy_pid(),
             self.client.pid,
             self.server.envoy_pid(),
             self.server.pid,
         ]
-        paths: dict[str, tuple[list[int], list[socket.socket]]] = {}
 
-        def connect(name: str, pids: list[int], address: str, port: int) -> None:
-            paths[name] = (pids, [self.client.connect(address, port) for _ in range(CONNECTIONS)])
+        def connect(address: str, port: int) -> list[socket.socket]:
+            return [self.client.connect(address, port) for _ in range(CONNECTIONS)]
 
-        connect(
-            "A bare pair of Envoys with mTLS and HTTP/2",
-            [one.pid for one in pair],
-            "127.0.0.1",
-            bare_envoys.CLIENT_PORT,
-        )
-        if mode == LOAD_ON_FIRST_USE:
-            with paused(self.client.pid):
-                connect(
-                    "Two sidecars, on connections that were held",
-                    sidecars,
-                    self.addresses[0],
-                    FIRST_PORT,
-                )
-        self.first_call(0, by_name=True)
-        connect("Two sidecars", sidecars, self.addresses[0], FIRST_PORT)
-        costs: Figures = defaultdict(list)
-        # The first round only opens the connections between the proxies.
-        for number in range(rounds + 1):
-            for name in list(paths)[:: 1 if number % 2 else -1]:
-                costs[name].append(microseconds_per_request(*paths[name]))
-        print(
-            f"| CPU time per request, median and quartiles of {rounds} rounds | µs "
-            "| Ratio within a round |\n|---|---|---|"
-        )
-        base = next(iter(costs[name] for name in paths))[1:]
-        for name in sorted(paths):
-            ratios = [cost / least for cost, least in zip(costs[name][1:], base, strict=True)]
-            print(f"| {name} | {spread(costs[name][1:], 0)} | {spread(ratios, 2)} |")
-        print(flush=True)
+        with paused(self.client.pid):
+            held = connect(self.addresses[0], FIRST_PORT)
+        assert all(apps.call(stream) == "200 ok" for stream in held)
+        assert self.client.status_page("/services").json()["loadsByConnection"] == 1
+        routes = [
+            Route(
+                "A bare pair of Envoys with mTLS and HTTP/2",
+                [one.pid for one in pair],
+                connect("127.0.0.1", bare_envoys.CLIENT_PORT),
+            ),
+            Route("Two sidecars", sidecars, connect(self.addresses[0], FIRST_PORT)),
+            Route("Two sidecars, on connections that were held", sidecars, held),
+        ]
+        # The machine would redirect these connections, so they start on the hub.
+        direct = [socket.create_connection((HUB, app_port)) for _ in range(CONNECTIONS)]
+        print_cpu_in_bursts(routes, rounds)
+        print_added_latency(Route("No proxy", [], direct), routes, rounds, rate)
         for process in (*pair, self.client):
             process.stop()
-
-
-def microseconds_per_request(pids: list[int], streams: list[socket.socket]) -> float:
-    before = sum(map(cpu_seconds, pids))
-    with contextlib.ExitStack() as stack:
-        readers = [stack.enter_context(stream.makefile("rb")) for stream in streams]
-        for _ in range(REQUESTS):
-            for stream in streams:
-                apps.send(stream)
-            for reader in readers:
-                assert (response := apps.read(reader)).body == b"ok", response
-    return (sum(map(cpu_seconds, pids)) - before) / (REQUESTS * CONNECTIONS) * 1e6
-
-
-def spread(values: list[float], digits: int) -> str:
-    ordered = sorted(values)
-    lower = ordered[len(values) // 4]
-    upper = ordered[len(values) * 3 // 4]
-    return f"{median(values):.{digits}f} ({lower:.{digits}f} to {upper:.{digits}f})"
 
 
 def print_table(mode: str, columns: dict[int, Figures], eager: Figures) -> None:
@@ -325,7 +289,14 @@ def main() -> None:
         help="starts per size; a large mesh with `all` gets one [%(default)s]",
     )
     parser.add_argument("--rounds", type=int, default=25, help="rounds of requests [%(default)s]")
-    parser.add_argument("--only", choices=("starts", "requests"), help="measure only one part")
+    parser.add_argument(
+        "--rate", type=int, default=250, help="requests per second for the latency [%(default)s]"
+    )
+    parser.add_argument(
+        "--only",
+        choices=("starts", "requests"),
+        help="measure only one part; `requests` takes about a minute",
+    )
     parser.add_argument(
         "--concurrency", type=int, default=2, help="Envoy's worker threads [%(default)s]"
     )
@@ -333,16 +304,16 @@ def main() -> None:
     sizes = {LOAD_ALL: {IN_USE, *options.all}, LOAD_ON_FIRST_USE: {IN_USE, *options.on_first_use}}
     if (
         min(sizes[LOAD_ALL] | sizes[LOAD_ON_FIRST_USE]) < IN_USE
-        or min(options.runs, options.rounds) < 1
+        or min(options.runs, options.rounds, options.rate) < 1
     ):
         parser.error(
-            f"a mesh needs at least {IN_USE} services, and --runs and --rounds must be at least 1"
+            f"a mesh needs {IN_USE} services or more, and --runs, --rounds and --rate 1 or more"
         )
     folder = enter_sandbox()
     create_hub(folder)
     bench = Bench(folder, options.concurrency)
     if options.only != "starts":
-        bench.measure_requests(LOAD_ON_FIRST_USE, options.rounds)
+        bench.measure_requests(options.rounds, options.rate)
     if options.only == "requests":
         return
     bench.cp.apply_batch(access_log())
