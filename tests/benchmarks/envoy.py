@@ -199,7 +199,8 @@ class Bench:
             f"Envoy has endpoints for {loaded} of {self.size} services with {mode}"
         )
         listeners = self.client.admin("/config_dump?resource=dynamic_listeners&name_regex=.*8000")
-        assert '"timeout": "20s"' in listeners, "the team's timeout does not apply"
+        routes = self.client.admin("/config_dump?resource=dynamic_route_configs")
+        assert '"timeout": "20s"' in routes, "the team's timeout does not apply"
         assert "/dev/null" in listeners, "the access log does not apply"
         self.client.stop()
 

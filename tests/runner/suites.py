@@ -186,6 +186,11 @@ SUITES = {
         full=(pytest("gateway", seconds=40),),
         short=(pytest("gateway", "-m", "short", seconds=15),),
     ),
+    "changes": Suite(
+        (AS_ROOT, *NAMESPACES, *FIREWALL),
+        full=(pytest("changes", seconds=60),),
+        short=(pytest("changes", "-m", "short", seconds=15),),
+    ),
     "opa": Suite(
         (AS_ROOT, *NAMESPACES),
         full=(pytest("opa", seconds=30),),

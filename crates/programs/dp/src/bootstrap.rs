@@ -191,6 +191,7 @@ impl Request {
 fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
     let all = [
         (args.xds_variant == "DELTA_GRPC", "feature-delta-grpc"),
+        (args.xds_variant == "DELTA_GRPC", ikada_listeners::FEATURE),
         (
             args.proxy_type == ProxyKind::Dataplane,
             "feature-tcp-accesslog-via-named-pipe",

@@ -18,6 +18,7 @@ mod envoy_output;
 mod first_use;
 mod handover;
 mod join;
+mod listeners;
 mod logging;
 mod login;
 mod machine;

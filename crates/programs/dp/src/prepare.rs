@@ -379,6 +379,9 @@ pub async fn prepare(
         services.start_reporting(args, &proxy, &bootstrap, dir)?;
     }
     let readiness = Readiness::new(bootstrap.admin.clone(), services.needed_records.clone());
+    if let Some(session) = services.loader.session() {
+        readiness.wait_for_routes(session);
+    }
     if args.proxy_type == ProxyKind::Dataplane && ikada_rego::HAS_EVALUATOR {
         // A proxy whose socket cannot be opened still serves. Envoy denies the requests that need a
         // decision.

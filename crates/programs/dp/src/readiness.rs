@@ -1,6 +1,10 @@
 //! Serves `/ready` on a port of its own. Each request is answered by asking Envoy.
 
-use crate::{dns::Records, first_use::Loader};
+use crate::{
+    dns::Records,
+    first_use::{Loader, Session},
+    listeners::{Stage, Start},
+};
 use anyhow::Context;
 use bytes::Bytes;
 use http::{Response, StatusCode};
@@ -14,7 +18,7 @@ use ikada_dp_opa::Authorizer;
 use std::{
     net::SocketAddr,
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -44,6 +48,7 @@ pub struct Readiness {
     /// `None`: nobody needs them.
     records: Option<Latest<Records>>,
     authorizer: OnceLock<Arc<Authorizer>>,
+    session: OnceLock<Weak<Session>>,
     /// The proxy has had no OPA policy, or a compiled one. A later policy never takes it out of
     /// service.
     has_policy: AtomicBool,
@@ -64,6 +69,7 @@ impl Readiness {
             admin,
             records,
             authorizer: OnceLock::new(),
+            session: OnceLock::new(),
             has_policy: AtomicBool::new(false),
             envoy_ready: OnceLock::new(),
             has_listeners: AtomicBool::new(false),
@@ -88,6 +94,13 @@ impl Readiness {
     pub fn wait_for(&self, authorizer: Arc<Authorizer>) {
         self.authorizer.get_or_init(|| authorizer);
     }
+    /// A new proxy is not ready before Envoy has accepted the routes of this session's listeners.
+    pub fn wait_for_routes(&self, session: &Arc<Session>) {
+        self.session.get_or_init(|| Arc::downgrade(session));
+    }
+    fn start(&self) -> Option<Start> {
+        Some(self.session.get()?.upgrade()?.read_stage(Stage::start))
+    }
     async fn lacks_policy(&self) -> bool {
         let Some(authorizer) = self
             .authorizer
@@ -111,6 +124,9 @@ impl Readiness {
     /// update. A proxy that has listeners already keeps them when it rejects a later update, and
     /// stays ready.
     async fn lacks_listeners(&self, admin: &AdminAddress) -> bool {
+        if self.start() == Some(Start::Rejected) {
+            return true;
+        }
         if self.has_listeners.load(Ordering::Relaxed) {
             return false;
         }
@@ -148,6 +164,9 @@ impl Readiness {
             }
             Ok(status) if status == StatusCode::OK && self.is_inherited.load(Ordering::Relaxed) => {
                 (StatusCode::OK, "READY")
+            }
+            Ok(_) if self.start() == Some(Start::Pending) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY")
             }
             Ok(status) if status == StatusCode::OK && self.lacks_listeners(admin).await => {
                 (StatusCode::SERVICE_UNAVAILABLE, LISTENERS_REJECTED)

@@ -5,6 +5,7 @@ use crate::{
     envoy::{self, Envoy, HotRestart, Launch},
     first_use::Saved,
     handover::{self, Handover},
+    listeners,
     outage::{self, Writer},
     plan::Plan,
     pod,
@@ -180,6 +181,9 @@ impl Runner<'_> {
             while_serving.spawn(outage::report_staleness(prepared.services.loader.clone()));
             if let Some(writer) = &writer {
                 while_serving.spawn(writer.clone().run());
+            }
+            if let Some(session) = prepared.services.loader.session() {
+                while_serving.spawn(listeners::sweep(session.clone(), prepared.admin.clone()));
             }
             let end = match start_outcome {
                 StartOutcome::KeptWhileStopping => Ok(End::Stop { is_drained: false }),

@@ -309,6 +309,7 @@ fn waits_starts_and_stops() {
         request["features"],
         json!([
             "feature-delta-grpc",
+            "feature-stable-listeners",
             "feature-tcp-accesslog-via-named-pipe",
             "feature-strict-inbound-ports",
             "feature-reuse-port",

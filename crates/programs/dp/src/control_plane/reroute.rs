@@ -3,6 +3,7 @@
 
 use anyhow::{Context, anyhow};
 use base64::{Engine, engine::general_purpose::STANDARD};
+use ikada_listeners::ROUTES_PREFIX;
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -52,13 +53,8 @@ pub fn pipe_cluster(name: &str, socket: &Path, is_grpc: bool) -> Value {
     cluster
 }
 
-/// Adds resources of `ikada-dp`'s own, and switches off the statistics with these prefixes.
-pub fn add_static(
-    config: &mut Value,
-    clusters: Vec<Value>,
-    listener: Value,
-    hidden: impl IntoIterator<Item = String>,
-) -> anyhow::Result<()> {
+/// Switches off the statistics that fit these string matchers.
+fn hide_statistics(config: &mut Value, hidden: impl IntoIterator<Item = Value>) {
     if let Some(statistics) = config.get_mut("statsConfig").and_then(Value::as_object_mut) {
         let matcher = statistics
             .entry("statsMatcher")
@@ -67,9 +63,22 @@ pub fn add_static(
             .pointer_mut("/exclusionList/patterns")
             .and_then(Value::as_array_mut)
         {
-            patterns.extend(hidden.into_iter().map(|prefix| json!({"prefix": prefix})));
+            patterns.extend(hidden);
         }
     }
+}
+
+/// Adds resources of `ikada-dp`'s own, and switches off the statistics with these prefixes.
+pub fn add_static(
+    config: &mut Value,
+    clusters: Vec<Value>,
+    listener: Value,
+    hidden: impl IntoIterator<Item = String>,
+) -> anyhow::Result<()> {
+    hide_statistics(
+        config,
+        hidden.into_iter().map(|prefix| json!({"prefix": prefix})),
+    );
     let resources = config
         .get_mut("staticResources")
         .and_then(Value::as_object_mut)
@@ -149,6 +158,9 @@ pub fn reroute(yaml: &str, socket: &Path) -> anyhow::Result<Rerouted> {
             });
         }
     }
+    // The routes that this program serves would add a dozen statistics to each listener.
+    let of_routes = ["rds", "lua"].map(|kind| format!(".{kind}.{ROUTES_PREFIX}"));
+    hide_statistics(&mut config, of_routes.map(|part| json!({"contains": part})));
     Ok(Rerouted {
         config: config.to_string(),
         server: format!("https://{server}"),

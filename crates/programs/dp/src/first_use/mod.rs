@@ -15,7 +15,7 @@ mod names;
 mod saved;
 mod session;
 mod warming;
-mod wire;
+pub mod wire;
 
 pub use detour::{add_detour, serve_detour};
 pub use hold::{Holder, Library, can_hold, check_library};
@@ -24,7 +24,7 @@ pub use machine::Unsaved;
 pub use saved::Saved;
 pub use session::{Session, serve};
 
-use crate::{cli::Run, proxy::Proxy};
+use crate::{cli::Run, listeners::Stage, proxy::Proxy};
 use ikada_model::ProxyKind;
 use machine::{Machine, Progress};
 use names::FormerNames;
@@ -169,12 +169,14 @@ impl Loader {
         let mut in_use = self.in_use.lock();
         *in_use = InUse::read(dir, saved);
         let of = |epoch: u32| saved.filter(|saved| saved.epoch == epoch).cloned();
-        let session = |saved| {
+        let session = |mut saved: Saved| {
+            let stage = Stage::new(saved.listeners.take().unwrap_or_default());
             Session::new(
                 mode,
                 Machine::new(in_use.addresses.clone(), saved),
                 self.changed.clone(),
                 self.former_names.clone(),
+                stage,
             )
         };
         let predecessor = epoch.checked_sub(1).and_then(of).map(session);
@@ -359,8 +361,14 @@ impl Loader {
                 .iter()
                 .map(IpAddr::to_string)
                 .collect(),
+            listeners: Some(session.read_stage(Stage::save)),
             ..saved
         })
+    }
+
+    /// The session of this program's own Envoy.
+    pub fn session(&self) -> Option<&Arc<Session>> {
+        self.own.get()
     }
 
     /// Whether Envoy lacks a listener or cluster only because it has not been used.

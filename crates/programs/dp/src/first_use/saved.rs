@@ -1,7 +1,7 @@
 //! What outlasts an Envoy or this program: the addresses in use, and the configuration.
 
 use super::wire::{Resource, Response};
-use crate::handover;
+use crate::{handover, listeners::SavedListeners};
 use ikada_dp_common::logging::ThrottledWarning;
 use ikada_first_use::catalogue::Manifest;
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -85,6 +85,9 @@ pub struct Saved {
     pub(super) responses: Vec<Response>,
     #[prost(string, repeated, tag = "3")]
     pub(super) in_use: Vec<String>,
+    /// The form in which Envoy has its listeners.
+    #[prost(message, optional, tag = "20")]
+    pub(super) listeners: Option<SavedListeners>,
     /// The versions that Envoy keeps, because it has not accepted those in the responses.
     #[prost(message, repeated, tag = "30")]
     pub(super) superseded: Vec<Resource>,

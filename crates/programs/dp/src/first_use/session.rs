@@ -5,7 +5,7 @@ use super::{
     LoadServices, hold::Lists, last_good, machine::Machine, names::FormerNames, say_all_is_loaded,
     wire,
 };
-use crate::control_plane::Relay;
+use crate::{control_plane::Relay, listeners::Stage};
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc};
 use http::{Request, header::CONTENT_TYPE};
@@ -56,6 +56,7 @@ struct State {
     /// These are `None` if Envoy lacks the library that holds connections.
     lists: Option<Lists>,
     envoy: Option<Outbox>,
+    stage: Stage,
     control_plane: Option<Outbox>,
     is_connected: bool,
     /// The last control plane that has sent configuration does not know the feature.
@@ -155,11 +156,13 @@ impl Session {
         machine: Machine,
         changed: watch::Sender<()>,
         former_names: Arc<FormerNames>,
+        stage: Stage,
     ) -> Arc<Session> {
         let state = State {
             machine,
             lists: None,
             envoy: None,
+            stage,
             control_plane: None,
             is_connected: false,
             is_feature_unknown: false,
@@ -181,6 +184,20 @@ impl Session {
         read(&self.state.lock().machine)
     }
 
+    pub fn read_stage<T>(&self, read: impl FnOnce(&Stage) -> T) -> T {
+        read(&self.state.lock().stage)
+    }
+
+    pub async fn until_stage(&self, is_done: impl Fn(&Stage) -> bool) {
+        let mut changes = self.changed.subscribe();
+        while !self.read_stage(&is_done) && changes.changed().await.is_ok() {}
+    }
+
+    pub fn step_stage(&self, event: impl FnOnce(&mut Stage)) {
+        event(&mut self.state.lock().stage);
+        self.step(|_| {});
+    }
+
     /// Tells the machine of an event, and sends what follows from it.
     pub(super) fn step(&self, event: impl FnOnce(&mut Machine)) {
         let state = &mut *self.state.lock();
@@ -190,12 +207,9 @@ impl Session {
             lists.follow(&state.machine, &mut output.to_envoy);
         }
         self.former_names.update(state.machine.take_former_names());
-        state.envoy.iter().for_each(|envoy| {
-            output
-                .to_envoy
-                .iter()
-                .for_each(|response| envoy.send(response))
-        });
+        for response in state.stage.forward(output.to_envoy) {
+            state.envoy.iter().for_each(|envoy| envoy.send(&response));
+        }
         state.control_plane.iter().for_each(|server| {
             output
                 .to_control_plane
@@ -268,6 +282,7 @@ impl Session {
         self.close_upstream();
         self.state.lock().envoy = None;
         self.step(Machine::on_envoy_closed);
+        self.state.lock().stage.on_envoy_closed();
     }
 
     async fn follow_envoy(&self, requests: Incoming) -> Result<(), StreamError> {
@@ -275,7 +290,8 @@ impl Session {
         loop {
             let request: wire::Request = requests.next().await?;
             last_good::check_subscription(&mut self.state.lock().machine, &request);
-            self.step(|machine| machine.on_request(request));
+            let passed_on = self.state.lock().stage.on_request(request);
+            self.step(|machine| passed_on.into_iter().for_each(|it| machine.on_request(it)));
         }
     }
 

@@ -6,7 +6,10 @@
 //! new one gets only at its first use.
 
 use super::{TakeoverError, gate};
-use crate::first_use::Loader;
+use crate::{
+    first_use::Loader,
+    listeners::{Stage, Start},
+};
 use ikada_dp_common::admin::{self, AdminAddress};
 use ikada_model::JsonExt;
 use ikada_net::backoff::Backoff;
@@ -272,9 +275,14 @@ pub async fn wait(
     awaited: &Cell<String>,
 ) -> Result<(), TakeoverError> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+    let start = || loader.session().map(|own| own.read_stage(Stage::start));
     loop {
         backoff.wait().await;
+        let before = start();
         match poll_config(admin, epoch, old, awaited).await {
+            Ok(Some(_)) if before == Some(Start::Pending) || before != start() => {
+                awaited.set("the routes of its listeners".to_owned());
+            }
             Ok(Some(new)) => {
                 let Some(rejected) = new.rejected(old, |name| loader.is_held_back(name)) else {
                     return Ok(());

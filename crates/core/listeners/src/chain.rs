@@ -1,0 +1,220 @@
+//! A filter chain as the control plane has sent it, and whether its connections may outlive it.
+
+use crate::{
+    DrainReason,
+    access::{self, Budget, Guard},
+    fields::{Fields, decode_known, pack, put},
+    filter::{self, Filter, Kind},
+    listener::Role,
+    manager::{FilterConfigs, Manager},
+};
+use bytes::Bytes;
+use envoy_types::pb::{
+    envoy::{
+        config::listener::v3::FilterChainMatch,
+        extensions::filters::network::connection_limit::v3::ConnectionLimit,
+    },
+    google::protobuf::UInt64Value,
+};
+use prost::Message;
+use std::collections::HashSet;
+
+// These are fields of `FilterChain`.
+const FILTER_CHAIN_MATCH: u32 = 1;
+const FILTERS: u32 = 3;
+const TRANSPORT_SOCKET: u32 = 6;
+const NAME: u32 = 7;
+
+// These are fields of `TcpProxy`.
+const TCP_DESTINATIONS: [u32; 2] = [
+    2,  // cluster
+    10, // weighted_clusters
+];
+const TCP_HARMLESS: [u32; 7] = [
+    1,  // stat_prefix
+    5,  // access_log
+    7,  // max_connect_attempts
+    8,  // idle_timeout
+    9,  // metadata_match
+    11, // hash_policy
+    18, // backoff_options
+];
+
+/// What one version of a chain is called in Envoy.
+pub struct Names {
+    pub chain: String,
+    pub routes: String,
+    /// The `stat_prefix` of the gauge of its connections.
+    pub gauge: String,
+}
+
+pub struct Chain {
+    pub encoded: Bytes,
+    fields: Fields,
+    role: Role,
+    /// It is `None` if it has unknown fields.
+    pub conditions: Option<FilterChainMatch>,
+    filters: Vec<Filter>,
+    pub manager: Option<Manager>,
+}
+
+impl Chain {
+    pub fn parse(encoded: &Bytes, role: Role) -> Option<Chain> {
+        let fields = Fields::parse(encoded)?;
+        let conditions = fields.all(FILTER_CHAIN_MATCH).flatten().copied();
+        let conditions: Option<FilterChainMatch> = decode_known(&Vec::from_iter(conditions));
+        let filters = fields.all(FILTERS).map(Filter::parse);
+        let mut filters: Vec<Filter> = filters.collect::<Option<_>>()?;
+        let mut manager = None;
+        for filter in filters.iter_mut().filter(|f| f.kind == Kind::Manager) {
+            match Manager::parse(&filter.config, role == Role::Inbound) {
+                Some(parsed) if manager.is_none() => manager = Some(parsed),
+                _ => filter.kind = Kind::Unknown,
+            }
+        }
+        Some(Chain {
+            encoded: encoded.clone(),
+            fields,
+            role,
+            conditions,
+            filters,
+            manager,
+        })
+    }
+
+    /// A chain succeeds the one that has the same key.
+    pub fn key(&self) -> Vec<u8> {
+        self.fields.only(&[FILTER_CHAIN_MATCH])
+    }
+
+    /// Envoy closes each connection of a chain without filters.
+    pub fn takes_connections(&self) -> bool {
+        !self.filters.is_empty()
+    }
+
+    fn all_filters(&self) -> impl Iterator<Item = &Filter> {
+        let http = self.manager.iter().flat_map(|manager| &manager.filters);
+        self.filters.iter().chain(http)
+    }
+
+    /// All whose change drains.
+    fn fixed_parts(&self) -> Vec<Vec<u8>> {
+        let mut harmless = TCP_HARMLESS.to_vec();
+        if self.role != Role::Passthrough {
+            harmless.extend(TCP_DESTINATIONS);
+        }
+        let mut parts = vec![self.fields.without(&[FILTERS, NAME])];
+        parts.extend(self.all_filters().filter_map(|filter| match filter.kind {
+            Kind::Unknown | Kind::Router => Some(filter.encoded.to_vec()),
+            Kind::Manager => self.manager.as_ref().map(Manager::fixed_settings),
+            Kind::TcpProxy => Some(Fields::parse(&filter.config)?.without(&harmless)),
+            _ => None,
+        }));
+        parts
+    }
+
+    /// All whose removal drains.
+    fn grants(&self) -> HashSet<&[u8]> {
+        let upgrades = self.manager.iter().flat_map(Manager::upgrades);
+        let hosts = self.manager.iter().flat_map(Manager::virtual_hosts);
+        let hosts = hosts.filter(|_| self.role == Role::Passthrough);
+        upgrades.chain(hosts).map(|grant| &grant[..]).collect()
+    }
+
+    fn guards(&self) -> Vec<Guard<'_>> {
+        let paths = self.manager.as_ref().map(Manager::path_settings);
+        let mut unknown_before = 0;
+        let mut guards = Vec::new();
+        for filter in self.all_filters() {
+            unknown_before += usize::from(filter.kind == Kind::Unknown);
+            if filter.kind.is_guard() {
+                guards.push(Guard {
+                    kind: filter.kind,
+                    config: &filter.config,
+                    paths: paths.clone().filter(|_| filter.kind != Kind::NetworkRbac),
+                    unknown_before,
+                });
+            }
+        }
+        guards
+    }
+
+    /// Says why the connections of this chain must end when `next` replaces it.
+    pub fn drain_reason(&self, next: &Chain, budget: &mut Budget) -> Option<DrainReason> {
+        if !next.takes_connections() || !self.grants().is_subset(&next.grants()) {
+            Some(DrainReason::DestinationRemoved)
+        } else if self.fields.one(TRANSPORT_SOCKET) != next.fields.one(TRANSPORT_SOCKET) {
+            Some(DrainReason::Tls)
+        } else if self.fixed_parts() != next.fixed_parts() {
+            Some(DrainReason::Filters)
+        } else if !access::denies_nobody(&self.guards(), &next.guards(), budget) {
+            Some(DrainReason::Denial)
+        } else {
+            None
+        }
+    }
+
+    fn inline_guards(&self) -> HashSet<&[u8]> {
+        let http = self.manager.iter().flat_map(Manager::inline_filters);
+        let filters = self.filters.iter().chain(http);
+        let guards = filters.filter(|filter| filter.kind.is_guard());
+        guards.map(|filter| &filter.encoded[..]).collect()
+    }
+
+    /// What the slots of this chain get to follow a `successor`. It is `None` unless this chain can
+    /// enforce all the successor's permissions, because a mixture could allow what neither does.
+    pub fn configs_like(&self, successor: &Chain) -> Option<FilterConfigs> {
+        let configs = self
+            .manager
+            .as_ref()?
+            .configs_like(successor.manager.as_ref()?);
+        configs.filter(|_| successor.inline_guards().is_subset(&self.inline_guards()))
+    }
+
+    pub fn name(&self) -> &str {
+        self.fields.text(NAME)
+    }
+
+    /// Encodes the chain for Envoy.
+    pub fn render(&self, names: &Names) -> Bytes {
+        let mut chain = self.fields.without(&[FILTERS, NAME]);
+        put(&mut chain, NAME, &names.chain);
+        if self.takes_connections() {
+            // No other statistic of Envoy counts the connections of one chain.
+            let counter = ConnectionLimit {
+                stat_prefix: names.gauge.clone(),
+                max_connections: Some(UInt64Value { value: u64::MAX }),
+                ..Default::default()
+            };
+            let counter = filter::encode("ikada.count_connections", &pack(&counter));
+            put(&mut chain, FILTERS, counter);
+        }
+        for filter in &self.filters {
+            match &self.manager {
+                Some(manager) if filter.kind == Kind::Manager => {
+                    let config = manager.render(&names.routes);
+                    put(&mut chain, FILTERS, filter::encode(&filter.name, &config));
+                }
+                _ => put(&mut chain, FILTERS, &filter.encoded),
+            }
+        }
+        chain.into_boxed_slice().into()
+    }
+
+    /// Encodes a chain that no connection reaches, and that has the routes inline. If those are
+    /// invalid, Envoy rejects the listener and keeps the previous one. After a rejection by RDS it
+    /// would serve without routes.
+    pub fn render_trial(&self, names: &Names) -> Option<Bytes> {
+        let manager = self.filters.iter().find(|f| f.kind == Kind::Manager)?;
+        let name = format!("{}_trial", names.chain);
+        let never = FilterChainMatch {
+            transport_protocol: name.clone(),
+            ..self.conditions.clone().unwrap_or_default()
+        };
+        let mut chain = Vec::new();
+        put(&mut chain, FILTER_CHAIN_MATCH, never.encode_to_vec());
+        put(&mut chain, FILTERS, &manager.encoded);
+        put(&mut chain, NAME, name);
+        Some(chain.into())
+    }
+}

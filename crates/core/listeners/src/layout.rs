@@ -1,0 +1,383 @@
+//! The chains and routes that Envoy has for one listener, and how a change alters them.
+
+use crate::{
+    DrainReason, GAUGE_PREFIX, ROUTES_PREFIX,
+    access::Budget,
+    chain::{Chain, Names},
+    listener::{Listener, Role},
+    manager, selection,
+};
+use bytes::Bytes;
+use ikada_envoy::encode::version;
+use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most retired versions of one chain, and their most bytes. Beyond that the oldest drains.
+const MAX_RETIRED: usize = 128;
+const MAX_RETIRED_BYTES: usize = 16 << 20;
+
+/// Numbers that one Envoy never gets twice, so that a draining chain gets no later routes.
+pub struct Ids(u64);
+
+impl Ids {
+    pub fn starting_at(first: u64) -> Ids {
+        Ids(first)
+    }
+
+    pub fn take(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(1);
+        self.0
+    }
+}
+
+/// An encoded `RouteConfiguration` that a listener refers to.
+#[derive(Debug, PartialEq)]
+pub struct Routes {
+    pub name: String,
+    pub version: String,
+    pub body: Bytes,
+}
+
+/// A chain that is kept only for its open connections.
+pub struct RetiredChain {
+    /// It is another one each time that a chain is retired.
+    pub retirement: u64,
+    /// The name of Envoy's gauge of those connections.
+    pub gauge: String,
+}
+
+/// One program passes it to the next across a reload, so fields may only be added.
+#[derive(Clone, PartialEq, Message)]
+pub struct Layout {
+    /// The listener as the control plane has sent it.
+    #[prost(bytes = "bytes", tag = "1")]
+    source: Bytes,
+    /// There are none if Envoy has the source itself.
+    #[prost(message, repeated, tag = "2")]
+    histories: Vec<History>,
+    /// The `filter_chain_matcher` that avoids the retired chains, if there are any.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    matcher: Option<Bytes>,
+    /// See [`Chain::render_trial`].
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    trials: Vec<Bytes>,
+}
+
+/// The versions of one chain. The current one allows all that a retired one has ever allowed.
+#[derive(Clone, PartialEq, Message)]
+struct History {
+    #[prost(message, required, tag = "1")]
+    current: Version,
+    /// The oldest comes first.
+    #[prost(message, repeated, tag = "2")]
+    retired: Vec<Version>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Version {
+    /// These three are its [`Names`].
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, tag = "2")]
+    routes_name: String,
+    #[prost(string, tag = "3")]
+    gauge: String,
+    /// The chain as the control plane last sent it while this version was current.
+    #[prost(bytes = "bytes", tag = "4")]
+    source: Bytes,
+    /// The chain as Envoy has it. It never changes.
+    #[prost(bytes = "bytes", tag = "5")]
+    rendered: Bytes,
+    /// The remaining fields count only while it is retired.
+    #[prost(uint64, tag = "6")]
+    retirement: u64,
+    #[prost(bool, tag = "7")]
+    ends_keep_alive: bool,
+    /// The source of the last earlier successor that it has followed, or else its own.
+    #[prost(bytes = "bytes", tag = "8")]
+    followed: Bytes,
+}
+
+impl Version {
+    fn names(&self) -> Names {
+        Names {
+            chain: self.name.clone(),
+            routes: self.routes_name.clone(),
+            gauge: self.gauge.clone(),
+        }
+    }
+}
+
+/// The state of one change of a listener.
+struct Update<'a> {
+    ids: &'a mut Ids,
+    role: Role,
+    budget: Budget,
+    /// Envoy keeps a statistic for as long as the listener, so the names of gauges are reused.
+    free_gauges: &'a mut dyn Iterator<Item = String>,
+    trials: Vec<Bytes>,
+    drains: BTreeSet<DrainReason>,
+}
+
+impl Update<'_> {
+    /// Returns the versions whose connections may stay open.
+    fn survivors(&mut self, history: &History, old: &Chain, new: &Chain) -> Vec<Version> {
+        if !old.takes_connections() {
+            return Vec::new();
+        }
+        let mut versions = history.retired.clone();
+        let Some(reason) = old.drain_reason(new, &mut self.budget) else {
+            // A slice would keep the whole previous listener in memory.
+            let source = Bytes::copy_from_slice(&old.encoded);
+            for version in versions.iter_mut().filter(|_| old.manager.is_some()) {
+                let retired = Chain::parse(&version.source, self.role);
+                if retired.is_some_and(|retired| retired.configs_like(old).is_some()) {
+                    version.followed = source.clone();
+                }
+            }
+            versions.push(Version {
+                followed: source.clone(),
+                source,
+                retirement: self.ids.take(),
+                ends_keep_alive: false,
+                ..history.current.clone()
+            });
+            return versions;
+        };
+        self.drains.insert(reason);
+        // A retired HTTP chain may have had the permissions of its successors. A TCP chain has only
+        // had its own.
+        versions.retain(|version| {
+            old.manager.is_none()
+                && Chain::parse(&version.source, self.role)
+                    .is_some_and(|retired| retired.drain_reason(new, &mut self.budget).is_none())
+        });
+        versions
+    }
+
+    fn new_version(&mut self, chain: &Chain) -> Version {
+        let id = self.ids.take();
+        let mut version = Version {
+            name: format!("{}#{id:x}", chain.name()),
+            routes_name: format!("{ROUTES_PREFIX}_{id:x}"),
+            gauge: self.free_gauges.next().unwrap_or_default(),
+            ..Version::default()
+        };
+        version.rendered = chain.render(&version.names());
+        self.trials.extend(chain.render_trial(&version.names()));
+        version
+    }
+
+    fn history(&mut self, previous: Option<(&History, Chain)>, chain: &Chain) -> History {
+        let mut history = match previous {
+            Some((history, old)) if old.encoded == chain.encoded => history.clone(),
+            Some((history, old)) => {
+                let survivors = self.survivors(history, &old, chain);
+                self.succeed(survivors, chain)
+            }
+            None => self.succeed(Vec::new(), chain),
+        };
+        history.current.followed = Bytes::new();
+        history.current.source = chain.encoded.clone();
+        history
+    }
+
+    /// Makes one of the `versions` current if it fits the chain, and retires the others.
+    fn succeed(&mut self, mut versions: Vec<Version>, chain: &Chain) -> History {
+        let fits = |version: &Version| chain.render(&version.names()) == version.rendered;
+        let current = match versions.iter().rposition(fits) {
+            Some(at) => versions.remove(at),
+            None => self.new_version(chain),
+        };
+        let size = |version: &Version| version.source.len().max(chain.encoded.len());
+        while versions.len() > MAX_RETIRED
+            || versions.iter().map(size).sum::<usize>() > MAX_RETIRED_BYTES
+        {
+            versions.remove(0);
+            self.drains.insert(DrainReason::TooManyRetired);
+        }
+        History {
+            current,
+            retired: versions,
+        }
+    }
+}
+
+impl Layout {
+    /// The layout of a listener that Envoy gets as it is.
+    pub fn unchanged(source: Bytes) -> Layout {
+        Layout {
+            source,
+            ..Layout::default()
+        }
+    }
+
+    /// The layout of a listener that Envoy does not have yet.
+    pub fn first(source: &Bytes, ids: &mut Ids) -> Layout {
+        Layout {
+            trials: Vec::new(),
+            ..Layout::default().update(source, ids).0
+        }
+    }
+
+    /// The layout after a change, and why that change drains connections.
+    pub fn update(&self, source: &Bytes, ids: &mut Ids) -> (Layout, Option<DrainReason>) {
+        if self.source == *source {
+            return (self.clone(), None);
+        }
+        let unchanged = Layout::unchanged(source.clone());
+        let old = Listener::parse(&self.source).unwrap_or_default();
+        let Some(new) = Listener::parse(source) else {
+            return (unchanged, Some(DrainReason::Filters));
+        };
+        let has_same_settings = old.settings() == new.settings();
+        let kept = if has_same_settings { self } else { &unchanged };
+        let (layout, reason) = match kept.rewrite(source, &new, ids) {
+            Some((layout, _)) if self.histories.is_empty() => (layout, Some(DrainReason::Filters)),
+            Some(rewritten) => rewritten,
+            None => {
+                let drains = !self.histories.is_empty() || old.loses_chain(&new);
+                (unchanged, drains.then_some(DrainReason::Filters))
+            }
+        };
+        let of_settings = (!has_same_settings).then_some(DrainReason::ListenerSettings);
+        let reason = of_settings.or(reason);
+        (layout, reason.filter(|_| new.serves_applications()))
+    }
+
+    fn rewrite(
+        &self,
+        source: &Bytes,
+        listener: &Listener,
+        ids: &mut Ids,
+    ) -> Option<(Layout, Option<DrainReason>)> {
+        let role = listener.role()?;
+        let chains = listener.chains().map(|chain| Chain::parse(chain, role));
+        let chains: Vec<Chain> = chains.collect::<Option<_>>()?;
+        let mut previous = BTreeMap::new();
+        for history in &self.histories {
+            let chain = Chain::parse(&history.current.source, role)?;
+            previous.insert(chain.key(), (history, chain));
+        }
+        let taken: BTreeSet<&String> = self.versions().map(|version| &version.gauge).collect();
+        let hash = version(listener.name().as_bytes());
+        let gauges = (0..u64::MAX).map(|number| format!("{GAUGE_PREFIX}_{hash:x}_{number}"));
+        let mut update = Update {
+            ids,
+            role,
+            budget: Budget::default(),
+            free_gauges: &mut gauges.filter(|gauge| !taken.contains(gauge)),
+            trials: Vec::new(),
+            drains: BTreeSet::new(),
+        };
+        let mut histories: Vec<History> = chains
+            .iter()
+            .map(|chain| update.history(previous.remove(&chain.key()), chain))
+            .collect();
+        if previous.values().any(|(_, gone)| gone.takes_connections()) {
+            update.drains.insert(DrainReason::DestinationRemoved);
+        }
+        let mut matcher = None;
+        if histories.iter().any(|history| !history.retired.is_empty()) {
+            let names = histories.iter().map(|history| &*history.current.name);
+            matcher = selection::matcher(chains.iter().zip(names));
+            if matcher.is_none() {
+                histories.iter_mut().for_each(|one| one.retired.clear());
+                update.drains.insert(DrainReason::Filters);
+            }
+        }
+        let layout = Layout {
+            source: source.clone(),
+            histories,
+            matcher,
+            trials: update.trials,
+        };
+        Some((layout, update.drains.pop_first()))
+    }
+
+    fn versions(&self) -> impl Iterator<Item = &Version> {
+        let histories = self.histories.iter();
+        histories.flat_map(|history| [&history.current].into_iter().chain(&history.retired))
+    }
+
+    pub fn source(&self) -> &Bytes {
+        &self.source
+    }
+
+    /// The encoded listener for Envoy.
+    pub fn listener(&self) -> Bytes {
+        let source = Listener::parse(&self.source).filter(|_| !self.histories.is_empty());
+        let Some(source) = source else {
+            return self.source.clone();
+        };
+        let chains = self.versions().map(|version| &version.rendered);
+        source.with_chains(chains.chain(&self.trials), self.matcher.as_ref())
+    }
+
+    /// The routes for Envoy. A retired chain gets those of its successor, because the clusters of
+    /// its own may go.
+    pub fn routes(&self) -> Vec<Routes> {
+        let role = Listener::parse(&self.source).and_then(|listener| listener.role());
+        let parse = |source: &Bytes| Chain::parse(source, role?);
+        let mut all = Vec::new();
+        for history in &self.histories {
+            let Some(chain) = parse(&history.current.source) else {
+                continue;
+            };
+            let Some(manager) = &chain.manager else {
+                continue;
+            };
+            let retired = history.retired.iter().filter_map(|retired| {
+                let own = parse(&retired.source)?;
+                let earlier = || own.configs_like(&parse(&retired.followed)?);
+                let mut configs = own.configs_like(&chain).or_else(earlier)?;
+                if retired.ends_keep_alive {
+                    manager::end_keep_alive(&mut configs);
+                }
+                Some((retired, configs))
+            });
+            let current = (&history.current, manager.configs());
+            for (Version { routes_name, .. }, configs) in [current].into_iter().chain(retired) {
+                let body = manager.render_routes(routes_name, configs);
+                all.push(Routes {
+                    name: routes_name.clone(),
+                    version: format!("{:x}", version(&body)),
+                    body,
+                });
+            }
+        }
+        all
+    }
+
+    pub fn retired(&self) -> impl Iterator<Item = RetiredChain> {
+        let retired = self.histories.iter().flat_map(|history| &history.retired);
+        retired.map(|version| RetiredChain {
+            retirement: version.retirement,
+            gauge: format!("connection_limit.{}.active_connections", version.gauge),
+        })
+    }
+
+    /// Whether [`Layout::sweep`] may remove anything.
+    pub fn has_leftovers(&self) -> bool {
+        self.matcher.is_some() || !self.trials.is_empty()
+    }
+
+    /// Makes the HTTP clients of the chosen retirements reconnect after their next request, so that
+    /// they get the current settings. Each chain costs Envoy 90 KB for each of its threads.
+    pub fn end_keep_alive(&mut self, mut is_chosen: impl FnMut(u64) -> bool) {
+        for version in self.histories.iter_mut().flat_map(|one| &mut one.retired) {
+            version.ends_keep_alive = version.ends_keep_alive || is_chosen(version.retirement);
+        }
+    }
+
+    /// Removes the trials, and the chains of the retirements that have no connections.
+    pub fn sweep(&mut self, is_unused: impl Fn(u64) -> bool) {
+        self.trials.clear();
+        for history in &mut self.histories {
+            history.retired.retain(|one| !is_unused(one.retirement));
+        }
+        if self.retired().next().is_none() {
+            self.matcher = None;
+        }
+    }
+}

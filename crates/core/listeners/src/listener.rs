@@ -1,0 +1,100 @@
+//! A listener as the control plane has sent it.
+
+use crate::fields::{Fields, put};
+use bytes::Bytes;
+use envoy_types::pb::envoy::config::core::v3::TrafficDirection;
+use std::collections::HashSet;
+
+// These are fields of `Listener`.
+const NAME: u32 = 1;
+const FILTER_CHAINS: u32 = 3;
+const USE_ORIGINAL_DST: u32 = 4;
+const TRAFFIC_DIRECTION: u32 = 16;
+const UDP_LISTENER_CONFIG: u32 = 18;
+const DEFAULT_FILTER_CHAIN: u32 = 25;
+const FILTER_CHAIN_MATCHER: u32 = 32;
+const FCDS_CONFIG: u32 = 36;
+
+/// The listeners for the admin API, metrics, probes and DNS have such names.
+const SYSTEM_PREFIXES: [&str; 4] = ["kuma:", "_kuma:", "system_", "probe:"];
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Role {
+    Inbound,
+    Outbound,
+    /// Its clusters and virtual hosts are the destinations that are allowed.
+    Passthrough,
+}
+
+#[derive(Default)]
+pub struct Listener(Fields);
+
+impl Listener {
+    pub fn parse(encoded: &Bytes) -> Option<Listener> {
+        Fields::parse(encoded).map(Listener)
+    }
+
+    pub fn name(&self) -> &str {
+        self.0.text(NAME)
+    }
+
+    pub fn serves_applications(&self) -> bool {
+        let name = self.name();
+        !SYSTEM_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+    }
+
+    /// It is `None` for a listener that keeps Kuma's form.
+    pub fn role(&self) -> Option<Role> {
+        let is_unusual = self.0.has_any(&[
+            UDP_LISTENER_CONFIG,
+            DEFAULT_FILTER_CHAIN,
+            FILTER_CHAIN_MATCHER,
+            FCDS_CONFIG,
+        ]);
+        let direction = self.0.one(TRAFFIC_DIRECTION)?;
+        if is_unusual || !self.serves_applications() {
+            None
+        } else if self.0.has_any(&[USE_ORIGINAL_DST]) {
+            Some(Role::Passthrough)
+        } else if direction[..] == [TrafficDirection::Inbound as u8] {
+            Some(Role::Inbound)
+        } else {
+            Some(Role::Outbound)
+        }
+    }
+
+    pub fn chains(&self) -> impl Iterator<Item = &Bytes> {
+        let default = self.0.all(DEFAULT_FILTER_CHAIN);
+        self.0.all(FILTER_CHAINS).chain(default)
+    }
+
+    /// Envoy drains all chains if any of this changes.
+    pub fn settings(&self) -> Vec<u8> {
+        self.0
+            .without(&[FILTER_CHAINS, DEFAULT_FILTER_CHAIN, FILTER_CHAIN_MATCHER])
+    }
+
+    /// Whether Envoy drains a chain if it gets both listeners as they are.
+    pub fn loses_chain(&self, next: &Listener) -> bool {
+        let kept: HashSet<&[u8]> = next.chains().map(|chain| &chain[..]).collect();
+        self.settings() != next.settings() || self.chains().any(|chain| !kept.contains(&chain[..]))
+    }
+
+    /// Encodes the listener with other chains.
+    pub fn with_chains<'a>(
+        &self,
+        chains: impl Iterator<Item = &'a Bytes>,
+        matcher: Option<&Bytes>,
+    ) -> Bytes {
+        let mut listener = self.settings();
+        for chain in chains {
+            put(&mut listener, FILTER_CHAINS, chain);
+        }
+        if let Some(matcher) = matcher {
+            put(&mut listener, FILTER_CHAIN_MATCHER, matcher);
+        }
+        listener.into()
+    }
+}

@@ -1,0 +1,491 @@
+//! Rewrites the listeners of one Envoy's delta stream, without clock, socket or task. To the
+//! machine before it, the stage looks like an Envoy that has Kuma's form.
+//!
+//! Invariants:
+//! - Envoy has at most one unanswered update of listeners.
+//! - A layout follows from the last one that Envoy has ACKed. Envoy may have applied a part of what
+//!   it has rejected, so a repetition of that is sent with the same layout.
+//! - The routes of an existing chain change only after Envoy has ACKed the listener.
+//! - An ACK is passed on when Envoy has also ACKed the routes. If it rejects those, it gets the
+//!   listener in Kuma's form, and its answer to that counts.
+//! - A listener keeps the control plane's version, so that a program without this stage can serve
+//!   the same Envoy.
+
+use super::routes::{Rejection, RouteServer};
+use crate::first_use::wire::{
+    Any, LISTENER, ROUTES, Request, Resource, Response, Status, UNKNOWN_VERSION,
+};
+use bytes::Bytes;
+use ikada_listeners::{DrainReason, EXTENSIONS, Ids, Layout, RetiredChain};
+use prost::Message;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    hash::{BuildHasher, RandomState},
+    mem::take,
+};
+
+/// One response ends the keep-alive connections of this many retired chains at once. That costs
+/// Envoy memory, so the others wait until a sweep has found that they have connections.
+const MAX_ENDED_AT_ONCE: usize = 32;
+
+/// One program passes them to the next across a reload, so fields may only be added.
+#[derive(Clone, PartialEq, Message)]
+pub struct SavedListeners {
+    #[prost(btree_map = "string, message", tag = "1")]
+    by_name: BTreeMap<String, Entry>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Entry {
+    #[prost(message, optional, tag = "1")]
+    accepted: Option<Form>,
+    /// Envoy has not answered this, or has rejected its response.
+    #[prost(message, optional, tag = "2")]
+    sent: Option<Form>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Form {
+    #[prost(string, tag = "1")]
+    version: String,
+    /// Its source is empty if Envoy has got the listener without this stage.
+    #[prost(message, required, tag = "2")]
+    layout: Layout,
+}
+
+/// The field of a `Node` that lists what Envoy was built with.
+#[derive(Message)]
+pub(super) struct Node {
+    #[prost(message, repeated, tag = "9")]
+    pub extensions: Vec<Extension>,
+}
+
+#[derive(Message)]
+pub(super) struct Extension {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(bool, tag = "5")]
+    pub disabled: bool,
+}
+
+/// How far Envoy is with its first listeners. Its own statistics count one as accepted before it
+/// has seen the routes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Start {
+    NothingSent,
+    Pending,
+    Rejected,
+    Accepted,
+}
+
+enum Purpose {
+    /// It passes on the machine's response with this nonce.
+    Forward(String),
+    /// It has one listener in Kuma's form.
+    Fallback,
+    Sweep,
+}
+
+/// The update of listeners that Envoy has yet to answer.
+struct Unanswered {
+    nonce: String,
+    purpose: Purpose,
+    names: BTreeSet<String>,
+}
+
+/// An answer to the machine that waits for the routes of these listeners.
+struct Pending {
+    nonce: String,
+    names: BTreeSet<String>,
+    error: Option<Status>,
+}
+
+/// What ends with Envoy's stream.
+#[derive(Default)]
+struct Stream {
+    has_subscribed: bool,
+    /// Envoy's `Node`, until a request has been passed on with it.
+    node: Bytes,
+    lacks_extension: Option<bool>,
+    /// The machine's last response without its resources.
+    template: Response,
+    queue: VecDeque<Response>,
+    unanswered: Option<Unanswered>,
+    pending: Vec<Pending>,
+    /// Envoy has rejected routes of these listeners.
+    failed: BTreeSet<String>,
+    /// The open connections by retirement, for the next sweep.
+    connections: Option<BTreeMap<u64, u64>>,
+}
+
+pub struct Stage {
+    entries: BTreeMap<String, Entry>,
+    routes: RouteServer,
+    ids: Ids,
+    stream: Stream,
+    /// Counts the changes that have left something to sweep.
+    revision: u64,
+    start: Start,
+}
+
+impl Stage {
+    /// Its ids begin at random, because an earlier program may have served the same Envoy.
+    pub fn new(saved: SavedListeners) -> Stage {
+        Stage::with_ids(
+            saved,
+            Ids::starting_at(RandomState::new().hash_one(0) >> 16),
+        )
+    }
+
+    pub(super) fn with_ids(saved: SavedListeners, ids: Ids) -> Stage {
+        Stage {
+            entries: saved.by_name,
+            routes: RouteServer::default(),
+            ids,
+            stream: Stream::default(),
+            revision: 0,
+            start: Start::NothingSent,
+        }
+    }
+
+    pub fn save(&self) -> SavedListeners {
+        SavedListeners {
+            by_name: self.entries.clone(),
+        }
+    }
+
+    pub fn on_envoy_closed(&mut self) {
+        self.stream = Stream::default();
+        self.routes = RouteServer::default();
+    }
+
+    /// Takes a request of Envoy, and returns those for the machine.
+    pub fn on_request(&mut self, mut request: Request) -> Vec<Request> {
+        if !request.node.is_empty() && self.stream.lacks_extension.is_none() {
+            self.stream.lacks_extension = Some(lacks_extension(&request.node));
+            self.stream.node = request.node.clone();
+        }
+        let is_passed_on = match &*request.type_url {
+            LISTENER => self.on_listeners(&mut request),
+            ROUTES => {
+                if let Some(Rejection { listener, error }) = self.routes.on_request(&mut request) {
+                    tracing::debug!(listener, "Envoy has rejected routes: {}", error.message);
+                    self.stream.failed.insert(listener);
+                }
+                !(request.subscribe.is_empty()
+                    && request.unsubscribe.is_empty()
+                    && request.nonce.is_empty())
+            }
+            _ => true,
+        };
+        let mut requests = Vec::new();
+        if is_passed_on {
+            request.node = take(&mut self.stream.node);
+            requests.push(request);
+        }
+        self.answer(&mut requests);
+        requests
+    }
+
+    /// Returns whether the request is the subscription.
+    fn on_listeners(&mut self, request: &mut Request) -> bool {
+        let nonce = take(&mut request.nonce);
+        let error = request.error.take();
+        if let Some(answered) = self.stream.unanswered.take_if(|it| it.nonce == nonce) {
+            self.on_answer(answered, error);
+        }
+        let is_first = !std::mem::replace(&mut self.stream.has_subscribed, true);
+        if is_first {
+            self.resume(&mut request.initial_versions);
+        }
+        is_first
+    }
+
+    /// Keeps what fits the versions that Envoy claims. The machine must repeat what is in doubt.
+    fn resume(&mut self, claimed: &mut BTreeMap<String, String>) {
+        let mut known = take(&mut self.entries);
+        for (name, version) in claimed {
+            let fits = |entry: &Entry| {
+                let mut forms = entry.accepted.iter().chain(&entry.sent);
+                forms.any(|form| form.version == *version)
+            };
+            let entry = known.remove(name).filter(fits).unwrap_or_else(|| Entry {
+                accepted: Some(Form {
+                    version: version.clone(),
+                    layout: Layout::default(),
+                }),
+                sent: None,
+            });
+            if let Some(accepted) = &entry.accepted {
+                self.routes.require(name, accepted.layout.routes());
+            }
+            if entry.sent.is_some() {
+                UNKNOWN_VERSION.clone_into(version);
+            }
+            self.entries.insert(name.clone(), entry);
+        }
+        // The answer may have been lost with the stream, and the machine has nothing to repeat.
+        let is_certain = self.entries.values().all(|entry| entry.sent.is_none());
+        if self.start == Start::Pending && is_certain && !self.entries.is_empty() {
+            self.start = Start::Accepted;
+        }
+        self.revision += 1;
+    }
+
+    fn on_answer(&mut self, Unanswered { purpose, names, .. }: Unanswered, error: Option<Status>) {
+        for name in names.iter().filter(|_| error.is_none()) {
+            if let Some(entry) = self.entries.get_mut(name)
+                && let Some(form) = entry.sent.take()
+            {
+                self.routes.require(name, form.layout.routes());
+                self.stream.failed.remove(name);
+                let is_sweep = matches!(purpose, Purpose::Sweep);
+                self.revision += u64::from(!is_sweep && form.layout.has_leftovers());
+                entry.accepted = Some(form);
+            }
+        }
+        match (purpose, error) {
+            (Purpose::Forward(nonce), error) => {
+                let names = names.into_iter().filter(|_| error.is_none()).collect();
+                self.stream.pending.push(Pending {
+                    nonce,
+                    names,
+                    error,
+                });
+            }
+            (Purpose::Fallback, Some(Status { code, message })) => {
+                for pending in &mut self.stream.pending {
+                    // The machine looks for the names of the rejected listeners in the message.
+                    for name in pending.names.intersection(&names) {
+                        let error = pending.error.get_or_insert_default();
+                        error.code = code;
+                        error.message += &format!("{name}: {message}\n");
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether nothing more will follow from the last layout of a listener that Envoy has ACKed.
+    fn is_settled(&self, name: &str) -> bool {
+        let falls_back = self.stream.unanswered.as_ref().is_some_and(|unanswered| {
+            matches!(unanswered.purpose, Purpose::Fallback) && unanswered.names.contains(name)
+        });
+        !falls_back && !self.stream.failed.contains(name) && self.routes.is_answered(name)
+    }
+
+    fn answer(&mut self, requests: &mut Vec<Request>) {
+        for mut pending in take(&mut self.stream.pending) {
+            while pending.names.first().is_some_and(|it| self.is_settled(it)) {
+                pending.names.pop_first();
+            }
+            if !pending.names.is_empty() {
+                self.stream.pending.push(pending);
+                continue;
+            }
+            self.start = match pending.error {
+                Some(_) => self.start.max(Start::Rejected),
+                None => Start::Accepted,
+            };
+            requests.push(Request {
+                type_url: LISTENER.to_owned(),
+                nonce: pending.nonce,
+                error: pending.error,
+                ..Request::default()
+            });
+        }
+    }
+
+    /// Takes the responses of the machine, and returns all that Envoy can be sent now.
+    pub fn forward(&mut self, mut responses: Vec<Response>) -> Vec<Response> {
+        let listeners = responses.extract_if(.., |response| response.type_url == LISTENER);
+        self.stream.queue.extend(listeners);
+        self.routes.send(&mut responses);
+        while self.stream.has_subscribed && self.stream.unanswered.is_none() {
+            if let Some(name) = self.stream.failed.pop_first() {
+                self.fall_back(name, &mut responses);
+            } else if let Some(response) = self.stream.queue.pop_front() {
+                responses.push(self.rewrite(response));
+            } else {
+                responses.extend(self.sweep());
+                break;
+            }
+        }
+        responses
+    }
+
+    fn rewrite(&mut self, mut response: Response) -> Response {
+        self.start = self.start.max(Start::Pending);
+        let removed = take(&mut response.removed);
+        removed.iter().for_each(|name| self.forget(name));
+        let mut forms = BTreeMap::new();
+        let mut drained: BTreeMap<DrainReason, Vec<String>> = BTreeMap::new();
+        let mut may_end = 0..MAX_ENDED_AT_ONCE;
+        for Resource {
+            name,
+            version,
+            resource,
+        } in take(&mut response.resources)
+        {
+            let source = resource.unwrap_or_default().value;
+            let (mut layout, reason) = self.layout(&name, &version, source);
+            layout.end_keep_alive(|_| may_end.next().is_some());
+            if let Some(reason) = reason {
+                drained.entry(reason).or_default().push(name.clone());
+            }
+            forms.insert(name, Form { version, layout });
+        }
+        for (reason, names) in drained {
+            let first = names.first().map(String::as_str);
+            tracing::info!(count = names.len(), first, %reason, "a change drains listeners");
+        }
+        let purpose = Purpose::Forward(take(&mut response.nonce));
+        self.stream.template = response;
+        Response {
+            removed,
+            ..self.send(forms, purpose)
+        }
+    }
+
+    fn layout(
+        &mut self,
+        name: &str,
+        version: &str,
+        source: Bytes,
+    ) -> (Layout, Option<DrainReason>) {
+        let entry = self.entries.get(name);
+        let accepted = entry.and_then(|entry| entry.accepted.as_ref());
+        let sent = entry.and_then(|entry| entry.sent.as_ref());
+        let is_inherited = |form: &Form| form.version == version && form.layout.source().is_empty();
+        if self.stream.lacks_extension == Some(true) || accepted.is_some_and(is_inherited) {
+            return (Layout::unchanged(source), None);
+        }
+        match (accepted, sent) {
+            (_, Some(sent)) if *sent.layout.source() == source => (sent.layout.clone(), None),
+            (Some(accepted), _) => accepted.layout.update(&source, &mut self.ids),
+            // Envoy may serve what was sent, so the new routes need their trial.
+            (None, Some(_)) => (Layout::default().update(&source, &mut self.ids).0, None),
+            (None, None) => (Layout::first(&source, &mut self.ids), None),
+        }
+    }
+
+    fn forget(&mut self, name: &str) {
+        self.entries.remove(name);
+        self.routes.require(name, Vec::new());
+    }
+
+    /// Sends a listener in Kuma's form. Envoy then accepts it, or reports it as rejected.
+    fn fall_back(&mut self, name: String, responses: &mut Vec<Response>) {
+        let Some(accepted) = self.entries.get(&name).and_then(|it| it.accepted.as_ref()) else {
+            return;
+        };
+        let form = Form {
+            version: accepted.version.clone(),
+            layout: Layout::unchanged(accepted.layout.source().clone()),
+        };
+        if self.routes.has_chain_without_routes(&name) {
+            self.forget(&name);
+            responses.push(Response {
+                removed: vec![name.clone()],
+                ..self.empty_response()
+            });
+        }
+        responses.push(self.send([(name, form)].into(), Purpose::Fallback));
+    }
+
+    fn sweep(&mut self) -> Option<Response> {
+        let connections = self.stream.connections.take()?;
+        let mut forms = BTreeMap::new();
+        for (name, accepted) in self.sweepable().filter(|(name, _)| self.is_settled(name)) {
+            let mut form = accepted.clone();
+            let layout = &mut form.layout;
+            layout.sweep(|retirement| connections.get(&retirement) == Some(&0));
+            layout.end_keep_alive(|retirement| connections.contains_key(&retirement));
+            if form != *accepted {
+                forms.insert(name.clone(), form);
+            }
+        }
+        (!forms.is_empty()).then(|| self.send(forms, Purpose::Sweep))
+    }
+
+    fn empty_response(&mut self) -> Response {
+        Response {
+            type_url: LISTENER.to_owned(),
+            nonce: self.ids.take().to_string(),
+            ..self.stream.template.clone()
+        }
+    }
+
+    fn send(&mut self, forms: BTreeMap<String, Form>, purpose: Purpose) -> Response {
+        let mut response = self.empty_response();
+        self.stream.unanswered = Some(Unanswered {
+            nonce: response.nonce.clone(),
+            purpose,
+            names: forms.keys().cloned().collect(),
+        });
+        for (name, form) in forms {
+            self.routes.offer(&name, form.layout.routes());
+            response.resources.push(Resource {
+                name: name.clone(),
+                version: form.version.clone(),
+                resource: Some(Any {
+                    type_url: LISTENER.to_owned(),
+                    value: form.layout.listener(),
+                }),
+            });
+            self.entries.entry(name).or_default().sent = Some(form);
+        }
+        response
+    }
+
+    /// A sweep would undo an update that is in doubt.
+    fn sweepable(&self) -> impl Iterator<Item = (&String, &Form)> {
+        self.entries.iter().filter_map(|(name, entry)| {
+            let accepted = entry.accepted.as_ref().filter(|_| entry.sent.is_none())?;
+            accepted.layout.has_leftovers().then_some((name, accepted))
+        })
+    }
+
+    /// The retired chains whose successors serve.
+    pub fn retired(&self) -> Vec<RetiredChain> {
+        let settled = self.sweepable().filter(|(name, _)| self.is_settled(name));
+        settled
+            .flat_map(|(_, form)| form.layout.retired())
+            .collect()
+    }
+
+    pub fn has_leftovers(&self) -> bool {
+        let mut accepted = self.entries.values().flat_map(|entry| &entry.accepted);
+        accepted.any(|form| form.layout.has_leftovers())
+    }
+
+    /// Orders a sweep. `connections` were counted after [`Stage::retired`] had named their chains.
+    pub fn on_counted(&mut self, connections: BTreeMap<u64, u64>) {
+        self.stream.connections = Some(connections);
+    }
+
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    pub fn start(&self) -> Start {
+        self.start
+    }
+}
+
+/// An Envoy that lists no extensions is taken to have all.
+fn lacks_extension(node: &[u8]) -> bool {
+    let listed = Node::decode(node).unwrap_or_default().extensions;
+    let has = |name: &str| listed.iter().any(|it| it.name == name && !it.disabled);
+    let missing = EXTENSIONS
+        .iter()
+        .find(|name| !listed.is_empty() && !has(name));
+    if let Some(extension) = missing {
+        tracing::warn!(
+            extension,
+            "Envoy lacks an extension, so each change drains its listener"
+        );
+    }
+    missing.is_some()
+}

@@ -1,0 +1,1 @@
+"""What changes of policies do to open connections. The suite needs root."""
