@@ -282,11 +282,13 @@ impl Zone {
         // A service that is loaded at its first use takes the same calls in the same way.
         metadata.features.remove(ikada_first_use::FEATURE);
         // A proxy that has never connected is taken to run ikada-dp.
-        metadata.features.extend(
-            insight
-                .is_none()
-                .then(|| ikada_model::kinds::mesh_opa::FEATURE.to_owned()),
-        );
+        if insight.is_none() {
+            let features = [
+                ikada_model::kinds::mesh_opa::FEATURE,
+                ikada_listeners::FEATURE,
+            ];
+            metadata.features.extend(features.map(str::to_owned));
+        }
         if metadata.readiness_port == 0 && self.settings.readiness_port == 0 {
             metadata.readiness_port = READINESS_PORT;
         }

@@ -8,6 +8,7 @@ use crate::base::{
     args::Root,
     batch::{self, WriteFlags},
     client::{Client, item},
+    drains::Forecast,
     effect::{split_warnings, warn_if_idle, warn_of_parts},
     fields::meta,
     output::{self, warn},
@@ -420,18 +421,16 @@ pub async fn run(root: &Root, args: &Apply) -> anyhow::Result<ExitCode> {
             message: args.write.message.clone().unwrap_or_default(),
             ..request
         };
-        return match args.watch {
-            Some(duration) => watch::run(&Client::new(root)?, request, duration, args).await,
-            None => batch::write(
-                &Client::new(root)?,
-                "/_batch",
-                &request,
-                args.dry_run,
-                &args.write,
-            )
-            .await
-            .map(|()| ExitCode::SUCCESS),
+        let client = Client::new(root)?;
+        let forecast = Forecast::ask(&client, request.clone()).await;
+        forecast.warn_of_drains();
+        let outcome = match args.watch {
+            Some(duration) => watch::run(&client, request, duration, args).await,
+            None => batch::write(&client, "/_batch", &request, args.dry_run, &args.write)
+                .await
+                .map(|()| ExitCode::SUCCESS),
         };
+        return outcome.inspect(|_| forecast.warn_if_incomplete());
     }
     one_by_one(root, args, ready)
         .await
@@ -452,6 +451,9 @@ async fn one_by_one(root: &Root, args: &Apply, ready: Vec<PreparedResource>) -> 
         return output::write(parts.join("---\n").as_bytes());
     }
     let client = Client::new(root)?;
+    let bodies = ready.iter().map(|resource| resource.body.clone());
+    let forecast = Forecast::ask(&client, batch_request(bodies.collect(), None)?).await;
+    forecast.warn_of_drains();
     let mut deferred: Vec<Vec<String>> = Vec::new();
     for resource in &ready {
         match send(&client, resource).await {
@@ -468,6 +470,7 @@ async fn one_by_one(root: &Root, args: &Apply, ready: Vec<PreparedResource>) -> 
             }
         }
     }
+    forecast.warn_if_incomplete();
     // Only now: what a resource refers to may come after it.
     for (
         PreparedResource {

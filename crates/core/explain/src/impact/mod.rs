@@ -1,5 +1,6 @@
 //! What a change does to the configuration of proxies, and to the permissions between services.
 
+mod drains;
 mod formula;
 mod groups;
 mod guards;
@@ -11,10 +12,14 @@ use crate::{
     Explainer,
     zone::{Zone, read},
 };
+use drains::Drains;
 use groups::Group;
 use ikada_api_types::{
     batch::ResourceId,
-    explain::{AffectedProxy, EnvoyChange, EnvoyOutcome, FieldChange, Impact, TrafficChange},
+    explain::{
+        AffectedProxy, EnvoyChange, EnvoyOutcome, FieldChange, Impact, PermissionsOutcome,
+        TrafficChange,
+    },
 };
 use ikada_envoy::{Generated, Policy, json_patch_diff, legacy_kinds, type_urls};
 use ikada_model::{JsonExt, Key, Kind, Resource, Timestamp};
@@ -52,6 +57,12 @@ pub struct Scope<'a> {
     pub shows_content: &'a dyn Fn(&Key) -> bool,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Detail {
+    Everything,
+    Drains,
+}
+
 /// An Envoy resource before and after the change.
 struct Pair<'a> {
     type_url: &'a str,
@@ -61,6 +72,7 @@ struct Pair<'a> {
 
 struct Comparison<'a> {
     scope: &'a Scope<'a>,
+    detail: Detail,
     deadline: Instant,
     is_global: bool,
     /// The change deletes a legacy policy, so it may be a conversion.
@@ -71,6 +83,9 @@ struct Comparison<'a> {
     references: usize,
     field_bytes: usize,
     permissions: Permissions<'a>,
+    drains: Drains,
+    /// The proxies that were not compared in full.
+    skipped: usize,
 }
 
 fn is_legacy(kind: Kind) -> bool {
@@ -90,10 +105,27 @@ fn is_patch(kind: Kind) -> bool {
 impl Explainer {
     /// Compares the proxies of two worlds.
     pub fn impact(&self, before: &World, after: &World, scope: &Scope<'_>) -> Impact {
+        self.compare([before, after], scope, Detail::Everything)
+    }
+
+    /// Finds only the proxies that drain a listener, which takes much less time.
+    pub fn drains(&self, before: &World, after: &World, scope: &Scope<'_>) -> Impact {
+        Impact {
+            permissions_outcome: PermissionsOutcome::Unknown,
+            ..self.compare([before, after], scope, Detail::Drains)
+        }
+    }
+
+    fn compare(&self, [before, after]: [&World; 2], scope: &Scope<'_>, detail: Detail) -> Impact {
         let changes = after.changes_since(before).policy;
         let deadline = Instant::now() + self.time_limit;
         let keys: Vec<&Key> = changes.iter().filter_map(Change::key).collect();
-        if keys.is_empty() {
+        // These writes are frequent, and each would make all proxies a candidate.
+        let only_adds = |change: &Change| {
+            let kind = change.key().map(|key| key.kind);
+            change.before.is_none() && matches!(kind, Some(Kind::Dataplane | Kind::Secret))
+        };
+        if keys.is_empty() || (detail == Detail::Drains && changes.iter().all(only_adds)) {
             return Impact::default().concluded();
         }
         // Gateways and their routes reach into other meshes, so only policies are known to stay
@@ -123,6 +155,7 @@ impl Explainer {
             .filter_map(Change::key);
         let mut comparison = Comparison {
             scope,
+            detail,
             deadline,
             is_global: self.is_global,
             compares_traffic: deleted
@@ -132,9 +165,11 @@ impl Explainer {
             references: 0,
             field_bytes: 0,
             permissions: Permissions::new(&zones, &changes, meshes.is_some(), deadline),
+            drains: Drains::default(),
+            skipped: 0,
         };
-        let patched = with_patches_only(before, after, &changes);
-        let mut skipped = 0;
+        let patched =
+            with_patches_only(before, after, &changes).filter(|_| detail == Detail::Everything);
         for pair in &zones {
             let proxies: Group<'_> = pair[1]
                 .proxies(&wanted)
@@ -155,13 +190,15 @@ impl Explainer {
                 if comparison.has_room() && (scope.includes)(&group[0].key) {
                     comparison.compare(pair, patched.as_ref(), &group);
                 } else {
-                    skipped += group.len();
+                    comparison.skipped += group.len();
                 }
             }
         }
+        let skipped = comparison.skipped;
         comparison.impact.checked -= skipped;
         let trust = keys
             .iter()
+            .filter(|_| detail == Detail::Everything)
             .find(|key| key.kind == Kind::MeshTrust && !comparison.impact.proxies.is_empty());
         let limits = [
             (skipped > 0).then(|| {
@@ -178,7 +215,10 @@ impl Explainer {
             }),
             trust.map(|key| format!("{key} changes whose certificates the proxies accept.")),
         ];
-        let (permissions, unknown) = comparison.permissions.finish();
+        let (permissions, unknown) = match detail {
+            Detail::Everything => comparison.permissions.finish(),
+            Detail::Drains => Default::default(),
+        };
         let incomplete = limits
             .into_iter()
             .flatten()
@@ -252,11 +292,19 @@ impl Comparison<'_> {
                 proxy.name()
             ));
         }
+        let changed = match &new {
+            Ok(new) => self.changed(old.as_deref().unwrap_or_default(), new),
+            Err(_) => Vec::new(),
+        };
+        let Some(drains) = self.drains.of(before, proxy, &changed, self.deadline) else {
+            self.skipped += group.len();
+            return;
+        };
         let (changes, error) = match (&old, &new) {
+            _ if self.detail == Detail::Drains => (Vec::new(), None),
             (Err(old), Err(new)) if old == new => return,
             (_, Err(error)) => (Vec::new(), Some(error.to_string())),
             (_, Ok(new)) => {
-                let changed = self.changed(old.as_deref().unwrap_or_default(), new);
                 if let (Some(stored), Ok(old)) = (stored, &old) {
                     self.permissions.compare(
                         zones,
@@ -279,7 +327,7 @@ impl Comparison<'_> {
                 )
             }
         };
-        if !changes.is_empty() || error.is_some() {
+        if !changes.is_empty() || error.is_some() || !drains.is_empty() {
             self.references += changes.len() * group.len();
             self.impact
                 .proxies
@@ -289,7 +337,7 @@ impl Comparison<'_> {
                     changes: changes.clone(),
                     error: error.clone(),
                     same_as: (member.key != proxy.key).then(|| proxy.name().to_owned()),
-                    drains: Vec::new(),
+                    drains: drains.clone(),
                 }));
         }
     }

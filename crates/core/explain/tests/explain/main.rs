@@ -1,6 +1,7 @@
 //! Questions about small meshes. The oracle compares the answers with real Envoys.
 
 mod convert;
+mod drains;
 mod effective;
 mod impact;
 mod oracle;

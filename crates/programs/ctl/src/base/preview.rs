@@ -1,7 +1,7 @@
 //! Asks the control plane what a change would do, and describes the impact on proxies. `diff` and
 //! `convert` share it.
 
-use crate::base::{batch, client::Client, fields::hide_keys};
+use crate::base::{batch, client::Client, drains, fields::hide_keys};
 use ikada_api_types::explain::{
     AffectedProxy, EnvoyChange, EnvoyOutcome, Impact, PermissionChange, Preview, PreviewRequest,
     Verdict,
@@ -113,6 +113,16 @@ pub fn impact_text(impact: &Impact, full: bool) -> Result<String, std::fmt::Erro
         write_rest(&mut out, "  ", changes.len(), limit, "Envoy resources")?;
     }
     write_rest(&mut out, "\n", groups.len(), limit, "groups of proxies")?;
+    let drains = drains::lines(impact, limit);
+    if !drains.is_empty() {
+        writeln!(
+            out,
+            "\nThese proxies would drain connections, and then close them:"
+        )?;
+        drains
+            .iter()
+            .try_for_each(|line| writeln!(out, "  {line}"))?;
+    }
     match (impact.permissions.is_empty(), impact.incomplete.is_empty()) {
         (true, true) => writeln!(out, "\nNo permission would change.")?,
         (true, false) => {}

@@ -29,11 +29,13 @@ use ikada_explain::{Explainer, Question, Request, Scope, WhyError};
 use ikada_model::{Key, Kind, Mode, rest};
 use ikada_world::World;
 use serde_json::Value;
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 /// Each answer generates the configuration of many proxies, so few are computed at a time.
 static QUEUE: FairQueue = FairQueue::new(2, 64);
+/// A write waits for this answer.
+const DRAINS_TIME_LIMIT: Duration = Duration::from_secs(1);
 
 /// An explainer with the settings of this node.
 pub(crate) fn explainer(state: &ApiState) -> Explainer {
@@ -78,14 +80,8 @@ pub async fn preview(
     let bytes = body.0.clone();
     let check = Box::pin(async move {
         let before = call.fresh_world().await?;
-        let Json(PreviewRequest {
-            batch,
-            rollback,
-            proxy,
-            skip_impact,
-            ..
-        }) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
-        let checked = match (batch, rollback) {
+        let Json(mut asked) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
+        let checked = match (asked.batch.take(), asked.rollback.take()) {
             (Some(request), None) => batch::check(&call, &before, &request, true).await?,
             (None, Some(request)) => rollback::check(&call, &before, &request).await?,
             _ => {
@@ -94,9 +90,9 @@ pub async fn preview(
                 ));
             }
         };
-        Ok((call, before, checked, proxy, skip_impact))
+        Ok((call, before, checked, asked))
     });
-    let (call, before, Checked { after, result, .. }, proxy, skip_impact) = state
+    let (call, before, Checked { after, result, .. }, asked) = state
         .load
         .work(&bytes, check)
         .await
@@ -107,10 +103,10 @@ pub async fn preview(
             .into_iter()
             .map(|item| compared(&call, [&*before, &after], item))
             .collect(),
-        impact: if skip_impact {
+        impact: if asked.skip_impact {
             Impact::default()
         } else {
-            impact(&call, [&*before, &after], &proxy, abandoned)
+            impact(&call, [&*before, &after], &asked, abandoned)
         },
     });
     answer.await.map(Json)
@@ -119,9 +115,10 @@ pub async fn preview(
 fn impact(
     call: &Call,
     [before, after]: [&World; 2],
-    name: &str,
+    asked: &PreviewRequest,
     abandoned: &CancellationToken,
 ) -> Impact {
+    let name = &asked.proxy;
     let may_inspect = |mesh: &str| {
         call.caller.may(Action::Inspect {
             mesh: Some(mesh).filter(|mesh| !mesh.is_empty()),
@@ -145,14 +142,18 @@ fn impact(
             name: &proxy.name,
         })
     };
-    let mut impact = explainer(&call.state).impact(
-        before,
-        after,
-        &Scope {
-            includes: &includes,
-            shows_content: &shows_content,
-        },
-    );
+    let scope = Scope {
+        includes: &includes,
+        shows_content: &shows_content,
+    };
+    if asked.drains_only {
+        let explainer = Explainer {
+            time_limit: DRAINS_TIME_LIMIT,
+            ..explainer(&call.state)
+        };
+        return explainer.drains(before, after, &scope);
+    }
+    let mut impact = explainer(&call.state).impact(before, after, &scope);
     // Zone proxies serve every mesh, so a user of one mesh is told only whether a permission
     // changes on them.
     let zone_proxies_matter = || {

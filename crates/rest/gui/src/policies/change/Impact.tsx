@@ -145,11 +145,12 @@ function EnvoyChange({
 }
 
 function Proxies({ impact: { proxies, changes } }: { impact: Impact }) {
-  const summary = ({ name, zone, changes, error }: Impact["proxies"][number]) => (
+  const summary = ({ name, zone, changes, error, drains }: Impact["proxies"][number]) => (
     <>
       <span className="grow">
         {name} {config.mode === "global" && <span className="muted">in {zone}</span>}
       </span>
+      {!!drains?.length && <Badge tone="warn">Closes connections</Badge>}
       {error ? (
         <Badge tone="bad">Fails</Badge>
       ) : (
@@ -168,6 +169,11 @@ function Proxies({ impact: { proxies, changes } }: { impact: Impact }) {
             {() => (
               <>
                 {proxy.error && <p className="policy-envoy">{proxy.error}</p>}
+                {proxy.drains?.map(({ listener, others, reason }) => (
+                  <p key={reason} className="policy-envoy">
+                    Drains {others ? plural(others + 1, "listener") : listener}: {reason}
+                  </p>
+                ))}
                 <Some items={proxy.changes}>
                   {(some) =>
                     some.map(

@@ -1,0 +1,61 @@
+//! Which listeners of a proxy a change drains. `ikada-dp` decides with the same code.
+
+use super::Pair;
+use crate::zone::Zone;
+use ikada_api_types::explain::Drain;
+use ikada_envoy::type_urls;
+use ikada_listeners::{DrainReason, FEATURE, drain_reason};
+use ikada_model::Resource;
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Instant,
+};
+
+#[derive(PartialEq, Eq, Hash)]
+struct Question {
+    versions: [Option<u64>; 2],
+    has_feature: bool,
+}
+
+/// The answers so far. Many proxies have the same outbound listeners.
+#[derive(Default)]
+pub(super) struct Drains(HashMap<Question, Option<DrainReason>>);
+
+impl Drains {
+    /// It is `None` if the time runs out.
+    pub(super) fn of(
+        &mut self,
+        zone: &Zone,
+        proxy: &Resource,
+        changed: &[Pair<'_>],
+        deadline: Instant,
+    ) -> Option<Vec<Drain>> {
+        let has_feature = zone.with_context(proxy, |it, _| it.metadata.has_feature(FEATURE));
+        let mut drains: BTreeMap<DrainReason, Drain> = BTreeMap::new();
+        for pair in changed
+            .iter()
+            .filter(|it| it.type_url == type_urls::LISTENER)
+        {
+            let [Some(old), new] = pair.sides else {
+                continue;
+            };
+            if Instant::now() >= deadline {
+                return None;
+            }
+            let question = Question {
+                versions: pair.sides.map(|side| side.map(|listener| listener.version)),
+                has_feature,
+            };
+            let answer = || drain_reason(&old.bytes, new.map(|new| &new.bytes), has_feature);
+            if let Some(reason) = *self.0.entry(question).or_insert_with(answer) {
+                let entry = drains.entry(reason).and_modify(|drain| drain.others += 1);
+                entry.or_insert_with(|| Drain {
+                    reason: reason.to_string(),
+                    listener: pair.name.to_owned(),
+                    others: 0,
+                });
+            }
+        }
+        Some(drains.into_values().collect())
+    }
+}

@@ -1,0 +1,103 @@
+//! Says which proxies close connections because of a change. `diff` and `apply` share it.
+
+use crate::base::{client::Client, output::warn};
+use ikada_api_types::{
+    batch::BatchRequest,
+    explain::{AffectedProxy, Drain, Impact, Preview, PreviewRequest},
+};
+use reqwest::{Method, StatusCode};
+use std::{collections::BTreeMap, time::Duration};
+
+/// A write waits at most this long for its warning.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// A warning names this many proxies.
+const NAMED: usize = 10;
+
+/// One line for each reason, with up to `limit` proxies.
+pub fn lines(impact: &Impact, limit: usize) -> Vec<String> {
+    let has_zones = impact.proxies.windows(2).any(|it| it[0].zone != it[1].zone);
+    let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for proxy in &impact.proxies {
+        for drain in &proxy.drains {
+            let names = by_reason.entry(&drain.reason).or_default();
+            names.push(name(proxy, drain, has_zones));
+        }
+    }
+    let line = |(reason, mut names): (&str, Vec<String>)| {
+        let others = more(names.len().saturating_sub(limit));
+        names.truncate(limit);
+        format!("{}{others}: {reason}", names.join(", "))
+    };
+    by_reason.into_iter().map(line).collect()
+}
+
+fn name(proxy: &AffectedProxy, drain: &Drain, has_zones: bool) -> String {
+    let mut name = proxy.id.name.clone();
+    if has_zones {
+        name = format!("{}/{name}", proxy.zone);
+    }
+    // Otherwise the listener has the address of the equal proxy.
+    if proxy.same_as.is_none() {
+        name += &format!(" ({}{})", drain.listener, more(drain.others));
+    }
+    name
+}
+
+fn more(count: usize) -> String {
+    match count {
+        0 => String::new(),
+        _ => format!(" and {count} more"),
+    }
+}
+
+/// What a write is about to drain. It is `None` if the control plane has not said.
+pub struct Forecast(Option<Impact>);
+
+impl Forecast {
+    pub async fn ask(client: &Client, batch: BatchRequest) -> Forecast {
+        let request = PreviewRequest {
+            batch: Some(batch),
+            drains_only: true,
+            ..PreviewRequest::default()
+        };
+        let ask = async {
+            let body = serde_json::to_value(request).ok()?;
+            let answer = client
+                .call(Method::POST, "/_preview", Some(&body))
+                .await
+                .ok()?;
+            // Kuma and earlier releases do not know the question.
+            let is_unknown = [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED]
+                .contains(&answer.status)
+                || (answer.status == StatusCode::BAD_REQUEST && answer.body.contains("drainsOnly"));
+            if is_unknown {
+                return Some(Impact::default());
+            }
+            Some(serde_json::from_str::<Preview>(&answer.body).ok()?.impact)
+        };
+        Forecast(tokio::time::timeout(TIMEOUT, ask).await.ok().flatten())
+    }
+
+    /// Call this before the write, whose wait may be long.
+    pub fn warn_of_drains(&self) {
+        for line in self.0.iter().flat_map(|impact| lines(impact, NAMED)) {
+            warn(&format!(
+                "this change drains and then closes connections of {line}"
+            ));
+        }
+    }
+
+    /// Call this once the write has succeeded. A rejected change has no forecast either.
+    pub fn warn_if_incomplete(&self) {
+        if self
+            .0
+            .as_ref()
+            .is_none_or(|impact| !impact.incomplete.is_empty())
+        {
+            warn(
+                "for some proxies it is unknown whether this change closes connections; run \
+                 `ikadactl diff` before such a change to find out",
+            );
+        }
+    }
+}
