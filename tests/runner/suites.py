@@ -181,6 +181,13 @@ SUITES = {
         (*NAMESPACES, program("redis-server")),
         full=(pytest("rate_limit", seconds=240, alone=True),),
     ),
+    "applications": Suite(
+        FIREWALL,
+        full=(
+            pytest("applications/test_three_ways.py", "--seeds=500", "--sandboxes=2", seconds=900),
+            pytest("applications/test_open_connections.py", "-m", "not short", seconds=60),
+        ),
+    ),
     "gateway": Suite(
         (*NAMESPACES, CHROMIUM, program("openssl")),
         full=(pytest("gateway", seconds=40),),
