@@ -100,6 +100,15 @@ impl NodeContext {
         })?;
         let _turn = self.turn.lock().await;
         let status = self.settled().await?;
+        let subject = match &call {
+            Call::Promote(c) => Some(c.node),
+            Call::Remove(c) => Some(c.node),
+            Call::Announce(c) => Some(c.node),
+            _ => None,
+        };
+        if subject.is_some_and(|id| member(&status, id).is_err()) {
+            self.store.confirm_membership(status.membership_at).await?;
+        }
         let done = AdminResponse::default();
         match call {
             Call::CreateToken(c) => self.create_token(&status, &c).await,
@@ -243,7 +252,7 @@ impl NodeContext {
     async fn promote(&self, status: &RaftStatus, c: &Promote) -> Result<(), CallError> {
         let m = member(status, c.node)?;
         if m.voter {
-            return Ok(());
+            return Ok(self.store.confirm_membership(status.membership_at).await?);
         }
         let mut next = voters(status);
         next.insert(c.node);

@@ -67,6 +67,10 @@ fn check(member: &Member) -> Result<(), MembershipError> {
     }
 }
 
+fn membership_index(metrics: &Metrics) -> u64 {
+    metrics.membership_config.log_id().map_or(0, |at| at.index)
+}
+
 /// What the leader knows of a member.
 pub(super) fn progress(metrics: &Metrics, id: u64) -> Option<Progress> {
     if id == metrics.id {
@@ -138,6 +142,32 @@ impl RaftStore {
             .unwrap_or(Err(MembershipError::Unknown))
     }
 
+    /// Succeeds if the membership of the entry at this index is committed and still current. A
+    /// leader that is cut off may lack changes, and its own last change may be lost. So an answer
+    /// that writes nothing needs this first.
+    pub async fn confirm_membership(&self, index: u64) -> Result<(), MembershipError> {
+        self.in_time(async { self.raft.write_blank().await.map_err(refused) })
+            .await?;
+        if membership_index(&self.leading()?) != index {
+            return Err(MembershipError::Busy);
+        }
+        Ok(())
+    }
+
+    async fn confirmed<T>(
+        &self,
+        metrics: &Metrics,
+        answer: Result<T, MembershipError>,
+    ) -> Result<T, MembershipError> {
+        self.confirm_membership(membership_index(metrics)).await?;
+        answer
+    }
+
+    async fn unknown_member<T>(&self, metrics: &Metrics, id: u64) -> Result<T, MembershipError> {
+        self.confirmed(metrics, Err(MembershipError::UnknownMember(id)))
+            .await
+    }
+
     /// An id that no node of this cluster ever had: the index of an entry that is written for it.
     pub async fn allocate_node_id(&self) -> Result<u64, MembershipError> {
         self.leading()?;
@@ -163,17 +193,13 @@ impl RaftStore {
         if member.id < FIRST_ALLOCATED_ID
             || metrics.last_log_index.is_none_or(|last| member.id > last)
         {
-            return Err(MembershipError::Invalid(format!(
-                "id {} was not allocated by this cluster",
-                member.id
-            )));
+            let reason = format!("id {} was not allocated by this cluster", member.id);
+            return self
+                .confirmed(&metrics, Err(MembershipError::Invalid(reason)))
+                .await;
         }
         match metrics.membership_config.get_node(&member.id) {
-            Some(known) if *known == member.node() => {
-                // Known to the leader is not yet committed.
-                self.in_time(async { self.raft.write_blank().await.map(|_| ()).map_err(refused) })
-                    .await
-            }
+            Some(known) if *known == member.node() => self.confirmed(&metrics, Ok(())).await,
             Some(known) => {
                 let known = Member::of(member.id, known);
                 Err(MembershipError::Invalid(format!(
@@ -195,7 +221,7 @@ impl RaftStore {
         check(&member)?;
         let metrics = self.leading()?;
         match metrics.membership_config.get_node(&member.id) {
-            Some(known) if *known == member.node() => Ok(()),
+            Some(known) if *known == member.node() => self.confirmed(&metrics, Ok(())).await,
             Some(_) => {
                 self.change(ChangeMembers::SetNodes(BTreeMap::from([(
                     member.id,
@@ -203,7 +229,7 @@ impl RaftStore {
                 )])))
                 .await
             }
-            None => Err(MembershipError::UnknownMember(member.id)),
+            None => self.unknown_member(&metrics, member.id).await,
         }
     }
 
@@ -225,12 +251,12 @@ impl RaftStore {
             return Err(MembershipError::NoVoters);
         }
         if let Some(unknown) = voters.iter().find(|id| membership.get_node(id).is_none()) {
-            return Err(MembershipError::UnknownMember(*unknown));
+            return self.unknown_member(&metrics, *unknown).await;
         }
         if membership.get_joint_config().len() == 1
             && membership.voter_ids().eq(voters.iter().copied())
         {
-            return Ok(());
+            return self.confirmed(&metrics, Ok(())).await;
         }
         if voters.len().is_multiple_of(2) && !force {
             return Err(MembershipError::EvenVoters {
@@ -270,7 +296,7 @@ impl RaftStore {
         let metrics = self.leading()?;
         let membership = &metrics.membership_config;
         if membership.get_node(&id).is_none() {
-            return Err(MembershipError::UnknownMember(id));
+            return self.unknown_member(&metrics, id).await;
         }
         let voting: BTreeSet<u64> = membership.voter_ids().collect();
         if voting.contains(&id) {
@@ -297,9 +323,9 @@ impl RaftStore {
         let metrics = self.leading()?;
         let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
         match to {
-            Some(to) if to == metrics.id => Ok(to),
+            Some(to) if to == metrics.id => self.confirmed(&metrics, Ok(to)).await,
             Some(to) if metrics.membership_config.get_node(&to).is_none() => {
-                Err(MembershipError::UnknownMember(to))
+                self.unknown_member(&metrics, to).await
             }
             Some(to) if !voters.contains(&to) => Err(MembershipError::Invalid(format!(
                 "node {to} is a learner and cannot become the leader"

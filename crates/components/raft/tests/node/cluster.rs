@@ -81,7 +81,14 @@ async fn all_the_same(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_takes_writes_and_sees_those_of_others() {
-    let cluster = Cluster::of_three(settings()).await;
+    // On a busy machine, a debug build is silent for over a second while it reads the large entry.
+    let patient = Settings {
+        heartbeat: Duration::from_millis(500),
+        election: (Duration::from_secs(5), Duration::from_secs(8)),
+        proposal_deadline: Duration::from_secs(60),
+        ..settings()
+    };
+    let cluster = Cluster::of_three(patient).await;
     let mut value_now = 0;
     for round in 0..3 {
         for id in cluster.ids() {

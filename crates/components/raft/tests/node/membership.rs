@@ -197,6 +197,27 @@ async fn a_voter_that_does_not_answer_or_lacks_entries_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_without_a_quorum_says_nothing_certain_about_members() {
+    let short = Settings {
+        proposal_deadline: Duration::from_secs(3),
+        ..settings()
+    };
+    let mut cluster = Cluster::of_three(short).await;
+    let leader = cluster.leader().await;
+    let all = voters(&leader);
+    for id in all.iter().filter(|id| **id != leader.node_id()) {
+        cluster.stop(*id).await;
+    }
+    let (removal, same_voters) =
+        tokio::join!(leader.remove_member(99), leader.set_voters(all, false));
+    for answer in [removal, same_voters] {
+        let is_certain = matches!(answer, Ok(()) | Err(MembershipError::UnknownMember(_)));
+        assert!(!is_certain, "{answer:?}");
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_lead_is_handed_over_without_losing_a_write() {
     let cluster = Cluster::of_three(settings()).await;
     let ids = cluster.ids();
