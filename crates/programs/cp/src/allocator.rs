@@ -66,6 +66,14 @@ fn create_arena() -> Option<usize> {
     usize::try_from(arena).ok()
 }
 
+/// Has jemalloc return free pages from threads of its own. Otherwise an arena does so only while it
+/// is used, and those of ended generation threads keep theirs.
+pub fn return_free_pages_in_background() {
+    if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
+        tracing::debug!(%error, "the allocator has no background threads on this platform");
+    }
+}
+
 /// Runs `create`, and takes its large allocations from the arena for almost empty buffers.
 pub fn with_sparse_buffers<T>(create: impl FnOnce() -> T) -> T {
     // The thread's cache would hand out used pages again.

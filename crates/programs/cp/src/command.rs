@@ -186,6 +186,8 @@ fn run(args: &RunArgs, log: &LogArgs) -> anyhow::Result<()> {
     logging::init(log)?;
     // Before keys are read; the configuration may allow them again.
     ikada_profiler::allow_core_dumps(false);
+    #[cfg(feature = "jemalloc")]
+    crate::allocator::return_free_pages_in_background();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;

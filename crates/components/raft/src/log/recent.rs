@@ -5,6 +5,8 @@ use std::collections::VecDeque;
 
 /// Bytes of entries that stay in memory after they were written.
 const RECENT_BYTES: usize = 8 << 20;
+/// A small entry takes several times its encoded size in memory, so their number is limited too.
+const RECENT_ENTRIES: usize = 1024;
 
 #[derive(Default)]
 pub(super) struct Recent {
@@ -36,7 +38,9 @@ impl Recent {
         self.entries.push_back((entry, size));
     }
     pub(super) fn shrink(&mut self) {
-        while self.bytes > RECENT_BYTES && self.first().is_some_and(|f| f < self.written) {
+        while (self.bytes > RECENT_BYTES || self.entries.len() > RECENT_ENTRIES)
+            && self.first().is_some_and(|f| f < self.written)
+        {
             let Some((_, size)) = self.entries.pop_front() else {
                 break;
             };
