@@ -58,6 +58,8 @@ pub struct Agreement {
     /// This node's record, without the parts that come from files.
     record: Record,
     current: ArcSwap<Config>,
+    /// Every proxy asks for these once a minute, so they are not read from the records each time.
+    client_urls: ArcSwap<BTreeSet<String>>,
     state: Mutex<State>,
 }
 
@@ -166,6 +168,7 @@ impl Agreement {
         Arc::new(Agreement {
             store,
             current: ArcSwap::new(own.clone()),
+            client_urls: ArcSwap::from_pointee(record.client_url.iter().cloned().collect()),
             own,
             record,
             state: Mutex::default(),
@@ -227,15 +230,7 @@ impl Agreement {
     /// The URLs at which proxies or zones reach the members. Members of earlier versions are
     /// missing.
     pub fn client_urls(&self) -> Vec<String> {
-        let published = self
-            .members(&self.store.world())
-            .into_iter()
-            .filter_map(|member| member.record?.client_url);
-        published
-            .chain(self.record.client_url.clone())
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .collect()
+        self.client_urls.load().iter().cloned().collect()
     }
 
     /// Whether this is the id of the latest process of a member.
@@ -272,6 +267,11 @@ impl Agreement {
             return;
         }
         let (members, identity, _) = &inputs;
+        let records = members.iter().filter_map(|member| member.record.as_ref());
+        let urls = records
+            .chain([&self.record])
+            .filter_map(|record| record.client_url.clone());
+        self.client_urls.store(Arc::new(urls.collect()));
         let others: Vec<&Record> = members
             .iter()
             .filter(|member| member.id != node)

@@ -100,6 +100,8 @@ impl Enrollments {
     /// The addresses for an invitation, and the CA.
     fn servers(&self, request: &EnrollmentRequest) -> Result<(Vec<String>, String), ClusterError> {
         let addresses = if request.addresses.is_empty() {
+            // A token must not name a member that was removed a moment ago.
+            self.agreement.refresh();
             self.agreement.client_urls()
         } else {
             request.addresses.clone()
