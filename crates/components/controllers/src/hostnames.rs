@@ -89,7 +89,8 @@ impl NameRequest {
         self.names.iter().map(weight).sum()
     }
 
-    fn hosts(&self) -> impl Iterator<Item = &String> {
+    /// The names that could be generated.
+    pub fn hosts(&self) -> impl Iterator<Item = &String> {
         self.names.iter().filter_map(|(_, name)| name.as_ref().ok())
     }
 }

@@ -3,6 +3,10 @@
 //! A function of the world: what has to be written so that the MeshServices of one mesh are as they
 //! should be.
 
+mod scope;
+#[cfg(test)]
+mod tests;
+
 use super::{
     Touched,
     effort::Effort,
@@ -337,6 +341,22 @@ struct Wanted {
 }
 
 impl Wanted {
+    /// The host names that it asks for.
+    fn name_request(
+        &self,
+        mesh: &str,
+        generators: &[&Arc<Resource>],
+        now: Timestamp,
+    ) -> NameRequest {
+        let key = Key::new(Kind::MeshService, mesh, &self.name);
+        let service = Resource::new(key, Json::default());
+        let since = self
+            .existing
+            .as_ref()
+            .map_or(now, |stored| stored.creation_time);
+        NameRequest::new(generators, &service, &self.labels, since)
+    }
+
     /// The stored one, if it is derived from a Kubernetes Service.
     fn derived(&self) -> Option<&Resource> {
         self.existing
@@ -384,34 +404,6 @@ fn indexed<'w>(
     )
 }
 
-/// Whether a service has a MeshService and instances, as it had before, or gets none: then what
-/// changes with its dataplanes concerns no other service.
-fn is_steady(world: &World, mesh: &str, zone: &str, service: &str) -> bool {
-    let mut instances = world
-        .dataplanes_of_service(mesh, service)
-        .filter(|r| is_local(r, zone));
-    match world
-        .find(Kind::MeshService, mesh, service)
-        .filter(|r| is_local(r, zone))
-    {
-        Some(stored) if stored.is_derived_from_kubernetes() => true,
-        Some(stored) => stored.label(labels::GRACE_PERIOD).is_none() && instances.next().is_some(),
-        None => {
-            let has_port = |dp: &Dataplane| {
-                budget::for_kind(Kind::Dataplane, || {
-                    budget::steps(dp.networking.inbound.len())
-                });
-                dp.networking
-                    .inbound
-                    .iter()
-                    .any(|i| i.port != NO_PORT && i.service() == Some(service))
-            };
-            !is_dns_label(service)
-                || !instances.any(|r| r.view::<Dataplane>().is_some_and(has_port))
-        }
-    }
-}
-
 /// What has to be written for the MeshServices of one mesh. Of a part only that is looked at, if
 /// nothing else depends on it.
 pub fn plan(
@@ -439,7 +431,7 @@ pub fn plan(
         Touched::Services(services)
             if !disabled
                 && !cx.by_workload
-                && services.iter().all(|s| is_steady(world, mesh, cx.zone, s)) =>
+                && scope::may_stand_alone(world, mesh, cx.zone, services) =>
         {
             Some(services)
         }
@@ -600,12 +592,8 @@ pub fn plan(
         }
     }
     if part.is_some()
-        && (!plan.ops.is_empty()
-            || wanted
-                .iter()
-                .any(|w| w.existing.as_ref().is_none_or(|r| r.labels != w.labels)))
+        && (!plan.ops.is_empty() || scope::may_rename_others(world, mesh, &wanted, cx.now))
     {
-        // One comes or goes after all, and with it host names.
         return self::plan(world, mesh, &Touched::Whole, cx, vips);
     }
     // Age decides who gets a host name and the lower address.
@@ -679,7 +667,10 @@ fn write(
         .filter_map(|r| r.view::<MeshIdentity>());
     let certificates =
         mesh.mtls_enabled() || (has_identities(mesh) && identities.any(|i| i.provider.is_some()));
-    let generators = if plan.whole {
+    let is_whole = plan.whole;
+    let gets_names = |service: &Wanted| is_whole || service.existing.is_none();
+    let has_names = is_whole || wanted.iter().any(gets_names);
+    let generators = if has_names {
         hostnames::generators(world)
     } else {
         Vec::new()
@@ -690,19 +681,9 @@ fn write(
         .filter(|g| g.display_name() != kubernetes::UNIVERSAL_GENERATOR)
         .collect();
     let mut names = Names::default();
-    if plan.whole {
+    if has_names {
         let began = Instant::now();
-        for w in &wanted {
-            let name: Arc<str> = w.name.as_str().into();
-            let probe = Resource::new(
-                Key {
-                    kind: Kind::MeshService,
-                    mesh: mesh_resource.key.name.clone(),
-                    name: name.clone(),
-                },
-                Json::default(),
-            );
-            let since = w.existing.as_ref().map_or(now, |r| r.creation_time);
+        for w in wanted.iter().filter(|service| gets_names(service)) {
             // A user of one namespace must not get the host name of a machine's service.
             let is_of_kubernetes = w
                 .existing
@@ -713,12 +694,13 @@ fn write(
             } else {
                 &generators
             };
-            names.set(
-                &name,
-                Some(NameRequest::new(generators, &probe, &w.labels, since)),
-            );
+            let request = w.name_request(mesh_resource.name(), generators, now);
+            names.set(&w.name.as_str().into(), Some(request));
         }
-        let synced = || synced_services::of_mesh(world, mesh_resource.name());
+        let synced = || {
+            let all = is_whole.then(|| synced_services::of_mesh(world, mesh_resource.name()));
+            all.into_iter().flatten()
+        };
         for r in synced() {
             names.set(
                 &r.key.name,
@@ -798,7 +780,7 @@ fn write(
             .map(|r| r.status.value().clone())
             .unwrap_or(Value::Null);
 
-        let (addresses, conditions) = if plan.whole {
+        let (addresses, conditions) = if gets_names(&w) {
             let (mut addresses, conditions) = names.status(Kind::MeshService, &w.name);
             addresses.extend(
                 w.derived()
@@ -905,381 +887,4 @@ pub fn stored_vips(world: &World) -> impl Iterator<Item = &str> {
                 .pointer("/vips/0/ip")
                 .and_then(Value::as_str)
         })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::{apply, labelled, put};
-
-    fn dataplane(name: &str, port: u32, protocol: &str) -> Op {
-        let tags = json!({"kuma.io/service": "web", "kuma.io/protocol": protocol});
-        put(
-            Kind::Dataplane,
-            "m",
-            name,
-            json!({
-                "networking": {"address": "127.0.0.1", "inbound": [{"port": port, "tags": tags}]},
-            }),
-        )
-    }
-    fn cx(now: u64) -> Context<'static> {
-        Context {
-            zone: "default",
-            now: Timestamp::from_millis(now),
-            grace: Duration::from_secs(3600),
-            by_workload: false,
-        }
-    }
-
-    fn whole(world: &World, cx: &Context<'_>, vips: &mut Allocator) -> Plan {
-        plan(world, "m", &Touched::Whole, cx, vips)
-    }
-
-    #[test]
-    fn clients_speak_tls_to_who_has_an_identity() {
-        let terms = json!({
-            "selector": {"dataplane": {}},
-            "spiffeID": {"trustDomain": "t", "path": "/all"},
-            "provider": {"type": "Bundled"},
-        });
-        let Op::Put(identity) = put(Kind::MeshIdentity, "m", "i", terms.clone()) else {
-            panic!("it is put")
-        };
-        let identity = Op::Put(Put {
-            status: Some(Json::from_value(&json!({ "inUse": terms }))),
-            ..identity
-        });
-        let mesh = put(
-            Kind::Mesh,
-            "",
-            "m",
-            json!({"meshServices": {"mode": "Exclusive"}}),
-        );
-        let w = apply(
-            &World::empty(),
-            vec![
-                mesh,
-                identity,
-                dataplane("a", 80, "http"),
-                dataplane("b", 80, "http"),
-            ],
-        );
-        // Neither has said that it has a certificate.
-        let w = apply(
-            &w,
-            whole(
-                &w,
-                &cx(2_000_000),
-                &mut Allocator::new("241.0.0.0/8").unwrap(),
-            )
-            .ops,
-        );
-        let web = w.find(Kind::MeshService, "m", "web").unwrap();
-        assert_eq!(w.status_of(web)["tls"]["status"], "Ready");
-        assert_eq!(
-            web.spec.value()["identities"][1],
-            json!({"type": "SpiffeID", "value": "spiffe://t/all"})
-        );
-    }
-
-    #[test]
-    fn the_services_of_a_wide_dataplane_do_not_list_each_other() {
-        let identities = |services: usize| {
-            let inbound: Vec<Value> = (1..=services)
-                .map(|n| json!({"port": n, "tags": {"kuma.io/service": format!("s{n}")}}))
-                .collect();
-            let wide = put(
-                Kind::Dataplane,
-                "m",
-                "wide",
-                json!({"networking": {"address": "127.0.0.1", "inbound": inbound}}),
-            );
-            let w = apply(
-                &World::empty(),
-                vec![
-                    put(
-                        Kind::Mesh,
-                        "",
-                        "m",
-                        json!({"meshServices": {"mode": "Exclusive"}}),
-                    ),
-                    wide,
-                ],
-            );
-            let w = apply(
-                &w,
-                whole(
-                    &w,
-                    &cx(2_000_000),
-                    &mut Allocator::new("241.0.0.0/8").unwrap(),
-                )
-                .ops,
-            );
-            w.find(Kind::MeshService, "m", "s2").unwrap().spec.value()["identities"].clone()
-        };
-        assert_eq!(identities(3).as_array().unwrap().len(), 3);
-        assert_eq!(
-            identities(MAX_INBOUNDS_NAMED + 1),
-            json!([{"type": "ServiceTag", "value": "s2"}])
-        );
-    }
-
-    #[test]
-    fn without_tags_a_workload_is_a_service() {
-        let spec = json!({
-            "networking": {
-                "address": "127.0.0.1",
-                "inbound": [{"port": 80, "protocol": "http"}, {"port": 81, "name": "admin"}],
-            },
-        });
-        let of_cart = |name: &str| {
-            labelled(
-                put(Kind::Dataplane, "m", name, spec.clone()),
-                &[(labels::WORKLOAD, "cart")],
-            )
-        };
-        let mesh = put(
-            Kind::Mesh,
-            "",
-            "m",
-            json!({"meshServices": {"mode": "Exclusive"}}),
-        );
-        let w = apply(
-            &World::empty(),
-            vec![
-                mesh,
-                of_cart("a"),
-                of_cart("b"),
-                dataplane("tagged", 80, "http"),
-            ],
-        );
-        let w = apply(
-            &w,
-            whole(
-                &w,
-                &Context {
-                    by_workload: true,
-                    ..cx(2_000_000)
-                },
-                &mut Allocator::new("241.0.0.0/8").unwrap(),
-            )
-            .ops,
-        );
-        let [cart] = w.list(Kind::MeshService).collect::<Vec<_>>()[..] else {
-            panic!("one service is made")
-        };
-        assert_eq!(
-            cart.spec.value()["selector"],
-            json!({"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "cart"}}})
-        );
-        assert_eq!(
-            cart.spec.value()["ports"][1],
-            json!({"name": "admin", "port": 81, "targetPort": 81, "appProtocol": "tcp"})
-        );
-        assert_eq!(
-            (cart.name(), &w.status_of(cart)["dataplaneProxies"]),
-            ("cart", &json!({"healthy": 2, "total": 2}))
-        );
-
-        let renamed = Context {
-            zone: "east",
-            by_workload: true,
-            ..cx(2_000_001)
-        };
-        let w = apply(
-            &w,
-            whole(&w, &renamed, &mut Allocator::new("241.0.0.0/8").unwrap()).ops,
-        );
-        assert_eq!(
-            w.find(Kind::MeshService, "m", "cart").unwrap().zone(),
-            "east"
-        );
-    }
-
-    #[test]
-    fn a_service_goes_over_to_its_workload_when_all_instances_have_one() {
-        let mut vips = Allocator::new("241.0.0.0/8").unwrap();
-        let of_web =
-            |name: &str| labelled(dataplane(name, 80, "http"), &[(labels::WORKLOAD, "web")]);
-        let mesh = put(
-            Kind::Mesh,
-            "",
-            "m",
-            json!({"meshServices": {"mode": "Exclusive"}}),
-        );
-        let w = apply(
-            &World::empty(),
-            vec![mesh, of_web("a"), dataplane("b", 80, "http")],
-        );
-        let w = apply(&w, whole(&w, &cx(2_000_000), &mut vips).ops);
-        let switched = Context {
-            by_workload: true,
-            ..cx(2_000_001)
-        };
-        let p = whole(&w, &switched, &mut vips);
-        assert!(
-            p.ops.is_empty() && p.notes.iter().any(|n| n.contains("still selects by tags")),
-            "{p:?}"
-        );
-        let w = apply(&w, vec![of_web("b")]);
-        let w = apply(&w, whole(&w, &switched, &mut vips).ops);
-        let web = w.find(Kind::MeshService, "m", "web").unwrap();
-        assert!(
-            web.spec.value()["selector"]
-                .get("dataplaneLabels")
-                .is_some()
-                && w.status_of(web)["dataplaneProxies"]["total"] == 2
-        );
-    }
-
-    #[test]
-    fn generated_kept_retired_and_deleted() {
-        let mut vips = Allocator::new("241.0.0.0/8").unwrap();
-        let w = apply(
-            &World::empty(),
-            vec![
-                put(
-                    Kind::Mesh,
-                    "",
-                    "m",
-                    json!({"meshServices": {"mode": "Exclusive"}}),
-                ),
-                dataplane("a", 80, "http"),
-                dataplane("b", 81, "tcp"),
-            ],
-        );
-        let p = whole(&w, &cx(2_000_000), &mut vips);
-        assert_eq!(p.ops.len(), 2);
-        assert!(p.notes.iter().any(|n| n.contains("\"b\"")), "{:?}", p.notes);
-        let w = apply(&w, p.ops);
-        let web = w.find(Kind::MeshService, "m", "web").unwrap().clone();
-        assert_eq!(
-            web.spec.value()["ports"],
-            json!([{"name": "80", "port": 80, "targetPort": 80, "appProtocol": "http"}])
-        );
-        assert_eq!(
-            web.spec.value()["identities"],
-            json!([{"type": "ServiceTag", "value": "web"}])
-        );
-        assert_eq!(web.spec.value()["state"], "Available");
-        assert_eq!(w.status_of(&web)["vips"][0]["ip"], "241.0.0.0");
-        assert_eq!(w.status_of(&web)["tls"]["status"], "NotReady");
-        assert_eq!(
-            w.status_of(&web)["dataplaneProxies"],
-            json!({"healthy": 1, "total": 2})
-        );
-        assert!(
-            whole(&w, &cx(2_000_000), &mut vips).ops.is_empty(),
-            "nothing to do the second time"
-        );
-
-        // The first dataplane leaves: the ports of the other one are taken.
-        let del = |n: &str| Op::Delete {
-            key: Key::new(Kind::Dataplane, "m", n),
-            expect: Expect::Any,
-        };
-        let w = apply(&w, vec![del("a")]);
-        let p = whole(&w, &cx(2_000_001), &mut vips);
-        let w = apply(&w, p.ops);
-        assert_eq!(
-            w.find(Kind::MeshService, "m", "web").unwrap().spec.value()["ports"][0]["port"],
-            81
-        );
-
-        let w = apply(&w, vec![del("b")]);
-        let p = whole(&w, &cx(3_000_000), &mut vips);
-        assert_eq!(p.next, Some(Timestamp::from_millis(3_000_000 + 3_600_000)));
-        let w = apply(&w, p.ops);
-        let web = w.find(Kind::MeshService, "m", "web").unwrap();
-        assert!(web.label(labels::GRACE_PERIOD).is_some());
-        assert_eq!(web.spec.value()["state"], "Unavailable");
-        // It comes back: the mark goes. It stays away: it is deleted.
-        let back = apply(&w, vec![dataplane("a", 80, "http")]);
-        let p = whole(&back, &cx(4_000_000), &mut vips);
-        assert!(
-            apply(&back, p.ops)
-                .find(Kind::MeshService, "m", "web")
-                .unwrap()
-                .label(labels::GRACE_PERIOD)
-                .is_none()
-        );
-        let p = whole(&w, &cx(3_000_000 + 3_600_001), &mut vips);
-        assert!(
-            apply(&w, p.ops)
-                .find(Kind::MeshService, "m", "web")
-                .is_none()
-        );
-    }
-
-    #[test]
-    fn tls_ready_when_every_proxy_has_a_certificate() {
-        let mut vips = Allocator::new("241.0.0.0/8").unwrap();
-        let mtls = json!({
-            "mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]},
-            "meshServices": {"mode": "Exclusive"},
-        });
-        let insight = json!({
-            "subscriptions": [{"id": "1", "connectTime": "2026-01-01T00:00:00Z"}],
-            "mTLS": {"issuedBackend": "ca"},
-        });
-        let w = apply(
-            &World::empty(),
-            vec![put(Kind::Mesh, "", "m", mtls), dataplane("a", 80, "http")],
-        );
-        let p = whole(&w, &cx(1), &mut vips);
-        let w = apply(&w, p.ops);
-        assert_eq!(
-            w.status_of(w.find(Kind::MeshService, "m", "web").unwrap())["tls"]["status"],
-            "NotReady"
-        );
-        let w = apply(&w, vec![put(Kind::DataplaneInsight, "m", "a", insight)]);
-        let p = whole(&w, &cx(1), &mut vips);
-        let w = apply(&w, p.ops);
-        assert_eq!(
-            w.status_of(w.find(Kind::MeshService, "m", "web").unwrap())["tls"]["status"],
-            "Ready"
-        );
-        let w = apply(&w, vec![dataplane("b", 80, "http")]);
-        let p = whole(&w, &cx(1), &mut vips);
-        let w = apply(&w, p.ops);
-        let web = w.find(Kind::MeshService, "m", "web").unwrap();
-        assert_eq!(
-            w.status_of(web)["tls"]["status"],
-            "Ready",
-            "it does not go back"
-        );
-        assert_eq!(
-            w.status_of(web)["dataplaneProxies"],
-            json!({"connected": 1, "healthy": 2, "total": 2})
-        );
-    }
-
-    #[test]
-    fn foreign_services_keep_their_spec() {
-        let mut vips = Allocator::new("241.0.0.0/8").unwrap();
-        let own = json!({
-            "selector": {"dataplaneTags": {"kuma.io/service": "web"}},
-            "ports": [{"port": 9, "targetPort": 80, "appProtocol": "tcp"}],
-        });
-        let w = apply(
-            &World::empty(),
-            vec![
-                put(
-                    Kind::Mesh,
-                    "",
-                    "m",
-                    json!({"meshServices": {"mode": "Exclusive"}}),
-                ),
-                put(Kind::MeshService, "m", "web", own),
-                dataplane("a", 80, "http"),
-            ],
-        );
-        let p = whole(&w, &cx(1), &mut vips);
-        let w = apply(&w, p.ops);
-        let web = w.find(Kind::MeshService, "m", "web").unwrap();
-        assert_eq!(web.spec.value()["ports"][0]["port"], 9);
-        assert_eq!(web.spec.value()["identities"][0]["value"], "web");
-        assert_eq!(w.status_of(web)["vips"][0]["ip"], "241.0.0.0");
-    }
 }
