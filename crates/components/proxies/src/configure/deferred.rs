@@ -19,6 +19,10 @@ use tokio::sync::Notify;
 /// The pause after a batch is this many times as long as the batch took, up to [`LONGEST_PAUSE`].
 const PAUSE_FACTOR: u32 = 4;
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// The pause is also at least this long for each proxy beyond [`UNPACED_PROXIES`]. So batches reach
+/// about 100 proxies a second, and their cost does not grow with the mesh.
+const PAUSE_PER_PROXY: Duration = Duration::from_millis(10);
+const UNPACED_PROXIES: usize = 1000;
 /// The number of ranges of revisions that are kept for each mesh.
 const MAX_RANGES: usize = 1024;
 
@@ -196,5 +200,30 @@ impl Schedule {
     pub(super) fn lasted(&mut self, now: Instant) {
         self.paused_until =
             now + (now.duration_since(self.began) * PAUSE_FACTOR).min(LONGEST_PAUSE);
+    }
+
+    /// Lengthens the pause after a batch for this many proxies.
+    pub(super) fn pace(&mut self, proxies: usize) {
+        let paced = u32::try_from(proxies.saturating_sub(UNPACED_PROXIES)).unwrap_or(u32::MAX);
+        self.paused_until = self.paused_until.max(self.began + PAUSE_PER_PROXY * paced);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_batch_delays_the_next_one_unless_that_is_awaited() {
+        let mut schedule = Schedule::default();
+        schedule.gather(Duration::ZERO);
+        schedule.pace(UNPACED_PROXIES);
+        assert_eq!(schedule.due(0), schedule.gathered_at);
+        schedule.pace(UNPACED_PROXIES + 30_000);
+        assert_eq!(
+            schedule.due(0),
+            Some(schedule.began + Duration::from_secs(300))
+        );
+        assert_eq!(schedule.due(1), Some(schedule.began));
     }
 }

@@ -231,6 +231,7 @@ impl MeshCatalogues {
         let deferred = &self.proxies.configure.deferred_pages;
         if self.members.is_in_batch() {
             self.schedule.lasted(now);
+            self.schedule.pace(self.members.count());
         } else if self.schedule.begin(deferred, &self.mesh, now) {
             self.members.begin_batch();
         }
