@@ -2,7 +2,8 @@
 size.
 
 The rows "each proxy" divide the cost for all nodes by the number of proxies. `--only costs`
-measures just those, and `--nodes 1 --sizes 1000` does so for one node.
+measures just those, and `--nodes 1 --sizes 1000` does so for one node. `--only mesh-wide`
+waits for no batch, and so cannot subtract the background.
 
 A step that fails is reported, and the run goes on. A size that would not fit into the memory or the
 time is reduced, and the run ends at once if it reaches either limit. The exit code is 1 if a step
@@ -36,7 +37,7 @@ GIB = 1 << 30
 # The longest time of a step, in seconds.
 STEP_LIMIT = 1200
 # In the installed mesh, a step ends only after this many seconds without progress.
-STALL_LIMIT = 180
+STALL_LIMIT = 600
 # A step prints its progress at this interval, in seconds.
 PROGRESS = 20
 # A service of the installed mesh has at least this many instances, including the proxies.
@@ -382,13 +383,14 @@ class Run:
         costs = self.costs
         yield "costs policies", "each proxy: connect", costs.connect
         yield "costs policies", "each proxy: background", costs.background
-        yield "costs policies", "each proxy: memory", costs.memory
+        yield "costs policies mesh-wide", "each proxy: memory", costs.memory
         if self.is_installed:
             instances = partial(costs.change, "unusedInstances", 50)
             yield "costs", "each proxy: unused instance", instances
             yield "costs", "each proxy: unused policy", partial(costs.change, "unusedPolicy")
             yield "costs", "each proxy: new service", partial(costs.change, "newService")
-        yield "costs policies", "each proxy: mesh-wide policy", partial(costs.change, "meshPolicy")
+        mesh_wide = partial(costs.change, "meshPolicy")
+        yield "costs policies mesh-wide", "each proxy: mesh-wide policy", mesh_wide
         yield "costs", "each proxy: memory afterwards", costs.memory
         yield "idle", "idle", self.idle
         yield "lists", "lists", self.lists
@@ -483,6 +485,7 @@ def arguments() -> argparse.Namespace:
         "backup",
         "churn",
         "policies",
+        "mesh-wide",
         "first-use",
         "kill",
     ]

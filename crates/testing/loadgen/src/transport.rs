@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
+    io::BufReader,
     net::{TcpSocket, TcpStream},
     sync::Mutex,
     task::JoinHandle,
@@ -20,6 +21,8 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 const SOURCES: usize = 32;
 /// Longest time of connection and handshake.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// rustls reads 4 KiB at a time, which would take hundreds of system calls for one catalogue.
+const READ_BUFFER: usize = 32 << 10;
 /// As Envoy has them: room is only taken by what is there.
 const STREAM_WINDOW: u32 = 16 << 20;
 const CONNECTION_WINDOW: u32 = 24 << 20;
@@ -35,7 +38,10 @@ pub struct Channel {
 }
 
 /// An open connection: the way to make requests, and what drives it.
-pub type Http2 = (Channel, h2::client::Connection<TlsStream<TcpStream>, Bytes>);
+pub type Http2 = (
+    Channel,
+    h2::client::Connection<TlsStream<BufReader<TcpStream>>, Bytes>,
+);
 
 /// A connection that several proxies use. It closes when the last of them drops it.
 pub struct Shared {
@@ -168,7 +174,7 @@ impl Transport {
             socket.bind(SocketAddr::from(([127, 0, 10, last], 0)))?;
         }
         socket.set_nodelay(true)?;
-        let tcp = socket.connect(address).await?;
+        let tcp = BufReader::with_capacity(READ_BUFFER, socket.connect(address).await?);
         let stream = self
             .tls
             .connect(self.server.clone(), tcp)
