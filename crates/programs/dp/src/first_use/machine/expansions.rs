@@ -29,6 +29,12 @@ pub struct Outbounds {
     pub endpoints: Local,
 }
 
+fn copy(to: &mut Local, from: &Local, name: &str) {
+    if let Some((name, held)) = from.get_key_value(name) {
+        to.entry(name.clone()).or_insert_with(|| held.clone());
+    }
+}
+
 impl Outbounds {
     fn of(generated: &[Generated]) -> Outbounds {
         let mut outbounds = Outbounds::default();
@@ -49,23 +55,21 @@ impl Outbounds {
 
     /// Adds the chosen listeners of `other` with all that they need, and replaces nothing.
     pub fn add(&mut self, other: &Outbounds, is_chosen: impl Fn(&str, &Held) -> bool) {
-        let copy = |to: &mut Local, from: &Local, name: &str| {
-            if let Some((name, held)) = from.get_key_value(name) {
-                to.entry(name.clone()).or_insert_with(|| held.clone());
+        for (name, listener) in &other.listeners {
+            if is_chosen(name, listener) {
+                copy(&mut self.listeners, &other.listeners, name);
+                self.add_clusters(other, listener);
             }
-        };
-        for (name, listener) in other
-            .listeners
-            .iter()
-            .filter(|(name, held)| is_chosen(name, held))
-        {
-            copy(&mut self.listeners, &other.listeners, name);
-            for cluster in listener.clusters() {
-                copy(&mut self.clusters, &other.clusters, cluster);
-                let held = other.clusters.get(cluster.as_str());
-                if let Some(endpoints) = held.and_then(|held| held.endpoints.as_ref()) {
-                    copy(&mut self.endpoints, &other.endpoints, endpoints);
-                }
+        }
+    }
+
+    /// Adds what `other` has of a listener's clusters and their endpoints, and replaces nothing.
+    pub fn add_clusters(&mut self, other: &Outbounds, listener: &Held) {
+        for cluster in listener.clusters() {
+            copy(&mut self.clusters, &other.clusters, cluster);
+            let held = other.clusters.get(cluster.as_str());
+            if let Some(endpoints) = held.and_then(|held| held.endpoints.as_ref()) {
+                copy(&mut self.endpoints, &other.endpoints, endpoints);
             }
         }
     }

@@ -169,6 +169,11 @@ impl Machine {
         all.sort_by_key(|expanded| !expanded.is_current());
         for expanded in all {
             local.add(&expanded.outbounds, is_free);
+            // A node that has waited long for an ACK sends a listener ahead of its clusters.
+            let names = expanded.outbounds.listeners.keys();
+            for listener in names.filter_map(|name| self.listeners.held.get(name)) {
+                local.add_clusters(&expanded.outbounds, listener);
+            }
         }
         local
             .clusters

@@ -112,6 +112,16 @@ fn the_result_of_a_node_with_another_generator_wins() {
 }
 
 #[test]
+fn generated_clusters_serve_a_listener_of_the_node_until_its_own_arrive() {
+    let mut bed = Bed::new(Form::OtherGenerator, 3);
+    bed.load(1);
+    bed.publish_listeners();
+    assert!(!bed.machine.listeners.is_local("l1") && bed.machine.clusters.is_local("c1"));
+    bed.publish();
+    assert!(bed.is_current(1));
+}
+
+#[test]
 fn a_bad_patch_is_nacked_and_services_get_the_last_manifest_that_worked() {
     let mut bed = using_one(Form::Catalogue);
     for policy in [BAD_PATCH, BAD_PATCH + 1] {

@@ -378,6 +378,14 @@ impl Bed {
         }
     }
 
+    /// Sends the listeners ahead of their clusters, as a node does that has waited too long.
+    pub fn publish_listeners(&mut self) {
+        let mut listeners = self.target();
+        listeners.retain(|(type_url, _), _| *type_url == LISTENER);
+        self.snapshot.extend(listeners);
+        self.settle();
+    }
+
     pub fn load(&mut self, n: u8) {
         self.machine.load(ip(n));
         self.settle();
