@@ -111,6 +111,9 @@ pub struct Listener {
 pub struct Address {
     #[prost(message, optional, tag = "1")]
     pub socket: Option<SocketAddress>,
+    /// In concatenated messages, a Unix socket replaces the address before it.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub pipe: Option<Bytes>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -123,7 +126,8 @@ pub struct SocketAddress {
 
 impl Listener {
     pub fn socket(&self) -> Option<SocketAddr> {
-        let socket = self.address.as_ref()?.socket.as_ref()?;
+        let address = self.address.as_ref().filter(|it| it.pipe.is_none())?;
+        let socket = address.socket.as_ref()?;
         let ip: IpAddr = socket.ip.parse().ok()?;
         Some(SocketAddr::new(
             ip.to_canonical(),

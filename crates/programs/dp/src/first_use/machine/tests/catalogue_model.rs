@@ -90,7 +90,7 @@ fn outbound(
     });
     let listener = Listener {
         clusters: clusters.clone(),
-        address: Some(Address { socket }),
+        address: Some(Address { socket, pipe: None }),
         is_invalid: own.is_invalid,
     };
     let needs = Needs {
