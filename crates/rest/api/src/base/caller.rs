@@ -3,7 +3,7 @@
 
 use crate::base::{
     audit,
-    auth::{self, Action, User},
+    auth::{Action, User, Verb},
     error::{ApiError, Parameter},
     observer::RequestObserver,
     origin::{self, OverSocket},
@@ -52,6 +52,8 @@ pub struct Caller {
     is_owner: bool,
     /// The reason that the user gave for a write.
     note: String,
+    /// The request only asks about a write, so a denial is not an attempt.
+    only_asks: bool,
 }
 
 impl Caller {
@@ -84,12 +86,18 @@ impl Caller {
             request: Arc::new(request),
             is_owner,
             note: String::new(),
+            only_asks: false,
         }
     }
 
     /// Sets the reason that the history and the audit log keep with this caller's writes.
     pub(crate) fn with_note(self, note: String) -> Self {
         Caller { note, ..self }
+    }
+
+    /// Keeps denied writes out of the audit log, as for `can-i`. The request must write nothing.
+    pub(crate) fn only_ask(&mut self) {
+        self.only_asks = true;
     }
 
     /// The same request from another user.
@@ -147,6 +155,13 @@ impl Caller {
 
     /// Records a denied attempt, and returns its error.
     pub(crate) fn denied(&self, action: &Action<'_>, error: ApiError) -> ApiError {
+        let is_write = match action {
+            Action::Resource { verb, .. } => matches!(verb, Verb::Put | Verb::Delete),
+            other => matches!(other, Action::Write { .. }),
+        };
+        if self.only_asks && is_write {
+            return error;
+        }
         let reason = error
             .parameters
             .first()
@@ -280,7 +295,7 @@ impl Caller {
     /// Whether the user may see the resource with this key, whatever its content.
     pub fn reads_any_version(&self, key: &Key) -> bool {
         self.may(Action::Resource {
-            verb: auth::Verb::ListAll,
+            verb: Verb::ListAll,
             kind: key.kind,
             mesh: Some(&key.mesh),
             name: Some(&key.name),

@@ -73,7 +73,7 @@ pub(crate) async fn queued<T: Send + 'static>(
 
 /// `POST /_preview`
 pub async fn preview(
-    call: Call,
+    mut call: Call,
     body: Unparsed<Json<PreviewRequest>>,
 ) -> Result<Json<Preview>, ApiError> {
     let state = call.state.clone();
@@ -81,6 +81,10 @@ pub async fn preview(
     let check = Box::pin(async move {
         let before = call.fresh_world().await?;
         let Json(mut asked) = Json::<PreviewRequest>::read(body.0, title::PROCESS)?;
+        // `apply` asks this before each write, whose own denial is recorded.
+        if asked.drains_only {
+            call.caller.only_ask();
+        }
         let checked = match (asked.batch.take(), asked.rollback.take()) {
             (Some(request), None) => batch::check(&call, &before, &request, true).await?,
             (None, Some(request)) => rollback::check(&call, &before, &request).await?,
@@ -101,6 +105,7 @@ pub async fn preview(
         resources: result
             .items
             .into_iter()
+            .filter(|_| !asked.drains_only)
             .map(|item| compared(&call, [&*before, &after], item))
             .collect(),
         impact: if asked.skip_impact {
