@@ -106,7 +106,7 @@ test("Envoy's pages can be searched and downloaded", async ({ page, gui }) => {
   await link(page, /^checkout/).click();
   await tab(page, "Envoy configuration").click();
   await page.getByRole("searchbox").fill("spiffe://default/frontend");
-  await expect(row(page, "Envoy resources", "Active")).toHaveText([/^inbound:.*Listener/]);
+  await expect(row(page, "Envoy resources", "Active")).toHaveText([/of inbound:.*Route/]);
   await page.getByRole("searchbox").clear();
   await expect(row(page, "Envoy resources", "Bootstrap")).toBeVisible();
   await gui.check("envoy-dump");

@@ -62,7 +62,15 @@ const STATES: Record<string, Tone> = {
 };
 
 const DUMP_COLUMNS: Column<DumpEntry>[] = [
-  { header: "Name", cell: ({ name }) => <code>{name || "(no name)"}</code> },
+  {
+    header: "Name",
+    cell: ({ name, listener }) => (
+      <>
+        <code>{name || "(no name)"}</code>
+        {listener && <div className="muted">of {listener}</div>}
+      </>
+    ),
+  },
   { header: "Type", cell: ({ type }) => type },
   {
     header: "State",

@@ -36,6 +36,15 @@ test("a rejected update appears once, beside the version that still runs", () =>
   ]);
 });
 
+test("routes name the listener that refers to them", () => {
+  const filters = [{ typed_config: { rds: { route_config_name: "r" } } }];
+  const listener = { name: "a", filter_chains: [{ filters }] };
+  const dynamic_listeners = [{ name: "a", active_state: { listener } }];
+  const dynamic_route_configs = ["r", "s"].map((name) => ({ route_config: { name } }));
+  const entries = dumpEntries({ configs: [{ dynamic_listeners, dynamic_route_configs }] });
+  expect(entries.map((entry) => entry.listener)).toEqual([undefined, "a", undefined]);
+});
+
 test("an endpoint says why it gets no traffic", () => {
   const host = {
     address: { socket_address: { address: "::1", port_value: 80 } },

@@ -11,6 +11,8 @@ export interface DumpEntry {
   updated?: string;
   /** Why Envoy rejected the latest version. */
   error?: string;
+  /** The listener that gets these routes by RDS. */
+  listener?: string;
   body: unknown;
 }
 
@@ -66,6 +68,14 @@ function entriesOf(
   return at(version, field) ? [running, rejected] : [rejected];
 }
 
+/** The route configurations that a listener refers to. Only the dump has those of `ikada-dp`. */
+function routeNames(listener: unknown): string[] {
+  return listOf(at(listener, "filter_chains"))
+    .flatMap((chain) => listOf(at(chain, "filters")))
+    .map((filter) => textOf(at(filter, "typed_config", "rds", "route_config_name")))
+    .filter(Boolean);
+}
+
 /** The resources of a dump. Those that Envoy rejected come first. */
 export function dumpEntries(dump: unknown): DumpEntry[] {
   const found: Omit<DumpEntry, "id">[] = [];
@@ -90,12 +100,17 @@ export function dumpEntries(dump: unknown): DumpEntry[] {
   }
   const rank = ({ type, error }: Omit<DumpEntry, "id">) => (error ? -1 : DUMP_TYPES.indexOf(type));
   found.sort((a, b) => rank(a) - rank(b) || (a.name < b.name ? -1 : Number(a.name > b.name)));
+  const listeners = new Map<string, string>();
+  for (const { name, body } of found) {
+    for (const routes of routeNames(body)) listeners.set(routes, name);
+  }
   const seen = new Map<string, number>();
   return found.map((entry) => {
     const id = `${entry.type}/${entry.name}`;
     const earlier = seen.get(id) ?? 0;
     seen.set(id, earlier + 1);
-    return { ...entry, id: earlier ? `${id}/${earlier}` : id };
+    const listener = entry.type === "Route" ? listeners.get(entry.name) : undefined;
+    return { ...entry, listener, id: earlier ? `${id}/${earlier}` : id };
   });
 }
 

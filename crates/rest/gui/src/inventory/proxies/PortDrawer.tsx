@@ -62,7 +62,8 @@ function PortDump({ proxy, port }: Props) {
       Cluster: port.clusters,
       Endpoints: port.clusters,
     };
-    return query.data?.entries.filter(({ type, name }) => names[type]?.includes(name)) ?? [];
+    const all = query.data?.entries ?? [];
+    return all.filter((it) => it.listener === port.name || names[it.type]?.includes(it.name));
   }, [query.data, port]);
   const missing = (
     <Empty title="Envoy does not have this port">
