@@ -168,7 +168,6 @@ SUITES = {
     ),
     "connections": Suite(
         FIREWALL,
-        "needs root",
         full=(pytest("connections", seconds=65),),
         short=(pytest("connections", "-m", "short", seconds=10),),
     ),

@@ -313,7 +313,7 @@ async fn a_copy_gets_a_name_of_its_own_and_a_readdressed_machine_keeps_its_name(
     assert!(
         !disks[0]
             .read("var/log/ikada-dp@db.service.log")
-            .contains("stream closed"),
+            .contains("no xDS stream"),
         "the original was disturbed"
     );
 

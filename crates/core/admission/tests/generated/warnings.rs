@@ -45,7 +45,7 @@ impl Shop {
         ["m", "other"]
             .into_iter()
             .for_each(|mesh| shop.put(Kind::Mesh, mesh, mtls()));
-        default_policies("m", &ikada_admission::installed_mesh_labels(), false)
+        default_policies("m", &Labels::new(), false)
             .into_iter()
             .for_each(|(kind, name, spec)| shop.put(kind, &name, spec));
         let inbound = json!([{"port": 80, "tags": {SERVICE: "web", "kuma.io/protocol": "http"}}]);
