@@ -29,7 +29,8 @@ const SPARE_DESCRIPTORS: u64 = 128;
 /// While the fleet grows, at most this many new proxies wait for their first response.
 const STARTING: usize = 1000;
 /// In the installed mesh, at most this many proxies are connecting or not yet configured.
-const STARTING_INSTALLED: usize = 500;
+/// With more, a generator that is short of CPU leaves connections unread until a node closes them.
+const STARTING_INSTALLED: usize = 100;
 /// A wait in the installed mesh logs its progress at this interval.
 const PROGRESS: Duration = Duration::from_secs(5);
 
