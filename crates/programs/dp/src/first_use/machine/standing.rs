@@ -121,8 +121,8 @@ impl Machine {
         unsaved >= least && (unsaved == Unsaved::Rejection || can_save())
     }
 
-    /// Whether Envoy has accepted its listeners, and [`Machine::last_good`] has each that it uses. A
-    /// listener that was left out could no longer protect its port.
+    /// Whether Envoy has accepted its listeners, and [`Machine::last_good`] has each that it uses.
+    /// A listener that was left out could no longer protect its port.
     pub fn has_last_good(&self) -> bool {
         let is_outbound = |socket| self.catalogue.has_port(socket);
         let mut lost = self.listeners.without_last_good();
