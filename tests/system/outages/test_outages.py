@@ -162,6 +162,8 @@ def test_machines_reboot_without_the_control_plane(mesh: Mesh, folder: Path) -> 
         resource("MeshOPA", "servers", OF_SERVERS | {"default": rego}),
     )
     wait_until_saved(mesh.servers, "forbidden")
+    # Envoy may accept the module before the inbound that uses it, and that takes a second write.
+    wait_until_saved(mesh.servers, "ext_authz.v3.ExtAuthz")
     assert stat.S_IMODE(saved_file(mesh.servers).stat().st_mode) == 0o600
 
     def stale_metric() -> list[str]:
