@@ -4,6 +4,7 @@
 use crate::{
     listeners,
     protocol::{self, Family, List},
+    snapshot::Snapshot,
     sys::{self, EPOLL_CTL_ADD, EPOLL_CTL_DEL, EPOLLET, EpollEvent, Errno, Fd},
 };
 use core::{
@@ -56,7 +57,7 @@ fn exit_if_probed() {
 
 /// Registers the queue with the event of a passthrough listener. Returns `None` if that fails.
 fn watch_queue(epoll: c_int, fd: c_int, address: SocketAddr, event: &EpollEvent) -> Option<()> {
-    if !is_in(List::Passthrough, address).ok()? {
+    if !Snapshot::of(List::Passthrough).contains(address)? {
         return Some(());
     }
     let inherited = sys::variable(Family::of(address).queue_variable())?;
@@ -76,41 +77,51 @@ pub unsafe extern "C" fn accept4(
     length: *mut u32,
     flags: c_int,
 ) -> c_int {
-    let queue = listeners::queue_of(listener);
-    // A connection has no peer if its client has reset it meanwhile. It is then dropped.
-    if let Some(released) = queue.and_then(Fd::receive)
-        // SAFETY: the caller vouches for the buffer.
-        && (peer.is_null() || unsafe { sys::getpeername(released.0, peer, length) } == 0)
-    {
-        return released.into_raw();
-    }
     // SAFETY: the caller vouches for the buffer.
-    let connection = match unsafe { sys::accept4(listener, peer, length, flags) } {
-        Ok(connection) => connection,
-        Err(error) => return error.report(),
+    let accept = || unsafe { sys::accept4(listener, peer, length, flags) };
+    // A connection has no peer if its client has reset it meanwhile. It is then dropped.
+    let has_peer = |released: &Fd| {
+        // SAFETY: the caller vouches for the buffer.
+        peer.is_null() || unsafe { sys::getpeername(released.0, peer, length) } == 0
     };
-    if queue.is_some()
-        && let Some(destination) = connection.original_destination()
-        && must_wait(destination)
+    let connection = match listeners::queue_of(listener) {
+        Some(queue) => next_connection(listener, || Fd::receive(queue).filter(has_peer), accept),
+        None => accept(),
+    };
+    connection.map_or_else(Errno::report, Fd::into_raw)
+}
+
+/// `EAGAIN` ends the worker's turn. A listener is level-triggered, so the worker comes back for the
+/// rest of the backlog.
+fn next_connection(
+    listener: c_int,
+    take_released: impl FnOnce() -> Option<Fd>,
+    accept: impl FnOnce() -> Result<Fd, Errno>,
+) -> Result<Fd, Errno> {
+    let loaded = Snapshot::of(List::Loaded);
+    let stamp = loaded.stamp();
+    if stamp.is_some_and(|stamp| listeners::note_stamp(listener, stamp)) {
+        return Err(Errno::EAGAIN);
+    }
+    let is_outdated = || {
+        let newest = Snapshot::of(List::Loaded).stamp();
+        newest.is_some() && newest != stamp
+    };
+    let connection = match take_released() {
+        // Its service may have been loaded during this very call.
+        Some(released) if is_outdated() => released,
+        Some(released) => return Ok(released),
+        None => accept()?,
+    };
+    // If a list cannot be read, `ikada-dp` decides.
+    if let Some(destination) = connection.original_destination()
+        && loaded.contains(destination) != Some(true)
+        && Snapshot::of(List::Known).contains(destination) != Some(false)
     {
         hold(connection, destination);
-        // A listener is level-triggered, so Envoy comes back for the rest of the backlog.
-        return Errno::EAGAIN.report();
+        return Err(Errno::EAGAIN);
     }
-    connection.into_raw()
-}
-
-/// If a list cannot be read, `ikada-dp` decides.
-fn must_wait(destination: SocketAddr) -> bool {
-    is_in(List::Loaded, destination) != Ok(true) && is_in(List::Known, destination) != Ok(false)
-}
-
-fn is_in(list: List, address: SocketAddr) -> Result<bool, Errno> {
-    let file = match sys::variable(list.variable()).map(Fd::open) {
-        None | Some(Err(Errno::ENOENT)) => return Ok(false),
-        Some(opened) => opened?,
-    };
-    protocol::contains(file.record_count()?, |at| file.read_record(at), address)
+    Ok(connection)
 }
 
 /// Passes a connection to `ikada-dp`, or else closes it. A series of failures is logged once.

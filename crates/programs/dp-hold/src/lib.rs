@@ -7,6 +7,10 @@
 //! wraps `epoll_ctl`, so that a listener counts as readable while that queue is, and the next
 //! `accept4` returns the socket. Envoy cannot tell it from one that has waited in the backlog.
 //!
+//! Envoy ACKs a listener when it has posted it to its workers, and each worker adds it in the next
+//! turn of its event loop. So a worker relies on a list of loaded services only if it has seen that
+//! list in an earlier turn.
+//!
 //! The library has no thread, lock or heap, and never waits for `ikada-dp`.
 //!
 //! A listener filter in a dynamic module cannot do this. Envoy drops a client that half-closes
@@ -18,8 +22,12 @@
 pub mod hooks;
 mod listeners;
 pub mod protocol;
+mod snapshot;
 #[allow(unsafe_code)]
 mod sys;
+#[cfg(test)]
+#[allow(unsafe_code)]
+mod tests;
 
 /// This crate as a shared library. It is empty on an architecture that the crate does not support.
 #[cfg(not(preload))]

@@ -38,7 +38,8 @@ impl Family {
     }
 }
 
-/// A file of sorted [`Record`]s, which `ikada-dp` replaces in one step. A missing file is empty.
+/// A file of sorted [`Record`]s and then a [`Stamp`], which `ikada-dp` replaces in one step. A
+/// missing file is empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum List {
     /// The addresses of the outbound passthrough listeners.
@@ -61,6 +62,9 @@ impl List {
         }
     }
 }
+
+/// It differs each time that a list is written.
+pub type Stamp = [u8; 8];
 
 /// An IPv6 or IPv4-mapped address and a port, in network byte order.
 pub type Record = [u8; 18];

@@ -198,13 +198,14 @@ impl Fd {
         Ok(checked(lseek(self.0, 0, SEEK_END))? as usize / size_of::<Record>())
     }
 
-    pub fn read_record(&self, index: usize) -> Result<Record, Errno> {
-        let mut record = Record::default();
-        let offset = (index * record.len()) as c_long;
+    /// Reads the bytes that follow so many records.
+    pub fn read_after<const N: usize>(&self, records: usize) -> Result<[u8; N], Errno> {
+        let mut bytes = [0; N];
+        let offset = (records * size_of::<Record>()) as c_long;
         // SAFETY: the buffer has this length.
-        let read = unsafe { pread(self.0, record.as_mut_ptr().cast(), record.len(), offset) };
-        let is_whole = checked(read)? as usize == record.len();
-        is_whole.then_some(record).ok_or(Errno::EIO)
+        let read = unsafe { pread(self.0, bytes.as_mut_ptr().cast(), N, offset) };
+        let is_whole = checked(read)? as usize == N;
+        is_whole.then_some(bytes).ok_or(Errno::EIO)
     }
 
     /// Connects to a Unix socket. This fails at once if its backlog is full.

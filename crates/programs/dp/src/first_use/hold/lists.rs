@@ -4,10 +4,11 @@
 use super::chains;
 use crate::first_use::{machine::Machine, wire::Response};
 use ikada_dp_common::logging::ThrottledWarning;
-use ikada_dp_hold::protocol::{List, Record, encode};
+use ikada_dp_hold::protocol::{List, Record, Stamp, encode};
 use std::{
     collections::BTreeMap,
     fs,
+    hash::{BuildHasher, RandomState},
     io::{self, Write},
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -147,6 +148,8 @@ impl Lists {
         if self.written.get(&list) != Some(&hash) {
             let mut file = tempfile::NamedTempFile::new_in(&self.work_dir)?;
             file.write_all(records.as_flattened())?;
+            let stamp: Stamp = RandomState::new().hash_one(hash).to_ne_bytes();
+            file.write_all(&stamp)?;
             file.persist(Lists::path(&self.work_dir, self.epoch, list))?;
             self.written.insert(list, hash);
         }

@@ -1,0 +1,40 @@
+use crate::{
+    hooks::accept4,
+    listeners,
+    protocol::{List, encode},
+    sys::Fd,
+};
+use std::{
+    env, fs, io,
+    net::{TcpListener, TcpStream},
+    os::{
+        fd::{AsRawFd, IntoRawFd},
+        unix::net::UnixDatagram,
+    },
+    process,
+    ptr::null_mut,
+};
+
+#[test]
+fn a_worker_ends_its_turn_once_for_each_new_list_of_loaded_services() {
+    let path = env::temp_dir().join(format!("ikada-hold-{}", process::id()));
+    // SAFETY: no other test of this crate reads the environment.
+    unsafe { env::set_var(List::Loaded.variable().to_str().unwrap(), &path) };
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let queue = Fd(UnixDatagram::unbound().unwrap().into_raw_fd());
+    listeners::insert(listener.as_raw_fd(), queue).unwrap();
+    // SAFETY: there is no buffer for the peer.
+    let accept = || match unsafe { accept4(listener.as_raw_fd(), null_mut(), null_mut(), 0) } {
+        -1 => Err(io::Error::last_os_error().kind()),
+        connection => Ok(Fd(connection)),
+    };
+    for stamp in [[1; 8], [2; 8]] {
+        fs::write(&path, [&encode(address)[..], &stamp].concat()).unwrap();
+        let _clients = [address; 2].map(|address| TcpStream::connect(address).unwrap());
+        assert_eq!(accept().err(), Some(io::ErrorKind::WouldBlock));
+        assert!(accept().is_ok());
+        assert!(accept().is_ok());
+    }
+    fs::remove_file(path).unwrap();
+}
