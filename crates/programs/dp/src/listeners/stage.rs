@@ -201,7 +201,7 @@ impl Stage {
         is_first
     }
 
-    /// Keeps what fits the versions that Envoy claims. The machine must repeat what is in doubt.
+    /// Keeps what fits the versions that Envoy claims. The machine repeats what lacks an ACK.
     fn resume(&mut self, claimed: &mut BTreeMap<String, String>) {
         let mut known = take(&mut self.entries);
         for (name, version) in claimed {
@@ -439,7 +439,7 @@ impl Stage {
         response
     }
 
-    /// A sweep would undo an update that is in doubt.
+    /// A sweep would undo an update that Envoy has not ACKed.
     fn sweepable(&self) -> impl Iterator<Item = (&String, &Form)> {
         self.entries.iter().filter_map(|(name, entry)| {
             let accepted = entry.accepted.as_ref().filter(|_| entry.sent.is_none())?;
