@@ -63,7 +63,7 @@ fn weight(h: &Happened) -> usize {
 
 impl Ring {
     fn push(&mut self, index: u64, status: bool, changes: &[Change], limits: HistoryLimits) {
-        let set: Vec<Happened> = changes
+        let mut set: Vec<Happened> = changes
             .iter()
             .filter_map(|c| {
                 Some(Happened {
@@ -77,6 +77,8 @@ impl Ring {
         if set.is_empty() {
             return;
         }
+        // Most sets have one change, and room for four.
+        set.shrink_to_fit();
         self.changes += set.len();
         self.bytes += set.iter().map(weight).sum::<usize>();
         self.sets.push_back((index, set));

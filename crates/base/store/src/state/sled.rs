@@ -38,8 +38,8 @@ const MARK_KEY: &[u8] = b"mark";
 /// The block of [`crate::seal`] of a sealed cache.
 const SEAL_KEY: &[u8] = b"seal";
 const CONTEXT: &[u8] = b"ikada state cache 1";
-/// Pages in memory. Nobody waits for what is written here.
-const CACHE_BYTES: u64 = 8 << 20;
+/// Bounds the pages in memory, by their size on disk. Nobody waits for what is written here.
+const CACHE_BYTES: u64 = 2 << 20;
 /// How often, and after which pauses, the lock of an earlier handle is tried again.
 const LOCK_TRIES: u32 = 100;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
