@@ -26,6 +26,7 @@ pub mod loaded;
 pub mod observed_permissions;
 pub mod overview;
 pub mod propagation;
+pub mod protection;
 pub mod reachable;
 pub mod rules;
 pub mod search;
