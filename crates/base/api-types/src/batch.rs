@@ -20,6 +20,14 @@ pub struct ResourceId {
     pub name: String,
 }
 
+impl ResourceId {
+    /// Its key, if its type is known.
+    pub fn key(&self) -> Option<ikada_model::Key> {
+        let kind = ikada_model::Kind::by_name(&self.kind)?;
+        Some(ikada_model::Key::new(kind, &self.mesh, &self.name))
+    }
+}
+
 impl From<&ikada_model::Key> for ResourceId {
     fn from(key: &ikada_model::Key) -> Self {
         ResourceId {

@@ -106,6 +106,7 @@ causes! {
         VipsExhausted = "vips-exhausted",
         DerivationStopped = "derivation-stopped",
         DerivationIncomplete = "derivation-incomplete",
+        ProtectionGap = "protection-gap",
         PolicyNoEffect = "policy-no-effect",
         PoliciesUnknown = "policies-unknown",
         StateUnknown = "state-unknown",

@@ -48,7 +48,7 @@ pub enum Topic {
     Zones,
     /// Every proxy is connected and has its configuration, and every service has a ready proxy.
     Proxies,
-    /// Every policy has an effect.
+    /// Every policy has an effect, and every protection holds.
     Policies,
     /// The API server answers, its resources are accepted, and Pods have their current sidecars.
     /// Only a zone on Kubernetes has this check.

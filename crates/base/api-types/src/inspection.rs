@@ -1,5 +1,6 @@
 //! What the control plane works out about proxies, services and policies.
 
+use crate::protection::Gap;
 use ikada_model::Labels;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -190,6 +191,9 @@ pub struct ZoneName {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Effect {
+    /// Where a protective resource does not protect. Unless it is idle, `warnings` has their texts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<Gap>,
     /// It is a policy that does nothing at all.
     pub idle: bool,
     /// Why it is idle, for people.
@@ -198,7 +202,10 @@ pub struct Effect {
     /// Why it is idle: `SelectsNobody`, `NoDestination`, `NoMTLS` or `Overridden`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The parts that have no effect. Each begins with the path of its field.
+    /// Why it may have further gaps. `warnings` has this text too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unexamined: Option<String>,
+    /// The gaps, and the parts that have no effect. Each part begins with the path of its field.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

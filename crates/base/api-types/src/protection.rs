@@ -52,6 +52,21 @@ pub struct Gap {
     pub total_proxies: usize,
 }
 
+impl Gap {
+    /// The mesh of the resource, which may be the Mesh itself.
+    pub fn mesh(&self) -> &str {
+        match self.resource.mesh.as_str() {
+            "" => &self.resource.name,
+            mesh => mesh,
+        }
+    }
+
+    /// The text for a reader who knows which resource is meant.
+    pub fn warning(&self) -> String {
+        format!("its protection has a gap: {self}. {}", self.advice)
+    }
+}
+
 /// The message, with the affected proxies.
 impl fmt::Display for Gap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -96,6 +111,13 @@ pub enum GapCause {
     Other,
 }
 
+/// The name in metrics and conditions, such as `NotHttp`.
+impl fmt::Display for GapCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
 /// A call that is denied before a write, and allowed after it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -132,4 +154,12 @@ pub struct Unexamined {
     pub mesh: String,
     /// Why, as a clause. It names no resource.
     pub reason: String,
+}
+
+impl Unexamined {
+    /// The text for the writer or the reader of a resource.
+    pub fn warning(&self) -> String {
+        let reason = &self.reason;
+        format!("not all protections were examined: {reason}. Run `ikadactl check`")
+    }
 }

@@ -35,5 +35,6 @@ pub use base::{
     permission::Permission,
     reply,
     state::ApiState,
+    write_examiner::WriteExaminer,
 };
 pub use router::{handle, redact::whole as redact_json};

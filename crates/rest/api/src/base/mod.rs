@@ -35,3 +35,4 @@ pub mod reply;
 pub mod require;
 pub mod state;
 pub mod turns;
+pub mod write_examiner;

@@ -335,7 +335,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
             Watches::Mesh,
             effect::of_policy,
         )
-        .kinds(|kind| kind.is_mesh_scoped() && ikada_policy::no_effect::is_checked(kind))
+        .kinds(effect::is_checked)
         .doc(
             "getEffect",
             "Says whether a resource has any effect, and which of its parts have none.",

@@ -11,6 +11,7 @@ mod live;
 mod membership;
 mod observed;
 mod openapi;
+mod protection;
 mod proxy_lists;
 mod rbac;
 mod requests;

@@ -78,7 +78,7 @@ fn binding(name: &str, group: &str, role: &str) -> Value {
     })
 }
 
-fn path(resource: &Value) -> String {
+pub fn path(resource: &Value) -> String {
     let text = |field: &str| resource[field].as_str().unwrap_or_default();
     let mesh = if text("mesh").is_empty() {
         String::new()
@@ -93,13 +93,13 @@ fn path(resource: &Value) -> String {
 }
 
 /// An API with restricted reads, and the `Authorization` header of ann, who is in the group `web`.
-struct Team {
-    app: App,
+pub struct Team {
+    pub app: App,
     bearer: String,
 }
 
 impl Team {
-    async fn start() -> Team {
+    pub async fn start() -> Team {
         let rbac = Rbac {
             restrict_reads: true,
             ..Rbac::default()
@@ -126,7 +126,7 @@ impl Team {
         Team { app, bearer }
     }
 
-    async fn send(&self, method: &str, path: &str, body: Value) -> Answer {
+    pub async fn send(&self, method: &str, path: &str, body: Value) -> Answer {
         let headers = [
             ("authorization", self.bearer.as_str()),
             ("content-type", "application/json"),
@@ -146,7 +146,7 @@ impl Team {
             .await
     }
 
-    async fn put(&self, resource: Value) -> Answer {
+    pub async fn put(&self, resource: Value) -> Answer {
         self.send("PUT", &path(&resource), resource).await
     }
 }

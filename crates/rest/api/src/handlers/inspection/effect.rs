@@ -12,10 +12,15 @@ use crate::{
         reply::Json,
         require::require_mesh,
     },
-    handlers::inspection::inspect::find,
+    handlers::inspection::{gaps, inspect::find},
 };
 use ikada_admission::{Warning, WarningKind, stored_warnings};
-use ikada_api_types::inspection::{Effect, IneffectivePolicies, IneffectivePolicy, ResourceMeta};
+use ikada_api_types::{
+    batch::ResourceId,
+    inspection::{Effect, IneffectivePolicies, IneffectivePolicy, ResourceMeta},
+    protection::{GapCause, Protection},
+};
+use ikada_explain::protects;
 use ikada_model::{Kind, Labels, Resource};
 use ikada_policy::{effect::Idle, no_effect};
 use ikada_world::World;
@@ -28,10 +33,20 @@ const LIST_TIME: Duration = Duration::from_secs(3);
 /// One list is computed at a time.
 static LISTING: Semaphore = Semaphore::const_new(1);
 
+/// Whether resources of this kind have an `_effect`.
+pub fn is_checked(kind: Kind) -> bool {
+    kind.is_mesh_scoped() && (no_effect::is_checked(kind) || protects(kind))
+}
+
 /// The verdict on the whole resource, with `warnings` about its parts if there are any.
 pub fn of_policy(call: &Call, world: &World) -> Result<Json<Effect>, ApiError> {
     let resource = find(call, world)?;
-    Ok(Json(effect(call, world, resource)))
+    let mut effect = effect(call, world, resource);
+    if protects(resource.kind()) {
+        let protection = gaps::of_mesh(&call.state, world, resource.mesh(), resource.version);
+        add_gaps(call, &mut effect, resource, &protection);
+    }
+    Ok(Json(effect))
 }
 
 /// `GET /meshes/{mesh}/_effects`
@@ -40,7 +55,8 @@ pub async fn of_mesh(call: Call) -> Result<Json<IneffectivePolicies>, ApiError> 
     require_mesh(&world, Kind::Dataplane, call.target.mesh())?;
     let wanted = call.query.get("type").filter(|name| !name.is_empty());
     let is_wanted = |kind: &Kind| {
-        kind.descriptor().policy.is_some() && wanted.is_none_or(|name| name == kind.name())
+        (kind.descriptor().policy.is_some() || protects(*kind))
+            && wanted.is_none_or(|name| name == kind.name())
     };
     let kinds: Vec<Kind> = Kind::all().filter(is_wanted).collect();
     if kinds.is_empty() {
@@ -61,13 +77,22 @@ pub async fn of_mesh(call: Call) -> Result<Json<IneffectivePolicies>, ApiError> 
 }
 
 fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectivePolicies {
-    kinds.retain(|kind| no_effect::is_checked(*kind));
+    kinds.retain(|kind| is_checked(*kind));
     kinds.sort_by_key(|kind| kind.name());
+    let mesh = call.target.mesh();
+    let protection = kinds
+        .iter()
+        .filter(|kind| protects(**kind))
+        .flat_map(|kind| world.list_in(*kind, mesh))
+        .map(|resource| resource.version)
+        .max()
+        .map(|newest| gaps::of_mesh(&call.state, world, mesh, newest))
+        .unwrap_or_default();
     let start = Instant::now();
     let mut list = IneffectivePolicies::default();
     for policy in kinds
         .into_iter()
-        .flat_map(|kind| world.list_in(kind, call.target.mesh()))
+        .flat_map(|kind| world.list_in(kind, mesh))
         .filter(|policy| call.caller.sees(policy))
     {
         if start.elapsed() > LIST_TIME {
@@ -75,7 +100,10 @@ fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectiveP
             continue;
         }
         list.checked += 1;
-        let effect = effect(call, world, policy);
+        let mut effect = effect(call, world, policy);
+        if protects(policy.kind()) {
+            add_gaps(call, &mut effect, policy, &protection);
+        }
         if effect != Effect::default() {
             let kind = policy.kind().name().to_owned();
             let mesh = policy.mesh().to_owned();
@@ -114,6 +142,26 @@ fn effect(call: &Call, world: &World, resource: &Resource) -> Effect {
         }
     }
     effect
+}
+
+fn add_gaps(call: &Call, effect: &mut Effect, resource: &Resource, protection: &Protection) {
+    let id = ResourceId::from(&resource.key);
+    // An idle policy has its reason already.
+    let is_idle = effect.idle;
+    effect.gaps = protection
+        .gaps
+        .iter()
+        .filter(|gap| gap.resource == id && !(is_idle && gap.cause == GapCause::SelectsNoProxy))
+        .filter_map(|gap| gaps::shown_to(&call.caller, gap.clone()))
+        .collect();
+    if !is_idle {
+        effect.unexamined = protection.unknown.first().map(|unknown| unknown.warning());
+        let of_gaps = effect.gaps.iter().map(|gap| gap.warning());
+        effect.warnings = of_gaps
+            .chain(effect.unexamined.clone())
+            .chain(std::mem::take(&mut effect.warnings))
+            .collect();
+    }
 }
 
 fn reason(idle: &Idle) -> &'static str {

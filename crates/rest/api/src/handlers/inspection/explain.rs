@@ -10,12 +10,13 @@ use crate::{
         reply::{Json, RequestBody, Unparsed},
         require::require_mesh,
         state::ApiState,
+        write_examiner,
     },
     handlers::{
         inspection::health,
         writes::{
             batch::{self, Checked},
-            rollback,
+            protection, rollback,
         },
     },
 };
@@ -36,6 +37,8 @@ use tokio_util::sync::CancellationToken;
 static QUEUE: FairQueue = FairQueue::new(2, 64);
 /// A write waits for this answer.
 const DRAINS_TIME_LIMIT: Duration = Duration::from_secs(1);
+/// How long `diff` examines the protections, before it compares the proxies.
+const PROTECTION_TIME_LIMIT: Duration = Duration::from_secs(10);
 
 /// An explainer with the settings of this node.
 pub(crate) fn explainer(state: &ApiState) -> Explainer {
@@ -102,10 +105,8 @@ pub async fn preview(
         .await
         .map_err(ApiError::busy)??;
     let answer = QUEUE.run(call.caller.queue_name(), move |abandoned| Preview {
-        resources: result
-            .items
+        resources: shown_items(&call, [&*before, &after], &asked, result.items)
             .into_iter()
-            .filter(|_| !asked.drains_only)
             .map(|item| compared(&call, [&*before, &after], item))
             .collect(),
         impact: if asked.skip_impact {
@@ -115,6 +116,28 @@ pub async fn preview(
         },
     });
     answer.await.map(Json)
+}
+
+/// The items of a preview, with the warnings about protections that the write would get.
+fn shown_items(
+    call: &Call,
+    [before, after]: [&World; 2],
+    asked: &PreviewRequest,
+    mut items: Vec<BatchItem>,
+) -> Vec<BatchItem> {
+    if asked.drains_only {
+        return Vec::new();
+    }
+    let mut explainer = explainer(&call.state);
+    // The GUI's editor asks without the impact whenever the user stops typing.
+    explainer.time_limit = if asked.skip_impact {
+        write_examiner::TIME_LIMIT
+    } else {
+        PROTECTION_TIME_LIMIT
+    };
+    let change = explainer.protection_change(before, after);
+    protection::add_to_items(&call.caller, &mut items, change);
+    items
 }
 
 fn impact(

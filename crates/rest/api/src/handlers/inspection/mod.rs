@@ -7,6 +7,7 @@ pub mod effect;
 pub mod effective;
 pub mod envoy_admin;
 pub mod explain;
+pub mod gaps;
 pub mod gateway_policies;
 pub mod health;
 pub mod inspect;

@@ -16,7 +16,10 @@ use crate::{
         headers::etag,
         reply::{Json, RequestBody, Unparsed},
     },
-    handlers::writes::write::{ATTEMPTS, is_race},
+    handlers::writes::{
+        protection::{Examination, add_to_items},
+        write::{ATTEMPTS, is_race},
+    },
 };
 use http::StatusCode;
 use ikada_api_types::batch::{BatchRequest, BatchResult, Precondition, ResourceId};
@@ -120,10 +123,12 @@ where
             ops,
             after,
             mut result,
-        } = checked(world).await?;
+        } = checked(world.clone()).await?;
+        let examination = Examination::start(call, &world, &ops);
         // A write that waits for the store keeps no world alive.
-        drop(after);
+        drop((world, after));
         if dry_run || ops.is_empty() {
+            add_to_items(&call.caller, &mut result.items, examination.finish().await);
             return Ok(result);
         }
         let note = match (result.to_revision, message) {
@@ -142,6 +147,7 @@ where
             Ok(applied) => {
                 result.written = true;
                 result.revision = applied.index;
+                add_to_items(&call.caller, &mut result.items, examination.finish().await);
                 return Ok(result);
             }
             Err(e) if is_race(&e) && attempt < ATTEMPTS => {}

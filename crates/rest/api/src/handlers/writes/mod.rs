@@ -3,6 +3,7 @@
 pub mod batch;
 mod external_ca;
 pub mod import;
+pub mod protection;
 pub mod rollback;
 pub mod rollout;
 pub mod watched;

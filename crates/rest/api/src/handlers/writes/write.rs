@@ -13,7 +13,10 @@ use crate::{
         require::require_mesh,
         state::ApiState,
     },
-    handlers::reads::kind_bodies::{ResourceToWrite, Written},
+    handlers::{
+        reads::kind_bodies::{ResourceToWrite, Written},
+        writes::protection::{Examination, Warnings},
+    },
 };
 use axum::response::Response;
 use bytes::Bytes;
@@ -247,7 +250,13 @@ fn written(status: StatusCode, applied: &Applied, texts: WarningTexts) -> Respon
     response
 }
 
-fn stored(applied: &Applied, texts: WarningTexts) -> Response {
+fn stored(call: &Call, applied: &Applied, mut texts: WarningTexts) -> Response {
+    // Stock kumactl prints the warnings of the body, and does not know the header.
+    let agent = call.parts.headers.get(header::USER_AGENT);
+    if agent.is_some_and(|agent| agent.as_bytes().starts_with(b"kumactl/")) {
+        texts.body.append(&mut texts.lasting);
+        texts.body.append(&mut texts.transient);
+    }
     let status = if applied.results.first() == Some(&OpResult::Created) {
         StatusCode::CREATED
     } else {
@@ -331,7 +340,7 @@ async fn store(
 ) -> Result<Response, ApiError> {
     let state = &*call.state;
     let caller = &call.caller;
-    let _turn = state.turns.of(key).await;
+    let turn = state.turns.of(key).await;
     let admission = Admission::of(state);
     let mut world = fresh(state, title::FIND).await?;
     // Also when what it needed, or what it made, is gone by now.
@@ -345,6 +354,7 @@ async fn store(
             None,
         );
         return Ok(stored(
+            call,
             &applied,
             WarningTexts::of(caller, key.kind, warnings),
         ));
@@ -387,14 +397,18 @@ async fn store(
         let warnings = std::mem::take(&mut admitted.warnings);
         let ops = admitted.into_ops();
         caller.check_lock_out(&world, &ops)?;
+        let examination = Examination::start(call, &world, &ops);
         // Writes that wait for the store keep no old worlds alive.
         drop((world, current));
         match caller.commit(ids.id(state, attempt), ops).await {
             Ok(applied) => {
-                return Ok(stored(
-                    &applied,
-                    WarningTexts::of(caller, key.kind, warnings),
-                ));
+                drop(turn);
+                let found = Warnings::of(caller, key, examination.finish().await);
+                let mut texts = WarningTexts::of(caller, key.kind, warnings);
+                // These come first, because the header has room for only a few.
+                texts.lasting = [found.side_effects, texts.lasting].concat();
+                texts.transient = [found.own, texts.transient].concat();
+                return Ok(stored(call, &applied, texts));
             }
             Err(e) if strict.is_some() && is_unmet(&e) => return Err(precondition_failed(title)),
             Err(e) if is_race(&e) && attempt + 1 < ATTEMPTS => world = fresh(state, title).await?,
@@ -412,7 +426,7 @@ async fn remove(
 ) -> Result<Response, ApiError> {
     let state = &*call.state;
     let caller = &call.caller;
-    let _turn = state.turns.of(key).await;
+    let turn = state.turns.of(key).await;
     for attempt in 0.. {
         let world = fresh(state, title::DELETE).await?;
         if let Some(applied) = ids.check(&world)? {
@@ -464,13 +478,15 @@ async fn remove(
             }
         }
         caller.check_lock_out(&world, &ops)?;
+        let examination = Examination::start(call, &world, &ops);
         match caller.commit(ids.id(state, attempt), ops).await {
             Ok(applied) => {
-                return Ok(written(
-                    StatusCode::OK,
-                    &applied,
-                    WarningTexts::of(caller, key.kind, warnings),
-                ));
+                drop(turn);
+                let found = Warnings::of(caller, key, examination.finish().await);
+                let mut texts = WarningTexts::of(caller, key.kind, warnings);
+                // `ikadactl delete` prints only the warnings of the body.
+                texts.body.extend(found.side_effects);
+                return Ok(written(StatusCode::OK, &applied, texts));
             }
             Err(e) if strict.is_some() && is_race(&e) => {
                 return Err(precondition_failed(title::DELETE));
