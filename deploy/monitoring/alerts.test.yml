@@ -47,6 +47,21 @@ tests:
           - {labels: '{alertname="IkadaMemberUnreachable", peer="2"}', value: 1}
           - {labels: '{alertname="IkadaMemberLagging", peer="3"}', value: 1}
 
+  - name: Only a lasting gap is reported, and not a policy that waits for its first proxy.
+    interval: 1m
+    input_series:
+      - series: ikada_protection_gaps{job="kuma-control-plane", mesh="default", cause="NotHttp"}
+        values: 1x10
+      - series: ikada_protection_gaps{job="kuma-control-plane", mesh="default", cause="NoCertificate"}
+        values: 1x2 stale
+      - series: ikada_protection_gaps{job="kuma-control-plane", mesh="default", cause="SelectsNoProxy"}
+        values: 1x10
+    promql_expr_test:
+      - expr: count by (cause) (count_over_time(ALERTS{alertstate="firing", alertname="IkadaProtectionGap"}[10m]))
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{cause="NotHttp"}', value: 1}
+
   - name: A service that is down for a deployment raises nothing.
     interval: 1m
     input_series:

@@ -146,6 +146,14 @@ groups:
           summary: New services of the mesh {{ $labels.mesh }} in {{ $labels.zone }} may get no address or name ({{ $labels.cause }}).
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaderivationstopped
 
+      - alert: IkadaProtectionGap
+        expr: max by (zone, mesh, cause) (ikada_protection_gaps{job="kuma-control-plane", cause!="SelectsNoProxy"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A protection of the mesh {{ $labels.mesh }} in {{ $labels.zone }} may not stop what it was written to stop ({{ $labels.cause }}).
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaprotectiongap
+
       - alert: IkadaSlowPropagation
         expr: |-
           sum by (zone) (rate(ikada_propagation_seconds_sum{job="kuma-control-plane", stage="total"}[5m]))

@@ -87,6 +87,15 @@ def test_proxies_cannot_reach_the_node(mesh, fault):
     fault.wait_until_cleared()
 
 
+@row("protection-gap IkadaProtectionGap", fix="mTLS")
+def test_strict_tls_has_no_certificate(mesh, fault):
+    policy = for_web("MeshTLS", {"rules": [{"default": {"mode": "Strict"}}]})
+    mesh.node.apply(policy)
+    fault.wait_until_reported()
+    mesh.node.delete(policy)
+    fault.wait_until_cleared()
+
+
 def limited_by(port: int) -> Json:
     limit = {
         "http": {"requestRate": {"num": 100, "interval": "1s"}},

@@ -7,10 +7,19 @@ from collections.abc import Sequence
 
 import pytest
 
-from tests.system.harness import Cluster, Json, Kubernetes, Node, wait_until, wait_until_equal
+from tests.system.harness import (
+    Cluster,
+    Json,
+    Kubernetes,
+    Node,
+    dataplane,
+    inbound,
+    wait_until,
+    wait_until_equal,
+)
 
 from .control_plane import ACCOUNT, KubernetesNode, unvalidated_client
-from .objects import CORE, INJECTED, KUMA, add_namespace, custom, pod, pods_of
+from .objects import CORE, INJECTED, KUMA, SYSTEM, add_namespace, custom, pod, pods_of
 
 pytestmark = pytest.mark.sandbox
 
@@ -95,6 +104,32 @@ class TestFindings:
         assert "negative" in finding["message"]
         api.delete(f"{timeouts}/slow")
         wait_for_findings(nodes)
+
+    def test_a_gap_is_a_warning_and_a_condition_that_follows_the_proxy(self, api, node):
+        limits = f"{KUMA}/namespaces/{SYSTEM}/meshratelimits"
+        http = {"requestRate": {"num": 5, "interval": "1s"}}
+        spec = {
+            "targetRef": {"kind": "Dataplane", "labels": {"app": "billing"}},
+            "rules": [{"default": {"local": {"http": http}}}],
+        }
+
+        def set_protocol(protocol: str) -> None:
+            proxy = dataplane("billing-vm", "10.91.0.1", [inbound("billing", 80, protocol)])
+            node.apply(proxy | {"labels": {"app": "billing"}})
+
+        def conditions() -> list[str]:
+            status = api.get(f"{limits}/slow").get("status", {})
+            return ["{type}={status} {reason}".format(**it) for it in status.get("conditions", [])]
+
+        set_protocol("tcp")
+        response = api.open("POST", limits, custom("MeshRateLimit", "slow", spec))
+        assert response.read()
+        assert "has a gap" in response.headers["Warning"]
+        assert "billing-vm" not in response.headers["Warning"]
+        wait_until_equal(conditions, ["Protecting=False NotHttp"])
+        set_protocol("http")
+        wait_until_equal(conditions, [])
+        api.delete(f"{limits}/slow")
 
     def test_the_state_is_unknown_without_a_leader(self, nodes):
         leader, learner = nodes

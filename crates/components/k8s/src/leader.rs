@@ -8,6 +8,7 @@ use crate::{
     guard::{self, Guard},
     mirror::{self, Mirror},
     object::Reference,
+    protection,
     sidecars::Sidecars,
     source::{self, custom, pods},
     watch,
@@ -138,6 +139,7 @@ pub async fn lead(runtime: &Arc<Runtime>) {
         () = source::run(leader.clone(), Box::new(pods), pod_updates) => {}
         () = guard::run(&leader) => {}
         () = mirror::run(&leader) => {}
+        () = protection::run(&leader) => {}
         () = defaults::run(&leader) => {}
         () = gateway::run(&leader) => {}
         () = registration::run(&leader) => {}

@@ -12,6 +12,7 @@ mod handover;
 mod leader;
 mod mirror;
 mod object;
+mod protection;
 mod runtime;
 mod sidecars;
 mod source;
@@ -19,5 +20,6 @@ mod watch;
 mod webhooks;
 
 pub use api::{Api, ApiError, Collection};
+pub use protection::{GapFinder, KnownGaps};
 pub use runtime::{Anchor, Options, Runtime, StartError};
 pub use webhooks::Webhook;

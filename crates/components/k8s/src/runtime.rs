@@ -1,7 +1,7 @@
 //! One node's connection to its cluster.
 
 use crate::{
-    Api,
+    Api, GapFinder,
     leader::{self, Leader},
 };
 use ikada_api_types::kubernetes::KubernetesFacts;
@@ -29,6 +29,7 @@ pub struct Options {
     pub store: Arc<dyn Replicator>,
     pub settings: ikada_config::Kubernetes,
     pub admission: ikada_admission::Settings,
+    pub gaps: Box<dyn GapFinder>,
     /// The CA of the webhook server.
     pub webhook_ca: Anchor,
     /// The CA of the DP server.
@@ -41,6 +42,7 @@ pub struct Runtime {
     pub(crate) store: Arc<dyn Replicator>,
     pub(crate) settings: ikada_config::Kubernetes,
     pub(crate) creates_default_mesh: bool,
+    pub(crate) gaps: Box<dyn GapFinder>,
     pub(crate) webhook_ca: Anchor,
     pub(crate) proxy_ca: Anchor,
     pub(crate) leader: Mutex<Weak<Leader>>,
@@ -67,6 +69,7 @@ impl Runtime {
             store,
             settings,
             admission,
+            gaps,
             webhook_ca,
             mut proxy_ca,
         }: Options,
@@ -85,6 +88,7 @@ impl Runtime {
             api,
             store,
             settings,
+            gaps,
             webhook_ca,
             proxy_ca,
             admission,

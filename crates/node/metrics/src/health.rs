@@ -5,6 +5,7 @@ use super::{MOST_LABELS, OTHER, number};
 use ikada_api_types::{
     cause::Cause,
     health::{HealthState, ServiceHealth},
+    protection::Protection,
 };
 use ikada_health::Survey;
 use parking_lot::Mutex;
@@ -45,6 +46,7 @@ pub struct HealthMetrics {
     down: Gauges<3>,
     vanished: Gauges<3>,
     derivation_problems: Gauges<2>,
+    protection_gaps: Gauges<2>,
     /// When each service without a MeshService last had a Dataplane, by its mesh, zone and name.
     seen: Mutex<BTreeMap<[String; 3], Instant>>,
 }
@@ -125,7 +127,33 @@ impl HealthMetrics {
             "What the controllers cannot derive, by the id of its finding",
             m.derivation_problems.clone(),
         );
+        registry.register(
+            "ikada_protection_gaps",
+            "Gaps in protective resources, by their cause",
+            m.protection_gaps.clone(),
+        );
         m
+    }
+
+    /// Sets the gauge of gaps. A mesh that was not examined in full has the cause `Unknown`.
+    pub fn observe_protection(&self, protection: &Protection) {
+        let gaps = protection
+            .gaps
+            .iter()
+            .map(|gap| (gap.mesh(), gap.cause.to_string()));
+        let unknown = protection
+            .unknown
+            .iter()
+            .map(|unknown| (unknown.mesh.as_str(), "Unknown".to_owned()));
+        let mut named = BTreeSet::new();
+        self.protection_gaps.clear();
+        for (mesh, cause) in gaps.chain(unknown) {
+            if named.len() < MOST_LABELS {
+                named.insert(mesh);
+            }
+            let label = if named.contains(mesh) { mesh } else { OTHER };
+            add(&self.protection_gaps, label, ("cause", cause.as_str()), 1);
+        }
     }
 
     /// Sets the gauges of proxies and services. `problems` has the mesh and the id of each finding

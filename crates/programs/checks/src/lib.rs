@@ -11,6 +11,7 @@ mod derived;
 mod kubernetes;
 mod node;
 mod policies;
+mod protections;
 mod proxies;
 mod rate_limits;
 #[cfg(test)]
@@ -31,6 +32,7 @@ pub use validity::Validity;
 use ikada_api_types::{
     cause::Cause,
     check::{CheckReport, Finding, Severity, Topic},
+    protection::Protection,
 };
 use ikada_health::Survey;
 use ikada_model::{Mode, Timestamp};
@@ -52,6 +54,7 @@ pub fn of_state(
     mode: Mode,
     zone: &str,
     survey: &Survey,
+    protection: &Protection,
     now: Timestamp,
 ) -> Vec<Finding> {
     let all = [
@@ -62,7 +65,7 @@ pub fn of_state(
             .into_iter()
             .map(|(_, finding)| finding)
             .collect(),
-        policies::findings(world, mode),
+        protections::findings(world, mode, protection, policies::findings(world, mode)),
     ];
     all.concat()
 }

@@ -45,7 +45,7 @@ fn why_idle(kind: &WarningKind) -> Option<(String, &'static str)> {
 
 /// Whether somebody wrote the resource for this control plane. A policy of the global may be meant
 /// for other zones.
-fn is_intended(resource: &Resource, mode: Mode) -> bool {
+pub(super) fn is_intended(resource: &Resource, mode: Mode) -> bool {
     let is_synced = resource.label(labels::ORIGIN)
         == Some(if mode == Mode::Global {
             "zone"

@@ -1,5 +1,6 @@
 use super::*;
 use crate::validity::DAY;
+use ikada_api_types::protection::{Gap, GapCause, Unexamined};
 use ikada_model::{Json, Key, Kind, Labels, Mode, now};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use serde_json::{Value, json};
@@ -411,5 +412,40 @@ fn a_rate_limit_service_that_fails_now_and_then_is_reported() {
     assert_eq!(
         states,
         [(true, true), (false, false), (true, false), (false, false)]
+    );
+}
+
+#[test]
+fn a_resource_with_a_gap_is_reported_once_and_an_unexamined_mesh_is_unknown() {
+    let key = |name: &str| Key::new(Kind::MeshTLS, "m", name);
+    let world = world(&["open", "unused"].map(|name| (Kind::MeshTLS, "m", name, json!({}))));
+    let gap = |name: &str, cause| Gap {
+        resource: (&key(name)).into(),
+        cause,
+        message: String::new(),
+        advice: String::new(),
+        proxies: Vec::new(),
+        total_proxies: 0,
+    };
+    let protection = Protection {
+        gaps: vec![
+            gap("open", GapCause::NoCertificate),
+            gap("unused", GapCause::SelectsNoProxy),
+        ],
+        unknown: vec![Unexamined {
+            mesh: "large".to_owned(),
+            reason: "the time ran out".to_owned(),
+        }],
+    };
+    let idle = ["open", "unused"]
+        .map(|name| Cause::PolicyNoEffect.finding(Severity::Warning, key(name), "", ""));
+    let found = protections::findings(&world, ZONE, &protection, idle.into());
+    assert_eq!(
+        Vec::from_iter(found.iter().map(|it| format!("{} {}", it.id, it.subject))),
+        [
+            r#"policies-unknown Mesh "large""#,
+            r#"protection-gap MeshTLS "open" in mesh "m""#,
+            r#"policy-no-effect MeshTLS "unused" in mesh "m""#,
+        ]
     );
 }

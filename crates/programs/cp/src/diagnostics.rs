@@ -195,6 +195,11 @@ impl Diagnostics {
             self.metrics
                 .credentials
                 .observe_cas(reporter.external_cas());
+            if let Some(store) = self.store.get()
+                && let Some(round) = reporter.protections.poll(&store.world())
+            {
+                self.metrics.health.observe_protection(&round.protection);
+            }
         }
         if let Some((store, (config, instance_id))) = self.store.get().zip(self.instance.get()) {
             let world = store.world();

@@ -15,6 +15,7 @@ use crate::{
     leader::Leader,
     object::ObjectId,
 };
+use ikada_api_types::protection::Gap;
 use ikada_k8s_resources::{MIRROR, Metadata, Object, metadata::set_resource_version};
 use ikada_model::{Json, Key, Kind};
 use ikada_net::backoff::Backoff;
@@ -71,6 +72,8 @@ struct State {
     /// The digest of the last call for an object that was answered. It is not repeated if the API
     /// server refuses it or drops a field.
     answered: BTreeMap<ObjectId, String>,
+    /// The first gap of each resource. Until a new leader knows them, objects keep their condition.
+    gaps: Option<HashMap<Key, Gap>>,
     changed: BTreeSet<Key>,
     dirty: queue::Queue,
 }
@@ -172,6 +175,12 @@ impl State {
                     .get(key)
                     .filter(|stored| stored.kubernetes_uid() == Some(uid))
                     .map(|stored| world.status_of(stored));
+                let seen = status.parsed();
+                let gap = match &self.gaps {
+                    _ if stored.is_none() => None,
+                    Some(gaps) => gaps.get(key).map(objects::gap_condition),
+                    None => objects::gap_condition_in(&seen),
+                };
                 let wanted = objects::status(
                     stored,
                     leader
@@ -179,8 +188,8 @@ impl State {
                         .lock()
                         .get(key)
                         .map(|refused| refused.message.as_str()),
+                    gap,
                 );
-                let seen = status.parsed();
                 let patch = json!({
                     "metadata": {"uid": uid},
                     "status": objects::merge_patch(&seen, &wanted),
@@ -245,6 +254,21 @@ impl Mirror {
     /// A resource or its refusal has changed.
     pub fn changed(&self, key: &Key) {
         self.edit(|state| _ = state.changed.insert(key.clone()));
+    }
+
+    /// Replaces the gaps, and marks the objects whose condition may change.
+    pub fn set_gaps(&self, gaps: HashMap<Key, Gap>) {
+        self.edit(|state| {
+            match &state.gaps {
+                Some(old) => {
+                    let keys = old.keys().chain(gaps.keys());
+                    let changed = keys.filter(|key| old.get(*key) != gaps.get(*key));
+                    state.changed.extend(changed.cloned());
+                }
+                None => state.dirty.extend(state.sources.values().cloned()),
+            }
+            state.gaps = Some(gaps);
+        });
     }
 
     /// Sets or withdraws a merge patch that an object needs.

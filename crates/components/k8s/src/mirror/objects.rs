@@ -2,6 +2,7 @@
 //! look.
 
 use crate::object::{ObjectId, collection};
+use ikada_api_types::protection::Gap;
 use ikada_k8s_annotations::IS_HEADLESS_SERVICE;
 use ikada_k8s_resources::{
     MIRROR, Metadata, Zone,
@@ -17,6 +18,8 @@ use std::hash::{DefaultHasher, Hasher};
 /// An annotation with the digest of what was written, so that a new leader rewrites only what has
 /// changed.
 pub const DIGEST: &str = "ikada.io/digest";
+/// The type of the condition that an object has while its protection has a gap.
+const PROTECTING: &str = "Protecting";
 
 /// A value that differs for different objects. Another build may compute another one, which costs
 /// one more write of each.
@@ -84,17 +87,34 @@ pub fn copy(zone: &Zone, world: &World, r: &Resource) -> Option<(ObjectId, Value
     Some((ObjectId::of(collection, &Metadata::of(&object)), object))
 }
 
-/// The status of a user's object: that of its stored resource, and a condition while the object is
-/// refused.
-pub fn status(stored: Option<Value>, refusal: Option<&str>) -> Value {
+/// The condition that shows a gap.
+pub fn gap_condition(gap: &Gap) -> Value {
+    json!({
+        "type": PROTECTING,
+        "status": "False",
+        "reason": gap.cause.to_string(),
+        "message": gap.warning(),
+    })
+}
+
+/// The condition of a status that shows a gap, if it has one.
+pub fn gap_condition_in(status: &Value) -> Option<Value> {
+    let mut conditions = status["conditions"].items().iter();
+    conditions.find(|it| it["type"] == PROTECTING).cloned()
+}
+
+/// The status of a user's object: that of its stored resource, with a condition while the object is
+/// refused, and one while it has a gap.
+pub fn status(stored: Option<Value>, refusal: Option<&str>, gap: Option<Value>) -> Value {
     let mut status = stored
         .filter(Value::is_object)
         .map_or_else(|| json!({}), without_keys);
-    if let Some(message) = refusal {
+    let refused = refusal.map(|message| {
+        json!({"type": "Accepted", "status": "False", "reason": "Refused", "message": message})
+    });
+    for condition in refused.into_iter().chain(gap) {
         let mut conditions = status["conditions"].items().to_vec();
-        conditions.push(
-            json!({"type": "Accepted", "status": "False", "reason": "Refused", "message": message}),
-        );
+        conditions.push(condition);
         status["conditions"] = conditions.into();
     }
     status

@@ -187,9 +187,14 @@ impl Runtime {
             members: &members,
             now: ikada_model::now(),
         };
-        Ok(match webhook {
+        let mut response = match webhook {
             Webhook::ValidateSecret => webhooks::validate_secret(zone, cx, request).await,
             _ => webhooks::validate(zone, cx, request).await,
-        })
+        };
+        if response.allowed {
+            let warnings = Box::pin(self.protection_warnings(zone, &world, request)).await;
+            response.warnings.get_or_insert_default().extend(warnings);
+        }
+        Ok(response)
     }
 }

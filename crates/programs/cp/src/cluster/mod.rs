@@ -8,6 +8,7 @@ pub mod formation;
 mod identity;
 mod instances;
 mod monitor;
+pub mod protections;
 mod rate_limits;
 mod readiness;
 mod rebalance;

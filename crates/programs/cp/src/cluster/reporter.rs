@@ -1,7 +1,7 @@
 //! Gathers the inputs of `GET /_check` and the figures of `GET /cluster/storage` from all members.
 //! `ikada-checks` computes the findings.
 
-use super::{agreement::Agreement, monitor::Monitor, rate_limits};
+use super::{agreement::Agreement, monitor::Monitor, protections::Protections, rate_limits};
 use crate::tls::Identity;
 use async_trait::async_trait;
 use ikada_api::Envoys;
@@ -19,7 +19,7 @@ use ikada_checks::{
 use ikada_cluster::{ClusterNode, Relay, RelayedAnswer};
 use ikada_health::Survey;
 use ikada_metrics::{CaState, Expiry};
-use ikada_model::{Key, now};
+use ikada_model::{Key, Mode, now};
 use ikada_pki::token::unverified_claims;
 use ikada_proxies::{ExternalCaState, Proxies};
 use ikada_raft::MAX_PROMOTION_LAG;
@@ -54,6 +54,8 @@ pub struct Reporter {
     /// One check runs at a time, because it reads every policy and every insight. It leaves its
     /// readings of rate limits to the next.
     running: tokio::sync::Mutex<rate_limits::Readings>,
+    /// The gaps in the protective resources of all meshes.
+    pub protections: Arc<Protections>,
     /// The way to the proxies' statistics. The API sets it before it serves.
     pub envoys: OnceLock<Arc<dyn Envoys>>,
     kubernetes: OnceLock<Arc<dyn Fn() -> KubernetesFacts + Send + Sync>>,
@@ -73,7 +75,9 @@ impl Reporter {
         cloud_failures: Arc<ikada_cloud::Failures>,
     ) -> Arc<Reporter> {
         let (servers, stored, running) = Default::default();
+        let is_global = agreement.current().mode == Mode::Global;
         let reporter = Arc::new(Reporter {
+            protections: Protections::new(proxies.clone(), is_global),
             cluster,
             agreement,
             proxies,
@@ -384,6 +388,7 @@ impl ikada_api::Checker for Reporter {
                 rate_limits::findings(envoys, &mut readings, limited.unwrap_or_default()).await,
             );
         }
+        let protections = self.protections.clone();
         let of_state = move || {
             survey.map(|survey| {
                 ikada_checks::of_state(
@@ -391,6 +396,7 @@ impl ikada_api::Checker for Reporter {
                     zones::mode(config.mode, &world),
                     &config.zone,
                     &survey,
+                    &protections.of(&world),
                     now(),
                 )
             })

@@ -2,14 +2,22 @@
 
 use super::{API_GRACE, Node, Services, outside::shown};
 use crate::{
+    cluster::protections::Protections,
     listen::{self, ConnectionLimiter, Peer, Reply, Timeouts, reply},
     tls::Identity,
 };
 use anyhow::Result;
+use async_trait::async_trait;
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
-use ikada_k8s::{Anchor, Api, Options, Runtime, Webhook, authentication::ServiceAccounts};
+use ikada_api::WriteExaminer;
+use ikada_api_types::protection::ProtectionChange;
+use ikada_k8s::{
+    Anchor, Api, GapFinder, KnownGaps, Options, Runtime, Webhook, authentication::ServiceAccounts,
+};
+use ikada_model::Key;
 use ikada_request_budget::{Load, read_body};
+use ikada_world::World;
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -115,6 +123,35 @@ impl WebhookServer {
     }
 }
 
+/// The webhook has its own examiner, so that its callers take no time from those of the REST API.
+struct Gaps {
+    protections: Arc<Protections>,
+    examiner: WriteExaminer,
+}
+
+#[async_trait]
+impl GapFinder for Gaps {
+    fn poll(&self, world: &Arc<World>) -> Option<KnownGaps> {
+        self.protections.poll(world).map(|round| KnownGaps {
+            is_final: round.is_final(world),
+            protection: round.protection,
+        })
+    }
+
+    async fn of_write(&self, key: &Key, before: World, after: World) -> ProtectionChange {
+        if !ikada_explain::may_change_protection(key.kind) {
+            return ProtectionChange::default();
+        }
+        // Each namespace counts as one writer.
+        let resource = after.get(key).or_else(|| before.get(key));
+        let writer = resource.map_or("", |it| it.namespace()).to_owned();
+        let explainer = self.protections.explainer();
+        self.examiner
+            .examine(writer, explainer, before, after)
+            .await
+    }
+}
+
 fn anchor(identity: Identity) -> Anchor {
     Box::new(move || {
         identity
@@ -146,6 +183,10 @@ impl Node {
             store: self.store.clone(),
             settings: settings.clone(),
             admission: self.api_options("").admission(),
+            gaps: Box::new(Gaps {
+                protections: services.reporter.protections.clone(),
+                examiner: WriteExaminer::default(),
+            }),
             webhook_ca: anchor(identity.clone()),
             proxy_ca: anchor(
                 outside
