@@ -3,6 +3,7 @@
 mod kinds;
 mod legacy;
 mod own_fields;
+mod protections;
 mod resilience;
 mod telemetry;
 mod traffic;

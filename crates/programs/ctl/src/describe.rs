@@ -3,7 +3,7 @@
 use crate::base::{
     args::{Root, types},
     client::{Client, encode},
-    effect::effect,
+    effect::{can_be_idle, effect},
     fields::without_read_only_fields,
     lenient,
     names::{fetch, subject},
@@ -167,8 +167,10 @@ pub async fn run(root: &Root, args: &Describe) -> Result<()> {
             section(&mut out, title, output::yaml(part))?;
         }
     }
-    if kind.is_target_ref_policy() {
+    if can_be_idle(kind) {
         section(&mut out, "Warnings", warnings(&client, &path).await)?;
+    }
+    if kind.is_target_ref_policy() {
         section(
             &mut out,
             "Proxies",

@@ -7,6 +7,16 @@ use crate::base::{
 use ikada_api_types::inspection::Effect;
 use ikada_model::Kind;
 
+/// Whether a resource of this kind can be idle, or have a gap in its protection.
+pub fn can_be_idle(kind: Kind) -> bool {
+    use Kind::{MeshIdentity, OPAPolicy, RateLimit, TrafficPermission};
+    kind.is_target_ref_policy()
+        || matches!(
+            kind,
+            MeshIdentity | OPAPolicy | RateLimit | TrafficPermission
+        )
+}
+
 /// Asks the control plane for the effect of the resource at a path.
 pub async fn effect(client: &Client, path: &str) -> anyhow::Result<Effect> {
     client.get(&format!("{path}/_effect")).await?.ok()?.decode()

@@ -56,8 +56,7 @@ pub enum Inspected {
         #[arg(long, value_name = "WHAT", value_parser = ["diff"], value_delimiter = ',')]
         include: Vec<String>,
     },
-    /// List policies without effect: they select no proxy, name no destination, or are overridden
-    /// in every field
+    /// List policies without effect, and protections that have a gap
     #[command(
         after_help = "Examples:\n  ikadactl inspect idle-policies\n  ikadactl inspect \
                       idle-policies -m demo -o json"

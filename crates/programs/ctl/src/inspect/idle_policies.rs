@@ -3,12 +3,13 @@
 use crate::base::{
     args::Format,
     client::{Client, collection, item},
-    effect::effect,
+    effect::{can_be_idle, effect},
+    output::warn,
     pages::all_items,
     table,
     typed::{decode_items, print_items},
 };
-use ikada_api_types::inspection::{Effect, ResourceMeta};
+use ikada_api_types::inspection::ResourceMeta;
 use ikada_model::Kind;
 use serde::{Deserialize, Serialize};
 use serde_json::value::to_raw_value;
@@ -29,27 +30,42 @@ struct IdlePolicy {
 /// A call fails.
 pub async fn list(client: &Client, mesh: &str, format: Format) -> anyhow::Result<()> {
     let mut idle = Vec::new();
-    for kind in Kind::all().filter(|k| k.is_target_ref_policy()) {
+    let mut unexamined = None;
+    for kind in Kind::all().filter(|kind| can_be_idle(*kind)) {
         for ResourceMeta {
             mesh, name, r#type, ..
         } in decode_items(&all_items(client, &collection(kind, mesh)).await?.1)?
         {
-            if let Effect {
-                idle: true,
-                reason: Some(reason),
-                message: Some(message),
-                ..
-            } = effect(client, &item(kind, &mesh, &name)).await?
-            {
+            let effect = match effect(client, &item(kind, &mesh, &name)).await {
+                Ok(effect) => effect,
+                // Nodes of release 0.3.0 do not answer for this kind.
+                Err(error) if kind == Kind::OPAPolicy => {
+                    warn(&format!("{kind} {name:?} was not examined: {error:#}"));
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            unexamined = unexamined.or(effect.unexamined);
+            let gaps = effect.gaps.iter();
+            let reasons: Vec<(String, String)> = match effect.reason.zip(effect.message) {
+                Some(whole) => vec![whole],
+                None => gaps
+                    .map(|gap| (gap.cause.to_string(), gap.to_string()))
+                    .collect(),
+            };
+            for (reason, message) in reasons {
                 idle.push(to_raw_value(&IdlePolicy {
-                    mesh,
+                    mesh: mesh.clone(),
                     message,
-                    name,
+                    name: name.clone(),
                     reason,
-                    r#type,
+                    r#type: r#type.clone(),
                 })?);
             }
         }
+    }
+    if let Some(text) = unexamined {
+        warn(&text);
     }
     print_items(idle.len() as u64, idle, format, |items: &[IdlePolicy]| {
         let rows: Vec<_> = items

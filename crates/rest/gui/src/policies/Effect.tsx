@@ -16,6 +16,8 @@ export const EFFECT_SOURCES = [
   "MeshMultiZoneService",
   "MeshExternalService",
   "MeshGateway",
+  "MeshIdentity",
+  "MeshTrust",
 ];
 
 const REASONS: Record<string, string> = {
@@ -79,6 +81,8 @@ export function EffectStatus({
   if (effect.idle)
     return <Status tone="warn">{REASONS[effect.reason ?? ""] ?? "No effect"}</Status>;
   if (isShadow(policy)) return <Status tone="neutral">Shadow</Status>;
+  if (effect.gaps?.length) return <Status tone="bad">Has a gap</Status>;
+  if (effect.unexamined) return <Status tone="info">Not examined</Status>;
   if (effect.warnings?.length && !(health && isLacking(health)))
     return <Status tone="info">Has warnings</Status>;
   return <HealthText health={health} />;
@@ -111,13 +115,17 @@ export function EffectReasons({ effect: { message, warnings = [] } }: { effect: 
   );
 }
 
+function titleOf({ idle, gaps, unexamined }: Effect): string {
+  if (idle) return "This policy has no effect";
+  if (gaps?.length) return "This protection has a gap";
+  return unexamined ? "This protection may have a gap" : "Parts of this policy have no effect";
+}
+
 export function EffectNotice({ effect }: { effect: Effect }) {
   if (!effect.idle && !effect.warnings?.length) return null;
+  const tone = effect.idle ? "warn" : "info";
   return (
-    <Notice
-      tone={effect.idle ? "warn" : "info"}
-      title={effect.idle ? "This policy has no effect" : "Parts of this policy have no effect"}
-    >
+    <Notice tone={effect.gaps?.length ? "bad" : tone} title={titleOf(effect)}>
       <EffectReasons effect={effect} />
     </Notice>
   );

@@ -1,7 +1,7 @@
 import "./policies.css";
 import { CircleCheck, Plus } from "lucide-react";
 import { Link, NavLink } from "react-router";
-import type { List } from "../api/client";
+import type { List, Schemas } from "../api/client";
 import { allKinds, type Kind, kindByPath, listPath } from "../api/kinds";
 import { config } from "../config";
 import { count, plural } from "../format";
@@ -145,6 +145,8 @@ function PolicyList({ mesh, kind }: { mesh: string; kind: Kind }) {
   );
 }
 
+const urgency = ({ gaps, idle }: Schemas["Effect"]) => (gaps?.length ? 2 : Number(idle));
+
 function WithoutEffect({ mesh }: { mesh: string }) {
   const { enabled, query } = useEffects(mesh);
   if (!enabled) return null;
@@ -153,7 +155,7 @@ function WithoutEffect({ mesh }: { mesh: string }) {
     <Card
       flush
       title="Policies without effect"
-      description="They select nothing, are overridden, or have parts that are ignored."
+      description="They do not protect, select nothing, are overridden, or have ignored parts."
     >
       <Loaded query={query}>
         {({ items, checked, unchecked }) => (
@@ -161,7 +163,7 @@ function WithoutEffect({ mesh }: { mesh: string }) {
             <Table
               label="Policies without effect"
               rows={items
-                .toSorted((a, b) => Number(b.effect.idle) - Number(a.effect.idle))
+                .toSorted((a, b) => urgency(b.effect) - urgency(a.effect))
                 .slice(0, shown)}
               rowKey={({ policy }) => `${policy.type} ${policy.name}`}
               columns={[

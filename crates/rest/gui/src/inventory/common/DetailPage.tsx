@@ -121,7 +121,7 @@ export function metaFacts(resource: Named): [string, ReactNode][] {
   ];
 }
 
-/** The parts of a Dataplane or a service that have no effect. */
+/** The parts of a Dataplane, a service or an identity that have no effect. */
 export function EffectNotices({ resource }: { resource: ResourceRef }) {
   const mesh = resource.mesh ?? undefined;
   const enabled = useCan(mesh).action("INSPECT") && kindByName(resource.type) !== undefined;
@@ -132,11 +132,10 @@ export function EffectNotices({ resource }: { resource: ResourceRef }) {
   });
   const [first, ...others] = data?.warnings ?? [];
   if (!first) return null;
+  const hasGap = !!data?.gaps?.length;
+  const title = others.length ? "Parts of it have no effect" : "A part of it has no effect";
   return (
-    <Notice
-      tone="warn"
-      title={others.length ? "Parts of it have no effect" : "A part of it has no effect"}
-    >
+    <Notice tone={hasGap ? "bad" : "warn"} title={hasGap ? "This protection has a gap" : title}>
       {first}
       {others.length > 0 && (
         <details>

@@ -10,7 +10,7 @@ import { NotFound } from "../../shell/Problems";
 import { Badge, Button, Card, type Column, Empty, Facts, Labels, Page, Time } from "../../ui";
 import { ResourceYaml } from "../../ui/YamlView";
 import { usePathParam } from "../../url";
-import { DetailPage, metaFacts, useRouteResource } from "../common/DetailPage";
+import { DetailPage, EffectNotices, metaFacts, useRouteResource } from "../common/DetailPage";
 import { type Named, ownLabels } from "../common/names";
 import { ResourceList } from "../common/ResourceList";
 import { IDENTITY_COLUMNS, TRUST_COLUMNS } from "../meshes/Security";
@@ -144,7 +144,11 @@ export function ResourcePage() {
             <Content resource={resource} />
           </>
         );
-        return { badges: <Badge>{type}</Badge>, tabs: [{ path: "", label: "Overview", content }] };
+        return {
+          badges: <Badge>{type}</Badge>,
+          notices: type === "MeshIdentity" && <EffectNotices resource={resource} />,
+          tabs: [{ path: "", label: "Overview", content }],
+        };
       }}
     </DetailPage>
   );
