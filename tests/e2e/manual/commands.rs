@@ -29,6 +29,7 @@ const MESH: &[&str] = &[
     "operate/history",
     "operate/ikadactl",
     "operate/monitor",
+    "operate/protection-gaps",
     "operate/prometheus",
     "operate/troubleshoot",
     "reference/rest",
