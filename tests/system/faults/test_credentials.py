@@ -225,6 +225,15 @@ def test_first_admin_token_expires(node, fault):
     fault.wait_until_cleared()
 
 
+@row("signing-key-invalid", fix="ikadactl generate signing-key")
+def test_signing_key_is_no_key(node, fault):
+    key = secret("dataplane-token-signing-key-default-2", "no key")
+    node.apply(key)
+    fault.wait_until_reported()
+    node.apply(key | {"data": node.ctl("generate", "signing-key").strip()})
+    fault.wait_until_cleared()
+
+
 @row("admin-token-expiring", fix="ikadactl generate user-token")
 def test_token_of_the_client_expires(node, monitor, fault):
     monitor.check_flags = ["--token", old_admin_token(node)]

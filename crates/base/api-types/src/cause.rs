@@ -72,6 +72,7 @@ causes! {
         AdminTokenExpiring = "admin-token-expiring",
         ZoneTokenExpiring = "zone-token-expiring",
         ProxyTokenExpiring = "proxy-token-expiring",
+        SigningKeyInvalid = "signing-key-invalid",
     }
     Ports {
         OpenPort = "open-port",

@@ -14,6 +14,7 @@ mod policies;
 mod protections;
 mod proxies;
 mod rate_limits;
+mod signing_keys;
 #[cfg(test)]
 mod tests;
 mod validity;
@@ -59,6 +60,7 @@ pub fn of_state(
 ) -> Vec<Finding> {
     let all = [
         certificates::findings(world, mode, now),
+        signing_keys::findings(world),
         zones::findings(world, mode, zone, now),
         proxies::findings(world, survey, now),
         of_controllers(world, mode, now)

@@ -449,3 +449,26 @@ fn a_resource_with_a_gap_is_reported_once_and_an_unexamined_mesh_is_unknown() {
         ]
     );
 }
+
+#[test]
+fn a_signing_key_that_is_no_key_is_critical_until_a_newer_one_replaces_it() {
+    let key = |name, data: &str| {
+        (
+            Kind::Secret,
+            "m",
+            name,
+            ikada_world::secrets::spec(data.as_bytes()).parsed(),
+        )
+    };
+    let mut stored = vec![
+        (Kind::Mesh, "", "m", json!({})),
+        key("dataplane-token-signing-key-m-9", "no key"),
+    ];
+    assert_findings(
+        &signing_keys::findings(&world(&stored)),
+        &[(Topic::Tokens, Severity::Critical, "no RSA private key")],
+    );
+    let pem = ikada_pki::token::generate_signing_key().unwrap();
+    stored.push(key("dataplane-token-signing-key-m-10", &pem));
+    assert_findings(&signing_keys::findings(&world(&stored)), &[]);
+}

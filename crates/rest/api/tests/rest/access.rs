@@ -431,3 +431,22 @@ async fn a_revocation_ends_watches_and_waiting_reads() {
             .is_err()
     );
 }
+
+#[tokio::test]
+async fn a_signing_key_that_is_no_key_is_named_when_a_token_is_requested() {
+    let app = App::started(ApiOptions::default()).await;
+    let name = "dataplane-token-signing-key-default-2";
+    let key = json!({"type": "Secret", "mesh": "default", "name": name, "data": "bm8="});
+    app.store(&format!("/meshes/default/secrets/{name}"), &key)
+        .await;
+    let claims = json!({"mesh": "default", "validFor": "1h"}).to_string();
+    let answer = app
+        .send("POST", "/tokens/dataplane", Some(claims.as_bytes()))
+        .await;
+    assert_eq!(answer.status, 409);
+    assert!(
+        answer.text.contains("dataplane-token-signing-key-default"),
+        "{}",
+        answer.text
+    );
+}

@@ -195,6 +195,15 @@ pub async fn user(
     .await
 }
 
+fn invalid_key(scope: &KeyScope) -> ApiError {
+    let detail = format!(
+        "the newest secret {}-<number> holds no RSA private key: restore it, or set its data to \
+         the output of `ikadactl generate signing-key`",
+        scope.prefix()
+    );
+    ApiError::new(StatusCode::CONFLICT, NOT_ISSUED, detail)
+}
+
 async fn sign<C: Claims>(
     call: &Call,
     action: Action<'_>,
@@ -218,7 +227,7 @@ async fn sign<C: Claims>(
     call.caller.require(action)?;
     let keys = signing_keys(&world, scope);
     let key = SigningKey::latest(scope, keys.iter().map(|(n, d)| (n.as_str(), d.as_slice())))
-        .map_err(|e| ApiError::internal(NOT_ISSUED, e))?;
+        .map_err(|_| invalid_key(scope))?;
     let Some(key) = key else {
         let e = TokenError::signing_key_not_found(scope, "1");
         return Err(ApiError::new(
