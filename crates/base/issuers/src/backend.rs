@@ -10,7 +10,7 @@ use ikada_ca::mesh_ca::SourceError;
 use ikada_model::{
     Violation,
     kinds::DataSource,
-    mesh::external_ca::ExternalConf,
+    mesh::external_ca::{ExternalConf, NodeUse},
     violation::{Path, Violations},
 };
 use serde_json::{Value, json};
@@ -48,6 +48,8 @@ pub enum ConfigError {
     InvalidAddress {
         cause: <Url as std::str::FromStr>::Err,
     },
+    #[error("Vault has no address")]
+    NoAddress,
     #[error("arn is not an ARN")]
     InvalidArn,
     #[error("{0}")]
@@ -95,11 +97,19 @@ impl Machine {
         }
     }
 
-    fn check_address(&self, address: &Url) -> Result<(), ConfigError> {
-        if self.allowed_addresses.iter().any(|allowed| {
+    /// The address that a backend names, if the node may call it with the credentials that it uses.
+    fn address(&self, used: &NodeUse) -> Result<Option<Url>, ConfigError> {
+        let Some(address) = &used.address else {
+            return Ok(None);
+        };
+        let address: Url = address
+            .parse()
+            .map_err(|cause| ConfigError::InvalidAddress { cause })?;
+        let is_listed = self.allowed_addresses.iter().any(|allowed| {
             allowed.as_str().trim_end_matches('/') == address.as_str().trim_end_matches('/')
-        }) {
-            return Ok(());
+        });
+        if is_listed || !used.credentials {
+            return Ok(Some(address));
         }
         Err(ConfigError::AddressNotAllowed {
             address: address.to_string(),
@@ -190,36 +200,13 @@ fn connect_on(
             text => Ok(Source::Text(text)),
         },
     };
-    // An agent may replace any token by the node's.
-    let is_own = conf.uses_node_credentials()
-        || matches!(&conf, ExternalConf::Vault(vault) if !vault.from_cp.agent_address.is_empty());
-    let address = |text: &str| {
-        let url: Url = text
-            .parse()
-            .map_err(|cause| ConfigError::InvalidAddress { cause })?;
-        if is_own {
-            machine.check_address(&url).map(|()| url)
-        } else {
-            Ok(url)
-        }
-    };
+    let address = machine.address(&conf.node_use())?;
     Ok(match conf {
         ExternalConf::Vault(vault) => {
-            let server = vault.from_cp;
-            let address = address(if server.agent_address.is_empty() {
-                &server.address
-            } else {
-                &server.agent_address
-            })?;
-            Arc::new(Vault::new(machine, address, server, &load)?)
+            let address = address.ok_or(ConfigError::NoAddress)?;
+            Arc::new(Vault::new(machine, address, vault.from_cp, &load)?)
         }
-        ExternalConf::AcmPca(pca) => {
-            let endpoint = Some(&pca.endpoint)
-                .filter(|endpoint| !endpoint.is_empty())
-                .map(|endpoint| address(endpoint))
-                .transpose()?;
-            Arc::new(AcmPca::new(machine, endpoint, *pca, &load)?)
-        }
+        ExternalConf::AcmPca(pca) => Arc::new(AcmPca::new(machine, address, *pca, &load)?),
         ExternalConf::CertManager(conf) => Arc::new(CertManager::new(*conf, &load)?),
     })
 }

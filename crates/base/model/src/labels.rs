@@ -1,5 +1,9 @@
 //! Well-known labels and tags, and the labels that the control plane computes on a REST write.
 
+pub mod interpreted;
+
+pub use interpreted::Setter;
+
 use crate::{
     ident,
     kind::{Kind, kds},
@@ -49,6 +53,8 @@ pub const LISTENER_ZONE_EGRESS: &str = "kuma.io/listener-zoneegress";
 pub const MANAGED_BY: &str = "kuma.io/managed-by";
 /// `kuma.io/workload`
 pub const WORKLOAD: &str = "kuma.io/workload";
+/// With the value `disabled`, a resource is not synced between a zone and the global.
+pub const KDS_SYNC: &str = "kuma.io/kds-sync";
 /// `kuma.io/effect`
 pub const EFFECT: &str = "kuma.io/effect";
 /// `kuma.io/policy-role`

@@ -13,7 +13,6 @@ use ikada_world::{World, secrets};
 use serde_json::Value;
 use std::sync::OnceLock;
 
-const SYNC_LABEL: &str = "kuma.io/kds-sync";
 pub(crate) const HASH_SUFFIX: &str = "hash-suffix";
 const MULTI_ZONE_SELECTOR: &str = "hg-mz-selector";
 const PRODUCER_POLICIES: &str = "producer-policy-flow";
@@ -247,7 +246,7 @@ impl Exporter {
     pub fn entry(&self, world: &World, r: &Resource) -> Option<Entry> {
         let kind = r.kind();
         let is_zone = self.direction == Direction::ToGlobal;
-        if r.label(SYNC_LABEL) == Some("disabled")
+        if r.label(labels::KDS_SYNC) == Some("disabled")
             || (is_zone
                 && r.label(labels::ORIGIN)
                     .is_some_and(|origin| origin != "zone"))

@@ -4,6 +4,7 @@
 //! The roles and bindings of a world are compiled once into an index, which later worlds share
 //! until one of these resources changes.
 
+mod claimed_labels;
 mod conditions;
 mod index;
 mod rights;
@@ -12,6 +13,7 @@ mod secrets;
 mod tests;
 
 pub use rights::{Denial, Rights, Scope};
+pub use secrets::changed_external_cas;
 
 use ikada_model::{Json, Key, Kind, Labels, Resource, access::ADMIN, kinds::access::Access};
 use ikada_world::{Expect, Op, Put, World};

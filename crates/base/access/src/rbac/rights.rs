@@ -55,12 +55,22 @@ pub enum Denial {
          mesh, including its keys"
     )]
     ExternalCa,
-    /// The credentials of the control plane's machines may reach the CAs of other meshes.
+    /// The credentials and the network of the control plane's machines may reach the CAs of other
+    /// meshes.
     #[error(
-        "only an administrator may configure an external CA that uses a file or the control \
-         plane's own identity"
+        "only an administrator may configure an external CA that names an address or a file, or \
+         that uses the control plane's own identity"
     )]
-    NodeCredentials,
+    UsesNode,
+    /// The control plane would act on a label that is not the user's to choose.
+    #[error("the label or tag {name}={value:?} is reserved, and the user's roles do not allow it")]
+    ReservedLabel { name: String, value: String },
+    /// The user would choose a SPIFFE ID.
+    #[error(
+        "a MeshIdentity selects or names proxies by {name}={value:?}, so a role must list that in \
+         `when.dpToken` or `when.selectors`"
+    )]
+    IdentityLabel { name: String, value: String },
     /// The resource would pass for one that the user may not write.
     #[error(
         "the user's roles do not allow the display name {0:?}, or the other resource that has it"
@@ -150,7 +160,11 @@ impl<'w> Rights<'w> {
     }
 
     /// The grants that apply to at least a part of the scope.
-    fn grants_in(&self, access: Access, scope: Scope<'_>) -> impl Iterator<Item = &'w Grant> {
+    pub(super) fn grants_in(
+        &self,
+        access: Access,
+        scope: Scope<'_>,
+    ) -> impl Iterator<Item = &'w Grant> {
         self.grants(access).filter(move |grant| {
             grant.kinds(access) & bit(scope.kind) != 0
                 && grant
@@ -167,7 +181,7 @@ impl<'w> Rights<'w> {
         access == Access::Read && !self.restrict_reads && !kind.descriptor().admin_only
     }
 
-    fn may_be_any_proxy(&self, mesh: Option<&str>) -> bool {
+    pub(super) fn may_be_any_proxy(&self, mesh: Option<&str>) -> bool {
         self.is_administrator()
             || self
                 .grants(Access::GenerateDataplaneToken)
@@ -304,6 +318,7 @@ impl<'w> Rights<'w> {
             }
             self.check_secrets(new)?;
             self.check_external_cas(stored, new)?;
+            self.check_labels(access, stored, new)?;
             self.check_display_name(access, new)?;
             self.check_membership(access, new)?;
             if let Some(name) = bound_roles(new)
@@ -354,12 +369,13 @@ impl<'w> Rights<'w> {
 
     fn check_external_cas(&self, stored: Option<&Resource>, new: &Resource) -> Result<(), Denial> {
         let changed = secrets::changed_external_cas(stored, new);
-        if changed
-            .iter()
-            .filter_map(|backend| backend.external_conf())
-            .any(|conf| conf.uses_node_credentials())
-        {
-            return Err(Denial::NodeCredentials);
+        let uses_node = changed.iter().any(|backend| {
+            backend
+                .external_conf()
+                .is_none_or(|conf| conf.node_use().needs_administrator())
+        });
+        if uses_node {
+            return Err(Denial::UsesNode);
         }
         let mesh = Some(if new.kind() == Kind::Mesh {
             new.name()
@@ -523,18 +539,18 @@ impl<'w> Rights<'w> {
     pub fn check_dataplane_token(&self, claims: &DataplaneClaims) -> Result<(), Denial> {
         let mesh = claims.mesh.as_str();
         self.check(Access::GenerateDataplaneToken, Some(mesh))?;
-        let mut grants = self
-            .grants(Access::GenerateDataplaneToken)
-            .filter(|grant| grant.mesh.as_deref().is_none_or(|allowed| allowed == mesh));
-        let is_allowed = grants.any(|grant| {
-            grant.when.is_empty()
-                || grant
-                    .when
-                    .iter()
-                    .any(|condition| conditions::accepts_token(condition, claims))
-        });
-        if is_allowed {
-            Ok(())
+        let grants = || {
+            self.grants(Access::GenerateDataplaneToken)
+                .filter(|grant| grant.mesh.as_deref().is_none_or(|allowed| allowed == mesh))
+        };
+        if grants().any(|grant| grant.when.is_empty()) {
+            return Ok(());
+        }
+        let is_accepted = grants()
+            .flat_map(|grant| &grant.when)
+            .any(|condition| conditions::accepts_token(condition, claims));
+        if is_accepted {
+            self.check_token_labels(claims)
         } else {
             Err(Denial::Request)
         }

@@ -107,11 +107,17 @@ pub fn changed_external_cas(stored: Option<&Resource>, new: &Resource) -> Vec<Ca
             .as_ref()
             .map(|conf| hidden::masked(&conf.to_string()))
     };
-    // Nothing but the identity limits the names for which an intermediate issues.
+    // Nothing but the identity limits for which names and for whom an intermediate issues. Its
+    // trust domain can be made of its labels.
     let names = |resource: &Resource| {
-        resource
-            .view::<MeshIdentity>()
-            .map(|identity| identity.spiffe_id.clone())
+        resource.view::<MeshIdentity>().map(|identity| {
+            let domain = identity.trust_domain(resource, "zone").ok();
+            (
+                identity.spiffe_id.clone(),
+                identity.selector.clone(),
+                domain,
+            )
+        })
     };
     let stored = stored.filter(|stored| names(stored) == names(new));
     let before: Vec<_> = stored

@@ -1,3 +1,5 @@
+mod identities;
+
 use super::{conditions::glob, *};
 use crate::users::UNAUTHENTICATED;
 use ikada_model::{DecodeError, decode};
@@ -446,46 +448,51 @@ fn the_ca_of_a_mesh_or_an_identity_is_out_of_reach_under_any_name() {
 }
 
 #[test]
-fn only_who_may_read_a_credential_chooses_where_it_is_sent() {
-    let mesh = |address: &str, auth: &Value| {
-        let conf =
-            json!({"fromCp": {"address": address, "pki": "pki", "role": "dp", "auth": auth}});
-        unchecked(
-            Kind::Mesh,
-            "",
-            "m",
-            json!({"mtls": {"backends": [{"name": "ca", "type": "vault", "conf": conf}]}}),
-        )
-    };
+fn an_external_ca_needs_the_secrets_of_its_mesh_or_an_administrator() {
+    let inline = json!({"inlineString": "t"});
+    let keys = json!({"awsCredentials": {"accessKey": inline, "accessKeySecret": inline}});
+    let vault =
+        |field: &str| json!({"fromCp": {field: "https://ca.test", "auth": {"token": inline}}});
     let writes_meshes = json!({"types": ["Mesh"], "access": WRITE});
     let reads_keys =
         json!({"mesh": "m", "types": ["Secret"], "access": ["READ", "GENERATE_DATAPLANE_TOKEN"]});
-    let token = json!({"token": {"inlineString": "t"}});
-    let role = json!({"aws": {}});
-    for (rules, auth, moved) in [
-        (json!([writes_meshes]), &token, Err(Denial::ExternalCa)),
-        (json!([writes_meshes, reads_keys]), &token, Ok(())),
+    for (kind, conf, uses_node) in [
+        ("vault", vault("address"), true),
+        ("vault", vault("agentAddress"), true),
+        ("vault", vault("unknown"), true),
+        ("certmanager", json!({}), true),
+        ("acmpca", json!({}), true),
         (
-            json!([writes_meshes, reads_keys]),
-            &role,
-            Err(Denial::NodeCredentials),
+            "acmpca",
+            json!({"auth": keys, "endpoint": "https://ca.test"}),
+            true,
         ),
+        (
+            "acmpca",
+            json!({"auth": keys, "caCert": {"file": "/ca"}}),
+            true,
+        ),
+        ("acmpca", json!({"auth": keys}), false),
     ] {
-        with_rules(rules, |rights| {
-            let stored = mesh("https://vault.test", auth);
-            assert_eq!(
-                rights.check_write(&stored.key, Some(&stored), Some(&stored)),
-                Ok(())
-            );
-            assert_eq!(
-                rights.check_write(
-                    &stored.key,
-                    Some(&stored),
-                    Some(&mesh("https://other.test", auth))
-                ),
-                moved
-            );
-        });
+        let spec = json!({"mtls": {"backends": [{"name": "ca", "type": kind, "conf": conf}]}});
+        let mesh = unchecked(Kind::Mesh, "", "m", spec);
+        for (rules, otherwise) in [
+            (json!([writes_meshes]), Err(Denial::ExternalCa)),
+            (json!([writes_meshes, reads_keys]), Ok(())),
+        ] {
+            let expected = if uses_node {
+                Err(Denial::UsesNode)
+            } else {
+                otherwise
+            };
+            with_rules(rules, |rights| {
+                assert_eq!(create(rights, &mesh), expected, "{conf}");
+                assert_eq!(
+                    rights.check_write(&mesh.key, Some(&mesh), Some(&mesh)),
+                    Ok(())
+                );
+            });
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod conformance;
 mod decode_properties;
+mod interpreted_labels;
 mod policies;
 mod validation_policies;
 mod wire;

@@ -1,6 +1,7 @@
 //! The actions that callers ask for, and how `access.static` decides them.
 
 use crate::base::backends::EnvoyPage;
+use ikada_access::rbac::changed_external_cas;
 use ikada_model::{Key, Kind, Resource};
 use ikada_pki::token::{DataplaneClaims, UserClaims};
 use ikada_world::World;
@@ -171,6 +172,20 @@ pub trait Access: std::fmt::Debug + Send + Sync + 'static {
 
 impl Access for StaticAccess {
     fn check(&self, _: &World, user: &User, action: &Action<'_>) -> Result<(), Denied> {
+        // An external CA is sent Secrets or the node's credentials.
+        if let Action::Write {
+            stored,
+            new: Some(new),
+            ..
+        } = *action
+            && !self.admin_resources.contains(user)
+            && !changed_external_cas(stored, new).is_empty()
+        {
+            return Err(Denied::Named {
+                who: user.to_string(),
+                what: "configure an external CA".to_owned(),
+            });
+        }
         let allowed = match action {
             Action::Read(resource) if !resource.kind().descriptor().admin_only => return Ok(()),
             // Anybody could otherwise end the auditing, or prepare roles for the day on which RBAC

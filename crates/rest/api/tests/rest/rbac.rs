@@ -967,3 +967,40 @@ async fn a_pasted_token_becomes_a_cookie_that_other_pages_cannot_use() {
         "{logout:?}"
     );
 }
+
+#[tokio::test]
+async fn only_an_administrator_makes_the_node_call_a_vault_agent() {
+    let agent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    agent.set_nonblocking(true).unwrap();
+    let address = format!("http://{}", agent.local_addr().unwrap());
+    let with_roles = Team::start().await;
+    let rule = json!({"mesh": "lab", "access": ["CREATE", "GENERATE_DATAPLANE_TOKEN"]});
+    let role = json!({"type": "AccessRole", "name": "web", "rules": [rule]});
+    with_roles.app.store(&path(&role), &role).await;
+    // Both APIs have the same signing keys.
+    let without_roles = Team {
+        app: App::started(ApiOptions::default()).await,
+        bearer: with_roles.bearer.clone(),
+    };
+    for team in [with_roles, without_roles] {
+        for field in ["agentAddress", "address"] {
+            let auth = json!({"token": {"inlineString": "any"}});
+            let server = json!({field: address, "pki": "bank", "role": "dp", "auth": auth});
+            let backend = json!({"name": "v", "type": "vault", "conf": {"fromCp": server}});
+            let mtls = json!({"enabledBackend": "v", "backends": [backend]});
+            let mesh = json!({"type": "Mesh", "name": "lab", "mtls": mtls});
+            let preview = team
+                .send(
+                    "POST",
+                    "/_batch",
+                    json!({"resources": [mesh], "dryRun": true}),
+                )
+                .await;
+            for answer in [preview, team.put(mesh).await] {
+                assert_eq!(answer.status, 403, "{}", answer.text);
+                assert!(answer.text.contains("external CA"), "{}", answer.text);
+            }
+        }
+    }
+    assert!(agent.accept().is_err());
+}

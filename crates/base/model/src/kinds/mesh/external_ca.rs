@@ -34,6 +34,23 @@ pub enum ExternalConf {
     CertManager(Box<CertManager>),
 }
 
+/// What a backend uses of the node that calls it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeUse {
+    /// It uses a file, the service account, the AWS identity or a Vault agent of the node.
+    pub credentials: bool,
+    /// The address that the backend makes the node call. It is `None` if the node chooses that.
+    pub address: Option<String>,
+}
+
+impl NodeUse {
+    /// Any address counts, because the node reaches servers that the writer does not. Some of them
+    /// trust the caller, and a Vault agent cannot be told from Vault by its address.
+    pub fn needs_administrator(&self) -> bool {
+        self.credentials || self.address.is_some()
+    }
+}
+
 /// `conf` of the type `vault`.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -290,22 +307,39 @@ impl ExternalConf {
         all
     }
 
-    /// Whether it logs in with what the control plane's machine has: a file, a service account, an
-    /// AWS role or a Vault agent.
-    pub fn uses_node_credentials(&self) -> bool {
-        let is_ambient = match self {
-            Self::Vault(vault) => matches!(
-                vault.from_cp.auth,
-                None | Some(VaultAuth::Aws { .. } | VaultAuth::Kubernetes { token: None, .. })
-            ),
-            Self::AcmPca(pca) => pca.auth.aws_credentials.is_none(),
-            Self::CertManager(_) => true,
+    /// What it uses of the node. Access control decides by this answer, and the client takes its
+    /// address from nowhere else.
+    pub fn node_use(&self) -> NodeUse {
+        let mut used = match self {
+            // An agent may replace any token by the node's.
+            Self::Vault(vault) if !vault.from_cp.agent_address.is_empty() => NodeUse {
+                credentials: true,
+                address: Some(vault.from_cp.agent_address.clone()),
+            },
+            Self::Vault(vault) => NodeUse {
+                credentials: match &vault.from_cp.auth {
+                    None | Some(VaultAuth::Aws { .. }) => true,
+                    Some(VaultAuth::Kubernetes { token, .. }) => token.is_none(),
+                    Some(
+                        VaultAuth::Token(_) | VaultAuth::Tls { .. } | VaultAuth::AppRole { .. },
+                    ) => false,
+                },
+                address: Some(vault.from_cp.address.clone()),
+            },
+            Self::AcmPca(pca) => NodeUse {
+                credentials: pca.auth.aws_credentials.is_none(),
+                address: (!pca.endpoint.is_empty()).then(|| pca.endpoint.clone()),
+            },
+            Self::CertManager(_) => NodeUse {
+                credentials: true,
+                address: None,
+            },
         };
-        is_ambient
-            || self
-                .sources()
-                .iter()
-                .any(|(_, source)| source.file.is_some())
+        used.credentials |= self
+            .sources()
+            .iter()
+            .any(|(_, source)| source.file.is_some());
+        used
     }
 
     fn validate(&self, at: &Path, out: &mut Violations) {

@@ -357,6 +357,11 @@ impl MeshIdentity {
             .and_then(|s| s.dataplane.as_ref())
             .is_some_and(|s| s.selects(labels))
     }
+    fn is_issued_by_control_plane(&self) -> bool {
+        self.provider
+            .as_ref()
+            .is_some_and(|provider| provider.kind != ProviderType::Spire)
+    }
     /// How narrow its selector is: of several identities of a proxy the one with the most labels
     /// counts.
     pub fn weight(&self) -> usize {
@@ -461,4 +466,16 @@ pub fn in_use(identity: &Resource) -> Option<Terms> {
     let ready = has(&|c| c.kind == READY && (c.status == Truth::True || c.reason == FAILURE))
         && has(&|c| c.kind == SPIFFE_ID_PROVIDER && c.message == spec.pattern());
     ready.then(|| Terms::new(spec, None, String::new()))
+}
+
+/// The versions of an identity by which the control plane issues certificates, now or soon.
+pub fn issuing_specs(identity: &Resource) -> Vec<MeshIdentity> {
+    let status = MeshIdentityStatus::of(identity);
+    [status.in_use, status.next]
+        .into_iter()
+        .flatten()
+        .map(|terms| terms.spec)
+        .chain(identity.view::<MeshIdentity>().cloned())
+        .filter(MeshIdentity::is_issued_by_control_plane)
+        .collect()
 }

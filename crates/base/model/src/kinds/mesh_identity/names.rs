@@ -41,14 +41,26 @@ impl Facts<'_> {
     }
 }
 
+/// The fields that stand for labels.
+const FIELDS: [(&str, &str); 3] = [
+    ("Workload", labels::WORKLOAD),
+    ("Namespace", labels::NAMESPACE),
+    ("ServiceAccount", labels::SERVICE_ACCOUNT),
+];
+
 /// The label that a field stands for.
 fn label_of(field: &str) -> Option<&'static str> {
-    match field {
-        "Workload" => Some(labels::WORKLOAD),
-        "Namespace" => Some(labels::NAMESPACE),
-        "ServiceAccount" => Some(labels::SERVICE_ACCOUNT),
-        _ => None,
-    }
+    FIELDS
+        .into_iter()
+        .find_map(|(name, label)| (name == field).then_some(label))
+}
+
+/// Whether any branch of a template may read this label.
+fn reads(template: &Template, name: &str) -> bool {
+    template.may_call("label", name)
+        || FIELDS
+            .into_iter()
+            .any(|(field, label)| label == name && template.may_read(field))
 }
 
 impl Data for Facts<'_> {
@@ -141,6 +153,16 @@ impl MeshIdentity {
         self.own_path().unwrap_or(PATH)
     }
 
+    /// The template of the path for a Dataplane with these labels.
+    fn path_of(&self, dataplane: &Labels) -> &str {
+        let is_pod = dataplane
+            .get(labels::ENV)
+            .is_some_and(|env| env == "kubernetes")
+            && dataplane.contains_key(labels::SERVICE_ACCOUNT);
+        self.own_path()
+            .unwrap_or(if is_pod { POD_PATH } else { PATH })
+    }
+
     fn domain(&self) -> &str {
         self.spiffe_id
             .as_ref()
@@ -184,13 +206,8 @@ impl MeshIdentity {
         zone: &str,
     ) -> Result<String, SpiffeIdError> {
         let domain = self.trust_domain(identity, zone)?;
-        let is_pod = dataplane.label(labels::ENV) == Some("kubernetes")
-            && dataplane.label(labels::SERVICE_ACCOUNT).is_some();
-        let template = self
-            .own_path()
-            .unwrap_or(if is_pod { POD_PATH } else { PATH });
         let path = render(
-            template,
+            self.path_of(&dataplane.labels),
             |_| Ok(()),
             identity.mesh(),
             zone,
@@ -210,8 +227,57 @@ impl MeshIdentity {
     /// Whether its ids say which workload a proxy is, as the label `kuma.io/workload` has it. They
     /// do if any branch may read that label.
     pub fn names_workload(&self) -> bool {
-        Template::parse(self.path(), FUNCTIONS)
-            .is_ok_and(|t| t.may_read("Workload") || t.may_call("label", labels::WORKLOAD))
+        self.path_reads(labels::WORKLOAD)
+    }
+
+    /// Whether the path of a proxy outside Kubernetes may read this label.
+    pub fn path_reads(&self, name: &str) -> bool {
+        Template::parse(self.path(), FUNCTIONS).is_ok_and(|path| reads(&path, name))
+    }
+
+    /// The value that its selector demands of this label.
+    pub fn selected_value(&self, name: &str) -> Option<&str> {
+        let selector = self.selector.as_ref()?.dataplane.as_ref()?;
+        selector.match_labels.get(name).map(String::as_str)
+    }
+
+    /// The labels by which it selects or names a Dataplane, with their values. Whoever chooses one
+    /// of them chooses the SPIFFE ID. There are none if a SPIRE agent attests the proxy.
+    pub fn deciding_labels<'a>(&self, dataplane: &'a Labels) -> BTreeSet<(&'a str, &'a str)> {
+        if !self.is_issued_by_control_plane() || !self.selects(dataplane) {
+            return BTreeSet::new();
+        }
+        let path = Template::parse(self.path_of(dataplane), FUNCTIONS);
+        dataplane
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .filter(|(name, _)| {
+                self.selected_value(name).is_some()
+                    || path.as_ref().is_ok_and(|path| reads(path, name))
+            })
+            .collect()
+    }
+
+    /// Whether it gives no Pod of another namespace the ID of the Pod with these labels. The
+    /// namespace must be a whole segment, because `a-b` with `c` would join to the same as `a` with
+    /// `b-c`.
+    pub fn separates_namespaces(&self, pod: &Labels) -> bool {
+        // Kubernetes allows this value for no label.
+        const MARK: &str = "<namespace>";
+        if self.selected_value(labels::NAMESPACE).is_some() {
+            return true;
+        }
+        let mut marked = pod.clone();
+        marked.insert(labels::NAMESPACE.to_owned(), MARK.to_owned());
+        let label = |name: &str| pod.get(name).map_or("", String::as_str);
+        render(
+            self.path_of(pod),
+            |_| Ok(()),
+            label(labels::MESH),
+            label(labels::ZONE),
+            &marked,
+        )
+        .is_ok_and(|path| path.split('/').any(|segment| segment == MARK))
     }
 }
 
