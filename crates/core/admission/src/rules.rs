@@ -17,22 +17,12 @@ fn invalid(violation: Violation) -> AdmissionError {
     AdmissionError::Invalid(vec![violation])
 }
 
-/// A proxy could use these labels to pass for another proxy, or for one of another zone, and so
-/// escape the policies that select it. They are computed again where the control plane has a value.
-/// A wrong zone or mesh is rejected, as on REST.
+/// The dropped labels are computed again where the control plane has a value.
 pub(crate) fn drop_computed_labels(draft: &mut Draft<'_>) -> Outcome {
-    const COMPUTED: [&str; 6] = [
-        labels::ORIGIN,
-        labels::ENV,
-        labels::DISPLAY_NAME,
-        labels::MANAGED_BY,
-        labels::GRACE_PERIOD,
-        labels::PROXY_TYPE,
-    ];
     draft
         .labels
         .to_mut()
-        .retain(|name, _| !COMPUTED.contains(&name.as_str()));
+        .retain(|name, _| !labels::interpreted::is_dropped_at_registration(name));
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! Why a stream is not accepted. The proxy gets these texts.
 
+use super::UnprovedLabel;
 use ikada_model::{Key, ProxyId};
 use ikada_pki::token::TokenError;
 use std::{fmt::Display, sync::Arc};
@@ -35,12 +36,14 @@ pub enum AuthError {
         "the dataplane has the label {label}={value:?}, which its token does not allow: give the \
          token and the inbounds that tag, or store the Dataplane through the API"
     )]
-    KubernetesLabel { label: &'static str, value: String },
+    KubernetesLabel { label: String, value: String },
     #[error(
-        "the dataplane has the tag k8s.kuma.io/namespace={0:?}, by which it could join a Service: \
-         give its token that tag too"
+        "the dataplane has the tag {tag}={value:?}, by which it could join a Service or pass for \
+         a Pod: give its token that tag too"
     )]
-    NamespaceTag(String),
+    KubernetesTag { tag: String, value: String },
+    #[error(transparent)]
+    Identity(#[from] UnprovedLabel),
     #[error("the dataplane is a {actual}, and its token is for a {bound}")]
     ProxyType {
         actual: &'static str,

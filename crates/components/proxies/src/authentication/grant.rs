@@ -1,13 +1,13 @@
 //! What a verified token allows a proxy, kept for as long as its stream is open.
 
-use super::AuthError;
-use ikada_model::{Dataplane, Resource, labels};
+use super::{AuthError, Proof};
+use ikada_model::{
+    Dataplane, Resource,
+    labels::{self, Setter},
+};
 use ikada_pki::token::{DataplaneClaims, Revocations, TokenError};
 use ikada_world::World;
 use std::sync::Arc;
-
-/// SPIFFE IDs and policies rely on these labels, which only a control plane on Kubernetes computes.
-const KUBERNETES_LABELS: [&str; 2] = [labels::NAMESPACE, "k8s.kuma.io/service-account"];
 
 /// The roles that a Dataplane takes by its `networking.listeners`. Each includes the ones before
 /// it.
@@ -55,6 +55,9 @@ pub struct Grant {
     is_specific: bool,
     /// The token confirms the proxy's label `kuma.io/workload`, or no token is required.
     pub is_bound: bool,
+    proof: Proof,
+    /// The token binds no labels, so those of a stored Dataplane count as its writer's grant.
+    trusts_stored_labels: bool,
     /// The uid of the Pod whose token it is.
     pub pod: Option<Box<str>>,
 }
@@ -69,6 +72,8 @@ impl Grant {
             is_gateway: None,
             is_specific: true,
             is_bound: true,
+            proof: Proof::Everything,
+            trusts_stored_labels: false,
             pod: None,
         }
     }
@@ -77,6 +82,7 @@ impl Grant {
     pub fn of_pod(uid: &str) -> Grant {
         Grant {
             pod: Some(uid.into()),
+            proof: Proof::Pod,
             ..Grant::unrestricted()
         }
     }
@@ -102,6 +108,8 @@ impl Grant {
             is_gateway,
             is_specific: is_bound || !claims.name.is_empty(),
             is_bound,
+            proof: Proof::of_token(claims),
+            trusts_stored_labels: claims.labels.is_none(),
             pod: None,
         }
     }
@@ -116,7 +124,19 @@ impl Grant {
             is_gateway: None,
             is_specific: false,
             is_bound: false,
+            proof: Proof::Everything,
+            trusts_stored_labels: false,
             pod: None,
+        }
+    }
+
+    /// Which labels may decide the holder's identity. `is_registered` says that the proxy has
+    /// brought its own Dataplane.
+    pub fn proof(&self, is_registered: bool) -> Proof {
+        if self.trusts_stored_labels && !is_registered {
+            Proof::Everything
+        } else {
+            self.proof.clone()
         }
     }
 
@@ -198,46 +218,52 @@ pub fn check_kubernetes_labels(
     dataplane: &Resource,
     stored: Option<&Resource>,
 ) -> Result<(), AuthError> {
-    for (label, value) in KUBERNETES_LABELS
-        .into_iter()
-        .filter_map(|label| Some((label, dataplane.label(label)?)))
-    {
-        let is_in_token = claims
-            .tags
-            .get(label)
-            .is_some_and(|allowed| allowed.iter().any(|allowed| allowed == value));
-        if !is_in_token && stored.and_then(|stored| stored.label(label)) != Some(value) {
+    for (label, value) in dataplane.labels.iter() {
+        if Setter::of(label, value) == Setter::Kubernetes
+            && !has_tag(claims, label, value)
+            && stored.and_then(|stored| stored.label(label)) != Some(value.as_str())
+        {
             return Err(AuthError::KubernetesLabel {
-                label,
-                value: value.to_owned(),
+                label: label.clone(),
+                value: value.clone(),
             });
         }
     }
     Ok(())
 }
 
-/// The MeshService of a Kubernetes Service selects inbounds by the tag of their namespace. So a
-/// proxy may send that tag only as it may the label.
-pub fn check_namespace_tags(
+/// Services select inbounds by the tag of their namespace, and permissions match the tags in a
+/// certificate. So a proxy may have such a tag only if its token or the `trusted` Dataplane has it.
+pub fn check_kubernetes_tags(
     claims: &DataplaneClaims,
-    sent: &Resource,
-    stored: Option<&Resource>,
+    dataplane: &Resource,
+    trusted: Option<&Resource>,
 ) -> Result<(), AuthError> {
-    let namespaces = |dataplane: &Resource| {
+    let tags = |dataplane: &Resource| {
         dataplane
             .view::<Dataplane>()
-            .and_then(|spec| spec.tag_set().remove(labels::NAMESPACE))
+            .map(Dataplane::tag_set)
             .unwrap_or_default()
     };
-    let known = stored.map(namespaces).unwrap_or_default();
-    let listed = claims.tags.get(labels::NAMESPACE);
-    match namespaces(sent)
-        .into_iter()
-        .find(|value| !known.contains(value) && !listed.is_some_and(|values| has(values, value)))
-    {
-        Some(value) => Err(AuthError::NamespaceTag(value)),
-        None => Ok(()),
+    let known = trusted.map(tags).unwrap_or_default();
+    for (tag, values) in tags(dataplane) {
+        let claimed = values.into_iter().find(|value| {
+            Setter::of(&tag, value) == Setter::Kubernetes
+                && !has_tag(claims, &tag, value)
+                && !known.get(&tag).is_some_and(|known| known.contains(value))
+        });
+        if let Some(value) = claimed {
+            return Err(AuthError::KubernetesTag { tag, value });
+        }
     }
+    Ok(())
+}
+
+fn has_tag(claims: &DataplaneClaims, tag: &str, value: &str) -> bool {
+    claims
+        .tags
+        .get(tag)
+        .is_some_and(|values| has(values, value))
 }
 
 fn has(values: &[String], value: &str) -> bool {
@@ -293,10 +319,7 @@ pub fn check_labels(
             || bound
                 .get(name)
                 .is_some_and(|values| has(values, value) || has(values, "*"))
-            || claims
-                .tags
-                .get(name)
-                .is_some_and(|values| has(values, value))
+            || has_tag(claims, name, value)
     };
     let tags = dataplane
         .view::<Dataplane>()

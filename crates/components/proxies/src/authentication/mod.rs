@@ -12,6 +12,7 @@ mod error;
 mod grant;
 mod login;
 mod pods;
+mod proof;
 mod required;
 mod token_cache;
 mod tokens;
@@ -26,18 +27,22 @@ pub(crate) use grant::Grant;
 pub(crate) use login::validity;
 pub(crate) use pods::is_of_service_account;
 pub use pods::{Pod, PodAuthenticator};
+pub(crate) use proof::{Proof, UnprovedLabel};
 pub use required::Required;
 pub(crate) use zone_proxy_keys::is_zone_proxy_key;
 
 use crate::{Proxies, ProxiesOptions};
 use async_trait::async_trait;
 use ikada_access::audit::Audit;
-use ikada_model::{Dataplane, Mesh, ProxyId, ProxyKind, Resource, labels};
+use ikada_model::{
+    Dataplane, Kind, Labels, Mesh, Mode, ProxyId, ProxyKind, Resource,
+    kinds::mesh_identity::issuing_specs, labels,
+};
 use ikada_pki::token::{
     DataplaneClaims, DataplaneFacts, KeyScope, Validated, ZoneClaims, ZoneProxy, check_dataplane,
     check_zone,
 };
-use ikada_policy::identity::{Selected, selected_identity};
+use ikada_policy::identity::{Selected, has_identities, selected_identity};
 use ikada_world::World;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -291,14 +296,20 @@ impl Authentication {
             principal.grant.check_role(dataplane, stored)?;
             grant::check_kubernetes_labels(&token.claims, dataplane, stored)
         };
-        sent.map_or(Ok(()), check)?;
-        sent.filter(|_| self.pods.get().is_some())
-            .map_or(Ok(()), |sent| {
-                grant::check_namespace_tags(&token.claims, sent, stored)
-            })?;
-        sent.map_or(Ok(()), |sent| {
-            grant::check_labels(&token.claims, sent, &self.zone)
-        })?;
+        let proof = principal.grant.proof(sent.is_some());
+        let is_limited = !matches!(proof, Proof::Everything);
+        if let Some(sent) = sent {
+            check(sent)?;
+            if is_limited || self.pods.get().is_some() {
+                grant::check_kubernetes_tags(&token.claims, sent, stored)?;
+            }
+            grant::check_labels(&token.claims, sent, &self.zone)?;
+            if is_limited {
+                self.check_identity_labels(world, &proof, sent)?;
+            }
+        } else if is_limited && let Some(stored) = stored {
+            grant::check_kubernetes_tags(&token.claims, stored, None)?;
+        }
         let check_stored = |stored| {
             check(stored)
                 .and_then(|()| grant::check_bound_labels(&token.claims, stored, sent.is_some()))
@@ -310,6 +321,34 @@ impl Authentication {
                 error
             }
         })
+    }
+
+    /// A label that the token does not prove must not be stored, because a second stream could
+    /// then present it as an administrator's.
+    fn check_identity_labels(
+        &self,
+        world: &World,
+        proof: &Proof,
+        sent: &Resource,
+    ) -> Result<(), UnprovedLabel> {
+        let mesh = world.mesh(sent.mesh()).and_then(|mesh| mesh.view::<Mesh>());
+        let mut identities = world.list_in(Kind::MeshIdentity, sent.mesh()).peekable();
+        if !mesh.is_some_and(has_identities) || identities.peek().is_none() {
+            return Ok(());
+        }
+        let mut registered = Labels::clone(&sent.labels);
+        registered.retain(|name, _| !labels::interpreted::is_dropped_at_registration(name));
+        labels::compute(
+            Mode::Zone { federated: false },
+            &self.zone,
+            Kind::Dataplane,
+            sent.mesh(),
+            &sent.spec.parsed(),
+            &mut registered,
+        );
+        identities
+            .flat_map(|identity| issuing_specs(identity))
+            .try_for_each(|identity| proof.check(&identity, &registered, &self.zone))
     }
 
     /// Checks that the grant of an open stream still holds.

@@ -32,6 +32,8 @@ pub(crate) enum IdentityError {
         "it is made of the label kuma.io/workload, which the token of the proxy does not confirm"
     )]
     UnconfirmedWorkload,
+    #[error(transparent)]
+    Unproved(crate::authentication::UnprovedLabel),
     /// Its template gives no valid SPIFFE ID for this proxy.
     #[error("{0}")]
     Template(ikada_model::kinds::mesh_identity::SpiffeIdError),

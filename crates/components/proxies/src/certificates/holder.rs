@@ -6,6 +6,7 @@ use super::{
     version,
     workload::{Identity, KnownSubject},
 };
+use crate::authentication::Proof;
 use ikada_model::{DataplaneInsight, ProxyId, Timestamp};
 use ikada_world::World;
 use ikada_xds::{Encoded, type_url};
@@ -87,6 +88,8 @@ pub(crate) struct Holder {
     pub(super) stream_id: u64,
     /// The proxy's token confirms its label `kuma.io/workload`, or no token is required.
     pub(super) is_bound: bool,
+    /// The labels from which its identity may be derived.
+    pub(super) proof: Proof,
     /// The proxy still has the resources of an earlier stream.
     pub(super) resumes: bool,
     pub(super) state: Mutex<State>,
@@ -144,7 +147,13 @@ impl State {
 
 impl Holder {
     /// `resumes` says that the proxy still has the resources of an earlier stream.
-    pub fn new(id: ProxyId, stream_id: u64, is_bound: bool, resumes: bool) -> Arc<Holder> {
+    pub fn new(
+        id: ProxyId,
+        stream_id: u64,
+        is_bound: bool,
+        proof: Proof,
+        resumes: bool,
+    ) -> Arc<Holder> {
         let state = State {
             claim_until: resumes.then(|| SystemTime::now() + CLAIM_TIMEOUT),
             keeps_admin_listener: resumes,
@@ -154,6 +163,7 @@ impl Holder {
             id,
             stream_id,
             is_bound,
+            proof,
             resumes,
             state: Mutex::new(state),
         })

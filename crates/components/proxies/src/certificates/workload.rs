@@ -391,6 +391,10 @@ impl Certificates {
             .spec
             .spiffe_id(resource, dataplane, &self.zone)
             .map_err(|error| of_identity(IdentityError::Template(error)))?;
+        holder
+            .proof
+            .check(&terms.spec, &dataplane.labels, &self.zone)
+            .map_err(|error| of_identity(IdentityError::Unproved(error)))?;
         let issuer = Kri::of(resource).to_string();
         let mesh = &holder.id.mesh;
         let mut trust = Trust {

@@ -396,7 +396,13 @@ impl Proxies {
             peer_port: open.peer.map_or(0, |p| p.port()),
             snapshot: watch::channel(None).0,
             registered,
-            certificates: Holder::new(id.clone(), open.stream_id, grant.is_bound, open.resumes),
+            certificates: Holder::new(
+                id.clone(),
+                open.stream_id,
+                grant.is_bound,
+                grant.proof(registered),
+                open.resumes,
+            ),
             grant,
             token_validity: open
                 .credential

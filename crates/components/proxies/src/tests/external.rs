@@ -379,7 +379,13 @@ async fn an_egress_that_reconnects_in_an_outage_keeps_its_configuration() {
         mesh: "".into(),
         name: "egress".into(),
     };
-    let holder = certificates::Holder::new(id, 100, true, true);
+    let holder = certificates::Holder::new(
+        id,
+        100,
+        true,
+        crate::authentication::Proof::Everything,
+        true,
+    );
     let resource = world.get(&key).unwrap();
     let of_mesh = || {
         one.certificates

@@ -1,6 +1,7 @@
 //! Certificates of MeshIdentities: a proxy keeps the one that it has until others know the next.
 
 use super::*;
+use crate::authentication::Grant;
 use ikada_pki::PemPair;
 
 fn secret(name: &str, pem: &str) -> Op {
@@ -191,4 +192,92 @@ async fn tokens_are_checked_against_the_identity_that_a_proxy_has() {
     })])
     .await;
     check().unwrap();
+}
+
+#[tokio::test]
+async fn a_proxy_registers_only_the_identity_that_its_token_proves() {
+    let b = grants::bench().await;
+    let token = json!({"Mesh": "default", "Workload": "web"});
+    let token = grants::token(&b, token);
+    let with_app = |name: &str, app: &str| {
+        let mut dataplane = resource(name);
+        dataplane["labels"] =
+            json!({"app": app, "kuma.io/workload": "web", "kuma.io/kds-sync": "disabled"});
+        dataplane
+    };
+    let _early = grants::connect(&b, &with_app("early", "bank"), &token)
+        .await
+        .unwrap();
+    let pair = pair();
+    b.apply(ca(&pair)).await;
+    b.apply(vec![identity(r#"/{{ label "app" }}"#, &pair.cert_pem)])
+        .await;
+    let error = b.named("early").unwrap_err().to_string();
+    assert!(error.contains(r#"app="bank""#), "{error}");
+
+    let mut tagged = with_app("late", "web");
+    tagged["networking"]["inbound"][0]["tags"]["k8s.kuma.io/service-account"] = json!("bank");
+    for forged in [with_app("late", "bank"), tagged] {
+        let status = grants::connect(&b, &forged, &token).await.err().unwrap();
+        assert!(status.message().contains(r#"="bank""#), "{status}");
+        assert!(b.dataplane("late").is_none());
+    }
+
+    let _web = grants::connect(&b, &with_app("web", "web"), &token)
+        .await
+        .unwrap();
+    assert_eq!(b.named("web").unwrap().0, "spiffe://t/web");
+    assert_eq!(b.dataplane("web").unwrap().label("kuma.io/kds-sync"), None);
+}
+
+/// Whether an identity may name a Dataplane that has the labels of a Pod.
+fn is_proved(grant: &Grant, selector: Value, path: Option<&str>) -> bool {
+    let identity = json!({
+        "selector": {"dataplane": {"matchLabels": selector}},
+        "spiffeID": {"path": path},
+        "provider": {"type": "Bundled"},
+    });
+    let labels = json!({
+        "app": "payments",
+        "kuma.io/env": "kubernetes",
+        "kuma.io/workload": "web",
+        "k8s.kuma.io/namespace": "bank",
+        "k8s.kuma.io/service-account": "payments",
+    });
+    let identity = serde_json::from_value(identity).unwrap();
+    let labels = serde_json::from_value(labels).unwrap();
+    grant
+        .proof(false)
+        .check(&identity, &labels, "default")
+        .is_ok()
+}
+
+#[test]
+fn stored_labels_give_no_identity_to_a_token_that_binds_other_labels() {
+    let of_pod = json!({"k8s.kuma.io/namespace": ["bank"], "k8s.kuma.io/service-account": ["*"]});
+    for (labels, expected) in [(json!({}), false), (of_pod, true), (Value::Null, true)] {
+        let claims = serde_json::from_value(json!({"Workload": "web", "Labels": labels})).unwrap();
+        let grant = Grant::of_dataplane("id", None, &claims);
+        assert_eq!(is_proved(&grant, json!({}), None), expected, "{labels}");
+    }
+}
+
+#[test]
+fn the_labels_of_a_pod_decide_an_identity_only_within_its_namespace() {
+    let by_app = Some(r#"/{{ label "app" }}"#);
+    for (selector, path, expected) in [
+        (json!({}), by_app, false),
+        (json!({}), Some("/{{ .Workload }}"), false),
+        (json!({}), Some("/{{ .Namespace }}-{{ .Workload }}"), false),
+        (json!({"app": "payments"}), Some("/payments"), false),
+        (json!({"app": "payments"}), None, true),
+        (json!({}), Some("/{{ .Namespace }}/{{ .Workload }}"), true),
+        (json!({"k8s.kuma.io/namespace": "bank"}), by_app, true),
+    ] {
+        assert_eq!(
+            is_proved(&Grant::of_pod("uid"), selector, path),
+            expected,
+            "{path:?}"
+        );
+    }
 }
