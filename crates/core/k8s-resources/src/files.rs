@@ -180,7 +180,7 @@ pub fn to_rest(zone: &Zone, is_on_kubernetes: bool, json: &Value) -> Result<File
     } else {
         zone.check_namespace(kind, place.namespace)?;
     }
-    let given = labels::of_user(object);
+    let given = labels::of_user(zone, object);
     let origin = given.get(ORIGIN).cloned();
     let mut all = labels::computed(zone, place, &spec, given)?;
     all.remove(MESH);

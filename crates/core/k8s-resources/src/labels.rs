@@ -5,8 +5,7 @@ use ikada_model::{
     Kind, Labels, Mode,
     kind::kds,
     labels::{
-        self, DISPLAY_NAME, ENV, KUBERNETES_UID, MESH, NAMESPACE, ORIGIN, POLICY_ROLE,
-        SERVICE_ACCOUNT, WORKLOAD, ZONE,
+        self, DISPLAY_NAME, ENV, NAMESPACE, ORIGIN, POLICY_ROLE, SERVICE_ACCOUNT, Setter, WORKLOAD,
     },
 };
 use serde::{Deserialize, de::IgnoredAny};
@@ -15,18 +14,8 @@ use serde_json::Value;
 /// An object has these labels as annotations, because their values may be longer than Kubernetes
 /// allows for a label.
 pub(crate) const LONG: [&str; 3] = [DISPLAY_NAME, SERVICE_ACCOUNT, WORKLOAD];
-/// The control plane ignores an object's own values for these labels.
-const COMPUTED: [&str; 9] = [
-    MESH,
-    ORIGIN,
-    ZONE,
-    ENV,
-    NAMESPACE,
-    DISPLAY_NAME,
-    POLICY_ROLE,
-    labels::PROXY_TYPE,
-    KUBERNETES_UID,
-];
+/// These follow from an object's place, beside the labels that every control plane computes.
+const OF_PLACE: [&str; 3] = [NAMESPACE, DISPLAY_NAME, POLICY_ROLE];
 
 /// Where an object is, and what it is called there.
 #[derive(Clone, Copy)]
@@ -93,9 +82,13 @@ impl TargetRef {
     }
 }
 
+fn is_tenant(zone: &Zone, namespace: &str) -> bool {
+    !namespace.is_empty() && namespace != zone.system_namespace
+}
+
 /// The role of a targetRef policy in a namespace. It decides which proxies the policy can reach.
 pub(crate) fn role(zone: &Zone, namespace: &str, spec: &Value) -> Result<&'static str, Refusal> {
-    if namespace.is_empty() || namespace == zone.system_namespace {
+    if !is_tenant(zone, namespace) {
         return Ok("system");
     }
     let PolicySpec { to, from, rules } = lenient::read(spec);
@@ -165,15 +158,27 @@ pub(crate) fn computed(
     spec: &Value,
     mut given: Labels,
 ) -> Result<Labels, Refusal> {
-    given.retain(|name, _| !COMPUTED.contains(&name.as_str()));
+    given.retain(|name, value| match Setter::of(name, value) {
+        Setter::ControlPlane => false,
+        Setter::Administrator => !is_tenant(zone, place.namespace),
+        _ => !OF_PLACE.contains(&name.as_str()),
+    });
     complete(zone, place, spec, &mut given)?;
     Ok(given)
 }
 
 /// The labels of an object that a user wrote, without those by which a controller recognizes its
 /// own resources.
-pub(crate) fn of_user(object: &Object) -> Labels {
+pub(crate) fn of_user(zone: &Zone, object: &Object) -> Labels {
     let mut all = given(object);
+    if is_tenant(zone, &object.metadata.namespace) {
+        all.retain(|name, value| {
+            !matches!(
+                Setter::of(name, value),
+                Setter::Controller | Setter::Kubernetes
+            )
+        });
+    }
     all.retain(|name, value| {
         name != labels::GRACE_PERIOD
             && !(name == labels::MANAGED_BY && value.ends_with("-generator"))

@@ -105,7 +105,7 @@ pub(crate) fn read_object(zone: &Zone, object: &Object) -> Result<Wanted, Refusa
         zone,
         place,
         &metadata.uid,
-        labels::of_user(object),
+        labels::of_user(zone, object),
         object.resource_spec(kind),
         decode::decode,
     )?;

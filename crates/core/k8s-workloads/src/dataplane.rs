@@ -7,7 +7,7 @@ use crate::{
     objects::{Owner, Pod, Service},
 };
 use ikada_k8s_annotations::{EGRESS, INGRESS, INJECTED, TAGS, gateway_kind, values::GatewayKind};
-use ikada_model::{Kind, Labels, ProxyKind, labels, mesh::MeshServicesMode};
+use ikada_model::{Kind, Labels, ProxyKind, ident, labels, mesh::MeshServicesMode};
 use serde_json::{Value, json};
 
 /// A Pod, and all that its conversion reads of the cluster.
@@ -55,8 +55,7 @@ impl Subject<'_> {
     ) -> Result<Draft, ConversionError> {
         let pod = self.pod;
         let mut all = Labels::clone(&self.pod.meta.labels);
-        // Identities and permissions rely on these two.
-        all.retain(|key, _| key != labels::SERVICE_ACCOUNT && key != labels::WORKLOAD);
+        all.remove(labels::WORKLOAD);
         let mut set = |key: &str, value: &str| {
             all.extend((!value.is_empty()).then(|| (key.to_owned(), value.to_owned())))
         };
@@ -111,7 +110,8 @@ impl Subject<'_> {
         let namespace = &self.pod.meta.namespace;
         let is_own_service = tags
             .get(labels::TAG_SERVICE)
-            .is_some_and(|service| service.ends_with(&format!("_{namespace}_svc")));
+            .and_then(|service| service.strip_suffix(&format!("_{namespace}_svc")))
+            .is_some_and(ident::is_rfc1123_subdomain);
         if !is_own_service
             || tags
                 .get(labels::NAMESPACE)
@@ -121,6 +121,8 @@ impl Subject<'_> {
                 namespace: namespace.clone(),
             });
         }
+        tags.retain(|name, value| inbounds::is_free_tag(name, value));
+        tags.insert(labels::NAMESPACE.to_owned(), namespace.clone());
         tags.insert(
             labels::ZONE.to_owned(),
             self.settings.zone_name().to_owned(),

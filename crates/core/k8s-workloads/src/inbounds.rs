@@ -6,7 +6,14 @@ use crate::{
     objects::{Pod, Service, ServicePort},
 };
 use ikada_k8s_annotations::service_protocol;
-use ikada_model::{Tags, dataplane::State, labels, mesh_service::TargetPort, protocol};
+use ikada_model::{
+    Tags,
+    dataplane::State,
+    ident,
+    labels::{self, Setter},
+    mesh_service::TargetPort,
+    protocol,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -85,18 +92,20 @@ fn protocol_of(service: &Service, port: &ServicePort) -> String {
     }
 }
 
+/// Whether a Pod may choose this tag. Tags become names in its certificate.
+pub(crate) fn is_free_tag(name: &str, value: &str) -> bool {
+    name != labels::WORKLOAD && Setter::of(name, value) == Setter::Writer
+}
+
 impl Subject<'_> {
-    /// The Pod's labels that `keeps` chooses, under the tags that the control plane sets.
-    fn tags(&self, keeps: fn(&str) -> bool, own: &[(&str, &str)]) -> Tags {
+    /// The Pod's own labels, under the tags that the control plane sets.
+    fn tags(&self, own: &[(&str, &str)]) -> Tags {
         if self.settings.inbound_tags_disabled {
             return Tags::new();
         }
-        let of_pod = self
-            .pod
-            .meta
-            .labels
-            .iter()
-            .filter(|(key, value)| keeps(key) && !value.is_empty());
+        let of_pod = self.pod.meta.labels.iter().filter(|(key, value)| {
+            !key.contains("kuma.io/") && is_free_tag(key, value) && !value.is_empty()
+        });
         let mut tags: Tags = of_pod
             .chain(self.node_labels.into_iter().flatten())
             .map(|(key, value)| (key.clone(), value.clone()))
@@ -134,7 +143,7 @@ impl Subject<'_> {
                 .is_headless()
                 .then_some((labels::TAG_INSTANCE, self.pod.meta.name.as_str())),
         );
-        let tags = self.tags(|key| !key.contains("kuma.io/"), &own);
+        let tags = self.tags(&own);
         Some(Inbound {
             port: number,
             name,
@@ -164,7 +173,13 @@ impl Subject<'_> {
                 .containers
                 .iter()
                 .any(|container| container.is_unready && !container.is_init);
-        let legacy_name = format!("{}_{}_svc", self.owner.name, pod.meta.namespace);
+        // Kubernetes does not validate an owner's name, which could start with another identity.
+        let name = if ident::is_rfc1123_subdomain(&self.owner.name) {
+            &self.owner.name
+        } else {
+            &pod.meta.name
+        };
+        let legacy_name = format!("{name}_{}_svc", pod.meta.namespace);
         let own = [
             (labels::TAG_SERVICE, legacy_name.as_str()),
             (labels::TAG_PROTOCOL, "tcp"),
@@ -180,7 +195,7 @@ impl Subject<'_> {
             name: String::new(),
             protocol: "tcp".into(),
             state,
-            tags: self.tags(|_| true, &own),
+            tags: self.tags(&own),
         }]
     }
 }

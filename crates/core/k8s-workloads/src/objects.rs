@@ -37,7 +37,7 @@ pub(crate) struct Meta {
     pub namespace: String,
     pub name: String,
     pub uid: String,
-    /// Without those that claim a ClusterIP.
+    /// Without those that only Kubernetes or a controller may give a resource.
     pub labels: Arc<Labels>,
     /// Only those of Kuma.
     pub annotations: Arc<Labels>,
@@ -45,12 +45,18 @@ pub(crate) struct Meta {
 
 impl Meta {
     pub fn read(meta: &ObjectMeta) -> Meta {
-        let claims_cluster_ip = |key: &str| key.starts_with(labels::CLUSTER_IP_PREFIX);
+        let mut own = meta.labels.clone().unwrap_or_default();
+        own.retain(|name, value| {
+            !matches!(
+                labels::Setter::of(name, value),
+                labels::Setter::Kubernetes | labels::Setter::Controller
+            )
+        });
         Meta {
             namespace: or_empty(&meta.namespace),
             name: or_empty(&meta.name),
             uid: or_empty(&meta.uid),
-            labels: filter_keys(&meta.labels, |key| !claims_cluster_ip(key)).into(),
+            labels: own.into(),
             annotations: filter_keys(&meta.annotations, |key| key.contains("kuma.io/")).into(),
         }
     }

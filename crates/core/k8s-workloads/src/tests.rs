@@ -222,6 +222,32 @@ fn a_pod_cannot_choose_the_labels_that_the_control_plane_believes() {
 }
 
 #[test]
+fn a_pod_chooses_no_interpreted_tag() {
+    let claimed = json!({
+        "app": "web",
+        labels::SERVICE_ACCOUNT: "forged",
+        labels::SERVICE_NAME: "forged",
+        labels::WORKLOAD: "forged",
+        labels::ENV: "forged",
+        labels::TAG_SERVICE: "web_kuma-system_svc",
+    });
+    let web = pod("web", claimed.clone());
+    let mut gateway = web.clone();
+    gateway["metadata"]["annotations"] =
+        json!({"kuma.io/gateway": "builtin", "kuma.io/tags": claimed.to_string()});
+    let selecting = service("web", json!({"app": "web"}), 8080);
+    for objects in [vec![web.clone()], vec![web, selecting], vec![gateway]] {
+        let dataplane = wanted(&objects, Kind::Dataplane, "web").unwrap();
+        let spec = dataplane.spec.text();
+        assert!(!spec.contains("forged"), "{spec}");
+        assert!(
+            spec.contains(labels::NAMESPACE) && spec.contains(r#""app""#),
+            "{spec}"
+        );
+    }
+}
+
+#[test]
 fn a_builtin_gateway_cannot_take_the_identity_of_another_namespace() {
     let is_converted = |service: &str, namespace: &str| {
         let mut gateway = pod("edge", json!({}));
@@ -231,6 +257,10 @@ fn a_builtin_gateway_cannot_take_the_identity_of_another_namespace() {
         wanted(&[gateway], Kind::Dataplane, "edge").is_some()
     };
     assert!(is_converted("edge_kuma-system_svc", "kuma-system"));
+    assert!(!is_converted(
+        "bank_shop_svc_80_kuma-system_svc",
+        "kuma-system"
+    ));
     assert!(
         !is_converted("bank_shop_svc_80", "kuma-system")
             && !is_converted("edge_kuma-system_svc", "shop")

@@ -226,6 +226,8 @@ fn no_computed_label_of_an_object_is_believed() {
         labels::ENV: "universal",
         labels::KUBERNETES_UID: "u-2",
         labels::MANAGED_BY: "meshservice-generator",
+        labels::KDS_SYNC: "disabled",
+        labels::SERVICE_NAME: "payments",
     });
     forged["metadata"]["annotations"] = json!({labels::DISPLAY_NAME: "b"});
     assert!(!Object::of(&forged).is_copy(&federated()));
