@@ -162,8 +162,8 @@ pub trait View: DeserializeOwned + Send + Sync + 'static {
         kind == Self::KIND
     }
     /// Reads a stored spec; `None` when it does not parse.
-    fn parse(_: Kind, text: &str) -> Option<Self> {
-        serde_json::from_str(text).ok()
+    fn parse(resource: &Resource) -> Option<Self> {
+        serde_json::from_str(resource.spec.text()).ok()
     }
 }
 
@@ -272,6 +272,8 @@ impl Resource {
     /// The same with these labels.
     pub fn with_labels(mut self, labels: Labels) -> Self {
         self.labels = labels.into();
+        // The view of a policy depends on its role.
+        self.view.take();
         self
     }
     /// Kind.
@@ -321,10 +323,7 @@ impl Resource {
             return None;
         }
         self.view
-            .get_or_init(|| {
-                V::parse(self.key.kind, self.spec.text())
-                    .map(|v| Box::new(v) as Box<dyn Any + Send + Sync>)
-            })
+            .get_or_init(|| V::parse(self).map(|v| Box::new(v) as Box<dyn Any + Send + Sync>))
             .as_ref()?
             .downcast_ref()
     }

@@ -19,20 +19,11 @@ pub enum Backend {
     Legacy(Tags),
 }
 
-/// The reference names a resource and not just a `kuma.io/service`.
-pub fn is_real(r: &BackendRef) -> bool {
-    match r.target_ref.kind {
-        TargetRefKind::MeshService => r.port.is_some() || !r.target_ref.section_name.is_empty(),
-        TargetRefKind::MeshExternalService | TargetRefKind::MeshMultiZoneService => true,
-        _ => false,
-    }
-}
-
 /// Resolves a reference in a conf that `origin` contributed. `None`: nothing has the labels, or the
 /// kind is no destination.
 pub fn resolve_backend_ref(world: &World, origin: &Resource, r: &BackendRef) -> Option<Backend> {
     let t = &r.target_ref;
-    if !is_real(r) {
+    if !r.is_real() {
         let mut tags = t.tags.clone();
         tags.insert(TAG_SERVICE.to_owned(), t.name.clone());
         return matches!(

@@ -15,7 +15,10 @@ use crate::{
     spec::{Item, PolicySpec, Role, is_of_tenant, is_shadow, producer_zone, role},
     subset::{self, TagItem},
 };
-use ikada_model::{Kind, Resource, Tags, TargetRef, TargetRefKind, labels::TAG_SERVICE};
+use ikada_model::{
+    Kind, Resource, Tags, TargetRef, TargetRefKind, labels::TAG_SERVICE,
+    policy::reach::is_service_tag_of,
+};
 use ikada_world::World;
 use serde_json::Value;
 use std::{
@@ -486,7 +489,7 @@ impl Build<'_> {
             // means the service of a machine.
             let is_producer = is_of_tenant(policy) && role(policy) == Role::Producer;
             for item in spec.to.iter().filter(|item| {
-                !is_producer || item.target_ref.name.split('_').nth(1) == Some(policy.namespace())
+                !is_producer || is_service_tag_of(policy.namespace(), &item.target_ref.name)
             }) {
                 if let Some(tags) = tags_of(&item.target_ref) {
                     items.push(TagItem {

@@ -3,7 +3,7 @@
 use crate::{
     gateway::{Listener, listeners},
     rules::{InboundKey, ListenerKey},
-    spec::{PolicySpec, Role, producer_zone, role},
+    spec::{PolicySpec, Role, is_of_tenant, producer_zone, role},
 };
 use ikada_model::{
     Dataplane, Kind, Kri, Resource, Tags, TargetRef, TargetRefKind,
@@ -366,13 +366,13 @@ pub fn route_by_display_name<'a>(
     let direct = world
         .find(Kind::MeshHTTPRoute, mesh, name)
         .filter(|r| r.display_name() == name);
-    // Another zone must not decide what a policy selects by giving its own route the name of this
-    // one.
+    // A namespace or another zone must not decide what a policy selects by giving its own route the
+    // name of this one.
     direct.or_else(|| {
         world
             .list_in(Kind::MeshHTTPRoute, mesh)
             .filter(|r| r.display_name() == name)
-            .min_by_key(|r| producer_zone(r).is_some())
+            .min_by_key(|r| is_of_tenant(r) || producer_zone(r).is_some())
     })
 }
 

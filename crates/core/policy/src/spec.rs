@@ -2,10 +2,11 @@
 //! stored version, confs stay JSON and are shared.
 
 use ikada_model::{
-    Kind, Resource, Tags, TargetRefKind, View, envoy_rules, labels,
+    Kind, Resource, Tags, TargetRefKind, View, Violation, envoy_rules, labels,
     labels::TAG_SERVICE,
     policy::{
         matches::Match,
+        reach::{self, Owned},
         target_ref::{TargetRef, or_default},
     },
 };
@@ -72,6 +73,9 @@ pub struct PolicySpec {
     /// Values in the stored spec that Envoy would reject. They are left out of the confs above.
     #[serde(skip)]
     pub flaws: Vec<String>,
+    /// Values in the stored spec that a producer may not set. The confs above are within bounds.
+    #[serde(skip)]
+    pub confined: Vec<Violation>,
 }
 
 impl View for PolicySpec {
@@ -79,11 +83,16 @@ impl View for PolicySpec {
     fn reads(kind: Kind) -> bool {
         kind.is_target_ref_policy()
     }
-    fn parse(kind: Kind, text: &str) -> Option<Self> {
-        let mut spec: Value = serde_json::from_str(text).ok()?;
+    fn parse(policy: &Resource) -> Option<Self> {
+        let kind = policy.kind();
+        let mut spec: Value = serde_json::from_str(policy.spec.text()).ok()?;
+        let confined = Owned::by_producer(kind, &policy.labels)
+            .map(|owned| reach::confine(kind, &mut spec, owned))
+            .unwrap_or_default();
         let flaws = envoy_rules::repair(kind, &mut spec);
         Some(PolicySpec {
             flaws,
+            confined,
             ..PolicySpec::deserialize(spec).ok()?
         })
     }

@@ -307,6 +307,15 @@ fn command<'t>(text: &'t str, has_end: &mut bool) -> (Piece<'t>, usize) {
     )
 }
 
+/// The commands that any part of `text` may have. A header's value is split before Envoy reads it,
+/// so this includes a command in the arguments of another.
+pub(crate) fn possible_commands(text: &str) -> impl Iterator<Item = &'static str> {
+    text.split('%').skip(1).filter_map(|rest| {
+        let mut words = rest.split(|c: char| !matches!(c, 'A'..='Z' | '0'..='9' | '_'));
+        COMMANDS.get_key_value(words.next()?).map(|(name, _)| *name)
+    })
+}
+
 /// The format string that prints `text`. Valid commands and `%%` keep their meaning, and every
 /// other `%` stands for itself.
 pub fn escape(text: &str) -> Cow<'_, str> {

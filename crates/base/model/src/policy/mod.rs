@@ -4,4 +4,5 @@
 pub mod common;
 pub mod matches;
 pub mod otel;
+pub mod reach;
 pub mod target_ref;

@@ -182,6 +182,17 @@ pub struct BackendRef {
 }
 
 impl BackendRef {
+    /// Whether it names a resource, and not just a `kuma.io/service`.
+    pub fn is_real(&self) -> bool {
+        match self.target_ref.kind {
+            TargetRefKind::MeshService => {
+                self.port.is_some() || !self.target_ref.section_name.is_empty()
+            }
+            TargetRefKind::MeshExternalService | TargetRefKind::MeshMultiZoneService => true,
+            _ => false,
+        }
+    }
+
     /// Weight, default 1.
     pub fn weight(&self) -> u32 {
         self.weight.unwrap_or(1)

@@ -4,5 +4,6 @@ mod conformance;
 mod decode_properties;
 mod interpreted_labels;
 mod policies;
+mod reach;
 mod validation_policies;
 mod wire;

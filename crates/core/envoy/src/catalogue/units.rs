@@ -20,12 +20,12 @@ use ikada_model::{
 };
 use ikada_policy::{
     Backend, PolicySpec,
-    backend::{is_real, oldest_with_labels},
+    backend::oldest_with_labels,
     budget,
     http_route::item_conf,
     resolve_backend_ref,
     select::route_by_display_name,
-    spec::is_shadow,
+    spec::{Role, is_shadow, role},
 };
 use prost::Message;
 use serde::Deserialize;
@@ -284,8 +284,9 @@ impl Output {
         let is_route = Policy::of(policy.kind()).is_some_and(Policy::routes);
         let mut notes = PolicyNotes {
             audience: audiences::id_of(world, policy),
-            // Envoy uses a cluster only after its first checks, which a first use cannot await.
-            is_reserving: policy.kind() == Kind::MeshHealthCheck,
+            // A client that checks from its start knows the healthy instances at its first call.
+            // A producer must not make every sidecar load its service.
+            is_reserving: policy.kind() == Kind::MeshHealthCheck && role(policy) != Role::Producer,
             ..PolicyNotes::default()
         };
         let mut row = PolicyRow {
@@ -337,7 +338,7 @@ impl Output {
     ) -> Option<String> {
         let world = &mesh_view.world;
         let target = &reference.target_ref;
-        if is_real(reference) && !target.labels.is_empty() {
+        if reference.is_real() && !target.labels.is_empty() {
             let all = resource::with_labels(mesh_view, target.kind.resource()?, &target.labels);
             let oldest = oldest_with_labels(all.into_iter(), &target.labels)?;
             row.creation_times

@@ -34,9 +34,7 @@ use ikada_model::{
     policy::target_ref::UNRESOLVED_BACKEND,
 };
 use ikada_policy::{
-    InboundKey, ListenerKey, Matched,
-    backend::is_real,
-    budget,
+    InboundKey, ListenerKey, Matched, budget,
     gateway::{Listener, Rule},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -146,7 +144,7 @@ impl<'a> Backends<'a> {
         is_http: bool,
     ) -> Result<Option<Share>, Refusal> {
         budget::steps(8 + listener.tags.len());
-        let (tags, port) = if is_real(reference) {
+        let (tags, port) = if reference.is_real() {
             let Some(destination) = Destination::of_backend_ref(proxy, route, reference)? else {
                 return Ok(None);
             };

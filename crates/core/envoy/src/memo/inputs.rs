@@ -8,7 +8,7 @@ use crate::{
 use ikada_model::{
     BackendRef, Dataplane, Key, Kind, Kri, Resource, dataplane::Tags, labels::TAG_SERVICE,
 };
-use ikada_policy::{Backend, backend::is_real, find_by_kri, resolve_backend_ref};
+use ikada_policy::{Backend, find_by_kri, resolve_backend_ref};
 use ikada_world::{Change, NamespacedTag, World};
 use serde_json::Value;
 use std::{
@@ -446,7 +446,7 @@ impl<'a> Tracked<'a> {
     /// What a reference in a policy's conf means. The planner is told what it looks for.
     pub(crate) fn resolve_backend_ref(&self, origin: &Resource, r: &BackendRef) -> Option<Backend> {
         let target = &r.target_ref;
-        if let Some(kind) = target.kind.resource().filter(|_| is_real(r)) {
+        if let Some(kind) = target.kind.resource().filter(|_| r.is_real()) {
             self.reader.destination(kind, &target.name, &target.labels);
             if !target.labels.is_empty() {
                 self.note(Input::All(kind, origin.mesh().into()));

@@ -217,7 +217,11 @@ fn make_way(
     let mut hops = Vec::new();
     let mut chain = None;
     let mut sender = &*said.client.sender;
-    let applies = |kind| legacy.is_none_or(|legacy| legacy.gives_way_to(kind));
+    let has_route = |kind| {
+        let rules = effective.routes.as_ref().and_then(|all| all.of_kind(kind));
+        rules.is_some_and(|rules| rules.for_service(destination.label()).is_some())
+    };
+    let applies = |kind| legacy.is_none_or(|legacy| legacy.gives_way_to(kind)) || has_route(kind);
     if applies(Kind::MeshHTTPRoute) {
         chain = budget::for_kind(Kind::MeshHTTPRoute, || {
             http_route::make(mesh_view, effective, destination, &mut needed)

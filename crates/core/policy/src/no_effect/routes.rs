@@ -7,9 +7,7 @@ use super::{
     no_port, pairs,
 };
 use crate::{
-    Backend,
-    backend::{is_real, of_global},
-    find_by_kri, resolve_backend_ref, resolve_port,
+    Backend, backend::of_global, find_by_kri, resolve_backend_ref, resolve_port,
     select::labels_match,
 };
 use ikada_model::{
@@ -206,7 +204,7 @@ fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), St
     let policy = check.resource;
     let target = &r.target_ref;
     let kind = target.kind.resource().unwrap_or(Kind::MeshService);
-    if is_real(r) && !check.pay_for_lookup(kind, target) {
+    if r.is_real() && !check.pay_for_lookup(kind, target) {
         return Ok(());
     }
     let protocols: Vec<&str> = match resolve_backend_ref(world, policy, r) {

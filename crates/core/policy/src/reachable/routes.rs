@@ -5,9 +5,7 @@
 //! is ignored: both can only remove backends.
 
 use super::Service;
-use crate::{
-    PolicySpec, backend::is_real, legacy::destinations, select::labels_match, spec::is_shadow,
-};
+use crate::{PolicySpec, legacy::destinations, select::labels_match, spec::is_shadow};
 use ikada_model::{
     BackendRef, JsonExt, Kind, Resource, Tags, TargetRef, TargetRefKind,
     kinds::traffic_route::TrafficRoute,
@@ -213,7 +211,7 @@ impl<'a> MeshServices<'a> {
 
     fn resolve(&self, reference: &BackendRef) -> Vec<Option<Service>> {
         let target = &reference.target_ref;
-        if !is_real(reference) {
+        if !reference.is_real() {
             return vec![
                 (!target.tags.contains_key(labels::MESH)).then(|| Service::legacy(&target.name)),
             ];

@@ -23,7 +23,7 @@ use crate::{
     },
 };
 use ikada_model::{
-    Kind, Resource, Tags,
+    Kind, Resource, Tags, TargetRefKind,
     kinds::{
         external_service::ExternalService,
         traffic_route::{TrafficRoute, resolve},
@@ -31,8 +31,9 @@ use ikada_model::{
     labels::TAG_SERVICE,
 };
 use ikada_policy::{
-    Matched, budget,
+    Matched, PolicySpec, TypedMatch, budget,
     legacy::{Connections, permits, tags_of},
+    spec::{Role, role},
 };
 use std::{array, collections::BTreeSet, sync::Arc};
 
@@ -105,10 +106,8 @@ impl LegacyClient {
                 ..Reporter::default()
             })
         };
-        // A route to a MeshExternalService or MeshMultiZoneService cannot select these outbounds,
-        // and leaves them to the TrafficRoutes.
         let [has_http_routes, has_tcp_routes] = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute]
-            .map(|kind| !matched.of(kind).to.subset.is_empty());
+            .map(|kind| replaces_traffic_routes(matched.of(kind)));
         let source = Source {
             tags: tags_of(proxy.dataplane).into_iter().cloned().collect(),
             header: sender(proxy.dataplane),
@@ -152,6 +151,24 @@ impl LegacyClient {
             reached: self.policies.0.reached(destinations.filter_map(tags)),
         }
     }
+}
+
+/// Whether these routes take all outbounds from the TrafficRoutes. A producer's route takes only
+/// its own service. One to a MeshExternalService or MeshMultiZoneService cannot select any.
+fn replaces_traffic_routes(routes: &TypedMatch) -> bool {
+    let mut items = routes
+        .policies
+        .iter()
+        .filter(|route| role(route) != Role::Producer)
+        .filter_map(|route| route.view::<PolicySpec>())
+        .flat_map(|route| &route.to);
+    !routes.to.subset.is_empty()
+        && items.any(|item| {
+            !matches!(
+                item.target_ref.kind,
+                TargetRefKind::MeshExternalService | TargetRefKind::MeshMultiZoneService
+            )
+        })
 }
 
 fn tags(destination: &Destination) -> Option<&Tags> {

@@ -104,6 +104,34 @@ fn services_instances_and_outbound_policies_regenerate_no_proxy() {
 }
 
 #[test]
+fn a_producers_health_check_waits_for_the_first_use_and_writes_no_file() {
+    let mut bed = bed();
+    let conf = json!({"eventLogPath": "/tmp/checks", "http": {"path": "/health"}});
+    let to = json!([{"targetRef": {"kind": "MeshService", "name": "db"}, "default": conf}]);
+    for (role, is_confined) in [("producer", true), ("system", false)] {
+        let labels = [("kuma.io/policy-role", role)];
+        let check = labelled(
+            Kind::MeshHealthCheck,
+            MESH,
+            "db",
+            &labels,
+            json!({"to": to}),
+        );
+        bed.node.apply(vec![check]);
+        bed.settle();
+        assert_eq!(bed.compare(role), usize::from(is_confined));
+        let proxy = bed.proxies.get_mut(&id(MESH, "web-1")).unwrap();
+        let (configuration, _) = proxy.sidecar.configuration();
+        let has = |text: &str| {
+            let mut bodies = configuration.values();
+            bodies.any(|body| String::from_utf8_lossy(body).contains(text))
+        };
+        assert!(has("/health"));
+        assert_eq!(has("/tmp/checks"), !is_confined);
+    }
+}
+
+#[test]
 fn a_sidecar_follows_the_labels_of_its_mesh_and_the_extensions_of_its_envoy() {
     let mut bed = bed();
     let labels = [(ikada_envoy::HTTP10_LABEL, ikada_envoy::HTTP10_ENABLED)];

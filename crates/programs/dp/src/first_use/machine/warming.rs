@@ -132,7 +132,8 @@ impl Machine {
 
     fn needs_stand_in(&self, cluster: &str) -> bool {
         let held = self.clusters.get(cluster);
-        held.is_some_and(|held| held.is_health_checked && held.needs.is_none())
+        let is_of_catalogue = self.clusters.is_local(cluster);
+        held.is_some_and(|held| held.is_health_checked && (held.needs.is_none() || is_of_catalogue))
             && self.clusters.slot(cluster).is_none()
             && self.listeners.has_accepted_set()
     }
