@@ -7,6 +7,7 @@
 mod claimed_labels;
 mod conditions;
 mod index;
+mod producers;
 mod rights;
 mod secrets;
 #[cfg(test)]

@@ -3,11 +3,11 @@
 use super::{
     conditions,
     index::{Grant, Index, Kinds, Role, bit, kinds_where},
-    secrets,
+    producers, secrets,
 };
 use crate::users::UNAUTHENTICATED;
 use ikada_model::{
-    Dataplane, Json, Key, Kind, Labels, Resource,
+    Dataplane, Json, Key, Kind, Labels, Resource, Violation,
     kinds::{
         access::{Access, AccessRoleBinding, Qualifier},
         mesh_service::MeshService,
@@ -81,6 +81,9 @@ pub enum Denial {
         "the Dataplane would join the {0}, which has no other Dataplane that the user may update"
     )]
     Joins(String),
+    /// The policy would act on the machines of clients that the user's roles do not name.
+    #[error("the user's roles name the destination but not its clients: {0}")]
+    ClientMachines(Violation),
     /// A mesh with any TrafficRoute routes all of its outbounds by TrafficRoutes.
     #[error(
         "the first and the last TrafficRoute of a mesh change all its outbounds, so they need the \
@@ -317,6 +320,7 @@ impl<'w> Rights<'w> {
                 return Err(Denial::Request);
             }
             self.check_secrets(new)?;
+            self.check_reach(access, new)?;
             self.check_external_cas(stored, new)?;
             self.check_labels(access, stored, new)?;
             self.check_display_name(access, new)?;
@@ -429,6 +433,19 @@ impl<'w> Rights<'w> {
             Err(Denial::DisplayName(shown.to_owned()))
         } else {
             Ok(())
+        }
+    }
+
+    fn check_reach(&self, access: Access, new: &Resource) -> Result<(), Denial> {
+        let scope = Scope::of(&new.key);
+        if self.all(access, scope) {
+            return Ok(());
+        }
+        let grants = self.grants_in(access, scope);
+        let conditions: Vec<&Qualifier> = grants.flat_map(|grant| &grant.when).collect();
+        match producers::violation(&conditions, new) {
+            Some(violation) => Err(Denial::ClientMachines(violation)),
+            None => Ok(()),
         }
     }
 

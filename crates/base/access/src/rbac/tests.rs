@@ -181,6 +181,63 @@ fn each_item_of_to_and_from_needs_a_condition() {
 }
 
 #[test]
+fn a_role_for_a_destination_does_not_reach_the_machines_of_its_clients() {
+    let tag = |value: &str| json!({"match": {"kuma.io/service": value}});
+    let own = json!({"kind": "Dataplane", "labels": {"app": "a"}});
+    let when = json!([{"to": service("a")}, {"destinations": tag("a")}, {"targetRef": own}]);
+    let to = |field: &str, conf: Value| {
+        let mut item = service("a");
+        item[field] = conf;
+        json!({"to": [item]})
+    };
+    let with = |mut spec: Value, field: &str, value: Value| {
+        spec[field] = value;
+        spec
+    };
+    let route = |name: &str| {
+        let backend = json!({"kind": "MeshServiceSubset", "name": name, "tags": {"v": "2"}});
+        to("rules", json!([{"default": {"backendRefs": [backend]}}]))
+    };
+    let legacy =
+        |conf: Value| json!({"sources": [tag("*")], "destinations": [tag("a")], "conf": conf});
+    let file = || json!({"eventLogPath": "/tmp/checks"});
+    let interval = || json!({"interval": "10s"});
+    let cases = [
+        (Kind::MeshHealthCheck, to("default", interval()), true),
+        (Kind::MeshHealthCheck, to("default", file()), false),
+        (
+            Kind::MeshHealthCheck,
+            with(to("default", file()), "targetRef", own),
+            true,
+        ),
+        (
+            Kind::MeshAccessLog,
+            with(to("default", json!({})), "rules", json!([{}])),
+            false,
+        ),
+        (Kind::MeshTCPRoute, route("a"), true),
+        (Kind::MeshTCPRoute, route("b"), false),
+        (Kind::HealthCheck, legacy(interval()), true),
+        (Kind::HealthCheck, legacy(file()), false),
+        (
+            Kind::TrafficRoute,
+            legacy(json!({"destination": tag("b")["match"]})),
+            false,
+        ),
+    ];
+    with_rules(json!([{"access": WRITE, "when": when}]), |rights| {
+        for (kind, spec, is_allowed) in cases {
+            let policy = unchecked(kind, "m", "p", spec);
+            match create(rights, &policy) {
+                Ok(()) => assert!(is_allowed, "{policy:?}"),
+                Err(Denial::ClientMachines(_)) => assert!(!is_allowed, "{policy:?}"),
+                Err(other) => panic!("{policy:?}: {other}"),
+            }
+        }
+    });
+}
+
+#[test]
 fn legacy_selectors_are_checked_in_pairs() {
     let tag = |value: &str| json!({"match": {"kuma.io/service": value}});
     let when = json!([
