@@ -43,8 +43,8 @@ impl<'a> Port<'a> {
         Some(ports.filter(is_tcp).map(port).collect())
     }
 
-    /// The port that a `backendRef` of a route names. A route on a Gateway needs a ReferenceGrant
-    /// for another namespace.
+    /// The port that a `backendRef` of a route names. Only a route for the sidecars of its own
+    /// namespace may name another namespace without a ReferenceGrant.
     pub(crate) fn resolve(
         input: Input<'a>,
         route: &Id,

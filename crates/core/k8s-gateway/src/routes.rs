@@ -17,7 +17,11 @@ use crate::{
 };
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
 use ikada_k8s_resources::{lenient, read};
-use ikada_model::{Labels, labels::NAMESPACE};
+use ikada_model::{
+    Kind, Labels,
+    labels::NAMESPACE,
+    policy::reach::{self, Owned},
+};
 use ikada_policy::gateway::hostname::{ANY, intersection};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -135,11 +139,20 @@ impl<'a> Router<'a, '_> {
 
     /// Admits the rules of a route before they claim anything, so that the route's own status has
     /// the reason for a refusal.
-    fn check(&self, route: &Id, mesh: &str, spec: Value) -> Result<(), Problem> {
+    fn check(&self, scope: Scope<'_>, spec: Value) -> Result<(), Problem> {
+        let Scope { route, mesh, .. } = scope;
         let unsupported =
             |why: String| Problem::new("UnsupportedValue", format!("as a MeshHTTPRoute: {why}"));
         let wanted = read(self.input.zone, &self.object(route, mesh, "", spec).1)
             .map_err(|refusal| unsupported(refusal.to_string()))?;
+        // ReferenceGrants have decided on the backends.
+        let owned = Owned::Where(&|_| true);
+        if scope.is_for_others && route.namespace != self.input.zone.system_namespace {
+            let violations = reach::violations(Kind::MeshHTTPRoute, wanted.spec.value(), owned);
+            if let Some(violation) = violations.first() {
+                return Err(unsupported(violation.to_string()));
+            }
+        }
         let admitted = admit_blocking(
             Context::offline(),
             WriteRequest::new(Origin::File, &wanted.key, &Labels::new(), &wanted.spec),
@@ -208,6 +221,7 @@ impl<'a> Router<'a, '_> {
             route: id,
             mesh: gateway.mesh,
             is_gateway: true,
+            is_for_others: id.namespace != gateway.id.namespace,
         };
         let rules = Rules::of(scope, &route.rules);
         let name = mesh_gateway(gateway.id).name;
@@ -217,7 +231,7 @@ impl<'a> Router<'a, '_> {
                     hostnames: vec![ANY],
                     rules: rules.all.clone(),
                 };
-                self.check(id, gateway.mesh, spec_for_listener(&name, "any", &[all]))?;
+                self.check(scope, spec_for_listener(&name, "any", &[all]))?;
                 Ok(listeners)
             });
         for &(at, listener) in accepted.iter().flatten() {
@@ -277,16 +291,15 @@ impl<'a> Router<'a, '_> {
         let mesh = object
             .metadata
             .mesh(input.objects.namespace(&service.namespace));
-        let rules = Rules::of(
-            Scope {
-                input,
-                route: id,
-                mesh,
-                is_gateway: false,
-            },
-            &route.rules,
-        );
         let is_producer = id.namespace == service.namespace;
+        let scope = Scope {
+            input,
+            route: id,
+            mesh,
+            is_gateway: false,
+            is_for_others: is_producer,
+        };
+        let rules = Rules::of(scope, &route.rules);
         let clients = if is_producer {
             json!({"kind": "Mesh"})
         } else {
@@ -302,7 +315,7 @@ impl<'a> Router<'a, '_> {
         };
         let problem = ports
             .first()
-            .and_then(|port| self.check(id, mesh, spec(port, &rules.all)).err());
+            .and_then(|port| self.check(scope, spec(port, &rules.all)).err());
         for port in ports.iter().filter(|_| problem.is_none()) {
             let place = format!(
                 "{}/{}:{} for {}",

@@ -47,6 +47,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) route: &'a Id,
     pub(crate) mesh: &'a str,
     pub(crate) is_gateway: bool,
+    /// Whether the route configures the proxies of other namespaces.
+    pub(crate) is_for_others: bool,
 }
 
 /// Returns `None` if the modifier would change nothing.
@@ -122,8 +124,9 @@ impl Rules {
     }
 
     fn port<'a>(&mut self, scope: Scope<'a>, reference: &BackendRef) -> Option<Port<'a>> {
+        let needs_grant = scope.is_gateway || scope.is_for_others;
         let port =
-            Port::resolve(scope.input, scope.route, scope.is_gateway, reference).and_then(|port| {
+            Port::resolve(scope.input, scope.route, needs_grant, reference).and_then(|port| {
                 let advice = "a backend of a GRPCRoute needs the appProtocol grpc, http2 or \
                               kubernetes.io/h2c";
                 if scope.route.of == Type::GrpcRoute && !port.is_http2() {
