@@ -3,7 +3,7 @@
 use crate::base::{args::Root, client::Client, lenient, server_config::ServerConfig};
 use anyhow::Context;
 use ikada_k8s_resources::{FileObject, Refusal, Scope, Zone, kind_of, scope, to_rest};
-use ikada_model::JsonExt;
+use ikada_model::{JsonExt, escape::escape};
 use serde_json::Value;
 
 /// The control plane for which objects are read. The default is a zone outside Kubernetes.
@@ -46,16 +46,17 @@ impl Destination {
 
     /// Converts one object. Each mistake is one line.
     pub fn convert(&self, object: &Value) -> Result<Converted, Vec<String>> {
+        let line = |mistake: String| escape(&mistake).into_owned();
         let lines = |refusal| match refusal {
-            Refusal::Invalid(all) => all.iter().map(ToString::to_string).collect(),
-            other => vec![other.to_string()],
+            Refusal::Invalid(all) => all.iter().map(ToString::to_string).map(line).collect(),
+            other => vec![line(other.to_string())],
         };
         let metadata = &object["metadata"];
         let converted = to_rest(&self.zone, self.is_on_kubernetes, object).map_err(lines)?;
         let FileObject::Resource(resource) = converted else {
             return Ok(Converted::Skipped(format!(
                 "{} {:?}",
-                object["kind"].text(),
+                escape(object["kind"].text()),
                 metadata["name"].text()
             )));
         };

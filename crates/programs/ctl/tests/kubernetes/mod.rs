@@ -208,3 +208,22 @@ async fn what_kubernetes_owns_is_compared_but_not_written() {
     )
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_kind_or_a_field_name_cannot_begin_a_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = serve(App::new(ApiOptions::default())).await;
+    server.app.store.preload(vec![mesh("default")]).await;
+    let name = r#""a\nforged""#;
+    for file in [
+        format!("{POLICY}---\napiVersion: apps/v1\nkind: {name}\nmetadata: {{name: a}}\n"),
+        POLICY.replace("MeshTimeout", name),
+        POLICY.replace("labels", name),
+        format!("{POLICY}{name}: 1\n"),
+        format!("{POLICY}  {name}: 1\n"),
+    ] {
+        let (_, output) = run(dir.path(), &server, "apply -f f.yaml", &file).await;
+        assert!(output.contains(r"\nforged"), "{file}: {output}");
+        assert!(!output.contains("\nforged"), "{file}: {output}");
+    }
+}
