@@ -21,9 +21,12 @@ kind: MeshTrafficPermission
 metadata: {name: web, namespace: shop}
 spec:
   targetRef: {kind: Dataplane, labels: {app: web}}
-  from:
-  - targetRef: {kind: MeshSubset, tags: {app: client}}
-    default: {action: Allow}
+  rules:
+  - default:
+      allow:
+      # A Pod without a Service is WORKLOAD_NAMESPACE_svc, and one with a Service is
+      # SERVICE_NAMESPACE_svc_PORT. Unlike a label, no other namespace can take this name.
+      - spiffeID: {type: Exact, value: spiffe://default/client_shop_svc}
 ---
 apiVersion: v1
 kind: Service

@@ -91,18 +91,21 @@ class Release:
         self.api.patch(f"{self.path}/services/ikada-external/status", {"status": status})
         wait_until(lambda: LOAD_BALANCER in run("iptables-save"), "the node forwards the address")
 
+    def allow(self, client: str, name: str, servers: dict[str, str]) -> None:
+        """Lets a service call the proxies that have these labels."""
+        identity = {"type": "Exact", "value": f"spiffe://default/{client}"}
+        spec = {
+            "targetRef": {"kind": "Dataplane", "labels": servers},
+            "rules": [{"default": {"allow": [{"spiffeID": identity}]}}],
+        }
+        self.kubernetes.apply(custom("MeshTrafficPermission", name, spec, namespace=self.namespace))
+
     def enroll(self, service: str) -> str:
         """Returns a token for VMs of a service that may call `web`, and that `client` may call."""
-        client = {"kind": "MeshSubset", "tags": {"app": "client"}}
-        spec = {
-            "targetRef": {"kind": "Dataplane", "labels": {"team": service}},
-            "from": [{"targetRef": client, "default": {"action": "Allow"}}],
-        }
-        permission = custom("MeshTrafficPermission", service, spec, namespace=self.namespace)
-        self.kubernetes.apply(permission)
+        self.allow("client_shop_svc", f"to-{service}", {"team": service})
+        self.allow(service, f"from-{service}", {"app": "web", "k8s.kuma.io/namespace": "shop"})
         flags = [
             "--port=8080",
-            "--tag=app=client",
             f"--label=team={service}",
             f"--cp-address=https://{LOAD_BALANCER}:5678",
         ]

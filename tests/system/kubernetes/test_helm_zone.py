@@ -36,6 +36,7 @@ def dry_run_pod(kubernetes: Kubernetes) -> str:
 
 def check_job(kubernetes: Kubernetes, release: Release) -> None:
     """Runs a Job whose init container and main container each call `web` once."""
+    release.allow("once_shop_svc", "from-once", {"app": "web", "k8s.kuma.io/namespace": "shop"})
     container = {"image": EXAMPLE_IMAGE, "command": ["wget", "-qO-", example.WEB]}
     pod_spec = {
         "restartPolicy": "Never",

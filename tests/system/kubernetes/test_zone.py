@@ -179,6 +179,9 @@ def running_example(kubernetes: Kubernetes, api: ApiClient, node: Node) -> Itera
     mesh, _, *objects = example.objects(kubernetes)
     for one in objects:
         one["metadata"] |= {"namespace": "live", "labels": in_mesh}
+        if one["kind"] == "MeshTrafficPermission":
+            (client,) = one["spec"]["rules"][0]["default"]["allow"]
+            client["spiffeID"]["value"] = "spiffe://live/client_live_svc"
         if one["kind"] == "Deployment":
             template = one["spec"]["template"]
             template["spec"]["nodeName"] = NODE_NAME
