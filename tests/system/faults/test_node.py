@@ -168,6 +168,18 @@ def test_policy_selects_nothing(node, fault):
     fault.wait_until_cleared()
 
 
+@row("permission-any-namespace", fix="Name the clients' namespace", may_raise="policy-no-effect")
+def test_permission_allows_a_label_in_any_namespace(node, fault):
+    clients = {"kind": "MeshSubset", "tags": {"app": "client"}}
+    spec = {"from": [{"targetRef": clients, "default": {"action": "Allow"}}]}
+    permission = resource("MeshTrafficPermission", "by-label", spec)
+    permission["labels"] = {"k8s.kuma.io/namespace": "kuma-system"}
+    node.apply(permission)
+    fault.wait_until_reported()
+    node.delete(permission)
+    fault.wait_until_cleared()
+
+
 @row("vips-exhausted IkadaDerivationStopped", fix="ipam.meshExternalService.cidr")
 def test_virtual_ips_run_out(node, fault):
     services = [external_service(f"db-{number}") for number in range(3)]

@@ -109,6 +109,7 @@ causes! {
         DerivationIncomplete = "derivation-incomplete",
         ProtectionGap = "protection-gap",
         PolicyNoEffect = "policy-no-effect",
+        PermissionAnyNamespace = "permission-any-namespace",
         PoliciesUnknown = "policies-unknown",
         StateUnknown = "state-unknown",
     }

@@ -5,8 +5,11 @@ use crate::{
     limits::Limits, mesh, own_fields, pipeline::Draft, revocations, synced,
 };
 use ikada_model::{
-    Kind, Labels, Mesh, Mode, Violation, Violations, dataplane::prepare_dataplane, decode,
-    envoy_rules, ident, kinds, labels, labels::Rules,
+    Kind, Labels, Mesh, Mode, Violation, Violations,
+    dataplane::prepare_dataplane,
+    decode, envoy_rules, ident, kinds, labels,
+    labels::Rules,
+    policy::reach::{self, Owned},
 };
 use serde_json::{Value, json};
 use std::borrow::Cow;
@@ -255,6 +258,15 @@ pub(crate) fn client_subsets(draft: &Draft<'_>, out: &mut Violations) {
 
 pub(crate) fn envoy_values(draft: &Draft<'_>, out: &mut Violations) {
     envoy_rules::check(draft.key.kind, draft.spec(), out);
+}
+
+pub(crate) fn producer_reach(draft: &Draft<'_>, out: &mut Violations) {
+    let kind = draft.key.kind;
+    if let Some(owned) = Owned::by_producer(kind, &draft.labels) {
+        for violation in reach::violations(kind, draft.spec(), owned) {
+            out.add(violation.field, violation.message);
+        }
+    }
 }
 
 /// What the labels of a synced resource must keep to, and therefore those of every written one.

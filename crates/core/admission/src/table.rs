@@ -123,6 +123,7 @@ pub(crate) static CONTENT: &[Rule] = &[
     Stop(AdmissionError::Invalid),
     // Generation leaves such a value of a copy out, and applies the rest of the policy.
     Collect(COPY | LEFT_TO_SERVER, rules::envoy_values),
+    Collect(COPY | LEFT_TO_SERVER, rules::producer_reach),
     Collect(ALREADY_STORED | LEFT_TO_SERVER, rules::label_limits),
     Stop(AdmissionError::Invalid),
     Require(COPY | LEFT_TO_SERVER, rules::revocation_list),
@@ -193,6 +194,11 @@ pub(crate) static WARNINGS: &[(Origins, Advice)] = &[
     (NO_READER | OFFLINE, warnings::opa_modules),
     (NOT_WRITING | LEFT_TO_SERVER, warnings::log_format),
     (NOT_AN_IMPORT, warnings::left_out_values),
+    (NO_READER | LEFT_TO_SERVER, warnings::confined_values),
+    (
+        NO_READER | AS_IN_KUMA | LEFT_TO_SERVER,
+        warnings::unproven_tags,
+    ),
     (NO_READER | REPORT | LEFT_TO_SERVER, warnings::patches),
     (NOT_WRITING | OFFLINE, warnings::conflicts),
     (

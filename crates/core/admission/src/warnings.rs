@@ -2,13 +2,14 @@
 
 use crate::{
     Context, Origin, Settings, WriteRequest, certificates, display_name, mesh_labels,
-    native::PatchRemarks, opa, own_fields, revocations, signing_keys, table,
+    native::PatchRemarks, opa, own_fields, permissions, revocations, signing_keys, table,
 };
 use ikada_model::{
     Decoded, Json, Key, Kind, Labels, Mode, Resource, Timestamp, Violations, decode, envoy_rules,
     kind::kds, kinds,
 };
 use ikada_policy::{
+    PolicySpec,
     effect::{Idle, idle},
     legacy,
     no_effect::{self, Finding},
@@ -37,6 +38,8 @@ pub enum WarningKind {
     IgnoredByZones,
     /// MeshTrafficPermissions with `from` and with `rules` meet.
     MixedPermissions,
+    /// A permission allows tags that a Pod of any namespace can give itself.
+    UnprovenTags,
     /// Ikada stores this kind and does not act on it.
     InertKind,
     /// A legacy policy does something else than it seems to say.
@@ -476,6 +479,16 @@ pub(crate) fn left_out_values(s: &Subject<'_>) -> Vec<Warning> {
         format!("Ikada leaves out a value that Envoy rejects, and applies the rest: {violation}")
     };
     WarningKind::EnvoyValue.of(rejected.into_vec().into_iter().map(message))
+}
+
+pub(crate) fn confined_values(s: &Subject<'_>) -> Vec<Warning> {
+    let spec = s.resource.view::<PolicySpec>();
+    let confined = spec.into_iter().flat_map(|spec| &spec.confined);
+    WarningKind::NoEffect.of(confined.map(|value| format!("{value}. It does not apply as written")))
+}
+
+pub(crate) fn unproven_tags(s: &Subject<'_>) -> Vec<Warning> {
+    WarningKind::UnprovenTags.of(permissions::unproven_tags(s.world(), s.resource))
 }
 
 pub(crate) fn patches(s: &Subject<'_>) -> Vec<Warning> {

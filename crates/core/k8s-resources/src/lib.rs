@@ -14,6 +14,7 @@ pub mod lenient;
 pub mod metadata;
 mod object;
 mod refusal;
+mod selectors;
 #[cfg(test)]
 mod tests;
 mod wanted;

@@ -4,12 +4,14 @@ use crate::{
     Object, Refusal, Scope, Zone,
     convert::body,
     labels::{self, Place},
-    scope,
+    scope, selectors,
 };
 use ikada_admission::{Admitted, Context, Origin, Warning, WarningKind, WriteRequest};
 use ikada_model::{
-    DecodeError, Decoded, Json, Key, Kind, Labels, Resource, decode, kinds::mesh_opa::Conf,
+    DecodeError, Decoded, Json, Key, Kind, Labels, Resource, decode,
+    kinds::mesh_opa::Conf,
     labels::KUBERNETES_UID,
+    policy::reach::{self, Owned},
 };
 use ikada_world::World;
 use serde_json::Value;
@@ -101,7 +103,7 @@ pub(crate) fn read_object(zone: &Zone, object: &Object) -> Result<Wanted, Refusa
     }
     zone.check_kind(kind)?;
     let place = Place::of(kind, object);
-    let wanted = wanted(
+    let mut wanted = wanted(
         zone,
         place,
         &metadata.uid,
@@ -117,6 +119,9 @@ pub(crate) fn read_object(zone: &Zone, object: &Object) -> Result<Wanted, Refusa
             "a MeshOPA can read Secrets only in the system namespace:{}",
             zone.system_namespace
         )));
+    }
+    if scope(kind) == Scope::Namespace && place.namespace != zone.system_namespace {
+        wanted.confine_to(place.namespace)?;
     }
     Ok(wanted)
 }
@@ -187,6 +192,23 @@ pub fn read_derived(zone: &Zone, object: &Value, uid: &str) -> Result<Wanted, Re
 }
 
 impl Wanted {
+    /// Applies the limits of a tenant. Admission would not see an object that is stored already.
+    fn confine_to(&mut self, namespace: &str) -> Result<(), Refusal> {
+        let kind = self.key.kind;
+        let mut spec = self.spec.parsed();
+        let violations = Owned::by_producer(kind, &self.labels)
+            .map(|services| reach::violations(kind, &spec, services))
+            .unwrap_or_default();
+        if !violations.is_empty() {
+            return Err(Refusal::Invalid(violations));
+        }
+        if let Some(warning) = selectors::confine(kind, &mut spec, namespace) {
+            self.spec = Json::from_value(&spec);
+            self.ignored_fields.push(warning);
+        }
+        Ok(())
+    }
+
     pub(crate) fn request(&self) -> WriteRequest<'_> {
         WriteRequest::new(Origin::Kubernetes, &self.key, &self.labels, &self.spec)
     }

@@ -105,9 +105,6 @@ pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
             );
             break;
         }
-        let mut add = |message: String, fix: &str| {
-            all.push(Cause::PolicyNoEffect.finding(Warning, &resource.key, message, fix))
-        };
         let workload = workload(resource);
         if workload
             .as_ref()
@@ -117,6 +114,20 @@ pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
         }
         let warnings = stored_warnings(world, mode, resource);
         faultless.extend(workload.filter(|_| warnings.is_empty()));
+        let unproven = warnings
+            .iter()
+            .filter(|warning| warning.kind == WarningKind::UnprovenTags);
+        all.extend(unproven.map(|warning| {
+            Cause::PermissionAnyNamespace.finding(
+                Warning,
+                &resource.key,
+                warning.message.clone(),
+                "Name the clients' namespace, or allow their SPIFFE IDs in `rules`.",
+            )
+        }));
+        let mut add = |message: String, fix: &str| {
+            all.push(Cause::PolicyNoEffect.finding(Warning, &resource.key, message, fix))
+        };
         if let Some(why) = kinds::spec_of(resource.kind()).inert {
             add(
                 why.to_owned(),

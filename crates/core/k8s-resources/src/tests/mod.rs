@@ -2,6 +2,7 @@
 
 mod crds;
 mod recording;
+mod tenants;
 
 use crate::{
     webhooks::{Request, with_objects},

@@ -7,7 +7,8 @@ use crate::{
     wanted::{decoded, owned, read_object},
 };
 use ikada_admission::{
-    Candidate, Context, Origin, WriteRequest, admit_deletion, deprecations, with_defaults,
+    Candidate, Context, Origin, WriteRequest, admit_deletion, deprecations, unproven_tags,
+    with_defaults,
 };
 use ikada_model::{
     Json, Kind, Resource, Violation, Violations, decode, ident, kinds,
@@ -38,8 +39,8 @@ fn check_deletion(zone: &Zone, cx: Context<'_>, request: &Request<'_>) -> Result
     }
 }
 
-/// Checks an object that is written, and returns Kuma's warnings about deprecations. The other
-/// warnings become Events when it is taken in.
+/// Checks an object that is written, and returns the warnings that tell nothing about other
+/// resources. The other warnings become Events when it is taken in.
 async fn check_write(
     zone: &Zone,
     cx: Context<'_>,
@@ -94,7 +95,10 @@ async fn check_write(
         shown = wanted.labels;
         wanted.spec
     };
-    Ok(deprecations(&key, &shown, spec.value()))
+    let mut warnings = deprecations(&key, &shown, spec.value());
+    let written = Resource::new(key, spec).with_labels(shown);
+    warnings.extend(unproven_tags(cx.world, &written));
+    Ok(warnings)
 }
 
 async fn resource(
