@@ -62,14 +62,19 @@ def counts(proxy: Machine) -> Json:
     return dict(proxy.status_page("/services").json())
 
 
-def unused_service(node: Node, proxy: Machine, handler: apps.Handler = apps.greet_and_echo) -> str:
-    """Adds a TCP service, and returns its virtual IP when ikada-dp has it and Envoy does not."""
+def new_service(node: Node, handler: apps.Handler) -> str:
+    """Adds a TCP service, and returns its virtual IP."""
     name = next(NAMES)
     service = external(name, apps.serve(name, handler))
     service["spec"]["match"] = {"port": PORT, "protocol": "tcp"}
     node.apply_batch(service)
     path = f"/meshes/default/meshexternalservices/{name}"
-    address = str(wait_until(lambda: node.get(path).get("status", {}).get("vip", {}).get("ip")))
+    return str(wait_until(lambda: node.get(path).get("status", {}).get("vip", {}).get("ip")))
+
+
+def unused_service(node: Node, proxy: Machine, handler: apps.Handler = apps.greet_and_echo) -> str:
+    """Adds a TCP service, and returns its virtual IP when ikada-dp has it and Envoy does not."""
+    address = new_service(node, handler)
     record = socket.inet_aton(address) + PORT.to_bytes(2)
     wait_until(
         lambda: record in max(proxy.work_dir.glob("hold-*.known")).read_bytes(),
@@ -247,6 +252,24 @@ def test_a_waiting_connection_survives_a_reload(node: Node, lazy: Machine) -> No
     with stream:
         assert stream.recv(100) == GREETING
         assert_echoes(stream)
+
+
+def test_a_first_use_works_with_a_full_work_directory(node: Node, lazy: Machine) -> None:
+    def is_greeted() -> bool:
+        with contextlib.suppress(OSError), lazy.connect(address, PORT) as stream:
+            return stream.recv(100) == GREETING
+        return False
+
+    run("mount", "-o", "remount,size=8m", lazy.work_dir)
+    filler = lazy.work_dir / "filler"
+    with pytest.raises(OSError, match="No space"):
+        filler.write_bytes(bytes(8 << 20))
+    try:
+        address = new_service(node, apps.greet_and_echo)
+        wait_until(lambda: "pass Envoy twice" in lazy.log.read_text(), "ikada-dp warns")
+        wait_until(is_greeted, "the service answers")
+    finally:
+        filler.unlink()
 
 
 def test_an_envoy_without_the_library_loads_all(node: Node, lazy: Machine) -> None:

@@ -1,5 +1,6 @@
-//! The way in which `ikada-dp` 0.3.0 holds a connection. Only the old Envoy of a reload from or to
-//! that release uses it, but its connections may come back through the new one.
+//! The way in which `ikada-dp` 0.3.0 holds a connection. The old Envoy of a reload from or to that
+//! release uses it, and its connections may come back through the new one. So does an Envoy whose
+//! library's lists cannot be written.
 //!
 //! Envoy holds a connection in a rate limit filter, which asks [`serve_detour`]. Then Envoy
 //! connects to a socket of its own, names the original addresses in a PROXY protocol header, and

@@ -204,7 +204,7 @@ impl Session {
         event(&mut state.machine);
         let mut output = state.machine.poll();
         if let Some(lists) = &mut state.lists {
-            lists.follow(&state.machine, &mut output.to_envoy);
+            lists.follow(&mut state.machine, &mut output);
         }
         self.former_names.update(state.machine.take_former_names());
         for response in state.stage.forward(output.to_envoy) {

@@ -2,7 +2,7 @@
 //! needs no answer from this program for any other connection.
 
 use super::chains;
-use crate::first_use::{machine::Machine, wire::Response};
+use crate::first_use::machine::{Machine, Output};
 use ikada_dp_common::logging::ThrottledWarning;
 use ikada_dp_hold::protocol::{List, Record, Stamp, encode};
 use std::{
@@ -18,7 +18,7 @@ use std::{
 #[derive(Clone, Copy, PartialEq)]
 enum Holding {
     Library,
-    /// Envoy is getting the filter chains of the detour.
+    /// Envoy also gets the filter chains of the detour. It stays so if a list cannot be written.
     Both,
     Detour,
 }
@@ -97,20 +97,27 @@ impl Lists {
         machine.repeat_passthrough();
     }
 
-    /// Call this before Envoy gets the `responses` of a step. The library looks a passthrough
-    /// listener up only once, when Envoy starts it.
-    pub fn follow(&mut self, machine: &Machine, responses: &mut [Response]) {
-        if self.holding == Holding::Library {
-            responses.iter_mut().for_each(chains::remove_detour);
-        }
+    /// Call this before Envoy gets the `output` of a step. The library looks a passthrough listener
+    /// up only once, when Envoy starts it.
+    pub fn follow(&mut self, machine: &mut Machine, output: &mut Output) {
         if self.holding != Holding::Detour
             && machine.knows_addresses()
             && let Err(e) = self.update(machine)
         {
             self.warning.log(format_args!(
-                "cannot write to {}, so connections to new services may fail: {e}",
+                "cannot write to {}, so connections to new services pass Envoy twice: {e}",
                 self.work_dir.display()
             ));
+            // The library lets pass what its lists lack, and that must not go around the mesh.
+            if self.holding == Holding::Library {
+                self.restore_chains(machine);
+                let repeated = machine.poll();
+                output.to_envoy.extend(repeated.to_envoy);
+                output.to_control_plane.extend(repeated.to_control_plane);
+            }
+        }
+        if self.holding == Holding::Library {
+            output.to_envoy.iter_mut().for_each(chains::remove_detour);
         }
     }
 
