@@ -11,14 +11,14 @@ pub mod version_key;
 pub use issuer::Issuer;
 
 use ikada_model::Violation;
+use ikada_shares::{Holder, Pool};
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
 /// The GlobalSecret with the CA of Envoy's admin listeners: the PEM certificate, then the PEM key.
 pub const ENVOY_ADMIN_CA: &str = "envoy-admin-ca";
 
 /// Limits the keys that are generated at a time. Each takes a core, some for a second.
-static KEYS: Semaphore = Semaphore::const_new(2);
+static KEYS: Pool = Pool::new(2);
 /// How long a request waits for a permit.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,7 +43,8 @@ pub enum CaError {
 pub async fn generate<T: Send + 'static>(
     job: impl FnOnce() -> ikada_pki::Result<T> + Send + 'static,
 ) -> Result<T, CaError> {
-    let Ok(Ok(permit)) = tokio::time::timeout(PERMIT_TIMEOUT, KEYS.acquire()).await else {
+    let turn = KEYS.acquire(Holder::current());
+    let Ok(permit) = tokio::time::timeout(PERMIT_TIMEOUT, turn).await else {
         return Err(CaError::Busy);
     };
     let job = move || {

@@ -7,6 +7,7 @@ use ikada_ca::{
     mesh_ca,
 };
 use ikada_pki::{Ca, ExternalLeaf, LeafFlaw, PemPair};
+use ikada_shares::{Holder, Pool};
 use ikada_world::World;
 use std::{
     sync::Arc,
@@ -167,6 +168,9 @@ pub(crate) async fn intermediate(
     })
 }
 
+/// The trials at a time. Each generates a key, and may wait for a CA that its writer has chosen.
+static TRIALS: Pool = Pool::with_share(64, 2);
+
 /// Why an external CA has failed its trial.
 #[derive(Debug, thiserror::Error)]
 pub enum TrialError {
@@ -183,6 +187,7 @@ pub enum TrialError {
 ///
 /// It asks for the real lifetime, which a CA may refuse. The key is dropped.
 pub async fn trial(world: &World, external: &External) -> Result<String, TrialError> {
+    let _turn = TRIALS.acquire(Holder::current()).await;
     let ca = client(world, external)?;
     let root = root(&*ca, timeout(external)).await?;
     match external.backend.intermediate() {

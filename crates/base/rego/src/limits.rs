@@ -4,13 +4,11 @@
 //! much more than they get are charged before they run, and [`Metered`] holds a thread that has too
 //! much memory until its time is up.
 
+use ikada_shares::{Holder, Pool};
 use std::{
     alloc::{GlobalAlloc, Layout, System},
     cell::Cell,
-    sync::{
-        atomic::{AtomicUsize, Ordering},
-        mpsc,
-    },
+    sync::mpsc,
     thread,
     time::{Duration, Instant},
 };
@@ -24,8 +22,8 @@ pub const STACK_BYTES: usize = 32 << 20;
 
 /// How long [`isolated`] waits.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The most threads of [`isolated`].
-const MAX_THREADS: usize = 16;
+/// The threads of [`isolated`].
+static THREADS: Pool = Pool::new(16);
 
 #[derive(Clone, Copy)]
 struct Budget {
@@ -121,26 +119,19 @@ pub enum IsolationError {
 /// not end keeps one of a few threads.
 ///
 /// # Errors
-/// The work took too long or panicked, or all threads are in use.
+/// The work took too long or panicked, or the current [`Holder`] may have no further thread.
 pub fn isolated<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, IsolationError> {
-    static THREADS: AtomicUsize = AtomicUsize::new(0);
-    struct Turn;
-    impl Drop for Turn {
-        fn drop(&mut self) {
-            THREADS.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-    let running = THREADS.fetch_add(1, Ordering::Relaxed);
-    let turn = Turn;
-    if running >= MAX_THREADS {
-        return Err(IsolationError::Busy);
-    }
+    let turn = THREADS
+        .try_acquire(Holder::current())
+        .map_err(|_| IsolationError::Busy)?;
     let (sender, result) = mpsc::channel();
     let run = move || {
-        let _turn = turn;
-        drop(sender.send(work()));
+        let outcome = work();
+        // The caller's next work must find this thread free.
+        drop(turn);
+        drop(sender.send(outcome));
     };
     thread::Builder::new()
         .name("rego".to_owned())

@@ -2,6 +2,7 @@
 //! it. Nearly all requests are small and never touch it.
 
 use crate::cost;
+use ikada_shares::{Holder, Permit, Pool, spawn_blocking};
 use std::{
     sync::{
         Arc,
@@ -12,7 +13,6 @@ use std::{
 use tokio::{
     runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore},
-    task::spawn_blocking,
     time::{Instant, timeout},
 };
 
@@ -43,8 +43,8 @@ pub struct Load(Arc<Pools>);
 
 #[derive(Debug)]
 struct Pools {
-    read: Arc<Semaphore>,
-    work: Arc<Semaphore>,
+    read: Pool,
+    work: Pool,
     unauthenticated: Arc<Semaphore>,
     /// The number of requests that wait for room to be received.
     waiting: AtomicUsize,
@@ -52,11 +52,10 @@ struct Pools {
 
 impl Default for Pools {
     fn default() -> Self {
-        let pool = |permits| Arc::new(Semaphore::new(permits));
         Pools {
-            read: pool(READ / UNIT),
-            work: pool(WORK / UNIT),
-            unauthenticated: pool(UNAUTHENTICATED_CALLERS),
+            read: Pool::new(READ / UNIT),
+            work: Pool::new(WORK / UNIT),
+            unauthenticated: Arc::new(Semaphore::new(UNAUTHENTICATED_CALLERS)),
             waiting: AtomicUsize::new(0),
         }
     }
@@ -65,7 +64,7 @@ impl Default for Pools {
 /// The reservation of a request that is being received.
 #[derive(Debug)]
 pub(crate) struct Room {
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
     bytes: usize,
     since: Instant,
     load: Load,
@@ -90,19 +89,12 @@ impl Room {
 
 /// The reservation of a request that is being decoded and processed.
 #[derive(Debug)]
-pub(crate) struct Charge(OwnedSemaphorePermit);
+pub(crate) struct Charge(Permit);
 
 impl Charge {
     /// Raises the reservation to `bytes` if the budget has them now.
     pub fn try_raise_to(&mut self, bytes: usize) -> bool {
-        let missing = units(bytes, WORK)
-            .saturating_sub(u32::try_from(self.0.num_permits()).unwrap_or(u32::MAX));
-        self.0
-            .semaphore()
-            .clone()
-            .try_acquire_many_owned(missing)
-            .map(|more| self.0.merge(more))
-            .is_ok()
+        self.0.try_raise_to(units(bytes, WORK))
     }
 }
 
@@ -128,20 +120,14 @@ impl Drop for Waiting<'_> {
 pub struct Busy;
 
 /// A request that is larger than the pool takes all of it, and so runs alone.
-fn units(bytes: usize, pool: usize) -> u32 {
-    u32::try_from(bytes.min(pool).div_ceil(UNIT)).unwrap_or(u32::MAX)
+fn units(bytes: usize, pool: usize) -> usize {
+    bytes.min(pool).div_ceil(UNIT)
 }
 
-async fn take(
-    from: &Arc<Semaphore>,
-    units: u32,
-    wait: Duration,
-) -> Result<OwnedSemaphorePermit, Busy> {
-    timeout(wait, from.clone().acquire_many_owned(units))
+async fn take(from: &Pool, units: usize, wait: Duration) -> Result<Permit, Busy> {
+    timeout(wait, from.acquire_many(Holder::current(), units))
         .await
-        .ok()
-        .and_then(Result::ok)
-        .ok_or(Busy)
+        .map_err(|_| Busy)
 }
 
 impl Load {
@@ -244,6 +230,15 @@ mod tests {
         assert_eq!(load.room(1, WAIT).await.err(), Some(Busy));
         drop(held);
         assert!(load.room(1, WAIT).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_user_leaves_room_for_the_others() {
+        let load = Load::default();
+        let room = |user: &str| Holder::Tenant(user.into()).scope(load.room(READ / 4, WAIT));
+        let _held = room("eve").await.unwrap();
+        assert_eq!(room("eve").await.err(), Some(Busy));
+        assert!(room("jane").await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]

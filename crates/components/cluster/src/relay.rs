@@ -3,12 +3,13 @@
 
 use crate::{ClusterNode, context::Relay};
 use ikada_model::Timestamp;
+use ikada_shares::{Holder, Pool};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
-use tokio::{sync::Semaphore, task::JoinSet};
+use tokio::task::JoinSet;
 
 /// Questions on their way at a time: half of the calls that a node takes, so that the cluster's own
 /// get through.
-static QUESTIONS: Semaphore = Semaphore::const_new(4);
+static QUESTIONS: Pool = Pool::with_share(4, 3);
 
 /// A member's answer to a relayed question.
 pub struct RelayedAnswer {
@@ -72,7 +73,7 @@ impl ClusterNode {
     /// Asks all other members at once; the answer of the first that has one in time.
     pub async fn ask_others(&self, question: &[u8], within: Duration) -> Option<Vec<u8>> {
         let first = async {
-            let _turn = QUESTIONS.acquire().await.ok()?;
+            let _turn = QUESTIONS.acquire(Holder::current()).await;
             let mut calls = JoinSet::new();
             for member in self
                 .shared

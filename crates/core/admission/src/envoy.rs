@@ -7,12 +7,12 @@
 use crate::{AdmissionError, native};
 use ikada_envoy::trial;
 use ikada_model::{Json, Kind, Violation};
+use ikada_shares::{Holder, Pool};
 use serde_json::Value;
 use std::sync::{Mutex, PoisonError};
-use tokio::sync::Semaphore;
 
 /// Checks for clients.
-static WRITES: Semaphore = Semaphore::const_new(2);
+static WRITES: Pool = Pool::new(2);
 /// Checks for other control planes.
 static SYNCS: Mutex<()> = Mutex::new(());
 
@@ -60,7 +60,7 @@ pub(crate) async fn check(kind: Kind, spec: &Json) -> Result<(), AdmissionError>
     if !is_needed(kind, spec) {
         return Ok(());
     }
-    let turn = WRITES.acquire().await;
+    let turn = WRITES.acquire(Holder::current()).await;
     let spec = spec.clone();
     let work = move || {
         // The turn lasts as long as the work, also when the client has gone.
@@ -74,7 +74,7 @@ pub(crate) async fn check(kind: Kind, spec: &Json) -> Result<(), AdmissionError>
         )]
     };
     verdict(
-        tokio::task::spawn_blocking(work)
+        ikada_shares::spawn_blocking(work)
             .await
             .unwrap_or_else(failed),
     )

@@ -9,6 +9,7 @@ use ikada_model::{
 };
 use ikada_policy::{legacy, selection};
 use ikada_rego::{OtherPackages, Program, isolated};
+use ikada_shares::{Holder, Pool};
 use ikada_world::World;
 use std::collections::BTreeSet;
 
@@ -19,6 +20,9 @@ const NAMED: usize = 5;
 const MAX_TRIALS: usize = 8;
 /// The most pairs of a proxy and another policy that are matched for one write.
 const MAX_MATCHES: usize = 20_000;
+
+/// The writes that compile. They wait here, because [`isolated`] rejects what exceeds a share.
+static WRITES: Pool = Pool::with_share(16, 1);
 
 /// The modules of one policy that are compiled together, each with its field.
 pub(crate) struct Trial {
@@ -200,6 +204,20 @@ pub(crate) fn trials(
         }));
     }
     Ok(all)
+}
+
+/// Runs [`compile`] away from the threads that serve requests.
+pub(crate) async fn check(trials: Vec<Trial>) -> Result<(), AdmissionError> {
+    let turn = WRITES.acquire(Holder::current()).await;
+    let work = move || {
+        let _turn = turn;
+        compile(trials)
+    };
+    ikada_shares::spawn_blocking(work)
+        .await
+        .map_err(|error| AdmissionError::Failed(error.to_string()))?
+        .map(drop)
+        .map_err(|violation| AdmissionError::Invalid(vec![violation]))
 }
 
 /// Compiles, which may take seconds. It returns the deciding packages that have no rule `allow`.

@@ -279,10 +279,7 @@ impl<'a> Candidate<'a> {
         }
         let trials = self.draft.rego_trials()?;
         if !trials.is_empty() {
-            let compiled = tokio::task::spawn_blocking(|| crate::opa::compile(trials))
-                .await
-                .map_err(|e| AdmissionError::Failed(e.to_string()))?;
-            compiled.map_err(|violation| AdmissionError::Invalid(vec![violation]))?;
+            crate::opa::check(trials).await?;
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ use ikada_dp_common::{
     grpc::{self, Code},
     net::{collect, within},
 };
+use ikada_shares::{Holder, Pool};
 use prost::Message;
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -24,6 +25,9 @@ const MAX_MESSAGE: usize = 256 << 10;
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection may have this many concurrent requests.
 const MAX_STREAMS: u32 = 1024;
+
+/// The open requests of each SPIFFE ID. The local Envoy passes on 1,024 at a time for all callers.
+static REQUESTS: Pool = Pool::per_tenant(512);
 
 #[derive(Clone, PartialEq, Message)]
 struct HealthCheckResponse {
@@ -124,10 +128,19 @@ async fn call(
     let caller = head
         .headers
         .get("x-forwarded-client-cert")
-        .and_then(|value| value.to_str().ok());
-    let caller = caller
-        .filter(|header| question::identities(header).next().is_some())
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    let identity = question::identities(caller)
+        .next()
         .ok_or((Code::Unauthenticated, "the service needs mTLS"))?;
+    let _permit = REQUESTS
+        .try_acquire(Holder::Tenant(identity.into()))
+        .map_err(|_| {
+            (
+                Code::ResourceExhausted,
+                "the caller has too many open requests",
+            )
+        })?;
     let body = within(READ_TIMEOUT, collect(body, MAX_MESSAGE))
         .await
         .map_err(|_| {

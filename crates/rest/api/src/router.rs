@@ -179,7 +179,9 @@ async fn answer(state: Arc<ApiState>, request: Request) -> Response {
         awaited: None,
     };
     // Every response leaves here, so no endpoint has to think of revoked tokens or of keys.
-    let mut response = serve(call, body)
+    let mut response = caller
+        .holder()
+        .scope(serve(call, body))
         .await
         .unwrap_or_else(IntoResponse::into_response);
     if let Some(credential) = credential.filter(|_| endpoint.method.is_safe()) {

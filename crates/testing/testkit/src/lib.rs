@@ -20,6 +20,8 @@ pub mod exceptions;
 mod layers;
 #[cfg(test)]
 mod platforms;
+#[cfg(test)]
+mod pools;
 mod ports;
 
 pub use ports::free_port;

@@ -6,6 +6,7 @@ use ikada_envoy::{
     Generated, ProxyContext, ProxyMetadata, ProxySecrets, config_view, generate, json_patch_diff,
 };
 use ikada_model::{Kind, Resource};
+use ikada_shares::Holder;
 use ikada_world::World;
 use serde_json::Value;
 use std::sync::Arc;
@@ -110,13 +111,7 @@ impl Proxies {
         shadow: bool,
         include_diff: bool,
     ) -> Result<Value, InspectError> {
-        let permit = self
-            .configure
-            .inspections
-            .clone()
-            .acquire_owned()
-            .await
-            .map_err(|e| InspectError::Failed(e.to_string()))?;
+        let permit = self.configure.inspections.acquire(Holder::current()).await;
         let proxies = self.clone();
         let mesh = mesh.to_owned();
         let name = name.to_owned();

@@ -15,10 +15,11 @@ pub(crate) mod reconcile;
 use crate::certificates::CertificateError;
 use arc_swap::ArcSwap;
 use ikada_envoy::{GenerateError, Memo, Settings};
+use ikada_shares::Pool;
 use ikada_xds::{Interner, MissingEndpoints};
 use parking_lot::Mutex;
 use std::sync::{Arc, atomic::AtomicUsize};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 /// Why a proxy gets no new configuration. Users see the text as `lastError` in its insight.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +59,7 @@ pub(crate) struct Configure {
     pub(super) interner: Interner,
     /// Limits the generations for `_config`, because anybody may ask for one and they share the
     /// threads with proxies and the store.
-    pub(super) inspections: Arc<Semaphore>,
+    pub(super) inspections: Pool,
 }
 
 impl Configure {
@@ -79,7 +80,7 @@ impl Configure {
             wake: Notify::new(),
             looked_up: Notify::new(),
             interner: Interner::default(),
-            inspections: Arc::new(Semaphore::new(2)),
+            inspections: Pool::new(2),
         }
     }
 }

@@ -9,6 +9,7 @@ use hyper_util::rt::TokioIo;
 use ikada_api::{EnvoyError, EnvoyPage, EnvoyQuestion, Envoys};
 use ikada_model::{Kind, Resource};
 use ikada_pki::{Ca, PemPair, certificates_der, parse_certificate, private_key_der};
+use ikada_shares::{Holder, Pool};
 use ikada_world::{Replicator, World, secrets};
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -21,7 +22,6 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    sync::Semaphore,
 };
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
@@ -34,6 +34,8 @@ const MAX_PAGE: usize = 64 << 20;
 const MAX_SERVER_INFO: usize = 2 << 20;
 /// Calls at a time.
 const CALLS: usize = 4;
+/// A watched write reads this many proxies at a time.
+const CALLS_OF_USER: usize = 3;
 
 /// The Envoys of this zone.
 pub struct LocalEnvoys {
@@ -42,7 +44,7 @@ pub struct LocalEnvoys {
     default_port: u32,
     /// With the version of the CA that it is of.
     tls: Mutex<Option<(u64, TlsConnector)>>,
-    calls: Arc<Semaphore>,
+    calls: Pool,
 }
 
 /// The page with only the statistics of traffic. For a proxy that can reach 1,000 services, the
@@ -161,7 +163,7 @@ impl LocalEnvoys {
             store,
             default_port,
             tls: Mutex::default(),
-            calls: Arc::new(Semaphore::new(CALLS)),
+            calls: Pool::with_share(CALLS, CALLS_OF_USER),
         })
     }
 
@@ -252,9 +254,9 @@ impl LocalEnvoys {
 
     async fn page(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>> {
         let (host, port) = self.address(proxy)?;
-        let turn = tokio::time::timeout(ENVOY_TIMEOUT, self.calls.clone().acquire_owned())
+        let turn = tokio::time::timeout(ENVOY_TIMEOUT, self.calls.acquire(Holder::current()))
             .await
-            .context("too many Envoy admin requests are in progress; try again")??;
+            .context("too many Envoy admin requests are in progress; try again")?;
         let page = tokio::time::timeout(
             ENVOY_TIMEOUT,
             self.fetch(proxy, (&host, port), target(question)),

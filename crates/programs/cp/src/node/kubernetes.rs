@@ -17,15 +17,15 @@ use ikada_k8s::{
 };
 use ikada_model::Key;
 use ikada_request_budget::{Load, read_body};
+use ikada_shares::{Holder, Pool};
 use ikada_world::World;
-use parking_lot::Mutex;
+use serde::Deserialize;
 use std::{
-    collections::HashMap,
     net::{IpAddr, Ipv4Addr},
-    sync::{Arc, Weak},
+    sync::Arc,
     time::Duration,
 };
-use tokio::{net::TcpListener, sync::Semaphore, time::timeout};
+use tokio::{net::TcpListener, time::timeout};
 
 const TEXT: &str = "text/plain; charset=utf-8";
 /// A review has the old and the new object, and the API server takes 3 MiB for each.
@@ -37,34 +37,45 @@ const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
 const REVIEWS: usize = 64;
 /// Reviews at a time for one address. The webhooks fail closed, so one Pod that took all turns
 /// would keep the others from starting.
-const REVIEWS_PER_ADDRESS: usize = 16;
+const REVIEWS_PER_ADDRESS: usize = 32;
+/// Reviews at a time for one namespace. Those of all tenants come from the API server's address.
+const REVIEWS_PER_NAMESPACE: usize = 16;
+/// The requests of one address that are being read, wait or run.
+const OPEN_PER_ADDRESS: usize = 512;
+/// The same for one namespace.
+const OPEN_PER_NAMESPACE: usize = 256;
 const TIMEOUTS: Timeouts = Timeouts {
     idle: Duration::from_secs(120),
     write: REVIEW_TIMEOUT,
 };
 
+/// The part of an AdmissionReview that tells whose share it takes.
+#[derive(Default, Deserialize)]
+struct Review {
+    request: ReviewRequest,
+}
+
+#[derive(Default, Deserialize)]
+struct ReviewRequest {
+    namespace: String,
+}
+
+/// Anybody can name any namespace, so a namespace has its own share for each address. The objects
+/// without a namespace have one together.
+fn tenant_of(address: IpAddr, body: &[u8]) -> Holder {
+    let review: Review = serde_json::from_slice(body).unwrap_or_default();
+    Holder::Tenant(format!("{address} {:.63}", review.request.namespace).into())
+}
+
 struct WebhookServer {
     runtime: Arc<Runtime>,
     load: Load,
-    reviews: Semaphore,
-    /// The turns of each address that has a request open.
-    shares: Mutex<HashMap<IpAddr, Weak<Semaphore>>>,
+    open: Pool,
+    namespaces: Pool,
+    reviews: Pool,
 }
 
 impl WebhookServer {
-    fn share_of(&self, address: IpAddr) -> Arc<Semaphore> {
-        let mut shares = self.shares.lock();
-        shares
-            .get(&address)
-            .and_then(Weak::upgrade)
-            .unwrap_or_else(|| {
-                let share = Arc::new(Semaphore::new(REVIEWS_PER_ADDRESS));
-                shares.retain(|_, share| share.strong_count() > 0);
-                shares.insert(address, Arc::downgrade(&share));
-                share
-            })
-    }
-
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Reply {
         let (parts, body) = request.into_parts();
         let Some(webhook) = Webhook::at(parts.uri.path()) else {
@@ -84,21 +95,28 @@ impl WebhookServer {
                 "too many reviews are waiting\n",
             )
         };
-        let share = self.share_of(
-            parts
-                .extensions
-                .get::<Peer>()
-                .map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip()),
-        );
-        let Ok(Ok(_own_turn)) = timeout(REVIEW_TIMEOUT, share.acquire()).await else {
+        let address: IpAddr = parts
+            .extensions
+            .get::<Peer>()
+            .map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.address.ip());
+        let sender = Holder::Tenant(address.to_string().into());
+        let Ok(_open) = timeout(REVIEW_TIMEOUT, self.open.acquire(sender.clone())).await else {
             return busy();
         };
-        let received =
-            match read_body(&self.load, &parts.headers, body, MAX_BODY, REVIEW_TIMEOUT).await {
-                Ok(received) => received,
-                Err(error) => return reply(error.status(), TEXT, format!("{error}\n")),
-            };
-        let Ok(Ok(_turn)) = timeout(REVIEW_TIMEOUT, self.reviews.acquire()).await else {
+        let read = read_body(&self.load, &parts.headers, body, MAX_BODY, REVIEW_TIMEOUT);
+        let received = match sender.clone().scope(read).await {
+            Ok(received) => received,
+            Err(error) => return reply(error.status(), TEXT, format!("{error}\n")),
+        };
+        let tenant = tenant_of(address, &received.bytes);
+        if self.namespaces.demand(&tenant) >= OPEN_PER_NAMESPACE {
+            return busy();
+        }
+        let turns = async {
+            let of_namespace = self.namespaces.acquire(tenant.clone()).await;
+            [of_namespace, self.reviews.acquire(sender).await]
+        };
+        let Ok(_turns) = timeout(REVIEW_TIMEOUT, turns).await else {
             return busy();
         };
         let runtime = self.runtime.clone();
@@ -111,7 +129,8 @@ impl WebhookServer {
                     .to_string(),
             )
         };
-        match self.load.work(&received.bytes, Box::pin(reviewed)).await {
+        let work = self.load.work(&received.bytes, Box::pin(reviewed));
+        match tenant.scope(work).await {
             Ok(Some(answer)) => reply(StatusCode::OK, "application/json", answer),
             Ok(None) => reply(
                 StatusCode::BAD_REQUEST,
@@ -243,8 +262,9 @@ impl Node {
         let server = Arc::new(WebhookServer {
             runtime,
             load: self.load.clone(),
-            reviews: Semaphore::new(REVIEWS),
-            shares: Mutex::default(),
+            open: Pool::per_tenant(OPEN_PER_ADDRESS),
+            namespaces: Pool::per_tenant(REVIEWS_PER_NAMESPACE),
+            reviews: Pool::with_share(REVIEWS, REVIEWS_PER_ADDRESS),
         });
         let served = listen::serve(
             listener,

@@ -3,7 +3,7 @@
 
 use crate::base::{
     audit,
-    auth::{Action, User, Verb},
+    auth::{Action, AnonymousAccess, User, Verb},
     error::{ApiError, Parameter},
     observer::RequestObserver,
     origin::{self, OverSocket},
@@ -17,6 +17,7 @@ use ikada_access::{
     rbac::Rights,
 };
 use ikada_model::{Key, Kind, Resource};
+use ikada_shares::Holder;
 use ikada_trace::{SpanContext, Tracer};
 use ikada_world::{
     Applied, Author, Command, CommandId, Op, ProposeError, Reason, Rejection, World,
@@ -225,13 +226,22 @@ impl Caller {
         });
     }
 
-    /// Who waits in a [`FairQueue`](crate::base::fair_queue::FairQueue). Anonymous callers differ
-    /// by their addresses.
-    pub(crate) fn queue_name(&self) -> String {
-        if *self.user == User::anonymous() {
-            self.address()
+    /// Whose share of the node's pools the request takes. Anonymous callers differ by their
+    /// addresses.
+    pub(crate) fn holder(&self) -> Holder {
+        let options = &self.state.options;
+        let is_open = options.rbac.is_none() && options.anonymous_access == AnonymousAccess::Write;
+        let is_anonymous = *self.user == User::anonymous();
+        let name = match self.request.address {
+            Some(address) if is_anonymous => Holder::name_of(address),
+            _ => format!("user {}", self.user.name).into(),
+        };
+        if self.may(Action::Cluster) {
+            Holder::Administrator(name)
+        } else if is_anonymous && is_open {
+            Holder::Unconfined(name)
         } else {
-            format!("user {}", self.user.name)
+            Holder::Tenant(name)
         }
     }
 

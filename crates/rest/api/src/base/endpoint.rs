@@ -250,7 +250,7 @@ impl Endpoint {
                 } else {
                     call.endpoint.runs
                 };
-                let caller = call.caller.queue_name();
+                let caller = call.caller.holder();
                 let work = move || handler(&call, &call.world()).map(Reply::into_response);
                 match cost {
                     Cost::Small => work(),

@@ -4,11 +4,12 @@
 use crate::base::{error::ApiError, interest::Interest};
 use http::StatusCode;
 use ikada_model::Resource;
+use ikada_shares::{Full, Holder, Permit, Pool};
 use ikada_world::{ChangeSet, Happened, History, HistoryLimits, Replicator};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::{
-    sync::{Notify, OwnedSemaphorePermit, Semaphore, broadcast},
+    sync::{Notify, broadcast},
     task::JoinHandle,
 };
 
@@ -60,8 +61,7 @@ impl Inner {
 pub struct Feed {
     inner: Arc<Mutex<Inner>>,
     task: JoinHandle<()>,
-    slots: Arc<Semaphore>,
-    limit: usize,
+    slots: Pool,
 }
 
 impl Drop for Feed {
@@ -111,20 +111,22 @@ impl Feed {
         Arc::new(Feed {
             inner,
             task,
-            slots: Arc::new(Semaphore::new(limit)),
-            limit,
+            slots: Pool::new(limit),
         })
     }
     /// A place to wait, until it is dropped.
     ///
     /// # Errors
-    /// 429 when all are taken.
-    pub fn slot(&self) -> Result<OwnedSemaphorePermit, ApiError> {
-        self.slots.clone().try_acquire_owned().map_err(|_| {
+    /// 429 when all are taken, or the caller's share of them.
+    pub fn slot(&self) -> Result<Permit, ApiError> {
+        self.slots.try_acquire(Holder::current()).map_err(|full| {
+            let (count, owner) = match full {
+                Full::Share(count) => (count, "one user"),
+                Full::Pool(count) => (count, "this node"),
+            };
             let detail = format!(
-                "{} requests wait for changes already, which is the limit of this node: try again \
-                 later, or ask another node",
-                self.limit
+                "{count} requests wait for changes already, which is the limit of {owner}: try \
+                 again later, or ask another node"
             );
             ApiError::new(
                 StatusCode::TOO_MANY_REQUESTS,

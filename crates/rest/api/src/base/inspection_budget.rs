@@ -8,6 +8,7 @@ use crate::base::{
 };
 use http::StatusCode;
 use ikada_policy::budget::{self, Limits};
+use ikada_shares::Holder;
 use serde_json::Value;
 use std::io;
 
@@ -15,7 +16,7 @@ static QUEUE: FairQueue = FairQueue::new(2, 4096);
 
 /// Builds an answer within the budget, away from the threads that serve requests.
 pub async fn run<T: Send + 'static>(
-    caller: String,
+    caller: Holder,
     build: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
     QUEUE

@@ -22,7 +22,7 @@ async fn read_one(envoys: Arc<dyn Envoys>, index: usize, proxy: Arc<Resource>) -
         .await
     {
         Ok(Ok(page)) => {
-            tokio::task::spawn_blocking(move || ProxyStats::parse(&String::from_utf8_lossy(&page)))
+            ikada_shares::spawn_blocking(move || ProxyStats::parse(&String::from_utf8_lossy(&page)))
                 .await
                 .map_err(|error| StatsError::Request(error.into()))
         }

@@ -5,6 +5,7 @@
 
 use ikada_api_types::protection::{ProtectionChange, Unexamined};
 use ikada_explain::Explainer;
+use ikada_shares::{Holder, Pool, spawn_blocking};
 use ikada_world::World;
 use parking_lot::Mutex;
 use std::{
@@ -12,7 +13,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 
 /// How long one write is examined.
 pub const TIME_LIMIT: Duration = Duration::from_secs(1);
@@ -58,14 +59,14 @@ type SharedAllowance = Arc<tokio::sync::Mutex<Allowance>>;
 
 /// Examines the writes of one server.
 pub struct WriteExaminer {
-    workers: Arc<Semaphore>,
-    writers: Mutex<HashMap<String, SharedAllowance>>,
+    workers: Pool,
+    writers: Mutex<HashMap<Holder, SharedAllowance>>,
 }
 
 impl Default for WriteExaminer {
     fn default() -> Self {
         WriteExaminer {
-            workers: Arc::new(Semaphore::new(WORKERS)),
+            workers: Pool::new(WORKERS),
             writers: Mutex::default(),
         }
     }
@@ -76,7 +77,7 @@ impl WriteExaminer {
     /// entry without a mesh.
     pub async fn examine(
         &self,
-        writer: String,
+        writer: Holder,
         explainer: Explainer,
         before: World,
         after: World,
@@ -100,14 +101,14 @@ impl WriteExaminer {
 
     async fn run(
         &self,
-        writer: String,
+        writer: Holder,
         work: impl FnOnce() -> ProtectionChange + Send + 'static,
     ) -> Result<ProtectionChange, Skipped> {
-        let mut allowance = self.allowance_of(writer)?.lock_owned().await;
+        let mut allowance = self.allowance_of(writer.clone())?.lock_owned().await;
         if allowance.is_used_up(Instant::now()) {
             return Err(Skipped::TooManyWrites);
         }
-        let worker = self.workers.clone().acquire_owned().await;
+        let worker = self.workers.acquire(writer).await;
         let charged = move || {
             // The turn lasts as long as the work, even if nobody waits for it any more.
             let _worker = worker;
@@ -119,7 +120,7 @@ impl WriteExaminer {
         spawn_blocking(charged).await.or(Err(Skipped::Failed))
     }
 
-    fn allowance_of(&self, writer: String) -> Result<SharedAllowance, Skipped> {
+    fn allowance_of(&self, writer: Holder) -> Result<SharedAllowance, Skipped> {
         let now = Instant::now();
         let mut writers = self.writers.lock();
         if let Some(allowance) = writers.get(&writer) {
@@ -155,13 +156,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_writer_without_an_allowance_gets_an_unknown_answer() {
         let examiner = WriteExaminer::default();
-        let allowance = examiner.allowance_of("eve".to_owned()).unwrap();
+        let allowance = examiner.allowance_of(Holder::Tenant("eve".into())).unwrap();
         allowance.lock().await.charge(Instant::now(), BURST * 1000);
         drop(allowance);
         for (writer, unknown) in [("jane", 0), ("eve", 1)] {
             let explainer = Explainer::default();
             let change = examiner
-                .examine(writer.to_owned(), explainer, World::empty(), World::empty())
+                .examine(
+                    Holder::Tenant(writer.into()),
+                    explainer,
+                    World::empty(),
+                    World::empty(),
+                )
                 .await;
             assert_eq!(change.unknown.len(), unknown, "{writer}");
         }

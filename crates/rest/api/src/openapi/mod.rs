@@ -203,7 +203,7 @@ pub(crate) async fn answer(call: Call) -> Result<Prepared<Json<Map<String, Value
         .trim_end_matches('/');
     let servers = json!([{"url": if url.is_empty() { "/" } else { url }}]);
     let write = move || format!("{{\"servers\":{servers},{}", TEXT.trim_start_matches('{'));
-    let text = tokio::task::spawn_blocking(write)
+    let text = ikada_shares::spawn_blocking(write)
         .await
         .map_err(|e| ApiError::internal(title::GET, e))?;
     Ok(body::with_type(StatusCode::OK, "application/json", text).into())

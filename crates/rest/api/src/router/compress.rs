@@ -90,7 +90,7 @@ pub async fn response(response: Response) -> Response {
     }
     let (mut head, body) = response.into_parts();
     let encoded = match axum::body::to_bytes(body, usize::MAX).await {
-        Ok(text) => tokio::task::spawn_blocking(move || gzip(&text).ok_or(text))
+        Ok(text) => ikada_shares::spawn_blocking(move || gzip(&text).ok_or(text))
             .await
             .map_err(|e| ApiError::internal(title::GET, e)),
         Err(e) => Err(ApiError::internal(title::GET, e)),

@@ -64,7 +64,7 @@ pub async fn response(
     };
     let redacted = match axum::body::to_bytes(body, usize::MAX).await {
         Ok(text) if text.len() <= LARGE_BODY => Ok(whole(text)),
-        Ok(text) => tokio::task::spawn_blocking(move || whole(text))
+        Ok(text) => ikada_shares::spawn_blocking(move || whole(text))
             .await
             .map_err(|e| ApiError::internal(title::GET, e)),
         Err(e) => Err(ApiError::internal(title::GET, e)),

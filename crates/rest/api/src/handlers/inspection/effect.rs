@@ -6,10 +6,7 @@
 
 use crate::{
     base::{
-        admission::shown_to,
-        call::Call,
-        error::{ApiError, title},
-        reply::Json,
+        admission::shown_to, call::Call, error::ApiError, fair_queue::FairQueue, reply::Json,
         require::require_mesh,
     },
     handlers::inspection::{gaps, inspect::find},
@@ -25,13 +22,12 @@ use ikada_model::{Kind, Labels, Resource};
 use ikada_policy::{effect::Idle, no_effect};
 use ikada_world::World;
 use std::time::{Duration, Instant};
-use tokio::sync::Semaphore;
 
 /// How long a list checks further policies. Each check may go through all proxies of the mesh.
 const LIST_TIME: Duration = Duration::from_secs(3);
 
 /// One list is computed at a time.
-static LISTING: Semaphore = Semaphore::const_new(1);
+static LISTING: FairQueue = FairQueue::new(1, 64);
 
 /// Whether resources of this kind have an `_effect`.
 pub fn is_checked(kind: Kind) -> bool {
@@ -64,16 +60,12 @@ pub async fn of_mesh(call: Call) -> Result<Json<IneffectivePolicies>, ApiError> 
             "bad request: \"type\" must be a type of policy, such as MeshTimeout",
         ));
     }
-    let turn = LISTING.acquire().await;
-    let work = move || {
-        // The turn lasts as long as the work, even if the client has gone.
-        let _turn = turn;
-        ineffective(&call, &world, kinds)
-    };
-    tokio::task::spawn_blocking(work)
+    LISTING
+        .run(call.caller.holder(), move |_| {
+            ineffective(&call, &world, kinds)
+        })
         .await
         .map(Json)
-        .map_err(|e| ApiError::internal(title::GET, e))
 }
 
 fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectivePolicies {

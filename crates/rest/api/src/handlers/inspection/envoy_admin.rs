@@ -9,9 +9,13 @@ use crate::base::{
 };
 use http::StatusCode;
 use ikada_model::{Kind, Mode, labels::ORIGIN};
+use ikada_shares::Pool;
 use serde_json::json;
 
 pub(super) const TITLE: &str = "Could not execute admin operation";
+
+/// A zone makes few calls to Envoys at a time, and does not know which user of the global asks.
+static REQUESTS: Pool = Pool::per_tenant(2);
 
 /// A page of Envoy's admin interface, as JSON or as text.
 pub struct AdminPage;
@@ -97,6 +101,7 @@ pub(super) async fn read(call: &Call, question: EnvoyQuestion) -> Result<Vec<u8>
     } else {
         StatusCode::INTERNAL_SERVER_ERROR
     };
+    let _turn = REQUESTS.acquire(call.caller.holder()).await;
     envoys
         .ask(&proxy, question)
         .await

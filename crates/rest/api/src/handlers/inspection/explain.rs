@@ -57,7 +57,7 @@ pub(crate) async fn compute<T: Send + 'static>(
     answer: impl FnOnce(&Call, &Explainer) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
     QUEUE
-        .run(call.caller.queue_name(), move |_| {
+        .run(call.caller.holder(), move |_| {
             answer(&call, &explainer(&call.state))
         })
         .await
@@ -70,7 +70,7 @@ pub(crate) async fn queued<T: Send + 'static>(
 ) -> Result<T, ApiError> {
     let explainer = explainer(&call.state);
     QUEUE
-        .run(call.caller.queue_name(), move |_| work(&explainer))
+        .run(call.caller.holder(), move |_| work(&explainer))
         .await
 }
 
@@ -104,7 +104,7 @@ pub async fn preview(
         .work(&bytes, check)
         .await
         .map_err(ApiError::busy)??;
-    let answer = QUEUE.run(call.caller.queue_name(), move |abandoned| Preview {
+    let answer = QUEUE.run(call.caller.holder(), move |abandoned| Preview {
         resources: shown_items(&call, [&*before, &after], &asked, result.items)
             .into_iter()
             .map(|item| compared(&call, [&*before, &after], item))

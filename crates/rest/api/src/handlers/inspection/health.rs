@@ -58,7 +58,7 @@ pub async fn of_zone_proxies(call: Call) -> Result<Json<MeshHealth>, ApiError> {
 
 async fn surveyed(call: Call, mesh: String) -> Result<Json<MeshHealth>, ApiError> {
     let survey = survey(&call).await?;
-    let answer = QUEUE.run(call.caller.queue_name(), move |_| {
+    let answer = QUEUE.run(call.caller.holder(), move |_| {
         let mesh = survey.meshes.get(&mesh)?;
         let mut unhealthy = Vec::from_iter(
             mesh.unhealthy
@@ -98,7 +98,7 @@ fn selects(world: &World, older: &OlderPolicies<'_>, policy: &Resource, proxy: &
 pub async fn of_policies(call: Call) -> Result<Json<PolicyHealth>, ApiError> {
     require_mesh(&call.world(), Kind::Dataplane, call.target.mesh())?;
     let survey = survey(&call).await?;
-    let answer = QUEUE.run(call.caller.queue_name(), move |abandoned| {
+    let answer = QUEUE.run(call.caller.holder(), move |abandoned| {
         let world = call.world();
         let mesh = call.target.mesh();
         let start = Instant::now();

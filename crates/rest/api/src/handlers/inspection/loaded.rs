@@ -103,7 +103,7 @@ pub async fn answer(call: Call) -> Result<Json<LoadedListeners>, ApiError> {
         },
     )
     .await?;
-    let listeners = tokio::task::spawn_blocking(move || active_listeners(&dump))
+    let listeners = ikada_shares::spawn_blocking(move || active_listeners(&dump))
         .await
         .ok()
         .flatten();

@@ -30,11 +30,11 @@ use ikada_explain::{
     least_privilege::{AllowError, Edits, Options, PlanError, Subject},
 };
 use ikada_model::{Kind, Mode, Resource, labels::ORIGIN, rest};
+use ikada_shares::Pool;
 use ikada_traffic::{Directory, Observed, StatsError};
 use ikada_world::World;
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
-use tokio::sync::Semaphore;
 
 const TITLE: &str = "Could not propose permissions";
 const MIN_OBSERVED_SECONDS: u64 = 3600;
@@ -42,12 +42,12 @@ const MIN_OBSERVED_SECONDS: u64 = 3600;
 const READ_SECONDS: u64 = 30;
 const MAX_READ_SECONDS: u64 = 600;
 
-/// One request of a node reads all proxies at a time.
-struct Readers(Semaphore);
+/// The requests that read all proxies. Each may take minutes, so there is room for a second user.
+struct Readers(Pool);
 
 impl Default for Readers {
     fn default() -> Self {
-        Readers(Semaphore::new(1))
+        Readers(Pool::new(2))
     }
 }
 
@@ -182,7 +182,8 @@ async fn observe(
             "this node is reading the proxies for another request; try again later",
         )
     };
-    let _turn = tokio::time::timeout(Duration::from_secs(READ_SECONDS), readers.0.acquire())
+    let turn = readers.0.acquire(call.caller.holder());
+    let _turn = tokio::time::timeout(Duration::from_secs(READ_SECONDS), turn)
         .await
         .map_err(busy)?;
     let mut readings = proxy_stats::read(envoys, directory, &connected, time_limit);

@@ -99,7 +99,7 @@ pub(crate) async fn answer(
     let admission = Admission::of(&call.state);
     let world = call.state.replicator.world();
     let read = move || validate(admission.context(&world), request);
-    let import = tokio::task::spawn_blocking(read)
+    let import = ikada_shares::spawn_blocking(read)
         .await
         .map_err(|e| ApiError::internal(TITLE, e))??;
     let world = call

@@ -32,7 +32,7 @@ impl Examination {
             |op: &Op| !matches!(op, Op::Require { .. }) && may_change_protection(op.key().kind);
         if ops.iter().any(matters) {
             let examiner = call.state.handler_state::<WriteExaminer>();
-            let writer = call.caller.queue_name();
+            let writer = call.caller.holder();
             let explainer = explainer(&call.state);
             let before = before.clone();
             let entry = EntryMeta {

@@ -11,9 +11,13 @@ use crate::{
 };
 use ikada_api_types::batch::Rollout;
 use ikada_model::{Key, Kind};
+use ikada_shares::Pool;
 
 /// The limit of the parameter `meshes`, in bytes.
 const MAX_MESHES: usize = 8192;
+
+/// Each request takes one of the few calls that this node makes to another at a time.
+static REQUESTS: Pool = Pool::per_tenant(2);
 
 /// `GET /_rollout`
 pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
@@ -31,6 +35,7 @@ pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
         .rollouts
         .as_ref()
         .ok_or_else(|| ApiError::not_implemented(title::GET, "the rollout"))?;
+    let _turn = REQUESTS.acquire(call.caller.holder()).await;
     let mut rollout = source
         .rollout(
             revision,

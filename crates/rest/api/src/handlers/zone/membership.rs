@@ -315,7 +315,7 @@ async fn ensure_signing_key(call: &Call, world: &World) -> Result<(), ApiError> 
     if own > of_global {
         return Ok(());
     }
-    let made = tokio::task::spawn_blocking(generate_signing_key)
+    let made = ikada_shares::spawn_blocking(generate_signing_key)
         .await
         .map_err(|e| ApiError::internal(TITLE, e))?;
     let spec = secrets::spec(made.map_err(|e| ApiError::internal(TITLE, e))?.as_bytes());

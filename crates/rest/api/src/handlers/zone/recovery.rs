@@ -104,7 +104,7 @@ pub async fn synced(state: &ApiState, world: Arc<World>) -> Result<SyncedResourc
         global_cluster_id: global_id(&world).to_owned(),
         items: restore::list(&world, is_global, &skipped),
     };
-    tokio::task::spawn_blocking(list)
+    ikada_shares::spawn_blocking(list)
         .await
         .map_err(|e| ApiError::internal(TITLE, e))
 }
@@ -135,7 +135,7 @@ pub async fn restore(
             .map(|change| restore::operations(cx, change, &skipped))
             .collect::<Result<Vec<_>, _>>()
     };
-    let ops = tokio::task::spawn_blocking(build)
+    let ops = ikada_shares::spawn_blocking(build)
         .await
         .map_err(|e| ApiError::internal(TITLE, e))?
         .map_err(|e| invalid(e.to_string()))?;

@@ -9,11 +9,12 @@ use http::StatusCode;
 use ikada_api_types::service_map::{MapStatistics, NodeKind, ServiceMap, ZoneCoverage};
 use ikada_health::{Survey, zone::ZoneHealth};
 use ikada_model::{Mode, now};
+use ikada_shares::{Holder, Permit, Pool};
 use ikada_traffic::{Directory, Graph, Proxy};
 use ikada_world::World;
 use parking_lot::Mutex;
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet, hash_map::Entry},
     sync::Arc,
     time::Duration,
 };
@@ -50,11 +51,14 @@ struct Viewers {
     /// The last request of a user who may view statistics.
     last_permitted_request: Option<Instant>,
     users: HashSet<String>,
+    /// The collection counts towards the share of its first viewer.
+    _permit: Permit,
 }
 
 /// The collections of one node.
 pub(super) struct ServiceMaps {
     meshes: Mutex<HashMap<String, Viewers>>,
+    collections: Pool,
     /// One mesh at a time does each of these, so that the limits of a collection hold for the node.
     reading: Semaphore,
     computing: Semaphore,
@@ -100,6 +104,7 @@ impl Default for ServiceMaps {
     fn default() -> Self {
         ServiceMaps {
             meshes: Mutex::default(),
+            collections: Pool::new(MAX_MESHES),
             reading: Semaphore::new(1),
             computing: Semaphore::new(1),
             evaluating: Arc::new(Semaphore::new(1)),
@@ -118,13 +123,7 @@ impl ServiceMaps {
     ) -> Result<View, ApiError> {
         let mut meshes = self.meshes.lock();
         meshes.retain(|_, viewers| viewers.latest.has_changed().is_ok());
-        if meshes.len() >= MAX_MESHES && !meshes.contains_key(mesh) {
-            return Err(unavailable(&format!(
-                "the maps of {MAX_MESHES} other meshes are open on this node; close one, or ask \
-                 another node"
-            )));
-        }
-        let viewers = meshes.entry(mesh.to_owned()).or_insert_with(|| {
+        let start = |permit| {
             let (sender, latest) = watch::channel(Latest::default());
             let collection = Collection::new(state.clone(), mesh.to_owned());
             tokio::spawn(
@@ -138,8 +137,21 @@ impl ServiceMaps {
                 last_request: Instant::now(),
                 last_permitted_request: None,
                 users: HashSet::new(),
+                _permit: permit,
             }
-        });
+        };
+        let busy = |full| {
+            unavailable(&format!(
+                "the maps of too many other meshes are open: {full}; close one, or ask another node"
+            ))
+        };
+        let viewers = match meshes.entry(mesh.to_owned()) {
+            Entry::Occupied(open) => open.into_mut(),
+            Entry::Vacant(place) => {
+                let permit = self.collections.try_acquire(Holder::current());
+                place.insert(start(permit.map_err(busy)?))
+            }
+        };
         viewers.last_request = Instant::now();
         let is_new_user = user.is_some_and(|user| !viewers.users.contains(user));
         if let Some(user) = user {
@@ -257,7 +269,7 @@ impl Collection {
             work(&mut self);
             self
         };
-        tokio::task::spawn_blocking(work).await.ok()
+        ikada_shares::spawn_blocking(work).await.ok()
     }
 
     fn zone_of(&self, proxy: &Proxy) -> &str {

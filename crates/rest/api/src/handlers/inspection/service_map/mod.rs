@@ -65,7 +65,7 @@ pub async fn answer(call: Call) -> Result<Prepared<Json<ServiceMap>>, ApiError> 
     }
     let map = view.latest().await?;
     let encoded =
-        tokio::task::spawn_blocking(move || serde_json::to_vec(&selection.of(&map))).await;
+        ikada_shares::spawn_blocking(move || serde_json::to_vec(&selection.of(&map))).await;
     let encoded = encoded
         .map_err(|e| ApiError::internal(title::GET, e))?
         .map_err(|e| ApiError::internal(title::GET, e))?;

@@ -267,9 +267,10 @@ impl Round {
             Err(_) => return (at, Err(ReadError::Timeout(proxy.display_name().to_owned()))),
         };
         self.bytes.fetch_add(page.len(), Ordering::Relaxed);
-        let stats =
-            tokio::task::spawn_blocking(move || ProxyStats::parse(&String::from_utf8_lossy(&page)))
-                .await;
+        let stats = ikada_shares::spawn_blocking(move || {
+            ProxyStats::parse(&String::from_utf8_lossy(&page))
+        })
+        .await;
         (at, stats.map_err(ReadError::from))
     }
 }

@@ -103,7 +103,7 @@ impl Verdicts {
         let paused_until = Arc::new(OnceLock::new());
         self.running = Some(results);
         self.paused_until = Arc::clone(&paused_until);
-        tokio::task::spawn_blocking(move || {
+        ikada_shares::spawn_blocking(move || {
             let started = Instant::now();
             let mut permissions = explainer.permissions(&world);
             for route in stale {

@@ -26,12 +26,13 @@ use ikada_api_types::{
     batch::{BatchRequest, PendingProxy, ProxyState, ResourceId, Rollout, ZoneRolloutState},
     watched_write::{CallCounts, CallVerdict, WatchRequest, WatchState, WatchedCall, WatchedWrite},
 };
+use ikada_shares::Pool;
 use ikada_traffic::MIN_CALLS;
 use ikada_world::World;
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 use tokio::{
-    sync::{Semaphore, watch},
+    sync::watch,
     time::{Instant, sleep, sleep_until},
 };
 use undo::Undo;
@@ -47,11 +48,11 @@ const ROLLOUT_PAUSE: Duration = Duration::from_millis(250);
 /// How long the last event waits for the proxies to acknowledge a rollback.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(10);
 
-struct Slots(Arc<Semaphore>);
+struct Slots(Pool);
 
 impl Default for Slots {
     fn default() -> Self {
-        Slots(Arc::new(Semaphore::new(MAX_WATCHES)))
+        Slots(Pool::new(MAX_WATCHES))
     }
 }
 
@@ -536,18 +537,18 @@ pub async fn post(
         .clone()
         .filter(|_| state.rollouts.is_some())
         .ok_or_else(|| ApiError::not_implemented(TITLE, "a watch"))?;
-    let busy = |_| {
+    let busy = |full| {
         ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             TITLE,
-            format!("this node watches {MAX_WATCHES} other writes; try again later"),
+            format!("too many writes are watched: {full}; try again later"),
         )
     };
+    let holder = call.caller.holder();
     let slot = state
         .handler_state::<Slots>()
         .0
-        .clone()
-        .try_acquire_owned()
+        .try_acquire(holder.clone())
         .map_err(busy)?;
     let calls = Calls::of(&call, envoys, before, checked).await?;
     let (sender, receiver) = watch::channel(WatchedWrite::default());
@@ -563,7 +564,7 @@ pub async fn post(
     tokio::spawn(async move {
         let outcome = state
             .stop
-            .run_until_cancelled(Box::pin(watch.run(request.batch)))
+            .run_until_cancelled(holder.scope(Box::pin(watch.run(request.batch))))
             .await;
         let stopped = || {
             (
