@@ -54,6 +54,13 @@ fn names_a_source(text: &str) -> bool {
     text.contains("inline") || text.contains("insecureInline")
 }
 
+/// JSON may have characters that YAML rejects. The writer of one Rego module could otherwise keep
+/// the Secrets beside it from being found.
+fn embedded_document(text: &str) -> Option<Value> {
+    let yaml = crate::yaml::parse_snippet(text).ok();
+    yaml.or_else(|| serde_json::from_str(text).ok())
+}
+
 /// What stands for a key. Its digest tells the keys of a resource apart, wherever they are moved,
 /// and tells nothing about them: they have too many bits to be guessed.
 pub fn stand_in(key: &str) -> String {
@@ -110,8 +117,8 @@ impl Position {
     /// resources as strings of YAML or JSON.
     pub fn secret_form(self, text: &str) -> Option<Form> {
         self.form.or_else(|| key_in(text)).or_else(|| {
-            let mut document = (!self.is_embedded && names_a_source(text))
-                .then(|| crate::yaml::parse_snippet(text).ok())??;
+            let mut document =
+                (!self.is_embedded && names_a_source(text)).then(|| embedded_document(text))??;
             let mut form = None;
             walk(
                 &mut document,

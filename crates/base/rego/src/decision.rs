@@ -1,5 +1,7 @@
 //! What modules say about a request.
 
+use std::collections::BTreeSet;
+
 /// The answer to a request, with the fields of a result of OPA's Envoy plugin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
@@ -23,6 +25,42 @@ pub struct Decision {
     pub query_to_remove: Vec<String>,
 }
 
+impl Decision {
+    pub(crate) fn denial(status: u16) -> Decision {
+        Decision {
+            status,
+            ..Decision::default()
+        }
+    }
+
+    /// Adds the edits of another package that allows the request.
+    pub(crate) fn add(&mut self, other: Decision) {
+        self.headers.extend(other.headers);
+        self.headers_to_remove.extend(other.headers_to_remove);
+        self.response_headers.extend(other.response_headers);
+        self.query.extend(other.query);
+        self.query_to_remove.extend(other.query_to_remove);
+    }
+
+    /// Adds the edits of a later program, except for the headers and parameters that this decision
+    /// sets or removes.
+    pub(crate) fn add_weaker(&mut self, mut other: Decision) {
+        let is_free = untouched_by(&self.headers, &self.headers_to_remove);
+        other.headers.retain(|(name, _)| is_free(name));
+        other.headers_to_remove.retain(|name| is_free(name));
+        let is_free = untouched_by(&self.query, &self.query_to_remove);
+        other.query.retain(|(name, _)| is_free(name));
+        other.query_to_remove.retain(|name| is_free(name));
+        self.add(other);
+    }
+}
+
+fn untouched_by(set: &[(String, String)], removed: &[String]) -> impl Fn(&str) -> bool + use<> {
+    let names = set.iter().map(|(name, _)| name).chain(removed);
+    let names: BTreeSet<String> = names.map(|name| name.to_ascii_lowercase()).collect();
+    move |name| !names.contains(&name.to_ascii_lowercase())
+}
+
 #[cfg(feature = "evaluator")]
 mod result {
     use super::Decision;
@@ -31,13 +69,6 @@ mod result {
     use serde_json::Value;
 
     impl Decision {
-        pub(crate) fn denial(status: u16) -> Decision {
-            Decision {
-                status,
-                ..Decision::default()
-            }
-        }
-
         /// Reads the value of a rule `allow`.
         pub(crate) fn of(result: &Value) -> Result<Decision, ResultError> {
             if let Value::Bool(allowed) = *result {
@@ -67,15 +98,6 @@ mod result {
                 query: pairs(result, "query_parameters_to_set")?,
                 query_to_remove: texts(result, "query_parameters_to_remove")?,
             })
-        }
-
-        /// Adds the edits of another package that allows the request.
-        pub(crate) fn add(&mut self, other: Decision) {
-            self.headers.extend(other.headers);
-            self.headers_to_remove.extend(other.headers_to_remove);
-            self.response_headers.extend(other.response_headers);
-            self.query.extend(other.query);
-            self.query_to_remove.extend(other.query_to_remove);
         }
     }
 

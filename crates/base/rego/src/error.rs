@@ -25,6 +25,8 @@ pub enum EvaluationError {
     OutOfMemory,
     #[error("the evaluation takes longer than {MAX_TIME:?}")]
     Timeout,
+    #[error("the modules of a policy do not compile")]
+    NotCompiled,
     #[error("{module}, line {line}: {reason}")]
     Rule {
         module: String,

@@ -10,6 +10,7 @@ mod error;
 mod evaluator;
 mod input;
 mod limits;
+mod programs;
 #[cfg(all(test, feature = "evaluator"))]
 mod tests;
 
@@ -19,6 +20,7 @@ pub use error::{DocumentError, EvaluationError, ResultError};
 pub use evaluator::Program;
 pub use input::{Input, Peer, Request};
 pub use limits::{IsolationError, MAX_MEMORY, MAX_TIME, Metered, STACK_BYTES, isolated};
+pub use programs::Programs;
 
 use ikada_model::kinds::mesh_opa::{Document, Module, package_of};
 
@@ -36,8 +38,12 @@ pub struct CompileError {
 }
 
 impl CompileError {
-    /// Adds the name of the module at fault.
-    fn locate(self, modules: &[Module]) -> DocumentError {
+    /// Adds the name of the module at fault. A reason may name any rule or variable of the program,
+    /// and the writers of other policies see it. It is therefore left out beside a Secret.
+    fn locate(mut self, modules: &[Module]) -> DocumentError {
+        if modules.iter().any(|module| module.secret.is_some()) {
+            "it does not compile; apply its policy again to see why".clone_into(&mut self.message);
+        }
         match self.module.and_then(|at| modules.get(at)) {
             Some(module) => DocumentError::Module {
                 name: name_of(module),
@@ -72,32 +78,12 @@ pub enum OtherPackages {
 ///
 /// # Errors
 /// The control plane could not provide the modules, or one of them does not compile.
-pub fn compile(document: &Document, shadow: bool) -> Result<Option<Program>, DocumentError> {
-    let (error, is_asked) = match shadow {
-        true => (
-            &document.shadow_error,
-            document
-                .modules
-                .iter()
-                .any(|module| module.shadow && module.decides),
-        ),
-        false => (&document.error, !document.only_observes),
-    };
-    if let Some(error) = error.as_ref().filter(|_| shadow || is_asked) {
-        return Err(DocumentError::Unavailable {
-            reason: error.clone(),
-        });
+pub fn compile(document: &Document, shadow: bool) -> Result<Option<Programs>, DocumentError> {
+    let programs = Programs::of(document, shadow);
+    match programs.as_ref().and_then(Programs::error) {
+        Some(error) => Err(error.clone()),
+        None => Ok(programs),
     }
-    let takes_part = |module: &&Module| module.shadow == shadow || (shadow && !module.decides);
-    let modules: Vec<Module> = document
-        .modules
-        .iter()
-        .filter(takes_part)
-        .cloned()
-        .collect();
-    is_asked
-        .then(|| Program::new(&modules, OtherPackages::Missing).map_err(|e| e.locate(&modules)))
-        .transpose()
 }
 
 /// Compiled modules. This build has none.

@@ -4,7 +4,8 @@ use crate::AdmissionError;
 use ikada_model::{
     Dataplane, Key, Kind, Resource, Violation,
     kinds::mesh_opa::{
-        AgentConfig, AgentConfigError, Conf, Document, FEATURE, MAX_MODULES, Module,
+        AgentConfig, AgentConfigError, Conf, Document, FEATURE, MAX_MODULES, Module, Policies,
+        replaces,
     },
 };
 use ikada_policy::{legacy, selection};
@@ -128,9 +129,7 @@ fn trials_of<'w>(
         .or(together.shadow_error)
         .map_or(Ok(()), |why| Err(Violation::new(list, why)))?;
     let trial = |shadow: bool| {
-        let own = all
-            .iter()
-            .filter(|(_, module)| module.shadow == shadow || (shadow && !module.decides));
+        let own = all.iter().filter(|(_, module)| module.takes_part(shadow));
         let (fields, modules): (Vec<_>, Vec<_>) = own
             .map(|(at, module)| (field(kind, *at), module.clone()))
             .unzip();
@@ -380,11 +379,13 @@ pub(crate) fn of_proxies(world: &World, policy: &Resource, conf: &Conf) -> Vec<S
                 .filter(|at| selects(others[*at].0, proxy))
                 .collect();
             let has_both = match is_legacy {
-                true => beside.iter().any(|at| others[*at].1.enforces()),
+                true => beside
+                    .iter()
+                    .any(|at| others[*at].1.enforces() && replaces(others[*at].0, policy)),
                 false => {
                     conf.enforces()
                         && legacy::for_proxy(world.list_in(Kind::OPAPolicy, mesh), dataplane)
-                            .is_some()
+                            .is_some_and(|legacy| replaces(policy, legacy))
                 }
             };
             displaced.extend(has_both.then(|| proxy.name().to_owned()));
@@ -417,7 +418,7 @@ pub(crate) fn of_proxies(world: &World, policy: &Resource, conf: &Conf) -> Vec<S
         combinations
             .iter()
             .take(MAX_TRIALS)
-            .find_map(|beside| conflict(world, mesh, conf, beside.iter().map(|at| &others[*at]))),
+            .find_map(|beside| conflict(world, policy, conf, beside.iter().map(|at| &others[*at]))),
     );
     warnings
 }
@@ -425,24 +426,14 @@ pub(crate) fn of_proxies(world: &World, policy: &Resource, conf: &Conf) -> Vec<S
 /// Why the modules of a policy do not compile with those of the others that a proxy has.
 fn conflict<'a>(
     world: &World,
-    mesh: &str,
+    policy: &Resource,
     conf: &Conf,
     beside: impl Iterator<Item = &'a (&'a Resource, Conf)> + Clone,
 ) -> Option<String> {
-    let items = beside
-        .clone()
-        .flat_map(|(_, other)| other.items())
-        .chain(conf.items())
-        .cloned()
-        .collect();
-    let document = Document::of(
-        Kind::MeshOPA,
-        &Conf {
-            append_policies: Some(items),
-            ..Conf::default()
-        },
-        |name| secret(world, mesh, name),
-    );
+    let mesh = policy.mesh();
+    let mut all = Vec::from_iter(beside.clone().cloned());
+    all.push((policy, conf.clone()));
+    let document = Policies::new(all, None).document(|name| secret(world, mesh, name));
     let is_reported = conf
         .secrets()
         .any(|name| secret(world, mesh, name).is_none());

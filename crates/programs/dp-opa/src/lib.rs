@@ -52,7 +52,7 @@ enum State {
     /// Envoy has no modules, or has not been asked.
     #[default]
     Absent,
-    /// The modules do not compile, and no earlier ones were enforced.
+    /// The compiler has not finished, and no earlier modules were enforced.
     Broken,
     /// The last modules that compiled.
     Loaded(Arc<Policy>),
@@ -125,34 +125,22 @@ impl Authorizer {
             self.state.send_replace(State::Absent);
             return Ok(());
         };
-        let modules = newest.modules.len();
-        match tokio::task::spawn_blocking(move || {
-            anyhow::Ok(ikada_rego::isolated(move || Policy::compile(&newest))??)
-        })
-        .await?
-        {
+        let previous = match &*self.state.borrow() {
+            State::Loaded(policy) => Some(policy.clone()),
+            State::Absent | State::Broken => None,
+        };
+        // A previous policy that is only in shadow mode would let every request pass.
+        let keeps_previous = previous.as_ref().is_some_and(|policy| policy.enforces());
+        let compile = move || Policy::compile(&newest, previous.as_deref());
+        match tokio::task::spawn_blocking(move || ikada_rego::isolated(compile)).await? {
             Ok(policy) => {
-                tracing::info!(target: LOG_TARGET, modules, "the OPA policy is in use");
                 self.state.send_replace(State::Loaded(Arc::new(policy)));
             }
-            // A previous policy that is only in shadow mode would let every request pass.
-            Err(why)
-                if matches!(
-                    &*self.state.borrow(),
-                    State::Loaded(previous) if previous.enforces()
-                ) =>
-            {
-                tracing::error!(
-                    target: LOG_TARGET,
-                    "the new OPA policy cannot be used, so the previous one stays in use: {why}"
-                );
-            }
             Err(why) => {
-                tracing::error!(
-                    target: LOG_TARGET,
-                    "the OPA policy cannot be used, so requests get no decision: {why}"
-                );
-                self.state.send_replace(State::Broken);
+                policy::log_failure(&why, keeps_previous);
+                if !keeps_previous {
+                    self.state.send_replace(State::Broken);
+                }
             }
         }
         Ok(())
@@ -160,7 +148,11 @@ impl Authorizer {
 
     /// Whether the proxy has no modules, or has compiled them. Envoy must have its listeners.
     pub async fn is_ready(self: &Arc<Self>) -> bool {
-        matches!(self.update().await, Ok(State::Absent | State::Loaded(_)))
+        match self.update().await {
+            Ok(State::Absent) => true,
+            Ok(State::Loaded(policy)) => policy.is_complete(),
+            Ok(State::Broken) | Err(_) => false,
+        }
     }
 
     /// Follows the changes of the modules, and answers Envoy, until dropped.

@@ -2,21 +2,21 @@
 
 use ikada_dp_common::logging::ThrottledWarning;
 use ikada_model::kinds::mesh_opa::Document;
-use ikada_rego::{Decision, DocumentError, EvaluationError, Input, Program};
+use ikada_rego::{Decision, EvaluationError, Input, Programs};
 use parking_lot::Mutex;
 
 const LOG_TARGET: &str = "ikada_dp::opa::policy";
 
-/// A program, with a clone for each thread that has needed one at the same time.
+/// The programs, with a clone for each thread that has needed one at the same time.
 struct Pool {
-    original: Mutex<Program>,
-    idle: Mutex<Vec<Program>>,
+    original: Mutex<Programs>,
+    idle: Mutex<Vec<Programs>>,
 }
 
 impl Pool {
-    fn new(program: Program) -> Pool {
+    fn new(programs: Programs) -> Pool {
         Pool {
-            original: Mutex::new(program),
+            original: Mutex::new(programs),
             idle: Mutex::default(),
         }
     }
@@ -39,10 +39,10 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Fails if the modules that are enforced do not compile. Those in shadow mode never hold them
-    /// back.
-    pub fn compile(document: &Document) -> Result<Policy, DocumentError> {
-        let enforced = ikada_rego::compile(document, false)?.map(Pool::new);
+    /// Enforced modules that do not compile are replaced by those of the previous policy. Those in
+    /// shadow mode never hold them back.
+    pub fn compile(document: &Document, previous: Option<&Policy>) -> Policy {
+        let enforced = compile_enforced(document, previous).map(Pool::new);
         let shadow = ikada_rego::compile(document, true).inspect_err(|why| {
             tracing::error!(
                 target: LOG_TARGET,
@@ -50,12 +50,19 @@ impl Policy {
             )
         });
         let shadow = shadow.unwrap_or_default().map(Pool::new);
-        Ok(Policy {
+        Policy {
             enforced,
             shadow,
             logs_decisions: document.logs_decisions,
             warning: ThrottledWarning::default(),
-        })
+        }
+    }
+
+    /// Whether each enforced policy has a program, even if an earlier one.
+    pub fn is_complete(&self) -> bool {
+        self.enforced
+            .as_ref()
+            .is_none_or(|pool| pool.original.lock().error().is_none())
     }
 
     pub fn enforces(&self) -> bool {
@@ -96,6 +103,36 @@ impl Policy {
             .filter(is_logged)
             .iter()
             .for_each(|outcome| log(input, outcome, true));
+    }
+}
+
+fn compile_enforced(document: &Document, previous: Option<&Policy>) -> Option<Programs> {
+    let programs = Programs::of(document, false);
+    let Some(why) = programs.as_ref().and_then(Programs::error).cloned() else {
+        let modules = document.modules.len();
+        tracing::info!(target: crate::LOG_TARGET, modules, "the OPA policy is in use");
+        return programs;
+    };
+    let mut programs = programs?;
+    if let Some(previous) = previous.and_then(|policy| policy.enforced.as_ref()) {
+        programs.fall_back_to(&previous.original.lock());
+    }
+    log_failure(&why, programs.error().is_none());
+    Some(programs)
+}
+
+/// Logs why a new policy cannot be used.
+pub fn log_failure(why: &dyn std::fmt::Display, keeps_previous: bool) {
+    if keeps_previous {
+        tracing::error!(
+            target: crate::LOG_TARGET,
+            "the new OPA policy cannot be used, so the previous one stays in use: {why}"
+        );
+    } else {
+        tracing::error!(
+            target: crate::LOG_TARGET,
+            "the OPA policy cannot be used, so requests get no decision: {why}"
+        );
     }
 }
 

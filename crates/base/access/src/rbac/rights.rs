@@ -10,6 +10,7 @@ use ikada_model::{
     Dataplane, Json, Key, Kind, Labels, Resource, Violation,
     kinds::{
         access::{Access, AccessRoleBinding, Qualifier},
+        mesh_opa,
         mesh_service::MeshService,
     },
     labels,
@@ -71,6 +72,12 @@ pub enum Denial {
          `when.dpToken` or `when.selectors`"
     )]
     IdentityLabel { name: String, value: String },
+    /// The modules would merge with those of another policy, or be its libraries.
+    #[error(
+        "its modules could change the decisions of a MeshOPA that the user may not update. Give it \
+         a narrower targetRef than that policy has"
+    )]
+    SharedModules,
     /// The resource would pass for one that the user may not write.
     #[error(
         "the user's roles do not allow the display name {0:?}, or the other resource that has it"
@@ -320,6 +327,7 @@ impl<'w> Rights<'w> {
                 return Err(Denial::Request);
             }
             self.check_secrets(new)?;
+            self.check_shared_modules(new)?;
             self.check_reach(access, new)?;
             self.check_external_cas(stored, new)?;
             self.check_labels(access, stored, new)?;
@@ -401,6 +409,26 @@ impl<'w> Rights<'w> {
             Ok(())
         } else {
             Err(Denial::ExternalCa)
+        }
+    }
+
+    /// A MeshOPA trusts those for the same or more proxies. A role that is limited by `names` could
+    /// otherwise use that against a policy with another name.
+    fn check_shared_modules(&self, new: &Resource) -> Result<(), Denial> {
+        if new.kind() != Kind::MeshOPA {
+            return Ok(());
+        }
+        let scope = mesh_opa::Scope::of(new);
+        // Only the name counts, because a role for a wider target provides libraries on purpose.
+        let is_foreign = |other: &Resource| {
+            let renamed = Resource::new(other.key.clone(), new.spec.clone());
+            !self.allows(Access::Update, &renamed) && scope.encloses(&mesh_opa::Scope::of(other))
+        };
+        let mut others = self.world.list_in(Kind::MeshOPA, new.mesh());
+        if others.any(|other| is_foreign(other)) {
+            Err(Denial::SharedModules)
+        } else {
+            Ok(())
         }
     }
 

@@ -2,9 +2,15 @@
 
 mod agent_config;
 mod document;
+mod groups;
+mod policies;
+mod references;
+mod scope;
 
 pub use agent_config::{AgentConfig, AgentConfigError};
-pub use document::{Document, FEATURE, Module, PATH, SOCKET, Text};
+pub use document::{Document, FEATURE, Group, Module, PATH, SOCKET, Text};
+pub use policies::{Policies, replaces};
+pub use scope::Scope;
 
 use super::KindSpec;
 use crate::{
@@ -33,6 +39,8 @@ pub const MAX_TOTAL_BYTES: usize = 1 << 20;
 pub const MAX_MODULES: usize = 64;
 /// The most bytes of a body that a module gets.
 pub const MAX_BODY_BYTES: u32 = 1 << 20;
+/// The default of `timeout`. It leaves a new `ikada-dp` the time to compile.
+pub const DEFAULT_TIMEOUT: GoDuration = GoDuration::from_secs(2);
 
 /// A MeshOPA lets Rego modules decide which HTTP requests a proxy accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Describe)]
@@ -179,6 +187,12 @@ impl Conf {
             .map(|item| &item.rego)
             .chain(&self.agent_config)
             .filter_map(Source::secret)
+    }
+
+    /// Whether it has a module from a Secret and an inline one, which can read the first.
+    pub fn exposes_secret(&self) -> bool {
+        let is_secret = |item: &Item| item.rego.secret().is_some();
+        self.items().iter().any(is_secret) && !self.items().iter().all(is_secret)
     }
 
     /// The conf of a MeshOPA or an OPAPolicy with this canonical spec.

@@ -12,7 +12,7 @@ use crate::{
     wire::{
         hcm::static_cluster,
         naming::socket_path,
-        proto::{boolv, duration, pipe, seconds},
+        proto::{boolv, duration, pipe},
         resources::{HttpVersion, ListenerItem, ProxyPart, ROUTER, ResourceSet, http_filter},
     },
 };
@@ -26,99 +26,72 @@ use envoy_types::pb::envoy::{
 };
 use ikada_model::{
     Kind, Resource, hidden,
-    kinds::{
-        mesh_opa::{Conf, Document, FEATURE, Item, MAX_BODY_BYTES, PATH, SOCKET, is_known_status},
-        opa_policy::OpaPolicy,
+    kinds::mesh_opa::{
+        Conf, DEFAULT_TIMEOUT, FEATURE, MAX_BODY_BYTES, PATH, Policies, SOCKET, is_known_status,
     },
 };
-use ikada_policy::{TypedMatch, budget, legacy::for_proxy};
+use ikada_policy::{PolicySpec, TypedMatch, budget, legacy::for_proxy};
 use std::sync::Arc;
 
 /// The cluster that leads to the evaluator.
 pub const CLUSTER: &str = "ikada_opa";
 const FILTER: &str = "envoy.filters.http.ext_authz";
-/// The default of `timeout`. It leaves a new `ikada-dp` the time to compile.
-const TIMEOUT_SECONDS: i64 = 2;
 
 pub(super) const LEGACY: Legacy = Legacy::of(Kind::OPAPolicy);
 
 /// The policies of a proxy, and what they say together.
 struct Applied<'a> {
-    kind: Kind,
-    conf: Conf,
+    combined: Policies,
     legacy: Option<&'a Arc<Resource>>,
 }
 
-/// A MeshOPA replaces the OPAPolicy, unless it only observes. A trial must not switch off what is
-/// enforced.
+fn conf_of(policy: &Resource) -> Conf {
+    let given = policy
+        .view::<PolicySpec>()
+        .and_then(|spec| spec.default.as_deref());
+    given.map(conf::read::<Conf>).unwrap_or_default()
+}
+
+/// The merged conf of the rules is not used, because it does not say which policy a module is from.
 fn applied<'a>(proxy: &ProxyView<'a>, rules: &TypedMatch) -> Option<Applied<'a>> {
-    let own = (!rules.policies.is_empty()).then(|| {
-        rules
-            .single
-            .as_ref()
-            .map(|rule| conf::read::<Conf>(&rule.conf))
-            .unwrap_or_default()
-    });
-    let legacy = for_proxy(
+    let legacy: Option<&'a Arc<Resource>> = for_proxy(
         proxy.world.list_in(Kind::OPAPolicy, proxy.mesh_name),
         proxy.dataplane,
     );
-    let Some(legacy) = legacy.filter(|_| !own.as_ref().is_some_and(Conf::enforces)) else {
-        let has_effect = |conf: &Conf| conf.enforces() || conf.items().iter().any(Item::decides);
-        return own.filter(has_effect).map(|conf| Applied {
-            kind: Kind::MeshOPA,
-            conf,
-            legacy: None,
-        });
-    };
-    budget::bytes(2 * legacy.spec.text().len());
-    // One that cannot be read has no modules, and so denies everything.
-    let mut conf = legacy
-        .view::<OpaPolicy>()
-        .map(|policy| policy.conf.successor())
-        .unwrap_or_default();
-    let observers = own
-        .and_then(|own| own.append_policies)
-        .into_iter()
-        .flatten()
-        .map(|item| Item {
-            shadow: Some(true),
-            ..item
-        });
-    if let Some(items) = conf
-        .append_policies
-        .as_mut()
-        .filter(|items| !items.is_empty())
-    {
-        items.extend(observers);
-    }
-    Some(Applied {
-        kind: Kind::OPAPolicy,
-        conf,
-        legacy: Some(legacy),
-    })
+    budget::bytes(legacy.map_or(0, |legacy| 2 * legacy.spec.text().len()));
+    let policies = rules
+        .policies
+        .iter()
+        .map(|policy| (&**policy, conf_of(policy)));
+    let combined = Policies::new(policies.collect(), legacy.map(|legacy| &**legacy));
+    combined
+        .has_effect()
+        .then_some(Applied { combined, legacy })
 }
 
 /// Without an evaluator nobody answers. The proxy then denies every request, whatever
 /// `onAgentFailure` says.
-fn filter(proxy: &ProxyView<'_>, conf: &Conf) -> Option<ExtAuthz> {
+fn filter(proxy: &ProxyView<'_>, combined: &Policies) -> Option<ExtAuthz> {
     let has_evaluator = proxy.context.metadata.has_feature(FEATURE);
-    let auth = conf.auth_config.clone().unwrap_or_default();
+    let auth = combined.auth_config();
     let body = auth.request_body.clone().unwrap_or_default();
     let target = EnvoyGrpc {
         cluster_name: CLUSTER.to_owned(),
         ..Default::default()
     };
-    let timeout =
-        duration(auth.timeout.filter(|timeout| timeout.nanos() > 0)).or(seconds(TIMEOUT_SECONDS));
-    (has_evaluator || conf.enforces()).then(|| ExtAuthz {
+    let timeout = duration(
+        auth.timeout
+            .filter(|timeout| timeout.nanos() > 0)
+            .or(Some(DEFAULT_TIMEOUT)),
+    );
+    (has_evaluator || combined.enforces()).then(|| ExtAuthz {
         services: Some(Services::GrpcService(GrpcService {
             target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
             timeout,
             ..Default::default()
         })),
         transport_api_version: ApiVersion::V3 as i32,
-        failure_mode_allow: has_evaluator && (auth.fails_open() || !conf.enforces()),
+        failure_mode_allow: has_evaluator && (auth.fails_open() || !combined.enforces()),
         status_on_error: auth
             .status_on_error
             .filter(|status| is_known_status(*status))
@@ -148,10 +121,10 @@ fn guard<'i>(
         .flat_map(|chain| chain.hcms_mut())
         .map(|hcm| &mut hcm.manager)
         .peekable();
-    let Some(Applied { conf, .. }) = managers.peek().and_then(|_| applied(proxy, rules)) else {
+    let Some(Applied { combined, .. }) = managers.peek().and_then(|_| applied(proxy, rules)) else {
         return;
     };
-    let Some(filter) = filter(proxy, &conf).map(|filter| http_filter(FILTER, &filter)) else {
+    let Some(filter) = filter(proxy, &combined).map(|filter| http_filter(FILTER, &filter)) else {
         return;
     };
     for manager in managers {
@@ -162,7 +135,7 @@ fn guard<'i>(
             .unwrap_or(manager.http_filters.len());
         manager.http_filters.insert(at, filter.clone());
         // Otherwise `/public/../admin` would pass a rule about the first segment.
-        if conf.enforces() {
+        if combined.enforces() {
             manager.normalize_path = boolv(true);
         }
     }
@@ -194,7 +167,7 @@ pub(super) fn gateway(item: &mut ListenerItem, listening: &Listening<'_>) {
 
 /// Adds the way to the evaluator, and its modules.
 pub(super) fn add(proxy: &ProxyView<'_>, to: &mut Added<'_>, rules: &TypedMatch) {
-    let Some(Applied { kind, conf, legacy }) =
+    let Some(Applied { combined, legacy }) =
         applied(proxy, rules).filter(|_| to.set.listeners_mention(CLUSTER))
     else {
         return;
@@ -207,7 +180,8 @@ pub(super) fn add(proxy: &ProxyView<'_>, to: &mut Added<'_>, rules: &TypedMatch)
     cluster.speak(HttpVersion::Two);
     to.set.add_cluster(cluster);
     if proxy.context.metadata.has_feature(FEATURE) {
-        conf.secrets()
+        combined
+            .secrets()
             .for_each(|name| proxy.world.reader.read(Read::Secret(name.into())));
         let policies = rules
             .policies
@@ -219,8 +193,7 @@ pub(super) fn add(proxy: &ProxyView<'_>, to: &mut Added<'_>, rules: &TypedMatch)
         let text = proxy.derived(
             DocumentKey {
                 policies,
-                kind,
-                conf,
+                combined,
                 is_redacted: proxy.context.secrets.redacted,
             },
             |_| true,
@@ -237,10 +210,9 @@ pub(super) fn add(proxy: &ProxyView<'_>, to: &mut Added<'_>, rules: &TypedMatch)
 }
 
 struct DocumentKey {
-    /// The kind and the conf follow from them.
+    /// `combined` follows from them.
     policies: Vec<ByPtr<Resource>>,
-    kind: Kind,
-    conf: Conf,
+    combined: Policies,
     is_redacted: bool,
 }
 
@@ -268,7 +240,7 @@ impl Remembered for DocumentKey {
 }
 
 fn document(mesh_view: &MeshView<'_>, key: &DocumentKey) -> Arc<str> {
-    let mut document = Document::of(key.kind, &key.conf, |name| {
+    let mut document = key.combined.document(|name| {
         mesh_view
             .world
             .find(Kind::Secret, mesh_view.mesh_name, name)

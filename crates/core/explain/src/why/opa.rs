@@ -20,6 +20,10 @@ const UNKNOWN_INPUTS: [&str; 5] = [
     "x-envoy-",
 ];
 
+/// It stands for a header's value that may come from a Secret. A later proxy's module could
+/// otherwise turn that value into something that the answer shows.
+const HIDDEN: &str = "(hidden)";
+
 /// What the modules say about a request that passes.
 pub(super) struct Passed {
     pub(super) decision: Decision,
@@ -56,18 +60,12 @@ pub(crate) fn fingerprint(listener: &Generated) -> Option<Value> {
         let Some(json) = read(listener) else {
             return Some(listener.version.into());
         };
-        let Document {
-            modules,
-            error,
-            only_observes,
-            ..
-        } = serde_json::from_str(served(&json)?).ok()?;
-        return (!only_observes).then(|| {
-            serde_json::json!([
-                Vec::from_iter(modules.iter().filter(|module| !module.shadow)),
-                error
-            ])
-        });
+        let document: Document = serde_json::from_str(served(&json)?).ok()?;
+        let programs = document
+            .groups_of(false)
+            .into_iter()
+            .map(|group| serde_json::json!([document.modules_of(&group), group.error]));
+        return (!document.only_observes).then(|| programs.collect());
     }
     let json = memchr::memmem::find(&listener.bytes, ikada_envoy::OPA_CLUSTER.as_bytes())
         .and_then(|_| read(listener))?;
@@ -188,11 +186,18 @@ pub(super) fn decide(
         }
     };
     let mut enforced = document.modules.iter().filter(|module| !module.shadow);
-    if let Some(part) = enforced.find_map(|module| {
-        UNKNOWN_INPUTS
-            .into_iter()
-            .find(|part| module.source().contains(part))
-    }) {
+    let has_secret = enforced.clone().any(|module| module.secret.is_some());
+    let hidden = request.headers.iter().filter(|(_, value)| value == HIDDEN);
+    let mut unknown = Vec::from_iter(hidden.map(|(name, _)| name.as_str()));
+    // The caller chooses the names of headers, and must not search a Secret for them.
+    if has_secret && !unknown.is_empty() {
+        let reason = "The OPA policy may read a header that comes from a Secret.";
+        return Err(Stop::Unknown(reason.to_owned()));
+    }
+    unknown.extend(UNKNOWN_INPUTS);
+    if let Some(part) =
+        enforced.find_map(|module| unknown.iter().find(|part| module.source().contains(**part)))
+    {
         return Err(Stop::Unknown(format!(
             "The OPA policy reads {part}, which only a real request has."
         )));
@@ -240,8 +245,7 @@ pub(super) fn decide(
     };
     match enforced {
         None => passes(Decision::default(), String::new()),
-        Some(Ok(decision)) if decision.allowed => {
-            // A module in a Secret may put a credential into a header, so values are not shown.
+        Some(Ok(mut decision)) if decision.allowed => {
             let names: Vec<&str> = decision
                 .headers
                 .iter()
@@ -249,9 +253,16 @@ pub(super) fn decide(
                 .collect();
             let edits = if names.is_empty() {
                 String::new()
+            } else if has_secret {
+                ", and sets headers".to_owned()
             } else {
                 format!(", and sets {}", names.join(", "))
             };
+            if has_secret {
+                for (_, value) in &mut decision.headers {
+                    HIDDEN.clone_into(value);
+                }
+            }
             passes(
                 decision,
                 format!(" The OPA policy allows {subject}{edits}."),

@@ -4,6 +4,7 @@ mod convert;
 mod drains;
 mod effective;
 mod impact;
+mod opa;
 mod oracle;
 mod reachable;
 mod why;

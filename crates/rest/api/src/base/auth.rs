@@ -2,7 +2,7 @@
 
 use crate::base::backends::EnvoyPage;
 use ikada_access::rbac::changed_external_cas;
-use ikada_model::{Key, Kind, Resource};
+use ikada_model::{Key, Kind, Resource, kinds::mesh_opa::Conf};
 use ikada_pki::token::{DataplaneClaims, UserClaims};
 use ikada_world::World;
 
@@ -170,6 +170,12 @@ pub trait Access: std::fmt::Debug + Send + Sync + 'static {
     fn check(&self, world: &World, user: &User, action: &Action<'_>) -> Result<(), Denied>;
 }
 
+/// Whether an OPA policy has code of its writer that can read a Secret.
+fn exposes_secret(policy: &Resource) -> bool {
+    matches!(policy.kind(), Kind::MeshOPA | Kind::OPAPolicy)
+        && Conf::of(policy.kind(), policy.spec.value()).is_some_and(|conf| conf.exposes_secret())
+}
+
 impl Access for StaticAccess {
     fn check(&self, _: &World, user: &User, action: &Action<'_>) -> Result<(), Denied> {
         // An external CA is sent Secrets or the node's credentials.
@@ -186,6 +192,12 @@ impl Access for StaticAccess {
                 what: "configure an external CA".to_owned(),
             });
         }
+        let action = &match action {
+            Action::Write { new: Some(new), .. } if exposes_secret(new) => {
+                Action::list(Kind::Secret, Some(new.mesh()))
+            }
+            other => *other,
+        };
         let allowed = match action {
             Action::Read(resource) if !resource.kind().descriptor().admin_only => return Ok(()),
             // Anybody could otherwise end the auditing, or prepare roles for the day on which RBAC

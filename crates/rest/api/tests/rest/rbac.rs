@@ -1004,3 +1004,44 @@ async fn only_an_administrator_makes_the_node_call_a_vault_agent() {
     }
     assert!(agent.accept().is_err());
 }
+
+fn mesh_opa(name: &str, labels: Value, sources: &[Value]) -> Value {
+    let items = Vec::from_iter(sources.iter().map(|source| json!({"rego": source})));
+    let spec = json!({
+        "targetRef": {"kind": "Dataplane", "labels": labels},
+        "default": {"appendPolicies": items},
+    });
+    json!({"type": "MeshOPA", "mesh": "default", "name": name, "spec": spec})
+}
+
+#[tokio::test]
+async fn a_role_for_one_name_cannot_add_to_the_modules_of_another() {
+    let team = Team::start().await;
+    let rule = json!({"types": ["MeshOPA"], "names": ["own"], "access": ["CREATE", "UPDATE"]});
+    let role = json!({"type": "AccessRole", "name": "web", "rules": [rule]});
+    let module = [json!({"inlineString": "package p\nallow := true"})];
+    for resource in [role, mesh_opa("other", json!({"app": "web"}), &module)] {
+        team.app.store(&path(&resource), &resource).await;
+    }
+    let same = mesh_opa("own", json!({"app": "web"}), &module);
+    assert_eq!(team.put(same).await.status, 403);
+    let narrower = mesh_opa("own", json!({"app": "web", "version": "1"}), &module);
+    assert_eq!(team.put(narrower).await.status, 201);
+}
+
+#[tokio::test]
+async fn without_roles_only_a_reader_of_secrets_puts_a_module_beside_one() {
+    let app = App::started(ApiOptions::default()).await;
+    let sources = [
+        json!({"secret": "key"}),
+        json!({"inlineString": "package p\nallow := true"}),
+    ];
+    let policy = mesh_opa("spy", json!({"app": "web"}), &sources);
+    let headers = [("content-type", "application/json")];
+    let body = policy.to_string().into_bytes();
+    let answer = app
+        .request("PUT", &path(&policy), &headers, body, REMOTE)
+        .await;
+    assert_eq!(answer.status, 403);
+    app.store(&path(&policy), &policy).await;
+}

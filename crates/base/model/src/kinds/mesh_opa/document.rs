@@ -28,6 +28,29 @@ pub struct Document {
     pub only_observes: bool,
     /// Every decision is logged.
     pub logs_decisions: bool,
+    /// The programs. Without any, all modules are compiled together, as `ikada-dp` 0.3.0 always
+    /// does.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<Group>,
+}
+
+/// Modules that are compiled together, and apart from all others.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Group {
+    /// The kinds and names of its policies.
+    pub policies: Vec<String>,
+    /// Its denials are only logged.
+    pub shadow: bool,
+    /// The positions of its own modules in the document.
+    pub modules: Vec<usize>,
+    /// The positions of the modules that it uses of wider policies. They do not decide here.
+    pub libraries: Vec<usize>,
+    /// Why the control plane cannot provide its modules.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// The cause of the error is that the proxy has too many other modules.
+    pub lacks_room: bool,
 }
 
 /// A Rego module.
@@ -65,9 +88,59 @@ impl Module {
             .as_ref()
             .map_or(&self.text, |secret| &secret.inline_string)
     }
+
+    /// Whether it belongs to an enforced program, or to one in shadow mode. A library serves both.
+    pub fn takes_part(&self, shadow: bool) -> bool {
+        self.shadow == shadow || (shadow && !self.decides)
+    }
 }
 
 impl Document {
+    pub(super) fn error_of(&self, shadow: bool) -> Option<&String> {
+        if shadow {
+            self.shadow_error.as_ref()
+        } else {
+            self.error.as_ref()
+        }
+    }
+
+    /// The groups that are enforced, or those in shadow mode.
+    pub fn groups_of(&self, shadow: bool) -> Vec<Group> {
+        if !self.groups.is_empty() {
+            let of_mode = self.groups.iter().filter(|group| group.shadow == shadow);
+            return of_mode.cloned().collect();
+        }
+        let error = self.error_of(shadow).cloned();
+        let is_asked = if shadow {
+            error.is_some()
+                || self
+                    .modules
+                    .iter()
+                    .any(|module| module.shadow && module.decides)
+        } else {
+            !self.only_observes
+        };
+        let modules = (0..self.modules.len()).filter(|at| self.modules[*at].takes_part(shadow));
+        Vec::from_iter(is_asked.then(|| Group {
+            shadow,
+            modules: modules.collect(),
+            error,
+            ..Group::default()
+        }))
+    }
+
+    /// What is compiled for a group. It is `None` if the document lacks one of the modules.
+    pub fn modules_of(&self, group: &Group) -> Option<Vec<Module>> {
+        let module = |at: &usize| self.modules.get(*at).cloned();
+        let libraries = group.libraries.iter().map(|at| {
+            Some(Module {
+                decides: false,
+                ..module(at)?
+            })
+        });
+        group.modules.iter().map(module).chain(libraries).collect()
+    }
+
     /// The document of a conf, which a policy of this kind has given. `find` looks up a Secret of
     /// the mesh.
     ///
@@ -159,7 +232,7 @@ impl Document {
     }
 }
 
-fn too_many() -> String {
+pub(super) fn too_many() -> String {
     format!("a proxy may have at most {MAX_MODULES} modules with {MAX_TOTAL_BYTES} bytes")
 }
 
