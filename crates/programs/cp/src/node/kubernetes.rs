@@ -161,12 +161,9 @@ impl GapFinder for Gaps {
         if !ikada_explain::may_change_protection(key.kind) {
             return ProtectionChange::default();
         }
-        // Each namespace counts as one writer.
-        let resource = after.get(key).or_else(|| before.get(key));
-        let writer = resource.map_or("", |it| it.namespace()).to_owned();
         let explainer = self.protections.explainer();
         self.examiner
-            .examine(writer, explainer, before, after)
+            .examine(Holder::current(), explainer, before, after)
             .await
     }
 }

@@ -108,7 +108,7 @@ impl WriteExaminer {
         if allowance.is_used_up(Instant::now()) {
             return Err(Skipped::TooManyWrites);
         }
-        let worker = self.workers.acquire(writer).await;
+        let worker = self.workers.acquire(writer.clone()).await;
         let charged = move || {
             // The turn lasts as long as the work, even if nobody waits for it any more.
             let _worker = worker;
@@ -117,7 +117,8 @@ impl WriteExaminer {
             allowance.charge(start, start.elapsed());
             change
         };
-        spawn_blocking(charged).await.or(Err(Skipped::Failed))
+        let done = writer.scope(async { spawn_blocking(charged).await });
+        done.await.or(Err(Skipped::Failed))
     }
 
     fn allowance_of(&self, writer: Holder) -> Result<SharedAllowance, Skipped> {

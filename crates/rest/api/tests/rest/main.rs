@@ -16,6 +16,7 @@ mod proxy_lists;
 mod rbac;
 mod requests;
 mod service_map;
+mod shares;
 mod socket;
 mod walk;
 mod watch;
