@@ -29,7 +29,9 @@ fn check(path: &str, title: &str, body: &str) {
 const SETTINGS_INTRODUCTION: &str = "\
 `ikada-cp` reads a YAML file (`--config-file`), then `KUMA_…` variables, then `IKADA_…` variables, \
                                      then flags. The later one wins.
-Put either prefix before the variable names below. An empty variable counts as not set, and a list \
+Put either prefix before the variable names below. An empty setting whose default opens access is \
+an error.
+Any other empty variable counts as not set, and a list \
                                      is separated by commas.
 
 An unknown key in the file is an error, and an unknown variable is ignored. `GET /config` shows \

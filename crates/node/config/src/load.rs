@@ -11,10 +11,22 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 
 const DEFAULTS_APPLY: &str = "every setting that no variable or flag sets has its default";
 
+/// The default of each of these is its most open value. An empty one is more likely a template
+/// that was not filled than a choice.
+const NEVER_EMPTY: [&str; 5] = [
+    "access.type",
+    "access.rbac.restrictReads",
+    "apiServer.authn.anonymousAccess",
+    "apiServer.authn.localhostIsAdmin",
+    "multizone.global.kds.auth.type",
+];
+
 /// Values of all settings, as text or lists, with where they come from.
 #[derive(Debug, Default)]
 pub struct Values {
     set: BTreeMap<&'static str, (Value, String)>,
+    /// The settings that were named without a value, and where.
+    empty: BTreeMap<&'static str, String>,
     /// Warnings for people, one line each.
     pub warnings: Vec<String>,
     /// The keys in the file that Kuma has for Kubernetes and Ikada lacks, each with its line.
@@ -243,14 +255,18 @@ impl Values {
                 .with_context(|| format!("cannot read configuration file {}", path.display()))?;
             let (doc, lines) =
                 document(&text).map_err(|e| anyhow::anyhow!("{}: {e}", path.display()))?;
-            if doc.is_null() || doc.as_object().is_some_and(Map::is_empty) {
+            if doc.as_object().is_some_and(Map::is_empty) {
                 values.warnings.push(format!(
                     "the configuration file {} is empty; {DEFAULTS_APPLY}",
                     path.display()
                 ));
             }
             match doc {
-                Value::Null => {}
+                Value::Null => bail!(
+                    "the configuration file {} is empty, and the defaults open the API to \
+                     everybody. If you want them, write {{}} into the file",
+                    path.display()
+                ),
                 Value::Object(m) => values.take_file("", &m, &lines, path)?,
                 _ => bail!(
                     "{}: the configuration must be a YAML mapping",
@@ -290,7 +306,20 @@ impl Values {
                 });
                 if let Some(value) = value.transpose()?.flatten() {
                     values.set.insert(setting.key, (value, name));
+                } else if env.contains_key(&name) {
+                    values.empty.insert(setting.key, name);
                 }
+            }
+        }
+        for key in NEVER_EMPTY {
+            if let Some(origin) = values.empty.get(key)
+                && !values.set.contains_key(key)
+            {
+                bail!(
+                    "{key} (from {origin}) is empty, and its default {:?} is its most open value: \
+                     give it a value, or remove it",
+                    values.text(key)
+                );
             }
         }
         for name in env.keys() {
@@ -372,6 +401,8 @@ impl Values {
                 // An empty value is the default, as in Kuma.
                 if !value.is_null() {
                     self.set.insert(setting.key, (value, origin));
+                } else if NEVER_EMPTY.contains(&setting.key) {
+                    self.empty.insert(setting.key, origin);
                 } else if !setting.default.is_empty() {
                     self.warnings.push(format!(
                         "{key} in {origin} has no value, so its default {:?} applies",
@@ -725,7 +756,7 @@ mod tests {
                 .iter()
                 .filter(|s| !s.env.is_empty() && s.kind != ValueKind::List)
                 .collect();
-            all.retain(|s| s.env != "API_SERVER_HTTP_PORT");
+            all.retain(|s| s.env != "API_SERVER_HTTP_PORT" && !NEVER_EMPTY.contains(&s.key));
             let empty = all
                 .iter()
                 .map(|s| (format!("{prefix}{}", s.env), String::new()));

@@ -372,11 +372,6 @@ fn empty_files_and_values_and_unusual_zone_names_load_with_a_warning() {
             .join("\n")
     };
     for (text, expected) in [
-        ("", "cp.yaml is empty"),
-        (
-            "\u{feff}# written by Ansible\r\n---\r\n",
-            "cp.yaml is empty",
-        ),
         ("{}", "cp.yaml is empty"),
         (
             "multizone: {zone: {name: }}",
@@ -395,4 +390,28 @@ fn empty_files_and_values_and_unusual_zone_names_load_with_a_warning() {
         );
     }
     assert!(warnings(Path::new("")).starts_with("--config-file is empty"));
+}
+
+#[test]
+fn an_empty_file_or_access_setting_does_not_open_the_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("cp.yaml");
+    let load = |text: &str, variable: Option<&str>| {
+        std::fs::write(&path, text).unwrap();
+        let env = variable.map(|value| ("IKADA_ACCESS_TYPE".to_owned(), value.to_owned()));
+        Config::load(Some(&path), env, &Flags::default()).map(drop)
+    };
+    for (text, variable) in [
+        ("", None),
+        ("\u{feff}# written by Ansible\r\n---\r\n", None),
+        ("access:\n  type:\n", None),
+        ("apiServer: {authn: {anonymousAccess: }}", None),
+        ("{}", Some(" ")),
+    ] {
+        let error = format!("{:#}", load(text, variable).unwrap_err());
+        assert!(error.contains("is empty"), "{text:?}: {error}");
+    }
+    assert!(load("access: {type: ''}", None).is_err());
+    load("access: {type: rbac}", Some("")).unwrap();
+    load("access: {type: }", Some("rbac")).unwrap();
 }
