@@ -5,7 +5,7 @@ use crate::{
     change::{Change, ChangeSet},
     command::{Applied, Command, EntryMeta, Expect, Op, OpResult, Put, Reason, Rejection},
     outcome::Remembered,
-    world::{World, service_keys, workload_key},
+    world::{World, display_name_key, service_keys, workload_key},
 };
 use ikada_model::{Key, Kind, Labels, Resource, SharedLabels};
 use std::{ops::Bound, sync::Arc};
@@ -251,6 +251,7 @@ impl World {
         if let Some(owner) = &after.owner {
             self.owned.insert((owner.clone(), after.key.clone()));
         }
+        self.by_display_name.extend(display_name_key(&after));
         if after.kind() == Kind::Dataplane {
             self.by_service.extend(service_keys(&after));
             self.by_workload.extend(workload_key(&after));
@@ -274,6 +275,9 @@ impl World {
         }
         if let Some(owner) = &r.owner {
             self.owned.remove(&(owner.clone(), r.key.clone()));
+        }
+        if let Some(key) = display_name_key(r) {
+            self.by_display_name.remove(&key);
         }
         if r.kind() == Kind::Dataplane {
             for k in service_keys(r) {

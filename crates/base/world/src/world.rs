@@ -35,6 +35,8 @@ pub struct World {
     /// (mesh, `kuma.io/workload` value, dataplane name).
     pub(crate) by_workload: DataplaneIndex,
     pub(crate) by_namespaced_tag: OrdSet<crate::namespaces::IndexKey>,
+    /// See [`display_name_key`].
+    pub(crate) by_display_name: OrdSet<(Key, Arc<str>)>,
     pub(crate) stripes: Stripes,
     pub(crate) outcomes: OrdMap<CommandId, Remembered>,
     /// (index, id): oldest first, to forget in order.
@@ -127,6 +129,24 @@ impl World {
             name: Arc::default(),
         };
         self.map(kind).range(from..end).map(|(_, r)| r)
+    }
+    /// The resources of a kind in one mesh that have this display name. An insight is found only by
+    /// its own name.
+    pub fn with_display_name<'a>(
+        &'a self,
+        kind: Kind,
+        mesh: &str,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+        let shown = Key::new(kind, mesh, name);
+        let plain = self.get(&shown).filter(|r| r.display_name() == name);
+        let from: (Key, Arc<str>) = (shown.clone(), Arc::default());
+        let renamed = self
+            .by_display_name
+            .range(from..)
+            .take_while(move |(key, _)| *key == shown)
+            .filter_map(move |(key, stored)| self.find(kind, &key.mesh, stored));
+        plain.into_iter().chain(renamed)
     }
     /// The length of [`World::list_in`], or of [`World::list`] without a mesh, and at most `size`
     /// of it from `offset` on.
@@ -334,6 +354,18 @@ impl World {
     }
 }
 
+/// The key that a resource would have under its display name, and its own name, if the two differ.
+pub(crate) fn display_name_key(r: &Resource) -> Option<(Key, Arc<str>)> {
+    let is_indexed = r.display_name() != r.name() && !r.kind().descriptor().insight;
+    is_indexed.then(|| {
+        let shown = Key {
+            name: r.display_name().into(),
+            ..r.key.clone()
+        };
+        (shown, r.key.name.clone())
+    })
+}
+
 /// Index keys of a dataplane.
 pub(crate) fn service_keys(r: &Resource) -> Vec<IndexKey> {
     r.view::<Dataplane>()
@@ -424,6 +456,26 @@ mod tests {
             2
         );
         assert_eq!(world.by_workload.len(), 4);
+    }
+
+    #[test]
+    fn resources_are_found_by_their_current_display_name() {
+        let mut world = World::empty();
+        for (name, shown) in [("a", "a"), ("b", "a"), ("c", "a"), ("c", "b")] {
+            let key = Key::new(Kind::MeshTimeout, "m", name);
+            let label = (
+                ikada_model::labels::DISPLAY_NAME.to_owned(),
+                shown.to_owned(),
+            );
+            let before = world.get(&key).cloned();
+            let after = Resource::new(key, Json::default()).with_labels(Labels::from([label]));
+            world.store(before.as_ref(), Arc::new(after));
+        }
+        let found = |shown| {
+            let all = world.with_display_name(Kind::MeshTimeout, "m", shown);
+            all.map(|r| r.name()).collect::<String>()
+        };
+        assert_eq!(["a", "b", "c"].map(found), ["ab", "c", ""]);
     }
 
     #[test]

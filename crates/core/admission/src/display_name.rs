@@ -21,18 +21,18 @@ pub(crate) fn collision(
         Mode::Zone { federated } => federated && is_synced(kds::Z2G),
     };
     let shown = new.display_name();
-    // The search is linear, so a resource under its own name pays for it only when it is created,
-    // and only if it is a policy.
+    // A resource under its own name is told only when it is created, and only if it is a policy.
     let is_plain = shown == &*key.name && (key.kind.descriptor().policy.is_none() || !is_created);
     if !may_collide || is_plain || new.label("kuma.io/kds-sync") == Some("disabled") {
         return None;
     }
     let collides = |r: &Resource| {
-        let is_same =
-            r.display_name() == shown && r.zone() == new.zone() && r.namespace() == new.namespace();
+        let is_same = r.zone() == new.zone() && r.namespace() == new.namespace();
         is_same && r.key != *key && r.label("kuma.io/kds-sync") != Some("disabled")
     };
-    let other = world.list_in(key.kind, &key.mesh).find(|r| collides(r))?;
+    let other = world
+        .with_display_name(key.kind, &key.mesh, shown)
+        .find(|r| collides(r))?;
     let (_, unsent) = std::cmp::max(
         (shown != new.name(), new.name()),
         (shown != other.name(), other.name()),

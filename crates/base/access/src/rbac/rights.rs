@@ -451,11 +451,10 @@ impl<'w> Rights<'w> {
         // The name in other zones has a hash of the zone and the namespace, which are joined
         // without a separator.
         let place = |r: &Resource| [r.zone(), r.namespace()].concat();
-        let has_name =
-            |r: &Resource| r.display_name() == shown && place(r) == place(new) && r.key != *key;
+        let has_name = |r: &Resource| place(r) == place(new) && r.key != *key;
         let takes_place = self
             .world
-            .list_in(key.kind, &key.mesh)
+            .with_display_name(key.kind, &key.mesh, shown)
             .any(|other| has_name(other) && !self.allows(Access::Update, other));
         if takes_place || !self.allows(access, &renamed) {
             Err(Denial::DisplayName(shown.to_owned()))

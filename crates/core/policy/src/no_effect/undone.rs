@@ -22,6 +22,8 @@ use std::{sync::Arc, time::Duration};
 const PROXIES: usize = 3;
 /// The most destinations that are compared for one proxy.
 const DESTINATIONS: usize = 16;
+/// A comparison reads all policies of its kinds, so a mesh with more of one kind gets none.
+const MAX_POLICIES: usize = 10_000;
 /// What the merging may take for one check.
 const LIMITS: Limits = Limits {
     bytes: 16 << 20,
@@ -166,6 +168,10 @@ impl<'a> Search<'_, 'a> {
     fn proxies(&self, kind: Kind, test: impl Fn(&PolicySpec) -> bool) -> Vec<Proxy<'a>> {
         let check = self.check;
         let world = self.check.world;
+        let count = |kind| world.page(kind, Some(check.mesh_name), 0, 0).0;
+        if count(kind).max(count(self.own.kind())) > MAX_POLICIES {
+            return Vec::new();
+        }
         let rivals = check
             .all(kind)
             .filter(|policy| self.is_rival(policy))
