@@ -103,6 +103,12 @@ impl PolicyIndex {
             .filter_map(of_class)
             .collect()
     }
+    /// The policies of a class, each with its place in the list.
+    pub(crate) fn members(&self, class: usize) -> impl Iterator<Item = (usize, &Arc<Resource>)> {
+        self.classes[class]
+            .iter()
+            .map(|at| (*at, &self.policies[*at]))
+    }
     fn candidate_classes(&self, proxy: &Proxy<'_>) -> BTreeSet<usize> {
         let mut all: BTreeSet<usize> = self.wide.iter().copied().collect();
         if !self.by.is_empty() {

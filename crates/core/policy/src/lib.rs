@@ -5,6 +5,7 @@
 
 pub mod backend;
 pub mod budget;
+pub mod deadline;
 pub mod derived;
 pub mod effect;
 pub mod gateway;

@@ -105,15 +105,29 @@ fn is_patch(kind: Kind) -> bool {
 impl Explainer {
     /// Compares the proxies of two worlds.
     pub fn impact(&self, before: &World, after: &World, scope: &Scope<'_>) -> Impact {
-        self.compare([before, after], scope, Detail::Everything)
+        self.compare_in_time([before, after], scope, Detail::Everything)
     }
 
     /// Finds only the proxies that drain a listener, which takes much less time.
     pub fn drains(&self, before: &World, after: &World, scope: &Scope<'_>) -> Impact {
         Impact {
             permissions_outcome: PermissionsOutcome::Unknown,
-            ..self.compare([before, after], scope, Detail::Drains)
+            ..self.compare_in_time([before, after], scope, Detail::Drains)
         }
+    }
+
+    fn compare_in_time(&self, worlds: [&World; 2], scope: &Scope<'_>, detail: Detail) -> Impact {
+        let too_late = || {
+            let reason = "No proxy was compared, because autoReachableServices took all the time.";
+            Impact {
+                incomplete: vec![reason.to_owned()],
+                permissions_outcome: PermissionsOutcome::Unknown,
+                ..Impact::default()
+            }
+        };
+        let end = Instant::now() + self.time_limit;
+        ikada_policy::deadline::run(end, || self.compare(worlds, scope, detail))
+            .unwrap_or_else(too_late)
     }
 
     fn compare(&self, [before, after]: [&World; 2], scope: &Scope<'_>, detail: Detail) -> Impact {

@@ -238,12 +238,26 @@ impl Inquiry<'_> {
     /// Follows a call from a client to a service.
     pub fn why(&self, question: &Question) -> Result<Why, WhyError> {
         self.started.set(Instant::now());
-        self.of_client(
-            self.explainer
-                .client(self.world, question)
-                .ok_or_else(|| question.no_client())?,
-            question,
-        )
+        let explainer = self.explainer;
+        let client = explainer
+            .client(self.world, question)
+            .ok_or_else(|| question.no_client())?;
+        let too_late = || {
+            let reason = "The answer reached its limit of time, because autoReachableServices has \
+                          too many services and permissions to evaluate.";
+            Ok(Why {
+                client: explainer.key_in_zone(client).name.to_string(),
+                zone: explainer.zone_of(client).to_owned(),
+                identities: Vec::new(),
+                calls: vec![CallPath {
+                    verdict: Verdict::Unknown,
+                    ..unreachable(question.service.clone(), reason)
+                }],
+            })
+        };
+        let end = self.started.get() + explainer.time_limit;
+        ikada_policy::deadline::run(end, || self.of_client(client, question))
+            .unwrap_or_else(too_late)
     }
 
     fn of_client(&self, stored: &Resource, question: &Question) -> Result<Why, WhyError> {

@@ -989,3 +989,21 @@ fn a_destination_by_tags_gets_mtls_under_a_mesh_identity() {
         (Verdict::Allowed, Some("by-id".into()))
     );
 }
+
+#[test]
+fn the_time_limit_interrupts_the_graph_of_reachable_services() {
+    let mut web = sidecar("web-1", "web", 1);
+    web["networking"]["outbound"] = json!([]);
+    web["networking"]["transparentProxying"] =
+        json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
+    let mut explainer = Explainer {
+        time_limit: Duration::ZERO,
+        ..Explainer::default()
+    };
+    Arc::make_mut(&mut explainer.settings).auto_reachable_services = true;
+    let why = explainer
+        .why(&with(&shop(true), [web]), &question("web", "backend"))
+        .unwrap();
+    assert_eq!(why.calls[0].verdict, Verdict::Unknown);
+    assert!(why.calls[0].reason.contains("too many services"), "{why:?}");
+}

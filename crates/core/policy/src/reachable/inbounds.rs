@@ -2,7 +2,7 @@
 
 use super::permission::Permission;
 use crate::{
-    InboundKey, PolicyIndex, PolicySpec, Proxy,
+    InboundKey, PolicyIndex, PolicySpec, Proxy, deadline,
     identity::{Selected, selected_identity},
     inbound::inbound_rules,
     legacy::{best_for_inbound, destinations},
@@ -10,7 +10,8 @@ use crate::{
     spec::{Role, is_shadow, role, tags_of},
 };
 use ikada_model::{
-    Json, Key, Kind, Mesh, Resource, Tags, TargetRefKind, labels::TAG_SERVICE, mesh::TlsMode,
+    Json, Key, Kind, Mesh, Resource, Tags, TargetRef, TargetRefKind, labels::TAG_SERVICE,
+    mesh::TlsMode,
 };
 use ikada_world::World;
 use serde_json::json;
@@ -77,39 +78,61 @@ impl<T: Clone> Selecting<T> {
         inbound: &InboundKey,
         conclude: impl FnOnce(Vec<&Arc<Resource>>) -> T,
     ) -> T {
+        deadline::check();
         let Selecting { index, known } = self;
         let classes = index
             .selections(world, proxy)
             .into_iter()
             .map(|(class, selection)| (class, selection.inbounds.contains(inbound)))
             .collect();
-        // The order of policies is not transitive. Matching sorts all that select the proxy, so
-        // this does too.
-        let make = || {
-            let selected = index.candidates(proxy).into_iter().filter_map(|policy| {
-                let spec = policy.view::<PolicySpec>()?;
-                Some((
-                    policy,
-                    spec,
-                    proxy
-                        .select(world, policy, spec)
-                        .ok()
-                        .filter(|selection| !selection.is_empty())?,
-                ))
-            });
-            let sorted = order::stable_sort(selected.collect(), |a, b| {
-                order::policies((a.0, &a.1.target_ref), (b.0, &b.1.target_ref))
-            });
-            conclude(
-                sorted
-                    .into_iter()
-                    .filter(|(.., selection)| selection.inbounds.contains(inbound))
-                    .map(|(policy, ..)| policy)
-                    .collect(),
-            )
-        };
-        known.entry(classes).or_insert_with(make).clone()
+        known
+            .entry(classes)
+            .or_insert_with_key(|classes| conclude(weakest_first(index, classes)))
+            .clone()
     }
+}
+
+/// A policy that selects a proxy.
+struct Candidate<'a> {
+    policy: &'a Arc<Resource>,
+    target: &'a TargetRef,
+    name: &'a str,
+    place: usize,
+    class: usize,
+    selects_inbound: bool,
+}
+
+/// The policies of the classes that select an inbound. The order of policies is not transitive.
+/// Matching sorts all that select the proxy, so this does too.
+fn weakest_first<'a>(index: &'a PolicyIndex, classes: &[(usize, bool)]) -> Vec<&'a Arc<Resource>> {
+    let mut all: Vec<Candidate<'a>> = Vec::new();
+    for &(class, selects_inbound) in classes {
+        all.extend(index.members(class).filter_map(|(place, policy)| {
+            Some(Candidate {
+                policy,
+                target: &policy.view::<PolicySpec>()?.target_ref,
+                name: policy.display_name(),
+                place,
+                class,
+                selects_inbound,
+            })
+        }));
+    }
+    all.sort_by_key(|candidate| candidate.place);
+    // This runs for each service that has a policy of its own. The many policies for the whole mesh
+    // are one class, in which only the names decide.
+    let sorted = order::stable_sort(all, |a, b| {
+        if a.class == b.class {
+            b.name.cmp(a.name)
+        } else {
+            order::policies((a.policy, a.target), (b.policy, b.target))
+        }
+    });
+    sorted
+        .into_iter()
+        .filter(|candidate| candidate.selects_inbound)
+        .map(|candidate| candidate.policy)
+        .collect()
 }
 
 /// The policies of [`KINDS`] in one mesh.

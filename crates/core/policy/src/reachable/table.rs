@@ -6,7 +6,7 @@ use super::{
     inbounds::Guard,
     permission::{Clients, Effect, Permission, SPIFFE, TAG},
 };
-use crate::budget;
+use crate::{budget, deadline};
 use ikada_model::Kind;
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -55,6 +55,7 @@ impl Table {
         let mut guards = HashMap::new();
         let mut permissions = HashMap::new();
         for (service, audience) in services {
+            deadline::check();
             table
                 .open
                 .extend((*audience == Audience::Everyone).then(|| service.clone()));
