@@ -96,6 +96,22 @@ def test_strict_tls_has_no_certificate(mesh, fault):
     fault.wait_until_cleared()
 
 
+@row("share-exceeded", fix="Remove rules", may_raise=f"policy-no-effect {DEAD}")
+def test_service_multiplies_its_route(mesh, fault):
+    matches = [{"path": {"type": "Exact", "value": f"/{number}"}} for number in range(200)]
+    target = {"kind": "MeshService", "name": "media"}
+    to = {"targetRef": target, "rules": [{"matches": matches, "default": {}}]}
+    route = resource("MeshHTTPRoute", "media", {"to": [to]})
+    ports = [{"port": 1 + number, "appProtocol": "http"} for number in range(200)]
+    selector = {"dataplaneRef": {"name": "web"}}
+    service = resource("MeshService", "media", {"selector": selector, "ports": ports})
+    mesh.node.apply(route)
+    mesh.node.apply(service)
+    fault.wait_until_reported()
+    mesh.node.delete(route, service)
+    fault.wait_until_cleared()
+
+
 def limited_by(port: int) -> Json:
     limit = {
         "http": {"requestRate": {"num": 100, "interval": "1s"}},

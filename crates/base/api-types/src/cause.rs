@@ -108,6 +108,7 @@ causes! {
         DerivationStopped = "derivation-stopped",
         DerivationIncomplete = "derivation-incomplete",
         ProtectionGap = "protection-gap",
+        ShareExceeded = "share-exceeded",
         PolicyNoEffect = "policy-no-effect",
         PermissionAnyNamespace = "permission-any-namespace",
         PoliciesUnknown = "policies-unknown",

@@ -152,6 +152,8 @@ struct State {
     error: Option<String>,
     /// The policies that select it and need a newer Envoy.
     warnings: Vec<String>,
+    /// What it lacks because a writer exceeds its share of the generation budget.
+    omissions: Vec<ikada_policy::writer::Omission>,
     /// Another proxy that connects with the same name.
     name_conflict: Option<connect::name_conflict::NameConflict>,
     /// It is held while the proxy's first configuration is generated.

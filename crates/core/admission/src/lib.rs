@@ -26,6 +26,7 @@ mod pipeline;
 pub mod restore;
 pub mod revocations;
 mod rules;
+pub mod shares;
 mod signing_keys;
 pub mod synced;
 mod table;

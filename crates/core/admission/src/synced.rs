@@ -3,8 +3,8 @@
 use ikada_model::{JsonExt, Kind, kinds};
 use serde_json::{Map, Value};
 
-/// Keeps `lastError`, `staleAddress`, `warnings` and `firstUse` of a proxy's insight, within
-/// limits. Kuma's message lacks them, but a global must be able to show them.
+/// Keeps `lastError`, `staleAddress`, `warnings`, `leftOut` and `firstUse` of a proxy's insight,
+/// within limits. Kuma's message lacks them, but a global must be able to show them.
 fn keep_problems(insight: &Value, canonical: &mut Map<String, Value>) {
     const MAX_TEXT: usize = 4096;
     const MAX_WARNINGS: usize = 20;
@@ -25,6 +25,16 @@ fn keep_problems(insight: &Value, canonical: &mut Map<String, Value>) {
         .collect();
     if !warnings.is_empty() {
         canonical.insert("warnings".to_owned(), warnings.into());
+    }
+    let omission = |one: &Value| {
+        let resource = shortened(&one["resource"])?;
+        let message = shortened(&one["message"])?;
+        Some(serde_json::json!({"resource": resource, "message": message}))
+    };
+    let omissions = insight["leftOut"].items().iter().filter_map(omission);
+    let omissions: Vec<Value> = omissions.take(MAX_WARNINGS).collect();
+    if !omissions.is_empty() {
+        canonical.insert("leftOut".to_owned(), omissions.into());
     }
     let count = |field: &str| {
         Some((

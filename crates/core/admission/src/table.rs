@@ -9,7 +9,7 @@ use crate::{
     AdmissionError, delete,
     origin::{Origin, Origins},
     pipeline::Draft,
-    rules,
+    rules, shares,
     warnings::{self, Subject, Warning},
     writer,
 };
@@ -138,6 +138,8 @@ pub(crate) static CONTENT: &[Rule] = &[
     Require(COPY | OFFLINE, rules::same_ca_under_mtls),
     Collect(COPY | LEFT_TO_SERVER, rules::provided_cas),
     Collect(COPY | OFFLINE, rules::secret_fits_its_users),
+    // Generation leaves out what a copy takes beyond its share.
+    Collect(COPY | OFFLINE, shares::check),
     Stop(AdmissionError::Invalid),
 ];
 
@@ -200,6 +202,7 @@ pub(crate) static WARNINGS: &[(Origins, Advice)] = &[
         warnings::unproven_tags,
     ),
     (NO_READER | REPORT | LEFT_TO_SERVER, warnings::patches),
+    (NO_READER | OFFLINE, warnings::over_share),
     (NOT_WRITING | OFFLINE, warnings::conflicts),
     (
         NO_READER | AS_IN_KUMA | OFFLINE,

@@ -2,7 +2,7 @@
 
 use crate::{
     Context, Origin, Settings, WriteRequest, certificates, display_name, mesh_labels,
-    native::PatchRemarks, opa, own_fields, permissions, revocations, signing_keys, table,
+    native::PatchRemarks, opa, own_fields, permissions, revocations, shares, signing_keys, table,
 };
 use ikada_model::{
     Decoded, Json, Key, Kind, Labels, Mode, Resource, Timestamp, Violations, decode, envoy_rules,
@@ -54,6 +54,8 @@ pub enum WarningKind {
     EnvoyValue,
     /// A patch adds an Envoy resource that is incomplete, or patches a field that does not exist.
     IncompletePatch,
+    /// Its writer adds more to the proxies of others than its share of their budget.
+    OverShare,
     /// The write switches off another resource, or another policy undoes it.
     Conflict,
     /// A part of the resource has no effect with the resources that exist now.
@@ -387,6 +389,10 @@ pub(crate) fn opa_modules(s: &Subject<'_>) -> Vec<Warning> {
         opa::of_proxies(s.world(), s.resource, &conf),
     ));
     all
+}
+
+pub(crate) fn over_share(s: &Subject<'_>) -> Vec<Warning> {
+    shares::warnings(s.cx.world, s.world(), s.resource)
 }
 
 pub(crate) fn inert_kind(s: &Subject<'_>) -> Vec<Warning> {

@@ -7,6 +7,7 @@
 
 use crate::{
     context::{GenerateError, Generated, ProxyContext},
+    policies::Policy,
     wire::resources::{Chain, NetworkFilter},
 };
 use ikada_model::{Kind, Resource};
@@ -22,9 +23,11 @@ use std::cmp::Reverse;
 const TYPED: usize = 8;
 /// A finished configuration is copied again on its way to the proxy, and is kept while the proxy is
 /// connected.
-const COPIES: usize = 3;
+pub(crate) const COPIES: usize = 3;
 /// How many policies of one kind an error names.
 const NAMED: usize = 3;
+/// A route that has this many times the size of a policy is blamed in its place.
+const FAR_LARGER: usize = 16;
 
 /// Charges a copy of a message.
 pub(crate) fn copy<M: Message>(message: &M) {
@@ -63,8 +66,9 @@ pub(crate) fn keep(resource: &Generated) {
 }
 
 /// Charges the delivery of a finished configuration.
-pub(crate) fn deliver(resources: &[Generated]) {
-    budget::bytes(COPIES * resources.iter().map(|r| r.bytes.len()).sum::<usize>());
+pub(crate) fn deliver<'r>(resources: impl IntoIterator<Item = &'r Generated>) {
+    let bytes: usize = resources.into_iter().map(|r| r.bytes.len()).sum();
+    budget::bytes(COPIES * bytes);
 }
 
 /// Does part or all of a generation within the budget of the proxy.
@@ -72,20 +76,42 @@ pub(crate) fn within<T>(
     context: &ProxyContext<'_>,
     work: impl FnOnce() -> Result<T, GenerateError>,
 ) -> Result<T, GenerateError> {
-    budget::run(context.settings.budget, work).unwrap_or_else(|Exceeded { limit, kinds }| {
-        Err(GenerateError::OverBudget {
-            limit,
-            policies: kinds
-                .into_iter()
-                .flat_map(|kind| largest(context, kind))
-                .collect(),
-        })
-    })
+    budget::run(context.settings.budget, work)
+        .unwrap_or_else(|exceeded| Err(blame(context, exceeded)))
 }
 
-/// The largest policies of a kind that apply to the proxy. Merged confs do not tell which policy a
-/// part came from, so size decides.
-fn largest(context: &ProxyContext<'_>, kind: Kind) -> Vec<String> {
+/// Names the policies that have spent the budget. Merged confs do not tell which policy a part came
+/// from, so size decides.
+pub(crate) fn blame(context: &ProxyContext<'_>, exceeded: Exceeded) -> GenerateError {
+    let size_of_largest = |kind| {
+        let policies = largest_first(context, kind);
+        policies.first().map_or(0, |one| one.spec.text().len())
+    };
+    let mut kinds = Vec::new();
+    for kind in exceeded.kinds {
+        // A small policy is expensive only because each route gets a copy.
+        let is_multiplied = Policy::of(kind).is_some_and(Policy::edits_outbounds)
+            && size_of_largest(Kind::MeshHTTPRoute) > FAR_LARGER * size_of_largest(kind);
+        let kind = if is_multiplied {
+            Kind::MeshHTTPRoute
+        } else {
+            kind
+        };
+        if !kinds.contains(&kind) {
+            kinds.push(kind);
+        }
+    }
+    GenerateError::OverBudget {
+        limit: exceeded.limit,
+        policies: kinds
+            .into_iter()
+            .flat_map(|kind| names(context, kind))
+            .collect(),
+    }
+}
+
+/// Returns the policies of a kind that apply to the proxy.
+fn largest_first<'a>(context: &ProxyContext<'a>, kind: Kind) -> Vec<&'a Resource> {
     let world = context.world;
     let proxy = context.dataplane;
     let mut all: Vec<&Resource> = if proxy.kind() == Kind::Dataplane {
@@ -102,6 +128,11 @@ fn largest(context: &ProxyContext<'_>, kind: Kind) -> Vec<String> {
     };
     all.retain(|policy| context.include_shadow || !is_shadow(policy));
     all.sort_by_key(|policy| Reverse(policy.spec.text().len()));
+    all
+}
+
+fn names(context: &ProxyContext<'_>, kind: Kind) -> Vec<String> {
+    let all = largest_first(context, kind);
     let more = all
         .len()
         .checked_sub(NAMED)

@@ -10,13 +10,14 @@ use crate::{
     memo::{Memo, inputs::Tracked, reach::Reach},
     parts::identity,
     policies::matching,
+    shares::{self, Suspended},
     sidecar,
     view::{MeshView, ProxyView},
     wire::{naming::Naming, tls::Membership},
     zone_proxy,
 };
 use ikada_model::{Dataplane, Mesh, mesh::MeshServicesMode};
-use ikada_policy::{MatchOptions, Matched};
+use ikada_policy::{MatchOptions, Matched, writer::Omission};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Everything that one proxy gets, ordered by type (as [`crate::type_urls::ALL`]) and name.
@@ -73,6 +74,8 @@ pub struct Generation {
     pub first_use: Option<FirstUse>,
     /// Says what was left out because the proxy's Envoy lacks it.
     pub warnings: Vec<String>,
+    /// Says what was left out because it exceeds its share of the budget.
+    pub omissions: Vec<Omission>,
 }
 
 /// The last step for every type of proxy.
@@ -97,8 +100,8 @@ fn generate_proxy(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
     if let Some(role) = ingress::role(context).or_else(|| egress::role(context)) {
         let mut warnings = Vec::new();
         // What concerns a zone proxy follows from its type.
-        let resources = budget::within(context, || {
-            zone_proxy::generate::generate(context, memo, role)
+        let (resources, omissions) = shares::fit(context, Suspended::new, |shares| {
+            zone_proxy::generate::generate(context, memo, &role, shares)
                 .and_then(|all| finish(context, memo, all, &mut warnings))
         });
         return Generation {
@@ -107,6 +110,7 @@ fn generate_proxy(context: &ProxyContext<'_>, memo: &Memo) -> Generation {
             assignments: None,
             first_use: None,
             warnings,
+            omissions,
         };
     }
     generate_sidecar(context, memo, None)
@@ -128,6 +132,7 @@ pub(crate) fn generate_sidecar(
         assignments: None,
         first_use: None,
         warnings: Vec::new(),
+        omissions: Vec::new(),
     };
     let own_mesh = match MeshOfProxy::of(context) {
         Ok(own_mesh) => own_mesh,
@@ -141,16 +146,31 @@ pub(crate) fn generate_sidecar(
     let mut assigned = None;
     let mut first_use = None;
     let mut warnings = Vec::new();
-    let resources = budget::within(context, || {
-        sidecar::generate(&proxy, only, &mut protocols, &mut assigned, &mut first_use)
-            .and_then(|all| finish(context, memo, all, &mut warnings))
+    let suspend = || shares::policies::suspended(&proxy);
+    let (resources, omissions) = shares::fit(context, suspend, |shares| {
+        let again = shares.is_some().then(|| ProxyView {
+            mesh_view: MeshView {
+                shares,
+                ..proxy.again()
+            },
+            context,
+            dataplane: proxy.dataplane,
+        });
+        let view = again.as_ref().unwrap_or(&proxy);
+        let all = sidecar::generate(view, only, &mut protocols, &mut assigned, &mut first_use);
+        if let Some(again) = &again {
+            proxy.world.note_all(again.world.trace(proxy.tick));
+        }
+        finish(context, memo, all?, &mut warnings)
     });
-    let others = proxy.world.on_dataplanes().filter(|_| resources.is_ok());
+    // Any change may make room for what was left out.
+    let is_whole = resources.is_ok() && omissions.is_empty();
+    let others = proxy.world.on_dataplanes().filter(|_| is_whole);
     protocols
         .iter()
         .chain(&assigned)
         .for_each(|made| proxy.world.note_all(made.trace.clone()));
-    let reach = proxy.world.reach(resources.is_err());
+    let reach = proxy.world.reach(!is_whole);
     Generation {
         resources,
         reach,
@@ -158,6 +178,7 @@ pub(crate) fn generate_sidecar(
             .and_then(|others| Some(Assignments::new(&proxy, protocols?, assigned?, others))),
         first_use,
         warnings,
+        omissions,
     }
 }
 
@@ -245,6 +266,7 @@ fn view<'a>(
         membership,
         ipv6: context.metadata.ipv6_enabled,
         excerpt: None,
+        shares: None,
     };
     Ok(ProxyView {
         mesh_view,

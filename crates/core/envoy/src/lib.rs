@@ -24,7 +24,7 @@
 //! - `scrape`: the addresses at which Prometheus finds the metrics of proxies.
 //! - `native`: validates Envoy resources that users write.
 //! - `budget`: limits what generating one proxy may take. `trial` applies the limits to a policy
-//!   that is being written.
+//!   that is being written, and `shares` divides them among destinations and writers.
 
 pub mod bootstrap;
 mod budget;
@@ -46,6 +46,7 @@ mod parts;
 mod policies;
 pub mod ports;
 pub mod scrape;
+mod shares;
 mod sidecar;
 pub mod trial;
 mod versions;

@@ -6,7 +6,8 @@
 //! proxy.
 
 use crate::{
-    GenerateError, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate, policies::Policy,
+    GenerateError, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate::with_view,
+    policies::Policy, sidecar,
 };
 use ikada_model::{Json, Key, Kind, Labels, Timestamp};
 use ikada_policy::budget::{self, Limit, Limits};
@@ -86,7 +87,13 @@ pub fn check(kind: Kind, spec: &Value) -> Result<(), Limit> {
         secrets: &ProxySecrets::dummy(),
         include_shadow: false,
     };
-    match generate(&context) {
+    // A real proxy would leave the outbound out, and so hide the excess.
+    let whole = with_view(&context, &Memo::default(), |proxy| {
+        let resources = sidecar::generate(proxy, None, &mut None, &mut None, &mut None)?;
+        crate::budget::deliver(&resources);
+        Ok(())
+    });
+    match whole {
         Err(GenerateError::OverBudget { limit, .. }) => Err(limit),
         // Other errors, such as a patch of a field that this proxy lacks, say nothing about real
         // proxies.

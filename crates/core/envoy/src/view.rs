@@ -4,13 +4,15 @@ use crate::{
     context::{GenerateError, ProxyContext},
     destination::traits::Excerpt,
     memo::{
-        Memo, Remembered,
-        inputs::{Trace, Tracked},
+        Memo, Overrun, Remembered,
+        inputs::{Input, Trace, Tracked},
         measure,
     },
+    shares::{Shares, Suspended},
     wire::{naming::Naming, tls::Membership},
 };
-use ikada_model::{Dataplane, Mesh, mesh::TlsMode};
+use ikada_model::{Dataplane, Mesh, Resource, mesh::TlsMode};
+use ikada_policy::budget;
 use ikada_world::World;
 use std::{ops::Deref, sync::Arc};
 
@@ -30,6 +32,9 @@ pub(crate) struct MeshView<'a> {
     pub(crate) ipv6: bool,
     /// In a sidecar, this stands in for the instances and zone proxies that its world lacks.
     pub(crate) excerpt: Option<&'a Excerpt>,
+    /// It is set while a proxy that has exceeded its budget is generated again. A cached value
+    /// that depends on it has what is left out in its key.
+    pub(crate) shares: Option<&'a Shares>,
 }
 
 /// One proxy of any type during one generation.
@@ -175,6 +180,8 @@ impl<'a> MeshView<'a> {
             ipv6,
             // Each excerpt has a memo of its own.
             excerpt: _,
+            // `make` gets none.
+            shares: _,
         } = *self;
         let key = InView {
             key,
@@ -185,7 +192,10 @@ impl<'a> MeshView<'a> {
         };
         let known = memo.get_if(tick, &key, holds);
         let (value, trace) = known.unwrap_or_else(|| {
-            let mesh_view = self.again();
+            let mesh_view = MeshView {
+                shares: None,
+                ..self.again()
+            };
             let (value, effort) = measure(|| make(&mesh_view, &key.key));
             let trace = mesh_view.world.trace(tick);
             memo.put(key, value.clone(), trace.clone(), effort);
@@ -196,16 +206,39 @@ impl<'a> MeshView<'a> {
     }
     fn made<K: Remembered>(
         &self,
-        key: K,
+        mut key: K,
         make: impl FnOnce(&MeshView<'a>) -> Result<K::Value, Refusal>,
     ) -> Result<(K::Value, Arc<Trace>), Refusal> {
         let mesh_view = self.again();
-        let (value, effort) = measure(|| make(&mesh_view));
+        let (value, effort) = if K::OVERRUN == Overrun::NotCached {
+            measure(|| make(&mesh_view))
+        } else {
+            key = self.memo.stop_if_overrun(self.tick, key);
+            match measure(|| budget::intercept(|| make(&mesh_view))) {
+                (Ok(value), effort) => (value, effort),
+                (Err(exceeded), effort) => {
+                    if K::OVERRUN == Overrun::UntilAnythingChanges {
+                        mesh_view.world.note(Input::Anything);
+                    }
+                    let trace = mesh_view.world.trace(self.tick);
+                    self.memo.put_overrun(key, trace, effort);
+                    budget::stop(exceeded)
+                }
+            }
+        };
         let trace = mesh_view.world.trace(self.tick);
         // A refusal depends on what was read too.
         let value = value.inspect_err(|_| self.world.note_all(trace.clone()))?;
         self.memo.put(key, value.clone(), trace.clone(), effort);
         Ok((value, trace))
+    }
+    /// Whether a policy is left out because its writer exceeds its share of the budget.
+    pub(crate) fn leaves_out(&self, policy: &Resource) -> bool {
+        self.shares.is_some_and(|shares| shares.leaves_out(policy))
+    }
+    /// Returns what [`MeshView::leaves_out`] depends on, for a key.
+    pub(crate) fn suspended(&self) -> Option<Arc<Suspended>> {
+        self.shares.map(|shares| shares.suspended.clone())
     }
     /// `ipam.knownInternalCIDRs`, without the IPv6 ones when the proxy has no IPv6.
     pub(crate) fn known_internal(&self) -> Vec<String> {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The label of a custom resource or a Secret that was generated. Kuma's have it too, so they are
 /// replaced.
-pub(crate) const OWNER: &str = "gateways.kuma.io/gateway.networking.k8s.io-owner";
+pub(crate) const OWNER: &str = ikada_policy::writer::GATEWAY_API_OWNER;
 
 /// A collection of objects. Those that are generated are in the order in which they depend on each
 /// other.

@@ -17,6 +17,7 @@ compile_error!("the generation budget needs panic = \"unwind\"");
 use ikada_model::{Kind, Tags};
 use serde_json::Value;
 use std::{
+    any::Any,
     cell::RefCell,
     cmp::Reverse,
     fmt,
@@ -29,6 +30,9 @@ pub const MAX_DEPTH: usize = 100;
 const BYTES_PER_STEP: usize = 32;
 /// More than the number of kinds.
 const KINDS: usize = 64;
+
+/// The [load](Cost::load) of work that takes a whole budget.
+pub const WHOLE_LOAD: usize = 1 << 24;
 
 /// The size of a budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +104,14 @@ pub struct Cost {
     largest: (usize, usize),
 }
 
+impl Cost {
+    /// Returns the part of a budget that later work lacks, in steps or in bytes, whichever is more.
+    pub fn load(self, limits: Limits) -> usize {
+        let part = |used: usize, limit: usize| used.saturating_mul(WHOLE_LOAD) / limit.max(1);
+        part(self.steps, limits.steps).max(part(self.kept, limits.bytes))
+    }
+}
+
 struct Meter {
     limits: Limits,
     held: usize,
@@ -157,8 +169,28 @@ fn with_meter<R>(f: impl FnOnce(&mut Meter) -> R) -> Option<R> {
 
 fn stop_if(exceeded: Option<Exceeded>) {
     if let Some(exceeded) = exceeded {
-        resume_unwind(Box::new(exceeded));
+        stop(exceeded);
     }
+}
+
+/// Goes on to [`run`] after [`intercept`].
+pub fn stop(exceeded: Exceeded) -> ! {
+    resume_unwind(Box::new(exceeded))
+}
+
+fn exceeded_or_panic(cause: Box<dyn Any + Send>) -> Exceeded {
+    match cause.downcast::<Exceeded>() {
+        Ok(exceeded) => *exceeded,
+        Err(panic) => resume_unwind(panic),
+    }
+}
+
+/// Does `work` within the current budget.
+///
+/// # Errors
+/// The work has exceeded the budget. The caller must then call [`stop`].
+pub fn intercept<T>(work: impl FnOnce() -> T) -> Result<T, Exceeded> {
+    catch_unwind(AssertUnwindSafe(work)).map_err(exceeded_or_panic)
 }
 
 /// Does `work` within a budget of its own.
@@ -176,10 +208,7 @@ pub fn run<T>(limits: Limits, work: impl FnOnce() -> T) -> Result<T, Exceeded> {
     }));
     let result = catch_unwind(AssertUnwindSafe(work));
     METER.set(outer);
-    result.map_err(|cause| match cause.downcast::<Exceeded>() {
-        Ok(exceeded) => *exceeded,
-        Err(panic) => resume_unwind(panic),
-    })
+    result.map_err(exceeded_or_panic)
 }
 
 /// Does lazy work that many proxies share, and that only the first of them sees. It gets a quarter
@@ -269,6 +298,17 @@ pub fn charge(cost: Cost) {
         with_meter(|meter| meter.charge(cost, Some(cost.largest).filter(|(_, steps)| *steps > 0)))
             .flatten(),
     );
+}
+
+/// Stops the work if the budget has no room for this cost. Otherwise it charges nothing.
+pub fn require(cost: Cost) {
+    let is_too_much = with_meter(|meter| {
+        meter.held.saturating_add(cost.peak) > meter.limits.bytes
+            || meter.steps.saturating_add(cost.steps) > meter.limits.steps
+    });
+    if is_too_much == Some(true) {
+        charge(cost);
+    }
 }
 
 /// Charges work that allocates nothing.

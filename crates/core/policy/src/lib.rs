@@ -29,6 +29,7 @@ pub mod spec;
 pub mod subset;
 #[cfg(test)]
 mod testing;
+pub mod writer;
 
 pub use backend::{Backend, cluster_of_tags, resolve_backend_ref, resolve_port};
 pub use index::PolicyIndex;

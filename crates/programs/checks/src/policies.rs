@@ -125,6 +125,13 @@ pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
                 "Name the clients' namespace, or allow their SPIFFE IDs in `rules`.",
             )
         }));
+        let oversized = warnings
+            .iter()
+            .filter(|warning| warning.kind == WarningKind::OverShare);
+        all.extend(oversized.map(|warning| {
+            let fix = "Remove rules or ports, or choose a port with sectionName.";
+            Cause::ShareExceeded.finding(Warning, &resource.key, warning.message.clone(), fix)
+        }));
         let mut add = |message: String, fix: &str| {
             all.push(Cause::PolicyNoEffect.finding(Warning, &resource.key, message, fix))
         };

@@ -14,9 +14,11 @@ use ikada_api_types::{
 };
 use ikada_health::{ProxyHealth, Survey, UnknownReason, ZoneProxies};
 use ikada_model::{JsonExt, Key, Kind, ProxyId, ProxyKind, Timestamp};
+use ikada_policy::writer::Omission;
 use ikada_world::World;
 use serde::Deserialize;
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 pub(super) fn findings(world: &World, survey: &Survey, now: Timestamp) -> Vec<Finding> {
     let mut all = Vec::from_iter(
@@ -37,6 +39,7 @@ pub(super) fn findings(world: &World, survey: &Survey, now: Timestamp) -> Vec<Fi
                 .filter_map(|(proxy, health)| of_health(proxy, health)),
         );
     }
+    let mut left_out = BTreeMap::<String, (String, usize)>::new();
     for proxy in ProxyKind::ALL
         .into_iter()
         .flat_map(|kind| world.list(kind.resource()))
@@ -45,13 +48,22 @@ pub(super) fn findings(world: &World, survey: &Survey, now: Timestamp) -> Vec<Fi
         if let Some(insight) =
             insight.filter(|_| survey.visibility.last_report(world, proxy).is_connected())
         {
-            all.extend(of_insight(
-                &proxy.key,
-                &serde_json::from_str(insight.spec.text()).unwrap_or_default(),
-                now,
-            ));
+            let insight: Insight = serde_json::from_str(insight.spec.text()).unwrap_or_default();
+            all.extend(of_insight(&proxy.key, &insight, now));
+            for Omission { resource, message } in insight.omissions {
+                let (_, proxies) = left_out.entry(resource).or_insert((message, 0));
+                *proxies += 1;
+            }
         }
     }
+    all.extend(left_out.into_iter().map(|(resource, (message, proxies))| {
+        Cause::ShareExceeded.finding(
+            Critical,
+            resource,
+            format!("on {proxies} of the proxies, {message}"),
+            "Remove rules, ports or tags there, or raise xdsServer.generationBudget.",
+        )
+    }));
     all
 }
 
@@ -175,6 +187,8 @@ fn of_health(proxy: &Key, health: &ProxyHealth) -> Option<Finding> {
 #[serde(default)]
 struct Insight {
     warnings: Value,
+    #[serde(rename = "leftOut")]
+    omissions: Vec<Omission>,
     subscriptions: Option<Vec<Stream>>,
     #[serde(rename = "mTLS")]
     mtls: Value,

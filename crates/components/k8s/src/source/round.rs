@@ -2,9 +2,9 @@
 
 use super::{Follower, Present, Target};
 use crate::{events::shortened, leader::Refused, object::Reference};
-use ikada_admission::{Context, Origin, admit_deletion, default_policies};
+use ikada_admission::{Context, Origin, WarningKind, admit_deletion, default_policies, shares};
 use ikada_k8s_resources::Refusal;
-use ikada_model::{Key, Kind};
+use ikada_model::{Key, Kind, Resource};
 use ikada_world::{Command, Op, ProposeError, World};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -40,6 +40,17 @@ struct Write {
 }
 
 impl Write {
+    /// The limits of a namespace must also see the earlier writes of a batch.
+    fn count_in(&self, world: World) -> World {
+        match self.ops.first() {
+            Some(Op::Put(put)) if shares::is_counted(self.key.kind) => {
+                let resource = Resource::new(self.key.clone(), put.spec.clone());
+                world.with_resource(resource.with_labels(put.labels.clone()))
+            }
+            _ => world,
+        }
+    }
+
     fn bytes(&self) -> usize {
         self.ops
             .iter()
@@ -83,11 +94,15 @@ impl Follower {
                 continue;
             }
             let world = store.world();
+            let mut counted = World::clone(&world);
             let mut writes = Vec::new();
             for key in batch {
                 match self.source.target(key, &world) {
                     Target::Present(present) => {
-                        writes.extend(self.admit(key, *present, &world).await)
+                        if let Some(write) = self.admit(key, *present, &counted).await {
+                            counted = write.count_in(counted);
+                            writes.push(write);
+                        }
                     }
                     Target::Absent => absent.push(key.clone()),
                     Target::Keep => self.accept(key),
@@ -170,6 +185,8 @@ impl Follower {
             .warnings
             .iter()
             .filter(|w| is_system || w.sources.is_empty())
+            // Nobody has written what is derived from a Pod or a Service, apart from its size.
+            .filter(|w| self.source.has_policies() || w.kind == WarningKind::OverShare)
             .map(|w| w.message.clone())
             .collect();
         Some(Write {
@@ -281,15 +298,17 @@ impl Follower {
 
     fn written(&mut self, write: &Write) {
         self.accept(&write.key);
-        // No user has written the default policies, or what is derived from a Pod.
+        // No user has written the default policies.
         let is_default = |object: &Reference| {
             default_policies(&write.key.mesh, &ikada_model::Labels::new(), true)
                 .iter()
                 .any(|(_, name, _)| *name == object.id.name)
         };
-        if let Some(object) = write.object.as_ref().filter(|object| {
-            self.source.has_policies() && !write.warnings.is_empty() && !is_default(object)
-        }) {
+        if let Some(object) = write
+            .object
+            .as_ref()
+            .filter(|object| !write.warnings.is_empty() && !is_default(object))
+        {
             write.warnings.iter().for_each(|warning| {
                 self.leader
                     .events

@@ -17,6 +17,7 @@ use crate::{
     progress::changes::TRACE,
 };
 use ikada_envoy::{Generation, Memo, ProxyContext, Settings, version_warnings};
+use ikada_policy::writer::Omission;
 use ikada_world::World;
 use ikada_xds::Snapshot;
 use ikada_xds_planner::Outcome;
@@ -476,6 +477,24 @@ impl Proxies {
         self.progress.insight_wake.notify_one();
     }
 
+    fn set_omissions(&self, proxy: &Proxy, omissions: Vec<Omission>) {
+        let mut state = proxy.state.lock();
+        if state.omissions == omissions {
+            return;
+        }
+        if let Some(first) = omissions.first().filter(|_| state.omissions.is_empty()) {
+            tracing::warn!(
+                proxy = %proxy.id,
+                resource = %first.resource,
+                reason = %first.message,
+                "services are left out of the proxy's configuration"
+            );
+        }
+        state.omissions = omissions;
+        state.insight_dirty = true;
+        self.progress.insight_wake.notify_one();
+    }
+
     /// Generates the snapshot of a proxy, and records its dependencies in `outcome` if they become
     /// known.
     fn snapshot_of(
@@ -513,11 +532,13 @@ impl Proxies {
             assignments,
             first_use,
             mut warnings,
+            omissions,
         } = generation;
         outcome.reach = reach;
         warnings.extend(version_warnings(&context, &inputs.shared));
         self.set_warnings(proxy, warnings);
         let mut snapshot = self.assemble(world, proxy, dataplane, resources?)?;
+        self.set_omissions(proxy, omissions);
         if let Some(catalogue) = &catalogue {
             snapshot = self.add_pages(proxy, &context, catalogue, snapshot);
         }

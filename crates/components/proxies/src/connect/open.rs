@@ -383,6 +383,7 @@ impl Proxies {
             usage: report.as_ref().and_then(Usage::new),
             error: None,
             warnings: Vec::new(),
+            omissions: Vec::new(),
             name_conflict: None,
             first_generation: None,
         };

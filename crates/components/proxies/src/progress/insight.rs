@@ -426,6 +426,9 @@ impl Proxies {
                 spec["ackedRevision"] = revision.into();
             }
         }
+        if !state.omissions.is_empty() {
+            spec["leftOut"] = json!(state.omissions);
+        }
         if !state.warnings.is_empty() {
             spec["warnings"] = state.warnings.clone().into();
         }

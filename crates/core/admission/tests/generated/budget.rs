@@ -179,22 +179,25 @@ fn stay_near_the_budget(is_chosen: impl Fn(usize, usize) -> bool) -> BTreeSet<Ki
         {
             let resource = grown(&example, first, second);
             let world = with(&base, &resource);
-            let (result, usage) = allocator::measure(|| generate(&world, BUDGET, &Memo::default()));
+            let (result, usage) =
+                allocator::measure(|| mesh::generation(&world, BUDGET, &Memo::default()));
             // Reading the resource takes memory in proportion to its size, and only once.
             let reading = 64 * resource.to_string().len();
+            // A proxy that does not fit is measured and generated again.
             if usage.peak > 2 * BUDGET.bytes + reading
-                || usage.total > 256 * BUDGET.steps + 4 * reading
+                || usage.total > 3 * 256 * BUDGET.steps + 4 * reading
             {
                 failures.push(format!(
                     "{} {first} x {second}: {usage:?}, {reading} for reading",
                     kind(&example)
                 ));
             }
-            if let Err(GenerateError::OverBudget { policies, .. }) = result
-                && policies
-                    .iter()
-                    .any(|policy| policy.starts_with(&format!("{} \"example\"", kind(&example))))
-            {
+            let named = match result.resources {
+                Err(GenerateError::OverBudget { policies, .. }) => policies,
+                _ => Vec::from_iter(result.omissions.into_iter().map(|one| one.resource)),
+            };
+            let own = format!("{} \"example\"", kind(&example));
+            if named.iter().any(|name| name.starts_with(&own)) {
                 stopped.insert(kind(&example));
             }
         }

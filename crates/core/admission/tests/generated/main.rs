@@ -8,4 +8,5 @@ mod limits;
 mod memory;
 mod mesh;
 mod patches;
+mod shares;
 mod warnings;

@@ -2,8 +2,8 @@
 
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
 use ikada_envoy::{
-    Budget, GenerateError, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
-    generate_shared,
+    Budget, GenerateError, Generated, Generation, Memo, ProxyContext, ProxyMetadata, ProxySecrets,
+    Settings, generate_traced,
 };
 use ikada_model::{Json, Key, Kind, Labels, Timestamp, decode, rest, yaml};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
@@ -261,6 +261,10 @@ pub fn generate(
     budget: Budget,
     memo: &Memo,
 ) -> Result<Vec<Generated>, GenerateError> {
+    generation(world, budget, memo).resources
+}
+
+pub fn generation(world: &World, budget: Budget, memo: &Memo) -> Generation {
     let dataplane = world.find(Kind::Dataplane, "default", "proxy").unwrap();
     let metadata =
         ProxyMetadata::from_json(&json!({"workdir": ".", "dataplane.dns.port": "15054"}));
@@ -269,7 +273,7 @@ pub fn generate(
         ..Settings::default()
     };
     let secrets = ProxySecrets::dummy();
-    generate_shared(
+    generate_traced(
         &ProxyContext {
             world,
             dataplane,

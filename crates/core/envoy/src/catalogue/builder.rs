@@ -115,6 +115,7 @@ impl Builder {
             membership: &membership,
             ipv6: true,
             excerpt: None,
+            shares: None,
         };
         while let Some(unit) = step.outdated.pop_first() {
             self.write_unit(&mesh_view.again(), unit, &mut step);

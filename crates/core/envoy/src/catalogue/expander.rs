@@ -49,8 +49,8 @@ pub enum ExpandError {
     Generate(#[from] GenerateError),
     #[error("MeshProxyPatch: {0}")]
     Patch(#[from] PatchError),
-    #[error("generating the service needs {0}")]
-    OverBudget(Limit),
+    #[error("generating the service needs {limit}, mostly for {resource}")]
+    OverBudget { limit: Limit, resource: String },
 }
 
 /// The result for one address.
@@ -165,7 +165,10 @@ impl Expander {
         budget::run(limits, || {
             self.generate(profile, &slice, &targets, left_to_node)
         })
-        .map_err(|exceeded| ExpandError::OverBudget(exceeded.limit))?
+        .map_err(|exceeded| ExpandError::OverBudget {
+            limit: exceeded.limit,
+            resource: slice.largest(),
+        })?
     }
 
     /// The winner of each port.
@@ -238,6 +241,7 @@ impl Expander {
             membership: &profile.membership,
             ipv6: profile.has_ipv6,
             excerpt: Some(&slice.excerpt),
+            shares: None,
         };
         let said = OutboundPolicies::of_client(&profile.client, &slice.matched()?);
         let mut all = ResourceSet::default();
@@ -255,7 +259,7 @@ impl Expander {
                 tags: target.tags.clone(),
                 protocol: None,
             };
-            let generated = sidecar::one_outbound(&mesh_view, &said, outbound);
+            let generated = sidecar::some_outbounds(&mesh_view, &said, &[&outbound]);
             let generated = generated.map_err(|refusal| match refusal {
                 Refusal::Other(error) => error,
                 Refusal::Invalid(message) => GenerateError::Invalid {
@@ -370,6 +374,14 @@ impl Slice {
             }
         }
         Ok(slice)
+    }
+
+    /// Names its largest policy or service.
+    fn largest(&self) -> String {
+        let keys = self.policies.iter().chain(self.services.values());
+        keys.filter_map(|key| self.world.get(key))
+            .max_by_key(|resource| resource.spec.text().len())
+            .map_or_else(|| "its endpoints".to_owned(), |one| one.key.to_string())
     }
 
     fn add(&mut self, resource: Resource) {

@@ -7,7 +7,7 @@ use crate::{
     context::{Generated, Settings, type_urls},
     destination::{Destination, spread::Spread},
     memo::{
-        ByPtr, Memo, Remembered,
+        ByPtr, Memo, Overrun, Remembered,
         inputs::{Instances, Trace, Tracked},
         weight,
     },
@@ -250,6 +250,7 @@ impl Assignments {
             membership: &self.membership,
             ipv6: self.ipv6,
             excerpt: None,
+            shares: None,
         };
         self.protocols.renew(&mesh_view, |made| {
             let (protocol, trace) = made.destination.legacy_protocol(&mesh_view)?;
@@ -285,6 +286,7 @@ struct EndpointsKey(ByPtr<Destination>, Option<Arc<Spread>>);
 impl Remembered for EndpointsKey {
     type Value = Generated;
     const NAME: &'static str = "endpoints";
+    const OVERRUN: Overrun = Overrun::UntilInputsChange;
     fn weight(&self, endpoints: &Generated) -> usize {
         weight::of_resource(endpoints)
     }

@@ -310,7 +310,7 @@ impl Destination {
     }
 
     /// What a backend reference in a conf of this policy leads to. `None` if the resource or its
-    /// port does not exist.
+    /// port does not exist, or cannot be read: one route must not stop all its clients.
     pub(crate) fn of_backend_ref(
         mesh_view: &MeshView<'_>,
         origin: &Resource,
@@ -321,6 +321,7 @@ impl Destination {
                 .world
                 .find_by_kri(&kri)
                 .or_else(|| of_global(mesh_view, kri.kind, &kri.name))
+                .filter(|resource| resource::ports(resource).is_some())
             {
                 Some(resource) => Destination::with_section(mesh_view, resource, &kri.section)?,
                 None => None,

@@ -18,7 +18,9 @@ use crate::{
     policies::egress as policies,
     view::ProxyView,
     wire::resources::Protocol,
-    zone_proxy::{Goal, Passage, eds_cluster, generate::Role, pass, passage, subsets},
+    zone_proxy::{
+        Goal, Passage, Planned, eds_cluster, generate::Role, generate_all, pass, subsets,
+    },
 };
 use external::Names;
 use ikada_model::{
@@ -44,7 +46,7 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
     let mesh = proxy.mesh_name;
     let mut all = Vec::new();
     if proxy.mtls().is_none() {
-        return all;
+        return Vec::new();
     }
     let external = proxy
         .world
@@ -60,13 +62,13 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
             .flat_map(|(_, ingress)| ingress.services(mesh))
             .collect();
         all.extend(remote.difference(&external).map(|&s| {
-            passage(proxy, Goal::Service(s.to_owned()), |proxy| {
+            Planned::new(Goal::Service(s.to_owned()), move |proxy| {
                 to_other_zones(proxy, s)
             })
         }));
     }
     all.extend(external.into_iter().map(|s| {
-        passage(proxy, Goal::External(s.to_owned()), |proxy| {
+        Planned::new(Goal::External(s.to_owned()), move |proxy| {
             to_external_service(proxy, s)
         })
     }));
@@ -77,14 +79,14 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
     {
         for port in ports(resource).unwrap_or_default().iter() {
             let destination = Destination::of_port(proxy, resource, port);
-            all.push(passage(
-                proxy,
+            let number = port.port;
+            all.push(Planned::new(
                 Goal::Port(ByPtr(destination.clone())),
-                |proxy| to_mesh_external_service(proxy, resource, port.port, &destination),
+                move |proxy| to_mesh_external_service(proxy, resource, number, &destination),
             ));
         }
     }
-    all
+    generate_all(proxy, all)
 }
 
 /// The endpoints of an egress say of which mesh they are.

@@ -5,11 +5,12 @@ use super::{
     reuse::{Previous, Traced},
 };
 use crate::{
-    budget::keep,
+    budget::{deliver, keep},
     destination::{
         Destination,
         assignments::{Made, MadeList, endpoints},
     },
+    shares::{Payer, Survey},
     view::{ProxyView, Refusal},
     wire::resources::SharedResources,
 };
@@ -119,4 +120,29 @@ impl Clusters {
             by_name,
         })
     }
+}
+
+/// Returns the backends that are not left out. Envoy fails the calls to a missing cluster.
+pub(super) fn within_shares(
+    proxy: &ProxyView<'_>,
+    matched: &Matched,
+    backends: &Arc<Vec<Arc<Backend>>>,
+) -> Arc<Vec<Arc<Backend>>> {
+    let Some(shares) = proxy.shares else {
+        return backends.clone();
+    };
+    let payer = |backend: &Backend| Payer::of(proxy, &backend.destination(proxy).0);
+    let mut all = distinct(backends);
+    let closed = shares.close(&Survey::of(
+        proxy,
+        all.iter().map(|backend| (payer(backend), backend.clone())),
+        |some| {
+            if let Ok(clusters) = Clusters::new(proxy, matched, &Arc::new(some.to_vec()), None) {
+                deliver(clusters.resources.iter());
+            }
+        },
+        |_| None,
+    ));
+    all.retain(|backend| !closed.contains(&payer(backend)));
+    Arc::new(all)
 }

@@ -176,6 +176,7 @@ impl Policy {
         budget::steps(2 * listeners.len());
         for item in spec.to.iter().filter(|_| !listeners.is_empty()) {
             let effect = match item.target_ref.kind {
+                TargetRefKind::Mesh if proxy.leaves_out(resource) => Effect::Routes,
                 TargetRefKind::Mesh if role(resource) != Role::Producer => {
                     policy.add_item(&item.conf, &listeners)
                 }

@@ -4,7 +4,7 @@
 
 use super::{
     backends::Backend,
-    clusters::{Clusters, Reached},
+    clusters::{Clusters, Reached, within_shares},
     reuse::Traced,
     routing::{Outline, Routing},
 };
@@ -12,6 +12,7 @@ use crate::{
     context::Generated,
     destination::{external::Caller, spread},
     memo::{ByPtr, Remembered, inputs::Trace},
+    shares::Suspended,
     view::{ProxyView, Refusal},
     wire::{naming::Naming, resources::SharedResources, tls::Membership},
 };
@@ -49,6 +50,7 @@ pub(super) struct ReplicasKey {
     membership: Arc<Membership>,
     ipv6: bool,
     include_shadow: bool,
+    suspended: Option<Arc<Suspended>>,
 }
 
 impl ReplicasKey {
@@ -68,6 +70,7 @@ impl ReplicasKey {
             membership: proxy.membership.clone(),
             ipv6: proxy.ipv6,
             include_shadow: proxy.context.include_shadow,
+            suspended: proxy.suspended(),
         }
     }
 }
@@ -162,7 +165,7 @@ impl State {
                 budget::temporary(|| Routing::new(proxy, gateway, matched, old.unwrap_or_default()))
             },
         )?;
-        let backends = &routing.value.backends;
+        let backends = &within_shares(proxy, matched, &routing.value.backends);
         let clusters = Traced::renew(
             proxy,
             clusters,

@@ -16,7 +16,9 @@ use crate::{
         proto::inline,
         resources::{Chain, NetworkFilter, network_filter},
     },
-    zone_proxy::{Goal, Passage, eds_cluster, generate::Role, pass, passage, subsets},
+    zone_proxy::{
+        Goal, Passage, Planned, eds_cluster, generate::Role, generate_all, pass, subsets,
+    },
 };
 use envoy_types::pb::envoy::extensions::filters::network::direct_response::v3::Config as DirectResponse;
 use ikada_model::{Kind, Tags, kinds::zone_ingress::ZoneIngress, labels::TAG_SERVICE};
@@ -56,7 +58,7 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
         .flat_map(|ingress| ingress.services(proxy.mesh_name));
     let mut all: Vec<_> = offered
         .map(|service| {
-            passage(proxy, Goal::Service(service.to_owned()), |proxy| {
+            Planned::new(Goal::Service(service.to_owned()), move |proxy| {
                 to_service(proxy, service)
             })
         })
@@ -80,12 +82,12 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
     {
         for port in ports(resource).unwrap_or_default().iter() {
             let destination = Destination::of_port(proxy, resource, port);
-            all.push(passage(
-                proxy,
+            let number = port.port;
+            all.push(Planned::new(
                 Goal::Port(ByPtr(destination.clone())),
-                |proxy| {
+                move |proxy| {
                     let chain = pass(
-                        resource_form(proxy, resource, port.port, true),
+                        resource_form(proxy, resource, number, true),
                         &destination.cluster,
                         &Tags::new(),
                     );
@@ -98,6 +100,7 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
             ));
         }
     }
+    let mut all = generate_all(proxy, all);
     all.sort_by(|a, b| a.name().cmp(b.name()));
     all
 }

@@ -139,7 +139,10 @@ impl Clock {
     pub(crate) fn last_change(&self, inputs: &[Input]) -> u64 {
         inputs
             .iter()
-            .filter_map(|i| self.changed.get(&self.hash_of(i)).copied())
+            .filter_map(|input| match input {
+                Input::Anything => self.topics.iter().copied().max(),
+                _ => self.changed.get(&self.hash_of(input)).copied(),
+            })
             .fold(self.floor, u64::max)
     }
 }

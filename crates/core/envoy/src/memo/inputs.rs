@@ -43,6 +43,8 @@ pub(crate) enum Input {
     Offered(Arc<str>, Arc<str>),
     /// Zones and addresses of the zone proxies that clients dial.
     ZoneProxies,
+    /// It changes whenever any other input does.
+    Anything,
 }
 
 /// The number of [topics](Input::topic), so that a set of them fits into a `u64`.
@@ -56,7 +58,9 @@ impl Input {
             Input::Resource(key) | Input::Status(key) => key.kind,
             Input::All(kind, _) => *kind,
             Input::Service(..) | Input::Label(..) | Input::Tag(..) => Kind::Dataplane,
-            Input::Host(_) | Input::Offered(..) | Input::ZoneProxies => return TOPICS - 1,
+            Input::Host(_) | Input::Offered(..) | Input::ZoneProxies | Input::Anything => {
+                return TOPICS - 1;
+            }
         };
         kind as usize % TOPICS
     }
@@ -65,7 +69,7 @@ impl Input {
         match self {
             Input::Resource(key) => key.kind == Kind::Dataplane,
             Input::All(kind, _) => *kind == Kind::Dataplane,
-            Input::Service(..) | Input::Label(..) | Input::Tag(..) => true,
+            Input::Service(..) | Input::Label(..) | Input::Tag(..) | Input::Anything => true,
             Input::Status(_) | Input::Host(_) | Input::Offered(..) | Input::ZoneProxies => false,
         }
     }
@@ -205,7 +209,10 @@ impl Trace {
         let print = parts
             .iter()
             .fold(print(&reads), |p, t| p.wrapping_add(t.print));
-        let own = inputs.iter().fold(0, |all, input| all | 1 << input.topic());
+        let own = inputs.iter().fold(0, |all, input| match input {
+            Input::Anything => u64::MAX,
+            _ => all | 1 << input.topic(),
+        });
         let topics = parts.iter().fold(own, |all, part| all | part.topics);
         Arc::new(Trace {
             tick: tick.into(),

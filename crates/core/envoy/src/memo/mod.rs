@@ -13,6 +13,7 @@ mod clock;
 mod graphs;
 pub(crate) mod inputs;
 mod leases;
+mod overrun;
 pub(crate) mod reach;
 mod retention;
 mod table;
@@ -38,6 +39,7 @@ use table::{OnConflict, Table};
 
 pub(crate) use by_ptr::{ByPtr, ByWeak};
 pub(crate) use leases::{Receipt, measure};
+pub(crate) use overrun::Overrun;
 pub use retention::CacheSize;
 
 /// Keys are hashed for every proxy and everything that it has: that has to be quick.
@@ -50,6 +52,8 @@ pub(crate) trait Remembered: Hash + Eq + Send + 'static {
     type Value: Clone + Send + 'static;
     /// The label of the cache in the metrics.
     const NAME: &'static str;
+    /// A key sets this if one team can make its work exceed the budget of every proxy.
+    const OVERRUN: Overrun = Overrun::NotCached;
     /// The bytes that an entry keeps alive on the heap, see [`weight`]. The memo adds the entry
     /// itself, its trace and whatever the key hashes. What the world or another entry owns does not
     /// count again.

@@ -76,7 +76,7 @@ pub(crate) fn edit_chains(
     protocol: Protocol,
     chains: Vec<Chain>,
 ) -> Vec<Chain> {
-    if matching::unreadable(proxy, false).is_some() {
+    if matching::unreadable(proxy, "", false).is_some() {
         return Vec::new();
     }
     let mut set = ResourceSet::default();

@@ -1,15 +1,16 @@
 //! Policies of a proxy, with rules that proxies share which the same policies select.
 
 use crate::{
-    memo::{ByPtr, Remembered, inputs::Input, weight},
+    memo::{ByPtr, Overrun, Remembered, inputs::Input, weight},
     policies::{POLICIES, Policy},
+    shares::Suspended,
     view::MeshView,
 };
 use ikada_model::{Kind, Resource, TargetRefKind, labels};
 use ikada_policy::{
     Build, Built, ClientRules, InboundKey, InboundRule, MatchOptions, Matched, Outgoing,
     PolicyIndex, PolicySpec, Proxy, RuleSource, ToRules, TypedMatch, budget, match_with,
-    spec::is_shadow,
+    spec::{is_of_tenant, is_shadow},
 };
 use ikada_world::World;
 use std::{collections::BTreeMap, sync::Arc};
@@ -97,6 +98,7 @@ struct SelectedKey {
     kind: Kind,
     include_shadow: bool,
     has_to: bool,
+    suspended: Option<Arc<Suspended>>,
     /// Classes of the [`PolicyIndex`], each with the places of its inbounds among all that are
     /// selected.
     classes: Vec<(usize, Vec<usize>)>,
@@ -123,10 +125,12 @@ fn of_kind(
 ) -> TypedMatch {
     let world = mesh_view.world.unrecorded();
     let make = |mesh_view: &MeshView<'_>| {
+        let mut candidates = index.candidates(proxy);
+        candidates.retain(|policy| !mesh_view.leaves_out(policy));
         match_with(
             world,
             proxy,
-            index.candidates(proxy),
+            candidates,
             options,
             &Source {
                 mesh_view,
@@ -155,6 +159,7 @@ fn of_kind(
         kind,
         include_shadow: options.include_shadow,
         has_to,
+        suspended: mesh_view.suspended(),
         classes,
     };
     let shared = mesh_view.remembered(key, |mesh_view| {
@@ -239,7 +244,7 @@ impl Remembered for IndexKey {
     }
 }
 
-/// The first policy that must be readable and is not.
+/// The policies that must be readable and are not.
 #[derive(PartialEq, Eq, Hash)]
 struct UnreadableKey {
     mesh: String,
@@ -249,10 +254,10 @@ struct UnreadableKey {
 }
 
 impl Remembered for UnreadableKey {
-    type Value = Option<Arc<Resource>>;
+    type Value = Arc<[Arc<Resource>]>;
     const NAME: &'static str = "unreadable_policies";
-    fn weight(&self, _: &Self::Value) -> usize {
-        0
+    fn weight(&self, policies: &Self::Value) -> usize {
+        weight::of_slice(policies)
     }
 }
 
@@ -291,6 +296,7 @@ struct ToRulesKey(Policies, Outgoing);
 impl Remembered for ToRulesKey {
     type Value = Built<ToRules>;
     const NAME: &'static str = "to_rules";
+    const OVERRUN: Overrun = Overrun::UntilInputsChange;
     fn weight(&self, built: &Built<ToRules>) -> usize {
         // The rules for legacy destinations are merged at their first use, so they are estimated.
         let text: usize = self
@@ -319,8 +325,13 @@ fn index(mesh_view: &MeshView<'_>, kind: Kind) -> Arc<PolicyIndex> {
     made.unwrap_or_default()
 }
 
-/// A policy whose absence may open what it closes, and which cannot be read.
-pub(crate) fn unreadable(mesh_view: &MeshView<'_>, include_shadow: bool) -> Option<Arc<Resource>> {
+/// A policy whose absence may open what it closes, and which cannot be read. That of a tenant
+/// counts only for the proxies in its own namespace.
+pub(crate) fn unreadable(
+    mesh_view: &MeshView<'_>,
+    namespace: &str,
+    include_shadow: bool,
+) -> Option<Arc<Resource>> {
     let tls = mesh_view.inbound_tls().is_some();
     let key = UnreadableKey {
         mesh: mesh_view.mesh_name.to_owned(),
@@ -329,15 +340,18 @@ pub(crate) fn unreadable(mesh_view: &MeshView<'_>, include_shadow: bool) -> Opti
     };
     let found = mesh_view.remembered(key, |mesh_view| {
         let in_force = |p: &&Policy| p.guards && (!p.needs_mtls || tls);
-        let mut all = POLICIES
+        let all = POLICIES
             .iter()
             .filter(in_force)
             .flat_map(|p| mesh_view.world.list_in(p.kind, mesh_view.mesh_name));
         Ok(all
-            .find(|p| (include_shadow || !is_shadow(p)) && p.view::<PolicySpec>().is_none())
-            .cloned())
+            .filter(|p| (include_shadow || !is_shadow(p)) && p.view::<PolicySpec>().is_none())
+            .cloned()
+            .collect())
     });
-    found.unwrap_or_default()
+    let applies =
+        |policy: &&Arc<Resource>| !is_of_tenant(policy) || policy.namespace() == namespace;
+    found.unwrap_or_default().iter().find(applies).cloned()
 }
 
 struct Source<'p, 'a> {

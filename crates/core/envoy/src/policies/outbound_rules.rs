@@ -18,8 +18,10 @@ use crate::{
     view::{MeshView, ProxyView},
     wire::tls::Limits,
 };
-use ikada_model::{Kind, Kri, Tags, kinds::mesh_load_balancing_strategy};
-use ikada_policy::{Matched, ResourceRule, ToRules, budget};
+use ikada_model::{Key, Kind, Kri, Tags, TargetRefKind, kinds::mesh_load_balancing_strategy};
+use ikada_policy::{
+    Matched, PolicySpec, ResourceRule, ToRules, budget, rules::mesh_kri, spec::Item,
+};
 use ikada_world::World;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -28,6 +30,11 @@ use std::{
     hash::{Hash, Hasher},
     sync::{Arc, Weak},
 };
+
+/// The confs for a whole mesh are large above this weight, which is ten times that of the defaults.
+const LARGE_CONFS: usize = 64 << 10;
+/// A policy is large above this many bytes.
+const LARGE_POLICY: usize = 1024;
 
 /// How the rule for a real destination is found.
 #[derive(Clone, Copy)]
@@ -277,6 +284,35 @@ impl OutboundPolicies {
     pub(crate) fn with_legacy(mut self, proxy: &ProxyView<'_>, matched: &Matched) -> Self {
         self.client.legacy = LegacyClient::of(proxy, matched);
         self
+    }
+    /// Whether the `to` items of the kind Mesh make every destination expensive.
+    pub(crate) fn has_large_conf_for_mesh(&self, mesh: &str) -> bool {
+        let kri = mesh_kri(mesh);
+        let rules = self.lists.0.iter().filter_map(|all| all.resource.get(&kri));
+        let confs = rules.flat_map(|rule| &rule.conf);
+        confs.map(|conf| budget::weight(conf)).sum::<usize>() > LARGE_CONFS
+    }
+    /// Returns the largest policy that has an item for a destination itself, if that is large.
+    pub(crate) fn large_policy_for(&self, destination: &Destination) -> Option<Key> {
+        let mut policies = Vec::new();
+        for rules in &self.lists.0 {
+            if let Some(kri) = &destination.section_kri {
+                let origins = rules
+                    .compute(kri)
+                    .into_iter()
+                    .flat_map(|rule| &rule.origins);
+                policies.extend(origins.map(|origin| &origin.policy));
+            } else if let Some(rule) = rules.for_service(destination.label()) {
+                policies.extend(rule.origins.iter());
+            }
+        }
+        let is_for_some = |item: &Item| item.target_ref.kind != TargetRefKind::Mesh;
+        policies.retain(|policy| {
+            let spec = policy.view::<PolicySpec>();
+            spec.is_some_and(|spec| spec.to.iter().any(is_for_some))
+        });
+        let largest = policies.iter().max_by_key(|one| one.spec.text().len())?;
+        (largest.spec.text().len() > LARGE_POLICY).then(|| largest.key.clone())
     }
     /// The proxy, if an outbound is made for it alone.
     pub(crate) fn reporter(&self, effective: &Effective) -> Option<Arc<Reporter>> {

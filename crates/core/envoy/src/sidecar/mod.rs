@@ -18,6 +18,7 @@ use crate::{
         transparent::{Transparent, limit_wait_of_handoffs},
     },
     policies::{self, Added, legacy, matching, outbound_rules::OutboundPolicies, proxy_patch},
+    shares,
     view::{MeshView, ProxyView, Refusal},
     wire::{
         resources::{ResourceSet, SharedResources},
@@ -64,8 +65,12 @@ pub(crate) fn generate(
         matching::matched_for(proxy, context.dataplane, &options, has_outbounds)
     };
     // Matching leaves out what it cannot read.
-    if let Some(lost) = matching::unreadable(proxy, context.include_shadow) {
+    let namespace = context.dataplane.namespace();
+    if let Some(lost) = matching::unreadable(proxy, namespace, context.include_shadow) {
         return Err(GenerateError::unreadable(&lost));
+    }
+    if proxy.shares.is_some() {
+        shares::policies::merge_deferred(&matched);
     }
     legacy::trace::add_cluster(proxy, &mut set);
     policies::edit_own(proxy, &mut set, &matched);
@@ -120,11 +125,11 @@ pub(crate) fn generate(
     Ok(resources)
 }
 
-/// The listener of one outbound with its clusters and endpoints, before any patch.
-pub(crate) fn one_outbound(
+/// The listeners of some outbounds with their clusters and endpoints, before any patch.
+pub(crate) fn some_outbounds(
     mesh_view: &MeshView<'_>,
     said: &OutboundPolicies,
-    outbound: Outbound,
+    outbounds: &[&Outbound],
 ) -> Result<SharedResources, Refusal> {
     let mut set = ResourceSet::default();
     let taken = BTreeSet::new();
@@ -132,7 +137,7 @@ pub(crate) fn one_outbound(
         mesh_view,
         &mut set,
         (said, &taken),
-        &[outbound],
+        outbounds,
         &mut Vec::new(),
     )?;
     Ok(set.into_shared())

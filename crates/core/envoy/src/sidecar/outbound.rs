@@ -4,7 +4,7 @@ use crate::{
     clusters,
     context::{Generated, type_urls},
     destination::{Destination, assignments::Made},
-    memo::{ByPtr, Remembered, measure, weight},
+    memo::{ByPtr, Overrun, Remembered, measure, weight},
     parts::{
         http10,
         outbound::{Outbound, listener},
@@ -21,7 +21,7 @@ use crate::{
         encode::{encode, joined},
         headers,
         naming::SENDER,
-        resources::{ResourceSet, of_bytes},
+        resources::{Chain, ResourceSet, encoded, of_bytes},
         tls::Membership,
     },
 };
@@ -83,6 +83,7 @@ impl Remembered for EncodedOutboundKey {
 impl Remembered for TrafficPathKey {
     type Value = Arc<TrafficPath>;
     const NAME: &'static str = "outbound_chains";
+    const OVERRUN: Overrun = Overrun::UntilInputsChange;
     fn weight(&self, path: &Arc<TrafficPath>) -> usize {
         size_of::<TrafficPath>()
             + path.chains.as_ref().map_or(0, Vec::capacity)
@@ -97,7 +98,7 @@ pub(super) fn add_all(
     mesh_view: &MeshView<'_>,
     set: &mut ResourceSet,
     (said, taken): (&OutboundPolicies, &BTreeSet<String>),
-    outbounds: &[Outbound],
+    outbounds: &[&Outbound],
     assigned: &mut Vec<Made>,
 ) -> Result<(), Refusal> {
     let choice = said
@@ -141,6 +142,23 @@ pub(super) fn add_all(
         }
     }
     Ok(())
+}
+
+/// Returns the listener of an outbound that is left out. Envoy closes the connections of a chain
+/// without filters. Without a listener they would pass through, in plain text.
+pub(super) fn closed(
+    mesh_view: &MeshView<'_>,
+    said: &OutboundPolicies,
+    outbound: &Outbound,
+) -> Generated {
+    budget::temporary(|| {
+        let listener = Listener {
+            drain_type: said.client.resilience.drain_type(),
+            filter_chains: vec![Chain::default().finish()],
+            ..listener(mesh_view, outbound)
+        };
+        encoded(type_urls::LISTENER, &listener.name, &listener)
+    })
 }
 
 fn ready(

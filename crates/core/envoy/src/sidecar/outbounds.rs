@@ -8,14 +8,19 @@ use crate::{
         Destination,
         assignments::{Made, MadeList},
     },
-    memo::{ByPtr, Remembered, inputs::Trace, weight},
+    memo::{
+        ByPtr, Overrun, Remembered,
+        inputs::{Input, Trace},
+        weight,
+    },
     parts::{
         outbound::Outbound,
         permitted::Permissions,
         transparent::{Domains, VirtualKey, own_ports, virtual_outbounds},
     },
     policies::outbound_rules::{Client, OutboundPolicies},
-    sidecar::outbound,
+    shares::{Closed, Payer, Survey},
+    sidecar::{outbound, some_outbounds},
     view::{MeshView, ProxyView, Refusal},
     wire::{
         resources::{ResourceSet, SharedResources},
@@ -146,6 +151,7 @@ struct ResourcesKey {
     outbounds: Arc<[Outbound]>,
     client: Client,
     taken: BTreeSet<String>,
+    closed: Closed,
     mesh: String,
     unified: bool,
     membership: Arc<Membership>,
@@ -156,6 +162,7 @@ impl Remembered for ResourcesKey {
     /// With what the endpoints are made from.
     type Value = (Arc<SharedResources>, MadeList);
     const NAME: &'static str = "outbound_resources";
+    const OVERRUN: Overrun = Overrun::UntilAnythingChanges;
     fn weight(&self, (resources, assigned): &Self::Value) -> usize {
         weight::of_slice(&self.outbounds) + resources.weight() + assigned.weight()
     }
@@ -164,6 +171,20 @@ impl Remembered for ResourcesKey {
     }
     fn own_trace((_, assigned): &Self::Value) -> Option<&Arc<Trace>> {
         Some(&assigned.trace)
+    }
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct SurveyKey(ResourcesKey);
+
+impl Remembered for SurveyKey {
+    type Value = Arc<Survey>;
+    const NAME: &'static str = "outbound_surveys";
+    fn weight(&self, survey: &Arc<Survey>) -> usize {
+        survey.weight()
+    }
+    fn is_superseded(&self, world: &World) -> bool {
+        self.0.is_superseded(world)
     }
 }
 
@@ -219,11 +240,16 @@ impl Outbounds {
         set: &mut ResourceSet,
         said: &OutboundPolicies,
     ) -> Result<MadeList, Refusal> {
-        let (mut resources, mut assigned) = self.resources(mesh_view, said, &BTreeSet::new())?;
+        let closed = match mesh_view.shares {
+            Some(shares) => shares.close(&*self.survey(mesh_view, said)?),
+            None => Closed::default(),
+        };
+        let (mut resources, mut assigned) =
+            self.resources(mesh_view, said, &BTreeSet::new(), &closed)?;
         // A service may be called like a cluster of the proxy's own, which stays.
         let taken = set.clusters_among(&resources);
         if !taken.is_empty() {
-            (resources, assigned) = self.resources(mesh_view, said, &taken)?;
+            (resources, assigned) = self.resources(mesh_view, said, &taken, &closed)?;
         }
         set.share(resources);
         Ok(assigned)
@@ -234,11 +260,20 @@ impl Outbounds {
         mesh_view: &MeshView<'_>,
         said: &OutboundPolicies,
         taken: &BTreeSet<String>,
+        closed: &Closed,
     ) -> Result<(Arc<SharedResources>, MadeList), Refusal> {
         let make = |mesh_view: &MeshView<'_>| {
             let mut set = ResourceSet::default();
             let mut assigned = Vec::new();
-            outbound::add_all(mesh_view, &mut set, (said, taken), &self.all, &mut assigned)?;
+            let mut open = Vec::with_capacity(self.all.len());
+            for one in self.all.iter() {
+                if !closed.is_empty() && closed.contains(&Payer::of(mesh_view, &one.destination)) {
+                    set.add_ready_listener(outbound::closed(mesh_view, said, one));
+                } else {
+                    open.push(one);
+                }
+            }
+            outbound::add_all(mesh_view, &mut set, (said, taken), &open, &mut assigned)?;
             Ok((
                 Arc::new(set.into_shared()),
                 MadeList::new(mesh_view.tick, assigned),
@@ -248,15 +283,54 @@ impl Outbounds {
             return make(mesh_view);
         }
         let key = ResourcesKey {
+            taken: taken.clone(),
+            closed: closed.clone(),
+            ..self.key(mesh_view, said)
+        };
+        mesh_view.remembered_while(key, |(_, assigned)| assigned.is_right(mesh_view), make)
+    }
+
+    fn key(&self, mesh_view: &MeshView<'_>, said: &OutboundPolicies) -> ResourcesKey {
+        ResourcesKey {
             outbounds: self.all.clone(),
             client: said.client.clone(),
-            taken: taken.clone(),
+            taken: BTreeSet::new(),
+            closed: Closed::default(),
             mesh: mesh_view.mesh_name.to_owned(),
             unified: mesh_view.naming.unified,
             membership: mesh_view.membership.clone(),
             ipv6: mesh_view.ipv6,
+        }
+    }
+
+    fn survey(
+        &self,
+        mesh_view: &MeshView<'_>,
+        said: &OutboundPolicies,
+    ) -> Result<Arc<Survey>, Refusal> {
+        // No destination is to blame for a policy that is written for all of them.
+        if said.has_large_conf_for_mesh(mesh_view.mesh_name) {
+            return Ok(Arc::default());
+        }
+        let make = |mesh_view: &MeshView<'_>| {
+            // Work that exceeds its budget does not say what it has read.
+            mesh_view.world.note(Input::Anything);
+            let all = self.all.iter();
+            Ok(Arc::new(Survey::of(
+                mesh_view,
+                all.map(|one| (Payer::of(mesh_view, &one.destination), one)),
+                |ports| {
+                    if let Ok(resources) = some_outbounds(mesh_view, said, ports) {
+                        crate::budget::deliver(resources.iter());
+                    }
+                },
+                |ports| said.large_policy_for(&ports.first()?.destination),
+            )))
         };
-        mesh_view.remembered_while(key, |(_, assigned)| assigned.is_right(mesh_view), make)
+        if said.client.is_unique() {
+            return make(mesh_view);
+        }
+        mesh_view.remembered(SurveyKey(self.key(mesh_view, said)), make)
     }
 }
 

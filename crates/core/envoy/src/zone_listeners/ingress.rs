@@ -2,9 +2,11 @@
 
 use super::{ServedPort, ways};
 use crate::{
+    budget::{copy_chain, deliver},
     context::{Generated, type_urls},
     destination::{Destination, resource::is_remote},
     memo::{ByPtr, Remembered, weight},
+    shares::{Payer, Survey},
     view::{MeshView, ProxyView},
     wire::resources::{Chain, ResourceSet, encoded},
     zone_proxy::{eds_cluster, pass},
@@ -44,16 +46,35 @@ pub(super) fn chains(proxy: &ProxyView<'_>, set: &mut ResourceSet) -> Vec<Chain>
     let mut all = ways(proxy, set, Kind::MeshService, |r| !is_remote(r));
     all.extend(ways(proxy, set, Kind::MeshMultiZoneService, |_| true));
     all.sort_by(|a, b| a.cluster.cmp(&b.cluster));
-    let chain = |way: ServedPort<'_>| {
-        let key = InstancesKey(ByPtr(way.destination.clone()), way.cluster.clone());
-        let [cluster, endpoints] = proxy
-            .remembered(key, |mesh_view| {
-                Ok(budget::temporary(|| instances(mesh_view, &way)))
-            })
-            .ok()?;
-        set.put_ready_cluster(cluster);
-        set.add_endpoints(endpoints);
-        Some(pass(way.sni, &way.cluster, &Tags::new()))
-    };
-    all.into_iter().filter_map(chain).collect()
+    if let Some(shares) = proxy.shares {
+        let closed = shares.close(&Survey::of(
+            proxy,
+            all.iter()
+                .map(|way| (Payer::of(proxy, &way.destination), way)),
+            |ways| {
+                let mut alone = ResourceSet::default();
+                for way in ways {
+                    chain(proxy, &mut alone, way).iter().for_each(copy_chain);
+                }
+                deliver(alone.into_shared().iter());
+            },
+            |_| None,
+        ));
+        all.retain(|way| !closed.contains(&Payer::of(proxy, &way.destination)));
+    }
+    all.iter()
+        .filter_map(|way| chain(proxy, set, way))
+        .collect()
+}
+
+fn chain(proxy: &ProxyView<'_>, set: &mut ResourceSet, way: &ServedPort<'_>) -> Option<Chain> {
+    let key = InstancesKey(ByPtr(way.destination.clone()), way.cluster.clone());
+    let [cluster, endpoints] = proxy
+        .remembered(key, |mesh_view| {
+            Ok(budget::temporary(|| instances(mesh_view, way)))
+        })
+        .ok()?;
+    set.put_ready_cluster(cluster);
+    set.add_endpoints(endpoints);
+    Some(pass(way.sni.clone(), &way.cluster, &Tags::new()))
 }

@@ -4,6 +4,7 @@ use crate::{
     context::{GenerateError, Generated, ProxyContext, type_urls},
     memo::{Memo, inputs::Tracked},
     parts::{admin, identity},
+    shares::Shares,
     view::{MeshView, ProxyView},
     wire::{
         inspectors,
@@ -37,7 +38,8 @@ pub(crate) struct Role<'a> {
 pub(crate) fn generate(
     context: &ProxyContext<'_>,
     memo: &Memo,
-    role: Role<'_>,
+    role: &Role<'_>,
+    shares: Option<&Shares>,
 ) -> Result<Vec<Generated>, GenerateError> {
     // To generators that sidecars have too, it is a Dataplane with nothing but an address.
     let mut dataplane = Dataplane::default();
@@ -62,6 +64,7 @@ pub(crate) fn generate(
         membership: &Arc::new(Membership::of_mesh(naming, "", [].iter())),
         ipv6: context.metadata.ipv6_enabled,
         excerpt: None,
+        shares,
     };
     let proxy = ProxyView {
         mesh_view,
@@ -110,7 +113,7 @@ pub(crate) fn generate(
     if !chains.is_empty() {
         let mut listener = Listener {
             filter_chains: chains,
-            ..listener(&proxy, &role)?
+            ..listener(&proxy, role)?
         };
         inspectors::limit_wait(&mut listener);
         set.add_ready_listener(encoded(type_urls::LISTENER, &listener.name, &listener));

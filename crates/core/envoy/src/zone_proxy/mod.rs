@@ -6,9 +6,11 @@ pub(crate) mod subsets;
 
 pub(crate) use crate::clusters::eds as eds_cluster;
 use crate::{
+    budget::COPIES,
     context::{Generated, type_urls},
     destination::Destination,
     memo::{ByPtr, Remembered, measure},
+    shares::{Payer, Survey},
     view::ProxyView,
     wire::{
         hcm::tcp_proxy,
@@ -23,7 +25,7 @@ use envoy_types::pb::envoy::config::{
     listener::v3::{FilterChain, FilterChainMatch},
 };
 use ikada_model::{Kind, Tags};
-use ikada_policy::budget;
+use ikada_policy::{budget, writer::Writer};
 use prost::Message;
 use std::sync::Arc;
 
@@ -51,6 +53,12 @@ impl Passage {
         }
     }
 
+    fn encoded_len(&self) -> usize {
+        let resources = self.endpoints.iter().chain([&self.cluster]);
+        let chains = self.chains.iter().map(Message::encoded_len);
+        resources.map(|one| one.bytes.len()).chain(chains).sum()
+    }
+
     /// The name of its cluster.
     pub(crate) fn name(&self) -> &str {
         &self.cluster.name
@@ -58,7 +66,7 @@ impl Passage {
 }
 
 /// Where a passage leads.
-#[derive(PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Goal {
     /// A port of a resource.
     Port(ByPtr<Destination>),
@@ -84,26 +92,64 @@ impl Remembered for PassageKey {
     type Value = Arc<Passage>;
     const NAME: &'static str = "zone_proxy_passages";
     fn weight(&self, passage: &Arc<Passage>) -> usize {
-        let encoded = passage
-            .endpoints
-            .iter()
-            .chain([&passage.cluster])
-            .map(|g| g.bytes.len());
-        1024 + encoded
-            .chain(passage.chains.iter().map(Message::encoded_len))
-            .sum::<usize>()
+        1024 + passage.encoded_len()
     }
 }
 
-/// A passage, which is made only when something has changed that it is made from.
-pub(crate) fn passage(
-    proxy: &ProxyView<'_>,
+type MakePassage<'a> = Box<dyn Fn(&ProxyView<'_>) -> Passage + 'a>;
+
+/// A passage that is not generated yet.
+pub(crate) struct Planned<'a> {
     goal: Goal,
-    make: impl FnOnce(&ProxyView<'_>) -> Passage,
-) -> Arc<Passage> {
+    make: MakePassage<'a>,
+}
+
+impl<'a> Planned<'a> {
+    pub(crate) fn new(goal: Goal, make: impl Fn(&ProxyView<'_>) -> Passage + 'a) -> Self {
+        let make = Box::new(make);
+        Planned { goal, make }
+    }
+}
+
+/// Generates the passages of one mesh that are not left out. Envoy closes a connection whose SNI
+/// has no filter chain.
+pub(crate) fn generate_all(proxy: &ProxyView<'_>, mut all: Vec<Planned<'_>>) -> Vec<Arc<Passage>> {
+    if let Some(shares) = proxy.shares {
+        let world = proxy.context.world;
+        let mut meshes = world.list(Kind::Mesh).map(|mesh| mesh.name());
+        let is_shared = meshes.any(|mesh| {
+            mesh != proxy.mesh_name && world.list_in(Kind::Dataplane, mesh).next().is_some()
+        });
+        let payer = |planned: &Planned<'_>| {
+            let mut payer = match &planned.goal {
+                Goal::Port(ByPtr(destination)) => Payer::of(proxy, destination),
+                Goal::Service(name) | Goal::External(name) => Payer::of_legacy(proxy, name),
+            };
+            if is_shared && payer.writer.is_none() {
+                payer.writer = Some(Writer::Mesh(proxy.mesh_name.to_owned()));
+            }
+            payer
+        };
+        let closed = shares.close(&Survey::of(
+            proxy,
+            all.iter().map(|planned| (payer(planned), planned)),
+            |some| {
+                for planned in some {
+                    budget::bytes((1 + COPIES) * passage(proxy, planned).encoded_len());
+                }
+            },
+            |_| None,
+        ));
+        all.retain(|planned| !closed.contains(&payer(planned)));
+    }
+    all.iter().map(|planned| passage(proxy, planned)).collect()
+}
+
+/// A passage, which is made only when something has changed that it is made from.
+fn passage(proxy: &ProxyView<'_>, planned: &Planned<'_>) -> Arc<Passage> {
     let key = PassageKey {
         proxy: proxy.context.dataplane.kind(),
-        goal,
+        goal: planned.goal.clone(),
         membership: proxy.membership.clone(),
         ipv6: (proxy.ipv6, proxy.dataplane.networking.address.contains(':')),
         system_ca: proxy.context.metadata.system_ca.clone(),
@@ -116,7 +162,7 @@ pub(crate) fn passage(
         ..*proxy
     };
     let (made, effort) = measure(|| {
-        let made = budget::temporary(|| Arc::new(make(&again)));
+        let made = budget::temporary(|| Arc::new((planned.make)(&again)));
         budget::bytes(key.weight(&made));
         made
     });

@@ -26,6 +26,8 @@ use ikada_policy::{
     budget,
     gateway::cross_mesh::{Entrance, MAX_OFFERED_BYTES, entrances},
     legacy::{best_rank, sources},
+    spec::{Role, role},
+    writer::Writer,
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -42,6 +44,11 @@ pub const ROUTE_KINDS: [Kind; 5] = [
     Kind::MeshGatewayRoute,
     Kind::MeshGateway,
 ];
+
+/// A subset takes about this many bytes without its tags.
+const SUBSET_BYTES: usize = 1024;
+/// The subsets that the routes of one namespace name may take this many bytes.
+const MAX_TENANT_BYTES: usize = 4 << 20;
 
 /// The other tags by service; `*` stands for every service.
 type Selections = BTreeMap<String, BTreeSet<Tags>>;
@@ -84,6 +91,23 @@ fn collect(part: &Value, out: &mut Selections) {
     }
 }
 
+/// A route can name the subsets of any service, which would then be charged for them. So those of a
+/// tenant are limited, and never stand for every service.
+fn collect_of_tenant(route: &Resource, spent: &mut usize, out: &mut Selections) {
+    let mut own = Selections::new();
+    collect(&route.spec.parsed(), &mut own);
+    own.remove("*");
+    for (service, subsets) in own {
+        let known = out.entry(service).or_default();
+        for tags in subsets {
+            let total = *spent + SUBSET_BYTES + 2 * budget::weight_of_tags(&tags);
+            if total <= MAX_TENANT_BYTES && known.insert(tags) {
+                *spent = total;
+            }
+        }
+    }
+}
+
 /// Clients in other meshes know a cross-mesh listener by the tags of its selector, its MeshGateway
 /// and itself.
 fn collect_listeners(gateway: &Resource, out: &mut Selections) {
@@ -103,12 +127,17 @@ fn selections(mesh_view: &MeshView<'_>) -> Arc<Selections> {
         },
         |mesh_view| {
             let mut all = Selections::new();
+            let mut spent = BTreeMap::<Option<Writer>, usize>::new();
             for route in ROUTE_KINDS
                 .into_iter()
                 .flat_map(|kind| mesh_view.world.list_in(kind, mesh_view.mesh_name))
             {
                 match route.kind() {
                     Kind::MeshGateway => collect_listeners(route, &mut all),
+                    _ if role(route) != Role::System => {
+                        let spent = spent.entry(Writer::of(route)).or_default();
+                        collect_of_tenant(route, spent, &mut all);
+                    }
                     _ => collect(&route.spec.parsed(), &mut all),
                 }
             }
@@ -186,10 +215,11 @@ pub(crate) fn divide(
     let subset = |tags: &Tags| {
         budget::for_kind(Kind::MeshHTTPRoute, || {
             budget::bytes(
-                1024 + tags
-                    .iter()
-                    .map(|(key, value)| 2 * (key.len() + value.len()))
-                    .sum::<usize>(),
+                SUBSET_BYTES
+                    + tags
+                        .iter()
+                        .map(|(key, value)| 2 * (key.len() + value.len()))
+                        .sum::<usize>(),
             );
             budget::steps(tags.len() * endpoints.len());
         });

@@ -21,5 +21,6 @@ mod remade;
 mod robust;
 mod routes;
 mod shared;
+mod shares;
 mod zone_listeners;
 mod zones;

@@ -276,3 +276,25 @@ fn a_manifest_of_the_first_release_with_a_catalogue_stays_readable() {
     let (_, listeners) = sidecar.configuration();
     assert_eq!(listeners, 1);
 }
+
+#[test]
+fn a_service_over_the_budget_fails_alone_and_names_its_route() {
+    let mut bed = bed();
+    bed.node.settings.budget.steps = 1 << 18;
+    let ports = (1..=50).map(|port| json!({"port": port, "appProtocol": "http"}));
+    let media = json!({"ports": Vec::from_iter(ports)});
+    let matches = (0..200).map(|n| json!({"path": {"type": "Exact", "value": format!("/{n}")}}));
+    let to = json!([{
+        "targetRef": {"kind": "MeshService", "name": "media"},
+        "rules": [{"matches": Vec::from_iter(matches), "default": {}}],
+    }]);
+    bed.node.apply(vec![
+        with_address(put(Kind::MeshService, MESH, "media", media), 2),
+        put(Kind::MeshHTTPRoute, MESH, "large", json!({"to": to})),
+    ]);
+    bed.connect("web-1", false, false);
+    let sidecar = &bed.proxies[&id(MESH, "web-1")].sidecar;
+    assert!(!sidecar.expand("241.0.0.1").resources.unwrap().is_empty());
+    let why = sidecar.expand("241.0.0.2").resources.unwrap_err();
+    assert!(why.to_string().contains("MeshHTTPRoute \"large\""), "{why}");
+}

@@ -81,6 +81,11 @@ impl Sidecar {
         });
     }
 
+    pub fn expand(&self, ip: &str) -> Expansion {
+        let expander = Expander::new(self.manifest.as_ref().unwrap());
+        expander.expand(&self.replica, &self.directory, ip.parse().unwrap())
+    }
+
     /// The services that it would report.
     pub fn services(&self) -> BTreeSet<String> {
         let all = self.expansions.values();

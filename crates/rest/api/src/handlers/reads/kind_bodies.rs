@@ -53,6 +53,17 @@ pub fn shown(kind: Kind, schemas: &mut Schemas) -> Value {
                 "items": {"type": "string"},
                 "description": "What is amiss in its configuration.",
             });
+            properties["leftOut"] = json!({
+                "type": "array",
+                "description": "What exceeds its share of the proxy's generation budget.",
+                "items": {
+                    "type": "object",
+                    "properties": {
+                        "resource": {"type": "string", "description": "The largest cause."},
+                        "message": {"type": "string", "description": "What the proxy lacks."},
+                    },
+                },
+            });
             properties["sourceAddress"] = json!({
                 "type": "string",
                 "description": "The IP address from which the proxy connects.",
