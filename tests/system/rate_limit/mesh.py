@@ -41,7 +41,7 @@ def get(host: str, port: int, headers: Headers = (), source: str = "") -> HTTPRe
     """Unlike the harness's client, it can repeat a header and choose its source address."""
     source_address = (source, 0) if source else None
     with contextlib.closing(HTTPConnection(host, port, 60, source_address)) as connection:
-        connection.putrequest("GET", "/")
+        connection.putrequest("GET", "/", skip_host="host" in dict(headers))
         for name, value in headers:
             connection.putheader(name, value)
         connection.endheaders()

@@ -112,6 +112,53 @@ def test_a_sidecar_limits_each_forwarded_ipv6_network(mesh):
     assert mesh.count_allowed(3, [("x-forwarded-for", "2001:db8::1")]) == 2
     assert mesh.count_allowed(3, [("x-forwarded-for", "2001:db8::2")]) == 0
     assert mesh.count_allowed(3, [("x-forwarded-for", "2001:db8:0:1::1")]) == 2
+    assert mesh.count_allowed(3, [("x-forwarded-for", "::ffff:192.0.2.1")]) == 2
+    assert mesh.count_allowed(3, [("x-forwarded-for", "::ffff:192.0.2.2")]) == 2
+    assert mesh.count_allowed(3, [("x-forwarded-for", "::ffff:c000:201")]) == 0
+
+
+def test_a_header_value_may_have_accents(mesh):
+    limits = [{"value": value} | rate(2) for value in ("café", "zł")]
+    mesh.limit({"ratelimitOnRequest": [{"kind": "OnHeader", "name": "x-plan", "limits": limits}]})
+    for value, allowed in [("café", 2), ("zł", 2), ("cafè", 3)]:
+        assert mesh.count_allowed(3, [("x-plan", value.encode())]) == allowed
+
+
+def test_each_host_of_a_gateway_has_its_limit(mesh):
+    def for_sites(kind: str, name: str, tags: Json, **to: object) -> Json:
+        target = {"kind": "MeshGateway", "name": "sites", "tags": tags}
+        spec = {"targetRef": target, "to": [{"targetRef": {"kind": "Mesh"}} | to]}
+        return resource(kind, name, spec)
+
+    def limit(site: str, num: int, status: int) -> Json:
+        conf = {
+            "http": rate(num) | {"onRateLimit": {"status": status}},
+            "backend": {"rateLimitService": {"timeout": "10s"}},
+        }
+        return for_sites("MeshGlobalRateLimit", site, {"site": site}, default=conf)
+
+    port = free_port()
+    expected = {"login": [200, 423, 423], "api": [200, 200, 429], "www": [200, 200, 200]}
+    listeners = [
+        {"port": port, "protocol": "HTTP", "hostname": f"{site}.test", "tags": {"site": site}}
+        for site in expected
+    ]
+    rule = {
+        "matches": [{"path": {"type": "PathPrefix", "value": "/"}}],
+        "default": {"backendRefs": [{"kind": "MeshService", "name": "web", "port": 80}]},
+    }
+    mesh.limit(rate(1000))
+    mesh.node.apply(
+        mesh_gateway("sites", *listeners),
+        for_sites("MeshHTTPRoute", "sites", {}, rules=[rule]),
+        limit("login", 1, 423),
+        limit("api", 2, 429),
+    )
+    gateway = Proxy(mesh, "sites", mesh.enroll("sites", "--gateway"))
+    gateway.join()
+    for site, statuses in expected.items():
+        host = [("host", f"{site}.test")]
+        assert [get(gateway.address, port, host).status for _ in statuses] == statuses
 
 
 def test_each_identity_has_its_limit(mesh, client_ports):

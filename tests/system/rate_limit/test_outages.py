@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -167,3 +168,23 @@ def test_counters_outlive_a_limiter_or_redis_and_the_password_stays_private(mesh
 def test_with_redis_no_second_exceeds_the_rate_during_a_failover(mesh, algorithm):
     assert max(allowed_during_a_failover(mesh, algorithm)) <= 105
     assert all(limiter.uses_redis() for limiter in mesh.limiters)
+
+
+def test_redis_cluster_is_reported_and_not_used(mesh):
+    program = os.environ.get("IKADA_REDIS") or "redis-server"
+    flags = ["--bind", "127.0.0.1", "--port", "7001", "--cluster-enabled", "yes"]
+    server = Process(mesh.folder, "cluster", program, *flags)
+    server.launch()
+    server.wait_while_running(lambda: "Ready to accept" in server.log.read_text(), "Redis is ready")
+    with socket.create_connection(("127.0.0.1", 7001)) as connection:
+        connection.sendall(b"CLUSTER ADDSLOTSRANGE 0 16383\r\n")
+        assert connection.recv(100) == b"+OK\r\n"
+    wait_until(lambda: "state changed: ok" in server.log.read_text(), "the cluster has its slots")
+    file = mesh.folder / "cluster.url"
+    file.write_text("redis://127.0.0.1:7001\n")
+    set_redis(mesh, file)
+    log = mesh.limiters[0].root / "var/log/ikada-dp@ratelimit.service.log"
+    wait_until(lambda: "Redis Cluster is not supported" in log.read_text(), "the limiter says so")
+    assert not mesh.limiters[0].uses_redis()
+    set_redis(mesh, None)
+    server.kill()

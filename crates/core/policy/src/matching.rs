@@ -255,7 +255,7 @@ pub fn match_with<'a>(
     // By hostname Kuma keeps the order of the list, which is that of names: visible where listeners
     // differ in hostname only.
     let mut by_hostname: BTreeMap<ListenerKey, Vec<&Arc<Resource>>> = BTreeMap::new();
-    for (policy, _, s) in &selected {
+    for (policy, _, s) in selected.iter().filter(|(one, ..)| !is_per_host(one.kind())) {
         for l in &s.gateway_listeners {
             push_once(by_hostname.entry(l.clone()).or_default(), policy);
         }
@@ -279,6 +279,9 @@ pub fn match_with<'a>(
         s.gateway_listeners.iter().for_each(|l| add(&l.listener));
         for l in &s.gateway_listeners {
             push_once(by_listener.entry(l.listener.clone()).or_default(), policy);
+            if is_per_host(policy.kind()) {
+                push_once(by_hostname.entry(l.clone()).or_default(), policy);
+            }
         }
     }
     t.policies = selected.iter().map(|(p, ..)| (*p).clone()).collect();
@@ -347,6 +350,12 @@ impl<T> Built<T> {
         warnings.extend(self.warnings.iter().cloned());
         self.rules
     }
+}
+
+/// Whether each listener of a gateway's port gets its own conf of a kind, by the usual precedence.
+/// Kuma's kinds other than routes have one conf for a port.
+pub fn is_per_host(kind: Kind) -> bool {
+    kind == Kind::MeshGlobalRateLimit
 }
 
 fn push_once<'a>(list: &mut Vec<&'a Arc<Resource>>, policy: &'a Arc<Resource>) {

@@ -8,10 +8,10 @@ use ikada_model::{
 };
 use prost::Message;
 
-/// A policy has at most 257 limits, and a descriptor at most 5 entries.
+/// A policy has at most 257 limits, and a descriptor at most 7 entries.
 const MAX_DESCRIPTORS: usize = 257;
 const MAX_ENTRIES: usize = 8;
-/// The entries that tell clients apart. Envoy names the second.
+/// The entries that tell clients apart. The first that is present counts.
 const CLIENT_ENTRIES: [&str; 2] = [CLIENT_ENTRY, "masked_remote_address"];
 
 /// `RateLimitRequest`. Its texts are read as bytes, because a header need not be UTF-8. The

@@ -75,7 +75,8 @@ impl Redis {
         })
     }
 
-    /// The trial request shows that the server takes writes, which a replica does not.
+    /// The trial request shows that the server takes writes, which a replica does not. Its keys
+    /// are in different slots, as those of a real request are, so Redis Cluster rejects it too.
     async fn connect(&self) -> RedisResult<(MultiplexedConnection, String)> {
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(CONNECT_TIMEOUT))
@@ -91,9 +92,10 @@ impl Redis {
             .await?;
         redis::cmd("EVALSHA")
             .arg(&hash)
-            .arg(1)
-            .arg("ikada:rl:trial")
-            .arg(&[u32::MAX, 1000, 0])
+            .arg(2)
+            .arg("ikada:rl:trial:{a}")
+            .arg("ikada:rl:trial:{b}")
+            .arg(&[u32::MAX, 1000, 0, u32::MAX, 1000, 0])
             .exec_async(&mut connection)
             .await?;
         Ok((connection, hash))
@@ -113,14 +115,21 @@ impl Redis {
                 Err(e) => {
                     if !std::mem::replace(&mut is_reported, true) {
                         // The text of a server's error can quote the arguments of AUTH.
+                        let error = match e.code().unwrap_or(e.category()) {
+                            "CROSSSLOT" | "CLUSTERDOWN" | "MOVED" => {
+                                "Redis Cluster is not supported"
+                            }
+                            code => code,
+                        };
                         tracing::warn!(
-                            error = e.code().unwrap_or(e.category()),
+                            error,
                             "the rate limit service cannot use Redis, and counts in memory"
                         );
                     }
-                    tokio::time::sleep(RECONNECT_PAUSE).await;
                 }
             }
+            // A server that passes the trial can still fail every request.
+            tokio::time::sleep(RECONNECT_PAUSE).await;
         }
     }
 

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     context::{Generated, type_urls},
-    policies,
+    policies::{self, global_rate_limit::gateway::PortLimits},
     view::{ProxyView, Refusal},
     wire::{
         encode::{encode, version},
@@ -24,7 +24,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
 use foldhash::HashMap;
-use ikada_model::kinds::mesh_http_route::Match;
+use ikada_model::{Kind, kinds::mesh_http_route::Match};
 use ikada_policy::{
     Matched, budget,
     gateway::{Entry, Listener, Port, Rule, ordered},
@@ -200,6 +200,7 @@ pub(super) struct Encoder<'e> {
     pub(super) port: &'e Port<'e>,
     pub(super) matched: &'e Matched,
     pub(super) legacy: &'e Legacy<'e>,
+    pub(super) limits: PortLimits,
 }
 
 impl Encoder<'_> {
@@ -288,7 +289,10 @@ impl Encoder<'_> {
                 summary.add(&rule.summary);
             }
         }
-        let empty = routes::virtual_host(&host.name, self.port, listener);
+        let mut empty = routes::virtual_host(&host.name, self.port, listener);
+        empty.rate_limits = budget::for_kind(Kind::MeshGlobalRateLimit, || {
+            budget::temporary(|| self.limits.of_listener(&listener.key))
+        });
         let piece = self.wrap(proxy, empty, &pieces);
         summary.weight += piece.bytes.len();
         Ok(EncodedHost {
@@ -364,9 +368,6 @@ impl Encoder<'_> {
 
     /// Encodes a host as a field of a route configuration. Any `routes` replace its own.
     fn wrap(&self, proxy: &ProxyView<'_>, mut host: VirtualHost, routes: &[&Piece]) -> Piece {
-        budget::temporary(|| {
-            policies::gateway::edit_host(proxy, &mut host, &self.port.key, self.matched);
-        });
         let own = take(&mut host.routes);
         let own = routes.is_empty().then(|| self.routes(proxy, own));
         // Only these two fields have lower numbers than the routes.

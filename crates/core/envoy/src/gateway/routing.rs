@@ -11,7 +11,7 @@ use super::{
 use crate::{
     context::{GenerateError, Generated},
     memo::inputs::Input,
-    policies::matching,
+    policies::{global_rate_limit::gateway::PortLimits, matching},
     view::{ProxyView, Refusal},
     wire::naming::gateway_listener,
 };
@@ -157,6 +157,9 @@ impl Builder<'_, '_> {
             port,
             matched: self.matched,
             legacy: &legacy,
+            limits: budget::for_kind(Kind::MeshGlobalRateLimit, || {
+                PortLimits::of(proxy, self.matched.of(Kind::MeshGlobalRateLimit), &port.key)
+            }),
         };
         let outlines = port.chains().map(|listeners| {
             let mut hosts = Vec::new();

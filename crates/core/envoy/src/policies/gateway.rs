@@ -1,7 +1,11 @@
 //! What policies do on a builtin gateway. They select its listeners, and their `to` items concern
 //! what a listener forwards.
 
-use super::{OnOutbounds, Outgoing, POLICIES, Policy, conf, outbound_rules::Effective};
+use super::{
+    OnOutbounds, Outgoing, POLICIES, Policy, conf,
+    outbound_rules::Effective,
+    sections::{Condition, Section},
+};
 use crate::{
     destination::{
         Destination,
@@ -10,25 +14,23 @@ use crate::{
     view::ProxyView,
     wire::resources::{ClusterItem, ListenerItem, Protocol},
 };
-use envoy_types::pb::envoy::config::route::v3::{Route, VirtualHost};
+use envoy_types::pb::envoy::config::route::v3::Route;
 use ikada_model::{Kind, Tags, kinds::mesh_load_balancing_strategy};
 use ikada_policy::{
-    InboundKey, InboundRule, ListenerKey, Matched, ToRules, TypedMatch, budget,
-    http_route::RULE_MATCHES_HASH_TAG,
+    InboundKey, InboundRule, ListenerKey, Matched, PolicySpec, ToRules, TypedMatch, budget,
+    http_route::RULE_MATCHES_HASH_TAG, matching::is_per_host,
 };
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::{array, sync::Arc};
 
 type Edit<T> = fn(&mut T, &Listening<'_>);
 
-/// What a kind of policies does to a builtin gateway. Replicas share hosts and routes, so the edits
-/// of those may read only the tags of the proxy.
+/// What a kind of policies does to a builtin gateway. Replicas share routes, so the edits of those
+/// may read only the tags of the proxy.
 pub(super) struct OnGateways {
     /// Edits the listener of a port, which does not contain its routes.
     listener: Option<Edit<ListenerItem>>,
-    /// Edits a virtual host, apart from its routes.
-    host: Option<Edit<VirtualHost>>,
     /// Edits some routes of a virtual host.
     routes: Option<Edit<Vec<Route>>>,
     /// Which rules shape the clusters of backends, in the way in which they shape those of
@@ -39,7 +41,6 @@ pub(super) struct OnGateways {
 impl OnGateways {
     pub(super) const NOTHING: OnGateways = OnGateways {
         listener: None,
-        host: None,
         routes: None,
         backends: None,
     };
@@ -48,13 +49,6 @@ impl OnGateways {
         OnGateways {
             listener: Some(edit),
             ..OnGateways::NOTHING
-        }
-    }
-
-    pub(super) const fn host(self, edit: Edit<VirtualHost>) -> OnGateways {
-        OnGateways {
-            host: Some(edit),
-            ..self
         }
     }
 
@@ -67,7 +61,7 @@ impl OnGateways {
 
     /// Whether it edits a port's listener or anything that the listener routes by.
     pub(super) fn edits_ports(&self) -> bool {
-        self.listener.is_some() || self.host.is_some() || self.routes.is_some()
+        self.listener.is_some() || self.routes.is_some()
     }
 
     pub(super) const fn backends(self, scope: Scope) -> OnGateways {
@@ -154,16 +148,6 @@ pub(crate) fn edit_listener(
     edit_all(proxy, item, key, is_http, matched, |on| on.listener);
 }
 
-/// Edits a virtual host of a port.
-pub(crate) fn edit_host(
-    proxy: &ProxyView<'_>,
-    host: &mut VirtualHost,
-    key: &InboundKey,
-    matched: &Matched,
-) {
-    edit_all(proxy, host, key, true, matched, |on| on.host);
-}
-
 /// Edits some routes of a port.
 pub(crate) fn edit_routes(
     proxy: &ProxyView<'_>,
@@ -197,6 +181,32 @@ fn edit_all<T>(
             });
         }
     }
+}
+
+/// Returns what the `to` items of a kind set for a port, or for each of its hosts if they differ.
+pub(super) fn forwarded(kind: Kind, matched: &Matched, port: &InboundKey) -> Vec<Section> {
+    let all = matched.of(kind);
+    let everything = Tags::new();
+    let section = |condition, rules: &Arc<ToRules>| {
+        let layers = rules.for_tags(&everything)?.layers_to(&everything);
+        Some(Section::new(kind, condition, layers))
+    };
+    let mut specs = all
+        .policies
+        .iter()
+        .filter_map(|one| one.view::<PolicySpec>());
+    if !is_per_host(kind) || specs.all(|spec| spec.target_ref.tags.is_empty()) {
+        let rules = all.gateway.by_listener.get(port);
+        return Vec::from_iter(rules.and_then(|rules| section(Condition::Forwarded, rules)));
+    }
+    let listeners = all.gateway.by_listener_and_hostname.iter();
+    listeners
+        .filter(|(key, _)| key.listener == *port)
+        .filter_map(|(key, rules)| {
+            let host = json!({"type": "Exact", "name": "host", "value": key.hostname});
+            section(Condition::Requests(json!([{"headers": [host]}])), rules)
+        })
+        .collect()
 }
 
 /// The rules of one kind that count for a backend of a listener.

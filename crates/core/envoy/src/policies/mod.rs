@@ -202,8 +202,7 @@ pub const POLICIES: &[Policy] = &[
     },
     Policy {
         own: Some(global_rate_limit::own),
-        gateway: OnGateways::listener(global_rate_limit::gateway)
-            .host(global_rate_limit::gateway_host),
+        gateway: OnGateways::listener(global_rate_limit::gateway::edit_listener),
         ..policy(Kind::MeshGlobalRateLimit)
     },
     Policy {

@@ -63,7 +63,7 @@ pub struct Section {
 }
 
 impl Section {
-    fn new(kind: Kind, condition: Condition, layers: Vec<Layer>) -> Section {
+    pub(super) fn new(kind: Kind, condition: Condition, layers: Vec<Layer>) -> Section {
         Section {
             kind,
             condition,
@@ -515,7 +515,6 @@ impl Sections<'_, '_> {
 
     fn of_gateway_listener(&self, key: &InboundKey, protocol: Protocol) -> Vec<Section> {
         let mut all = Vec::new();
-        let everything = Tags::new();
         for kind in POLICIES
             .iter()
             .filter(|policy| policy.gateway.edits_ports())
@@ -529,18 +528,7 @@ impl Sections<'_, '_> {
                     Layer::defaults(timeout::gateway_defaults()),
                 );
             }
-            let forwarded = self
-                .matched
-                .of(kind)
-                .gateway
-                .by_listener
-                .get(key)
-                .and_then(|rules| rules.for_tags(&everything));
-            sections.extend(
-                forwarded.map(|rule| {
-                    Section::new(kind, Condition::Forwarded, rule.layers_to(&everything))
-                }),
-            );
+            sections.extend(super::gateway::forwarded(kind, self.matched, key));
             // The backends of an HTTP listener may speak HTTP or gRPC.
             all.extend(sections.into_iter().map(|section| {
                 if protocol.is_http() {

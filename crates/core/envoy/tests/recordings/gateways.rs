@@ -6,7 +6,7 @@ use ikada_envoy::{
     GenerateError, Generation, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
     config_view, generate_traced, type_urls,
 };
-use ikada_model::Kind;
+use ikada_model::{JsonExt, Kind};
 use ikada_pki::PemPair;
 use serde_json::{Value, json};
 use std::time::SystemTime;
@@ -464,4 +464,97 @@ fn an_ingress_leads_to_a_cross_mesh_listener() {
             .collect::<Vec<_>>(),
         [80]
     );
+}
+
+fn sites(count: usize) -> Filler {
+    let listener = |number: usize| {
+        let hostname = format!("h{number}.test");
+        json!({"port": 80, "protocol": "HTTP", "hostname": hostname, "tags": {"site": hostname}})
+    };
+    let mut w = mesh((0..count).map(listener).collect());
+    w.put(&policy(
+        "MeshHTTPRoute",
+        "all",
+        json!({}),
+        rules("/", "web"),
+    ));
+    w
+}
+
+/// The rate is also the timeout, so that each limit needs a filter of its own.
+fn global_limit(name: &str, tags: Value, rate: usize) -> Value {
+    let conf = json!({
+        "http": {"requestRate": {"num": rate, "interval": "1s"}},
+        "backend": {"rateLimitService": {"timeout": format!("{rate}s")}},
+    });
+    policy("MeshGlobalRateLimit", name, tags, json!({"default": conf}))
+}
+
+/// Returns the values in the descriptor of a site's limit, and the timeout of its filter.
+fn limit_of(xds: &Value, site: usize) -> Option<(String, &str)> {
+    let hosts = xds[type_urls::ROUTE]["edge:HTTP:80:*"]["virtualHosts"].items();
+    let name = format!("h{site}.test");
+    let host = hosts.iter().find(|host| host["name"] == name).unwrap();
+    let limit = host["rateLimits"].get(0)?;
+    let actions = limit["actions"].items().iter();
+    let values = Vec::from_iter(actions.map(|one| one["genericKey"]["descriptorValue"].text()));
+    let manager = &xds[type_urls::LISTENER]["edge:HTTP:80"]["filterChains"][0]["filters"][0];
+    let filters = manager["typedConfig"]["httpFilters"].items().iter();
+    let filter = filters
+        .map(|filter| &filter["typedConfig"])
+        .find(|config| config["domain"] == "default" && config["stage"] == limit["stage"]);
+    Some((values.join(" "), filter.unwrap()["timeout"].text()))
+}
+
+#[test]
+fn each_host_of_a_port_keeps_its_global_limit() {
+    let mut w = sites(3);
+    w.put(&global_limit("login", json!({"site": "h0.test"}), 2));
+    w.put(&global_limit("api", json!({"site": "h1.test"}), 50));
+    assert_eq!(limit_of(&configured(&w).unwrap(), 2), None);
+    w.put(&global_limit("whole", json!({}), 9));
+    let xds = configured(&w).unwrap();
+    for (site, values, timeout) in [
+        (0, "edge 80 login 2/1000/fixed", "2s"),
+        (1, "edge 80 api 50/1000/fixed", "50s"),
+        (2, "edge 80 9/1000/fixed", "9s"),
+    ] {
+        assert_eq!(limit_of(&xds, site), Some((values.to_owned(), timeout)));
+    }
+}
+
+#[test]
+fn hosts_keep_their_rates_when_envoys_stages_run_out() {
+    let mut w = sites(13);
+    for site in 0..13 {
+        let name = format!("h{site}.test");
+        w.put(&global_limit(&name, json!({"site": name}), 1 + site));
+    }
+    let xds = configured(&w).unwrap();
+    let mut timeouts = std::collections::BTreeSet::new();
+    for site in 0..13 {
+        let (values, timeout) = limit_of(&xds, site).unwrap();
+        assert!(values.ends_with(&format!(" {}/1000/fixed", 1 + site)));
+        timeouts.insert(timeout);
+    }
+    assert_eq!(timeouts.len(), 10);
+}
+
+#[test]
+fn a_kind_with_one_conf_for_a_port_warns_of_tags_that_select_some_hosts() {
+    for (kind, hosts, is_warned) in [
+        (Kind::MeshRateLimit, 2, true),
+        (Kind::MeshTimeout, 2, true),
+        (Kind::MeshRateLimit, 1, false),
+        (Kind::MeshGlobalRateLimit, 2, false),
+    ] {
+        let mut w = sites(hosts);
+        let tags = json!({"site": "h0.test"});
+        w.put(&policy(kind.name(), "one", tags, json!({"default": {}})));
+        let stored = w.world.find(kind, "default", "one").unwrap();
+        let mode = ikada_model::Mode::Zone { federated: false };
+        let found = ikada_policy::no_effect::warnings(&w.world, mode, stored);
+        let names_host = found.iter().any(|one| one.text.contains("\"h1.test\""));
+        assert_eq!(names_host, is_warned, "{kind}: {found:?}");
+    }
 }

@@ -314,10 +314,10 @@ fn of_gateway(
         matched,
         &older,
     );
-    let route = match hosts
+    let host = hosts
         .iter()
-        .find(|host| !passage.is_http || host.name == *host_name)
-    {
+        .find(|host| !passage.is_http || host.name == *host_name);
+    let route = match host {
         // A rule with CORS has further routes, which shift the positions. Of the rules with one
         // name, the first wins.
         Some(host) if passage.is_http && !name.is_empty() => ordered(&host.rules)
@@ -336,12 +336,14 @@ fn of_gateway(
     let others = matched
         .iter()
         .filter(|(kind, _)| !matches!(kind, Kind::MeshHTTPRoute | Kind::MeshTCPRoute));
-    let rules = others.filter_map(|(_, of_kind)| {
-        of_kind
-            .gateway
-            .by_listener
-            .get(&port.key)?
-            .for_tags(&of_route)
+    let rules = others.filter_map(|(kind, of_kind)| {
+        let rules = &of_kind.gateway;
+        let rules = if ikada_policy::matching::is_per_host(kind) {
+            rules.by_listener_and_hostname.get(&host?.listener.key)
+        } else {
+            rules.by_listener.get(&port.key)
+        };
+        rules?.for_tags(&of_route)
     });
     let all = route
         .iter()

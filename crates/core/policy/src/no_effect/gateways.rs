@@ -5,6 +5,7 @@ use super::{Check, pairs};
 use crate::{
     PolicySpec, Proxy,
     gateway::{Listener, cross_mesh, hostname, listeners, selects},
+    matching::is_per_host,
     select::tags_match,
 };
 use ikada_model::{
@@ -296,6 +297,42 @@ pub(super) fn policy(check: &Check<'_>, spec: &PolicySpec) {
                     &format!("no selected listener accepts the host name {name:?}"),
                 );
             }
+        }
+    }
+}
+
+/// Warns if tags select only some of the listeners that get one conf of the policy's kind.
+pub(super) fn listener_tags(check: &Check<'_>, spec: &PolicySpec) {
+    let kind = check.resource.kind();
+    let is_exempt = is_per_host(kind)
+        || matches!(
+            kind,
+            Kind::MeshHTTPRoute
+                | Kind::MeshTCPRoute
+                | Kind::MeshTrafficPermission
+                | Kind::MeshPassthrough
+        );
+    if is_exempt || spec.target_ref.tags.is_empty() {
+        return;
+    }
+    let is_per_proxy = spec.default.is_some();
+    for proxy in check.gateways() {
+        let selection = proxy.select(check.world, check.resource, spec);
+        let selected = BTreeSet::from_iter(selection.unwrap_or_default().gateway_listeners);
+        let ports = BTreeSet::from_iter(selected.iter().map(|key| key.listener.port));
+        let is_included = |other: &Listener<'_>| {
+            !selected.contains(&other.key) && (is_per_proxy || ports.contains(&other.spec.port))
+        };
+        if !selected.is_empty()
+            && let Some(other) = check.bounded(listeners_of(&proxy)).find(is_included)
+        {
+            let scope = if is_per_proxy { "gateway" } else { "port" };
+            let message = format!(
+                "a {scope} has one {kind} conf, so this one also applies to the host {:?} on port \
+                 {}, and a policy for that host can replace it",
+                other.key.hostname, other.spec.port
+            );
+            return check.tell("spec.targetRef.tags", &message);
         }
     }
 }

@@ -90,6 +90,7 @@ pub fn warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<Finding> 
         check.apart(|| proxies::check(&check, spec));
         check.apart(|| fields::check(&check));
         check.apart(|| gateways::policy(&check, spec));
+        check.apart(|| gateways::listener_tags(&check, spec));
         check.apart(|| zones::failover(&check, spec));
         check.apart(|| undone::check(&check, spec, true));
     }

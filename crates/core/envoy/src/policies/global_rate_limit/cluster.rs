@@ -4,7 +4,7 @@
 //! each limited service, and each gets its own priority. All proxies of a service therefore ask the
 //! same instance, and turn to the same next one when that fails.
 
-use super::Limited;
+use super::{Limited, gateway::PortLimits};
 use crate::{
     clusters,
     context::type_urls,
@@ -47,10 +47,9 @@ pub(crate) fn add_clusters(proxy: &ProxyView<'_>, set: &mut ResourceSet, matched
             .inbound
             .keys()
             .filter_map(|key| Limited::of_inbound(proxy, rules, key));
-        let ports = rules.gateway.by_listener.iter();
-        let of_ports = ports.filter_map(|(key, to)| {
-            Limited::of_gateway(proxy, &to.for_tags(&Tags::new())?.conf, key.port)
-        });
+        let ports = rules.gateway.by_listener.keys();
+        let of_ports =
+            ports.flat_map(|key| PortLimits::of(proxy, rules, key).by_hostname.into_values());
         let all: BTreeMap<String, Limited> = of_inbounds
             .chain(of_ports)
             .map(|limited| (limited.cluster(), limited))

@@ -92,10 +92,10 @@ fn constant(key: &str, value: &str) -> ActionSpecifier {
     })
 }
 
-fn expression(text: String) -> ActionSpecifier {
+fn expression(text: String, skip_if_error: bool) -> ActionSpecifier {
     let descriptor = Descriptor {
         descriptor_key: CLIENT_ENTRY.to_owned(),
-        skip_if_error: false,
+        skip_if_error,
         expr_specifier: Some(ExprSpecifier::Text(text)),
     };
     ActionSpecifier::Extension(TypedExtensionConfig {
@@ -109,19 +109,23 @@ fn expression(text: String) -> ActionSpecifier {
 fn client(key: &Key) -> Option<ActionSpecifier> {
     Some(match key.kind {
         KeyKind::Service => return None,
-        KeyKind::Identity => {
-            expression("connection.mtls ? connection.uri_san_peer_certificate : '-'".to_owned())
-        }
+        KeyKind::Identity => expression(
+            "connection.mtls ? connection.uri_san_peer_certificate : '-'".to_owned(),
+            false,
+        ),
         // The action `request_headers` takes the first value of a repeated header, and the
         // application may take the last. Here they are joined by commas, which the pattern
         // excludes.
         KeyKind::Header => {
             let name = format!("{:?}", key.name.as_deref()?);
             let value = format!("request.headers[{name}]");
-            expression(format!(
-                "{name} in request.headers && {value}.matches('^[ -+.-~-]+$') && size({value}) <= \
+            expression(
+                format!(
+                    "{name} in request.headers && {value}.matches('^[ -+.-~-]+$') && size({value}) <= \
                  4096 ? {value} : '-'"
-            ))
+                ),
+                false,
+            )
         }
         // One IPv6 client has a whole /64.
         KeyKind::Address => ActionSpecifier::MaskedRemoteAddress(MaskedRemoteAddress {
@@ -131,19 +135,29 @@ fn client(key: &Key) -> Option<ActionSpecifier> {
     })
 }
 
+/// All addresses such as `::ffff:192.0.2.1` are in one /64, so a further entry tells them apart.
+/// Only one from `X-Forwarded-For` has the port 0. For any other the division leaves the entry out.
+fn mapped_address(key: &Key) -> Option<ActionSpecifier> {
+    let text = "source.address.matches('^.::ffff:[0-9.]+.:0$') ? source.address : 1 / 0";
+    (key.kind == KeyKind::Address).then(|| expression(text.to_owned(), true))
+}
+
+/// Newer Envoys read a pattern and a header as Latin-1, and older ones as UTF-8. A character that
+/// is not escaped matches its UTF-8 in both.
+fn quote(character: char) -> String {
+    let escaped = format!("\\x{{{:x}}}", u32::from(character));
+    match character {
+        '0'..='9' | 'A'..='Z' | 'a'..='z' => character.to_string(),
+        '\u{80}'..='\u{ff}' => format!("(?:{character}|{escaped})"),
+        _ if character.is_ascii() => escaped,
+        _ => character.to_string(),
+    }
+}
+
 /// It holds if any value of a repeated header is this one, whether or not Envoy joins them. `\C`
 /// also matches bytes that are not UTF-8.
 fn has_value(name: &str, value: &str) -> ActionSpecifier {
-    let quoted: String = value
-        .chars()
-        .map(|c| {
-            if c.is_ascii_alphanumeric() {
-                c.to_string()
-            } else {
-                format!("\\x{{{:x}}}", u32::from(c))
-            }
-        })
-        .collect();
+    let quoted: String = value.chars().map(quote).collect();
     let regex = RegexMatcher {
         regex: format!(r"(\C*,[ \t]*)?{quoted}([ \t]*,\C*)?"),
         ..Default::default()
@@ -181,10 +195,13 @@ pub(super) fn all(limited: &Limited) -> Vec<RateLimit> {
     let descriptor = |(rate, header): (&Rate, Option<(&OnRequest, &ValueLimit)>)| {
         let mut actions = vec![constant(TAG_SERVICE, &limited.service)];
         actions.extend(limited.port.map(|port| constant("port", &port.to_string())));
+        actions.extend(limited.policy.iter().map(|name| constant("policy", name)));
         actions.extend(header.map_or_else(
             || client(limited.http.key.as_ref()?),
             |(header, limit)| Some(has_value(&header.name, &limit.value)),
         ));
+        let key = limited.http.key.as_ref().filter(|_| header.is_none());
+        actions.extend(key.and_then(mapped_address));
         let mut limit = None;
         if matches!(limited.server, Server::Mesh(_)) {
             actions.push(constant(
@@ -213,6 +230,7 @@ pub(super) fn all(limited: &Limited) -> Vec<RateLimit> {
                 })
                 .collect(),
             limit,
+            stage: u32v(limited.stage).filter(|stage| stage.value > 0),
             ..Default::default()
         };
         budget::bytes(
@@ -239,13 +257,14 @@ fn in_unit(rate: &Rate) -> (&'static str, u32) {
 
 /// The filter that gives Envoy's own service the limits. Envoy 1.38 takes the limit of a descriptor
 /// only from dynamic metadata.
-pub(super) fn overrides(limited: &Limited) -> Option<HttpFilter> {
-    if matches!(limited.server, Server::Mesh(_)) {
-        return None;
-    }
+pub(super) fn overrides<'l>(all: impl IntoIterator<Item = &'l Limited>) -> Option<HttpFilter> {
+    let is_external = |limited: &&Limited| !matches!(limited.server, Server::Mesh(_));
+    let mut external = all.into_iter().filter(is_external).peekable();
+    external.peek()?;
     let value = |kind| Value { kind: Some(kind) };
     let mut seen = BTreeSet::new();
-    let fields = limits(limited)
+    let fields = external
+        .flat_map(limits)
         .filter(|(rate, _)| seen.insert(metadata_name(rate)))
         .map(|(rate, _)| {
             let (unit, num) = in_unit(rate);

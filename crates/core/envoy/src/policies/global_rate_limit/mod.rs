@@ -3,12 +3,12 @@
 
 mod cluster;
 mod descriptors;
+pub(crate) mod gateway;
 
 pub(crate) use cluster::add_clusters;
 
 use super::{
     conf::{self, duration},
-    gateway::Listening,
     rate_limit::answer,
 };
 use crate::{
@@ -26,7 +26,6 @@ use envoy_types::pb::envoy::{
             grpc_service, retry_policy,
         },
         ratelimit::v3::RateLimitServiceConfig,
-        route::v3::VirtualHost,
     },
     extensions::{
         filters::http::ratelimit::v3::{RateLimit, rate_limit::XRateLimitHeadersRfcVersion},
@@ -45,7 +44,8 @@ const FILTER: &str = "envoy.filters.http.ratelimit";
 /// Envoy's own 20 ms do not suffice for a first question, which waits for a TLS handshake.
 const DEFAULT_TIMEOUT: GoDuration = GoDuration::from_millis(250);
 
-/// The limits of one inbound, or of one port of a gateway.
+/// The limits of one inbound, or of one listener of a gateway.
+#[derive(Clone)]
 struct Limited {
     http: Http,
     is_shadow: bool,
@@ -55,6 +55,10 @@ struct Limited {
     service: String,
     /// Each port of a gateway has its own counters.
     port: Option<u32>,
+    /// The listeners that this policy selects by their tags have counters of their own.
+    policy: Option<String>,
+    /// It tells the filters of one port apart.
+    stage: u32,
 }
 
 impl Limited {
@@ -79,6 +83,8 @@ impl Limited {
             backend,
             service,
             port,
+            policy: None,
+            stage: 0,
         })
     }
 
@@ -111,10 +117,6 @@ impl Limited {
             .or_else(workload)
             .unwrap_or_else(|| proxy.dataplane.identifying_service());
         Limited::new(&*InboundRule::all_traffic(rules)?, service, None)
-    }
-
-    fn of_gateway(proxy: &ProxyView<'_>, conf: &Value, port: u32) -> Option<Limited> {
-        Limited::new(conf, proxy.dataplane.identifying_service(), Some(port))
     }
 
     /// Each limited service has its own order of the instances of Ikada's rate limit service.
@@ -197,23 +199,31 @@ impl Limited {
         }
     }
 
-    /// The filter comes after permissions and local limits, so what they deny is not counted. An
-    /// OPA policy comes after it.
     fn apply(&self, mesh: &str, item: &mut ListenerItem) {
+        add_filters(item, [self], [self.filter(mesh)]);
         for hcm in item.chains.iter_mut().flat_map(|chain| chain.hcms_mut()) {
-            let filters = &mut hcm.manager.http_filters;
-            let router = filters.len().saturating_sub(1);
-            filters.splice(
-                router..router,
-                descriptors::overrides(self)
-                    .into_iter()
-                    .chain([http_filter(FILTER, &self.filter(mesh))]),
-            );
             hcm.routes
                 .virtual_hosts
                 .iter_mut()
                 .for_each(|host| host.rate_limits = descriptors::all(self));
         }
+    }
+}
+
+/// The filters come after permissions and local limits, so what those deny is not counted. An OPA
+/// policy comes after them.
+fn add_filters<'l>(
+    item: &mut ListenerItem,
+    limits: impl IntoIterator<Item = &'l Limited>,
+    filters: impl IntoIterator<Item = RateLimit>,
+) {
+    let mut added = Vec::from_iter(descriptors::overrides(limits));
+    added.extend(filters.into_iter().map(|one| http_filter(FILTER, &one)));
+    for hcm in item.chains.iter_mut().flat_map(|chain| chain.hcms_mut()) {
+        added.iter().for_each(crate::budget::copy_packed);
+        let filters = &mut hcm.manager.http_filters;
+        let router = filters.len().saturating_sub(1);
+        filters.splice(router..router, added.iter().cloned());
     }
 }
 
@@ -225,23 +235,5 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
         {
             limited.apply(proxy.mesh_name, item);
         }
-    }
-}
-
-/// All routes of a port share its limits.
-pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
-    if let Some(limited) = port
-        .to_mesh()
-        .and_then(|conf| Limited::of_gateway(port.proxy, conf, port.key.port))
-    {
-        limited.apply(port.proxy.mesh_name, item);
-    }
-}
-
-pub(super) fn gateway_host(host: &mut VirtualHost, port: &Listening<'_>) {
-    if let Some(conf) = port.to_mesh()
-        && let Some(limited) = Limited::of_gateway(port.proxy, conf, port.key.port)
-    {
-        host.rate_limits = descriptors::all(&limited);
     }
 }
