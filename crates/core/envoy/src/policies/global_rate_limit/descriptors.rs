@@ -119,13 +119,11 @@ fn client(key: &Key) -> Option<ActionSpecifier> {
         KeyKind::Header => {
             let name = format!("{:?}", key.name.as_deref()?);
             let value = format!("request.headers[{name}]");
-            expression(
-                format!(
-                    "{name} in request.headers && {value}.matches('^[ -+.-~-]+$') && size({value}) <= \
+            let text = format!(
+                "{name} in request.headers && {value}.matches('^[ -+.-~-]+$') && size({value}) <= \
                  4096 ? {value} : '-'"
-                ),
-                false,
-            )
+            );
+            expression(text, false)
         }
         // One IPv6 client has a whole /64.
         KeyKind::Address => ActionSpecifier::MaskedRemoteAddress(MaskedRemoteAddress {
