@@ -110,8 +110,8 @@ fn excess(world: &World, route: &Resource) -> Option<String> {
     let is_oversized = |one: &&Product| one.ports > 1 && one.entries() > MAX_ENTRIES;
     if let Some(product) = own.iter().find(is_oversized) {
         return Some(format!(
-            "{} route entries on each of a service's {} ports exceed the limit of {MAX_ENTRIES}; \
-             choose a port with sectionName, or remove rules",
+            "{} route entries on each of a service's {} ports exceed the limit of {MAX_ENTRIES}. \
+             Choose a port with sectionName, or remove rules",
             product.entries_per_port, product.ports
         ));
     }
@@ -126,7 +126,7 @@ fn excess(world: &World, route: &Resource) -> Option<String> {
     (total > MAX_ENTRIES).then(|| {
         format!(
             "the routes of {writer} have {total} entries on the ports of its services, and the \
-             limit is {MAX_ENTRIES}; choose ports with sectionName, or remove rules"
+             limit is {MAX_ENTRIES}. Choose ports with sectionName, or remove rules"
         )
     })
 }
