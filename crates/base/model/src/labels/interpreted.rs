@@ -95,3 +95,9 @@ pub fn is_dropped_at_registration(name: &str) -> bool {
         _ => !matches!(row(name), None | Some(Setter::Writer | Setter::Kubernetes)),
     }
 }
+
+/// Whether the owner of a Pod decides this label of its Dataplane. That includes the service
+/// account, because each namespace can create one of any name.
+pub fn is_chosen_by_pod(name: &str) -> bool {
+    name != labels::NAMESPACE && row(name) != Some(Setter::ControlPlane)
+}

@@ -245,10 +245,18 @@ pub fn check_kubernetes_tags(
             .map(Dataplane::tag_set)
             .unwrap_or_default()
     };
+    let is_reserved = |tag: &str, value: &str| match tag {
+        labels::MESH => value != dataplane.mesh(),
+        labels::ENV => value != "universal",
+        _ => matches!(
+            Setter::of(tag, value),
+            Setter::Kubernetes | Setter::Controller
+        ),
+    };
     let known = trusted.map(tags).unwrap_or_default();
     for (tag, values) in tags(dataplane) {
         let claimed = values.into_iter().find(|value| {
-            Setter::of(&tag, value) == Setter::Kubernetes
+            is_reserved(&tag, value)
                 && !has_tag(claims, &tag, value)
                 && !known.get(&tag).is_some_and(|known| known.contains(value))
         });

@@ -6,7 +6,7 @@
 use ikada_model::{
     Labels,
     kinds::mesh_identity::MeshIdentity,
-    labels::{self, Setter},
+    labels::{self, Setter, interpreted::is_chosen_by_pod},
 };
 use ikada_pki::token::DataplaneClaims;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub enum UnprovedLabel {
     NotInToken { name: String, value: String },
     #[error(
         "the label {name} decides the Pod's identity, and a Pod of any namespace could set it: \
-         make .Namespace a segment of the identity's path, or select by k8s.kuma.io/namespace"
+         make .Namespace a segment of the identity's path"
     )]
     ChosenByPod { name: String },
 }
@@ -39,7 +39,7 @@ pub struct Claim {
 pub enum Proof {
     /// Its holder may be any service, or no credential is required.
     Everything,
-    /// Kubernetes proves the Pod's namespace and service account.
+    /// Kubernetes proves the Pod's namespace.
     Pod,
     /// A token proves what it lists.
     Token(Arc<[Claim]>),
@@ -77,12 +77,7 @@ impl Proof {
         let unproved = match self {
             Proof::Everything => None,
             Proof::Pod => deciding()
-                .find(|(name, value)| {
-                    !matches!(
-                        Setter::of(name, value),
-                        Setter::ControlPlane | Setter::Kubernetes
-                    )
-                })
+                .find(|(name, _)| is_chosen_by_pod(name))
                 .filter(|_| !identity.separates_namespaces(dataplane))
                 .map(|(name, _)| UnprovedLabel::ChosenByPod {
                     name: name.to_owned(),

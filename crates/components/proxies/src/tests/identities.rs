@@ -272,7 +272,13 @@ fn the_labels_of_a_pod_decide_an_identity_only_within_its_namespace() {
         (json!({"app": "payments"}), Some("/payments"), false),
         (json!({"app": "payments"}), None, true),
         (json!({}), Some("/{{ .Namespace }}/{{ .Workload }}"), true),
-        (json!({"k8s.kuma.io/namespace": "bank"}), by_app, true),
+        (json!({"k8s.kuma.io/namespace": "bank"}), by_app, false),
+        (
+            json!({"k8s.kuma.io/namespace": "bank", "app": "payments"}),
+            Some("/payments"),
+            true,
+        ),
+        (json!({}), Some("/{{ .ServiceAccount }}"), false),
     ] {
         assert_eq!(
             is_proved(&Grant::of_pod("uid"), selector, path),

@@ -5,7 +5,7 @@ use crate::{
     go_template::{CallError, Data, Template, TemplateError},
     hostname::{FUNCTIONS, label_key},
     labels,
-    labels::Labels,
+    labels::{Labels, interpreted::is_chosen_by_pod},
     policy::matches::spiffe_id,
     resource::Resource,
 };
@@ -258,13 +258,19 @@ impl MeshIdentity {
             .collect()
     }
 
-    /// Whether it gives no Pod of another namespace the ID of the Pod with these labels. The
+    /// Whether the Pod with these labels can choose only among the IDs of its namespace. The
     /// namespace must be a whole segment, because `a-b` with `c` would join to the same as `a` with
     /// `b-c`.
     pub fn separates_namespaces(&self, pod: &Labels) -> bool {
         // Kubernetes allows this value for no label.
         const MARK: &str = "<namespace>";
-        if self.selected_value(labels::NAMESPACE).is_some() {
+        let reads_no_chosen_label = |path: Template| {
+            !pod.keys()
+                .any(|name| is_chosen_by_pod(name) && reads(&path, name))
+        };
+        if self.selected_value(labels::NAMESPACE).is_some()
+            && Template::parse(self.path_of(pod), FUNCTIONS).is_ok_and(reads_no_chosen_label)
+        {
             return true;
         }
         let mut marked = pod.clone();
