@@ -3,16 +3,21 @@
 
 use super::conditions::accept_resource;
 use ikada_model::{
-    BackendRef, Json, JsonExt, Resource, Tags, TargetRef, TargetRefKind, Violation,
+    BackendRef, Json, JsonExt, Kind, Resource, Tags, TargetRef, TargetRefKind, Violation,
     kinds::access::{Qualifier, Selector, Target},
     labels::TAG_SERVICE,
     policy::reach::{self, Owned},
 };
+use ikada_world::World;
 use serde_json::{Value, json};
 
 /// Returns the first part of a policy that goes beyond the calls to the user's own services. The
 /// conditions have accepted the policy.
-pub(super) fn violation(conditions: &[&Qualifier], policy: &Resource) -> Option<Violation> {
+pub(super) fn violation(
+    world: &World,
+    conditions: &[&Qualifier],
+    policy: &Resource,
+) -> Option<Violation> {
     let kind = policy.kind();
     reach::declaration(kind)?;
     let has_target_ref = kind.is_target_ref_policy();
@@ -23,6 +28,11 @@ pub(super) fn violation(conditions: &[&Qualifier], policy: &Resource) -> Option<
         .partition(|condition| covers_clients(condition, has_target_ref));
     if (has_target_ref && spec["to"].items().is_empty()) || accept_resource(&of_clients, policy) {
         return None;
+    }
+    let mut traffic_routes = world.list_in(Kind::TrafficRoute, policy.mesh());
+    if matches!(kind, Kind::MeshHTTPRoute | Kind::MeshTCPRoute) && traffic_routes.next().is_some() {
+        let reason = "the route would replace the TrafficRoutes of its clients for all services";
+        return Some(Violation::new("spec.targetRef", reason));
     }
     let accepts = |conditions: &[&Qualifier], spec: Value| {
         accept_resource(

@@ -470,7 +470,7 @@ impl<'w> Rights<'w> {
         }
         let grants = self.grants_in(access, scope);
         let conditions: Vec<&Qualifier> = grants.flat_map(|grant| &grant.when).collect();
-        match producers::violation(&conditions, new) {
+        match producers::violation(self.world, &conditions, new) {
             Some(violation) => Err(Denial::ClientMachines(violation)),
             None => Ok(()),
         }
