@@ -496,7 +496,7 @@ impl Build<'_> {
             }
             // A producer's policy reaches all clients, and as a tag, a name without its namespace
             // means the service of a machine.
-            let is_producer = is_of_tenant(policy) && role(policy) == Role::Producer;
+            let is_producer = role(policy) == Role::Producer && !policy.namespace().is_empty();
             for item in spec.to.iter().filter(|item| {
                 !is_producer || is_service_tag_of(policy.namespace(), &item.target_ref.name)
             }) {

@@ -143,6 +143,10 @@ fn a_route_has_a_few_mirrors_in_its_own_namespace() {
         ("MeshService, labels: {app: db}, port: 80", false),
         ("MeshService, name: db_shop_svc_80, namespace: team", false),
         ("MeshService, name: db_team", false),
+        (
+            "MeshServiceSubset, name: db_team_svc, tags: {kuma.io/mesh: bank}",
+            false,
+        ),
         ("MeshExternalService, name: bank", false),
     ] {
         let mirror = format!("{{requestMirror: {{backendRef: {{kind: {backend}}}}}}}");
@@ -169,4 +173,13 @@ fn a_header_neither_reads_the_machine_nor_instructs_envoy() {
             "{filter}"
         );
     }
+}
+
+#[test]
+fn a_policy_cannot_borrow_the_services_of_a_route() {
+    let mut policy = spec(Kind::MeshTimeout, "{http: {requestTimeout: 1ms}}");
+    policy["targetRef"] = json!({"kind": "MeshHTTPRoute", "name": "of-others"});
+    let found = confine(Kind::MeshTimeout, &mut policy, TEAM);
+    assert_eq!(found[0].field, "spec.targetRef");
+    assert_eq!(policy["to"], json!([]));
 }

@@ -13,7 +13,7 @@ pub use walk::confine;
 
 use crate::{
     BackendRef, Kind, Labels, TargetRefKind, Violation,
-    labels::{NAMESPACE, POLICY_ROLE},
+    labels::{MESH, NAMESPACE, POLICY_ROLE},
 };
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ pub type Field = (&'static str, Reach);
 pub enum Reach {
     /// The value acts only on calls to the service. It has no fields of its own.
     Calls,
-    /// The value acts on the client's machine, such as on its files.
+    /// The value acts on the client's machine, such as on its files, unless it is `false`.
     Machine,
     /// A larger number costs the client too much.
     AtMost(u64),
@@ -79,6 +79,7 @@ impl<'a> Owned<'a> {
     fn contains(self, backend: &BackendRef) -> bool {
         let target = &backend.target_ref;
         match self {
+            _ if target.tags.contains_key(MESH) => false,
             Owned::Where(owns) => owns(backend),
             Owned::Namespace(own) if !backend.is_real() => is_service_tag_of(own, &target.name),
             // The other kinds lead out of the namespace, and their names can mean the global's.

@@ -2,7 +2,9 @@
 
 use super::{Field, Owned, Reach, declaration, table::MAX_RING_SIZE};
 use crate::{
-    BackendRef, GoDuration, JsonExt, Kind, Violation, envoy_rules::format, labels::TAG_SERVICE,
+    BackendRef, GoDuration, JsonExt, Kind, Violation,
+    envoy_rules::format,
+    labels::{MESH, TAG_SERVICE},
     violation::Place,
 };
 use serde::Deserialize;
@@ -44,6 +46,10 @@ enum Excess {
     Command(&'static str),
     #[error("must not set an x-envoy- header")]
     EnvoyHeader,
+    #[error("must not be a MeshHTTPRoute")]
+    RouteTarget,
+    #[error("must have a ringHash.maxRingSize")]
+    UnboundedRing,
 }
 
 /// What the current rule adds to each call.
@@ -78,6 +84,11 @@ pub fn confine(kind: Kind, spec: &mut Value, owned: Owned<'_>) -> Vec<Violation>
         ""
     });
     let at = Place::Field(&root, name);
+    // Such a policy applies to the services of the route, whatever its own `to` names.
+    if spec["targetRef"]["kind"] == "MeshHTTPRoute" {
+        walk.report(&Place::Field(&root, "targetRef"), &Excess::RouteTarget);
+        spec[name] = json!([]);
+    }
     match spec.get_mut(name) {
         Some(part) => {
             walk.visit(reach, part, &at);
@@ -145,7 +156,7 @@ impl Walk<'_> {
             Reach::Calls | Reach::Target | Reach::Object(_) | Reach::Each(_) | Reach::Rules(_) => {
                 None
             }
-            Reach::Machine => Some(Excess::Machine),
+            Reach::Machine => (value.as_bool() != Some(false)).then_some(Excess::Machine),
             Reach::AtMost(limit) => {
                 // Protobuf writes a number of 64 bits as a string.
                 let number = value.as_u64().or_else(|| value.text().parse().ok());
@@ -172,6 +183,7 @@ impl Walk<'_> {
                 self.rule.mirrors += 1;
                 self.excess_of_backend(value)
             }
+            Reach::BackendTags if value.get(MESH).is_some() => Some(Excess::ForeignBackend),
             Reach::BackendTags => {
                 // The wildcard stands for the service that the client has called.
                 let name = value.get(TAG_SERVICE).filter(|name| name.text() != "*")?;
@@ -231,8 +243,13 @@ impl Walk<'_> {
             && balancer["type"] == "RingHash"
             && let Value::Object(fields) = balancer
             && let Value::Object(ring) = fields.entry("ringHash").or_insert_with(|| json!({}))
+            && !ring.contains_key("maxRingSize")
         {
-            ring.entry("maxRingSize").or_insert(MAX_RING_SIZE.into());
+            ring.insert("maxRingSize".to_owned(), MAX_RING_SIZE.into());
+            // Generation recognizes only the policy of a namespace, so no other gets this default.
+            if matches!(self.owned, Owned::Where(_)) {
+                self.report(at, &Excess::UnboundedRing);
+            }
         }
         // A TCP route without rules leads to its target. As a backend, a plain name means the
         // service of a machine.

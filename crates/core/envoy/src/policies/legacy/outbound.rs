@@ -34,6 +34,7 @@ use ikada_policy::{
     Matched, PolicySpec, TypedMatch, budget,
     legacy::{Connections, permits, tags_of},
     spec::{Role, role},
+    writer::GATEWAY_API_OWNER,
 };
 use std::{array, collections::BTreeSet, sync::Arc};
 
@@ -153,13 +154,14 @@ impl LegacyClient {
     }
 }
 
-/// Whether these routes take all outbounds from the TrafficRoutes. A producer's route takes only
-/// its own service. One to a MeshExternalService or MeshMultiZoneService cannot select any.
+/// Whether these routes take all outbounds from the TrafficRoutes. A route of a producer or of
+/// Gateway API takes only its own service. One to a MeshExternalService or MeshMultiZoneService
+/// cannot select any.
 fn replaces_traffic_routes(routes: &TypedMatch) -> bool {
     let mut items = routes
         .policies
         .iter()
-        .filter(|route| role(route) != Role::Producer)
+        .filter(|route| role(route) != Role::Producer && route.label(GATEWAY_API_OWNER).is_none())
         .filter_map(|route| route.view::<PolicySpec>())
         .flat_map(|route| &route.to);
     !routes.to.subset.is_empty()
