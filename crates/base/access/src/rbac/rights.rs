@@ -421,8 +421,8 @@ impl<'w> Rights<'w> {
         let scope = mesh_opa::Scope::of(new);
         // Only the name counts, because a role for a wider target provides libraries on purpose.
         let is_foreign = |other: &Resource| {
-            let renamed = Resource::new(other.key.clone(), new.spec.clone());
-            !self.allows(Access::Update, &renamed) && scope.encloses(&mesh_opa::Scope::of(other))
+            let renamed = || Resource::new(other.key.clone(), new.spec.clone());
+            scope.encloses(&mesh_opa::Scope::of(other)) && !self.allows(Access::Update, &renamed())
         };
         let mut others = self.world.list_in(Kind::MeshOPA, new.mesh());
         if others.any(|other| is_foreign(other)) {

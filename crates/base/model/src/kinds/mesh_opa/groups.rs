@@ -121,7 +121,10 @@ impl<'a> Linker<'a> {
             .filter(|at| !own.contains(at))
             .partition(|at| own.iter().any(|own| package(*own) == package(*at)));
         // A wider policy's decision in the same package is asked separately.
-        libraries.retain(|at| is_visible(*at) && !self.modules[*at].decides);
+        libraries.retain(|at| !self.modules[*at].decides);
+        if !libraries.iter().all(|at| is_visible(*at)) {
+            return Err(Fault::CrossesSecret);
+        }
         let mut unread = [own, libraries.as_slice()].concat();
         while let Some(user) = unread.pop() {
             for used in others.extract_if(.., |at| self.uses[user][*at]) {
