@@ -16,7 +16,7 @@ use ikada_k8s::{
     Anchor, Api, GapFinder, KnownGaps, Options, Runtime, Webhook, authentication::ServiceAccounts,
 };
 use ikada_model::Key;
-use ikada_request_budget::{Load, read_body};
+use ikada_request_budget::{Load, SMALL, read_body};
 use ikada_shares::{Holder, Pool};
 use ikada_world::World;
 use serde::Deserialize;
@@ -41,7 +41,7 @@ const REVIEWS_PER_ADDRESS: usize = 32;
 /// Reviews at a time for one namespace. Those of all tenants come from the API server's address.
 const REVIEWS_PER_NAMESPACE: usize = 16;
 /// The requests of one address that are being read, wait or run.
-const OPEN_PER_ADDRESS: usize = 512;
+const OPEN_PER_ADDRESS: usize = 1024;
 /// The same for one namespace.
 const OPEN_PER_NAMESPACE: usize = 256;
 const TIMEOUTS: Timeouts = Timeouts {
@@ -109,7 +109,13 @@ impl WebhookServer {
             Err(error) => return reply(error.status(), TEXT, format!("{error}\n")),
         };
         let tenant = tenant_of(address, &received.bytes);
-        if self.namespaces.demand(&tenant) >= OPEN_PER_NAMESPACE {
+        // A large body must not wait for its namespace, because it holds memory of its sender.
+        let limit = if received.bytes.len() > SMALL {
+            REVIEWS_PER_NAMESPACE
+        } else {
+            OPEN_PER_NAMESPACE
+        };
+        if self.namespaces.demand(&tenant) >= limit {
             return busy();
         }
         let turns = async {
