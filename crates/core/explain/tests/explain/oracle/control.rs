@@ -1,7 +1,7 @@
 //! The control plane's part, in this process: admission, the controllers, certificates and
 //! generation.
 
-use super::meshes::{EGRESS, PROXIES, TRUST_DOMAIN};
+use super::meshes::{EGRESS, TRUST_DOMAIN};
 use ikada_admission::{Context, Origin, WriteRequest, admit};
 use ikada_api_types::{batch::BatchRequest, explain::Impact};
 use ikada_controllers::{ServiceOptions, settle};
@@ -29,7 +29,7 @@ use std::{
 };
 use tokio::runtime::{Builder, Runtime};
 
-/// The configuration of each of [`PROXIES`]. That of a proxy which the mesh lacks is empty.
+/// The configuration of each proxy of a run. That of a proxy which the mesh lacks is empty.
 pub type Configurations = Vec<Vec<Generated>>;
 
 pub struct Control {
@@ -236,6 +236,7 @@ impl Control {
 
     pub(crate) fn configurations(
         &mut self,
+        names: &[&str],
         world: &World,
         memo: &Memo,
     ) -> Result<Configurations, String> {
@@ -277,7 +278,7 @@ impl Control {
             generate_shared(&context, memo)
                 .map_err(|error| format!("{name} cannot be configured: {error}"))
         };
-        PROXIES.iter().map(of_proxy).collect()
+        names.iter().map(of_proxy).collect()
     }
 
     pub fn impact(&self, before: &World, after: &World) -> Impact {

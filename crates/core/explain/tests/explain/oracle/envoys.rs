@@ -1,11 +1,7 @@
 //! The Envoys of a run, and the xDS server that gives them their configurations. Nothing else in
 //! the oracle knows how they are started.
 
-use super::{
-    control::Configurations,
-    meshes::{CLIENT, Mode, PROXIES},
-    sidecar,
-};
+use super::{control::Configurations, meshes::Mode, sidecar};
 use async_trait::async_trait;
 use axum::{Router, serve::ListenerExt};
 use ikada_envoy::{Generated, type_urls};
@@ -251,21 +247,29 @@ impl Envoy {
     }
 }
 
-pub struct Envoys {
-    /// One for each of [`PROXIES`]. The first is the client of the current mode.
-    all: Vec<Envoy>,
-    mode: Mode,
+/// What a run needs to switch its client between the modes.
+struct Modes {
+    current: Mode,
     /// The client of the other mode, which has no configuration.
     spare: Envoy,
     /// The port on which `ikada-dp` says what it has loaded.
     status_port: u16,
+}
+
+pub struct Envoys {
+    names: &'static [&'static str],
+    /// One for each name. The first is the client of the current mode.
+    all: Vec<Envoy>,
+    modes: Option<Modes>,
     dir: TempDir,
     /// It runs the xDS server.
-    _runtime: Runtime,
+    runtime: Runtime,
+    router: Router,
+    sidecar_feed: Arc<Feed>,
 }
 
 impl Envoys {
-    pub fn start() -> Envoys {
+    pub fn start(names: &'static [&'static str]) -> Envoys {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -281,51 +285,62 @@ impl Envoys {
                 }),
             )
         };
-        let feeds: HashMap<_, _> = PROXIES.into_iter().chain([SIDECAR]).map(feed).collect();
-        let dir = TempDir::new().unwrap();
-        let admin_port = free_port().unwrap();
-        let status_port = free_port().unwrap();
-        let (port, command) = runtime.block_on(async {
+        let feeds: HashMap<_, _> = names.iter().copied().chain([SIDECAR]).map(feed).collect();
+        let (port, router) = runtime.block_on(async {
             let options = Options {
                 warming_grace: TIMEOUT,
                 warming_limit: TIMEOUT,
                 nack_backoff: Duration::ZERO,
                 ..Options::default()
             };
-            let router = Router::new()
+            let router: Router = Router::new()
                 .fallback_service(ikada_xds::service(Arc::new(Feeds(feeds.clone())), options));
-            let command = sidecar::serve(
-                router.clone(),
-                |port| bootstrap(SIDECAR, port, admin_port),
-                &dir.path().join("work"),
-                status_port,
-            )
-            .await;
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let port = listener.local_addr().unwrap().port();
+            let served = router.clone();
             tokio::spawn(async move {
                 axum::serve(
                     listener.tap_io(|stream| stream.set_nodelay(true).unwrap()),
-                    router,
+                    served,
                 )
                 .await
             });
-            (port, command)
+            (port, router)
         });
-        let mut spare = Envoy::spawn(command, admin_port, feeds[SIDECAR].clone());
-        let mut all = Vec::from(PROXIES.map(|name| Envoy::start(name, port, feeds[name].clone())));
-        all.iter_mut()
-            .chain([&mut spare])
-            .try_for_each(Envoy::settle)
-            .unwrap();
+        let mut all: Vec<Envoy> = names
+            .iter()
+            .map(|name| Envoy::start(name, port, feeds[*name].clone()))
+            .collect();
+        all.iter_mut().try_for_each(Envoy::settle).unwrap();
         Envoys {
+            names,
             all,
-            mode: Mode::All,
+            modes: None,
+            dir: TempDir::new().unwrap(),
+            runtime,
+            router,
+            sidecar_feed: feeds[SIDECAR].clone(),
+        }
+    }
+
+    /// Also starts the `ikada-dp` that is the client in the mode `on-first-use`.
+    pub fn with_both_modes(mut self) -> Envoys {
+        let admin_port = free_port().unwrap();
+        let status_port = free_port().unwrap();
+        let command = self.runtime.block_on(sidecar::serve(
+            self.router.clone(),
+            |port| bootstrap(SIDECAR, port, admin_port),
+            &self.dir.path().join("work"),
+            status_port,
+        ));
+        let mut spare = Envoy::spawn(command, admin_port, self.sidecar_feed.clone());
+        spare.settle().unwrap();
+        self.modes = Some(Modes {
+            current: Mode::All,
             spare,
             status_port,
-            dir,
-            _runtime: runtime,
-        }
+        });
+        self
     }
 
     /// The socket that takes the requests of the client in the mode `on-first-use`.
@@ -335,7 +350,8 @@ impl Envoys {
 
     /// How many services `ikada-dp` has loaded while a connection waited.
     pub fn first_uses(&self) -> u64 {
-        let page = get(self.status_port, "/services", b"}").unwrap();
+        let port = self.modes.as_ref().unwrap().status_port;
+        let page = get(port, "/services", b"}").unwrap();
         serde_json::from_str::<Value>(page.split_once("\r\n\r\n").unwrap().1).unwrap()
             ["loadsByConnection"]
             .as_u64()
@@ -345,12 +361,14 @@ impl Envoys {
     /// Prepares the client for a case. `ikada-dp` evicts nothing, so it must first lose the
     /// clusters of the previous one.
     pub fn begin(&mut self, mode: Mode) {
-        if (self.mode, mode) != (Mode::All, Mode::All) {
-            self.update(|at, _| (PROXIES[at] == CLIENT).then_some(&[][..]))
-                .unwrap();
+        let previous = self.modes.as_ref().unwrap().current;
+        if (previous, mode) != (Mode::All, Mode::All) {
+            self.update(|at, _| (at == 0).then_some(&[][..])).unwrap();
         }
-        if std::mem::replace(&mut self.mode, mode) != mode {
-            std::mem::swap(&mut self.all[0], &mut self.spare);
+        if previous != mode {
+            let modes = self.modes.as_mut().unwrap();
+            modes.current = mode;
+            std::mem::swap(&mut self.all[0], &mut modes.spare);
         }
     }
 
@@ -366,7 +384,7 @@ impl Envoys {
                 wanted(at, envoy).filter(|resources| **resources != *envoy.loaded)
             {
                 envoy.publish(resources);
-                changed.push((PROXIES[at], envoy));
+                changed.push((self.names[at], envoy));
             }
         }
         let answers: Vec<_> = changed
@@ -399,7 +417,7 @@ impl Envoys {
         })?;
         let client = sidecar::redirected(&configurations[0], &self.entrance());
         self.update(|at, _| {
-            Some(if PROXIES[at] == CLIENT {
+            Some(if at == 0 {
                 &client[..]
             } else {
                 &configurations[at][..]

@@ -209,7 +209,7 @@ fn check_sources(world: &World, route: &CallRoute) -> Result<(), Difference> {
 impl Oracle {
     pub fn start() -> Oracle {
         let ports = Ports::claim();
-        let envoys = Envoys::start();
+        let envoys = Envoys::start(&PROXIES).with_both_modes();
         Oracle {
             counts: BTreeMap::new(),
             control: Control::new(),
@@ -276,7 +276,7 @@ impl Oracle {
     fn observe(&mut self, world: &World, case: &Case) -> Result<Phase, Difference> {
         let loaded = self
             .control
-            .configurations(world, &self.memo)
+            .configurations(&PROXIES, world, &self.memo)
             .and_then(|all| self.envoys.load(&all).map(|()| all));
         let configurations = loaded.map_err(|text| Difference {
             check: "an accepted mesh does not load",

@@ -118,6 +118,10 @@ impl fmt::Display for Case {
 pub struct Dice(StdRng);
 
 impl Dice {
+    pub fn new(seed: u64) -> Dice {
+        Dice(StdRng::seed_from_u64(seed))
+    }
+
     pub fn below(&mut self, end: usize) -> usize {
         self.0.random_range(0..end)
     }
@@ -165,7 +169,7 @@ fn mesh(shape: Shape, mtls: &str) -> Value {
     mesh
 }
 
-fn identity(labels: Value) -> Value {
+pub fn identity(labels: Value) -> Value {
     let secret =
         |name: &str| json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}});
     let bundled = json!({"insecureAllowSelfSigned": true, "meshTrustCreation": "Enabled",
@@ -450,7 +454,7 @@ fn probe(
 }
 
 pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
-    let mut dice = Dice(StdRng::seed_from_u64(seed));
+    let mut dice = Dice::new(seed);
     let style = dice.one(&[
         Style::TargetRef,
         Style::TargetRef,

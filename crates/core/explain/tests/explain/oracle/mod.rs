@@ -4,7 +4,7 @@
 //! resources and generates the configurations, and `envoys` loads them, in the mode `on-first-use`
 //! through the real `ikada-dp` of `sidecar`. `traffic` sends the requests and knows nothing of
 //! policies. `judge` compares what it has seen with the predictions. `shrink` reduces a case that
-//! fails.
+//! fails. `protection` has meshes and a rule of its own, about the findings of `check`.
 //!
 //! `IKADA_ORACLE_SEEDS=7,500..2000 cargo test -p ikada-explain predictions_hold_on --
 //! --nocapture` runs these seeds, and `IKADA_ORACLE_GO_ON=1` lists every one that fails.
@@ -14,6 +14,7 @@ mod envoys;
 mod judge;
 mod meshes;
 mod policies;
+mod protection;
 mod shrink;
 mod sidecar;
 mod traffic;
