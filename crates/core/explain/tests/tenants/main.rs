@@ -1,0 +1,152 @@
+//! No sequence of allowed writes changes another tenant's permissions, identity or calls among its
+//! own services, stops its updates, or adds more to its sidecars' work than the manual states.
+//!
+//! The tenants of a service, a mesh and a namespace make random `writes`, which pass the real access
+//! check, translation, admission and controllers of a `zone`. The `rules` compare what is generated
+//! for the bystanders with what they had before.
+//!
+//! `tests/e2e/access/isolation.rs` does the same for roles on running nodes, and across zones.
+
+mod rules;
+mod setup;
+mod writes;
+mod zone;
+
+use ikada_world::World;
+use rules::{Baseline, Breach};
+use setup::Naming;
+use std::collections::BTreeMap;
+use writes::Writes;
+use zone::{Write, Zone};
+
+/// The rules are checked after this many allowed writes.
+const WRITES_PER_ROUND: usize = 8;
+
+/// How often the writes of one kind were stored and rejected.
+#[derive(Default)]
+struct Tally {
+    stored: usize,
+    rejected: usize,
+}
+
+struct Sequence<'a> {
+    zone: Zone,
+    baseline: Baseline,
+    allowed: Vec<Write>,
+    /// The world after each allowed write.
+    worlds: Vec<World>,
+    tallies: &'a mut BTreeMap<String, Tally>,
+}
+
+impl Sequence<'_> {
+    fn attempt(&mut self, write: Write) {
+        let tally = self.tallies.entry(write.kind().to_owned()).or_default();
+        if self.zone.attempt(&write).is_err() {
+            tally.rejected += 1;
+            return;
+        }
+        tally.stored += 1;
+        self.allowed.push(write);
+        self.worlds.push(self.zone.world.clone());
+    }
+
+    /// After a breach, the last of the allowed writes is the one that has caused it.
+    fn check(&mut self) -> Result<(), Breach> {
+        let outcome = self.baseline.check(&self.zone.world);
+        if outcome.is_err() {
+            for (count, world) in (1..).zip(&self.worlds) {
+                if let Err(breach) = self.baseline.check(world) {
+                    self.allowed.truncate(count);
+                    return Err(breach);
+                }
+            }
+        }
+        outcome
+    }
+
+    fn run(&mut self, seed: u64, rounds: usize) -> Result<(), Breach> {
+        let mut writes = Writes::new(seed);
+        self.zone.prepare(setup::tenants());
+        for round in 1..=rounds {
+            while self.allowed.len() < round * WRITES_PER_ROUND {
+                let write = writes.random(&self.allowed);
+                self.attempt(write);
+            }
+            self.check()?;
+        }
+        if seed % 5 == 2 {
+            for write in writes.oversized() {
+                self.attempt(write);
+            }
+            self.check()?;
+        }
+        self.baseline.check_updates(&self.zone.world)
+    }
+}
+
+/// Runs seeds from `IKADA_SEED` on. It lists those that fail by their cause, with the writes of the
+/// first.
+fn run(count: usize, rounds: usize) {
+    let mut tallies = BTreeMap::new();
+    let mut failed: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    for seed in (ikada_testkit::seed()..).take(count) {
+        let naming = Naming::ALL[seed as usize % Naming::ALL.len()];
+        let zone = setup::bystanders(naming);
+        let mut sequence = Sequence {
+            baseline: Baseline::of(&zone.world),
+            zone,
+            allowed: Vec::new(),
+            worlds: Vec::new(),
+            tallies: &mut tallies,
+        };
+        let Err(Breach { harm, details }) = sequence.run(seed, rounds) else {
+            continue;
+        };
+        let last = sequence.allowed.last().unwrap();
+        let cause = format!(
+            "{harm:?} by a {} of {}",
+            last.kind(),
+            last.user.unwrap_or("team")
+        );
+        if !failed.contains_key(&cause) {
+            let writes: Vec<String> = sequence.allowed.iter().map(Write::to_string).collect();
+            eprintln!(
+                "seed {seed}, {naming:?}:\n{}\n{cause}: {details}\n",
+                writes.join("\n")
+            );
+        }
+        failed.entry(cause).or_default().push(seed);
+    }
+    for (kind, Tally { stored, rejected }) in &tallies {
+        eprintln!("{kind}: {stored} stored, {rejected} rejected");
+    }
+    assert!(failed.is_empty(), "these seeds fail: {failed:?}");
+}
+
+#[test]
+fn a_tenant_harms_no_other() {
+    run(Naming::ALL.len(), 2);
+}
+
+#[test]
+#[ignore = "soak"]
+fn a_tenant_harms_no_other_in_thousands_of_writes() {
+    run(100, 4);
+}
+
+#[test]
+fn the_rules_find_the_harm_that_an_administrator_can_do() {
+    let mut start = setup::bystanders(Naming::Identity);
+    let baseline = Baseline::of(&start.world);
+    start.prepare(setup::tenants());
+    baseline.check(&start.world).unwrap();
+    for mut resource in setup::documents(include_str!("harmful.yaml")) {
+        let expected = resource.as_object_mut().unwrap().remove("harm").unwrap();
+        resource["name"] = "harmful".into();
+        let mut zone = Zone::new(start.world.clone());
+        zone.prepare([Write::of_administrator(resource)]);
+        let breach = baseline.check(&zone.world).err();
+        let found = breach.as_ref().map(|breach| format!("{:?}", breach.harm));
+        assert_eq!(found.as_deref(), expected.as_str(), "{breach:?}");
+    }
+}
