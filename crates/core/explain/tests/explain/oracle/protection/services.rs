@@ -1,5 +1,5 @@
-//! The parts of `ikada-dp` that Envoy asks about a request. They run in this process, on the sockets
-//! of each proxy's work directory.
+//! The parts of `ikada-dp` that Envoy asks about a request. They run in this process, on the
+//! sockets of each proxy's work directory.
 
 use super::layout::{LIMITER, PROXIES};
 use ikada_dp_common::dynamic::Source;

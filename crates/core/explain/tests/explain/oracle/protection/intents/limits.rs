@@ -92,8 +92,9 @@ impl Plan {
             intent.flaw_if(is_misspelt, "misspelt listener");
             intent.spec()["targetRef"]["tags"] = json!({"site": site});
             intent.probes = vec![self.visit(SITES[at])];
-            // The limit of the other host on the same port is no flaw.
+            // Each host of a port has its own global limit, but all have the same local one.
             if self.dice.percent(60) {
+                intent.flaw_if(kind == LOCAL, "another host has a limit");
                 let mut other = intent.resource.clone();
                 other["name"] = self.dice.one(&["a-host", "z-host"]).into();
                 other["spec"]["targetRef"]["tags"]["site"] = SITES[1 - at].into();
