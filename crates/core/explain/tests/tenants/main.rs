@@ -1,9 +1,9 @@
 //! No sequence of allowed writes changes another tenant's permissions, identity or calls among its
 //! own services, stops its updates, or adds more to its sidecars' work than the manual states.
 //!
-//! The tenants of a service, a mesh and a namespace make random `writes`, which pass the real access
-//! check, translation, admission and controllers of a `zone`. The `rules` compare what is generated
-//! for the bystanders with what they had before.
+//! The tenants of a service, a mesh and a namespace make random `writes`, which pass the real
+//! access check, translation, admission and controllers of a `zone`. The `rules` compare what is
+//! generated for the bystanders with what they had before.
 //!
 //! `tests/e2e/access/isolation.rs` does the same for roles on running nodes, and across zones.
 

@@ -249,7 +249,7 @@ impl Baseline {
         Ok(())
     }
 
-    /// A bystander keeps each resource byte for byte, and only gains some for the tenants' services.
+    /// A bystander keeps each resource byte for byte, and gains some for the tenants' services.
     fn check_configuration(&self, world: &World, name: &str) -> Result<(), Breach> {
         let before = &self.configurations[name];
         let mut added = self.generate(world, name)?;

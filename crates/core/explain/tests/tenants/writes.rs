@@ -194,14 +194,14 @@ impl Writes {
         Write::kubernetes(service)
     }
 
-    /// Many ports and a long route for them, in either order. Each alone is small, and together they
-    /// exceed a proxy's budget.
+    /// Many ports and a long route for them, in either order. Each alone is small, and together
+    /// they exceed a proxy's budget.
     pub fn oversized(&mut self) -> [Write; 2] {
         let tenant = self.one(&[Tenant::Service, Tenant::Namespace]);
         let ports = 10_000..10_040_u32;
         let wide = if matches!(tenant, Tenant::Namespace) {
             let mut service = setup::service("team", "api", 10);
-            let port = |port: u32| json!({"name": format!("p{port}"), "port": port, "appProtocol": "http"});
+            let port = |port: u32| json!({"port": port, "targetPort": 80, "appProtocol": "http"});
             service["spec"]["ports"] = ports.map(port).collect();
             Write::kubernetes(service)
         } else {
