@@ -15,10 +15,10 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// How long one write is examined.
-pub const TIME_LIMIT: Duration = Duration::from_secs(1);
+/// How long one write is examined. A debug build generates configuration much more slowly.
+pub const TIME_LIMIT: Duration = Duration::from_secs(if cfg!(debug_assertions) { 5 } else { 1 });
 /// How long a write waits for its turn and its answer.
-const MAX_WAIT: Duration = Duration::from_secs(3);
+const MAX_WAIT: Duration = TIME_LIMIT.saturating_add(Duration::from_secs(2));
 /// The writes that are examined at a time. One writer has only one of them.
 const WORKERS: usize = 2;
 /// The time that a writer may use without a pause.
@@ -30,13 +30,26 @@ const MAX_WRITERS: usize = 4096;
 
 /// Why a write was not examined.
 #[derive(Debug, thiserror::Error)]
-enum Skipped {
+pub enum Skipped {
     #[error("too many writes came in a short time")]
     TooManyWrites,
     #[error("the time ran out")]
     TimedOut,
     #[error("the examination failed")]
     Failed,
+}
+
+impl Skipped {
+    /// The answer for such a write. Its unknown entry names no mesh.
+    pub fn answer(self) -> ProtectionChange {
+        ProtectionChange {
+            unknown: vec![Unexamined {
+                mesh: String::new(),
+                reason: self.to_string(),
+            }],
+            ..ProtectionChange::default()
+        }
+    }
 }
 
 /// A token bucket of time.
@@ -73,8 +86,7 @@ impl Default for WriteExaminer {
 }
 
 impl WriteExaminer {
-    /// Compares the worlds before and after a write. If that is skipped, the answer has one unknown
-    /// entry without a mesh.
+    /// Compares the worlds before and after a write.
     pub async fn examine(
         &self,
         writer: Holder,
@@ -90,13 +102,7 @@ impl WriteExaminer {
         timeout(MAX_WAIT, self.run(writer, work))
             .await
             .unwrap_or(Err(Skipped::TimedOut))
-            .unwrap_or_else(|skipped| ProtectionChange {
-                unknown: vec![Unexamined {
-                    mesh: String::new(),
-                    reason: skipped.to_string(),
-                }],
-                ..ProtectionChange::default()
-            })
+            .unwrap_or_else(Skipped::answer)
     }
 
     async fn run(

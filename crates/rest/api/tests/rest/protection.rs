@@ -108,7 +108,9 @@ async fn deleting_the_only_identity_names_the_policy_that_needs_it() {
     .await;
     let answer = app.send("DELETE", &path(&identity), None).await;
     assert!(
-        answer.text.contains("weakens MeshTLS default/strict"),
+        answer
+            .header("ikada-warning")
+            .contains("weakens MeshTLS default/strict"),
         "{answer:?}"
     );
 }

@@ -51,7 +51,7 @@ pub async fn of_mesh(call: Call) -> Result<Json<IneffectivePolicies>, ApiError> 
     require_mesh(&world, Kind::Dataplane, call.target.mesh())?;
     let wanted = call.query.get("type").filter(|name| !name.is_empty());
     let is_wanted = |kind: &Kind| {
-        (kind.descriptor().policy.is_some() || protects(*kind))
+        (kind.descriptor().policy.is_some() || *kind == Kind::MeshIdentity)
             && wanted.is_none_or(|name| name == kind.name())
     };
     let kinds: Vec<Kind> = Kind::all().filter(is_wanted).collect();

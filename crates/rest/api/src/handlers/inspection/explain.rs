@@ -38,7 +38,7 @@ static QUEUE: FairQueue = FairQueue::new(2, 64);
 /// A write waits for this answer.
 const DRAINS_TIME_LIMIT: Duration = Duration::from_secs(1);
 /// How long `diff` examines the protections, before it compares the proxies.
-const PROTECTION_TIME_LIMIT: Duration = Duration::from_secs(10);
+const PROTECTION_TIME_LIMIT: Duration = Duration::from_secs(5);
 
 /// An explainer with the settings of this node.
 pub(crate) fn explainer(state: &ApiState) -> Explainer {

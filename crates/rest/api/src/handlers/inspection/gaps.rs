@@ -22,6 +22,8 @@ const TIME_LIMIT: Duration = Duration::from_secs(3);
 const EXPENSIVE: Duration = Duration::from_millis(500);
 /// Such an answer is reused for this many times as long as it took.
 const REUSE: u32 = 10;
+/// How long an answer is reused while only insights change.
+const STATUS_REUSE: Duration = Duration::from_secs(5);
 
 struct Cached {
     protection: Arc<Protection>,
@@ -33,9 +35,11 @@ struct Cached {
 
 impl Cached {
     fn serves(&self, world: &World, min_index: u64) -> bool {
-        let is_exact = self.index == world.index() && self.protection.unknown.is_empty();
-        let is_recent = self.took > EXPENSIVE && self.started.elapsed() < self.took * REUSE;
-        is_exact || (is_recent && self.index >= min_index)
+        let age = self.started.elapsed();
+        let is_current =
+            self.index == world.index() || (self.index >= world.revision() && age < STATUS_REUSE);
+        let is_recent = self.took > EXPENSIVE && age < self.took * REUSE;
+        (is_current && self.protection.unknown.is_empty()) || (is_recent && self.index >= min_index)
     }
 }
 

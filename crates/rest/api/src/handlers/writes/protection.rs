@@ -2,7 +2,12 @@
 //! side effect.
 
 use crate::{
-    base::{auth::Action, call::Call, caller::Caller, write_examiner::WriteExaminer},
+    base::{
+        auth::Action,
+        call::Call,
+        caller::Caller,
+        write_examiner::{Skipped, WriteExaminer},
+    },
     handlers::inspection::{explain::explainer, gaps},
 };
 use ikada_api_types::{
@@ -53,8 +58,10 @@ impl Examination {
 
     /// Waits for the answer.
     pub async fn finish(mut self) -> ProtectionChange {
-        let joined = self.0.join_next().await;
-        joined.and_then(Result::ok).unwrap_or_default()
+        match self.0.join_next().await {
+            Some(joined) => joined.unwrap_or_else(|_| Skipped::Failed.answer()),
+            None => ProtectionChange::default(),
+        }
     }
 }
 

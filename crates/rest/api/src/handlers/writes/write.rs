@@ -484,8 +484,7 @@ async fn remove(
                 drop(turn);
                 let found = Warnings::of(caller, key, examination.finish().await);
                 let mut texts = WarningTexts::of(caller, key.kind, warnings);
-                // `ikadactl delete` prints only the warnings of the body.
-                texts.body.extend(found.side_effects);
+                texts.lasting.extend(found.side_effects);
                 return Ok(written(StatusCode::OK, &applied, texts));
             }
             Err(e) if strict.is_some() && is_race(&e) => {
