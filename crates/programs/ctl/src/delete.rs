@@ -6,6 +6,7 @@ use crate::{
         args::{Root, types},
         batch::{self, WriteFlags},
         client::{Client, item},
+        effect::split_warnings,
         names::{absence, locate, require_mesh, subject},
         output,
     },
@@ -142,8 +143,11 @@ pub async fn run(root: &Root, args: &Delete) -> Result<()> {
     if answer.is_absent() {
         return args.missing(&client, &key, &[]).await;
     }
-    for warning in answer.ok()?.body_warnings() {
-        output::warn(&warning);
+    let answer = answer.ok()?;
+    let of_body = answer.body_warnings();
+    let (lasting, _) = split_warnings(&answer);
+    for warning in of_body.iter().map(String::as_str).chain(lasting) {
+        output::warn(warning);
     }
     output::line(&format!("deleted {kind} {name:?}"))
 }

@@ -76,6 +76,10 @@ pub async fn warn_if_idle(
     let Ok(answer) = effect(client, path).await else {
         return warn_of_parts(kind, name, at_write.iter().map(String::as_str));
     };
+    if answer.unexamined.is_some() {
+        let missed = at_write.iter().filter(|it| !answer.warnings.contains(it));
+        warn_of_parts(kind, name, missed.map(String::as_str));
+    }
     warn_of_parts(kind, name, answer.warnings.iter().map(String::as_str));
     if let Some(why) = answer.message {
         warn(&format!("{kind} {name:?} has no effect now: {why}"));
