@@ -147,7 +147,10 @@ groups:
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaderivationstopped
 
       - alert: IkadaProtectionGap
-        expr: max by (zone, mesh, cause) (ikada_protection_gaps{job="kuma-control-plane", cause!="SelectsNoProxy"}) > 0
+        # What the global cannot examine, its zones can.
+        expr: |-
+          max by (zone, mesh, cause) (ikada_protection_gaps{job="kuma-control-plane", cause!="SelectsNoProxy"}
+          unless ikada_protection_gaps{job="kuma-control-plane", zone="Global", cause="Unknown"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -87,7 +87,7 @@ def test_proxies_cannot_reach_the_node(mesh, fault):
     fault.wait_until_cleared()
 
 
-@row("protection-gap IkadaProtectionGap", fix="mTLS")
+@row("protection-gap IkadaProtectionGap", fix="Enable mtls")
 def test_strict_tls_has_no_certificate(mesh, fault):
     policy = for_web("MeshTLS", {"rules": [{"default": {"mode": "Strict"}}]})
     mesh.node.apply(policy)

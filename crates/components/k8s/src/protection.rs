@@ -127,7 +127,7 @@ pub(crate) async fn run(leader: &Leader) {
         if let Some(known) = known {
             if !Arc::ptr_eq(&shown, &known.protection) {
                 shown = known.protection;
-                leader.mirror.set_gaps(by_resource(&shown));
+                leader.mirror.set_gaps(by_resource(&shown), &shown.unknown);
             }
             if known.is_final && matches!(changes.recv().await, Err(RecvError::Closed)) {
                 return;

@@ -15,6 +15,8 @@ use std::{
 
 /// Each policy is matched against all proxies, so the search stops after this time and says so.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
+/// The start of the finding about a policy that does nothing at all.
+pub(super) const WHOLLY_IDLE: &str = "it has no effect";
 
 fn why_idle(kind: &WarningKind) -> Option<(String, &'static str)> {
     let WarningKind::Idle(idle) = kind else {
@@ -142,7 +144,7 @@ pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
             );
         } else if let Some((why, fix)) = warnings.iter().find_map(|warning| why_idle(&warning.kind))
         {
-            add(format!("it has no effect: {why}"), fix);
+            add(format!("{WHOLLY_IDLE}: {why}"), fix);
         } else {
             let parts = warnings
                 .into_iter()

@@ -1,16 +1,16 @@
 //! Protective resources that do not protect.
 
-use crate::policies::is_intended;
+use crate::policies::{WHOLLY_IDLE, is_intended};
 use ikada_api_types::{
     cause::Cause,
     check::{Finding, Severity::Warning},
     protection::{GapCause, Protection},
 };
-use ikada_model::Mode;
+use ikada_model::{Kind, Mode};
 use ikada_world::World;
 use std::collections::HashSet;
 
-/// The findings about gaps, followed by those of `idle` that are about other resources.
+/// The findings about gaps, followed by those of `idle` that say something else.
 pub(super) fn findings(
     world: &World,
     mode: Mode,
@@ -22,7 +22,7 @@ pub(super) fn findings(
             Warning,
             format!("Mesh {:?}", unknown.mesh),
             format!("not all protections were examined: {}", unknown.reason),
-            "Run the check again, or test the calls that matter with `ikadactl why`.",
+            "Run the check in each zone, or test the calls that matter with `ikadactl why`.",
         )
     }));
     let idle_subjects = subjects(&idle);
@@ -35,13 +35,14 @@ pub(super) fn findings(
         if gap.cause != GapCause::SelectsNoProxy {
             all.push(finding(Cause::ProtectionGap));
         } else if !idle_subjects.contains(&key.to_string())
+            && world.list_in(Kind::Dataplane, gap.mesh()).next().is_some()
             && world.get(&key).is_some_and(|it| is_intended(it, mode))
         {
             idle.push(finding(Cause::PolicyNoEffect));
         }
     }
     let reported = subjects(&all);
-    idle.retain(|finding| !reported.contains(&finding.subject));
+    idle.retain(|it| !(it.message.starts_with(WHOLLY_IDLE) && reported.contains(&it.subject)));
     all.extend(idle);
     all
 }

@@ -437,8 +437,9 @@ fn a_resource_with_a_gap_is_reported_once_and_an_unexamined_mesh_is_unknown() {
             reason: "the time ran out".to_owned(),
         }],
     };
-    let idle = ["open", "unused"]
-        .map(|name| Cause::PolicyNoEffect.finding(Severity::Warning, key(name), "", ""));
+    let idle = ["open", "unused"].map(|name| {
+        Cause::PolicyNoEffect.finding(Severity::Warning, key(name), policies::WHOLLY_IDLE, "")
+    });
     let found = protections::findings(&world, ZONE, &protection, idle.into());
     assert_eq!(
         Vec::from_iter(found.iter().map(|it| format!("{} {}", it.id, it.subject))),

@@ -15,7 +15,7 @@ use crate::{
     leader::Leader,
     object::ObjectId,
 };
-use ikada_api_types::protection::Gap;
+use ikada_api_types::protection::{Gap, Unexamined};
 use ikada_k8s_resources::{MIRROR, Metadata, Object, metadata::set_resource_version};
 use ikada_model::{Json, Key, Kind};
 use ikada_net::backoff::Backoff;
@@ -256,11 +256,18 @@ impl Mirror {
         self.edit(|state| _ = state.changed.insert(key.clone()));
     }
 
-    /// Replaces the gaps, and marks the objects whose condition may change.
-    pub fn set_gaps(&self, gaps: HashMap<Key, Gap>) {
+    /// Replaces the gaps, and marks the objects whose condition may change. A mesh that was not
+    /// examined in full keeps its earlier gaps, or its objects would look healthy.
+    pub fn set_gaps(&self, mut gaps: HashMap<Key, Gap>, unknown: &[Unexamined]) {
+        let unknown: BTreeSet<&str> = unknown.iter().map(|it| it.mesh.as_str()).collect();
         self.edit(|state| {
             match &state.gaps {
                 Some(old) => {
+                    for (key, gap) in old {
+                        if unknown.contains(gap.mesh()) && state.sources.contains_key(key) {
+                            gaps.entry(key.clone()).or_insert_with(|| gap.clone());
+                        }
+                    }
                     let keys = old.keys().chain(gaps.keys());
                     let changed = keys.filter(|key| old.get(*key) != gaps.get(*key));
                     state.changed.extend(changed.cloned());
