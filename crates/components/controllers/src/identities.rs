@@ -299,7 +299,15 @@ fn examine(
         )),
         Err(why) => Err((failure, why.to_string())),
     };
-    let message = if mesh.mtls_enabled() {
+    let message = if spec
+        .selector
+        .as_ref()
+        .is_none_or(|it| it.dataplane.is_none())
+    {
+        "no proxy has the identity, because it has no selector.dataplane"
+    } else if spec.provider.is_none() {
+        "the identity has no provider, so it issues no certificate"
+    } else if mesh.mtls_enabled() {
         "proxies have the identity, except those that lack a label or a token that is bound to \
          their workload; they keep certificates of the mesh's CA"
     } else {

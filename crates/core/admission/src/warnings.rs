@@ -547,7 +547,7 @@ pub(crate) fn idle_policy(s: &Subject<'_>) -> Vec<Warning> {
         Idle::NoDestination => {
             "its `to` items name no service, port or route that this control plane knows".to_owned()
         }
-        Idle::NoMtls => "its mesh has neither mtls nor a MeshIdentity".to_owned(),
+        Idle::NoMtls => "its mesh has neither mtls nor a working MeshIdentity".to_owned(),
         Idle::Overridden(by) => {
             let more = (by.len() > NAMED).then(|| format!("{} more", by.len() - NAMED));
             let names = by

@@ -6,6 +6,7 @@
 
 use crate::{
     InboundRule, MatchOptions, PolicyIndex, PolicySpec, Proxy, SubsetRule, SubsetTag, TypedMatch,
+    identity::issues_certificates,
     match_egress, match_kind,
     select::tags_match,
     spec::{is_shadow, tags_of},
@@ -54,10 +55,8 @@ pub fn idle(world: &World, policy: &Resource) -> Option<Idle> {
     let kind = policy.kind();
     let spec = policy.view::<PolicySpec>()?;
     let mesh = world.mesh(policy.mesh())?.view::<Mesh>()?;
-    let has = |kind| world.list_in(kind, policy.mesh()).next().is_some();
     if matches!(kind, Kind::MeshTLS | Kind::MeshTrafficPermission)
-        && !mesh.mtls_enabled()
-        && !has(Kind::MeshIdentity)
+        && !issues_certificates(world, policy.mesh(), mesh)
     {
         return Some(Idle::NoMtls);
     }

@@ -28,6 +28,18 @@ pub fn has_identities(mesh: &Mesh) -> bool {
     mesh.mesh_services.mode == MeshServicesMode::Exclusive
 }
 
+/// Whether any proxy of a mesh can get a certificate.
+pub fn issues_certificates(world: &World, name: &str, mesh: &Mesh) -> bool {
+    let issues = |identity: &MeshIdentity| {
+        let selector = identity.selector.as_ref();
+        identity.provider.is_some() && selector.is_some_and(|it| it.dataplane.is_some())
+    };
+    let mut identities = world
+        .list_in(Kind::MeshIdentity, name)
+        .filter_map(|resource| resource.view::<MeshIdentity>());
+    mesh.mtls_enabled() || (has_identities(mesh) && identities.any(issues))
+}
+
 /// What the identities of a mesh give a Dataplane, now and soon: what they say, what is in use, and
 /// what comes after that.
 pub fn names_of<'w>(

@@ -66,8 +66,9 @@ pub fn with_other_form(world: &World, policy: &Resource) -> Option<String> {
     if spec.rules.is_empty() {
         let rules = others(|s| !s.rules.is_empty())?;
         return Some(format!(
-            "on inbounds that 'rules' of {rules} apply to as well, this policy only denies: a \
-             client that it allows must also be allowed by 'rules'"
+            "on inbounds that 'rules' of {rules} apply to as well, a client that this policy \
+             allows must also be allowed by 'rules', and its denials match only certificates of \
+             the mesh's CA"
         ));
     }
     let from = others(|s| !s.from.is_empty())?;

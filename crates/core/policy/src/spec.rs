@@ -141,7 +141,7 @@ pub fn is_shadow(policy: &Resource) -> bool {
     policy.label(labels::EFFECT) == Some("shadow")
 }
 /// Tags that a reference stands for; `None` for kinds that cannot be said in tags.
-pub(crate) fn tags_of(target: &TargetRef) -> Option<Tags> {
+pub fn tags_of(target: &TargetRef) -> Option<Tags> {
     let service = || (TAG_SERVICE.to_owned(), target.name.clone());
     match target.kind {
         TargetRefKind::Mesh => Some(Tags::new()),

@@ -32,7 +32,7 @@ fn why_idle(kind: &WarningKind) -> Option<(String, &'static str)> {
             "Correct its `to` items, or delete it.",
         ),
         Idle::NoMtls => (
-            "its mesh has neither mtls nor a MeshIdentity".to_owned(),
+            "its mesh has neither mtls nor a working MeshIdentity".to_owned(),
             "Enable mTLS. Until then the policy protects nothing.",
         ),
         Idle::Overridden(by) => (

@@ -20,7 +20,7 @@ mod zones;
 
 pub use fields::PATCH_ORIGINS;
 
-use crate::{PolicySpec, legacy::OlderPolicies};
+use crate::{PolicySpec, identity::issues_certificates, legacy::OlderPolicies};
 use ikada_model::{Kind, Mesh, Mode, Resource, Tags, labels::TAG_SERVICE};
 use ikada_world::World;
 use std::{
@@ -254,9 +254,12 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Proxies of the mesh have certificates.
+    /// Whether any proxy of the mesh can get a certificate.
     fn has_mtls(&self) -> bool {
-        self.mesh.mtls_enabled() || self.all(Kind::MeshIdentity).next().is_some()
+        if !self.mesh.mtls_enabled() {
+            self.note(Kind::MeshIdentity);
+        }
+        issues_certificates(self.world, self.mesh_name, self.mesh)
     }
 
     /// Only a global knows all zones.

@@ -33,7 +33,9 @@ pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
     if matches!(kind, Kind::MeshTLS | Kind::MeshTrafficPermission) && !check.has_mtls() {
         check.warn(
             "spec",
-            &format!("the mesh has neither mtls nor a MeshIdentity, so a {kind} is not enforced"),
+            &format!(
+                "the mesh has neither mtls nor a working MeshIdentity, so a {kind} is not enforced"
+            ),
         );
     }
     // A zone does not know the proxies of other zones, which may be the clients.
@@ -249,7 +251,8 @@ fn inbound_items(check: &Check<'_>, spec: &PolicySpec) {
             if matcher.spiffe_id.is_some() && !check.has_mtls() {
                 check.warn(
                     &path,
-                    "the mesh has neither mtls nor a MeshIdentity, so no client has a SPIFFE ID",
+                    "the mesh has neither mtls nor a working MeshIdentity, so no client has a \
+                     SPIFFE ID",
                 );
             } else if matcher.spiffe_id.is_none()
                 && matches!(kind, Kind::MeshTimeout | Kind::MeshRateLimit)

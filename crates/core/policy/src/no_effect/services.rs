@@ -77,8 +77,8 @@ pub(super) fn multi_zone_service(check: &Check<'_>) {
     {
         check.warn(
             "spec.selector",
-            "the mesh has neither mtls nor a MeshIdentity, so clients reach only the MeshServices \
-             of their own zone",
+            "the mesh has neither mtls nor a working MeshIdentity, so clients reach only the \
+             MeshServices of their own zone",
         );
     }
     for (i, port) in spec.ports().iter().enumerate() {
