@@ -35,6 +35,15 @@ pub fn generate_shared(
     generate_traced(context, memo).resources
 }
 
+/// [`generate_shared`] for a Dataplane, without the outbounds that virtual IPs make. Its cost does
+/// not grow with the services of the mesh.
+pub fn generate_without_services(
+    context: &ProxyContext<'_>,
+    memo: &Memo,
+) -> Result<Vec<Generated>, GenerateError> {
+    generate_sidecar(context, memo, Some(&BTreeSet::new())).resources
+}
+
 /// The first step of [`generate_shared`] alone: what policies say about the proxy.
 pub fn match_shared(context: &ProxyContext<'_>, memo: &Memo) -> Result<Matched, GenerateError> {
     let own_mesh = MeshOfProxy::of(context)?;

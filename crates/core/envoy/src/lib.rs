@@ -65,7 +65,8 @@ pub use extensions::{MISSING_EXTENSIONS_KEY, MissingExtensions};
 pub use first_use::FirstUse;
 pub use gateway::{CLIENT_CA_PREFIX, client_ca_flaw, listener_flaw, route_kind, virtual_hosts};
 pub use generate::{
-    Generation, generate, generate_base, generate_shared, generate_traced, match_shared,
+    Generation, generate, generate_base, generate_shared, generate_traced,
+    generate_without_services, match_shared,
 };
 pub use ikada_policy::budget::Limits as Budget;
 pub use inspect::{config_view, json_patch_diff};

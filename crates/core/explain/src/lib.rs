@@ -1,6 +1,7 @@
-//! Explains what a change would do to proxies, and what happens to a call.
+//! Explains what a change would do to proxies, what happens to a call, and which protective
+//! resources do not protect.
 //!
-//! Both generate the proxies' Envoy configuration and read the answer from it, so they account for
+//! All generate the proxies' Envoy configuration and read the answer from it, so they account for
 //! every policy and patch without repeating its rules. Policy matching only names the policy that
 //! is responsible.
 
@@ -13,6 +14,7 @@ pub mod least_privilege;
 mod matchers;
 mod path;
 mod permission;
+mod protection;
 mod rbac;
 mod reachable;
 mod route;
@@ -26,6 +28,7 @@ pub use ikada_envoy::Settings;
 pub use ikada_health::Visibility;
 pub use impact::Scope;
 pub use matchers::Request;
+pub use protection::{may_change_protection, protects};
 pub use verdicts::Permissions;
 pub use why::{Inquiry, Question, WhyError};
 

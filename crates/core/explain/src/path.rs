@@ -1,6 +1,6 @@
 //! What an HTTP connection manager does to the path of a request before any filter sees it.
 
-use ikada_model::request_path::is_unreserved;
+use ikada_model::request_path::{self, is_unreserved};
 use serde_json::Value;
 
 /// The result of normalization. The paths include the query.
@@ -124,4 +124,19 @@ fn resolve_dots(path: &str) -> String {
         }
     }
     format!("/{}", kept.join("/"))
+}
+
+/// The path of a request that the path of a permission matches.
+pub(crate) fn example_path(template: &str) -> String {
+    let spelling = |part| match part {
+        request_path::Part::Byte(byte) if byte.is_ascii_graphic() && !b"%?#".contains(&byte) => {
+            char::from(byte).to_string()
+        }
+        request_path::Part::Byte(byte) => format!("%{byte:02X}"),
+        _ => "x".to_owned(),
+    };
+    request_path::template(template)
+        .into_iter()
+        .map(spelling)
+        .collect()
 }

@@ -273,7 +273,7 @@ fn candidates(zone: &Zone, server: &Resource, inbound: &Inbound) -> Option<Vec<R
 
 /// Envoy's rules are named after a policy's KRI, after a TrafficPermission, or, for all `from`
 /// items together, after the kind.
-fn responsible(
+pub(crate) fn responsible(
     zone: &Zone,
     server: &Resource,
     inbound: Option<&Inbound>,

@@ -73,13 +73,41 @@ impl Explainer {
         };
         let mut stored_keys = BTreeMap::new();
         let world = if self.is_global {
-            (self.settle)(as_seen_by(world, name, &mut stored_keys), name)
+            let all: Vec<_> = world.iter().collect();
+            (self.settle)(as_seen_by(world, &all, name, &mut stored_keys), name)
         } else {
             world.clone()
         };
         Zone {
             world,
             settings,
+            memo: Memo::default(),
+            stored_keys,
+        }
+    }
+
+    /// A zone whose proxies are generated without services. A global gives it only `resources`, and
+    /// derives nothing from them.
+    pub(crate) fn partial_zone<'w>(
+        &self,
+        world: &World,
+        name: &str,
+        resources: impl Iterator<Item = &'w Arc<Resource>>,
+    ) -> Zone {
+        let mut stored_keys = BTreeMap::new();
+        let world = if self.is_global {
+            let some: Vec<_> = resources.map(|resource| (false, resource)).collect();
+            as_seen_by(world, &some, name, &mut stored_keys)
+        } else {
+            world.clone()
+        };
+        Zone {
+            world,
+            settings: Settings {
+                zone: name.to_owned(),
+                auto_reachable_services: false,
+                ..(*self.settings).clone()
+            },
             memo: Memo::default(),
             stored_keys,
         }
@@ -109,11 +137,19 @@ fn is_sent(global: &World, resource: &Resource) -> bool {
 }
 
 /// What a zone has of the global's resources: its own under their original names, and what the
-/// global sends it.
-fn as_seen_by(global: &World, zone: &str, stored_keys: &mut BTreeMap<Key, Key>) -> World {
+/// global sends it. `entries` are some or all of [`World::iter`].
+fn as_seen_by(
+    global: &World,
+    entries: &[(bool, &Arc<Resource>)],
+    zone: &str,
+    stored_keys: &mut BTreeMap<Key, Key>,
+) -> World {
     let mut world = World::empty().at(global.index(), global.revision(), global.status_revision());
     let mut restore = |is_status, resource: &Resource, stored: &Key| {
-        if resource.kind().descriptor().policy.is_some() && resource.key != *stored {
+        let kind = resource.kind();
+        if (kind.descriptor().policy.is_some() || kind == Kind::MeshIdentity)
+            && resource.key != *stored
+        {
             stored_keys.insert(resource.key.clone(), stored.clone());
         }
         // These records were read from a world, so they are valid.
@@ -121,12 +157,12 @@ fn as_seen_by(global: &World, zone: &str, stored_keys: &mut BTreeMap<Key, Key>) 
     };
     let is_own =
         |resource: &Resource| resource.label(ORIGIN) == Some("zone") && resource.zone() == zone;
-    let own_keys: BTreeSet<Key> = global
+    let own_keys: BTreeSet<Key> = entries
         .iter()
         .filter(|(_, resource)| is_own(resource))
         .map(|(_, resource)| original_key(resource))
         .collect();
-    for (is_status, resource) in global.iter() {
+    for &(is_status, resource) in entries {
         // An insight or a status has the name of its resource, but may lack its labels.
         let subject = match resource.kind() {
             Kind::DataplaneInsight => {
@@ -196,7 +232,12 @@ impl Zone {
 
     /// A policy of the zone, by the name under which this control plane serves it.
     pub(crate) fn stored_id(&self, policy: &Key) -> ResourceId {
-        ResourceId::from(self.stored_keys.get(policy).unwrap_or(policy))
+        ResourceId::from(self.stored_key(policy))
+    }
+
+    /// The key under which this control plane stores a policy or a MeshIdentity of the zone.
+    pub(crate) fn stored_key<'a>(&'a self, key: &'a Key) -> &'a Key {
+        self.stored_keys.get(key).unwrap_or(key)
     }
 
     /// Adds what the zone's controllers would derive from its resources.
@@ -269,13 +310,8 @@ impl Zone {
         self.with_context(proxy, generate_shared)
     }
 
-    /// Does some work with the inputs of a proxy's generation.
-    pub(crate) fn with_context<T>(
-        &self,
-        proxy: &Resource,
-        work: impl FnOnce(&ProxyContext<'_>, &Memo) -> T,
-    ) -> T {
-        let insight = ProxyId::of(&proxy.key).and_then(|id| self.world.get(&id.insight()));
+    /// What a proxy with this insight has said about itself.
+    pub(crate) fn metadata(&self, insight: Option<&Arc<Resource>>) -> ProxyMetadata {
         let mut metadata = ProxyMetadata::from_json(
             &insight.map_or(Value::Null, |i| i.spec.parsed()["metadata"].take()),
         );
@@ -292,6 +328,17 @@ impl Zone {
         if metadata.readiness_port == 0 && self.settings.readiness_port == 0 {
             metadata.readiness_port = READINESS_PORT;
         }
+        metadata
+    }
+
+    /// Does some work with the inputs of a proxy's generation.
+    pub(crate) fn with_context<T>(
+        &self,
+        proxy: &Resource,
+        work: impl FnOnce(&ProxyContext<'_>, &Memo) -> T,
+    ) -> T {
+        let insight = ProxyId::of(&proxy.key).and_then(|id| self.world.get(&id.insight()));
+        let metadata = self.metadata(insight);
         let mut secrets = ProxySecrets {
             redacted: true,
             ..ProxySecrets::dummy()

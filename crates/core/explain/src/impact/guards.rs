@@ -245,7 +245,7 @@ pub(super) fn service_of(cluster: &str) -> &str {
         .map_or(cluster, |(name, _)| name)
 }
 
-pub(super) fn is_passthrough(name: &str) -> bool {
+pub(crate) fn is_passthrough(name: &str) -> bool {
     name.starts_with("outbound:passthrough") || name.contains("passthrough_outbound")
 }
 

@@ -8,6 +8,8 @@ mod permissions;
 mod probes;
 mod traffic;
 
+pub(crate) use guards::is_passthrough;
+
 use crate::{
     Explainer,
     zone::{Zone, read},

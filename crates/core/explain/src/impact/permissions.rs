@@ -8,13 +8,14 @@ use super::{
 };
 use crate::{
     matchers::Holds,
+    path::example_path,
     zone::{Zone, read, service_name},
 };
 use ikada_api_types::explain::{ChangedRequest, PermissionChange, Verdict};
 use ikada_envoy::{Generated, type_urls};
 use ikada_model::{
     Dataplane, JsonExt, Kind, Resource, dataplane::Inbound,
-    kinds::external_service::ExternalService, labels::TAG_SERVICE, request_path,
+    kinds::external_service::ExternalService, labels::TAG_SERVICE,
 };
 use ikada_world::Change;
 use serde_json::Value;
@@ -606,19 +607,7 @@ fn named_clients(guards: &[Guard; 2]) -> BTreeSet<Vec<String>> {
 
 /// Adds a request path for each path that the spec of a permission has.
 fn add_paths(paths: &mut BTreeSet<String>, spec: &Value) {
-    let spelling = |part| match part {
-        request_path::Part::Byte(byte) if byte.is_ascii_graphic() && !b"%?#".contains(&byte) => {
-            char::from(byte).to_string()
-        }
-        request_path::Part::Byte(byte) => format!("%{byte:02X}"),
-        _ => "x".to_owned(),
-    };
-    paths.extend(spec["path"]["value"].as_str().map(|path| {
-        request_path::template(path)
-            .into_iter()
-            .map(spelling)
-            .collect::<String>()
-    }));
+    paths.extend(spec["path"]["value"].as_str().map(example_path));
     let parts = spec
         .as_object()
         .into_iter()

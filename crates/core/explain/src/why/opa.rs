@@ -36,12 +36,12 @@ pub(crate) fn is_filter(config: &Value) -> bool {
     config["grpcService"]["envoyGrpc"]["clusterName"] == ikada_envoy::OPA_CLUSTER
 }
 
-fn is_dynamic(listener: &str) -> bool {
+pub(crate) fn is_dynamic(listener: &str) -> bool {
     listener.ends_with("dynamicconfig")
 }
 
 /// The document in the listener of the dynamic configuration.
-fn served(listener: &Value) -> Option<&str> {
+pub(crate) fn served(listener: &Value) -> Option<&str> {
     let mut routes =
         listener["filterChains"][0]["filters"][0]["typedConfig"]["routeConfig"]["virtualHosts"][0]
             ["routes"]

@@ -6,6 +6,7 @@ mod effective;
 mod impact;
 mod opa;
 mod oracle;
+mod protection;
 mod reachable;
 mod why;
 

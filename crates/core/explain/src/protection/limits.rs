@@ -1,0 +1,258 @@
+//! Examines local and global rate limits.
+
+use super::{
+    flaw::{Flaw, Obstacle, Outcome},
+    inspection::{Applied, Inspection, Port, for_all_traffic, key_of, unless_wide},
+    intent::{confs, is_switched_off, read, targets},
+};
+use ikada_api_types::explain::Verdict;
+use ikada_model::{
+    Dataplane, JsonExt, Kind, Resource,
+    kinds::{
+        mesh_global_rate_limit::{self, Server},
+        mesh_rate_limit::{self, Local, Rate},
+    },
+};
+use ikada_policy::{PolicySpec, merge};
+use serde_json::Value;
+use std::{rc::Rc, sync::Arc};
+
+const HTTP_FILTER: &str = ".http.local_ratelimit.v3.LocalRateLimit";
+const TCP_FILTER: &str = ".network.local_ratelimit.v3.LocalRateLimit";
+const GLOBAL_FILTER: &str = ".http.ratelimit.v3.RateLimit";
+
+/// Whether a MeshGlobalRateLimit has a limit for a header value that requests may never match.
+pub(super) fn has_odd_value(policy: &Resource) -> bool {
+    let is_odd =
+        |value: &str| value.trim() != value || !value.bytes().all(|it| matches!(it, b' '..=b'~'));
+    policy.kind() == Kind::MeshGlobalRateLimit
+        && confs(policy)
+            .filter_map(|conf| {
+                read::<mesh_global_rate_limit::Conf>(conf)
+                    .http?
+                    .ratelimit_on_request
+            })
+            .flatten()
+            .flat_map(|header| header.limits)
+            .any(|limit| is_odd(&limit.value))
+}
+
+/// What one policy, or all policies of a port together, say about one limit.
+#[derive(Default)]
+struct Limit {
+    is_off: bool,
+    rate: Option<Rate>,
+}
+
+impl Limit {
+    fn local(conf: &Value) -> Local {
+        read::<mesh_rate_limit::Conf>(conf)
+            .local
+            .unwrap_or_default()
+    }
+
+    fn of_requests(conf: &Value) -> Option<Limit> {
+        Limit::local(conf).http.map(|http| Limit {
+            is_off: http.disabled == Some(true),
+            rate: http.request_rate,
+        })
+    }
+
+    fn of_connections(conf: &Value) -> Option<Limit> {
+        Limit::local(conf).tcp.map(|tcp| Limit {
+            is_off: tcp.disabled == Some(true),
+            rate: tcp.connection_rate,
+        })
+    }
+
+    fn global(conf: mesh_global_rate_limit::Conf) -> Limit {
+        Limit {
+            is_off: is_switched_off(&conf),
+            rate: conf.http.and_then(|http| http.request_rate),
+        }
+    }
+
+    /// The outcome of a policy's limit, given the merged one and whether the port has the filter.
+    fn outcome(&self, policy: &Resource, merged: &Limit, has_filter: bool) -> Outcome {
+        let scaled = |a: &Rate, b: &Rate| i128::from(a.num) * i128::from(b.interval.nanos());
+        let rates = self.rate.as_ref().zip(merged.rate.as_ref());
+        if merged.is_off || rates.is_some_and(|(own, used)| scaled(used, own) > scaled(own, used)) {
+            Outcome::Exempt(Flaw::Overridden)
+        } else if has_filter {
+            Outcome::Holds
+        } else if merged.rate.is_none() {
+            unless_wide(policy, Flaw::NoRate)
+        } else {
+            Outcome::Fails(Flaw::NoFilter)
+        }
+    }
+}
+
+/// The conf that counts for a policy's traffic on a port. On a gateway, a policy for other hosts or
+/// for one route does not take its place.
+fn merged(inspection: &Inspection<'_, '_>, subject: &Applied<'_>, port: &Port<'_>) -> Arc<Value> {
+    if port.inbound.is_some() {
+        return inspection.merged(subject.policy.kind(), port);
+    }
+    let covers = |other: &&Applied<'_>| {
+        let is_for_route = other
+            .policy
+            .view::<PolicySpec>()
+            .is_some_and(|spec| spec.target_ref.kind == ikada_model::TargetRefKind::MeshHTTPRoute);
+        let hosts = subject.selection.gateway_listeners.iter();
+        other.policy.kind() == subject.policy.kind()
+            && (!is_for_route || other.policy.key == subject.policy.key)
+            && hosts
+                .filter(|host| host.listener == port.key)
+                .all(|host| other.selection.gateway_listeners.contains(host))
+    };
+    let covering = inspection.applied.iter().filter(covers);
+    merge(&Vec::from_iter(
+        covering.flat_map(|it| for_all_traffic(it.policy, port)),
+    ))
+}
+
+/// Whether a port has the local limit on its routes: on the route for all clients of an inbound, or
+/// else on any route.
+fn limits_requests(
+    inspection: &Inspection<'_, '_>,
+    port: &Port<'_>,
+    is_for_all: bool,
+) -> Result<bool, Obstacle> {
+    let is_limited = |route: &Value| {
+        let mut configs = route["typedPerFilterConfig"].entries();
+        configs.any(|(_, config)| config.get("tokenBucket").is_some())
+    };
+    let mut forwards = false;
+    for chain in &port.chains {
+        for host in inspection.configuration.hosts(*chain)? {
+            let routes = host["routes"].items();
+            forwards |= routes.iter().any(|route| route.get("route").is_some());
+            let has_limit = if is_for_all && port.inbound.is_some() {
+                routes.last().is_some_and(is_limited)
+            } else {
+                routes.iter().any(is_limited)
+            };
+            if has_limit && chain.filter(HTTP_FILTER).is_some() {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(!forwards)
+}
+
+pub(super) fn local(
+    inspection: &Inspection<'_, '_>,
+    subject: &Applied<'_>,
+    port: &Port<'_>,
+) -> Result<Vec<Outcome>, Obstacle> {
+    let policy = subject.policy;
+    let mut all = Vec::new();
+    let has_targets = port.inbound.is_some() && !targets(policy).is_empty();
+    if has_targets || policy.kind() == Kind::RateLimit {
+        all.push(if !port.is_http() {
+            inspection.not_http(subject, port)
+        } else if has_targets && port.why_open() == Some(Flaw::NoCertificate) {
+            Outcome::Fails(Flaw::NoCertificate)
+        } else if limits_requests(inspection, port, false)? {
+            Outcome::Holds
+        } else {
+            Outcome::Fails(Flaw::NoFilter)
+        });
+    }
+    let own = for_all_traffic(policy, port);
+    if own.is_empty() && all.is_empty() {
+        return Ok(vec![unless_wide(policy, Flaw::WrongList)]);
+    }
+    let own = merge(&own);
+    let merged = merged(inspection, subject, port);
+    let of_connections = Limit::of_connections(&own).filter(|limit| !limit.is_off);
+    if let Some(limit) = &of_connections {
+        let mut used = port
+            .chains
+            .iter()
+            .filter(|chain| chain.filters().next().is_some());
+        let has_filter = used.all(|chain| chain.filter(TCP_FILTER).is_some());
+        let merged = Limit::of_connections(&merged).unwrap_or_default();
+        all.push(limit.outcome(policy, &merged, has_filter));
+    }
+    if let Some(limit) = Limit::of_requests(&own).filter(|limit| !limit.is_off) {
+        if port.is_http() {
+            let merged = Limit::of_requests(&merged).unwrap_or_default();
+            all.push(limit.outcome(policy, &merged, limits_requests(inspection, port, true)?));
+        } else if of_connections.is_none() {
+            all.push(inspection.not_http(subject, port));
+        }
+    }
+    Ok(all)
+}
+
+pub(super) fn global(
+    inspection: &Inspection<'_, '_>,
+    subject: &Applied<'_>,
+    port: &Port<'_>,
+) -> Result<Outcome, Obstacle> {
+    let policy = subject.policy;
+    let own = for_all_traffic(policy, port);
+    if own.is_empty() {
+        return Ok(unless_wide(policy, Flaw::WrongList));
+    }
+    if !port.is_http() {
+        return Ok(inspection.not_http(subject, port));
+    }
+    let mut has_filter = false;
+    for chain in port
+        .chains
+        .iter()
+        .filter(|chain| chain.filter(GLOBAL_FILTER).is_some())
+    {
+        let hosts = inspection.configuration.hosts(*chain)?;
+        has_filter |= hosts.is_empty() || hosts.iter().any(|host| host.get("rateLimits").is_some());
+    }
+    let merged: mesh_global_rate_limit::Conf = read(&merged(inspection, subject, port));
+    let service = merged.service();
+    let own = Limit::global(read(&merge(&own)));
+    let outcome = own.outcome(policy, &Limit::global(merged), has_filter);
+    Ok(match (outcome, service.server()) {
+        (Outcome::Holds, Some(Server::Mesh(name)))
+            if service.limit_on_service_fail != Some(true) =>
+        {
+            why_uncounted(inspection, &name).map_or(Outcome::Holds, Outcome::Fails)
+        }
+        (outcome, _) => outcome,
+    })
+}
+
+/// Why the proxy gets no answer from a rate limit service in the mesh.
+fn why_uncounted(inspection: &Inspection<'_, '_>, service: &str) -> Option<Flaw> {
+    let survey = inspection.survey;
+    let site = inspection.site;
+    let mut instances = survey.world.dataplanes_of_service(survey.name(), service);
+    let Some(instance) = instances.find(|it| survey.explainer.zone_of(it) == site.zone.name())
+    else {
+        return Some(Flaw::NoLimiter);
+    };
+    let names = site
+        .certificate(survey, inspection.proxy)
+        .names(inspection.proxy);
+    if names.is_empty() {
+        return Some(Flaw::NoCertificate);
+    }
+    let configuration = site
+        .limiters
+        .borrow_mut()
+        .entry(instance.key.clone())
+        .or_insert_with(|| site.generate(survey, instance).ok().map(Rc::new))
+        .clone()?;
+    let dataplane = instance.view::<Dataplane>()?;
+    let inbound = dataplane
+        .networking
+        .inbound
+        .iter()
+        .find(|it| it.service() == Some(service))?;
+    let chains = configuration.chains(&key_of(dataplane, inbound));
+    let is_allowed = chains
+        .iter()
+        .any(|it| it.has_mtls() && it.verdict(&names) != Verdict::Denied);
+    (!is_allowed).then_some(Flaw::LimiterDenies)
+}

@@ -1,0 +1,185 @@
+//! Finds the denied calls that a write allows, although no written permission says so.
+
+use super::{
+    configuration::{Chain, Configuration, Failure, caller},
+    flaw::Obstacle,
+    inspection::key_of,
+    survey::Survey,
+};
+use crate::{permission::responsible, rbac, zone::service_name};
+use ikada_api_types::{batch::ResourceId, explain::Verdict, protection::OpenedCall};
+use ikada_model::{Dataplane, Key, Resource, dataplane::Inbound};
+use ikada_policy::budget;
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+};
+
+/// The most calls that are listed for one mesh.
+const MAX_CALLS: usize = 20;
+
+/// An inbound in one world.
+struct Side<'a, 'w> {
+    survey: &'a Survey<'w>,
+    server: &'a Resource,
+    inbound: &'a Inbound,
+    secured: Option<Chain<'a>>,
+    accepts_plain_text: bool,
+}
+
+impl<'a, 'w> Side<'a, 'w> {
+    fn all(
+        survey: &'a Survey<'w>,
+        server: &'a Resource,
+        configuration: &'a Configuration,
+    ) -> Vec<Self> {
+        let Some(dataplane) = server.view::<Dataplane>() else {
+            return Vec::new();
+        };
+        let side = |inbound: &'a Inbound| {
+            let chains = configuration.chains(&key_of(dataplane, inbound));
+            Side {
+                survey,
+                server,
+                inbound,
+                secured: chains.iter().copied().find(|chain| chain.has_mtls()),
+                accepts_plain_text: chains.iter().any(|chain| !chain.has_mtls()),
+            }
+        };
+        dataplane.networking.inbound.iter().map(side).collect()
+    }
+
+    /// The names in a client's certificate, if it has one.
+    fn names(&self, client: &Key) -> Option<Vec<String>> {
+        let client = self.survey.world.get(client)?;
+        let names = self
+            .survey
+            .site(client)
+            .certificate(self.survey, client)
+            .names(client);
+        (!names.is_empty()).then_some(names)
+    }
+
+    /// The stored permission that decides about a client.
+    fn responsible(&self, names: &[String]) -> Option<Key> {
+        let site = self.survey.site(self.server);
+        let decision = rbac::decide(self.secured?.0, caller(names));
+        let find = || {
+            responsible(
+                &site.zone,
+                self.server,
+                Some(self.inbound),
+                &decision,
+                caller(names),
+            )
+        };
+        let key = budget::run(self.survey.explainer.settings.budget, find).ok()??;
+        Some(site.zone.stored_key(&key).clone())
+    }
+}
+
+fn generate(survey: &Survey<'_>, server: &Resource) -> Option<Configuration> {
+    let generated = survey.site(server).generate(survey, server);
+    if let Err(Failure::Unknown(obstacle)) = &generated {
+        survey.note(*obstacle);
+    }
+    generated.ok()
+}
+
+/// `servers` are Dataplanes of the later world.
+pub(super) fn calls<'w>(
+    old: &Survey<'w>,
+    new: &Survey<'w>,
+    servers: &[&Arc<Resource>],
+) -> Vec<OpenedCall> {
+    let mut found = BTreeSet::new();
+    let mut classes = HashSet::new();
+    for server in servers.iter().take_while(|_| new.has_time()) {
+        if let Some(stored) = old.world.get(&server.key)
+            && !server
+                .view::<Dataplane>()
+                .is_some_and(Dataplane::is_gateway)
+            && classes.insert([old.class(stored), new.class(server)])
+            && let Some(earlier) = generate(old, stored)
+            && let Some(later) = generate(new, server)
+        {
+            let before = Side::all(old, stored, &earlier);
+            for after in Side::all(new, server, &later) {
+                let on_port = || {
+                    before
+                        .iter()
+                        .filter(|it| it.inbound.port == after.inbound.port)
+                };
+                let same = on_port().find(|it| it.inbound.address == after.inbound.address);
+                if let Some(before) = same.or_else(|| on_port().next()) {
+                    compare(before, &after, &mut found);
+                }
+            }
+        }
+        if found.len() > MAX_CALLS {
+            new.note(Obstacle::TooManyCalls);
+            break;
+        }
+    }
+    found.into_iter().take(MAX_CALLS).collect()
+}
+
+fn compare(before: &Side<'_, '_>, after: &Side<'_, '_>, found: &mut BTreeSet<OpenedCall>) {
+    let survey = after.survey;
+    let call = |client: String, denied_by: Option<&Key>| OpenedCall {
+        mesh: survey.name().to_owned(),
+        client,
+        service: after
+            .inbound
+            .service()
+            .map_or_else(|| service_name(after.server), str::to_owned),
+        denied_by: denied_by.map(ResourceId::from),
+    };
+    let Some(earlier) = before.secured else {
+        return;
+    };
+    if after.accepts_plain_text && !before.accepts_plain_text {
+        found.insert(call(String::new(), None));
+    }
+    let Some(later) = after.secured else { return };
+    let mut clients = BTreeSet::new();
+    clients.extend(
+        before
+            .survey
+            .clients()
+            .sample_for(earlier)
+            .iter()
+            .map(|it| it.proxy.key.clone()),
+    );
+    clients.extend(
+        survey
+            .clients()
+            .sample_for(later)
+            .iter()
+            .map(|it| it.proxy.key.clone()),
+    );
+    let is_written = |key: Option<&Key>| key.is_some_and(|key| survey.written.contains(key));
+    for client in &clients {
+        if found.len() > MAX_CALLS || !survey.has_time() {
+            return;
+        }
+        let Some((old_names, new_names)) = before.names(client).zip(after.names(client)) else {
+            continue;
+        };
+        let is_opened = matches!(
+            (earlier.verdict(&old_names), later.verdict(&new_names)),
+            (Verdict::Denied, Verdict::Allowed | Verdict::Depends)
+                | (Verdict::Depends, Verdict::Allowed)
+        );
+        if !is_opened {
+            continue;
+        }
+        let denied_by = before.responsible(&old_names);
+        let escapes_denial = denied_by.is_some() && old_names != new_names;
+        let is_meant = is_written(denied_by.as_ref())
+            || (!escapes_denial && is_written(after.responsible(&new_names).as_ref()));
+        if !is_meant && let Some(client) = survey.world.get(client) {
+            found.insert(call(service_name(client), denied_by.as_ref()));
+        }
+    }
+}

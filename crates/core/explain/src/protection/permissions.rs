@@ -1,0 +1,152 @@
+//! Examines permissions, by asking the generated RBAC filters about the clients that they deny.
+
+use super::{
+    configuration::Chain,
+    flaw::{Flaw, Outcome},
+    inspection::{Inspection, Port, unless_wide},
+    intent::{SPIFFE, TAG, Target, Who, allows_everyone, targets},
+};
+use crate::rbac::{self, Caller};
+use ikada_api_types::explain::Verdict;
+use ikada_model::{Kind, Resource};
+use ikada_policy::{PolicySpec, permission::denies, spec::tags_of};
+
+/// A name that no policy can have, because SPIFFE IDs and tags have no spaces.
+const UNNAMED: &str = "any other";
+
+pub(super) fn examine(
+    inspection: &Inspection<'_, '_>,
+    policy: &Resource,
+    port: &Port<'_>,
+) -> Vec<Outcome> {
+    let denials = targets(policy);
+    match port.why_open() {
+        Some(Flaw::AcceptsPlainText) if denials.is_empty() => {
+            return vec![unless_wide(policy, Flaw::AcceptsPlainText)];
+        }
+        Some(flaw) => return vec![Outcome::Fails(flaw)],
+        None => {}
+    }
+    if denials.is_empty() {
+        return vec![of_allow_list(inspection, policy, port)];
+    }
+    let mut all = Vec::new();
+    for denial in denials.iter().take_while(|_| inspection.survey.has_time()) {
+        let chains = port.chains.iter();
+        all.extend(chains.map(|chain| of_denial(inspection, policy, port, *chain, denial)));
+    }
+    all
+}
+
+/// Permissions add up, so one that allows more clients is no gap in another.
+fn of_allow_list(inspection: &Inspection<'_, '_>, policy: &Resource, port: &Port<'_>) -> Outcome {
+    let newer = || inspection.on_port(Kind::MeshTrafficPermission, port);
+    if policy.kind() == Kind::TrafficPermission && newer().into_iter().any(allows_everyone) {
+        return Outcome::Fails(Flaw::Overridden);
+    }
+    let lets_strangers_in = port.lets_strangers_in.get_or_init(|| {
+        let stranger = [format!("{SPIFFE}{UNNAMED}")];
+        port.chains
+            .iter()
+            .any(|chain| chain.verdict(&stranger) == Verdict::Allowed)
+            && !newer().into_iter().any(allows_everyone)
+    });
+    if *lets_strangers_in {
+        Outcome::Fails(Flaw::NoFilter)
+    } else {
+        Outcome::Holds
+    }
+}
+
+fn of_denial(
+    inspection: &Inspection<'_, '_>,
+    policy: &Resource,
+    port: &Port<'_>,
+    chain: Chain<'_>,
+    denial: &Target,
+) -> Outcome {
+    let survey = inspection.survey;
+    let field = denial.field.clone();
+    let passes = |names: &[String]| {
+        let caller = Caller {
+            identities: names,
+            server_name: denial.server_name.as_deref(),
+            request: denial.request.as_ref(),
+        };
+        match rbac::decide(chain.0, caller).verdict {
+            Verdict::Denied => false,
+            Verdict::Allowed => true,
+            _ => denial.request.is_none(),
+        }
+    };
+    let exception =
+        |names: &[String]| later_allow(inspection, policy, port, denial.in_from?, names);
+    let typical = typical_names(policy.mesh(), denial);
+    if passes(&typical) {
+        return match exception(&typical) {
+            // An exception for exactly these clients was written on purpose.
+            Some(allowed) if allowed == denial.who => {
+                Outcome::Exempt(Flaw::DenialOverridden { field })
+            }
+            Some(_) => Outcome::Fails(Flaw::DenialOverridden { field }),
+            None => Outcome::Fails(Flaw::NoFilter),
+        };
+    }
+    if !survey.has(Kind::MeshIdentity) {
+        return Outcome::Holds;
+    }
+    let mut renamed = survey.clients().renamed(&denial.who);
+    if !renamed.is_empty() {
+        renamed.extend(survey.clients().sample_for(chain));
+    }
+    let has_escaped = renamed
+        .into_iter()
+        .filter(|client| {
+            !client.former_names.is_empty() && denial.who.includes(&client.former_names)
+        })
+        .take_while(|_| survey.has_time())
+        .any(|client| passes(&client.names) && exception(&client.former_names).is_none());
+    if has_escaped {
+        Outcome::Fails(Flaw::ClientHasIdentity { field })
+    } else {
+        Outcome::Holds
+    }
+}
+
+/// The names of a client that a denial is about, and that nothing else singles out.
+fn typical_names(mesh: &str, denial: &Target) -> Vec<String> {
+    let mut names = denial.who.texts().to_vec();
+    if !names.iter().any(|name| name.starts_with(SPIFFE)) {
+        names.push(format!("{SPIFFE}{mesh}/{UNNAMED}"));
+    }
+    if denial.in_from.is_some() {
+        names.push(format!("{TAG}{UNNAMED}"));
+    }
+    // A certificate begins with its SPIFFE IDs.
+    names.sort_by_key(|name| !name.starts_with(SPIFFE));
+    names
+}
+
+/// The clients of the last item of `from` that matches a client, if it comes after the item at
+/// `position` and allows them.
+fn later_allow(
+    inspection: &Inspection<'_, '_>,
+    policy: &Resource,
+    port: &Port<'_>,
+    position: usize,
+    names: &[String],
+) -> Option<Who> {
+    let policies = inspection.on_port(policy.kind(), port).into_iter();
+    let specs = policies
+        .skip_while(|other| other.key != policy.key)
+        .filter_map(|other| other.view::<PolicySpec>());
+    let later: Vec<_> = specs
+        .flat_map(|spec| &spec.from)
+        .skip(position + 1)
+        .collect();
+    let (who, item) = later.into_iter().rev().find_map(|item| {
+        let who = Who::of_tags(policy.mesh(), &tags_of(&item.target_ref)?);
+        who.includes(names).then_some((who, item))
+    })?;
+    (!denies(&item.conf)).then_some(who)
+}

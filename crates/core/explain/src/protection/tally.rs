@@ -1,0 +1,234 @@
+//! Collects what the resources do on all proxies, and derives the gaps.
+
+use super::{
+    certificates, clients,
+    flaw::{Flaw, Obstacle, Outcome},
+    inspection::inspect,
+    intent::{is_wide, restricts, targets},
+    limits,
+    survey::Survey,
+};
+use ikada_api_types::{batch::ResourceId, protection::Gap};
+use ikada_model::{
+    Key, Kind, Resource,
+    kind::EgressRole,
+    kinds::{external_service::ExternalService, mesh_identity::MeshIdentity},
+    policy::target_ref::ProxyType,
+};
+use ikada_policy::{PolicySpec, identity::issues_certificates, select::tags_match, spec::tags_of};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+/// The most proxies that a gap names.
+const NAMED: usize = 5;
+/// The most gaps of one resource.
+const MAX_FLAWS: usize = 10;
+/// The most gaps of one mesh.
+const MAX_GAPS: usize = 10_000;
+
+/// Some proxies by name, and the number of all.
+#[derive(Default)]
+pub(super) struct Proxies {
+    names: Vec<Arc<str>>,
+    pub(super) total: usize,
+}
+
+/// The flaws that are gaps, with their resources and proxies.
+pub(super) type Findings = BTreeMap<(Key, Flaw), Proxies>;
+
+/// The positions of the classes that have each flaw.
+type Places = BTreeMap<Flaw, Vec<usize>>;
+
+/// What one resource does.
+#[derive(Default)]
+struct Record {
+    holds: bool,
+    exemptions: Places,
+    failures: Places,
+}
+
+#[derive(Default)]
+pub(super) struct Tally {
+    positions: HashMap<u64, usize>,
+    classes: Vec<Proxies>,
+    records: HashMap<Key, Record>,
+}
+
+impl Tally {
+    fn add(&mut self, key: Key, outcome: Outcome, class: Option<usize>) {
+        let record = self.records.entry(key).or_default();
+        let (places, flaw) = match outcome {
+            Outcome::Holds => {
+                record.holds = true;
+                return;
+            }
+            Outcome::Exempt(flaw) => (&mut record.exemptions, flaw),
+            Outcome::Fails(flaw) => (&mut record.failures, flaw),
+        };
+        if places.len() < MAX_FLAWS || places.contains_key(&flaw) {
+            let classes = places.entry(flaw).or_default();
+            if classes.last() != class.as_ref() {
+                classes.extend(class);
+            }
+        }
+    }
+
+    /// Adds the flaws that the wanted resources have on every proxy.
+    pub(super) fn add_resources(&mut self, survey: &Survey<'_>, wanted: impl Fn(&Key) -> bool) {
+        let has_certificates = issues_certificates(survey.world, survey.name(), survey.mesh);
+        let resources = survey
+            .protective()
+            .filter(|it| wanted(&it.key) && restricts(it));
+        for resource in resources.take_while(|_| survey.has_time()) {
+            let unmatched = targets(resource)
+                .into_iter()
+                .take_while(|_| has_certificates && survey.has_time())
+                .filter_map(|target| clients::why_unmatched(survey, resource, target));
+            let flaws = certificates::why_unusable(survey, resource)
+                .into_iter()
+                .chain(limits::has_odd_value(resource).then_some(Flaw::OddHeaderValue))
+                // The flaws on proxies need room too.
+                .chain(unmatched.take(MAX_FLAWS / 2));
+            for flaw in flaws {
+                self.add(resource.key.clone(), Outcome::Fails(flaw), None);
+            }
+        }
+    }
+
+    /// Inspects the first proxy of each class and counts the others, until `is_done`.
+    pub(super) fn add_proxies<'p>(
+        &mut self,
+        survey: &Survey<'_>,
+        proxies: impl Iterator<Item = &'p Arc<Resource>>,
+        is_done: impl Fn(&Tally) -> bool,
+    ) {
+        if is_done(self) || !survey.may_have_gaps() {
+            return;
+        }
+        for proxy in proxies.take_while(|_| survey.has_time()) {
+            let next = self.classes.len();
+            let position = *self.positions.entry(survey.class(proxy)).or_insert(next);
+            if position == next {
+                self.classes.push(Proxies::default());
+                for (key, outcome) in inspect(survey, proxy) {
+                    self.add(key, outcome, Some(position));
+                }
+            }
+            let class = &mut self.classes[position];
+            class.total += 1;
+            if class.names.len() < NAMED {
+                class.names.push(proxy.key.name.clone());
+            }
+            if position == next && is_done(self) {
+                return;
+            }
+        }
+    }
+
+    /// The resources that select an inspected proxy, or have a flaw of their own.
+    pub(super) fn resources(&self) -> impl Iterator<Item = &Key> {
+        self.records.keys()
+    }
+
+    pub(super) fn has(&self, key: &Key) -> bool {
+        self.records.contains_key(key)
+    }
+
+    /// Whether a resource holds or fails somewhere, so that its exemptions do not matter.
+    pub(super) fn is_decided(&self, key: &Key) -> bool {
+        self.records
+            .get(key)
+            .is_some_and(|it| it.holds || !it.failures.is_empty())
+    }
+
+    fn proxies(&self, positions: &[usize]) -> Proxies {
+        let classes = || positions.iter().map(|at| &self.classes[*at]);
+        Proxies {
+            names: classes()
+                .flat_map(|it| &it.names)
+                .take(NAMED)
+                .cloned()
+                .collect(),
+            total: classes().map(|it| it.total).sum(),
+        }
+    }
+
+    /// `is_covered` says whether all proxies that a resource selects have been added. Only then can
+    /// it be said to hold nowhere.
+    pub(super) fn findings(
+        &self,
+        survey: &Survey<'_>,
+        is_covered: impl Fn(&Key) -> bool,
+    ) -> Findings {
+        let mut all = Findings::new();
+        let mut add = |key: &Key, places: &Places| {
+            for (flaw, positions) in places {
+                all.insert((key.clone(), flaw.clone()), self.proxies(positions));
+            }
+        };
+        for (key, record) in &self.records {
+            add(key, &record.failures);
+        }
+        let undecided = survey.protective().filter(|it| {
+            is_covered(&it.key) && !self.is_decided(&it.key) && !survey.is_from_global(it)
+        });
+        for resource in undecided.take_while(|_| !survey.has_timed_out()) {
+            match self.records.get(&resource.key) {
+                _ if !restricts(resource) || is_for_egress(survey, resource) => {}
+                Some(record) => add(&resource.key, &record.exemptions),
+                None if names_proxies(resource) => {
+                    add(
+                        &resource.key,
+                        &Places::from([(Flaw::SelectsNoProxy, Vec::new())]),
+                    );
+                }
+                None => {}
+            }
+        }
+        all
+    }
+}
+
+/// Whether a resource expects certain proxies to exist.
+fn names_proxies(resource: &Resource) -> bool {
+    if let Some(identity) = resource.view::<MeshIdentity>() {
+        return identity.weight() > 0;
+    }
+    let spec = resource.view::<PolicySpec>();
+    let types = spec.and_then(|spec| spec.target_ref.proxy_types.as_deref());
+    // A legacy policy may also be for a gateway's backends or for an ExternalService.
+    spec.is_some() && (!is_wide(resource) || types == Some(&[ProxyType::Gateway]))
+}
+
+/// Whether a ZoneEgress applies a policy to an ExternalService.
+fn is_for_egress(survey: &Survey<'_>, policy: &Resource) -> bool {
+    let wanted = policy
+        .view::<PolicySpec>()
+        .and_then(|spec| tags_of(&spec.target_ref));
+    let mut services = survey
+        .all(Kind::ExternalService)
+        .filter_map(|it| it.view::<ExternalService>());
+    policy.kind().on_egress() == Some(EgressRole::Server)
+        && survey.mesh.routing.zone_egress
+        && survey.mesh.mtls_enabled()
+        && wanted.is_some_and(|wanted| services.any(|service| tags_match(&wanted, &service.tags)))
+}
+
+pub(super) fn gaps(survey: &Survey<'_>, findings: Findings) -> Vec<Gap> {
+    if findings.len() > MAX_GAPS {
+        survey.note(Obstacle::TooManyGaps);
+    }
+    let listed = findings.into_iter().take(MAX_GAPS);
+    listed
+        .map(|((key, flaw), proxies)| Gap {
+            resource: ResourceId::from(&key),
+            cause: flaw.cause(),
+            message: flaw.to_string(),
+            advice: flaw.advice().to_owned(),
+            proxies: proxies.names.iter().map(ToString::to_string).collect(),
+            total_proxies: proxies.total,
+        })
+        .collect()
+}
