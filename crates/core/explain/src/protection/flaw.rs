@@ -46,7 +46,7 @@ pub(super) enum Flaw {
     ClientHasIdentity { field: String },
     #[error("{field} denies nobody, because a stronger item allows the same clients")]
     DenialOverridden { field: String },
-    #[error("a limit has a header value with an accent, a control character or outer spaces")]
+    #[error("a limit has a header value with a line break or outer spaces, which no request has")]
     OddHeaderValue,
     #[error("it has no rate, so it limits nothing")]
     NoRate,
@@ -126,7 +126,7 @@ impl Flaw {
                  `rules`."
             }
             Flaw::DenialOverridden { .. } => "Write it as `deny` in `rules`, which always wins.",
-            Flaw::OddHeaderValue => "Requests may never match it. Use printable ASCII.",
+            Flaw::OddHeaderValue => "Remove those characters.",
             Flaw::NoRate => "Add a rate, or delete it.",
             Flaw::NoLimiter => "Start the service, or correct backend.rateLimitService.url.",
             Flaw::LimiterDenies => "Allow the proxy to call the rate limit service.",

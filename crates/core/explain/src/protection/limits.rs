@@ -7,13 +7,13 @@ use super::{
 };
 use ikada_api_types::explain::Verdict;
 use ikada_model::{
-    Dataplane, JsonExt, Kind, Resource,
+    Dataplane, JsonExt, Kind, Resource, TargetRefKind,
     kinds::{
         mesh_global_rate_limit::{self, Server},
         mesh_rate_limit::{self, Local, Rate},
     },
 };
-use ikada_policy::{PolicySpec, merge};
+use ikada_policy::{PolicySpec, matching::is_per_host, merge};
 use serde_json::Value;
 use std::{rc::Rc, sync::Arc};
 
@@ -21,10 +21,9 @@ const HTTP_FILTER: &str = ".http.local_ratelimit.v3.LocalRateLimit";
 const TCP_FILTER: &str = ".network.local_ratelimit.v3.LocalRateLimit";
 const GLOBAL_FILTER: &str = ".http.ratelimit.v3.RateLimit";
 
-/// Whether a MeshGlobalRateLimit has a limit for a header value that requests may never match.
+/// Whether a MeshGlobalRateLimit has a limit for a header value that no request can have.
 pub(super) fn has_odd_value(policy: &Resource) -> bool {
-    let is_odd =
-        |value: &str| value.trim() != value || !value.bytes().all(|it| matches!(it, b' '..=b'~'));
+    let is_odd = |value: &str| value.trim_ascii() != value || value.contains(['\r', '\n', '\0']);
     policy.kind() == Kind::MeshGlobalRateLimit
         && confs(policy)
             .filter_map(|conf| {
@@ -88,28 +87,39 @@ impl Limit {
     }
 }
 
-/// The conf that counts for a policy's traffic on a port. On a gateway, a policy for other hosts or
-/// for one route does not take its place.
+/// The conf that counts for a policy's traffic on a port. On a gateway, a policy for one route does
+/// not take its place. One for other hosts does, unless each host has its own limits.
 fn merged(inspection: &Inspection<'_, '_>, subject: &Applied<'_>, port: &Port<'_>) -> Arc<Value> {
+    let kind = subject.policy.kind();
     if port.inbound.is_some() {
-        return inspection.merged(subject.policy.kind(), port);
+        return inspection.merged(kind, port);
     }
     let covers = |other: &&Applied<'_>| {
-        let is_for_route = other
-            .policy
-            .view::<PolicySpec>()
-            .is_some_and(|spec| spec.target_ref.kind == ikada_model::TargetRefKind::MeshHTTPRoute);
-        let hosts = subject.selection.gateway_listeners.iter();
-        other.policy.kind() == subject.policy.kind()
-            && (!is_for_route || other.policy.key == subject.policy.key)
-            && hosts
-                .filter(|host| host.listener == port.key)
-                .all(|host| other.selection.gateway_listeners.contains(host))
+        let spec = other.policy.view::<PolicySpec>();
+        let is_for_route =
+            spec.is_some_and(|it| it.target_ref.kind == TargetRefKind::MeshHTTPRoute);
+        let theirs = &other.selection.gateway_listeners;
+        let own = subject.selection.gateway_listeners.iter();
+        let has_hosts = if is_per_host(kind) {
+            own.filter(|host| host.listener == port.key)
+                .all(|host| theirs.contains(host))
+        } else {
+            theirs.iter().any(|host| host.listener == port.key)
+        };
+        other.policy.key == subject.policy.key
+            || (other.policy.kind() == kind && has_hosts && !is_for_route)
     };
     let covering = inspection.applied.iter().filter(covers);
-    merge(&Vec::from_iter(
-        covering.flat_map(|it| for_all_traffic(it.policy, port)),
-    ))
+    let confs: Vec<_> = covering
+        .flat_map(|it| for_all_traffic(it.policy, port))
+        .collect();
+    merge(&confs)
+}
+
+/// Whether a virtual host passes any request on. One that answers all itself needs no limit.
+fn forwards(host: &Value) -> bool {
+    let mut routes = host["routes"].items().iter();
+    routes.any(|route| route.get("route").is_some())
 }
 
 /// Whether a port has the local limit on its routes: on the route for all clients of an inbound, or
@@ -123,11 +133,11 @@ fn limits_requests(
         let mut configs = route["typedPerFilterConfig"].entries();
         configs.any(|(_, config)| config.get("tokenBucket").is_some())
     };
-    let mut forwards = false;
+    let mut needs_limit = false;
     for chain in &port.chains {
         for host in inspection.configuration.hosts(*chain)? {
             let routes = host["routes"].items();
-            forwards |= routes.iter().any(|route| route.get("route").is_some());
+            needs_limit |= forwards(host);
             let has_limit = if is_for_all && port.inbound.is_some() {
                 routes.last().is_some_and(is_limited)
             } else {
@@ -138,7 +148,7 @@ fn limits_requests(
             }
         }
     }
-    Ok(!forwards)
+    Ok(!needs_limit)
 }
 
 pub(super) fn local(
@@ -207,7 +217,8 @@ pub(super) fn global(
         .filter(|chain| chain.filter(GLOBAL_FILTER).is_some())
     {
         let hosts = inspection.configuration.hosts(*chain)?;
-        has_filter |= hosts.is_empty() || hosts.iter().any(|host| host.get("rateLimits").is_some());
+        has_filter |= !hosts.iter().any(forwards)
+            || hosts.iter().any(|host| host.get("rateLimits").is_some());
     }
     let merged: mesh_global_rate_limit::Conf = read(&merged(inspection, subject, port));
     let service = merged.service();

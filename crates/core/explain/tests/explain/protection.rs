@@ -388,8 +388,8 @@ fn a_global_limit_needs_a_rate_and_a_service_that_answers() {
         &[global(json!({"key": {"kind": "Identity"}}))],
         &incomplete,
     );
-    let accent = edited(rate(5), "", "value", json!("café"));
-    let header = json!({"kind": "OnHeader", "name": "x-plan", "limits": [accent]});
+    let padded = edited(rate(5), "", "value", json!("gold "));
+    let header = json!({"kind": "OnHeader", "name": "x-plan", "limits": [padded]});
     expect(
         &world,
         &[global(json!({"ratelimitOnRequest": [header]}))],
