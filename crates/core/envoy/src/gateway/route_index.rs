@@ -174,6 +174,9 @@ impl Policy {
         let selection = gateway.select(proxy.world.unrecorded(), resource, spec);
         let listeners = selection.unwrap_or_default().gateway_listeners;
         budget::steps(2 * listeners.len());
+        if let Some(conf) = proxy.shares.and_then(|shares| shares.stand_in(resource)) {
+            policy.add_item(&conf, &listeners);
+        }
         for item in spec.to.iter().filter(|_| !listeners.is_empty()) {
             let effect = match item.target_ref.kind {
                 TargetRefKind::Mesh if proxy.leaves_out(resource) => Effect::Routes,

@@ -5,8 +5,8 @@
 //! writers whose policies are too large to merge, and `survey` measures each destination. A writer
 //! within its share never loses anything, so the proxy can still fail.
 //!
-//! Nothing is opened by that. An outbound that is left out keeps a listener which closes its
-//! connections, and a writer's policies are left out only together with its destinations.
+//! An outbound that is left out keeps a listener which closes its connections, and a writer's
+//! policies are left out only together with its destinations. On a gateway, its own hosts fail.
 
 pub(crate) mod policies;
 mod survey;
@@ -19,6 +19,7 @@ use ikada_policy::{
     budget::{self, Limit, Limits, WHOLE_LOAD},
     writer::{Omission, Writer},
 };
+use serde_json::{Value, json};
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +36,14 @@ const ALLOWANCES: [usize; 2] = [SHARE, SHARE / 8];
 const MAX_OMISSIONS: usize = 8;
 
 /// The writers whose policies and destinations are all left out.
-pub(crate) type Suspended = BTreeMap<Writer, Omission>;
+pub(crate) type Suspended = BTreeMap<Writer, Suspension>;
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Suspension {
+    omission: Omission,
+    /// The host names of a gateway that no other writer has, by the name of their route.
+    hosts: BTreeMap<Arc<str>, BTreeSet<String>>,
+}
 
 fn divided(limits: Limits, parts: usize) -> Limits {
     Limits {
@@ -56,6 +64,16 @@ pub(crate) struct Shares {
 impl Shares {
     pub(crate) fn leaves_out(&self, policy: &Resource) -> bool {
         Writer::of_shared_policy(policy).is_some_and(|writer| self.suspended.contains_key(&writer))
+    }
+
+    /// Returns the conf that replaces a route which is left out of a gateway. It has no backend, so
+    /// the requests for its hosts fail, and do not go to the wildcard of another writer.
+    pub(crate) fn stand_in(&self, route: &Resource) -> Option<Arc<Value>> {
+        let suspension = self.suspended.get(&Writer::of_shared_policy(route)?)?;
+        let hostnames = suspension.hosts.get(route.name())?;
+        let everything = json!({"path": {"type": "PathPrefix", "value": "/"}});
+        let rules = json!([{"matches": [everything], "default": {}}]);
+        Some(Arc::new(json!({"hostnames": hostnames, "rules": rules})))
     }
 
     /// Chooses the destinations that are left out, and records them for the proxy's insight.
@@ -121,7 +139,10 @@ pub(crate) fn fit<T>(
             let attempt = budget::run(limits, || generate(Some(&shares)));
             let closed = shares.omissions.into_inner();
             if let Ok(result) = attempt {
-                let all = suspended.values().cloned().chain(closed);
+                let all = suspended
+                    .values()
+                    .map(|one| one.omission.clone())
+                    .chain(closed);
                 return (result, all.take(MAX_OMISSIONS).collect());
             }
             if closed.is_empty() {

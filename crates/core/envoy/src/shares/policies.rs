@@ -1,6 +1,6 @@
 //! Finds the writers whose policies exceed a share before any destination is generated.
 
-use super::{SHARES, Suspended, divided};
+use super::{SHARES, Suspended, Suspension, divided};
 use crate::{
     POLICIES,
     memo::{Remembered, inputs::Input, weight},
@@ -22,6 +22,8 @@ use std::{
 
 /// A virtual host of a gateway takes about this many bytes without its routes.
 const HOST_BYTES: usize = 8192;
+/// A gateway keeps this many host names of a writer whose routes are left out.
+const MAX_KEPT_HOSTS: usize = 64;
 
 /// Returns the writers whose policies are too large for a proxy.
 pub(crate) fn suspended(proxy: &ProxyView<'_>) -> Suspended {
@@ -34,7 +36,7 @@ pub(crate) fn suspended(proxy: &ProxyView<'_>) -> Suspended {
     };
     let mut all = proxy.derived(key, |_| true, too_large_to_merge);
     if gateway.is_some() {
-        all.extend(too_large_to_route(proxy, &selected));
+        suspend_routes(proxy, &selected, &mut all);
     }
     all
 }
@@ -51,7 +53,7 @@ pub(crate) fn merge_deferred(matched: &Matched) {
     }
 }
 
-fn suspension(writer: Writer, policies: &[&Arc<Resource>]) -> Option<(Writer, Omission)> {
+fn suspension(writer: Writer, policies: &[&Arc<Resource>]) -> Option<(Writer, Suspension)> {
     let largest = policies.iter().max_by_key(|one| one.spec.text().len())?;
     let omission = Omission {
         resource: largest.key.to_string(),
@@ -60,7 +62,8 @@ fn suspension(writer: Writer, policies: &[&Arc<Resource>]) -> Option<(Writer, Om
              share of the generation budget"
         ),
     };
-    Some((writer, omission))
+    let hosts = BTreeMap::new();
+    Some((writer, Suspension { omission, hosts }))
 }
 
 #[derive(PartialEq, Eq, Hash)]
@@ -114,13 +117,16 @@ fn too_large_to_merge(mesh_view: &MeshView<'_>, key: &MergeKey) -> Suspended {
 struct Routes<'w> {
     policies: Vec<&'w Arc<Resource>>,
     hosts: BTreeSet<&'w str>,
+    /// Each exact host name comes with the name of its route.
+    exact: BTreeSet<(&'w str, &'w str)>,
     bytes: usize,
     /// Every host may inherit this many of the bytes.
     wildcard_bytes: usize,
 }
 
 impl<'w> Routes<'w> {
-    fn add(&mut self, conf: &'w Value, listeners: usize) {
+    fn add(&mut self, policy: &'w Arc<Resource>, conf: &'w Value, listeners: usize) {
+        self.policies.push(policy);
         // A prefix becomes two routes.
         let of_rule = |rule: &Value| {
             let route = size_of::<Route>() + 3 * budget::weight(&rule["default"]);
@@ -134,6 +140,8 @@ impl<'w> Routes<'w> {
             self.bytes = self.bytes.saturating_add(bytes);
             if name.contains('*') {
                 self.wildcard_bytes = self.wildcard_bytes.saturating_add(of_rules);
+            } else {
+                self.exact.insert((name, policy.name()));
             }
             if name != "*" {
                 self.hosts.insert(name);
@@ -142,7 +150,7 @@ impl<'w> Routes<'w> {
     }
 }
 
-fn too_large_to_route(proxy: &ProxyView<'_>, gateway: &Proxy<'_>) -> Suspended {
+fn suspend_routes(proxy: &ProxyView<'_>, gateway: &Proxy<'_>, suspended: &mut Suspended) {
     let mut by_writer = BTreeMap::<Option<Writer>, Routes<'_>>::new();
     for route in proxy.world.list_in(Kind::MeshHTTPRoute, proxy.mesh_name) {
         let Some(spec) = route.view::<PolicySpec>().filter(|_| !is_shadow(route)) else {
@@ -154,8 +162,7 @@ fn too_large_to_route(proxy: &ProxyView<'_>, gateway: &Proxy<'_>) -> Suspended {
             if listeners > 0 && item.target_ref.kind == TargetRefKind::Mesh {
                 let writer = Writer::of_shared_policy(route);
                 let routes = by_writer.entry(writer).or_default();
-                routes.policies.push(route);
-                routes.add(&item.conf, listeners);
+                routes.add(route, &item.conf, listeners);
             }
         }
     }
@@ -163,10 +170,9 @@ fn too_large_to_route(proxy: &ProxyView<'_>, gateway: &Proxy<'_>) -> Suspended {
     let mut writers = Vec::from_iter(by_writer);
     writers.sort_by_key(|(writer, routes)| (writer.is_some(), routes.bytes));
     let share = proxy.world.settings().budget.bytes / SHARES;
-    let mut suspended = Suspended::new();
-    let mut hosts = BTreeSet::new();
+    let mut hosts = BTreeSet::<&str>::new();
     let mut wildcard_bytes: usize = 0;
-    for (writer, routes) in writers {
+    for (writer, routes) in &writers {
         let new_hosts = routes.hosts.difference(&hosts).count();
         let inherited = wildcard_bytes.saturating_mul(new_hosts);
         let handed_on = routes
@@ -176,12 +182,29 @@ fn too_large_to_route(proxy: &ProxyView<'_>, gateway: &Proxy<'_>) -> Suspended {
             .bytes
             .saturating_add(inherited)
             .saturating_add(handed_on);
-        if let Some(writer) = writer.filter(|_| bytes > share) {
-            suspended.extend(suspension(writer, &routes.policies));
-        } else {
-            hosts.extend(routes.hosts);
-            wildcard_bytes = wildcard_bytes.saturating_add(routes.wildcard_bytes);
+        match writer {
+            Some(writer) if suspended.contains_key(writer) => {}
+            Some(writer) if bytes > share => {
+                suspended.extend(suspension(writer.clone(), &routes.policies));
+            }
+            _ => {
+                hosts.extend(routes.hosts.iter().copied());
+                wildcard_bytes = wildcard_bytes.saturating_add(routes.wildcard_bytes);
+            }
         }
     }
-    suspended
+    for (writer, routes) in &writers {
+        if let Some(writer) = writer
+            && let Some(suspension) = suspended.get_mut(writer)
+        {
+            let own = routes
+                .exact
+                .iter()
+                .filter(|(host, _)| !hosts.contains(host));
+            for &(host, route) in own.take(MAX_KEPT_HOSTS) {
+                let of_route = suspension.hosts.entry(route.into()).or_default();
+                of_route.insert(host.to_owned());
+            }
+        }
+    }
 }

@@ -122,7 +122,9 @@ impl Survey {
         for (payer, port) in ports {
             services.entry(payer).or_default().push(port);
         }
-        let services = Vec::from_iter(services);
+        // The services with few ports go first, so that large ones do not leave them unmeasured.
+        let mut services = Vec::from_iter(services);
+        services.sort_by_cached_key(|(payer, ports)| (payer.writer.clone(), ports.len()));
         let mut overdrawn = Vec::new();
         let mut of_all = 0;
         let mut within_shares = 0;

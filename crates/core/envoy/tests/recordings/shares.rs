@@ -245,7 +245,9 @@ fn a_gateway_leaves_out_the_routes_of_one_namespace() {
     add_gateway(&mut zone, 200);
     let xds = blaming(&zone, "edge.system", "MeshHTTPRoute \"team.system\"");
     let routes = xds[ROUTE].to_string();
-    assert!(routes.contains("h0.shop") && !routes.contains("h0.team"));
+    assert!(routes.contains("h0.shop") && routes.contains("_s200_"));
+    // The host stays without its backend, so no wildcard gets its requests.
+    assert!(routes.contains("h0.team") && !routes.contains("_s0_"));
 }
 
 #[test]
