@@ -65,15 +65,20 @@ impl Plan {
             rival["spec"][list][0]["default"]["mode"] = "Permissive".into();
             self.others.push(rival);
             self.has_permissive_policy = true;
+            // This is how an operator exempts inbounds from an identity's strict mTLS.
+            let is_exempt = |service: &str| servers.iter().any(|server| server.service == service);
+            for identity in &mut self.intents {
+                identity.probes.retain(|probe| !is_exempt(probe.service));
+            }
         }
         self.intents.push(intent);
     }
 
     /// Notes the flaws of a resource that relies on the certificates of clients.
     pub(super) fn needs_mtls(&self, intent: &mut Intent) {
-        let is_permissive = self.layout.mtls == Mtls::Permissive || self.has_permissive_policy;
-        let is_always_strict = self.layout.identified == Identified::Everybody;
+        let is_permissive =
+            self.layout.mtls == Mtls::Permissive && self.layout.identified != Identified::Everybody;
         intent.flaw_if(!self.layout.is_certified(), "no certificate");
-        intent.flaw_if(is_permissive && !is_always_strict, "permissive");
+        intent.flaw_if(is_permissive || self.has_permissive_policy, "permissive");
     }
 }

@@ -115,7 +115,9 @@ impl Plan {
         if self.dice.percent(50) {
             intent.spec()["from"] = from(json!({"kind": "Mesh"}), "Deny");
         } else {
-            let deny = [whole_domain(self.layout.domain_of(CLIENT))];
+            let mut deny =
+                Vec::from([CLIENT, WEB].map(|proxy| whole_domain(self.layout.domain_of(proxy))));
+            deny.dedup();
             intent.spec()["rules"] = json!([{"default": {"deny": deny}}]);
         }
         intent
