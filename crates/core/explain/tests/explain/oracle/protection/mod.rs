@@ -20,10 +20,10 @@ use super::{
     seeds,
     traffic::{Seen, Traffic},
 };
-use ikada_api_types::protection::Gap;
+use ikada_api_types::protection::{Gap, GapCause};
 use ikada_envoy::Memo;
 use ikada_world::World;
-use intents::{Intent, Plan};
+use intents::{Intent, MISSPELT_TARGET, Plan};
 use layout::{Caller, LIMITER, Layout, Listeners, PROXIES};
 use serde_json::Value;
 use services::Services;
@@ -32,6 +32,7 @@ use tempfile::TempDir;
 
 /// From this number of seeds on, each kind must have both held and failed with a finding.
 const SEEDS_FOR_EVERY_KIND: usize = 500;
+const KINDS: usize = 8;
 
 /// What has become of one protective resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,6 +73,16 @@ struct Run {
 
 fn arrives(seen: &Seen) -> bool {
     matches!(seen, Seen::Arrived { .. })
+}
+
+/// No alert fires for a resource that selects no proxy, so that finding counts only if it is true.
+fn finding_of<'g>(intent: &Intent, gaps: &'g [Gap]) -> Option<&'g Gap> {
+    let is_off_target = intent.flaws.contains(&MISSPELT_TARGET);
+    gaps.iter()
+        .filter(|gap| gap.resource.kind == intent.kind && gap.resource.name == intent.name)
+        .find(|gap| {
+            gap.cause != GapCause::SelectsNoProxy || is_off_target || intent.flaws.is_empty()
+        })
 }
 
 impl Run {
@@ -144,9 +155,7 @@ impl Run {
     }
 
     fn judge(&self, intent: &Intent, gaps: &[Gap]) -> Result<Outcome, Failure> {
-        let names_it =
-            |gap: &&Gap| gap.resource.kind == intent.kind && gap.resource.name == intent.name;
-        let finding = gaps.iter().find(names_it);
+        let finding = finding_of(intent, gaps);
         let own_answer = Seen::Stopped {
             status: intent.status,
             location: None,
@@ -177,6 +186,20 @@ impl Run {
         }
     }
 
+    /// A write must report the gap that it creates, whichever resource comes last.
+    fn judge_write(&self, world: &World, last: &Value, intent: &Intent) -> Option<Failure> {
+        let explainer = &self.control.explainer;
+        let before = self.control.delete(world, last);
+        // Admission itself warns about a policy that selects no proxy.
+        let is_told = intent.flaws.contains(&MISSPELT_TARGET)
+            || finding_of(intent, &explainer.protection_change(&before, world).gaps).is_some()
+            || finding_of(intent, &explainer.protection(&before, "default").gaps).is_some();
+        (!is_told).then(|| Failure {
+            cause: format!("{intent} loses its effect silently by a {}", last["type"]),
+            details: last.to_string(),
+        })
+    }
+
     fn examine(&mut self, plan: &Plan) -> Report {
         let mut report = Report::default();
         let (world, stored) = self.store(plan, &mut report);
@@ -199,7 +222,14 @@ impl Run {
         }
         for intent in stored {
             match self.judge(intent, &protection.gaps) {
-                Ok(outcome) => report.outcomes.push((intent.kind, outcome)),
+                Ok(outcome) => {
+                    report.outcomes.push((intent.kind, outcome));
+                    if outcome == Outcome::Reported {
+                        report
+                            .failures
+                            .extend(self.judge_write(&world, &plan.last, intent));
+                    }
+                }
                 Err(failure) => report.failures.push(failure),
             }
         }
@@ -271,6 +301,7 @@ fn run(seeds: &[u64]) {
         "the meshes stop everything"
     );
     if seeds.len() >= SEEDS_FOR_EVERY_KIND {
+        assert_eq!(counts.len(), KINDS, "a kind does not occur");
         for (kind, outcomes) in &counts {
             let is_varied =
                 outcomes.contains_key(&Outcome::Holds) && outcomes.contains_key(&Outcome::Reported);

@@ -1,6 +1,6 @@
 //! A MeshIdentity and a strict MeshTLS are written to stop plain text.
 
-use super::{Breadth, Intent, Plan};
+use super::{Breadth, Intent, MISSPELT_TARGET, Plan};
 use crate::oracle::{
     meshes::{self, CLIENT},
     protection::layout::{Caller, Identified, Mtls, WEB, app_of},
@@ -29,7 +29,7 @@ impl Plan {
                 intent.spec()["selector"] = json!({});
             }
             2 => {
-                intent.flaws.push("misspelt selector");
+                intent.flaws.push(MISSPELT_TARGET);
                 intent.spec()["selector"]["dataplane"]["matchLabels"] = json!({"app": "wbe"});
             }
             3 => {

@@ -1,6 +1,6 @@
 //! A local or global rate limit is written to stop the fifth request of a day.
 
-use super::{Breadth, Intent, Plan};
+use super::{Breadth, Intent, MISSPELT_TARGET, Plan};
 use crate::oracle::{
     meshes::CLIENT,
     protection::layout::{Caller, Identified, SITES},
@@ -89,7 +89,7 @@ impl Plan {
             let at = self.dice.below(SITES.len());
             let is_misspelt = self.dice.percent(12);
             let site = if is_misspelt { "lgoin" } else { SITES[at] };
-            intent.flaw_if(is_misspelt, "misspelt listener");
+            intent.flaw_if(is_misspelt, MISSPELT_TARGET);
             intent.spec()["targetRef"]["tags"] = json!({"site": site});
             intent.probes = vec![self.visit(SITES[at])];
             // Each host of a port has its own global limit, but all have the same local one.
@@ -157,7 +157,7 @@ impl Plan {
         let destination = self.dice.one(&["web", "web", "web", "wbe"]);
         intent.probes = self.probes(Caller::Client, &web);
         intent.needs_http(&web);
-        intent.flaw_if(destination != "web", "misspelt target");
+        intent.flaw_if(destination != "web", MISSPELT_TARGET);
         intent.set_legacy(json!({
             "sources": [{"match": {"kuma.io/service": "*"}}],
             "destinations": [{"match": {"kuma.io/service": destination}}],

@@ -13,6 +13,9 @@ use crate::oracle::meshes::{Dice, Probe};
 use serde_json::{Value, json};
 use std::fmt;
 
+/// The flaw of a resource that selects no proxy.
+pub const MISSPELT_TARGET: &str = "misspelt target";
+
 /// A protective resource, and what it was written to stop.
 pub struct Intent {
     pub kind: &'static str,
@@ -95,6 +98,8 @@ pub struct Plan {
     pub intents: Vec<Intent>,
     /// The policies that are written afterwards, and are not meant to stop anything.
     pub others: Vec<Value>,
+    /// The resource whose write is examined as if it had come last.
+    pub last: Value,
     dice: Dice,
     /// A MeshTLS makes some inbounds permissive.
     has_permissive_policy: bool,
@@ -108,6 +113,7 @@ impl Plan {
             layout,
             intents: Vec::new(),
             others: Vec::new(),
+            last: Value::Null,
             dice,
             has_permissive_policy: false,
             may_deny_limiter: false,
@@ -119,6 +125,10 @@ impl Plan {
         plan.maybe(35, Plan::rego);
         plan.maybe(50, Plan::limit);
         plan.maybe(8, Plan::remove_filter);
+        let mut candidates = plan.others.clone();
+        candidates.extend(plan.intents.iter().map(|intent| intent.resource.clone()));
+        candidates.push(json!({"type": "Dataplane", "name": WEB}));
+        plan.last = plan.dice.one(&candidates);
         plan
     }
 
@@ -137,7 +147,7 @@ impl Plan {
             8..=11 => (labelled(json!({"app": "web"})), false),
             12..=14 => (json!({"kind": "Dataplane", "name": WEB}), false),
             _ => {
-                intent.flaws.push("misspelt target");
+                intent.flaws.push(MISSPELT_TARGET);
                 (labelled(json!({"app": "wbe"})), false)
             }
         };
