@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 use writes::Writes;
 use zone::{Write, Zone};
 
-/// The rules are checked after this many allowed writes.
-const WRITES_PER_ROUND: usize = 8;
+/// The number of allowed writes of a seed.
+const WRITES: usize = 16;
 
 /// How often the writes of one kind were stored and rejected.
 #[derive(Default)]
@@ -64,18 +64,12 @@ impl Sequence<'_> {
         outcome
     }
 
-    fn run(&mut self, seed: u64, rounds: usize) -> Result<(), Breach> {
+    fn run(&mut self, seed: u64, period: usize) -> Result<(), Breach> {
         let mut writes = Writes::new(seed);
         self.zone.prepare(setup::tenants());
-        for round in 1..=rounds {
-            while self.allowed.len() < round * WRITES_PER_ROUND {
+        for count in (period..=WRITES).step_by(period) {
+            while self.allowed.len() < count {
                 let write = writes.random(&self.allowed);
-                self.attempt(write);
-            }
-            self.check()?;
-        }
-        if seed % 5 == 2 {
-            for write in writes.oversized() {
                 self.attempt(write);
             }
             self.check()?;
@@ -84,9 +78,9 @@ impl Sequence<'_> {
     }
 }
 
-/// Runs seeds from `IKADA_SEED` on. It lists those that fail by their cause, with the writes of the
-/// first.
-fn run(count: usize, rounds: usize) {
+/// Runs seeds from `IKADA_SEED` on, and checks the rules after each `period` of allowed writes. It
+/// lists the seeds that fail by their cause, with the writes of the first.
+fn run(count: usize, period: usize) {
     let mut tallies = BTreeMap::new();
     let mut failed: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     for seed in (ikada_testkit::seed()..).take(count) {
@@ -99,7 +93,7 @@ fn run(count: usize, rounds: usize) {
             worlds: Vec::new(),
             tallies: &mut tallies,
         };
-        let Err(Breach { harm, details }) = sequence.run(seed, rounds) else {
+        let Err(Breach { harm, details }) = sequence.run(seed, period) else {
             continue;
         };
         let last = sequence.allowed.last().unwrap();
@@ -125,13 +119,25 @@ fn run(count: usize, rounds: usize) {
 
 #[test]
 fn a_tenant_harms_no_other() {
-    run(Naming::ALL.len(), 2);
+    run(Naming::ALL.len(), 8);
 }
 
 #[test]
 #[ignore = "soak"]
 fn a_tenant_harms_no_other_in_thousands_of_writes() {
-    run(100, 4);
+    run(200, 1);
+}
+
+#[test]
+fn a_tenant_that_exceeds_the_budget_loses_only_its_own_service() {
+    let mut zone = setup::bystanders(Naming::Identity);
+    let baseline = Baseline::of(&zone.world);
+    zone.prepare(setup::tenants());
+    zone.prepare(Writes::new(ikada_testkit::seed()).oversized());
+    baseline.check(&zone.world).unwrap();
+    baseline.check_updates(&zone.world).unwrap();
+    let kept = ["_web_", "_api_"].map(|name| baseline.has_cluster(&zone.world, name).unwrap());
+    assert_ne!(kept[0], kept[1], "one of the two services must be left out");
 }
 
 #[test]

@@ -31,10 +31,11 @@ const BUDGET: Budget = Budget {
 };
 /// The bounds that the manual states for a tenant's services, by the names of Envoy's fields.
 const LEAST_SECONDS: [(&str, f64); 2] = [("interval", 1.0), ("noTrafficInterval", 10.0)];
-const MOST: [(&str, f64); 4] = [
+const MOST: [(&str, f64); 5] = [
     ("numRetries", 10.0),
     ("maxConnectAttempts", 10.0),
     ("minimumRingSize", 65_536.0),
+    ("maximumRingSize", 65_536.0),
     ("tableSize", 65_537.0),
 ];
 
@@ -332,17 +333,23 @@ impl Baseline {
         Ok(())
     }
 
+    /// Whether the bystanders' clients have a cluster whose name contains this text.
+    pub fn has_cluster(&self, world: &World, text: &str) -> Result<bool, Breach> {
+        for (client, _) in CALLS {
+            let mut keys = self.generate(world, client)?.into_keys();
+            if !keys.any(|(url, name)| url == type_urls::CLUSTER && name.contains(text)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// A service that a bystander starts now must reach the bystanders' clients.
     pub fn check_updates(&self, world: &World) -> Result<(), Breach> {
         let mut zone = Zone::new(world.clone());
         zone.prepare([Write::of_administrator(setup::machine("warehouse", 4))]);
-        for (client, _) in CALLS {
-            let configuration = self.generate(&zone.world, client)?;
-            let has_it = configuration
-                .keys()
-                .any(|(_, name)| name.contains("warehouse"));
-            require!(has_it, StopsUpdates, "{client} lacks a new service");
-        }
+        let has_it = self.has_cluster(&zone.world, "warehouse")?;
+        require!(has_it, StopsUpdates, "a client lacks a new service");
         Ok(())
     }
 }

@@ -11,7 +11,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
-const ATTEMPTS: &str = include_str!("attempts.yaml");
 /// These use every list and map of every policy.
 static EXAMPLES: LazyLock<Vec<Value>> = LazyLock::new(|| {
     let text = include_str!("../../../admission/tests/generated/examples.yaml");
@@ -79,6 +78,10 @@ impl Tenant {
     }
 }
 
+fn templates() -> Vec<&'static str> {
+    include_str!("attempts.yaml").split("---\n").collect()
+}
+
 pub struct Writes(StdRng);
 
 impl Writes {
@@ -131,15 +134,20 @@ impl Writes {
         text
     }
 
-    fn attempt(&mut self) -> Write {
-        let templates: Vec<&str> = ATTEMPTS.split("---\n").collect();
-        let template = self.one(&templates);
+    /// A resource from a template of `attempts.yaml`, and one of the tenants that try it.
+    fn fill(&mut self, template: &str) -> (Tenant, Value) {
         let mut resource = documents(&self.choose_parts(template)).remove(0);
         let by = resource.as_object_mut().unwrap().remove("by").unwrap();
         let tenants: Vec<Tenant> = serde_json::from_value(by).unwrap();
         let tenant = self.one(&tenants);
         let text = resource.to_string().replace("OWN", tenant.service());
-        self.named(tenant, serde_json::from_str(&text).unwrap())
+        (tenant, serde_json::from_str(&text).unwrap())
+    }
+
+    fn attempt(&mut self) -> Write {
+        let template = self.one(&templates());
+        let (tenant, resource) = self.fill(template);
+        self.named(tenant, resource)
     }
 
     /// An example as a policy for the tenant's own proxies, or for the clients of its service.
@@ -226,5 +234,20 @@ impl Writes {
         } else {
             [route, wide]
         }
+    }
+}
+
+/// A template that is rejected for a typing error would test nothing.
+#[test]
+fn each_attempt_has_a_valid_form() {
+    let mut writes = Writes::new(0);
+    for template in templates() {
+        let error = |_| {
+            let (_, mut resource) = writes.fill(template);
+            resource["name"] = "own".into();
+            ikada_model::decode::decode(kind_of(&resource), &resource).err()
+        };
+        let errors: Option<Vec<_>> = (0..8).map(error).collect();
+        assert_eq!(errors, None, "{template}");
     }
 }
