@@ -81,7 +81,7 @@ pub(super) fn of_identities(
         .collect()
 }
 
-fn is_made_permissive(inspection: &Inspection<'_, '_>, port: &Port<'_>) -> bool {
+pub(super) fn is_made_permissive(inspection: &Inspection<'_, '_>, port: &Port<'_>) -> bool {
     read::<Conf>(&inspection.merged(Kind::MeshTLS, port)).mode == Some(Mode::Permissive)
 }
 

@@ -232,6 +232,7 @@ impl Extent {
                         Some(Means::Permission) => {
                             change.before.is_some() && has_from_or_legacy(survey)
                         }
+                        Some(Means::Tls) => change.after.is_none(),
                         Some(Means::Identity) | None => true,
                         Some(_) => false,
                     };

@@ -160,7 +160,8 @@ pub(super) fn why_unmatched(
     } else if clients.renamed(&who).is_empty() {
         Some(Flaw::NoClient { field })
     } else {
-        Some(Flaw::ClientHasIdentity { field })
+        // Such a denial is harmless while something else denies the client, which each port tells.
+        (policy.kind() != Kind::MeshTrafficPermission).then_some(Flaw::ClientHasIdentity { field })
     }
 }
 

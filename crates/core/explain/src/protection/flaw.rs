@@ -5,6 +5,8 @@ use ikada_api_types::protection::GapCause;
 /// What a resource does on one port or proxy.
 pub(super) enum Outcome {
     Holds,
+    /// No call arrives there.
+    Unused,
     /// It does not apply there, which its writer may have meant. That is a gap only if it holds
     /// nowhere.
     Exempt(Flaw),
@@ -50,7 +52,7 @@ pub(super) enum Flaw {
     OddHeaderValue,
     #[error("it has no rate, so it limits nothing")]
     NoRate,
-    #[error("its rate limit service has no instance in the proxy's zone, so all requests pass")]
+    #[error("its rate limit service does not run in the proxy's zone, so all requests pass")]
     NoLimiter,
     #[error("its rate limit service denies the proxy's calls, so all requests pass")]
     LimiterDenies,
@@ -128,7 +130,10 @@ impl Flaw {
             Flaw::DenialOverridden { .. } => "Write it as `deny` in `rules`, which always wins.",
             Flaw::OddHeaderValue => "Remove those characters.",
             Flaw::NoRate => "Add a rate, or delete it.",
-            Flaw::NoLimiter => "Start the service, or correct backend.rateLimitService.url.",
+            Flaw::NoLimiter => {
+                "Start a sidecar with --rate-limit-service and a grpc inbound, or correct \
+                 backend.rateLimitService.url."
+            }
             Flaw::LimiterDenies => "Allow the proxy to call the rate limit service.",
             Flaw::OnlyLibraries => "Remove ignoreDecision, or add a module that uses it.",
             Flaw::SharedPackage => "Give each MeshOPA its own package.",

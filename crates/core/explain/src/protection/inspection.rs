@@ -237,11 +237,11 @@ impl Inspection<'_, '_> {
                 .configuration
                 .has_feature(mesh_global_rate_limit::FEATURE)
         {
-            return Ok(Vec::new());
+            return Ok(vec![Outcome::Unused]);
         }
         let keys: BTreeSet<&InboundKey> = subject.keys().collect();
         let ports = keys.into_iter().filter_map(|key| self.ports.get(key));
-        let mut all = Vec::new();
+        let mut all = vec![Outcome::Unused];
         for port in ports.take_while(|_| self.survey.has_time()) {
             match means {
                 Some(Means::Tls) => all.push(certificates::of_tls(self, policy, port)),
@@ -252,8 +252,9 @@ impl Inspection<'_, '_> {
                 Some(Means::Mesh | Means::Identity | Means::Passthrough) | None => {}
             }
         }
-        // No call reaches an application through this proxy.
-        if all.is_empty() {
+        // Zone listeners are not examined.
+        let dataplane = self.proxy.view::<Dataplane>();
+        if dataplane.is_some_and(|it| !it.networking.listeners.is_empty()) {
             all.push(Outcome::Holds);
         }
         Ok(all)
@@ -286,6 +287,12 @@ impl Inspection<'_, '_> {
             Outcome::Fails(Flaw::NotHttp)
         } else if selected.any(Port::is_http) {
             Outcome::Exempt(Flaw::NotHttp)
+        } else if port.inbound.is_some()
+            && self.proxy.kubernetes_uid().is_some()
+            && means(subject.policy.kind()) == Some(Means::Opa)
+        {
+            // A Service without appProtocol gives its Pods the protocol tcp.
+            Outcome::Fails(Flaw::NotHttp)
         } else {
             unless_wide(subject.policy, Flaw::NotHttp)
         }

@@ -7,15 +7,17 @@ use super::{
 };
 use ikada_api_types::explain::Verdict;
 use ikada_model::{
-    Dataplane, JsonExt, Kind, Resource, TargetRefKind,
+    Dataplane, GoDuration, JsonExt, Kind, Resource, TargetRefKind,
     kinds::{
         mesh_global_rate_limit::{self, Server},
         mesh_rate_limit::{self, Local, Rate},
+        rate_limit::RateLimit,
     },
 };
 use ikada_policy::{PolicySpec, matching::is_per_host, merge};
+use serde::Deserialize;
 use serde_json::Value;
-use std::{rc::Rc, sync::Arc};
+use std::{collections::BTreeSet, rc::Rc, sync::Arc};
 
 const HTTP_FILTER: &str = ".http.local_ratelimit.v3.LocalRateLimit";
 const TCP_FILTER: &str = ".network.local_ratelimit.v3.LocalRateLimit";
@@ -25,15 +27,20 @@ const GLOBAL_FILTER: &str = ".http.ratelimit.v3.RateLimit";
 pub(super) fn has_odd_value(policy: &Resource) -> bool {
     let is_odd = |value: &str| value.trim_ascii() != value || value.contains(['\r', '\n', '\0']);
     policy.kind() == Kind::MeshGlobalRateLimit
-        && confs(policy)
-            .filter_map(|conf| {
-                read::<mesh_global_rate_limit::Conf>(conf)
-                    .http?
-                    .ratelimit_on_request
-            })
-            .flatten()
-            .flat_map(|header| header.limits)
-            .any(|limit| is_odd(&limit.value))
+        && confs(policy).any(|conf| {
+            header_values(&read(conf))
+                .iter()
+                .any(|(_, value)| is_odd(value))
+        })
+}
+
+/// The names and values of the headers that have limits.
+fn header_values(conf: &mesh_global_rate_limit::Conf) -> BTreeSet<(&str, &str)> {
+    let lists = conf.http.iter().flat_map(|http| &http.ratelimit_on_request);
+    lists
+        .flatten()
+        .flat_map(|header| header.limits.iter().map(|it| (&*header.name, &*it.value)))
+        .collect()
 }
 
 /// What one policy, or all policies of a port together, say about one limit.
@@ -73,9 +80,8 @@ impl Limit {
 
     /// The outcome of a policy's limit, given the merged one and whether the port has the filter.
     fn outcome(&self, policy: &Resource, merged: &Limit, has_filter: bool) -> Outcome {
-        let scaled = |a: &Rate, b: &Rate| i128::from(a.num) * i128::from(b.interval.nanos());
         let rates = self.rate.as_ref().zip(merged.rate.as_ref());
-        if merged.is_off || rates.is_some_and(|(own, used)| scaled(used, own) > scaled(own, used)) {
+        if merged.is_off || rates.is_some_and(|(own, used)| is_looser(used, own)) {
             Outcome::Exempt(Flaw::Overridden)
         } else if has_filter {
             Outcome::Holds
@@ -122,16 +128,43 @@ fn forwards(host: &Value) -> bool {
     routes.any(|route| route.get("route").is_some())
 }
 
-/// Whether a port has the local limit on its routes: on the route for all clients of an inbound, or
-/// else on any route.
+/// Whether a token bucket lets no more pass than a rate.
+fn is_within(bucket: &Value, rate: Option<&Rate>) -> bool {
+    let interval = GoDuration::deserialize(&bucket["fillInterval"]);
+    interval.is_ok_and(|interval| {
+        let num = u32::try_from(bucket["tokensPerFill"].number()).unwrap_or(u32::MAX);
+        rate.is_none_or(|rate| !is_looser(&Rate { num, interval }, rate))
+    })
+}
+
+fn is_looser(rate: &Rate, other: &Rate) -> bool {
+    let scaled = |a: &Rate, b: &Rate| i128::from(a.num) * i128::from(b.interval.nanos());
+    scaled(rate, other) > scaled(other, rate)
+}
+
+/// The lowest rate that a policy sets for certain clients.
+fn rate_of_clients(policy: &Resource) -> Option<Rate> {
+    if let Some(legacy) = policy.view::<RateLimit>() {
+        return legacy.conf.successor().local?.http?.request_rate;
+    }
+    let rules = policy.view::<PolicySpec>()?.rules.iter();
+    rules
+        .filter(|rule| !rule.matches.is_empty())
+        .filter_map(|rule| Limit::of_requests(&rule.default)?.rate)
+        .reduce(|a, b| if is_looser(&a, &b) { b } else { a })
+}
+
+/// Whether a port has a local limit of at most this rate: on the route for all clients of an
+/// inbound, or else on any route.
 fn limits_requests(
     inspection: &Inspection<'_, '_>,
     port: &Port<'_>,
+    rate: Option<&Rate>,
     is_for_all: bool,
 ) -> Result<bool, Obstacle> {
     let is_limited = |route: &Value| {
         let mut configs = route["typedPerFilterConfig"].entries();
-        configs.any(|(_, config)| config.get("tokenBucket").is_some())
+        configs.any(|(_, config)| is_within(&config["tokenBucket"], rate))
     };
     let mut needs_limit = false;
     for chain in &port.chains {
@@ -164,8 +197,10 @@ pub(super) fn local(
             inspection.not_http(subject, port)
         } else if has_targets && port.why_open() == Some(Flaw::NoCertificate) {
             Outcome::Fails(Flaw::NoCertificate)
-        } else if limits_requests(inspection, port, false)? {
+        } else if limits_requests(inspection, port, rate_of_clients(policy).as_ref(), false)? {
             Outcome::Holds
+        } else if limits_requests(inspection, port, None, false)? {
+            Outcome::Exempt(Flaw::Overridden)
         } else {
             Outcome::Fails(Flaw::NoFilter)
         });
@@ -189,7 +224,8 @@ pub(super) fn local(
     if let Some(limit) = Limit::of_requests(&own).filter(|limit| !limit.is_off) {
         if port.is_http() {
             let merged = Limit::of_requests(&merged).unwrap_or_default();
-            all.push(limit.outcome(policy, &merged, limits_requests(inspection, port, true)?));
+            let has_filter = limits_requests(inspection, port, limit.rate.as_ref(), true)?;
+            all.push(limit.outcome(policy, &merged, has_filter));
         } else if of_connections.is_none() {
             all.push(inspection.not_http(subject, port));
         }
@@ -222,8 +258,12 @@ pub(super) fn global(
     }
     let merged: mesh_global_rate_limit::Conf = read(&merged(inspection, subject, port));
     let service = merged.service();
-    let own = Limit::global(read(&merge(&own)));
-    let outcome = own.outcome(policy, &Limit::global(merged), has_filter);
+    let own: mesh_global_rate_limit::Conf = read(&merge(&own));
+    // A stronger policy replaces the whole list.
+    if !header_values(&own).is_subset(&header_values(&merged)) {
+        return Ok(Outcome::Exempt(Flaw::Overridden));
+    }
+    let outcome = Limit::global(own).outcome(policy, &Limit::global(merged), has_filter);
     Ok(match (outcome, service.server()) {
         (Outcome::Holds, Some(Server::Mesh(name)))
             if service.limit_on_service_fail != Some(true) =>
@@ -261,6 +301,11 @@ fn why_uncounted(inspection: &Inspection<'_, '_>, service: &str) -> Option<Flaw>
         .inbound
         .iter()
         .find(|it| it.service() == Some(service))?;
+    let is_other_program = configuration.reported.is_some()
+        && !configuration.has_feature(mesh_global_rate_limit::FEATURE);
+    if is_other_program || inbound.protocol() != Some("grpc") {
+        return Some(Flaw::NoLimiter);
+    }
     let chains = configuration.chains(&key_of(dataplane, inbound));
     let is_allowed = chains
         .iter()

@@ -103,11 +103,11 @@ fn flaw_of_modules(
 fn adds_to_allow(module: &Module, own: &[Module]) -> bool {
     let source = module.source();
     let defines_allow =
-        |line: &str| line.trim_start().split([' ', '{', ':', '=']).next() == Some("allow");
+        |line: &str| line.trim_start().split([' ', '\t', '{', ':', '=']).next() == Some("allow");
     let mut deciding = own.iter().filter(|it| it.decides && !it.shadow);
     own.iter().all(|it| it.source() != source)
         && deciding.any(|it| package_of(it.source()) == package_of(source))
-        && source.lines().any(defines_allow)
+        && source.split(['\n', ';']).any(defines_allow)
 }
 
 fn compiles(modules: Vec<Module>) -> Result<bool, Obstacle> {

@@ -1,6 +1,7 @@
 //! Examines permissions, by asking the generated RBAC filters about the clients that they deny.
 
 use super::{
+    certificates::is_made_permissive,
     configuration::Chain,
     flaw::{Flaw, Outcome},
     inspection::{Inspection, Port, unless_wide},
@@ -21,7 +22,9 @@ pub(super) fn examine(
 ) -> Vec<Outcome> {
     let denials = targets(policy);
     match port.why_open() {
-        Some(Flaw::AcceptsPlainText) if denials.is_empty() => {
+        Some(Flaw::AcceptsPlainText)
+            if denials.is_empty() && is_made_permissive(inspection, port) =>
+        {
             return vec![unless_wide(policy, Flaw::AcceptsPlainText)];
         }
         Some(flaw) => return vec![Outcome::Fails(flaw)],

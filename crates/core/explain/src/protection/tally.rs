@@ -10,12 +10,14 @@ use super::{
 };
 use ikada_api_types::{batch::ResourceId, protection::Gap};
 use ikada_model::{
-    Key, Kind, Resource,
+    Dataplane, Key, Kind, Resource, Tags,
     kind::EgressRole,
     kinds::{external_service::ExternalService, mesh_identity::MeshIdentity},
     policy::target_ref::ProxyType,
 };
-use ikada_policy::{PolicySpec, identity::issues_certificates, select::tags_match, spec::tags_of};
+use ikada_policy::{
+    PolicySpec, identity::issues_certificates, legacy, select::tags_match, spec::tags_of,
+};
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
@@ -64,6 +66,7 @@ impl Tally {
                 record.holds = true;
                 return;
             }
+            Outcome::Unused => return,
             Outcome::Exempt(flaw) => (&mut record.exemptions, flaw),
             Outcome::Fails(flaw) => (&mut record.failures, flaw),
         };
@@ -178,28 +181,50 @@ impl Tally {
             match self.records.get(&resource.key) {
                 _ if !restricts(resource) || is_for_egress(survey, resource) => {}
                 Some(record) => add(&resource.key, &record.exemptions),
-                None if names_proxies(resource) => {
+                None => {
+                    let flaw = why_never_applied(survey, resource);
                     add(
                         &resource.key,
-                        &Places::from([(Flaw::SelectsNoProxy, Vec::new())]),
+                        &Places::from_iter(flaw.map(|it| (it, Vec::new()))),
                     );
                 }
-                None => {}
             }
         }
         all
     }
 }
 
-/// Whether a resource expects certain proxies to exist.
-fn names_proxies(resource: &Resource) -> bool {
+/// The flaw of a resource that applies to no proxy, if it expects certain proxies to exist.
+fn why_never_applied(survey: &Survey<'_>, resource: &Resource) -> Option<Flaw> {
     if let Some(identity) = resource.view::<MeshIdentity>() {
-        return identity.weight() > 0;
+        return (identity.weight() > 0).then_some(Flaw::SelectsNoProxy);
     }
-    let spec = resource.view::<PolicySpec>();
-    let types = spec.and_then(|spec| spec.target_ref.proxy_types.as_deref());
-    // A legacy policy may also be for a gateway's backends or for an ExternalService.
-    spec.is_some() && (!is_wide(resource) || types == Some(&[ProxyType::Gateway]))
+    if let Some(spec) = resource.view::<PolicySpec>() {
+        let is_for_gateways = spec.target_ref.proxy_types.as_deref() == Some(&[ProxyType::Gateway]);
+        return (is_for_gateways || !is_wide(resource)).then_some(Flaw::SelectsNoProxy);
+    }
+    let selectors: Vec<&Tags> = match resource.kind() {
+        Kind::OPAPolicy => legacy::sources(resource).collect(),
+        _ => legacy::destinations(resource).collect(),
+    };
+    let selects = |tags: &Tags| selectors.iter().any(|selector| tags_match(selector, tags));
+    let mut external = survey
+        .all(Kind::ExternalService)
+        .filter_map(|it| it.view::<ExternalService>());
+    if external.any(|service| selects(&service.tags)) {
+        return None;
+    }
+    let has_inbound = survey
+        .dataplanes()
+        .take_while(|_| survey.has_time())
+        .filter_map(|it| it.view::<Dataplane>())
+        .flat_map(|it| &it.networking.inbound)
+        .any(|inbound| selects(&inbound.tags));
+    if has_inbound {
+        Some(Flaw::Overridden)
+    } else {
+        (!is_wide(resource) && !survey.has_timed_out()).then_some(Flaw::SelectsNoProxy)
+    }
 }
 
 /// Whether a ZoneEgress applies a policy to an ExternalService.

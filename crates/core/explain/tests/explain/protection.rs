@@ -149,6 +149,14 @@ fn sound_resources_and_deliberate_exceptions_have_no_gaps() {
         &[on_backend(limit("off", json!({"disabled": true})))],
         &[],
     );
+    let by_tags = permission("by-tags", &[("cron", "Deny")]);
+    assert!(
+        write(
+            &with(&world, [by_tags, deny("apps/cron")]),
+            identity(json!({}))
+        )
+        .is_empty()
+    );
     let shadow = json!({"kuma.io/effect": "shadow"});
     expect(
         &world,
@@ -373,7 +381,7 @@ fn rego_modules_must_compile_and_keep_their_package() {
 fn a_global_limit_needs_a_rate_and_a_service_that_answers() {
     let global =
         |http: Value| on_backend(rule("MeshGlobalRateLimit", "limit", json!({"http": http})));
-    let limiter = sidecar("ratelimit-1", "ratelimit", 9);
+    let limiter = with_protocol(sidecar("ratelimit-1", "ratelimit", 9), json!("grpc"));
     let incomplete = [("limit", Incomplete)];
     expect(&open(), &[global(rate(5))], &incomplete);
     expect(
