@@ -276,6 +276,16 @@ def test_no_request_fails_while_a_proxy_leaves_the_catalogue_and_returns(mesh: M
     assert mesh.lazy.admin("/stats?filter=listener_removed").strip().endswith(": 0")
 
 
+def test_a_producers_health_check_starts_at_the_first_use(mesh: Mesh) -> None:
+    # The first round takes longer than a first connection may wait.
+    check = to("MeshHealthCheck", "blue", default={"http": {"path": "/hang"}})
+    check["labels"] = {"kuma.io/policy-role": "producer"}
+    check["spec"]["targetRef"] = {"kind": "Dataplane", "name": "lazy"}
+    with mesh.applied(check):
+        mesh.assert_first_calls(to_service("blue", get(), "200 blue answers"))
+        wait_until(lambda: "/hang" in mesh.lazy.admin("/config_dump"), "Envoy has the check")
+
+
 def test_changes_apply_when_the_rollout_ends(mesh: Mesh) -> None:
     warm = to_service("blue", get(), "200 blue answers", "x-changed: yes")
     cold = to_service("green", get(), "200 green answers", "x-changed: yes")

@@ -270,3 +270,45 @@ fn every_type_of_proxy_leaves_out_a_service_with_huge_endpoints() {
         assert!(has_cluster(&xds, WEB) && !has_cluster(&xds, 0), "{proxy}");
     }
 }
+
+#[test]
+fn the_route_of_a_namespace_leaves_other_services_to_their_traffic_routes() {
+    const SERVICES: [&str; 2] = ["api_team_svc_80", "db_shop_svc_80"];
+    let mut zone = Filler::default();
+    zone.put(&json!({"type": "Mesh", "name": "default"}));
+    let ports = |first: u32| {
+        Vec::from_iter((first..).zip(SERVICES).map(|(port, service)| {
+            json!({"port": port, "tags": {"kuma.io/service": service, "kuma.io/protocol": "http"}})
+        }))
+    };
+    let networking = json!({"address": "10.0.0.1", "inbound": ports(80), "outbound": ports(1)});
+    zone.put(&object(
+        "Dataplane",
+        "pod",
+        "shop",
+        json!({"networking": networking}),
+    ));
+    let any = json!({"kuma.io/service": "*"});
+    let rule = json!({"match": {"path": {"prefix": "/legacy"}}, "destination": any});
+    zone.put(&json!({
+        "type": "TrafficRoute",
+        "mesh": "default",
+        "name": "all",
+        "sources": [{"match": any}],
+        "destinations": [{"match": any}],
+        "conf": {"destination": any, "http": [rule]},
+    }));
+    let mut route = route(0, 1);
+    route["spec"]["to"][0]["targetRef"]["name"] = SERVICES[0].into();
+    for (role, expected) in [("producer", [false, true]), ("system", [false, false])] {
+        route["labels"][labels::POLICY_ROLE] = role.into();
+        zone.put(&route);
+        let resources = generate(&zone, "pod.shop", &Memo::default()).resources;
+        let view = config_view(&resources.unwrap()).unwrap();
+        let follows_traffic_route = [1, 2].map(|port| {
+            let listener = &view["xds"][LISTENER][format!("outbound:127.0.0.1:{port}")];
+            listener.to_string().contains("/legacy")
+        });
+        assert_eq!(follows_traffic_route, expected, "{role}");
+    }
+}
