@@ -123,7 +123,7 @@ def test_api_is_open(node, fault):
     fault.wait_until_reported()
     node.restart(API_SERVER_AUTHN_ANONYMOUS_ACCESS="read")
     fault.wait_until_cleared()
-    node.restart(API_SERVER_HTTP_INTERFACE="127.0.0.1", API_SERVER_AUTHN_ANONYMOUS_ACCESS="")
+    node.restart(API_SERVER_HTTP_INTERFACE="127.0.0.1", API_SERVER_AUTHN_ANONYMOUS_ACCESS="write")
 
 
 @row("clock-offset", fix="Synchronise both clocks")

@@ -210,7 +210,7 @@ mod tests {
                 && !config.cloud.aws_zone_proxies
                 && config.cloud.route53.is_some()
         );
-        let usual = load("", &[]).unwrap();
+        let usual = load("{}", &[]).unwrap();
         let open = load("dpServer: {authn: {dpProxy: {type: none}}}", &[]).unwrap();
         assert!(
             !config

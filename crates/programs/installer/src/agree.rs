@@ -247,10 +247,10 @@ mod tests {
                 .contains("* general.tlsCertFile: the cluster's certificate is self-signed")
         );
         assert!(
-            refusal(&cluster("").unwrap(), &certificate("other"))
+            refusal(&cluster("{}").unwrap(), &certificate("other"))
                 .contains("* dpServer.tlsCertFile")
         );
-        let mut encrypted = cluster("").unwrap();
+        let mut encrypted = cluster("{}").unwrap();
         encrypted.shared.insert(ENCRYPTION.to_owned(), json!("set"));
         assert!(refusal(&encrypted, "").contains("* store.encryption.keyFile"));
         std::fs::remove_file(&secret).unwrap();
