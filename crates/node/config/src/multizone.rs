@@ -234,7 +234,7 @@ mod tests {
                 .unwrap()
                 .requires_token
         };
-        assert!(!requires("{}", &[]));
+        assert!(!requires("", &[]));
         assert!(requires(
             "multizone: {global: {kds: {auth: {type: zoneToken}}}}",
             &[]
@@ -245,7 +245,7 @@ mod tests {
             &[]
         ));
         assert!(requires(
-            "{}",
+            "",
             &[("KMESH_MULTIZONE_GLOBAL_KDS_AUTH_TYPE", "cpToken")]
         ));
     }

@@ -132,6 +132,10 @@ impl ConfigFile {
     }
 
     pub fn text(&self) -> Result<String> {
+        // A node rejects a file without content.
+        if self.values == json!({}) {
+            return Ok("{}\n".to_owned());
+        }
         Ok(self
             .text
             .clone()
