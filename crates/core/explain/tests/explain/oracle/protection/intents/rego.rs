@@ -5,7 +5,7 @@ use crate::oracle::protection::layout::{Caller, WEB, policy};
 use serde_json::{Value, json};
 
 /// No other resource answers with this status.
-const STATUS: u16 = 451;
+const STATUS: u16 = 402;
 const PATH: &str = "/private/keys";
 /// A busy machine must not turn a decision into a failure.
 const TIMEOUT: &str = "30s";
