@@ -93,7 +93,8 @@ spec:
     - rego:
         inlineString: |
           package <mine|mine|admins>
-          allow := {"allowed": true, "headers": {<data.admins.key|json.marshal(data.admins)|"x-team">: "1"}}
+          found := <data.admins.key|json.marshal(data.admins)>
+          <allow := {"allowed": true, "headers": {found: "1"}}|allow := {"allowed": false, "http_status": 402} if contains(found, "key-of-the")>
     <||- rego: {secret: admins}>
 ---
 by: [Service, Mesh, Namespace]

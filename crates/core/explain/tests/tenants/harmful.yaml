@@ -45,7 +45,8 @@ spec:
   targetRef: {kind: Dataplane, name: web}
   default:
     appendPolicies:
+    - rego: {secret: admins}
     - rego:
         inlineString: |
           package mine
-          allow := {"allowed": true, "headers": {"key-of-the-administrator": "1"}}
+          allow := {"allowed": false, "http_status": 402} if contains(data.admins.key, "key-of-the")

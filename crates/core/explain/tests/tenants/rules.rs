@@ -310,6 +310,7 @@ impl Baseline {
     }
 
     /// `why` evaluates the tenant's modules beside the administrator's, and anybody may ask it.
+    /// A module that sees the key shows it, or denies with status 402.
     fn check_secret(&self, world: &World) -> Result<(), Breach> {
         if world
             .list(Kind::MeshOPA)
@@ -326,7 +327,7 @@ impl Baseline {
         };
         let answer = format!("{:?}", self.explainer.why(world, &question));
         require!(
-            !answer.contains("key-of-the-administrator"),
+            !answer.contains("key-of-the-administrator") && !answer.contains("status 402"),
             ReadsASecret,
             "{answer}"
         );
