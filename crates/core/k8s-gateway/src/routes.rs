@@ -148,7 +148,10 @@ impl<'a> Router<'a, '_> {
         // ReferenceGrants have decided on the backends.
         let owned = Owned::Where(&|_| true);
         if scope.is_for_others && route.namespace != self.input.zone.system_namespace {
-            let violations = reach::violations(Kind::MeshHTTPRoute, wanted.spec.value(), owned);
+            // The translation has doubled each `%` of a header, so none begins a command.
+            let literal: Value = serde_json::from_str(&wanted.spec.text().replace("%%", "_"))
+                .map_err(|error| unsupported(error.to_string()))?;
+            let violations = reach::violations(Kind::MeshHTTPRoute, &literal, owned);
             if let Some(violation) = violations.first() {
                 return Err(unsupported(violation.to_string()));
             }

@@ -409,14 +409,14 @@ fn plans_for_damaged_objects_settle() {
 fn a_route_for_the_proxies_of_others_has_the_limits_of_a_producer() {
     let service = "{group: '', kind: Service, name: web, namespace: shop}";
     let gateway = "{name: edge, namespace: infra}";
-    let environment = "filters: [{type: RequestHeaderModifier, \
-                       requestHeaderModifier: {set: [{name: x-a, value: '%ENVIRONMENT(A)%'}]}}]";
+    let retries = "filters: [{type: RequestHeaderModifier, \
+                   requestHeaderModifier: {set: [{name: x-envoy-max-retries, value: '999'}]}}]";
     let foreign = "backendRefs: [{name: db, namespace: bank, port: 80}]";
     for (namespace, parent, rule, expected) in [
-        ("shop", service, environment, "UnsupportedValue"),
-        ("shop", gateway, environment, "UnsupportedValue"),
+        ("shop", service, retries, "UnsupportedValue"),
+        ("shop", gateway, retries, "UnsupportedValue"),
         ("shop", service, foreign, "RefNotPermitted"),
-        ("front", service, environment, "Accepted"),
+        ("front", service, retries, "Accepted"),
         ("front", service, foreign, "BackendNotFound"),
     ] {
         let spec = format!("{{parentRefs: [{parent}], rules: [{{{rule}}}]}}");
