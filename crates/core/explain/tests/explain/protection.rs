@@ -6,7 +6,7 @@ use ikada_controllers::{ServiceOptions, settle};
 use ikada_explain::Explainer;
 use ikada_world::World;
 use serde_json::{Value, json};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 fn causes(gaps: &[Gap]) -> Vec<(&str, GapCause)> {
     let mut all = Vec::from_iter(gaps.iter().map(|gap| (&*gap.resource.name, gap.cause)));
@@ -106,7 +106,8 @@ fn rate(num: u32) -> Value {
 }
 
 fn limit(name: &str, http: Value) -> Value {
-    rule("MeshRateLimit", name, json!({"local": {"http": http}}))
+    let policy = rule("MeshRateLimit", name, json!({"local": {"http": http}}));
+    edited(policy, "/spec", "targetRef", json!({"kind": "Dataplane"}))
 }
 
 fn with_protocol(proxy: Value, protocol: Value) -> Value {
@@ -285,7 +286,8 @@ fn a_denial_must_match_a_client_and_reach_it() {
     let world = open();
     expect(&world, &[deny("default/corn")], &[("deny", MatchesNothing)]);
     expect(&world, &[deny("partner/cron")], &[("deny", MatchesNothing)]);
-    let bundle = json!({"type": "Pem", "pem": {"value": "CA"}});
+    let ca = ikada_pki::identity_ca("partner", SystemTime::now()).unwrap();
+    let bundle = json!({"type": "Pem", "pem": {"value": ca.cert_pem}});
     let trust = json!({"trustDomain": "partner", "caBundles": [bundle]});
     expect(
         &world,
