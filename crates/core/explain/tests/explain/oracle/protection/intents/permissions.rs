@@ -1,6 +1,6 @@
 //! A MeshTrafficPermission is written to stop one client, one path, or everybody.
 
-use super::{Breadth, Intent, Plan};
+use super::{Breadth, Intent, MISSPELT_TARGET, Plan};
 use crate::oracle::{
     meshes::{CLIENT, GATEWAY, TRUST_DOMAIN},
     protection::layout::{Caller, Identified, SITES, WEB, app_of, policy},
@@ -123,11 +123,17 @@ impl Plan {
         intent
     }
 
-    fn close_gateway(&self) -> Intent {
+    fn close_gateway(&mut self) -> Intent {
         let mut intent = Intent::new(KIND, "deny-visitors", Some(403));
         intent.probes = self.visits();
         intent.flaws.push("only a gateway");
-        intent.spec()["targetRef"] = json!({"kind": "Dataplane", "labels": {"app": "edge"}});
+        intent.spec()["targetRef"] = if self.dice.percent(30) {
+            // The kind Dataplane never selects a builtin gateway.
+            intent.flaws.push(MISSPELT_TARGET);
+            json!({"kind": "Dataplane", "labels": {"app": "edge"}})
+        } else {
+            json!({"kind": "MeshSubset", "tags": {"kuma.io/service": "edge"}})
+        };
         intent.spec()["from"] = from(json!({"kind": "Mesh"}), "Deny");
         intent
     }
