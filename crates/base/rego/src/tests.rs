@@ -129,6 +129,15 @@ fn modules_of_both_versions_decide_together() {
 }
 
 #[test]
+fn a_denial_with_an_invalid_answer_still_denies() {
+    for part in ["http_status := 451", "headers.a := input.parsed_query.q[0]"] {
+        let module = format!("package p\nallow.allowed := false\nallow.{part}");
+        let denial = decide(&[module.as_str()], get("/?q=a%0d%0ab", &[])).unwrap();
+        assert_eq!((denial.allowed, denial.status), (false, 403), "{part}");
+    }
+}
+
+#[test]
 fn an_object_sets_the_status_and_the_headers() {
     let whole = r#"package p
 allow := {"allowed": false, "http_status": 401, "headers": {"WWW-Authenticate": "Bearer"}, "body": input.parsed_query.q[0]}"#;
