@@ -162,9 +162,7 @@ function WithoutEffect({ mesh }: { mesh: string }) {
           <>
             <Table
               label="Policies without effect"
-              rows={items
-                .toSorted((a, b) => urgency(b.effect) - urgency(a.effect))
-                .slice(0, shown)}
+              rows={items.toSorted((a, b) => urgency(b.effect) - urgency(a.effect)).slice(0, shown)}
               rowKey={({ policy }) => `${policy.type} ${policy.name}`}
               columns={[
                 {
