@@ -68,10 +68,32 @@ pub(super) struct Clients<'w> {
 
 impl<'w> Clients<'w> {
     pub(super) fn of(survey: &Survey<'w>) -> Self {
-        let mut clients = Clients::default();
-        let mut classes = HashSet::new();
         let only = survey.only_clients.clone();
         let proxies = only.unwrap_or_else(|| survey.dataplanes().collect());
+        Clients::among(survey, proxies)
+    }
+
+    /// If a survey has only new proxies as clients, a few others that `who` may include. They are
+    /// the instances of the service that it names, or else the first of the mesh.
+    pub(super) fn outside_of(survey: &Survey<'w>, who: &Who) -> Self {
+        if survey.only_clients.is_none() {
+            return Clients::default();
+        }
+        let prefix = format!("{SPIFFE}{}/", survey.name());
+        let mut names = who.texts().iter();
+        let proxies = match names.find_map(|name| name.strip_prefix(prefix.as_str())) {
+            Some(service) if !service.is_empty() => {
+                let instances = survey.world.dataplanes_of_service(survey.name(), service);
+                instances.take(SAMPLE).collect()
+            }
+            _ => survey.dataplanes().take(SAMPLE).collect(),
+        };
+        Clients::among(survey, proxies)
+    }
+
+    fn among(survey: &Survey<'w>, proxies: Vec<&'w Arc<Resource>>) -> Self {
+        let mut clients = Clients::default();
+        let mut classes = HashSet::new();
         let has_identities = survey.has(Kind::MeshIdentity);
         for proxy in proxies.into_iter().take_while(|_| survey.has_time()) {
             if !classes.insert(survey.class(proxy)) {

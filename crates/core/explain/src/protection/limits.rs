@@ -48,6 +48,7 @@ fn header_values(conf: &mesh_global_rate_limit::Conf) -> BTreeSet<(&str, &str)> 
 struct Limit {
     is_off: bool,
     rate: Option<Rate>,
+    has_header_rates: bool,
 }
 
 impl Limit {
@@ -61,6 +62,7 @@ impl Limit {
         Limit::local(conf).http.map(|http| Limit {
             is_off: http.disabled == Some(true),
             rate: http.request_rate,
+            has_header_rates: false,
         })
     }
 
@@ -68,14 +70,21 @@ impl Limit {
         Limit::local(conf).tcp.map(|tcp| Limit {
             is_off: tcp.disabled == Some(true),
             rate: tcp.connection_rate,
+            has_header_rates: false,
         })
     }
 
     fn global(conf: mesh_global_rate_limit::Conf) -> Limit {
+        let has_header_rates = !header_values(&conf).is_empty();
         Limit {
+            has_header_rates,
             is_off: is_switched_off(&conf),
             rate: conf.http.and_then(|http| http.request_rate),
         }
+    }
+
+    fn has_rate(&self) -> bool {
+        self.rate.is_some() || self.has_header_rates
     }
 
     /// The outcome of a policy's limit, given the merged one and whether the port has the filter.
@@ -85,7 +94,7 @@ impl Limit {
             Outcome::Exempt(Flaw::Overridden)
         } else if has_filter {
             Outcome::Holds
-        } else if merged.rate.is_none() {
+        } else if !merged.has_rate() {
             unless_wide(policy, Flaw::NoRate)
         } else {
             Outcome::Fails(Flaw::NoFilter)
@@ -263,7 +272,9 @@ pub(super) fn global(
     if !header_values(&own).is_subset(&header_values(&merged)) {
         return Ok(Outcome::Exempt(Flaw::Overridden));
     }
-    let outcome = Limit::global(own).outcome(policy, &Limit::global(merged), has_filter);
+    let merged = Limit::global(merged);
+    // On a gateway, the filter may be there for other hosts alone.
+    let outcome = Limit::global(own).outcome(policy, &merged, has_filter && merged.has_rate());
     Ok(match (outcome, service.server()) {
         (Outcome::Holds, Some(Server::Mesh(name)))
             if service.limit_on_service_fail != Some(true) =>

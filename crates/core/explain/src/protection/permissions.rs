@@ -2,6 +2,7 @@
 
 use super::{
     certificates::is_made_permissive,
+    clients::Clients,
     configuration::Chain,
     flaw::{Flaw, Outcome},
     inspection::{Inspection, Port, unless_wide},
@@ -98,7 +99,9 @@ fn of_denial(
     if !survey.has(Kind::MeshIdentity) {
         return Outcome::Holds;
     }
+    let others = Clients::outside_of(survey, &denial.who);
     let mut renamed = survey.clients().renamed(&denial.who);
+    renamed.extend(others.renamed(&denial.who));
     if !renamed.is_empty() {
         renamed.extend(survey.clients().sample_for(chain));
     }

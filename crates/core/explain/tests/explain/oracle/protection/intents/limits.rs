@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 const LOCAL: &str = "MeshRateLimit";
 const GLOBAL: &str = "MeshGlobalRateLimit";
+const SHARED_PORT: &str = "another host has a limit";
 const ALLOWANCE: usize = 4;
 /// No mesh gets this many requests.
 const PLENTY: usize = 1000;
@@ -94,7 +95,7 @@ impl Plan {
             intent.probes = vec![self.visit(SITES[at])];
             // Each host of a port has its own global limit, but all have the same local one.
             if self.dice.percent(60) {
-                intent.flaw_if(kind == LOCAL, "another host has a limit");
+                intent.flaw_if(kind == LOCAL, SHARED_PORT);
                 let mut other = intent.resource.clone();
                 other["name"] = self.dice.one(&["a-host", "z-host"]).into();
                 other["spec"]["targetRef"]["tags"]["site"] = SITES[1 - at].into();
@@ -112,7 +113,8 @@ impl Plan {
         let mut http = per_day(ALLOWANCE);
         let mut replacement = None;
         match self.dice.below(14) {
-            0 => {
+            // A policy may leave its rate to another one of the same port.
+            0 if !intent.flaws.contains(&SHARED_PORT) => {
                 intent.flaws.push("no rate");
                 http = json!({"onRateLimit": {"status": 429}});
             }
