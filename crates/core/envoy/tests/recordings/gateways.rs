@@ -407,7 +407,12 @@ fn hosts_times_rules_are_within_the_budget() {
         "selectors": [{"match": {"kuma.io/service": "edge"}}],
         "conf": {"http": http},
     }));
-    let error = configured(&w).unwrap_err();
+    // Spending the default budget takes half a minute in a debug build.
+    let mut settings = Settings::default();
+    settings.budget.steps /= 8;
+    let Err(error) = generation(&w, &Memo::default(), &settings, false).resources else {
+        panic!("the gateway fits its budget");
+    };
     assert!(
         matches!(
             &error,
