@@ -180,11 +180,15 @@ impl Subject<'_> {
             &pod.meta.name
         };
         let legacy_name = format!("{name}_{}_svc", pod.meta.namespace);
-        let own = [
+        let mut own = vec![
             (labels::TAG_SERVICE, legacy_name.as_str()),
             (labels::TAG_PROTOCOL, "tcp"),
             (labels::TAG_INSTANCE, pod.meta.name.as_str()),
         ];
+        // Kuma makes this label a tag here, so policies may select by it.
+        if pod.meta.label(labels::MESH).is_some() {
+            own.push((labels::MESH, self.mesh));
+        }
         let state = if is_unready {
             State::NotReady
         } else {

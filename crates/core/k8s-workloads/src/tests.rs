@@ -480,6 +480,10 @@ fn a_recorded_cluster_gives_what_kuma_has_derived_from_it() {
             spec.get_mut("state")
                 .into_iter()
                 .for_each(|state| *state = "Unavailable".into());
+            // In Kuma a builtin gateway lacks this tag, and so escapes a denial of its namespace.
+            if spec["networking"]["gateway"]["type"] == "BUILTIN" {
+                spec["networking"]["gateway"]["tags"][labels::NAMESPACE] = kuma.namespace().into();
+            }
             assert_eq!(wanted.spec.parsed(), spec, "{}", kuma.key);
             recorded.push(kuma.key);
         }
