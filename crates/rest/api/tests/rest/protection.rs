@@ -133,7 +133,10 @@ async fn a_warning_names_nothing_that_the_writer_may_not_read() {
     for (answer, expected) in [
         (side_effect, "weakens a protection that you may not read"),
         (own, "its protection has a gap"),
-        (team.send("GET", &effect, Value::Null).await, "notHttp"),
+        (
+            team.send("GET", &effect, Value::Null).await,
+            "Access Denied",
+        ),
     ] {
         let text = format!("{answer:?}");
         assert!(
