@@ -154,6 +154,24 @@ def test_a_stream_and_a_slow_response_are_not_cut(mesh: Mesh) -> None:
         assert [apps.receive(events), apps.receive(poll)] == ["200 ok", "200 ok"]
 
 
+def test_a_half_closed_connection_outlasts_the_kernels_memory_of_its_redirection(
+    mesh: Mesh,
+) -> None:
+    def answer_late(_: str, stream: socket.socket) -> None:
+        request = stream.makefile("rb").read()
+        time.sleep(SLOW_SECONDS)
+        stream.sendall(request)
+
+    # The kernel's default is 60 s.
+    with mesh.client.network():
+        setting = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait")
+        setting.write_text(str(SLOW_SECONDS - 3))
+    with mesh.client.connect(HUB, apps.serve("late", answer_late)) as stream:
+        stream.sendall(b"report")
+        stream.shutdown(socket.SHUT_WR)
+        assert stream.recv(99) == b"report"
+
+
 def test_both_applications_learn_that_the_other_machine_is_dead(mesh: Mesh) -> None:
     outside = apps.serve("outside", apps.greet_and_echo)
     with mesh.connect("db") as service, mesh.client.connect(HUB, outside) as passthrough:

@@ -59,7 +59,7 @@ impl Resilience {
     }
 }
 
-/// The keepalive of a listener that accepts connections from other machines.
+/// The keepalive of a listener that accepts redirected connections, or those of other machines.
 pub(crate) fn client_probes(proxy: &ProxyView<'_>) -> Option<TcpKeepalive> {
     let metadata = proxy.context.metadata;
     // Without port reuse, Envoy rejects a listener whose socket options change, as they do when

@@ -138,6 +138,9 @@ impl Transparent {
                 vec![to(&name)],
             );
             outbound.listener.drain_type = Resilience::of(proxy).drain_type();
+            // The kernel forgets the redirection of a half-closed connection after a minute without
+            // a packet. The server's late answer would then never reach the application.
+            outbound.listener.tcp_keepalive = resilience::client_probes(proxy);
             set.add_listener(outbound);
             if self.inbound_port == 0 {
                 continue;

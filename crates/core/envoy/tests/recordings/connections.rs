@@ -84,6 +84,10 @@ fn a_proxy_probes_its_clients_only_if_it_asks_and_reuses_ports() {
         assert_eq!(count(&[RESILIENCE_FEATURE]), 0, "{proxy}");
         assert_eq!(count(&[REUSE_PORT]), 0, "{proxy}");
     }
+    let xds = of(&zone, "transparent", &[RESILIENCE_FEATURE, REUSE_PORT]);
+    let probing = probing_listeners(&xds);
+    let catches_outbound = |name: &&String| name.contains("outbound");
+    assert!(probing.iter().any(catches_outbound), "{probing:?}");
 }
 
 #[test]
