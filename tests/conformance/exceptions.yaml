@@ -48,6 +48,20 @@
   kuma: null
   ikada: {tcpKeepalive: {keepaliveProbes: 4, keepaliveTime: 10, keepaliveInterval: 5}}
 
+- name: zone-proxy-keepalive
+  reason: A cluster that leads through a zone proxy probes more often, so that a connection which the network has lost closes within seconds.
+  cases: ["*"]
+  paths: [upstreamConnectionOptions]
+  kuma: null
+  ikada: {tcpKeepalive: {keepaliveProbes: 3, keepaliveTime: 5, keepaliveInterval: 5}}
+
+- name: zone-proxy-pings
+  reason: Such a cluster also pings its HTTP/2 connections, because the kernel does not probe while a request is unacknowledged.
+  cases: ["*"]
+  paths: [http2ProtocolOptions/connectionKeepalive]
+  kuma: null
+  ikada: {interval: 5s, timeout: 5s}
+
 - name: ads-keepalive
   reason: Envoy sends HTTP/2 pings to the control plane, so that it leaves a node that has lost power within 30 seconds.
   cases: [bootstrap/*, live/*/bootstrap-*]

@@ -7,7 +7,7 @@ use crate::{
         Destination,
         assignments::{Made, endpoints},
         external::{self, Caller},
-        failover,
+        failover::Paths,
         renewal::renew_connections,
         traits::{Peer, Traits},
     },
@@ -199,9 +199,9 @@ fn in_mesh(
         // not look at the option.
         item.speak(HttpVersion::Two);
     }
-    if traits.has_way_around {
-        failover::watch(&mut item);
-    } else if said.client.resilience.skips_instances && !traits.is_external {
+    let paths = traits.paths();
+    paths.protect(&mut item);
+    if paths != Paths::Several && said.client.resilience.skips_instances && !traits.is_external {
         resilience::eject_instances(&mut item);
     }
     if let Some(peer) = &traits.peer {

@@ -37,17 +37,47 @@ pub(crate) const FAILURES: u32 = 3;
 /// before it listens.
 const FIRST_PAUSE: i64 = 10;
 
+/// How the paths to a destination depend on zone proxies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Paths {
+    /// No path leads through a zone proxy.
+    Direct,
+    /// The only path does. A new connection is still a way around one that the network has lost.
+    Single,
+    /// One path does, and there is another.
+    Several,
+}
+
+impl Paths {
+    fn of(zone_proxies: usize, has_other_path: bool) -> Paths {
+        match zone_proxies {
+            0 => Paths::Direct,
+            1 if !has_other_path => Paths::Single,
+            _ => Paths::Several,
+        }
+    }
+
+    /// Has a cluster notice dead connections, and leave a zone proxy if it has another path.
+    pub(crate) fn protect(self, item: &mut ClusterItem) {
+        match self {
+            Paths::Direct => {}
+            Paths::Single => probe(item),
+            Paths::Several => watch(item),
+        }
+    }
+}
+
 impl Destination {
-    /// One way to it leads through a zone proxy, and there is another way.
-    pub(crate) fn has_way_around(&self, mesh_view: &MeshView<'_>) -> bool {
+    pub(crate) fn paths(&self, mesh_view: &MeshView<'_>) -> Paths {
         if let Some(zone) = self.bound_elsewhere(mesh_view) {
-            return gates::zone_ingresses(mesh_view, zone).len() > 1;
+            return Paths::of(gates::zone_ingresses(mesh_view, zone).len(), false);
         }
         if self.is_external(mesh_view) {
-            return self.mesh_egresses(mesh_view).map_or_else(
+            let egresses = self.mesh_egresses(mesh_view).map_or_else(
                 || gates::egresses(mesh_view).len(),
                 |own| own.listeners.len(),
-            ) > 1;
+            );
+            return Paths::of(egresses, false);
         }
         match &self.target {
             Target::Resource { resource, .. } => {
@@ -58,7 +88,7 @@ impl Destination {
                     .iter()
                     .flat_map(|(r, _)| gates::ingresses(mesh_view, r.zone()))
                     .collect();
-                !gates.is_empty() && gates.len() + local.len() > 1
+                Paths::of(gates.len(), !local.is_empty())
             }
             Target::Legacy { .. } => {
                 let gates: BTreeSet<_> = gates::offers(mesh_view, self.label())
@@ -67,8 +97,10 @@ impl Destination {
                     .collect();
                 let egresses =
                     || gates::by_egress(mesh_view) && gates::egresses(mesh_view).len() > 1;
-                !gates.is_empty()
-                    && (gates.len() > 1 || egresses() || gates::lives_here(mesh_view, self.label()))
+                // A destination without a zone proxy must not read more, or it would depend on it.
+                let has_other_path =
+                    gates.len() == 1 && (egresses() || gates::lives_here(mesh_view, self.label()));
+                Paths::of(gates.len(), has_other_path)
             }
         }
     }
@@ -128,6 +160,11 @@ pub(crate) fn restore_panic_threshold(item: &mut ClusterItem) {
 /// Has a cluster of zone proxies notice dead connections and leave endpoints that do not answer.
 pub(crate) fn watch(item: &mut ClusterItem) {
     eject_unreachable(item);
+    probe(item);
+}
+
+/// Has a cluster close its dead connections within seconds.
+fn probe(item: &mut ClusterItem) {
     let tcp_keepalive = Some(TcpKeepalive {
         keepalive_probes: u32v(FAILURES),
         keepalive_time: u32v(PROBE),

@@ -1,7 +1,7 @@
 //! All that a sidecar's cluster depends on in the rest of the mesh. A node finds it in the `World`.
 //! `ikada-dp` has no such `World`, and takes it from an [`Excerpt`] of the catalogue.
 
-use super::{Destination, renewal};
+use super::{Destination, failover::Paths, renewal};
 use crate::{
     view::MeshView,
     wire::{resources::Protocol, tls::Servers},
@@ -16,9 +16,12 @@ pub(crate) struct Traits {
     /// See [`Destination::is_external`].
     #[prost(bool, tag = "1")]
     pub(crate) is_external: bool,
-    /// See [`Destination::has_way_around`].
+    /// See [`Paths::Several`].
     #[prost(bool, tag = "2")]
-    pub(crate) has_way_around: bool,
+    has_several_paths: bool,
+    /// See [`Paths::Single`].
+    #[prost(bool, tag = "6")]
+    has_single_path: bool,
     /// See [`Destination::is_only_in_other_zones`].
     #[prost(bool, tag = "3")]
     pub(crate) is_only_in_other_zones: bool,
@@ -28,6 +31,18 @@ pub(crate) struct Traits {
     /// It is `None` if clients speak plain text.
     #[prost(message, optional, tag = "5")]
     pub(crate) peer: Option<Peer>,
+}
+
+impl Traits {
+    pub(crate) fn paths(&self) -> Paths {
+        if self.has_several_paths {
+            Paths::Several
+        } else if self.has_single_path {
+            Paths::Single
+        } else {
+            Paths::Direct
+        }
+    }
 }
 
 /// The other end of an mTLS connection.
@@ -88,9 +103,11 @@ impl Destination {
                 .cloned()
                 .unwrap_or_default();
         }
+        let paths = self.paths(mesh_view);
         Traits {
             is_external: self.is_external(mesh_view),
-            has_way_around: self.has_way_around(mesh_view),
+            has_several_paths: paths == Paths::Several,
+            has_single_path: paths == Paths::Single,
             is_only_in_other_zones: self.is_only_in_other_zones(mesh_view),
             renews_connections: renewal::is_needed(mesh_view, self),
             peer: self.uses_tls(mesh_view).then(|| Peer::of(mesh_view, self)),

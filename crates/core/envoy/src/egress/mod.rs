@@ -11,7 +11,8 @@ use crate::{
         Destination,
         endpoints::{self, Localities},
         external::{Server, egress_cluster},
-        failover, gates,
+        failover::Paths,
+        gates,
         resource::{is_called_here, ports, resource_form},
     },
     memo::ByPtr,
@@ -108,9 +109,13 @@ fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
             .collect();
         endpoints::add_gate(&mut localities, proxy, *gate, &tags, offer.instances);
     }
-    if offers.windows(2).any(|pair| pair[0].0 != pair[1].0) {
-        failover::watch(&mut cluster);
-    }
+    let has_several = offers.windows(2).any(|pair| pair[0].0 != pair[1].0);
+    let paths = if has_several {
+        Paths::Several
+    } else {
+        Paths::Single
+    };
+    paths.protect(&mut cluster);
     let endpoints = policies::edit_service(
         proxy,
         service,

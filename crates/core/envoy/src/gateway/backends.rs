@@ -12,7 +12,7 @@ use crate::{
     destination::{
         Destination, Target,
         external::{Caller, direct_cluster},
-        failover, legacy_name, renewal,
+        legacy_name, renewal,
         spread::Spread,
     },
     memo::{ByPtr, Remembered, inputs::Trace},
@@ -391,9 +391,7 @@ fn in_mesh(
 ) -> ClusterItem {
     let mut item = clusters::eds(&destination.cluster);
     speak_from_edge(&mut item, protocol);
-    if destination.has_way_around(proxy) {
-        failover::watch(&mut item);
-    }
+    destination.paths(proxy).protect(&mut item);
     if proxy.mtls().is_some() && destination.other_mesh(proxy).is_none()
         || destination.uses_tls(proxy)
     {

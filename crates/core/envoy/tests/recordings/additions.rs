@@ -165,6 +165,23 @@ fn a_patch_displaces_only_the_additions_that_it_contests() {
 }
 
 #[test]
+fn connections_to_the_only_ingress_are_probed_and_it_is_never_ejected() {
+    let mut w = east();
+    let to_north = json!({"kind": "MeshService", "labels": {"kuma.io/zone": "north"}, "port": 80});
+    let networking = json!({
+        "address": "10.0.0.2",
+        "inbound": [{"port": 80, "tags": {"kuma.io/service": "shop"}}],
+        "outbound": [{"port": 1001, "backendRef": to_north}],
+    });
+    w.put_in_zone(
+        &json!({"type": "Dataplane", "mesh": "default", "name": "shop", "networking": networking}),
+        "east",
+    );
+    let cluster = &accepted(&w, "shop")[CLUSTER]["default_web__north_msvc_80"];
+    assert_eq!(additions(cluster), [true, false, false, true, true]);
+}
+
+#[test]
 fn a_template_displaces_them_too() {
     let mut w = east();
     let modification =
