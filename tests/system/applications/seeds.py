@@ -179,10 +179,17 @@ class Call:
         )
         differences = unlisted(situation)
         former = service.inbound_before_reload
-        if differences and former and not unlisted(replace(situation, inbound=former)):
-            tolerate(Difference.RELOAD)
-            return []
-        return differences
+        if not differences or not former:
+            return differences
+        situations = [replace(situation, inbound=former)]
+        if self.direct.step is Step.CRASH and former != service.inbound:
+            # The first attempts can pass one Envoy, and a retry can then be rejected by the other.
+            found = {fact: value for fact, value in situation.found.items() if fact != "calls"}
+            situations += [replace(one, found=found) for one in (situation, *situations)]
+        if all(map(unlisted, situations)):
+            return differences
+        tolerate(Difference.RELOAD)
+        return []
 
     def fail(self, way: Way, problem: str) -> None:
         direct = self.direct
