@@ -18,7 +18,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::{
     config::core::v3::{
-        ApiVersion, GrpcService,
+        ApiVersion, GrpcService, HeaderValue,
         grpc_service::{EnvoyGrpc, TargetSpecifier},
     },
     extensions::filters::http::ext_authz::v3::{BufferSettings, ExtAuthz, ext_authz::Services},
@@ -27,7 +27,8 @@ use envoy_types::pb::envoy::{
 use ikada_model::{
     Kind, Resource, hidden,
     kinds::mesh_opa::{
-        Conf, DEFAULT_TIMEOUT, FEATURE, MAX_BODY_BYTES, PATH, Policies, SOCKET, is_known_status,
+        Conf, DEFAULT_TIMEOUT, FEATURE, MAX_BODY_BYTES, MAX_BODY_HEADER, PATH, Policies, SOCKET,
+        is_known_status,
     },
 };
 use ikada_policy::{PolicySpec, TypedMatch, budget, legacy::for_proxy};
@@ -75,6 +76,15 @@ fn filter(proxy: &ProxyView<'_>, combined: &Policies) -> Option<ExtAuthz> {
     let has_evaluator = proxy.context.metadata.has_feature(FEATURE);
     let auth = combined.auth_config();
     let body = auth.request_body.clone().unwrap_or_default();
+    let max_body = body
+        .max_size
+        .filter(|size| *size > 0)
+        .map(|size| size.min(MAX_BODY_BYTES));
+    let max_body_header = max_body.map(|size| HeaderValue {
+        key: MAX_BODY_HEADER.to_owned(),
+        value: size.to_string(),
+        ..Default::default()
+    });
     let target = EnvoyGrpc {
         cluster_name: CLUSTER.to_owned(),
         ..Default::default()
@@ -88,6 +98,7 @@ fn filter(proxy: &ProxyView<'_>, combined: &Policies) -> Option<ExtAuthz> {
         services: Some(Services::GrpcService(GrpcService {
             target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
             timeout,
+            initial_metadata: max_body_header.into_iter().collect(),
             ..Default::default()
         })),
         transport_api_version: ApiVersion::V3 as i32,
@@ -98,14 +109,11 @@ fn filter(proxy: &ProxyView<'_>, combined: &Policies) -> Option<ExtAuthz> {
             .map(|status| HttpStatus {
                 code: status as i32,
             }),
-        with_request_body: body
-            .max_size
-            .filter(|size| *size > 0)
-            .map(|size| BufferSettings {
-                max_request_bytes: size.min(MAX_BODY_BYTES),
-                allow_partial_message: true,
-                pack_as_bytes: body.send_raw_body == Some(true),
-            }),
+        with_request_body: max_body.map(|size| BufferSettings {
+            max_request_bytes: size,
+            allow_partial_message: true,
+            pack_as_bytes: body.send_raw_body == Some(true),
+        }),
         ..Default::default()
     })
 }

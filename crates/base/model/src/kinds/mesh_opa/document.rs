@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// The feature flag of a proxy that has an evaluator.
 pub const FEATURE: &str = "feature-opa-via-ikada-dp";
+/// The gRPC metadata in which Envoy tells the evaluator the most bytes of a body that it sends.
+pub const MAX_BODY_HEADER: &str = "x-ikada-max-body";
 /// The path of the document in the proxy's dynamic configuration.
 pub const PATH: &str = "/opa";
 /// The evaluator's socket in the proxy's work directory.
