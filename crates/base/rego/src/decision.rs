@@ -1,9 +1,10 @@
 //! What modules say about a request.
 
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// The answer to a request, with the fields of a result of OPA's Envoy plugin.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
     /// The request passes.
     pub allowed: bool,
@@ -23,6 +24,8 @@ pub struct Decision {
     pub query: Vec<(String, String)>,
     /// `query_parameters_to_remove`.
     pub query_to_remove: Vec<String>,
+    /// The fields of `dynamic_metadata`, each with its value as JSON text.
+    pub metadata: Vec<(String, String)>,
 }
 
 impl Decision {
@@ -40,6 +43,7 @@ impl Decision {
         self.response_headers.extend(other.response_headers);
         self.query.extend(other.query);
         self.query_to_remove.extend(other.query_to_remove);
+        self.metadata.extend(other.metadata);
     }
 
     /// Adds the edits of a later program, except for the headers and parameters that this decision
@@ -51,6 +55,8 @@ impl Decision {
         let is_free = untouched_by(&self.query, &self.query_to_remove);
         other.query.retain(|(name, _)| is_free(name));
         other.query_to_remove.retain(|name| is_free(name));
+        let is_free = untouched_by(&self.metadata, &[]);
+        other.metadata.retain(|(name, _)| is_free(name));
         self.add(other);
     }
 }
@@ -105,7 +111,20 @@ mod result {
                 response_headers: headers(result, "response_headers_to_add")?,
                 query: pairs(result, "query_parameters_to_set")?,
                 query_to_remove: texts(result, "query_parameters_to_remove")?,
+                metadata: metadata(result)?,
             })
+        }
+    }
+
+    fn metadata(result: &Value) -> Result<Vec<(String, String)>, ResultError> {
+        let field = "dynamic_metadata";
+        let encoded = |(name, value): (&String, &Value)| (name.clone(), value.to_string());
+        match &result[field] {
+            Value::Null => Ok(Vec::new()),
+            Value::Object(fields) => Ok(fields.iter().map(encoded).collect()),
+            _ => Err(ResultError::NotAnObject {
+                field: field.to_owned(),
+            }),
         }
     }
 

@@ -1,8 +1,9 @@
 //! Compiles the Rego modules of OPA policies, and evaluates them for HTTP requests as OPA's Envoy
 //! plugin does.
 //!
-//! A [`Program`] turns the [`Input`] of a [`Request`] into a [`Decision`]. It needs a thread with
-//! [`STACK_BYTES`], which [`isolated`] provides.
+//! A [`Program`] turns the [`Input`] of a [`Request`] into a [`Decision`]. Nothing can stop it, so
+//! it runs only in a worker: a child process whose time and memory the kernel limits. A proxy keeps
+//! workers in its [`Programs`]. All others call [`compile`], [`check`] or [`decide`].
 
 mod decision;
 mod error;
@@ -11,24 +12,30 @@ mod evaluator;
 mod input;
 mod limits;
 mod programs;
+mod runner;
 #[cfg(all(test, feature = "evaluator"))]
 mod tests;
+mod trial;
+mod worker;
 
 pub use decision::Decision;
-pub use error::{DocumentError, EvaluationError, ResultError};
+pub use error::{DocumentError, EvaluationError, ResultError, WorkerError};
 #[cfg(feature = "evaluator")]
-pub use evaluator::Program;
-pub use input::{Input, Peer, Request};
-pub use limits::{IsolationError, MAX_MEMORY, MAX_TIME, Metered, STACK_BYTES, isolated};
+pub use evaluator::{Fault, Program, Rules};
+pub use input::{Input, Malformed, Peer, Request};
+pub use limits::{MAX_MEMORY, MAX_TIME, STACK_BYTES};
 pub use programs::Programs;
+pub use trial::{check, compile, decide};
+pub use worker::{Question, Suspension, suspend_workers};
 
-use ikada_model::kinds::mesh_opa::{Document, Module, package_of};
+use ikada_model::kinds::mesh_opa::{Module, package_of};
+use serde::{Deserialize, Serialize};
 
 /// Whether this build can compile modules.
 pub const HAS_EVALUATOR: bool = cfg!(feature = "evaluator");
 
 /// Why modules do not compile.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct CompileError {
     /// The position of the module at fault, if it is known.
@@ -65,25 +72,12 @@ fn name_of(module: &Module) -> String {
 }
 
 /// What a call of a function in a package that is not among the modules means.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OtherPackages {
     /// It is an error.
     Missing,
     /// Another policy may have the package.
     Assumed,
-}
-
-/// Compiles the modules that a proxy enforces, or those in shadow mode with the libraries. It is
-/// `None` if there is nothing to ask.
-///
-/// # Errors
-/// The control plane could not provide the modules, or one of them does not compile.
-pub fn compile(document: &Document, shadow: bool) -> Result<Option<Programs>, DocumentError> {
-    let programs = Programs::of(document, shadow);
-    match programs.as_ref().and_then(Programs::error) {
-        Some(error) => Err(error.clone()),
-        None => Ok(programs),
-    }
 }
 
 /// Compiled modules. This build has none.

@@ -1,56 +1,114 @@
-//! Asks all programs of a proxy. They share no data, so the modules of one cannot read, extend or
-//! break those of another. Nothing here depends on the evaluator.
+//! Asks all programs of a proxy. They share no data and no process, so the modules of one cannot
+//! read, extend or break those of another. Nothing here depends on the evaluator.
 
 use crate::{
-    Decision, DocumentError, EvaluationError, Input, MAX_TIME, OtherPackages, Program, ResultError,
+    Decision, DocumentError, EvaluationError, Question, ResultError, runner::Runner,
+    worker::CompileFailure,
 };
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use ikada_model::kinds::mesh_opa::{Document, Group, MAX_MODULES, Module};
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep_until};
+
+/// Programs are asked in order for this long, and the remaining ones then at once. Otherwise a slow
+/// program would keep a denial from arriving in time, and `onAgentFailure` may allow the request.
+const TIME_IN_ORDER: Duration = Duration::from_millis(100);
+
+type Outcome = Result<Decision, EvaluationError>;
+
+/// What is compiled for a group.
+pub(crate) fn modules_of(document: &Document, group: &Group) -> Result<Vec<Module>, DocumentError> {
+    let unavailable = |reason: &str| DocumentError::Unavailable {
+        reason: reason.to_owned(),
+    };
+    if let Some(error) = &group.error {
+        return Err(unavailable(error));
+    }
+    document
+        .modules_of(group)
+        .ok_or_else(|| unavailable("the document lacks a module that it refers to"))
+}
+
+pub(crate) fn document_error(failure: CompileFailure, modules: &[Module]) -> DocumentError {
+    match failure {
+        CompileFailure::Modules(error) => error.locate(modules),
+        CompileFailure::Worker(error) => DocumentError::Worker(error),
+    }
+}
+
+/// Removes from an error what a module in a Secret has computed.
+pub(crate) fn without_secrets(mut outcome: Outcome, modules: &[Module]) -> Outcome {
+    // The field can be the name of a header.
+    if let Err(EvaluationError::InvalidResult {
+        cause: ResultError::NotText { field },
+        ..
+    }) = &mut outcome
+        && modules.iter().any(|module| module.secret.is_some())
+    {
+        "each value".clone_into(field);
+    }
+    outcome
+}
+
+/// Combines what the programs say, from the weakest policy to the strongest. A denial counts even
+/// beside a failure.
+pub(crate) fn combine(outcomes: impl IntoIterator<Item = Outcome>) -> Outcome {
+    let mut all = Decision {
+        allowed: true,
+        ..Decision::denial(403)
+    };
+    let mut failure = None;
+    for outcome in outcomes {
+        match outcome {
+            Ok(decision) if decision.allowed => all.add_weaker(decision),
+            Ok(denial) => return Ok(denial),
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    failure.map_or(Ok(all), Err)
+}
+
+pub(crate) fn is_denial(outcome: &Outcome) -> bool {
+    outcome.as_ref().is_ok_and(|decision| !decision.allowed)
+}
 
 /// The program of one [`Group`].
 #[derive(Clone)]
 struct Part {
-    program: Program,
+    runner: Runner,
     policies: Arc<[String]>,
-    modules: Arc<[Module]>,
 }
 
 impl Part {
-    fn compile(document: &Document, group: &Group) -> Result<Part, DocumentError> {
-        let unavailable = |reason: &str| DocumentError::Unavailable {
-            reason: reason.to_owned(),
+    async fn compile(
+        document: &Document,
+        group: &Group,
+        previous: &[Part],
+    ) -> Result<Part, DocumentError> {
+        let modules = modules_of(document, group)?;
+        let mut known = previous.iter().map(|part| &part.runner);
+        let runner = match known.find(|runner| runner.modules() == modules) {
+            Some(runner) => runner.clone(),
+            None => Runner::compile(&modules, group.shadow)
+                .await
+                .map_err(|failure| document_error(failure, &modules))?,
         };
-        if let Some(error) = &group.error {
-            return Err(unavailable(error));
-        }
-        let modules = document
-            .modules_of(group)
-            .ok_or_else(|| unavailable("the document lacks a module that it refers to"))?;
-        let program = Program::new(&modules, OtherPackages::Missing)
-            .map_err(|error| error.locate(&modules))?;
         Ok(Part {
-            program,
+            runner,
             policies: group.policies.as_slice().into(),
-            modules: modules.into(),
         })
     }
 
-    fn decide(&mut self, input: &Input) -> Result<Decision, EvaluationError> {
-        let mut outcome = self.program.decide(input);
-        // The field can be the name of a header, which a module computes.
-        if let Err(EvaluationError::InvalidResult {
-            cause: ResultError::NotText { field },
-            ..
-        }) = &mut outcome
-            && self.modules.iter().any(|module| module.secret.is_some())
-        {
-            "each value".clone_into(field);
-        }
-        outcome
+    async fn decide(&self, question: &Question) -> Outcome {
+        without_secrets(self.runner.decide(question).await, self.runner.modules())
     }
 }
 
-/// The programs that a proxy enforces, or those in shadow mode. Each thread needs its own clone.
+/// The programs that a proxy enforces, or those in shadow mode, each in its own workers.
 #[derive(Clone, Default)]
 pub struct Programs {
     parts: Vec<Part>,
@@ -61,14 +119,25 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Compiles each group that can be compiled. It is `None` if there is nothing to ask.
-    pub fn of(document: &Document, shadow: bool) -> Option<Programs> {
+    /// Compiles each group that can be compiled, unless `previous` of the same mode has its
+    /// program. It is `None` if there is nothing to ask.
+    pub async fn of(
+        document: &Document,
+        shadow: bool,
+        previous: Option<&Programs>,
+    ) -> Option<Programs> {
         let groups = document.groups_of(shadow);
-        let mut all = Programs::default();
-        for group in &groups {
-            all.lacks_room |= group.lacks_room;
-            match Part::compile(document, group) {
+        let known = previous.map_or(&[][..], |previous| &previous.parts);
+        let compile = |at: usize| Part::compile(document, &groups[at], known);
+        let mut all = Programs {
+            lacks_room: groups.iter().any(|group| group.lacks_room),
+            ..Programs::default()
+        };
+        for part in join_all((0..groups.len()).map(compile)).await {
+            match part {
                 Ok(part) => all.parts.push(part),
+                // It is the one error after which another attempt is worthwhile.
+                Err(error @ DocumentError::Worker(_)) => all.error = Some(error),
                 Err(error) => all.error = all.error.or(Some(error)),
             }
         }
@@ -94,7 +163,8 @@ impl Programs {
         let has_successor = |old: &Part| {
             let is_updated =
                 !old.policies.is_empty() && old.policies.iter().all(|name| current.contains(name));
-            is_updated || self.parts.iter().any(|new| new.modules == old.modules)
+            let is_same = |new: &Part| new.runner.modules() == old.runner.modules();
+            is_updated || self.parts.iter().any(is_same)
         };
         let kept = Vec::from_iter(previous.parts.iter().filter(|old| !has_successor(old)));
         if kept.len() > MAX_MODULES {
@@ -110,27 +180,31 @@ impl Programs {
     ///
     /// # Errors
     /// No program has denied the request, and one is missing or has failed.
-    pub fn decide(&mut self, input: &Input) -> Result<Decision, EvaluationError> {
+    pub async fn decide(&self, question: &Question) -> Result<Decision, EvaluationError> {
         if self.lacks_room {
             return Ok(Decision::denial(403));
         }
-        let start = Instant::now();
-        let mut all = Decision {
-            allowed: true,
-            ..Decision::denial(403)
-        };
-        let mut failure = self.error.as_ref().map(|_| EvaluationError::NotCompiled);
-        for part in &mut self.parts {
-            // One program that uses all its time leaves the next one its own.
-            if start.elapsed() > 2 * MAX_TIME {
-                return Err(EvaluationError::Timeout);
-            }
-            match part.decide(input) {
-                Ok(decision) if decision.allowed => all.add_weaker(decision),
-                Ok(denial) => return Ok(denial),
-                Err(error) => failure = failure.or(Some(error)),
+        let end_of_order = Instant::now() + TIME_IN_ORDER;
+        let ask = |at: usize| async move { (at, self.parts[at].decide(question).await) };
+        let mut waiting = (0..self.parts.len()).map(ask);
+        let mut running = FuturesUnordered::from_iter(waiting.next());
+        let mut outcomes = BTreeMap::new();
+        while !running.is_empty() {
+            tokio::select! {
+                biased;
+                Some((at, outcome)) = running.next() => {
+                    if is_denial(&outcome) {
+                        return outcome;
+                    }
+                    outcomes.insert(at, outcome);
+                    running.extend(waiting.next());
+                }
+                () = sleep_until(end_of_order), if waiting.len() > 0 => {
+                    running.extend(&mut waiting);
+                }
             }
         }
-        failure.map_or(Ok(all), Err)
+        let missing = self.error.iter().map(|_| Err(EvaluationError::NotCompiled));
+        combine(missing.chain(outcomes.into_values()))
     }
 }

@@ -6,8 +6,12 @@ use ikada_model::{
     hidden::Position,
     kinds::mesh_opa::{Conf, MAX_MODULES, Policies},
 };
-use ikada_rego::{Decision, Programs, Request, isolated};
+use ikada_rego::{Decision, Programs, Request};
 use serde_json::{Value, json};
+use std::sync::LazyLock;
+use tokio::runtime::Runtime;
+
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
 
 const ALLOWS: &str = "package p\nallow := true";
 const DENIES: &str = "package p\nallow := false";
@@ -40,17 +44,17 @@ fn conf(modules: &[&str]) -> Value {
 
 fn compile(first: &[&str], second: &[&str]) -> Programs {
     let document = policies([("a", conf(first)), ("b", conf(second))]).document(|_| None);
-    isolated(move || Programs::of(&document, false))
-        .unwrap()
+    RUNTIME
+        .block_on(Programs::of(&document, false, None))
         .unwrap()
 }
 
-fn decide(mut programs: Programs) -> Option<Decision> {
+fn decide(programs: Programs) -> Option<Decision> {
     let request = Request {
         path: "/".to_owned(),
         ..Request::default()
     };
-    isolated(move || programs.decide(&request.into()).ok()).unwrap()
+    RUNTIME.block_on(programs.decide(&request.into())).ok()
 }
 
 fn allows_after(previous: &Programs, mut next: Programs) -> bool {

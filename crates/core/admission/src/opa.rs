@@ -1,15 +1,16 @@
 //! The Rego modules of a MeshOPA or an OPAPolicy must compile, also when they are in Secrets.
 
 use crate::AdmissionError;
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use ikada_model::{
-    Dataplane, Key, Kind, Resource, Violation,
+    Dataplane, JsonExt, Key, Kind, Resource, Violation,
     kinds::mesh_opa::{
-        AgentConfig, AgentConfigError, Conf, Document, FEATURE, MAX_MODULES, Module, Policies,
-        replaces,
+        AgentConfig, AgentConfigError, Conf, Document, FEATURE, MAX_MODULE_BYTES, MAX_MODULES,
+        Module, Policies, replaces,
     },
 };
 use ikada_policy::{legacy, selection};
-use ikada_rego::{OtherPackages, Program, isolated};
+use ikada_rego::OtherPackages;
 use ikada_shares::{Holder, Pool};
 use ikada_world::World;
 use std::collections::BTreeSet;
@@ -22,7 +23,7 @@ const MAX_TRIALS: usize = 8;
 /// The most pairs of a proxy and another policy that are matched for one write.
 const MAX_MATCHES: usize = 20_000;
 
-/// The writes that compile. They wait here, because [`isolated`] rejects what exceeds a share.
+/// The writes that compile. They wait here, because `ikada-rego` rejects what exceeds a share.
 static WRITES: Pool = Pool::with_share(16, 1);
 
 /// The modules of one policy that are compiled together, each with its field.
@@ -53,6 +54,34 @@ fn in_conf(kind: Kind, name: &str) -> String {
 
 fn secret<'w>(world: &'w World, mesh: &str, name: &str) -> Option<&'w Resource> {
     world.find(Kind::Secret, mesh, name).map(|secret| &**secret)
+}
+
+/// Why a Secret's module cannot be read. Editors and shells on Windows write such files.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum EncodingError {
+    #[error("the Secret {0:?} begins with a byte order mark: save the module as UTF-8 without one")]
+    ByteOrderMark(String),
+    #[error("the Secret {0:?} is in UTF-16 or UTF-32: save the module as UTF-8")]
+    Wide(String),
+    #[error("the Secret {0:?} is not in UTF-8, and may be in Latin-1: save the module as UTF-8")]
+    NotUtf8(String),
+}
+
+fn check_encoding(secret: &Resource) -> Result<(), EncodingError> {
+    let data = secret.spec.value()["data"].text();
+    // `Document::of` reports a Secret that is too large, or not in base64.
+    if data.len() > 2 * MAX_MODULE_BYTES {
+        return Ok(());
+    }
+    let name = secret.name().to_owned();
+    match BASE64.decode(data).unwrap_or_default().as_slice() {
+        [0xef, 0xbb, 0xbf, ..] => Err(EncodingError::ByteOrderMark(name)),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..] => {
+            Err(EncodingError::Wide(name))
+        }
+        bytes if str::from_utf8(bytes).is_err() => Err(EncodingError::NotUtf8(name)),
+        _ => Ok(()),
+    }
 }
 
 /// What must compile of a policy. A Secret that does not exist is left out, because it may be
@@ -96,6 +125,9 @@ fn trials_of<'w>(
         .enumerate()
         .filter(|(_, item)| !is_missing(item.rego.secret()))
     {
+        if let Some(secret) = item.rego.secret().and_then(&find) {
+            check_encoding(secret).map_err(|why| Violation::new(field(kind, at), why))?;
+        }
         let alone = Document::of(
             kind,
             &Conf {
@@ -228,15 +260,6 @@ pub(crate) fn compile(trials: Vec<Trial>) -> Result<Vec<String>, Violation> {
         others,
     } in trials
     {
-        let work = move || {
-            Program::new(&modules, others).map(|program| {
-                program
-                    .lacking_allow()
-                    .into_iter()
-                    .map(str::to_owned)
-                    .collect::<Vec<_>>()
-            })
-        };
         let at = |module: Option<usize>| {
             fields
                 .get(module.unwrap_or_default())
@@ -244,7 +267,7 @@ pub(crate) fn compile(trials: Vec<Trial>) -> Result<Vec<String>, Violation> {
                 .unwrap_or_default()
         };
         lacking.extend(
-            isolated(work)
+            ikada_rego::compile(modules, others)
                 .map_err(|why| Violation::new(at(None), why))?
                 .map_err(|e| Violation::new(at(e.module), e.message))?,
         );
@@ -437,13 +460,9 @@ fn conflict<'a>(
     let is_reported = conf
         .secrets()
         .any(|name| secret(world, mesh, name).is_none());
-    let why = isolated(move || {
-        [false, true]
-            .into_iter()
-            .find_map(|shadow| ikada_rego::compile(&document, shadow).err())
-            .map(|error| error.to_string())
-    })
-    .unwrap_or_else(|error| Some(error.to_string()));
+    let why = [false, true]
+        .into_iter()
+        .find_map(|shadow| ikada_rego::check(&document, shadow).err());
     let names: Vec<String> = beside
         .map(|(other, _)| format!("{:?}", other.name()))
         .collect();
@@ -455,4 +474,38 @@ fn conflict<'a>(
     why.filter(|_| !is_reported).map(|why| {
         format!("some proxies cannot compile it{with}, so they keep their last policy: {why}")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ikada_model::Json;
+    use serde_json::json;
+
+    fn rejection(module: &[u8]) -> Option<String> {
+        let spec = Json::from_value(&json!({"data": BASE64.encode(module)}));
+        let secret = Resource::new(Key::new(Kind::Secret, "default", "gate"), spec);
+        let spec = json!({"default": {"appendPolicies": [{"rego": {"secret": "gate"}}]}});
+        let conf = Conf::of(Kind::MeshOPA, &spec).unwrap();
+        let compiled = trials_of(Kind::MeshOPA, &conf, |_| Some(&secret)).and_then(compile);
+        compiled.err().map(|violation| violation.message)
+    }
+
+    #[test]
+    fn a_secret_in_another_encoding_is_rejected_with_the_cause() {
+        let module = "package gate\n# café\nallow := true";
+        let marked = format!("\u{feff}{module}");
+        let latin1 = Vec::from_iter(module.chars().map(|c| c as u8));
+        let little = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+        let big = Vec::from_iter(module.encode_utf16().flat_map(u16::to_be_bytes));
+        assert_eq!(rejection(module.as_bytes()), None);
+        for (bytes, cause) in [
+            (marked.as_bytes(), "byte order mark"),
+            (&latin1, "Latin-1"),
+            (&little, "UTF-16"),
+            (&big, "UTF-16"),
+        ] {
+            assert!(rejection(bytes).unwrap().contains(cause), "{cause}");
+        }
+    }
 }

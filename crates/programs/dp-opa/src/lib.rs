@@ -1,16 +1,17 @@
 //! Answers Envoy's external authorization filter with the proxy's OPA policy.
 //!
 //! A request without a decision gets a gRPC error, for which Envoy applies `onAgentFailure`. The
-//! modules come from the dynamic configuration, which is polled only while it has some.
+//! relay of delta xDS hands over the modules. Without it they come from the dynamic configuration,
+//! which is polled only while it has some.
 
 // `println!` and `eprintln!` panic when the write fails.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod policy;
 mod wire;
-mod workers;
 
 use anyhow::Context;
+use bytes::Bytes;
 use http::HeaderValue;
 use ikada_dp_common::{
     dynamic::Source,
@@ -18,8 +19,8 @@ use ikada_dp_common::{
     logging::ThrottledWarning,
     net::collect,
 };
-use ikada_model::kinds::mesh_opa::{Document, MAX_BODY_BYTES, PATH};
-use ikada_rego::{Decision, Input};
+use ikada_model::kinds::mesh_opa::{Document, MAX_BODY_BYTES, MAX_BODY_HEADER, PATH};
+use ikada_rego::{Decision, DocumentError, Question, Request};
 use policy::Policy;
 use prost::Message;
 use std::{
@@ -31,7 +32,7 @@ use std::{
 };
 use tokio::{
     net::UnixListener,
-    sync::{Mutex, oneshot, watch},
+    sync::{Mutex, watch},
 };
 use wire::{CheckRequest, CheckResponse};
 
@@ -46,29 +47,26 @@ const ATTEMPTS: usize = 50;
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The most bytes of the requests that wait for the modules in shadow mode.
 const MAX_OBSERVED_BYTES: usize = 4 << 20;
+/// A smaller request counts as this, because its task takes memory too.
+const MIN_OBSERVED_BYTES: usize = 4 << 10;
 
-#[derive(Clone, Default)]
-enum State {
-    /// Envoy has no modules, or has not been asked.
-    #[default]
-    Absent,
-    /// The compiler has not finished, and no earlier modules were enforced.
-    Broken,
-    /// The last modules that compiled.
-    Loaded(Arc<Policy>),
-}
-
-/// What is known of Envoy's document.
+/// What is known of the document.
+#[derive(Default)]
 struct Fetched {
     etag: Option<HeaderValue>,
+    /// The JSON of `document`, if it was handed over.
+    text: Option<Bytes>,
     document: watch::Sender<Option<Arc<Document>>>,
-    /// The document that the state follows from.
+    /// The document that the policy follows from.
     applied: Option<Arc<Document>>,
 }
 
 pub struct Authorizer {
     source: Source,
-    state: watch::Sender<State>,
+    /// The last modules that compiled. It is `None` if Envoy has none, or has not been asked.
+    policy: watch::Sender<Option<Arc<Policy>>>,
+    /// The JSON of the document that was handed over. Envoy may still serve an older one.
+    given: parking_lot::Mutex<Option<Bytes>>,
     fetched: Mutex<Fetched>,
     observed_bytes: AtomicUsize,
     warning: ThrottledWarning,
@@ -82,88 +80,101 @@ impl std::fmt::Debug for Authorizer {
 
 impl Authorizer {
     pub fn new(source: Source) -> Arc<Authorizer> {
-        let fetched = Mutex::new(Fetched {
-            etag: None,
-            document: watch::Sender::default(),
-            applied: None,
-        });
         Arc::new(Authorizer {
             source,
-            state: watch::Sender::default(),
-            fetched,
+            policy: watch::Sender::default(),
+            given: Default::default(),
+            fetched: Mutex::default(),
             observed_bytes: AtomicUsize::new(0),
             warning: Default::default(),
         })
     }
 
-    /// Fetches and compiles what Envoy has now. This goes on if the caller gives up, so that short
-    /// timeouts cannot prevent it.
-    async fn update(self: &Arc<Self>) -> anyhow::Result<State> {
-        let this = self.clone();
-        tokio::spawn(async move { this.fetch().await.map(|()| this.state.borrow().clone()) })
-            .await?
+    /// Returns when the document with this JSON decides all further requests. Envoy is no longer
+    /// asked for one.
+    ///
+    /// # Errors
+    /// The document cannot be read, or one of its programs does not compile. The others decide.
+    pub async fn apply(self: &Arc<Self>, document: Bytes) -> anyhow::Result<()> {
+        *self.given.lock() = Some(document);
+        let policy = self.update().await?;
+        match policy.as_deref().and_then(Policy::error) {
+            Some(error) => Err(error.clone().into()),
+            None => Ok(()),
+        }
     }
 
-    async fn fetch(&self) -> anyhow::Result<()> {
-        let Fetched {
-            etag,
-            document,
-            applied,
-        } = &mut *self.fetched.lock().await;
-        // A document that cannot be read must fail again, and so keep a new proxy from being ready.
-        self.source
-            .refresh(PATH, etag, document)
-            .await
-            .inspect_err(|_| *etag = None)?;
-        let newest = document.borrow().clone();
-        if newest.as_ref().map(Arc::as_ptr) == applied.as_ref().map(Arc::as_ptr) {
-            return Ok(());
-        }
-        applied.clone_from(&newest);
-        let Some(newest) = newest else {
-            tracing::info!(target: LOG_TARGET, "the proxy no longer has an OPA policy");
-            self.state.send_replace(State::Absent);
-            return Ok(());
+    /// Asks Envoy for the document again, until the next [`Authorizer::apply`].
+    pub fn follow_envoy(&self) {
+        *self.given.lock() = None;
+    }
+
+    /// Compiles the newest document. This goes on if the caller gives up, so that short timeouts
+    /// cannot prevent it.
+    async fn update(self: &Arc<Self>) -> anyhow::Result<Option<Arc<Policy>>> {
+        let this = self.clone();
+        let update = async move {
+            let fetched = &mut *this.fetched.lock().await;
+            this.fetch(fetched).await?;
+            this.compile(fetched).await;
+            Ok(this.policy.borrow().clone())
         };
-        let previous = match &*self.state.borrow() {
-            State::Loaded(policy) => Some(policy.clone()),
-            State::Absent | State::Broken => None,
+        tokio::spawn(update).await?
+    }
+
+    async fn fetch(&self, fetched: &mut Fetched) -> anyhow::Result<()> {
+        let given = self.given.lock().clone();
+        let Some(text) = given else {
+            fetched.text = None;
+            let Fetched { etag, document, .. } = fetched;
+            // A document that cannot be read must fail again, and so keep a new proxy from being
+            // ready.
+            let refreshed = self.source.refresh(PATH, etag, document).await;
+            return refreshed.inspect_err(|_| *etag = None);
         };
-        // A previous policy that is only in shadow mode would let every request pass.
-        let keeps_previous = previous.as_ref().is_some_and(|policy| policy.enforces());
-        let compile = move || Policy::compile(&newest, previous.as_deref());
-        match tokio::task::spawn_blocking(move || ikada_rego::isolated(compile)).await? {
-            Ok(policy) => {
-                self.state.send_replace(State::Loaded(Arc::new(policy)));
-            }
-            Err(why) => {
-                policy::log_failure(&why, keeps_previous);
-                if !keeps_previous {
-                    self.state.send_replace(State::Broken);
-                }
-            }
+        fetched.etag = None;
+        if fetched.text.as_ref() != Some(&text) {
+            let json = text.clone();
+            let parse = move || serde_json::from_slice(&json);
+            let document = tokio::task::spawn_blocking(parse).await??;
+            fetched.document.send_replace(Some(document));
         }
+        // An equal text may be a part of a newer listener, which frees the older one.
+        fetched.text = Some(text);
         Ok(())
+    }
+
+    async fn compile(&self, fetched: &mut Fetched) {
+        let newest = fetched.document.borrow().clone();
+        let previous = self.policy.borrow().clone();
+        let error = previous.as_deref().and_then(Policy::error);
+        let has_lacked_worker = matches!(error, Some(DocumentError::Worker(_)));
+        let applied = std::mem::replace(&mut fetched.applied, newest.clone());
+        if newest == applied && !has_lacked_worker {
+            return;
+        }
+        let Some(document) = newest else {
+            tracing::info!(target: LOG_TARGET, "the proxy no longer has an OPA policy");
+            self.policy.send_replace(None);
+            return;
+        };
+        let enforced = Arc::new(Policy::compile_enforced(&document, previous.as_deref()).await);
+        self.policy.send_replace(Some(enforced.clone()));
+        let whole = enforced.compile_shadow(&document).await;
+        self.policy.send_replace(Some(Arc::new(whole)));
     }
 
     /// Whether the proxy has no modules, or has compiled them. Envoy must have its listeners.
     pub async fn is_ready(self: &Arc<Self>) -> bool {
-        match self.update().await {
-            Ok(State::Absent) => true,
-            Ok(State::Loaded(policy)) => policy.is_complete(),
-            Ok(State::Broken) | Err(_) => false,
-        }
+        let policy = self.update().await;
+        policy.is_ok_and(|policy| policy.is_none_or(|policy| policy.is_complete()))
     }
 
     /// Follows the changes of the modules, and answers Envoy, until dropped.
     pub async fn run(self: Arc<Self>, listener: UnixListener) {
         let follow = async {
-            let mut state = self.state.subscribe();
-            while state
-                .wait_for(|state| !matches!(state, State::Absent))
-                .await
-                .is_ok()
-            {
+            let mut policy = self.policy.subscribe();
+            while policy.wait_for(Option::is_some).await.is_ok() {
                 tokio::time::sleep(self.source.interval.max(RETRY_INTERVAL)).await;
                 if let Err(e) = self.update().await {
                     self.warning.log(format_args!(
@@ -180,65 +191,50 @@ impl Authorizer {
     }
 
     async fn policy(self: &Arc<Self>) -> anyhow::Result<Arc<Policy>> {
-        for attempt in 0..ATTEMPTS {
-            let known = self.state.borrow().clone();
-            match if matches!(known, State::Absent) {
-                self.update().await?
-            } else {
-                known
-            } {
-                State::Loaded(policy) => return Ok(policy),
-                State::Broken => break,
-                State::Absent if attempt + 1 < ATTEMPTS => tokio::time::sleep(RETRY_INTERVAL).await,
-                State::Absent => {}
+        for _ in 0..ATTEMPTS {
+            if let Some(policy) = self.policy.borrow().clone() {
+                return Ok(policy);
             }
+            if let Some(policy) = self.update().await? {
+                return Ok(policy);
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         anyhow::bail!("the proxy has no OPA policy that compiles")
     }
 
     /// Returns `None` if the evaluation has failed. The policy logs the reason.
     async fn decide(self: Arc<Self>, request: grpc::Request) -> anyhow::Result<Option<Decision>> {
-        let frame = collect(request.into_body(), MAX_REQUEST).await?.to_bytes();
+        let question = read(request).await?;
         let policy = self.policy().await?;
-        let (sender, decision) = oneshot::channel();
-        let job = move || {
-            let question = frame
-                .get(5..)
-                .filter(|_| frame[0] == 0 && !sender.is_closed())
-                .and_then(|bytes| CheckRequest::decode(bytes).ok());
-            let Some(input) =
-                question.map(|question| Input::from(ikada_rego::Request::from(question)))
-            else {
-                return;
-            };
-            drop(sender.send(policy.decide(&input)));
-            if policy.has_shadow() {
-                self.observe(policy, input, frame.len());
-            }
-        };
-        anyhow::ensure!(
-            workers::DECIDING.offer(job),
-            "too many requests wait for a decision"
-        );
-        decision
-            .await
-            .context("Envoy's question cannot be read, or the evaluator has crashed on it")
+        let decision = policy.decide(&question).await;
+        if policy.has_shadow() {
+            self.observe(policy, question);
+        }
+        Ok(decision)
     }
 
-    fn observe(self: &Arc<Self>, policy: Arc<Policy>, input: Input, bytes: usize) {
-        let this = self.clone();
-        let job = move || {
-            this.observed_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            policy.observe(&input);
-        };
-        if self.observed_bytes.fetch_add(bytes, Ordering::Relaxed) > MAX_OBSERVED_BYTES
-            || !workers::OBSERVING.offer(job)
-        {
-            self.observed_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            self.warning.log(format_args!(
+    fn observe(self: Arc<Self>, policy: Arc<Policy>, question: Question) {
+        let bytes = question.size().max(MIN_OBSERVED_BYTES);
+        if self.observed_bytes.load(Ordering::Relaxed) > MAX_OBSERVED_BYTES {
+            return self.warning.log(format_args!(
                 "the OPA modules in shadow mode are too slow, so they miss some requests"
             ));
         }
+        self.observed_bytes.fetch_add(bytes, Ordering::Relaxed);
+        tokio::spawn(async move {
+            // The requests that wait for replaced modules would hold up the new ones.
+            let mut current = self.policy.subscribe();
+            let is_other = |current: &Option<Arc<Policy>>| {
+                !current.as_ref().is_some_and(|it| Arc::ptr_eq(it, &policy))
+            };
+            let replaced = async { drop(current.wait_for(is_other).await) };
+            tokio::select! {
+                () = policy.observe(&question) => {}
+                () = replaced => {}
+            }
+            self.observed_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        });
     }
 
     async fn answer(self: Arc<Self>, request: grpc::Request) -> grpc::Response {
@@ -249,4 +245,19 @@ impl Authorizer {
         let response = decision.ok().flatten().map(CheckResponse::from);
         grpc::unary(response.ok_or(Code::Unavailable))
     }
+}
+
+async fn read(request: grpc::Request) -> anyhow::Result<Question> {
+    let max_body = request.headers().get(MAX_BODY_HEADER);
+    let max_body = max_body.and_then(|value| value.to_str().ok()?.parse().ok());
+    let frame = collect(request.into_body(), MAX_REQUEST).await?.to_bytes();
+    let check = frame
+        .get(5..)
+        .filter(|_| frame[0] == 0)
+        .and_then(|bytes| CheckRequest::decode(bytes).ok())
+        .context("Envoy's question cannot be read")?;
+    Ok(Question::from(Request {
+        max_body,
+        ..check.into()
+    }))
 }

@@ -2,38 +2,16 @@
 
 use ikada_dp_common::logging::ThrottledWarning;
 use ikada_model::kinds::mesh_opa::Document;
-use ikada_rego::{Decision, EvaluationError, Input, Programs};
-use parking_lot::Mutex;
+use ikada_rego::{Decision, DocumentError, EvaluationError, Programs, Question};
 
 const LOG_TARGET: &str = "ikada_dp::opa::policy";
 
-/// The programs, with a clone for each thread that has needed one at the same time.
-struct Pool {
-    original: Mutex<Programs>,
-    idle: Mutex<Vec<Programs>>,
-}
-
-impl Pool {
-    fn new(programs: Programs) -> Pool {
-        Pool {
-            original: Mutex::new(programs),
-            idle: Mutex::default(),
-        }
-    }
-
-    fn decide(&self, input: &Input) -> Result<Decision, EvaluationError> {
-        let idle = self.idle.lock().pop();
-        let mut program = idle.unwrap_or_else(|| self.original.lock().clone());
-        let decision = program.decide(input);
-        self.idle.lock().push(program);
-        decision
-    }
-}
-
 pub struct Policy {
     /// Without it every request passes.
-    enforced: Option<Pool>,
-    shadow: Option<Pool>,
+    enforced: Option<Programs>,
+    shadow: Option<Programs>,
+    /// Why the programs are not those of the document.
+    error: Option<DocumentError>,
     logs_decisions: bool,
     warning: ThrottledWarning,
 }
@@ -41,48 +19,68 @@ pub struct Policy {
 impl Policy {
     /// Enforced modules that do not compile are replaced by those of the previous policy. Those in
     /// shadow mode never hold them back.
-    pub fn compile(document: &Document, previous: Option<&Policy>) -> Policy {
-        let enforced = compile_enforced(document, previous).map(Pool::new);
-        let shadow = ikada_rego::compile(document, true).inspect_err(|why| {
-            tracing::error!(
-                target: LOG_TARGET,
-                "the OPA modules in shadow mode are not evaluated: {why}"
-            )
-        });
-        let shadow = shadow.unwrap_or_default().map(Pool::new);
+    pub async fn compile_enforced(document: &Document, previous: Option<&Policy>) -> Policy {
+        let before = previous.and_then(|policy| policy.enforced.as_ref());
+        let mut enforced = Programs::of(document, false, before).await;
+        let error = enforced.as_ref().and_then(Programs::error).cloned();
+        if let Some((programs, why)) = enforced.as_mut().zip(error.as_ref()) {
+            before.inspect(|before| programs.fall_back_to(before));
+            log_failure(why, programs.error().is_none());
+        } else {
+            let modules = document.modules.len();
+            tracing::info!(target: crate::LOG_TARGET, modules, "the OPA policy is in use");
+        }
         Policy {
             enforced,
-            shadow,
+            shadow: previous.and_then(|policy| policy.shadow.clone()),
+            error,
             logs_decisions: document.logs_decisions,
             warning: ThrottledWarning::default(),
         }
     }
 
-    /// Whether each enforced policy has a program, even if an earlier one.
-    pub fn is_complete(&self) -> bool {
-        self.enforced
-            .as_ref()
-            .is_none_or(|pool| pool.original.lock().error().is_none())
+    /// This policy with the document's modules in shadow mode.
+    pub async fn compile_shadow(&self, document: &Document) -> Policy {
+        let shadow = Programs::of(document, true, self.shadow.as_ref()).await;
+        let error = shadow.as_ref().and_then(Programs::error).cloned();
+        if let Some(why) = &error {
+            tracing::error!(
+                target: LOG_TARGET,
+                "the OPA modules in shadow mode are not evaluated: {why}"
+            );
+        }
+        Policy {
+            enforced: self.enforced.clone(),
+            shadow: shadow.filter(|_| error.is_none()),
+            error: self.error.clone().or(error),
+            logs_decisions: self.logs_decisions,
+            warning: ThrottledWarning::default(),
+        }
     }
 
-    pub fn enforces(&self) -> bool {
-        self.enforced.is_some()
+    pub fn error(&self) -> Option<&DocumentError> {
+        self.error.as_ref()
+    }
+
+    /// Whether each enforced policy has a program, even if an earlier one.
+    pub fn is_complete(&self) -> bool {
+        self.enforced.as_ref().and_then(Programs::error).is_none()
     }
 
     pub fn has_shadow(&self) -> bool {
         self.shadow.is_some()
     }
 
-    pub fn decide(&self, input: &Input) -> Option<Decision> {
+    pub async fn decide(&self, question: &Question) -> Option<Decision> {
         let Some(enforced) = &self.enforced else {
             return Some(Decision {
                 allowed: true,
                 ..Decision::default()
             });
         };
-        let outcome = enforced.decide(input);
+        let outcome = enforced.decide(question).await;
         if self.logs_decisions {
-            log(input, &outcome, false);
+            log(question, &outcome, false);
         }
         outcome
             .inspect_err(|why| {
@@ -94,35 +92,17 @@ impl Policy {
     }
 
     /// Logs what the modules in shadow mode would not have allowed.
-    pub fn observe(&self, input: &Input) {
-        let outcome = self.shadow.as_ref().map(|shadow| shadow.decide(input));
-        let is_logged = |outcome: &Result<Decision, EvaluationError>| {
-            self.logs_decisions || !outcome.as_ref().is_ok_and(|decision| decision.allowed)
-        };
-        outcome
-            .filter(is_logged)
-            .iter()
-            .for_each(|outcome| log(input, outcome, true));
+    pub async fn observe(&self, question: &Question) {
+        let Some(shadow) = &self.shadow else { return };
+        let outcome = shadow.decide(question).await;
+        if self.logs_decisions || !outcome.as_ref().is_ok_and(|decision| decision.allowed) {
+            log(question, &outcome, true);
+        }
     }
-}
-
-fn compile_enforced(document: &Document, previous: Option<&Policy>) -> Option<Programs> {
-    let programs = Programs::of(document, false);
-    let Some(why) = programs.as_ref().and_then(Programs::error).cloned() else {
-        let modules = document.modules.len();
-        tracing::info!(target: crate::LOG_TARGET, modules, "the OPA policy is in use");
-        return programs;
-    };
-    let mut programs = programs?;
-    if let Some(previous) = previous.and_then(|policy| policy.enforced.as_ref()) {
-        programs.fall_back_to(&previous.original.lock());
-    }
-    log_failure(&why, programs.error().is_none());
-    Some(programs)
 }
 
 /// Logs why a new policy cannot be used.
-pub fn log_failure(why: &dyn std::fmt::Display, keeps_previous: bool) {
+fn log_failure(why: &DocumentError, keeps_previous: bool) {
     if keeps_previous {
         tracing::error!(
             target: crate::LOG_TARGET,
@@ -138,7 +118,7 @@ pub fn log_failure(why: &dyn std::fmt::Display, keeps_previous: bool) {
 
 /// The headers and the body of a result are left out, because a module may copy credentials into
 /// them.
-fn log(input: &Input, outcome: &Result<Decision, EvaluationError>, shadow: bool) {
+fn log(question: &Question, outcome: &Result<Decision, EvaluationError>, shadow: bool) {
     let decision = outcome.as_ref().ok();
     let error = outcome.as_ref().err().map(EvaluationError::to_string);
     let allowed = decision.is_some_and(|decision| decision.allowed);
@@ -149,7 +129,7 @@ fn log(input: &Input, outcome: &Result<Decision, EvaluationError>, shadow: bool)
         shadow,
         package,
         error,
-        input = %input.masked(),
+        input = %question.masked(),
         "OPA decision"
     );
 }

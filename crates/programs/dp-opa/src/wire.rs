@@ -2,9 +2,12 @@
 
 use ikada_rego::{Decision, Request};
 use prost::Message;
+use prost_types::{ListValue, Struct, value::Kind};
+use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};
 
 const PERMISSION_DENIED: i32 = 7;
+const MAX_METADATA_DEPTH: usize = 24;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct CheckRequest {
@@ -103,6 +106,8 @@ pub struct CheckResponse {
     denied: Option<Denied>,
     #[prost(message, optional, tag = "3")]
     allowed: Option<Allowed>,
+    #[prost(message, optional, tag = "4")]
+    metadata: Option<Struct>,
 }
 
 /// A `Status`, an `HttpStatus` or a `BoolValue`.
@@ -185,6 +190,7 @@ impl From<CheckRequest> for Request {
             size: http.size,
             body: if is_raw { http.raw_body } else { http.body },
             is_raw,
+            max_body: None,
         }
     }
 }
@@ -209,6 +215,39 @@ fn replacing(headers: Vec<(String, String)>) -> Vec<HeaderOption> {
     headers.into_iter().map(option).collect()
 }
 
+/// Envoy rejects a response that is nested too deeply, so such a value is left out.
+fn metadata_struct(fields: Vec<(String, String)>) -> Option<Struct> {
+    let convert = |(name, json): (String, String)| {
+        let value = serde_json::from_str(&json).ok()?;
+        Some((name, protobuf_value(value, MAX_METADATA_DEPTH)?))
+    };
+    let fields: BTreeMap<_, _> = fields.into_iter().filter_map(convert).collect();
+    (!fields.is_empty()).then_some(Struct { fields })
+}
+
+fn protobuf_value(json: Json, depth: usize) -> Option<prost_types::Value> {
+    let depth = depth.checked_sub(1)?;
+    let kind = match json {
+        Json::Null => Kind::NullValue(0),
+        Json::Bool(value) => Kind::BoolValue(value),
+        Json::Number(number) => Kind::NumberValue(number.as_f64()?),
+        Json::String(text) => Kind::StringValue(text),
+        Json::Array(items) => {
+            let values = items.into_iter().map(|item| protobuf_value(item, depth));
+            Kind::ListValue(ListValue {
+                values: values.collect::<Option<_>>()?,
+            })
+        }
+        Json::Object(fields) => {
+            let convert = |(name, value)| Some((name, protobuf_value(value, depth)?));
+            Kind::StructValue(Struct {
+                fields: fields.into_iter().map(convert).collect::<Option<_>>()?,
+            })
+        }
+    };
+    Some(prost_types::Value { kind: Some(kind) })
+}
+
 impl From<Decision> for CheckResponse {
     fn from(decision: Decision) -> CheckResponse {
         let Decision {
@@ -221,7 +260,9 @@ impl From<Decision> for CheckResponse {
             response_headers,
             query,
             query_to_remove,
+            metadata,
         } = decision;
+        let metadata = metadata_struct(metadata);
         let headers = replacing(headers);
         if !allowed {
             let denied = Denied {
@@ -237,6 +278,7 @@ impl From<Decision> for CheckResponse {
                 }),
                 denied: Some(denied),
                 allowed: None,
+                metadata,
             };
         }
         let added = |header| HeaderOption {
@@ -256,6 +298,7 @@ impl From<Decision> for CheckResponse {
             status: Some(Number::default()),
             denied: None,
             allowed: Some(allowed),
+            metadata,
         }
     }
 }

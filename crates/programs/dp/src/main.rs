@@ -48,9 +48,6 @@ use cli::{Cli, Command, Installed, Uninstalled};
 use ikada_dp_common::input;
 use std::process::ExitCode;
 
-#[global_allocator]
-static ALLOCATOR: ikada_rego::Metered = ikada_rego::Metered;
-
 fn main() -> ExitCode {
     if ikada_dp_cni::plugin::is_called() {
         return ikada_dp_cni::plugin::run();

@@ -112,6 +112,9 @@ impl Services {
     /// Starts the evaluator of OPA policies.
     pub fn start_authorizer(&mut self, listener: tokio::net::UnixListener) -> Arc<Authorizer> {
         let authorizer = Authorizer::new(self.source.clone());
+        if let Some(session) = self.loader.session() {
+            session.give_modules_to(authorizer.clone());
+        }
         self.tasks.spawn(authorizer.clone().run(listener));
         authorizer
     }

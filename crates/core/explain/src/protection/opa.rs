@@ -125,8 +125,10 @@ fn compiles(modules: Vec<Module>) -> Result<bool, Obstacle> {
         modules,
         ..Document::default()
     };
-    let compiles = ikada_rego::isolated(move || ikada_rego::compile(&document, false).is_ok())
-        .map_err(|_| Obstacle::NotCompiled)?;
+    let compiles = match ikada_rego::check(&document, false) {
+        Err(ikada_rego::DocumentError::Worker(_)) => return Err(Obstacle::NotCompiled),
+        checked => checked.is_ok(),
+    };
     let mut results = results();
     if results.len() >= MAX_PROGRAMS {
         results.pop_first();

@@ -7,7 +7,7 @@ use ikada_model::{
     JsonExt, Kind,
     kinds::mesh_opa::{Document, PATH, Source},
 };
-use ikada_rego::{Decision, Input, Peer, isolated};
+use ikada_rego::{Decision, DocumentError, Peer};
 use serde_json::Value;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -112,7 +112,11 @@ fn document(configuration: &Configuration) -> Option<Document> {
     Some(document)
 }
 
-fn input(request: &Request, [client, server]: [Option<&String>; 2], is_http2: bool) -> Input {
+fn input(
+    request: &Request,
+    [client, server]: [Option<&String>; 2],
+    is_http2: bool,
+) -> ikada_rego::Request {
     let header = |name: &str| request.header(name).unwrap_or_default().to_owned();
     let host = header("host");
     let scheme = header("x-forwarded-proto");
@@ -140,7 +144,7 @@ fn input(request: &Request, [client, server]: [Option<&String>; 2], is_http2: bo
         address: None,
         principal: name.cloned().unwrap_or_default(),
     };
-    Input::from(ikada_rego::Request {
+    ikada_rego::Request {
         source: peer(client),
         destination: peer(server),
         time: SystemTime::now()
@@ -153,7 +157,7 @@ fn input(request: &Request, [client, server]: [Option<&String>; 2], is_http2: bo
         scheme,
         headers,
         ..Default::default()
-    })
+    }
 }
 
 fn who(decision: &Decision) -> String {
@@ -207,18 +211,15 @@ pub(super) fn decide(
         [client, client.and(configuration.identity.as_ref())],
         is_http2,
     );
-    let run = move || {
-        [false, true].map(|shadow| {
-            ikada_rego::compile(&document, shadow).map(|program| Some(program?.decide(&input)))
+    let enforced = ikada_rego::decide(&document, false, input.clone()).map_err(|why| {
+        Stop::Unknown(match why {
+            DocumentError::Worker(why) => format!("The OPA policy was not evaluated: {why}."),
+            why => format!(
+                "The OPA policy cannot be used, so the proxy has an earlier one or none: {why}."
+            ),
         })
-    };
-    let [enforced, shadow] = isolated(run)
-        .map_err(|why| Stop::Unknown(format!("The OPA policy was not evaluated: {why}.")))?;
-    let enforced = enforced.map_err(|why| {
-        Stop::Unknown(format!(
-            "The OPA policy cannot be used, so the proxy has an earlier one or none: {why}."
-        ))
     })?;
+    let shadow = ikada_rego::decide(&document, true, input);
     let shadow = match shadow {
         Ok(outcome) => outcome.transpose().map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),

@@ -11,6 +11,7 @@ mod detour;
 mod hold;
 mod last_good;
 mod machine;
+mod modules;
 mod names;
 mod saved;
 mod session;

@@ -2,8 +2,8 @@
 //! stream stays open while the other is down.
 
 use super::{
-    LoadServices, hold::Lists, last_good, machine::Machine, names::FormerNames, say_all_is_loaded,
-    wire,
+    LoadServices, hold::Lists, last_good, machine::Machine, modules::Gate, names::FormerNames,
+    say_all_is_loaded, wire,
 };
 use crate::{control_plane::Relay, listeners::Stage};
 use bytes::Bytes;
@@ -15,10 +15,14 @@ use ikada_dp_common::{
     grpc::{self, Body, Messages, StreamError, framed},
     logging::ThrottledWarning,
 };
+use ikada_dp_opa::Authorizer;
 use ikada_first_use::{HEADER, REPORT_TYPE, catalogue};
 use ikada_net::backoff::Backoff;
 use parking_lot::Mutex;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::{
     net::UnixListener,
     sync::watch,
@@ -57,6 +61,7 @@ struct State {
     lists: Option<Lists>,
     envoy: Option<Outbox>,
     stage: Stage,
+    gate: Gate,
     control_plane: Option<Outbox>,
     is_connected: bool,
     /// The last control plane that has sent configuration does not know the feature.
@@ -68,6 +73,7 @@ pub struct Session {
     state: Mutex<State>,
     changed: watch::Sender<()>,
     former_names: Arc<FormerNames>,
+    authorizer: OnceLock<Arc<Authorizer>>,
     /// A change opens a new stream to the control plane.
     asks_for_catalogue: watch::Sender<bool>,
 }
@@ -134,6 +140,7 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
                     None
                 }
                 () = session.follow_control_plane(&relay) => None,
+                () = session.apply_modules() => None,
             };
             session.close_streams();
             next = if newer.is_some() {
@@ -163,6 +170,7 @@ impl Session {
             lists: None,
             envoy: None,
             stage,
+            gate: Gate::default(),
             control_plane: None,
             is_connected: false,
             is_feature_unknown: false,
@@ -172,6 +180,7 @@ impl Session {
             state: Mutex::new(state),
             changed,
             former_names,
+            authorizer: OnceLock::new(),
             asks_for_catalogue: watch::Sender::new(mode == LoadServices::OnFirstUse),
         })
     }
@@ -207,6 +216,9 @@ impl Session {
             lists.follow(&mut state.machine, &mut output);
         }
         self.former_names.update(state.machine.take_former_names());
+        if self.authorizer.get().is_some() {
+            state.gate.on_responses(&output.to_envoy);
+        }
         for response in state.stage.forward(output.to_envoy) {
             state.envoy.iter().for_each(|envoy| envoy.send(&response));
         }
@@ -281,6 +293,11 @@ impl Session {
     fn close_streams(&self) {
         self.close_upstream();
         self.state.lock().envoy = None;
+        self.state.lock().gate = Gate::default();
+        // The next stream may begin with modules that have not passed the gate.
+        if let Some(authorizer) = self.authorizer.get() {
+            authorizer.follow_envoy();
+        }
         self.step(Machine::on_envoy_closed);
         self.state.lock().stage.on_envoy_closed();
     }
@@ -290,8 +307,36 @@ impl Session {
         loop {
             let request: wire::Request = requests.next().await?;
             last_good::check_subscription(&mut self.state.lock().machine, &request);
-            let passed_on = self.state.lock().stage.on_request(request);
+            let mut passed_on = self.state.lock().stage.on_request(request);
+            self.state.lock().gate.hold_back(&mut passed_on);
             self.step(|machine| passed_on.into_iter().for_each(|it| machine.on_request(it)));
+        }
+    }
+
+    /// From now on a listener with OPA modules is ACKed only when `authorizer` decides by them.
+    pub fn give_modules_to(&self, authorizer: Arc<Authorizer>) {
+        self.authorizer.get_or_init(|| authorizer);
+    }
+
+    /// Releases the ACKs that the gate holds, until dropped.
+    async fn apply_modules(&self) {
+        let mut changes = self.changed.subscribe();
+        loop {
+            let held = self.state.lock().gate.take_held();
+            let Some((held, authorizer)) = held.zip(self.authorizer.get()) else {
+                if changes.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            };
+            let outcome = match held.document() {
+                Some(document) => authorizer.apply(document).await,
+                None => {
+                    authorizer.follow_envoy();
+                    Ok(())
+                }
+            };
+            self.step(|machine| machine.on_request(held.into_answer(outcome.err())));
         }
     }
 
