@@ -1,11 +1,9 @@
 use super::*;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use ikada_model::kinds::mesh_opa::Document;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use proptest::prelude::*;
 use serde_json::{Value, json};
-
-#[global_allocator]
-static ALLOCATOR: Metered = Metered;
 
 fn modules(texts: &[&str]) -> Vec<Module> {
     texts
@@ -19,14 +17,15 @@ fn modules(texts: &[&str]) -> Vec<Module> {
 }
 
 fn decide(texts: &[&str], request: Request) -> Result<Decision, String> {
-    let modules = modules(texts);
-    isolated(move || {
-        Program::new(&modules, OtherPackages::Missing)
-            .map_err(|e| e.message)?
-            .decide(&request.into())
-            .map_err(|error| error.to_string())
-    })
-    .unwrap()
+    let document = Document {
+        modules: modules(texts),
+        ..Document::default()
+    };
+    match crate::decide(&document, false, request) {
+        Ok(outcome) => outcome.unwrap().map_err(|error| error.to_string()),
+        Err(DocumentError::Module { cause, .. }) => Err(cause.message),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 fn get(path: &str, headers: &[(&str, &str)]) -> Request {
@@ -90,8 +89,8 @@ fn errors_have_their_line_and_do_not_quote_it() {
             "line 3: ",
         ),
         (
-            "package p\nallow if { time.clock([1, \"Europe/Oslo\"]) }",
-            "line 2: time.clock knows no other time zone",
+            "package p\nallow if { time.clock([1, \"Local\"]) }",
+            "line 2: time.clock does not know the host's time zones",
         ),
         (
             "package p\nimport data.lib\nallow if { lib.f(1) }",
@@ -306,7 +305,7 @@ fn public_keys_come_from_pem_and_jwks_and_are_no_secrets() {
             let token = jsonwebtoken::encode(&Header::new(algorithm), &json!({}), &key).unwrap();
             let jwks = json!({
                 "keys": [
-                    {"kty": "other"},
+                    {"kty": "oct", "k": "eA", "alg": "A128KW"},
                     jsonwebtoken::jwk::Jwk::from_encoding_key(&key, algorithm).unwrap(),
                 ],
             });
@@ -336,16 +335,11 @@ fn times_and_hashes_are_those_of_opa() {
         r#"time.clock([time.parse_duration_ns("1h2m3s"), "UTC"]) == [1, 2, 3]; time.weekday(0) == "Thursday""#,
         r#"time.now_ns() == time.now_ns(); time.now_ns() / 1000000000 > 1700000000"#,
         r#"startswith(crypto.sha256("abc"), "ba7816bf"); startswith(crypto.hmac.sha256("what do ya want for nothing?", "Jefe"), "5bdcc146")"#,
-        r#"re_match("^a+$", "aa"); sprintf("%s-%03d", ["a", 1]) == "a-001"; concat("", split("a.b", ".")) == "ab"; not split(1, 2); print("x")"#,
+        r#"regex.match("^a+$", "aa"); sprintf("%s-%03d", ["a", 1]) == "a-001"; concat("", split("a.b", ".")) == "ab"; not split(input.attributes, "."); print("x")"#,
     ];
     for condition in conditions {
         assert_eq!(holds(condition), Ok(true), "{condition}");
     }
-    assert!(
-        holds("zone := \"Asia/Tokyo\"\nnot time.clock([0, zone])")
-            .unwrap_err()
-            .contains("UTC")
-    );
 }
 
 #[test]
@@ -354,12 +348,11 @@ fn an_evaluation_has_limits_that_no_negation_or_function_hides() {
         "numbers.range(1, 10000000000)",
         "bits.lsh(1, 100000000)",
         "sprintf(\"%999999999d\", [1])",
-        "units.parse(\"1e2000000000\")",
+        "units.parse(\"1e999999\")",
     ] {
-        assert!(
-            holds(&format!("not {large}")).unwrap_err().contains("MiB"),
-            "{large}"
-        );
+        let (name, _) = large.split_once('(').unwrap();
+        let error = holds(&format!("not {large}")).unwrap_err();
+        assert!(error.contains(name), "{large}: {error}");
     }
     let shared = "a := numbers.range(1, 1000)\nb := [a | some _ in a]\nc := [b | some _ in a]";
     assert!(
@@ -371,11 +364,15 @@ fn an_evaluation_has_limits_that_no_negation_or_function_hides() {
         holds("walk({\"a\": [7]}, [path, 7])\npath == [\"a\", 0]\nto_number(\"1e2\") == 100"),
         Ok(true)
     );
-    let night = "package p\nzone := \"Asia/Tokyo\"\nnight(t) if { time.clock([t, zone])[0] < 6 \
+    let night = "package p\nzone := \"Local\"\nnight(t) if { time.clock([t, zone])[0] < 6 \
                  }\nallow if { not night(0) }";
-    assert!(decide(&[night], get("/", &[])).unwrap_err().contains("UTC"));
-    let collects = "package p\nf(n) := [s | t := sprintf(\"%900000d\", [1]); some i in \
-                    numbers.range(1, n); s := concat(\"\", [t, t])]\nallow if { not f(999) }";
+    assert!(
+        decide(&[night], get("/", &[]))
+            .unwrap_err()
+            .contains("time zones")
+    );
+    let collects = "package p\nf(n) := [s | t := sprintf(\"%9000d\", [1]); some i in \
+                    numbers.range(1, n); s := concat(\"\", [t, t])]\nallow if { not f(9999) }";
     assert!(
         decide(&[collects], get("/", &[]))
             .unwrap_err()

@@ -1,0 +1,231 @@
+//! All functions that a module may call, other than `print` and `walk`, which the evaluator has.
+
+use super::{
+    Builtin, Check,
+    args::{Args, Outcome, array, set, succeeds, utf8},
+    collections, crypto,
+    encoding::{self, decode_base64, decode_base64url, escape_query, unescape_query},
+    glob, graphql, graphs, identifiers, json, jwt, jwt_signing, layout, net, numbers, objects,
+    paths::{self, Selection},
+    regex, sprintf, strings, time, unicode, units, uri,
+};
+use aws_lc_rs::{digest, hmac};
+use base64::{
+    Engine as _,
+    engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD},
+};
+use std::cmp::Ordering;
+
+const fn function(name: &'static str, arity: usize, function: fn(Args<'_>) -> Outcome) -> Builtin {
+    Builtin {
+        name,
+        arity,
+        function,
+        check: Check::None,
+    }
+}
+
+impl Builtin {
+    const fn checked(self, check: fn(Args<'_>) -> Outcome<()>) -> Builtin {
+        Builtin {
+            check: Check::With(check),
+            ..self
+        }
+    }
+
+    const fn tried(self) -> Builtin {
+        Builtin {
+            check: Check::Call,
+            ..self
+        }
+    }
+}
+
+fn utf8_value(bytes: Vec<u8>) -> Outcome {
+    utf8(bytes).map(Into::into)
+}
+
+#[rustfmt::skip]
+pub(super) const ALL: &[Builtin] = &[
+    // Operators, by the names with which they can be called.
+    function("plus", 2, numbers::plus),
+    function("minus", 2, numbers::minus),
+    function("mul", 2, numbers::multiply),
+    function("div", 2, numbers::divide),
+    function("rem", 2, numbers::remainder),
+    function("and", 2, collections::and),
+    function("or", 2, collections::or),
+    function("equal", 2, |a| collections::ordered(a, Ordering::is_eq)),
+    function("neq", 2, |a| collections::ordered(a, Ordering::is_ne)),
+    function("lt", 2, |a| collections::ordered(a, Ordering::is_lt)),
+    function("lte", 2, |a| collections::ordered(a, Ordering::is_le)),
+    function("gt", 2, |a| collections::ordered(a, Ordering::is_gt)),
+    function("gte", 2, |a| collections::ordered(a, Ordering::is_ge)),
+    // Numbers.
+    function("abs", 1, numbers::abs),
+    function("ceil", 1, numbers::ceil),
+    function("floor", 1, numbers::floor),
+    function("round", 1, numbers::round),
+    function("sum", 1, numbers::sum),
+    function("product", 1, numbers::product),
+    function("to_number", 1, numbers::to_number).tried(),
+    function("format_int", 2, numbers::format_int),
+    function("numbers.range", 2, |a| numbers::range(a, 1.into())),
+    function("numbers.range_step", 3, |a| numbers::range(a, a.big_integer(2)?)),
+    function("bits.and", 2, |a| numbers::bitwise(a, |x, y| x & y)),
+    function("bits.or", 2, |a| numbers::bitwise(a, |x, y| x | y)),
+    function("bits.xor", 2, |a| numbers::bitwise(a, |x, y| x ^ y)),
+    function("bits.negate", 1, |a| numbers::big(!a.big_integer(0)?)),
+    function("bits.lsh", 2, |a| numbers::shift(a, |x, y| x << y)).checked(numbers::check_shift),
+    function("bits.rsh", 2, |a| numbers::shift(a, |x, y| x >> y)).checked(numbers::check_shift),
+    function("units.parse", 1, units::parse).tried(),
+    function("units.parse_bytes", 1, units::parse_bytes).tried(),
+    function("rand.intn", 2, identifiers::random_integer),
+    // Types and collections.
+    function("is_array", 1, |a| collections::has_type(a, "array")),
+    function("is_boolean", 1, |a| collections::has_type(a, "boolean")),
+    function("is_null", 1, |a| collections::has_type(a, "null")),
+    function("is_number", 1, |a| collections::has_type(a, "number")),
+    function("is_object", 1, |a| collections::has_type(a, "object")),
+    function("is_set", 1, |a| collections::has_type(a, "set")),
+    function("is_string", 1, |a| collections::has_type(a, "string")),
+    function("type_name", 1, collections::type_name),
+    function("count", 1, collections::count),
+    function("max", 1, collections::max),
+    function("min", 1, collections::min),
+    function("sort", 1, collections::sort),
+    function("intersection", 1, collections::intersection),
+    function("union", 1, collections::union),
+    function("array.concat", 2, collections::concat),
+    function("array.flatten", 1, collections::flatten),
+    function("array.reverse", 1, |a| Ok(array(a.array(0)?.iter().rev().cloned()))),
+    function("array.slice", 3, collections::slice),
+    function("object.filter", 2, |a| objects::select(a, Selection::Keep)),
+    function("object.remove", 2, |a| objects::select(a, Selection::Remove)),
+    function("object.get", 3, objects::get),
+    function("object.keys", 1, objects::keys),
+    function("object.subset", 2, objects::subset),
+    function("object.union", 2, objects::union),
+    function("object.union_n", 1, objects::union_n),
+    function("json.filter", 2, |a| paths::select(a, Selection::Keep)),
+    function("json.remove", 2, |a| paths::select(a, Selection::Remove)),
+    function("json.patch", 2, paths::patch),
+    function("graph.reachable", 2, graphs::reachable),
+    function("graph.reachable_paths", 2, graphs::reachable_paths),
+    // Strings.
+    function("concat", 2, strings::concat),
+    function("contains", 2, |a| strings::binary(a, str::contains)),
+    function("startswith", 2, |a| strings::binary(a, str::starts_with)),
+    function("endswith", 2, |a| strings::binary(a, str::ends_with)),
+    function("indexof", 2, strings::index_of),
+    function("indexof_n", 2, strings::indexes_of),
+    function("lower", 1, |a| Ok(unicode::lower(a.text(0)?).into())),
+    function("upper", 1, |a| Ok(unicode::upper(a.text(0)?).into())),
+    function("replace", 3, strings::replace),
+    function("split", 2, strings::split),
+    function("sprintf", 2, sprintf::sprintf).checked(sprintf::check),
+    function("substring", 3, strings::substring),
+    function("trim", 2, |a| strings::binary(a, strings::trim)),
+    function("trim_left", 2, |a| strings::binary(a, strings::trim_left)),
+    function("trim_right", 2, |a| strings::binary(a, strings::trim_right)),
+    function("trim_prefix", 2, |a| strings::binary(a, strings::trim_prefix)),
+    function("trim_suffix", 2, |a| strings::binary(a, strings::trim_suffix)),
+    function("trim_space", 1, |a| Ok(a.text(0)?.trim().into())),
+    function("strings.any_prefix_match", 2, strings::any_prefix_match),
+    function("strings.any_suffix_match", 2, strings::any_suffix_match),
+    function("strings.count", 2, |a| strings::binary(a, strings::count)),
+    function("strings.replace_n", 2, strings::replace_n),
+    function("strings.reverse", 1, strings::reverse),
+    function("strings.split_n", 3, strings::split_n),
+    function("trace", 1, |a| a.text(0).map(|_| true.into())),
+    // Patterns.
+    function("glob.match", 3, glob::is_match).checked(glob::check),
+    function("glob.quote_meta", 1, glob::quote_meta),
+    function("regex.find_all_string_submatch_n", 3, regex::find_groups).checked(regex::check),
+    function("regex.find_n", 3, regex::find).checked(regex::check),
+    function("regex.match", 2, regex::is_match).checked(regex::check),
+    function("regex.split", 2, regex::split).checked(regex::check),
+    function("regex.is_valid", 1, regex::is_valid),
+    function("regex.replace", 3, regex::replace).checked(regex::check_replace),
+    function("regex.template_match", 4, regex::template_match).checked(regex::check_template),
+    // Encodings.
+    function("base64.decode", 1, |a| utf8_value(decode_base64(a.text(0)?)?)).tried(),
+    function("base64.encode", 1, |a| Ok(STANDARD.encode(a.text(0)?).into())),
+    function("base64.is_valid", 1, |a| succeeds(a.text(0).and_then(decode_base64))),
+    function("base64url.decode", 1, |a| utf8_value(decode_base64url(a.text(0)?)?)).tried(),
+    function("base64url.encode", 1, |a| Ok(URL_SAFE.encode(a.text(0)?).into())),
+    function("base64url.encode_no_pad", 1, |a| Ok(URL_SAFE_NO_PAD.encode(a.text(0)?).into())),
+    function("hex.decode", 1, encoding::decode_hex).tried(),
+    function("hex.encode", 1, |a| Ok(encoding::hex(a.text(0)?.as_bytes()).into())),
+    function("json.is_valid", 1, json::is_valid),
+    function("json.marshal", 1, json::marshal),
+    function("json.marshal_with_options", 2, json::marshal_with_options),
+    function("json.unmarshal", 1, |a| json::parse(a.text(0)?.as_bytes())).tried(),
+    function("urlquery.decode", 1, |a| utf8_value(unescape_query(a.text(0)?)?)).tried(),
+    function("urlquery.decode_object", 1, encoding::decode_query_object).tried(),
+    function("urlquery.encode", 1, |a| Ok(escape_query(a.text(0)?).into())),
+    function("urlquery.encode_object", 1, encoding::encode_query_object),
+    function("uri.is_valid", 1, uri::is_valid),
+    function("uri.parse", 1, uri::parse).tried(),
+    function("graphql.parse_query", 1, graphql::parse_query),
+    function("graphql.parse_schema", 1, graphql::parse_schema),
+    function("graphql.schema_is_valid", 1, graphql::schema_is_valid),
+    // Addresses and identifiers.
+    function("net.cidr_contains", 2, net::contains),
+    function("net.cidr_contains_matches", 2, net::contains_matches),
+    function("net.cidr_expand", 1, net::expand).checked(|a| net::expandable(a).map(drop)),
+    function("net.cidr_intersects", 2, net::intersects),
+    function("net.cidr_is_valid", 1, |a| succeeds(a.text(0).and_then(net::network))),
+    function("net.cidr_merge", 1, net::merge),
+    function("semver.compare", 2, identifiers::compare_versions),
+    function("semver.is_valid", 1, |a| succeeds(identifiers::version(a, 0))),
+    function("uuid.parse", 1, identifiers::parse_uuid),
+    function("uuid.rfc4122", 1, identifiers::random_uuid),
+    // Time.
+    function("time.add_date", 4, time::add_date).checked(time::check_zone),
+    function("time.clock", 1, time::clock).checked(time::check_zone),
+    function("time.date", 1, time::date).checked(time::check_zone),
+    function("time.diff", 2, time::diff).checked(time::check_zone),
+    function("time.format", 1, time::format).checked(time::check_zone),
+    function("time.weekday", 1, time::weekday).checked(time::check_zone),
+    function("time.now_ns", 0, |_| Ok(time::now().into())),
+    function("time.parse_duration_ns", 1, time::parse_duration),
+    function("time.parse_ns", 2, |a| time::parse(a.text(0)?, a.text(1)?)).checked(layout::check),
+    function("time.parse_rfc3339_ns", 1, |a| time::parse("RFC3339", a.text(0)?)),
+    // Cryptography and tokens.
+    function("crypto.sha1", 1, |a| crypto::hash(a, &digest::SHA1_FOR_LEGACY_USE_ONLY)),
+    function("crypto.sha256", 1, |a| crypto::hash(a, &digest::SHA256)),
+    function("crypto.hmac.equal", 2, crypto::equal),
+    function("crypto.hmac.sha1", 2, |a| crypto::mac(a, hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY)),
+    function("crypto.hmac.sha256", 2, |a| crypto::mac(a, hmac::HMAC_SHA256)),
+    function("crypto.hmac.sha512", 2, |a| crypto::mac(a, hmac::HMAC_SHA512)),
+    function("io.jwt.decode", 1, jwt::decode),
+    function("io.jwt.decode_verify", 2, jwt::decode_verify),
+    function("io.jwt.encode_sign", 3, jwt_signing::encode_sign).tried(),
+    function("io.jwt.encode_sign_raw", 3, jwt_signing::encode_sign_raw).tried(),
+    function("io.jwt.verify_eddsa", 2, |a| jwt::verify(a, "EdDSA")),
+    function("io.jwt.verify_es256", 2, |a| jwt::verify(a, "ES256")),
+    function("io.jwt.verify_es384", 2, |a| jwt::verify(a, "ES384")),
+    function("io.jwt.verify_es512", 2, |a| jwt::verify(a, "ES512")),
+    function("io.jwt.verify_hs256", 2, |a| jwt::verify_mac(a, hmac::HMAC_SHA256)),
+    function("io.jwt.verify_hs384", 2, |a| jwt::verify_mac(a, hmac::HMAC_SHA384)),
+    function("io.jwt.verify_hs512", 2, |a| jwt::verify_mac(a, hmac::HMAC_SHA512)),
+    function("io.jwt.verify_ps256", 2, |a| jwt::verify(a, "PS256")),
+    function("io.jwt.verify_ps384", 2, |a| jwt::verify(a, "PS384")),
+    function("io.jwt.verify_ps512", 2, |a| jwt::verify(a, "PS512")),
+    function("io.jwt.verify_rs256", 2, |a| jwt::verify(a, "RS256")),
+    function("io.jwt.verify_rs384", 2, |a| jwt::verify(a, "RS384")),
+    function("io.jwt.verify_rs512", 2, |a| jwt::verify(a, "RS512")),
+    // Only Rego v0 has these.
+    function("all", 1, collections::all),
+    function("any", 1, collections::any),
+    function("cast_array", 1, |a| Ok(array(a.items(0)?.into_iter().cloned()))),
+    function("cast_set", 1, |a| Ok(set(a.items(0)?.into_iter().cloned()))),
+    function("cast_boolean", 1, |a| collections::cast(a, "boolean")),
+    function("cast_null", 1, |a| collections::cast(a, "null")),
+    function("cast_object", 1, |a| collections::cast(a, "object")),
+    function("cast_string", 1, |a| collections::cast(a, "string")),
+    function("net.cidr_overlap", 2, net::contains),
+    function("re_match", 2, regex::is_match).checked(regex::check),
+    function("set_diff", 2, collections::difference),
+];
