@@ -1,9 +1,11 @@
-//! HTTP clients for the control plane.
+//! HTTP clients for the control plane, and for other URLs that a command line names.
 
 use anyhow::{Context, bail};
+use ikada_net::outgoing::{Redirects, Route, Rules};
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use std::{path::Path, time::Duration};
 
+/// One name may stand for all nodes of a cluster, and its addresses share this time.
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// How the certificate of a server is verified.
@@ -42,8 +44,9 @@ pub fn trust_pem(trust: &ServerTrust) -> anyhow::Result<Option<String>> {
     )
 }
 
-/// A client for `url`: plain for `http`, with the given trust for `https`. For `unix:PATH`, every
-/// request goes to the socket at that path. `timeout` covers a whole request, including the body.
+/// A client of the control plane at `url`: plain for `http`, with the given trust for `https`. For
+/// `unix:PATH`, every request goes to the socket at that path. `timeout` covers a whole request,
+/// including the body.
 ///
 /// # Errors
 /// The URL has another scheme, or the CA bundle cannot be used.
@@ -66,28 +69,37 @@ pub fn client_builder(
     trust: &ServerTrust,
     timeout: Duration,
 ) -> anyhow::Result<reqwest::ClientBuilder> {
-    // The addresses of a name share the connect timeout. Without one, a silent first address would
-    // use up the time of the whole request.
-    let builder = reqwest::Client::builder()
-        .timeout(timeout)
-        .connect_timeout((timeout / 5 * 3).min(MAX_CONNECT_TIMEOUT))
-        .no_proxy();
+    let rules = Rules {
+        route: Route::Direct,
+        redirects: Redirects::SameAddress,
+        timeout: Some(timeout),
+    };
+    let connect_timeout = (timeout / 5 * 3).min(MAX_CONNECT_TIMEOUT);
+    Ok(client_with(rules, url, trust)?.connect_timeout(connect_timeout))
+}
+
+/// Starts a client for `url` with other rules than those of [`http_client`].
+///
+/// # Errors
+/// As [`http_client`].
+pub fn client_with(
+    rules: Rules,
+    url: &str,
+    trust: &ServerTrust,
+) -> anyhow::Result<reqwest::ClientBuilder> {
     #[cfg(unix)]
     if let Some(path) = url.strip_prefix("unix:") {
-        return Ok(builder
-            .use_preconfigured_tls(client_config(Trust::Anything)?)
-            .unix_socket(Path::new(path)));
+        let builder = rules.builder(client_config(Trust::Anything)?);
+        return Ok(builder.unix_socket(Path::new(path)));
     }
     match url.split_once("://") {
-        // Never used, but reqwest would otherwise look for a process-wide provider.
-        Some(("http", _)) => Ok(builder
-            .use_preconfigured_tls(client_config(Trust::Anything)?)
-            .https_only(false)),
+        // reqwest needs a configuration for plain HTTP too.
+        Some(("http", _)) => Ok(rules.builder(client_config(Trust::Anything)?)),
         Some(("https", _)) => {
             let pem = trust_pem(trust)?;
             let config = client_config(pem.as_deref().map_or(Trust::Anything, Trust::Bundle))
                 .context("the CA certificate cannot be used")?;
-            Ok(builder.use_preconfigured_tls(config))
+            Ok(rules.builder(config))
         }
         _ => bail!(
             "{url} is not a valid address: it must begin with {}",

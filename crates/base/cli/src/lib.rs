@@ -10,7 +10,7 @@ mod yaml;
 
 pub use arguments::{parse_arguments, without_empty};
 pub use flags::{FlagError, Items, Pairs, environment, items, pairs};
-pub use http::{ServerTrust, client_builder, http_client, trust_pem};
+pub use http::{ServerTrust, client_builder, client_with, http_client, trust_pem};
 pub use input::{InputError, read_bounded};
 pub use mustache::{MustacheError, Rendered, render, render_checked, variables};
 pub use yaml::{FieldError, parse_yaml, text_field};

@@ -1,59 +1,17 @@
-//! What HTTP clients need for servers that Ikada does not control: safe redirects, another address
-//! after a failure, and bounded responses.
+//! Helpers for the clients of [`outgoing`](crate::outgoing): another address after a failure, and
+//! bounded responses.
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use http::StatusCode;
 use reqwest::{
     ClientBuilder,
     dns::{Addrs, Name, Resolve, Resolving},
-    redirect::Policy,
 };
 use std::{
     io::{self, Read, Write},
     net::SocketAddr,
     sync::Arc,
-    time::Duration,
 };
-
-const MAX_REDIRECTS: usize = 10;
-/// The addresses of a name share this time.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
-
-/// An HTTP client that ignores the proxy variables and follows the redirects that `follows`
-/// accepts. It never follows one to another scheme, host or port: the request may carry
-/// credentials, and the connections of `ikada-dp` bypass the mesh.
-pub fn builder(
-    tls: rustls::ClientConfig,
-    user_agent: &str,
-    follows: fn(StatusCode) -> bool,
-) -> ClientBuilder {
-    let redirects = Policy::custom(move |attempt| {
-        if attempt.previous().len() > MAX_REDIRECTS {
-            attempt.error(format!("there are more than {MAX_REDIRECTS} redirects"))
-        } else if attempt
-            .previous()
-            .first()
-            .is_none_or(|first| first.origin() != attempt.url().origin())
-        {
-            let message = format!(
-                "the redirect to another address, {}, is not followed",
-                attempt.url().origin().ascii_serialization()
-            );
-            attempt.error(message)
-        } else if follows(attempt.status()) {
-            attempt.follow()
-        } else {
-            attempt.stop()
-        }
-    });
-    let builder = reqwest::Client::builder()
-        .no_proxy()
-        .use_preconfigured_tls(tls)
-        .user_agent(user_agent)
-        .referer(false);
-    builder.connect_timeout(CONNECT_TIMEOUT).redirect(redirects)
-}
 
 /// Makes a client start with another address of a name after each failure. A server that accepts
 /// connections and then hangs or fails would otherwise get every retry.

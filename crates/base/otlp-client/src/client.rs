@@ -7,9 +7,12 @@ use crate::{
     response::{self, MAX_RESPONSE, Outcome},
 };
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderValue, header};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use ikada_net::backoff::Backoff;
+use ikada_net::{
+    backoff::Backoff,
+    outgoing::{Redirects, Route, Rules, SendError},
+};
 use parking_lot::Mutex;
 use std::{fs::File, io, path::Path, time::Duration};
 use tokio::{
@@ -32,6 +35,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 #[derive(Clone, Copy)]
 pub struct Options {
     pub user_agent: &'static str,
+    /// Whether the proxy variables apply.
+    pub route: Route,
     /// Whether a request that was sent and got no response is sent again. It may have arrived, and
     /// then arrives twice.
     pub retries_unanswered: bool,
@@ -175,10 +180,18 @@ impl Client {
     }
 
     async fn exchange(&self, request: reqwest::RequestBuilder) -> Outcome {
-        let response = request.send().await.map_err(|error| {
-            let is_retryable =
-                error.is_connect() || (self.options.retries_unanswered && !error.is_redirect());
-            Failure::new(ExportError::transport(error), is_retryable)
+        let (client, request) = request.build_split();
+        let request = request.map_err(|error| Failure::permanent(ExportError::transport(error)))?;
+        let sent = self.rules().send_once(&client, request).await;
+        let response = sent.map_err(|error| {
+            let is_retryable = match &error {
+                SendError::Proxy(_) => false,
+                SendError::Direct(source) | SendError::Proxied { source, .. } => {
+                    source.is_connect()
+                        || (self.options.retries_unanswered && !source.is_redirect())
+                }
+            };
+            Failure::new(ExportError::Transport(error.into()), is_retryable)
         })?;
         let (head, body) = http::Response::from(response).into_parts();
         let body = Limited::new(body, MAX_RESPONSE).collect().await;
@@ -234,6 +247,22 @@ impl Client {
         Ok(self.http()?.post(url).headers(headers).body(body))
     }
 
+    /// Retries and their deadlines follow the OTLP specification, so `attempt` sets the timeout.
+    fn rules(&self) -> Rules {
+        let to = &self.destination;
+        // A proxy forwards plain requests in HTTP/1.1, which cannot carry gRPC.
+        let is_direct = to.socket.is_some() || (to.is_grpc && to.url.scheme() == "http");
+        Rules {
+            route: if is_direct {
+                Route::Direct
+            } else {
+                self.options.route
+            },
+            redirects: Redirects::SameAddressAndMethod,
+            timeout: None,
+        }
+    }
+
     /// The HTTP client is rebuilt when a certificate or key file changes, so that renewed ones are
     /// used.
     fn http(&self) -> Result<reqwest::Client, ExportError> {
@@ -247,18 +276,10 @@ impl Client {
         {
             return Ok(http.clone());
         }
-        // The other redirects would turn the POST into a GET.
-        let follows = |status| {
-            matches!(
-                status,
-                StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT
-            )
-        };
-        let builder = ikada_net::http_client::builder(
-            to.tls(self.options.open_file)?,
-            self.options.user_agent,
-            follows,
-        );
+        let builder = self
+            .rules()
+            .builder(to.tls(self.options.open_file)?)
+            .user_agent(self.options.user_agent);
         let builder = ikada_net::http_client::after_failures(builder, state.failures)
             .connect_timeout(to.timeout / 5 * 3)
             .pool_idle_timeout(MAX_IDLE_TIME);

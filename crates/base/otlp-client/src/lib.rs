@@ -15,5 +15,6 @@ mod tests;
 pub use client::{Client, Deadline, Options};
 pub use destination::Destination;
 pub use error::{ExportError, Failure, TlsError};
+pub use ikada_net::outgoing::Route;
 pub use protocol::{Signal, frame, unframe};
 pub use response::PartialSuccess;

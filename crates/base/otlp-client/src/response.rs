@@ -3,12 +3,10 @@
 use crate::{ExportError, Failure};
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use http::{HeaderMap, response::Parts};
+use ikada_net::retry::retry_after;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use prost::Message;
-use std::{
-    borrow::Cow,
-    time::{Duration, SystemTime},
-};
+use std::{borrow::Cow, time::Duration};
 
 /// The longest response that is read, in bytes, before and after decompression.
 pub(crate) const MAX_RESPONSE: usize = 1 << 20;
@@ -105,21 +103,8 @@ pub(crate) fn of_http(head: &Parts, body: &[u8]) -> Outcome {
             detail: Status::decode(&*body).unwrap_or_default().message,
         },
         is_retryable: RETRYABLE_HTTP.contains(&head.status.as_u16()),
-        retry_after: header(&head.headers, "retry-after").and_then(retry_after),
+        retry_after: retry_after(&head.headers),
     })
-}
-
-/// The header holds either seconds or a date.
-fn retry_after(value: &str) -> Option<Duration> {
-    let until = || {
-        Some(
-            httpdate::parse_http_date(value)
-                .ok()?
-                .duration_since(SystemTime::now())
-                .unwrap_or_default(),
-        )
-    };
-    value.parse().ok().map(Duration::from_secs).or_else(until)
 }
 
 /// A response without a body has its `trailers` in the head.
@@ -241,9 +226,6 @@ mod tests {
                 b""
             ),
             "retry Some(0ns)"
-        );
-        assert!(
-            retry_after("Fri, 31 Dec 9999 23:59:59 GMT").unwrap() > Duration::from_secs(1 << 30)
         );
     }
 

@@ -12,6 +12,7 @@ use tokio::{net::TcpSocket, time::Instant};
 
 const OPTIONS: Options = Options {
     user_agent: "test",
+    route: crate::Route::Outside,
     retries_unanswered: false,
     open_file: |path| std::fs::File::open(path),
 };

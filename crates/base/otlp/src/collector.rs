@@ -16,6 +16,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// times.
 const OPTIONS: Options = Options {
     user_agent: concat!("ikada-cp/", env!("CARGO_PKG_VERSION")),
+    route: ikada_otlp_client::Route::Outside,
     retries_unanswered: true,
     open_file: |path| File::open(path),
 };

@@ -1,12 +1,10 @@
 //! Calls the API server. Objects are JSON, so that fields which this version does not know survive.
 
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use std::{error::Error, fmt::Display, path::Path, time::Duration};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The start of the text of [`ApiError::Unreachable`].
 pub(crate) const UNREACHABLE: &str = "cannot reach the Kubernetes API server";
 const JSON: &str = "application/json";
@@ -97,15 +95,17 @@ impl ApiError {
         matches!(self, ApiError::Status { code, .. } if *code == wanted)
     }
 
-    /// Keeps the innermost cause, since the outer ones only name layers of the client.
     pub(crate) fn unreachable(error: &(dyn Error + 'static)) -> Self {
-        ApiError::Unreachable(
-            std::iter::successors(Some(error), |&e| e.source())
-                .last()
-                .map(ToString::to_string)
-                .unwrap_or_default(),
-        )
+        ApiError::Unreachable(innermost_cause(error))
     }
+}
+
+/// The outer causes only name layers of the client.
+pub(crate) fn innermost_cause(error: &(dyn Error + 'static)) -> String {
+    std::iter::successors(Some(error), |&e| e.source())
+        .last()
+        .map(ToString::to_string)
+        .unwrap_or_default()
 }
 
 impl From<kube::Error> for ApiError {
@@ -130,35 +130,8 @@ pub struct Api {
 impl Api {
     /// Reads the kubeconfig, or without one the service account of this Pod. It makes no call.
     pub async fn connect(kubeconfig: Option<&Path>) -> Result<Api, ApiError> {
-        let mut config = match kubeconfig {
-            Some(path) => {
-                let unusable = |reason: &dyn Display| {
-                    ApiError::Unreachable(format!(
-                        "runtime.kubernetes.kubeconfig: {}: {reason}",
-                        path.display()
-                    ))
-                };
-                // The parser's error quotes the lines around a mistake, which may have a token.
-                let file = Kubeconfig::read_from(path).map_err(|e| match e {
-                    kube::config::KubeconfigError::ReadConfig(cause, _) => unusable(&cause),
-                    _ => unusable(&"it is not a kubeconfig"),
-                })?;
-                kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
-                    .await
-                    .map_err(|e| unusable(&e))?
-            }
-            None => kube::Config::incluster().map_err(|e| {
-                ApiError::Unreachable(format!(
-                    "this is not a Pod with a service account ({e}); set \
-                     runtime.kubernetes.kubeconfig"
-                ))
-            })?,
-        };
-        config.connect_timeout = Some(CONNECT_TIMEOUT);
-        // Each caller has its own backoff.
-        config.default_retry = false;
         Ok(Api {
-            client: kube::Client::try_from(config)?,
+            client: crate::connection::client(kubeconfig).await?,
         })
     }
 

@@ -1,13 +1,18 @@
 //! Reads single objects from the Kubernetes API server, with the installer's service account.
 
 use anyhow::Context;
+use ikada_net::outgoing::{Redirects, Route, Rules};
 use ikada_pki::tls::{Trust, client_config};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::time::Duration;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-const TIMEOUT: Duration = Duration::from_secs(3);
+const RULES: Rules = Rules {
+    route: Route::Direct,
+    redirects: Redirects::Returned,
+    timeout: Some(Duration::from_secs(3)),
+};
 const MAX_OBJECT: usize = 8 << 20;
 
 /// The part of a Pod or a DaemonSet that the plugin and its installer read.
@@ -60,18 +65,16 @@ impl Credentials {
     /// Returns `None` if the API server answers that the object does not exist, or that this
     /// account may not read it.
     pub async fn get(&self, path: &str) -> anyhow::Result<Option<Object>> {
-        let client = ikada_net::http_client::builder(
-            client_config(Trust::Bundle(&self.ca))?,
-            ikada_dp_common::USER_AGENT,
-            |_| false,
-        )
-        .timeout(TIMEOUT)
-        .build()?;
-        let response = client
+        let request = RULES
+            .builder(client_config(Trust::Bundle(&self.ca))?)
+            .user_agent(ikada_dp_common::USER_AGENT)
+            .build()?
             .get(format!("{}{path}", self.server))
-            .bearer_auth(self.token.trim())
-            .send()
-            .await?;
+            .bearer_auth(self.token.trim());
+        let response = RULES
+            .send(request)
+            .await
+            .with_context(|| format!("cannot get {}{path}", self.server))?;
         if matches!(response.status().as_u16(), 401 | 403 | 404) {
             return Ok(None);
         }

@@ -19,6 +19,8 @@ pub mod exceptions;
 #[cfg(test)]
 mod layers;
 #[cfg(test)]
+mod outgoing;
+#[cfg(test)]
 mod platforms;
 #[cfg(test)]
 mod pools;

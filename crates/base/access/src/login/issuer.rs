@@ -8,6 +8,7 @@ use super::{
     jwt::{JwtError, PublicKey, signed_claims},
 };
 use ikada_model::JsonExt;
+use ikada_net::outgoing::{Redirects, Route, Rules, is_downgrade};
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use parking_lot::Mutex;
 use reqwest::{
@@ -22,8 +23,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The time limit of one call to the provider.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// Most requests carry secrets, so only [`Issuer::document`] follows redirects.
+const RULES: Rules = Rules {
+    route: Route::Outside,
+    redirects: Redirects::Returned,
+    timeout: Some(Duration::from_secs(5)),
+};
 /// The largest answer of the provider, in bytes.
 const MAX_ANSWER: usize = 1 << 20;
 /// The most redirects that lead to the discovery document or the keys.
@@ -111,14 +116,13 @@ pub(super) fn secure_url(text: &str) -> Result<Url, UrlError> {
     }
 }
 
+fn with_causes(error: &dyn Error) -> String {
+    let causes = std::iter::successors(Some(error), |&error| error.source());
+    Vec::from_iter(causes.map(ToString::to_string)).join(": ")
+}
+
 fn unavailable(error: reqwest::Error) -> LoginError {
-    let causes = std::iter::successors(Some(&error as &dyn Error), |&error| error.source());
-    LoginError::Unavailable(
-        causes
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join(": "),
-    )
+    LoginError::Unavailable(with_causes(&error))
 }
 
 /// A response of the provider.
@@ -131,11 +135,17 @@ pub(super) struct Answer {
 
 impl Answer {
     pub(super) async fn to(request: RequestBuilder) -> Result<Answer, LoginError> {
-        let mut response = request
+        let (client, request) = request
             .header(header::ACCEPT, "application/json")
-            .send()
+            .build_split();
+        let request = request.map_err(unavailable)?;
+        let url = request.url().clone();
+        let mut response = RULES
+            .send(RequestBuilder::from_parts(client, request))
             .await
-            .map_err(unavailable)?;
+            .map_err(|error| {
+                LoginError::Unavailable(format!("cannot call {url}: {}", with_causes(&error)))
+            })?;
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(unavailable)? {
             body.extend_from_slice(&chunk);
@@ -215,15 +225,9 @@ impl Issuer {
         let tls = tls.map_err(|error| {
             LoginError::Settings(format!("the provider's CAs cannot be used: {error}"))
         })?;
-        let mut http = reqwest::Client::builder()
-            .use_preconfigured_tls(tls)
-            .timeout(TIMEOUT)
-            .redirect(reqwest::redirect::Policy::none());
-        http = http.user_agent(concat!("ikada-cp/", env!("CARGO_PKG_VERSION")));
-        if issuer.scheme() == "http" {
-            http = http.no_proxy();
-        }
-        let http = http
+        let http = RULES
+            .builder(tls)
+            .user_agent(concat!("ikada-cp/", env!("CARGO_PKG_VERSION")))
             .build()
             .map_err(|error| LoginError::Settings(error.to_string()))?;
         Ok(Issuer {
@@ -249,9 +253,7 @@ impl Issuer {
             else {
                 break;
             };
-            if secure_url(next.as_str()).is_err()
-                || (answer.url.scheme() == "https" && next.scheme() != "https")
-            {
+            if secure_url(next.as_str()).is_err() || is_downgrade(&answer.url, &next) {
                 return Err(LoginError::Unavailable(format!(
                     "{url} redirects to {next}, which must begin with https://"
                 )));

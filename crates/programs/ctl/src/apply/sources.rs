@@ -2,8 +2,9 @@
 
 use crate::base::output::warn;
 use anyhow::{Context, anyhow, bail};
-use ikada_cli::{ServerTrust, http_client, read_bounded};
+use ikada_cli::{ServerTrust, client_with, read_bounded};
 use ikada_model::yaml::{Document, documents};
+use ikada_net::outgoing::{Redirects, Route, Rules};
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
@@ -55,11 +56,15 @@ pub async fn read(source: &str) -> anyhow::Result<Vec<SourceDocument>> {
         ));
     }
     if source.starts_with("http://") || source.starts_with("https://") {
-        let client = http_client(source, &ServerTrust::default(), Duration::from_secs(10))?;
+        let rules = Rules {
+            route: Route::Outside,
+            redirects: Redirects::Anywhere,
+            timeout: Some(Duration::from_secs(10)),
+        };
+        let client = client_with(rules, source, &ServerTrust::default())?.build()?;
         let failed = || format!("cannot fetch {source}");
-        let mut response = client
-            .get(source)
-            .send()
+        let mut response = rules
+            .send(client.get(source))
             .await
             .with_context(failed)?
             .error_for_status()

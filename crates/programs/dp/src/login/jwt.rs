@@ -2,10 +2,13 @@
 
 use super::{Auth, AuthType};
 use anyhow::{Context, ensure};
-use ikada_cli::{ServerTrust, client_builder};
+use ikada_cli::{ServerTrust, client_with};
 use ikada_dp_common::input::read_file;
-use ikada_net::http_client::read_body;
-use reqwest::{Url, redirect::Policy};
+use ikada_net::{
+    http_client::read_body,
+    outgoing::{Redirects, Route, Rules},
+};
+use reqwest::Url;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -23,6 +26,7 @@ fn variable(name: &str) -> anyhow::Result<String> {
 
 /// The body of a successful response.
 async fn get(
+    route: Route,
     mut url: Url,
     query: &[(&str, &str)],
     (header, value): (&str, &str),
@@ -30,22 +34,13 @@ async fn get(
     url.query_pairs_mut().extend_pairs(query);
     let origin = url.origin().ascii_serialization();
     let ask = async {
-        let client = client_builder(
-            &origin,
-            &ServerTrust {
-                ca_pem: None,
-                skip_verify: false,
-            },
-            TIMEOUT,
-        )?
-        .redirect(Policy::none())
-        .build()?;
-        let mut response = client
-            .get(url)
-            .header(header, value)
-            .send()
-            .await
-            .map_err(reqwest::Error::without_url)?;
+        let rules = Rules {
+            route,
+            redirects: Redirects::Returned,
+            timeout: Some(TIMEOUT),
+        };
+        let client = client_with(rules, &origin, &ServerTrust::default())?.build()?;
+        let mut response = rules.send(client.get(url).header(header, value)).await?;
         let body =
             String::from_utf8_lossy(&read_body(&mut response, MAX_RESPONSE, |_| Ok(())).await?)
                 .trim()
@@ -83,6 +78,7 @@ pub async fn fetch(auth: &Auth) -> anyhow::Result<String> {
         // Only the full format has the claims about the instance.
         Some(AuthType::Gcp) => {
             get(
+                Route::Direct,
                 url(Ok(GOOGLE.into()))?,
                 &[("audience", audience), ("format", "full")],
                 ("metadata-flavor", "Google"),
@@ -92,7 +88,13 @@ pub async fn fetch(auth: &Auth) -> anyhow::Result<String> {
         Some(AuthType::Azure) => {
             let query = [("api-version", "2018-02-01"), ("resource", audience)];
             field(
-                &get(url(Ok(AZURE.into()))?, &query, ("metadata", "true")).await?,
+                &get(
+                    Route::Direct,
+                    url(Ok(AZURE.into()))?,
+                    &query,
+                    ("metadata", "true"),
+                )
+                .await?,
                 "access_token",
             )?
         }
@@ -100,7 +102,13 @@ pub async fn fetch(auth: &Auth) -> anyhow::Result<String> {
             let url = url(variable("ACTIONS_ID_TOKEN_REQUEST_URL"))?;
             let bearer = format!("Bearer {}", variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")?);
             field(
-                &get(url, &[("audience", audience)], ("authorization", &bearer)).await?,
+                &get(
+                    Route::Outside,
+                    url,
+                    &[("audience", audience)],
+                    ("authorization", &bearer),
+                )
+                .await?,
                 "value",
             )?
         }

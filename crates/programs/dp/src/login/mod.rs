@@ -13,14 +13,18 @@ use crate::{
 };
 use anyhow::{Context, anyhow, bail, ensure};
 use ikada_aws::{Environment, Provider, Request};
-use ikada_cli::{ServerTrust, client_builder};
+use ikada_cli::{ServerTrust, client_with};
 use ikada_dp_common::logging::ThrottledWarning;
 use ikada_enroll::login::{
     AUDIENCE_HEADER, AwsProof, Challenge, GET_CALLER_IDENTITY, PATH, Proof, Response, audience,
 };
-use ikada_net::{backoff::Backoff, http_client::read_body};
+use ikada_net::{
+    backoff::Backoff,
+    http_client::read_body,
+    outgoing::{Redirects, Route, Rules},
+};
 use ikada_pki::token::unverified_validity;
-use reqwest::{RequestBuilder, StatusCode, redirect::Policy, tls::TlsInfo};
+use reqwest::{RequestBuilder, StatusCode, tls::TlsInfo};
 use serde::de::DeserializeOwned;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -113,9 +117,13 @@ impl Login {
     }
 
     async fn with_node(&self, url: &str, jwt: Option<&str>) -> anyhow::Result<String> {
-        let client = client_builder(url, &self.trust, TIMEOUT)?
+        let rules = Rules {
+            route: Route::Direct,
+            redirects: Redirects::Returned,
+            timeout: Some(TIMEOUT),
+        };
+        let client = client_with(rules, url, &self.trust)?
             .tls_info(true)
-            .redirect(Policy::none())
             .build()?;
         let url = format!("{url}{PATH}");
         if let Some(jwt) = jwt {

@@ -17,6 +17,7 @@ use ikada_dp_common::{
     net::within,
 };
 use ikada_model::kinds::mesh_metric::MAX_APPLICATIONS;
+use ikada_net::outgoing::{Redirects, Route, Rules};
 use ikada_pki::tls::{Trust, client_config};
 use serde::Deserialize;
 use std::{
@@ -388,14 +389,18 @@ impl Scraper {
             .await
             .with_context(|| format!("cannot resolve {host}"))?
             .collect();
+        // The scrape as a whole has a deadline.
+        let rules = Rules {
+            route: Route::Direct,
+            redirects: Redirects::SameAddress,
+            timeout: None,
+        };
         // Applications are scraped over plain HTTP, so the TLS configuration is never used.
-        let client = ikada_net::http_client::builder(
-            client_config(Trust::Anything)?,
-            ikada_dp_common::USER_AGENT,
-            |_| true,
-        )
-        .resolve_to_addrs(host, &targets)
-        .local_address(source_for(&targets));
+        let client = rules
+            .builder(client_config(Trust::Anything)?)
+            .user_agent(ikada_dp_common::USER_AGENT)
+            .resolve_to_addrs(host, &targets)
+            .local_address(source_for(&targets));
         let path = if application.path.is_empty() {
             "metrics"
         } else {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ikada_dp_common::{input, logging::ThrottledWarning};
-use ikada_otlp_client::{Client, Deadline, Destination, Failure, Options, Signal};
+use ikada_otlp_client::{Client, Deadline, Destination, Failure, Options, Route, Signal};
 use std::{fmt::Display, path::PathBuf};
 use tokio::time::Instant;
 
@@ -10,6 +10,7 @@ use tokio::time::Instant;
 /// twice.
 const OPTIONS: Options = Options {
     user_agent: ikada_dp_common::USER_AGENT,
+    route: Route::Direct,
     retries_unanswered: false,
     open_file: input::open,
 };
