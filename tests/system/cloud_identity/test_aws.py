@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.runner import tools
 from tests.system.harness import (
     PROGRAMS,
     ROOT,
@@ -98,6 +99,11 @@ def example_task(cp: ControlPlane, keys: Keys) -> Sidecar:
 def mesh_service(name: str) -> Json:
     spec = {"selector": {"dataplaneTags": {"a": name}}, "ports": [{"port": 80}]}
     return resource("MeshService", name, spec)
+
+
+def test_botocore_gives_the_answers_that_the_unit_tests_demand():
+    python = Path(str(tools.moto())).resolve().with_name("python")
+    run(python, "-P", Path(__file__).with_name("botocore_judge.py"))
 
 
 def test_a_proof_is_valid_only_for_its_cluster_and_certificate(aws, cp):

@@ -3,6 +3,11 @@
 use crate::{Environment, Request};
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use ikada_net::{
+    http_client::read_body,
+    outgoing::{Redirects, Route, Rules},
+    retry::Retries,
+};
 use ikada_pki::tls::{SYSTEM_CA_PATHS, Trust, client_config};
 use reqwest::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -15,12 +20,19 @@ use std::{
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE: usize = 1 << 20;
 const MAX_MESSAGE_CHARS: usize = 400;
+/// AWS's services answer these with the status 400, and have not acted on the request.
+const THROTTLING_CODES: [&str; 3] = [
+    "Throttling",
+    "ThrottlingException",
+    "PriorRequestNotComplete",
+];
 
-/// It trusts `AWS_CA_BUNDLE`, or else the system's CAs, and follows no redirect. Clones share their
-/// connections.
+/// It trusts `AWS_CA_BUNDLE`, the profile's `ca_bundle`, or else the system's CAs. It follows no
+/// redirect, since a signature covers the address. Clones share their connections.
 #[derive(Clone)]
 pub struct Client {
-    ca_bundle: Option<String>,
+    env: Arc<Environment>,
+    rules: Rules,
     /// By scheme, since a machine without CAs must still reach the metadata services.
     http: Arc<[OnceLock<reqwest::Client>; 2]>,
 }
@@ -53,9 +65,34 @@ impl std::error::Error for ServiceError {}
 
 impl Client {
     pub fn new(env: &Environment) -> Self {
+        Self::on(Route::Outside, env)
+    }
+
+    /// A proxy would get its own machine's credentials from a metadata service.
+    pub(crate) fn for_metadata(env: &Environment) -> Self {
+        Self::on(Route::Direct, env)
+    }
+
+    fn on(route: Route, env: &Environment) -> Self {
         Self {
-            ca_bundle: env.get("AWS_CA_BUNDLE").map(str::to_owned),
+            env: Arc::new(env.clone()),
+            rules: Rules {
+                route,
+                redirects: Redirects::Returned,
+                timeout: Some(TIMEOUT),
+            },
             http: Arc::default(),
+        }
+    }
+
+    fn trusted_cas(&self) -> Result<String> {
+        match self.env.setting("AWS_CA_BUNDLE", "ca_bundle")? {
+            Some(path) => std::fs::read_to_string(path)
+                .with_context(|| format!("cannot read AWS_CA_BUNDLE or ca_bundle, {path}")),
+            None => SYSTEM_CA_PATHS
+                .iter()
+                .find_map(|path| std::fs::read_to_string(path).ok())
+                .context("this system has no trusted CAs: install them or set AWS_CA_BUNDLE"),
         }
     }
 
@@ -64,56 +101,44 @@ impl Client {
         if let Some(client) = cell.get() {
             return Ok(client);
         }
-        let bundle =
-            match &self.ca_bundle {
-                _ if !tls => None,
-                Some(path) => Some(
-                    std::fs::read_to_string(path)
-                        .with_context(|| format!("cannot read AWS_CA_BUNDLE, {path}"))?,
-                ),
-                None => {
-                    let system = SYSTEM_CA_PATHS
-                        .iter()
-                        .find_map(|path| std::fs::read_to_string(path).ok());
-                    Some(system.context(
-                        "this system has no trusted CAs: install them or set AWS_CA_BUNDLE",
-                    )?)
-                }
-            };
+        let bundle = tls.then(|| self.trusted_cas()).transpose()?;
         let config = client_config(bundle.as_deref().map_or(Trust::Anything, Trust::Bundle))?;
-        let client = ikada_net::http_client::builder(config, "ikada", |_| false)
-            .timeout(TIMEOUT)
-            .build()?;
+        let client = self.rules.builder(config).user_agent("ikada").build()?;
         Ok(cell.get_or_init(|| client))
     }
 
-    /// Sends a request as it is, and returns a response of any status.
+    /// Sends a request as it is, again if AWS throttles it, and returns a response of any status.
     pub async fn send(&self, request: &Request) -> Result<Response> {
-        let mut builder = self
-            .http(request.url.scheme() != "http")?
-            .request(request.method.clone(), request.url.clone());
-        for (name, value) in &request.headers {
-            builder = builder.header(name, value);
+        let origin = request.url.origin().ascii_serialization();
+        let http = self.http(request.url.scheme() != "http")?;
+        self.exchange(http, request)
+            .await
+            .with_context(|| format!("the request to {origin} failed"))
+    }
+
+    async fn exchange(&self, http: &reqwest::Client, request: &Request) -> Result<Response> {
+        let mut retries = Retries::start(&request.method);
+        loop {
+            let mut builder = http.request(request.method.clone(), request.url.clone());
+            for (name, value) in &request.headers {
+                builder = builder.header(name, value);
+            }
+            let attempt = builder.body(request.body.clone()).build()?;
+            let mut answer = self.rules.send_once(http, attempt).await?;
+            let response = Response {
+                status: answer.status(),
+                body: read_body(&mut answer, MAX_RESPONSE, |_| Ok(())).await?,
+            };
+            let status = if response.is_throttled() {
+                StatusCode::TOO_MANY_REQUESTS
+            } else {
+                response.status
+            };
+            match retries.delay_after(status, answer.headers()) {
+                Some(delay) => tokio::time::sleep(delay).await,
+                None => return Ok(response),
+            }
         }
-        let failed = || {
-            format!(
-                "the request to {} failed",
-                request.url.origin().ascii_serialization()
-            )
-        };
-        let mut response = builder
-            .body(request.body.clone())
-            .send()
-            .await
-            .map_err(reqwest::Error::without_url)
-            .with_context(failed)?;
-        let body = ikada_net::http_client::read_body(&mut response, MAX_RESPONSE, |_| Ok(()))
-            .await
-            .with_context(failed)?;
-        Ok(Response {
-            status: response.status(),
-            body,
-        })
     }
 }
 
@@ -147,6 +172,13 @@ impl Reason {
 }
 
 impl Response {
+    fn is_throttled(&self) -> bool {
+        self.text().is_err_and(|error| {
+            let error = error.downcast_ref::<ServiceError>();
+            error.is_some_and(|error| THROTTLING_CODES.contains(&error.code.as_str()))
+        })
+    }
+
     /// The body of a success, or a [`ServiceError`].
     pub fn text(&self) -> Result<&str> {
         let text = std::str::from_utf8(&self.body);

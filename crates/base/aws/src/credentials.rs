@@ -1,13 +1,16 @@
-//! Finds credentials in the order of AWS's SDKs: variables, a web identity, the credentials file,
-//! the container's endpoint, IMDSv2.
+//! Gets and caches the credentials of the [`Identity`] that the variables and the profile choose.
 
-use crate::{Client, Environment, Request};
-use anyhow::{Context, Result, bail, ensure};
+use crate::{
+    Client, Environment, Identity, Request,
+    identity::{Role, Source},
+    process,
+    profiles::read_text,
+};
+use anyhow::{Context, Result, ensure};
 use reqwest::{Method, Url};
 use serde::Deserialize;
 use std::{
     fmt,
-    net::IpAddr,
     time::{Duration, Instant, SystemTime},
 };
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
@@ -35,8 +38,10 @@ pub struct Credentials {
 fn rfc3339<'de, D: serde::Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<SystemTime>, D::Error> {
-    let time = OffsetDateTime::parse(&String::deserialize(deserializer)?, &Rfc3339)
-        .map_err(serde::de::Error::custom)?;
+    let Some(text) = Option::<String>::deserialize(deserializer)? else {
+        return Ok(None);
+    };
+    let time = OffsetDateTime::parse(&text, &Rfc3339).map_err(serde::de::Error::custom)?;
     Ok(Some(time.into()))
 }
 
@@ -58,7 +63,7 @@ impl Credentials {
         }
     }
 
-    fn outlast(&self, time: Duration) -> bool {
+    pub(crate) fn outlast(&self, time: Duration) -> bool {
         self.expires
             .is_none_or(|expires| expires > SystemTime::now() + time)
     }
@@ -68,14 +73,16 @@ impl Credentials {
 /// lookup.
 pub struct Provider {
     env: Environment,
-    client: Client,
+    sts: Client,
+    metadata: Client,
     last: Mutex<Option<(Instant, Result<Credentials, String>)>>,
 }
 
 impl Provider {
     pub fn new(env: Environment) -> Self {
         Self {
-            client: Client::new(&env),
+            sts: Client::new(&env),
+            metadata: Client::for_metadata(&env),
             env,
             last: Mutex::default(),
         }
@@ -125,11 +132,7 @@ impl Provider {
             !disabled,
             "AWS_EC2_METADATA_DISABLED forbids the instance metadata service"
         );
-        let base = self
-            .env
-            .get("AWS_EC2_METADATA_SERVICE_ENDPOINT")
-            .unwrap_or("http://169.254.169.254")
-            .trim_end_matches('/');
+        let base = self.env.metadata_endpoint()?;
         let url = |path: &str| {
             format!("{base}/latest/{path}")
                 .parse::<Url>()
@@ -139,12 +142,12 @@ impl Provider {
             let session = Request::new(Method::PUT, url("api/token")?, "")
                 .header("x-aws-ec2-metadata-token-ttl-seconds", "60");
             let session = self
-                .client
+                .metadata
                 .send(&session.header("content-length", "0"))
                 .await?;
             let request = Request::new(Method::GET, url(path)?, "")
                 .header("x-aws-ec2-metadata-token", session.text()?.trim());
-            anyhow::Ok(self.client.send(&request).await?.text()?.to_owned())
+            anyhow::Ok(self.metadata.send(&request).await?.text()?.to_owned())
         };
         tokio::time::timeout(METADATA_TIMEOUT, read)
             .await
@@ -153,48 +156,37 @@ impl Provider {
             .context("the instance metadata service failed")
     }
 
-    /// The first source that is configured decides. Its failure does not lead to the next, whose
-    /// role may differ.
     async fn look_up(&self) -> Result<Credentials> {
-        let env = &self.env;
-        if let Some(id) = env.get("AWS_ACCESS_KEY_ID") {
-            let secret = env
-                .get("AWS_SECRET_ACCESS_KEY")
-                .context("AWS_ACCESS_KEY_ID is set without AWS_SECRET_ACCESS_KEY")?;
-            return Ok(Credentials {
-                session_token: env.get("AWS_SESSION_TOKEN").map(str::to_owned),
-                ..Credentials::new(id, secret)
-            });
-        }
-        if let Some(path) = env.get("AWS_WEB_IDENTITY_TOKEN_FILE") {
-            return self
-                .web_identity(path)
+        let Identity { source, roles } = Identity::of(&self.env)?;
+        let mut credentials = match source {
+            Source::Keys(keys) => keys,
+            Source::Process(words) => process::run(&words)
                 .await
-                .context("the web identity was not accepted");
-        }
-        let path = env
-            .get("AWS_SHARED_CREDENTIALS_FILE")
-            .map(str::to_owned)
-            .or_else(|| Some(format!("{}/.aws/credentials", env.get("HOME")?)));
-        let file = path
-            .and_then(|path| std::fs::read_to_string(path).ok())
-            .unwrap_or_default();
-        match (
-            profile(&file, env.get("AWS_PROFILE").unwrap_or("default")),
-            env.get("AWS_PROFILE"),
-        ) {
-            (Some(found), _) => return Ok(found),
-            (None, Some(name)) => {
-                bail!("the credentials file has no access key for the profile {name:?}")
-            }
-            (None, None) => {}
-        }
-        if let Some(url) = container_url(env)? {
-            return self
-                .container(url)
+                .context("the profile's credential_process failed")?,
+            Source::WebIdentity { role, token_file } => self
+                .web_identity(&role, &token_file)
                 .await
-                .context("the container's credentials endpoint failed");
+                .context("the web identity was not accepted")?,
+            Source::Container {
+                url,
+                token,
+                token_file,
+            } => self
+                .container(url, token, token_file)
+                .await
+                .context("the container's credentials endpoint failed")?,
+            Source::Instance(_) => self.instance().await?,
+        };
+        for role in roles {
+            credentials = self
+                .assume(&role, &credentials)
+                .await
+                .with_context(|| format!("cannot assume the profile's role {}", role.arn))?;
         }
+        Ok(credentials)
+    }
+
+    async fn instance(&self) -> Result<Credentials> {
         let roles = self
             .instance_metadata("meta-data/iam/security-credentials/")
             .await?;
@@ -207,10 +199,33 @@ impl Provider {
             .context("the instance metadata service returned no credentials")
     }
 
-    async fn web_identity(&self, path: &str) -> Result<Credentials> {
+    fn region(&self) -> &str {
+        self.env.region().unwrap_or("us-east-1")
+    }
+
+    fn role_request(&self, action: &str, role: &Role, token: Option<&str>) -> Result<Request> {
+        let session_name = role.session_name.as_deref().unwrap_or("ikada");
+        let fields = [
+            ("Action", Some(action)),
+            ("Version", Some("2011-06-15")),
+            ("RoleArn", Some(&role.arn)),
+            ("RoleSessionName", Some(session_name)),
+            ("ExternalId", role.external_id.as_deref()),
+            ("DurationSeconds", role.duration_seconds.as_deref()),
+            ("WebIdentityToken", token),
+        ];
+        let fields: Vec<_> = fields
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)))
+            .collect();
+        let url = self.env.endpoint("sts", self.region())?;
+        Ok(Request::form(url, &fields))
+    }
+
+    async fn call_sts(&self, request: &Request) -> Result<Credentials> {
         #[derive(Deserialize)]
         struct Answer {
-            #[serde(rename = "AssumeRoleWithWebIdentityResult")]
+            #[serde(rename = "AssumeRoleResult", alias = "AssumeRoleWithWebIdentityResult")]
             result: Assumed,
         }
         #[derive(Deserialize)]
@@ -218,111 +233,39 @@ impl Provider {
             #[serde(rename = "Credentials")]
             credentials: Credentials,
         }
-        let token = read_token(path)?;
-        let fields = [
-            ("Action", "AssumeRoleWithWebIdentity"),
-            ("Version", "2011-06-15"),
-            (
-                "RoleArn",
-                self.env
-                    .get("AWS_ROLE_ARN")
-                    .context("AWS_ROLE_ARN is not set")?,
-            ),
-            (
-                "RoleSessionName",
-                self.env.get("AWS_ROLE_SESSION_NAME").unwrap_or("ikada"),
-            ),
-            ("WebIdentityToken", &token),
-        ];
-        let request = Request::form(
-            self.env
-                .endpoint("sts", self.env.region().unwrap_or("us-east-1"))?,
-            &fields,
-        );
-        Ok(self
-            .client
-            .send(&request)
-            .await?
-            .xml::<Answer>()?
-            .result
-            .credentials)
+        let answer: Answer = self.sts.send(request).await?.xml()?;
+        Ok(answer.result.credentials)
     }
 
-    async fn container(&self, url: Url) -> Result<Credentials> {
+    async fn assume(&self, role: &Role, with: &Credentials) -> Result<Credentials> {
+        let request = self.role_request("AssumeRole", role, None)?;
+        self.call_sts(&request.sign(with, self.region(), "sts", SystemTime::now()))
+            .await
+    }
+
+    async fn web_identity(&self, role: &Role, token_file: &str) -> Result<Credentials> {
+        let token = read_token(token_file)?;
+        let request = self.role_request("AssumeRoleWithWebIdentity", role, Some(&token))?;
+        self.call_sts(&request).await
+    }
+
+    async fn container(
+        &self,
+        url: Url,
+        token: Option<String>,
+        token_file: Option<String>,
+    ) -> Result<Credentials> {
         let mut request = Request::new(Method::GET, url, "");
-        let from_file = self
-            .env
-            .get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE")
-            .map(read_token)
-            .transpose()?;
-        if let Some(token) = from_file
-            .as_deref()
-            .or_else(|| self.env.get("AWS_CONTAINER_AUTHORIZATION_TOKEN"))
-        {
-            request = request.header("authorization", token);
+        let from_file = token_file.as_deref().map(read_token).transpose()?;
+        if let Some(token) = from_file.or(token) {
+            request = request.header("authorization", &token);
         }
-        self.client.send(&request).await?.json()
+        self.metadata.send(&request).await?.json()
     }
 }
 
 fn read_token(path: &str) -> Result<String> {
-    Ok(std::fs::read_to_string(path)
-        .with_context(|| format!("cannot read {path}"))?
-        .trim()
-        .to_owned())
-}
-
-/// The access key of a profile in the credentials file.
-fn profile(file: &str, name: &str) -> Option<Credentials> {
-    let header = format!("[{name}]");
-    let section = file
-        .lines()
-        .map(str::trim)
-        .skip_while(|line| *line != header)
-        .skip(1)
-        .take_while(|line| !line.starts_with('['));
-    let get = |key: &str| {
-        section
-            .clone()
-            .filter_map(|line| line.split_once('='))
-            .find(|(k, _)| k.trim() == key)
-            .map(|(_, value)| value.trim())
-    };
-    let session_token = get("aws_session_token").map(str::to_owned);
-    Some(Credentials {
-        session_token,
-        ..Credentials::new(get("aws_access_key_id")?, get("aws_secret_access_key")?)
-    })
-}
-
-/// As in AWS's SDKs, plain HTTP may only lead to this machine or to the agents of ECS and EKS.
-fn container_url(env: &Environment) -> Result<Option<Url>> {
-    let relative = env
-        .get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
-        .map(|path| format!("http://169.254.170.2{path}"));
-    let Some(url) = relative
-        .as_deref()
-        .or_else(|| env.get("AWS_CONTAINER_CREDENTIALS_FULL_URI"))
-    else {
-        return Ok(None);
-    };
-    let url: Url = url
-        .parse()
-        .context("the container's credentials endpoint is not a URL")?;
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let local = [
-        "localhost",
-        "169.254.170.2",
-        "169.254.170.23",
-        "fd00:ec2::23",
-    ]
-    .contains(&host)
-        || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    ensure!(
-        local || url.scheme() == "https",
-        "the container's credentials endpoint must use HTTPS, since {host} is not local"
-    );
-    Ok(Some(url))
+    Ok(read_text(path.as_ref())?.trim().to_owned())
 }
 
 #[cfg(test)]
@@ -409,30 +352,6 @@ mod tests {
                 .await
                 .unwrap(),
             Credentials::new("a", "b")
-        );
-    }
-
-    #[test]
-    fn a_container_endpoint_elsewhere_needs_https() {
-        let url = |name, value| container_url(&Environment::from_iter([(name, value)]));
-        assert!(url("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://example.test/").is_err());
-        assert!(url("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "@example.test/").is_err());
-        assert!(
-            url(
-                "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-                "https://example.test/"
-            )
-            .is_ok()
-        );
-    }
-
-    #[test]
-    fn a_profile_takes_no_key_of_the_next() {
-        let file = "[default]\naws_access_key_id = \
-                    a\n[ci]\naws_access_key_id=b\naws_secret_access_key = c=\n";
-        assert_eq!(
-            (profile(file, "default"), profile(file, "ci")),
-            (None, Some(Credentials::new("b", "c=")))
         );
     }
 }

@@ -1,21 +1,22 @@
 //! Joins with the identity that a cloud gives the machine. The control plane says what the proxy
 //! is, and no token is stored.
 
-use super::args::Join;
+use super::{args::Join, aws};
 use crate::{
     control_plane::addresses,
     login::{Auth, AuthType, Login},
 };
 use anyhow::{Context, ensure};
 use ikada_cli::ServerTrust;
-use ikada_enroll::{Environment, ProxyInvitation, ProxyRole, Workload, fingerprint};
+use ikada_enroll::{
+    Environment, Machine, ProxyInvitation, ProxyRole, SetupError, Workload, fingerprint,
+};
 use ikada_model::labels::{TAG_PROTOCOL, TAG_SERVICE, WORKLOAD};
 use ikada_pki::token::{DataplaneClaims, unverified_claims};
 use std::{collections::BTreeMap, time::Duration};
 
 /// A machine's role and network may appear some time after it boots.
 const MAX_WAIT: Duration = Duration::from_secs(20);
-const METADATA_ENDPOINT: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 
 fn role(token: &str, args: &Join) -> anyhow::Result<ProxyRole> {
     let claims = unverified_claims(token).context("the control plane returned no token")?;
@@ -96,18 +97,21 @@ pub async fn invitation(args: &Join, ca_pem: Option<&str>) -> anyhow::Result<Pro
 }
 
 /// Makes the proxy log in as `join` did. After a join with a token, it does not log in.
-pub fn configure(auth: &Auth, environment: &mut Environment) -> anyhow::Result<()> {
+pub fn configure(
+    auth: &Auth,
+    machine: &Machine,
+    environment: &mut Environment,
+) -> anyhow::Result<()> {
     for (name, value) in auth.variables()? {
         match value {
             Some(value) => environment.set(name, &value)?,
             None => environment.remove(name),
         }
     }
-    if let Some(url) = std::env::var(METADATA_ENDPOINT)
-        .ok()
-        .filter(|_| auth.auth_type == Some(AuthType::Aws))
-    {
-        environment.set(METADATA_ENDPOINT, &url)?;
+    if auth.auth_type == Some(AuthType::Aws) {
+        aws::save(&ikada_aws::Environment::of_process(), environment, |path| {
+            matches!(machine.check_visible(path), Err(SetupError::Hidden(_)))
+        })?;
     }
     Ok(())
 }

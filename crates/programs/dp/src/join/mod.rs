@@ -2,6 +2,7 @@
 //! written.
 
 pub mod args;
+mod aws;
 mod cloud;
 mod definition;
 mod exchange;
@@ -392,7 +393,7 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
     if args.transparent_proxy {
         environment.set(REDIRECT, &real(transparent::CONFIG))?;
     }
-    cloud::configure(&args.auth, &mut environment)?;
+    cloud::configure(&args.auth, machine, &mut environment)?;
     let credentials = match given_ca {
         Some(ca_pem) if args.token.is_none() => Credentials {
             ca_pem,
