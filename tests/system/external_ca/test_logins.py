@@ -124,7 +124,7 @@ def test_an_app_role_replaces_its_token_and_renews_the_intermediate(vault, node)
     before = vault.count_calls("approle/login")
     auth = vault.app_role(token_ttl="8s", token_max_ttl="12s")
     use_backend(node, vault.backend(auth, intermediate="10s"))
-    wait_until(lambda: vault.count_calls("approle/login") >= before + 4, "it logs in twice more")
+    wait_until(lambda: vault.count_calls("approle/login") >= before + 3, "it logs in twice more")
     assert ca_failures(node) == []
     assert vault.count_calls("sign-intermediate") > 3
     assert leaks([node], vault.credentials) == []

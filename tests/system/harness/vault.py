@@ -93,13 +93,14 @@ class Vault(Process):
         self.launch()
         self.wait_while_running(lambda: self.call("sys/mounts/secret"), "Vault is ready")
         self.call("sys/mounts/pki", {"type": "pki", "config": {"max_lease_ttl": "87600h"}})
-        self.new_root("Vault root")
+        self.new_root("Vault root", age="1h")
         self.call("pki/roles/proxies", ROLE)
         self.call("sys/policies/acl/ikada", {"policy": POLICY})
         self.call("sys/auth/approle", {"type": "approle"})
 
-    def new_root(self, name: str) -> None:
+    def new_root(self, name: str, age: str = "30s") -> None:
         options = {"common_name": name, "ttl": "87600h", "key_type": "ec"}
+        options["not_before_duration"] = age
         root = self.call("pki/root/rotate/internal", options)
         self.call("pki/config/issuers", {"default": root["data"]["issuer_id"]})
 

@@ -22,7 +22,7 @@ from tests.system.harness import (
     wait_until_equal,
 )
 
-from .objects import CRDS, SYSTEM, mtls_spec
+from .objects import CRDS, KUMA, SYSTEM, custom, mtls_spec
 from .simulated_pod import SimulatedPod
 
 pytestmark = pytest.mark.sandbox
@@ -157,6 +157,14 @@ def test_a_mesh_is_rejected_if_its_issuer_does_not_answer(node, issuer):
         put_mesh(node, "absent", timeout="1s")
 
 
+def test_a_mesh_from_kubectl_is_stored_only_after_its_trial(api, node, issuer):
+    api.post(f"{KUMA}/meshes", custom("Mesh", "tried", mtls_spec(**backend("denied"))))
+    wait_until(lambda: "no policy allows it" in node.fetch("/_check"), "check has the reason")
+    assert "tried" not in node.fetch("/meshes")
+    api.patch(f"{KUMA}/meshes/tried", {"spec": mtls_spec(**backend("mesh"))})
+    wait_until(lambda: "tried" in node.fetch("/meshes"), "the Mesh is stored")
+
+
 def test_the_issuer_signs_a_sidecars_certificate(kubernetes, api, issuer):
     conf = {"commonName": '{{ tag "app" }}.mesh', "dnsNames": ["web.example.org"]}
     leaf = verified_leaf(kubernetes, issuer, "direct", **conf)
@@ -173,5 +181,6 @@ def test_the_issuer_signs_one_intermediate(kubernetes, api, issuer):
     )
     assert "URI:spiffe://below/web_below_svc_80" in leaf
     assert "issuer=CN=Ikada" in leaf
-    assert [spec["duration"] for spec in issuer.signed if spec["isCA"]] == ["604800s"]
+    # The first is the trial.
+    assert [spec["duration"] for spec in issuer.signed if spec["isCA"]] == ["604800s"] * 2
     wait_until_equal(lambda: api.names(REQUESTS), set())

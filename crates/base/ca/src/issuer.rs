@@ -25,7 +25,7 @@ impl Issuer {
     pub fn of(world: &World, mesh: &str) -> Option<Issuer> {
         let backend = enabled_backend(world, mesh)?;
         let pair = mesh_ca::load(world, mesh, backend).ok();
-        let chain = mesh_ca::public(world, mesh, backend)
+        let chain = mesh_ca::chain(world, mesh, backend)
             .ok()
             .and_then(|pem| parse_chain(&pem).ok())
             .unwrap_or_default();

@@ -94,6 +94,17 @@ pub fn public(world: &World, mesh: &str, backend: &CaBackend) -> Result<String, 
     }
 }
 
+/// The certificates of a backend whose expiry stops mTLS. Of an external CA these are also the ones
+/// below its root.
+///
+/// # Errors
+/// They cannot be read, or are not known yet.
+pub fn chain(world: &World, mesh: &str, backend: &CaBackend) -> Result<String, MeshCaError> {
+    External::of_mesh(mesh, backend)
+        .and_then(|external| external.certificates(world))
+        .map_or_else(|| public(world, mesh, backend), Ok)
+}
+
 /// Certificates and key of a `builtin` or `provided` backend. Of the text with the certificates
 /// nothing else is kept: every proxy gets it.
 ///

@@ -1,7 +1,7 @@
 //! The client of AWS Private CA.
 
 use crate::{
-    ConfigError, ExternalCa, IntermediateRequest, IssueError, LeafRequest,
+    ChainSource, ConfigError, ExternalCa, IntermediateRequest, IssueError, LeafRequest,
     backend::{Load, Machine, Source, reason},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -10,7 +10,7 @@ use ikada_model::{
     mesh::external_ca::{self, common_name},
     pem::certificates,
 };
-use ikada_pki::{PemPair, parse_chain};
+use ikada_pki::{CertInfo, PemPair, parse_chain};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime};
@@ -22,6 +22,10 @@ const RSA: [u8; 9] = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01];
 const POLLS: [u64; 12] = [
     100, 200, 400, 800, 1000, 1000, 2000, 2000, 4000, 8000, 16_000, 30_000,
 ];
+const WITH_RSA: &str = "SHA256WITHRSA";
+const WITH_ECDSA: &str = "SHA256WITHECDSA";
+/// The lifetime of a certificate that is ordered only for its chain.
+const SHORT_LIFETIME: Duration = Duration::from_secs(600);
 /// The errors that concern only one request.
 const REFUSALS: [&str; 4] = [
     "MalformedCSRException",
@@ -40,9 +44,35 @@ pub(crate) struct AcmPca {
     common_name: String,
     ca_cert: Option<Source>,
     keys: Option<(Source, Source)>,
-    /// The signing algorithm that fits the CA's key, and when the CA expires. [`ExternalCa::chain`]
-    /// sets them.
-    signer: Mutex<Option<(&'static str, SystemTime)>>,
+    /// The CA that signs, as the last answer of AWS has shown it.
+    signer: Mutex<Option<Signer>>,
+}
+
+/// What an order must know about the CA that signs.
+#[derive(Clone, Copy)]
+struct Signer {
+    /// The algorithm that fits its key.
+    algorithm: &'static str,
+    expires: SystemTime,
+}
+
+impl Signer {
+    fn of(certificate: &CertInfo) -> Signer {
+        let mut parts = certificate.public_key.windows(RSA.len()).take(16);
+        let is_rsa = parts.any(|bytes| bytes == RSA);
+        Signer {
+            algorithm: if is_rsa { WITH_RSA } else { WITH_ECDSA },
+            expires: certificate.not_after,
+        }
+    }
+
+    /// The certificate at this position of a chain.
+    fn at(chain: &str, position: usize) -> Result<Signer, IssueError> {
+        let chain = parse_chain(chain).unwrap_or_default();
+        chain.get(position).map(Signer::of).ok_or_else(|| {
+            IssueError::Unavailable("the CA has no certificate that can be read".to_owned())
+        })
+    }
 }
 
 /// A call that failed, with AWS's code if it gave one.
@@ -144,26 +174,79 @@ impl AcmPca {
             })
     }
 
+    /// Asks AWS for the certificates of the CA.
+    async fn describe(&self) -> Result<(String, Signer), IssueError> {
+        let answer = self
+            .call("GetCertificateAuthorityCertificate", json!({}))
+            .await;
+        let chain = with_chain(&answer.map_err(|e| IssueError::Unavailable(e.text))?);
+        let signer = Signer::at(&chain, 0)?;
+        *self.signer.lock() = Some(signer);
+        Ok((chain, signer))
+    }
+
     async fn sign(
         &self,
         csr_pem: &str,
         template: &str,
         lifetime: Duration,
     ) -> Result<String, IssueError> {
-        if self.signer.lock().is_none() {
-            self.chain().await?;
+        let known = *self.signer.lock();
+        let signer = match known.filter(|signer| signer.expires > SystemTime::now()) {
+            Some(signer) => signer,
+            None => match (self.describe().await, &self.ca_cert) {
+                (Ok((_, signer)), _) => signer,
+                (Err(_), Some(ca_cert)) => {
+                    let guess = Signer::at(&ca_cert.read()?, 0)?;
+                    return self.sign_by_guess(csr_pem, template, lifetime, guess).await;
+                }
+                (Err(error), None) => return Err(error),
+            },
+        };
+        self.order(csr_pem, template, lifetime, signer).await
+    }
+
+    /// Signs where the CA's certificate may not be read, as in another account. `caCert` may have
+    /// only the root, whose key type and end need not be those of the CA that signs. After a
+    /// refusal, which costs nothing, a short certificate shows them.
+    async fn sign_by_guess(
+        &self,
+        csr_pem: &str,
+        template: &str,
+        lifetime: Duration,
+        guess: Signer,
+    ) -> Result<String, IssueError> {
+        let refusal = match self.order(csr_pem, template, lifetime, guess).await {
+            Err(refusal @ IssueError::Refused(_)) => refusal,
+            outcome => return outcome,
+        };
+        for algorithm in [WITH_RSA, WITH_ECDSA] {
+            let attempt = Signer { algorithm, ..guess };
+            match self.order(csr_pem, template, SHORT_LIFETIME, attempt).await {
+                Err(IssueError::Refused(_)) => {}
+                outcome => {
+                    let signer = Signer::at(&outcome?, 1)?;
+                    return self.order(csr_pem, template, lifetime, signer).await;
+                }
+            }
         }
-        let (algorithm, ca_expires) = self
-            .signer
-            .lock()
-            .ok_or_else(|| IssueError::Unavailable("the CA's certificate is unknown".to_owned()))?;
+        Err(refusal)
+    }
+
+    async fn order(
+        &self,
+        csr_pem: &str,
+        template: &str,
+        lifetime: Duration,
+        signer: Signer,
+    ) -> Result<String, IssueError> {
         // AWS rejects a certificate that would outlive its CA.
         let expires = SystemTime::now()
             .checked_add(lifetime)
-            .map_or(ca_expires, |wanted| wanted.min(ca_expires));
+            .map_or(signer.expires, |wanted| wanted.min(signer.expires));
         let body = json!({
             "Csr": STANDARD.encode(csr_pem),
-            "SigningAlgorithm": algorithm,
+            "SigningAlgorithm": signer.algorithm,
             "TemplateArn": format!("arn:{}:acm-pca:::template/{template}", self.partition),
             "Validity": {
                 "Type": "ABSOLUTE",
@@ -186,7 +269,11 @@ impl AcmPca {
                 Err(failure)
                     if ["RequestInProgressException", "ThrottlingException", ""]
                         .contains(&failure.code.as_str()) => {}
-                outcome => return Ok(with_chain(&outcome?)),
+                outcome => {
+                    let chain = with_chain(&outcome?);
+                    *self.signer.lock() = Some(Signer::at(&chain, 1).unwrap_or(signer));
+                    return Ok(chain);
+                }
             }
         }
         Err(IssueError::Unavailable(
@@ -198,33 +285,17 @@ impl AcmPca {
 #[async_trait::async_trait]
 impl ExternalCa for AcmPca {
     async fn chain(&self) -> Result<String, IssueError> {
-        let pem = match &self.ca_cert {
-            Some(source) => certificates(&source.read()?),
-            None => with_chain(
-                &self
-                    .call("GetCertificateAuthorityCertificate", json!({}))
-                    .await
-                    .map_err(|e| IssueError::Unavailable(e.text))?,
-            ),
-        };
-        let chain = parse_chain(&pem).unwrap_or_default();
-        let signer = chain.first().ok_or_else(|| {
-            IssueError::Unavailable("the CA has no certificate that can be read".to_owned())
-        })?;
-        let is_rsa = signer
-            .public_key
-            .windows(RSA.len())
-            .take(16)
-            .any(|bytes| bytes == RSA);
-        *self.signer.lock() = Some((
-            if is_rsa {
-                "SHA256WITHRSA"
-            } else {
-                "SHA256WITHECDSA"
-            },
-            signer.not_after,
-        ));
-        Ok(pem)
+        match &self.ca_cert {
+            Some(source) => Ok(certificates(&source.read()?)),
+            None => Ok(self.describe().await?.0),
+        }
+    }
+
+    fn chain_source(&self) -> ChainSource {
+        match self.ca_cert {
+            Some(_) => ChainSource::Configuration,
+            None => ChainSource::Signer,
+        }
     }
 
     async fn issue(&self, request: &LeafRequest) -> Result<PemPair, IssueError> {

@@ -61,7 +61,7 @@ pub enum ConfigError {
 /// What the machine offers to external CAs. Like its files and its identity, it is the same for the
 /// whole process.
 pub struct Machine {
-    allowed_addresses: Vec<Url>,
+    pub(crate) allowed_addresses: Vec<Url>,
     credentials_dir: Option<PathBuf>,
     pub(crate) aws: Environment,
     pub(crate) aws_credentials: Provider,
@@ -204,7 +204,14 @@ fn connect_on(
     Ok(match conf {
         ExternalConf::Vault(vault) => {
             let address = address.ok_or(ConfigError::NoAddress)?;
-            Arc::new(Vault::new(machine, address, vault.from_cp, &load)?)
+            let signs_intermediates = vault.intermediate.is_some();
+            Arc::new(Vault::new(
+                machine,
+                address,
+                vault.from_cp,
+                signs_intermediates,
+                &load,
+            )?)
         }
         ExternalConf::AcmPca(pca) => Arc::new(AcmPca::new(machine, address, *pca, &load)?),
         ExternalConf::CertManager(conf) => Arc::new(CertManager::new(*conf, &load)?),

@@ -2,7 +2,7 @@
 //! Kubernetes has.
 
 use crate::{
-    ConfigError, ExternalCa, IntermediateRequest, IssueError, LeafRequest,
+    ChainSource, ConfigError, ExternalCa, IntermediateRequest, IssueError, LeafRequest,
     backend::{Load, Source, reason},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -90,8 +90,8 @@ fn pem(field: &Value) -> String {
 pub(crate) struct CertManager {
     conf: external_ca::CertManager,
     ca_cert: Option<Source>,
-    /// The `status.ca` of the last answer, and when that came.
-    root: Mutex<Option<(String, Instant)>>,
+    /// The CAs in the last answer, and when that came. It is empty without `status.ca`.
+    last_chain: Mutex<Option<(String, Instant)>>,
 }
 
 impl CertManager {
@@ -99,7 +99,7 @@ impl CertManager {
         Ok(Self {
             ca_cert: conf.ca_cert.as_ref().map(load).transpose()?,
             conf,
-            root: Mutex::default(),
+            last_chain: Mutex::default(),
         })
     }
 
@@ -155,7 +155,10 @@ impl CertManager {
                 chain.push_str(&ikada_pki::certificate_pem(&der));
             }
         }
-        *self.root.lock() = Some((root, Instant::now()));
+        let all = ikada_pki::certificates_der(&chain).unwrap_or_default();
+        let authorities = all.iter().skip(1).filter(|_| !root.is_empty());
+        let authorities = authorities.map(|der| ikada_pki::certificate_pem(der));
+        *self.last_chain.lock() = Some((authorities.collect(), Instant::now()));
         Ok(chain)
     }
 
@@ -181,7 +184,7 @@ impl ExternalCa for CertManager {
             return Ok(certificates(&source.read()?));
         }
         let is_known = self
-            .root
+            .last_chain
             .lock()
             .as_ref()
             .is_some_and(|(_, at)| at.elapsed() < ROOT_AGE);
@@ -189,17 +192,19 @@ impl ExternalCa for CertManager {
             self.new_leaf("Ikada trial", &[], ROOT_REQUEST_LIFETIME)
                 .await?;
         }
-        let root = self
-            .root
-            .lock()
-            .as_ref()
-            .map(|(root, _)| root.clone())
-            .filter(|root| !root.is_empty());
-        root.ok_or_else(|| {
+        let last = self.last_chain.lock().clone().map(|(chain, _)| chain);
+        last.filter(|chain| !chain.is_empty()).ok_or_else(|| {
             IssueError::Unusable(
                 "the issuer does not return its CA in status.ca: set caCert".to_owned(),
             )
         })
+    }
+
+    fn chain_source(&self) -> ChainSource {
+        match self.ca_cert {
+            Some(_) => ChainSource::Configuration,
+            None => ChainSource::Signer,
+        }
     }
 
     async fn issue(&self, request: &LeafRequest) -> Result<PemPair, IssueError> {

@@ -5,11 +5,16 @@
 
 mod acmpca;
 mod backend;
-mod calls;
 pub mod cert_manager;
+mod chain;
+mod client;
 mod link;
 mod queue;
+#[cfg(test)]
+mod testing;
+mod trial;
 mod vault;
+mod writes;
 
 use ikada_pki::PemPair;
 use std::{
@@ -18,9 +23,11 @@ use std::{
 };
 
 pub use backend::{ConfigError, Machine, connect};
-pub use calls::{TrialError, trial};
+pub use chain::{ForbiddenName, Leaf, NameConstraints};
 pub use link::{Link, Node};
 pub use queue::{Order, Queue, Ticket};
+pub use trial::{ForbiddenProxy, TrialError, check_proxies, install_peers, trial};
+pub use writes::{ConfiguredCa, ReplacedSecret, Site};
 
 /// Why an external CA gave nothing. The text is for people, has the CA's own reason, and never has
 /// a credential.
@@ -65,6 +72,18 @@ pub struct IntermediateRequest {
     pub lifetime: Duration,
 }
 
+/// Where the certificates of [`ExternalCa::chain`] come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChainSource {
+    /// The CA shows those that it signs with.
+    Signer,
+    /// The CA shows those of one of its issuers. Only a certificate tells which one signs.
+    DefaultIssuer,
+    /// The user has given them as `caCert`. Their root is the only one to trust, and the CA that
+    /// signs may be missing.
+    Configuration,
+}
+
 /// A client of an external CA. It logs in when it has to, and never retries a failed call: the
 /// caller limits time, concurrency and retries.
 #[async_trait::async_trait]
@@ -72,6 +91,11 @@ pub trait ExternalCa: Send + Sync {
     /// Returns the certificates of the CA in PEM: the one that signs, then those above it, up to
     /// the root.
     async fn chain(&self) -> Result<String, IssueError>;
+
+    /// How far [`ExternalCa::chain`] can be relied on.
+    fn chain_source(&self) -> ChainSource {
+        ChainSource::Signer
+    }
 
     /// Returns a new key and its certificate. The certificates of the CA that signed follow it, in
     /// order.
@@ -84,6 +108,11 @@ pub trait ExternalCa: Send + Sync {
     /// Whether it can give an intermediate the path length 0. One that can, must.
     fn limits_path_length(&self) -> bool {
         true
+    }
+
+    /// Fails if the credential lets only this node log in.
+    async fn check_further_login(&self) -> Result<(), IssueError> {
+        Ok(())
     }
 
     /// Renews the credential if that is due, and fails if the CA no longer accepts it. Returns how

@@ -1,9 +1,13 @@
-//! What one node does with one external CA. It keeps the credential alive and runs the queue. As
-//! the leader it also follows the CA's root, and renews the zone's intermediate.
+//! What one node does with one external CA. It keeps the credential alive, runs the queue, and
+//! stores the chain that signs. As the leader it also follows the root of that chain, and renews
+//! the zone's intermediate.
+
+mod prepare;
+mod signer;
 
 use crate::{
-    ConfigError, ExternalCa, IssueError, Queue,
-    calls::{self, within},
+    ChainSource, ConfigError, ExternalCa, IssueError, Queue,
+    client::{self, Client, NewIntermediate},
     queue::backoff_after,
 };
 use ikada_ca::external::External;
@@ -15,7 +19,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 use tokio::{sync::Notify, time::Instant};
 
@@ -42,7 +46,7 @@ pub struct Link {
     /// The [`External::fingerprint`] that it was made with.
     pub fingerprint: [u8; 32],
     pub queue: Arc<Queue>,
-    client: Result<Arc<dyn ExternalCa>, ConfigError>,
+    client: Result<Arc<Client>, ConfigError>,
     /// Why the last poll has failed.
     failure: Mutex<Option<String>>,
     is_proven: AtomicBool,
@@ -52,12 +56,14 @@ pub struct Link {
 /// What a link remembers between its rounds.
 #[derive(Default)]
 struct Memory {
-    /// The root that the CA has shown to this leader.
-    seen: Option<String>,
+    signer: signer::Knowledge,
     /// The receipt of the next root, and since when this leader knows it.
     told: Option<(String, Instant)>,
     usable: Option<String>,
+    /// An intermediate that is signed and not stored yet.
+    pending: Option<(NewIntermediate, SystemTime)>,
     poll: Attempts,
+    probe: Attempts,
     prepare: Attempts,
 }
 
@@ -91,7 +97,7 @@ impl Attempts {
 impl Link {
     /// It calls the CA only in [`Link::run`].
     pub fn new(world: &World, external: External) -> Link {
-        let client = calls::client(world, &external);
+        let client = client::connect(world, &external);
         Link::with_client(world, external, client)
     }
 
@@ -103,6 +109,8 @@ impl Link {
     ) -> Link {
         let fingerprint = external.fingerprint(world);
         let failure = Mutex::new(client.as_ref().err().map(ConfigError::to_string));
+        let timeout = external.backend.request_timeout();
+        let client = client.map(|ca| Arc::new(Client::new(ca, timeout)));
         Link {
             external,
             fingerprint,
@@ -137,9 +145,9 @@ impl Link {
     /// Runs until the future is dropped.
     pub async fn run(&self, node: &Node) {
         match &self.client {
-            Ok(ca) => drop(tokio::join!(
-                self.queue.run(ca.clone(), calls::timeout(&self.external)),
-                self.keep(node, &**ca)
+            Ok(client) => drop(tokio::join!(
+                self.queue.run(client.clone()),
+                self.keep(node, client)
             )),
             Err(why) => tracing::warn!(
                 mesh = self.external.mesh(),
@@ -150,7 +158,7 @@ impl Link {
         }
     }
 
-    async fn keep(&self, node: &Node, ca: &dyn ExternalCa) {
+    async fn keep(&self, node: &Node, client: &Client) {
         let mut memory = Memory::default();
         let mut leadership = node.store.leadership();
         let mut led = false;
@@ -159,10 +167,11 @@ impl Link {
             if std::mem::replace(&mut led, leads) != leads {
                 memory = Memory::default();
             }
-            let next = self.round(node, ca, leads, &mut memory).await;
+            let next = self.round(node, client, leads, &mut memory).await;
             tokio::select! {
                 () = tokio::time::sleep_until(next) => {}
                 () = self.wake.notified() => {}
+                () = client.has_signed.notified() => {}
                 Ok(()) = leadership.changed() => {}
             }
         }
@@ -172,7 +181,7 @@ impl Link {
     async fn round(
         &self,
         node: &Node,
-        ca: &dyn ExternalCa,
+        client: &Client,
         leads: bool,
         memory: &mut Memory,
     ) -> Instant {
@@ -183,18 +192,20 @@ impl Link {
             self.queue.resume();
         }
         if memory.poll.is_due() {
-            let result = self.poll(node, ca, leads, &mut memory.seen).await;
+            let result = self.poll(node, client, leads, memory).await;
             memory.poll.record(result.map(Some));
         }
+        self.probe(node, client, leads, memory).await;
+        let is_stored = self.store_signer(node, client, &mut memory.signer).await;
         let is_following = leads && self.follow_root(node, memory).await;
         if memory.prepare.is_due() {
-            memory
-                .prepare
-                .record(self.prepare(node, ca, leads).await.map(|()| None));
+            let result = self.prepare(node, client, leads, &mut memory.pending).await;
+            memory.prepare.record(result);
         }
         let mesh = self.external.mesh();
         let name = self.external.name();
-        let error = memory.prepare.error.as_ref().or(memory.poll.error.as_ref());
+        let jobs = [&memory.prepare, &memory.poll, &memory.probe];
+        let error = jobs.iter().find_map(|job| job.error.as_ref());
         let before = std::mem::replace(&mut *self.failure.lock(), error.cloned());
         match (before, error) {
             (None, Some(error)) => tracing::warn!(
@@ -212,7 +223,8 @@ impl Link {
         let times = [
             memory.poll.not_before,
             memory.prepare.not_before,
-            is_following.then(|| Instant::now() + LOOK_AGAIN),
+            memory.probe.not_before,
+            (is_following || !is_stored).then(|| Instant::now() + LOOK_AGAIN),
         ];
         times
             .into_iter()
@@ -221,39 +233,44 @@ impl Link {
             .unwrap_or_else(|| Instant::now() + LONGEST_POLL)
     }
 
-    /// Renews the credential and reads the root, as far as this node needs them. Returns the time
+    /// Renews the credential and reads the chain, as far as this node needs them. Returns the time
     /// until the next poll.
     async fn poll(
         &self,
         node: &Node,
-        ca: &dyn ExternalCa,
+        client: &Client,
         leads: bool,
-        seen: &mut Option<String>,
+        memory: &mut Memory,
     ) -> Result<Duration, IssueError> {
         let external = &self.external;
-        let limit = calls::timeout(&self.external);
         let intermediate = self.external.backend.intermediate();
-        let (lifetime, keeps_roots) = {
-            let world = node.store.world();
-            (
-                external.lifetime(&world),
-                external.keeps_roots(&world, ikada_zone_state::zones::mode(node.mode, &world)),
-            )
-        };
+        let lifetime = external.lifetime(&node.store.world());
         let pause = (lifetime.min(intermediate.unwrap_or(lifetime)) / 10)
             .clamp(SHORTEST_POLL, LONGEST_POLL);
         let needs_credential = leads || (intermediate.is_none() && node.mode != Mode::Global);
-        let alive = if needs_credential {
-            within(limit, ca.keep_alive()).await
-        } else {
-            Ok(None)
+        let alive = async {
+            if needs_credential {
+                client.within(client.ca.keep_alive()).await
+            } else {
+                Ok(None)
+            }
         };
         // Vault shows its chain also when the credential has failed.
-        *seen = if leads && keeps_roots {
-            Some(calls::root(ca, limit).await?)
-        } else {
-            None
+        let shown = async {
+            if leads {
+                client.shown_chain().await.map(Some)
+            } else {
+                Ok(None)
+            }
         };
+        let (alive, shown) = tokio::join!(alive, shown);
+        match shown {
+            Ok(Some(shown)) => memory.see(client, shown),
+            Ok(None) => {}
+            // A mount needs no default issuer.
+            Err(_) if client.ca.chain_source() == ChainSource::DefaultIssuer => {}
+            Err(error) => return Err(error),
+        }
         Ok(alive?.map_or(pause, |most| pause.min(most.max(LOOK_AGAIN))))
     }
 
@@ -262,11 +279,8 @@ impl Link {
         let external = &self.external;
         let world = node.store.world();
         let mode = ikada_zone_state::zones::mode(node.mode, &world);
-        let Some(seen) = memory
-            .seen
-            .as_ref()
-            .filter(|_| external.keeps_roots(&world, mode))
-        else {
+        let seen = memory.signer.root(external, &world);
+        let Some(seen) = seen.filter(|_| external.keeps_roots(&world, mode)) else {
             return false;
         };
         let stored = external.roots(&world);
@@ -283,7 +297,7 @@ impl Link {
                     .elapsed()
             })
             .unwrap_or_default();
-        let roots = external.follow(&world, mode, seen, waited, now());
+        let roots = external.follow(&world, mode, &seen, waited, now());
         if stored.as_ref() == Some(&roots) {
             return roots.receipt().is_some();
         }
@@ -311,69 +325,6 @@ impl Link {
         // The next round tries again.
         drop(write(node, op).await);
         true
-    }
-
-    /// Makes sure that this zone can issue: it renews the intermediate, or tries out the new CA of
-    /// a rotation.
-    async fn prepare(
-        &self,
-        node: &Node,
-        ca: &dyn ExternalCa,
-        leads: bool,
-    ) -> Result<(), IssueError> {
-        let external = &self.external;
-        let world = node.store.world();
-        let Some(root) = external
-            .usable_root(&world)
-            .filter(|_| node.mode != Mode::Global)
-        else {
-            return Ok(());
-        };
-        // The CA signs under its next root already.
-        if external
-            .roots(&world)
-            .is_some_and(|roots| roots.receipt().is_some())
-        {
-            return Ok(());
-        }
-        let stored = external.intermediate(&world);
-        let is_idle = external.is_idle(&world);
-        drop(world);
-        let is_current = stored.is_some_and(|i| {
-            i.root == root && i.configuration == external.configuration() && i.renew_at() > now()
-        });
-        match external.backend.intermediate() {
-            Some(lifetime) if leads && !is_current => {
-                let signed = calls::intermediate(ca, external, &node.zone, root, lifetime).await?;
-                // The CA cannot give it more than its own life, and asking again would only use
-                // that up.
-                let signed_for = signed
-                    .expires
-                    .system_time()
-                    .duration_since(signed.signed.system_time())
-                    .unwrap_or_default();
-                if signed_for < SHORTEST_POLL {
-                    return Err(IssueError::Unusable(
-                        "the intermediate that the CA has signed expires at once".to_owned(),
-                    ));
-                }
-                let op = external.store_intermediate(&node.store.world(), &signed);
-                write(node, op).await?;
-                tracing::info!(
-                    mesh = external.mesh(),
-                    ca = external.name(),
-                    expires = %signed.expires,
-                    "the zone has a new intermediate CA"
-                );
-            }
-            None if is_idle && !self.is_proven() => {
-                calls::trial_leaf(ca, external, &root).await?;
-                self.is_proven.store(true, Ordering::Relaxed);
-                node.changed.notify_one();
-            }
-            _ => {}
-        }
-        Ok(())
     }
 }
 

@@ -1,9 +1,8 @@
 //! Orders certificates from one external CA: the most urgent first, a few at a time, and with one
 //! pause for all while the CA fails.
 
-use crate::{ExternalCa, IssueError, LeafRequest, calls};
+use crate::{IssueError, Leaf, LeafRequest, client::Client};
 use ikada_net::backoff::Backoff;
-use ikada_pki::ExternalLeaf;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -65,7 +64,7 @@ struct Entry {
     failures: u32,
     refusal: Option<String>,
     /// The certificate, and when it arrived.
-    issued: Option<(ExternalLeaf, SystemTime)>,
+    issued: Option<(Leaf, SystemTime)>,
     /// Its key in `deferred`.
     deferred_until: Option<Instant>,
 }
@@ -111,7 +110,7 @@ impl State {
     fn finish(
         &mut self,
         id: u64,
-        answer: Result<ExternalLeaf, IssueError>,
+        answer: Result<Leaf, IssueError>,
         now: Instant,
     ) -> Option<Arc<Order>> {
         match &answer {
@@ -184,15 +183,15 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// Takes the certificate and the time of its arrival, if it is ready.
-    pub fn take(&self) -> Option<(ExternalLeaf, SystemTime)> {
+    /// Takes the certificate and the time of its arrival, if it is ready and has begun.
+    pub fn take(&self) -> Option<(Leaf, SystemTime)> {
         self.queue
             .state
             .lock()
             .entries
             .get_mut(&self.id)?
             .issued
-            .take()
+            .take_if(|(leaf, _)| leaf.not_before <= SystemTime::now())
     }
 
     /// Why the certificate is late, unless the order only waits for its turn.
@@ -269,18 +268,16 @@ impl Queue {
     }
 
     /// Makes the calls, until the future is dropped.
-    pub async fn run(&self, ca: Arc<dyn ExternalCa>, timeout: Duration) {
+    pub(crate) async fn run(&self, client: Arc<Client>) {
         let mut running = JoinSet::new();
+        let mut announcements = JoinSet::new();
         loop {
             let next = {
                 let mut state = self.state.lock();
                 while let Some((id, order)) = state.take(running.len(), Instant::now()) {
-                    let ca = ca.clone();
+                    let client = client.clone();
                     running.spawn(async move {
-                        (
-                            id,
-                            calls::leaf(&*ca, &order.request, &order.root, timeout).await,
-                        )
+                        (id, client.leaf(&order.request, Some(&order.root)).await)
                     });
                 }
                 state
@@ -291,18 +288,29 @@ impl Queue {
                 () = self.wake.notified() => {}
                 () = tokio::time::sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
                 Some(Ok((id, answer))) = running.join_next() => {
-                    let told = self.state.lock().finish(id, answer, Instant::now());
-                    told.inspect(|order| (order.notify)());
+                    let begins = answer.as_ref().ok().map(|leaf| leaf.not_before);
+                    if let Some(order) = self.state.lock().finish(id, answer, Instant::now()) {
+                        announcements.spawn(announce(order, begins));
+                    }
                 }
+                Some(_) = announcements.join_next() => {}
             }
         }
     }
 }
 
+/// Tells the proxy of an answer. If the CA's clock is ahead, the certificate has to begin first.
+async fn announce(order: Arc<Order>, begins: Option<SystemTime>) {
+    while let Some(wait) = begins.and_then(|at| at.duration_since(SystemTime::now()).ok()) {
+        tokio::time::sleep(wait).await;
+    }
+    (order.notify)();
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::IntermediateRequest;
+    use crate::{ExternalCa, IntermediateRequest};
     use ikada_pki::{Ca, PemPair};
     use tokio::time::sleep;
 
@@ -376,9 +384,9 @@ mod tests {
             })
         };
         let tickets = orders.map(order).collect();
-        let ca = remote.clone();
+        let client = Client::new(remote.clone(), Some(Duration::from_secs(10)));
         let running = queue.clone();
-        tokio::spawn(async move { running.run(ca, Duration::from_secs(10)).await });
+        tokio::spawn(async move { running.run(Arc::new(client)).await });
         (remote, queue, tickets)
     }
 

@@ -2,7 +2,7 @@
 //! a deletion, the sync, or time.
 
 use ikada_admission::{SERVICES, WarningKind, stored_warnings};
-use ikada_ca::Issuer;
+use ikada_ca::{Issuer, external::External};
 use ikada_model::now;
 use ikada_model::{Kind, Mode, Timestamp};
 use ikada_world::{Replicator, World};
@@ -46,6 +46,11 @@ impl Watch {
         let versions: Vec<u64> = world
             .list(Kind::Mesh)
             .chain(world.list(Kind::Secret))
+            .chain(
+                world
+                    .list(Kind::Config)
+                    .filter(|r| External::depends_on(&r.key)),
+            )
             .chain(services())
             .map(|r| r.version)
             .collect();

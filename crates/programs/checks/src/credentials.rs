@@ -3,7 +3,7 @@
 
 use crate::validity::{DAY, Validity};
 use ikada_api_types::{cause::Cause, check::Finding};
-use ikada_ca::{ENVOY_ADMIN_CA, identity_ca, mesh_ca};
+use ikada_ca::{ENVOY_ADMIN_CA, external, identity_ca, mesh_ca};
 use ikada_model::{
     JsonExt, Key, Kind, Resource, Timestamp,
     kinds::{
@@ -19,6 +19,8 @@ use serde_json::Value;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     MeshCa,
+    /// The chain of the external CA of a mesh.
+    ExternalMeshCa,
     IdentityCa,
     /// The CAs of a MeshTrust, or those by which an external service or the clients of a gateway
     /// are verified.
@@ -39,7 +41,7 @@ impl Purpose {
     /// The label `kind` of the metrics.
     pub fn label(self) -> &'static str {
         match self {
-            Purpose::MeshCa => "mesh-ca",
+            Purpose::MeshCa | Purpose::ExternalMeshCa => "mesh-ca",
             Purpose::IdentityCa => "identity-ca",
             Purpose::TrustedCa => "trusted-ca",
             Purpose::EnvoyAdminCa => "envoy-admin-ca",
@@ -69,7 +71,7 @@ impl Credential {
     pub fn notice(&self) -> (i64, i64) {
         let (warning, critical) = self.validity.notice();
         match self.purpose {
-            Purpose::MeshCa | Purpose::IdentityCa => (30 * DAY, critical),
+            Purpose::MeshCa | Purpose::ExternalMeshCa | Purpose::IdentityCa => (30 * DAY, critical),
             Purpose::Server(_) => (warning.max(7 * DAY), critical),
             _ => (warning, critical),
         }
@@ -80,7 +82,7 @@ impl Credential {
     pub fn labels(&self) -> (&str, &str) {
         match (self.purpose, &self.owner) {
             (Purpose::Server(server), _) => ("", server),
-            (Purpose::MeshCa, Some(mesh)) => (&*mesh.name, ""),
+            (Purpose::MeshCa | Purpose::ExternalMeshCa, Some(mesh)) => (&*mesh.name, ""),
             (Purpose::ProxyCertificate | Purpose::ProxyToken, Some(proxy)) => (&*proxy.mesh, ""),
             (_, Some(owner)) => (&*owner.mesh, &*owner.name),
             (_, None) => ("", ""),
@@ -96,6 +98,11 @@ impl Credential {
                 rotate = format!("Run `ikadactl ca rotate --mesh {}`.", self.labels().0);
                 (Cause::CaExpiring, "its CA", rotate.as_str())
             }
+            Purpose::ExternalMeshCa => (
+                Cause::CaExpiring,
+                "the chain of its CA",
+                "Renew the certificate in the external CA: see docs/mesh/external-ca-chains.md.",
+            ),
             Purpose::IdentityCa => (
                 Cause::CaExpiring,
                 "its CA",
@@ -200,20 +207,25 @@ pub fn stored_credentials(world: &World) -> Vec<Credential> {
         }));
     };
     for mesh in world.list(Kind::Mesh) {
-        let ca = mesh_ca::enabled_backend(world, mesh.name())
-            .and_then(|backend| mesh_ca::public(world, mesh.name(), backend).ok());
-        add(Purpose::MeshCa, mesh, ca.and_then(|ca| of_chain(&ca)));
+        let Some(backend) = mesh_ca::enabled_backend(world, mesh.name()) else {
+            continue;
+        };
+        let purpose = if backend.is_external() {
+            Purpose::ExternalMeshCa
+        } else {
+            Purpose::MeshCa
+        };
+        let chain = mesh_ca::chain(world, mesh.name(), backend).ok();
+        add(purpose, mesh, chain.and_then(|chain| of_chain(&chain)));
     }
     for identity in world.list(Kind::MeshIdentity) {
         let ca = identity
             .view::<MeshIdentity>()
             .and_then(|spec| identity_ca::load(world, identity, spec, spec.bundled()?).ok());
         let of_extension = || {
-            identity
-                .view::<MeshIdentity>()?
-                .external()
-                .and(in_use(identity))
-                .map(|terms| terms.ca)
+            identity.view::<MeshIdentity>()?.external()?;
+            let signer = external::signer_of_identity(world, identity).unwrap_or_default();
+            Some(signer + &in_use(identity)?.ca)
         };
         add(
             Purpose::IdentityCa,

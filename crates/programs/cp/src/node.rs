@@ -195,6 +195,14 @@ async fn with_store(
     }
     let store = cluster.store();
     diagnostics.opened(store.clone());
+    let is_global = config.mode == Mode::Global;
+    let own_store = Arc::downgrade(&store);
+    ikada_issuers::install_peers(move || {
+        let members = own_store
+            .upgrade()
+            .map(|store| store.status().members.len());
+        is_global || members.is_some_and(|count| count > 1)
+    });
     let recording =
         access::Recording::start(audit.clone(), store.clone(), &diagnostics.debug.tasks);
     let config = Arc::new(config);

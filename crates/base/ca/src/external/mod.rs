@@ -3,9 +3,11 @@
 
 mod intermediate;
 mod roots;
+mod signer;
 
 pub use intermediate::Intermediate;
 pub use roots::Roots;
+pub use signer::signer_of_identity;
 
 use crate::{mesh_ca, rotation::Rotation};
 use ikada_model::{
@@ -77,8 +79,11 @@ impl External {
             let Some(issuer) = mesh_ca::enabled_backend(world, mesh) else {
                 continue;
             };
-            let idle = Rotation::of(world, mesh, &issuer.name)
-                .map(|rotation| rotation.idle(&issuer.name).backend());
+            // The other CA of a rotation gets the settings that it will issue with.
+            let idle = Rotation::of(world, mesh, &issuer.name).map(|rotation| CaBackend {
+                dp_cert: issuer.dp_cert.clone(),
+                ..rotation.idle(&issuer.name).backend()
+            });
             all.extend(
                 idle.iter()
                     .chain([issuer])
@@ -104,7 +109,13 @@ impl External {
     pub fn leftovers(world: &World, mode: Mode, all: &[External]) -> Vec<Op> {
         let used: BTreeSet<Key> = all
             .iter()
-            .flat_map(|external| [external.roots_key(), external.intermediate_key()])
+            .flat_map(|external| {
+                [
+                    external.roots_key(),
+                    external.intermediate_key(),
+                    external.signer_key(),
+                ]
+            })
             .collect();
         let of_roots =
             |r: &Resource| roots::is_of_a_mesh(&r.key) && !(mode.is_federated() && is_of_global(r));
@@ -123,14 +134,7 @@ impl External {
 
     /// Its name among all external CAs of a control plane.
     pub fn id(&self) -> String {
-        format!(
-            "{}-{}",
-            self.mesh(),
-            digest(
-                &serde_json::json!([self.owner.kind.name(), self.mesh(), self.name()]).to_string(),
-                16
-            )
-        )
+        id(self.owner.kind, self.mesh(), self.name())
     }
 
     /// The mesh in which it issues.
@@ -215,12 +219,17 @@ impl External {
     }
 
     fn config_key(&self, part: &str) -> Key {
-        Key::new(
-            Kind::Config,
-            "",
-            &format!("{CONFIG_PREFIX}{part}-{}", self.id()),
-        )
+        config_key(part, &self.id())
     }
+}
+
+fn id(owner: Kind, mesh: &str, name: &str) -> String {
+    let all = serde_json::json!([owner.name(), mesh, name]);
+    format!("{mesh}-{}", digest(&all.to_string(), 16))
+}
+
+fn config_key(part: &str, id: &str) -> Key {
+    Key::new(Kind::Config, "", &format!("{CONFIG_PREFIX}{part}-{id}"))
 }
 
 /// So many bytes of the hash of a text, in hexadecimal.

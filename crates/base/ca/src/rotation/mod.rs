@@ -6,6 +6,7 @@ pub(crate) mod progress;
 mod record;
 #[cfg(test)]
 mod tests;
+mod usable;
 
 pub use progress::EGRESS_RECEIPTS;
 pub use record::{Authority, Rotation};
@@ -27,6 +28,7 @@ use ikada_pki::PemPair;
 use ikada_world::{Expect, Op, Put, World, secrets};
 use serde_json::{Value, json};
 use std::{error::Error, pin::Pin};
+use usable::check_usable;
 
 /// Why a step is not taken.
 #[derive(Debug, thiserror::Error)]
@@ -87,32 +89,6 @@ fn checked(given: &ProvidedCa, mesh: &str, now: Timestamp) -> Result<PemPair, Ob
     };
     check_usable(&pair, mesh, now).map_err(|why| invalid("provided.cert", why))?;
     Ok(pair)
-}
-
-/// Why a CA cannot take part in a rotation.
-#[derive(Debug, thiserror::Error)]
-enum UnusableCa {
-    #[error(transparent)]
-    Pki(#[from] ikada_pki::Error),
-    #[error("the certificate of {subject:?} has expired, or is not valid yet")]
-    Untimely { subject: String },
-    #[error("external CAs cannot be reached from here")]
-    NoTrial,
-    #[error("{0}")]
-    Trial(Box<dyn Error + Send + Sync>),
-}
-
-fn check_usable(pair: &PemPair, mesh: &str, now: Timestamp) -> Result<(), UnusableCa> {
-    ikada_pki::verify_trial_certificate(&pair.cert_pem, &pair.key_pem, mesh)?;
-    let chain = ikada_pki::parse_chain(&pair.cert_pem)?;
-    let untimely = chain
-        .iter()
-        .find(|c| !(c.not_before..c.not_after).contains(&now.system_time()));
-    untimely.map_or(Ok(()), |c| {
-        Err(UnusableCa::Untimely {
-            subject: c.subject.clone(),
-        })
-    })
 }
 
 impl<'w> SecuredMesh<'w> {
@@ -191,7 +167,12 @@ impl<'w> SecuredMesh<'w> {
             (Step::SwitchBack, true) => self.switch(&rotation, now, check).await,
             // Nobody ever had a certificate of the new one.
             (Step::Abort, false) if !rotation.has_issued => Ok(self.end(&rotation)),
-            (Step::Finish, true) | (Step::Abort, false) => self
+            (Step::Finish, true) => {
+                self.check_progress(&rotation, request.skip)?;
+                self.check_issuer(now).await?;
+                Ok(self.end(&rotation))
+            }
+            (Step::Abort, false) => self
                 .check_progress(&rotation, request.skip)
                 .map(|()| self.end(&rotation)),
         }
@@ -337,24 +318,6 @@ impl<'w> SecuredMesh<'w> {
             ));
         }
         Ok(backend)
-    }
-
-    /// The CA of a backend, if it is external, with the settings of certificates that it gets when
-    /// it issues.
-    fn external(&self, backend: &CaBackend) -> Option<External> {
-        External::of_mesh(
-            self.name(),
-            &CaBackend {
-                dp_cert: self.issuer.dp_cert.clone(),
-                ..backend.clone()
-            },
-        )
-    }
-
-    async fn try_out(&self, external: &External) -> Result<String, UnusableCa> {
-        self.trial.ok_or(UnusableCa::NoTrial)?(self.world, external)
-            .await
-            .map_err(UnusableCa::Trial)
     }
 
     async fn start(

@@ -1,7 +1,7 @@
 //! How far a rotation is, by the insights of proxies and zones.
 
 use super::record::Rotation;
-use crate::mesh_ca;
+use crate::{external::External, mesh_ca};
 use ikada_api_types::ca::{Awaited, CaStatus, CaSummary, RotationProgress};
 use ikada_model::{
     DataplaneInsight, Kind, Mode, Resource, Timestamp, kinds::zone_proxy_insight::ZoneProxyInsight,
@@ -48,17 +48,13 @@ fn summary(
 /// The CAs of a mesh in which this backend issues.
 pub(super) fn status(world: &World, mode: Mode, mesh: &str, backend: &CaBackend) -> CaStatus {
     let rotation = Rotation::of(world, mesh, &backend.name);
-    let mut authorities = vec![summary(
-        backend,
-        true,
-        mesh_ca::public(world, mesh, backend),
-    )];
-    authorities.extend(
-        rotation
-            .iter()
-            .map(|r| r.idle(&backend.name))
-            .map(|idle| summary(&idle.backend(), false, Ok(idle.pem()))),
-    );
+    let mut authorities = vec![summary(backend, true, mesh_ca::chain(world, mesh, backend))];
+    if let Some(idle) = rotation.as_ref().map(|r| r.idle(&backend.name)) {
+        let chain = External::of_mesh(mesh, &idle.backend())
+            .and_then(|external| external.certificates(world))
+            .unwrap_or_else(|| idle.pem());
+        authorities.push(summary(&idle.backend(), false, Ok(chain)));
+    }
     CaStatus {
         authorities,
         rotation: rotation.map(|r| progress(world, mode, mesh, &r, &backend.name)),

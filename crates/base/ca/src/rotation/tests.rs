@@ -90,6 +90,20 @@ impl Global {
 }
 
 #[tokio::test]
+async fn the_old_ca_stays_if_the_new_one_can_no_longer_issue() {
+    let mut global = Global::new().await;
+    global.step("start").await.unwrap();
+    global.acknowledge();
+    global.step("switch").await.unwrap();
+    global.acknowledge();
+    let damaged = secrets::spec(b"no key").parsed();
+    global.put(Kind::Secret, "m", "m.ca-builtin-key-ca-2", damaged);
+    let why = global.step("finish").await.unwrap_err();
+    assert!(why.contains("the old CA stays"), "{why}");
+    global.step("switchBack").await.unwrap();
+}
+
+#[tokio::test]
 async fn every_step_waits_for_the_one_before() {
     let mut global = Global::new().await;
     assert!(

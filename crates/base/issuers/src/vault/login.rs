@@ -104,6 +104,18 @@ impl Login {
 }
 
 impl Method {
+    /// Whether all nodes log in with one secret ID, whose uses Vault may limit. A file can hold
+    /// another one on each node.
+    pub fn has_common_secret_id(&self) -> bool {
+        matches!(
+            self.proof,
+            Proof::AppRole {
+                secret_id: Source::Text(_),
+                ..
+            }
+        )
+    }
+
     pub async fn log_in(&self, transport: &Transport) -> Result<String, IssueError> {
         let unavailable =
             |e: anyhow::Error| IssueError::Unavailable(format!("cannot log in to Vault: {e:#}"));

@@ -9,14 +9,21 @@ use ikada_model::JsonExt;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 use std::{
-    sync::Arc,
+    collections::BTreeMap,
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 
 /// Calls that wait for the same login share its failure for this long.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
 const LOOKUP: &str = "auth/token/lookup-self";
+/// How long a shared session outlives the last client that was made with it. The write that follows
+/// a trial, or a corrected write, finds it in this time.
+const LINGER: Duration = Duration::from_secs(600);
+
+static SHARED: parking_lot::Mutex<BTreeMap<[u8; 32], Weak<Session>>> =
+    parking_lot::Mutex::new(BTreeMap::new());
 
 pub struct Session {
     transport: Arc<Transport>,
@@ -24,6 +31,8 @@ pub struct Session {
     /// The outcome of the last login. The lock is held during a login, so that there is one at a
     /// time.
     last: Mutex<Option<(Instant, Result<String, IssueError>)>>,
+    /// It is set once a second login has succeeded.
+    is_repeatable: OnceCell<()>,
 }
 
 fn is_denied<T>(outcome: &Result<T, Failure>) -> bool {
@@ -38,7 +47,50 @@ impl Session {
             transport: Arc::new(transport),
             login,
             last: Mutex::default(),
+            is_repeatable: OnceCell::new(),
         }
+    }
+
+    /// Returns the session of this process that has the same `key`, or else this one. A secret ID
+    /// may allow one login only, which trials and links must then use together.
+    pub fn share(self, key: [u8; 32]) -> Arc<Session> {
+        let mut all = SHARED.lock();
+        all.retain(|_, session| session.strong_count() > 0);
+        let known = all.get(&key).and_then(Weak::upgrade);
+        let session = known.unwrap_or_else(|| Arc::new(self));
+        all.insert(key, Arc::downgrade(&session));
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let held = session.clone();
+            runtime.spawn(async move {
+                tokio::time::sleep(LINGER).await;
+                drop(held);
+            });
+        }
+        session
+    }
+
+    /// Logs in a second time, as another node would. Vault shows the uses of a secret ID only to
+    /// its administrators.
+    pub async fn check_further_login(&self) -> Result<(), IssueError> {
+        let method = match &self.login {
+            Login::Method(method) if method.has_common_secret_id() => method,
+            _ => return Ok(()),
+        };
+        self.token(None).await?;
+        let log_in_again = || async {
+            let token = method.log_in(&self.transport).await.map_err(|cause| {
+                IssueError::Unavailable(format!(
+                    "each node logs in by itself, and a second login has failed. Allow that with \
+                     secret_id_num_uses=0, or give each node its own secretId as a file: {cause}"
+                ))
+            })?;
+            revoke(self.transport.clone(), token).await;
+            Ok(())
+        };
+        self.is_repeatable
+            .get_or_try_init(log_in_again)
+            .await
+            .copied()
     }
 
     /// The current token. If that is the `spent` one, it logs in again. A failure of that login
@@ -105,6 +157,12 @@ impl Session {
     /// extended. Returns when to look again.
     pub async fn keep_alive(&self) -> Result<Option<Duration>, IssueError> {
         let (token, data) = self.call(LOOKUP, None).await?;
+        let is_counted = data["num_uses"].as_i64().is_some_and(|uses| uses != 0);
+        if is_counted && matches!(self.login, Login::Token(Source::Text(_))) {
+            return Err(IssueError::Unavailable(
+                "the Vault token allows only a number of uses, and each call takes one".to_owned(),
+            ));
+        }
         let mut left = data["ttl"].number();
         let full = data["creation_ttl"].number();
         if full == 0 || token.is_empty() {
@@ -132,21 +190,21 @@ impl Session {
     }
 }
 
-/// Each write of a Mesh tries its backend with a login of its own, which should leave no lease
-/// behind.
+/// A token that cannot be revoked expires by itself.
+async fn revoke(transport: Arc<Transport>, token: String) {
+    let body = json!({});
+    let call = transport.text("auth/token/revoke-self", &token, Some(&body), &[]);
+    drop(call.await);
+}
+
+/// A trial, or a backend that is replaced, should leave no lease behind.
 impl Drop for Session {
     fn drop(&mut self) {
         if let (Some((_, Ok(token))), Ok(runtime)) = (
             self.last.get_mut().take(),
             tokio::runtime::Handle::try_current(),
         ) {
-            let transport = self.transport.clone();
-            runtime.spawn(async move {
-                transport
-                    .text("auth/token/revoke-self", &token, Some(&json!({})), &[])
-                    .await
-                    .is_ok()
-            });
+            runtime.spawn(revoke(self.transport.clone(), token));
         }
     }
 }

@@ -7,6 +7,7 @@
 pub mod custom;
 pub mod pods;
 mod round;
+mod trials;
 
 use crate::{
     api::Collection,
@@ -82,6 +83,7 @@ struct Follower {
     refused: BTreeMap<Key, Instant>,
     /// When they are tried again.
     retry_at: Option<Instant>,
+    trials: trials::Trials,
 }
 
 /// Follows the updates on a thread of the blocking pool, until this future is dropped.
@@ -100,6 +102,7 @@ pub async fn run(
         needs_sweep: true,
         refused: BTreeMap::new(),
         retry_at: None,
+        trials: trials::Trials::default(),
     };
     let (_alive, dropped) = oneshot::channel::<()>();
     let followed = async {

@@ -1,11 +1,12 @@
 //! Admits the resources that differ from their target, and writes them in batches.
 
-use super::{Follower, Present, Target};
+use super::{Follower, Present, Target, trials::Verdict};
 use crate::{events::shortened, leader::Refused, object::Reference};
 use ikada_admission::{Context, Origin, WarningKind, admit_deletion, default_policies, shares};
+use ikada_issuers::{ConfiguredCa, Site};
 use ikada_k8s_resources::Refusal;
 use ikada_model::{Key, Kind, Resource};
-use ikada_world::{Command, Op, ProposeError, World};
+use ikada_world::{Command, Op, ProposeError, Put, World};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -175,6 +176,10 @@ impl Follower {
             self.accept(key);
             return None;
         }
+        if let Err(refusal) = self.try_external_ca(&admitted.put, world) {
+            self.refuse(key, object, reason, &refusal);
+            return None;
+        }
         admitted.put.status = status;
         // The users of a namespace can read its Events, and must not learn of other resources from
         // them.
@@ -196,6 +201,26 @@ impl Follower {
             reason,
             warnings,
         })
+    }
+
+    /// Fails until the external CA that a write sets or changes has passed its trial.
+    fn try_external_ca(&mut self, put: &Put, world: &World) -> Result<(), Refusal> {
+        let settings = &self.leader.zone.admission;
+        let site = Site {
+            mode: settings.mode,
+            zone: &settings.zone,
+        };
+        let Some(ca) = ConfiguredCa::changed_by(world, site, put) else {
+            return Ok(());
+        };
+        match self.trials.verdict(&put.key, ca, world) {
+            Verdict::Passed => Ok(()),
+            Verdict::Running => Err(Refusal::Unavailable("its CA is being tried".to_owned())),
+            Verdict::Failed(violation, pause) => {
+                self.retry_in(pause);
+                Err(Refusal::Invalid(vec![violation]))
+            }
+        }
     }
 
     fn admit_deletion(&mut self, key: &Key, world: &World) -> Option<Write> {
@@ -318,6 +343,7 @@ impl Follower {
     }
 
     fn accept(&mut self, key: &Key) {
+        self.trials.forget(key);
         if self.refused.remove(key).is_some() {
             self.leader.refused.lock().remove(key);
             self.leader.mirror.changed(key);

@@ -3,6 +3,7 @@
 use super::error::CaError;
 use crate::secret_data;
 use ikada_ca::{external::External, identity_ca, mesh_ca, rotation::Rotation, version_key};
+use ikada_issuers::NameConstraints;
 use ikada_model::{
     Key, Kind, Resource,
     kinds::mesh_identity::{Bundled, MeshIdentity},
@@ -87,6 +88,7 @@ pub(super) enum Signer {
     Intermediate {
         link: String,
         ca: Option<(Box<Ca>, SystemTime)>,
+        constraints: NameConstraints,
     },
     Direct {
         link: String,
@@ -147,8 +149,16 @@ impl MeshCa {
                     Ca::from_pem(&i.chain, &i.key).map(|ca| (Box::new(ca), i.expires.system_time()))
                 })
                 .transpose()?;
+            let constraints = stored
+                .as_ref()
+                .map(|i| NameConstraints::of(&i.chain))
+                .unwrap_or_default();
             cert_pem = stored.map_or(cert_pem, |stored| stored.root);
-            Signer::Intermediate { link, ca }
+            Signer::Intermediate {
+                link,
+                ca,
+                constraints,
+            }
         };
         Ok(MeshCa {
             signer,

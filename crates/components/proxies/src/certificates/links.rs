@@ -210,11 +210,16 @@ impl Proxies {
                     .filter_map(|p| p.certificates.expiration_from(external.mesh(), issuer))
                     .min()
             };
+            let forbidden_proxy = || {
+                let chain = external.signer(&world)?;
+                let checked = ikada_issuers::check_proxies(&world, external, &chain);
+                checked.err().map(|forbidden| forbidden.to_string())
+            };
             ExternalCaState {
                 owner: external.owner.clone(),
                 mesh: external.mesh().to_owned(),
                 name: external.name().to_owned(),
-                failure: link.failure(),
+                failure: link.failure().or_else(forbidden_proxy),
                 deadline: external
                     .intermediate(&world)
                     .map(|intermediate| intermediate.expires)

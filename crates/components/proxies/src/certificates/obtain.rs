@@ -75,12 +75,19 @@ impl Certificates {
             Signer::Own(own) => signed(own.certificate_of(uris, *lifetime, now)),
             Signer::Intermediate {
                 ca: Some((own, end)),
+                constraints,
                 ..
-            } if *end > now => signed(own.chained_certificate(
-                uris,
-                end.duration_since(now).unwrap_or_default().min(*lifetime),
-                now,
-            )),
+            } if *end > now => match constraints.check(uris) {
+                Ok(()) => {
+                    let left = end.duration_since(now).unwrap_or_default();
+                    signed(own.chained_certificate(uris, left.min(*lifetime), now))
+                }
+                // As after a refusal of the CA itself, the proxy keeps the certificate that it has.
+                Err(forbidden) => {
+                    waiting(wait, need.subject);
+                    Err(CertificateError::Awaited(Some(forbidden.to_string())))
+                }
+            },
             Signer::Intermediate { link, .. } => Err(self.unprepared(
                 link,
                 waiting(wait, need.subject),

@@ -3,7 +3,7 @@
 
 use super::*;
 use ikada_ca::{external::External, mesh_ca};
-use ikada_issuers::{ExternalCa, IntermediateRequest, IssueError, LeafRequest, Link};
+use ikada_issuers::{ChainSource, ExternalCa, IntermediateRequest, IssueError, LeafRequest, Link};
 use ikada_pki::{Ca, PemPair};
 use ikada_xds::Encoded;
 use std::collections::HashMap;
@@ -16,6 +16,8 @@ struct Remote {
     /// It cuts every lifetime to this.
     longest: Duration,
     signatures: AtomicUsize,
+    /// What it shows in place of the root that signs, as a mount of Vault may.
+    default_issuer: Mutex<Option<String>>,
 }
 
 impl Remote {
@@ -36,7 +38,14 @@ impl Remote {
 #[async_trait::async_trait]
 impl ExternalCa for Remote {
     async fn chain(&self) -> Result<String, IssueError> {
-        Ok(self.open()?.cert_pem)
+        let own = self.open()?.cert_pem;
+        Ok(self.default_issuer.lock().clone().unwrap_or(own))
+    }
+    fn chain_source(&self) -> ChainSource {
+        match *self.default_issuer.lock() {
+            Some(_) => ChainSource::DefaultIssuer,
+            None => ChainSource::Signer,
+        }
     }
     async fn issue(&self, request: &LeafRequest) -> Result<PemPair, IssueError> {
         let leaf = self
@@ -93,6 +102,7 @@ async fn bench(intermediate: Value, longest: u64) -> (Bench, Arc<Remote>) {
             is_sealed,
             longest: Duration::from_secs(longest),
             signatures,
+            default_issuer: Mutex::default(),
         }),
     )
 }
@@ -270,14 +280,17 @@ async fn an_intermediate_is_signed_once_and_serves_all_nodes() {
             .filter(|(_, r)| r.name().contains("external"))
             .count()
     };
-    assert_eq!(stored(), 2);
+    assert_eq!(stored(), 3);
     b.apply(vec![Op::Put(Put::new(
         Key::new(Kind::Mesh, "", "default"),
         Labels::new(),
         json!({}).into(),
     ))])
     .await;
-    eventually("its key and its root are deleted", LIMIT, || stored() == 0).await;
+    eventually("its key, its chain and its root are deleted", LIMIT, || {
+        stored() == 0
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -338,6 +351,20 @@ async fn a_new_root_is_trusted_before_it_is_used() {
             pems(&web, "mesh_ca:secret:default").contains(&old),
             "other proxies may still have certificates under it"
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_root_is_that_of_the_issuer_that_signs_and_not_of_the_default_one() {
+    let (b, remote) = bench(Value::Null, 3600).await;
+    let unused = root().cert_pem;
+    *remote.default_issuer.lock() = Some(unused.clone());
+    let one = node(&b, &remote);
+    let web = b.connect_to(&one, "web").await;
+    for signer in [remote.open().unwrap(), root()] {
+        *remote.root.lock() = signer.clone();
+        eventually("a certificate", LIMIT, || is_under(&web, &signer.cert_pem)).await;
+        assert!(!pems(&web, "mesh_ca:secret:default").contains(&unused));
     }
 }
 

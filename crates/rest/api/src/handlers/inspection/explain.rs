@@ -89,8 +89,12 @@ pub async fn preview(
             call.caller.only_ask();
         }
         let checked = match (asked.batch.take(), asked.rollback.take()) {
-            (Some(request), None) => batch::check(&call, &before, &request, true).await?,
-            (None, Some(request)) => rollback::check(&call, &before, &request).await?,
+            (Some(request), None) => {
+                batch::check(&call, &before, &request, batch::Purpose::Preview).await?
+            }
+            (None, Some(request)) => {
+                rollback::check(&call, &before, &request, batch::Purpose::DryRun).await?
+            }
             _ => {
                 return Err(ApiError::bad_request(
                     "bad request: a preview needs exactly one of batch and rollback",

@@ -7,7 +7,7 @@ mod check;
 mod plan;
 
 pub use check::{Checked, check_plan};
-pub use plan::{Plan, is_local, key_of};
+pub use plan::{Plan, Purpose, is_local, key_of};
 
 use crate::{
     base::{
@@ -42,13 +42,13 @@ pub async fn check(
     call: &Call,
     world: &World,
     request: &BatchRequest,
-    is_preview: bool,
+    purpose: Purpose,
 ) -> Result<Checked, ApiError> {
     let checked = check_plan(
         call,
         world,
         Plan {
-            is_preview,
+            purpose,
             ..Plan::of(call, world, request)?
         },
     )
@@ -171,7 +171,7 @@ pub async fn post(
             call,
             request.dry_run,
             &request.message,
-            |world| async move { check(call, &world, request, false).await },
+            |world| async move { check(call, &world, request, Purpose::of(request.dry_run)).await },
         )
         .await
     });

@@ -1,155 +1,95 @@
-//! Rejects a Mesh or a MeshIdentity whose external CA cannot issue, and a Secret that would break
-//! one. This is no rule of admission, because it calls the CA.
+//! Tries the external CAs that a write affects. The writer must be authorized.
 
 use ikada_admission::{AdmissionError, Settings};
-use ikada_ca::external::External;
-use ikada_model::{
-    Key, Kind, Mesh, Mode, Resource, Violation, kinds::mesh_identity::MeshIdentity, labels,
-    mesh::external_ca::CERT_MANAGER,
-};
+use ikada_issuers::{ConfiguredCa, ReplacedSecret, Site};
+use ikada_model::{Key, Violation};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
+use std::collections::BTreeSet;
 
-/// The external CA that issues for a resource, and the field of its configuration.
-fn issuer(world: &World, settings: &Settings, resource: &Resource) -> Option<(External, String)> {
-    if let Some(mesh) = resource.view::<Mesh>() {
-        let backend = mesh.enabled_backend()?;
-        let at = mesh
-            .mtls
-            .as_ref()?
-            .backends
-            .iter()
-            .position(|other| other.name == backend.name)?;
-        return Some((
-            External::of_mesh(resource.name(), backend)?,
-            format!("mtls.backends[{at}].conf"),
-        ));
+pub fn site(settings: &Settings) -> Site<'_> {
+    Site {
+        mode: settings.mode,
+        zone: &settings.zone,
     }
-    // A global issues nothing itself, so it tries the trust domain of a zone.
-    let selected = resource
-        .view::<MeshIdentity>()?
-        .selector
-        .as_ref()
-        .and_then(|s| s.dataplane.as_ref()?.match_labels.get(labels::ZONE));
-    let zone = selected
-        .map(String::as_str)
-        .or_else(|| world.list(Kind::Zone).next().map(|zone| zone.name()));
-    let zone = zone
-        .filter(|_| settings.mode == Mode::Global)
-        .unwrap_or(&settings.zone);
-    Some((
-        External::of_identity(resource, zone)?,
-        "spec.provider.extension.config".to_owned(),
-    ))
 }
 
-fn skips_validation(mesh: Option<&Mesh>) -> bool {
-    mesh.and_then(|mesh| mesh.mtls.as_ref())
-        .is_some_and(|mtls| mtls.skip_validation)
+pub fn invalid(violation: Violation) -> AdmissionError {
+    AdmissionError::Invalid(vec![violation])
 }
 
-/// Rejects a Secret with which a CA that works now would not. A batch is not tried, so it can
-/// replace the two halves of a credential.
+fn puts(ops: &[Op]) -> impl Iterator<Item = &Put> + Send {
+    ops.iter().filter_map(|op| match op {
+        Op::Put(put) => Some(put),
+        _ => None,
+    })
+}
+
+fn world_after(world: &World, ops: Vec<Op>) -> World {
+    let entry = EntryMeta {
+        index: world.index() + 1,
+        time: ikada_model::now(),
+    };
+    let id = ikada_pki::random();
+    world.apply(entry, &Command { id, ops }).0
+}
+
+/// Tries the CA that one write sets or changes, or whose Secret it replaces.
 ///
 /// # Errors
-/// The CA can issue only with the stored data.
-pub async fn try_secret(
+/// The CA could not issue after the write.
+pub async fn try_out(world: &World, settings: &Settings, put: &Put) -> Result<(), AdmissionError> {
+    if let Some(secret) = ReplacedSecret::of(world, world, site(settings), put) {
+        let after = world_after(world, vec![Op::Put(put.clone())]);
+        secret.try_out(world, &after).await.map_err(invalid)?;
+    }
+    if let Some(ca) = ConfiguredCa::changed_by(world, site(settings), put) {
+        ca.try_out(world).await.map_err(invalid)?;
+    }
+    Ok(())
+}
+
+/// Tries each CA once whose Secrets a batch replaces, with all of them in place.
+///
+/// # Errors
+/// A CA could not issue after the batch. The key is that of one of its Secrets.
+pub async fn try_secrets(
+    before: &World,
+    after: &World,
+    settings: &Settings,
+    ops: &[Op],
+) -> Result<(), (Key, AdmissionError)> {
+    let mut tried = BTreeSet::new();
+    for put in puts(ops) {
+        if let Some(secret) = ReplacedSecret::of(before, after, site(settings), put)
+            && tried.insert(secret.user().clone())
+        {
+            let outcome = secret.try_out(before, after).await;
+            outcome.map_err(|violation| (put.key.clone(), invalid(violation)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Tries the CAs that a part of an import sets. One whose Secrets come in a later part cannot be
+/// tried, and `ikadactl check` reports on it.
+///
+/// # Errors
+/// The CA of this resource cannot issue.
+pub async fn try_imported(
     world: &World,
     settings: &Settings,
-    put: &Put,
-) -> Result<(), AdmissionError> {
-    let Key { kind, mesh, .. } = &put.key;
-    let is_replaced = *kind == Kind::Secret
-        && world
-            .get(&put.key)
-            .is_some_and(|stored| stored.spec != put.spec);
-    let Some(owner) = world
-        .mesh(mesh)
-        .filter(|owner| is_replaced && !skips_validation(owner.view()))
-    else {
-        return Ok(());
-    };
-    let using = |user: &Resource| {
-        Some(issuer(world, settings, user)?.0)
-            .filter(|external| external.secret_keys().contains(&put.key))
-    };
-    let found = using(owner).or_else(|| {
-        world
-            .list_in(Kind::MeshIdentity, mesh)
-            .find_map(|identity| using(identity))
-    });
-    let Some(external) = found else { return Ok(()) };
-    let command = Command {
-        id: ikada_pki::random(),
-        ops: vec![Op::Put(put.clone())],
-    };
-    let (after, ..) = world.apply(
-        EntryMeta {
-            index: world.index() + 1,
-            time: ikada_model::now(),
-        },
-        &command,
-    );
-    let Err(why) = ikada_issuers::trial(&after, &external).await else {
-        return Ok(());
-    };
-    if ikada_issuers::trial(world, &external).await.is_err() {
-        return Ok(());
+    ops: &[Op],
+) -> Result<(), (Key, Violation)> {
+    let mut after = None;
+    for put in puts(ops) {
+        let Some(ca) = ConfiguredCa::changed_by(world, site(settings), put) else {
+            continue;
+        };
+        let after = after.get_or_insert_with(|| world_after(world, ops.to_vec()));
+        if ca.missing_secret(after).is_none() {
+            let outcome = ca.try_out(after).await;
+            outcome.map_err(|violation| (put.key.clone(), violation))?;
+        }
     }
-    let advice = "To replace several Secrets together, use `ikadactl apply --atomic`";
-    Err(AdmissionError::Invalid(vec![Violation::new(
-        "data",
-        format!(
-            "the CA of {} could not issue with it: {why}. {advice}",
-            external.owner
-        ),
-    )]))
-}
-
-/// Has the CA issue a trial certificate, if the write changes it. Other changes therefore work
-/// during an outage. The writer must be authorized.
-///
-/// # Errors
-/// The CA cannot issue.
-pub async fn try_out(world: &World, settings: &Settings, put: &Put) -> Result<(), AdmissionError> {
-    if !matches!(put.key.kind, Kind::Mesh | Kind::MeshIdentity) {
-        return Ok(());
-    }
-    let new = Resource::new(put.key.clone(), put.spec.clone()).with_labels(put.labels.clone());
-    let Some((external, field)) = issuer(world, settings, &new) else {
-        return Ok(());
-    };
-    let mesh = new
-        .view::<Mesh>()
-        .or_else(|| world.mesh(external.mesh())?.view());
-    let stored = world
-        .get(&put.key)
-        .and_then(|stored| issuer(world, settings, stored));
-    if skips_validation(mesh)
-        || stored.is_some_and(|(stored, _)| stored.configuration() == external.configuration())
-    {
-        return Ok(());
-    }
-    // Only the zones can call cert-manager. With `caCert` the global knows the root all the same.
-    let has_root = external
-        .backend
-        .conf
-        .as_ref()
-        .is_some_and(|conf| conf["caCert"].is_object());
-    let is_left_to_zones =
-        settings.mode == Mode::Global && external.backend.kind == CERT_MANAGER && has_root;
-    let why = match external
-        .secret_keys()
-        .into_iter()
-        .find(|key| world.get(key).is_none())
-    {
-        Some(key) => format!(
-            "{key} does not exist. Write it first, or write both with `ikadactl apply --atomic`"
-        ),
-        None if is_left_to_zones => return Ok(()),
-        None => match ikada_issuers::trial(world, &external).await {
-            Ok(_) => return Ok(()),
-            Err(why) => format!("the CA cannot issue a trial certificate: {why}"),
-        },
-    };
-    Err(AdmissionError::Invalid(vec![Violation::new(field, why)]))
+    Ok(())
 }

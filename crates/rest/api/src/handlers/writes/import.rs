@@ -97,6 +97,7 @@ pub(crate) async fn answer(
         ));
     }
     let admission = Admission::of(&call.state);
+    let settings = admission.settings.clone();
     let world = call.state.replicator.world();
     let read = move || validate(admission.context(&world), request);
     let import = ikada_shares::spawn_blocking(read)
@@ -120,6 +121,9 @@ pub(crate) async fn answer(
             .require_writes(&world, std::slice::from_ref(op))?;
     }
     call.caller.check_lock_out(&world, &ops)?;
+    Box::pin(super::external_ca::try_imported(&world, &settings, &ops))
+        .await
+        .map_err(|(key, violation)| invalid(key.to_string(), violation))?;
     let applied = call
         .caller
         .commit(call.state.replicator.new_id(), ops)

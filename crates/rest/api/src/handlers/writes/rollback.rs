@@ -124,6 +124,7 @@ pub async fn check(
     call: &Call,
     world: &World,
     request: &RollbackRequest,
+    purpose: batch::Purpose,
 ) -> Result<Checked, ApiError> {
     let (revision, targets) = match (&request.resource, &request.mesh, request.revision) {
         (Some(id), None, revision) => of_resource(call, world, key_of(id)?, revision)?,
@@ -139,6 +140,7 @@ pub async fn check(
     };
     let mut plan = Plan {
         to_revision: Some(revision),
+        purpose,
         ..Plan::default()
     };
     let mut skipped = Vec::new();
@@ -212,7 +214,7 @@ pub async fn post(
         call,
         request.dry_run,
         &request.message,
-        |world| async move { check(call, &world, request).await },
+        |world| async move { check(call, &world, request, batch::Purpose::of(request.dry_run)).await },
     )
     .await
     .map(Json)

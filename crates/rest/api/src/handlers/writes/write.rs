@@ -378,13 +378,6 @@ async fn store(
             return Err(precondition_failed(title));
         }
         let mut admitted = candidate.admit().await.map_err(|e| rejected(title, e))?;
-        Box::pin(super::external_ca::try_secret(
-            &world,
-            &admission.settings,
-            &admitted.put,
-        ))
-        .await
-        .map_err(|e| rejected(title, e))?;
         Box::pin(super::external_ca::try_out(
             &world,
             &admission.settings,

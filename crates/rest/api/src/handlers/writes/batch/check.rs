@@ -2,7 +2,7 @@
 //! ones before it.
 
 use super::{
-    Plan, TITLE,
+    Plan, Purpose, TITLE,
     plan::{Mistakes, naming},
 };
 use crate::base::{
@@ -11,11 +11,13 @@ use crate::base::{
     call::Call,
     error::{ApiError, title},
 };
+use crate::handlers::writes::external_ca;
 use http::StatusCode;
 use ikada_admission::{
     Origin, Settings, Warning, WriteRequest, admit, admit_deletion, owned_by_kubernetes,
 };
 use ikada_api_types::batch::{BatchItem, BatchResult, ItemOutcome, ResourceId};
+use ikada_issuers::ConfiguredCa;
 use ikada_model::{Decoded, Key, Kind, Resource, labels, now};
 use ikada_world::{
     Command, EntryMeta, Expect, Op, ProposeError, Put, World,
@@ -34,6 +36,7 @@ const MAX_BYTES: usize = 1_900_000;
 /// How long a batch looks for policies without effect, each of which may be matched against all
 /// proxies. The rest get the warnings of a PUT.
 const IDLE_SEARCH_TIME: Duration = Duration::from_secs(1);
+const UNTRIED: &str = "its external CA was not called: only the write shows whether it can issue";
 
 /// A batch that passed all checks and is not proposed yet.
 pub struct Checked {
@@ -54,6 +57,8 @@ struct Draft<'a> {
     world: World,
     ops: Vec<Op>,
     touched: BTreeSet<Key>,
+    /// The resources whose external CA only the write will try.
+    untried: BTreeSet<Key>,
 }
 
 /// Applies operations to a copy of a world.
@@ -79,7 +84,7 @@ fn previewed_object<'w>(world: &'w World, plan: &Plan, key: &Key) -> Option<&'w 
     world
         .get(key)
         .map(|stored| &**stored)
-        .filter(|stored| plan.is_preview && stored.kubernetes_uid().is_some())
+        .filter(|stored| plan.purpose == Purpose::Preview && stored.kubernetes_uid().is_some())
 }
 
 impl Draft<'_> {
@@ -160,13 +165,16 @@ impl Draft<'_> {
         .await;
         let title = put_title(world.get(key).map(|r| &**r));
         let admitted = admitted.map_err(|e| rejected(title, e))?;
-        Box::pin(crate::handlers::writes::external_ca::try_out(
-            &world,
-            &self.admission.settings,
-            &admitted.put,
-        ))
-        .await
-        .map_err(|e| rejected(title, e))?;
+        let site = external_ca::site(&self.admission.settings);
+        if let Some(ca) = ConfiguredCa::changed_by(&world, site, &admitted.put) {
+            let outcome = if plan.purpose == Purpose::Write {
+                Box::pin(ca.try_out(&world)).await
+            } else {
+                self.untried.insert(key.clone());
+                ca.check(&world)
+            };
+            outcome.map_err(|violation| rejected(title, external_ca::invalid(violation)))?;
+        }
         let mut ops = admitted.into_ops();
         if key.kind.is_mesh_scoped() && world.mesh(&key.mesh).is_none() {
             // A mesh of the batch that is missing here has mistakes of its own.
@@ -338,6 +346,7 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
         world: world.clone(),
         ops: Vec::new(),
         touched: BTreeSet::new(),
+        untried: BTreeSet::new(),
     };
     let mut outcomes = Vec::new();
     let mut mistakes = Mistakes::default();
@@ -358,6 +367,7 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
     let Draft {
         world: after,
         mut ops,
+        untried,
         ..
     } = draft;
     if outcomes
@@ -373,6 +383,14 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
             "the changes have {size} bytes, and one atomic write may have {MAX_BYTES}: split them"
         );
         return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, TITLE, detail));
+    }
+    if plan.purpose == Purpose::Write {
+        let tried = external_ca::try_secrets(world, &after, &admission.settings, &ops);
+        if let Err((key, error)) = Box::pin(tried).await {
+            let mut mistakes = Mistakes::default();
+            mistakes.add(ResourceId::from(&key), rejected(title::UPDATE, error))?;
+            mistakes.finish()?;
+        }
     }
 
     let mut items = Vec::new();
@@ -396,6 +414,7 @@ pub async fn check_plan(call: &Call, world: &World, plan: Plan) -> Result<Checke
                 .filter(|_| outcome != ItemOutcome::Unchanged)
                 .map(owned_by_kubernetes),
         );
+        warnings.extend(untried.contains(key).then(|| UNTRIED.to_owned()));
         items.push(BatchItem {
             id: ResourceId::from(key),
             outcome,

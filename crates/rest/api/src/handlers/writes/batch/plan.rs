@@ -34,8 +34,30 @@ pub struct Plan {
     pub deletes: BTreeSet<Key>,
     /// For a rollback, the revision that it returns to.
     pub to_revision: Option<u64>,
-    /// Whether it is only shown. It may then change what Kubernetes owns, as kubectl would.
-    pub is_preview: bool,
+    pub purpose: Purpose,
+}
+
+/// Why a batch is checked.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// It is about to be committed. Only then are its external CAs called.
+    #[default]
+    Write,
+    /// The caller asks whether it could be committed.
+    DryRun,
+    /// It is only shown. It may then change what Kubernetes owns, as kubectl would.
+    Preview,
+}
+
+impl Purpose {
+    /// That of a request with the field `dryRun`.
+    pub fn of(dry_run: bool) -> Purpose {
+        if dry_run {
+            Purpose::DryRun
+        } else {
+            Purpose::Write
+        }
+    }
 }
 
 /// The mistakes of a batch, so that one answer names all of them.

@@ -459,7 +459,7 @@ impl Watch {
         let request = &request;
         let undo = &Mutex::new(Undo::default());
         let check = |world: World| async move {
-            let checked = batch::check(call, &world, request, false).await?;
+            let checked = batch::check(call, &world, request, batch::Purpose::Write).await?;
             *undo.lock() = Undo::of(&world, &checked);
             Ok(checked)
         };
@@ -518,7 +518,7 @@ pub async fn post(
     let check = Box::pin(async move {
         let Json(request) = Json::<WatchRequest>::read(body.0, title::PROCESS)?;
         let before = call.fresh_world().await?;
-        let checked = batch::check(&call, &before, &request.batch, false).await?;
+        let checked = batch::check(&call, &before, &request.batch, batch::Purpose::DryRun).await?;
         check_limits(&request)?;
         if request.rollback_on_error {
             Undo::of(&before, &checked)

@@ -74,7 +74,11 @@ impl Undo {
                 format!("it deletes {}", ResourceId::from(key)),
             )));
         }
-        batch::check_plan(call, after, self.plan(0))
+        let plan = Plan {
+            purpose: batch::Purpose::DryRun,
+            ..self.plan(0)
+        };
+        batch::check_plan(call, after, plan)
             .await
             .map(drop)
             .map_err(refused)
