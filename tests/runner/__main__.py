@@ -284,6 +284,8 @@ class Run:
         todo = []
         named = suites.named()
         for name, suite in SUITES.items():
+            if not suite.has_form(self.short):
+                continue
             own = [
                 *(suite.short if self.short else suite.full),
                 *(test.job() for test in tests if test.reason == suite.reason),

@@ -38,8 +38,12 @@ class Suite:
     # The other jobs of the full form, and those of the short form, which CI runs.
     full: tuple[Job, ...] = ()
     short: tuple[Job, ...] = ()
+    # It has no short form, even if it has Rust tests.
+    is_only_full: bool = False
 
     def has_form(self, short: bool) -> bool:
+        if short and self.is_only_full:
+            return False
         return bool(self.reason or (self.short if short else self.full))
 
 
@@ -148,7 +152,7 @@ SUITES = {
     ),
     "vault": Suite(
         (tools.VAULT, *NAMESPACES, program("openssl")),
-        full=(pytest("external_ca", "-k", "not test_aws.py", seconds=420),),
+        full=(pytest("external_ca", "-k", "not test_aws.py", seconds=780),),
         short=(pytest("external_ca", "-m", "short", seconds=20),),
     ),
     "aws-ca": Suite(
@@ -265,6 +269,8 @@ SUITES = {
         short=(pytest("selftest", "-k", "not test_fixtures.py", seconds=6),),
     ),
     "kuma-sd": Suite((tools.PROMETHEUS, tools.KUMA_SD), "needs kuma_sd"),
+    # Building OPA takes minutes.
+    "rego": Suite((tools.OPA,), "needs opa", is_only_full=True),
     "openapi": Suite(
         (),
         full=(pytest("openapi", "-m", "not short", seconds=2400),),

@@ -18,6 +18,8 @@ MONITORING = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/promet
 DENY = ROOT / ".venv/cargo-deny"
 VAULT_DIR = ROOT / ".venv/vault"
 MOTO_DIR = ROOT / ".venv/moto"
+OPA_DIR = ROOT / ".venv/opa"
+OPA_MODULE = "github.com/open-policy-agent/opa@v1.22.4"
 ETCD_DIR = ROOT / ".venv/etcd"
 # The conda environment with Kubernetes, and the unpacked packages of its container runtime.
 KUBERNETES_DIR = Path(os.environ.get("IKADA_KUBERNETES_DIR") or ROOT / ".venv/kubernetes")
@@ -118,6 +120,17 @@ def install_moto() -> None:
     )
 
 
+def build_opa() -> None:
+    """Builds `bin/opa`, and links `cases` to the test cases in Go's module cache."""
+    print(f"Building {OPA_MODULE} into {OPA_DIR}.", flush=True)
+    environment = {**os.environ, "GOBIN": str(OPA_DIR / "bin")}
+    if subprocess.run(["go", "install", OPA_MODULE], env=environment, check=False).returncode:
+        return
+    cache = (output("go", "env", "GOMODCACHE") or "").strip()
+    (OPA_DIR / "cases").unlink(missing_ok=True)
+    (OPA_DIR / "cases").symlink_to(Path(cache, OPA_MODULE, "v1/test/cases/testdata"))
+
+
 def monitoring_program(name: str) -> Path | None:
     """Finds one of the three programs. Debian's Prometheus lacks Kuma's discovery, and
     conda-forge's has it.
@@ -203,6 +216,12 @@ PROMETHEUS = Need(
     "prometheus or promtool is missing. Put both into PATH.",
     fetch=unpack_prometheus,
     fetcher="apt-get",
+)
+OPA = Need(
+    lambda: (OPA_DIR / "bin/opa").is_file() and (OPA_DIR / "cases").is_dir(),
+    "OPA is missing. Install Go, which builds it.",
+    fetch=build_opa,
+    fetcher="go",
 )
 KUMA_SD = Need(
     lambda: monitoring_program(WITH_KUMA_SD),
