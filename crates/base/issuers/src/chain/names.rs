@@ -36,11 +36,9 @@ impl fmt::Display for Name {
     }
 }
 
-/// The host of a URI. For Envoy it ends at the first colon, also if that is in the path.
 fn host(uri: &str) -> &str {
     let rest = uri.split_once("://").map_or("", |(_, rest)| rest);
-    let split = rest.split_once(':').or_else(|| rest.split_once('/'));
-    split.map_or(rest, |(host, _)| host)
+    rest.split_once([':', '/']).map_or(rest, |(host, _)| host)
 }
 
 /// A base with a leading dot covers the hosts below it, and any other covers exactly one host.
