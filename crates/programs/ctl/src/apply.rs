@@ -111,12 +111,12 @@ fn resources(
     let mut document = document.clone();
     let rendered = render_checked(&document.text, vars);
     // Without -v nothing is rendered, as in kumactl. A name with a leading dot is then part of a Go
-    // template, such as a MeshIdentity's.
+    // template, such as a MeshIdentity's. Other punctuation is code, such as a set of sets in Rego.
     let undefined = rendered
         .as_ref()
         .ok()
         .and_then(|text| text.undefined.clone())
-        .filter(|name| !vars.is_null() || !name.starts_with(['.', '-']) && !name.contains(' '));
+        .filter(|name| !vars.is_null() || is_variable_name(name));
     if !vars.is_null() {
         let failed = |e: MustacheError| Unreadable {
             line: Some(document.line + e.line - 1),
@@ -142,6 +142,11 @@ fn resources(
         });
     }
     Ok((document, all))
+}
+
+fn is_variable_name(name: &str) -> bool {
+    let is_part = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '/');
+    name.starts_with(|c: char| c.is_alphabetic() || c == '_') && name.chars().all(is_part)
 }
 
 /// Whether an empty value in such a resource can allow what its author meant to deny.
@@ -736,5 +741,11 @@ mod tests {
             ),
             None
         );
+        for sets in [r#"{{"a"},{"b"}}"#, r#"{{"a":1}}"#, "{{1}}", "{{a},{b}}"] {
+            let policy = format!("{{type: MeshOPA, name: p, spec: {{rego: 'x := {sets}'}}}}");
+            assert_eq!(read(&policy, &none), None, "{sets}");
+            let misspelt = policy.replace("name: p", "name: '{{ teem }}'");
+            assert!(read(&misspelt, &none).is_some(), "{sets}");
+        }
     }
 }
