@@ -2,7 +2,7 @@
 ikada-dp's memory. It needs root and h2load.
 
 h2load sends one request at a time for the latency, and sixteen for the CPU time of the server's
-Envoy and ikada-dp."""
+Envoy and ikada-dp. The figures of ikada-dp include its workers."""
 
 import argparse
 from pathlib import Path
@@ -19,7 +19,7 @@ from tests.system.harness import (
 from tests.system.harness.hub import (
     create_hub,
 )
-from tests.system.opa.mesh import MODULE, OUTBOUND, Mesh, bearer, inline, policy
+from tests.system.opa.mesh import MODULE, OUTBOUND, Mesh, bearer, inline, policy, workers_of
 
 from .envoy import anonymous_mib
 
@@ -51,22 +51,28 @@ def load(log: Path, requests: int, connections: int) -> list[int]:
 
 def measure(mesh: Mesh, requests: int, rounds: int) -> list[float]:
     log = mesh.cp.home / "requests.tsv"
-    pids = (mesh.server.envoy_pid(), mesh.server.pid)
+
+    def sidecar() -> set[int]:
+        return {mesh.server.pid} | workers_of(mesh.server.pid)
 
     def one_round() -> list[float]:
         times = load(log, requests, 1)
-        before = [cpu_seconds(pid) for pid in pids]
+        # Spare workers end while there is one request at a time, so this starts them again.
+        load(log, 100, 16)
+        programs = ({mesh.server.envoy_pid()}, sidecar())
+        before = [sum(map(cpu_seconds, pids)) for pids in programs]
         load(log, requests, 16)
+        after = [sum(map(cpu_seconds, pids)) for pids in programs]
         return [
             median(times),
             times[len(times) * 99 // 100],
-            *((cpu_seconds(pid) - used) / requests * 1e6 for pid, used in zip(pids, before)),
+            *((end - start) / requests * 1e6 for start, end in zip(before, after)),
         ]
 
     load(log, 100, 16)
     return [
         *map(median, zip(*(one_round() for _ in range(rounds)))),
-        anonymous_mib(mesh.server.pid),
+        sum(map(anonymous_mib, sidecar())),
     ]
 
 

@@ -1,6 +1,7 @@
 """A client and a server with real sidecars, and the OPA policy that demands a JWT."""
 
 import base64
+import contextlib
 import hmac
 import json
 import socket
@@ -63,6 +64,17 @@ def policy(*items: Json, name: str = "jwt", **conf: object) -> Json:
 
 def inline(module: str, **fields: object) -> Json:
     return {"rego": {"inlineString": module}} | fields
+
+
+def workers_of(parent: int) -> set[int]:
+    """The processes that evaluate Rego for a program, including its zombies."""
+    workers = set()
+    for stat in Path("/proc").glob("[0-9]*/stat"):
+        with contextlib.suppress(OSError):
+            pid, name, _, parent_pid, *_ = stat.read_text().split()
+            if name == "(ikada-rego)" and parent_pid == str(parent):
+                workers.add(int(pid))
+    return workers
 
 
 class Mesh:

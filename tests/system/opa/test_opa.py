@@ -21,7 +21,7 @@ from tests.system.harness import (
     wait_until_equal,
 )
 
-from .mesh import KEY, MODULE, Mesh, bearer, inline, policy
+from .mesh import KEY, MODULE, Mesh, bearer, inline, policy, workers_of
 
 pytestmark = [pytest.mark.short, pytest.mark.sandbox]
 
@@ -51,6 +51,15 @@ def mesh(hub: None, folder: Path) -> Mesh:
 
 def wait_for_log(mesh: Mesh, text: str) -> None:
     wait_until(lambda: text in mesh.server.log.read_text(), f"the server's log has {text!r}")
+
+
+def wait_until_ended(pids: set[int]) -> None:
+    def runs(pid: int) -> bool:
+        with contextlib.suppress(OSError):
+            return "zombie" not in Path(f"/proc/{pid}/status").read_text()
+        return False
+
+    wait_until(lambda: not any(map(runs, pids)), "the workers end with their parent")
 
 
 def why(mesh: Mesh, authorization: str, exit_code: int) -> str:
@@ -123,10 +132,15 @@ class TestSidecar:
             wait_until_equal(lambda: mesh.status(GUEST), 200)
             mesh.cp.apply_batch(policy(inline(MODULE)))
             wait_until_equal(lambda: mesh.status(VALID), 200)
+            workers = workers_of(mesh.server.pid)
+            assert workers
             mesh.server.reload()
+            assert not workers & workers_of(mesh.server.pid)
             wait_until_equal(lambda: mesh.status(VALID), 200)
             for number in (signal.SIGTERM, signal.SIGKILL):
+                workers = workers_of(mesh.server.pid)
                 mesh.server.stop(number)
+                wait_until_ended(workers)
                 mesh.server.start()
                 wait_until_equal(lambda: mesh.status(VALID), 200)
 
@@ -149,12 +163,24 @@ class TestSidecar:
         wait_for_log(mesh, "trial")
 
     def test_a_failed_evaluation_gets_the_configured_answer(self, mesh: Mesh) -> None:
-        module = inline("package p\nallow if { count(numbers.range(1, 99999999)) > 0 }")
+        copies = f'[concat("", ["{"x" * 20000}", "y"]) | some _ in numbers.range(1, 9999)]'
+        module = inline(f"package p\nallow if count({copies}) > 0")
         mesh.cp.apply_batch(policy(module, authConfig={"statusOnError": 502}))
         wait_until_equal(mesh.status, 502)
         mesh.cp.apply_batch(policy(module, authConfig={"onAgentFailure": "allow"}))
         wait_until_equal(mesh.status, 200)
         wait_for_log(mesh, "needs more than")
+
+    def test_a_module_decides_as_soon_as_the_wait_ends(self, mesh: Mesh) -> None:
+        for allows, status in (("true", 200), ("false", 403)) * 2:
+            given = policy(inline(f"package p\nallow := {allows}"))
+            mesh.cp.ctl_exiting(0, "apply", "--wait", "-f", "-", stdin=given)
+            assert mesh.status() == status
+
+    def test_the_wait_fails_if_the_proxy_cannot_use_a_module(self, mesh: Mesh) -> None:
+        given = policy({"rego": {"secret": "absent"}})
+        output = mesh.cp.ctl_exiting(1, "apply", "--wait", "-f", "-", stdin=given)
+        assert "ikada-dp cannot use the OPA policy" in output
 
     def test_a_module_in_a_secret_decides(self, mesh: Mesh) -> None:
         mesh.cp.apply_batch(secret("module", MODULE), policy({"rego": {"secret": "module"}}))

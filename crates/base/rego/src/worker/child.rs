@@ -5,7 +5,7 @@ use super::{
     protocol::{Compiled, Decided, MARKER, Order, Parsed, Reply, line},
 };
 use crate::{
-    Decision, EvaluationError, Input, OtherPackages, Program, Request, STACK_BYTES,
+    EvaluationError, Input, OtherPackages, Program, Request, STACK_BYTES,
     limits::{Limits, SMALL_REQUEST},
     programs::is_denial,
 };
@@ -81,12 +81,6 @@ fn serve() -> io::Result<()> {
 
 /// The program must allow the request, also with the path that a lenient server reads.
 fn evaluate(program: &mut Program, input: Input) -> Decided {
-    if let Some(why) = input.malformed() {
-        return Ok(Decision {
-            body: format!("{why}\n"),
-            ..Decision::denial(400)
-        });
-    }
     let exact = program.decide(&input);
     let Some(lenient) = (!is_denial(&exact)).then(|| input.lenient()).flatten() else {
         return exact;
@@ -140,13 +134,17 @@ impl Child {
     }
 
     fn decide(&mut self, request: Request, bytes: usize) -> io::Result<Decided> {
-        self.confinement.begin(self.loaded_size, self.limits)?;
-        let input = Input::from(request);
-        if bytes > SMALL_REQUEST {
-            self.reply::<Parsed>(())?;
-        }
         let limits = self.limits.beside_input(bytes);
-        self.confinement.begin(self.loaded_size, limits)?;
+        let input = if bytes > SMALL_REQUEST {
+            self.confinement.begin(self.loaded_size, self.limits)?;
+            let input = Input::from(request);
+            self.reply::<Parsed>(())?;
+            self.confinement.begin(self.loaded_size, limits)?;
+            input
+        } else {
+            self.confinement.begin(self.loaded_size, limits)?;
+            Input::from(request)
+        };
         Ok(match &mut self.program {
             Some(program) => evaluate(program, input),
             None => Err(EvaluationError::NotCompiled),

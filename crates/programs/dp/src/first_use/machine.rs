@@ -277,6 +277,11 @@ impl Machine {
         }
     }
 
+    /// Whether a new Envoy has yet to ACK listeners.
+    pub fn is_starting(&self) -> bool {
+        self.listeners.is_starting()
+    }
+
     pub fn on_response(&mut self, response: Response) {
         self.note_response(&response);
         self.apply(response);

@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The name of the listener ends with this in both of Kuma's naming schemes.
 const NAME_SUFFIX: &str = "dynamicconfig";
-const INVALID_ARGUMENT: i32 = 3;
 
 /// A new version of the listener, or its removal.
 struct Update {
@@ -35,7 +34,7 @@ impl Held {
     pub fn into_answer(self, error: Option<anyhow::Error>) -> Request {
         let listener = self.update.listener;
         let error = error.map(|error| Status {
-            code: INVALID_ARGUMENT,
+            code: Status::APPLIED_BY_ENVOY,
             message: format!("{listener}: ikada-dp cannot use the OPA policy: {error:#}"),
         });
         Request { error, ..self.ack }

@@ -336,7 +336,11 @@ impl Session {
                     Ok(())
                 }
             };
-            self.step(|machine| machine.on_request(held.into_answer(outcome.err())));
+            // A NACK would leave all listeners of a new Envoy in doubt, although it can serve.
+            let is_starting = outcome.is_err() && self.read(Machine::is_starting);
+            let can_start = is_starting && authorizer.is_ready().await;
+            let answer = held.into_answer(outcome.err().filter(|_| !can_start));
+            self.step(|machine| machine.on_request(answer));
         }
     }
 

@@ -49,6 +49,12 @@ pub struct Status {
     pub message: String,
 }
 
+impl Status {
+    /// The code with which `ikada-dp` rejects a listener that Envoy has applied, because its OPA
+    /// modules do not compile. It is `FAILED_PRECONDITION`, and Envoy's own code is `INTERNAL`.
+    pub const APPLIED_BY_ENVOY: i32 = 9;
+}
+
 /// `DeltaDiscoveryResponse`.
 #[derive(Clone, PartialEq, Message)]
 pub struct Response {

@@ -27,6 +27,21 @@ pub enum Outcome {
     Suspect,
 }
 
+impl Outcome {
+    /// Whether Envoy uses that version. One with a broken OPA module has the other modules in
+    /// force, so its predecessor must never come back after a restart.
+    fn is_applied(&self) -> bool {
+        match self {
+            Outcome::Rejected(error) => error.code == Status::APPLIED_BY_ENVOY,
+            other => *other == Outcome::Accepted,
+        }
+    }
+
+    fn is_rejected_by_envoy(&self) -> bool {
+        matches!(self, Outcome::Rejected(_)) && !self.is_applied()
+    }
+}
+
 pub struct Slot {
     pub outcome: Outcome,
     /// Envoy has some version.
@@ -177,10 +192,15 @@ impl Resources {
         envoy.flat_map(|envoy| envoy.due.iter().chain(envoy.unanswered.values().flatten()))
     }
 
+    /// Whether a new Envoy has yet to ACK these resources.
+    pub fn is_starting(&self) -> bool {
+        self.envoy.as_ref().is_some_and(|it| it.needs_whole_sets)
+    }
+
     /// Whether Envoy keeps the previous version of a resource that it has rejected.
     pub fn has_old_version(&self) -> bool {
         let mut slots = self.envoy.iter().flat_map(|envoy| envoy.slots.values());
-        slots.any(|slot| slot.is_active && matches!(slot.outcome, Outcome::Rejected(_)))
+        slots.any(|slot| slot.is_active && slot.outcome.is_rejected_by_envoy())
     }
 
     /// What Envoy has rejected of the resources that the control plane does not know.

@@ -229,6 +229,8 @@ struct Envoy {
     has_accepted_listeners: bool,
     rejects_whole_responses: bool,
     names_no_culprit: bool,
+    /// It replaces the code of Envoy's own rejections.
+    rejection_code: Option<i32>,
     out: VecDeque<Request>,
 }
 
@@ -295,7 +297,8 @@ impl Envoy {
                 invalid.join(": bad, ")
             )
         };
-        let error = (!invalid.is_empty()).then_some(Status { code: 13, message });
+        let code = self.rejection_code.unwrap_or(13);
+        let error = (!invalid.is_empty()).then_some(Status { code, message });
         let is_applied = error.is_none() || !self.rejects_whole_responses;
         for name in removed.iter().filter(|_| is_applied) {
             if self.of(&type_url).remove(name).is_some() && type_url == CLUSTER {

@@ -1,6 +1,6 @@
 //! The versions that Envoy goes on using while it has not accepted their successors.
 
-use super::{Held, Name, Outcome, Resources};
+use super::{Held, Name, Resources};
 use crate::first_use::wire::{Resource, Response};
 
 impl Resources {
@@ -8,7 +8,7 @@ impl Resources {
     pub(super) fn supersede(&mut self, name: &Name, previous: Held) {
         let is_accepted = self
             .slot(name)
-            .is_some_and(|slot| slot.outcome == Outcome::Accepted);
+            .is_some_and(|slot| slot.outcome.is_applied());
         if is_accepted && self.is_answered(name) {
             self.superseded.insert(name.clone(), previous);
         }
@@ -19,7 +19,7 @@ impl Resources {
         let Some(envoy) = &self.envoy else { return };
         self.superseded.retain(|name, _| {
             let slot = envoy.slot(name);
-            slot.is_some_and(|slot| slot.outcome != Outcome::Accepted || envoy.due.contains(name))
+            slot.is_some_and(|slot| !slot.outcome.is_applied() || envoy.due.contains(name))
         });
     }
 
@@ -39,7 +39,7 @@ impl Resources {
 
     fn is_rejected(&self, name: &str) -> bool {
         let slot = self.slot(name);
-        slot.is_some_and(|slot| matches!(slot.outcome, Outcome::Rejected(_)))
+        slot.is_some_and(|slot| slot.outcome.is_rejected_by_envoy())
     }
 
     pub fn rejected(&self) -> impl Iterator<Item = (&Name, &Held)> {

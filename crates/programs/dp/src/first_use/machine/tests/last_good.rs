@@ -39,6 +39,24 @@ fn a_rejected_listener_is_saved_as_envoy_has_it_and_holds_back_no_other() {
 }
 
 #[test]
+fn a_listener_whose_modules_do_not_compile_is_saved_in_place_of_its_predecessor() {
+    let saved_after_rejection = |code: Option<i32>| {
+        let mut bed = mesh(&[INBOUND]);
+        bed.envoy.rejection_code = code;
+        let invalid = Service {
+            is_invalid: true,
+            ..INBOUND
+        };
+        bed.play([Event::Put(0, invalid), Event::Settle]);
+        let saved = bed.machine.listeners.last_good().unwrap().resources;
+        let body = saved[0].resource.clone().unwrap().value;
+        Listener::decode(body).unwrap().is_invalid
+    };
+    assert!(saved_after_rejection(Some(Status::APPLIED_BY_ENVOY)));
+    assert!(!saved_after_rejection(None));
+}
+
+#[test]
 fn a_configuration_is_stale_and_not_saved_until_a_node_confirms_it_without_any_change() {
     let mut bed = mesh(&[INBOUND]);
     reboot_in_outage(&mut bed);
