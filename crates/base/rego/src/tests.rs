@@ -358,7 +358,7 @@ fn an_evaluation_has_limits_that_no_negation_or_function_hides() {
     assert!(
         holds(&format!("{shared}\nwalk(c, [_, 0])"))
             .unwrap_err()
-            .contains("MiB")
+            .contains("takes longer")
     );
     assert_eq!(
         holds("walk({\"a\": [7]}, [path, 7])\npath == [\"a\", 0]\nto_number(\"1e2\") == 100"),
