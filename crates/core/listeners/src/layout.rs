@@ -331,6 +331,7 @@ impl Layout {
                 let own = parse(&retired.source)?;
                 let earlier = || own.configs_like(&parse(&retired.followed)?);
                 let mut configs = own.configs_like(&chain).or_else(earlier)?;
+                manager.replace_faults_in(&mut configs);
                 if retired.ends_keep_alive {
                     manager::end_keep_alive(&mut configs);
                 }

@@ -71,6 +71,7 @@ const RBAC_ENGINES: [u32; 4] = [1, 2, 4, 5];
 const PER_ROUTE_RBAC: u32 = 2;
 
 const FAULT_SLOTS: usize = 4;
+const FAULT_SLOT_PREFIX: &str = "ikada.fault.";
 const LIMIT_SLOT: &str = "envoy.filters.http.local_ratelimit";
 const KEEP_ALIVE_SLOT: &str = "ikada.end_keep_alive";
 /// Envoy then sends `connection: close` or GOAWAY. It would log the lack of the second function.
@@ -195,6 +196,15 @@ impl Manager {
         Some(configs)
     }
 
+    /// Gives a retired chain this manager's faults. Unlike permissions, they mean the same in every
+    /// chain.
+    pub fn replace_faults_in(&self, configs: &mut FilterConfigs) {
+        configs.retain(|name, _| !name.starts_with(FAULT_SLOT_PREFIX));
+        let mut faults = self.configs();
+        faults.retain(|name, _| name.starts_with(FAULT_SLOT_PREFIX));
+        configs.extend(faults);
+    }
+
     /// Encodes the manager with slots, and with a reference in place of its routes.
     pub fn render(&self, routes_name: &str) -> Any {
         let source = ConfigSource {
@@ -259,8 +269,18 @@ impl Slots {
             }
         }
 
+        // Faults for some clients precede those for all, and only the latter fit into a slot.
+        let last_conditional = rest
+            .clone()
+            .take_while(|(_, filter)| filter.kind == Kind::Fault)
+            .filter(|(_, filter)| filter.unconditional_fault().is_none())
+            .last()
+            .map(|(index, _)| index);
+        while let Some((index, filter)) = rest.next_if(|(at, _)| Some(*at) <= last_conditional) {
+            self.add_inline(index, filter);
+        }
         for number in 0..FAULT_SLOTS {
-            let name = format!("ikada.fault.{number}");
+            let name = format!("{FAULT_SLOT_PREFIX}{number}");
             self.add_disabled(&name, pack(&HttpFault::default()));
             if let Some(fault) = rest.peek().and_then(|(_, next)| next.unconditional_fault()) {
                 self.configs.insert(name, pack_as::<HttpFault>(fault));

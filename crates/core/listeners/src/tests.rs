@@ -99,6 +99,30 @@ fn a_permission_and_a_first_fault_change_only_the_routes() {
 }
 
 #[test]
+fn a_fault_for_all_changes_only_the_routes_beside_a_fault_for_some() {
+    let fault = |status: u32| {
+        let abort = json!({"abort": {"httpStatus": status}});
+        filter("http.fault.v3.HTTPFault", abort)
+    };
+    let for_some = json!({
+        "name": "for-some",
+        "typedConfig": {
+            "@type": "type.googleapis.com/envoy.extensions.common.matching.v3.ExtensionWithMatcher",
+            "xdsMatcher": {"onNoMatch": {"action": {"name": "skip"}}},
+            "extensionConfig": fault(418),
+        },
+    });
+    let mut proxy = Proxy::with(&http(std::slice::from_ref(&for_some), json!({})));
+    let listener = proxy.layout.listener();
+    assert_eq!(
+        proxy.update(&http(&[for_some, fault(503)], json!({}))),
+        None
+    );
+    assert_eq!(proxy.layout.listener(), listener);
+    assert!(has(&proxy.layout.routes()[0].body, "HTTPFault"));
+}
+
+#[test]
 fn a_denial_drops_every_http_chain_with_its_routes() {
     let traced =
         |clients: &[usize]| http(&[allow("http", clients.to_vec())], json!({"tracing": {}}));
@@ -141,6 +165,16 @@ fn a_retired_chain_gets_no_permission_that_it_would_enforce_only_in_part() {
         let routes = proxy.layout.routes();
         assert!(has(&routes[0].body, "client-2") && !has(&routes[1].body, "client-2"));
     }
+}
+
+#[test]
+fn a_retired_chain_follows_the_faults_even_where_it_cannot_follow_the_permissions() {
+    let abort = json!({"abort": {"httpStatus": 503}});
+    let fault = filter("http.fault.v3.HTTPFault", abort);
+    let mut proxy = Proxy::with(&http(&[allow("http", [1]), fault], json!({})));
+    let next = http(&[allow("http", [1])], json!({"normalizePath": true}));
+    assert_eq!(proxy.update(&next), None);
+    assert!(!has(&proxy.layout.routes()[1].body, "HTTPFault"));
 }
 
 #[test]
