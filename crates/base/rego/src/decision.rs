@@ -75,16 +75,8 @@ mod result {
     use serde_json::Value;
 
     impl Decision {
-        /// Reads the value of a rule `allow`. A denial with an invalid status, header or body still
-        /// denies, because a policy may allow the requests on which it fails.
+        /// Reads the value of a rule `allow`.
         pub(crate) fn of(result: &Value) -> Result<Decision, ResultError> {
-            match Decision::read(result) {
-                Err(_) if result["allowed"] == false => Ok(Decision::denial(403)),
-                outcome => outcome,
-            }
-        }
-
-        fn read(result: &Value) -> Result<Decision, ResultError> {
             if let Value::Bool(allowed) = *result {
                 return Ok(Decision {
                     allowed,

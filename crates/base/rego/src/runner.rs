@@ -16,7 +16,7 @@ use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
 };
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, task::JoinHandle};
 
 /// Together these bound the memory of all running workers, which counts towards a Pod's limit.
 static FULL_TURNS: Pool = Pool::with_share(3, 2);
@@ -27,6 +27,7 @@ static SHADOW_TURNS: Pool = Pool::new(1);
 static COMPILE_TURNS: Pool = Pool::new(2);
 
 type Outcome = Result<Decision, EvaluationError>;
+type Starting = JoinHandle<Result<Worker, CompileFailure>>;
 
 /// The workers that have the same program and limits.
 #[derive(Clone)]
@@ -52,7 +53,13 @@ impl Lane {
         let lane = self.clone();
         let question = question.clone();
         tokio::spawn(async move {
-            drop(sender.send(lane.evaluate(&question).await));
+            let mut spare = None;
+            drop(sender.send(lane.evaluate(&question, &mut spare).await));
+            if let Some(starting) = spare
+                && let Ok(Ok(worker)) = starting.await
+            {
+                lane.idle.put(worker);
+            }
             // The next request must not wait for the replacement of a worker that this has ended.
             if lane.idle.is_empty()
                 && let Ok(worker) = lane.start_worker().await
@@ -64,13 +71,28 @@ impl Lane {
         outcome.await.unwrap_or(Err(EvaluationError::Timeout))
     }
 
-    async fn evaluate(&self, question: &Question) -> Outcome {
+    /// Starts a worker, but takes another if that is free sooner, because a compilation can take
+    /// seconds. The one that is still starting is then left in `spare`.
+    async fn first_free(&self, spare: &mut Option<Starting>) -> Result<Worker, EvaluationError> {
+        let lane = self.clone();
+        let mut starting = tokio::spawn(async move { lane.start_worker().await });
+        tokio::select! {
+            started = &mut starting => match started {
+                Ok(Ok(worker)) => Ok(worker),
+                Ok(Err(CompileFailure::Worker(error))) => Err(EvaluationError::Worker(error)),
+                Ok(Err(CompileFailure::Modules(_))) | Err(_) => Err(EvaluationError::NotCompiled),
+            },
+            worker = self.idle.next() => {
+                *spare = Some(starting);
+                Ok(worker)
+            }
+        }
+    }
+
+    async fn evaluate(&self, question: &Question, spare: &mut Option<Starting>) -> Outcome {
         let mut worker = match self.idle.take() {
             Some(worker) => worker,
-            None => self.start_worker().await.map_err(|failure| match failure {
-                CompileFailure::Modules(_) => EvaluationError::NotCompiled,
-                CompileFailure::Worker(error) => EvaluationError::Worker(error),
-            })?,
+            None => self.first_free(spare).await?,
         };
         let outcome = worker.decide(question).await;
         self.idle.put(worker);

@@ -5,12 +5,13 @@ mod language;
 mod number;
 mod value;
 
+pub(crate) use builtins::parse_json;
 pub use language::{Fault, Rules};
+pub(crate) use value::Value;
 
 use crate::{CompileError, Decision, EvaluationError, Input, OtherPackages, ResultError, name_of};
 use ikada_model::kinds::mesh_opa::Module;
 use language::Query;
-use value::Value;
 use std::sync::Arc;
 
 /// The most bytes of the value of a rule `allow`.
@@ -83,13 +84,13 @@ impl Program {
     /// # Errors
     /// A rule has failed. The text has nothing of the request.
     pub fn decide(&mut self, input: &Input) -> Result<Decision, EvaluationError> {
-        if input.is_malformed {
+        if let Some(reason) = input.malformed() {
             return Ok(Decision {
-                body: "The path or the JSON of the body is not valid.\n".to_owned(),
+                body: format!("{reason}\n"),
                 ..Decision::denial(400)
             });
         }
-        let input = Value::from(&input.document);
+        let input = input.value();
         let query = self.shared.rules.query(Some(input), Value::new_object());
         let mut all = Decision {
             allowed: !self.shared.packages.is_empty(),
@@ -125,10 +126,15 @@ impl Program {
             return Ok(Decision::denial(403));
         };
         let mut room = MAX_RESULT;
-        let allow = language::to_json(&allow, &mut room).ok_or(ResultError::TooLarge);
-        let decision = allow.and_then(|it| Decision::of(&it)).map_err(invalid)?;
-        if !decision.allowed || !package.has_deny {
-            return Ok(decision);
+        let json = language::to_json(&allow, &mut room).ok_or(ResultError::TooLarge);
+        let decision = json.and_then(|it| Decision::of(&it)).map_err(invalid);
+        // A client can make a result invalid, and a policy may allow the requests that fail. So a
+        // denial must hold whatever else the result has.
+        if allow == false.into() || allow.get(&"allowed".into()) == Some(&false.into()) {
+            return Ok(decision.unwrap_or_else(|_| Decision::denial(403)));
+        }
+        if !package.has_deny {
+            return decision;
         }
         let is_denied = match &self.value(package, "deny", query)? {
             None | Some(Value::Bool(false)) => false,
@@ -136,10 +142,10 @@ impl Program {
             Some(Value::Object(reasons)) => !reasons.is_empty(),
             Some(_) => true,
         };
-        Ok(match is_denied {
-            true => Decision::denial(403),
+        match is_denied {
+            true => Ok(Decision::denial(403)),
             false => decision,
-        })
+        }
     }
 
     fn value(

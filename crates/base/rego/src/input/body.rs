@@ -1,7 +1,7 @@
-//! Decides whether a body is whole, and parses it by its content type.
+//! Parses a body by its content type.
 
 use super::{Malformed, Request, multipart, url};
-use serde_json::Value;
+use crate::evaluator::{Value, parse_json};
 use std::collections::BTreeMap;
 
 /// The beginnings of the names of character sets that keep the meaning of ASCII's bytes.
@@ -38,9 +38,13 @@ impl Format {
 
     fn of(content_type: &str) -> Result<Option<Format>, Malformed> {
         let content_type = content_type.to_ascii_lowercase();
+        // These have binary frames around their messages, even as `application/grpc+json`.
+        let is_framed = ["application/grpc", "application/connect+"]
+            .iter()
+            .any(|prefix| content_type.starts_with(prefix));
         let mut named = Format::MARKS
             .iter()
-            .filter(|(mark, _)| content_type.contains(mark))
+            .filter(|(mark, _)| content_type.contains(mark) && !(is_framed && *mark == "+json"))
             .map(|(_, format)| *format);
         let first = named.next();
         if named.any(|other| Some(other) != first) {
@@ -62,6 +66,12 @@ impl Parameters {
         let (subject, mut rest) = header.split_once(';').unwrap_or((header, ""));
         let mut values = BTreeMap::new();
         while !rest.trim().is_empty() {
+            // Some clients send a parameter without a value, as in `application/json; utf-8`.
+            let (word, after) = rest.split_once(';').unwrap_or((rest, ""));
+            if !word.contains(['=', '"', ',']) {
+                rest = after;
+                continue;
+            }
             let (name, after) = rest.split_once('=').ok_or(Malformed::ContentType)?;
             let name = name.trim().to_ascii_lowercase();
             let (value, after) = leading_value(after.trim_start()).ok_or(Malformed::ContentType)?;
@@ -121,34 +131,6 @@ fn leading_value(text: &str) -> Option<(String, &str)> {
 }
 
 impl Request {
-    fn header(&self, name: &str) -> Option<&str> {
-        self.headers.get(name).map(String::as_str)
-    }
-
-    /// Whether the application may get more of the body than the modules do.
-    ///
-    /// Envoy's own header is not enough. It says that a body is whole if the client pauses after
-    /// exactly the largest size, and Envoy reads no body of a request for an upgrade.
-    pub(super) fn is_truncated(&self) -> bool {
-        if self.header("x-envoy-auth-partial-body") == Some("true") {
-            return true;
-        }
-        let length = self.header("content-length");
-        match (
-            length.and_then(|text| text.parse::<usize>().ok()),
-            self.max_body,
-        ) {
-            (Some(length), Some(_)) => length > self.body.len(),
-            (Some(length), None) => !self.body.is_empty() && length > self.body.len(),
-            (None, Some(largest)) => {
-                let is_unread = self.header("x-envoy-auth-partial-body").is_none()
-                    && self.header("transfer-encoding").is_some();
-                is_unread || self.body.len() >= largest
-            }
-            (None, None) => false,
-        }
-    }
-
     /// Returns null for an empty body, and for a content type that has no parser.
     pub(super) fn parsed_body(&self) -> Result<Value, Malformed> {
         if self.body.is_empty() {
@@ -165,8 +147,8 @@ impl Request {
         let parameters = Parameters::parse(content_type)?;
         parameters.check_charset()?;
         match format {
-            Format::Json => serde_json::from_slice(&self.body).map_err(|_| Malformed::Json),
-            Format::Form => url::form(&self.body),
+            Format::Json => parse_json(&self.body).ok_or(Malformed::Json),
+            Format::Form => url::form(&self.body).map(Value::from),
             Format::Multipart => {
                 let boundary = parameters
                     .get("boundary")

@@ -1,11 +1,15 @@
 //! The document `input`, in the form of OPA's Envoy plugin.
 
+#[cfg(feature = "evaluator")]
 mod body;
+#[cfg(feature = "evaluator")]
 mod multipart;
-#[cfg(test)]
+#[cfg(all(test, feature = "evaluator"))]
 mod tests;
 mod url;
 
+#[cfg(feature = "evaluator")]
+use crate::evaluator;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
@@ -87,9 +91,11 @@ pub enum Malformed {
 
 /// What modules see of a request.
 pub struct Input {
-    pub(crate) document: Value,
-    /// The request must be rejected.
-    pub is_malformed: bool,
+    /// It has every field but `parsed_body`.
+    document: Value,
+    /// serde_json would round its numbers, and gives one key a meaning of its own.
+    #[cfg(feature = "evaluator")]
+    parsed_body: evaluator::Value,
     malformed: Option<Malformed>,
     lenient_path: Option<Vec<String>>,
 }
@@ -115,6 +121,34 @@ impl Peer {
 }
 
 impl Request {
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name).map(String::as_str)
+    }
+
+    /// Whether the application may get more of the body than the modules do.
+    ///
+    /// Envoy's own header is not enough. It says that a body is whole if the client pauses after
+    /// exactly the largest size, and Envoy reads no body of a request for an upgrade.
+    fn is_truncated(&self) -> bool {
+        if self.header("x-envoy-auth-partial-body") == Some("true") {
+            return true;
+        }
+        let length = self.header("content-length");
+        match (
+            length.and_then(|text| text.parse::<usize>().ok()),
+            self.max_body,
+        ) {
+            (Some(length), Some(_)) => length > self.body.len(),
+            (Some(length), None) => !self.body.is_empty() && length > self.body.len(),
+            (None, Some(largest)) => {
+                let is_unread = self.header("x-envoy-auth-partial-body").is_none()
+                    && self.header("transfer-encoding").is_some();
+                is_unread || self.body.len() >= largest
+            }
+            (None, None) => false,
+        }
+    }
+
     fn attributes(self) -> Value {
         let body = if self.is_raw {
             ("rawBody", BASE64.encode(&self.body).into())
@@ -147,7 +181,8 @@ impl Request {
 struct Parsed {
     path: Segments,
     query: Value,
-    body: Value,
+    #[cfg(feature = "evaluator")]
+    body: evaluator::Value,
     is_truncated: bool,
 }
 
@@ -158,8 +193,9 @@ impl Parsed {
         Ok(Parsed {
             path: Segments::parse(path)?,
             query: url::form(query.as_bytes())?,
+            #[cfg(feature = "evaluator")]
             body: if is_truncated {
-                Value::Null
+                evaluator::Value::Null
             } else {
                 request.parsed_body()?
             },
@@ -178,24 +214,36 @@ impl From<Request> for Input {
             ("attributes", request.attributes()),
             ("version", version),
         ]);
-        let mut lenient_path = None;
-        if let Ok(parsed) = parsed {
-            document["parsed_path"] = parsed.path.exact.into();
-            document["parsed_query"] = parsed.query;
-            document["parsed_body"] = parsed.body;
+        let parsed = parsed.ok();
+        if let Some(parsed) = &parsed {
+            document["parsed_path"] = parsed.path.exact.as_slice().into();
+            document["parsed_query"] = parsed.query.clone();
             document["truncated_body"] = parsed.is_truncated.into();
-            lenient_path = parsed.path.lenient;
         }
         Input {
             document,
-            is_malformed: malformed.is_some(),
+            #[cfg(feature = "evaluator")]
+            parsed_body: parsed
+                .as_ref()
+                .map_or(evaluator::Value::Null, |parsed| parsed.body.clone()),
             malformed,
-            lenient_path,
+            lenient_path: parsed.and_then(|parsed| parsed.path.lenient),
         }
     }
 }
 
 impl Input {
+    /// The whole document, as the evaluator reads it.
+    #[cfg(feature = "evaluator")]
+    pub(crate) fn value(&self) -> evaluator::Value {
+        let fields = self.document.as_object().into_iter().flatten();
+        let mut fields: BTreeMap<evaluator::Value, evaluator::Value> = fields
+            .map(|(name, value)| (name.as_str().into(), value.into()))
+            .collect();
+        fields.insert("parsed_body".into(), self.parsed_body.clone());
+        fields.into()
+    }
+
     /// Why the request must be rejected.
     pub fn malformed(&self) -> Option<Malformed> {
         self.malformed
@@ -220,7 +268,8 @@ impl Input {
         document["parsed_path"] = segments.as_slice().into();
         Some(Input {
             document,
-            is_malformed: false,
+            #[cfg(feature = "evaluator")]
+            parsed_body: self.parsed_body.clone(),
             malformed: None,
             lenient_path: None,
         })

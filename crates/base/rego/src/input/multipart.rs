@@ -4,8 +4,8 @@
 //! one form to the modules and another to the application. This one rejects such bodies.
 
 use super::{Malformed, body::Parameters};
+use crate::evaluator::{Value, parse_json};
 use memchr::memmem;
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 const LINE_END: &[u8] = b"\r\n";
@@ -32,7 +32,8 @@ pub(super) fn fields(body: &[u8], boundary: &str) -> Result<Value, Malformed> {
     if body[position..].trim_ascii_end() != b"--" {
         return Err(Malformed::Multipart);
     }
-    Ok(Value::from_iter(fields))
+    let field = |(name, values): (String, Vec<Value>)| (Value::from(name), Value::from(values));
+    Ok(BTreeMap::from_iter(fields.into_iter().map(field)).into())
 }
 
 fn field(part: &[u8]) -> Result<(String, Value), Malformed> {
@@ -60,10 +61,10 @@ fn field(part: &[u8]) -> Result<(String, Value), Malformed> {
     if disposition.get("filename").is_none() {
         content_type.check_charset()?;
     }
-    let value = if content_type.subject == "application/json" {
-        serde_json::from_slice(content).map_err(|_| Malformed::Json)?
+    let value = if content_type.subject.contains("application/json") {
+        parse_json(content).ok_or(Malformed::Json)?
     } else {
-        String::from_utf8_lossy(content).into()
+        String::from_utf8_lossy(content).into_owned().into()
     };
     Ok((name.to_owned(), value))
 }

@@ -62,7 +62,7 @@ impl Segments {
         }
         let owned = |segments: &[&str]| segments.iter().map(|&name| name.to_owned()).collect();
         Ok(Segments {
-            lenient: (lenient != exact).then(|| owned(&lenient)),
+            lenient: (lenient != exact || path.starts_with("//")).then(|| owned(&lenient)),
             exact: owned(&exact),
         })
     }

@@ -103,3 +103,8 @@ pub(crate) fn start_decision() {
     identifiers::start_decision();
     graphql::start_decision();
 }
+
+/// Reads JSON as `json.unmarshal` does.
+pub(crate) fn parse_json(bytes: &[u8]) -> Option<crate::evaluator::Value> {
+    json::parse(bytes).ok()
+}
