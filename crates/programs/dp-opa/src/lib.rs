@@ -20,7 +20,7 @@ use ikada_dp_common::{
     net::collect,
 };
 use ikada_model::kinds::mesh_opa::{Document, MAX_BODY_BYTES, MAX_BODY_HEADER, PATH};
-use ikada_rego::{Decision, DocumentError, Question, Request};
+use ikada_rego::{Decision, Question, Request};
 use policy::Policy;
 use prost::Message;
 use std::{
@@ -94,7 +94,7 @@ impl Authorizer {
     /// asked for one.
     ///
     /// # Errors
-    /// The document cannot be read, or one of its programs does not compile. The others decide.
+    /// The document cannot be read, or an enforced program does not compile. The others decide.
     pub async fn apply(self: &Arc<Self>, document: Bytes) -> anyhow::Result<()> {
         *self.given.lock() = Some(document);
         let policy = self.update().await?;
@@ -147,8 +147,7 @@ impl Authorizer {
     async fn compile(&self, fetched: &mut Fetched) {
         let newest = fetched.document.borrow().clone();
         let previous = self.policy.borrow().clone();
-        let error = previous.as_deref().and_then(Policy::error);
-        let has_lacked_worker = matches!(error, Some(DocumentError::Worker(_)));
+        let has_lacked_worker = previous.as_deref().is_some_and(Policy::has_lacked_worker);
         let applied = std::mem::replace(&mut fetched.applied, newest.clone());
         if newest == applied && !has_lacked_worker {
             return;

@@ -10,8 +10,9 @@ pub struct Policy {
     /// Without it every request passes.
     enforced: Option<Programs>,
     shadow: Option<Programs>,
-    /// Why the programs are not those of the document.
+    /// Why the enforced programs are not those of the document.
     error: Option<DocumentError>,
+    shadow_error: Option<DocumentError>,
     logs_decisions: bool,
     warning: ThrottledWarning,
 }
@@ -34,6 +35,7 @@ impl Policy {
             enforced,
             shadow: previous.and_then(|policy| policy.shadow.clone()),
             error,
+            shadow_error: None,
             logs_decisions: document.logs_decisions,
             warning: ThrottledWarning::default(),
         }
@@ -52,7 +54,8 @@ impl Policy {
         Policy {
             enforced: self.enforced.clone(),
             shadow: shadow.filter(|_| error.is_none()),
-            error: self.error.clone().or(error),
+            error: self.error.clone(),
+            shadow_error: error,
             logs_decisions: self.logs_decisions,
             warning: ThrottledWarning::default(),
         }
@@ -60,6 +63,12 @@ impl Policy {
 
     pub fn error(&self) -> Option<&DocumentError> {
         self.error.as_ref()
+    }
+
+    /// Whether another attempt to compile the same document may succeed.
+    pub fn has_lacked_worker(&self) -> bool {
+        let mut errors = self.error.iter().chain(&self.shadow_error);
+        errors.any(|error| matches!(error, DocumentError::Worker(_)))
     }
 
     /// Whether each enforced policy has a program, even if an earlier one.
