@@ -148,7 +148,13 @@ impl Proxies {
         if self.is_always_direct(host.trim_matches(['[', ']'])) || self.is_exempt(host, port) {
             return Ok(None);
         }
-        proxy.clone().transpose()
+        match proxy {
+            // The client of a plain address has no CAs, so it could not verify the proxy.
+            Some(Ok(proxy)) if proxy.url.scheme() == "https" && url.scheme() != "https" => {
+                Err(proxy.unsupported())
+            }
+            _ => proxy.clone().transpose(),
+        }
     }
 
     /// A proxy would reach its own machine or cluster at these hosts, and return its own identity.
@@ -228,7 +234,7 @@ pub(crate) mod tests {
         let variables = [
             ("HTTPS_PROXY", ""),
             ("https_proxy", "user:secret@a.test:3128"),
-            ("ALL_PROXY", "https://b.test"),
+            ("ALL_PROXY", "http://b.test"),
         ];
         assert_eq!(
             selected(&variables, "https://vault.test"),
@@ -236,8 +242,11 @@ pub(crate) mod tests {
         );
         assert_eq!(
             selected(&variables, "http://vault.test"),
-            "https://b.test (ALL_PROXY)"
+            "http://b.test (ALL_PROXY)"
         );
+        let with_tls = [("ALL_PROXY", "https://b.test")];
+        assert!(selected(&with_tls, "https://vault.test").starts_with("https://b.test"));
+        assert!(selected(&with_tls, "http://vault.test").contains("not supported"));
         assert_eq!(selected(&variables[..2], "http://vault.test"), "direct");
     }
 
