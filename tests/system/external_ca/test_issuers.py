@@ -104,7 +104,7 @@ class TestIssuers:
         node.ctl("ca", "switch")
         mesh.assert_no_call_fails(issuer=VAULT_ROOT)
         vault.call("pki/roles/proxies", ROLE | {"key_bits": 384})
-        assert "so the old CA stays" in node.ctl_exiting(1, "ca", "finish")
+        assert "so the other CA stays" in node.ctl_exiting(1, "ca", "finish")
         wait_for_ca_failure(node, "P-384")
         vault.call("pki/roles/proxies", ROLE)
         node.ctl("ca", "finish")

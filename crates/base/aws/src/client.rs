@@ -68,6 +68,14 @@ impl Client {
         Self::on(Route::Outside, env)
     }
 
+    /// Gives each attempt this time instead of the default.
+    #[must_use]
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.rules.timeout = Some(timeout);
+        self.http = Arc::default();
+        self
+    }
+
     /// A proxy would get its own machine's credentials from a metadata service.
     pub(crate) fn for_metadata(env: &Environment) -> Self {
         Self::on(Route::Direct, env)

@@ -26,6 +26,8 @@ const WITH_RSA: &str = "SHA256WITHRSA";
 const WITH_ECDSA: &str = "SHA256WITHECDSA";
 /// The lifetime of a certificate that is ordered only for its chain.
 const SHORT_LIFETIME: Duration = Duration::from_secs(600);
+/// The longest that `dpCert.requestTimeout` lets an attempt take. The caller ends it earlier.
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The errors that concern only one request.
 const REFUSALS: [&str; 4] = [
     "MalformedCSRException",
@@ -115,7 +117,7 @@ impl AcmPca {
         });
         Ok(Self {
             machine,
-            client: Client::new(&machine.aws),
+            client: Client::new(&machine.aws).with_timeout(TIMEOUT),
             endpoint: endpoint.map_or_else(
                 || {
                     machine

@@ -265,7 +265,7 @@ impl Link {
         };
         let (alive, shown) = tokio::join!(alive, shown);
         match shown {
-            Ok(Some(shown)) => memory.see(client, shown),
+            Ok(Some(shown)) => memory.see(client, node.mode, shown),
             Ok(None) => {}
             // A mount needs no default issuer.
             Err(_) if client.ca.chain_source() == ChainSource::DefaultIssuer => {}

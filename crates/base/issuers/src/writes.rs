@@ -54,6 +54,12 @@ impl ConfiguredCa {
         (!skips_validation(mesh) && !ca.is_stored(world, site)).then_some(ca)
     }
 
+    /// Whether its mesh has `skipValidation` in this world.
+    pub fn is_exempt(&self, world: &World) -> bool {
+        let mesh = world.mesh(self.external.mesh());
+        skips_validation(mesh.and_then(|mesh| mesh.view()))
+    }
+
     fn is_stored(&self, world: &World, site: Site<'_>) -> bool {
         world
             .get(&self.external.owner)

@@ -167,14 +167,11 @@ impl<'w> SecuredMesh<'w> {
             (Step::SwitchBack, true) => self.switch(&rotation, now, check).await,
             // Nobody ever had a certificate of the new one.
             (Step::Abort, false) if !rotation.has_issued => Ok(self.end(&rotation)),
-            (Step::Finish, true) => {
+            (Step::Finish, true) | (Step::Abort, false) => {
                 self.check_progress(&rotation, request.skip)?;
                 self.check_issuer(now).await?;
                 Ok(self.end(&rotation))
             }
-            (Step::Abort, false) => self
-                .check_progress(&rotation, request.skip)
-                .map(|()| self.end(&rotation)),
         }
     }
 

@@ -99,7 +99,7 @@ async fn the_old_ca_stays_if_the_new_one_can_no_longer_issue() {
     let damaged = secrets::spec(b"no key").parsed();
     global.put(Kind::Secret, "m", "m.ca-builtin-key-ca-2", damaged);
     let why = global.step("finish").await.unwrap_err();
-    assert!(why.contains("the old CA stays"), "{why}");
+    assert!(why.contains("the other CA stays"), "{why}");
     global.step("switchBack").await.unwrap();
 }
 

@@ -55,7 +55,7 @@ impl SecuredMesh<'_> {
     pub(super) async fn check_issuer(&self, now: Timestamp) -> Result<(), Obstacle> {
         let unusable = |why: &dyn Error| {
             let name = &self.issuer.name;
-            let message = format!("{name} cannot issue, so the old CA stays: {why}");
+            let message = format!("{name} cannot issue, so the other CA stays: {why}");
             invalid("step", message)
         };
         if let Some(external) = self.external(self.issuer) {

@@ -6,6 +6,7 @@
 use super::{Attempts, Link, Memory, Node, SHORTEST_POLL, write};
 use crate::{ChainSource, IssueError, chain::CaChain, client::Client, writes::skips_validation};
 use ikada_ca::external::External;
+use ikada_model::Mode;
 use ikada_world::World;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -25,6 +26,8 @@ pub(super) struct Knowledge {
     news: Option<CaChain>,
     /// The stored chain in PEM, as it was in the last round.
     stored: Option<String>,
+    /// A probe of this leader has got a certificate.
+    has_probed: bool,
 }
 
 impl Knowledge {
@@ -37,7 +40,7 @@ impl Knowledge {
 
 impl Memory {
     /// Notes what the CA shows. Only a change counts, so that it does not overrule a certificate.
-    pub(super) fn see(&mut self, client: &Client, shown: CaChain) {
+    pub(super) fn see(&mut self, client: &Client, mode: Mode, shown: CaChain) {
         let known = &mut self.signer;
         if known.shown.as_ref().map(CaChain::pem) == Some(shown.pem()) {
             return;
@@ -45,7 +48,13 @@ impl Memory {
         match client.ca.chain_source() {
             ChainSource::Signer => known.news = Some(shown.clone()),
             ChainSource::DefaultIssuer => self.probe.not_before = None,
-            ChainSource::Configuration => known.pinned_root = Some(shown.anchor()),
+            ChainSource::Configuration => {
+                known.pinned_root = Some(shown.anchor());
+                // A global gets no certificates, so it knows no other chain whose expiry to watch.
+                if mode == Mode::Global {
+                    known.news = Some(shown.clone());
+                }
+            }
         }
         if known.stored.is_none() {
             client.expect(&shown);
@@ -63,31 +72,38 @@ impl Link {
         leads: bool,
         memory: &mut Memory,
     ) {
-        let is_known = self.external.signer(&node.store.world()).is_some();
-        let is_in_outage = is_known && memory.poll.error.is_some();
-        if !leads || is_in_outage || client.ca.chain_source() != ChainSource::DefaultIssuer {
+        if !leads || client.ca.chain_source() != ChainSource::DefaultIssuer {
+            memory.probe = Attempts::default();
+            return;
+        }
+        let world = node.store.world();
+        let is_known = self.external.signer(&world).is_some();
+        let lifetime = self.external.lifetime(&world);
+        let mesh = world.mesh(self.external.mesh());
+        let is_exempt = skips_validation(mesh.and_then(|mesh| mesh.view()));
+        drop(world);
+        // With `skipValidation`, the role or the credential may work only for a zone's proxies.
+        // Their certificates tell a zone who signs. A global has only what the CA shows.
+        let is_blind = is_exempt && node.mode == Mode::Global && !memory.signer.has_probed;
+        if is_known && memory.poll.error.is_some() {
+            if is_blind {
+                memory.signer.news.clone_from(&memory.signer.shown);
+            }
             memory.probe = Attempts::default();
             return;
         }
         if !memory.probe.is_due() {
             return;
         }
-        let lifetime = self.external.lifetime(&node.store.world());
         let pause = (lifetime / 20).clamp(SHORTEST_POLL, LONGEST_PROBE_PAUSE);
         let mut result = client.probe(&self.external).await.map(|_| Some(pause));
-        // The role may allow only the names of real proxies, whose certificates will tell.
-        if let Err(IssueError::Refused(_)) = result {
-            if !is_known {
-                memory.signer.news.clone_from(&memory.signer.shown);
-            }
-            let world = node.store.world();
-            if skips_validation(
-                world
-                    .mesh(self.external.mesh())
-                    .and_then(|mesh| mesh.view()),
-            ) {
-                result = Ok(Some(pause));
-            }
+        memory.signer.has_probed |= result.is_ok();
+        let is_refused = matches!(result, Err(IssueError::Refused(_)));
+        if result.is_err() && (is_blind || !is_known && (is_refused || is_exempt)) {
+            memory.signer.news.clone_from(&memory.signer.shown);
+        }
+        if is_refused && is_exempt {
+            result = Ok(Some(pause));
         }
         memory.probe.record(result);
         memory.probe.not_before = memory.probe.not_before.min(Some(Instant::now() + pause));

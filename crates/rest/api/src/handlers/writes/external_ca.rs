@@ -86,7 +86,7 @@ pub async fn try_imported(
             continue;
         };
         let after = after.get_or_insert_with(|| world_after(world, ops.to_vec()));
-        if ca.missing_secret(after).is_none() {
+        if ca.missing_secret(after).is_none() && !ca.is_exempt(after) {
             let outcome = ca.try_out(after).await;
             outcome.map_err(|violation| (put.key.clone(), violation))?;
         }
