@@ -113,10 +113,11 @@ fn ikadactl_has_no_code_that_only_linux_compiles() {
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
     while let Some(member) = todo.pop() {
-        // Its manifest names `enroll` for Linux only.
+        // Their manifests name these for Linux only.
+        let for_linux = [("ikadactl", "ikada-enroll"), ("ikada-rego", "nix")];
         let dependencies = members[member]
             .dependencies()
-            .filter(|name| (member, *name) != ("ikadactl", "ikada-enroll"));
+            .filter(|name| !for_linux.contains(&(member, *name)));
         for name in dependencies.filter(|name| seen.insert(*name)) {
             if members.contains_key(name) {
                 todo.push(name);
@@ -125,9 +126,10 @@ fn ikadactl_has_no_code_that_only_linux_compiles() {
             }
         }
         let folder = members[member].folder().join("src");
+        let guarded_files = ["tests.rs", "cluster/owner.rs", "worker/os.rs"];
         for file in files(&folder)
             .into_iter()
-            .filter(|file| !file.ends_with("tests.rs") && !file.ends_with("cluster/owner.rs"))
+            .filter(|file| !guarded_files.iter().any(|name| file.ends_with(name)))
         {
             let text = fs::read_to_string(&file).unwrap_or_default();
             let lines: Vec<&str> = text
