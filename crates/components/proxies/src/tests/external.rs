@@ -56,8 +56,9 @@ impl ExternalCa for Remote {
                 SystemTime::now(),
             )
             .unwrap();
+        // As in Vault, the answer has the chain up to the root.
         Ok(PemPair {
-            cert_pem: leaf.chain_pem,
+            cert_pem: leaf.chain_pem + &self.open()?.cert_pem,
             key_pem: leaf.key_pem,
         })
     }
@@ -79,9 +80,7 @@ fn root() -> PemPair {
     ikada_pki::identity_ca("default", SystemTime::now()).unwrap()
 }
 
-/// A mesh with this `conf.intermediate`, whose certificates live for 20 s unless the CA cuts that.
-async fn bench(intermediate: Value, longest: u64) -> (Bench, Arc<Remote>) {
-    let b = Bench::new(Duration::from_secs(3600)).await;
+fn with_vault(intermediate: Value) -> Value {
     let vault = json!({
         "address": "http://vault.test",
         "pki": "pki",
@@ -91,7 +90,13 @@ async fn bench(intermediate: Value, longest: u64) -> (Bench, Arc<Remote>) {
     let mut spec = rotating("20s");
     spec["mtls"]["backends"][0]["type"] = "vault".into();
     spec["mtls"]["backends"][0]["conf"] = json!({"fromCp": vault, "intermediate": intermediate});
-    b.mesh(spec).await;
+    spec
+}
+
+/// A mesh with this `conf.intermediate`, whose certificates live for 20 s unless the CA cuts that.
+async fn bench(intermediate: Value, longest: u64) -> (Bench, Arc<Remote>) {
+    let b = Bench::new(Duration::from_secs(3600)).await;
+    b.mesh(with_vault(intermediate)).await;
     b.apply(vec![ikada_ca::version_key::create().unwrap()])
         .await;
     let (is_sealed, signatures) = Default::default();
@@ -361,10 +366,71 @@ async fn the_root_is_that_of_the_issuer_that_signs_and_not_of_the_default_one() 
     *remote.default_issuer.lock() = Some(unused.clone());
     let one = node(&b, &remote);
     let web = b.connect_to(&one, "web").await;
-    for signer in [remote.open().unwrap(), root()] {
-        *remote.root.lock() = signer.clone();
-        eventually("a certificate", LIMIT, || is_under(&web, &signer.cert_pem)).await;
-        assert!(!pems(&web, "mesh_ca:secret:default").contains(&unused));
+    let first = remote.open().unwrap();
+    eventually("a certificate", LIMIT, || is_under(&web, &first.cert_pem)).await;
+
+    let next = root();
+    *remote.root.lock() = next.clone();
+    let trusted = || pems(&web, "mesh_ca:secret:default");
+    eventually("the next root", LIMIT, || {
+        trusted().contains(&next.cert_pem)
+    })
+    .await;
+    assert!(trusted().contains(&first.cert_pem) && !trusted().contains(&unused));
+}
+
+/// It shows its chain to a global, but issues nothing to it.
+struct OnlyForZones {
+    shown: Mutex<String>,
+    source: ChainSource,
+}
+
+#[async_trait::async_trait]
+impl ExternalCa for OnlyForZones {
+    async fn chain(&self) -> Result<String, IssueError> {
+        Ok(self.shown.lock().clone())
+    }
+    fn chain_source(&self) -> ChainSource {
+        self.source
+    }
+    async fn issue(&self, _: &LeafRequest) -> Result<PemPair, IssueError> {
+        Err(IssueError::Refused("the role forbids this name".to_owned()))
+    }
+    async fn sign_intermediate(&self, _: &IntermediateRequest) -> Result<String, IssueError> {
+        Err(IssueError::Refused("it signs no intermediates".to_owned()))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_global_that_gets_no_certificate_follows_what_the_ca_shows() {
+    for source in [ChainSource::DefaultIssuer, ChainSource::Configuration] {
+        let b = Bench::new(Duration::from_secs(3600)).await;
+        let mut spec = with_vault(Value::Null);
+        spec["mtls"]["skipValidation"] = true.into();
+        b.mesh(spec).await;
+        let world = b.store.world();
+        let backend = mesh_ca::enabled_backend(&world, "default").unwrap();
+        let external = External::of_mesh("default", backend).unwrap();
+        let remote = Arc::new(OnlyForZones {
+            shown: Mutex::new(root().cert_pem),
+            source,
+        });
+        let link = Link::with_client(&world, external.clone(), Ok(remote.clone()));
+        let global = ikada_issuers::Node {
+            store: b.store.clone(),
+            mode: ikada_model::Mode::Global,
+            zone: String::new(),
+            changed: Default::default(),
+        };
+        tokio::spawn(async move { link.run(&global).await });
+        for _ in 0..2 {
+            let shown = remote.shown.lock().clone();
+            eventually("the chain that the CA shows", LIMIT, || {
+                external.signer(&b.store.world()).as_ref() == Some(&shown)
+            })
+            .await;
+            *remote.shown.lock() = root().cert_pem;
+        }
     }
 }
 
