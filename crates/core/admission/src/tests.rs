@@ -34,7 +34,8 @@ const RULES: [(&str, &[&str]); 12] = [
     ("trial", &["check"]),
 ];
 /// The crates that define them.
-const OWNERS: [&str; 3] = ["model", "policy", "envoy"];
+/// `rego` has an unrelated module `trial`.
+const OWNERS: [&str; 4] = ["model", "policy", "envoy", "rego"];
 
 /// The rules that source text calls by their path or imports.
 fn rules_in(source: &str) -> Vec<String> {
