@@ -40,9 +40,7 @@ pub use cluster::{
     cluster_ca, generate_key, sha256,
 };
 pub use error::Error;
-pub use external::{
-    ExternalLeaf, LeafFlaw, anchor, path_length, signing_request, signing_request_with_dns,
-};
+pub use external::{path_length, signing_request, signing_request_with_dns};
 pub use library::{fips_line, install_provider, random};
 pub use listener::{BundleFlaw, ServerKey, server_bundle};
 pub use mac::MacKey;
