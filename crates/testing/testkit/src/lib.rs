@@ -11,6 +11,7 @@
 //! | `#[ignore = "needs root"]` | `make test-system SUITES=root` |
 //! | `#[ignore = "needs prometheus"]` | `make test-system SUITES=prometheus` |
 //! | `#[ignore = "needs kuma_sd"]` | `make test-system SUITES=kuma-sd` |
+//! | `#[ignore = "needs opa"]` | `make test-system SUITES=rego` |
 //! | `#[ignore = "needs shared"]` | `make conformance`; only these tests may call [`shared`] |
 //! | `#[ignore = "soak"]` | `make soak` |
 
