@@ -17,7 +17,7 @@ use std::net::IpAddr;
 /// The most roles that are assumed one after another. It also ends a loop of `source_profile`.
 const MAX_ROLES: usize = 10;
 
-/// Whom a process signs as. It has no `Debug`, since it may hold keys.
+/// The identity with which a process signs. It has no `Debug`, since it may hold keys.
 #[derive(PartialEq, Eq)]
 pub struct Identity {
     pub(crate) source: Source,

@@ -336,7 +336,7 @@ impl Session {
                     Ok(())
                 }
             };
-            // A NACK would leave all listeners of a new Envoy in doubt, although it can serve.
+            // After a NACK, no listener of a new Envoy would count as ACKed, although it can serve.
             let is_starting = outcome.is_err() && self.read(Machine::is_starting);
             let can_start = is_starting && authorizer.is_ready().await;
             let answer = held.into_answer(outcome.err().filter(|_| !can_start));
