@@ -16,7 +16,7 @@ LOAD_BALANCER = "10.92.0.1"
 
 def follow_manual(registry: str = "") -> list[str]:
     """Runs the commands of the manual with the current kubeconfig, and returns their outputs."""
-    page = (ROOT / "docs/start/kubernetes.md").read_text()
+    page = (ROOT / "docs/kubernetes/install.md").read_text()
     block = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)[0]
     outputs = []
     for line in block.replace("$REGISTRY", shlex.quote(registry)).splitlines():
