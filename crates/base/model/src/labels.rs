@@ -41,8 +41,18 @@ pub const SERVICE_PORT: &str = "k8s.kuma.io/service-port";
 /// The value of `kuma.io/managed-by` on what is derived from Services and Pods.
 pub const KUBERNETES_CONTROLLER: &str = "k8s-controller";
 /// With the name of a Service, this is a label of its Pods' Dataplanes in a mesh that has legacy
-/// services. The value is the ClusterIP with a `-` for each `:`, or `None`.
+/// services. The value has the ClusterIPs, separated by `_` and with a `-` for each `:`, or is
+/// `None`.
 pub const CLUSTER_IP_PREFIX: &str = "cluster-ip.ikada.io/";
+/// A MeshService has this label if its Service has `sessionAffinity: ClientIP`.
+pub const SESSION_AFFINITY: &str = "ikada.io/session-affinity";
+/// This label of a MeshService says which Pods its Service prefers: `Local` for the client's node
+/// and no other, `PreferSameNode` or `PreferSameZone`.
+pub const TRAFFIC_DISTRIBUTION: &str = "ikada.io/traffic-distribution";
+/// The label of a Kubernetes Node that names it.
+pub const NODE_HOSTNAME: &str = "kubernetes.io/hostname";
+/// The label of a Kubernetes Node that names its availability zone.
+pub const NODE_ZONE: &str = "topology.kubernetes.io/zone";
 /// `kuma.io/proxy-type`
 pub const PROXY_TYPE: &str = "kuma.io/proxy-type";
 /// `kuma.io/listener-zoneingress`

@@ -39,6 +39,8 @@ const TABLE: &[(&str, Setter)] = &[
     (labels::SERVICE_NAME, Setter::Controller),
     (labels::SERVICE_PORT, Setter::Controller),
     (labels::CLUSTER_IP_PREFIX, Setter::Controller),
+    (labels::SESSION_AFFINITY, Setter::Controller),
+    (labels::TRAFFIC_DISTRIBUTION, Setter::Controller),
     (STAND_IN_LABEL, Setter::Controller),
     ("k8s.kuma.io/is-headless-service", Setter::Controller),
     ("kuma.io/external-service-name", Setter::Controller),
