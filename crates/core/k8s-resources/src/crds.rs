@@ -25,6 +25,8 @@ fn structural(schema: &Value, keeps_unknown: bool) -> Value {
     for (keyword, value) in schema.as_object().into_iter().flatten() {
         let converted = match (keyword.as_str(), value) {
             ("examples" | "readOnly", _) => continue,
+            // The API server drops it, and Helm then sees a conflict with the stored definition.
+            ("properties", Value::Object(fields)) if fields.is_empty() => continue,
             ("type", Value::Array(_)) => {
                 out.insert("x-kubernetes-int-or-string".to_owned(), true.into());
                 continue;

@@ -23,6 +23,17 @@ fn kubectl_can_apply_each_crd() {
     );
 }
 
+#[test]
+fn no_crd_has_an_empty_value_that_the_api_server_would_drop() {
+    let text = crds::yaml();
+    for empty in [":{}", ":[]", ":null", r#""description":"""#] {
+        let found = text.matches(empty).count();
+        let kept = text.matches(&format!(r#""status"{empty}"#)).count()
+            + text.matches(&format!(r#""default"{empty}"#)).count();
+        assert_eq!(found, kept, "{empty}");
+    }
+}
+
 /// The fields of Kuma's schema that ours would drop or reject.
 fn lacks(kuma: &Value, ours: &Value, path: &str, found: &mut Vec<String>) {
     if ours["x-kubernetes-preserve-unknown-fields"] == true && ours.get("properties").is_none() {
