@@ -25,6 +25,8 @@ NOT_CAUSED = {
     "object-rejected": "It needs Kubernetes.",
     "sidecar-missing": "It needs Kubernetes.",
     "sidecar-outdated": "It needs Kubernetes.",
+    "takeover-blocked": "It needs Kubernetes.",
+    "takeover-unfinished": "It needs Kubernetes.",
 }
 
 

@@ -121,6 +121,8 @@ causes! {
         ObjectRejected = "object-rejected",
         SidecarMissing = "sidecar-missing",
         SidecarOutdated = "sidecar-outdated",
+        TakeoverBlocked = "takeover-blocked",
+        TakeoverUnfinished = "takeover-unfinished",
     }
 }
 

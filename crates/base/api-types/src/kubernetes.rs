@@ -18,6 +18,31 @@ pub struct SourceFacts {
     pub held: Option<String>,
     pub refused: Vec<Refused>,
     pub pods: Vec<PodProblem>,
+    /// `None` unless the control plane replaces a Kuma.
+    pub takeover: Option<TakeoverFacts>,
+}
+
+/// How far the replacement of a Kuma control plane has come.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TakeoverFacts {
+    /// The system namespace.
+    pub namespace: String,
+    /// The name of Kuma's Service.
+    pub service: String,
+    pub stage: TakeoverStage,
+}
+
+/// A stage of a takeover. A list has workloads, such as `deployment/web in shop`.
+#[derive(Clone, Debug, PartialEq)]
+pub enum TakeoverStage {
+    /// Kuma's control plane has Pods.
+    KumaRuns,
+    /// Kuma's Service does not lead to this control plane yet, for this reason.
+    Waiting(String),
+    /// The proxies of these workloads still dial Kuma's Service.
+    Moving(Vec<String>),
+    /// New proxies dial Kuma's Service again, and those of these workloads do not yet.
+    Returning(Vec<String>),
 }
 
 /// A custom resource that was not admitted, or a Pod or a Service that could not be converted.

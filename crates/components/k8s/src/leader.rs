@@ -94,6 +94,7 @@ impl Leader {
             held: guard.held.clone(),
             refused,
             pods,
+            takeover: None,
         }
     }
 

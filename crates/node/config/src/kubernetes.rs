@@ -44,6 +44,57 @@ pub struct Kubernetes {
     pub ignored_service_selector_labels: Vec<String>,
     /// Inbounds have no tags, and MeshServices select by labels.
     pub inbound_tags_disabled: bool,
+    /// The Kuma control plane that this one replaces.
+    pub takeover: Option<Takeover>,
+}
+
+/// A Kuma control plane whose running proxies know only its name and its CA.
+#[derive(Debug, Clone)]
+pub struct Takeover {
+    /// Its Service in the system namespace.
+    pub service: String,
+    /// The directory with its `tls.crt`, `tls.key` and `ca.crt`.
+    pub cert_dir: PathBuf,
+    namespace: String,
+}
+
+impl Takeover {
+    fn read(v: &Values, namespace: &str, own_service: &str) -> Result<Option<Takeover>> {
+        const SERVICE: &str = "runtime.kubernetes.takeover.service";
+        const CERT_DIR: &str = "runtime.kubernetes.takeover.certDir";
+        let cert_dir = match (v.optional(SERVICE), v.optional(CERT_DIR)) {
+            (None, None) => return Ok(None),
+            (Some(_), Some(cert_dir)) => cert_dir.into(),
+            _ => bail!("{SERVICE} and {CERT_DIR} must be set together"),
+        };
+        let service = name(v, SERVICE)?;
+        ensure!(
+            service != own_service,
+            "{SERVICE}{}: must differ from runtime.kubernetes.controlPlaneServiceName",
+            v.origin(SERVICE)
+        );
+        Ok(Some(Takeover {
+            service,
+            cert_dir,
+            namespace: namespace.to_owned(),
+        }))
+    }
+
+    /// Whether a host name is one of Kuma's Service, in any cluster domain.
+    pub fn is_host(&self, host: &str) -> bool {
+        let mut labels = host.split('.');
+        let expected = [self.service.as_str(), &self.namespace, "svc"];
+        expected.iter().all(|wanted| {
+            labels
+                .next()
+                .is_none_or(|label| label.eq_ignore_ascii_case(wanted))
+        })
+    }
+
+    /// Whether a URL leads to Kuma's Service.
+    pub fn is_url(&self, url: &str) -> bool {
+        RequestUri::parse(url).is_some_and(|url| self.is_host(url.host))
+    }
 }
 
 fn name(v: &Values, key: &str) -> Result<String> {
@@ -152,6 +203,7 @@ impl Kubernetes {
             ignored_service_selector_labels: v
                 .list_or_default("runtime.kubernetes.injector.ignoredServiceSelectorLabels"),
             inbound_tags_disabled: v.flag("experimental.inboundTagsDisabled"),
+            takeover: Takeover::read(v, &system_namespace, &service_name)?,
             mirror_rate,
             system_namespace,
             service_name,
@@ -209,6 +261,24 @@ mod tests {
     }
 
     #[test]
+    fn a_takeover_knows_the_names_of_kumas_service() {
+        let yaml = "{environment: kubernetes, runtime: {kubernetes: {takeover: {service: kuma, \
+                    certDir: /tls}}}}";
+        let takeover = load(yaml).unwrap().0.kubernetes.unwrap().takeover.unwrap();
+        for (url, is_kumas) in [
+            ("https://kuma:5678", true),
+            ("https://kuma.kuma-system:5678", true),
+            ("https://Kuma.kuma-system.svc.example.org", true),
+            ("https://kuma.shop:5678", false),
+            ("https://kuma.kuma-system.example.org", false),
+            ("https://ikada.kuma-system:5678", false),
+            ("", false),
+        ] {
+            assert_eq!(takeover.is_url(url), is_kumas, "{url}");
+        }
+    }
+
+    #[test]
     fn wrong_values_are_refused_by_their_key() {
         for (settings, key) in [
             (
@@ -226,6 +296,11 @@ mod tests {
             ),
             ("controlPlaneServiceName: a/b", "controlPlaneServiceName"),
             ("clientConfig: {qps: 0}", "qps"),
+            ("takeover: {service: kuma}", "takeover.certDir"),
+            (
+                "takeover: {service: kuma-control-plane, certDir: /tls}",
+                "must differ",
+            ),
         ] {
             let error = load(&format!(
                 "{{environment: kubernetes, runtime: {{kubernetes: {{{settings}}}}}}}"

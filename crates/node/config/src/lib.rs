@@ -30,7 +30,7 @@ pub use backup::Backup;
 pub use cloud::{Cloud, Route53};
 pub use exposure::OpenPort;
 pub use external_ca::ExternalCa;
-pub use kubernetes::Kubernetes;
+pub use kubernetes::{Kubernetes, Takeover};
 pub use mads::Mads;
 pub use multizone::{KdsServer, Multizone};
 pub use networks::{DebugEndpoints, Network};
