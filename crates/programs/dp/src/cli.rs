@@ -258,6 +258,9 @@ pub struct Run {
     /// disables the check
     #[arg(long, env = "IKADA_DATAPLANE_ENVOY_HANG_TIMEOUT", default_value = "2m", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub envoy_hang_timeout: Duration,
+    /// Take the proxy out of its service while the application has stopped listening
+    #[arg(long, env = "IKADA_DATAPLANE_WATCH_APPLICATION", switch = true)]
+    pub watch_application: bool,
     /// Run as a transparent proxy on the default ports; install the rules first with
     /// `ikada-dp install transparent-proxy`
     #[arg(long, env = "KUMA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY", default_missing_value = "true", num_args = 0..=1, require_equals = true,

@@ -8,6 +8,7 @@
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod access_log;
+mod application;
 mod bootstrap;
 mod cli;
 mod clone;

@@ -40,6 +40,12 @@ pub const LISTENERS_REJECTED: &str = "NOT_READY: Envoy has rejected its listener
 /// The answer of a new proxy whose OPA policy is not compiled.
 const NO_POLICY: &str = "NOT_READY: the OPA policy is not compiled";
 
+/// Whether an answer to Envoy's `/ready` is that of an Envoy which serves, but fails its health
+/// check.
+pub fn is_draining(answer: &Response<Bytes>) -> bool {
+    answer.body().trim_ascii() == b"DRAINING"
+}
+
 /// Shared state of the reporter.
 #[derive(Debug)]
 pub struct Readiness {
@@ -60,6 +66,9 @@ pub struct Readiness {
     /// The serving Envoy may have given the TCP port of its admin API to a successor. It counts as
     /// ready for as long as it runs.
     is_admin_lost: AtomicBool,
+    /// Envoy drains because the application has stopped. The proxy stays ready, because the
+    /// application's next start may wait for that.
+    is_application_stopped: AtomicBool,
 }
 
 impl Readiness {
@@ -76,6 +85,7 @@ impl Readiness {
             terminating: AtomicBool::new(false),
             is_inherited: AtomicBool::new(false),
             is_admin_lost: AtomicBool::new(false),
+            is_application_stopped: AtomicBool::new(false),
         })
     }
     /// From now on the answer is 503 `TERMINATING`.
@@ -89,6 +99,10 @@ impl Readiness {
     }
     pub fn set_admin_lost(&self, is_lost: bool) {
         self.is_admin_lost.store(is_lost, Ordering::Relaxed);
+    }
+    pub fn set_application_stopped(&self, is_stopped: bool) {
+        self.is_application_stopped
+            .store(is_stopped, Ordering::Relaxed);
     }
     /// A new proxy is not ready before this has compiled its OPA policy.
     pub fn wait_for(&self, authorizer: Arc<Authorizer>) {
@@ -146,6 +160,13 @@ impl Readiness {
         self.has_listeners.fetch_or(applied, Ordering::Relaxed);
         !applied && happened("update_rejected: ")
     }
+    async fn envoy_status(&self, admin: &AdminAddress) -> anyhow::Result<StatusCode> {
+        let answer = admin::fetch(admin, http::Request::get("/ready"), ENVOY_TIMEOUT).await?;
+        if is_draining(&answer) && self.is_application_stopped.load(Ordering::Relaxed) {
+            return Ok(StatusCode::OK);
+        }
+        Ok(answer.status())
+    }
     /// Status and text.
     pub async fn state(&self) -> (StatusCode, &'static str) {
         if self.terminating.load(Ordering::Relaxed) {
@@ -158,7 +179,7 @@ impl Readiness {
         else {
             return (StatusCode::OK, "READY");
         };
-        match admin::call(admin, http::Method::GET, "/ready", ENVOY_TIMEOUT).await {
+        match self.envoy_status(admin).await {
             Ok(status) if status == StatusCode::OK && self.lacks_policy().await => {
                 (StatusCode::SERVICE_UNAVAILABLE, NO_POLICY)
             }

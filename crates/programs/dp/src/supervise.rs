@@ -1,6 +1,7 @@
 //! Watches a serving Envoy, the signals and the machine, and drains Envoy on a stop.
 
 use crate::{
+    application,
     cli::Run,
     envoy::{self, Envoy},
     handover::Handover,
@@ -20,7 +21,7 @@ use ikada_dp_common::{
 };
 use nix::{sys::signal::Signal, unistd::Pid};
 use sd_notify::NotifyState;
-use std::{os::unix::process::ExitStatusExt, path::Path, time::Duration};
+use std::{convert::Infallible, os::unix::process::ExitStatusExt, path::Path, time::Duration};
 
 /// Longest wait for Envoy's admin to take an order.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,6 +106,17 @@ impl Supervision<'_> {
         Ok(plan)
     }
 
+    /// Never ends. In a Pod, the kubelet watches the application.
+    async fn watch_application(&self) -> Infallible {
+        let prepared = self.prepared;
+        let is_watched = self.args.watch_application && self.args.pod_proxy().is_none();
+        if let Some(admin) = prepared.admin.as_ref().filter(|_| is_watched) {
+            let identity = &prepared.plan.identity;
+            application::watch(identity, admin, &prepared.readiness, self.dir).await;
+        }
+        std::future::pending().await
+    }
+
     /// Changes of the machine are followed only after `pause`.
     pub async fn run(
         &self,
@@ -122,6 +134,7 @@ impl Supervision<'_> {
         let pid = envoy.pid();
         let admin = &self.prepared.admin;
         let mut hang = std::pin::pin!(watchdog::hang(admin.as_ref(), pid, args.envoy_hang_timeout));
+        let mut application = std::pin::pin!(self.watch_application());
         let watch =
             |pause| machine::change(args, self.prepared, pause, !self.can_reload()).boxed_local();
         let mut changed = watch(pause);
@@ -139,6 +152,7 @@ impl Supervision<'_> {
                     let limit = args.envoy_hang_timeout;
                     return Ok(End::Failed(anyhow!("Envoy was killed: its admin API has not responded for {limit:?} (--envoy-hang-timeout)")));
                 }
+                never = &mut application => match never {},
                 // Envoy reopens its log files.
                 _ = user1.recv() => envoy.signal(Signal::SIGUSR1),
                 _ = user2.recv() => {

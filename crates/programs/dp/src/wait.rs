@@ -47,8 +47,12 @@ async fn poll(
 ) -> anyhow::Result<http::StatusCode> {
     let mut first_error = None;
     for address in addresses {
-        match admin::call(address, http::Method::GET, path, args.request_timeout).await {
-            Ok(status) => return Ok(status),
+        match admin::fetch(address, http::Request::get(path), args.request_timeout).await {
+            // Envoy drains while its application is stopped, whose start may wait for this command.
+            Ok(answer) if crate::readiness::is_draining(&answer) => {
+                return Ok(http::StatusCode::OK);
+            }
+            Ok(answer) => return Ok(answer.status()),
             Err(e) => first_error = first_error.or(Some(e)),
         }
     }

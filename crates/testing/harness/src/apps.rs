@@ -11,7 +11,7 @@ use std::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    task::JoinHandle,
+    task::{JoinHandle, JoinSet},
 };
 
 /// Longest request head that the application reads, bytes.
@@ -29,7 +29,12 @@ pub struct App {
 impl App {
     /// Starts an application on a free port.
     pub async fn start(name: &str) -> Result<App> {
-        let listener = TcpListener::bind("127.0.0.1:0")
+        App::start_on(name, 0).await
+    }
+
+    /// Starts an application on this port. Dropping it closes its connections too.
+    pub async fn start_on(name: &str, port: u16) -> Result<App> {
+        let listener = TcpListener::bind(("127.0.0.1", port))
             .await
             .context("cannot listen")?;
         let port = listener.local_addr()?.port();
@@ -39,11 +44,14 @@ impl App {
         let answer = status.clone();
         let name = name.to_owned();
         let task = tokio::spawn(async move {
+            let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
+                while connections.try_join_next().is_some() {}
                 let counter = counter.clone();
                 let answer = answer.clone();
                 let name = name.clone();
-                tokio::spawn(async move { connection(stream, &name, &counter, &answer).await });
+                connections
+                    .spawn(async move { connection(stream, &name, &counter, &answer).await });
             }
         });
         Ok(App {

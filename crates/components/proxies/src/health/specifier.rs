@@ -17,7 +17,7 @@ use envoy_types::pb::{
 };
 use ikada_config::Health;
 use ikada_envoy::ProxyMetadata;
-use ikada_model::{Dataplane, GoDuration};
+use ikada_model::{Dataplane, GoDuration, dataplane::State};
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,6 +30,8 @@ pub(super) const ADMIN: [&str; 2] = ["kuma:envoy:admin", "system_envoy_admin"];
 /// The prefix of an application's cluster name, also with unified names. The workload's port
 /// follows it.
 pub(super) const WORKLOAD: &str = "localhost:";
+/// The longest time between two reports while an inbound is not ready.
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The inputs of a specifier.
 pub(super) struct Subject<'a> {
@@ -49,9 +51,16 @@ pub(super) fn specifier(subject: &Subject<'_>, health: &Health) -> HealthCheckSp
     if let Some(admin) = admin(subject, health) {
         clusters.insert(0, admin);
     }
+    // An application that has only restarted must not stay out for a whole interval.
+    let mut inbounds = subject.dataplane.networking.inbound.iter();
+    let interval = if inbounds.any(|inbound| inbound.state == State::NotReady) {
+        health.interval.min(RECOVERY_INTERVAL)
+    } else {
+        health.interval
+    };
     HealthCheckSpecifier {
         cluster_health_checks: clusters,
-        interval: duration(health.interval),
+        interval: duration(interval),
     }
 }
 
@@ -305,6 +314,16 @@ mod tests {
             .flat_map(|l| &l.endpoints)
             .map(of)
             .collect()
+    }
+
+    #[test]
+    fn a_proxy_that_is_not_ready_reports_every_second() {
+        let s = of(
+            json!({"address": "10.0.0.1", "inbound": [{"port": 80, "state": "NotReady"}]}),
+            json!({"dataplane.admin.port": "9901"}),
+            false,
+        );
+        assert_eq!(s.interval.unwrap().seconds, 1);
     }
 
     #[test]
