@@ -155,6 +155,8 @@ pub struct StaticAccess {
     pub view_stats: Allowed,
     /// Envoy clusters.
     pub view_clusters: Allowed,
+    /// Real requests from sidecars.
+    pub send_request: Allowed,
     /// The control plane's own configuration.
     pub control_plane_metadata: Allowed,
 }
@@ -169,6 +171,7 @@ impl Default for StaticAccess {
             view_config_dump: Allowed::everyone(),
             view_stats: Allowed::everyone(),
             view_clusters: Allowed::everyone(),
+            send_request: Allowed::admins(),
             control_plane_metadata: Allowed::everyone(),
         }
     }

@@ -30,6 +30,7 @@ pub mod protection;
 pub mod reachable;
 pub mod rules;
 pub mod search;
+pub mod send;
 pub mod service_map;
 pub mod storage;
 pub mod system;

@@ -7,7 +7,7 @@
 use crate::{
     Json, Labels, decode,
     kind::Kind,
-    kinds::{mesh::external_ca, mesh_opa},
+    kinds::{access::Access, mesh::external_ca, mesh_opa},
     request_path,
 };
 use serde_json::{Value, json};
@@ -33,6 +33,8 @@ const PATH_TEMPLATE: &str = "path?template";
 const EXTERNAL_CA: &str = "?external";
 /// The same for the type `certmanager`, which came later.
 const CERT_MANAGER: &str = "?certmanager";
+/// The same for the access value `SEND_REQUEST`.
+const SEND_REQUEST: &str = "?sendRequest";
 
 /// The label of a resource that a zone has in place of one that it cannot read. Its value is the
 /// kind of that resource.
@@ -293,6 +295,22 @@ pub static ALL: &[OwnField] = &[
         fallback: Fallback::Omit,
     },
     OwnField {
+        kind: Kind::AccessRole,
+        id: "sendRequest",
+        path: "rules/*/access/*/?sendRequest",
+        name: "the access SEND_REQUEST",
+        without: "nothing changes there, because roles are never synced",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::AccessAudit,
+        id: "sendRequest",
+        path: "rules/*/access/*/?sendRequest",
+        name: "the access SEND_REQUEST",
+        without: "nothing changes there, because audit rules are never synced",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
         kind: Kind::MeshExternalService,
         id: "direct",
         path: "direct",
@@ -316,6 +334,7 @@ fn is_set(value: &Value, path: &str) -> bool {
             external_ca::TYPES.contains(&name) && name != external_ca::CERT_MANAGER
         }),
         CERT_MANAGER => value == external_ca::CERT_MANAGER,
+        SEND_REQUEST => value == Access::SendRequest.as_str(),
         names => names.split('|').any(|name| is_set(&value[name], rest)),
     }
 }

@@ -77,6 +77,7 @@ pub use memo::{
     zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
 };
 pub use parts::{
+    admin::{SEND_CLUSTER, SEND_FEATURE, SEND_PATH},
     http10::{HTTP10_ENABLED, HTTP10_LABEL},
     resilience::RESILIENCE_FEATURE,
 };

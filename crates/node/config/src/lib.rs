@@ -317,7 +317,7 @@ fn bootstrap_params(v: &mut Values, dp_port: u16) -> Result<BootstrapParams> {
 }
 
 /// The parts of `access.static` by name.
-fn access_rows(all: &mut StaticAccess) -> [(&'static str, &mut Allowed); 8] {
+fn access_rows(all: &mut StaticAccess) -> [(&'static str, &mut Allowed); 9] {
     [
         ("adminResources", &mut all.admin_resources),
         ("generateDpToken", &mut all.generate_dp_token),
@@ -326,6 +326,7 @@ fn access_rows(all: &mut StaticAccess) -> [(&'static str, &mut Allowed); 8] {
         ("viewConfigDump", &mut all.view_config_dump),
         ("viewStats", &mut all.view_stats),
         ("viewClusters", &mut all.view_clusters),
+        ("sendRequest", &mut all.send_request),
         ("controlPlaneMetadata", &mut all.control_plane_metadata),
     ]
 }

@@ -156,9 +156,12 @@ impl Rbac {
                     .map(|name| json!({"type": "Group", "name": name})),
             )
             .collect();
+        // Administrators send requests without this value, which earlier releases cannot read.
+        let mut access = Access::ALL.to_vec();
+        access.retain(|access| *access != Access::SendRequest);
         let role = (
             Key::new(Kind::AccessRole, "", "admin"),
-            json!({"rules": [{"access": Access::ALL}]}),
+            json!({"rules": [{"access": access}]}),
         );
         let binding = (
             Key::new(Kind::AccessRoleBinding, "", "default"),

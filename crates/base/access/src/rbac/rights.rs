@@ -280,6 +280,10 @@ impl<'w> Rights<'w> {
     /// # Errors
     /// No role allows it.
     pub fn check(&self, access: Access, mesh: Option<&str>) -> Result<(), Denial> {
+        // The stored role `admin` lacks this value.
+        if access == Access::SendRequest && self.is_administrator() {
+            return Ok(());
+        }
         let is_allowed = self.grants(access).any(|grant| {
             grant
                 .mesh

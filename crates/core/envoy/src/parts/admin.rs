@@ -7,7 +7,7 @@ use crate::{
     wire::{
         hcm::{http, manager, prefix_route, static_cluster, to_cluster},
         naming::socket_path,
-        proto::{boolv, pipe, socket},
+        proto::{boolv, pipe, seconds, socket},
         resources::{Chain, ListenerItem, NetworkFilter, ProxyPart, ResourceSet, encoded},
         tls,
     },
@@ -16,6 +16,13 @@ use envoy_types::pb::envoy::config::{
     core::v3::TrafficDirection,
     listener::v3::{Filter, FilterChainMatch, Listener},
 };
+
+/// The feature with which `ikada-dp` says that it makes calls for `ikadactl why --send`.
+pub const SEND_FEATURE: &str = "feature-send-via-ikada-dp";
+/// The path to which the control plane posts such an order, on the admin listener.
+pub const SEND_PATH: &str = "/ikada/send";
+/// The cluster that leads to `ikada-dp`, which adds it to the bootstrap configuration.
+pub const SEND_CLUSTER: &str = "system_send";
 
 /// Where old proxies report readiness.
 const READINESS_SOCKET: &str = "kuma-readiness-reporter";
@@ -62,6 +69,7 @@ impl LocalCluster {
 struct FiltersKey {
     unified: bool,
     ipv6: bool,
+    sends: bool,
 }
 
 impl Remembered for FiltersKey {
@@ -84,7 +92,15 @@ fn filters(proxy: &ProxyView<'_>) -> [Box<Filter>; 2] {
     };
     let admin = proxy.naming.admin();
     let ready = to("/ready", &proxy.naming.readiness());
-    [vec![ready.clone()], vec![ready, to("/", &admin)]].map(|routes| {
+    let mut secured = vec![ready.clone()];
+    if proxy.context.metadata.has_feature(SEND_FEATURE) {
+        let mut action = to_cluster(SEND_CLUSTER);
+        // Both ends have their own deadlines, which are longer than Envoy's default.
+        action.timeout = seconds(0);
+        secured.push(prefix_route(SEND_PATH, action));
+    }
+    secured.push(to("/", &admin));
+    [vec![ready], secured].map(|routes| {
         Box::new(http(manager(&admin, &proxy.loopback(), "", &admin, routes)).finish())
     })
 }
@@ -169,6 +185,7 @@ pub(crate) fn generate(
         FiltersKey {
             unified: naming.unified,
             ipv6: proxy.ipv6,
+            sends: meta.has_feature(SEND_FEATURE),
         },
         || filters(proxy),
     );

@@ -71,6 +71,10 @@ pub fn describe<'a>(world: &World, action: &Action<'a>, result: Outcome) -> Reco
             mesh: mesh.unwrap_or_default(),
             ..plain(Access::Read)
         },
+        Action::Send { mesh } => Record {
+            mesh,
+            ..plain(Access::SendRequest)
+        },
         Action::Catalog | Action::Summary => plain(Access::Read),
         Action::DataplaneToken(claims) => Record {
             mesh: claims.map_or("", |claims| claims.mesh.as_str()),

@@ -88,6 +88,11 @@ pub enum Action<'a> {
         /// The name of the proxy.
         name: &'a str,
     },
+    /// Having a sidecar send a real request.
+    Send {
+        /// The mesh of the sidecar.
+        mesh: &'a str,
+    },
     /// Reading the description of the API: its kinds, their schemas and its endpoints.
     Catalog,
     /// Reading the counts of resources across all meshes.
@@ -237,6 +242,7 @@ impl Access for StaticAccess {
                 page: EnvoyPage::Clusters,
                 ..
             } => &self.view_clusters,
+            Action::Send { .. } => &self.send_request,
         };
         if allowed.contains(user) {
             return Ok(());
@@ -264,6 +270,7 @@ impl Access for StaticAccess {
             Action::Metadata => "access control-plane metadata".to_owned(),
             Action::ConfigDump { .. } => "access envoy config dump".to_owned(),
             Action::Envoy { .. } => "access envoy proxy info".to_owned(),
+            Action::Send { .. } => "send requests from sidecars".to_owned(),
             Action::Cluster => "administer the cluster".to_owned(),
         };
         Err(Denied::Named {

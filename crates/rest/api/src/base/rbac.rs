@@ -108,6 +108,7 @@ pub fn decide(rights: &Rights<'_>, world: &World, action: &Action<'_>) -> Result
             }),
         Action::ConfigDump { mesh, .. } => rights.check(Access::ViewConfigDump, Some(mesh)),
         Action::Envoy { page, mesh, .. } => rights.check(page_access(page), Some(mesh)),
+        Action::Send { mesh } => rights.check(Access::SendRequest, Some(mesh)),
         Action::Catalog => Ok(()),
         Action::Cluster if rights.is_administrator() => Ok(()),
         Action::Cluster => Err(Denial::AdministratorsOnly),

@@ -67,11 +67,14 @@ pub enum Access {
     /// See the settings of the control plane.
     #[proto(112)]
     ViewControlPlaneMetadata,
+    /// Have a sidecar send a real request, as `ikadactl why --send` does.
+    #[proto(113)]
+    SendRequest,
 }
 
 impl Access {
     /// All values.
-    pub const ALL: [Access; 12] = [
+    pub const ALL: [Access; 13] = [
         Access::Create,
         Access::Update,
         Access::Delete,
@@ -84,6 +87,7 @@ impl Access {
         Access::ViewStats,
         Access::ViewClusters,
         Access::ViewControlPlaneMetadata,
+        Access::SendRequest,
     ];
 
     /// The value as a rule writes it.
@@ -101,6 +105,7 @@ impl Access {
             Access::ViewStats => "VIEW_STATS",
             Access::ViewClusters => "VIEW_CLUSTERS",
             Access::ViewControlPlaneMetadata => "VIEW_CONTROL_PLANE_METADATA",
+            Access::SendRequest => "SEND_REQUEST",
         }
     }
 

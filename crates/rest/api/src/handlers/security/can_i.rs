@@ -205,6 +205,13 @@ impl Asker<'_> {
                 Some(access @ Access::ViewConfigDump) => view(access, EnvoyPage::ConfigDump),
                 Some(access @ Access::ViewStats) => view(access, EnvoyPage::Stats),
                 Some(access @ Access::ViewClusters) => view(access, EnvoyPage::Clusters),
+                Some(access @ Access::SendRequest) => {
+                    let mesh = mesh.unwrap_or_default();
+                    verdict(
+                        issues(Action::Send { mesh }),
+                        self.may_send_writes() && in_some_mesh(access),
+                    )
+                }
                 Some(Access::ViewControlPlaneMetadata) => verdict(may(Action::Metadata), false),
             },
         )
