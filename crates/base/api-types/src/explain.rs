@@ -386,6 +386,9 @@ pub struct PermissionDecision {
     pub candidates: Vec<ResourceId>,
     /// The first 100 proxies that decide so.
     pub proxies: Vec<String>,
+    /// The call takes this way only after a failover, when the preferred endpoints are lost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
     /// What becomes of the request.
     #[serde(flatten)]
     pub end: CallEnd,

@@ -219,3 +219,41 @@ pub struct RestoreChange {
     /// Its spec. Without one, the resource is deleted.
     pub spec: Option<Value>,
 }
+
+/// An answer with the zones for which it may be wrong.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "{T}")]
+pub struct AboutZones<T> {
+    /// The answer.
+    #[serde(flatten)]
+    pub answer: T,
+    /// On a global, the zones whose state is old, incomplete or missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stale_zones: Vec<StaleZone>,
+}
+
+/// A zone that may have other resources or proxies than its global knows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StaleZone {
+    /// Its name.
+    pub zone: String,
+    /// The kind of the reason.
+    pub cause: StaleCause,
+    /// The reason, as a sentence that names the zone.
+    pub message: String,
+}
+
+/// Why a global does not have the current state of a zone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum StaleCause {
+    /// The zone has never connected.
+    NeverConnected,
+    /// It is not connected.
+    Offline,
+    /// It is connected, but changes are late, held or rejected.
+    OutOfSync,
+    /// It has policies with the label `kuma.io/kds-sync: disabled`.
+    LocalPolicies,
+}

@@ -8,6 +8,7 @@ use crate::{
 use ikada_api_types::health::{HealthState, HealthStatus};
 use ikada_model::{Kind, Resource, labels::ORIGIN};
 use ikada_world::World;
+use ikada_zone_state::kuma;
 use std::collections::BTreeMap;
 
 /// The Dataplanes of a mesh, by what is known about their configuration.
@@ -91,7 +92,7 @@ impl<'w> Rollout<'w> {
         for (zone, proxy) in self.in_sync.iter().filter_map(|(zone, proxies)| {
             Some((zone, proxies.iter().find(|proxy| selects(proxy))?))
         }) {
-            match global.and_then(|world| ZoneHealth::of(world, zone).gap(policy)) {
+            match global.and_then(|world| ZoneHealth::of(world, zone).gap(world, policy)) {
                 Some(Gap::Missing(why)) => missing = missing.or(Some((zone, why))),
                 Some(Gap::Possible(why)) => {
                     unconfirmed = unconfirmed.or(Some((proxy.display_name(), why)))
@@ -106,6 +107,12 @@ impl<'w> Rollout<'w> {
         };
         if let Some((zone, why)) = missing {
             return state_if_lacking.because(format!("the zone {zone:?} lacks it: {why}"));
+        }
+        if let Some(why) = self
+            .global
+            .and_then(|world| kuma::unenforced(world, policy))
+        {
+            return HealthState::Degraded.because(why);
         }
         match (first_error, doubt, unconfirmed) {
             (Some((name, error)), ..) => {

@@ -247,7 +247,7 @@ impl Visibility {
         self.zone
             .is_none()
             .then(|| ZoneHealth::of(world, zone))?
-            .difference(mesh)
+            .difference(Some(mesh))
     }
 
     /// The health of a Dataplane, ZoneIngress or ZoneEgress.

@@ -1,8 +1,11 @@
 //! The KDS connection of a zone, as its ZoneInsight records it.
 
-use ikada_model::{JsonExt, Kind, Resource, Timestamp, kri::synced_name, labels::ZONE};
+use ikada_api_types::zone::{StaleCause, StaleZone};
+use ikada_model::{JsonExt, Kind, Resource, Timestamp};
 use ikada_world::World;
+use ikada_zone_state::sync::{export::Exporter, withheld};
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 /// The lists in `sync` of what a global's zone does not have as it was written. Each has a count,
 /// and a few examples with their reasons.
@@ -21,6 +24,60 @@ pub(crate) enum Gap<'w> {
     Missing(&'w str),
     /// It may be there. The text is about a proxy of the zone.
     Possible(&'static str),
+}
+
+/// On a global: the zones whose state it lacks, in a mesh or in general. Every answer about zones
+/// has this list.
+pub fn stale_zones(global: &World, mesh: Option<&str>) -> Vec<StaleZone> {
+    let count = global.list(Kind::Zone).count();
+    // All insights of a zone in a mesh list the same kinds.
+    let mut insights = BTreeMap::new();
+    for insight in mesh
+        .into_iter()
+        .flat_map(|mesh| global.list_in(Kind::DataplaneInsight, mesh))
+    {
+        if insights.len() == count {
+            break;
+        }
+        insights.entry(insight.zone()).or_insert(insight);
+    }
+    let stale =
+        |zone: &str| {
+            let health = ZoneHealth::of(global, zone);
+            let has_local_policies = || {
+                let insight = insights.get(zone);
+                insight.is_some_and(|insight| !withheld::kinds(insight).is_empty())
+            };
+            let (cause, what) = match health.disconnected_at {
+            _ if health.stream.is_null() => (
+                StaleCause::NeverConnected,
+                "has never connected, so its proxies and policies are unknown".to_owned(),
+            ),
+            since if !health.is_connected => {
+                let since = since.map_or_else(String::new, |time| format!(" since {time}"));
+                let what = "so it may have other proxies and policies than the global knows";
+                (StaleCause::Offline, format!("has been offline{since}, {what}"))
+            }
+            _ if health.difference(mesh).is_some() => (
+                StaleCause::OutOfSync,
+                "is not in sync with the global, as `ikadactl inspect zones` shows".to_owned(),
+            ),
+            _ if has_local_policies() => (
+                StaleCause::LocalPolicies,
+                "has policies with the label kuma.io/kds-sync: disabled, which the global does \
+                 not get"
+                    .to_owned(),
+            ),
+            _ => return None,
+        };
+            Some(StaleZone {
+                zone: zone.to_owned(),
+                cause,
+                message: format!("Zone {zone} {what}."),
+            })
+        };
+    let zones = global.list(Kind::Zone);
+    zones.filter_map(|zone| stale(zone.name())).collect()
 }
 
 /// The health of a zone's connection to its global.
@@ -86,9 +143,9 @@ impl<'w> ZoneHealth<'w> {
             || self.examples(list).any(test)
     }
 
-    /// On a global: why the zone may have other resources in this mesh than the global has.
-    pub(crate) fn difference(&self, mesh: &str) -> Option<&'static str> {
-        let own = format!(" in mesh {mesh:?}");
+    /// On a global: why the zone may have other resources in a mesh, or in any, than the global has.
+    pub(crate) fn difference(&self, mesh: Option<&str>) -> Option<&'static str> {
+        let own = mesh.map_or_else(String::new, |mesh| format!(" in mesh {mesh:?}"));
         let may_be_of_mesh = |text: &str| text.contains(&own) || !text.contains(" in mesh \"");
         self.delay().or_else(|| {
             NOT_IN_ZONE
@@ -100,22 +157,13 @@ impl<'w> ZoneHealth<'w> {
     }
 
     /// On a global: why the zone lacks the current version of one of the global's policies, or may.
-    pub(crate) fn gap(&self, policy: &Resource) -> Option<Gap<'w>> {
-        if policy.label("kuma.io/kds-sync") == Some("disabled") {
+    pub(crate) fn gap(&self, world: &World, policy: &Resource) -> Option<Gap<'w>> {
+        let Some(sent) = Exporter::of_global(&[]).export(world, policy) else {
             return Some(Gap::Missing("it has the label kuma.io/kds-sync: disabled"));
-        }
-        let namespace = Some(policy.namespace()).filter(|namespace| !namespace.is_empty());
+        };
         let kind = policy.kind().name();
         let stored = policy.key.to_string();
-        let synced = format!(
-            "{:?}",
-            synced_name(
-                policy.mesh(),
-                policy.display_name(),
-                policy.label(ZONE),
-                namespace
-            )
-        );
+        let synced = format!("{:?}", sent.item.key.name);
         let has_kind = |text: &str| {
             text.split(|c: char| !c.is_alphanumeric())
                 .any(|word| word == kind)

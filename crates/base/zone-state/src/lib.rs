@@ -1,10 +1,12 @@
 //! The records that a control plane stores about its zones or its global: membership, peers, holds
 //! and histories. The functions read a `World` and return operations. `ikada-kds` runs the sync
-//! that these records steer.
+//! that these records steer. [`sync`] has its rules, which a global also answers by.
 
 pub mod history;
 pub mod holds;
+pub mod kuma;
 pub mod rename;
+pub mod sync;
 pub mod zones;
 
 use ikada_model::Kind;

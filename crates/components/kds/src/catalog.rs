@@ -2,7 +2,8 @@
 //! has changed in it.
 
 use crate::{
-    export::{Entry, Exporter, FEATURES, is_disabled},
+    entry::Entry,
+    export::{Exporter, FEATURES, is_disabled, rank},
     item::size_of,
     position::Origin,
     proto::ikada::Position,
@@ -12,6 +13,7 @@ use ikada_model::{Key, Kind, Resource, kind::kds, labels};
 use ikada_world::World;
 use ikada_zone_state::{
     history,
+    sync::withheld::Withheld,
     zones::{DataOwner, Peer},
 };
 use imbl::{OrdMap, ordmap::DiffItem};
@@ -149,6 +151,7 @@ impl Catalog {
             direction,
             zone: zone.to_owned(),
             skip_prefixes,
+            withheld: Withheld::default(),
         };
         Catalog {
             exporter,
@@ -191,6 +194,10 @@ impl Catalog {
                     .flat_map(|kind| world.list(kind))
                     .map(|r| &r.key),
             );
+        }
+        if self.exporter.direction == Direction::ToGlobal {
+            let insights = self.exporter.withheld.follow(world, &changes.policy);
+            touched.extend(insights);
         }
         let renewed: Vec<Key> = touched
             .into_iter()
@@ -237,6 +244,19 @@ impl Catalog {
         before != self.snapshot.cluster || heard_before != self.snapshot.heard_by
     }
 
+    fn entry(&self, world: &World, r: &Resource) -> Option<Entry> {
+        let sent = self.exporter.export(world, r)?;
+        let is_zone = self.exporter.direction == Direction::ToGlobal;
+        let from_zone = is_zone.then_some(self.exporter.zone.as_str());
+        Some(Entry::new(
+            sent.item,
+            sent.spec,
+            r.version,
+            sent.audience,
+            from_zone,
+        ))
+    }
+
     /// Looks at one resource again. Gives the names that it had and has on the other side.
     fn renew(&mut self, world: &World, key: &Key) -> [Option<Key>; 2] {
         let old = self.names.remove(key);
@@ -245,7 +265,7 @@ impl Catalog {
         }
         let new = world
             .get(key)
-            .and_then(|r| self.exporter.entry(world, r))
+            .and_then(|r| self.entry(world, r))
             .map(|entry| {
                 let name = entry.item.key.clone();
                 let entry = self
@@ -265,30 +285,17 @@ impl Catalog {
         [old, new]
     }
 
-    /// Decides what is sent under a name, alike on every node. No zone takes the place of the
-    /// global's own, and no label the place of a resource that has this name. True: something else
-    /// than before.
+    /// Decides what is sent under a name, alike on every node. True: something else than before.
     fn publish(&mut self, name: &Key) -> bool {
         let sources = self
             .sources
             .get(name)
             .map(Vec::as_slice)
             .unwrap_or_default();
-        let is_renamed = |source: &Key, entry: &Entry| {
-            entry
-                .item
-                .labels
-                .get(labels::DISPLAY_NAME)
-                .is_some_and(|shown| **shown != *source.name)
-        };
-        let Some((source, entry)) = sources.iter().min_by_key(|(source, entry)| {
-            (
-                entry.audience.is_from_a_zone(),
-                source != name,
-                is_renamed(source, entry),
-                source,
-            )
-        }) else {
+        let Some((source, entry)) = sources
+            .iter()
+            .min_by_key(|(source, entry)| rank(source, &entry.item, &entry.audience))
+        else {
             self.sources.remove(name);
             self.snapshot.shadowed.remove(name);
             return self.snapshot.entries.remove(name).is_some();

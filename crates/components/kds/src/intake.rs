@@ -11,7 +11,7 @@ use crate::{
     machine::{EXAMPLES, End, Event, LinkError, Report, shortened},
     position::Tracker,
     proto::ikada::Position,
-    rules::{Direction, attribute, has_flags, hashed_name, may_cross},
+    rules::{Direction, attribute, has_flags, hashed_name},
     unsynced::{Obstacle, Unsynced},
 };
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking, revocations};
@@ -19,7 +19,7 @@ use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, labels};
 use ikada_world::{Expect, Op, Put, World};
 use ikada_zone_state::{
     history,
-    zones::{self, Membership, Peer},
+    zones::{self, Membership, Peer, may_cross},
 };
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -9,11 +9,10 @@ mod backlog;
 mod batches;
 mod catalog;
 mod copies;
-mod export;
+mod entry;
 mod hold;
 pub mod insight;
 mod intake;
-mod item;
 pub mod kuma;
 mod machine;
 mod metrics;
@@ -22,8 +21,9 @@ mod position;
 mod projection;
 pub mod proto;
 mod protocol;
-mod rules;
 mod unsynced;
+
+use ikada_zone_state::sync::{export, item, rules};
 
 pub use catalog::{Catalog, Snapshot};
 pub use item::Item;

@@ -2,7 +2,7 @@
 //! whether the sender still has that.
 
 use crate::{
-    export::Entry,
+    entry::Entry,
     machine::shortened,
     proto::ikada::{Mark, Position},
     rules::Direction,

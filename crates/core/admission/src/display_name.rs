@@ -1,7 +1,11 @@
 //! Finds resources that would get the same name in the KDS sync. Only one of them is sent.
 
-use ikada_model::{Kind, Mode, Resource, kind::kds, labels};
+use ikada_model::{Mode, Resource, kind::kds, labels};
 use ikada_world::World;
+use ikada_zone_state::{
+    sync::{export::is_kept_local, rules::has_flags},
+    zones::keeps_name,
+};
 
 /// A warning for the write of a resource, if another one has its display name.
 pub(crate) fn collision(
@@ -11,11 +15,7 @@ pub(crate) fn collision(
     is_created: bool,
 ) -> Option<String> {
     let key = &new.key;
-    let keeps_name = matches!(
-        key.kind,
-        Kind::Mesh | Kind::Secret | Kind::GlobalSecret | Kind::Config
-    );
-    let is_synced = |flags: u8| key.kind.descriptor().kds & flags == flags && !keeps_name;
+    let is_synced = |flags: u8| has_flags(key.kind, flags) && !keeps_name(key.kind);
     let may_collide = match mode {
         Mode::Global => is_synced(kds::G2Z),
         Mode::Zone { federated } => federated && is_synced(kds::Z2G),
@@ -23,12 +23,12 @@ pub(crate) fn collision(
     let shown = new.display_name();
     // A resource under its own name is told only when it is created, and only if it is a policy.
     let is_plain = shown == &*key.name && (key.kind.descriptor().policy.is_none() || !is_created);
-    if !may_collide || is_plain || new.label("kuma.io/kds-sync") == Some("disabled") {
+    if !may_collide || is_plain || is_kept_local(new) {
         return None;
     }
     let collides = |r: &Resource| {
         let is_same = r.zone() == new.zone() && r.namespace() == new.namespace();
-        is_same && r.key != *key && r.label("kuma.io/kds-sync") != Some("disabled")
+        is_same && r.key != *key && !is_kept_local(r)
     };
     let other = world
         .with_display_name(key.kind, &key.mesh, shown)

@@ -3,7 +3,7 @@
 //! They keep their labels, times and virtual IPs. Nothing is generated for them: a mesh gets no
 //! new CA, signing key or default policies, because it brings its own.
 
-use crate::{AdmissionError, Context, Origin, WriteRequest, admit_blocking, synced};
+use crate::{AdmissionError, Context, Origin, WriteRequest, admit_blocking};
 use ikada_model::{
     DataplaneInsight, Json, Key, Kind, Labels, Mode, Resource, Timestamp,
     kinds::external_service::ExternalService, labels, rest,
@@ -11,6 +11,7 @@ use ikada_model::{
 use ikada_policy::legacy::addresses;
 use ikada_world::{Expect, Op, Put, World};
 use ikada_zone_state::CLUSTER_ID;
+use ikada_zone_state::sync::canonical::canonical;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,7 +68,7 @@ pub fn read(cx: Context<'_>, document: &Value) -> Result<Resource, ImportError> 
     let kind = resource.kind();
     if kind == Kind::DataplaneInsight {
         resource.spec = Json::from_value(
-            &synced::canonical(kind, &resource.spec.parsed())
+            &canonical(kind, &resource.spec.parsed())
                 .map_err(|e| AdmissionError::Malformed(e.to_string()))?,
         );
         return Ok(resource);

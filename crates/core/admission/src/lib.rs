@@ -28,7 +28,6 @@ pub mod revocations;
 mod rules;
 pub mod shares;
 mod signing_keys;
-pub mod synced;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -3,6 +3,7 @@
 
 use crate::{Origin, table};
 use ikada_model::{Json, Key, Labels, Violations};
+pub use ikada_zone_state::sync::item::size;
 
 /// The most bytes of a resource that another control plane sends, by [`size`]. It is below the
 /// limit of one command of the store.
@@ -66,19 +67,4 @@ impl Limits {
             );
         }
     }
-}
-
-/// What a key is counted as: more than it takes in a command, with its owner and the lengths around
-/// it.
-pub fn key_size(key: &Key) -> usize {
-    key.mesh.len() + key.name.len() + 200
-}
-
-/// What a resource is counted as.
-pub fn size(key: &Key, labels: &Labels, spec: &Json, status: Option<&Json>) -> usize {
-    let labels: usize = labels
-        .iter()
-        .map(|(name, value)| name.len() + value.len() + 16)
-        .sum();
-    key_size(key) + labels + spec.text().len() + status.map_or(0, |s| s.text().len())
 }

@@ -7,25 +7,12 @@ use ikada_model::{
     own_fields::{self, Fallback},
 };
 use ikada_world::{Capabilities, Capability, MemberCapabilities, World};
+use ikada_zone_state::sync::adapt::capabilities;
 use serde_json::Value;
 use std::sync::LazyLock;
 
 /// The zones that a message names before it only counts them.
 const NAMED: usize = 5;
-
-/// What a zone read when it last connected.
-fn capabilities(insight: &Resource) -> Option<Capabilities> {
-    let insight = insight.spec.value();
-    let settings = || {
-        insight["subscriptions"]
-            .as_array()?
-            .iter()
-            .rev()
-            .find_map(|subscription| subscription["config"].as_str())
-    };
-    Capabilities::from_json(&insight["sync"]["capabilities"])
-        .or_else(|| settings().map(Capabilities::of_silent_zone))
-}
 
 /// The names of those zones that lack a capability.
 fn lacking<'a>(

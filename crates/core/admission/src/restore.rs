@@ -6,11 +6,12 @@
 //! were first written, and must not make new ones.
 
 use crate::{
-    AdmissionError, Context, Origin, WriteRequest, admit_blocking, admit_deletion, hidden, synced,
+    AdmissionError, Context, Origin, WriteRequest, admit_blocking, admit_deletion, hidden,
 };
 use ikada_api_types::zone::{RestoreChange, SyncedResource};
 use ikada_model::{Key, Kind, Labels, Resource, kind::kds, kri, labels};
 use ikada_world::{Expect, Op, Put, World};
+use ikada_zone_state::sync::canonical::canonical;
 use ikada_zone_state::{
     holds::Authority,
     zones::{keeps_name, may_cross},
@@ -59,7 +60,7 @@ fn listed(r: &Resource, is_global: bool, skip_prefixes: &[String]) -> SyncedReso
         all.insert(labels::DISPLAY_NAME.to_owned(), shown.to_owned());
     }
     let spec = r.spec.parsed();
-    let spec = synced::canonical(r.kind(), &spec).unwrap_or(spec);
+    let spec = canonical(r.kind(), &spec).unwrap_or(spec);
     let mut shown = if r.kind().descriptor().admin_only {
         json!({})
     } else {

@@ -2,7 +2,7 @@
 
 use crate::{
     AdmissionError, Origin, certificates, dataplane, external_services, hidden, import,
-    limits::Limits, mesh, own_fields, pipeline::Draft, revocations, synced,
+    limits::Limits, mesh, own_fields, pipeline::Draft, revocations,
 };
 use ikada_model::{
     Kind, Labels, Mesh, Mode, Violation, Violations,
@@ -11,6 +11,7 @@ use ikada_model::{
     labels::Rules,
     policy::reach::{self, Owned},
 };
+use ikada_zone_state::sync::canonical::canonical;
 use serde_json::{Value, json};
 use std::borrow::Cow;
 
@@ -140,8 +141,8 @@ pub(crate) fn decode_copy(draft: &mut Draft<'_>) -> Outcome {
         let body = json!({"type": kind.name(), "name": "synced", "spec": draft.spec()});
         decode::stored(kind, &body).map_err(|e| AdmissionError::Malformed(e.to_string()))?;
     }
-    let canonical = synced::canonical(kind, draft.spec())
-        .map_err(|e| AdmissionError::Malformed(e.to_string()))?;
+    let canonical =
+        canonical(kind, draft.spec()).map_err(|e| AdmissionError::Malformed(e.to_string()))?;
     draft.set_spec(canonical);
     Ok(())
 }

@@ -185,6 +185,7 @@ pub(crate) static WARNINGS: &[(Origins, Advice)] = &[
     (NOT_WRITING | LEFT_TO_SERVER, warnings::signing_key),
     (NOT_WRITING | OFFLINE, warnings::frozen_zones),
     (NOT_WRITING | OFFLINE, warnings::ignored_by_zones),
+    (NOT_WRITING | OFFLINE, warnings::unenforced_denial),
     (NOT_WRITING | OFFLINE, warnings::mixed_permissions),
     (NO_READER | REPORT | LEFT_TO_SERVER, warnings::inert_kind),
     (NOT_WRITING | OFFLINE, warnings::legacy_policy),

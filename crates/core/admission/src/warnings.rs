@@ -16,6 +16,10 @@ use ikada_policy::{
     permission,
 };
 use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
+use ikada_zone_state::{
+    kuma,
+    sync::{export::is_kept_local, view},
+};
 use serde_json::Value;
 use std::borrow::Cow;
 
@@ -36,6 +40,8 @@ pub enum WarningKind {
     FrozenZones,
     /// Zones that run Kuma or an older Ikada ignore a part of the resource.
     IgnoredByZones,
+    /// Zones that run Kuma may not enforce a denial.
+    UnenforcedDenial,
     /// MeshTrafficPermissions with `from` and with `rules` meet.
     MixedPermissions,
     /// A permission allows tags that a Pod of any namespace can give itself.
@@ -70,7 +76,7 @@ impl WarningKind {
     pub fn is_in_body(&self) -> bool {
         use WarningKind::{
             Deprecated, FrozenZones, IgnoredByZones, IgnoredField, MixedPermissions,
-            RevocationList, SecretInUse,
+            RevocationList, SecretInUse, UnenforcedDenial,
         };
         matches!(
             self,
@@ -81,6 +87,7 @@ impl WarningKind {
                 | IgnoredByZones
                 | MixedPermissions
                 | SecretInUse
+                | UnenforcedDenial
         )
     }
 
@@ -255,6 +262,26 @@ impl<'a> Subject<'a> {
         ))
     }
 
+    /// The world in which this resource acts. On a global that is the one of its zones, in which the
+    /// global's own resources have other labels or are missing.
+    fn in_zones(&self, world: Cow<'a, World>) -> Cow<'a, World> {
+        if self.cx.settings.mode != Mode::Global {
+            return world;
+        }
+        let Resource { key, spec, .. } = self.resource;
+        let has_local_rivals = || {
+            let mut rivals = world.list_in(key.kind, &key.mesh);
+            key.kind.is_target_ref_policy() && rivals.any(|rival| is_kept_local(rival))
+        };
+        // A reference names the kind of its target, so the other kinds need no work.
+        let kinds = Kind::all().filter(|kind| {
+            let is_named = || spec.text().contains(&format!("\"{kind}\""));
+            kind.descriptor().has(kds::PROVIDED_BY_GLOBAL)
+                && (is_named() || (*kind == key.kind && has_local_rivals()))
+        });
+        Cow::Owned(view::all_zones(&world, key, kinds, &[]))
+    }
+
     /// The spec with defaults. Most kinds have none, and their given spec is parsed already.
     fn spec(&self) -> &'a Value {
         if self.resource.spec == *self.given {
@@ -344,6 +371,16 @@ pub(crate) fn of_frozen_zones(cx: Context<'_>, kind: Kind) -> Vec<Warning> {
 
 pub(crate) fn ignored_by_zones(s: &Subject<'_>) -> Vec<Warning> {
     WarningKind::IgnoredByZones.of(own_fields::warnings(s.world(), &s.resource.key, s.spec()))
+}
+
+pub(crate) fn unenforced_denial(s: &Subject<'_>) -> Vec<Warning> {
+    let is_global = s.cx.settings.mode == Mode::Global;
+    let message = is_global.then(|| kuma::unenforced(s.world(), s.resource));
+    WarningKind::UnenforcedDenial.about(
+        s.resource.mesh(),
+        &[Kind::MeshTrafficPermission],
+        message.flatten(),
+    )
 }
 
 pub(crate) fn mixed_permissions(s: &Subject<'_>) -> Vec<Warning> {
@@ -513,7 +550,7 @@ pub(crate) fn parts_without_effect(s: &Subject<'_>) -> Vec<Warning> {
         return Vec::new();
     }
     WarningKind::NoEffect.of_findings(no_effect::warnings(
-        &s.world_with_gateway(),
+        &s.in_zones(s.world_with_gateway()),
         s.cx.settings.mode,
         s.resource,
     ))
@@ -535,7 +572,7 @@ pub(crate) fn idle_policy(s: &Subject<'_>) -> Vec<Warning> {
         .resource
         .kind()
         .is_target_ref_policy()
-        .then(|| idle(s.world(), s.resource))
+        .then(|| idle(&s.in_zones(Cow::Borrowed(s.world())), s.resource))
         .flatten()
     else {
         return Vec::new();

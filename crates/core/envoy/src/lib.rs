@@ -38,6 +38,7 @@ mod extensions;
 mod first_use;
 mod gateway;
 mod generate;
+pub mod host_names;
 mod ingress;
 mod inspect;
 mod memo;

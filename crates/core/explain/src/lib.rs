@@ -9,6 +9,7 @@ mod affected;
 mod effective;
 mod envoy_names;
 mod gateway;
+mod host_names;
 mod impact;
 pub mod least_privilege;
 mod matchers;
@@ -46,9 +47,10 @@ pub struct Explainer {
     pub settings: Arc<Settings>,
     /// The controllers.
     pub settle: Settle,
-    /// A global has no proxies. It answers for each zone from the resources that the zone has
-    /// synced, and with its own settings.
+    /// A global has no proxies. It answers for each zone from its view of that zone.
     pub is_global: bool,
+    /// On a global, the prefixes of the labels that it does not send to zones.
+    pub skip_prefixes: Vec<String>,
     /// After this time an answer is returned as incomplete.
     pub time_limit: Duration,
     /// What the node knows about proxies and zones. Without it, the stored insights are taken as
@@ -62,6 +64,7 @@ impl Default for Explainer {
             settings: Arc::default(),
             settle: Arc::new(|world, _| world),
             is_global: false,
+            skip_prefixes: Vec::new(),
             time_limit: Duration::from_secs(20),
             visibility: None,
         }

@@ -101,6 +101,7 @@ pub(crate) fn plain(proxy: &Resource, verdict: Verdict, reason: String) -> Permi
         reason,
         candidates: Vec::new(),
         proxies: vec![proxy.name().to_owned()],
+        standby: false,
         end: CallEnd::default(),
     }
 }
@@ -122,7 +123,10 @@ pub(crate) fn explained(
         );
     }
     let policy = responsible(zone, server, inbound, &decision, caller);
-    let reason = match (decision.verdict, &policy) {
+    let reason = match (
+        decision.verdict,
+        policy.as_ref().map(|key| zone.shown_key(key)),
+    ) {
         (Verdict::Allowed, Some(policy)) => {
             format!("{} {} allows the client.", policy.kind, policy.name)
         }

@@ -1,21 +1,21 @@
 //! One zone's resources, and the configuration that its proxies get from them.
 
-use crate::{Explainer, Settle};
+use crate::{Explainer, Settle, host_names};
 use ikada_api_types::batch::ResourceId;
 use ikada_envoy::{
     GenerateError, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
     generate_shared, json, type_urls,
 };
-use ikada_model::{
-    Dataplane, Json, Key, Kind, Labels, Mesh, ProxyId, Resource,
-    kind::kds,
-    labels::{DISPLAY_NAME, ORIGIN},
-};
+use ikada_model::{Dataplane, Key, Kind, Mesh, ProxyId, Resource, labels::ORIGIN};
 use ikada_policy::{
     identity::{Selected, shown_identity},
     reachable::certificate_names,
 };
-use ikada_world::{Command, EntryMeta, Op, World, record::ResourceRecordV1};
+use ikada_world::{Command, EntryMeta, Op, World};
+use ikada_zone_state::{
+    kuma,
+    sync::view::{ZoneView, original_key},
+};
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,10 +29,12 @@ const MAX_READ_BYTES: usize = 4 << 20;
 
 pub(crate) struct Zone {
     pub(crate) world: World,
-    settings: Settings,
+    pub(crate) settings: Settings,
     memo: Memo,
-    /// On a global, the keys of the policies that have another name there than in the zone.
-    stored_keys: BTreeMap<Key, Key>,
+    /// See [`ZoneView::stored_keys`].
+    stored_keys: Arc<BTreeMap<Key, Key>>,
+    /// This control plane is its global, and it runs Kuma.
+    pub(crate) runs_kuma: bool,
 }
 
 impl Explainer {
@@ -67,22 +69,11 @@ impl Explainer {
     }
 
     pub(crate) fn zone(&self, world: &World, name: &str) -> Zone {
-        let settings = Settings {
-            zone: name.to_owned(),
-            ..(*self.settings).clone()
-        };
-        let mut stored_keys = BTreeMap::new();
-        let world = if self.is_global {
-            let all: Vec<_> = world.iter().collect();
-            (self.settle)(as_seen_by(world, &all, name, &mut stored_keys), name)
+        let zone = self.viewed(world, name, world.iter());
+        if self.is_global {
+            zone.settled(&self.settle)
         } else {
-            world.clone()
-        };
-        Zone {
-            world,
-            settings,
-            memo: Memo::default(),
-            stored_keys,
+            zone
         }
     }
 
@@ -94,135 +85,41 @@ impl Explainer {
         name: &str,
         resources: impl Iterator<Item = &'w Arc<Resource>>,
     ) -> Zone {
-        let mut stored_keys = BTreeMap::new();
-        let world = if self.is_global {
-            let some: Vec<_> = resources.map(|resource| (false, resource)).collect();
-            as_seen_by(world, &some, name, &mut stored_keys)
-        } else {
-            world.clone()
-        };
-        Zone {
-            world,
+        let mut zone = self.viewed(world, name, resources.map(|resource| (false, resource)));
+        zone.settings.auto_reachable_services = false;
+        zone
+    }
+
+    /// This zone, or on a global its view of a zone with these of its resources.
+    fn viewed<'w>(
+        &self,
+        world: &World,
+        name: &str,
+        entries: impl Iterator<Item = (bool, &'w Arc<Resource>)>,
+    ) -> Zone {
+        let mut zone = Zone {
+            world: world.clone(),
             settings: Settings {
                 zone: name.to_owned(),
-                auto_reachable_services: false,
                 ..(*self.settings).clone()
             },
             memo: Memo::default(),
-            stored_keys,
-        }
-    }
-}
-
-/// The key that a resource had before its zone synced it. On Kubernetes the name ends with the
-/// namespace.
-fn original_key(resource: &Resource) -> Key {
-    let name = match resource.namespace() {
-        "" => resource.display_name().to_owned(),
-        namespace => format!("{}.{namespace}", resource.display_name()),
-    };
-    Key::new(resource.kind(), resource.mesh(), &name)
-}
-
-/// Whether the global sends a resource to the zones that it is not from.
-fn is_sent(global: &World, resource: &Resource) -> bool {
-    if resource.label(ORIGIN) != Some("zone") {
-        return resource.label("kuma.io/kds-sync") != Some("disabled");
-    }
-    let kind = resource.kind().descriptor();
-    let is_hidden = global
-        .find(Kind::Zone, "", resource.zone())
-        .is_some_and(|zone| zone.spec.value()["enabled"] == false);
-    kind.has(kds::SYNCED_ACROSS_ZONES) && kind.policy.is_none() && !is_hidden
-}
-
-/// What a zone has of the global's resources: its own under their original names, and what the
-/// global sends it. `entries` are some or all of [`World::iter`].
-fn as_seen_by(
-    global: &World,
-    entries: &[(bool, &Arc<Resource>)],
-    zone: &str,
-    stored_keys: &mut BTreeMap<Key, Key>,
-) -> World {
-    let mut world = World::empty().at(global.index(), global.revision(), global.status_revision());
-    let mut restore = |is_status, resource: &Resource, stored: &Key| {
-        let kind = resource.kind();
-        if (kind.descriptor().policy.is_some() || kind == Kind::MeshIdentity)
-            && resource.key != *stored
-        {
-            stored_keys.insert(resource.key.clone(), stored.clone());
-        }
-        // These records were read from a world, so they are valid.
-        let _ = world.restore_resource(&ResourceRecordV1::new(is_status, resource));
-    };
-    let is_own =
-        |resource: &Resource| resource.label(ORIGIN) == Some("zone") && resource.zone() == zone;
-    let own_keys: BTreeSet<Key> = entries
-        .iter()
-        .filter(|(_, resource)| is_own(resource))
-        .map(|(_, resource)| original_key(resource))
-        .collect();
-    for &(is_status, resource) in entries {
-        // An insight or a status has the name of its resource, but may lack its labels.
-        let subject = match resource.kind() {
-            Kind::DataplaneInsight => {
-                global.find(Kind::Dataplane, resource.mesh(), resource.name())
-            }
-            Kind::ZoneIngressInsight => global.find(Kind::ZoneIngress, "", resource.name()),
-            Kind::ZoneEgressInsight => global.find(Kind::ZoneEgress, "", resource.name()),
-            _ => global.get(&resource.key),
+            stored_keys: Arc::default(),
+            runs_kuma: false,
         };
-        let Some(subject) = subject else { continue };
-        if is_own(subject) {
-            let mut own = copy(resource, &original_key(subject).name);
-            if matches!(resource.kind(), Kind::ZoneIngress | Kind::ZoneEgress) {
-                own.spec = without(&own.spec, "zone");
+        if self.is_global {
+            let view = ZoneView::of(world, entries, name, &self.skip_prefixes);
+            let reported = kuma::settings_of(world, name).unwrap_or_default();
+            if let Some(is_on) = reported["experimental"]["autoReachableServices"].as_bool() {
+                zone.settings.auto_reachable_services = is_on;
             }
-            restore(is_status, &own, &resource.key);
-        } else if !is_status && is_sent(global, resource) {
-            // The origin tells a zone's controllers and its order of policies that the resource is
-            // not the zone's.
-            let mut labels = Labels::clone(&resource.labels);
-            labels.insert(ORIGIN.to_owned(), "global".to_owned());
-            labels.insert(DISPLAY_NAME.to_owned(), resource.display_name().to_owned());
-            // In the zone it has a hash in its name, so it can exist beside the zone's resource of
-            // the same name.
-            let suffix = if own_keys.contains(&resource.key) {
-                "-of-global"
-            } else {
-                ""
-            };
-            let mut synced =
-                copy(resource, &format!("{}{suffix}", resource.name())).with_labels(labels);
-            if resource.label(ORIGIN) == Some("zone") {
-                // Each zone gives the services of other zones its own virtual IPs and host names.
-                synced.status = Json::default();
-            }
-            restore(false, &synced, &resource.key);
+            zone.settings.hosts = Arc::new(host_names::placeholders(world));
+            zone.world = view.world;
+            zone.stored_keys = Arc::new(view.stored_keys);
+            zone.runs_kuma = kuma::runs_kuma(world, name);
         }
+        zone
     }
-    world
-}
-
-fn copy(resource: &Resource, name: &str) -> Resource {
-    let mut copy = Resource::new(
-        Key::new(resource.kind(), resource.mesh(), name),
-        resource.spec.clone(),
-    )
-    .with_labels(resource.labels.clone());
-    copy.status = resource.status.clone();
-    copy.creation_time = resource.creation_time;
-    copy.modification_time = resource.modification_time;
-    copy.version = resource.version;
-    copy
-}
-
-fn without(json: &Json, field: &str) -> Json {
-    let mut value = json.parsed();
-    value
-        .as_object_mut()
-        .and_then(|fields| fields.remove(field));
-    Json::from_value(&value)
 }
 
 impl Zone {
@@ -238,6 +135,23 @@ impl Zone {
     /// The key under which this control plane stores a policy or a MeshIdentity of the zone.
     pub(crate) fn stored_key<'a>(&'a self, key: &'a Key) -> &'a Key {
         self.stored_keys.get(key).unwrap_or(key)
+    }
+
+    /// The key by which a text names a resource of the zone: the one that its writer gave it, if
+    /// this control plane knows that.
+    pub(crate) fn shown_key<'a>(&'a self, key: &'a Key) -> &'a Key {
+        match self.world.get(key).and_then(|it| it.label(ORIGIN)) {
+            Some("global") => self.stored_key(key),
+            _ => key,
+        }
+    }
+
+    /// An address of the generated configuration, with the name for which it has a placeholder.
+    pub(crate) fn shown_address(&self, address: &str) -> String {
+        host_names::name_of(&self.settings.hosts, address).map_or_else(
+            || address.to_owned(),
+            |(name, port)| format!("{name}:{port}"),
+        )
     }
 
     /// Adds what the zone's controllers would derive from its resources.
@@ -266,6 +180,7 @@ impl Zone {
             settings: self.settings.clone(),
             memo: Memo::default(),
             stored_keys: self.stored_keys.clone(),
+            runs_kuma: self.runs_kuma,
         }
     }
 
@@ -280,6 +195,7 @@ impl Zone {
             settings,
             memo: Memo::default(),
             stored_keys: self.stored_keys.clone(),
+            runs_kuma: self.runs_kuma,
         })
     }
 

@@ -8,6 +8,7 @@ use ikada_api_types::{
 use ikada_model::{Dataplane, Kind, Mode, Resource, kinds, labels};
 use ikada_policy::{effect::Idle, no_effect};
 use ikada_world::World;
+use ikada_zone_state::kuma;
 use std::{
     collections::HashSet,
     time::{Duration, Instant},
@@ -77,8 +78,25 @@ fn workload(resource: &Resource) -> Option<(&str, &str, String)> {
     ))
 }
 
+/// The denials that zones which run Kuma may ignore. Those of such a zone count too, because it has
+/// no check of its own.
+fn unenforced_denials(world: &World, mode: Mode) -> Vec<Finding> {
+    let permissions = world
+        .list(Kind::MeshTrafficPermission)
+        .filter(|permission| {
+            mode == Mode::Global && permission.label(labels::EFFECT) != Some("shadow")
+        });
+    let fix = "Move those zones to Ikada, or remove the client from the permissions that allow it.";
+    permissions
+        .filter_map(|permission| {
+            let message = kuma::unenforced(world, permission)?;
+            Some(Cause::ProtectionGap.finding(Warning, &permission.key, message, fix))
+        })
+        .collect()
+}
+
 pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
-    let mut all = Vec::new();
+    let mut all = unenforced_denials(world, mode);
     let mut faultless = HashSet::new();
     let start = Instant::now();
     let checked = Kind::all().filter(|kind| {

@@ -24,13 +24,14 @@ The exit code is 0 if the call reaches the service on every port that was asked 
 Examples:
   ikadactl why web backend
   ikadactl why web-1 backend:8080 --method POST --path /orders -H x-canary:true
+  ikadactl why east/web west/backend
   ikadactl why edge-1 web --listener 443 -H host:shop.example --path /cart"
 )]
 pub struct Why {
-    /// Name of a Dataplane, or of a service or workload
+    /// Name of a Dataplane, or of a service or workload. On a global it can be ZONE/NAME
     pub client: String,
-    /// Name of the destination, optionally with one of its ports
-    #[arg(value_name = "SERVICE[:PORT]")]
+    /// Name of the destination, optionally with its zone and one of its ports
+    #[arg(value_name = "[ZONE/]SERVICE[:PORT]")]
     pub service: String,
     /// Mesh of the client
     #[arg(short, long, default_value = "default")]
@@ -56,6 +57,12 @@ pub struct Why {
     pub output: Format,
 }
 
+/// Splits `ZONE/NAME`.
+fn with_zone(name: &str) -> (Option<&str>, &str) {
+    name.split_once('/')
+        .map_or((None, name), |(zone, name)| (Some(zone), name))
+}
+
 /// `ikadactl why`.
 ///
 /// # Errors
@@ -67,15 +74,18 @@ pub async fn run(root: &Root, args: &Why) -> anyhow::Result<ExitCode> {
         .map_or((args.service.as_str(), None), |(service, port)| {
             (service, Some(port))
         });
+    let (service_zone, service) = with_zone(service);
+    let (client_zone, client) = with_zone(&args.client);
     let fixed = [
-        ("client", args.client.as_str()),
+        ("client", client),
         ("service", service),
         ("method", &args.method),
     ];
     let listener = args.listener.map(|port| port.to_string());
     let optional = [
         ("port", port),
-        ("zone", args.zone.as_deref()),
+        ("zone", client_zone.or(args.zone.as_deref())),
+        ("serviceZone", service_zone),
         ("path", args.path.as_deref()),
         ("listener", listener.as_deref()),
     ];
@@ -213,7 +223,9 @@ fn call_text(answer: &Answer, call: &CallPath) -> Result<String, std::fmt::Error
         } else {
             format!("{}: ", decision.proxies.join(", "))
         };
-        let label = if matches!(decision.verdict, Verdict::Allowed | Verdict::Denied) {
+        let label = if decision.standby {
+            "Standby"
+        } else if matches!(decision.verdict, Verdict::Allowed | Verdict::Denied) {
             "Permission"
         } else {
             "Outcome"

@@ -16,12 +16,13 @@ use crate::base::{
     cookies,
     credential::Credential,
     error::ApiError,
-    headers::REVISION,
+    headers::{REVISION, STALE_ZONES},
     interest::{Interest, Watches},
     list::Query,
     observer::RequestObserver,
     origin::{self, OverSocket},
     permission::Permission,
+    stale_zones,
     state::ApiState,
 };
 use axum::{
@@ -240,7 +241,11 @@ async fn serve(mut call: Call, body: Body) -> Result<Response, ApiError> {
         }
     }
     endpoint.permission.require(&call)?;
-    let response = match Interest::of(endpoint.watches, &call.target) {
+    let stale_zones = endpoint
+        .is_about_zones
+        .then(|| stale_zones::header(&call))
+        .flatten();
+    let mut response = match Interest::of(endpoint.watches, &call.target) {
         // It is boxed because its state is large, and every write would carry it around.
         Some(interest) => Box::pin(read(call, interest)).await?,
         None if endpoint.request.is_none() => (endpoint.handler)(call, Bytes::new()).await?,
@@ -258,6 +263,12 @@ async fn serve(mut call: Call, body: Body) -> Result<Response, ApiError> {
                 endpoint.path
             ),
         ));
+    }
+    // A stale zone may also be why something is not found.
+    if let Some(value) = stale_zones
+        && (response.status().is_success() || response.status() == StatusCode::NOT_FOUND)
+    {
+        response.headers_mut().insert(STALE_ZONES, value);
     }
     Ok(response)
 }

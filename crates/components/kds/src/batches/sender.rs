@@ -3,7 +3,8 @@
 use super::buckets;
 use crate::{
     catalog::Snapshot,
-    export::{Entry, FEATURES},
+    entry::Entry,
+    export::FEATURES,
     item::{Item, hash_of, key_size},
     machine::{
         EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents,

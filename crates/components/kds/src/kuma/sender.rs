@@ -7,7 +7,8 @@ use super::{
 };
 use crate::{
     catalog::Snapshot,
-    export::{Entry, FEATURES, HASH_SUFFIX},
+    entry::Entry,
+    export::{FEATURES, HASH_SUFFIX},
     machine::{
         EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents,
         shortened,

@@ -5,12 +5,14 @@
 //! proxies.
 
 use crate::Proxies;
-use ikada_envoy::{Settings, zone_proxy_addresses};
-use ikada_model::{Dataplane, Kind, Resource, kinds::mesh_zone_address::MeshZoneAddress};
+use ikada_envoy::{
+    Settings,
+    host_names::{WITH_ADDRESSES, names},
+};
+use ikada_model::Resource;
 use ikada_world::{ChangeSet, World};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
     sync::Arc,
     time::Duration,
 };
@@ -21,24 +23,6 @@ use tokio_util::sync::CancellationToken;
 const LOOKUP: Duration = Duration::from_secs(5);
 /// The most lookups at a time.
 const PARALLEL: usize = 32;
-const WITH_ADDRESSES: [Kind; 4] = [
-    Kind::Dataplane,
-    Kind::ZoneIngress,
-    Kind::ZoneEgress,
-    Kind::MeshZoneAddress,
-];
-
-/// The names in a proxy's addresses.
-fn names(r: &Resource) -> impl Iterator<Item = &String> {
-    let addresses = r
-        .view::<Dataplane>()
-        .into_iter()
-        .flat_map(|dp| [&dp.networking.address, &dp.networking.advertised_address]);
-    addresses
-        .chain(zone_proxy_addresses(r))
-        .chain(r.view::<MeshZoneAddress>().map(|a| &a.address))
-        .filter(|a| !a.is_empty() && a.parse::<IpAddr>().is_err())
-}
 
 /// Counts the addresses that use each name. It follows the changes, so that one change does not
 /// cost a scan of all Dataplanes.

@@ -641,7 +641,11 @@ impl Sections<'_, '_> {
             Kind::MeshLoadBalancingStrategy => {
                 let locality =
                     |is_aware: bool| json!({"localityAwareness": {"disabled": !is_aware}});
-                let locality = if has_policy {
+                // The Mesh's setting is not for these, whose other zones always come second.
+                let prefers_own_zone = destination.kri.as_ref().is_some_and(|kri| {
+                    matches!(kri.kind, Kind::MeshService | Kind::MeshMultiZoneService)
+                });
+                let locality = if has_policy || prefers_own_zone {
                     Layer::defaults(locality(true))
                 } else {
                     self.mesh_or_default(

@@ -7,6 +7,7 @@ mod guards;
 mod permissions;
 mod probes;
 mod traffic;
+mod zones;
 
 pub(crate) use guards::is_passthrough;
 
@@ -195,7 +196,7 @@ impl Explainer {
             let mut candidates = groups::by_resource(pair, proxies);
             if meshes.is_some() {
                 candidates =
-                    groups::affected(pair, candidates, self.settings.auto_reachable_services);
+                    groups::affected(pair, candidates, pair[1].settings.auto_reachable_services);
             }
             let patched = patched.as_ref().map(|world| zone(world, pair[1].name()));
             for group in candidates
@@ -235,9 +236,12 @@ impl Explainer {
             Detail::Everything => comparison.permissions.finish(),
             Detail::Drains => Default::default(),
         };
+        let of_zones = (self.is_global && detail == Detail::Everything)
+            .then(|| zones::doubts(after, &keys, &zones, !permissions.is_empty()));
         let incomplete = limits
             .into_iter()
             .flatten()
+            .chain(of_zones.into_iter().flatten())
             .chain(unknown)
             .take(MAX_REASONS)
             .collect();

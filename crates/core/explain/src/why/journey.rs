@@ -4,7 +4,7 @@ use super::{
     Inquiry,
     chain::{Passage, ProxiedCall, Stop, Tls, Upstream},
     site::{Configuration, Port, Site},
-    sources,
+    sources, zone_proxies,
 };
 use crate::{
     matchers::string,
@@ -50,8 +50,9 @@ type Endpoint<'a> = (CallEndpoint, &'a Value);
 /// Adds a decision to an equal one, or else to the list.
 pub(super) fn combine(all: &mut Vec<PermissionDecision>, new: PermissionDecision) {
     match all.iter_mut().find(|known| {
-        (known.verdict, &known.reason, &known.policy, &known.end)
-            == (new.verdict, &new.reason, &new.policy, &new.end)
+        known.standby == new.standby
+            && (known.verdict, &known.reason, &known.policy, &known.end)
+                == (new.verdict, &new.reason, &new.policy, &new.end)
     }) {
         Some(known) => {
             known.proxies.extend(new.proxies);
@@ -101,8 +102,8 @@ fn endpoints(assignment: &Value) -> Vec<Endpoint<'_>> {
     all
 }
 
-/// The endpoints that get calls while all are healthy: those of the subset, unless it is empty,
-/// that have the best priority.
+/// The endpoints that can get calls, the preferred ones first: those of the subset, unless it is
+/// empty.
 fn in_use<'a, 'e>(all: &'a [Endpoint<'e>], subset: &Value) -> Vec<&'a Endpoint<'e>> {
     let mut chosen: Vec<&Endpoint<'e>> = all
         .iter()
@@ -111,8 +112,7 @@ fn in_use<'a, 'e>(all: &'a [Endpoint<'e>], subset: &Value) -> Vec<&'a Endpoint<'
     if chosen.is_empty() {
         chosen.extend(all);
     }
-    let best = chosen.iter().map(|(endpoint, _)| endpoint.priority).min();
-    chosen.retain(|(endpoint, _)| Some(endpoint.priority) == best);
+    chosen.sort_by_key(|(endpoint, _)| endpoint.priority);
     chosen
 }
 
@@ -218,6 +218,7 @@ impl Hop<'_> {
                 .borrow_mut()
                 .insert(self.proxy.name().to_owned());
         }
+        let health = health.and_then(|_| self.doubt_about_zone().map_or(Ok(()), Err));
         if let Some(reason) = self
             .site
             .patch_of(self.proxy, self.configuration, &passage.used)
@@ -285,6 +286,7 @@ impl Hop<'_> {
             .read(type_urls::ENDPOINT, &backend.cluster);
         let assignment = separate.as_deref().unwrap_or(&cluster["loadAssignment"]);
         let all = endpoints(assignment);
+        let zone = &self.site.zone;
         let listed = all.iter().take(MAX_LISTED).map(|(endpoint, _)| {
             let port = self
                 .site
@@ -292,7 +294,8 @@ impl Hop<'_> {
                 .get(&endpoint.address)
                 .filter(|_| separate.is_some());
             CallEndpoint {
-                proxy: port.map(|port| ResourceId::from(&port.proxy.key)),
+                address: zone.shown_address(&endpoint.address),
+                proxy: port.map(|port| ResourceId::from(zone.shown_key(&port.proxy.key))),
                 ..endpoint.clone()
             }
         });
@@ -329,15 +332,18 @@ impl Hop<'_> {
                 self.stopped(Stop::too_large(), received, passage),
             );
         } else if all.is_empty() {
-            combine(
-                decisions,
-                fails(503, "The destination has no healthy endpoint"),
-            );
+            let missing = zone_proxies::missing(self, &backend.cluster);
+            let reason = missing
+                .as_deref()
+                .unwrap_or("The destination has no healthy endpoint");
+            combine(decisions, fails(503, reason));
         } else if separate.is_none() {
             combine(decisions, self.delivered(received, passage, &sent));
         } else {
             let identities = self.site.zone.identities(self.proxy);
-            for (endpoint, metadata) in in_use(&all, &subset) {
+            let chosen = in_use(&all, &subset);
+            let best = chosen.first().map(|(endpoint, _)| endpoint.priority);
+            for (endpoint, metadata) in chosen {
                 if self.inquiry.is_late() {
                     combine(
                         decisions,
@@ -364,9 +370,10 @@ impl Hop<'_> {
                     tls: own.or_else(|| sent.tls.clone()),
                     ..sent.clone()
                 };
-                self.connect(endpoint, &proxied)
-                    .into_iter()
-                    .for_each(|decision| combine(decisions, decision));
+                for mut decision in self.connect(endpoint, &proxied) {
+                    decision.standby |= Some(endpoint.priority) != best;
+                    combine(decisions, decision);
+                }
             }
         }
         backend

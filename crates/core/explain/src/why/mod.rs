@@ -5,11 +5,13 @@
 //! oracle in `tests/explain/oracle` compares the answers with real Envoys.
 
 mod chain;
+mod doubts;
 mod journey;
 pub(crate) mod opa;
 mod search;
 mod site;
 mod sources;
+mod zone_proxies;
 
 use crate::{
     Explainer, Request,
@@ -197,7 +199,7 @@ impl Explainer {
         question: &Question,
     ) -> Result<Why, WhyError> {
         let inquiry = self.inquiry(world);
-        let site = Site::new(Rc::clone(zone), &question.mesh, self.settings.clone());
+        let site = Site::new(Rc::clone(zone), &question.mesh);
         inquiry.sites.borrow_mut().insert(
             (zone.name().to_owned(), question.mesh.clone()),
             Rc::new(site),
@@ -317,7 +319,6 @@ impl Inquiry<'_> {
             Rc::new(Site::new(
                 Rc::new(self.explainer.zone(self.world, zone)),
                 mesh,
-                self.explainer.settings.clone(),
             ))
         };
         Rc::clone(
@@ -511,12 +512,16 @@ impl Investigation<'_> {
         let never_connected = inquiry.never_connected.take();
         if matches!(verdict, Verdict::Allowed | Verdict::Depends) {
             reason.extend(note_about(&never_connected));
+            reason.extend(doubts::note_about_names(site, &backends));
         }
         CallPath {
             destination,
             verdict,
             reason,
-            listener: Some(route::address(&listener["address"])),
+            listener: Some(
+                site.zone
+                    .shown_address(&route::address(&listener["address"])),
+            ),
             request: None,
             route,
             policies,
@@ -586,6 +591,8 @@ impl Investigation<'_> {
         }
         let (verdict, reason) = if let Some(doubt) = self.hop.doubt_about_listeners() {
             (Verdict::Unknown, doubt.reason)
+        } else if let Some(doubt) = self.hop.doubt_about_client() {
+            (Verdict::Unknown, doubt)
         } else if let Some(port) = listener {
             (
                 Verdict::Unreachable,
@@ -688,6 +695,32 @@ impl Investigation<'_> {
 /// The verdict of a call that can end in these ways. It is allowed only if each of them is known to
 /// be.
 fn conclusion(decisions: &[PermissionDecision]) -> (Verdict, String) {
+    let (standby, current): (Vec<_>, Vec<_>) = decisions.iter().partition(|way| way.standby);
+    let (verdict, reason) = conclusion_of(&current);
+    let failover = standby
+        .iter()
+        .filter(|way| verdict == Verdict::Allowed && way.verdict != Verdict::Allowed)
+        .min_by_key(|way| way.verdict);
+    match failover {
+        None => (verdict, reason),
+        Some(way) if way.verdict == Verdict::Unknown => (
+            Verdict::Unknown,
+            format!(
+                "The call gets through now, but may not after a failover. {}",
+                way.reason
+            ),
+        ),
+        Some(way) => (
+            Verdict::Depends,
+            format!(
+                "The call gets through now, but fails after a failover. {}",
+                way.reason
+            ),
+        ),
+    }
+}
+
+fn conclusion_of(decisions: &[&PermissionDecision]) -> (Verdict, String) {
     let verdicts: BTreeSet<Verdict> = decisions.iter().map(|decision| decision.verdict).collect();
     let reason_of = |verdict: Verdict| {
         decisions

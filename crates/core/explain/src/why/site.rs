@@ -6,7 +6,7 @@ use crate::{
     route::host_and_port,
     zone::{Zone, listeners, read},
 };
-use ikada_envoy::{GenerateError, Generated, Settings};
+use ikada_envoy::{GenerateError, Generated};
 use ikada_health::{ProxyHealth, Visibility};
 use ikada_model::{Dataplane, JsonExt, Key, Kind, Resource, dataplane::Inbound};
 use ikada_policy::{MatchOptions, Proxy, legacy, match_kind};
@@ -152,7 +152,6 @@ impl Port {
 pub(super) struct Site {
     pub(super) zone: Rc<Zone>,
     pub(super) mesh: String,
-    settings: Arc<Settings>,
     ports: OnceCell<BTreeMap<String, Port>>,
     configurations: RefCell<HashMap<Key, Rc<Configuration>>>,
     /// The same site without its patches, if it has any.
@@ -160,11 +159,10 @@ pub(super) struct Site {
 }
 
 impl Site {
-    pub(super) fn new(zone: Rc<Zone>, mesh: &str, settings: Arc<Settings>) -> Site {
+    pub(super) fn new(zone: Rc<Zone>, mesh: &str) -> Site {
         Site {
             zone,
             mesh: mesh.to_owned(),
-            settings,
             ports: OnceCell::new(),
             configurations: RefCell::default(),
             unpatched: OnceCell::new(),
@@ -173,7 +171,7 @@ impl Site {
 
     /// The same mesh in a variant of the zone.
     pub(super) fn with(&self, zone: Zone) -> Site {
-        Site::new(Rc::new(zone), &self.mesh, self.settings.clone())
+        Site::new(Rc::new(zone), &self.mesh)
     }
 
     pub(super) fn configuration(
@@ -208,7 +206,11 @@ impl Site {
             let mut add = |host: &str, advertised: u64, port: Port| {
                 found.insert(
                     host_and_port(
-                        self.settings.hosts.get(host).map_or(host, String::as_str),
+                        self.zone
+                            .settings
+                            .hosts
+                            .get(host)
+                            .map_or(host, String::as_str),
                         advertised,
                     ),
                     port,

@@ -614,8 +614,8 @@ fn mesh(check: &Check<'_>, before: &World) {
     if has_egress && !had_egress && check.world.list(Kind::ZoneEgress).next().is_none() {
         check.tell(
             "routing.zoneEgress",
-            "no ZoneEgress exists, so calls to ExternalServices and to other zones fail until one \
-             runs",
+            "no ZoneEgress exists, so calls to ExternalServices, and to a kuma.io/service in \
+             another zone, fail until one runs. Calls to MeshServices use no egress",
         );
     }
     let loses_log =

@@ -4,7 +4,7 @@
 use super::{
     Check,
     destinations::{HTTP, port_protocols},
-    no_port, pairs,
+    no_port, pairs, zones,
 };
 use crate::{
     Backend, backend::of_global, find_by_kri, resolve_backend_ref, resolve_port,
@@ -194,6 +194,8 @@ fn backends(check: &Check<'_>, path: &str, refs: &[BackendRef], needs_http: bool
                 ""
             };
             check.warn(&format!("{path}[{i}]"), &format!("{why}{effect}"));
+        } else if let Some(why) = zones::unknown_subset(check, r) {
+            check.warn(&format!("{path}[{i}]"), &why);
         }
     }
 }
@@ -211,12 +213,6 @@ fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), St
         None => return Err(check.why_not_found(kind, target)),
         Some(Backend::Real(kri)) => {
             let found = find_by_kri(world, &kri).or_else(|| of_global(check.all(kind), &kri.name));
-            // The global stores its own services without the label by which zones recognize them.
-            let found = found.or_else(|| {
-                world
-                    .find(kind, policy.mesh(), &kri.name)
-                    .filter(|_| kind != Kind::MeshService)
-            });
             let service = found.ok_or_else(|| check.why_not_found(kind, target))?;
             match resolve_port(service, &kri.section) {
                 Some((_, section)) => port_protocols(service, &section),

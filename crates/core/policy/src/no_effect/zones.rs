@@ -1,12 +1,14 @@
 //! Checks settings that need other zones, and what other zones need.
 
-use super::{Check, destinations::field};
-use crate::{PolicySpec, resolve_target_ref};
+use super::{Check, destinations::field, pairs};
+use crate::{Backend, PolicySpec, resolve_backend_ref, resolve_target_ref, select::tags_match};
 use ikada_model::{
-    Kind, Mode, Resource, TargetRef, TargetRefKind,
+    BackendRef, Kind, Mode, Resource, TargetRef, TargetRefKind,
     kinds::{mesh_multi_zone_service::MeshMultiZoneService, zone_ingress::ZoneIngress},
+    labels::{ORIGIN, POLICY_ROLE},
     mesh::MeshServicesMode,
 };
+use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The warning about a ZoneIngress that other zones cannot dial.
@@ -21,6 +23,59 @@ pub(super) fn ingress(resource: &Resource) -> Option<String> {
         _ => return None,
     };
     Some(format!("networking.advertisedAddress: {why}"))
+}
+
+/// Whether a part of a route has an object with these tags beside the name of the service, or with
+/// all tags.
+fn names_subset(part: &Value, named: &Value, all_tags: &Value) -> bool {
+    match part {
+        Value::Array(items) => items.iter().any(|it| names_subset(it, named, all_tags)),
+        Value::Object(fields) => {
+            part == all_tags
+                || (part["name"] == named["name"] && part["tags"] == named["tags"])
+                || fields.values().any(|it| names_subset(it, named, all_tags))
+        }
+        _ => false,
+    }
+}
+
+/// The warning about a zone's route to a subset that has instances in another zone. The ingress there
+/// knows only the subsets that its own zone's routes name.
+pub(super) fn unknown_subset(check: &Check<'_>, backend: &BackendRef) -> Option<String> {
+    let route = check.resource;
+    let target = &backend.target_ref;
+    let stays_in_zone =
+        route.label(ORIGIN) == Some("zone") && route.label(POLICY_ROLE) != Some("producer");
+    if !stays_in_zone || target.tags.is_empty() || backend.weight() == 0 {
+        return None;
+    }
+    let Backend::Legacy(tags) = resolve_backend_ref(check.world, route, backend)? else {
+        return None;
+    };
+    let named = serde_json::json!({"name": target.name, "tags": target.tags});
+    let all_tags = serde_json::json!(tags);
+    let is_known_in = |zone: &str| {
+        let kinds = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute, Kind::TrafficRoute];
+        kinds
+            .into_iter()
+            .flat_map(|kind| check.all(kind))
+            .filter(|other| other.label(ORIGIN) != Some("zone") || other.zone() == zone)
+            .any(|other| names_subset(other.spec.value(), &named, &all_tags))
+    };
+    let ingress = check
+        .bounded(check.world.list(Kind::ZoneIngress))
+        .filter_map(|r| r.view::<ZoneIngress>())
+        .filter(|ingress| ingress.is_remote(route.zone()))
+        .find(|ingress| {
+            let mut offers = ingress.offers(check.mesh_name, &target.name);
+            offers.any(|offer| tags_match(&tags, &offer.tags)) && !is_known_in(&ingress.zone)
+        })?;
+    Some(format!(
+        "calls to the instances in zone {:?} fail, unless a route there names the subset {} too. \
+         Write this route on the global",
+        ingress.zone,
+        pairs(&target.tags)
+    ))
 }
 
 /// Checks the `crossZone` settings of a MeshLoadBalancingStrategy.

@@ -11,7 +11,11 @@ use ikada_cli::{ServerTrust, http_client};
 use ikada_model::{Kind, Scope, escape::escape};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
-use std::time::Duration;
+use std::{
+    collections::BTreeSet,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Largest answer that is read, in bytes.
@@ -178,6 +182,22 @@ fn hint(reason: &str) -> &'static str {
     ""
 }
 
+/// Prints each zone that a global's answer names as stale, once in a run. It happens here so that no
+/// command can leave it out.
+fn warn_of_stale_zones(response: &reqwest::Response) {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let header = response.headers().get("ikada-stale-zones");
+    let Some(messages) = header.and_then(|value| value.to_str().ok()) else {
+        return;
+    };
+    let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
+    for message in messages.split("; ") {
+        if printed.insert(message.to_owned()) {
+            super::output::warn(message);
+        }
+    }
+}
+
 impl Client {
     /// Connects to the control plane that flags and configuration name.
     ///
@@ -290,6 +310,7 @@ impl Client {
         })?;
         let response = response.map_err(|e| self.unreachable(e))?;
         if response.status().is_success() {
+            warn_of_stale_zones(&response);
             return Ok(response);
         }
         self.answer(response).await?.ok()?;
@@ -324,6 +345,7 @@ impl Client {
     /// # Errors
     /// It breaks off, or is too long.
     pub async fn answer(&self, mut response: reqwest::Response) -> anyhow::Result<Answer> {
+        warn_of_stale_zones(&response);
         let status = response.status();
         let lasting_warnings = response
             .headers()

@@ -133,6 +133,8 @@ pub struct Endpoint {
     pub dials_out: bool,
     /// Whether it changes nothing, so that it ends when its client leaves.
     pub(crate) only_reads: bool,
+    /// Whether a global answers it from what zones have synced.
+    pub(crate) is_about_zones: bool,
     pub(crate) pattern: Pattern,
     pub(crate) serves: fn(Kind) -> bool,
     pub(crate) fixed_kind: Option<Kind>,
@@ -169,6 +171,7 @@ impl Endpoint {
             response,
             error_title: title::GET,
             dials_out: false,
+            is_about_zones: false,
             fixed_kind: pattern.literal_kind(),
             pattern,
             serves: |_| true,
@@ -403,6 +406,14 @@ impl Endpoint {
     pub(crate) fn dialing_out(self) -> Self {
         Endpoint {
             dials_out: true,
+            ..self
+        }
+    }
+    /// Marks an endpoint that a global answers from what zones have synced. Its answers name the
+    /// zones whose state is stale.
+    pub(crate) fn about_zones(self) -> Self {
+        Endpoint {
+            is_about_zones: true,
             ..self
         }
     }

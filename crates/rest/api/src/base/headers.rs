@@ -10,6 +10,9 @@ pub const WARNING: HeaderName = HeaderName::from_static("ikada-warning");
 /// Header with the number of warnings at the start of [`WARNING`] that hold for good. A later write
 /// may resolve the others.
 pub const LASTING_WARNINGS: HeaderName = HeaderName::from_static("ikada-lasting-warnings");
+/// Header of a global's answer that names the zones whose state is stale or missing, in the form of
+/// [`WARNING`].
+pub const STALE_ZONES: HeaderName = HeaderName::from_static("ikada-stale-zones");
 /// Header of a write that may be repeated: the same key on the same request has the effect of once.
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 

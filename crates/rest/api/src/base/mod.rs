@@ -33,6 +33,7 @@ pub mod proxy_stats;
 pub mod rbac;
 pub mod reply;
 pub mod require;
+pub mod stale_zones;
 pub mod state;
 pub mod turns;
 pub mod write_examiner;

@@ -24,11 +24,12 @@ pub struct Area {
 
 static TABLE: LazyLock<Vec<Area>> = LazyLock::new(|| {
     let area = |name, rows| Area { name, rows };
+    let about_zones = |rows: Vec<Endpoint>| rows.into_iter().map(Endpoint::about_zones).collect();
     vec![
         area("Resources", resources::rows()),
         area("History", history::rows()),
-        area("Inspection", inspection::rows()),
-        area("Explanation", explain::rows()),
+        area("Inspection", about_zones(inspection::rows())),
+        area("Explanation", about_zones(explain::rows())),
         area("System", system::rows()),
         area("Access", auth::rows()),
         area("Tokens", tokens::rows()),

@@ -27,6 +27,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
             Permission::All(explain::permission),
             health::of_mesh,
         )
+        .about_zones()
         .doc(
             "getMeshHealth",
             "Gets the health of a mesh's services, and its proxies that are not healthy. It works \
@@ -37,6 +38,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
             Permission::All(explain::permission),
             health::of_policies,
         )
+        .about_zones()
         .query(&[
             Param::text(
                 "type",
@@ -54,6 +56,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
             Permission::Do(Action::Inspect { mesh: None }),
             health::of_zone_proxies,
         )
+        .about_zones()
         .doc(
             "getZoneProxyHealth",
             "Lists the zone ingresses and egresses that are not healthy. It works without a \

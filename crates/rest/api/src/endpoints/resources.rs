@@ -170,10 +170,12 @@ fn overview_list(path: &'static str) -> Endpoint {
     ))
     .query(SEARCH)
     .query(PROXY_FILTERS)
+    .about_zones()
 }
 
 fn overview(path: &'static str) -> Endpoint {
     Endpoint::view(path, Permission::Get, Watches::Overviews, read::overview)
+        .about_zones()
         .cost(Cost::Small)
         .before_waiting(read::check_one)
 }

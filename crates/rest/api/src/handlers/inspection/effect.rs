@@ -7,7 +7,7 @@
 use crate::{
     base::{
         admission::shown_to, call::Call, error::ApiError, fair_queue::FairQueue, reply::Json,
-        require::require_mesh,
+        require::require_mesh, stale_zones::with_stale_zones,
     },
     handlers::inspection::{gaps, inspect::find},
 };
@@ -16,6 +16,7 @@ use ikada_api_types::{
     batch::ResourceId,
     inspection::{Effect, IneffectivePolicies, IneffectivePolicy, ResourceMeta},
     protection::{GapCause, Protection},
+    zone::AboutZones,
 };
 use ikada_explain::protects;
 use ikada_model::{Kind, Labels, Resource};
@@ -35,18 +36,18 @@ pub fn is_checked(kind: Kind) -> bool {
 }
 
 /// The verdict on the whole resource, with `warnings` about its parts if there are any.
-pub fn of_policy(call: &Call, world: &World) -> Result<Json<Effect>, ApiError> {
+pub fn of_policy(call: &Call, world: &World) -> Result<Json<AboutZones<Effect>>, ApiError> {
     let resource = find(call, world)?;
     let mut effect = effect(call, world, resource);
     if protects(resource.kind()) {
         let protection = gaps::of_mesh(&call.state, world, resource.mesh(), resource.version);
         add_gaps(call, &mut effect, resource, &protection);
     }
-    Ok(Json(effect))
+    Ok(with_stale_zones(call, effect))
 }
 
 /// `GET /meshes/{mesh}/_effects`
-pub async fn of_mesh(call: Call) -> Result<Json<IneffectivePolicies>, ApiError> {
+pub async fn of_mesh(call: Call) -> Result<Json<AboutZones<IneffectivePolicies>>, ApiError> {
     let world = call.world();
     require_mesh(&world, Kind::Dataplane, call.target.mesh())?;
     let wanted = call.query.get("type").filter(|name| !name.is_empty());
@@ -62,10 +63,9 @@ pub async fn of_mesh(call: Call) -> Result<Json<IneffectivePolicies>, ApiError> 
     }
     LISTING
         .run(call.caller.holder(), move |_| {
-            ineffective(&call, &world, kinds)
+            with_stale_zones(&call, ineffective(&call, &world, kinds))
         })
         .await
-        .map(Json)
 }
 
 fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectivePolicies {

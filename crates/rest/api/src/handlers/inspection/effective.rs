@@ -10,7 +10,10 @@ use crate::{
     handlers::inspection::{explain::compute, inspect::find, rules::proxy_of},
 };
 use http::StatusCode;
-use ikada_api_types::effective::{EffectiveConfig, GatewayRoutes, ProxyPorts};
+use ikada_api_types::{
+    effective::{EffectiveConfig, GatewayRoutes, ProxyPorts},
+    zone::AboutZones,
+};
 use ikada_explain::EffectiveError;
 use ikada_world::World;
 
@@ -24,17 +27,17 @@ fn error(e: EffectiveError) -> ApiError {
 }
 
 /// `GET …/dataplanes/{name}/_ports`
-pub async fn ports(call: Call) -> Result<Json<ProxyPorts>, ApiError> {
+pub async fn ports(call: Call) -> Result<Json<AboutZones<ProxyPorts>>, ApiError> {
     let world = call.world();
     let proxy = find(&call, &world)?.clone();
-    compute(call, move |_, explainer| explainer.ports(&world, &proxy))
-        .await?
-        .map(Json)
-        .map_err(error)
+    compute(call, move |_, explainer| {
+        explainer.ports(&world, &proxy).map_err(error)
+    })
+    .await
 }
 
 /// `GET …/dataplanes/{name}/_effective`
-pub async fn configuration(call: Call) -> Result<Json<EffectiveConfig>, ApiError> {
+pub async fn configuration(call: Call) -> Result<Json<AboutZones<EffectiveConfig>>, ApiError> {
     let world = call.world();
     let port = call
         .query
@@ -43,11 +46,11 @@ pub async fn configuration(call: Call) -> Result<Json<EffectiveConfig>, ApiError
         .map(str::to_owned);
     let proxy = find(&call, &world)?.clone();
     compute(call, move |_, explainer| {
-        explainer.effective(&world, &proxy, port.as_deref())
+        explainer
+            .effective(&world, &proxy, port.as_deref())
+            .map_err(error)
     })
-    .await?
-    .map(Json)
-    .map_err(error)
+    .await
 }
 
 /// `GET …/meshgateways/{name}/_routes`

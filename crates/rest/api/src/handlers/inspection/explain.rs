@@ -9,6 +9,7 @@ use crate::{
         path::Target,
         reply::{Json, RequestBody, Unparsed},
         require::require_mesh,
+        stale_zones::with_stale_zones,
         state::ApiState,
         write_examiner,
     },
@@ -18,6 +19,7 @@ use crate::{
             batch::{self, Checked},
             protection, rollback,
         },
+        zone::recovery::skip_prefixes,
     },
 };
 use http::StatusCode;
@@ -25,6 +27,7 @@ use ikada_api_types::{
     batch::{BatchItem, ItemOutcome},
     explain::{Impact, PermissionsOutcome, Preview, PreviewRequest, PreviewedResource, Why},
     reachable::{ReachableProposals, ReachableRequest},
+    zone::AboutZones,
 };
 use ikada_explain::{Explainer, Question, Request, Scope, WhyError};
 use ikada_model::{Key, Kind, Mode, rest};
@@ -47,23 +50,24 @@ pub(crate) fn explainer(state: &ApiState) -> Explainer {
         settings: state.inspector.settings(),
         settle: state.settle.clone(),
         is_global,
+        skip_prefixes: skip_prefixes(state),
         ..Explainer::default()
     }
 }
 
-/// Computes an answer away from the threads that serve requests.
+/// Computes an answer away from the threads that serve requests, and adds the zones for which it may
+/// be wrong.
 pub(crate) async fn compute<T: Send + 'static>(
     call: Call,
-    answer: impl FnOnce(&Call, &Explainer) -> T + Send + 'static,
-) -> Result<T, ApiError> {
-    QUEUE
-        .run(call.caller.holder(), move |_| {
-            answer(&call, &explainer(&call.state))
-        })
-        .await
+    answer: impl FnOnce(&Call, &Explainer) -> Result<T, ApiError> + Send + 'static,
+) -> Result<Json<AboutZones<T>>, ApiError> {
+    let work = QUEUE.run(call.caller.holder(), move |_| {
+        answer(&call, &explainer(&call.state)).map(|answer| with_stale_zones(&call, answer))
+    });
+    work.await?
 }
 
-/// The same for a handler that still needs its call afterwards.
+/// Runs a step of an answer in the same queue.
 pub(crate) async fn queued<T: Send + 'static>(
     call: &Call,
     work: impl FnOnce(&Explainer) -> T + Send + 'static,
@@ -78,7 +82,7 @@ pub(crate) async fn queued<T: Send + 'static>(
 pub async fn preview(
     mut call: Call,
     body: Unparsed<Json<PreviewRequest>>,
-) -> Result<Json<Preview>, ApiError> {
+) -> Result<Json<AboutZones<Preview>>, ApiError> {
     let state = call.state.clone();
     let bytes = body.0.clone();
     let check = Box::pin(async move {
@@ -108,18 +112,21 @@ pub async fn preview(
         .work(&bytes, check)
         .await
         .map_err(ApiError::busy)??;
-    let answer = QUEUE.run(call.caller.holder(), move |abandoned| Preview {
-        resources: shown_items(&call, [&*before, &after], &asked, result.items)
-            .into_iter()
-            .map(|item| compared(&call, [&*before, &after], item))
-            .collect(),
-        impact: if asked.skip_impact {
-            Impact::default()
-        } else {
-            impact(&call, [&*before, &after], &asked, abandoned)
-        },
+    let answer = QUEUE.run(call.caller.holder(), move |abandoned| {
+        let preview = Preview {
+            resources: shown_items(&call, [&*before, &after], &asked, result.items)
+                .into_iter()
+                .map(|item| compared(&call, [&*before, &after], item))
+                .collect(),
+            impact: if asked.skip_impact {
+                Impact::default()
+            } else {
+                impact(&call, [&*before, &after], &asked, abandoned)
+            },
+        };
+        with_stale_zones(&call, preview)
     });
-    answer.await.map(Json)
+    answer.await
 }
 
 /// The items of a preview, with the warnings about protections that the write would get.
@@ -242,7 +249,7 @@ pub fn permission(target: &Target) -> Vec<Action<'_>> {
 }
 
 /// `GET /meshes/{mesh}/_why`
-pub async fn why(call: Call) -> Result<Json<Why>, ApiError> {
+pub async fn why(call: Call) -> Result<Json<AboutZones<Why>>, ApiError> {
     let world = call.world();
     let question = question(&call)?;
     require_mesh(&world, Kind::Dataplane, &question.mesh)?;
@@ -253,12 +260,8 @@ pub async fn why(call: Call) -> Result<Json<Why>, ApiError> {
             ..explainer.clone()
         }
         .why(&world, &question)
-        .map_err(|e| (e.suggestion(&world), e))
-    };
-    compute(call, move |_, explainer| why(explainer))
-        .await?
-        .map(Json)
-        .map_err(|(suggestion, e)| {
+        .map_err(|e| {
+            let suggestion = e.suggestion(&world);
             let status = if matches!(e, WhyError::Generation(_)) {
                 StatusCode::CONFLICT
             } else {
@@ -270,21 +273,23 @@ pub async fn why(call: Call) -> Result<Json<Why>, ApiError> {
                 format!("{e}{suggestion}"),
             )
         })
+    };
+    compute(call, move |_, explainer| why(explainer)).await
 }
 
 /// `POST /meshes/{mesh}/_reachable`
 pub async fn reachable(
     call: Call,
     Json(request): Json<ReachableRequest>,
-) -> Result<Json<ReachableProposals>, ApiError> {
+) -> Result<Json<AboutZones<ReachableProposals>>, ApiError> {
     let world = call.world();
     let mesh = call.target.mesh().to_owned();
     require_mesh(&world, Kind::Dataplane, &mesh)?;
-    compute(call, move |_, explainer| ReachableProposals {
-        items: explainer.reachable(&world, &mesh, &request.workloads),
+    compute(call, move |_, explainer| {
+        let items = explainer.reachable(&world, &mesh, &request.workloads);
+        Ok(ReachableProposals { items })
     })
     .await
-    .map(Json)
 }
 
 fn question(call: &Call) -> Result<Question, ApiError> {

@@ -7,11 +7,13 @@ use crate::{
         fair_queue::FairQueue,
         reply::Json,
         require::require_mesh,
+        stale_zones::with_stale_zones,
     },
     handlers::inspection::gateway_policies::Gateway,
 };
-use ikada_api_types::health::{
-    HealthState, HealthStatus, MeshHealth, PolicyHealth, ResourceHealth,
+use ikada_api_types::{
+    health::{HealthState, HealthStatus, MeshHealth, PolicyHealth, ResourceHealth},
+    zone::AboutZones,
 };
 use ikada_health::{Survey, policy::Rollout};
 use ikada_model::{Dataplane, Key, Kind, Resource};
@@ -45,21 +47,23 @@ fn item(key: &Key, health: HealthStatus) -> ResourceHealth {
 }
 
 /// `GET /meshes/{mesh}/_health`
-pub async fn of_mesh(call: Call) -> Result<Json<MeshHealth>, ApiError> {
+pub async fn of_mesh(call: Call) -> Result<Json<AboutZones<MeshHealth>>, ApiError> {
     let mesh = call.target.mesh().to_owned();
     require_mesh(&call.world(), Kind::Dataplane, &mesh)?;
     surveyed(call, mesh).await
 }
 
 /// `GET /_zone-proxy-health`
-pub async fn of_zone_proxies(call: Call) -> Result<Json<MeshHealth>, ApiError> {
+pub async fn of_zone_proxies(call: Call) -> Result<Json<AboutZones<MeshHealth>>, ApiError> {
     surveyed(call, String::new()).await
 }
 
-async fn surveyed(call: Call, mesh: String) -> Result<Json<MeshHealth>, ApiError> {
+async fn surveyed(call: Call, mesh: String) -> Result<Json<AboutZones<MeshHealth>>, ApiError> {
     let survey = survey(&call).await?;
     let answer = QUEUE.run(call.caller.holder(), move |_| {
-        let mesh = survey.meshes.get(&mesh)?;
+        let Some(mesh) = survey.meshes.get(&mesh) else {
+            return with_stale_zones(&call, MeshHealth::default());
+        };
         let mut unhealthy = Vec::from_iter(
             mesh.unhealthy
                 .iter()
@@ -71,13 +75,14 @@ async fn surveyed(call: Call, mesh: String) -> Result<Json<MeshHealth>, ApiError
             .take(MAX_PROXIES)
             .map(|(proxy, health)| item(proxy, health.status()))
             .collect();
-        Some(MeshHealth {
+        let health = MeshHealth {
             services: mesh.services.clone(),
             proxies,
             omitted_proxies: unhealthy.len().saturating_sub(MAX_PROXIES),
-        })
+        };
+        with_stale_zones(&call, health)
     });
-    Ok(Json(answer.await?.unwrap_or_default()))
+    answer.await
 }
 
 fn selects(world: &World, older: &OlderPolicies<'_>, policy: &Resource, proxy: &Resource) -> bool {
@@ -95,7 +100,7 @@ fn selects(world: &World, older: &OlderPolicies<'_>, policy: &Resource, proxy: &
 }
 
 /// `GET /meshes/{mesh}/_policy-health`
-pub async fn of_policies(call: Call) -> Result<Json<PolicyHealth>, ApiError> {
+pub async fn of_policies(call: Call) -> Result<Json<AboutZones<PolicyHealth>>, ApiError> {
     require_mesh(&call.world(), Kind::Dataplane, call.target.mesh())?;
     let survey = survey(&call).await?;
     let answer = QUEUE.run(call.caller.holder(), move |abandoned| {
@@ -127,7 +132,7 @@ pub async fn of_policies(call: Call) -> Result<Json<PolicyHealth>, ApiError> {
                 .unwrap_or_else(|| HealthState::Unknown.because("it was not checked in time"));
             items.extend((health.state != HealthState::Healthy).then(|| item(&policy.key, health)));
         }
-        PolicyHealth { items }
+        with_stale_zones(&call, PolicyHealth { items })
     });
-    answer.await.map(Json)
+    answer.await
 }

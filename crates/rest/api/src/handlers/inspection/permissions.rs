@@ -24,6 +24,7 @@ use http::StatusCode;
 use ikada_api_types::{
     batch::{BatchRequest, Precondition, ResourceId, ZoneRolloutState},
     observed_permissions::{CallPermission, PermissionPlan, PermissionStep},
+    zone::AboutZones,
 };
 use ikada_explain::{
     Explainer,
@@ -218,7 +219,7 @@ async fn zone_risks(state: &ApiState, mesh: &str) -> Vec<String> {
 }
 
 /// `GET /meshes/{mesh}/_permissions`
-pub async fn plan(call: Call) -> Result<Json<PermissionPlan>, ApiError> {
+pub async fn plan(call: Call) -> Result<Json<AboutZones<PermissionPlan>>, ApiError> {
     let mut options = options(&call)?;
     let time_limit =
         Duration::from_secs(seconds(&call, "timeLimit", READ_SECONDS)?.clamp(1, MAX_READ_SECONDS));
@@ -265,25 +266,23 @@ pub async fn plan(call: Call) -> Result<Json<PermissionPlan>, ApiError> {
                     ..plan
                 },
             })
+            .map_err(|error| {
+                ApiError::new(
+                    if matches!(error, PlanError::NoMtls) {
+                        StatusCode::CONFLICT
+                    } else {
+                        StatusCode::BAD_REQUEST
+                    },
+                    TITLE,
+                    error.to_string(),
+                )
+            })
     };
-    explain::compute(call, answer)
-        .await?
-        .map(Json)
-        .map_err(|error| {
-            ApiError::new(
-                if matches!(error, PlanError::NoMtls) {
-                    StatusCode::CONFLICT
-                } else {
-                    StatusCode::BAD_REQUEST
-                },
-                TITLE,
-                error.to_string(),
-            )
-        })
+    explain::compute(call, answer).await
 }
 
 /// `GET /meshes/{mesh}/_allow`
-pub async fn allow(call: Call) -> Result<Json<CallPermission>, ApiError> {
+pub async fn allow(call: Call) -> Result<Json<AboutZones<CallPermission>>, ApiError> {
     let required = |name: &str| {
         let value = call
             .query
@@ -330,5 +329,5 @@ pub async fn allow(call: Call) -> Result<Json<CallPermission>, ApiError> {
             }),
         }
     };
-    explain::compute(call, answer).await?.map(Json)
+    explain::compute(call, answer).await
 }

@@ -83,7 +83,7 @@ fn global_id(world: &World) -> &str {
 }
 
 /// Of the labels that this control plane, if it is a global, does not send.
-fn skip_prefixes(state: &ApiState) -> Vec<String> {
+pub(crate) fn skip_prefixes(state: &ApiState) -> Vec<String> {
     let configured =
         state.options.config["multizone"]["global"]["kds"]["labels"]["skipPrefixes"].as_array();
     configured

@@ -1,8 +1,6 @@
 //! A resource on its way.
 
-use crate::rules::Direction;
-pub(crate) use ikada_admission::limits::key_size;
-use ikada_admission::limits::size;
+use super::rules::Direction;
 use ikada_model::{Json, Key, Labels, Resource};
 use sha2::{Digest, Sha256};
 
@@ -44,7 +42,7 @@ fn fingerprint(key: &Key, labels: &Labels, spec: &Json, status: Option<&Json>) -
 }
 
 /// That of the item which a stored copy came from.
-pub(crate) fn fingerprint_of(r: &Resource, direction: Direction) -> u64 {
+pub fn fingerprint_of(r: &Resource, direction: Direction) -> u64 {
     fingerprint(
         &r.key,
         &r.labels,
@@ -53,7 +51,8 @@ pub(crate) fn fingerprint_of(r: &Resource, direction: Direction) -> u64 {
     )
 }
 
-pub(crate) fn size_of(r: &Resource, direction: Direction) -> usize {
+/// The [`size`] of the item which a stored copy came from.
+pub fn size_of(r: &Resource, direction: Direction) -> usize {
     size(
         &r.key,
         &r.labels,
@@ -63,15 +62,18 @@ pub(crate) fn size_of(r: &Resource, direction: Direction) -> usize {
 }
 
 impl Item {
-    pub(crate) fn fingerprint(&self) -> u64 {
+    /// A hash of all its parts.
+    pub fn fingerprint(&self) -> u64 {
         fingerprint(&self.key, &self.labels, &self.spec, self.status.as_ref())
     }
 
-    pub(crate) fn size(&self) -> usize {
+    /// Its [`size`].
+    pub fn size(&self) -> usize {
         size(&self.key, &self.labels, &self.spec, self.status.as_ref())
     }
 
-    pub(crate) fn is_stored_as(&self, r: &Resource) -> bool {
+    /// Whether a stored copy has all its parts.
+    pub fn is_stored_as(&self, r: &Resource) -> bool {
         r.labels == self.labels
             && self.spec == r.spec
             && self
@@ -82,6 +84,21 @@ impl Item {
 }
 
 /// Stands for a key in an offer.
-pub(crate) fn hash_of(key: &Key) -> u64 {
+pub fn hash_of(key: &Key) -> u64 {
     ikada_model::kri::fnv1a64(&[key.kind.name(), "/", &key.mesh, "/", &key.name])
+}
+
+/// What a key is counted as: more than it takes in a command, with its owner and the lengths around
+/// it.
+pub fn key_size(key: &Key) -> usize {
+    key.mesh.len() + key.name.len() + 200
+}
+
+/// What a resource is counted as.
+pub fn size(key: &Key, labels: &Labels, spec: &Json, status: Option<&Json>) -> usize {
+    let labels: usize = labels
+        .iter()
+        .map(|(name, value)| name.len() + value.len() + 16)
+        .sum();
+    key_size(key) + labels + spec.text().len() + status.map_or(0, |s| s.text().len())
 }

@@ -1,5 +1,6 @@
 //! The form in which two control planes compare a spec.
 
+use super::withheld;
 use ikada_model::{JsonExt, Kind, kinds};
 use serde_json::{Map, Value};
 
@@ -83,6 +84,7 @@ pub fn canonical(kind: Kind, spec: &Value) -> Result<Value, SpecError> {
     ) = (kind, canonical.as_object_mut())
     {
         keep_problems(spec, fields);
+        withheld::keep(spec, fields);
     }
     Ok(canonical)
 }

@@ -1,24 +1,24 @@
 //! What becomes of a resource that leaves its cluster, and who gets it.
 
-use crate::{
+use super::{
+    canonical::canonical,
     item::Item,
-    kuma::codec::EncodeError,
-    rules::{Direction, attribute, has_flags, hashed_name, keeps_name, may_cross},
+    rules::{Direction, has_flags, hashed_name},
+    withheld::Withheld,
 };
-use bytes::Bytes;
-use ikada_admission::synced;
+use crate::zones::{keeps_name, may_cross};
 use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource, kind::kds, labels};
 use ikada_pki::token::{KeyScope, public_key_pem};
 use ikada_world::{World, secrets};
 use serde_json::Value;
-use std::sync::OnceLock;
 
-pub(crate) const HASH_SUFFIX: &str = "hash-suffix";
+/// The feature of a receiver that takes names with a hash.
+pub const HASH_SUFFIX: &str = "hash-suffix";
 const MULTI_ZONE_SELECTOR: &str = "hg-mz-selector";
 const PRODUCER_POLICIES: &str = "producer-policy-flow";
 const OPTIONAL_TARGET: &str = "optional-top-level-target-ref";
 /// What a receiver of this version understands.
-pub(crate) const FEATURES: [&str; 5] = [
+pub const FEATURES: [&str; 5] = [
     "zone-token",
     HASH_SUFFIX,
     MULTI_ZONE_SELECTOR,
@@ -28,7 +28,7 @@ pub(crate) const FEATURES: [&str; 5] = [
 
 /// Which zones get a resource.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Audience {
+pub struct Audience {
     /// Where it came from.
     except: Option<String>,
     only: Option<String>,
@@ -36,82 +36,58 @@ pub(crate) struct Audience {
 }
 
 impl Audience {
+    /// Whether a zone with these features gets the resource.
     pub fn includes(&self, zone: &str, features: &[&str]) -> bool {
         self.except.as_deref() != Some(zone)
             && self.only.as_deref().is_none_or(|only| only == zone)
             && self.features.iter().all(|needed| features.contains(needed))
     }
-
-    pub fn is_from_a_zone(&self) -> bool {
-        self.except.is_some()
-    }
 }
 
-/// A resource as all receivers get it.
-pub(crate) struct Entry {
+/// A resource in the form in which it leaves.
+pub struct Exported {
+    /// What the receivers get.
     pub item: Item,
-    /// Of what the receiver stores.
-    pub fingerprint: u64,
-    /// The entry of the log that wrote it.
-    pub version: u64,
+    /// The item's spec as a tree.
+    pub spec: Value,
+    /// Which zones get it from a global.
     pub audience: Audience,
-    /// Encoded when the first receiver of that protocol needs it.
-    pub for_kuma: OnceLock<Result<Bytes, EncodeError>>,
-    pub for_ikada: OnceLock<Bytes>,
 }
 
-impl Entry {
-    /// `spec` is the item's spec as a tree. `from_zone` is the zone that sends it to the global,
-    /// which writes that name into the specs of proxies.
-    pub fn new(
-        item: Item,
-        mut spec: Value,
-        version: u64,
-        audience: Audience,
-        from_zone: Option<&str>,
-    ) -> Entry {
-        let kind = item.key.kind;
-        let is_rewritten = from_zone.is_some_and(|zone| {
-            attribute(kind, &mut spec, zone) || matches!(kind, Kind::ZoneIngress | Kind::ZoneEgress)
-        });
-        let fingerprint = if is_rewritten {
-            Item {
-                spec: Json::from_value(&spec),
-                ..item.clone()
-            }
-            .fingerprint()
-        } else {
-            item.fingerprint()
-        };
-        Entry {
-            item,
-            fingerprint,
-            version,
-            audience,
-            for_kuma: OnceLock::new(),
-            for_ikada: OnceLock::new(),
-        }
-    }
+/// Of the resources that get the same name on the other side, the one with the lowest rank is sent.
+/// No zone takes the place of the global's own, and no label the place of a resource that has this
+/// name.
+pub fn rank(source: &Key, item: &Item, audience: &Audience) -> impl Ord + use<> {
+    let shown = item.labels.get(labels::DISPLAY_NAME);
+    let is_renamed = shown.is_some_and(|shown| **shown != *source.name);
+    let is_from_a_zone = audience.except.is_some();
+    (
+        is_from_a_zone,
+        *source != item.key,
+        is_renamed,
+        source.clone(),
+    )
 }
-
-impl PartialEq for Entry {
-    fn eq(&self, other: &Self) -> bool {
-        self.item == other.item && self.audience == other.audience
-    }
-}
-
-impl Eq for Entry {}
 
 /// Who sends.
-pub(crate) struct Exporter {
+pub struct Exporter {
+    /// Which way it sends.
     pub direction: Direction,
     /// Its name, if it is a zone.
     pub zone: String,
     /// Labels that begin like this stay at home.
     pub skip_prefixes: Vec<String>,
+    /// What a zone keeps to itself. It is empty on a global.
+    pub withheld: Withheld,
 }
 
-pub(crate) fn is_disabled(zone: &Resource) -> bool {
+/// Whether a resource has the label that keeps it in its control plane.
+pub fn is_kept_local(resource: &Resource) -> bool {
+    resource.label(labels::KDS_SYNC) == Some("disabled")
+}
+
+/// Whether a Zone is disabled, so that no other zone gets its resources.
+pub fn is_disabled(zone: &Resource) -> bool {
     zone.spec.value().get("enabled") == Some(&Value::Bool(false))
 }
 
@@ -216,6 +192,16 @@ fn drop_generations(insight: &mut Value) {
 }
 
 impl Exporter {
+    /// The exporter of a global that leaves out the labels with these prefixes.
+    pub fn of_global(skip_prefixes: &[String]) -> Exporter {
+        Exporter {
+            direction: Direction::ToZone,
+            zone: String::new(),
+            skip_prefixes: skip_prefixes.to_vec(),
+            withheld: Withheld::default(),
+        }
+    }
+
     fn labels(&self, world: &World, r: &Resource) -> Labels {
         let mut all = r.labels.clone();
         if let Some(proxy) = subject(world, r) {
@@ -243,21 +229,23 @@ impl Exporter {
     }
 
     /// `None`: it stays here.
-    pub fn entry(&self, world: &World, r: &Resource) -> Option<Entry> {
+    pub fn export(&self, world: &World, r: &Resource) -> Option<Exported> {
         let kind = r.kind();
         let is_zone = self.direction == Direction::ToGlobal;
-        if r.label(labels::KDS_SYNC) == Some("disabled")
+        if !self.direction.carries(kind)
+            || is_kept_local(r)
             || (is_zone
                 && r.label(labels::ORIGIN)
                     .is_some_and(|origin| origin != "zone"))
         {
             return None;
         }
-        let (mut key, spec) = public_half(r)
+        let (mut key, mut spec) = public_half(r)
             .or_else(|| may_cross(&r.key).then(|| (r.key.clone(), r.spec.parsed())))?;
+        self.withheld.note_in(r, &mut spec);
         // What cannot be read goes as it is: the receiver refuses it, says why, and keeps what it
         // has.
-        let mut spec = synced::canonical(kind, &spec).unwrap_or(spec);
+        let mut spec = canonical(kind, &spec).unwrap_or(spec);
         if kind.descriptor().insight {
             drop_generations(&mut spec);
         }
@@ -286,12 +274,10 @@ impl Exporter {
             spec: Json::from_value(&spec),
             status,
         };
-        Some(Entry::new(
+        Some(Exported {
             item,
             spec,
-            r.version,
             audience,
-            is_zone.then_some(self.zone.as_str()),
-        ))
+        })
     }
 }

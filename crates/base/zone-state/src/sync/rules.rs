@@ -1,13 +1,12 @@
 //! What may cross a link, and whose it is.
 
+use crate::{CLUSTER_ID, zones::may_cross};
 use ikada_model::{
     Key, Kind, Labels, Resource,
     kind::{Body, kds},
     kri, labels,
 };
 use ikada_world::{Capabilities, Capability, World};
-use ikada_zone_state::CLUSTER_ID;
-pub(crate) use ikada_zone_state::zones::{keeps_name, may_cross};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -20,7 +19,8 @@ pub enum Direction {
     ToGlobal,
 }
 
-pub(crate) fn has_flags(kind: Kind, flags: u8) -> bool {
+/// Whether a kind has all of these KDS bits.
+pub fn has_flags(kind: Kind, flags: u8) -> bool {
     kind.descriptor().kds & flags == flags
 }
 
@@ -41,24 +41,25 @@ impl Direction {
     }
 
     /// The kinds and fields that go this way and that a receiver lacks.
-    pub(crate) fn missing(self, receiver: &Capabilities) -> impl Iterator<Item = &Capability> {
+    pub fn missing(self, receiver: &Capabilities) -> impl Iterator<Item = &Capability> {
         receiver
             .missing()
             .iter()
             .filter(move |missing| missing.kind().is_some_and(|kind| self.carries(kind)))
     }
 
-    pub(crate) fn kind(self, name: &str) -> Option<Kind> {
+    /// The kind of this name, if it goes this way.
+    pub fn kind(self, name: &str) -> Option<Kind> {
         Kind::by_name(name).filter(|kind| self.carries(*kind))
     }
 
     /// Each zone has a status of its own for what it gets: host names, virtual addresses.
-    pub(crate) fn carries_status(self, kind: Kind) -> bool {
+    pub fn carries_status(self, kind: Kind) -> bool {
         self == Direction::ToGlobal && kind.descriptor().body == Body::SpecStatus
     }
 
     /// The label `kuma.io/origin` of what comes this way.
-    pub(crate) fn origin(self) -> &'static str {
+    pub fn origin(self) -> &'static str {
         match self {
             Direction::ToZone => "global",
             Direction::ToGlobal => "zone",
@@ -66,7 +67,7 @@ impl Direction {
     }
 
     /// Whether a resource of the receiver is the sender's to change.
-    pub(crate) fn owns(self, zone: &str, r: &Resource) -> bool {
+    pub fn owns(self, zone: &str, r: &Resource) -> bool {
         let came = r.label(labels::ORIGIN) == Some(self.origin());
         match self {
             // A zone computes a ServiceInsight of its own.
@@ -81,7 +82,7 @@ impl Direction {
     }
 
     /// All of those of a kind.
-    pub(crate) fn copies<'a>(
+    pub fn copies<'a>(
         self,
         zone: &'a str,
         world: &'a World,
@@ -92,7 +93,7 @@ impl Direction {
 }
 
 /// The name on the other side of a resource with these labels.
-pub(crate) fn hashed_name(key: &Key, all: &Labels) -> String {
+pub fn hashed_name(key: &Key, all: &Labels) -> String {
     let label = |name| all.get(name).map(String::as_str);
     kri::synced_name(
         &key.mesh,
@@ -103,7 +104,7 @@ pub(crate) fn hashed_name(key: &Key, all: &Labels) -> String {
 }
 
 /// The id that all control planes of a deployment share; empty before it is made.
-pub(crate) fn deployment(world: &World) -> String {
+pub fn deployment(world: &World) -> String {
     world
         .find(Kind::Config, "", CLUSTER_ID)
         .and_then(|r| r.spec.value().get("config")?.as_str())
@@ -112,7 +113,7 @@ pub(crate) fn deployment(world: &World) -> String {
 }
 
 /// Writes the zone into a canonical spec wherever it names one. True: it named another.
-pub(crate) fn attribute(kind: Kind, spec: &mut Value, zone: &str) -> bool {
+pub fn attribute(kind: Kind, spec: &mut Value, zone: &str) -> bool {
     let mut other = false;
     let mut set = |named: &mut Value| {
         other |= named.as_str().is_some_and(|name| name != zone);

@@ -1,0 +1,12 @@
+//! The rules of the sync: which resources leave a control plane, in which form, and for whom.
+//!
+//! `ikada-kds` sends by these rules, and [`view`] runs the same code to tell what a zone has. No
+//! other code may decide what is synced.
+
+pub mod adapt;
+pub mod canonical;
+pub mod export;
+pub mod item;
+pub mod rules;
+pub mod view;
+pub mod withheld;

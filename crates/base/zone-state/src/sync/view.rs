@@ -1,0 +1,171 @@
+//! What a zone has, as far as its global can tell.
+//!
+//! The zone's own resources are those that it has synced, under their original names. The others
+//! come from the exporter and the adaptation that the sync itself runs. Whether they have arrived is
+//! a matter of the zone's health.
+
+use super::{
+    adapt::{adapt, capabilities},
+    export::{Exported, Exporter, FEATURES, rank},
+    item::Item,
+    rules::Direction,
+};
+use ikada_model::{Json, Key, Kind, Labels, Resource, labels};
+use ikada_world::{
+    Capabilities, Capability, Command, EntryMeta, Expect, Op, Put, World, record::ResourceRecordV1,
+};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// The resources of one zone, without what its controllers derive and do not sync.
+pub struct ZoneView {
+    /// The resources, with the names and labels that they have in the zone.
+    pub world: World,
+    /// The global's keys of the policies, the MeshIdentities and all that it sends, by their keys in
+    /// the zone.
+    pub stored_keys: BTreeMap<Key, Key>,
+}
+
+/// The key that a resource had before its zone synced it. On Kubernetes the name ends with the
+/// namespace.
+pub fn original_key(resource: &Resource) -> Key {
+    let name = match resource.namespace() {
+        "" => resource.display_name().to_owned(),
+        namespace => format!("{}.{namespace}", resource.display_name()),
+    };
+    Key::new(resource.kind(), resource.mesh(), &name)
+}
+
+/// A resource with other parts, and with the times and the version of the stored one.
+fn copy(stored: &Resource, key: Key, labels: Labels, spec: Json) -> Resource {
+    let mut copy = Resource::new(key, spec).with_labels(labels);
+    copy.creation_time = stored.creation_time;
+    copy.modification_time = stored.modification_time;
+    copy.version = stored.version;
+    copy
+}
+
+fn insert(world: &mut World, is_status: bool, resource: &Resource) {
+    // The parts were read from a world, so the record is valid.
+    let _ = world.restore_resource(&ResourceRecordV1::new(is_status, resource));
+}
+
+/// A resource as the zone has it, if it is that zone's.
+fn own(global: &World, zone: &str, stored: &Resource) -> Option<Resource> {
+    // An insight or a status has the name of its resource, but may lack its labels.
+    let subject = match stored.kind() {
+        Kind::DataplaneInsight => global.find(Kind::Dataplane, stored.mesh(), stored.name()),
+        Kind::ZoneIngressInsight => global.find(Kind::ZoneIngress, "", stored.name()),
+        Kind::ZoneEgressInsight => global.find(Kind::ZoneEgress, "", stored.name()),
+        _ => global.get(&stored.key),
+    };
+    let subject = subject.filter(|subject| Direction::ToGlobal.owns(zone, subject))?;
+    let key = Key {
+        kind: stored.kind(),
+        ..original_key(subject)
+    };
+    let mut spec = stored.spec.clone();
+    // The global has written the zone's name into it.
+    if matches!(key.kind, Kind::ZoneIngress | Kind::ZoneEgress) {
+        let mut fields = spec.parsed();
+        fields.as_object_mut()?.remove("zone");
+        spec = Json::from_value(&fields);
+    }
+    let mut own = copy(stored, key, Labels::clone(&stored.labels), spec);
+    own.status = stored.status.clone();
+    Some(own)
+}
+
+/// What a zone with these capabilities stores for an item.
+fn received(peer: &Capabilities, item: Item) -> Option<Item> {
+    let is_asked_for = peer.has(Capability::Kind(item.key.kind));
+    let replacement = adapt(Direction::ToZone, peer, &item).item;
+    replacement.or(is_asked_for.then_some(item))
+}
+
+impl ZoneView {
+    /// The view that follows from some or all of the global's [`World::iter`]. The global leaves out
+    /// the labels with `skip_prefixes`.
+    pub fn of<'w>(
+        global: &World,
+        entries: impl IntoIterator<Item = (bool, &'w Arc<Resource>)>,
+        zone: &str,
+        skip_prefixes: &[String],
+    ) -> ZoneView {
+        let exporter = Exporter::of_global(skip_prefixes);
+        let mut world =
+            World::empty().at(global.index(), global.revision(), global.status_revision());
+        let mut stored_keys = BTreeMap::new();
+        let mut sent = Vec::new();
+        for (is_status, stored) in entries {
+            if let Some(own) = own(global, zone, stored) {
+                let kind = own.kind();
+                if kind.descriptor().policy.is_some() || kind == Kind::MeshIdentity {
+                    stored_keys.insert(own.key.clone(), stored.key.clone());
+                }
+                insert(&mut world, is_status, &own);
+            } else if !is_status
+                && let Some(Exported { item, audience, .. }) = exporter.export(global, stored)
+            {
+                sent.push((stored, item, audience));
+            }
+        }
+        sent.sort_by_cached_key(|(stored, item, audience)| {
+            (item.key.clone(), rank(&stored.key, item, audience))
+        });
+        sent.dedup_by(|(_, later, _), (_, first, _)| later.key == first.key);
+        let peer = global
+            .find(Kind::ZoneInsight, "", zone)
+            .and_then(|insight| capabilities(insight))
+            .unwrap_or_default();
+        for (stored, item, audience) in sent {
+            // A zone keeps its own resource if the global sends one of that name.
+            if audience.includes(zone, &FEATURES)
+                && let Some(item) = received(&peer, item)
+                && world.get(&item.key).is_none()
+            {
+                stored_keys.insert(item.key.clone(), stored.key.clone());
+                let copy = copy(stored, item.key, item.labels, item.spec);
+                insert(&mut world, false, &copy);
+            }
+        }
+        ZoneView { world, stored_keys }
+    }
+}
+
+/// The resources of all zones together: the global's world, in which its own resources of some kinds
+/// in one mesh have the labels that zones get. Those that it does not send are left out, except for
+/// `subject`. All keep their keys.
+///
+/// Unlike a [`ZoneView`] its cost does not grow with the number of proxies, so a write can use it.
+pub fn all_zones(
+    global: &World,
+    subject: &Key,
+    kinds: impl IntoIterator<Item = Kind>,
+    skip_prefixes: &[String],
+) -> World {
+    let exporter = Exporter::of_global(skip_prefixes);
+    let own = kinds
+        .into_iter()
+        .flat_map(|kind| global.list_in(kind, &subject.mesh))
+        .filter(|stored| stored.label(labels::ORIGIN) != Some("zone") && stored.key != *subject);
+    let op = |stored: &Arc<Resource>| match exporter.export(global, stored) {
+        Some(Exported { item, .. }) => Op::Put(Put {
+            times: Some((stored.creation_time, stored.modification_time)),
+            ..Put::new(stored.key.clone(), item.labels, stored.spec.clone())
+        }),
+        None => Op::Delete {
+            key: stored.key.clone(),
+            expect: Expect::Any,
+        },
+    };
+    let ops: Vec<Op> = own.map(op).collect();
+    if ops.is_empty() {
+        return global.clone();
+    }
+    let entry = EntryMeta {
+        index: global.index() + 1,
+        time: ikada_model::Timestamp::ZERO,
+    };
+    let id = (u128::MAX - u128::from(entry.index)).to_be_bytes();
+    global.apply(entry, &Command { id, ops }).0
+}
