@@ -8,6 +8,7 @@ use crate::{
         assignments::{Made, endpoints},
         external::{self, Caller},
         failover::Paths,
+        kubernetes,
         renewal::renew_connections,
         traits::{Peer, Traits},
     },
@@ -198,6 +199,9 @@ fn in_mesh(
         // Sidecars speak HTTP/2 to each other whatever the application's protocol; TCP traffic does
         // not look at the option.
         item.speak(HttpVersion::Two);
+    }
+    if destination.has_session_affinity() {
+        kubernetes::balance_by_hash(&mut item);
     }
     let paths = traits.paths();
     paths.protect(&mut item);

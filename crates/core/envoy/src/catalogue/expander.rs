@@ -86,6 +86,7 @@ struct Slice {
 struct Target {
     id: String,
     address: SocketAddr,
+    is_alias: bool,
     tags: Arc<Tags>,
 }
 
@@ -184,26 +185,18 @@ impl Expander {
         }
         let taken = self.taken.iter().filter(|taken| taken.ip() == ip);
         let mut used: BTreeSet<u16> = taken.map(SocketAddr::port).collect();
-        // A unified name lacks the address, so only the last address of a service has a listener.
-        let has_unified_naming = self
-            .profile
-            .as_ref()
-            .is_some_and(|own| own.has_unified_naming);
         let mut targets = Vec::new();
         for (id, row) in rows {
-            let outbounds = row.outbounds.iter();
-            let last_ips: BTreeMap<_, _> = outbounds
-                .map(|outbound| (outbound.port, &outbound.ip))
-                .collect();
+            let first_ip = row.outbounds.first().map(|first| &first.ip);
             for outbound in &row.outbounds {
                 if outbound.ip.parse() == Ok(ip)
                     && let Ok(port) = outbound.port.try_into()
                     && used.insert(port)
-                    && (!has_unified_naming || last_ips.get(&outbound.port) == Some(&&outbound.ip))
                 {
                     targets.push(Target {
                         id: id.clone(),
                         address: SocketAddr::new(ip, port),
+                        is_alias: first_ip != Some(&outbound.ip),
                         tags: Arc::new(outbound.tags.clone()),
                     });
                 }
@@ -256,6 +249,7 @@ impl Expander {
                 port: address.port().into(),
                 destination,
                 bind: false,
+                is_alias: target.is_alias,
                 tags: target.tags.clone(),
                 protocol: None,
             };

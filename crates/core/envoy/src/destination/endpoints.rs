@@ -5,6 +5,7 @@ use crate::{
     destination::{
         Destination, Target, cross_mesh,
         gates::{self, Gate},
+        kubernetes,
         resource::{is_called_here, is_remote, members},
     },
     view::MeshView,
@@ -170,8 +171,9 @@ fn add_instances(
         Some(TargetPort::Name(name)) => inbound.name == *name,
         None => inbound.port == 0,
     };
+    let is_of_one_pod = spec.selector.dataplane_ref.is_some();
     for (r, dp, inbound) in inbounds(mesh_view, service, spec) {
-        if leads_here(inbound) && inbound.is_healthy() {
+        if leads_here(inbound) && kubernetes::is_endpoint(service, is_of_one_pod, inbound) {
             push(out, mesh_view, r, dp, inbound, 1);
         }
     }

@@ -7,6 +7,7 @@ pub(crate) mod endpoints;
 pub(crate) mod external;
 pub(crate) mod failover;
 pub(crate) mod gates;
+pub(crate) mod kubernetes;
 pub(crate) mod mesh_gates;
 pub(crate) mod renewal;
 pub(crate) mod resource;

@@ -1,7 +1,7 @@
 //! Which endpoints of a destination a client prefers for where they are.
 
 use crate::{
-    destination::{Destination, gates},
+    destination::{Destination, gates, kubernetes::Nearby},
     view::{MeshView, ProxyView},
     wire::{proto::u32v, resources::MAX_PRIORITY},
 };
@@ -30,7 +30,7 @@ use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const TAGS: &str = "envoy.lb";
-const LABELS: &str = "io.kuma.labels";
+pub(super) const LABELS: &str = "io.kuma.labels";
 /// Percent: the next priority takes over some traffic when fewer than half of the endpoints are
 /// healthy.
 const OVERPROVISIONING: u32 = 200;
@@ -45,6 +45,7 @@ pub(crate) struct Spread {
     groups: Option<Groups>,
     /// The egress chooses among other zones.
     by_egress: bool,
+    nearby: Option<Nearby>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -147,6 +148,17 @@ impl Spread {
             everywhere: conf.disabled == Some(true),
             groups,
             by_egress: false,
+            nearby: None,
+        }
+    }
+
+    /// The same among the Pods that a Service chooses. The `affinityTags` of a strategy replace a
+    /// mere preference.
+    pub(crate) fn among(self, nearby: Option<Nearby>) -> Spread {
+        let has_affinity = self.groups.as_ref().is_some_and(|it| !it.keys.is_empty());
+        Spread {
+            nearby: nearby.filter(|nearby| nearby.is_required || !has_affinity),
+            ..self
         }
     }
 
@@ -160,6 +172,9 @@ impl Spread {
 
     /// Groups the endpoints.
     pub(crate) fn arrange(&self, mut assignment: ClusterLoadAssignment) -> ClusterLoadAssignment {
+        if let Some(nearby) = &self.nearby {
+            nearby.narrow(&mut assignment);
+        }
         for locality in &mut assignment.endpoints {
             if locality
                 .locality
@@ -455,6 +470,7 @@ mod tests {
             zone: text("east"),
             everywhere: false,
             by_egress: false,
+            nearby: None,
             groups: Some(groups),
         };
         let row =
@@ -477,6 +493,7 @@ mod tests {
                 zone: "east".to_owned(),
                 everywhere,
                 by_egress: false,
+                nearby: None,
                 groups: None,
             };
             arranged(&spread)

@@ -24,6 +24,9 @@ pub(crate) struct Outbound {
     pub(crate) destination: Arc<Destination>,
     /// The listener binds; otherwise redirected traffic is handed to it.
     pub(crate) bind: bool,
+    /// Its destination has an earlier address, as a dual-stack Service does. A unified name lacks
+    /// the address, so only the listener of the first one can have it.
+    pub(crate) is_alias: bool,
     /// Tags that the outbound was given, for legacy ones.
     pub(crate) tags: Arc<Tags>,
     /// By what the protocol was found, for legacy ones; to be noted.
@@ -46,12 +49,12 @@ impl Outbound {
     }
 
     /// All that its resources are made from.
-    fn identity(&self) -> (&str, u32, *const Destination, bool, &Arc<Tags>) {
+    fn identity(&self) -> (&str, u32, *const Destination, [bool; 2], &Arc<Tags>) {
         (
             &self.address,
             self.port,
             Arc::as_ptr(&self.destination),
-            self.bind,
+            [self.bind, self.is_alias],
             &self.tags,
         )
     }
@@ -82,10 +85,11 @@ pub(crate) fn listener(mesh_view: &MeshView<'_>, outbound: &Outbound) -> Listene
             tags_metadata(&tags)
         }
     };
+    let named_by = kri.filter(|_| !outbound.is_alias);
     Listener {
         name: mesh_view
             .naming
-            .outbound_listener(&outbound.address, outbound.port, kri),
+            .outbound_listener(&outbound.address, outbound.port, named_by),
         stat_prefix: kri
             .filter(|_| mesh_view.naming.unified)
             .map(Kri::to_string)

@@ -402,7 +402,7 @@ pub(crate) fn virtual_outbounds(
     // lead to a legacy service. The first one wins.
     let mut used = HashSet::new();
     let mut add = |ip: IpAddr,
-                   address: &str,
+                   (address, is_alias): (&str, bool),
                    port: u32,
                    (destination, protocol): (Arc<Destination>, _),
                    tags: Arc<Tags>,
@@ -422,6 +422,7 @@ pub(crate) fn virtual_outbounds(
                 port,
                 destination,
                 bind: binds,
+                is_alias,
                 tags,
                 protocol,
             });
@@ -444,6 +445,7 @@ pub(crate) fn virtual_outbounds(
         if binds && service.resource.is_derived_from_kubernetes() {
             continue;
         }
+        let first_ip = service.ports.first().map(|(ip, ..)| ip);
         for (ip, address, port, destination) in &service.ports {
             budget::steps(
                 reach
@@ -459,7 +461,7 @@ pub(crate) fn virtual_outbounds(
             }
             add(
                 *ip,
-                address,
+                (address, first_ip != Some(ip)),
                 *port,
                 (destination.clone(), None),
                 no_tags.clone(),
@@ -494,7 +496,7 @@ pub(crate) fn virtual_outbounds(
             {
                 add(
                     address.ip,
-                    &address.ip.to_string(),
+                    (&address.ip.to_string(), false),
                     *port,
                     Destination::legacy_traced(mesh_view, tags.clone()),
                     tags.clone(),

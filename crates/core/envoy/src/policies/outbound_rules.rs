@@ -4,6 +4,7 @@ use crate::{
     destination::{
         Destination,
         external::Caller,
+        kubernetes::{self, Nearby},
         spread::{self, Spread},
     },
     memo::{ByPtr, Memo, Remembered},
@@ -253,7 +254,9 @@ impl OutboundPolicies {
         let traces = matched.of(Kind::MeshTrace);
         let reports = !logs.to.is_empty() || traces.single.is_some();
         let reporter = reports.then(|| Arc::new(Reporter::new(proxy, logs, traces)));
-        let whereabouts = spread::whereabouts(proxy, matched.of(Kind::MeshLoadBalancingStrategy));
+        let strategies = matched.of(Kind::MeshLoadBalancingStrategy);
+        let mut whereabouts = spread::whereabouts(proxy, strategies);
+        whereabouts.extend(kubernetes::whereabouts(proxy));
         let tls = Arc::new(tls::limits(matched.of(Kind::MeshTLS)));
         OutboundPolicies {
             client: Client {
@@ -343,9 +346,25 @@ impl OutboundPolicies {
                 .parts(mesh_view.memo)
         })
     }
-    /// How the proxy groups the endpoints of a destination; `None` where no policy says anything
-    /// about it.
+    /// How the proxy groups the endpoints of a destination; `None` where neither a policy nor its
+    /// Service says anything about it.
     pub(crate) fn spread(
+        &self,
+        mesh_view: &MeshView<'_>,
+        destination: &Arc<Destination>,
+    ) -> Option<Spread> {
+        let whereabouts = &self.client.whereabouts;
+        let nearby = Nearby::of(destination, whereabouts);
+        let spread = self
+            .spread_of_strategy(mesh_view, destination)
+            .or_else(|| {
+                nearby
+                    .as_ref()
+                    .map(|_| Spread::of(mesh_view, whereabouts, None))
+            })?;
+        Some(spread.among(nearby))
+    }
+    fn spread_of_strategy(
         &self,
         mesh_view: &MeshView<'_>,
         destination: &Arc<Destination>,

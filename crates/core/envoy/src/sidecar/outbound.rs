@@ -3,7 +3,7 @@
 use crate::{
     clusters,
     context::{Generated, type_urls},
-    destination::{Destination, assignments::Made},
+    destination::{Destination, assignments::Made, kubernetes},
     memo::{ByPtr, Overrun, Remembered, measure, weight},
     parts::{
         http10,
@@ -44,6 +44,7 @@ pub(crate) struct EncodedOutboundKey {
     address: String,
     port: u32,
     bind: bool,
+    is_alias: bool,
     tags: Arc<Tags>,
 }
 
@@ -184,6 +185,7 @@ fn ready(
         address: outbound.address.clone(),
         port: outbound.port,
         bind: outbound.bind,
+        is_alias: outbound.is_alias,
         tags: outbound.tags.clone(),
     };
     if let Some((known, trace)) = mesh_view.memo.get(mesh_view.tick, &key) {
@@ -280,6 +282,9 @@ fn make_way(
         );
         if said.client.resilience.skips_instances {
             resilience::retry_elsewhere(&mut chain);
+        }
+        if needed.iter().any(|backend| backend.has_session_affinity()) {
+            kubernetes::hash_client_address(&mut chain);
         }
         if !sender.is_empty() {
             let header = headers::option(SENDER, sender, Default::default());

@@ -380,6 +380,7 @@ fn resolve(mesh_view: &MeshView<'_>, o: &dataplane::Outbound) -> Result<Option<O
         port: o.port,
         destination,
         bind: true,
+        is_alias: false,
         tags: o.tags.clone(),
         protocol,
     }))

@@ -3,6 +3,7 @@
 
 mod cases;
 mod changes;
+mod kubernetes;
 mod sidecar;
 
 use crate::{
