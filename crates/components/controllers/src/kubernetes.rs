@@ -48,29 +48,37 @@ pub fn selecting(world: &World, dataplane: &Resource) -> Vec<String> {
         .collect()
 }
 
-/// The address and the port by which the cluster's DNS leads to an inbound of a Pod, and the tags
-/// of the instances behind them.
-pub fn cluster_address(pod: &Resource, inbound: &Inbound) -> Option<(IpAddr, u32, Tags)> {
+/// The addresses and ports by which the cluster's DNS leads to an inbound of a Pod, each with the
+/// tags of the instances behind it.
+pub fn cluster_addresses(pod: &Resource, inbound: &Inbound) -> Option<Vec<(IpAddr, u32, Tags)>> {
     pod.kubernetes_uid()?;
-    let cluster_ip = pod.label(&format!(
+    let cluster_ips = pod.label(&format!(
         "{}{}",
         labels::CLUSTER_IP_PREFIX,
         inbound.tags.get(labels::SERVICE_NAME)?
     ))?;
-    let port = inbound.tags.get(labels::SERVICE_PORT)?.parse().ok()?;
-    let (address, keys) = match cluster_ip {
-        "None" => (
-            pod.view::<Dataplane>()?.networking.address.clone(),
-            &[labels::TAG_SERVICE, labels::TAG_INSTANCE][..],
-        ),
-        ip => (ip.replace('-', ":"), &[labels::TAG_SERVICE][..]),
+    let service_port = inbound.tags.get(labels::SERVICE_PORT)?.parse().ok()?;
+    let tags = |keys: &[&str]| {
+        let mut tags = inbound.tags.clone();
+        tags.retain(|key, _| keys.contains(&key.as_str()));
+        tags
     };
-    let tags = inbound
-        .tags
-        .iter()
-        .filter(|(key, _)| keys.contains(&key.as_str()))
-        .map(|(key, value)| (key.clone(), value.clone()));
-    Some((address.parse().ok()?, port, tags.collect()))
+    if cluster_ips != "None" {
+        let ips = cluster_ips.split('_');
+        let ips = ips.filter_map(|ip| ip.replace('-', ":").parse().ok());
+        let tags = tags(&[labels::TAG_SERVICE]);
+        return Some(ips.map(|ip| (ip, service_port, tags.clone())).collect());
+    }
+    // The clients of a headless Service dial the Pod's own port. Kuma takes only that of the
+    // Service, so its users dial that one.
+    let networking = &pod.view::<Dataplane>()?.networking;
+    let address = networking.address.parse().ok()?;
+    let tags = tags(&[labels::TAG_SERVICE, labels::TAG_INSTANCE]);
+    let mut all = vec![(address, inbound.port, tags.clone())];
+    if networking.inbound.iter().all(|it| it.port != service_port) {
+        all.push((address, service_port, tags));
+    }
+    Some(all)
 }
 
 #[cfg(test)]
@@ -238,7 +246,7 @@ mod tests {
         let mesh = put(Kind::Mesh, "", "m", json!({}));
         let all = vec![
             mesh,
-            pod("web-1", "web", "10.96.0.7", "Ready"),
+            pod("web-1", "web", "10.96.0.7_fd00--7", "Ready"),
             pod("db-0", "db", "None", "Ready"),
             Op::Put(forged),
         ];
@@ -250,19 +258,22 @@ mod tests {
         let entries = Table::of(&world, "m").entries;
         let real: Vec<_> = entries
             .values()
-            .filter(|e| e.address.starts_with("10."))
-            .map(|e| json!([e.address, e.outbounds[0].port, e.outbounds[0].tag_set]))
+            .filter(|e| !e.address.starts_with("240."))
+            .flat_map(|e| {
+                e.outbounds
+                    .iter()
+                    .map(|to| json!([e.address, to.port, to.tag_set]))
+            })
             .collect();
-        let db = json!([
-            "10.1.0.5",
-            80,
-            {labels::TAG_SERVICE: "db_shop_svc_80", labels::TAG_INSTANCE: "db-0"},
-        ]);
+        let db = json!({labels::TAG_SERVICE: "db_shop_svc_80", labels::TAG_INSTANCE: "db-0"});
+        let web = json!({labels::TAG_SERVICE: "web_shop_svc_80"});
         assert_eq!(
             real,
             [
-                db,
-                json!(["10.96.0.7", 80, {labels::TAG_SERVICE: "web_shop_svc_80"}])
+                json!(["10.1.0.5", 80, db]),
+                json!(["10.1.0.5", 8080, db]),
+                json!(["10.96.0.7", 80, web]),
+                json!(["fd00::7", 80, web]),
             ]
         );
     }

@@ -399,7 +399,8 @@ impl<'w> Offers<'w> {
             let own = inbounds.filter(|inbound| {
                 inbound.state != State::Ignored && inbound.service() == Some(service)
             });
-            all.extend(own.filter_map(|inbound| kubernetes::cluster_address(pod, inbound)));
+            let addresses = own.filter_map(|inbound| kubernetes::cluster_addresses(pod, inbound));
+            all.extend(addresses.flatten());
         }
         all
     }

@@ -9,12 +9,15 @@ use crate::{
 use ikada_k8s_annotations::{EGRESS, INGRESS, INJECTED, TAGS, gateway_kind, values::GatewayKind};
 use ikada_model::{Kind, Labels, ProxyKind, ident, labels, mesh::MeshServicesMode};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// A Pod, and all that its conversion reads of the cluster.
 pub(crate) struct Subject<'a> {
     pub settings: &'a Settings,
     pub pod: &'a Pod,
     pub services: Vec<&'a Service>,
+    /// The names of the Services whose calls pass through.
+    pub bypassed: &'a BTreeSet<String>,
     /// What stands for the Pod if it has no Service.
     pub owner: Owner,
     pub node_labels: Option<&'a Labels>,
@@ -79,10 +82,11 @@ impl Subject<'_> {
                         .flatten()
                         .for_each(|(key, value)| set(key, value));
                 } else if !self.is_exclusive() {
-                    for service in &self.services {
+                    let services = self.services.iter();
+                    for service in services.filter(|it| !self.bypassed.contains(&it.meta.name)) {
                         set(
                             &format!("{}{}", labels::CLUSTER_IP_PREFIX, service.meta.name),
-                            &service.cluster_ip.replace(':', "-"),
+                            &service.cluster_ips.join("_").replace(':', "-"),
                         );
                     }
                 }

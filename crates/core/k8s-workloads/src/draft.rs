@@ -211,14 +211,18 @@ impl Draft {
     }
 
     fn status(&self, stored: Option<&Resource>) -> Option<Json> {
-        if self.vips.is_empty() {
+        if self.key.kind != Kind::MeshService {
             return None;
         }
-        let vips: Value = self.vips.iter().map(|ip| json!({"ip": ip})).collect();
         let mut status = stored
             .map(|stored| stored.status.parsed())
             .filter(Value::is_object)
             .unwrap_or_default();
+        if self.vips.is_empty() {
+            status.as_object_mut()?.remove("vips")?;
+            return Some(Json::from_value(&status));
+        }
+        let vips: Value = self.vips.iter().map(|ip| json!({"ip": ip})).collect();
         (std::mem::replace(&mut status["vips"], vips.clone()) != vips)
             .then(|| Json::from_value(&status))
     }

@@ -3,7 +3,7 @@
 use crate::{
     ConversionError,
     dataplane::Subject,
-    objects::{Pod, Service, ServicePort},
+    objects::{Container, Pod, Service, ServicePort},
 };
 use ikada_k8s_annotations::service_protocol;
 use ikada_model::{
@@ -50,46 +50,60 @@ impl Inbound {
     }
 }
 
-/// The number, the name and the state of the Pod's port behind a port of a Service. It is `None`
-/// for a name that no container has.
-fn target(pod: &Pod, service: &Service, port: &ServicePort) -> Option<(u32, String, State)> {
+/// The number of the Pod's port behind a port of a Service, with its name and its container if one
+/// declares it. It is `None` for a name that no container has.
+fn find_port<'a>(
+    pod: &'a Pod,
+    port: &ServicePort,
+) -> Option<(u32, Option<(&'a String, &'a Container)>)> {
     let mut declared = pod.containers.iter().flat_map(|container| {
         container
             .ports
             .iter()
-            .map(move |(name, number)| (*number, name, container))
+            .map(move |(name, number)| (*number, Some((name, container))))
     });
-    let (number, found) = match &port.target {
-        TargetPort::Number(wanted) => (*wanted, declared.find(|(number, ..)| number == wanted)),
-        TargetPort::Name(wanted) => declared
-            .find(|(_, name, _)| *name == wanted)
-            .map(|found| (found.0, Some(found)))?,
-    };
-    // The Pod's own condition counts where no container's status can: for an undeclared port, and
-    // after its node has stopped reporting.
-    let follows_pod = !service.publishes_unready
-        && (found.is_none() || pod.containers.iter().all(|container| !container.is_unready));
-    let is_unready =
-        found.is_some_and(|(.., container)| container.is_unready) || follows_pod && pod.is_unready;
-    let state = if is_unready || pod.sidecar_is_unready || pod.is_terminating {
-        State::NotReady
-    } else {
-        State::Ready
-    };
-    Some((
-        number,
-        found.map(|(_, name, _)| name.clone()).unwrap_or_default(),
-        state,
-    ))
+    match &port.target {
+        TargetPort::Number(wanted) => declared
+            .find(|(number, _)| number == wanted)
+            .or(Some((*wanted, None))),
+        TargetPort::Name(wanted) => {
+            declared.find(|(_, found)| found.is_some_and(|(name, _)| name == wanted))
+        }
+    }
 }
 
-fn protocol_of(service: &Service, port: &ServicePort) -> String {
-    let annotated = service_protocol(&service.meta.annotations, port.port);
-    if protocol::is_known(&port.app_protocol) {
-        port.app_protocol.to_lowercase()
+pub(crate) fn target_number(pod: &Pod, port: &ServicePort) -> Option<u32> {
+    find_port(pod, port).map(|(number, _)| number)
+}
+
+/// Whether a port of a Service leads to the Pod, as its EndpointSlice says. A sidecar that is not
+/// ready could not take the call.
+pub(crate) fn is_ready(pod: &Pod, service: &Service, port: &ServicePort) -> bool {
+    let Some((_, found)) = find_port(pod, port) else {
+        return false;
+    };
+    let is_unready = pod.is_unready
+        || pod.is_terminating
+        || found.is_some_and(|(_, container)| container.is_unready);
+    !pod.sidecar_is_unready && (service.publishes_unready || !is_unready)
+}
+
+/// The number, the name and the state of the Pod's port behind a port of a Service.
+fn target(pod: &Pod, service: &Service, port: &ServicePort) -> Option<(u32, String, State)> {
+    let (number, found) = find_port(pod, port)?;
+    let name = found.map(|(name, _)| name.clone()).unwrap_or_default();
+    let state = if is_ready(pod, service, port) {
+        State::Ready
     } else {
-        annotated.unwrap_or("tcp").to_lowercase()
-    }
+        State::NotReady
+    };
+    Some((number, name, state))
+}
+
+fn declared_protocol(service: &Service, port: &ServicePort) -> Option<String> {
+    let known = Some(port.app_protocol.as_str()).filter(|it| protocol::is_known(it));
+    let annotated = service_protocol(&service.meta.annotations, port.port);
+    known.or(annotated).map(str::to_lowercase)
 }
 
 /// Whether a Pod may choose this tag. Tags become names in its certificate.
@@ -122,11 +136,32 @@ impl Subject<'_> {
         tags
     }
 
-    fn inbound(&self, service: &Service, port: &ServicePort) -> Option<Inbound> {
+    /// The protocol that any of these Services declares for each port of the Pod.
+    ///
+    /// The inbounds of one port share a listener. Sidecars send HTTP as HTTP/2, so a Service that
+    /// declares nothing must not turn the listener of another one into TCP.
+    fn protocols(&self, services: &[&Service]) -> BTreeMap<u32, String> {
+        let of_services = services.iter().flat_map(|service| {
+            service.ports.iter().filter_map(|port| {
+                let protocol = declared_protocol(service, port)?;
+                Some((target_number(self.pod, port)?, protocol))
+            })
+        });
+        of_services.collect()
+    }
+
+    fn inbound(
+        &self,
+        service: &Service,
+        port: &ServicePort,
+        protocols: &BTreeMap<u32, String>,
+    ) -> Option<Inbound> {
         let (number, name, state) = target(self.pod, service, port)?;
         let is_ignored = !service.matches(self.pod, &[])
             && service.matches(self.pod, &self.settings.ignored_service_selector_labels);
-        let protocol = protocol_of(service, port);
+        let protocol = declared_protocol(service, port)
+            .or_else(|| protocols.get(&number).cloned())
+            .unwrap_or_else(|| "tcp".to_owned());
         let service_port = port.port.to_string();
         let legacy_name = format!(
             "{}_{}_svc_{service_port}",
@@ -153,20 +188,27 @@ impl Subject<'_> {
         })
     }
 
-    /// One inbound for each port of these Services, or a placeholder if that gives none.
+    /// One inbound for each port of these Services, and a placeholder if they list none that the
+    /// Pod has. The placeholder gives the Pod the name of its workload.
     pub(crate) fn inbounds(&self, services: &[&Service]) -> Vec<Inbound> {
-        let all: Vec<_> = services
-            .iter()
-            .flat_map(|service| {
-                service
-                    .ports
-                    .iter()
-                    .filter_map(move |port| self.inbound(service, port))
-            })
-            .collect();
-        if !all.is_empty() {
-            return all;
+        let mut all = Vec::new();
+        let protocols = self.protocols(services);
+        let mut has_listed_port = false;
+        for service in services {
+            for port in service.ports_of(self.pod).iter() {
+                if let Some(inbound) = self.inbound(service, port, &protocols) {
+                    has_listed_port |= !service.ports.is_empty();
+                    all.push(inbound);
+                }
+            }
         }
+        if !has_listed_port {
+            all.insert(0, self.placeholder());
+        }
+        all
+    }
+
+    fn placeholder(&self) -> Inbound {
         let pod = self.pod;
         let is_unready = pod.sidecar_is_unready
             || pod
@@ -194,25 +236,28 @@ impl Subject<'_> {
         } else {
             State::Ready
         };
-        vec![Inbound {
+        Inbound {
             port: NO_PORT,
             name: String::new(),
             protocol: "tcp".into(),
             state,
             tags: self.tags(&own),
-        }]
+        }
     }
 }
 
 /// Keeps the first inbound of each port. An ignored one gives way, or it would take the Pod out of
-/// the Service that does select it.
+/// the Service that does select it. So does one that is ready only by `publishNotReadyAddresses`.
 pub(crate) fn one_for_each_port(all: Vec<Inbound>) -> Vec<Inbound> {
     let mut kept: Vec<Inbound> = Vec::new();
+    let rank = |inbound: &Inbound| match inbound.state {
+        State::Ignored => 0,
+        State::Ready => 1,
+        State::NotReady => 2,
+    };
     for inbound in all {
         match kept.iter_mut().find(|first| first.port == inbound.port) {
-            Some(first) if first.state == State::Ignored && inbound.state != State::Ignored => {
-                *first = inbound
-            }
+            Some(first) if rank(first) < rank(&inbound) => *first = inbound,
             Some(_) => {}
             None => kept.push(inbound),
         }

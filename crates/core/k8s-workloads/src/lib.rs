@@ -10,8 +10,12 @@ mod dataplane;
 mod decode;
 mod draft;
 mod error;
+mod headless;
 mod inbounds;
+mod membership;
+mod meshes;
 mod objects;
+mod service_spec;
 mod services;
 #[cfg(test)]
 mod tests;

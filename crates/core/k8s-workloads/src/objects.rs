@@ -1,7 +1,7 @@
 //! Summarizes each object to what the conversions read of it. The cache keeps only these summaries,
 //! and an update that leaves one equal causes no conversion.
 
-use crate::ObjectRef;
+use crate::{ObjectRef, service_spec::Balancing};
 use ikada_k8s_annotations::{StringMap, ZONE_PROXY_TYPE};
 use ikada_model::{Labels, labels, mesh_service::TargetPort};
 use k8s_openapi::{
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 const SIDECAR: &str = "kuma-sidecar";
 
-fn or_empty(text: &Option<String>) -> String {
+pub(crate) fn or_empty(text: &Option<String>) -> String {
     text.clone().unwrap_or_default()
 }
 
@@ -28,7 +28,7 @@ fn filter_keys(map: &Option<Labels>, keeps: impl Fn(&str) -> bool) -> Labels {
         .collect()
 }
 
-fn is_tcp(protocol: &Option<String>) -> bool {
+pub(crate) fn is_tcp(protocol: &Option<String>) -> bool {
     matches!(protocol.as_deref(), None | Some("TCP"))
 }
 
@@ -111,6 +111,8 @@ pub(crate) struct Container {
     /// The ports and paths of its HTTP probes.
     pub probes: Vec<(u32, String)>,
     pub is_init: bool,
+    /// It runs as long as the Pod does, and is not the mesh's sidecar.
+    pub is_application: bool,
     /// It has a status, and that is not ready.
     pub is_unready: bool,
 }
@@ -140,6 +142,8 @@ impl Container {
             ports: ports.collect(),
             probes: probes.collect(),
             is_init,
+            is_application: container.name != SIDECAR
+                && (!is_init || container.restart_policy.as_deref() == Some("Always")),
             is_unready: is_unready(&container.name, status),
         }
     }
@@ -212,7 +216,7 @@ impl Pod {
 }
 
 /// A TCP port of a Service.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ServicePort {
     pub name: String,
     pub port: u32,
@@ -222,7 +226,7 @@ pub(crate) struct ServicePort {
 }
 
 impl ServicePort {
-    fn read(port: &v1::ServicePort) -> ServicePort {
+    pub fn read(port: &v1::ServicePort) -> ServicePort {
         ServicePort {
             name: or_empty(&port.name),
             port: port_number(port.port),
@@ -254,51 +258,29 @@ pub(crate) struct Service {
     pub meta: Meta,
     /// `spec.type`.
     pub kind: String,
-    pub cluster_ip: String,
+    /// One for each IP family, or only `None`. An ExternalName has none.
+    pub cluster_ips: Vec<String>,
+    pub is_dual_stack: bool,
     pub selector: Labels,
     pub ports: Vec<ServicePort>,
+    /// The ports of other protocols, such as `53/UDP`.
+    pub other_ports: Vec<String>,
     pub publishes_unready: bool,
+    pub balancing: Balancing,
+    /// `externalTrafficPolicy` is `Local`.
+    pub keeps_client_address: bool,
     pub external_ip: String,
     pub balancer_ip: String,
     pub balancer_host: String,
 }
 
 impl Service {
-    pub fn read(service: &v1::Service) -> Service {
-        let no_spec = v1::ServiceSpec::default();
-        let spec = service.spec.as_ref().unwrap_or(&no_spec);
-        let balancer = service
-            .status
-            .as_ref()
-            .and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref()?.first())
-            .cloned()
-            .unwrap_or_default();
-        let external_ip = spec.external_ips.iter().flatten().next();
-        Service {
-            meta: Meta::read(&service.metadata),
-            kind: or_empty(&spec.type_),
-            cluster_ip: or_empty(&spec.cluster_ip),
-            selector: spec.selector.clone().unwrap_or_default(),
-            ports: spec
-                .ports
-                .iter()
-                .flatten()
-                .filter(|port| is_tcp(&port.protocol))
-                .map(ServicePort::read)
-                .collect(),
-            publishes_unready: spec.publish_not_ready_addresses == Some(true),
-            external_ip: external_ip.cloned().unwrap_or_default(),
-            balancer_ip: balancer.ip.unwrap_or_default(),
-            balancer_host: balancer.hostname.unwrap_or_default(),
-        }
-    }
-
     pub fn zone_proxy_type(&self) -> Option<&str> {
         ZONE_PROXY_TYPE.text(&self.meta.labels)
     }
 
     pub fn is_headless(&self) -> bool {
-        self.cluster_ip == "None"
+        self.cluster_ips == ["None"]
     }
 
     /// Whether the Pod has the labels of the selector, apart from the `ignored` keys.

@@ -1,10 +1,12 @@
 //! Converts a Service to its MeshServices, or to the MeshZoneAddress of a zone proxy.
 
 use crate::{
-    Draft, Event, ObjectRef, Settings,
+    Draft, Event, Settings,
+    membership::{Members, Standing},
+    meshes::MeshSummary,
     objects::{EndpointSlice, Pod, Service, ServicePort},
 };
-use ikada_k8s_annotations::{GATEWAY, IGNORE, IS_HEADLESS_SERVICE, MESH, gateway_kind};
+use ikada_k8s_annotations::IS_HEADLESS_SERVICE;
 use ikada_model::{Kind, Labels, labels, mesh::MeshServicesMode};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -23,32 +25,10 @@ pub(crate) struct Subject<'a> {
     pub service: &'a Service,
     /// Those with IPv4 addresses come first.
     pub slices: Vec<&'a EndpointSlice>,
-    pub pods: &'a BTreeMap<String, Pod>,
-    pub namespace_is_injected: bool,
+    pub members: Members<'a>,
     pub node_address: Option<&'a str>,
-    pub mesh: &'a str,
-    pub mode: Option<MeshServicesMode>,
-}
-
-/// What the conversion of a Service reads of a Pod among its endpoints.
-#[derive(PartialEq)]
-pub(crate) struct AsEndpoint<'a> {
-    is_gateway: bool,
-    labels: [Option<&'a str>; 2],
-    uid: &'a str,
-    /// A Pod that has ended has none.
-    addresses: Option<[&'a String; 2]>,
-}
-
-impl Pod {
-    pub(crate) fn as_endpoint(&self) -> AsEndpoint<'_> {
-        AsEndpoint {
-            is_gateway: gateway_kind(&self.meta.annotations).is_some(),
-            labels: POD_LABELS.map(|key| self.meta.label(key)),
-            uid: &self.meta.uid,
-            addresses: (!self.has_ended).then_some([&self.address, &self.second_address]),
-        }
-    }
+    /// It is `None` if the mesh does not exist.
+    pub mesh: Option<MeshSummary>,
 }
 
 /// The name of the MeshService of one Pod behind a headless Service. The hash is FNV-1a, with its
@@ -73,37 +53,57 @@ pub(crate) fn headless_name(service: &str, namespace: &str, pod: &str) -> String
 }
 
 impl Subject<'_> {
+    pub(crate) fn standing(&self) -> Standing {
+        let mesh = self
+            .mesh
+            .filter(|_| self.service.zone_proxy_type().is_none());
+        mesh.map_or(Standing::Outside, |mesh| self.members.standing(mesh))
+    }
+
     pub(crate) fn convert(&self, events: &mut Vec<Event>) -> Vec<Draft> {
-        match self.service.zone_proxy_type() {
-            Some("ingress") => Vec::from_iter(self.zone_address(events)),
-            None if self.is_in_mesh() && self.service.is_headless() => self.of_each_pod(),
-            None if self.is_in_mesh() => vec![self.of_cluster_ip()],
-            _ => Vec::new(),
+        let mesh = match (self.service.zone_proxy_type(), self.mesh) {
+            (Some("ingress"), _) => return Vec::from_iter(self.zone_address(events)),
+            (None, Some(mesh)) => mesh,
+            _ => return Vec::new(),
+        };
+        events.extend(self.warnings(mesh));
+        match self.standing() {
+            Standing::Outside => Vec::new(),
+            _ if mesh.mode == MeshServicesMode::Disabled => Vec::new(),
+            _ if self.service.is_headless() => self.of_each_pod(),
+            Standing::Bypassed => vec![self.of_cluster_ip()],
+            Standing::Inside => {
+                let vips = self.service.cluster_ips.clone();
+                vec![self.of_cluster_ip().with_vips(vips)]
+            }
         }
     }
 
-    fn is_in_mesh(&self) -> bool {
-        let service = self.service;
-        let meta = &self.service.meta;
-        let first_pod = self.slices.iter().flat_map(|slice| slice.pods()).next();
-        let is_gateway = GATEWAY.is_set(&meta.annotations)
-            || first_pod
-                .and_then(|(name, _)| self.pods.get(name))
-                .is_some_and(|p| p.as_endpoint().is_gateway);
-        // A MeshService would take the traffic to these endpoints, such as the API server, and have
-        // no Dataplane to send it to.
-        let leads_outside = service.selector.is_empty()
-            && first_pod.is_none()
-            && self.slices.iter().any(|slice| !slice.endpoints.is_empty());
-        let is_ignored = matches!(IGNORE.get(&meta.annotations), Ok(Some(true)));
-        (self.namespace_is_injected || MESH.is_set(&meta.labels))
-            && self
-                .mode
-                .is_some_and(|mode| mode != MeshServicesMode::Disabled)
-            && !(is_ignored || is_gateway || leads_outside || service.cluster_ip.is_empty())
+    fn warnings(&self, mesh: MeshSummary) -> impl Iterator<Item = Event> {
+        let members = &self.members;
+        let mut all = Vec::new();
+        if !members.with_sidecar.is_empty() && !members.is_exempt() {
+            all = self.service.warnings(members, mesh, self.settings);
+        }
+        all.extend(
+            members
+                .warning(mesh)
+                .map(|text| ("PodsWithoutSidecar", text)),
+        );
+        all.into_iter().map(|(reason, message)| Event {
+            object: self.service.meta.reference("Service"),
+            reason,
+            message,
+        })
     }
 
-    fn mesh_service(&self, name: &str, own: &[(&str, &str)], selector: Value) -> Draft {
+    fn mesh_service(
+        &self,
+        name: &str,
+        own: &[(&str, &str)],
+        selector: Value,
+        ports: &[ServicePort],
+    ) -> Draft {
         let meta = &self.service.meta;
         let mut all = Labels::clone(&meta.labels);
         let managed = [
@@ -130,11 +130,11 @@ impl Subject<'_> {
         };
         let spec = json!({
             "selector": selector,
-            "ports": self.service.ports.iter().map(port).collect::<Vec<_>>(),
+            "ports": ports.iter().map(port).collect::<Vec<_>>(),
         });
         Draft::new(
             Kind::MeshService,
-            self.mesh,
+            self.members.mesh,
             (&meta.namespace, name),
             all,
             spec,
@@ -150,63 +150,53 @@ impl Subject<'_> {
         } else {
             json!({"dataplaneTags": wanted})
         };
-        let draft = self.mesh_service(
-            &service.meta.name,
-            &[(IS_HEADLESS_SERVICE.key, "false")],
-            selector,
-        );
-        draft
-            .with_vips(vec![service.cluster_ip.clone()])
+        let mut own = vec![(IS_HEADLESS_SERVICE.key, "false")];
+        own.extend(service.balancing.labels());
+        self.mesh_service(&service.meta.name, &own, selector, &service.ports)
             .owned_by(service.meta.reference("Service"))
     }
 
+    /// A Pod without a sidecar gets none, so the calls to it pass through.
     fn of_each_pod(&self) -> Vec<Draft> {
-        let meta = &self.service.meta;
-        let mut by_pod = BTreeMap::new();
+        let pods = self.members.with_sidecar.iter();
+        let pods: BTreeMap<&str, &Pod> = pods.map(|pod| (pod.meta.name.as_str(), *pod)).collect();
+        let mut by_pod: BTreeMap<&str, (&Pod, Vec<String>)> = BTreeMap::new();
         for endpoint in self.slices.iter().flat_map(|slice| &slice.endpoints) {
-            let Some((name, pod)) = endpoint
-                .pod
-                .as_ref()
-                .and_then(|(name, _)| Some((name, self.pods.get(name)?.as_endpoint())))
-            else {
+            let named = endpoint.pod.as_ref();
+            let Some(&pod) = named.and_then(|(name, _)| pods.get(name.as_str())) else {
                 continue;
             };
             // Whoever may write an EndpointSlice could otherwise take the traffic to any address,
             // such as another Service's ClusterIP.
-            if let Some(address) = pod
-                .addresses
-                .into_iter()
-                .flatten()
-                .find(|own| endpoint.addresses.contains(own))
-            {
-                by_pod.entry(name).or_insert((pod, address));
+            let own = [&pod.address, &pod.second_address].into_iter();
+            for address in own.filter(|own| endpoint.addresses.contains(own)) {
+                let (_, addresses) = by_pod.entry(&pod.meta.name).or_insert((pod, Vec::new()));
+                if !addresses.contains(address) {
+                    addresses.push(address.clone());
+                }
             }
         }
-        let mut all = Vec::new();
-        for (name, (pod, address)) in by_pod {
-            let of_pod = POD_LABELS
-                .into_iter()
-                .zip(pod.labels)
-                .filter_map(|(key, value)| Some((key, value?)));
-            let own: Vec<_> = of_pod.chain([(IS_HEADLESS_SERVICE.key, "true")]).collect();
-            let selector = json!({"dataplaneRef": {"name": format!("{name}.{}", meta.namespace)}});
-            let owner = ObjectRef {
-                kind: "Pod",
-                namespace: meta.namespace.clone(),
-                name: name.clone(),
-                uid: pod.uid.to_owned(),
-            };
-            all.push(
-                self.mesh_service(
-                    &headless_name(&meta.name, &meta.namespace, name),
-                    &own,
-                    selector,
-                )
-                .with_vips(vec![address.clone()])
-                .owned_by(owner),
-            );
-        }
-        all
+        let drafts = by_pod.into_values();
+        drafts
+            .map(|(pod, addresses)| self.of_pod(pod).with_vips(addresses))
+            .collect()
+    }
+
+    fn of_pod(&self, pod: &Pod) -> Draft {
+        let meta = &self.service.meta;
+        let name = &pod.meta.name;
+        let of_pod = POD_LABELS
+            .into_iter()
+            .filter_map(|key| Some((key, pod.meta.label(key)?)));
+        let own: Vec<_> = of_pod.chain([(IS_HEADLESS_SERVICE.key, "true")]).collect();
+        let selector = json!({"dataplaneRef": {"name": format!("{name}.{}", meta.namespace)}});
+        self.mesh_service(
+            &headless_name(&meta.name, &meta.namespace, name),
+            &own,
+            selector,
+            &self.service.dialed_ports(pod),
+        )
+        .owned_by(pod.meta.reference("Pod"))
     }
 
     fn zone_address(&self, events: &mut Vec<Event>) -> Option<Draft> {
@@ -237,7 +227,7 @@ impl Subject<'_> {
         Some(
             Draft::new(
                 Kind::MeshZoneAddress,
-                self.mesh,
+                self.members.mesh,
                 (&meta.namespace, &meta.name),
                 Draft::managed(),
                 spec,

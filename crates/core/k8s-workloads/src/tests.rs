@@ -1,8 +1,11 @@
 //! The choice of Services, the rules that differ from Kuma's, and that the cache never goes stale.
 
+mod adoption;
+mod service_fields;
+
 use super::*;
 use ikada_k8s_annotations::ZONE_PROXY_TYPE;
-use ikada_model::{Json, JsonExt, Key, Kind, Labels, Timestamp, labels};
+use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource, Timestamp, labels};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use proptest::{prelude::*, test_runner::RngSeed};
 use serde_json::{Value, json};
@@ -171,14 +174,14 @@ fn a_pod_has_inbounds_for_the_services_that_select_it_or_name_it() {
 }
 
 #[test]
-fn the_condition_of_a_pod_counts_for_undeclared_ports_and_after_its_node_is_lost() {
+fn a_pod_that_is_not_ready_serves_no_port() {
     let mut web = pod("web", json!({"app": "web"}));
     web["spec"]["containers"]
         .as_array_mut()
         .unwrap()
         .push(json!({"name": "other"}));
     web["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}]);
-    for (other_is_ready, declared) in [(false, Value::Null), (true, json!("NotReady"))] {
+    for other_is_ready in [false, true] {
         web["status"]["containerStatuses"] =
             json!([{"name": "app", "ready": true}, {"name": "other", "ready": other_is_ready}]);
         let all = [
@@ -188,7 +191,7 @@ fn the_condition_of_a_pod_counts_for_undeclared_ports_and_after_its_node_is_lost
         ];
         assert_eq!(
             inbounds(&all),
-            json!([["declared", declared], ["undeclared", "NotReady"]])
+            json!([["declared", "NotReady"], ["undeclared", "NotReady"]])
         );
     }
 }
@@ -374,6 +377,10 @@ fn an_endpoint_slice_can_name_only_the_addresses_of_its_pods() {
         Some(json!([{"ip": "fd00::1"}]))
     );
     assert_eq!(
+        vips("db", json!(["fd00::1", "10.1.0.1"])),
+        Some(json!([{"ip": "10.1.0.1"}, {"ip": "fd00::1"}]))
+    );
+    assert_eq!(
         [
             vips("db", json!(["10.96.0.7"])),
             vips("absent", json!(["10.96.0.7"]))
@@ -484,13 +491,20 @@ fn a_recorded_cluster_gives_what_kuma_has_derived_from_it() {
             if spec["networking"]["gateway"]["type"] == "BUILTIN" {
                 spec["networking"]["gateway"]["tags"][labels::NAMESPACE] = kuma.namespace().into();
             }
+            // In Kuma the Service without a protocol makes this Pod's HTTP listener one for TCP.
+            if &*kuma.key.name == "multi.shop" && kind == Kind::Dataplane {
+                let inbound = &mut spec["networking"]["inbound"][2];
+                inbound["protocol"] = "http".into();
+                inbound["tags"][labels::TAG_PROTOCOL] = "http".into();
+            }
             assert_eq!(wanted.spec.parsed(), spec, "{}", kuma.key);
             recorded.push(kuma.key);
         }
     }
+    // In Kuma the Service of a Pod that opts in by itself has no MeshService.
     assert_eq!(
         Vec::from_iter(cache.keys().filter(|key| !recorded.contains(key))),
-        Vec::<&Key>::new()
+        [&Key::new(Kind::MeshService, "default", "in.optin")]
     );
 }
 
@@ -535,6 +549,7 @@ fn random(kind: &str, [a, b, c, d, e, f]: [usize; 6]) -> Value {
                 .get(e)
                 .into_iter()
                 .for_each(|(key, value)| pod["metadata"]["annotations"][*key] = (*value).into());
+            pod["metadata"]["annotations"]["kuma.io/sidecar-injected"] = (e < 6).to_string().into();
             pod["metadata"]["ownerReferences"] =
                 json!([{"kind": (["ReplicaSet", "Job"][d % 2]), "name": other}]);
             pod["spec"]["nodeName"] = ["a", "b"][f % 2].into();

@@ -3,14 +3,13 @@
 
 use crate::object::{ObjectId, collection};
 use ikada_api_types::protection::Gap;
-use ikada_k8s_annotations::IS_HEADLESS_SERVICE;
 use ikada_k8s_resources::{
     MIRROR, Metadata, Zone,
     metadata::{OwnerReference, set_annotation, set_label, set_owner},
     split, write,
 };
 use ikada_k8s_workloads::is_derived;
-use ikada_model::{JsonExt, Kind, Resource, hidden, labels};
+use ikada_model::{JsonExt, Kind, MeshService, Resource, hidden, labels};
 use ikada_world::World;
 use serde_json::{Value, json};
 use std::hash::{DefaultHasher, Hasher};
@@ -46,14 +45,17 @@ fn is_mirrored(zone: &Zone, r: &Resource) -> bool {
 /// The Pod or Service that a resource is derived from. GitOps tools would prune an object that has
 /// their labels and no owner.
 fn owner(r: &Resource) -> Option<OwnerReference> {
-    let (kind, name) = match r.kind() {
-        kind if kind.descriptor().is_proxy() => ("Pod", split(r.name())?.0),
-        Kind::MeshService if r.label(IS_HEADLESS_SERVICE.key) == Some("true") => {
-            ("Pod", r.label("statefulset.kubernetes.io/pod-name")?)
-        }
-        Kind::MeshService | Kind::MeshZoneAddress => ("Service", split(r.name())?.0),
+    // The MeshService for one Pod of a headless Service selects that Pod's Dataplane.
+    let of_pod = r
+        .view::<MeshService>()
+        .and_then(|spec| spec.selector.dataplane_ref.as_ref());
+    let (kind, joined) = match (r.kind(), of_pod) {
+        (_, Some(dataplane)) => ("Pod", dataplane.name.as_str()),
+        (kind, _) if kind.descriptor().is_proxy() => ("Pod", r.name()),
+        (Kind::MeshService | Kind::MeshZoneAddress, _) => ("Service", r.name()),
         _ => return None,
     };
+    let (name, _) = split(joined)?;
     Some(OwnerReference {
         api_version: "v1".to_owned(),
         kind: kind.to_owned(),
@@ -170,6 +172,29 @@ mod tests {
         assert!(
             mesh.to_string().contains("provided") && !mesh.to_string().contains("hunter2"),
             "{mesh}"
+        );
+    }
+
+    #[test]
+    fn the_mirror_of_a_mesh_service_is_owned_by_its_pod_or_its_service() {
+        let owner = |selector: Value| {
+            let key = Key::new(Kind::MeshService, "default", "web.shop");
+            let labels = [
+                (labels::KUBERNETES_UID, "1"),
+                (labels::MANAGED_BY, labels::KUBERNETES_CONTROLLER),
+            ];
+            let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
+            let service = Resource::new(key, Json::from(json!({"selector": selector})))
+                .with_labels(Labels::from(labels));
+            let (_, object) = copy(&Zone::default(), &World::empty(), &service).unwrap();
+            let owner = &object["metadata"]["ownerReferences"][0];
+            format!("{}/{}", owner["kind"].text(), owner["name"].text())
+        };
+        let of_pod = json!({"dataplaneRef": {"name": "web.v2-6d4b-x7k2p.shop"}});
+        assert_eq!(owner(of_pod), "Pod/web.v2-6d4b-x7k2p");
+        assert_eq!(
+            owner(json!({"dataplaneTags": {"app": "web"}})),
+            "Service/web"
         );
     }
 

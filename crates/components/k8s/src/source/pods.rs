@@ -53,7 +53,8 @@ pub struct Pods {
     leader: Arc<Leader>,
     cache: Cache,
     injected_namespaces: HashSet<String>,
-    /// The Services that get [`SERVICE_UPSTREAM`] when their namespace is injected.
+    /// The Services that get [`SERVICE_UPSTREAM`] when their namespace is injected, or one of their
+    /// Pods has a sidecar.
     unannotated: BTreeSet<ObjectId>,
 }
 
@@ -116,7 +117,8 @@ impl Pods {
 
     fn annotate(&self, service: &ObjectId) {
         let is_wanted = self.unannotated.contains(service)
-            && self.injected_namespaces.contains(&service.namespace);
+            && (self.injected_namespaces.contains(&service.namespace)
+                || self.cache.has_sidecars(&service.namespace, &service.name));
         let patch = is_wanted.then(service_upstream_patch);
         self.leader.mirror.patch(service, patch);
     }
@@ -210,6 +212,13 @@ impl Source for Pods {
             self.leader
                 .events
                 .warn(&reference(event.object), event.reason, &event.message);
+        }
+        for (namespace, name) in changes.services {
+            self.annotate(&ObjectId {
+                collection: SERVICES,
+                namespace,
+                name,
+            });
         }
         changes.keys
     }

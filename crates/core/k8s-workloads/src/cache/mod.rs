@@ -5,12 +5,14 @@ mod updates;
 
 use crate::{
     ConversionError, Draft, Event, Present, Settings, dataplane, failure_reason,
+    membership::{self, Members, Standing},
+    meshes::MeshSummary,
     objects::{EndpointSlice, Meta, Node, Owner, Pod, Service},
     services,
 };
-use ikada_k8s_annotations::{IGNORE, INJECTION, ZONE_PROXY_TYPE};
+use ikada_k8s_annotations::{IGNORE, ZONE_PROXY_TYPE};
 use ikada_k8s_resources::join;
-use ikada_model::{Key, Kind, Labels, Mesh, ProxyKind, Resource, labels, mesh::MeshServicesMode};
+use ikada_model::{Key, Kind, Labels, ProxyKind, Resource, labels};
 use ikada_world::World;
 use k8s_openapi::api::core::v1;
 use std::{
@@ -34,6 +36,8 @@ pub struct Changes {
     pub keys: Vec<Key>,
     /// The new warnings.
     pub events: Vec<Event>,
+    /// The namespace and the name of each Service for which [`Cache::has_sidecars`] has changed.
+    pub services: Vec<(String, String)>,
 }
 
 /// A namespace and a name in it.
@@ -64,6 +68,8 @@ struct Namespace {
     slices: BTreeMap<String, EndpointSlice>,
     /// The owners of ReplicaSets and Jobs.
     owners: BTreeMap<Owner, Owner>,
+    /// The names of the Services that are [`Standing::Bypassed`].
+    bypassed: BTreeSet<String>,
 }
 
 impl Namespace {
@@ -75,17 +81,26 @@ impl Namespace {
             && self.owners.is_empty()
     }
 
-    fn mesh_of<'a>(&'a self, object: &'a Meta) -> &'a str {
-        object
-            .mesh()
-            .or_else(|| self.meta.as_ref()?.mesh())
-            .unwrap_or("default")
-    }
-
     fn slices_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a EndpointSlice> {
         self.slices
             .values()
             .filter(move |slice| slice.service == service.meta.name)
+    }
+
+    /// The Pods whose conversion may read the Service.
+    fn pods_of(&self, service: &Service, settings: &Settings) -> Vec<Source> {
+        if service.selector.is_empty() {
+            let named = self.slices_of(service).flat_map(|slice| slice.pods());
+            let source =
+                |name: &String| Source::Pod((service.meta.namespace.clone(), name.clone()));
+            return named.map(|(name, _)| source(name)).collect();
+        }
+        let ignored = &settings.ignored_service_selector_labels;
+        let selected = self
+            .pods
+            .values()
+            .filter(|pod| service.matches(pod, ignored));
+        selected.map(pod_source).collect()
     }
 
     /// Whether the Pod gets inbounds for the Service.
@@ -133,6 +148,15 @@ where
     })
 }
 
+/// Adds or removes an item, and returns whether that has changed the set.
+fn set_member<T: Ord + Clone>(set: &mut BTreeSet<T>, item: &T, is_member: bool) -> bool {
+    if is_member {
+        set.insert(item.clone())
+    } else {
+        set.remove(item)
+    }
+}
+
 /// Lets the replicas of a workload share their labels and annotations.
 #[derive(Default)]
 struct SharedMaps {
@@ -161,7 +185,9 @@ pub struct Cache {
     settings: Settings,
     namespaces: BTreeMap<String, Namespace>,
     nodes: BTreeMap<String, Node>,
-    meshes: BTreeMap<Arc<str>, MeshServicesMode>,
+    meshes: BTreeMap<Arc<str>, MeshSummary>,
+    /// The Services of the mesh that have a Pod with a sidecar.
+    with_sidecars: BTreeSet<Name>,
     shared: SharedMaps,
     dirty: BTreeSet<Source>,
     outcomes: BTreeMap<Source, Outcome>,
@@ -206,12 +232,7 @@ impl Cache {
     pub fn take_changes(&mut self, world: &World) -> Changes {
         let meshes = world
             .list(Kind::Mesh)
-            .filter_map(|mesh| {
-                Some((
-                    mesh.key.name.clone(),
-                    mesh.view::<Mesh>()?.mesh_services.mode,
-                ))
-            })
+            .filter_map(|mesh| Some((mesh.key.name.clone(), MeshSummary::of(world, mesh)?)))
             .collect();
         let mut keys = BTreeSet::new();
         let mut events = Vec::new();
@@ -223,6 +244,7 @@ impl Cache {
             // the same draft.
             keys.extend(self.keys().cloned());
         }
+        let services = self.follow_standings();
         while let Some(source) = self.dirty.pop_first() {
             let mut outcome = Outcome::default();
             let mut drafts = self.convert(&source, &mut outcome.events);
@@ -264,7 +286,51 @@ impl Cache {
         Changes {
             keys: keys.into_iter().collect(),
             events,
+            services,
         }
+    }
+
+    /// Records the standing of each changed Service, which the conversion of its Pods reads.
+    /// Returns those that have got their first sidecar, or lost their last.
+    fn follow_standings(&mut self) -> Vec<Name> {
+        let changed = self.dirty.iter().filter_map(|source| match source {
+            Source::Service(name) => Some(name.clone()),
+            _ => None,
+        });
+        let mut changed: Vec<Name> = changed.collect();
+        changed.retain(|full| {
+            let (within, name) = full;
+            let mut standing = Standing::Outside;
+            let mut has_sidecars = false;
+            if let Some(namespace) = self.namespaces.get(within)
+                && let Some(service) = namespace.services.get(name)
+            {
+                let subject = self.service_subject(namespace, service);
+                standing = subject.standing();
+                has_sidecars =
+                    standing != Standing::Outside && !subject.members.with_sidecar.is_empty();
+            }
+            if let Some(namespace) = self.namespaces.get_mut(within)
+                && set_member(
+                    &mut namespace.bypassed,
+                    name,
+                    standing == Standing::Bypassed,
+                )
+                && let Some(service) = namespace.services.get(name)
+            {
+                self.dirty
+                    .extend(namespace.pods_of(service, &self.settings));
+            }
+            set_member(&mut self.with_sidecars, full, has_sidecars)
+        });
+        changed
+    }
+
+    /// Whether a Service is in the mesh and has a Pod with a sidecar, as of the last
+    /// [`Cache::take_changes`].
+    pub fn has_sidecars(&self, namespace: &str, service: &str) -> bool {
+        self.with_sidecars
+            .contains(&(namespace.to_owned(), service.to_owned()))
     }
 
     /// Counts a Dataplane for another workload.
@@ -375,16 +441,17 @@ impl Cache {
         pod: &'a Pod,
         services: Vec<&'a Service>,
     ) -> dataplane::Subject<'a> {
-        let mesh = namespace.mesh_of(&pod.meta);
+        let mesh = membership::mesh_of(namespace.meta.as_ref(), &pod.meta);
         dataplane::Subject {
             settings: &self.settings,
             pod,
             services,
+            bypassed: &namespace.bypassed,
             owner: namespace.owner_of(pod),
             node_labels: self.nodes.get(&pod.node).map(|node| &node.labels),
             node_address: self.node_address(),
             mesh,
-            mode: self.meshes.get(mesh).copied(),
+            mode: self.meshes.get(mesh).map(|mesh| mesh.mode),
         }
     }
 
@@ -393,21 +460,16 @@ impl Cache {
         namespace: &'a Namespace,
         service: &'a Service,
     ) -> services::Subject<'a> {
-        let mesh = namespace.mesh_of(&service.meta);
         let mut slices = Vec::from_iter(namespace.slices_of(service));
         slices.sort_by_key(|slice| slice.is_ipv6);
+        let members = Members::of(service, &slices, namespace.meta.as_ref(), &namespace.pods);
         services::Subject {
             settings: &self.settings,
             service,
             slices,
-            pods: &namespace.pods,
-            namespace_is_injected: namespace
-                .meta
-                .as_ref()
-                .is_some_and(|meta| INJECTION.is_on(&meta.labels)),
             node_address: self.node_address(),
-            mesh,
-            mode: self.meshes.get(mesh).copied(),
+            mesh: self.meshes.get(members.mesh).copied(),
+            members,
         }
     }
 

@@ -85,10 +85,12 @@ impl Cache {
         };
         self.dirty
             .insert(Source::Pod((within.to_owned(), name.to_owned())));
-        let before = before.as_ref().map(Pod::as_endpoint);
-        let after = namespace.pods.get(name).map(Pod::as_endpoint);
-        if before == after {
-            return;
+        for pod in before.iter().chain(namespace.pods.get(name)) {
+            let selecting = namespace
+                .services
+                .values()
+                .filter(|service| !service.selector.is_empty() && service.matches(pod, &[]));
+            self.dirty.extend(selecting.map(service_source));
         }
         for slice in namespace.slices.values() {
             if slice.pods().any(|(pod, _)| pod == name) {
@@ -104,19 +106,9 @@ impl Cache {
         };
         self.dirty
             .insert(Source::Service((within.to_owned(), name.to_owned())));
-        let ignored = &self.settings.ignored_service_selector_labels;
         for service in before.iter().chain(namespace.services.get(name)) {
-            if service.selector.is_empty() {
-                for slice in namespace.slices_of(service) {
-                    self.dirty.extend(slice_pods(within, slice));
-                }
-            } else {
-                let selected = namespace
-                    .pods
-                    .values()
-                    .filter(|pod| service.matches(pod, ignored));
-                self.dirty.extend(selected.map(pod_source));
-            }
+            self.dirty
+                .extend(namespace.pods_of(service, &self.settings));
         }
     }
 

@@ -131,6 +131,28 @@ fn omitted_pods(case: &Case) -> Vec<Value> {
         .collect()
 }
 
+/// The cases leave out that the Pods of an injected namespace have a sidecar. Kuma does not look,
+/// and Ikada lets the calls to other Pods pass through.
+fn with_sidecar(mut object: Value) -> Value {
+    if object["kind"] == "Pod" {
+        object["metadata"]["annotations"]["kuma.io/sidecar-injected"] = "true".into();
+    }
+    object
+}
+
+/// Removes the ports that Ikada adds for a headless Service: those of the Pod, to which another
+/// port leads too. The runner of these cases does not read exceptions.yaml.
+fn without_target_ports(mut object: Value) -> Value {
+    if object["metadata"]["labels"]["k8s.kuma.io/is-headless-service"] == "true"
+        && let Some(ports) = object["spec"]["ports"].as_array_mut()
+    {
+        let translated = ports.iter().filter(|it| it["port"] != it["targetPort"]);
+        let targets: Vec<Value> = translated.map(|it| it["targetPort"].clone()).collect();
+        ports.retain(|it| !targets.contains(&it["port"]));
+    }
+    object
+}
+
 pub fn of_service(case: &Case) -> anyhow::Result<Value> {
     let kind = if case.function == "meshservice" {
         Kind::MeshService
@@ -141,9 +163,13 @@ pub fn of_service(case: &Case) -> anyhow::Result<Value> {
         .objects()
         .iter()
         .filter(|o| o["kind"] != "Service" || is_subject(case, o));
-    let pods = omitted_pods(case);
+    let objects: Vec<Value> = given
+        .cloned()
+        .chain(omitted_pods(case))
+        .map(with_sidecar)
+        .collect();
     let world = case.world();
-    let cache = cache(case, given.chain(&pods))?;
+    let cache = cache(case, &objects)?;
     let mut items: Vec<Value> = case
         .objects()
         .iter()
@@ -152,7 +178,7 @@ pub fn of_service(case: &Case) -> anyhow::Result<Value> {
         .collect();
     for key in cache.keys().filter(|key| key.kind == kind) {
         if let Target::Present(present) = cache.get(key, &world) {
-            items.push(object(case, *present)?);
+            items.push(without_target_ports(object(case, *present)?));
         }
     }
     Ok(json!({"items": items}))
