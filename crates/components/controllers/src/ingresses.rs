@@ -330,6 +330,11 @@ fn with_services(ingress: &Resource, services: &[AvailableService]) -> Op {
     })
 }
 
+/// The writes that bring the ingresses of a zone up to date, as [`run_ingresses`] would make them.
+pub fn plan_ingresses(world: &World, zone: &str) -> Vec<Op> {
+    Offers::new(zone, &[]).plan(world).ops
+}
+
 async fn input_changed(bus: &mut Receiver<Arc<ChangeSet>>) {
     let is_input = |c: &Change| {
         c.key().is_some_and(|k| {

@@ -25,7 +25,7 @@ mod vips;
 mod workloads;
 pub mod zone_trusts;
 
-pub use ingresses::run_ingresses;
+pub use ingresses::{plan_ingresses, run_ingresses};
 pub use settle::settle;
 
 use derived::Derived;

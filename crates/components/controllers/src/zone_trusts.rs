@@ -291,6 +291,11 @@ fn plan(
     )
 }
 
+/// The writes that a new leader makes, which has not yet seen any CA lose its source.
+pub fn plan_copies(world: &World) -> Vec<Op> {
+    plan(world, &mut HashMap::new(), Instant::now()).0
+}
+
 /// Waits for a change of what is read here. False: the store has ended.
 async fn news(bus: &mut Receiver<Arc<ChangeSet>>) -> bool {
     let is_read = |key: &Key| {
