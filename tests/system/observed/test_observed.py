@@ -10,6 +10,7 @@ from tests.system.harness import (
     ROOT,
     Json,
     Process,
+    mesh_gateway,
     resource,
     wait_until,
     wait_until_equal,
@@ -191,7 +192,15 @@ class TestWatchedWrite:
         assert answers[-1].startswith("403")
         mesh.cp.delete_batch(deny)
 
-    def test_calls_that_vanish_give_no_verdict(self, mesh: Mesh) -> None:
+    def test_a_write_that_takes_a_listener_away_is_undone(self, mesh: Mesh) -> None:
+        gateway = mesh_gateway("edge", {"port": EDGE + 1, "protocol": "HTTP"})
+        preview = mesh.ctl("diff -f -", stdin=gateway)
+        assert "would become unreachable: edge in zone default -> api" in preview
+        with load(EDGE):
+            assert "edge can no longer reach api" in watch(mesh, gateway, seconds=10, exit_code=2)
+        wait_until_equal(lambda: call(EDGE), "ok")
+
+    def test_redirected_calls_give_no_verdict(self, mesh: Mesh) -> None:
         redirect = {"type": "RequestRedirect", "requestRedirect": {"hostname": "elsewhere.test"}}
         rule = {
             "matches": [{"path": {"type": "PathPrefix", "value": "/"}}],

@@ -70,6 +70,9 @@ pub struct Impact {
     /// Why it is unknown whether other permissions change too. The answer is complete if this is
     /// empty.
     pub incomplete: Vec<String>,
+    /// The calls that would fail on their way. It is absent if they were not looked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreachable: Option<crate::unreachable::UnreachableCalls>,
 }
 
 impl Impact {

@@ -35,5 +35,6 @@ pub mod service_map;
 pub mod storage;
 pub mod system;
 pub mod tokens;
+pub mod unreachable;
 pub mod watched_write;
 pub mod zone;

@@ -81,9 +81,13 @@ pub struct ObservedProxy {
     pub service: String,
     /// Its zone.
     pub zone: String,
-    /// The seconds since its Envoy started. It is absent if the proxy was not observed.
+    /// The seconds for which its counters are known to be complete: since its Envoy started, or
+    /// since it may last have dropped some. It is absent if the proxy was not observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_seconds: Option<u64>,
+    /// Its Envoy has removed a cluster or had a hot restart, which can drop counters.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dropped_counters: bool,
     /// Why it was not observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

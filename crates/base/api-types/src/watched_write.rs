@@ -74,7 +74,7 @@ pub struct CallCounts {
 )]
 #[serde(rename_all = "camelCase")]
 pub enum CallVerdict {
-    /// Clearly more of them fail.
+    /// Clearly more of them fail, or the write has made them vanish.
     Worse,
     /// There were fewer than 20 of them, or too few to tell whether a rise is chance.
     TooLittleTraffic,
@@ -99,6 +99,10 @@ pub struct WatchedCall {
     pub after: CallCounts,
     /// The comparison.
     pub verdict: CallVerdict,
+    /// The verdict is `worse` because the calls have stopped, and the preview of the write said
+    /// that they would be unreachable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub vanished: bool,
 }
 
 /// The state of a watched write. Each event has the whole state.

@@ -7,10 +7,10 @@ use crate::{
 };
 use ikada_api_types::explain::{AffectedProxy, Impact, Verdict};
 use ikada_model::Key;
-use ikada_traffic::{Affected, Destination, Directory};
+use ikada_traffic::{Affected, Destination, Directory, Loss};
 use ikada_world::World;
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     time::Instant,
 };
 
@@ -76,9 +76,36 @@ fn parts(
     }
 }
 
+/// The destinations that clients would no longer reach, by the zone and the service of the clients.
+fn losses<'i>(
+    impact: &'i Impact,
+    mesh: &str,
+    directory: &Directory,
+) -> HashMap<(&'i str, &'i str), BTreeMap<Destination, Loss>> {
+    let mut all = HashMap::<_, BTreeMap<Destination, Loss>>::new();
+    // A redirect is meant to send the calls elsewhere.
+    let calls = impact.unreachable.iter().flat_map(|found| &found.calls);
+    for call in calls.filter(|it| it.mesh == mesh && it.status.is_none_or(|status| status >= 400)) {
+        let is_total = !call.partly && (call.request.is_none() || call.status.is_none());
+        let loss = if is_total { Loss::All } else { Loss::Some };
+        let lost = all
+            .entry((call.zone.as_str(), call.client.as_str()))
+            .or_default();
+        for destination in call
+            .clusters
+            .iter()
+            .flat_map(|name| directory.destinations(name))
+        {
+            let known = lost.entry(destination.clone()).or_insert(loss);
+            *known = loss.max(*known);
+        }
+    }
+    all
+}
+
 impl Explainer {
     /// The calls of one mesh that the change between two worlds affects. `directory` has the mesh
-    /// after the change.
+    /// after the change, and the destinations before it.
     pub fn affected(
         &self,
         [before, after]: [&World; 2],
@@ -113,11 +140,16 @@ impl Explainer {
             .filter(|proxy| proxy.id.mesh == mesh)
             .map(|proxy| ((proxy.zone.as_str(), proxy.id.name.as_str()), proxy))
             .collect();
+        let losses = losses(impact, mesh, directory);
         let mut zones = HashMap::new();
         let mut groups = HashMap::new();
         let deadline = Instant::now() + self.time_limit;
         for (index, stored) in directory.proxies.iter().enumerate() {
             let zone = self.zone_of(&stored.resource);
+            if let Some(lost) = losses.get(&(zone, affected.names[index].as_str())) {
+                affected.losses.insert(index, lost.clone());
+                affected.clients.insert(index, Some(BTreeSet::new()));
+            }
             let key = self.key_in_zone(&stored.resource);
             let Some(proxy) = changed.get(&(zone, &*key.name)).copied() else {
                 continue;

@@ -4,13 +4,17 @@ use crate::{
     destinations::Destination,
     directory::{Directory, Target, inbounds},
     stats::{ClusterStats, ProxyStats},
+    vanishing::{Loss, Rate},
 };
 use ikada_api_types::{
     explain::Verdict,
     service_map::NodeKind,
     watched_write::{CallCounts, CallVerdict, WatchedCall},
 };
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::{Duration, Instant},
+};
 
 /// Fewer calls than this cannot show that a change is harmless.
 pub const MIN_CALLS: u64 = 20;
@@ -35,6 +39,8 @@ pub struct Affected {
     /// The clients and services between which the change denies some or all calls, by the names in
     /// its preview.
     pub denials: HashMap<(String, String), Verdict>,
+    /// The proxies that would no longer reach some destinations, with those.
+    pub losses: HashMap<usize, BTreeMap<Destination, Loss>>,
     /// The name that the preview has for each proxy's service.
     pub names: Vec<String>,
 }
@@ -53,6 +59,10 @@ impl Affected {
         })
     }
 
+    fn loss(&self, client: usize, destination: &Destination) -> Option<Loss> {
+        self.losses.get(&client)?.get(destination).copied()
+    }
+
     fn covers(
         &self,
         directory: &Directory,
@@ -63,6 +73,7 @@ impl Affected {
         let from = &directory.nodes[directory.proxies[client].node];
         let to = &directory.nodes[target.node];
         self.changes_outbound(client, destination)
+            || self.loss(client, destination).is_some()
             || target
                 .inbounds
                 .iter()
@@ -93,8 +104,14 @@ impl Affected {
     }
 }
 
-/// The calling and the called node, and the denial that the preview has predicted.
-type Edge = (usize, usize, Option<Verdict>);
+/// The calls between two nodes for which the preview has predicted the same.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Edge {
+    from: usize,
+    to: usize,
+    denial: Option<Verdict>,
+    loss: Option<Loss>,
+}
 
 /// The last reading of one proxy.
 struct Reading {
@@ -125,6 +142,10 @@ pub struct Comparison {
     restarted: BTreeSet<usize>,
     edges: BTreeMap<Edge, Periods>,
     has_changed: bool,
+    /// When the rounds of readings ended that begin and end the current period.
+    period: Option<(Instant, Instant)>,
+    /// The length of the period before the change.
+    time_before: Duration,
 }
 
 fn counts(cluster: &ClusterStats) -> CallCounts {
@@ -254,6 +275,8 @@ impl Comparison {
             restarted: BTreeSet::new(),
             edges: BTreeMap::new(),
             has_changed: false,
+            period: None,
+            time_before: Duration::ZERO,
         }
     }
 
@@ -293,11 +316,12 @@ impl Comparison {
                 continue;
             };
             if self.affected.covers(directory, client, destination, target) {
-                let edge = (
-                    directory.proxies[client].node,
-                    target.node,
-                    self.affected.denial(directory, client, destination, target),
-                );
+                let edge = Edge {
+                    from: directory.proxies[client].node,
+                    to: target.node,
+                    denial: self.affected.denial(directory, client, destination, target),
+                    loss: self.affected.loss(client, destination),
+                };
                 add(totals.entry(edge).or_default(), counts(cluster));
                 self.edges.entry(edge).or_default().may_be_rerouted |=
                     self.affected.changes_outbound(client, destination);
@@ -327,9 +351,26 @@ impl Comparison {
         );
     }
 
+    /// Notes when a round of readings has ended, which gives the calls a rate.
+    pub fn end_round(&mut self, now: Instant) {
+        let start = self.period.map_or(now, |(start, _)| start);
+        self.period = Some((start, now));
+    }
+
+    fn time_of_period(&self) -> Duration {
+        self.period
+            .map_or(Duration::ZERO, |(start, end)| end - start)
+    }
+
+    fn begin_period(&mut self) {
+        self.period = self.period.map(|(_, end)| (end, end));
+    }
+
     /// Takes all readings so far as the time before the change.
     pub fn mark_change(&mut self) {
         self.has_changed = true;
+        self.time_before = self.time_of_period();
+        self.begin_period();
         for (edge, total) in self.readings.values().flat_map(|reading| &reading.totals) {
             add(&mut self.edges.entry(*edge).or_default().lifetime, *total);
         }
@@ -340,22 +381,44 @@ impl Comparison {
 
     /// Forgets the calls since the change, because some of them still met the old configuration.
     pub fn mark_acknowledged(&mut self) {
+        self.begin_period();
         self.edges
             .values_mut()
             .for_each(|periods| periods.after = CallCounts::default());
     }
 
+    fn has_vanished(&self, edge: &Edge, periods: &Periods) -> bool {
+        let failures = periods.before.errors.saturating_add(periods.before.denials);
+        let before = Rate {
+            calls: periods.before.calls.saturating_sub(failures),
+            time: self.time_before,
+        };
+        let after = Rate {
+            calls: periods.after.calls,
+            time: self.time_of_period(),
+        };
+        // A client can lose its listener because it is denied, which is the purpose of the change.
+        edge.denial != Some(Verdict::Denied)
+            && edge.loss.is_some_and(|loss| loss.is_seen(before, after))
+    }
+
     /// The affected calls that were ever made.
     pub fn calls<'a>(&'a self, mesh: &'a str) -> impl Iterator<Item = WatchedCall> + 'a {
-        self.edges
-            .iter()
-            .map(move |((from, to, predicted), periods)| WatchedCall {
+        self.edges.iter().map(move |(edge, periods)| {
+            let vanished = self.has_vanished(edge, periods);
+            WatchedCall {
                 mesh: mesh.to_owned(),
-                client: self.directory.nodes[*from].name.clone(),
-                service: self.directory.nodes[*to].name.clone(),
+                client: self.directory.nodes[edge.from].name.clone(),
+                service: self.directory.nodes[edge.to].name.clone(),
                 before: periods.before,
                 after: periods.after,
-                verdict: periods.verdict(*predicted),
-            })
+                verdict: if vanished {
+                    CallVerdict::Worse
+                } else {
+                    periods.verdict(edge.denial)
+                },
+                vanished,
+            }
+        })
     }
 }

@@ -89,6 +89,13 @@ impl Destinations {
         all
     }
 
+    /// Adds the names that only `other` knows.
+    pub(crate) fn add_missing(&mut self, other: Destinations) {
+        for (name, destinations) in other.by_name {
+            self.by_name.entry(name).or_insert(destinations);
+        }
+    }
+
     fn add(&mut self, cluster: &str, destination: Destination) {
         let same_name = self.by_name.entry(stat_name(cluster)).or_default();
         if !same_name.contains(&destination) {

@@ -5,6 +5,8 @@
 //! one node. A name that leads to several nodes is a node of its own, with those as its members: a
 //! client's statistics do not say which of them got a call.
 
+mod earlier;
+
 use crate::destinations::{Destination, Destinations};
 use ikada_api_types::{
     batch::ResourceId,

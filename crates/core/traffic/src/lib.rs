@@ -18,6 +18,7 @@ mod observed;
 pub mod permissions;
 mod sample;
 mod stats;
+mod vanishing;
 
 pub use comparison::{Affected, Comparison, MIN_CALLS};
 pub use destinations::{Destination, Destinations, stat_name};
@@ -25,6 +26,7 @@ pub use directory::{Directory, Proxy, Target};
 pub use graph::{Graph, Route};
 pub use latency::Quantiles;
 pub use meter::Meter;
-pub use observed::{Observed, StatsError, span};
+pub use observed::{Coverage, Observed, StatsError, span};
 pub use sample::sample;
 pub use stats::{ClusterStats, Counters, FILTER, ProxyStats};
+pub use vanishing::Loss;

@@ -1,4 +1,4 @@
-//! All calls that a mesh's proxies have counted since their Envoys started.
+//! All calls that a mesh's proxies have counted, and for how long their counters are complete.
 
 use crate::{
     destinations::{Destination, stat_name},
@@ -6,6 +6,7 @@ use crate::{
     graph::inbound_clusters,
     stats::ProxyStats,
 };
+use ikada_model::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Why the statistics of a proxy could not be read.
@@ -23,16 +24,50 @@ pub enum StatsError {
     NotAsked,
 }
 
+/// How far back the counters of a proxy reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Coverage {
+    /// No call of the last so many seconds is missing.
+    pub seconds: u64,
+    /// Whether Envoy has dropped counters. It is `None` if the reading does not say.
+    pub has_dropped: Option<bool>,
+}
+
+impl Coverage {
+    /// Envoy drops the counters of a cluster that is removed or renamed, or that the Envoy after a
+    /// hot restart has not loaded. It does not say which those were. But it cannot have dropped any
+    /// since its last update of clusters.
+    fn of(stats: &ProxyStats, now: Timestamp) -> Coverage {
+        let has_dropped = stats.removed_clusters > 0 || stats.epoch > 0;
+        let age = |millis| {
+            let updated = Timestamp::from_millis(millis).system_time();
+            now.system_time()
+                .duration_since(updated)
+                .unwrap_or_default()
+                .as_secs()
+        };
+        let since_update = stats
+            .clusters_updated_at
+            .filter(|_| has_dropped)
+            .map_or(u64::MAX, age);
+        Coverage {
+            seconds: stats.uptime_seconds.min(since_update),
+            has_dropped: (has_dropped || stats.clusters_updated_at.is_some())
+                .then_some(has_dropped),
+        }
+    }
+}
+
 /// The calls of the proxies that were read. A proxy is named by its index in the directory.
 #[derive(Default)]
 pub struct Observed {
-    /// For each proxy that was asked, the seconds since its Envoy started, or why it could not be
-    /// read.
-    pub proxies: BTreeMap<usize, Result<u64, StatsError>>,
+    /// For each proxy that was asked, how far back its counters reach, or why it could not be read.
+    pub proxies: BTreeMap<usize, Result<Coverage, StatsError>>,
     /// The clients of each destination, with the number of their calls.
     pub calls: BTreeMap<Destination, BTreeMap<usize, u64>>,
-    /// The inbounds that have passed a call to their application, as a proxy and a position.
-    pub served: BTreeSet<(usize, usize)>,
+    /// The inbounds that have passed calls to their application, as a proxy and a position, with
+    /// the number of those.
+    pub served: BTreeMap<(usize, usize), u64>,
     /// The proxies that have called an instance by its own address. Their statistics do not name
     /// its service.
     pub direct_clients: BTreeSet<usize>,
@@ -54,7 +89,8 @@ impl Observed {
         let inbounds = inbound_clusters(&directory.proxies[proxy]);
         for (name, cluster) in stats.iter().flat_map(|stats| &stats.clusters) {
             if let Some(position) = inbounds.get(&stat_name(name)) {
-                self.served.insert((proxy, *position));
+                self.served
+                    .insert((proxy, *position), cluster.counters.calls());
                 continue;
             }
             if name.contains("direct_access") {
@@ -72,8 +108,61 @@ impl Observed {
                 *count = count.saturating_add(cluster.counters.calls());
             }
         }
+        let now = ikada_model::now();
         self.proxies
-            .insert(proxy, stats.map(|stats| stats.uptime_seconds));
+            .insert(proxy, stats.map(|stats| Coverage::of(&stats, now)));
+    }
+
+    /// The nodes that have served more calls than all clients have counted, each with the nodes
+    /// that may have made those: they have dropped counters, and are not known to call it.
+    pub fn forgotten(&self, directory: &Directory) -> BTreeMap<usize, BTreeSet<usize>> {
+        let may_forget = |reading: &Result<Coverage, StatsError>| {
+            reading
+                .as_ref()
+                .is_ok_and(|it| it.has_dropped != Some(false))
+        };
+        let forgetful: BTreeSet<usize> = self
+            .proxies
+            .iter()
+            .filter(|(_, reading)| may_forget(reading))
+            .map(|(proxy, _)| directory.proxies[*proxy].node)
+            .collect();
+        let node_of =
+            |(proxy, position): &(usize, usize)| directory.proxies[*proxy].inbound_nodes[*position];
+        let mut served = BTreeMap::<usize, u64>::new();
+        for (inbound, count) in self.served.iter().filter(|_| !forgetful.is_empty()) {
+            let total = served.entry(node_of(inbound)).or_default();
+            *total = total.saturating_add(*count);
+        }
+        // The calls to a name with several nodes behind it may all have gone to any of them.
+        let mut known = BTreeMap::<usize, BTreeSet<usize>>::new();
+        for (destination, clients) in &self.calls {
+            let inbounds = directory
+                .target(destination)
+                .into_iter()
+                .flat_map(|it| &it.inbounds);
+            for node in inbounds.map(node_of).collect::<BTreeSet<_>>() {
+                for (client, count) in clients {
+                    served
+                        .entry(node)
+                        .and_modify(|left| *left = left.saturating_sub(*count));
+                    known
+                        .entry(node)
+                        .or_default()
+                        .insert(directory.proxies[*client].node);
+                }
+            }
+        }
+        served
+            .into_iter()
+            .filter(|(_, left)| *left > 0)
+            .map(|(node, _)| {
+                let mut clients = &forgetful - &known.remove(&node).unwrap_or_default();
+                clients.remove(&node);
+                (node, clients)
+            })
+            .filter(|(_, clients)| !clients.is_empty())
+            .collect()
     }
 }
 

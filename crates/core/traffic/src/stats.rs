@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 pub const FILTER: &str = concat!(
     r"^server\.(uptime|hot_restart_epoch|concurrency)$|^cluster\..*\.(grpc\.[0-9]+|upstream_rq_(completed|4xx|5xx|403|time)|",
     r"upstream_cx_(total|active|connect_fail|none_healthy|http[123]_total|[rt]x_bytes_total))$|",
+    r"^cluster_manager\.(cluster_removed|cds\.update_time)$|",
     r"^cluster\.meshglobalratelimit_.*\.membership_(healthy|total)$|^cluster\..*\.ratelimit\.(ok|over_limit|error)$"
 );
 
@@ -89,12 +90,18 @@ pub struct ClusterStats {
 /// One reading of one proxy.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ProxyStats {
-    /// For how long Envoy has counted. A hot restart keeps both this and the counters.
+    /// For how long Envoy has counted. A hot restart keeps this, and the counters of the clusters
+    /// that the new Envoy has too.
     pub uptime_seconds: u64,
     /// The number of hot restarts.
     pub epoch: u64,
     /// The number of worker threads.
     pub concurrency: u64,
+    /// The number of clusters that Envoy has removed, and their counters with them.
+    pub removed_clusters: u64,
+    /// When Envoy last got an update of its clusters, in milliseconds since 1970 by its clock. A
+    /// zone that runs Ikada 0.3.0 reports neither this nor the removed clusters.
+    pub clusters_updated_at: Option<u64>,
     /// The clusters that were called, by their name in the statistics.
     pub clusters: BTreeMap<String, ClusterStats>,
 }
@@ -108,6 +115,10 @@ impl ProxyStats {
                 "server.uptime" => stats.uptime_seconds = value.parse().unwrap_or_default(),
                 "server.concurrency" => stats.concurrency = value.parse().unwrap_or_default(),
                 "server.hot_restart_epoch" => stats.epoch = value.parse().unwrap_or_default(),
+                "cluster_manager.cluster_removed" => {
+                    stats.removed_clusters = value.parse().unwrap_or_default()
+                }
+                "cluster_manager.cds.update_time" => stats.clusters_updated_at = value.parse().ok(),
                 _ => stats.read_cluster(name, value).unwrap_or_default(),
             }
         }

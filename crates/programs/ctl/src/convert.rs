@@ -271,6 +271,12 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
         "nothing was written, because it is unknown whether the traffic stays the same. Add \
          --accept-traffic-changes to write anyway"
     );
+    let mut lost = impact.unreachable.iter().flat_map(|found| &found.calls);
+    ensure!(
+        args.accept_traffic_changes || lost.next().is_none(),
+        "nothing was written, because some calls would become unreachable. Add \
+         --accept-traffic-changes to write anyway"
+    );
     let message = args
         .write
         .message

@@ -156,10 +156,12 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
                 impact_text(&preview.impact, args.full)?
             };
             let impact = if args.proxy.is_some() {
-                impact.replace(
-                    "No permission would change.",
-                    "No permission would change at these proxies.",
-                )
+                impact
+                    .replace(
+                        "No permission would change.",
+                        "No permission would change at these proxies.",
+                    )
+                    .replace("No call would", "No call of these proxies would")
             } else {
                 impact
             };

@@ -1,4 +1,5 @@
-//! What a change does to the configuration of proxies, and to the permissions between services.
+//! What a change does to the configuration of proxies, to the permissions between services, and to
+//! the calls that get through.
 
 mod drains;
 mod formula;
@@ -6,7 +7,9 @@ mod groups;
 mod guards;
 mod permissions;
 mod probes;
+mod requests;
 mod traffic;
+mod unreachable;
 mod zones;
 
 pub(crate) use guards::is_passthrough;
@@ -23,6 +26,7 @@ use ikada_api_types::{
         AffectedProxy, EnvoyChange, EnvoyOutcome, FieldChange, Impact, PermissionsOutcome,
         TrafficChange,
     },
+    unreachable::UnreachableCalls,
 };
 use ikada_envoy::{Generated, Policy, json_patch_diff, legacy_kinds, type_urls};
 use ikada_model::{JsonExt, Key, Kind, Resource, Timestamp};
@@ -33,6 +37,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     time::Instant,
 };
+use unreachable::Suspects;
 
 /// The limits of one answer: distinct Envoy changes, references from proxies to them, and bytes of
 /// changed fields.
@@ -87,6 +92,7 @@ struct Comparison<'a> {
     field_bytes: usize,
     permissions: Permissions<'a>,
     drains: Drains,
+    suspects: Suspects,
     /// The proxies that were not compared in full.
     skipped: usize,
 }
@@ -143,7 +149,11 @@ impl Explainer {
             change.before.is_none() && matches!(kind, Some(Kind::Dataplane | Kind::Secret))
         };
         if keys.is_empty() || (detail == Detail::Drains && changes.iter().all(only_adds)) {
-            return Impact::default().concluded();
+            let unchanged = Impact {
+                unreachable: (detail == Detail::Everything).then(UnreachableCalls::default),
+                ..Impact::default()
+            };
+            return unchanged.concluded();
         }
         // Gateways and their routes reach into other meshes, so only policies are known to stay
         // within their own.
@@ -183,17 +193,24 @@ impl Explainer {
             field_bytes: 0,
             permissions: Permissions::new(&zones, &changes, meshes.is_some(), deadline),
             drains: Drains::default(),
+            suspects: match detail {
+                Detail::Everything => Suspects::new(&keys),
+                Detail::Drains => Suspects::default(),
+            },
             skipped: 0,
         };
         let patched =
             with_patches_only(before, after, &changes).filter(|_| detail == Detail::Everything);
-        for pair in &zones {
+        for (at, pair) in zones.iter().enumerate() {
             let proxies: Group<'_> = pair[1]
                 .proxies(&wanted)
                 .filter(|proxy| (scope.includes)(&proxy.key))
                 .collect();
             comparison.impact.checked += proxies.len();
             let mut candidates = groups::by_resource(pair, proxies);
+            for group in &candidates {
+                comparison.suspects.add_client(at, group[0]);
+            }
             if meshes.is_some() {
                 candidates =
                     groups::affected(pair, candidates, pair[1].settings.auto_reachable_services);
@@ -205,7 +222,7 @@ impl Explainer {
             {
                 // A caller who has left includes no proxy any more.
                 if comparison.has_room() && (scope.includes)(&group[0].key) {
-                    comparison.compare(pair, patched.as_ref(), &group);
+                    comparison.compare(at, pair, patched.as_ref(), &group);
                 } else {
                     comparison.skipped += group.len();
                 }
@@ -238,6 +255,21 @@ impl Explainer {
         };
         let of_zones = (self.is_global && detail == Detail::Everything)
             .then(|| zones::doubts(after, &keys, &zones, !permissions.is_empty()));
+        let is_cut_short = skipped > 0 || zones.len() < names.len();
+        let Comparison {
+            mut impact,
+            suspects,
+            ..
+        } = comparison;
+        if detail == Detail::Everything {
+            // The search has a share of the time, so that it delays no answer by much.
+            let end = deadline.min(Instant::now() + self.time_limit / 4);
+            let mut found = suspects.examine(self, [before, after], zones, end);
+            let reason = is_cut_short.then(|| "Some proxies were not compared.".to_owned());
+            found.incomplete.extend(reason);
+            found.incomplete.extend(of_zones.iter().flatten().cloned());
+            impact.unreachable = Some(found);
+        }
         let incomplete = limits
             .into_iter()
             .flatten()
@@ -245,13 +277,13 @@ impl Explainer {
             .chain(unknown)
             .take(MAX_REASONS)
             .collect();
-        comparison.impact.proxies.sort_by(|a, b| {
+        impact.proxies.sort_by(|a, b| {
             (&a.zone, &a.id.mesh, &a.id.name).cmp(&(&b.zone, &b.id.mesh, &b.id.name))
         });
         Impact {
             permissions,
             incomplete,
-            ..comparison.impact
+            ..impact
         }
         .concluded()
     }
@@ -297,8 +329,9 @@ impl Comparison<'_> {
             && Instant::now() < self.deadline
     }
 
-    /// Compares the first proxy of a group, and reports the result for all of them.
-    fn compare(&mut self, zones: &[Zone; 2], patched: Option<&Zone>, group: &Group<'_>) {
+    /// Compares the first proxy of a group, and reports the result for all of them. `at` is the
+    /// position of its zone.
+    fn compare(&mut self, at: usize, zones: &[Zone; 2], patched: Option<&Zone>, group: &Group<'_>) {
         self.impact.evaluated += 1;
         let [before, after] = zones;
         let proxy = &**group[0];
@@ -332,6 +365,8 @@ impl Comparison<'_> {
                         [old.as_slice(), new.as_slice()],
                         &changed,
                     );
+                    self.suspects
+                        .add_changes(at, zones, [stored, proxy], &changed);
                     patched
                         .into_iter()
                         .filter(|_| !changed.is_empty())

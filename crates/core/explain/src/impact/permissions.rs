@@ -565,7 +565,7 @@ impl<'a> Permissions<'a> {
     }
 }
 
-fn is_inbound(listener: &str) -> bool {
+pub(super) fn is_inbound(listener: &str) -> bool {
     listener.starts_with("inbound:") || listener.starts_with("self_inbound")
 }
 

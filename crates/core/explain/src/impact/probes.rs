@@ -23,6 +23,7 @@ type Conditions = BTreeSet<(String, String)>;
 /// A request, and the position of its route in each list.
 pub(super) struct Probe {
     pub(super) path: String,
+    pub(super) request: Request,
     pub(super) description: String,
     pub(super) routes: [Option<usize>; 2],
 }
@@ -169,6 +170,14 @@ pub(super) fn request<'a>(conditions: impl IntoIterator<Item = &'a (String, Stri
     request
 }
 
+/// The path of `request` has only its query.
+fn with_path(path: &str, request: &Request) -> Request {
+    Request {
+        path: format!("{path}{}", request.path.trim_start_matches('/')),
+        ..request.clone()
+    }
+}
+
 fn describe(path: &str, request: &Request) -> String {
     let headers = request
         .headers
@@ -234,8 +243,10 @@ pub(super) fn probes(lists: [&[&Value]; 2], deadline: Instant) -> Option<Vec<Pro
                 .into_iter()
                 .next()
                 .unwrap_or_else(|| "/".to_owned());
+            let request = request(&conditions(matcher).unwrap_or_default());
             Probe {
-                description: describe(&path, &request(&conditions(matcher).unwrap_or_default())),
+                description: describe(&path, &request),
+                request: with_path(&path, &request),
                 path,
                 routes: [Some(at); 2],
             }
@@ -290,6 +301,7 @@ pub(super) fn probes(lists: [&[&Value]; 2], deadline: Instant) -> Option<Vec<Pro
             if seen.insert((n, routes)) {
                 all.push(Probe {
                     path: path.clone(),
+                    request: with_path(path, &request),
                     description: describe(path, &request),
                     routes,
                 });

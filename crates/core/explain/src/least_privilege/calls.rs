@@ -280,7 +280,7 @@ impl Calls {
             |(proxy, position): &Server| directory.proxies[*proxy].inbound_nodes[*position];
         let (served, idle): (Vec<Server>, Vec<Server>) = all_inbounds(directory)
             .filter(|server| !called.contains(server))
-            .partition(|s| observed.served.contains(s));
+            .partition(|s| observed.served.contains_key(s));
         let mut open_nodes = |servers: Vec<Server>| -> BTreeSet<usize> {
             let is_open = |server: &Server| {
                 let proxy = &directory.proxies[server.0].resource;
@@ -296,7 +296,11 @@ impl Calls {
         };
         calls.without_known_client = open_nodes(served);
         calls.never_called = open_nodes(idle);
-        let active: BTreeSet<usize> = called.iter().chain(&observed.served).map(node_of).collect();
+        let active: BTreeSet<usize> = called
+            .iter()
+            .chain(observed.served.keys())
+            .map(node_of)
+            .collect();
         calls.never_called.retain(|node| !active.contains(node));
         calls
     }

@@ -33,13 +33,14 @@ fn proxies(directory: &Directory, observed: &Observed) -> Vec<ObservedProxy> {
         let reading = observed.proxies.get(&index).unwrap_or(&not_asked);
         let name = proxy.resource.name().to_owned();
         let node = &directory.nodes[proxy.node];
-        let observed_seconds = reading.as_ref().ok().copied();
+        let coverage = reading.as_ref().ok();
         let error = reading.as_ref().err().map(StatsError::to_string);
         all.push(ObservedProxy {
             name,
             service: node.name.clone(),
             zone: node.zone.clone(),
-            observed_seconds,
+            observed_seconds: coverage.map(|it| it.seconds),
+            dropped_counters: coverage.is_some_and(|it| it.has_dropped == Some(true)),
             error,
         });
     }
@@ -85,6 +86,15 @@ pub(super) fn describe(
             .map(|node| directory.nodes[*node].name.clone())
             .collect::<Vec<_>>()
     };
+    let forgotten = observed.forgotten(directory);
+    let undercounted = naming(
+        "These services have served more calls than their clients have counted",
+        nodes(&forgotten.keys().copied().collect()),
+    );
+    let forgetful = naming(
+        "Those calls may be from these services, whose Envoys may have dropped counters",
+        nodes(&forgotten.values().flatten().copied().collect()),
+    );
     let risks = [
         naming(
             "These calls were seen, and would be denied",
@@ -113,8 +123,8 @@ pub(super) fn describe(
             younger_than(min_seconds),
         ),
         naming(
-            "All Envoys of these services have started since the proposal was stored, so earlier \
-             calls are unknown",
+            "All Envoys of these services have started or may have dropped counters since the \
+             proposal was stored, so earlier calls are unknown",
             younger_than(
                 plan.shadow_seconds
                     .unwrap_or_default()
@@ -125,6 +135,9 @@ pub(super) fn describe(
             "These services have served calls whose client was not observed",
             nodes(&calls.without_known_client),
         ),
+        undercounted
+            .zip(forgetful)
+            .map(|(servers, clients)| format!("{servers} {clients}")),
         naming(
             "These services were called but have no proxy now, so they get no permission",
             nodes(&calls.without_proxies),

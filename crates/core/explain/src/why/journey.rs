@@ -218,7 +218,8 @@ impl Hop<'_> {
                 .borrow_mut()
                 .insert(self.proxy.name().to_owned());
         }
-        let health = health.and_then(|_| self.doubt_about_zone().map_or(Ok(()), Err));
+        let of_zone = || self.doubt_about_zone().filter(|_| !self.inquiry.is_survey);
+        let health = health.and_then(|_| of_zone().map_or(Ok(()), Err));
         if let Some(reason) = self
             .site
             .patch_of(self.proxy, self.configuration, &passage.used)
@@ -341,6 +342,7 @@ impl Hop<'_> {
             combine(decisions, self.delivered(received, passage, &sent));
         } else {
             let identities = self.site.zone.identities(self.proxy);
+            let mut ends = Vec::new();
             let chosen = in_use(&all, &subset);
             let best = chosen.first().map(|(endpoint, _)| endpoint.priority);
             for (endpoint, metadata) in chosen {
@@ -370,11 +372,22 @@ impl Hop<'_> {
                     tls: own.or_else(|| sent.tls.clone()),
                     ..sent.clone()
                 };
-                for mut decision in self.connect(endpoint, &proxied) {
-                    decision.standby |= Some(endpoint.priority) != best;
-                    combine(decisions, decision);
+                let is_standby = Some(endpoint.priority) != best;
+                if self.inquiry.is_survey && is_standby {
+                    break;
+                }
+                let found = self.connect(endpoint, &proxied);
+                let is_taken = found.iter().any(|end| end.verdict != Verdict::Unreachable);
+                if self.inquiry.is_survey && is_taken {
+                    ends = found;
+                    break;
+                }
+                for mut end in found {
+                    end.standby |= is_standby;
+                    combine(&mut ends, end);
                 }
             }
+            ends.into_iter().for_each(|end| combine(decisions, end));
         }
         backend
     }

@@ -8,6 +8,7 @@ mod chain;
 mod doubts;
 mod journey;
 pub(crate) mod opa;
+pub(crate) mod outcome;
 mod search;
 mod site;
 mod sources;
@@ -160,6 +161,8 @@ pub struct Inquiry<'a> {
     tracers: BySite<Tracer>,
     /// The proxies on the way of the current call that have never connected.
     never_connected: RefCell<BTreeSet<String>>,
+    /// Only whether calls get through is of interest, as [`outcome`] describes.
+    is_survey: bool,
 }
 
 struct Investigation<'a> {
@@ -187,6 +190,7 @@ impl Explainer {
             sites,
             tracers,
             never_connected,
+            is_survey: false,
         }
     }
 
@@ -302,6 +306,9 @@ impl Inquiry<'_> {
     }
 
     fn health(&self, site: &Site, proxy: &Resource) -> Result<ProxyHealth, String> {
+        if self.is_survey {
+            return Ok(ProxyHealth::Healthy);
+        }
         self.explainer.reliable(
             self.world,
             (site.zone.name(), &site.mesh),

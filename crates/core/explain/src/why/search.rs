@@ -25,7 +25,7 @@ const MAX_EXAMPLES: usize = 8;
 type Wanted = BTreeMap<String, String>;
 
 /// The call of a client outside of the mesh. It uses TLS if the listener expects that.
-fn arriving(listener: &Value, request: &Request) -> ProxiedCall {
+pub(super) fn arriving(listener: &Value, request: &Request) -> ProxiedCall {
     let expected = &listener["filterChains"][0]["filterChainMatch"];
     let tls = (expected["transportProtocol"] == "tls").then(|| Tls {
         server_name: without_port(request.header("host").unwrap_or_default()).to_owned(),

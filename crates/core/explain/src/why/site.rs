@@ -192,9 +192,10 @@ impl Site {
             identity,
             json: RefCell::default(),
         });
-        if all.len() < MAX_CACHED {
-            all.insert(proxy.key.clone(), Rc::clone(&new));
+        if all.len() >= MAX_CACHED {
+            all.clear();
         }
+        all.insert(proxy.key.clone(), Rc::clone(&new));
         Ok(new)
     }
 

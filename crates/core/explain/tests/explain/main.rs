@@ -8,6 +8,7 @@ mod opa;
 mod oracle;
 mod protection;
 mod reachable;
+mod unreachable;
 mod why;
 
 use ikada_controllers::{ServiceOptions, settle};

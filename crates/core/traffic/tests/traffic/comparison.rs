@@ -1,7 +1,8 @@
 use crate::world;
 use ikada_api_types::{explain::Verdict, watched_write::CallVerdict};
-use ikada_traffic::{Affected, Comparison, Directory, ProxyStats};
+use ikada_traffic::{Affected, Comparison, Directory, Loss, ProxyStats};
 use serde_json::json;
+use std::time::{Duration, Instant};
 
 /// Requests, answers with 5xx, and answers with 403.
 type Counts = [u64; 3];
@@ -48,7 +49,7 @@ fn comparison(predicted: Option<Verdict>, changes_web: bool) -> Comparison {
             servers: [0].into(),
             denials,
             names: names.into(),
-            zone_proxies: false,
+            ..Affected::default()
         },
     )
 }
@@ -179,4 +180,75 @@ fn failures_without_a_past_are_not_blamed_on_the_change() {
         (comparison.compares(2), comparison.calls("default").count()),
         (false, 0)
     );
+}
+
+/// `web` makes `before` calls to `api` in 3 seconds. Then a change deletes `api`, and `web` counts
+/// `after` calls in 10 seconds. The result is whether they have vanished.
+fn vanishes(loss: Option<Loss>, before: Counts, after: u64) -> bool {
+    let directory = |names: &[&str]| {
+        let sidecar = |name: &&str| {
+            let inbound = json!({"port": 80, "tags": {"kuma.io/service": name}});
+            let networking = json!({"address": "10.0.0.1", "inbound": [inbound]});
+            json!({"type": "Dataplane", "name": name, "networking": networking})
+        };
+        Directory::of(&world(names.iter().map(sidecar)), "default", Some("east"))
+    };
+    let directory = directory(&["web"]).with_destinations_of(directory(&["api", "web"]));
+    let api = directory.destinations("api")[0].clone();
+    let affected = Affected {
+        clients: [(0, None)].into(),
+        losses: loss
+            .map(|loss| (0, [(api, loss)].into()))
+            .into_iter()
+            .collect(),
+        names: vec!["web".to_owned()],
+        ..Affected::default()
+    };
+    let mut comparison = Comparison::new(directory, affected);
+    let start = Instant::now();
+    // Envoy drops the counters with the cluster.
+    let last = match after {
+        0 => [0; 3],
+        _ => [before[0] + after, before[1], before[2]],
+    };
+    for (seconds, total) in [(0, [0; 3]), (3, before), (13, last)] {
+        comparison.add(0, &page(total, 0));
+        comparison.end_round(start + Duration::from_secs(seconds));
+        if seconds == 3 {
+            comparison.mark_change();
+        }
+    }
+    let call = comparison.calls("default").next().unwrap();
+    assert_eq!(call.service, "api");
+    assert_eq!(call.vanished, call.verdict == CallVerdict::Worse);
+    call.vanished
+}
+
+#[test]
+fn calls_that_vanish_are_worse_only_if_the_change_cuts_them_off() {
+    let all = Some(Loss::All);
+    let some = Some(Loss::Some);
+    for (what, loss, before, after, wanted) in [
+        ("the listener is lost", all, [6, 0, 0], 0, true),
+        (
+            "the client has stopped calling",
+            None,
+            [600, 0, 0],
+            0,
+            false,
+        ),
+        (
+            "the lost service was hardly called",
+            all,
+            [2, 0, 0],
+            0,
+            false,
+        ),
+        ("the calls failed before", all, [60, 60, 0], 0, false),
+        ("the busiest route is lost", some, [60, 0, 0], 20, true),
+        ("an unused route is lost", some, [60, 0, 0], 170, false),
+        ("the drop may be chance", some, [6, 0, 0], 9, false),
+    ] {
+        assert_eq!(vanishes(loss, before, after), wanted, "{what}");
+    }
 }

@@ -3,6 +3,7 @@
 
 mod comparison;
 mod graph;
+mod observed;
 mod permissions;
 mod stats;
 

@@ -32,6 +32,7 @@ fn row(call: &WatchedCall) -> Vec<String> {
              denials,
          }: CallCounts| format!("{} of {calls}", errors.saturating_add(denials));
     let verdict = match call.verdict {
+        CallVerdict::Worse if call.vanished => "vanished",
         CallVerdict::Worse => "worse",
         CallVerdict::TooLittleTraffic => "too little traffic",
         CallVerdict::DeniedAsPredicted => "denied as predicted",

@@ -6,6 +6,7 @@ use ikada_api_types::explain::{
     AffectedProxy, EnvoyChange, EnvoyOutcome, Impact, PermissionChange, Preview, PreviewRequest,
     Verdict,
 };
+use ikada_api_types::unreachable::{UnreachableCall, UnreachableCalls};
 use reqwest::Method;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt::Write};
@@ -123,6 +124,9 @@ pub fn impact_text(impact: &Impact, full: bool) -> Result<String, std::fmt::Erro
             .iter()
             .try_for_each(|line| writeln!(out, "  {line}"))?;
     }
+    if let Some(unreachable) = &impact.unreachable {
+        write_unreachable(&mut out, unreachable, limit)?;
+    }
     match (impact.permissions.is_empty(), impact.incomplete.is_empty()) {
         (true, true) => writeln!(out, "\nNo permission would change.")?,
         (true, false) => {}
@@ -148,6 +152,49 @@ pub fn impact_text(impact: &Impact, full: bool) -> Result<String, std::fmt::Erro
         .iter()
         .try_for_each(|reason| writeln!(out, "  {reason}"))?;
     Ok(out)
+}
+
+fn write_unreachable(out: &mut String, found: &UnreachableCalls, limit: usize) -> std::fmt::Result {
+    if found.is_none() {
+        return writeln!(out, "\nNo call would become unreachable.");
+    }
+    if !found.calls.is_empty() {
+        writeln!(out, "\nThese calls would become unreachable:")?;
+    }
+    // An outage matters more than the fields of a change, so more of it is shown.
+    let limit = limit.saturating_mul(SHOWN);
+    for call in found.calls.iter().take(limit) {
+        writeln!(out, "  {}", unreachable_text(call))?;
+    }
+    write_rest(out, "  ", found.calls.len(), limit, "calls")?;
+    if !found.incomplete.is_empty() {
+        let other = if found.calls.is_empty() { "" } else { "other " };
+        writeln!(
+            out,
+            "\nIt is unknown whether {other}calls would become unreachable:"
+        )?;
+    }
+    found
+        .incomplete
+        .iter()
+        .try_for_each(|reason| writeln!(out, "  {reason}"))
+}
+
+fn unreachable_text(call: &UnreachableCall) -> String {
+    let request = call
+        .request
+        .as_ref()
+        .map(|request| format!(", such as {request}"));
+    let share = if call.partly { "Some calls fail. " } else { "" };
+    format!(
+        "{} in zone {} -> {} in mesh {}{}: {share}{}",
+        call.client,
+        call.zone,
+        call.destination,
+        call.mesh,
+        request.unwrap_or_default(),
+        call.reason
+    )
 }
 
 fn permission_text(p: &PermissionChange) -> String {

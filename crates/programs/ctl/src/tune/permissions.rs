@@ -91,7 +91,10 @@ fn call_row(call: &ObservedCall) -> Vec<String> {
 fn proxy_row(proxy: &ObservedProxy) -> Vec<String> {
     let observed = proxy.observed_seconds.map_or_else(
         || format!("no: {}", proxy.error.as_deref().unwrap_or_default()),
-        span,
+        |seconds| match proxy.dropped_counters {
+            true => format!("{} (earlier counters may be lost)", span(seconds)),
+            false => span(seconds),
+        },
     );
     vec![
         proxy.name.clone(),

@@ -17,7 +17,7 @@ use crate::{
         inspection::health,
         writes::{
             batch::{self, Checked},
-            protection, rollback,
+            exports, protection, rollback,
         },
         zone::recovery::skip_prefixes,
     },
@@ -193,6 +193,7 @@ fn impact(
         return explainer.drains(before, after, &scope);
     }
     let mut impact = explainer(&call.state).impact(before, after, &scope);
+    let hidden_change = Cell::new(false);
     // Zone proxies serve every mesh, so a user of one mesh is told only whether a permission
     // changes on them.
     let zone_proxies_matter = || {
@@ -200,15 +201,24 @@ fn impact(
             includes: &|proxy| proxy.mesh.is_empty() && !abandoned.is_cancelled(),
             shows_content: &|_| false,
         };
-        explainer(&call.state)
-            .impact(before, after, &scope)
-            .permissions_outcome
-            != PermissionsOutcome::Unchanged
+        let hidden = explainer(&call.state).impact(before, after, &scope);
+        hidden_change.set(!hidden.proxies.is_empty());
+        hidden.permissions_outcome != PermissionsOutcome::Unchanged
     };
     if hides_meshes.get() || (hides_zone_proxies.get() && zone_proxies_matter()) {
         impact
             .incomplete
             .push("Some proxies were not compared, because you may not inspect them.".to_owned());
+    }
+    if let Some(unreachable) = &mut impact.unreachable {
+        // The way of a call through an ingress is followed only if the ingress was compared.
+        let hidden = (hides_meshes.get() || hidden_change.get())
+            .then_some("Some proxies were not compared, because you may not inspect them.");
+        let remote = exports::affects_other_zones(&call.state, before, after).then_some(
+            "The change may affect clients in other zones, which this zone does not know.",
+        );
+        let reasons = hidden.into_iter().chain(remote);
+        unreachable.incomplete.extend(reasons.map(str::to_owned));
     }
     match impact.concluded() {
         // The proxies that the caller has left out may have changes.

@@ -1,6 +1,7 @@
 //! Writes resources, alone or in batches, and follows their rollout.
 
 pub mod batch;
+pub mod exports;
 mod external_ca;
 pub mod import;
 pub mod protection;

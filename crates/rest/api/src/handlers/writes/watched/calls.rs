@@ -4,7 +4,7 @@ use crate::{
     base::{backends::Envoys, call::Call, error::ApiError, proxy_stats, state::ApiState},
     handlers::{
         inspection::{explain, health, permissions},
-        writes::batch::Checked,
+        writes::{batch::Checked, exports},
     },
 };
 use futures::StreamExt;
@@ -16,7 +16,7 @@ use ikada_world::{World, versions::mesh_of};
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 /// The proxies that one round reads. A mesh with more services has one of each read, up to the
@@ -45,6 +45,8 @@ pub(super) struct Calls {
     written: BTreeSet<String>,
     /// Whether the preview has compared all proxies and permissions.
     is_preview_complete: bool,
+    /// Whether this is a zone, and other zones get what the write changes.
+    is_exported: bool,
 }
 
 impl Calls {
@@ -76,10 +78,12 @@ impl Calls {
                     shows_content: &|_| false,
                 },
             );
+            let lost = impact.unreachable.iter().flat_map(|found| &found.calls);
             let mut names: BTreeSet<&str> = impact
                 .proxies
                 .iter()
                 .map(|proxy| proxy.id.mesh.as_str())
+                .chain(lost.map(|call| call.mesh.as_str()))
                 .collect();
             if names.remove("") {
                 // An ingress or an egress serves every mesh, but a policy changes only what it does
@@ -93,7 +97,8 @@ impl Calls {
                 );
             }
             let of_mesh = |name: &&str| {
-                let directory = permissions::directory(&state, &after, name);
+                let directory = permissions::directory(&state, &after, name)
+                    .with_destinations_of(permissions::directory(&state, &before, name));
                 let affected = explainer.affected([&before, &after], &impact, name, &directory);
                 let is_candidate = |(index, proxy): (usize, &Proxy)| {
                     (affected.reaches_any_client() || affected.clients.contains_key(&index))
@@ -138,6 +143,7 @@ impl Calls {
                 meshes,
                 written,
                 is_preview_complete: impact.incomplete.is_empty(),
+                is_exported: exports::affects_other_zones(&state, &before, &after),
             }
         };
         let calls = explain::queued(call, preview).await?;
@@ -179,6 +185,7 @@ impl Calls {
                 mesh.comparison.add(proxy, &stats);
                 mesh.compared += usize::from(mesh.comparison.compares(proxy));
             }
+            mesh.comparison.end_round(Instant::now());
         }
     }
 
@@ -230,8 +237,9 @@ impl Calls {
                 sampled - compared
             ))
         } else {
-            has_remote_clients.then(|| {
-                "It may affect clients in other zones, which only the global can watch.".to_owned()
+            (has_remote_clients || self.is_exported).then(|| {
+                "It may affect clients in other zones, whose calls only the global can see."
+                    .to_owned()
             })
         }
     }

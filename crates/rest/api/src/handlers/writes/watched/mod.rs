@@ -95,6 +95,11 @@ impl std::fmt::Display for Harm {
                 "the configuration of the proxy {} cannot be generated",
                 proxy.name
             ),
+            Harm::Worse(call) if call.vanished => write!(
+                f,
+                "{} can no longer reach {}, and its calls have vanished",
+                call.client, call.service
+            ),
             Harm::Worse(call) => {
                 let WatchedCall {
                     client,
@@ -146,8 +151,8 @@ fn lack_of_traffic(calls: &[WatchedCall]) -> Option<String> {
             .iter()
             .filter(|call| call.verdict == CallVerdict::TooLittleTraffic)
     };
-    // A route that answers in place of the service, for example, makes busy calls vanish from the
-    // statistics.
+    // Busy calls also vanish without a loss in the preview: their client has stopped, or a route
+    // redirects them.
     if let Some(WatchedCall {
         client, service, ..
     }) = quiet().find(|call| call.before.calls.max(call.after.calls) >= MIN_CALLS)
