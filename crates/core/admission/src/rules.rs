@@ -242,6 +242,12 @@ pub(crate) fn schema_of_writes(draft: &Draft<'_>, out: &mut Violations) {
 pub(crate) fn new_mesh_name(draft: &Draft<'_>, out: &mut Violations) {
     if draft.key.kind == Kind::Mesh && draft.current.is_none() {
         ident::validate_new_mesh_name(&draft.key.name, out);
+        // Kuma's REST API accepts such a name, so there the proxies are told instead.
+        if draft.request.origin == Origin::Kubernetes && draft.key.name.contains('.') {
+            let reason = "cannot contain a dot, because no proxy could join: its xDS node id has \
+                          the form <mesh>.<name>";
+            out.add("name", reason);
+        }
     }
 }
 

@@ -4,10 +4,10 @@
 //! They therefore stay JSON here.
 
 use crate::{
-    InjectError, Injector, PROGRAM, Plan,
+    Context, InjectError, Injector, PROGRAM, Plan,
     containers::{read_only_mount, variable},
     json::{field, fields, list_field},
-    patches,
+    patches, repairs,
     resources::workers,
     sidecar::{CONCURRENCY_FLAG, TOKEN_DIRECTORY},
 };
@@ -23,11 +23,12 @@ impl Injector {
         mut plan: Plan<'_>,
         spec: &PodSpec,
         annotations: &Labels,
+        context: &Context,
         mut pod: Value,
     ) -> Result<Value, InjectError> {
         let spec_json = field(&mut pod, "spec");
         plan.own_variables
-            .extend(plan.probing.rewrite(spec, spec_json)?);
+            .extend(plan.probing.rewrite(spec, &context.hook_key, spec_json)?);
         if let [only] = &spec.containers[..]
             && !only.name.is_empty()
             && !DEFAULT_CONTAINER.is_set(annotations)
@@ -35,11 +36,17 @@ impl Injector {
             DEFAULT_CONTAINER.set(&mut plan.annotations, &only.name);
         }
 
-        let token_mount = token_mount(spec, spec_json, annotations)?;
-        let sidecar = patched_sidecar(&plan, token_mount, annotations)?;
+        let token_mount = token_mount(spec, spec_json, annotations)?
+            .unwrap_or_else(|| repairs::add_token_volume(spec_json));
+        let sidecar = patched_sidecar(&plan, token_mount, annotations, context)?;
         let mut added = Vec::new();
         if let Some(init) = &plan.init {
-            added.push(patches::apply(json!(init), &plan.patches, "initPatch")?);
+            let mut init = patches::apply(json!(init), &plan.patches, "initPatch")?;
+            repairs::allow_root(spec, &mut init);
+            if context.needs_cpu_limits {
+                repairs::limit_cpu(&mut init, cpu_limit(&sidecar).as_str());
+            }
+            added.push(init);
         }
         added.push(sidecar);
         if self.settings.cni_enabled {
@@ -91,12 +98,16 @@ fn token_mount(
 
 fn patched_sidecar(
     plan: &Plan<'_>,
-    token_mount: Option<Value>,
+    token_mount: Value,
     annotations: &Labels,
+    context: &Context,
 ) -> Result<Value, InjectError> {
     let mut unpatched = json!(plan.sidecar);
-    list_field(&mut unpatched, "volumeMounts").extend(token_mount);
+    list_field(&mut unpatched, "volumeMounts").push(token_mount);
     let mut sidecar = patches::apply(unpatched.clone(), &plan.patches, "sidecarPatch")?;
+    if context.needs_cpu_limits {
+        repairs::limit_cpu(&mut sidecar, None);
+    }
     if !CONCURRENCY.is_set(annotations) {
         follow_cpu_limit(&unpatched, &mut sidecar);
     }

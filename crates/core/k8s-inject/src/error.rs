@@ -19,11 +19,20 @@ pub enum InjectError {
     Namespace(Box<InjectError>),
     #[error("Mesh.kuma.io {0:?} not found")]
     MeshNotFound(String),
+    #[error("no proxy can join the mesh {0:?}: create a mesh without a dot in its name")]
+    MeshWithDot(String),
     #[error(
         "a sidecar in a Pod with hostNetwork would redirect the node's traffic: label the Pod \
          {INJECTION}: disabled"
     )]
     HostNetwork,
+    #[error("a sidecar runs only on Linux: label the Pod {INJECTION}: disabled")]
+    Windows,
+    #[error(
+        "a container declares port {0}, on which the sidecar listens: give the application \
+         another port, or label the Pod {INJECTION}: disabled"
+    )]
+    PortOfSidecar(u16),
     #[error("containers using same UID as sidecar is unsupported: [{}]", quoted(.0))]
     SameUid(Vec<String>),
     #[error(

@@ -14,6 +14,7 @@ mod json;
 mod patches;
 mod probes;
 mod redirect;
+mod repairs;
 mod resources;
 mod settings;
 mod sidecar;
@@ -22,6 +23,7 @@ mod tests;
 
 pub use audit::{Drift, RunningPod};
 pub use error::{ConfigMapError, InjectError, PatchError, SettingsError};
+pub use repairs::{OWN_TOKEN_VOLUME, demands_cpu_limits, has_cpu_limits};
 pub use settings::Settings;
 
 use containers::tmp_volume;
@@ -61,6 +63,11 @@ pub struct Context {
     pub redirect_config: Option<String>,
     /// Whether the mesh of [`mesh_of`] exists.
     pub mesh_exists: bool,
+    /// Whether a ResourceQuota of the Namespace [`demands_cpu_limits`].
+    pub needs_cpu_limits: bool,
+    /// Random letters, digits and hyphens. Only who knows them can call the Pod's HTTP hooks
+    /// through its sidecar.
+    pub hook_key: String,
 }
 
 /// What a Pod gets, before its token's mount and the patches.
@@ -221,21 +228,26 @@ impl Injector {
         context: &Context,
     ) -> Result<Option<Value>, InjectError> {
         let labels = pod.metadata.labels.clone().unwrap_or_default();
-        let annotations = pod.metadata.annotations.clone().unwrap_or_default();
+        let mut annotations = pod.metadata.annotations.clone().unwrap_or_default();
         if find_sidecar(pod).is_some() || !self.is_wanted(&labels, &context.namespace)? {
             return Ok(None);
         }
+        let mesh = mesh_of(pod, &context.namespace);
+        if mesh.contains('.') {
+            return Err(InjectError::MeshWithDot(mesh.to_owned()));
+        }
         if !context.mesh_exists && !may_precede_mesh(pod, &context.namespace, &[]) {
-            let mesh = mesh_of(pod, &context.namespace);
             return Err(InjectError::MeshNotFound(mesh.to_owned()));
         }
         let no_spec = PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&no_spec);
         self.check_isolation(spec)?;
+        self.check_can_start(spec, &annotations)?;
+        self.move_probe_proxy(spec, &mut annotations);
         let mut plan = self.plan(&labels, &annotations, context)?;
         let record = audit::record(&plan, &labels, &annotations);
         plan.own_variables.push((audit::RECORD, record));
-        self.apply(plan, spec, &annotations, original.clone())
+        self.apply(plan, spec, &annotations, context, original.clone())
             .map(Some)
     }
 

@@ -1,10 +1,10 @@
-//! Leads the kubelet's probes to the sidecar, because the kubelet cannot speak mTLS.
+//! Leads the kubelet's probes and HTTP hooks to the sidecar, because the kubelet cannot speak mTLS.
 
 use crate::{InjectError, Settings};
 use ikada_k8s_annotations::{GATEWAY, PROBE_PROXY_PORT, VIRTUAL_PROBES, VIRTUAL_PROBES_PORT};
 use ikada_model::Labels;
 use k8s_openapi::{
-    api::core::v1::{Container, HTTPGetAction, HTTPHeader, PodSpec, Probe},
+    api::core::v1::{Container, HTTPGetAction, HTTPHeader, Lifecycle, PodSpec, Probe},
     apimachinery::pkg::util::intstr::IntOrString,
 };
 use serde_json::{Value, json};
@@ -71,23 +71,35 @@ impl Probing {
         annotations
     }
 
-    /// Rewrites the probes of `spec` in its JSON. Returns the variable that the probe proxy needs.
+    /// Rewrites the probes and hooks of `spec` in its JSON. Returns the variable that the probe
+    /// proxy needs.
     pub fn rewrite(
         &self,
         spec: &PodSpec,
+        hook_key: &str,
         spec_json: &mut Value,
     ) -> Result<Option<(&'static str, String)>, InjectError> {
         if self.proxy_port == 0 {
             if self.is_virtual {
-                for probe in probes(spec) {
-                    probe.send_to_envoy(self.virtual_port, spec_json)?;
+                for (handler, probe) in probes(spec) {
+                    handler.send_to_envoy(probe, self.virtual_port, spec_json)?;
                 }
             }
             return Ok(None);
         }
         let mut paths = BTreeSet::new();
-        for probe in probes(spec) {
-            if let Some(path) = probe.send_to_proxy(self.proxy_port, spec_json)? {
+        for (handler, probe) in probes(spec) {
+            if let Some(path) = handler.send_to_proxy(probe, self.proxy_port, spec_json)? {
+                paths.insert(as_list_item(&path));
+            }
+        }
+        for (pointer, container) in long_running(spec) {
+            for (name, get) in container.lifecycle.iter().flat_map(http_hooks) {
+                let hook = Handler {
+                    container,
+                    pointer: format!("{pointer}/lifecycle/{name}"),
+                };
+                let path = hook.send_hook(get, self.proxy_port, hook_key, spec_json)?;
                 paths.insert(as_list_item(&path));
             }
         }
@@ -105,15 +117,15 @@ fn as_list_item(path: &str) -> String {
     path.replace(',', "%2C").replace('$', "%24")
 }
 
-struct ContainerProbe<'a> {
+/// A probe or a hook of a container.
+struct Handler<'a> {
     container: &'a Container,
-    probe: &'a Probe,
-    /// The JSON pointer from the Pod's spec to the probe.
+    /// The JSON pointer from the Pod's spec to the probe or the hook.
     pointer: String,
 }
 
-/// Lists the probes of a Pod's native sidecars and containers.
-fn probes(spec: &PodSpec) -> Vec<ContainerProbe<'_>> {
+/// Lists a Pod's native sidecars and containers, each with its JSON pointer.
+fn long_running(spec: &PodSpec) -> impl Iterator<Item = (String, &Container)> {
     let sidecars = spec
         .init_containers
         .iter()
@@ -126,26 +138,47 @@ fn probes(spec: &PodSpec) -> Vec<ContainerProbe<'_>> {
         .iter()
         .enumerate()
         .map(|(index, container)| (format!("/containers/{index}"), container));
+    sidecars.chain(containers)
+}
+
+/// With a `host`, the kubelet calls that host and not the Pod, so the call meets no sidecar.
+fn is_for_the_pod(host: Option<&String>) -> bool {
+    host.is_none_or(String::is_empty)
+}
+
+/// Lists the probes that the kubelet may send to the Pod.
+fn probes(spec: &PodSpec) -> Vec<(Handler<'_>, &Probe)> {
     let mut all = Vec::new();
-    for (pointer, container) in sidecars.chain(containers) {
+    for (pointer, container) in long_running(spec) {
         for (field, probe) in [
             ("livenessProbe", &container.liveness_probe),
             ("readinessProbe", &container.readiness_probe),
             ("startupProbe", &container.startup_probe),
         ] {
-            if let Some(probe) = probe {
-                all.push(ContainerProbe {
-                    container,
-                    probe,
-                    pointer: format!("{pointer}/{field}"),
-                });
+            let Some(probe) = probe else { continue };
+            let http_host = probe.http_get.as_ref().and_then(|get| get.host.as_ref());
+            let tcp_host = probe.tcp_socket.as_ref().and_then(|tcp| tcp.host.as_ref());
+            if is_for_the_pod(http_host.or(tcp_host)) {
+                let pointer = format!("{pointer}/{field}");
+                all.push((Handler { container, pointer }, probe));
             }
         }
     }
     all
 }
 
-impl ContainerProbe<'_> {
+/// Lists the HTTP hooks that the kubelet sends to the Pod, with the names of their fields.
+fn http_hooks(lifecycle: &Lifecycle) -> impl Iterator<Item = (&'static str, &HTTPGetAction)> {
+    [
+        ("postStart", &lifecycle.post_start),
+        ("preStop", &lifecycle.pre_stop),
+    ]
+    .into_iter()
+    .filter_map(|(name, hook)| Some((name, hook.as_ref()?.http_get.as_ref()?)))
+    .filter(|(_, get)| is_for_the_pod(get.host.as_ref()))
+}
+
+impl Handler<'_> {
     /// Resolves the port that the probe names. The sidecar itself listens on `reserved`.
     fn port(&self, port: &IntOrString, reserved: u16) -> Result<u16, InjectError> {
         let number = match port {
@@ -173,8 +206,13 @@ impl ContainerProbe<'_> {
     }
 
     /// Makes an HTTP probe a virtual probe.
-    fn send_to_envoy(&self, port: u16, spec_json: &mut Value) -> Result<(), InjectError> {
-        let Some(get) = &self.probe.http_get else {
+    fn send_to_envoy(
+        &self,
+        probe: &Probe,
+        port: u16,
+        spec_json: &mut Value,
+    ) -> Result<(), InjectError> {
+        let Some(get) = &probe.http_get else {
             return Ok(());
         };
         let path = self.http_path(get, port)?;
@@ -189,6 +227,7 @@ impl ContainerProbe<'_> {
     /// Replaces a network probe by a request to the probe proxy, and returns that request's path.
     fn send_to_proxy(
         &self,
+        probe: &Probe,
         proxy_port: u16,
         spec_json: &mut Value,
     ) -> Result<Option<String>, InjectError> {
@@ -196,14 +235,14 @@ impl ContainerProbe<'_> {
         let path;
         let mut headers = Vec::new();
         let mut grpc_service = None;
-        if let Some(get) = &self.probe.http_get {
+        if let Some(get) = &probe.http_get {
             replaced = "httpGet";
             path = self.http_path(get, proxy_port)?;
             headers = self.http_headers(get, spec_json);
-        } else if let Some(tcp) = &self.probe.tcp_socket {
+        } else if let Some(tcp) = &probe.tcp_socket {
             replaced = "tcpSocket";
             path = format!("/tcp/{}", self.port(&tcp.port, proxy_port)?);
-        } else if let Some(grpc) = &self.probe.grpc {
+        } else if let Some(grpc) = &probe.grpc {
             let port = self.port(&IntOrString::Int(grpc.port), proxy_port)?;
             replaced = "grpc";
             path = format!("/grpc/{port}");
@@ -211,12 +250,41 @@ impl ContainerProbe<'_> {
         } else {
             return Ok(None);
         }
-        if let Some(seconds @ 2..) = self.probe.timeout_seconds {
+        if let Some(seconds @ 2..) = probe.timeout_seconds {
             headers.push(proxy_header("Timeout", &seconds.to_string()));
         }
         if let Some(service) = grpc_service {
             headers.push(proxy_header("GRPC-Service", service));
         }
+        self.replace(replaced, &path, proxy_port, headers, spec_json);
+        Ok(Some(path))
+    }
+
+    /// Replaces an HTTP hook by a request to the probe proxy, and returns that request's path.
+    /// Anybody can reach the probe proxy, and a hook may stop the application, so the path has
+    /// a key.
+    fn send_hook(
+        &self,
+        get: &HTTPGetAction,
+        proxy_port: u16,
+        key: &str,
+        spec_json: &mut Value,
+    ) -> Result<String, InjectError> {
+        let path = format!("/hook/{key}{}", self.http_path(get, proxy_port)?);
+        let headers = self.http_headers(get, spec_json);
+        self.replace("httpGet", &path, proxy_port, headers, spec_json);
+        Ok(path)
+    }
+
+    /// Puts a request to the probe proxy in the place of the action `replaced`.
+    fn replace(
+        &self,
+        replaced: &str,
+        path: &str,
+        proxy_port: u16,
+        headers: Vec<Value>,
+        spec_json: &mut Value,
+    ) {
         let mut request = json!({"path": path, "port": proxy_port});
         if !headers.is_empty() {
             request["httpHeaders"] = headers.into();
@@ -225,7 +293,6 @@ impl ContainerProbe<'_> {
             fields.remove(replaced);
             fields.insert("httpGet".to_owned(), request);
         }
-        Ok(Some(path))
     }
 
     /// Copies the headers of an HTTP probe, and passes its host and its scheme to the probe proxy.

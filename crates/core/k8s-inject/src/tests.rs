@@ -1,3 +1,5 @@
+mod repairs;
+
 use super::*;
 use ikada_config::{Config, Flags};
 use ikada_k8s_annotations::MESH;

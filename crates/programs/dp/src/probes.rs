@@ -1,4 +1,4 @@
-//! Makes the probes of a Pod's containers for the kubelet, which cannot speak mTLS.
+//! Makes the probes and HTTP hooks of a Pod's containers for the kubelet, which cannot speak mTLS.
 //!
 //! Anybody who reaches the Pod can call it. So it connects only to the Pod's own address, makes
 //! only the probes that injection has listed, and tells nothing but whether they have passed.
@@ -29,6 +29,10 @@ use tokio::{
 
 const PREFIX: &str = "x-kuma-probes-";
 const MAX_TIMEOUT: Duration = Duration::from_secs(600);
+/// The kubelet gives a hook no timeout, and ends it with the Pod's grace period.
+const HOOK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// The kubelet reads this much of a hook's response.
+const MAX_HOOK_RESPONSE: usize = 10 << 10;
 const MAX_REDIRECTS: usize = 10;
 const MAX_HEALTH_RESPONSE: usize = 4096;
 /// `grpc.health.v1.HealthCheckResponse.ServingStatus.SERVING`
@@ -54,18 +58,22 @@ pub struct Prober {
 }
 
 enum Probe<'a> {
-    Http { path: &'a str },
+    Http { path: &'a str, is_hook: bool },
     Tcp,
     Grpc,
 }
 
-/// `/PORT/PATH`, `/tcp/PORT` or `/grpc/PORT`
+/// `/PORT/PATH`, `/hook/KEY/PORT/PATH`, `/tcp/PORT` or `/grpc/PORT`
 fn parse(path: &str) -> Option<(Probe<'_>, u16)> {
+    let (path, is_hook) = match path.strip_prefix("/hook/") {
+        Some(with_key) => (&with_key[with_key.find('/')?..], true),
+        None => (path, false),
+    };
     let path = path.strip_prefix('/')?;
     let (probe, port) = match path.split_at(path.find('/').unwrap_or(path.len())) {
         ("tcp", port) => (Probe::Tcp, port.strip_prefix('/')?),
         ("grpc", port) => (Probe::Grpc, port.strip_prefix('/')?),
-        (port, path) => (Probe::Http { path }, port),
+        (port, path) => (Probe::Http { path, is_hook }, port),
     };
     Some((probe, port.parse().ok()?))
 }
@@ -101,30 +109,36 @@ impl Prober {
             .allowed
             .iter()
             .any(|allowed| percent_decode_str(allowed).eq(percent_decode_str(path)));
-        let (status, text) = match parse(path)
-            .filter(|_| request.method == Method::GET && (is_listed || self.allowed.is_empty()))
-        {
-            None => (StatusCode::NOT_FOUND, "the Pod has no such probe"),
-            Some((probe, port)) => {
-                let seconds = option(&request.headers, "timeout")
-                    .and_then(|seconds| seconds.parse().ok())
-                    .unwrap_or(1);
-                match within(
-                    Duration::from_secs(seconds).clamp(Duration::from_secs(1), MAX_TIMEOUT),
-                    self.probe(probe, port, &request),
-                )
-                .await
-                {
-                    Ok(()) => (StatusCode::OK, "HEALTHY"),
-                    Err(e) => {
-                        // The kubelet's Event has only the status.
-                        self.warning
-                            .log(format_args!("the probe {path} has failed: {e:#}"));
-                        (StatusCode::SERVICE_UNAVAILABLE, "UNHEALTHY")
+        let is_open = self.allowed.is_empty() && !path.starts_with("/hook/");
+        let (status, text) =
+            match parse(path).filter(|_| request.method == Method::GET && (is_listed || is_open)) {
+                None => (StatusCode::NOT_FOUND, "the Pod has no such probe"),
+                Some((probe, port)) => {
+                    let seconds = option(&request.headers, "timeout")
+                        .and_then(|seconds| seconds.parse().ok())
+                        .unwrap_or(1);
+                    let (timeout, subject) = match probe {
+                        // The whole path has the hook's key.
+                        Probe::Http {
+                            path,
+                            is_hook: true,
+                        } => (HOOK_TIMEOUT, format!("hook {path}")),
+                        _ => (
+                            Duration::from_secs(seconds).clamp(Duration::from_secs(1), MAX_TIMEOUT),
+                            format!("probe {path}"),
+                        ),
+                    };
+                    match within(timeout, self.probe(probe, port, &request)).await {
+                        Ok(()) => (StatusCode::OK, "HEALTHY"),
+                        Err(e) => {
+                            // The kubelet's Event has only the status.
+                            self.warning
+                                .log(format_args!("the {subject} has failed: {e:#}"));
+                            (StatusCode::SERVICE_UNAVAILABLE, "UNHEALTHY")
+                        }
                     }
                 }
-            }
-        };
+            };
         let mut response = Response::new(Full::from(text));
         *response.status_mut() = status;
         response
@@ -140,7 +154,7 @@ impl Prober {
                 )
                 .await
             }
-            Probe::Http { path } => {
+            Probe::Http { path, is_hook } => {
                 let scheme = if option(&request.headers, "scheme")
                     .is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"))
                 {
@@ -154,7 +168,7 @@ impl Prober {
                 ))?;
                 url.set_path(path);
                 url.set_query(request.uri.query());
-                self.get(url, &request.headers).await
+                self.get(url, &request.headers, is_hook).await
             }
         }
     }
@@ -179,7 +193,7 @@ impl Prober {
 
     /// As the kubelet does, it verifies no certificate, follows the redirects that stay on the Pod,
     /// and takes the others for a success.
-    async fn get(&self, mut url: Url, given: &HeaderMap) -> anyhow::Result<()> {
+    async fn get(&self, mut url: Url, given: &HeaderMap, is_hook: bool) -> anyhow::Result<()> {
         let is_own = |name: &header::HeaderName| {
             !name.as_str().starts_with(PREFIX)
                 && ![
@@ -212,10 +226,11 @@ impl Prober {
                 head(
                     connector.connect(self.address.into(), stream).await?,
                     request,
+                    is_hook,
                 )
                 .await?
             } else {
-                head(stream, request).await?
+                head(stream, request, is_hook).await?
             };
             ensure!(
                 (200..400).contains(&head.status.as_u16()),
@@ -286,20 +301,23 @@ impl Prober {
     }
 }
 
-/// Sends a request, and does not wait for the body of the response.
+/// Sends a request. Only a hook waits for the body of the response, during which the application
+/// may still be draining.
 async fn head(
     stream: impl ikada_dp_common::net::Stream,
     request: http::request::Builder,
+    is_hook: bool,
 ) -> anyhow::Result<http::response::Parts> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let mut driver = JoinSet::new();
     driver.spawn(connection);
-    Ok(sender
-        .send_request(request.body(Empty::<Bytes>::new())?)
-        .await?
-        .into_parts()
-        .0)
+    let request = request.body(Empty::<Bytes>::new())?;
+    let (head, body) = sender.send_request(request).await?.into_parts();
+    if is_hook {
+        collect(body, MAX_HOOK_RESPONSE).await.ok();
+    }
+    Ok(head)
 }
 
 #[cfg(test)]
@@ -356,6 +374,8 @@ mod tests {
                     .status(302)
                     .header("location", "//elsewhere.invalid/down")
             }
+            // It takes longer than a probe may.
+            "/drain" => tokio::time::sleep(Duration::from_millis(1200)).await,
             _ => response = response.status(500),
         }
         Ok(response
@@ -398,6 +418,7 @@ mod tests {
             (format!("/grpc/{port}"), "grpc-service", "up", 200),
             (format!("/grpc/{port}"), "", "", 503),
             (format!("/{silent}/"), "", "", 503),
+            (format!("/hook/k3y/{port}/drain"), "", "", 200),
         ];
         let allowed = cases
             .iter()
@@ -408,6 +429,8 @@ mod tests {
             format!("/{port}/admin"),
             format!("/{port}/up/../admin"),
             format!("/tcp/{silent}"),
+            format!("/{port}/drain"),
+            format!("/hook/guess/{port}/drain"),
         ]
         .map(|path| (path, "", "", 404));
         for (path, name, value, expected) in cases.into_iter().chain(others) {

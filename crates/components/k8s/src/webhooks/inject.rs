@@ -3,15 +3,20 @@
 use super::MAX_FETCHED;
 use crate::{
     ApiError, Runtime,
-    api::{CONFIG_MAPS, SERVICES},
+    api::{CONFIG_MAPS, Collection, SERVICES},
     object::{CONTAINER_PATCHES, MESHES},
 };
 use ikada_k8s_annotations::ZONE_PROXY_TYPE;
-use ikada_k8s_inject::{Context, InjectError, may_precede_mesh, mesh_of, redirect_config};
+use ikada_k8s_inject::{
+    Context, InjectError, demands_cpu_limits, has_cpu_limits, may_precede_mesh, mesh_of,
+    redirect_config,
+};
 use ikada_k8s_resources::webhooks::{Request, Response};
 use ikada_k8s_workloads::{DecodeError, decode, decode_metadata};
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde_json::Value;
+
+const RESOURCE_QUOTAS: Collection = Collection::new("v1", "ResourceQuota", "resourcequotas");
 
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
@@ -53,6 +58,9 @@ impl Runtime {
         let pod: Box<Pod> = decode(original)?;
         let mut context = Context {
             mesh_exists: self.may_join_mesh(&pod, &namespace).await?,
+            needs_cpu_limits: self.needs_cpu_limits(&pod, &request.namespace).await?,
+            // The API server gives each review a random UUID.
+            hook_key: request.uid.clone().unwrap_or_default(),
             namespace,
             ..Context::default()
         };
@@ -72,6 +80,20 @@ impl Runtime {
             context.redirect_config = redirect_config(decode(&config_map)?);
         }
         Ok(injector.patch(&pod, original, &context)?)
+    }
+
+    /// Returns whether a quota would reject the Pod for our containers' missing CPU limits.
+    async fn needs_cpu_limits(&self, pod: &Pod, namespace: &str) -> Result<bool, Rejection> {
+        if !pod.spec.as_ref().is_some_and(has_cpu_limits) {
+            return Ok(false);
+        }
+        let quotas = match self.api.list(RESOURCE_QUOTAS, namespace, "").await {
+            // The roles of a control plane on VMs may be those of an earlier release.
+            Err(error) if error.is(403) => Vec::new(),
+            listed => listed?,
+        };
+        let mut quotas = quotas.iter().filter_map(|quota| decode(quota).ok());
+        Ok(quotas.any(|quota| demands_cpu_limits(&quota)))
     }
 
     /// Returns whether the Pod's mesh exists, or the Pod may start before it does.

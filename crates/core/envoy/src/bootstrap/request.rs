@@ -165,6 +165,10 @@ impl BootstrapRequest {
         if request.name.is_empty() {
             return Err(BootstrapError::invalid([("name", "cannot be empty")]));
         }
+        if request.mesh.contains('.') {
+            let reason = "cannot contain a dot, because an xDS node id has the form <mesh>.<name>";
+            return Err(BootstrapError::invalid([("mesh", reason)]));
+        }
         Ok(request)
     }
     /// The resource that the request carries, parsed but not validated; `None` when it carries

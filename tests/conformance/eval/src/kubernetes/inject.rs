@@ -1,7 +1,7 @@
 //! The function `inject`.
 
 use super::Case;
-use ikada_k8s_inject::{Context, Injector, Settings, may_precede_mesh, mesh_of};
+use ikada_k8s_inject::{Context, Injector, OWN_TOKEN_VOLUME, Settings, may_precede_mesh, mesh_of};
 use ikada_k8s_workloads::{decode, decode_metadata};
 use serde_json::{Value, json};
 
@@ -51,9 +51,27 @@ pub fn inject(case: &Case) -> anyhow::Result<Value> {
         mesh_exists: case.find("Mesh", mesh_of(&decoded, &namespace)).is_some()
             || may_precede_mesh(&decoded, &namespace, &services),
         namespace,
+        ..Context::default()
     };
     Ok(injector.inject(&decoded, pod, &context).map_or_else(
         |error| json!({"error": error.to_string()}),
-        |injected| injected.unwrap_or_else(|| pod.clone()),
+        |injected| injected.map_or_else(|| pod.clone(), without_own_token),
     ))
+}
+
+/// Leaves out a deliberate difference: in Kuma, the sidecar of a Pod that mounts no service account
+/// token gets none, and so never starts.
+fn without_own_token(mut pod: Value) -> Value {
+    let remove = |list: Option<&mut Value>| {
+        if let Some(Value::Array(items)) = list {
+            items.retain(|item| item["name"] != OWN_TOKEN_VOLUME);
+        }
+    };
+    remove(pod.pointer_mut("/spec/volumes"));
+    if let Some(Value::Array(containers)) = pod.pointer_mut("/spec/initContainers") {
+        for container in containers {
+            remove(container.get_mut("volumeMounts"));
+        }
+    }
+    pod
 }
