@@ -1,6 +1,7 @@
 """The CNI plugin on a real kubelet."""
 
 import json
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -87,15 +88,24 @@ def installs_rules_by_lookup(kubelet: Kubelet, credentials: Path) -> bool:
     previous = {"cniVersion": "1.0.0", "ips": [{"address": "192.0.2.1/24"}]}
     request = {"cniVersion": "1.0.0", "credentials": str(credentials), "prevResult": previous}
     env = {
-        "CNI_COMMAND": "ADD",
         "CNI_NETNS": "/run/netns/trial",
         "CNI_ARGS": f"IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME={name}",
     }
+
+    def call(command: str) -> subprocess.CompletedProcess[str]:
+        variables = env | {"CNI_COMMAND": command}
+        return attempt(kubelet.cni_bin / "ikada-cni", env=variables, stdin=json.dumps(request))
+
     ip("netns add trial")
     try:
-        answer = run(kubelet.cni_bin / "ikada-cni", env=env, stdin=json.dumps(request))
-        assert json.loads(answer) == previous
-        return "table ip ikada" in run("nsenter", "--net=/run/netns/trial", "nft", "list", "tables")
+        before = call("CHECK")
+        assert json.loads(call("ADD").stdout) == previous
+        assert call("CHECK").returncode == 0
+        assert "is not known" in call("REPAIR").stdout
+        tables = run("nsenter", "--net=/run/netns/trial", "nft", "list", "tables")
+        has_rules = "table ip ikada" in tables
+        assert ("is not redirected" in before.stdout) == has_rules
+        return has_rules
     finally:
         ip("netns delete trial")
 

@@ -1,6 +1,6 @@
 //! Reads single objects from the Kubernetes API server, with the installer's service account.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use ikada_net::outgoing::{Redirects, Route, Rules};
 use ikada_pki::tls::{Trust, client_config};
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,15 @@ const RULES: Rules = Rules {
     timeout: Some(Duration::from_secs(3)),
 };
 const MAX_OBJECT: usize = 8 << 20;
+const WATCH: Duration = Duration::from_secs(600);
+
+/// One line of a watch.
+#[derive(Deserialize)]
+struct Event {
+    #[serde(rename = "type")]
+    kind: String,
+    object: Object,
+}
 
 /// The part of a Pod or a DaemonSet that the plugin and its installer read.
 #[derive(Default, Deserialize)]
@@ -62,20 +71,23 @@ impl Credentials {
         })
     }
 
-    /// Returns `None` if the API server answers that the object does not exist, or that this
-    /// account may not read it.
-    pub async fn get(&self, path: &str) -> anyhow::Result<Option<Object>> {
-        let request = RULES
+    async fn request(&self, rules: Rules, path: &str) -> anyhow::Result<reqwest::Response> {
+        let request = rules
             .builder(client_config(Trust::Bundle(&self.ca))?)
             .user_agent(ikada_dp_common::USER_AGENT)
             .build()?
             .get(format!("{}{path}", self.server))
             .bearer_auth(self.token.trim());
-        let response = RULES
+        rules
             .send(request)
             .await
-            .with_context(|| format!("cannot get {}{path}", self.server))?;
-        if matches!(response.status().as_u16(), 401 | 403 | 404) {
+            .with_context(|| format!("cannot get {}{path}", self.server))
+    }
+
+    /// Returns `None` if the API server answers that the object does not exist.
+    pub async fn get(&self, path: &str) -> anyhow::Result<Option<Object>> {
+        let response = self.request(RULES, path).await?;
+        if response.status().as_u16() == 404 {
             return Ok(None);
         }
         let body = ikada_net::http_client::read_body(
@@ -85,5 +97,35 @@ impl Credentials {
         )
         .await?;
         Ok(Some(serde_json::from_slice(&body)?))
+    }
+
+    /// Watches one object for up to [`WATCH`], and reports after each event whether it is deleted.
+    pub async fn watch_deletion(
+        &self,
+        collection: &str,
+        name: &str,
+        report: impl Fn(bool),
+    ) -> anyhow::Result<()> {
+        let rules = Rules {
+            timeout: Some(WATCH + Duration::from_secs(10)),
+            ..RULES
+        };
+        let path = format!(
+            "{collection}?watch=true&timeoutSeconds={}&fieldSelector=metadata.name%3D{name}",
+            WATCH.as_secs()
+        );
+        let mut response = self.request(rules, &path).await?.error_for_status()?;
+        let mut unread = Vec::new();
+        while let Some(chunk) = response.chunk().await? {
+            unread.extend_from_slice(&chunk);
+            while let Some(end) = unread.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = unread.drain(..=end).collect();
+                let event: Event = serde_json::from_slice(&line)?;
+                let is_terminating = event.object.metadata.deletion_timestamp.is_some();
+                report(event.kind == "DELETED" || is_terminating);
+            }
+            ensure!(unread.len() <= MAX_OBJECT, "an event is too large");
+        }
+        Ok(())
     }
 }

@@ -6,14 +6,65 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use ikada_dp_common::{flags::Switch, logging::ThrottledWarning, signals::Signals};
 use serde_json::{Value, json};
-use std::{fs, path::PathBuf, time::Duration};
+use std::{
+    fs,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+use tokio::sync::watch;
 
 const LOG_TARGET: &str = "ikada_dp::cni::installer";
 
 /// The network's own plugin may rewrite its configuration at any time. Pods that start before the
 /// next check get no rules.
 const INTERVAL: Duration = Duration::from_millis(250);
-const DAEMON_SET: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets/ikada-cni";
+const DAEMON_SETS: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets";
+const DAEMON_SET: &str = "ikada-cni";
+/// After this many repairs in a row, each within [`CONTEST`] of the last, another program is taken
+/// to undo them.
+const CONTESTED_REPAIRS: u32 = 5;
+/// The installer then pauses for half of this time between two repairs.
+const CONTEST: Duration = Duration::from_secs(60);
+
+/// Counts the repairs that follow each other closely.
+#[derive(Default)]
+struct Repairs {
+    last: Option<Instant>,
+    in_a_row: u32,
+}
+
+impl Repairs {
+    /// Records a repair, and returns whether another program keeps undoing them.
+    fn is_contested(&mut self, now: Instant) -> bool {
+        let previous = self.last.replace(now);
+        if previous.is_none_or(|previous| now - previous > CONTEST) {
+            self.in_a_row = 0;
+        }
+        self.in_a_row = self.in_a_row.saturating_add(1);
+        self.in_a_row >= CONTESTED_REPAIRS
+    }
+}
+
+/// Keeps `is_deleted` current. An uninstallation deletes the installer's account together with its
+/// DaemonSet, so only a watch that is already open learns of it.
+async fn follow_daemon_set(is_deleted: watch::Sender<bool>) {
+    loop {
+        let report = |deleted| _ = is_deleted.send_replace(deleted);
+        let watched = async {
+            Credentials::of_pod()?
+                .watch_deletion(DAEMON_SETS, DAEMON_SET, report)
+                .await
+        };
+        let pause = match watched.await {
+            Ok(()) => INTERVAL,
+            Err(error) => {
+                tracing::debug!(target: LOG_TARGET, "cannot watch the DaemonSet: {error:#}");
+                Duration::from_secs(5)
+            }
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
 
 /// `install cni`.
 #[derive(Debug, Args)]
@@ -51,7 +102,8 @@ impl Installer {
     }
 
     /// The configuration comes last, because a runtime that cannot find a plugin starts no Pod.
-    fn repair(&self) -> anyhow::Result<()> {
+    /// Returns whether it had to be written.
+    fn repair(&self) -> anyhow::Result<bool> {
         if !self.bin_dir.join(PLUGIN).exists() {
             self.copy_program()?;
         }
@@ -60,10 +112,11 @@ impl Installer {
             replace(&self.credentials(), credentials.as_slice(), 0o600)?;
         }
         network::check_programs(&self.conf_dir, &self.entry(), &self.bin_dir)?;
-        if let Some(file) = network::chain(&self.conf_dir, &self.entry())? {
+        let written = network::chain(&self.conf_dir, &self.entry())?;
+        if let Some(file) = &written {
             tracing::info!(target: LOG_TARGET, "the CNI plugin was added to {}", file.display());
         }
-        Ok(())
+        Ok(written.is_some())
     }
 
     /// Runs until a signal comes.
@@ -80,27 +133,48 @@ impl Installer {
         let mut signals = Signals::listen(false)?;
         let warning = ThrottledWarning::default();
         self.copy_program()?;
+        let (sender, is_deleted) = watch::channel(false);
+        tokio::spawn(follow_daemon_set(sender));
+        let mut repairs = Repairs::default();
         loop {
-            if let Err(e) = self.repair() {
-                warning.log(format_args!("the CNI plugin is not installed: {e:#}"));
+            let mut pause = INTERVAL;
+            match self.repair() {
+                Ok(true) if repairs.is_contested(Instant::now()) => {
+                    warning.log(format_args!(
+                        "another program keeps removing the CNI plugin from the network \
+                         configuration; with Cilium, set its chart's cni.exclusive to false"
+                    ));
+                    pause = CONTEST / 2;
+                }
+                Ok(_) => {}
+                Err(e) => warning.log(format_args!("the CNI plugin is not installed: {e:#}")),
             }
-            if tokio::time::timeout(INTERVAL, signals.exit.received())
+            if tokio::time::timeout(pause, signals.exit.received())
                 .await
                 .is_ok()
             {
-                return self.stop().await;
+                return self.stop(is_deleted).await;
             }
         }
     }
 
     /// The plugin stays through an upgrade or a reboot, so that the Pods that start before the next
     /// installer get their rules.
-    async fn stop(&self) -> anyhow::Result<()> {
-        let daemon_set = Credentials::of_pod()?
-            .get(DAEMON_SET)
-            .await
-            .context("the CNI plugin stays, because the API server does not answer")?;
-        if daemon_set.is_some_and(|found| found.metadata.deletion_timestamp.is_none()) {
+    async fn stop(&self, mut is_deleted: watch::Receiver<bool>) -> anyhow::Result<()> {
+        let path = format!("{DAEMON_SETS}/{DAEMON_SET}");
+        let stays = match Credentials::of_pod()?.get(&path).await {
+            Ok(found) => found.is_some_and(|found| found.metadata.deletion_timestamp.is_none()),
+            Err(error) => {
+                let deletion = is_deleted.wait_for(|is_deleted| *is_deleted);
+                let seen = tokio::time::timeout(Duration::from_secs(2), deletion).await;
+                if !seen.is_ok_and(|seen| seen.is_ok()) {
+                    let outcome = "the CNI plugin stays, because its DaemonSet cannot be read";
+                    return Err(error.context(outcome));
+                }
+                false
+            }
+        };
+        if stays {
             tracing::info!(target: LOG_TARGET, "the CNI plugin stays, because its DaemonSet does");
             return Ok(());
         }
@@ -113,5 +187,20 @@ impl Installer {
             "the CNI plugin was removed from the network configuration"
         );
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_repairs_that_follow_each_other_closely_are_a_contest() {
+        let start = Instant::now();
+        let mut repairs = Repairs::default();
+        let contested = [0, 1, 2, 3, 4, 34, 200, 201]
+            .map(|seconds| repairs.is_contested(start + Duration::from_secs(seconds)));
+        let expected = [false, false, false, false, true, true, false, false];
+        assert_eq!(contested, expected);
     }
 }

@@ -7,6 +7,7 @@
 
 use crate::{PLUGIN, POD_ANNOTATIONS, annotations, api::Credentials};
 use anyhow::{Context, ensure};
+use ikada_dp_firewall::config::Config;
 use serde_json::{Value, json};
 use std::{
     fs, io::Write, os::unix::fs::MetadataExt, path::Path, process::ExitCode, time::Duration,
@@ -62,12 +63,19 @@ fn answer(version: &mut String) -> anyhow::Result<Option<Value>> {
     Ok(match command.as_str() {
         "ADD" => Some(add(&request.context("the request is not JSON")?)?),
         "VERSION" => Some(json!({"cniVersion": version.as_str(), "supportedVersions": VERSIONS})),
-        // The rules end with the Pod's network namespace.
-        _ => None,
+        "CHECK" => {
+            check(&request.context("the request is not JSON")?)?;
+            None
+        }
+        // The rules end with the Pod's network namespace, and the plugin keeps no other state.
+        "DEL" | "GC" | "STATUS" => None,
+        other => anyhow::bail!("CNI_COMMAND {other:?} is not known"),
     })
 }
 
-fn add(request: &Value) -> anyhow::Result<Value> {
+/// If the Pod is in the mesh, enters its network namespace and returns the settings of its rules
+/// and the proxy's user.
+fn enter_pod(request: &Value) -> anyhow::Result<Option<(Config, u32)>> {
     let given = &request["runtimeConfig"][POD_ANNOTATIONS];
     let annotations = if given.is_object() {
         given.clone()
@@ -80,12 +88,28 @@ fn add(request: &Value) -> anyhow::Result<Value> {
             Value::Null
         })
     };
-    if let Some((config, user)) =
-        annotations::redirection(&annotations).context("the Pod's annotations are not valid")?
-    {
+    let redirection =
+        annotations::redirection(&annotations).context("the Pod's annotations are not valid")?;
+    if redirection.is_some() {
         let namespace = std::env::var("CNI_NETNS").context("CNI_NETNS is not set")?;
         enter(&namespace)
             .with_context(|| format!("cannot enter the network namespace {namespace}"))?;
+    }
+    Ok(redirection)
+}
+
+fn check(request: &Value) -> anyhow::Result<()> {
+    if let Some((config, user)) = enter_pod(request)? {
+        ensure!(
+            ikada_dp_firewall::is_installed_in_pod(&config, user)?,
+            "the Pod's traffic is not redirected"
+        );
+    }
+    Ok(())
+}
+
+fn add(request: &Value) -> anyhow::Result<Value> {
+    if let Some((config, user)) = enter_pod(request)? {
         ikada_dp_firewall::install_in_pod(&config, user)
             .context("cannot redirect the Pod's traffic")?;
     }
@@ -128,7 +152,7 @@ fn look_up(request: &Value) -> anyhow::Result<Value> {
             pod = runtime.block_on(credentials.get(&path));
         }
     }
-    let pod = pod?.context("it does not exist, or the installer's token has expired")?;
+    let pod = pod?.context("it does not exist")?;
     Ok(pod.metadata.annotations)
 }
 

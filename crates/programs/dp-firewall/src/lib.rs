@@ -174,6 +174,17 @@ pub fn install_in_pod(config: &Config, proxy_user: u32) -> anyhow::Result<()> {
     steps.iter().try_for_each(|step| step.run().map(drop))
 }
 
+/// Whether the network namespace that this process has entered has the rules of [`install_in_pod`].
+pub fn is_installed_in_pod(config: &Config, proxy_user: u32) -> anyhow::Result<bool> {
+    let machine = Machine {
+        proxy_user,
+        ..Machine::default()
+    };
+    let firewall = working_firewall().context(NO_FIREWALL)?;
+    let chains = rules::chains(config, &machine, Family::V4);
+    Ok(firewall.has(&firewall.present(Family::V4)?, &chains))
+}
+
 /// A failure leaves the rest of the machine working, and nothing exposed.
 fn open_bridges(machine: &Machine) {
     if let Err(e) = containers::open_only(&machine.bridges) {

@@ -13,7 +13,7 @@ rules:
 # The plugin reads a Pod's annotations if the container runtime does not pass them on.
 - {apiGroups: [""], resources: [pods], verbs: [get]}
 # An installer that stops removes the plugin only if its DaemonSet is deleted.
-- {apiGroups: [apps], resources: [daemonsets], resourceNames: [ikada-cni], verbs: [get]}
+- {apiGroups: [apps], resources: [daemonsets], resourceNames: [ikada-cni], verbs: [get, watch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
