@@ -1,5 +1,5 @@
 # Restores the newest backup of the first node into a new volume for that node.
-# Set the image of ikada-cp and the claim's size first. docs/kubernetes/operate.md has the other steps.
+# Set the image of ikada-cp and the claim's size first. docs/kubernetes/recovery.md has the other steps.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: data-ikada-control-plane-0}

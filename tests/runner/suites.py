@@ -242,6 +242,7 @@ SUITES = {
         KUBELET,
         full=(
             pytest("kubernetes/test_helm_zone.py", seconds=700, alone=True),
+            pytest("kubernetes/test_operations.py", seconds=400, alone=True),
             pytest("kubernetes/test_cni.py", seconds=180, alone=True),
             pytest("kubernetes/test_multizone.py", seconds=90, alone=True),
         ),

@@ -7,6 +7,8 @@ global:
     tag: ""
   # Names of Secrets, for the Pods of this chart. Pods with a sidecar need their own.
   imagePullSecrets: []
+  # Leaves the users and groups of this chart's Pods to OpenShift, which rejects fixed ones.
+  openshift: false
 
 controlPlane:
   # Either zone or global. A global has no custom resources and no webhooks, and you manage it with ikadactl.
@@ -16,8 +18,10 @@ controlPlane:
   # The global's address, as grpcs://HOST:5685, and a Secret with the zone's token in `token` and the global's CA in `ca.crt`.
   kdsGlobalAddress: ""
   kdsSecret: ""
-  # Before you lower this, run `ikadactl cluster remove` for each node that goes. Delete its claim afterwards.
+  # The members of the Raft cluster follow this number up and down.
   replicas: 3
+  # The port at which the API server calls the webhooks. The firewall of a private GKE cluster allows 10250.
+  webhookPort: 5443
   service:
     # Sidecars keep this name until their Pod is replaced.
     name: ikada-control-plane

@@ -20,12 +20,14 @@ EVERYTHING = {
     "global": {
         "image": {"registry": "registry.invalid/mesh", "tag": "1.0"},
         "imagePullSecrets": ["one", "two"],
+        "openshift": True,
     },
     "controlPlane": {
         "zone": "east",
         "kdsGlobalAddress": "grpcs://global.invalid:5685",
         "kdsSecret": "global",
         "replicas": 5,
+        "webhookPort": 10250,
         "service": {"name": "kuma-control-plane"},
         "externalService": {
             "enabled": True,

@@ -1,10 +1,14 @@
 """A control plane that runs as the Pods of the Helm chart."""
 
+import contextlib
+import itertools
 import json
 import re
 import shlex
+from collections.abc import Iterator
+from pathlib import Path
 
-from tests.system.harness import ROOT, Json, Kubernetes, run, wait_until
+from tests.system.harness import ROOT, Failure, Json, Kubernetes, run, wait_until
 
 from .chart import CHART
 from .objects import CORE, SYSTEM, custom, pods_of
@@ -24,6 +28,14 @@ def follow_manual(registry: str = "") -> list[str]:
         outputs.append(run(*shlex.split(line), cwd=ROOT))
         print(outputs[-1], flush=True)
     return outputs
+
+
+def network_of(address: str) -> Path:
+    """Returns the network namespace of the Pod with this address."""
+    for network in Path("/run/netns").iterdir():
+        if f" {address}/" in run("nsenter", f"--net={network}", "ip", "address", check=False):
+            return network
+    raise Failure(f"no Pod has the address {address}")
 
 
 class Release:
@@ -75,11 +87,33 @@ class Release:
         return [member["id"] for member in self.status()["members"]]
 
     def wait_for_three_voters(self) -> None:
-        def are_voting() -> bool:
-            is_healthy = "3 of 3 voters" in self.ctl("cluster", "status", "--check")
-            return is_healthy and len(self.member_ids()) == 3
+        self.wait_for_voters(3)
 
-        wait_until(are_voting, "the cluster has three voters", interval=2)
+    def wait_for_voters(self, count: int) -> None:
+        def are_voting() -> bool:
+            status = self.status()
+            health = status["health"]
+            counts = {health["voters"], health["reachableVoters"], len(status["members"])}
+            return bool(health["healthy"]) and counts == {count}
+
+        wait_until(are_voting, f"the cluster has {count} voters", interval=2)
+
+    @contextlib.contextmanager
+    def cut_off(self, *ordinals: int) -> Iterator[None]:
+        """Drops the Raft traffic of these members, whose Pods stay ready."""
+        addresses = {pod["metadata"]["name"]: pod["status"]["podIP"] for pod in self.pods()}
+        networks = [network_of(addresses[f"{NAME}-{ordinal}"]) for ordinal in ordinals]
+
+        def change(action: str) -> None:
+            for network, chain in itertools.product(networks, ("INPUT", "OUTPUT")):
+                rule = (action, chain, "-ptcp", "--dport=5690", "-jDROP")
+                run("nsenter", f"--net={network}", "iptables", *rule)
+
+        change("-I")
+        try:
+            yield
+        finally:
+            change("-D")
 
     def open_to_vms(self) -> None:
         """Adds a load balancer. A cloud would assign its address, which kube-proxy forwards."""

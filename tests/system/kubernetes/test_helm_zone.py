@@ -180,10 +180,10 @@ class TestLifeOfAZone:
             wait_until_equal(lambda: len(release.pods()), replicas)
 
         with lossless_traffic(api):
-            scale(1)
-            address = release.pods()[0]["status"]["podIP"]
-            wait_until_equal(lambda: request(f"http://{address}:5680/ready").status, 503)
-            assert "kuma-sidecar" in dry_run_pod(kubernetes)
+            with release.cut_off(1, 2):
+                address = release.pods()[0]["status"]["podIP"]
+                wait_until_equal(lambda: request(f"http://{address}:5680/ready").status, 503)
+                assert "kuma-sidecar" in dry_run_pod(kubernetes)
             scale(0)
             with pytest.raises(Failure, match="failed calling webhook"):
                 dry_run_pod(kubernetes)

@@ -237,7 +237,9 @@ class TestResources:
 
         wait_until(lambda: "url" in api.get(path)["webhooks"][0]["clientConfig"])
         registered = api.get(path)["webhooks"]
-        assert list(map(rules, registered)) == list(map(rules, charts_webhooks[path]))
+        # The nodes on VMs are not evicted.
+        of_chart = [one for one in charts_webhooks[path] if one["name"] != "quorum.ikada.io"]
+        assert list(map(rules, registered)) == list(map(rules, of_chart))
         bundles = {base64.b64decode(one["clientConfig"]["caBundle"]) for one in registered}
         assert bundles == {node.ca.read_bytes()}
 

@@ -1,8 +1,9 @@
 //! Creates the default Mesh, and the default policies of each Mesh, as custom resources. Each is
-//! created once, and is the user's from then on.
+//! created once, and is the user's from then on. The policies are created again only if they went
+//! with the system namespace.
 
 use crate::{
-    api::ApiError,
+    api::{ApiError, NAMESPACES},
     guard::{Guard, Record},
     leader::{Leader, retry},
     object::{MESHES, collection},
@@ -10,13 +11,16 @@ use crate::{
 };
 use ikada_admission::installed_mesh_labels;
 use ikada_k8s_resources::{
-    API_VERSION, DEFAULTS_GENERATED, Object, default_policies,
+    API_VERSION, DEFAULTS_GENERATED, Metadata, Object, default_policies,
     metadata::{OwnerReference, set_owner},
 };
 use ikada_world::ProposeError;
 use serde_json::{Value, json};
 
 const DEFAULT: &str = "default";
+/// An annotation of a Mesh that is older than the system namespace. It has the uid of the namespace
+/// in which the default policies were created.
+const DEFAULTS_NAMESPACE: &str = "ikada.io/defaults-namespace";
 
 #[derive(Debug, thiserror::Error)]
 enum CreateMeshError {
@@ -54,11 +58,31 @@ async fn create_mesh(leader: &Leader) -> Result<(), CreateMeshError> {
     Ok(record.write(&*runtime.store).await?)
 }
 
-fn lacks_policies(leader: &Leader, mesh: &Object) -> bool {
-    mesh.metadata.annotation(DEFAULTS_GENERATED) != Some("true") && !mesh.is_copy(&leader.zone)
+/// Both times are RFC 3339 in UTC, so their texts sort alike.
+fn is_older(mesh: &Object, system: &Metadata) -> bool {
+    mesh.metadata.creation_timestamp < system.creation_timestamp
 }
 
-async fn create_policies(leader: &Leader, name: &str) -> Result<(), ApiError> {
+fn lacks_policies(leader: &Leader, system: &Metadata, mesh: &Object) -> bool {
+    let were_generated = mesh.metadata.annotation(DEFAULTS_GENERATED) == Some("true");
+    let went_with_namespace = is_older(mesh, system)
+        && mesh.metadata.annotation(DEFAULTS_NAMESPACE) != Some(system.uid.as_str());
+    (!were_generated || went_with_namespace) && !mesh.is_copy(&leader.zone)
+}
+
+async fn create_missing_policies(leader: &Leader, meshes: &[Object]) -> Result<(), ApiError> {
+    let name = &leader.zone.system_namespace;
+    let namespace = leader.runtime.api.get(NAMESPACES, "", name).await?;
+    let system = Metadata::of(&namespace.unwrap_or_default());
+    for mesh in meshes {
+        if lacks_policies(leader, &system, mesh) {
+            create_policies(leader, &system, &mesh.metadata.name).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn create_policies(leader: &Leader, system: &Metadata, name: &str) -> Result<(), ApiError> {
     leader.until(Guard::is_open).await;
     let api = &leader.runtime.api;
     // The watch may be behind, and a policy that its user has deleted since must not come back.
@@ -66,7 +90,7 @@ async fn create_policies(leader: &Leader, name: &str) -> Result<(), ApiError> {
         .get(MESHES, "", name)
         .await?
         .map(|mesh| Object::of(&mesh))
-        .filter(|mesh| lacks_policies(leader, mesh))
+        .filter(|mesh| lacks_policies(leader, system, mesh))
     else {
         return Ok(());
     };
@@ -106,14 +130,12 @@ async fn create_policies(leader: &Leader, name: &str) -> Result<(), ApiError> {
             other => other?,
         }
     }
-    api.merge(
-        MESHES,
-        "",
-        name,
-        &json!({"metadata": {"annotations": {DEFAULTS_GENERATED: "true"}}}),
-    )
-    .await
-    .map(drop)
+    let mut annotations = json!({DEFAULTS_GENERATED: "true"});
+    if is_older(&mesh, system) {
+        annotations[DEFAULTS_NAMESPACE] = system.uid.as_str().into();
+    }
+    let patch = json!({"metadata": {"annotations": annotations}});
+    api.merge(MESHES, "", name, &patch).await.map(drop)
 }
 
 pub async fn run(leader: &Leader) {
@@ -122,7 +144,7 @@ pub async fn run(leader: &Leader) {
     }
     let mut updates = watch::start(&leader.runtime.api, [Watch::all(MESHES)]);
     while let Some((_, update)) = updates.recv().await {
-        let meshes = match update {
+        let meshes: Vec<Object> = match update {
             Update::Listed { objects, .. } => {
                 retry("create the default Mesh", || create_mesh(leader)).await;
                 objects
@@ -133,11 +155,9 @@ pub async fn run(leader: &Leader) {
             Update::Applied(mesh) => vec![Object::of(&mesh)],
             _ => continue,
         };
-        for mesh in meshes.iter().filter(|mesh| lacks_policies(leader, mesh)) {
-            retry("create the default policies", || {
-                create_policies(leader, &mesh.metadata.name)
-            })
-            .await;
-        }
+        retry("create the default policies", || {
+            create_missing_policies(leader, &meshes)
+        })
+        .await;
     }
 }

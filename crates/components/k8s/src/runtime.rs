@@ -5,6 +5,7 @@ use crate::{
     leader::{self, Leader},
 };
 use ikada_api_types::kubernetes::KubernetesFacts;
+use ikada_cluster::ClusterNode;
 use ikada_config::Config;
 use ikada_k8s_inject::{Injector, SettingsError};
 use ikada_k8s_resources::Zone;
@@ -27,6 +28,7 @@ pub type Anchor = Box<dyn Fn() -> Option<String> + Send + Sync>;
 pub struct Options {
     pub api: Api,
     pub store: Arc<dyn Replicator>,
+    pub cluster: Arc<ClusterNode>,
     pub settings: ikada_config::Kubernetes,
     pub admission: ikada_admission::Settings,
     pub gaps: Box<dyn GapFinder>,
@@ -40,6 +42,9 @@ pub struct Options {
 pub struct Runtime {
     pub(crate) api: Api,
     pub(crate) store: Arc<dyn Replicator>,
+    pub(crate) cluster: Arc<ClusterNode>,
+    /// It is held during the review of an eviction.
+    pub(crate) evictions: tokio::sync::Mutex<()>,
     pub(crate) settings: ikada_config::Kubernetes,
     pub(crate) creates_default_mesh: bool,
     pub(crate) gaps: Box<dyn GapFinder>,
@@ -67,6 +72,7 @@ impl Runtime {
         Options {
             api,
             store,
+            cluster,
             settings,
             admission,
             gaps,
@@ -85,8 +91,10 @@ impl Runtime {
             creates_default_mesh: !config.skip_mesh_creation && !config.skip_tenant_resources,
             leader: Mutex::default(),
             unreachable: Mutex::default(),
+            evictions: tokio::sync::Mutex::default(),
             api,
             store,
+            cluster,
             settings,
             gaps,
             webhook_ca,

@@ -26,6 +26,9 @@ const BACKOFF: Backoff =
 /// A watch that has lasted this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(20);
 
+/// A throttled watch resumes where it was for this long, before it counts as failed.
+const THROTTLING: Duration = Duration::from_secs(60);
+
 /// What to watch.
 #[derive(Clone)]
 pub struct Watch {
@@ -133,7 +136,38 @@ pub(crate) async fn cluster_uid(api: &Api) -> Result<String, ApiError> {
         .ok_or_else(|| ApiError::Unreachable("it has no namespace kube-system yet".to_owned()))
 }
 
-/// Returns the first error.
+fn is_throttled(error: &watcher::Error) -> bool {
+    match error {
+        watcher::Error::WatchError(status)
+        | watcher::Error::WatchStartFailed(kube::Error::Api(status)) => status.code == 429,
+        _ => false,
+    }
+}
+
+/// A series of answers with the status 429.
+#[derive(Default)]
+struct Throttling {
+    /// The times of the first and of the last answer, and the next pause.
+    series: Option<(Instant, Instant, Backoff)>,
+}
+
+impl Throttling {
+    /// Waits before the next attempt. Returns `false` if the series has lasted too long.
+    async fn wait(&mut self) -> bool {
+        let now = Instant::now();
+        self.series
+            .take_if(|(_, last, _)| now - *last > STABLE_AFTER * 2);
+        let (first, last, backoff) = self.series.get_or_insert((now, now, BACKOFF));
+        if now - *first > THROTTLING {
+            return false;
+        }
+        backoff.wait().await;
+        *last = Instant::now();
+        true
+    }
+}
+
+/// Returns the first error, except for a short time of throttling.
 async fn follow(api: &Api, watch: &Watch, updates: &Updates) -> ApiError {
     let Collection {
         api_version,
@@ -160,8 +194,14 @@ async fn follow(api: &Api, watch: &Watch, updates: &Updates) -> ApiError {
     };
     let mut events = watcher::watcher(objects, config).boxed();
     let mut listed = Vec::new();
+    let mut throttling = Throttling::default();
     loop {
-        let update = match events.next().await {
+        let event = events.next().await;
+        // Listing everything again would add to the API server's load.
+        if matches!(&event, Some(Err(error)) if is_throttled(error)) && throttling.wait().await {
+            continue;
+        }
+        let update = match event {
             Some(Ok(Event::Init)) => {
                 listed.clear();
                 continue;

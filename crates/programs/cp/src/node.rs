@@ -559,6 +559,7 @@ impl Node {
         sd_notify::notify(&[sd_notify::NotifyState::Stopping]).ok();
         services.diagnostics.stopping();
         if is_requested {
+            cluster::formation::leave_if_surplus(&self.config, &self.cluster).await;
             cluster::hand_over(&self.cluster).await;
         }
         services.proxies.begin_stop();

@@ -27,9 +27,11 @@ serviceAccountName: {{ index . 1 }}
       {{- end }}
       securityContext:
         runAsNonRoot: true
+        {{- if not $root.Values.global.openshift }}
         runAsUser: {{ index . 2 }}
         runAsGroup: {{ index . 2 }}
         fsGroup: {{ index . 2 }}
+        {{- end }}
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:

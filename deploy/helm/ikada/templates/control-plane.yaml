@@ -1,4 +1,5 @@
 {{- $cp := .Values.controlPlane -}}
+{{- $webhookPort := toJson (default 5443 $cp.webhookPort) -}}
 {{- $isZone := eq $cp.mode "zone" -}}
 {{- $metadata := include "ikada.metadata" (list $ "ikada-control-plane") -}}
 {{- if and $cp.kdsGlobalAddress (eq $cp.zone "default") }}{{ fail "A zone with a global needs a name. Set controlPlane.zone." }}{{ end -}}
@@ -49,7 +50,7 @@ spec:
   ports:
   - {name: https-api-server, port: 5682}
   {{- if $isZone }}
-  - {name: https-admission-server, port: 443, targetPort: 5443}
+  - {name: https-admission-server, port: 443, targetPort: {{ $webhookPort }} }
   - {name: dp-server, port: 5678}
   {{- else }}
   - {name: global-zone-sync, port: 5685}
@@ -115,6 +116,9 @@ spec:
         {{- if $isZone }}
         - {name: IKADA_ENVIRONMENT, value: kubernetes}
         - {name: IKADA_RUNTIME_KUBERNETES_DEPLOY_GATEWAYS, value: {{ quote .Values.gateways.enabled }} }
+        {{- if ne $webhookPort "5443" }}
+        - {name: IKADA_RUNTIME_KUBERNETES_ADMISSION_SERVER_PORT, value: {{ quote $webhookPort }} }
+        {{- end }}
         {{- if .Values.cni.enabled }}
         - {name: IKADA_RUNTIME_KUBERNETES_INJECTOR_CNI_ENABLED, value: "true"}
         {{- end }}

@@ -2,7 +2,10 @@
 {{- $system := printf "{key: kubernetes.io/metadata.name, operator: In, values: [%s]}" (quote .Release.Namespace) -}}
 {{- $notSystem := printf "{key: kubernetes.io/metadata.name, operator: NotIn, values: [kube-system, %s]}" (quote .Release.Namespace) -}}
 {{- $newPods := `[{apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE]}]` -}}
-{{- $notOwn := printf `[{name: not-the-control-plane, expression: "request.userInfo.username != 'system:serviceaccount:%s:ikada-control-plane'"}]` .Release.Namespace -}}
+{{/* The namespace controller and the garbage collector must be able to delete objects while no member runs. */}}
+{{- $collectors := "'system:serviceaccount:kube-system:namespace-controller', 'system:serviceaccount:kube-system:generic-garbage-collector', 'system:kube-controller-manager'" -}}
+{{- $isReviewed := printf "!(request.userInfo.username in ['system:serviceaccount:%s:ikada-control-plane', %s])" .Release.Namespace $collectors -}}
+{{- $notOwn := printf `[{name: not-the-control-plane, expression: "%s"}]` $isReviewed -}}
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
@@ -83,6 +86,15 @@ webhooks:
   matchConditions:
   - name: of-the-mesh
     expression: >-
-      request.userInfo.username != 'system:serviceaccount:{{ .Release.Namespace }}:ikada-control-plane' &&
+      {{ $isReviewed }} &&
       (request.operation == 'DELETE' ? oldObject : object).type.startsWith('system.kuma.io/')
+# The PodDisruptionBudget counts ready Pods, and this counts the voters that answer.
+- name: quorum.ikada.io
+  {{ include "ikada.webhook" (list $ "/validate-v1-eviction") }}
+  failurePolicy: Ignore
+  rules: [{apiGroups: [""], apiVersions: [v1], resources: [pods/eviction], operations: [CREATE]}]
+  namespaceSelector:
+    matchExpressions:
+    - {{ $system }}
+  matchConditions: [{name: of-a-member, expression: "request.name.startsWith('ikada-control-plane-')"}]
 {{- end }}

@@ -3,6 +3,7 @@
 //!
 //! A request that cannot be decided is denied.
 
+mod eviction;
 mod inject;
 pub mod registration;
 
@@ -31,6 +32,8 @@ pub enum Webhook {
     Validate,
     ValidatePod,
     ValidateSecret,
+    /// Kuma has no such webhook.
+    ValidateEviction,
 }
 
 impl Webhook {
@@ -41,6 +44,7 @@ impl Webhook {
             Webhook::Validate => "/validate-kuma-io-v1alpha1",
             Webhook::ValidatePod => "/validate-v1-pod",
             Webhook::ValidateSecret => "/validate-v1-secret",
+            Webhook::ValidateEviction => "/validate-v1-eviction",
         }
     }
 
@@ -51,6 +55,7 @@ impl Webhook {
             Webhook::Validate,
             Webhook::ValidatePod,
             Webhook::ValidateSecret,
+            Webhook::ValidateEviction,
         ]
         .into_iter()
         .find(|w| w.path() == path)
@@ -86,6 +91,7 @@ impl Runtime {
         let answered = match (webhook, about_mirror(request)) {
             (Webhook::Inject, _) => Ok(self.inject(request).await),
             (Webhook::ValidatePod, _) => self.validate_pod(&zone, request).await,
+            (Webhook::ValidateEviction, _) => Ok(self.validate_eviction(request).await),
             (_, Some(response)) => Ok(response),
             (Webhook::Default, _) => Ok(webhooks::default(&zone, request)),
             (Webhook::Validate | Webhook::ValidateSecret, _) => {

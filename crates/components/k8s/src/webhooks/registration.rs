@@ -36,6 +36,14 @@ const SELF_SUBJECT_REVIEWS: Collection = Collection::new(
 /// Keeps two control planes that claim one configuration from overloading the API server.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// Kubernetes' namespace controller and garbage collector. The webhooks would reject nothing that
+/// they do, and a namespace must be deletable while no node answers.
+const COLLECTORS: [&str; 3] = [
+    "system:serviceaccount:kube-system:namespace-controller",
+    "system:serviceaccount:kube-system:generic-garbage-collector",
+    "system:kube-controller-manager",
+];
+
 /// The webhooks of a control plane at `url`, whose own writes are not reviewed.
 fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>) -> Vec<Value> {
     let label = |key: &str, operator: &str, values: &[&str]| {
@@ -54,7 +62,15 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>)
     );
     let on = label(INJECTION.key, "In", &["enabled", "true"]);
     let off = label(INJECTION.key, "NotIn", &["enabled", "true"]);
-    let not_own = format!("request.userInfo.username != {}", json!(user));
+    let unreviewed: Vec<String> = user
+        .iter()
+        .chain(&COLLECTORS)
+        .map(|name| json!(name).to_string())
+        .collect();
+    let not_own = format!(
+        "!(request.userInfo.username in [{}])",
+        unreviewed.join(", ")
+    );
     let hook = |name: &str,
                 webhook: Webhook,
                 operations: &[&str],
@@ -65,6 +81,7 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>)
             Webhook::Default | Webhook::Validate => ("kuma.io", "v1alpha1", "*"),
             Webhook::Inject | Webhook::ValidatePod => ("", "v1", "pods"),
             Webhook::ValidateSecret => ("", "v1", "secrets"),
+            Webhook::ValidateEviction => ("", "v1", "pods/eviction"),
         };
         json!({
             "name": format!("{name}.ikada.io"),

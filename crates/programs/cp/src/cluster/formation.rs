@@ -1,10 +1,10 @@
 //! The part of a node that runs in a StatefulSet (`raft.join.statefulSet`).
 
 use crate::tls::Identity;
-use anyhow::Result;
+use anyhow::{Context, Result};
 use ikada_cluster::{ClusterNode, Join};
 use ikada_config::Config;
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 #[cfg(feature = "kubernetes")]
 async fn of(c: &Config) -> Result<Option<ikada_k8s::formation::Formation>> {
@@ -44,6 +44,34 @@ pub async fn lead(c: Arc<Config>, node: Arc<ClusterNode>, identity: Option<Ident
         }
     }
 }
+
+/// Leaves the cluster if this node stops because its StatefulSet was scaled down.
+#[cfg(feature = "kubernetes")]
+pub async fn leave_if_surplus(c: &Config, node: &ClusterNode) {
+    if let Ok(Some(formation)) = of(c).await {
+        formation.leave_if_surplus(node).await;
+    }
+}
+
+/// A StatefulSet that grows again gives a Pod the volume of a member that has left. This moves that
+/// data to `DIRECTORY.removed`, so that the node joins as a new member.
+pub fn set_aside(data_dir: &Path) -> Result<()> {
+    let aside = data_dir.with_added_extension("removed");
+    if aside.exists() {
+        std::fs::remove_dir_all(&aside)
+            .with_context(|| format!("cannot delete {}", aside.display()))?;
+    }
+    std::fs::rename(data_dir, &aside)
+        .with_context(|| format!("cannot move {} away", data_dir.display()))?;
+    tracing::info!(
+        old_data = %aside.display(),
+        "this volume's member was removed from the cluster; joining as a new member"
+    );
+    Ok(())
+}
+
+#[cfg(not(feature = "kubernetes"))]
+pub async fn leave_if_surplus(_: &Config, _: &ClusterNode) {}
 
 #[cfg(not(feature = "kubernetes"))]
 pub async fn wait(c: &Config, _: &str) -> Result<Option<Join>> {

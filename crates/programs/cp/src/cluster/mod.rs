@@ -79,6 +79,16 @@ fn is_new(c: &Config) -> bool {
 /// Starts the node: makes a cluster, joins one, or goes on. Tells systemd that it lives while that
 /// takes.
 pub async fn start(c: &Config, hostname: &str) -> Result<Arc<ClusterNode>> {
+    match start_once(c, hostname).await {
+        Err(error) if c.raft.stateful_set.is_some() && crate::node::is_removed(&error) => {
+            formation::set_aside(&c.data_dir).map_err(|cause| cause.context(error))?;
+            Box::pin(start_once(c, hostname)).await
+        }
+        started => started,
+    }
+}
+
+async fn start_once(c: &Config, hostname: &str) -> Result<Arc<ClusterNode>> {
     // Before anything is made. The store binds it again.
     drop(listen::bind(
         c.raft.listen,

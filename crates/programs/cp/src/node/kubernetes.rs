@@ -203,6 +203,7 @@ impl Node {
         let options = Options {
             api: api.clone(),
             store: self.store.clone(),
+            cluster: self.cluster.clone(),
             settings: settings.clone(),
             admission: self.api_options("").admission(),
             gaps: Box::new(Gaps {

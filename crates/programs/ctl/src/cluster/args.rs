@@ -113,6 +113,9 @@ Old nodes that return stop by themselves when they find the new cluster at the a
   4. On every other node: move its data directory away and run `ikada-cp join` with a token from \
                       `ikadactl enroll --node`.
 
+On Kubernetes, the Job of deploy/kubernetes/recover.yaml runs this command. \
+                      docs/kubernetes/recovery.md has the steps.
+
 Examples:
   ikadactl cluster recover --data-dir /var/lib/ikada-cp                 # shows what the node has
   ikadactl cluster recover --data-dir /var/lib/ikada-cp --yes"

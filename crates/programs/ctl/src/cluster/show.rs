@@ -256,7 +256,8 @@ pub fn recovered(report: &Recovered) -> String {
     format!(
         "{} is now cluster {} of this node alone, with {} resources; revisions go on after {}; \
          the old data is in {}\nNext: start ikada-cp on it; on the other nodes move the data \
-         directory away and run `ikada-cp join` with a token from `ikadactl enroll --node`\n",
+         directory away and run `ikada-cp join` with a token from `ikadactl enroll --node`. On \
+         Kubernetes, delete the other members' data claims and scale the StatefulSet up instead\n",
         report.data_dir.display(),
         report.cluster,
         report.resources,

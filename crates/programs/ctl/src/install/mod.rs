@@ -27,6 +27,7 @@ const TEMPLATES: &[&str] = &[
     chart!("templates/zone-proxies.yaml"),
     chart!("templates/gateways.yaml"),
     chart!("templates/webhooks.yaml"),
+    chart!("templates/uninstall-notice.yaml"),
 ];
 
 /// `install`.

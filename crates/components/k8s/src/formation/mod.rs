@@ -6,6 +6,8 @@
 //! a cluster once all have. So no second cluster is created while any volume has data, even if the
 //! Secret was replaced. A node that has data never needs the API server to start.
 
+mod scaling;
+
 use crate::{
     Api,
     api::{CONFIG_MAPS, Collection, SECRETS},
@@ -270,8 +272,8 @@ impl Formation {
         Ok(())
     }
 
-    /// While this node leads, publishes a token and the CA, and removes each member whose Pod has
-    /// joined again with an empty volume.
+    /// While this node leads, publishes a token and the CA. It also removes each member whose Pod
+    /// has joined again with an empty volume, or has gone because `replicas` was lowered.
     pub async fn lead(self, node: Arc<ClusterNode>, ca_pem: impl Fn() -> Option<String>) {
         let store = node.store();
         let mut leads = store.leadership();
@@ -318,6 +320,9 @@ impl Formation {
                         .and_then(|p| p.last_ack)
                         .is_none_or(|ago| ago > SILENCE)
             });
+            if is_silent && let Err(error) = self.remove_surplus(&node).await {
+                tracing::debug!("cannot remove the members beyond `replicas`: {error:#}");
+            }
             if is_silent || checked.is_none_or(|at| at.elapsed() > CHECK_INTERVAL) {
                 let result = self
                     .publish_token(&node, &mut unpublished)
