@@ -59,6 +59,8 @@ impl Subject<'_> {
         let pod = self.pod;
         let mut all = Labels::clone(&self.pod.meta.labels);
         all.remove(labels::WORKLOAD);
+        // A global that lacks a proxy takes its service for down.
+        all.remove(labels::KDS_SYNC);
         let mut set = |key: &str, value: &str| {
             all.extend((!value.is_empty()).then(|| (key.to_owned(), value.to_owned())))
         };

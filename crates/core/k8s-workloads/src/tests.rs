@@ -225,6 +225,13 @@ fn a_pod_cannot_choose_the_labels_that_the_control_plane_believes() {
 }
 
 #[test]
+fn a_pod_cannot_hide_from_the_global() {
+    let hiding = pod("web", json!({labels::KDS_SYNC: "disabled"}));
+    let dataplane = wanted(&[hiding], Kind::Dataplane, "web").unwrap();
+    assert_eq!(dataplane.labels.get(labels::KDS_SYNC), None);
+}
+
+#[test]
 fn a_pod_chooses_no_interpreted_tag() {
     let claimed = json!({
         "app": "web",
