@@ -13,7 +13,7 @@ Running it again with other flags replaces the Dataplane and restarts the proxy.
 
 Examples:
   ikada-dp join ikada1-... --transparent-proxy
-  ikada-dp join ikada1-... --outbound 5432:db:5432
+  ikada-dp join ikada1-... --outbound 5432:db:5432 --outbound 9001:west/web:8080
   ikada-dp join - --advertised-address west.example.org < ingress.token
   ikada-dp join --auth-type aws --cp-address https://cp.example.org:5678 --ca-cert-file ca.pem --port 8080"
 )]
@@ -51,8 +51,9 @@ pub struct Join {
         requires = "transparent_proxy"
     )]
     pub exclude_inbound_ports: Vec<String>,
-    /// Make a service's port available on a port of localhost (repeatable)
-    #[arg(long, value_name = "LOCAL_PORT:SERVICE:PORT", value_parser = outbound, conflicts_with = "transparent_proxy")]
+    /// Make a service's port available on a port of localhost (repeatable). Write ZONE/SERVICE for
+    /// a service of another zone
+    #[arg(long, value_name = "LOCAL_PORT:[ZONE/]SERVICE:PORT", value_parser = outbound, conflicts_with = "transparent_proxy")]
     pub outbound: Vec<Outbound>,
     /// Forward inbound connections to this port of the application [default: the service's port]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]

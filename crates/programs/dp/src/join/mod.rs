@@ -6,6 +6,7 @@ mod aws;
 mod cloud;
 mod definition;
 mod exchange;
+mod outbounds;
 mod transparent;
 
 use crate::{clone, envoy, own_address::address_towards, token};
@@ -450,6 +451,9 @@ pub async fn join(args: &Join) -> anyhow::Result<()> {
             instance.name
         )
     })?;
+    for warning in args.outbound.iter().filter_map(outbounds::warning) {
+        machine.say(&warning);
+    }
     let id = token::id(&invitation.token).unwrap_or_default();
     let recorded = machine
         .read(&instance.state_file(clone::RECORD_FILE))
