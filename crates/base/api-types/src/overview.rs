@@ -2,7 +2,11 @@
 //! `ikada-model`.
 
 use crate::insights::ZoneSync;
-use ikada_model::Dataplane;
+use ikada_model::{
+    Dataplane, Labels,
+    kinds::{zone_egress::ZoneEgress, zone_ingress::ZoneIngress},
+    labels::ZONE,
+};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -24,16 +28,22 @@ fn or_default<'de, D: Deserializer<'de>>(from: D) -> Result<Insight, D::Error> {
 /// A Dataplane, Zone, ZoneIngress or ZoneEgress with its insight. The answer of `GET /zone` can be
 /// read as one too.
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub struct Overview {
     /// The mesh of a Dataplane.
     pub mesh: String,
     /// The name of the resource.
     pub name: String,
+    /// Its labels.
+    pub labels: Labels,
     /// The Dataplane, if it is one.
     pub dataplane: Dataplane,
     /// The Zone, if it is one.
     pub zone: ZoneSpec,
+    /// The ZoneIngress, if it is one.
+    pub zone_ingress: Option<ZoneIngress>,
+    /// The ZoneEgress, if it is one.
+    pub zone_egress: Option<ZoneEgress>,
     /// The insight, which is empty until the first connection.
     #[serde(
         rename = "dataplaneInsight",
@@ -46,6 +56,14 @@ pub struct Overview {
 }
 
 impl Overview {
+    /// The zone of a proxy. It is empty if the resource does not say.
+    pub fn zone_name(&self) -> &str {
+        let of_ingress = self.zone_ingress.as_ref().map(|it| &it.zone);
+        let of_egress = self.zone_egress.as_ref().map(|it| &it.zone);
+        let named = of_ingress.or(of_egress).filter(|zone| !zone.is_empty());
+        named.or(self.labels.get(ZONE)).map_or("", String::as_str)
+    }
+
     /// Whether it is a Zone that an operator has turned off.
     pub fn is_disabled(&self) -> bool {
         self.zone.enabled == Some(false)

@@ -143,7 +143,8 @@ impl<'w> ZoneHealth<'w> {
             || self.examples(list).any(test)
     }
 
-    /// On a global: why the zone may have other resources in a mesh, or in any, than the global has.
+    /// On a global: why the zone may have other resources in a mesh, or in any, than the global
+    /// has.
     pub(crate) fn difference(&self, mesh: Option<&str>) -> Option<&'static str> {
         let own = mesh.map_or_else(String::new, |mesh| format!(" in mesh {mesh:?}"));
         let may_be_of_mesh = |text: &str| text.contains(&own) || !text.contains(" in mesh \"");

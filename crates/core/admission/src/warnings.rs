@@ -262,8 +262,8 @@ impl<'a> Subject<'a> {
         ))
     }
 
-    /// The world in which this resource acts. On a global that is the one of its zones, in which the
-    /// global's own resources have other labels or are missing.
+    /// The world in which this resource acts. On a global that is the one of its zones, in which
+    /// the global's own resources have other labels or are missing.
     fn in_zones(&self, world: Cow<'a, World>) -> Cow<'a, World> {
         if self.cx.settings.mode != Mode::Global {
             return world;

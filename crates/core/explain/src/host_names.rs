@@ -1,5 +1,6 @@
-//! A global resolves no names, because they mean something only in the network of a zone. It assumes
-//! that the zone resolves each, and generates with a placeholder in place of its IP address.
+//! A global resolves no names, because they mean something only in the network of a zone. It
+//! assumes that the zone resolves each, and generates with a placeholder in place of its IP
+//! address.
 
 use ikada_envoy::host_names::{WITH_ADDRESSES, names};
 use ikada_model::kri::fnv1a64;

@@ -657,7 +657,7 @@ pub static SETTINGS: &[Setting] = &[
     shared("apiServer.basePath", "API_SERVER_BASE_PATH", Text, "/",
         "Path prefix of the REST API."),
     local("apiServer.gui.enabled", "API_SERVER_GUI_ENABLED", Bool, "true",
-        "Serves the GUI. A zone that has a global never serves it."),
+        "Serves the GUI."),
     local("apiServer.gui.rootUrl", "API_SERVER_GUI_ROOT_URL", Text, "",
         "URL at which browsers reach the GUI through a reverse proxy."),
     local("apiServer.gui.basePath", "API_SERVER_GUI_BASE_PATH", Text, "/gui",

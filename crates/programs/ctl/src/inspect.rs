@@ -9,6 +9,7 @@ mod idle_policies;
 mod insights;
 mod links;
 mod loaded;
+mod offline_zones;
 mod propagation;
 mod zones;
 
@@ -27,6 +28,7 @@ use args::{Aspect, Inspected, ZonePart, ZoneProxy};
 use ikada_api_types::overview::Overview;
 use ikada_cli::Pairs;
 use ikada_model::Kind;
+use offline_zones::OfflineZones;
 use serde::de::DeserializeOwned;
 use std::process::ExitCode;
 use time::OffsetDateTime;
@@ -58,8 +60,9 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
                 path.push('?');
                 path.push_str(&query.join("&"));
             }
-            show(client, &path, *output, |items: &[Overview]| {
-                dataplanes::table(items, now)
+            let health = format!("/meshes/{}/_health", encode(mesh));
+            show_proxies(client, &path, &health, *output, |items, offline| {
+                dataplanes::table(items, offline, now)
             })
             .await
         }
@@ -158,20 +161,22 @@ pub async fn run(root: &Root, args: &Inspect) -> anyhow::Result<ExitCode> {
             });
         }
         Inspected::Zoneingresses(o) => {
-            show(
+            show_proxies(
                 client,
                 &overview(Kind::ZoneIngress),
+                "/_zone-proxy-health",
                 o.output,
-                |items: &[Overview]| zones::proxies(items, now),
+                |items, offline| zones::proxies(items, offline, now),
             )
             .await
         }
         Inspected::Zoneegresses(o) => {
-            show(
+            show_proxies(
                 client,
                 &overview(Kind::ZoneEgress),
+                "/_zone-proxy-health",
                 o.output,
-                |items: &[Overview]| zones::proxies(items, now),
+                |items, offline| zones::proxies(items, offline, now),
             )
             .await
         }
@@ -196,6 +201,22 @@ async fn show<T: DeserializeOwned>(
 ) -> anyhow::Result<()> {
     let (total, items) = all_items(client, path).await?;
     print_items(total, items, format, table)
+}
+
+/// Prints the overviews of proxies. `table` gets the zones that are offline, which the answer at
+/// `health` names.
+async fn show_proxies(
+    client: &Client,
+    path: &str,
+    health: &str,
+    format: Format,
+    table: impl Fn(&[Overview], &OfflineZones) -> String,
+) -> anyhow::Result<()> {
+    let (total, items) = all_items(client, path).await?;
+    let offline = OfflineZones::read(client, health).await;
+    print_items(total, items, format, |items: &[Overview]| {
+        table(items, &offline)
+    })
 }
 
 /// Prints an answer as it is; JSON is indented.

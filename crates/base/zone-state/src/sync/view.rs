@@ -1,8 +1,8 @@
 //! What a zone has, as far as its global can tell.
 //!
 //! The zone's own resources are those that it has synced, under their original names. The others
-//! come from the exporter and the adaptation that the sync itself runs. Whether they have arrived is
-//! a matter of the zone's health.
+//! come from the exporter and the adaptation that the sync itself runs. Whether they have arrived
+//! is a matter of the zone's health.
 
 use super::{
     adapt::{adapt, capabilities},
@@ -20,8 +20,8 @@ use std::{collections::BTreeMap, sync::Arc};
 pub struct ZoneView {
     /// The resources, with the names and labels that they have in the zone.
     pub world: World,
-    /// The global's keys of the policies, the MeshIdentities and all that it sends, by their keys in
-    /// the zone.
+    /// The global's keys of the policies, the MeshIdentities and all that it sends, by their keys
+    /// in the zone.
     pub stored_keys: BTreeMap<Key, Key>,
 }
 
@@ -83,8 +83,8 @@ fn received(peer: &Capabilities, item: Item) -> Option<Item> {
 }
 
 impl ZoneView {
-    /// The view that follows from some or all of the global's [`World::iter`]. The global leaves out
-    /// the labels with `skip_prefixes`.
+    /// The view that follows from some or all of the global's [`World::iter`]. The global leaves
+    /// out the labels with `skip_prefixes`.
     pub fn of<'w>(
         global: &World,
         entries: impl IntoIterator<Item = (bool, &'w Arc<Resource>)>,
@@ -132,9 +132,9 @@ impl ZoneView {
     }
 }
 
-/// The resources of all zones together: the global's world, in which its own resources of some kinds
-/// in one mesh have the labels that zones get. Those that it does not send are left out, except for
-/// `subject`. All keep their keys.
+/// The resources of all zones together: the global's world, in which its own resources of some
+/// kinds in one mesh have the labels that zones get. Those that it does not send are left out,
+/// except for `subject`. All keep their keys.
 ///
 /// Unlike a [`ZoneView`] its cost does not grow with the number of proxies, so a write can use it.
 pub fn all_zones(

@@ -1,7 +1,8 @@
 //! The policies that a zone keeps to itself with the label `kuma.io/kds-sync: disabled`.
 //!
-//! They apply in the zone, so a global that does not know of them would give wrong answers. The zone
-//! therefore lists their kinds, and nothing else about them, in each DataplaneInsight that it sends.
+//! They apply in the zone, so a global that does not know of them would give wrong answers. The
+//! zone therefore lists their kinds, and nothing else about them, in each DataplaneInsight that it
+//! sends.
 
 use super::export::is_kept_local;
 use ikada_model::{JsonExt, Key, Kind, Resource};

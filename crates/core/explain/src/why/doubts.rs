@@ -1,4 +1,5 @@
-//! Why a global cannot tell what a proxy does, although the proxy is healthy and its zone is in sync.
+//! Why a global cannot tell what a proxy does, although the proxy is healthy and its zone is in
+//! sync.
 
 use super::{journey::Hop, site::Site};
 use crate::zone::Zone;
@@ -95,7 +96,8 @@ impl Hop<'_> {
     }
 }
 
-/// The view of a zone has each MeshIdentity in use, while the zone may still wait for its MeshTrust.
+/// The view of a zone has each MeshIdentity in use, while the zone may still wait for its
+/// MeshTrust.
 fn other_certificate(zone: &Zone, proxy: &Resource) -> Option<String> {
     let insight = zone
         .world

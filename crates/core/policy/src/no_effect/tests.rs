@@ -110,6 +110,32 @@ fn route(conf: Value) -> Value {
 }
 
 #[test]
+fn a_zones_route_to_a_subset_in_another_zone_needs_the_global() {
+    let tags = json!({"kuma.io/service": "web", "kuma.io/protocol": "http", "version": "v1"});
+    let offer = json!({"mesh": "m", "instances": 1, "tags": tags});
+    let spec = json!({"zone": "west", "availableServices": [offer]});
+    let synced = json!({"kuma.io/origin": "global"});
+    let ingress = resource(Kind::ZoneIngress, "in", synced.clone(), spec);
+    let subset = json!({"kind": "MeshServiceSubset", "name": "web", "tags": {"version": "v1"}});
+    let split = route(json!({"backendRefs": [subset]}));
+    let of_global = resource(Kind::MeshHTTPRoute, "split-8c4f", synced, split.clone());
+    let found = |others: Vec<Resource>| {
+        let mesh = resource(Kind::Mesh, "m", json!({}), json!({}));
+        let world = crate::testing::world(Vec::from_iter(others.into_iter().chain([mesh])));
+        warnings(
+            &world,
+            FEDERATED,
+            &of_east(Kind::MeshHTTPRoute, "split", split.clone()),
+        )
+    };
+    assert_warns(
+        &found(vec![ingress.clone()]),
+        &["instances in zone \"west\" fail"],
+    );
+    assert_warns(&found(vec![ingress, of_global]), &[]);
+}
+
+#[test]
 fn each_backend_that_leads_nowhere_is_named() {
     for (backend, expected) in [
         (

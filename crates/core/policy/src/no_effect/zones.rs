@@ -39,8 +39,8 @@ fn names_subset(part: &Value, named: &Value, all_tags: &Value) -> bool {
     }
 }
 
-/// The warning about a zone's route to a subset that has instances in another zone. The ingress there
-/// knows only the subsets that its own zone's routes name.
+/// The warning about a zone's route to a subset that has instances in another zone. The ingress
+/// there knows only the subsets that its own zone's routes name.
 pub(super) fn unknown_subset(check: &Check<'_>, backend: &BackendRef) -> Option<String> {
     let route = check.resource;
     let target = &backend.target_ref;

@@ -182,15 +182,23 @@ fn hint(reason: &str) -> &'static str {
     ""
 }
 
-/// Prints each zone that a global's answer names as stale, once in a run. It happens here so that no
-/// command can leave it out.
+/// The warnings about stale zones that this run has printed.
+static STALE_ZONES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+/// Whether an answer of this run has named a stale zone.
+pub fn has_seen_stale_zones() -> bool {
+    let printed = STALE_ZONES.lock().unwrap_or_else(PoisonError::into_inner);
+    !printed.is_empty()
+}
+
+/// Prints each zone that a global's answer names as stale, once in a run. It happens here so that
+/// no command can leave it out.
 fn warn_of_stale_zones(response: &reqwest::Response) {
-    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let header = response.headers().get("ikada-stale-zones");
     let Some(messages) = header.and_then(|value| value.to_str().ok()) else {
         return;
     };
-    let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut printed = STALE_ZONES.lock().unwrap_or_else(PoisonError::into_inner);
     for message in messages.split("; ") {
         if printed.insert(message.to_owned()) {
             super::output::warn(message);

@@ -110,7 +110,9 @@ pub fn columns(kind: Kind, is_wide: bool) -> Vec<Column> {
     } else if is_service {
         all.push(("PORTS", ports));
         all.push(("CONNECTED", |r| {
-            let proxies = r.status.dataplane_proxies.as_ref();
+            // A zone does not count the proxies of another zone's service.
+            let is_remote = r.label(labels::ORIGIN) == "global";
+            let proxies = r.status.dataplane_proxies.as_ref().filter(|_| !is_remote);
             proxies
                 .map(|count| format!("{}/{}", count.connected, count.total))
                 .unwrap_or_default()

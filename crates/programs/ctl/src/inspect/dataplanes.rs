@@ -1,6 +1,6 @@
 //! The table of `inspect dataplanes`.
 
-use super::connections;
+use super::{OfflineZones, connections};
 use crate::base::table::{self, age};
 use ikada_api_types::overview::Overview;
 use ikada_model::{
@@ -78,8 +78,8 @@ fn status(overview: &Overview) -> (&'static str, Vec<String>) {
 }
 
 /// The table of overviews.
-pub fn table(items: &[Overview], now: OffsetDateTime) -> String {
-    let rows: Vec<Vec<String>> = items.iter().map(|o| row(o, now)).collect();
+pub fn table(items: &[Overview], offline: &OfflineZones, now: OffsetDateTime) -> String {
+    let rows: Vec<Vec<String>> = items.iter().map(|o| row(o, offline, now)).collect();
     table::render(&HEADER, &rows)
 }
 
@@ -101,7 +101,7 @@ fn tags(networking: &Networking) -> String {
         .join(" ")
 }
 
-fn row(overview: &Overview, now: OffsetDateTime) -> Vec<String> {
+fn row(overview: &Overview, offline: &OfflineZones, now: OffsetDateTime) -> Vec<String> {
     let insight = &overview.insight;
     let mtls = &overview.insight.mtls;
     let version = connections::last(insight).version;
@@ -122,7 +122,7 @@ fn row(overview: &Overview, now: OffsetDateTime) -> Vec<String> {
         overview.mesh.clone(),
         overview.name.clone(),
         tags(&overview.dataplane.networking),
-        status.to_owned(),
+        offline.status(overview, status).to_owned(),
         connected,
         updated,
         updates,
@@ -214,8 +214,12 @@ mod tests {
                 },
             },
         });
+        let offline = OfflineZones(["west".to_owned()].into());
+        let mut of_west = overview.clone();
+        of_west["labels"] = json!({"kuma.io/zone": "west"});
+        assert_eq!(row(&example(of_west), &offline, now)[3], "Unknown");
         assert_eq!(
-            row(&example(overview), now)[1..],
+            row(&example(overview), &offline, now)[1..],
             [
                 "cli",
                 "kuma.io/service=cli",
@@ -235,6 +239,6 @@ mod tests {
                 ""
             ]
         );
-        assert_eq!(row(&Overview::default(), now).len(), HEADER.len());
+        assert_eq!(row(&Overview::default(), &offline, now).len(), HEADER.len());
     }
 }

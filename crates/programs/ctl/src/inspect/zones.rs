@@ -1,17 +1,29 @@
 //! The tables of `inspect zones`, `zoneingresses` and `zoneegresses`.
 
-use super::connections::{self, HEADER};
+use super::{
+    OfflineZones,
+    connections::{self, HEADER},
+};
 use crate::base::{lenient, server_config::ServerConfig, table};
 use ikada_api_types::overview::{Overview, Subscription};
+use ikada_model::labels::ORIGIN;
 use time::OffsetDateTime;
 
-/// A table whose two last columns come from the last connection. A zone that is turned off is
-/// offline.
-fn overviews(
+/// A zone that is turned off is offline.
+fn status(overview: &Overview) -> &'static str {
+    if overview.insight.is_online() && !overview.is_disabled() {
+        "Online"
+    } else {
+        "Offline"
+    }
+}
+
+/// A table with these last columns. `cells` gives the status of a row, and its last cells.
+fn overviews<const N: usize>(
     items: &[Overview],
     now: OffsetDateTime,
-    header: [&str; 2],
-    last: fn(Subscription) -> [String; 2],
+    header: [&str; N],
+    cells: impl Fn(&Overview, Subscription) -> (&'static str, [String; N]),
 ) -> String {
     let header: Vec<&str> = ["NAME", "STATUS"]
         .into_iter()
@@ -19,15 +31,11 @@ fn overviews(
         .chain(header)
         .collect();
     let row = |o: &Overview| {
-        let status = if o.insight.is_online() && !o.is_disabled() {
-            "Online"
-        } else {
-            "Offline"
-        };
+        let (status, last) = cells(o, connections::last(&o.insight));
         [o.name.clone(), status.to_owned()]
             .into_iter()
             .chain(connections::cells(&o.insight, now))
-            .chain(last(connections::last(&o.insight)))
+            .chain(last)
             .collect()
     };
     table::render(
@@ -50,15 +58,45 @@ fn store(config: &str) -> String {
 
 /// The table of zones.
 pub fn zones(items: &[Overview], now: OffsetDateTime) -> String {
-    overviews(items, now, ["ZONE-CP VERSION", "BACKEND"], |last| {
-        [last.version.kuma_cp.version, store(&last.config)]
+    overviews(items, now, ["ZONE-CP VERSION", "BACKEND"], |zone, last| {
+        (
+            status(zone),
+            [last.version.kuma_cp.version, store(&last.config)],
+        )
     })
 }
 
-/// The table of zone ingresses or egresses.
-pub fn proxies(items: &[Overview], now: OffsetDateTime) -> String {
-    overviews(items, now, ["KUMA-DP VERSION", "ENVOY VERSION"], |last| {
-        [last.version.kuma_dp.version, last.version.envoy.version]
+/// The address that clients dial: the advertised one of an ingress, or that of an egress.
+fn address(proxy: &Overview) -> String {
+    let of_ingress = proxy.zone_ingress.as_ref().and_then(|ingress| {
+        let (_, host, port) = ingress.advertised()?;
+        Some((host, port))
+    });
+    let of_egress = proxy
+        .zone_egress
+        .as_ref()
+        .map(|egress| (egress.networking.address.as_str(), egress.networking.port));
+    match of_ingress.or(of_egress) {
+        Some((host, port)) if host.contains(':') => format!("[{host}]:{port}"),
+        Some((host, port)) => format!("{host}:{port}"),
+        None => "-".to_owned(),
+    }
+}
+
+/// The table of zone ingresses or egresses. The columns that kumactl lacks come last.
+pub fn proxies(items: &[Overview], offline: &OfflineZones, now: OffsetDateTime) -> String {
+    let header = ["KUMA-DP VERSION", "ENVOY VERSION", "ZONE", "ADDRESS"];
+    overviews(items, now, header, |proxy, last| {
+        // A zone gets the ingresses of other zones without their insights.
+        let is_remote = proxy.labels.get(ORIGIN).is_some_and(|it| it == "global");
+        let status = if is_remote { "Unknown" } else { status(proxy) };
+        let cells = [
+            last.version.kuma_dp.version,
+            last.version.envoy.version,
+            proxy.zone_name().to_owned(),
+            address(proxy),
+        ];
+        (offline.status(proxy, status), cells)
     })
 }
 
@@ -115,13 +153,14 @@ mod tests {
             json!({"kumaDp": {"version": "2.14.3"}, "envoy": {"version": "1.36.2"}}),
             json!("2026-07-17T17:00:00Z"),
         );
-        let egress =
-            json!({"name": "out", "zoneEgress": {}, "zoneEgressInsight": {"subscriptions": [dp]}});
+        let spec = json!({"zone": "east", "networking": {"address": "10.0.0.1", "port": 10002}});
+        let egress = json!({"name": "out", "zoneEgress": spec, "zoneEgressInsight": {"subscriptions": [dp]}});
         assert_eq!(
-            proxies(&[example(egress)], now),
+            proxies(&[example(egress)], &OfflineZones::default(), now),
             "NAME   STATUS    LAST CONNECTED AGO   LAST UPDATED AGO   TOTAL UPDATES   TOTAL \
-             ERRORS   KUMA-DP VERSION   ENVOY VERSION\nout    Offline   2h                   \
-             never              20              2              2.14.3            1.36.2\n"
+             ERRORS   KUMA-DP VERSION   ENVOY VERSION   ZONE   ADDRESS\n\
+             out    Offline   2h                   never              20              \
+             2              2.14.3            1.36.2          east   10.0.0.1:10002\n"
         );
     }
 }

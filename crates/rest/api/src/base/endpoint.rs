@@ -15,8 +15,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::Method;
-use ikada_model::{Kind, kinds::access::Access};
+use ikada_model::{Key, Kind, Mode, kinds::access::Access};
 use ikada_world::World;
+use ikada_zone_state::sync::view::all_zones;
 
 /// The default limit of a request body, in bytes.
 const SMALL_REQUEST: usize = 1 << 20;
@@ -148,6 +149,15 @@ pub struct Endpoint {
     pub(crate) handler: Handler,
 }
 
+/// On a global, the world in which the rules of a proxy are matched. Its own services have the
+/// labels by which the policies find them in a zone.
+fn with_synced_labels(call: &Call, world: &World) -> Option<World> {
+    let proxy = Key::new(call.target.kind, call.target.mesh(), call.target.name());
+    let kinds = Kind::all().filter(|kind| kind.descriptor().is_destination());
+    (call.endpoint.is_about_zones && call.state.options.mode == Mode::Global)
+        .then(|| all_zones(world, &proxy, kinds, &[]))
+}
+
 impl Endpoint {
     fn new(
         method: Method,
@@ -254,7 +264,13 @@ impl Endpoint {
                     call.endpoint.runs
                 };
                 let caller = call.caller.holder();
-                let work = move || handler(&call, &call.world()).map(Reply::into_response);
+                let work = move || {
+                    let world = call.world();
+                    let of_zones =
+                        (cost == Cost::Budgeted).then(|| with_synced_labels(&call, &world));
+                    handler(&call, of_zones.flatten().as_ref().unwrap_or(&world))
+                        .map(Reply::into_response)
+                };
                 match cost {
                     Cost::Small => work(),
                     Cost::Large => LARGE_VIEWS.run(caller, move |_| work()).await?,

@@ -1,6 +1,6 @@
 //! Adds the zones whose state is stale or missing to the answers of a global.
 //!
-//! The router gives each endpoint that is [about zones](crate::base::endpoint::Endpoint::about_zones)
+//! The router gives each endpoint that is marked with `Endpoint::about_zones`
 //! the header, which `ikadactl` prints for any command. Kuma's bodies stay as they are, and Ikada's
 //! own are an [`AboutZones`].
 

@@ -18,6 +18,7 @@ mod requests;
 mod service_map;
 mod shares;
 mod socket;
+mod stale_zones;
 mod walk;
 mod watch;
 mod watched;

@@ -55,8 +55,8 @@ pub(crate) fn explainer(state: &ApiState) -> Explainer {
     }
 }
 
-/// Computes an answer away from the threads that serve requests, and adds the zones for which it may
-/// be wrong.
+/// Computes an answer away from the threads that serve requests, and adds the zones for which it
+/// may be wrong.
 pub(crate) async fn compute<T: Send + 'static>(
     call: Call,
     answer: impl FnOnce(&Call, &Explainer) -> Result<T, ApiError> + Send + 'static,
