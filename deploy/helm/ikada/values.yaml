@@ -80,6 +80,17 @@ controlPlane:
   tolerations: []
   priorityClassName: ""
 
+# Replaces the Kuma in this namespace, whose proxies keep running. `ikadactl takeover preflight` prints these values.
+takeover:
+  # When Kuma has stopped, the control plane points Kuma's Service at itself. Meanwhile `cni.enabled` uses Kuma's plugin.
+  enabled: false
+  service: kuma-control-plane
+  # The Secrets with Kuma's tls.crt and tls.key, and with its ca.crt.
+  tlsSecret: kuma-tls-cert
+  caSecret: kuma-tls-cert
+  # Prepares the way back. New sidecars and gateways get Kuma's name and CA.
+  reverse: false
+
 # The CNI plugin redirects the traffic of Pods, so that they need no privileged init container.
 cni:
   # Runs the DaemonSet ikada-cni in kube-system, which then needs the imagePullSecrets too.

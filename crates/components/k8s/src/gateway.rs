@@ -6,6 +6,7 @@ use crate::{
     guard::{Guard, Record},
     leader::Leader,
     object::Reference,
+    takeover,
     watch::{self, Update, Watch},
 };
 use futures::StreamExt;
@@ -152,6 +153,15 @@ impl Controller {
         Some(plan)
     }
 
+    /// A takeover restarts no Pod unless its operator asks for that.
+    fn stays_kumas(&self, leader: &Leader, id: &Id) -> bool {
+        let deployment = self.objects.get(id).filter(|_| id.of == Type::Deployment);
+        deployment.is_some_and(|deployment| {
+            deployment.metadata.annotation(takeover::REPLACE_GATEWAY) != Some("true")
+                && takeover::has_kumas_pods(leader, &id.namespace, &id.name)
+        })
+    }
+
     /// Writes what differs, and returns the failures. One object that is refused does not hold up
     /// the others.
     async fn carry_out(&mut self, leader: &Leader, plan: Plan) -> Vec<(Id, ApiError)> {
@@ -159,6 +169,9 @@ impl Controller {
         let mut failures = Vec::new();
         self.applied.retain(|id, _| plan.wanted.contains_key(id));
         for (id, wanted) in plan.wanted {
+            if self.stays_kumas(leader, &id) {
+                continue;
+            }
             let stored = self
                 .objects
                 .get(&id)

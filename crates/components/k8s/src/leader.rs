@@ -11,6 +11,7 @@ use crate::{
     protection,
     sidecars::Sidecars,
     source::{self, custom, pods},
+    takeover::{self, when_serving},
     watch,
     webhooks::registration,
 };
@@ -39,6 +40,7 @@ pub struct Leader {
     pub mirror: Mirror,
     pub refused: Mutex<BTreeMap<Key, Refused>>,
     pub sidecars: Mutex<Sidecars>,
+    pub takeover: tokio::sync::watch::Sender<takeover::State>,
 }
 
 /// Repeats a call until it succeeds, and logs each new error.
@@ -88,13 +90,14 @@ impl Leader {
             .injector()
             .map(|injector| sidecars.problems(&injector))
             .unwrap_or_default();
+        let takeover = takeover::facts(self);
         let guard = self.guard.borrow();
         SourceFacts {
             incomplete: guard.incomplete(),
             held: guard.held.clone(),
             refused,
             pods,
-            takeover: None,
+            takeover,
         }
     }
 
@@ -129,6 +132,9 @@ pub async fn lead(runtime: &Arc<Runtime>) {
         mirror: Mirror::default(),
         refused: Mutex::default(),
         sidecars: Mutex::default(),
+        takeover: tokio::sync::watch::Sender::new(takeover::State::initial(
+            runtime.settings.takeover.as_ref(),
+        )),
     });
     *runtime.leader.lock() = Arc::downgrade(&leader);
     let users = custom::CustomResources::new(leader.clone());
@@ -139,11 +145,12 @@ pub async fn lead(runtime: &Arc<Runtime>) {
         () = source::run(leader.clone(), Box::new(users), user_updates) => {}
         () = source::run(leader.clone(), Box::new(pods), pod_updates) => {}
         () = guard::run(&leader) => {}
-        () = mirror::run(&leader) => {}
+        () = when_serving(&leader, mirror::run(&leader)) => {}
         () = protection::run(&leader) => {}
-        () = defaults::run(&leader) => {}
-        () = gateway::run(&leader) => {}
+        () = when_serving(&leader, defaults::run(&leader)) => {}
+        () = when_serving(&leader, gateway::run(&leader)) => {}
         () = registration::run(&leader) => {}
+        () = takeover::run(&leader) => {}
         () = leader.mode_changed() => {}
     }
 }

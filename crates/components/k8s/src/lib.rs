@@ -17,6 +17,7 @@ mod protection;
 mod runtime;
 mod sidecars;
 mod source;
+mod takeover;
 mod watch;
 mod webhooks;
 

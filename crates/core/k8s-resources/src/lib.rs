@@ -44,6 +44,10 @@ pub const GLOBAL_SECRET_TYPE: &str = "system.kuma.io/global-secret";
 pub const MIRROR: &str = "ikada.io/mirror";
 /// The annotation of a Mesh whose default policies have been created.
 pub const DEFAULTS_GENERATED: &str = "k8s.kuma.io/mesh-defaults-generated";
+/// The containers in which Kuma and Ikada run a proxy.
+pub const PROXY_CONTAINERS: [&str; 4] = ["kuma-sidecar", "kuma-gateway", "ingress", "egress"];
+/// Their variable with the URL of the control plane.
+pub const CONTROL_PLANE_URL: &str = "KUMA_CONTROL_PLANE_URL";
 /// The default of `store.kubernetes.systemNamespace`.
 pub const SYSTEM_NAMESPACE: &str = "kuma-system";
 

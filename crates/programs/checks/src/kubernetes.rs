@@ -7,7 +7,7 @@ use ikada_api_types::{
         CheckReport, Finding,
         Severity::{Critical, Warning},
     },
-    kubernetes::{KubernetesFacts, PodProblem, Refused, SourceFacts},
+    kubernetes::{KubernetesFacts, PodProblem, Refused, SourceFacts, TakeoverFacts, TakeoverStage},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -72,6 +72,7 @@ fn of_source(source: &SourceFacts) -> Vec<Finding> {
                    message says.";
         all.push(Cause::KubernetesHeld.finding(Critical, "cluster", why, fix));
     }
+    all.extend(source.takeover.as_ref().map(of_takeover));
     all.extend(source.refused.iter().take(MOST).map(rejection));
     for is_missing in [true, false] {
         let mut workloads = BTreeMap::<_, Vec<_>>::new();
@@ -93,6 +94,65 @@ fn of_source(source: &SourceFacts) -> Vec<Finding> {
         );
     }
     all
+}
+
+/// The first workloads, and the number of the others.
+fn named(workloads: &[String]) -> String {
+    let (first, others) = workloads.split_at(workloads.len().min(CheckReport::LISTED));
+    match others.len() {
+        0 => first.join(", "),
+        count => format!("{} and {count} more", first.join(", ")),
+    }
+}
+
+fn of_takeover(takeover: &TakeoverFacts) -> Finding {
+    let TakeoverFacts {
+        namespace,
+        service,
+        stage,
+    } = takeover;
+    let subject = format!("service/{service} in {namespace}");
+    let blocked =
+        |message: &str, fix: &str| Cause::TakeoverBlocked.finding(Critical, &subject, message, fix);
+    let unfinished = |message: &str, fix: &str| {
+        Cause::TakeoverUnfinished.finding(Warning, &subject, message, fix)
+    };
+    match stage {
+        TakeoverStage::KumaRuns => blocked(
+            "Kuma's control plane runs, so Ikada writes nothing to the cluster",
+            "Scale Kuma's Deployment to zero, or uninstall Ikada.",
+        ),
+        TakeoverStage::Waiting(why) => blocked(
+            &format!(
+                "Kuma's proxies have no control plane, and Pods cannot be created. Ikada does \
+                 not take over yet, because {why}"
+            ),
+            "Wait if the node has just started. Otherwise correct that, or go back to Kuma.",
+        ),
+        TakeoverStage::Moving(workloads) if workloads.is_empty() => unfinished(
+            "no proxy dials Kuma's name any more, so Kuma can be uninstalled",
+            "Run `ikadactl takeover finish`, uninstall Kuma, and turn takeover.enabled off.",
+        ),
+        TakeoverStage::Moving(workloads) => unfinished(
+            &format!(
+                "Kuma must stay installed, because these dial its name: {}",
+                named(workloads)
+            ),
+            "Restart the workloads, annotate each gateway's Deployment with \
+             ikada.io/replace-proxies=true, and scale Kuma's ingress and egress to zero.",
+        ),
+        TakeoverStage::Returning(workloads) if workloads.is_empty() => unfinished(
+            "every proxy dials Kuma's name, so Ikada can be uninstalled",
+            "Uninstall Ikada, give Kuma's Service its selector, and scale Kuma up.",
+        ),
+        TakeoverStage::Returning(workloads) => unfinished(
+            &format!(
+                "Ikada must stay installed, because these dial its name: {}",
+                named(workloads)
+            ),
+            "Restart the workloads, and scale Ikada's ingress and egress to zero.",
+        ),
+    }
 }
 
 fn rejection(

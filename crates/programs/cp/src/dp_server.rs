@@ -218,7 +218,7 @@ impl DpServer {
         // It is shown to this client.
         let shown = self
             .identity
-            .current()
+            .for_host(host)
             .ok_or_else(|| BootstrapError::Internal("the server has no certificate".to_owned()))?;
         let sans = shown.info.as_ref().map(sans).unwrap_or_default();
         // Envoy also takes an address that a certificate has as a name.
@@ -260,9 +260,15 @@ impl DpServer {
             ipv4_only: resolves_to_ipv4_only(xds_host, &self.lookups).await,
             server_pem: certificate.pem,
         };
-        let config = bootstrap::generate(&request, &subject, &self.params)?;
+        let params = BootstrapParams {
+            // The kubelet replaces a Pod's token before it expires.
+            enable_reloadable_tokens: self.params.enable_reloadable_tokens
+                || resource.kubernetes_uid().is_some(),
+            ..self.params.clone()
+        };
+        let config = bootstrap::generate(&request, &subject, &params)?;
         let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok());
-        let answer = bootstrap::respond(accept, &config, &request, &subject, &self.params)?;
+        let answer = bootstrap::respond(accept, &config, &request, &subject, &params)?;
         Ok(reply(StatusCode::OK, answer.content_type, answer.body))
     }
 

@@ -1,4 +1,4 @@
-{{- if and .Values.cni.enabled (eq .Values.controlPlane.mode "zone") -}}
+{{- if and .Values.cni.enabled (eq .Values.controlPlane.mode "zone") (not (include "ikada.takeover" $)) -}}
 {{- $cni := .Values.cni -}}
 {{- $labels := "{app.kubernetes.io/part-of: ikada}" -}}
 {{- $flags := printf "--bin-dir, %s, --conf-dir, %s" (quote $cni.binDir) (quote $cni.confDir) -}}

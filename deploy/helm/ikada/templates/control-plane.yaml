@@ -1,6 +1,7 @@
 {{- $cp := .Values.controlPlane -}}
 {{- $webhookPort := toJson (default 5443 $cp.webhookPort) -}}
 {{- $isZone := eq $cp.mode "zone" -}}
+{{- $isTakeover := include "ikada.takeover" $ -}}
 {{- $metadata := include "ikada.metadata" (list $ "ikada-control-plane") -}}
 {{- if and $cp.kdsGlobalAddress (eq $cp.zone "default") }}{{ fail "A zone with a global needs a name. Set controlPlane.zone." }}{{ end -}}
 {{- if and $isZone $cp.externalService.enabled (eq $cp.externalService.type "NodePort") -}}
@@ -127,6 +128,9 @@ spec:
         - {name: IKADA_RUNTIME_KUBERNETES_CONTROL_PLANE_SERVICE_NAME, value: {{ quote $cp.service.name }} }
         - {name: IKADA_RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE, value: {{ include "ikada.image" (list $ "ikada-dp") | quote }} }
         {{- end }}
+        {{- if $isTakeover }}
+        {{ include "ikada.takeover.env" $ }}
+        {{- end }}
         {{- with $cp.kdsGlobalAddress }}
         - {name: IKADA_MULTIZONE_ZONE_GLOBAL_ADDRESS, value: {{ quote . }} }
         {{- end }}
@@ -145,6 +149,9 @@ spec:
         {{- if $cp.backups.enabled }}
         - {name: backups, mountPath: /var/backups/ikada}
         {{- end }}
+        {{- if $isTakeover }}
+        - {name: takeover, mountPath: /etc/ikada-takeover, readOnly: true}
+        {{- end }}
         {{- if $cp.kdsSecret }}
         - {name: kds, mountPath: /etc/ikada-kds, readOnly: true}
         {{- end }}
@@ -157,6 +164,9 @@ spec:
       - {name: tmp, emptyDir: {} }
       {{- if and $cp.backups.enabled $cp.backups.existingClaim }}
       - {name: backups, persistentVolumeClaim: {claimName: {{ quote $cp.backups.existingClaim }} } }
+      {{- end }}
+      {{- if $isTakeover }}
+      {{ include "ikada.takeover.volume" $ }}
       {{- end }}
       {{- with $cp.kdsSecret }}
       - {name: kds, secret: {secretName: {{ quote . }}, defaultMode: 288} }

@@ -34,6 +34,8 @@ pub enum Webhook {
     ValidateSecret,
     /// Kuma has no such webhook.
     ValidateEviction,
+    /// It allows everything. Kuma's sets an owner, which Ikada does not need.
+    Pass,
 }
 
 impl Webhook {
@@ -45,6 +47,7 @@ impl Webhook {
             Webhook::ValidatePod => "/validate-v1-pod",
             Webhook::ValidateSecret => "/validate-v1-secret",
             Webhook::ValidateEviction => "/validate-v1-eviction",
+            Webhook::Pass => "/owner-reference-kuma-io-v1alpha1",
         }
     }
 
@@ -56,6 +59,7 @@ impl Webhook {
             Webhook::ValidatePod,
             Webhook::ValidateSecret,
             Webhook::ValidateEviction,
+            Webhook::Pass,
         ]
         .into_iter()
         .find(|w| w.path() == path)
@@ -89,6 +93,7 @@ impl Runtime {
         let uid = request.uid.clone()?;
         let zone = self.zone();
         let answered = match (webhook, about_mirror(request)) {
+            (Webhook::Pass, _) => Ok(Response::allow()),
             (Webhook::Inject, _) => Ok(self.inject(request).await),
             (Webhook::ValidatePod, _) => self.validate_pod(&zone, request).await,
             (Webhook::ValidateEviction, _) => Ok(self.validate_eviction(request).await),

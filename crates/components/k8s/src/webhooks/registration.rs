@@ -78,7 +78,7 @@ fn webhooks(collection: Collection, url: &str, system: &str, user: Option<&str>)
                 objects: &[&Value],
                 condition: Option<&str>| {
         let (group, version, resource) = match webhook {
-            Webhook::Default | Webhook::Validate => ("kuma.io", "v1alpha1", "*"),
+            Webhook::Default | Webhook::Validate | Webhook::Pass => ("kuma.io", "v1alpha1", "*"),
             Webhook::Inject | Webhook::ValidatePod => ("", "v1", "pods"),
             Webhook::ValidateSecret => ("", "v1", "secrets"),
             Webhook::ValidateEviction => ("", "v1", "pods/eviction"),

@@ -28,7 +28,9 @@ impl Node {
         let Some((listener, dp)) = listener.zip(c.dp.as_ref()) else {
             return Ok(());
         };
-        let identity = services.outside.certificates.of(dp.tls.as_ref())?;
+        let takeover = c.kubernetes.as_ref().and_then(|k| k.takeover.as_ref());
+        let own = services.outside.certificates.of(dp.tls.as_ref())?;
+        let identity = own.with_takeover(takeover)?;
         services
             .reporter
             .watch_certificate(Reporter::DP_SERVER, identity.clone());

@@ -8,10 +8,11 @@ use crate::{
 };
 use anyhow::Result;
 use async_trait::async_trait;
-use http::{Method, Request, StatusCode};
+use http::{Method, Request, StatusCode, header, request::Parts};
 use hyper::body::Incoming;
 use ikada_api::WriteExaminer;
 use ikada_api_types::protection::ProtectionChange;
+use ikada_config::Takeover;
 use ikada_k8s::{
     Anchor, Api, GapFinder, KnownGaps, Options, Runtime, Webhook, authentication::ServiceAccounts,
 };
@@ -69,6 +70,7 @@ fn tenant_of(address: IpAddr, body: &[u8]) -> Holder {
 
 struct WebhookServer {
     runtime: Arc<Runtime>,
+    takeover: Option<Takeover>,
     load: Load,
     open: Pool,
     namespaces: Pool,
@@ -76,9 +78,24 @@ struct WebhookServer {
 }
 
 impl WebhookServer {
+    /// During a takeover, Kuma's webhook configurations lead here too. The chart's own review each
+    /// object, so Kuma's pass it. Only injection is repeated, which adds no second sidecar, and
+    /// goes on when the chart's configurations are being deleted.
+    fn webhook(&self, request: &Parts) -> Option<Webhook> {
+        let host_header = || request.headers.get(header::HOST)?.to_str().ok();
+        let authority = request.uri.host().or_else(host_header).unwrap_or_default();
+        let host = authority.split(':').next().unwrap_or_default();
+        let is_kumas = self.takeover.as_ref().is_some_and(|it| it.is_host(host));
+        match Webhook::at(request.uri.path()) {
+            Some(Webhook::Inject) => Some(Webhook::Inject),
+            _ if is_kumas => Some(Webhook::Pass),
+            own => own,
+        }
+    }
+
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Reply {
         let (parts, body) = request.into_parts();
-        let Some(webhook) = Webhook::at(parts.uri.path()) else {
+        let Some(webhook) = self.webhook(&parts) else {
             return reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
         };
         if parts.method != Method::POST {
@@ -199,7 +216,8 @@ impl Node {
         let outside = services.outside;
         let tasks = services.tasks();
         let api = Api::connect(settings.kubeconfig.as_deref()).await?;
-        let identity = outside.certificates.of(None)?;
+        let own = outside.certificates.of(None)?;
+        let identity = own.with_takeover(settings.takeover.as_ref())?;
         let options = Options {
             api: api.clone(),
             store: self.store.clone(),
@@ -265,6 +283,7 @@ impl Node {
         };
         let server = Arc::new(WebhookServer {
             runtime,
+            takeover: settings.takeover.clone(),
             load: self.load.clone(),
             open: Pool::per_tenant(OPEN_PER_ADDRESS),
             namespaces: Pool::per_tenant(REVIEWS_PER_NAMESPACE),

@@ -1,7 +1,7 @@
 //! What a server shows to its clients.
 
 use anyhow::{Context, Result, anyhow};
-use ikada_config::{TlsFiles, TlsRules};
+use ikada_config::{Takeover, TlsFiles, TlsRules};
 use ikada_pki::CertInfo;
 use std::{fmt, path::Path, sync::Arc};
 use tokio::sync::watch;
@@ -55,7 +55,11 @@ impl Certificate {
 
 /// The certificate of a server, as it is now: it may be renewed while the server runs.
 #[derive(Clone)]
-pub struct Identity(watch::Receiver<Option<Arc<Certificate>>>);
+pub struct Identity {
+    own: watch::Receiver<Option<Arc<Certificate>>>,
+    /// Kuma's certificate, for the clients that dial Kuma's name.
+    kumas: Option<(Arc<Takeover>, Arc<Certificate>)>,
+}
 
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -70,8 +74,8 @@ fn read(path: &Path) -> Result<String> {
 impl Identity {
     /// One that is given later, through the sender.
     pub fn pending() -> (watch::Sender<Option<Arc<Certificate>>>, Identity) {
-        let (to, shown) = watch::channel(None);
-        (to, Identity(shown))
+        let (to, own) = watch::channel(None);
+        (to, Identity { own, kumas: None })
     }
     /// From files of the operator. Errors name them.
     pub fn from_files(files: &TlsFiles) -> Result<Identity> {
@@ -85,11 +89,30 @@ impl Identity {
             )
         };
         let certificate = Certificate::new(&cert, &key, None).with_context(what)?;
-        Ok(Identity(watch::channel(Some(Arc::new(certificate))).1))
+        let own = watch::channel(Some(Arc::new(certificate))).1;
+        Ok(Identity { own, kumas: None })
+    }
+    /// Adds the certificate of the Kuma that this control plane replaces, if it replaces one.
+    pub fn with_takeover(mut self, takeover: Option<&Takeover>) -> Result<Identity> {
+        if let Some(takeover) = takeover {
+            let file = |name: &str| read(&takeover.cert_dir.join(name));
+            let ca = file("ca.crt")?;
+            let certificate = Certificate::new(&file("tls.crt")?, &file("tls.key")?, Some(&ca))
+                .context("runtime.kubernetes.takeover.certDir")?;
+            self.kumas = Some((Arc::new(takeover.clone()), Arc::new(certificate)));
+        }
+        Ok(self)
+    }
+    /// What is shown now to a client that dials this host.
+    pub fn for_host(&self, host: &str) -> Option<Arc<Certificate>> {
+        match &self.kumas {
+            Some((takeover, certificate)) if takeover.is_host(host) => Some(certificate.clone()),
+            _ => self.current(),
+        }
     }
     /// What is shown now.
     pub fn current(&self) -> Option<Arc<Certificate>> {
-        self.0.borrow().clone()
+        self.own.borrow().clone()
     }
     /// Names and addresses that the certificate of now is for.
     pub fn names(&self) -> Vec<String> {
@@ -99,7 +122,7 @@ impl Identity {
     }
     /// Until there is something to show. False: there never will be.
     pub async fn given(&self) -> bool {
-        self.0.clone().wait_for(Option::is_some).await.is_ok()
+        self.own.clone().wait_for(Option::is_some).await.is_ok()
     }
     /// Settings of a listener; offers HTTP/2 and HTTP/1.1.
     ///
@@ -121,7 +144,8 @@ impl Identity {
 }
 
 impl ResolvesServerCert for Identity {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.current().map(|c| c.key.clone())
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let host = hello.server_name().unwrap_or_default();
+        self.for_host(host).map(|c| c.key.clone())
     }
 }

@@ -21,6 +21,7 @@ macro_rules! chart {
 /// In the order in which they are applied.
 const TEMPLATES: &[&str] = &[
     chart!("templates/_helpers.tpl"),
+    chart!("templates/_takeover.tpl"),
     chart!("templates/rbac.yaml"),
     chart!("templates/cni.yaml"),
     chart!("templates/control-plane.yaml"),
