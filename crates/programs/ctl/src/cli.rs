@@ -96,6 +96,8 @@ pub enum Command {
     SupportBundle(crate::support_bundle::SupportBundle),
     /// Copy a running Kuma into this control plane, with its keys
     Migrate(crate::migrate::Migrate),
+    /// Replace a Kuma on Kubernetes under its running Pods
+    Takeover(crate::migrate::kubernetes::Takeover),
     /// Administer a cluster of control planes
     Cluster(crate::cluster::Cluster),
     /// Manage a zone's connection to its global

@@ -2,6 +2,7 @@
 //! the source.
 
 mod differences;
+pub mod kubernetes;
 mod plan;
 mod settings;
 mod side;
@@ -123,7 +124,7 @@ fn check_roles(source: &Side, target: &Side) -> Result<()> {
     );
     ensure!(
         source.setting("environment") != "kubernetes",
-        "the source runs on Kubernetes, and Ikada replaces only Universal control planes"
+        "the source runs on Kubernetes: replace it in place with `ikadactl takeover`"
     );
     let mode = |side: &Side| if side.is_global() { "global" } else { "zone" };
     ensure!(
@@ -141,6 +142,21 @@ fn check_roles(source: &Side, target: &Side) -> Result<()> {
          to {theirs}"
     );
     Ok(())
+}
+
+/// A title and the first `most` lines, or nothing without lines.
+fn section(title: &str, lines: &[String], most: usize) -> String {
+    let mut out = String::new();
+    if !lines.is_empty() {
+        writeln!(out, "\n{}:", escape(title)).ok();
+    }
+    for line in lines.iter().take(most) {
+        writeln!(out, "  {}", escape(line)).ok();
+    }
+    if lines.len() > most {
+        writeln!(out, "  and {} more; -o json lists all", lines.len() - most).ok();
+    }
+    out
 }
 
 impl Report {
@@ -181,31 +197,12 @@ impl Report {
             &["TYPE", "CREATE", "REPLACE", "UNCHANGED", "ONLY ON TARGET"],
             &rows,
         );
-        let mut section = |title: &str, lines: &[String]| {
-            if !lines.is_empty() {
-                writeln!(out, "\n{}:", escape(title)).ok();
-            }
-            for line in lines.iter().take(LISTED) {
-                writeln!(out, "  {}", escape(line)).ok();
-            }
-            if lines.len() > LISTED {
-                writeln!(
-                    out,
-                    "  and {} more; -o json lists all",
-                    lines.len() - LISTED
-                )
-                .ok();
-            }
-        };
-        section("Replaced on the target", &self.replaced);
-        section("Only on the target", &self.only_on_target);
-        section("Ikada cannot store or use", &self.invalid);
-        self.differences.iter().for_each(|difference| {
-            section(
-                &format!("Differs: {}", difference.message),
-                &difference.subjects,
-            )
-        });
+        out += &section("Replaced on the target", &self.replaced, LISTED);
+        out += &section("Only on the target", &self.only_on_target, LISTED);
+        out += &section("Ikada cannot store or use", &self.invalid, LISTED);
+        for Difference { message, subjects } in &self.differences {
+            out += &section(&format!("Differs: {message}"), subjects, LISTED);
+        }
         out
     }
 }

@@ -20,7 +20,7 @@ const LEFT_OUT: [&str; 5] = [
 ];
 
 /// `None` if this control plane has no such setting. Kuma spells some keys with other capitals.
-fn find<'a>(config: &'a Value, key: &str) -> Option<&'a Value> {
+pub fn find<'a>(config: &'a Value, key: &str) -> Option<&'a Value> {
     key.split('.').try_fold(config, |section, name| {
         section
             .as_object()?

@@ -1,0 +1,183 @@
+//! Runs `kubectl`, which knows the operator's credentials, and has the fields that a takeover reads.
+
+use crate::base::lenient;
+use anyhow::{Context, Result, ensure};
+use ikada_model::Labels;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::Value;
+use std::{
+    io::{Seek, Write},
+    process::{Command, Stdio},
+};
+
+pub struct Cluster {
+    /// The system namespace.
+    pub namespace: String,
+}
+
+fn kubectl(arguments: &[&str], input: Stdio) -> Result<Value> {
+    let done = Command::new("kubectl")
+        .args(arguments)
+        .arg("--output=json")
+        .stdin(input)
+        .output()
+        .context("cannot run kubectl")?;
+    ensure!(
+        done.status.success(),
+        "`kubectl {}` failed: {}",
+        arguments.join(" "),
+        String::from_utf8_lossy(&done.stderr).trim()
+    );
+    serde_json::from_slice(&done.stdout).context("kubectl did not print JSON")
+}
+
+impl Cluster {
+    fn items<T: DeserializeOwned + Default>(arguments: &[&str]) -> Result<Vec<T>> {
+        let list = kubectl(&[&["get"], arguments].concat(), Stdio::null())?;
+        let items = list["items"].as_array();
+        let items = items.context("kubectl did not print a list")?;
+        Ok(items.iter().map(lenient::read).collect())
+    }
+
+    /// Lists objects of the system namespace. The arguments are those of `kubectl get`.
+    pub fn list<T: DeserializeOwned + Default>(&self, arguments: &[&str]) -> Result<Vec<T>> {
+        let namespace = format!("--namespace={}", self.namespace);
+        Cluster::items(&[arguments, &[namespace.as_str()]].concat())
+    }
+
+    pub fn list_all<T: DeserializeOwned + Default>(&self, kinds: &str) -> Result<Vec<T>> {
+        Cluster::items(&[kinds, "--all-namespaces"])
+    }
+
+    /// Fails if the object has changed since it was read.
+    pub fn replace(&self, object: &Value) -> Result<()> {
+        let mut file = tempfile::tempfile()?;
+        file.write_all(object.to_string().as_bytes())?;
+        file.rewind()?;
+        kubectl(&["replace", "--filename=-"], file.into()).map(drop)
+    }
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct Metadata {
+    pub name: String,
+    pub namespace: String,
+    pub labels: Labels,
+    pub annotations: Labels,
+}
+
+/// A ConfigMap or a Secret.
+#[derive(Clone, Default, Deserialize)]
+pub struct Data {
+    pub metadata: Metadata,
+    pub data: Labels,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct Service {
+    pub metadata: Metadata,
+    pub spec: ServiceSpec,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct ServiceSpec {
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub selector: Labels,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct Deployment {
+    pub metadata: Metadata,
+    pub spec: DeploymentSpec,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct DeploymentSpec {
+    pub replicas: u64,
+    pub template: Pod,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct Pod {
+    pub metadata: Metadata,
+    pub spec: PodSpec,
+    pub status: PodStatus,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct PodStatus {
+    pub phase: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PodSpec {
+    pub init_containers: Vec<Container>,
+    pub containers: Vec<Container>,
+    pub volumes: Vec<Volume>,
+    pub host_network: bool,
+    pub node_selector: Labels,
+    pub tolerations: Vec<Value>,
+    pub priority_class_name: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Container {
+    pub name: String,
+    pub image: String,
+    pub args: Vec<String>,
+    pub env: Vec<Variable>,
+    pub env_from: Vec<Value>,
+    pub volume_mounts: Vec<Mount>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Variable {
+    pub name: String,
+    pub value: String,
+    pub value_from: Option<Value>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Mount {
+    pub name: String,
+    pub mount_path: String,
+    pub sub_path: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Volume {
+    pub name: String,
+    pub secret: Option<SecretVolume>,
+    pub config_map: Option<ConfigMapVolume>,
+    pub host_path: Option<HostPath>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SecretVolume {
+    pub secret_name: String,
+    pub items: Vec<Item>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct ConfigMapVolume {
+    pub name: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct HostPath {
+    pub path: String,
+}
+
+/// A key of a Secret that a volume has under another name.
+#[derive(Clone, Default, Deserialize)]
+pub struct Item {
+    pub key: String,
+    pub path: String,
+}

@@ -1,0 +1,151 @@
+//! Tries Kuma's custom resources and Secrets as the leader would take them in.
+
+use super::{
+    Findings,
+    cluster::{Cluster, Data},
+    kuma::Kuma,
+};
+use crate::migrate::differences;
+use anyhow::Result;
+use ikada_admission::Context;
+use ikada_k8s_resources::{
+    GLOBAL_SECRET_TYPE, GROUP, Object, Refusal, SECRET_TYPE, Zone, crds, webhooks::with_objects,
+};
+use ikada_model::{Mode, labels};
+use ikada_world::World;
+use serde_json::Value;
+
+/// Lists the objects of all kinds in Kuma's group but the insights, and the Secrets of the meshes.
+pub fn read(cluster: &Cluster) -> Result<Vec<Value>> {
+    let definitions: Vec<Data> = cluster.list_all("customresourcedefinitions")?;
+    let suffix = format!(".{GROUP}");
+    let kinds: Vec<&str> = definitions
+        .iter()
+        .map(|definition| definition.metadata.name.as_str())
+        .filter(|name| name.ends_with(&suffix) && !name.contains("insights."))
+        .collect();
+    anyhow::ensure!(!kinds.is_empty(), "the cluster has no CRD of {GROUP}");
+    let mut objects = cluster.list_all(&kinds.join(","))?;
+    for kind in [SECRET_TYPE, GLOBAL_SECRET_TYPE] {
+        let selector = format!("--field-selector=type={kind}");
+        objects.extend(cluster.list::<Value>(&["secrets", &selector])?);
+    }
+    Ok(objects)
+}
+
+fn subject(object: &Object) -> String {
+    match object.metadata.namespace.as_str() {
+        "" => format!("{} {}", object.kind, object.metadata.name),
+        namespace => format!("{} {namespace}/{}", object.kind, object.metadata.name),
+    }
+}
+
+fn zone_of(kuma: &Kuma) -> Zone {
+    let mut zone = Zone {
+        system_namespace: kuma.deployment.metadata.namespace.clone(),
+        ..Zone::default()
+    };
+    let federated = kuma.setting("multizone.zone.globalAddress").is_some();
+    zone.admission.mode = Mode::Zone { federated };
+    zone.admission.zone = kuma.zone();
+    zone
+}
+
+async fn admit(zone: &Zone, world: &World, object: &Value) -> Result<Vec<String>, Refusal> {
+    let wanted = ikada_k8s_resources::read(zone, object)?;
+    let context = Context {
+        settings: &zone.admission,
+        world,
+        ..Context::offline()
+    };
+    let warnings = wanted.admit(context).await?.warnings;
+    Ok(warnings.into_iter().map(|it| it.message).collect())
+}
+
+pub async fn examine(kuma: &Kuma, objects: &[Value], findings: &mut Findings) {
+    let zone = zone_of(kuma);
+    let world = with_objects(&zone, &World::empty(), objects);
+    findings.obstacles.extend(differences::unusable_cas(&world));
+    let definitions = crds::all();
+    for json in objects {
+        let object = Object::of(json);
+        let subject = subject(&object);
+        let Some(key) = object.key() else {
+            let is_known = |crd: &Value| crd["spec"]["names"]["kind"] == object.kind;
+            if !definitions.iter().any(is_known) {
+                let why = format!("{subject}: Ikada does not have this kind");
+                findings.obstacles.push(why);
+            }
+            continue;
+        };
+        let resource = world.get(&key);
+        for message in resource
+            .iter()
+            .flat_map(|it| ikada_zone_state::kuma::differences(&world, it))
+        {
+            findings.differs(message, &subject);
+        }
+        if object.is_copy(&zone) {
+            continue;
+        }
+        match admit(&zone, &world, json).await {
+            Ok(warnings) => warnings
+                .iter()
+                .for_each(|it| findings.differs(it, &subject)),
+            Err(Refusal::NoMesh(_)) => findings.differs(
+                "These have no effect, because their mesh is missing",
+                &subject,
+            ),
+            Err(refusal) => findings
+                .obstacles
+                .push(format!("{subject} would be rejected: {refusal}")),
+        }
+        if key.kind.is_target_ref_policy()
+            && object.metadata.namespace != zone.system_namespace
+            && object.metadata.label(labels::POLICY_ROLE).is_none()
+        {
+            let message = "These policies get the role of their namespace. Kuma's webhook has \
+                           not labelled them, so Kuma applies them to the whole mesh";
+            findings.differs(message, &subject);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::values::tests::kuma, *};
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn a_resource_that_would_be_lost_is_an_obstacle() {
+        let object = |kind: &str, name: &str, spec: Value| {
+            let mut metadata = json!({"name": name, "namespace": "shop", "uid": name});
+            if kind == "Mesh" {
+                metadata = json!({"name": name, "labels": {"kuma.io/origin": "global"}});
+            }
+            json!({"apiVersion": "kuma.io/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec})
+        };
+        let timeout = |idle: &str| json!({"rules": [{"default": {"idleTimeout": idle}}]});
+        let mtls = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});
+        let objects = [
+            object("Mesh", "default", json!({})),
+            object("Mesh", "keyless", json!({"mtls": mtls})),
+            object("MeshTimeout", "good", timeout("1s")),
+            object("MeshTimeout", "bad", timeout("-1s")),
+            object("MeshGatewayInstance", "edge", json!({})),
+            object("MeshFuture", "new", json!({})),
+        ];
+        let mut findings = Findings::default();
+        examine(&kuma(&[]), &objects, &mut findings).await;
+        let found = &findings.obstacles;
+        assert_eq!(found.len(), 3, "{found:?}");
+        for (obstacle, name) in found.iter().zip(["keyless", "shop/bad", "shop/new"]) {
+            assert!(obstacle.contains(name), "{found:?}");
+        }
+        let unlabelled = findings
+            .differences
+            .iter()
+            .find(|it| it.message.contains("role"));
+        assert_eq!(unlabelled.unwrap().subjects[0], "MeshTimeout shop/good");
+    }
+}

@@ -1,0 +1,475 @@
+//! The chart's values that continue a Kuma installation.
+
+use super::{
+    Findings,
+    kuma::{CA_FILE, CERT_FILES, Kuma},
+};
+use ikada_config::{SETTINGS, Setting};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
+
+/// The settings that the chart sets itself, by their key or its start. Kuma's values are for its
+/// own images, files and store.
+const OF_THE_CHART: [&str; 20] = [
+    "environment",
+    "mode",
+    "store.type",
+    "store.kubernetes.systemNamespace",
+    "general.tlsCertFile",
+    "general.tlsKeyFile",
+    "general.workDir",
+    "dpServer.tlsCertFile",
+    "dpServer.tlsKeyFile",
+    "apiServer.readOnly",
+    "apiServer.authn.localhostIsAdmin",
+    "interCp.",
+    "multizone.zone.name",
+    "multizone.zone.globalAddress",
+    "runtime.kubernetes.controlPlaneServiceName",
+    "runtime.kubernetes.admissionServer.",
+    "runtime.kubernetes.injector.sidecarContainer.image",
+    "runtime.kubernetes.injector.initContainer.image",
+    "runtime.kubernetes.injector.cniEnabled",
+    CA_FILE,
+];
+/// The same for variables without a setting here.
+const VARIABLES_OF_THE_CHART: [&str; 2] = [
+    "KUMA_RUNTIME_KUBERNETES_ADMISSION_SERVER_CERT_DIR",
+    "KUMA_INTER_CP_CATALOG_INSTANCE_ADDRESS",
+];
+const NO_EFFECT: &str = "These settings of Kuma have no effect on Ikada";
+
+fn is_of_the_chart(key: &str) -> bool {
+    let matches = |own: &&str| *own == key || (own.ends_with('.') && key.starts_with(own));
+    OF_THE_CHART.iter().any(matches)
+}
+
+/// Carries Kuma's settings over, with the Secrets that they name.
+struct Settings<'a> {
+    kuma: &'a Kuma,
+    findings: &'a mut Findings,
+    secrets: BTreeSet<String>,
+}
+
+impl Settings<'_> {
+    /// Returns the value for Ikada, or `None` if Ikada needs none.
+    fn carry(&mut self, name: &str, known: Option<&Setting>, value: &Value) -> Option<Value> {
+        let text = value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned);
+        let is_default = |known: &Setting| known.default == text;
+        if text.is_empty()
+            || value.is_null()
+            || known.is_some_and(|known| is_of_the_chart(known.key) || is_default(known))
+        {
+            return None;
+        }
+        // Ikada reads some of Kong Mesh's variables under other names.
+        if !known.is_some_and(|known| known.effective) && !name.starts_with("KMESH_") {
+            self.findings.differs(NO_EFFECT, name);
+            return None;
+        }
+        if let Some(file) = self.kuma.secret_file(&text) {
+            let path = format!("/etc/ikada-secrets/{}/{}", file.secret, file.key);
+            self.secrets.insert(file.secret);
+            return Some(path.into());
+        }
+        if self.kuma.is_mounted(&text) {
+            self.findings.obstacles.push(format!(
+                "{name} names the file {text}, which is not from a Secret. Put it into one of \
+                 controlPlane.secrets, and add the setting"
+            ));
+            return None;
+        }
+        Some(value.clone())
+    }
+
+    fn variables(&mut self) -> Map<String, Value> {
+        let mut carried = Map::new();
+        for variable in &self.kuma.container.env {
+            let name = variable.name.as_str();
+            let is_proxy = name.to_ascii_uppercase().ends_with("_PROXY");
+            let is_setting = name.starts_with("KUMA_") || name.starts_with("KMESH_");
+            if VARIABLES_OF_THE_CHART.contains(&name) || !(is_setting || is_proxy) {
+                continue;
+            }
+            let is_known = |it: &&Setting| name.strip_prefix("KUMA_") == Some(it.env);
+            let value = Value::from(variable.value.as_str());
+            let value = if variable.value_from.is_some() {
+                self.findings.obstacles.push(format!(
+                    "{name} comes from another object, which the chart cannot refer to. Add its \
+                     setting, or controlPlane.kdsSecret for a zone's token"
+                ));
+                None
+            } else if is_setting {
+                self.carry(name, SETTINGS.iter().find(is_known), &value)
+            } else {
+                Some(value)
+            };
+            carried.extend(value.map(|value| (name.to_owned(), value)));
+        }
+        if !self.kuma.container.env_from.is_empty() {
+            let why = "Kuma has variables from envFrom. Add them to controlPlane.envVars";
+            self.findings.obstacles.push(why.to_owned());
+        }
+        carried
+    }
+
+    /// Returns what Ikada needs of a section of Kuma's file.
+    fn section(&mut self, prefix: &str, section: &Value) -> Map<String, Value> {
+        let mut carried = Map::new();
+        for (name, value) in section.as_object().into_iter().flatten() {
+            let key = format!("{prefix}{name}");
+            let known = SETTINGS.iter().find(|it| it.key.eq_ignore_ascii_case(&key));
+            let value = if known.is_none() && value.is_object() {
+                let fields = self.section(&format!("{key}."), value);
+                (!fields.is_empty()).then(|| fields.into())
+            } else {
+                self.carry(&key, known, value)
+            };
+            carried.extend(value.map(|value| (name.clone(), value)));
+        }
+        carried
+    }
+}
+
+fn takeover(kuma: &Kuma, findings: &mut Findings) -> Value {
+    let mut secret = |path: Option<String>, key: &str| {
+        let file = path.and_then(|path| kuma.secret_file(&path));
+        let found = file.filter(|file| file.key == key).map(|file| file.secret);
+        if found.is_none() {
+            findings.obstacles.push(format!(
+                "Kuma's {key} is not the key of that name in a Secret. Create such a Secret, and \
+                 name it below `takeover`"
+            ));
+        }
+        found.unwrap_or_default()
+    };
+    let certificate = CERT_FILES.iter().find_map(|key| kuma.setting(key));
+    json!({
+        "enabled": true,
+        "service": kuma.service_name(),
+        "tlsSecret": secret(certificate, "tls.crt"),
+        "caSecret": secret(kuma.setting(CA_FILE), "ca.crt"),
+    })
+}
+
+fn examine_installation(kuma: &Kuma, findings: &mut Findings) {
+    let mut obstacle = |applies: bool, why: &str| {
+        findings.obstacles.extend(applies.then(|| why.to_owned()));
+    };
+    obstacle(
+        kuma.setting("mode").as_deref() == Some("global"),
+        "This is a global, and a takeover replaces only a zone",
+    );
+    obstacle(
+        kuma.setting("environment").as_deref() != Some("kubernetes"),
+        "Kuma runs in Universal mode. Copy it with `ikadactl migrate`",
+    );
+    obstacle(
+        kuma.service().is_none_or(|it| it.spec.selector.is_empty()),
+        &format!(
+            "There is no Service {} with a selector",
+            kuma.service_name()
+        ),
+    );
+    obstacle(
+        kuma.variable("RUNTIME_KUBERNETES_INJECTOR_EBPF_ENABLED") == Some("true"),
+        "Kuma redirects traffic with eBPF, which Ikada lacks",
+    );
+    obstacle(
+        kuma.setting("dpServer.port").is_some_and(|it| it != "5678"),
+        "dpServer.port must be 5678",
+    );
+    let name = &kuma.deployment.metadata.name;
+    if kuma.has_autoscaler {
+        let message = "Ikada has a fixed number of members, and no autoscaler";
+        findings.differs(message, format!("deployment/{name}"));
+    }
+    if kuma.deployment.spec.template.spec.host_network {
+        let message = "Ikada does not use the host's network, so the API server must reach the \
+                       webhooks' port of Pods";
+        findings.differs(message, format!("deployment/{name}"));
+    }
+    if let Some(service) = kuma.service().filter(|it| it.spec.kind != "ClusterIP") {
+        let message = "Clients outside the cluster need controlPlane.externalService, and Ikada's \
+                       CA";
+        findings.differs(message, format!("service/{}", service.metadata.name));
+    }
+    findings.differs(
+        "Ikada's API needs a token, and other Pods reach it only over HTTPS",
+        format!("ports 5681 and 5682 of service/{}", kuma.service_name()),
+    );
+}
+
+/// `kind` is `ingress` or `egress`.
+fn zone_proxy(kuma: &Kuma, kind: &str, findings: &mut Findings) -> Option<Value> {
+    let annotation = format!("kuma.io/{kind}");
+    let deployment = kuma.deployments.iter().find(|deployment| {
+        let annotations = &deployment.spec.template.metadata.annotations;
+        let is_on = annotations
+            .get(&annotation)
+            .is_some_and(|it| it == "enabled");
+        is_on && !deployment.metadata.name.starts_with("ikada-")
+    })?;
+    let pod = &deployment.spec.template.metadata;
+    let service = kuma.services.iter().find(|service| {
+        let selector = &service.spec.selector;
+        let mut pairs = selector.iter();
+        !selector.is_empty() && pairs.all(|(key, value)| pod.labels.get(key) == Some(value))
+    })?;
+    let subject = format!("deployment/{}", deployment.metadata.name);
+    if kind == "ingress" {
+        let message = "Ikada's ingress runs beside Kuma's with a new address, which other zones \
+                       must be able to reach. Remove a fixed address or DNS name from \
+                       ingress.service.annotations";
+        findings.differs(message, &subject);
+    }
+    if pod
+        .annotations
+        .contains_key("kuma.io/ingress-public-address")
+    {
+        let message = "This public address leads to Kuma's Service. Give Ikada's ingress another \
+                       in ingress.annotations";
+        findings.differs(message, &subject);
+    }
+    let mut annotations = service.metadata.annotations.clone();
+    annotations.retain(|key, _| {
+        !key.starts_with("meta.helm.sh/") && !key.starts_with("kubectl.kubernetes.io/")
+    });
+    Some(json!({
+        "enabled": true,
+        "replicas": deployment.spec.replicas.max(1),
+        "service": {"type": service.spec.kind, "annotations": annotations},
+    }))
+}
+
+fn cni(kuma: &Kuma, findings: &mut Findings) -> Option<Value> {
+    let is_on = kuma.setting("runtime.kubernetes.injector.cniEnabled");
+    is_on.filter(|is_on| is_on == "true")?;
+    findings.differs(
+        "Kuma's CNI plugin redirects all Pods until the takeover ends, and Ikada's from then on. \
+         Ikada neither sets nor removes the taint NodeReadiness, and does not support Multus",
+        "cni.enabled",
+    );
+    let mut values = json!({"enabled": true});
+    let installers = kuma.cni.iter();
+    for volume in installers.flat_map(|installer| &installer.spec.template.spec.volumes) {
+        let key = match volume.name.as_str() {
+            "cni-bin-dir" => "binDir",
+            "cni-net-dir" => "confDir",
+            _ => continue,
+        };
+        if let Some(directory) = &volume.host_path {
+            values[key] = directory.path.as_str().into();
+        }
+    }
+    Some(values)
+}
+
+pub fn of(kuma: &Kuma, findings: &mut Findings) -> Value {
+    examine_installation(kuma, findings);
+    let mut settings = Settings {
+        kuma,
+        findings,
+        secrets: BTreeSet::new(),
+    };
+    let variables = settings.variables();
+    let config = settings.section("", &kuma.config);
+    let pod = &kuma.deployment.spec.template.spec;
+    let mut values = json!({
+        "controlPlane": {
+            "zone": kuma.zone(),
+            "kdsGlobalAddress": kuma.setting("multizone.zone.globalAddress").unwrap_or_default(),
+            "config": config,
+            "envVars": variables,
+            "secrets": settings.secrets,
+            "nodeSelector": pod.node_selector,
+            "tolerations": pod.tolerations,
+            "priorityClassName": pod.priority_class_name,
+        },
+    });
+    // Kuma's Service keeps its target port.
+    let port = kuma.setting("runtime.kubernetes.admissionServer.port");
+    if let Some(port) = port.and_then(|port| port.parse::<u16>().ok()) {
+        values["controlPlane"]["webhookPort"] = port.into();
+    }
+    values["takeover"] = takeover(kuma, findings);
+    for (key, section) in [
+        ("ingress", zone_proxy(kuma, "ingress", findings)),
+        ("egress", zone_proxy(kuma, "egress", findings)),
+        ("cni", cni(kuma, findings)),
+    ] {
+        if let Some(section) = section {
+            values[key] = section;
+        }
+    }
+    values
+}
+
+/// Kuma always deploys gateways and serves Gateway API, and the chart only on request.
+pub fn add_gateways(values: &mut Value, objects: &[Value], findings: &mut Findings) {
+    let message = "A gateway's Pods stay as Kuma has deployed them, until you annotate its \
+                   Deployment with ikada.io/replace-proxies=true or end the takeover";
+    for object in objects {
+        let metadata = ikada_k8s_resources::Metadata::of(object);
+        let is_instance = object["kind"] == "MeshGatewayInstance";
+        let mut labels = metadata.labels.keys();
+        if is_instance || labels.any(|key| key.starts_with("gateways.kuma.io/")) {
+            values["gateways"] = json!({"enabled": true});
+        }
+        if is_instance {
+            let subject = format!("deployment/{} in {}", metadata.name, metadata.namespace);
+            findings.differs(message, subject);
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::base::lenient;
+
+    /// A zone with a global, an ingress and the CNI plugin, and with further variables.
+    pub fn kuma(further: &[Value]) -> Kuma {
+        let tls = "/var/run/secrets/kuma.io/tls-cert";
+        let variables = [
+            ("ENVIRONMENT", "kubernetes"),
+            ("API_SERVER_READ_ONLY", "true"),
+            ("GENERAL_TLS_CERT_FILE", &format!("{tls}/tls.crt")),
+            (
+                "RUNTIME_KUBERNETES_INJECTOR_CA_CERT_FILE",
+                &format!("{tls}/ca.crt"),
+            ),
+            ("RUNTIME_KUBERNETES_INJECTOR_CNI_ENABLED", "true"),
+            ("RUNTIME_KUBERNETES_NODE_TAINT_CONTROLLER_ENABLED", "true"),
+            ("MULTIZONE_ZONE_NAME", "east"),
+            ("MULTIZONE_ZONE_GLOBAL_ADDRESS", "grpcs://global:5685"),
+            ("MULTIZONE_ZONE_KDS_ROOT_CA_FILE", "/kds/ca.crt"),
+        ]
+        .map(|(name, value)| json!({"name": format!("KUMA_{name}"), "value": value}));
+        let container = json!({
+            "env": ([&variables[..], further].concat()),
+            "volumeMounts": [
+                {"name": "tls", "mountPath": format!("{tls}/tls.crt"), "subPath": "tls.crt"},
+                {"name": "ca", "mountPath": format!("{tls}/ca.crt"), "subPath": "ca.crt"},
+                {"name": "kds", "mountPath": "/kds"},
+                {"name": "files", "mountPath": "/files/"},
+            ],
+        });
+        let deployment = |name: &str, template: Value| {
+            let spec = json!({"replicas": 3, "template": template});
+            lenient::read(&json!({"metadata": {"name": name}, "spec": spec}))
+        };
+        let volumes = json!([
+            {"name": "tls", "secret": {"secretName": "own-tls"}},
+            {"name": "ca", "secret": {"secretName": "own-ca"}},
+            {"name": "kds", "secret": {"secretName": "kds", "items": [{"key": "a", "path": "ca.crt"}]}},
+            {"name": "files", "configMap": {"name": "files"}},
+        ]);
+        let ingress = json!({
+            "labels": {"app": "kuma-ingress"},
+            "annotations": {"kuma.io/ingress": "enabled"},
+        });
+        let service = |name: &str, kind: &str| {
+            let annotations = json!({"meta.helm.sh/release-name": "kuma", "internal": "true"});
+            lenient::read(&json!({
+                "metadata": {"name": name, "annotations": annotations},
+                "spec": {"type": kind, "selector": {"app": name}},
+            }))
+        };
+        let binaries = json!([{"name": "cni-bin-dir", "hostPath": {"path": "/home/bin"}}]);
+        Kuma {
+            deployment: deployment("kuma-control-plane", json!({"spec": {"volumes": volumes}})),
+            container: lenient::read(&container),
+            config: json!({"dnsServer": {"domain": "corp", "unheardOf": 1}, "mode": "zone"}),
+            deployments: vec![deployment("kuma-ingress", json!({"metadata": ingress}))],
+            services: vec![
+                service("kuma-control-plane", "ClusterIP"),
+                service("kuma-ingress", "NodePort"),
+            ],
+            cni: Some(deployment(
+                "kuma-cni-node",
+                json!({"spec": {"volumes": binaries}}),
+            )),
+            has_autoscaler: false,
+        }
+    }
+
+    #[test]
+    fn the_values_continue_a_zone_with_a_global_an_ingress_and_the_cni_plugin() {
+        let mut findings = Findings::default();
+        let values = of(&kuma(&[]), &mut findings);
+        assert_eq!(findings.obstacles, [""; 0]);
+        for (path, expected) in [
+            ("/takeover/tlsSecret", json!("own-tls")),
+            ("/takeover/caSecret", json!("own-ca")),
+            ("/controlPlane/zone", json!("east")),
+            (
+                "/controlPlane/kdsGlobalAddress",
+                json!("grpcs://global:5685"),
+            ),
+            ("/controlPlane/secrets", json!(["kds"])),
+            (
+                "/controlPlane/config",
+                json!({"dnsServer": {"domain": "corp"}}),
+            ),
+            (
+                "/controlPlane/envVars",
+                json!({"KUMA_MULTIZONE_ZONE_KDS_ROOT_CA_FILE": "/etc/ikada-secrets/kds/a"}),
+            ),
+            ("/ingress/replicas", json!(3)),
+            (
+                "/ingress/service",
+                json!({"type": "NodePort", "annotations": {"internal": "true"}}),
+            ),
+            ("/cni", json!({"enabled": true, "binDir": "/home/bin"})),
+        ] {
+            assert_eq!(values.pointer(path), Some(&expected), "{path}");
+        }
+        let ignored = findings
+            .differences
+            .iter()
+            .find(|it| it.message == NO_EFFECT);
+        assert_eq!(
+            ignored.unwrap().subjects,
+            [
+                "KUMA_RUNTIME_KUBERNETES_NODE_TAINT_CONTROLLER_ENABLED",
+                "dnsServer.unheardOf"
+            ]
+        );
+    }
+
+    #[test]
+    fn what_the_values_cannot_continue_is_an_obstacle() {
+        let variable = |name: &str, value: &str| json!({"name": name, "value": value});
+        for (further, why) in [
+            (variable("KUMA_MODE", "global"), "a global"),
+            (variable("KUMA_DP_SERVER_PORT", "6678"), "must be 5678"),
+            (
+                variable("KUMA_GENERAL_TLS_CERT_FILE", "/image/tls.crt"),
+                "tls.crt",
+            ),
+            (
+                variable("KUMA_API_SERVER_HTTPS_TLS_CERT_FILE", "/files/api.crt"),
+                "not from a Secret",
+            ),
+            (
+                json!({"name": "KMESH_TOKEN", "valueFrom": {"secretKeyRef": {}}}),
+                "KMESH_TOKEN",
+            ),
+        ] {
+            let mut findings = Findings::default();
+            of(&kuma(&[further]), &mut findings);
+            let found = &findings.obstacles;
+            assert!(found.len() == 1 && found[0].contains(why), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn each_setting_of_the_chart_exists() {
+        for key in OF_THE_CHART.iter().filter(|key| !key.ends_with('.')) {
+            assert!(SETTINGS.iter().any(|it| it.key == *key), "{key}");
+        }
+    }
+}
