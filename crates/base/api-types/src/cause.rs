@@ -89,6 +89,11 @@ causes! {
         ZoneWithheld = "zone-withheld",
         ZoneUnsynced = "zone-unsynced",
         ZoneDuplicateName = "zone-duplicate-name",
+        IngressMissing = "ingress-missing",
+        IngressUnreachable = "ingress-unreachable",
+        IngressMisadvertised = "ingress-misadvertised",
+        EgressMissing = "egress-missing",
+        EgressUnreachable = "egress-unreachable",
     }
     Proxies {
         ProxiesOffline = "proxies-offline",

@@ -1,5 +1,6 @@
 //! `GET /_check`: what needs an operator's attention, and how to fix it.
 
+use crate::zone_paths::ZonePath;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -44,7 +45,7 @@ pub enum Topic {
     Ports,
     /// Scheduled backups succeed.
     Backups,
-    /// Zones are connected and in sync.
+    /// Zones are connected and in sync, and their proxies reach each other.
     Zones,
     /// Every proxy is connected and has its configuration, and every service has a ready proxy.
     Proxies,
@@ -128,6 +129,10 @@ pub struct CheckReport {
     pub stale: bool,
     /// One entry for each topic that was checked.
     pub checks: Vec<Check>,
+    /// Which zone reaches which, the worst first. A zone lists only its own calls, and a global up
+    /// to 1,000 paths.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub zone_paths: Vec<ZonePath>,
 }
 
 impl CheckReport {
@@ -141,6 +146,7 @@ impl CheckReport {
             time,
             stale,
             checks: Vec::new(),
+            zone_paths: Vec::new(),
         }
     }
 
@@ -185,6 +191,9 @@ impl CheckReport {
     /// Drops the checks of these topics.
     pub fn ignore(&mut self, topics: &[Topic]) {
         self.checks.retain(|check| !topics.contains(&check.topic));
+        if topics.contains(&Topic::Zones) {
+            self.zone_paths.clear();
+        }
         self.status = self
             .checks
             .iter()

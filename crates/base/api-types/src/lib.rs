@@ -35,6 +35,8 @@ pub mod service_map;
 pub mod storage;
 pub mod system;
 pub mod tokens;
+pub mod top;
 pub mod unreachable;
 pub mod watched_write;
 pub mod zone;
+pub mod zone_paths;

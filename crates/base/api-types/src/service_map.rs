@@ -21,6 +21,55 @@ pub struct ServiceMap {
     pub omitted_edges: usize,
     /// How many proxies of each zone the rates come from.
     pub zones: Vec<ZoneCoverage>,
+    /// The ingresses and egresses of each zone, and those that an edge needs and that are missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub zone_proxies: Vec<MapZoneProxies>,
+}
+
+/// What a zone proxy does.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "camelCase")]
+pub enum ZoneProxyRole {
+    /// It takes the calls that leave its zone.
+    Egress,
+    /// It takes the calls from other zones.
+    Ingress,
+}
+
+/// The ingresses or the egresses of one zone.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct MapZoneProxies {
+    /// Identifies them in an edge's `via`.
+    pub id: String,
+    /// What they do.
+    pub role: ZoneProxyRole,
+    /// Their zone.
+    pub zone: String,
+    /// Their number. It is 0 if they are missing.
+    pub total: usize,
+    /// Those that the caller may read.
+    pub proxies: Vec<MapProxy>,
+}
+
+/// One proxy on the map.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct MapProxy {
+    /// Its resource.
+    pub resource: ResourceId,
+    /// Its name in its zone.
+    pub name: String,
+    /// The address and port at which its clients reach it, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// Whether it is connected to its control plane. A zone does not know that about the ingresses
+    /// of other zones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub online: Option<bool>,
+    /// What it has passed on for this mesh or service. It is absent if nothing was measured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<Traffic>,
 }
 
 /// Whether a service map has rates.
@@ -90,6 +139,10 @@ pub struct MapNode {
     /// absent if nothing was measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Traffic>,
+    /// The proxies that were read, with their own rates. Only the service that the question names
+    /// has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub instances: Vec<MapProxy>,
 }
 
 /// The proxies of a service.
@@ -141,6 +194,10 @@ pub struct MapEdge {
     /// The name to give to `_why` as the service, if it is not the name of the called node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
+    /// The ids of the egresses and ingresses that the calls can pass, egresses first. Calls to a
+    /// multi-zone service have the ingress of each other zone with a member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub via: Vec<String>,
     /// The traffic as the client's proxies see it. It is absent if nothing was measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Traffic>,

@@ -7,7 +7,10 @@
 
 mod earlier;
 
-use crate::destinations::{Destination, Destinations};
+use crate::{
+    destinations::{Destination, Destinations},
+    zone_proxies::{ZoneProxies, host_port},
+};
 use ikada_api_types::{
     batch::ResourceId,
     service_map::{MapNode, NodeKind},
@@ -50,6 +53,16 @@ pub struct Proxy {
     pub(crate) declared: Vec<Destination>,
 }
 
+impl Proxy {
+    /// The address and port of its first inbound that belongs to a node.
+    pub(crate) fn address(&self, node: usize) -> Option<String> {
+        let position = self.inbound_nodes.iter().position(|own| *own == node)?;
+        let networking = &self.resource.view::<Dataplane>()?.networking;
+        let inbound = networking.inbound.get(position)?;
+        Some(host_port(networking.advertised(inbound), inbound.port))
+    }
+}
+
 /// Where the calls to a destination go.
 #[derive(Default)]
 pub struct Target {
@@ -69,6 +82,8 @@ pub struct Directory {
     pub nodes: Vec<MapNode>,
     /// The proxies that this control plane knows.
     pub proxies: Vec<Proxy>,
+    /// The ingresses and egresses that serve the mesh.
+    pub zone_proxies: ZoneProxies,
     pub(crate) destinations: Destinations,
     /// The node for addresses outside of the mesh.
     pub(crate) passthrough: usize,
@@ -109,10 +124,10 @@ impl<'w> Postings<'w> {
 
 /// Whose resources a world has: those of one zone, or on a global those of all.
 #[derive(Clone, Copy)]
-struct Place<'w>(Option<&'w str>);
+pub(crate) struct Place<'w>(pub(crate) Option<&'w str>);
 
 impl<'w> Place<'w> {
-    fn zone_of(self, resource: &'w Resource) -> &'w str {
+    pub(crate) fn zone_of(self, resource: &'w Resource) -> &'w str {
         self.0
             .filter(|_| resource.label(ORIGIN) != Some("global"))
             .unwrap_or(resource.zone())
@@ -227,7 +242,10 @@ fn selections<'w>(
 impl Directory {
     /// Reads a mesh. `own_zone` is `None` on a global.
     pub fn of(world: &World, mesh: &str, own_zone: Option<&str>) -> Directory {
-        let mut directory = Directory::default();
+        let mut directory = Directory {
+            zone_proxies: ZoneProxies::of(world, mesh, own_zone),
+            ..Directory::default()
+        };
         let place = Place(own_zone);
         // A Dataplane with only zone listeners forwards the calls of others.
         let is_zone_proxy =
@@ -279,6 +297,24 @@ impl Directory {
     /// What the cluster with this name leads to.
     pub fn destinations(&self, cluster: &str) -> &[Destination] {
         self.destinations.of_cluster(cluster)
+    }
+
+    /// The index of the node with this id.
+    pub fn node_by_id(&self, id: &str) -> Option<usize> {
+        self.by_id.get(id).copied()
+    }
+
+    /// A node and those to which it passes its calls.
+    pub fn with_members(&self, node: usize) -> BTreeSet<usize> {
+        let mut found = BTreeSet::new();
+        let mut next = vec![node];
+        while let Some(node) = next.pop() {
+            if found.insert(node) {
+                let members = self.nodes[node].members.iter();
+                next.extend(members.filter_map(|id| self.node_by_id(id)));
+            }
+        }
+        found
     }
 
     /// Finds or adds a node.

@@ -4,8 +4,9 @@ use crate::{
     destinations::{Destination, stat_name},
     directory::{Directory, Proxy, inbounds},
     meter::{Meter, Sum},
+    zone_proxies::Hop,
 };
-use ikada_api_types::service_map::{EdgeState, MapEdge, MapNode, NodeKind};
+use ikada_api_types::service_map::{EdgeState, MapEdge, MapNode, MapProxy, NodeKind};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -65,7 +66,7 @@ impl Calls {
     }
 }
 
-fn is_passthrough(cluster: &str) -> bool {
+pub(crate) fn is_passthrough(cluster: &str) -> bool {
     let name = stat_name(cluster);
     [
         "outbound_passthrough_",
@@ -92,7 +93,7 @@ pub(crate) fn inbound_clusters(proxy: &Proxy) -> BTreeMap<String, usize> {
     named.collect()
 }
 
-fn nodes_of(proxy: &Proxy) -> BTreeSet<usize> {
+pub(crate) fn nodes_of(proxy: &Proxy) -> BTreeSet<usize> {
     proxy
         .inbound_nodes
         .iter()
@@ -130,13 +131,16 @@ impl Graph {
             let Some(meter) = meters[index] else { continue };
             let scale = (online[proxy.node] / measured[proxy.node].max(1.0)).max(1.0);
             let inbounds = inbound_clusters(proxy);
-            nodes_of(proxy)
-                .into_iter()
-                .filter(|_| meter.has_rates())
-                .for_each(|node| sums[node].mark_measured());
+            let mut own: BTreeMap<usize, Sum> = BTreeMap::new();
+            for node in nodes_of(proxy).into_iter().filter(|_| meter.has_rates()) {
+                sums[node].mark_measured();
+                own.entry(node).or_default().mark_measured();
+            }
             for (cluster, _) in meter.clusters() {
                 if let Some(position) = inbounds.get(&stat_name(cluster)) {
-                    sums[proxy.inbound_nodes[*position]].add(meter, cluster, scale);
+                    let node = proxy.inbound_nodes[*position];
+                    sums[node].add(meter, cluster, scale);
+                    own.entry(node).or_default().add(meter, cluster, 1.0);
                     continue;
                 }
                 let destination = directory.destinations.of_cluster(cluster).first();
@@ -160,7 +164,17 @@ impl Graph {
                 }
                 if nodes[proxy.node].kind == NodeKind::Gateway {
                     sums[proxy.node].add(meter, cluster, scale);
+                    own.entry(proxy.node).or_default().add(meter, cluster, 1.0);
                 }
+            }
+            for (node, sum) in own {
+                nodes[node].instances.push(MapProxy {
+                    resource: (&proxy.resource.key).into(),
+                    name: proxy.resource.display_name().to_owned(),
+                    address: proxy.address(node),
+                    online: Some(is_online[index]),
+                    traffic: sum.traffic(),
+                });
             }
         }
         // A thousand services that all list each other declare a million edges, so those beyond the
@@ -188,6 +202,11 @@ impl Graph {
             .zip(&sums)
             .for_each(|(node, sum)| node.traffic = sum.traffic());
         let edge = |((from, to), calls): ((usize, usize), Calls)| {
+            let destinations = calls.routes.iter().map(|route| &route.destination);
+            let hops: BTreeSet<_> = destinations
+                .flat_map(|destination| directory.hops(&nodes[from].zone, destination))
+                .collect();
+            let via = hops.iter().map(Hop::id).collect();
             let from = nodes[from].id.clone();
             let to = nodes[to].id.clone();
             (
@@ -196,6 +215,7 @@ impl Graph {
                     to,
                     state: calls.state(),
                     declared: calls.is_declared,
+                    via,
                     traffic: calls.sum.traffic(),
                     ..MapEdge::default()
                 },

@@ -5,11 +5,13 @@
 //! [`Destinations`] says which service a cluster leads to. A [`Directory`] has the services of a
 //! mesh, and [`Graph`] adds the calls between them. [`insights`] counts their instances.
 //! [`Observed`] has all calls since the Envoys started, from which [`permissions`] are written, and
-//! a [`Comparison`] says whether a change has made calls fail.
+//! a [`Comparison`] says whether a change has made calls fail. [`top`] splits failures by their
+//! cause, and [`Endpoints`] says to which addresses a proxy cannot connect.
 
 mod comparison;
 mod destinations;
 mod directory;
+mod endpoints;
 mod graph;
 pub mod insights;
 mod latency;
@@ -18,15 +20,19 @@ mod observed;
 pub mod permissions;
 mod sample;
 mod stats;
+pub mod top;
 mod vanishing;
+mod zone_proxies;
 
 pub use comparison::{Affected, Comparison, MIN_CALLS};
 pub use destinations::{Destination, Destinations, stat_name};
 pub use directory::{Directory, Proxy, Target};
+pub use endpoints::{Endpoint, EndpointChange, Endpoints};
 pub use graph::{Graph, Route};
 pub use latency::Quantiles;
 pub use meter::Meter;
 pub use observed::{Coverage, Observed, StatsError, span};
 pub use sample::sample;
-pub use stats::{ClusterStats, Counters, FILTER, ProxyStats};
+pub use stats::{ClusterStats, Counters, FILTER, ProxyStats, Rejection};
 pub use vanishing::Loss;
+pub use zone_proxies::{Hop, ZoneProxies, ZoneProxy};

@@ -2,12 +2,12 @@
 
 use crate::{
     latency::{self, Quantiles},
-    stats::{ClusterStats, Counters, ProxyStats},
+    stats::{ClusterStats, Counters, ProxyStats, Rejection},
 };
 use ikada_api_types::service_map::{HttpTraffic, Latency, Traffic};
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Instant,
 };
 
@@ -19,15 +19,28 @@ const WINDOW_SECONDS: f64 = 17.0;
 const HOT_RESTART_SECONDS: f64 = 10.0;
 
 /// What happened between two readings.
+#[derive(Clone)]
 struct Interval {
     seconds: f64,
     /// Only the clusters that had traffic.
     clusters: BTreeMap<String, (Counters, Option<Quantiles>)>,
+    rejections: BTreeMap<Rejection, u64>,
+}
+
+/// What happened in one cluster during a meter's window.
+#[derive(Default)]
+pub(crate) struct Recent {
+    pub(crate) counters: Counters,
+    /// Each distribution with its number of requests.
+    pub(crate) latencies: Vec<(u64, Quantiles)>,
 }
 
 /// The recent traffic of one proxy.
+#[derive(Clone)]
 pub struct Meter {
     last: ProxyStats,
+    /// The clusters in which calls waited for a connection at the reading before the last.
+    waited: BTreeSet<String>,
     read_at: Instant,
     /// The last reading lacks some clusters, so one that is missing there may have been called
     /// before.
@@ -53,6 +66,7 @@ impl Meter {
         let is_truncated = truncate(&mut stats, max_clusters);
         Meter {
             last: stats,
+            waited: BTreeSet::new(),
             read_at,
             is_truncated,
             hot_restart_at: None,
@@ -84,28 +98,39 @@ impl Meter {
                     .then(|| (name.clone(), (change, now.latency)))
             });
             let clusters = changes.collect();
-            self.intervals.push_back(Interval { seconds, clusters });
+            let rejections = stats.rejections.iter().map(|(rejection, now)| {
+                let before = self.last.rejections.get(rejection);
+                let change = before
+                    .filter(|_| !has_restarted)
+                    .and_then(|before| now.checked_sub(*before));
+                (rejection.clone(), change.unwrap_or(*now))
+            });
+            let rejections = rejections.collect();
+            self.intervals.push_back(Interval {
+                seconds,
+                clusters,
+                rejections,
+            });
             while self.intervals.len() > 1 && self.seconds() > WINDOW_SECONDS {
                 self.intervals.pop_front();
             }
         }
+        let waiting = self.clusters().filter(|(_, cluster)| cluster.waiting > 0);
+        self.waited = waiting.map(|(name, _)| name.clone()).collect();
         self.last = stats;
         self.read_at = read_at;
         self.is_truncated = is_truncated;
     }
 
-    /// A counter that has fallen was reset, and has counted from zero since.
     fn change(&self, cluster: &str, now: &Counters) -> Option<Counters> {
         match self.last.clusters.get(cluster) {
-            Some(before) => Some(
-                now.combine(&before.counters, u64::checked_sub)
-                    .unwrap_or(*now),
-            ),
+            Some(before) => Some(now.since(&before.counters)),
             None => (!self.is_truncated).then_some(*now),
         }
     }
 
-    fn seconds(&self) -> f64 {
+    /// The time that its rates cover.
+    pub fn seconds(&self) -> f64 {
         self.intervals.iter().map(|interval| interval.seconds).sum()
     }
 
@@ -127,6 +152,40 @@ impl Meter {
     pub(crate) fn clusters(&self) -> impl Iterator<Item = (&String, &ClusterStats)> {
         self.last.clusters.iter()
     }
+
+    pub(crate) fn has_causes(&self) -> bool {
+        self.last.has_causes
+    }
+
+    /// The calls that wait for a connection, if some did so at the reading before too.
+    pub(crate) fn waiting(&self, cluster: &str) -> u64 {
+        let stats = self.last.clusters.get(cluster);
+        stats
+            .filter(|_| self.waited.contains(cluster))
+            .map_or(0, |stats| stats.waiting)
+    }
+
+    pub(crate) fn recent(&self, cluster: &str) -> Recent {
+        let mut recent = Recent::default();
+        for interval in &self.intervals {
+            let Some((change, latency)) = interval.clusters.get(cluster) else {
+                continue;
+            };
+            let sum = recent.counters.combine(change, u64::checked_add);
+            recent.counters = sum.unwrap_or(recent.counters);
+            let weighted = latency.map(|quantiles| (change.requests.max(1), quantiles));
+            recent.latencies.extend(weighted);
+        }
+        recent
+    }
+
+    /// How often this was rejected during the window.
+    pub(crate) fn rejected(&self, rejection: &Rejection) -> u64 {
+        let counts = self.intervals.iter();
+        counts
+            .filter_map(|interval| interval.rejections.get(rejection))
+            .fold(0, |sum, count| sum.saturating_add(*count))
+    }
 }
 
 /// The sum of the rates of some clusters.
@@ -147,8 +206,18 @@ pub(crate) struct Sum {
 }
 
 /// More digits would only make the answer longer.
-fn rounded(value: f64) -> f64 {
+pub(crate) fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
+}
+
+/// The quantiles of several distributions, each with its weight.
+pub(crate) fn latency_of(parts: &[(f64, Quantiles)]) -> Option<Latency> {
+    let quantile = |percent| latency::combined(parts, percent).map(rounded);
+    Some(Latency {
+        p50: quantile(50.0)?,
+        p95: quantile(95.0)?,
+        p99: quantile(99.0)?,
+    })
 }
 
 impl Sum {
@@ -206,21 +275,13 @@ impl Sum {
     }
 
     pub(crate) fn traffic(&self) -> Option<Traffic> {
-        let quantile = |percent| latency::combined(&self.latencies, percent).map(rounded);
-        let latency = || {
-            Some(Latency {
-                p50: quantile(50.0)?,
-                p95: quantile(95.0)?,
-                p99: quantile(99.0)?,
-            })
-        };
         self.is_measured.then(|| Traffic {
             http: self.is_http.then(|| HttpTraffic {
                 requests: rounded(self.requests),
                 errors: rounded(self.errors),
                 client_errors: rounded(self.client_errors),
                 forbidden: rounded(self.forbidden),
-                latency: latency(),
+                latency: latency_of(&self.latencies),
             }),
             connections: rounded(self.connections),
             failed_connections: rounded(self.failed_connections),

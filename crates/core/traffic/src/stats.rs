@@ -1,14 +1,18 @@
 //! Reads the text form of Envoy's `/stats` page.
 
-use crate::latency::Quantiles;
+use crate::{destinations::stat_name, latency::Quantiles};
 use std::collections::BTreeMap;
 
 /// The value of Envoy's `filter` parameter that leaves what [`ProxyStats::parse`] reads, and what
 /// `ikadactl check` reads about rate limit services.
 pub const FILTER: &str = concat!(
-    r"^server\.(uptime|hot_restart_epoch|concurrency)$|^cluster\..*\.(grpc\.[0-9]+|upstream_rq_(completed|4xx|5xx|403|time)|",
-    r"upstream_cx_(total|active|connect_fail|none_healthy|http[123]_total|[rt]x_bytes_total))$|",
     r"^cluster_manager\.(cluster_removed|cds\.update_time)$|",
+    r"^server\.(uptime|hot_restart_epoch|concurrency|live)$|^cluster\..*\.(grpc\.[0-9]+|",
+    r"upstream_rq_(completed|4xx|5xx|403|429|time|(per_try_(idle_)?)?timeout|retry|rx_reset|",
+    r"(pending|active)_overflow|pending_active)|health_check\.network_failure|",
+    r"upstream_cx_(total|active|connect_(fail|timeout)|none_healthy|http[123]_total|overflow|",
+    r"destroy_remote_with_active_rq|[rt]x_bytes_total))$|",
+    r"\.rbac\.denied$|local_rate_limit\.(enforced|tcp_rate_limit\.rate_limited)$|",
     r"^cluster\.meshglobalratelimit_.*\.membership_(healthy|total)$|^cluster\..*\.ratelimit\.(ok|over_limit|error)$"
 );
 
@@ -16,6 +20,8 @@ pub const FILTER: &str = concat!(
 const MAX_NAME_BYTES: usize = 1024;
 /// Further clusters of one proxy are ignored.
 const MAX_CLUSTERS: usize = 50_000;
+/// So are further counters of rejections.
+const MAX_REJECTIONS: usize = 100;
 
 /// What Envoy has counted for one cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,6 +48,54 @@ pub struct Counters {
     pub sent_bytes: u64,
     /// Bytes received from it.
     pub received_bytes: u64,
+    /// Answers with the status 429.
+    pub too_many_requests: u64,
+    /// Requests that a rate limit service has rejected.
+    pub over_limit: u64,
+    /// Requests and single attempts that were not answered in time.
+    pub timeouts: u64,
+    /// Connection attempts that got no answer in time. They also count as failed.
+    pub connect_timeouts: u64,
+    /// Attempts that the other side has ended without an answer.
+    pub resets: u64,
+    /// Requests beyond a limit of the circuit breaker.
+    pub request_overflows: u64,
+    /// Connections beyond its limit. An HTTP request then waits for another connection.
+    pub connection_overflows: u64,
+    /// Retries of requests.
+    pub retries: u64,
+    /// Active health checks that got no answer.
+    pub unanswered_health_checks: u64,
+}
+
+/// What a proxy has rejected before it chose a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rejection {
+    /// The permissions have denied a request. The name is that of the inbound's cluster.
+    DeniedRequest(String),
+    /// They have denied a connection. The name is that of the listener.
+    DeniedConnection(String),
+    /// A local rate limit was exceeded. All inbounds share this counter.
+    LimitedRequest,
+    /// The same for connections.
+    LimitedConnection,
+}
+
+impl Rejection {
+    fn parse(name: &str) -> Option<Rejection> {
+        match name {
+            "rate_limit.http_local_rate_limit.enforced" => return Some(Self::LimitedRequest),
+            "local_rate_limit.tcp_rate_limit.rate_limited" => return Some(Self::LimitedConnection),
+            _ => {}
+        }
+        let scope = name
+            .strip_suffix(".rbac.denied")
+            .filter(|scope| scope.len() <= MAX_NAME_BYTES)?;
+        Some(match scope.strip_prefix("http.") {
+            Some(cluster) => Self::DeniedRequest(stat_name(cluster)),
+            None => Self::DeniedConnection(stat_name(scope.trim_end_matches('.'))),
+        })
+    }
 }
 
 impl Counters {
@@ -64,7 +118,25 @@ impl Counters {
             no_endpoint: with(self.no_endpoint, other.no_endpoint)?,
             sent_bytes: with(self.sent_bytes, other.sent_bytes)?,
             received_bytes: with(self.received_bytes, other.received_bytes)?,
+            too_many_requests: with(self.too_many_requests, other.too_many_requests)?,
+            over_limit: with(self.over_limit, other.over_limit)?,
+            timeouts: with(self.timeouts, other.timeouts)?,
+            connect_timeouts: with(self.connect_timeouts, other.connect_timeouts)?,
+            resets: with(self.resets, other.resets)?,
+            request_overflows: with(self.request_overflows, other.request_overflows)?,
+            connection_overflows: with(self.connection_overflows, other.connection_overflows)?,
+            retries: with(self.retries, other.retries)?,
+            unanswered_health_checks: with(
+                self.unanswered_health_checks,
+                other.unanswered_health_checks,
+            )?,
         })
+    }
+
+    /// What was counted since an earlier reading. Counters that have fallen were reset, and have
+    /// counted from zero since.
+    pub fn since(&self, earlier: &Counters) -> Counters {
+        self.combine(earlier, u64::checked_sub).unwrap_or(*self)
     }
 
     /// The requests of an HTTP cluster, or else the connections, whether or not they succeeded.
@@ -81,6 +153,8 @@ pub struct ClusterStats {
     pub counters: Counters,
     /// The connections that are open now.
     pub open_connections: u64,
+    /// The calls that wait for a connection now.
+    pub waiting: u64,
     /// Whether it has carried HTTP.
     pub is_http: bool,
     /// The durations of the requests in Envoy's last flush interval, which is 5 seconds by default.
@@ -104,6 +178,15 @@ pub struct ProxyStats {
     pub clusters_updated_at: Option<u64>,
     /// The clusters that were called, by their name in the statistics.
     pub clusters: BTreeMap<String, ClusterStats>,
+    /// How often the proxy has rejected a call.
+    pub rejections: BTreeMap<Rejection, u64>,
+    /// Whether the page has the counters that give the cause of a failure. The zones of earlier
+    /// releases filter those out, and `server.live` too.
+    pub has_causes: bool,
+}
+
+fn add(counter: &mut u64, count: u64) {
+    *counter = counter.saturating_add(count);
 }
 
 impl ProxyStats {
@@ -119,13 +202,26 @@ impl ProxyStats {
                     stats.removed_clusters = value.parse().unwrap_or_default()
                 }
                 "cluster_manager.cds.update_time" => stats.clusters_updated_at = value.parse().ok(),
-                _ => stats.read_cluster(name, value).unwrap_or_default(),
+                "server.live" => stats.has_causes = true,
+                _ if name.starts_with("cluster.") => {
+                    stats.read_cluster(name, value).unwrap_or_default()
+                }
+                _ => stats.read_rejection(name, value).unwrap_or_default(),
             }
         }
         stats
             .clusters
             .retain(|_, cluster| cluster.counters.calls() > 0 || cluster.open_connections > 0);
         stats
+    }
+
+    fn read_rejection(&mut self, name: &str, value: &str) -> Option<()> {
+        let rejection = Rejection::parse(name)?;
+        let count = value.parse::<u64>().ok().filter(|count| *count > 0)?;
+        if self.rejections.len() < MAX_REJECTIONS {
+            self.rejections.insert(rejection, count);
+        }
+        Some(())
     }
 
     fn read_cluster(&mut self, name: &str, value: &str) -> Option<()> {
@@ -150,6 +246,14 @@ impl ProxyStats {
             self.cluster(cluster)?.counters.grpc_denials = value;
             return Some(());
         }
+        if let ("over_limit", Some(cluster)) = (stat, scope.strip_suffix(".ratelimit")) {
+            self.cluster(cluster)?.counters.over_limit = value;
+            return Some(());
+        }
+        if let ("network_failure", Some(cluster)) = (stat, scope.strip_suffix(".health_check")) {
+            self.cluster(cluster)?.counters.unanswered_health_checks = value;
+            return Some(());
+        }
         let set: fn(&mut ClusterStats, u64) = match stat {
             "upstream_rq_completed" => |c, n| {
                 c.counters.requests = n;
@@ -158,6 +262,20 @@ impl ProxyStats {
             "upstream_rq_5xx" => |c, n| c.counters.server_errors = n,
             "upstream_rq_4xx" => |c, n| c.counters.client_errors = n,
             "upstream_rq_403" => |c, n| c.counters.forbidden = n,
+            "upstream_rq_429" => |c, n| c.counters.too_many_requests = n,
+            "upstream_rq_timeout"
+            | "upstream_rq_per_try_timeout"
+            | "upstream_rq_per_try_idle_timeout" => |c, n| add(&mut c.counters.timeouts, n),
+            "upstream_rq_rx_reset" | "upstream_cx_destroy_remote_with_active_rq" => {
+                |c, n| add(&mut c.counters.resets, n)
+            }
+            "upstream_rq_pending_overflow" | "upstream_rq_active_overflow" => {
+                |c, n| add(&mut c.counters.request_overflows, n)
+            }
+            "upstream_rq_retry" => |c, n| c.counters.retries = n,
+            "upstream_rq_pending_active" => |c, n| c.waiting = n,
+            "upstream_cx_overflow" => |c, n| c.counters.connection_overflows = n,
+            "upstream_cx_connect_timeout" => |c, n| c.counters.connect_timeouts = n,
             "upstream_cx_total" => |c, n| c.counters.connections = n,
             "upstream_cx_connect_fail" => |c, n| c.counters.failed_connections = n,
             "upstream_cx_none_healthy" => |c, n| c.counters.no_endpoint = n,

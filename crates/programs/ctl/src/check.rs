@@ -3,12 +3,13 @@
 use crate::base::{
     args::{Format, Output, Root},
     client::Client,
-    config, output,
+    config, output, table,
 };
 use clap::Args;
 use ikada_api_types::{
     cause::Cause,
     check::{CheckReport, Finding, Severity, Topic},
+    zone_paths::{PathState, ZonePath},
 };
 use ikada_model::{Timestamp, escape::escape};
 use reqwest::StatusCode;
@@ -16,6 +17,9 @@ use std::{fmt::Write, process::ExitCode};
 
 /// Seconds by which this machine's clock may differ from the node's.
 const MAX_CLOCK_OFFSET: i64 = 60;
+
+/// Further paths between zones are only counted.
+const MAX_PATHS: usize = 50;
 
 /// `check`.
 #[derive(Debug, Args)]
@@ -147,6 +151,31 @@ fn word(severity: Severity) -> &'static str {
     }
 }
 
+fn paths_table(paths: &[ZonePath]) -> String {
+    if paths.is_empty() {
+        return String::new();
+    }
+    let row = |path: &ZonePath| {
+        let state = path.state.to_string();
+        vec![
+            path.from.clone(),
+            path.to.clone(),
+            state,
+            path.detail.clone(),
+        ]
+    };
+    let rows: Vec<_> = paths.iter().take(MAX_PATHS).map(row).collect();
+    let mut out = format!(
+        "\n{}",
+        table::render(&["FROM", "TO", "PATH", "EVIDENCE"], &rows)
+    );
+    if paths.len() > MAX_PATHS {
+        let more = paths.len() - MAX_PATHS;
+        writeln!(out, "and {more} more, which `-o json` lists").ok();
+    }
+    out
+}
+
 /// The report for people. The first line is the summary, because monitoring systems show only that
 /// one.
 pub fn text(report: &CheckReport) -> String {
@@ -164,9 +193,17 @@ pub fn text(report: &CheckReport) -> String {
         .filter_map(topics)
         .collect();
     let mut out = match report.status {
-        Severity::Ok => format!("OK: all {} checks passed\n\n", report.checks.len()),
-        _ => format!("{}\n\n", failed.join("; ")),
+        Severity::Ok => format!("OK: all {} checks passed", report.checks.len()),
+        _ => failed.join("; "),
     };
+    let is_open =
+        |path: &&ZonePath| matches!(path.state, PathState::Unknown | PathState::NoTraffic);
+    let open = report.zone_paths.iter().filter(is_open).count();
+    if open > 0 {
+        let all = report.zone_paths.len();
+        write!(out, "; not confirmed: {open} of {all} paths between zones").ok();
+    }
+    out.push_str("\n\n");
     for check in &report.checks {
         writeln!(out, "{:<14}{}", check.topic, word(check.status)).ok();
         for (i, finding) in check.findings.iter().enumerate() {
@@ -189,6 +226,7 @@ pub fn text(report: &CheckReport) -> String {
             writeln!(out, "  and {} more", check.omitted).ok();
         }
     }
+    out.push_str(&paths_table(&report.zone_paths));
     if report.stale {
         out.push_str(
             "\nThis node has no quorum, so it checked zones, proxies and policies as it last knew \

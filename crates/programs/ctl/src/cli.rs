@@ -90,6 +90,8 @@ pub enum Command {
     Inspect(crate::inspect::Inspect),
     /// Check the cluster, its zones, proxies and policies, and say how to fix each problem
     Check(crate::check::Check),
+    /// Show live rates, failures and latency by service, client, instance and zone
+    Top(crate::top::Top),
     /// Measure proxies and replication, and propose changes that save memory and time
     Tune(crate::tune::Tune),
     /// Write an archive for a bug report, without secrets

@@ -28,6 +28,7 @@ mod install;
 mod migrate;
 mod support_bundle;
 mod token;
+mod top;
 mod tune;
 mod validate;
 mod version;
@@ -74,6 +75,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Why(args) => return why::run(root, &args).await,
         Command::Apply(args) => return apply::run(root, &args).await,
         Command::Check(args) => return check::run(root, &args).await,
+        Command::Top(args) => top::run(root, &args).await,
         Command::Tune(args) => return tune::run(root, &args).await,
         Command::SupportBundle(args) => support_bundle::run(root, &args).await,
         Command::Migrate(args) => migrate::run(root, &args).await,

@@ -80,6 +80,14 @@ impl EnvoyQuestion {
         used_only: true,
         traffic_only: true,
     };
+    /// Asks for the counters of each endpoint.
+    pub const ENDPOINTS: EnvoyQuestion = EnvoyQuestion {
+        page: EnvoyPage::Clusters,
+        json: false,
+        endpoints: false,
+        used_only: false,
+        traffic_only: false,
+    };
 }
 
 /// Why a page of an Envoy is not available. The texts are for users.

@@ -7,7 +7,7 @@ use crate::{
         permission::Permission,
     },
     handlers::{
-        inspection::{effect, explain, permissions, service_map},
+        inspection::{effect, explain, permissions, service_map, top},
         writes::batch,
     },
 };
@@ -170,6 +170,35 @@ pub(super) fn rows() -> Vec<Endpoint> {
             "Gets the services of a mesh and the calls between them, with their rates and \
              permissions. The node reads Envoy's statistics while this is polled, and computes a \
              new map every 5 seconds.",
+        ),
+        Endpoint::get(
+            "/meshes/{mesh}/_top",
+            Permission::All(explain::permission),
+            top::answer,
+        )
+        .dialing_out()
+        .query(&[
+            Param::text(
+                "service",
+                "Limits the answer to the calls to this service. It is a name, `ZONE/NAME`, or \
+                 the id of a node of the service map.",
+            ),
+            Param::text(
+                "client",
+                "Limits it to the calls of this client, which is given in the same way or by the \
+                 name of a Dataplane.",
+            ),
+            Param::text("zone", "Reads only the proxies of this zone."),
+            Param::number(
+                "limit",
+                "The most rows of each list, up to 1,000. The default is 50.",
+            ),
+        ])
+        .doc(
+            "getTop",
+            "Gets the live rates of calls by service, client, instance and zone, and the causes \
+             of their failures. It reads Envoy's statistics for up to 2 seconds, and needs \
+             `VIEW_STATS`.",
         ),
     ]
 }

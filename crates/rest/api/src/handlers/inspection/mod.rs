@@ -16,3 +16,4 @@ pub mod permissions;
 pub mod proxy_config;
 pub mod rules;
 pub mod service_map;
+pub mod top;

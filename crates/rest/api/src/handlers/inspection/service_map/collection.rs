@@ -1,6 +1,6 @@
 //! The tasks that compute the maps of the meshes that somebody is looking at.
 
-use super::{readings::Readings, verdicts::Verdicts};
+use super::{readings::Readings, verdicts::Verdicts, zone_proxies};
 use crate::{
     base::{error::ApiError, state::ApiState},
     handlers::inspection::permissions,
@@ -10,7 +10,7 @@ use ikada_api_types::service_map::{MapStatistics, NodeKind, ServiceMap, ZoneCove
 use ikada_health::{Survey, zone::ZoneHealth};
 use ikada_model::{Mode, now};
 use ikada_shares::{Holder, Permit, Pool};
-use ikada_traffic::{Directory, Graph, Proxy};
+use ikada_traffic::{Directory, Graph, Proxy, ZoneProxy};
 use ikada_world::World;
 use parking_lot::Mutex;
 use std::{
@@ -193,6 +193,8 @@ struct Collection {
     revision: Option<u64>,
     /// Whether each proxy of the directory is connected to its zone.
     is_online: Vec<bool>,
+    /// The same for each zone proxy, where that is known.
+    is_zone_proxy_online: Vec<Option<bool>>,
     /// Whether each zone is connected to the global.
     zones: BTreeMap<String, bool>,
     survey: Option<Arc<Survey>>,
@@ -209,6 +211,7 @@ impl Collection {
             directory: Arc::default(),
             revision: None,
             is_online: Vec::new(),
+            is_zone_proxy_online: Vec::new(),
             zones: BTreeMap::new(),
             survey: None,
             readings: Readings::default(),
@@ -294,6 +297,19 @@ impl Collection {
             })
         };
         self.is_online = self.directory.proxies.iter().map(is_online).collect();
+        let is_online = |proxy: &ZoneProxy| {
+            let visibility = &self.survey.as_ref()?.visibility;
+            let is_known = proxy.is_envoy()
+                && visibility.covers(&proxy.zone)
+                && visibility.unknown_reason(world, &proxy.zone).is_none();
+            is_known.then(|| {
+                visibility
+                    .last_report(world, &proxy.resource)
+                    .is_connected()
+            })
+        };
+        let zone_proxies = &self.directory.zone_proxies.all;
+        self.is_zone_proxy_online = zone_proxies.iter().map(is_online).collect();
         let names: HashSet<&str> = self
             .directory
             .proxies
@@ -320,7 +336,10 @@ impl Collection {
                 .zip(&self.is_online)
                 .map(is_readable)
                 .collect();
-            self.readings.choose(&self.directory, &is_readable);
+            let zone_proxies = zone_proxies.iter().zip(&self.is_zone_proxy_online);
+            let online = zone_proxies.filter(|(_, is_online)| **is_online == Some(true));
+            let online = online.map(|(proxy, _)| proxy);
+            self.readings.choose(&self.directory, &is_readable, online);
         } else {
             self.readings = Readings::default();
         }
@@ -359,7 +378,10 @@ impl Collection {
                 .and_then(|mesh| mesh.service(&node.zone, &node.name))
                 .map(|service| service.health.clone());
         }
+        let edges: Vec<_> = graph.edges.into_iter().map(|(edge, _)| edge).collect();
+        let is_online = &self.is_zone_proxy_online;
         ServiceMap {
+            zone_proxies: zone_proxies::groups(&self.directory, is_online, &self.readings, &edges),
             time: now().0 / 1_000_000,
             statistics: if self.readings.rounds() < 2 {
                 MapStatistics::Starting
@@ -367,7 +389,7 @@ impl Collection {
                 MapStatistics::Live
             },
             nodes: graph.nodes,
-            edges: graph.edges.into_iter().map(|(edge, _)| edge).collect(),
+            edges,
             omitted_edges: graph.omitted_edges,
             zones: self.coverage(),
         }

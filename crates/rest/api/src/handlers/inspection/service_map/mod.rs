@@ -7,6 +7,7 @@
 mod collection;
 mod readings;
 mod verdicts;
+mod zone_proxies;
 
 use crate::base::{
     auth::Action,
@@ -20,7 +21,8 @@ use crate::base::{
 use collection::ServiceMaps;
 use http::StatusCode;
 use ikada_api_types::service_map::{
-    EdgeState, MapEdge, MapNode, MapStatistics, NodeKind, NodeProxies, ServiceMap, ZoneCoverage,
+    EdgeState, MapEdge, MapNode, MapStatistics, MapZoneProxies, NodeKind, NodeProxies, ServiceMap,
+    ZoneCoverage,
 };
 use ikada_model::Kind;
 use std::collections::HashSet;
@@ -64,8 +66,9 @@ pub async fn answer(call: Call) -> Result<Prepared<Json<ServiceMap>>, ApiError> 
         call.caller.require(view_stats)?;
     }
     let map = view.latest().await?;
-    let encoded =
-        ikada_shares::spawn_blocking(move || serde_json::to_vec(&selection.of(&map))).await;
+    let zone_proxies = zone_proxies::visible(&call, &map.zone_proxies);
+    let encode = move || serde_json::to_vec(&selection.of(&map, zone_proxies));
+    let encoded = ikada_shares::spawn_blocking(encode).await;
     let encoded = encoded
         .map_err(|e| ApiError::internal(title::GET, e))?
         .map_err(|e| ApiError::internal(title::GET, e))?;
@@ -73,7 +76,7 @@ pub async fn answer(call: Call) -> Result<Prepared<Json<ServiceMap>>, ApiError> 
 }
 
 impl Selection {
-    fn of(&self, map: &ServiceMap) -> ServiceMap {
+    fn of(&self, map: &ServiceMap, zone_proxies: Vec<MapZoneProxies>) -> ServiceMap {
         let focus = self.service.as_deref().map(|service| focus(map, service));
         let is_in_focus = |id: &str| focus.as_ref().is_none_or(|focus| focus.contains(id));
         // For a service without statistics, its outbounds are the best that is known.
@@ -114,15 +117,23 @@ impl Selection {
             .flat_map(|node| &node.members)
             .collect();
         ids.extend(members.into_iter().map(String::as_str));
+        let shown_node = |node: &MapNode| {
+            let mut node = node.clone();
+            if focus.is_none() || !is_in_focus(&node.id) {
+                node.instances.clear();
+            }
+            node
+        };
         let shown = ServiceMap {
             nodes: map
                 .nodes
                 .iter()
                 .filter(|node| ids.contains(node.id.as_str()))
-                .cloned()
+                .map(shown_node)
                 .collect(),
             edges: edges.into_iter().cloned().collect(),
             zones: map.zones.clone(),
+            zone_proxies,
             ..*map
         };
         if self.statistics {
@@ -168,6 +179,7 @@ fn focus<'m>(map: &'m ServiceMap, service: &str) -> HashSet<&'m str> {
 fn without_statistics(map: ServiceMap) -> ServiceMap {
     let node = |node: MapNode| MapNode {
         traffic: None,
+        instances: Vec::new(),
         proxies: NodeProxies {
             read: 0,
             ..node.proxies
@@ -194,5 +206,6 @@ fn without_statistics(map: ServiceMap) -> ServiceMap {
         nodes: map.nodes.into_iter().map(node).collect(),
         edges: map.edges.into_iter().map(edge).collect(),
         zones: map.zones.into_iter().map(zone).collect(),
+        zone_proxies: map.zone_proxies,
     }
 }

@@ -5,7 +5,7 @@ use crate::base::backends::{EnvoyError, EnvoyQuestion, Envoys};
 use futures::{StreamExt, future::join_all, stream};
 use ikada_api_types::service_map::ZoneCoverage;
 use ikada_model::{Key, Resource};
-use ikada_traffic::{Directory, Meter, Proxy, ProxyStats, sample};
+use ikada_traffic::{Directory, Meter, Proxy, ProxyStats, ZoneProxy, sample};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
@@ -24,12 +24,14 @@ const READS_PER_ROUND: usize = 500;
 /// large mesh.
 const MIN_TRIES_PER_ROUND: usize = 100;
 const MAX_SAMPLE: usize = 5000;
+const MAX_ZONE_PROXIES: usize = 64;
 /// A round starts no further read after this time, or after this many bytes. A zone that does not
 /// filter sends whole pages.
 const ROUND_TIME: Duration = Duration::from_secs(4);
 const ROUND_BYTES: usize = 64 << 20;
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
-/// A zone makes four calls to Envoys at a time. One is left for people who open a proxy's pages.
+/// A zone of an earlier release makes four calls to Envoys at a time. One is left for people who
+/// open a proxy's pages.
 const READS_PER_ZONE: usize = 3;
 const ZONES_AT_A_TIME: usize = 8;
 /// The clusters that are kept of all proxies together.
@@ -103,7 +105,12 @@ impl Readings {
 
     /// Chooses the sample. A proxy stays in it while it answers, because a rate needs two readings.
     /// One that fails gives way to another.
-    pub(super) fn choose(&mut self, directory: &Directory, is_readable: &[bool]) {
+    pub(super) fn choose<'d>(
+        &mut self,
+        directory: &Directory,
+        is_readable: &[bool],
+        zone_proxies: impl Iterator<Item = &'d ZoneProxy>,
+    ) {
         let rank = |proxy: &Proxy| {
             self.by_proxy
                 .get(&proxy.resource.key)
@@ -123,13 +130,18 @@ impl Readings {
                 )
             })
             .collect();
-        let readable: HashSet<&Key> = directory
+        let mut readable: HashSet<&Key> = directory
             .proxies
             .iter()
             .zip(is_readable)
             .filter(|(_, is)| **is)
             .map(|(p, _)| &p.resource.key)
             .collect();
+        for proxy in zone_proxies.take(MAX_ZONE_PROXIES) {
+            let chosen = (proxy.resource.clone(), proxy.zone.clone());
+            self.sample.insert(proxy.resource.key.clone(), chosen);
+            readable.insert(&proxy.resource.key);
+        }
         self.by_proxy.retain(|key, reading| {
             let is_wanted = if reading.meter.is_some() {
                 self.sample.contains_key(key)

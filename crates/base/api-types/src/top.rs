@@ -1,0 +1,218 @@
+//! `GET /meshes/{mesh}/_top`: live rates of calls, and the causes of their failures.
+
+use crate::{
+    batch::ResourceId,
+    service_map::{Latency, ZoneCoverage},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The calls of a mesh, of one service, or between a client and a service. In each list the rows
+/// with the most failures come first, and then the busiest.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Top {
+    /// When it was computed, in milliseconds since the Unix epoch.
+    pub time: i64,
+    /// The average time over which the rates were measured. It grows to about 15 seconds while the
+    /// caller keeps asking.
+    pub window_seconds: f64,
+    /// The proxies that have no rates yet, because the time was too short. Ask again to include
+    /// them.
+    pub pending: usize,
+    /// The services that are called.
+    pub services: Vec<TopService>,
+    /// The calls from each client to each service, as the client's proxies see them after retries.
+    pub clients: Vec<TopClient>,
+    /// The calls that reach each instance, including retries. Without a service in the question,
+    /// only the instances with failures are listed.
+    pub instances: Vec<TopInstance>,
+    /// The calls that each zone sends and receives.
+    pub zones: Vec<TopZone>,
+    /// The addresses to which proxies cannot connect. Finding them needs `VIEW_CLUSTERS`.
+    pub endpoints: Vec<FailingEndpoint>,
+    /// The proxies that are offline or have not answered.
+    pub silent: Vec<SilentProxy>,
+    /// The number of rows of all lists beyond the limit.
+    pub omitted: usize,
+}
+
+/// A node of the service map.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServiceRef {
+    /// The id of the node.
+    pub id: String,
+    /// The name of the service.
+    pub name: String,
+    /// Its zone. It is empty for multi-zone and external services.
+    pub zone: String,
+}
+
+/// Which proxies have measured the rates of a service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum MeasuredAt {
+    /// Those of its clients.
+    #[default]
+    Clients,
+    /// Its own, because no client that was read calls it.
+    Instances,
+}
+
+/// The calls to a service.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TopService {
+    /// The service.
+    pub service: ServiceRef,
+    /// Where its rates come from.
+    pub measured_at: MeasuredAt,
+    /// Its calls.
+    pub rates: Rates,
+}
+
+/// The calls of one line of the service map.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TopClient {
+    /// The calling service.
+    pub client: ServiceRef,
+    /// The called service.
+    pub service: ServiceRef,
+    /// The client's Dataplane with the most failures.
+    pub proxy: String,
+    /// The calls.
+    pub rates: Rates,
+}
+
+/// The calls that reach one instance of a service.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TopInstance {
+    /// The name of its Dataplane in its zone.
+    pub name: String,
+    /// The name of its Dataplane in this control plane.
+    pub proxy: String,
+    /// The address and port of its inbound.
+    pub address: String,
+    /// Its service.
+    pub service: ServiceRef,
+    /// The calls, including those that its sidecar has rejected.
+    pub rates: Rates,
+}
+
+/// The calls of one zone.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TopZone {
+    /// The zone, and how many of its proxies were read.
+    pub coverage: ZoneCoverage,
+    /// It has instances of these services, but only the global and that zone can read them.
+    pub remote: bool,
+    /// The calls that its clients make.
+    pub sent: Rates,
+    /// The calls that reach its instances.
+    pub received: Rates,
+}
+
+/// Rates of calls. A call is an HTTP or gRPC request, or a TCP connection.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Rates {
+    /// Calls per second.
+    pub calls: f64,
+    /// Failed calls per second.
+    pub failed: f64,
+    /// Retries per second.
+    pub retries: f64,
+    /// The calls that wait for a connection now.
+    pub waiting: f64,
+    /// The durations of requests. They are absent for TCP, and if none has completed recently.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub latency: Option<Latency>,
+    /// The failed calls by their cause, the most frequent first.
+    pub failures: Vec<Failure>,
+}
+
+/// The calls that fail for one reason.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Failure {
+    /// The reason.
+    pub cause: FailureCause,
+    /// Failed calls per second. It is 0 if the calls still wait for their connection.
+    pub rate: f64,
+    /// The policy that decides, or several if any of them may. Only the worst rows of `clients`
+    /// and `instances` have them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub policies: Vec<ResourceId>,
+    /// What else is known, as a sentence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
+}
+
+/// Why a call fails.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "camelCase")]
+pub enum FailureCause {
+    /// A permission denies it.
+    Denied,
+    /// The answer comes too late.
+    Timeout,
+    /// The client's proxy has no healthy endpoint for the service.
+    NoHealthyEndpoint,
+    /// A connection cannot be opened, or is closed before the answer.
+    ConnectionFailed,
+    /// A circuit breaker's limit of connections or requests is reached.
+    CircuitBreaker,
+    /// A rate limit is exceeded.
+    RateLimit,
+    /// The application answers with a 5xx, a 403, a 429 or a gRPC server error.
+    Application,
+    /// The control plane of the proxy's zone is too old to pass on the counters that tell.
+    Unknown,
+}
+
+impl fmt::Display for FailureCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            FailureCause::Denied => "denied",
+            FailureCause::Timeout => "timeout",
+            FailureCause::NoHealthyEndpoint => "no healthy endpoint",
+            FailureCause::ConnectionFailed => "connection failed",
+            FailureCause::CircuitBreaker => "circuit breaker",
+            FailureCause::RateLimit => "rate limit",
+            FailureCause::Application => "application",
+            FailureCause::Unknown => "unknown",
+        })
+    }
+}
+
+/// An address to which proxies cannot connect when they call a service.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FailingEndpoint {
+    /// The address and port.
+    pub address: String,
+    /// The service that is called.
+    pub service: ServiceRef,
+    /// The Dataplane, ZoneIngress or ZoneEgress at that address, by its name in its zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<ResourceId>,
+    /// One of the proxies that cannot connect, by its name in its zone.
+    pub from: ResourceId,
+    /// The zone of that proxy.
+    pub from_zone: String,
+    /// The attempts get no answer at all. Otherwise they are refused or closed.
+    pub timed_out: bool,
+}
+
+/// A proxy whose calls are missing from the rates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SilentProxy {
+    /// The proxy, by its name in its zone.
+    pub proxy: ResourceId,
+    /// Its zone.
+    pub zone: String,
+    /// Why it was not read.
+    pub reason: String,
+}

@@ -1,0 +1,323 @@
+//! Computes the rows of `ikadactl top` from the meters of a mesh's proxies.
+
+mod endpoints;
+mod focus;
+mod tally;
+
+pub use endpoints::Dialler;
+pub use focus::{Focus, FocusError};
+
+use crate::{
+    destinations::stat_name,
+    directory::{Directory, Proxy},
+    graph::{Route, inbound_clusters, is_passthrough, nodes_of},
+    meter::Meter,
+    stats::Rejection,
+};
+use ikada_api_types::{
+    batch::ResourceId,
+    service_map::{NodeKind, ZoneCoverage},
+    top::{FailureCause, MeasuredAt, ServiceRef, TopClient, TopInstance, TopService, TopZone},
+};
+use ikada_model::{Dataplane, Resource};
+use std::collections::{BTreeMap, BTreeSet};
+use tally::{Status, Tally, Upstream};
+
+/// The calls from a client to a service.
+pub struct Line {
+    /// Its row, without policies.
+    pub row: TopClient,
+    /// The calls with the most failures. Passthrough has none.
+    pub route: Option<Route>,
+    /// The service's instances deny connections, and these calls are TCP. A client's proxy cannot
+    /// tell a denied connection from a short one.
+    pub may_be_denied: bool,
+}
+
+/// The rows of a question, each list with the worst first.
+pub struct Rows {
+    /// The services.
+    pub services: Vec<TopService>,
+    /// The clients.
+    pub lines: Vec<Line>,
+    /// The instances, each with the index of its proxy.
+    pub instances: Vec<(usize, TopInstance)>,
+    /// The zones that send or receive these calls, without their coverage.
+    pub zones: BTreeMap<String, TopZone>,
+    /// The rows beyond the limit.
+    pub omitted: usize,
+}
+
+#[derive(Default)]
+struct Calls {
+    tally: Tally,
+    is_http: bool,
+    /// The proxy with the most failures, their rate, and what it calls.
+    worst: Option<(usize, f64, Option<Route>)>,
+}
+
+/// A resource by its name in its zone.
+pub fn name_in_zone(resource: &Resource) -> ResourceId {
+    ResourceId {
+        name: resource.display_name().to_owned(),
+        ..ResourceId::from(&resource.key)
+    }
+}
+
+fn service_ref(directory: &Directory, node: usize) -> ServiceRef {
+    let node = &directory.nodes[node];
+    ServiceRef {
+        id: node.id.clone(),
+        name: node.name.clone(),
+        zone: node.zone.clone(),
+    }
+}
+
+/// What has reached a proxy, by the node of each inbound. A gateway has what it forwarded.
+fn received(directory: &Directory, proxy: &Proxy, meter: &Meter) -> BTreeMap<usize, Tally> {
+    let nodes = nodes_of(proxy).into_iter();
+    let mut all: BTreeMap<usize, Tally> = nodes.map(|node| (node, Tally::default())).collect();
+    let inbounds = inbound_clusters(proxy);
+    let is_gateway = directory.nodes[proxy.node].kind == NodeKind::Gateway;
+    let unread = Tally::default();
+    for cluster in meter.clusters() {
+        let (node, upstream) = match inbounds.get(&stat_name(cluster.0)) {
+            Some(position) => (proxy.inbound_nodes[*position], Upstream::Application),
+            None if is_gateway && !directory.destinations(cluster.0).is_empty() => {
+                (proxy.node, Upstream::Instances(&unread))
+            }
+            None => continue,
+        };
+        let tally = Tally::of(meter, cluster, upstream);
+        all.entry(node).or_default().add(&tally, 1.0);
+    }
+    let mut reject = |node: usize, rejection: Rejection| {
+        let (status, cause) = match rejection {
+            Rejection::DeniedRequest(_) => (Status::Forbidden, FailureCause::Denied),
+            Rejection::DeniedConnection(_) => (Status::Closed, FailureCause::Denied),
+            Rejection::LimitedRequest => (Status::TooManyRequests, FailureCause::RateLimit),
+            Rejection::LimitedConnection => (Status::Closed, FailureCause::RateLimit),
+        };
+        let rate = meter.rejected(&rejection) as f64 / meter.seconds();
+        all.entry(node).or_default().reject(status, cause, rate);
+    };
+    reject(proxy.node, Rejection::LimitedRequest);
+    reject(proxy.node, Rejection::LimitedConnection);
+    for (name, position) in inbounds {
+        let node = proxy.inbound_nodes[position];
+        reject(node, Rejection::DeniedRequest(name.clone()));
+        // With unified names, the listener has the name of its cluster.
+        reject(node, Rejection::DeniedConnection(name));
+    }
+    if let Some(Dataplane { networking, .. }) = proxy.resource.view() {
+        for (inbound, node) in networking.inbound.iter().zip(&proxy.inbound_nodes) {
+            let address = networking.inbound_address(inbound);
+            let address = crate::zone_proxies::host_port(address, inbound.port);
+            let listener = stat_name(&format!("inbound:{address}"));
+            reject(*node, Rejection::DeniedConnection(listener));
+        }
+    }
+    all
+}
+
+/// Sorts, and keeps the first `limit`.
+fn worst<K>(all: &mut Vec<K>, tally: impl Fn(&K) -> &Tally, limit: usize, omitted: &mut usize) {
+    all.sort_by(|a, b| tally(a).worst_first(tally(b)));
+    *omitted += all.len().saturating_sub(limit);
+    all.truncate(limit);
+}
+
+/// The proxies that have rates.
+struct Sample<'a> {
+    directory: &'a Directory,
+    focus: &'a Focus,
+    /// Each with its index, and the number of proxies that it stands for.
+    proxies: Vec<(usize, &'a Meter, f64)>,
+}
+
+impl<'a> Sample<'a> {
+    fn new(
+        directory: &'a Directory,
+        focus: &'a Focus,
+        meters: &[(usize, Option<&'a Meter>)],
+    ) -> Sample<'a> {
+        let with_rates = |meter: Option<&'a Meter>| meter.filter(|meter| meter.has_rates());
+        // A single Dataplane that is named as the client does not stand for its service.
+        let group = |index: usize| (directory.proxies[index].node, focus.is_client(index));
+        let mut counts: BTreeMap<(usize, bool), (f64, f64)> = BTreeMap::new();
+        for (index, meter) in meters {
+            let (wanted, measured) = counts.entry(group(*index)).or_default();
+            *wanted += 1.0;
+            *measured += f64::from(u8::from(with_rates(*meter).is_some()));
+        }
+        let scaled = |(index, meter): &(usize, Option<&'a Meter>)| {
+            let (wanted, measured) = counts.get(&group(*index))?;
+            Some((*index, with_rates(*meter)?, wanted / measured))
+        };
+        Sample {
+            directory,
+            focus,
+            proxies: meters.iter().filter_map(scaled).collect(),
+        }
+    }
+
+    /// The calls by the node of the client and that of the service.
+    fn lines(&self, served: &BTreeMap<usize, Tally>) -> BTreeMap<(usize, usize), Calls> {
+        let directory = self.directory;
+        let mut behind: BTreeMap<usize, Tally> = BTreeMap::new();
+        let mut lines: BTreeMap<(usize, usize), Calls> = BTreeMap::new();
+        for (index, meter, scale) in self.proxies.iter().copied() {
+            for cluster in meter.clusters().filter(|_| self.focus.is_client(index)) {
+                let destination = directory.destinations(cluster.0).first();
+                let target = destination.and_then(|destination| directory.target(destination));
+                let passthrough = || is_passthrough(cluster.0).then_some(directory.passthrough);
+                let to = target.map(|target| target.node).or_else(passthrough);
+                let Some(to) = to.filter(|to| self.focus.is_called(*to)) else {
+                    continue;
+                };
+                let instances = behind.entry(to).or_insert_with(|| self.behind(to, served));
+                let tally = Tally::of(meter, cluster, Upstream::Instances(instances));
+                let from = directory.proxies[index].node;
+                let calls = lines.entry((from, to)).or_default();
+                calls.tally.add(&tally, scale);
+                calls.is_http |= cluster.1.is_http;
+                if calls.worst.as_ref().is_none_or(|it| it.1 < tally.failed()) {
+                    let route = destination.map(|destination| Route {
+                        client: index,
+                        destination: destination.clone(),
+                    });
+                    calls.worst = Some((index, tally.failed(), route));
+                }
+            }
+        }
+        lines
+    }
+
+    /// What has reached the instances behind a node.
+    fn behind(&self, node: usize, served: &BTreeMap<usize, Tally>) -> Tally {
+        let mut sum = Tally::default();
+        for member in self.directory.with_members(node) {
+            served.get(&member).inspect(|tally| sum.add(tally, 1.0));
+        }
+        sum
+    }
+}
+
+impl Rows {
+    /// `meters` has the proxies that should be read, by their index in the directory. Those with
+    /// rates stand for the others of their service. Each list gets at most `limit` rows.
+    pub fn new(
+        directory: &Directory,
+        focus: &Focus,
+        meters: &[(usize, Option<&Meter>)],
+        limit: usize,
+    ) -> Rows {
+        let sample = Sample::new(directory, focus, meters);
+        let mut served: BTreeMap<usize, Tally> = BTreeMap::new();
+        let mut instances = Vec::new();
+        for (index, meter, scale) in sample.proxies.iter().copied() {
+            for (node, tally) in received(directory, &directory.proxies[index], meter) {
+                served.entry(node).or_default().add(&tally, scale);
+                if focus.has_service() || tally.has_failures() {
+                    instances.push((index, node, tally));
+                }
+            }
+        }
+        let mut lines = Vec::from_iter(sample.lines(&served));
+        let called: BTreeSet<usize> = lines.iter().map(|((_, to), _)| *to).collect();
+        let members = |node: &usize| directory.with_members(*node);
+        let reached: BTreeSet<usize> = called.iter().flat_map(members).collect();
+        let is_shown = |node: usize| match (focus.has_service(), focus.has_client()) {
+            (false, true) => reached.contains(&node),
+            _ => focus.is_serving(node),
+        };
+        instances.retain(|(_, node, _)| is_shown(*node));
+
+        let mut zones: BTreeMap<&str, [Tally; 2]> = BTreeMap::new();
+        let mut services: BTreeMap<usize, (MeasuredAt, Tally)> = BTreeMap::new();
+        for ((from, to), calls) in &lines {
+            services.entry(*to).or_default().1.add(&calls.tally, 1.0);
+            let [sent, _] = zones.entry(&directory.nodes[*from].zone).or_default();
+            sent.add(&calls.tally, 1.0);
+        }
+        for (node, tally) in served.iter().filter(|(node, _)| is_shown(**node)) {
+            let [_, received] = zones.entry(&directory.nodes[*node].zone).or_default();
+            received.add(tally, 1.0);
+            let has_clients = services.get(node).is_some_and(|it| it.1.is_active());
+            if tally.is_active() && !has_clients && !focus.has_client() {
+                services.insert(*node, (MeasuredAt::Instances, tally.clone()));
+            }
+        }
+
+        let mut omitted = 0;
+        let mut services = Vec::from_iter(services);
+        worst(&mut services, |(_, (_, tally))| tally, limit, &mut omitted);
+        worst(&mut lines, |(_, calls)| &calls.tally, limit, &mut omitted);
+        worst(&mut instances, |(.., tally)| tally, limit, &mut omitted);
+        let service = |(node, (measured_at, tally)): (usize, (MeasuredAt, Tally))| TopService {
+            service: service_ref(directory, node),
+            measured_at,
+            rates: tally.rates(),
+        };
+        let line = |((from, to), calls): ((usize, usize), Calls)| {
+            let (proxy, _, route) = calls.worst?;
+            let denies = || {
+                let instances = sample.behind(to, &served);
+                instances.has(Status::Closed, FailureCause::Denied)
+            };
+            Some(Line {
+                row: TopClient {
+                    client: service_ref(directory, from),
+                    service: service_ref(directory, to),
+                    proxy: directory.proxies[proxy].resource.name().to_owned(),
+                    rates: calls.tally.rates(),
+                },
+                route,
+                may_be_denied: !calls.is_http && calls.tally.is_active() && denies(),
+            })
+        };
+        let instance = |(index, node, tally): (usize, usize, Tally)| {
+            let proxy = &directory.proxies[index];
+            let row = TopInstance {
+                name: proxy.resource.display_name().to_owned(),
+                proxy: proxy.resource.name().to_owned(),
+                address: proxy.address(node).unwrap_or_default(),
+                service: service_ref(directory, node),
+                rates: tally.rates(),
+            };
+            (index, row)
+        };
+        let mut rows = Rows {
+            services: services.into_iter().map(service).collect(),
+            lines: lines.into_iter().filter_map(line).collect(),
+            instances: instances.into_iter().map(instance).collect(),
+            zones: BTreeMap::new(),
+            omitted,
+        };
+        for (name, [sent, received]) in zones {
+            let zone = rows.zone(name);
+            zone.sent = sent.rates();
+            zone.received = received.rates();
+        }
+        let is_named = |node: usize| focus.has_service() && focus.is_serving(node);
+        for (index, node) in directory.nodes.iter().enumerate() {
+            if node.remote && (reached.contains(&index) || is_named(index)) {
+                rows.zone(&node.zone).remote = true;
+            }
+        }
+        rows
+    }
+
+    /// Finds or adds the row of a zone.
+    pub fn zone(&mut self, name: &str) -> &mut TopZone {
+        self.zones
+            .entry(name.to_owned())
+            .or_insert_with(|| TopZone {
+                coverage: ZoneCoverage {
+                    name: name.to_owned(),
+                    ..ZoneCoverage::default()
+                },
+                ..TopZone::default()
+            })
+    }
+}

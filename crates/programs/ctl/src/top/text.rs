@@ -1,0 +1,182 @@
+//! The answer of `top` for people. What is wrong or unknown comes last, so that it stays in view
+//! on a short screen.
+
+use crate::base::table;
+use ikada_api_types::{
+    batch::ResourceId,
+    top::{FailingEndpoint, Failure, Rates, ServiceRef, Top, TopZone},
+};
+use ikada_model::escape::escape;
+
+const RATE_COLUMNS: [&str; 5] = ["CALLS/S", "FAILED", "P50", "P99", "CAUSES"];
+
+fn named(service: &ServiceRef) -> String {
+    match service.zone.as_str() {
+        "" => service.name.clone(),
+        zone => format!("{zone}/{}", service.name),
+    }
+}
+
+fn kind_and_name(resource: &ResourceId) -> String {
+    format!("{} {}", resource.kind, resource.name)
+}
+
+/// A share that is not 0 or all never looks like it.
+fn percent(part: f64, whole: f64) -> String {
+    match 100.0 * part / whole {
+        _ if part == 0.0 => "0%".to_owned(),
+        share if share < 1.0 => "<1%".to_owned(),
+        share if share < 99.9 => format!("{:.0}%", share.min(99.0)),
+        _ => "100%".to_owned(),
+    }
+}
+
+fn duration(millis: f64) -> String {
+    match millis {
+        ..1000.0 => format!("{millis:.0}ms"),
+        _ => format!("{:.1}s", millis / 1000.0),
+    }
+}
+
+fn row<const N: usize>(names: [String; N], rates: &Rates) -> Vec<String> {
+    let none = || "-".to_owned();
+    let cause = |failure: &Failure| match failure.rate {
+        0.0 => format!("{} ({} waiting)", failure.cause, rates.waiting),
+        rate => format!("{} {}", failure.cause, percent(rate, rates.calls)),
+    };
+    let causes: Vec<String> = rates.failures.iter().map(cause).collect();
+    let failed = (rates.calls > 0.0).then(|| percent(rates.failed, rates.calls));
+    let cells = [
+        format!("{:.1}", rates.calls),
+        failed.unwrap_or_else(none),
+        rates.latency.map_or_else(none, |it| duration(it.p50)),
+        rates.latency.map_or_else(none, |it| duration(it.p99)),
+        causes.join(", "),
+    ];
+    names.into_iter().chain(cells).collect()
+}
+
+fn section(names: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Option<String> {
+    let rows: Vec<Vec<String>> = rows.collect();
+    (!rows.is_empty()).then(|| table::render(&[names, &RATE_COLUMNS].concat(), &rows))
+}
+
+fn list(title: &str, lines: impl Iterator<Item = String>) -> Option<String> {
+    let lines: String = lines.map(|line| format!("  {}\n", escape(&line))).collect();
+    (!lines.is_empty()).then(|| format!("{title}\n{lines}"))
+}
+
+fn explained(subject: String, rates: &Rates) -> impl Iterator<Item = String> {
+    let failures = rates.failures.iter();
+    let known = failures.filter(|it| !it.policies.is_empty() || it.detail.is_some());
+    known.map(move |failure| {
+        let mut line = format!("{subject}: {}", failure.cause);
+        if !failure.policies.is_empty() {
+            let policies: Vec<String> = failure.policies.iter().map(kind_and_name).collect();
+            line += &format!(" by {}", policies.join(" or "));
+        }
+        format!("{line}. {}", failure.detail.as_deref().unwrap_or_default())
+            .trim_end()
+            .to_owned()
+    })
+}
+
+fn unreachable(endpoint: &FailingEndpoint) -> String {
+    let at = match &endpoint.proxy {
+        Some(proxy) => format!("{} at {}", kind_and_name(proxy), endpoint.address),
+        None => endpoint.address.clone(),
+    };
+    let how = if endpoint.timed_out {
+        "does not answer"
+    } else {
+        "refuses or closes"
+    };
+    format!(
+        "{}: {at} {how} the connections of {} in zone {}.",
+        named(&endpoint.service),
+        kind_and_name(&endpoint.from),
+        endpoint.from_zone
+    )
+}
+
+fn gap(zone: &TopZone) -> Option<String> {
+    let coverage = &zone.coverage;
+    let why = match () {
+        () if zone.remote => "only the global and that zone can read its instances".to_owned(),
+        () if coverage.proxies > 0 && !coverage.connected => format!(
+            "it is offline, so its {} proxies were not read",
+            coverage.proxies
+        ),
+        () if coverage.truncated > 0 => format!(
+            "{} proxies call so many services that only the most called are counted",
+            coverage.truncated
+        ),
+        () => return None,
+    };
+    Some(format!("zone {}: {why}", coverage.name))
+}
+
+fn headline(top: &Top, mesh: &str) -> String {
+    let zones = || top.zones.iter().map(|zone| &zone.coverage);
+    let read: usize = zones().map(|zone| zone.read).sum();
+    let all: usize = zones().map(|zone| zone.proxies).sum();
+    let mut text = format!(
+        "Mesh {}: {read} of {all} proxies, over the last {:.0} s.\n",
+        escape(mesh),
+        top.window_seconds
+    );
+    if top.pending > 0 {
+        text += &format!(
+            "{} proxies have no rates yet, and the others stand for them. Pass --wait 10s to \
+             include more.\n",
+            top.pending
+        );
+    }
+    if top.services.is_empty() && top.instances.is_empty() {
+        text += "No call was seen.\n";
+    }
+    text
+}
+
+/// All tables, with an empty line between them.
+pub(super) fn render(top: &Top, mesh: &str) -> String {
+    let services = top.services.iter();
+    let services = services.map(|it| row([named(&it.service)], &it.rates));
+    let clients = top.clients.iter();
+    let clients = clients.map(|it| row([named(&it.client), named(&it.service)], &it.rates));
+    let instances = top.instances.iter().map(|it| {
+        let names = [it.name.clone(), named(&it.service), it.address.clone()];
+        row(names, &it.rates)
+    });
+    let zones = top.zones.iter().flat_map(|zone| {
+        let sides = [("sends", &zone.sent), ("receives", &zone.received)].into_iter();
+        let active = sides.filter(|(_, rates)| rates.calls > 0.0 || !rates.failures.is_empty());
+        active.map(|(side, rates)| row([format!("{} {side}", zone.coverage.name)], rates))
+    });
+    let of_clients = top.clients.iter().flat_map(|it| {
+        let subject = format!("{} to {}", named(&it.client), named(&it.service));
+        explained(subject, &it.rates)
+    });
+    let of_instances = top.instances.iter();
+    let of_instances =
+        of_instances.flat_map(|it| explained(format!("instance {}", it.name), &it.rates));
+    let reasons = of_clients
+        .chain(of_instances)
+        .chain(top.endpoints.iter().map(unreachable));
+    let silent = top.silent.iter().map(|it| {
+        let proxy = kind_and_name(&it.proxy);
+        format!("{proxy} in zone {}: {}", it.zone, it.reason)
+    });
+    let omitted = || format!("{} more rows are left out. Raise --limit.\n", top.omitted);
+    let sections = [
+        Some(headline(top, mesh)),
+        section(&["SERVICE"], services),
+        section(&["CLIENT", "SERVICE"], clients),
+        section(&["INSTANCE", "SERVICE", "ADDRESS"], instances),
+        section(&["ZONE"], zones),
+        (top.omitted > 0).then(omitted),
+        list("Why calls fail:", reasons),
+        list("Not read:", top.zones.iter().filter_map(gap).chain(silent)),
+    ];
+    Vec::from_iter(sections.into_iter().flatten()).join("\n")
+}

@@ -1,0 +1,65 @@
+//! The ingresses and egresses of a map.
+
+use super::readings::Readings;
+use crate::base::{auth::Action, backends::EnvoyPage, call::Call};
+use ikada_api_types::service_map::{MapEdge, MapProxy, MapZoneProxies};
+use ikada_traffic::{Directory, Hop, ZoneProxy};
+use std::collections::BTreeSet;
+
+/// The groups that exist, and those that an edge needs. `is_online` has one entry for each zone
+/// proxy of the directory.
+pub(super) fn groups(
+    directory: &Directory,
+    is_online: &[Option<bool>],
+    readings: &Readings,
+    edges: &[MapEdge],
+) -> Vec<MapZoneProxies> {
+    let all = &directory.zone_proxies.all;
+    let needed = edges.iter().flat_map(|edge| &edge.via);
+    let needed = needed.filter_map(|id| Hop::parse(id));
+    let hops: BTreeSet<Hop<'_>> = all.iter().map(ZoneProxy::hop).chain(needed).collect();
+    let entry = |(proxy, online): (&ZoneProxy, &Option<bool>)| {
+        let meter = readings.meter(&proxy.resource.key);
+        MapProxy {
+            resource: (&proxy.resource.key).into(),
+            name: proxy.resource.display_name().to_owned(),
+            address: proxy.address(),
+            online: *online,
+            traffic: meter.and_then(|meter| directory.forwarded(meter)),
+        }
+    };
+    let group = |hop: Hop<'_>| {
+        let members = all.iter().zip(is_online).filter(|it| it.0.hop() == hop);
+        let proxies: Vec<MapProxy> = members.map(entry).collect();
+        MapZoneProxies {
+            id: hop.id(),
+            role: hop.role,
+            zone: hop.zone.to_owned(),
+            total: proxies.len(),
+            proxies,
+        }
+    };
+    hops.into_iter().map(group).collect()
+}
+
+/// Zone proxies belong to no mesh, so the caller may need further permissions to see them.
+pub(super) fn visible(call: &Call, groups: &[MapZoneProxies]) -> Vec<MapZoneProxies> {
+    let shown = |proxy: &MapProxy| {
+        let key = proxy.resource.key().filter(|key| call.caller.reads(key))?;
+        let has_statistics = call.caller.may(Action::Envoy {
+            page: EnvoyPage::Stats,
+            kind: key.kind,
+            mesh: &key.mesh,
+            name: &key.name,
+        });
+        Some(MapProxy {
+            traffic: proxy.traffic.clone().filter(|_| has_statistics),
+            ..proxy.clone()
+        })
+    };
+    let group = |group: &MapZoneProxies| MapZoneProxies {
+        proxies: group.proxies.iter().filter_map(shown).collect(),
+        ..group.clone()
+    };
+    groups.iter().map(group).collect()
+}

@@ -1,0 +1,205 @@
+//! Names the policies behind the worst failures. `why` explains a client's call, and the policies
+//! that select an instance explain what its own sidecar does.
+
+use ikada_api_types::{
+    batch::ResourceId,
+    explain::{CallPath, Verdict},
+    top::{Failure, FailureCause as Cause, Rates},
+};
+use ikada_explain::{Explainer, Question};
+use ikada_model::{Dataplane, Kind, Resource};
+use ikada_policy::{selection, spec::is_shadow};
+use ikada_traffic::{
+    Destination, Directory, Route,
+    top::{Line, Rows, name_in_zone},
+};
+use ikada_world::World;
+use std::time::{Duration, Instant};
+
+/// No further row is explained after this time.
+const TIME_LIMIT: Duration = Duration::from_millis(300);
+/// The first rows of each list are explained in any case.
+const MIN_ROWS: usize = 2;
+const MAX_POLICIES: usize = 5;
+
+/// Whether the configuration can say more about a cause.
+fn is_configured(cause: Cause) -> bool {
+    !matches!(cause, Cause::Application | Cause::Unknown)
+}
+
+fn needs_explanation(rates: &Rates) -> bool {
+    let mut failures = rates.failures.iter();
+    failures.any(|failure| is_configured(failure.cause))
+}
+
+/// Adds policies and details to the failures of the rows. It blocks.
+pub(super) fn explain(
+    explainer: &Explainer,
+    world: &World,
+    directory: &Directory,
+    rows: &mut Rows,
+) {
+    let started = Instant::now();
+    let has_time = |position: usize| position < MIN_ROWS || started.elapsed() < TIME_LIMIT;
+    let instances = rows.instances.iter_mut();
+    let instances = instances.filter(|(_, row)| needs_explanation(&row.rates));
+    for (_, (proxy, row)) in instances.enumerate().take_while(|it| has_time(it.0)) {
+        for failure in &mut row.rates.failures {
+            explain_instance(world, &directory.proxies[*proxy].resource, failure);
+        }
+    }
+    let inquiry = explainer.inquiry(world);
+    let lines = rows.lines.iter_mut();
+    let lines = lines.filter(|line| line.may_be_denied || needs_explanation(&line.row.rates));
+    for (_, line) in lines.enumerate().take_while(|it| has_time(it.0)) {
+        let Some(route) = &line.route else { continue };
+        let why = inquiry.why(&question(directory, route));
+        let mut calls = why.map(|why| why.calls).unwrap_or_default();
+        calls.sort_by_key(|call| call.verdict == Verdict::Allowed);
+        let called = directory.node_by_id(&line.row.service.id);
+        let behind = called.map(|node| directory.with_members(node));
+        let instances = rows.instances.iter().map(|(_, row)| row).filter(|row| {
+            let node = directory.node_by_id(&row.service.id);
+            (behind.as_ref().zip(node)).is_some_and(|(behind, node)| behind.contains(&node))
+        });
+        let at_instances: Vec<&Failure> = instances.flat_map(|row| &row.rates.failures).collect();
+        explain_line(line, calls.first(), &at_instances);
+    }
+}
+
+fn question(directory: &Directory, route: &Route) -> Question {
+    let client = &directory.proxies[route.client].resource;
+    let (service_zone, port) = match &route.destination {
+        Destination::Service(_) => (String::new(), None),
+        Destination::Resource { kri, port } => (kri.zone.clone(), Some(*port)),
+    };
+    Question {
+        mesh: client.mesh().to_owned(),
+        client: client.name().to_owned(),
+        service: route.destination.name().to_owned(),
+        service_zone,
+        port,
+        any_path: true,
+        ..Question::default()
+    }
+}
+
+/// The policies of these kinds that select a proxy and have rules for its inbounds, the most
+/// recently changed first.
+fn selecting(world: &World, proxy: &Resource, kinds: &[Kind]) -> Vec<ResourceId> {
+    let is_in_zone = |policy: &Resource| policy.zone().is_empty() || policy.zone() == proxy.zone();
+    let has_inbound_rules = |policy: &Resource| {
+        let spec = policy.spec.value();
+        spec["rules"].is_array() || spec["from"].is_array()
+    };
+    let all = kinds
+        .iter()
+        .flat_map(|kind| world.list_in(*kind, proxy.mesh()));
+    let mut found: Vec<_> = all
+        .filter(|policy| !is_shadow(policy) && (proxy.zone().is_empty() || is_in_zone(policy)))
+        .filter(|policy| has_inbound_rules(policy) || !has_application(proxy))
+        .filter(|policy| !selection(world, proxy, policy).is_empty())
+        .collect();
+    found.sort_by_key(|policy| std::cmp::Reverse(policy.modification_time));
+    let newest = found.into_iter().take(MAX_POLICIES);
+    newest.map(|policy| name_in_zone(policy)).collect()
+}
+
+fn explain_instance(world: &World, proxy: &Resource, failure: &mut Failure) {
+    let (kinds, detail): (&[Kind], &str) = match failure.cause {
+        Cause::Denied => (&[], "Its sidecar denies the calls."),
+        Cause::Timeout => (
+            &[Kind::MeshTimeout],
+            "Its sidecar does not wait for the answer.",
+        ),
+        Cause::CircuitBreaker => (
+            &[Kind::MeshCircuitBreaker],
+            "Its sidecar's limit of connections or requests is reached.",
+        ),
+        Cause::RateLimit => (
+            &[Kind::MeshRateLimit, Kind::MeshGlobalRateLimit],
+            "Its sidecar limits the rate.",
+        ),
+        Cause::ConnectionFailed | Cause::NoHealthyEndpoint if has_application(proxy) => (
+            &[],
+            "Its sidecar gets no connection to the application, or loses it.",
+        ),
+        _ => return,
+    };
+    failure.policies = selecting(world, proxy, kinds);
+    failure.detail = Some(detail.to_owned());
+}
+
+fn has_application(proxy: &Resource) -> bool {
+    !proxy.view().is_some_and(Dataplane::is_gateway)
+}
+
+fn explain_line(line: &mut Line, call: Option<&CallPath>, at_instances: &[&Failure]) {
+    let rates = &mut line.row.rates;
+    if line.may_be_denied && call.is_some_and(|call| call.verdict == Verdict::Denied) {
+        rates.failed = rates.calls;
+        rates.failures = vec![Failure {
+            cause: Cause::Denied,
+            rate: rates.calls,
+            policies: Vec::new(),
+            detail: None,
+        }];
+    }
+    for failure in &mut rates.failures {
+        let same = at_instances.iter().find(|it| it.cause == failure.cause);
+        match (same.filter(|it| !it.policies.is_empty()), call) {
+            (Some(same), _) => {
+                failure.policies.clone_from(&same.policies);
+                failure.detail = Some("The sidecars of the service decide this.".to_owned());
+            }
+            (None, Some(call)) => explain_call(call, failure),
+            (None, None) => {}
+        }
+    }
+}
+
+fn explain_call(call: &CallPath, failure: &mut Failure) {
+    let route = call.route.as_ref();
+    match failure.cause {
+        Cause::Denied => {
+            let decisions = call.permissions.iter();
+            let denials = decisions.filter(|decision| decision.verdict != Verdict::Allowed);
+            failure.policies = denials.filter_map(|it| it.policy.clone()).collect();
+            failure.policies.dedup();
+            failure.detail = Some(match call.verdict {
+                Verdict::Allowed => "The permissions now allow `GET /`, so another request is \
+                                     denied, or the application answers with 403."
+                    .to_owned(),
+                _ => call.reason.clone(),
+            });
+        }
+        Cause::Timeout => {
+            let Some(route) = route else { return };
+            let duration = |text: &Option<String>| {
+                let seconds = text.as_ref()?.strip_suffix('s')?.parse::<f64>().ok()?;
+                Duration::try_from_secs_f64(seconds)
+                    .ok()
+                    .filter(|it| !it.is_zero())
+            };
+            let limits = [
+                (&route.timeout, &route.timeout_policy, "A request"),
+                (&route.per_try_timeout, &route.retry_policy, "One attempt"),
+            ];
+            let limits = limits.into_iter();
+            let limits = limits.filter_map(|(text, by, what)| Some((duration(text)?, by, what)));
+            if let Some((limit, policy, what)) = limits.min_by_key(|it| it.0) {
+                failure.policies = Vec::from_iter(policy.clone());
+                failure.detail = Some(format!("{what} may take {limit:?}."));
+            }
+        }
+        Cause::CircuitBreaker => {
+            let strongest_first = call.policies.iter().rev();
+            let breakers = strongest_first.filter(|it| it.kind.ends_with("CircuitBreaker"));
+            failure.policies = breakers.take(MAX_POLICIES).cloned().collect();
+        }
+        Cause::NoHealthyEndpoint | Cause::ConnectionFailed => {
+            failure.detail = (call.verdict == Verdict::Unreachable).then(|| call.reason.clone());
+        }
+        Cause::RateLimit | Cause::Application | Cause::Unknown => {}
+    }
+}
