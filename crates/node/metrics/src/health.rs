@@ -6,6 +6,7 @@ use ikada_api_types::{
     cause::Cause,
     health::{HealthState, ServiceHealth},
     protection::Protection,
+    zone_paths::ZonePath,
 };
 use ikada_health::Survey;
 use parking_lot::Mutex;
@@ -47,6 +48,7 @@ pub struct HealthMetrics {
     vanished: Gauges<3>,
     derivation_problems: Gauges<2>,
     protection_gaps: Gauges<2>,
+    zone_paths: Gauges<4>,
     /// When each service without a MeshService last had a Dataplane, by its mesh, zone and name.
     seen: Mutex<BTreeMap<[String; 3], Instant>>,
 }
@@ -132,6 +134,11 @@ impl HealthMetrics {
             "Gaps in protective resources, by their cause",
             m.protection_gaps.clone(),
         );
+        registry.register(
+            "ikada_zone_path",
+            "1 for the state of the calls from one zone to another",
+            m.zone_paths.clone(),
+        );
         m
     }
 
@@ -153,6 +160,20 @@ impl HealthMetrics {
             }
             let label = if named.contains(mesh) { mesh } else { OTHER };
             add(&self.protection_gaps, label, ("cause", cause.as_str()), 1);
+        }
+    }
+
+    /// Sets one series for each path between zones.
+    pub fn observe_zone_paths(&self, paths: Vec<ZonePath>) {
+        self.zone_paths.clear();
+        for path in paths.into_iter().take(MOST_LABELS) {
+            let labels = [
+                ("from_zone", path.from),
+                ("to_zone", path.to),
+                ("state", path.state.to_string().replace(' ', "-")),
+                ("cause", path.cause.unwrap_or_default()),
+            ];
+            self.zone_paths.get_or_create(&labels).set(1);
         }
     }
 

@@ -18,6 +18,7 @@ mod signing_keys;
 #[cfg(test)]
 mod tests;
 mod validity;
+mod zone_paths;
 mod zones;
 
 pub use cluster::{ClusterFacts, MemberReport, of_cluster};
@@ -29,6 +30,7 @@ pub use rate_limits::{
     RateLimitCalls, limited_proxies, of_rate_limit_stats, of_unread_rate_limits,
 };
 pub use validity::Validity;
+pub use zone_paths::{PathObserver, PathReading, PathReport, Testimony, Topology, Witness};
 
 use ikada_api_types::{
     cause::Cause,
