@@ -165,6 +165,11 @@ SUITES = {
         full=(pytest("first_use", seconds=65),),
         short=(pytest("first_use", seconds=65),),
     ),
+    "send": Suite(
+        FIREWALL,
+        full=(pytest("send", seconds=120),),
+        short=(pytest("send", "-m", "short", seconds=25),),
+    ),
     "outages": Suite(
         FIREWALL,
         full=(pytest("outages", seconds=200),),

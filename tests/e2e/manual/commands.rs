@@ -23,6 +23,7 @@ const MESH: &[&str] = &[
     "mesh/workload",
     "mesh/policies",
     "mesh/explain",
+    "operate/send",
     "mesh/rate-limits",
     "security/opa",
     "mesh/legacy-policies",

@@ -499,3 +499,19 @@ def test_first_use_outlives_the_control_plane_and_envoy(mesh: Mesh) -> None:
         changed = to_service("blue", get(), "x-changed: yes")
         wait_until(lambda: mesh.assert_same_result(changed), "a change arrives")
     mesh.assert_first_calls(CROWD_CALLS[2])
+
+
+def test_why_sends_through_a_transparent_proxy(mesh):
+    def send(machine: Machine, service: str) -> Json:
+        answer = mesh.cp.ctl("why", machine.name, service, "--send", "-o", "json", check=False)
+        return dict(json.loads(answer or "{}"))
+
+    mesh.assert_absent(WEB, CHAT)
+    # The node must have stored that the restarted proxy is connected.
+    wait_until(lambda: send(mesh.lazy, "store").get("outcome") == "reached", "a call is sent")
+    for machine in (mesh.lazy, mesh.eager):
+        for service in ("web", "chat", "pay", "everywhere"):
+            answer = send(machine, service)
+            assert answer.get("outcome") == "reached", (machine.name, service, answer)
+            assert ("status" in answer) == (service != "chat")
+        assert send(machine, "unused")["hop"]["role"] == "serverSidecar"

@@ -19,6 +19,7 @@ mod meter;
 mod observed;
 pub mod permissions;
 mod sample;
+pub mod send;
 mod stats;
 pub mod top;
 mod vanishing;

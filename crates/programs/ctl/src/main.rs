@@ -33,6 +33,7 @@ mod tune;
 mod validate;
 mod version;
 mod why;
+mod why_send;
 mod zone;
 
 use base::output;

@@ -17,7 +17,7 @@ use std::{fmt::Write, process::ExitCode};
 #[derive(Debug, Args)]
 #[command(
     after_help = "The answer comes from the configuration that the control plane generates. No \
-                  request is sent.
+                  request is sent, unless you add --send.
 The exit code is 0 if the call reaches the service on every port that was asked about, 2 if it \
                   does not, and 3 if that is unknown.
 
@@ -25,7 +25,8 @@ Examples:
   ikadactl why web backend
   ikadactl why web-1 backend:8080 --method POST --path /orders -H x-canary:true
   ikadactl why east/web west/backend
-  ikadactl why edge-1 web --listener 443 -H host:shop.example --path /cart"
+  ikadactl why edge-1 web --listener 443 -H host:shop.example --path /cart
+  ikadactl why web backend --send --path /health"
 )]
 pub struct Why {
     /// Name of a Dataplane, or of a service or workload. On a global it can be ZONE/NAME
@@ -52,13 +53,19 @@ pub struct Why {
     /// Header of the request (repeatable)
     #[arg(short = 'H', long, value_name = "NAME:VALUE")]
     pub header: Vec<String>,
+    /// Make one real call from the client's sidecar, and name the hop at which it fails
+    #[arg(long)]
+    pub send: bool,
+    /// Seconds that --send waits for the answer, up to 30 [default: 20]
+    #[arg(long, value_name = "SECONDS", requires = "send")]
+    pub send_timeout: Option<u64>,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
 }
 
 /// Splits `ZONE/NAME`.
-fn with_zone(name: &str) -> (Option<&str>, &str) {
+pub fn with_zone(name: &str) -> (Option<&str>, &str) {
     name.split_once('/')
         .map_or((None, name), |(zone, name)| (Some(zone), name))
 }
@@ -68,6 +75,9 @@ fn with_zone(name: &str) -> (Option<&str>, &str) {
 /// # Errors
 /// The call fails, or the client or the service does not exist.
 pub async fn run(root: &Root, args: &Why) -> anyhow::Result<ExitCode> {
+    if args.send {
+        return crate::why_send::run(root, args).await;
+    }
     let (service, port) = args
         .service
         .rsplit_once(':')

@@ -206,6 +206,10 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
         (args.reuse_port, "feature-reuse-port"),
         (true, ikada_envoy::RESILIENCE_FEATURE),
         (
+            args.proxy_type == ProxyKind::Dataplane,
+            ikada_envoy::SEND_FEATURE,
+        ),
+        (
             args.rate_limit_service,
             ikada_model::kinds::mesh_global_rate_limit::FEATURE,
         ),

@@ -36,6 +36,7 @@ mod rate_limit;
 mod readiness;
 mod resource;
 mod run;
+mod send;
 mod services;
 mod supervise;
 mod takeover;

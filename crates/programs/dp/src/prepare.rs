@@ -14,6 +14,7 @@ use crate::{
     probes::Prober,
     proxy::Proxy,
     readiness::{self, Readiness},
+    send::{self, Sender},
     services::Services,
     takeover::NEXT_ADMIN_SOCKET,
     token::{Lifetime, Token},
@@ -305,7 +306,7 @@ pub async fn prepare(
     {
         services.tasks.spawn(token.follow());
     }
-    let config = match needs_relay {
+    let mut config = match needs_relay {
         true => start_relays(
             args,
             (&identity.name, token.clone()),
@@ -388,6 +389,18 @@ pub async fn prepare(
         match listen_for_questions(dir, mesh_opa::SOCKET) {
             Ok(listener) => readiness.wait_for(services.start_authorizer(listener)),
             Err(e) => tracing::warn!("cannot evaluate OPA policies: {e:#}"),
+        }
+    }
+    if let Some(admin) = bootstrap.admin.clone()
+        && args.proxy_type == ProxyKind::Dataplane
+    {
+        match listen_for_questions(dir, send::ORDER_SOCKET) {
+            Ok(listener) => {
+                config = send::add_to_bootstrap(&config, dir)?;
+                let sender = Sender::new(admin, services.loader.clone(), dir, address);
+                services.tasks.spawn(sender.serve(listener));
+            }
+            Err(e) => tracing::warn!("cannot send calls for `ikadactl why --send`: {e:#}"),
         }
     }
     services.tasks.spawn(readiness::serve(

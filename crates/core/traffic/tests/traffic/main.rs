@@ -5,6 +5,7 @@ mod comparison;
 mod graph;
 mod observed;
 mod permissions;
+mod send;
 mod stats;
 
 use ikada_model::{Json, Key, Kind, Timestamp, decode};

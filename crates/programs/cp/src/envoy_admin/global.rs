@@ -3,13 +3,15 @@
 
 use super::{
     error::AdminError,
+    send,
     wire::{AdminRequest, AdminResponse, Forwarded, operation},
 };
 use async_trait::async_trait;
-use ikada_api::{EnvoyError, EnvoyQuestion, Envoys};
+use ikada_api::{EnvoyError, EnvoyPage, EnvoyQuestion, Envoys};
 use ikada_cluster::{ClusterNode, Relay};
 use ikada_kds::Pipe;
 use ikada_model::{JsonExt, Kind, Resource};
+use ikada_traffic::send::{Observation, Order};
 use ikada_world::Replicator;
 use parking_lot::Mutex;
 use prost::Message;
@@ -19,8 +21,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// How long a zone may take; it gives up after 10 s itself.
 const ZONE_TIMEOUT: Duration = Duration::from_secs(12);
-/// The same by way of another node.
-const FORWARDED_TIMEOUT: Duration = Duration::from_secs(15);
+/// What the way through another node may add.
+const FORWARDING: Duration = Duration::from_secs(3);
 /// Requests on one stream that wait for their answers.
 const OPEN_REQUESTS: usize = 32;
 
@@ -32,6 +34,14 @@ pub struct RemoteEnvoys {
     cluster: Arc<ClusterNode>,
     /// The newest stream of each zone and operation.
     streams: Mutex<HashMap<(String, String), mpsc::Sender<Call>>>,
+}
+
+fn zone_timeout(asked: &Forwarded) -> Duration {
+    if asked.request.order.is_empty() {
+        ZONE_TIMEOUT
+    } else {
+        send::TIMEOUT + FORWARDING
+    }
 }
 
 /// Pairs requests and responses until the stream ends or is replaced. A response that nobody waits
@@ -112,7 +122,7 @@ impl RemoteEnvoys {
         }
         let answer = self
             .cluster
-            .ask_others(&asked.encode_to_vec(), FORWARDED_TIMEOUT)
+            .ask_others(&asked.encode_to_vec(), zone_timeout(asked) + FORWARDING)
             .await?;
         let response =
             AdminResponse::decode(answer.as_slice()).map_err(AdminError::UnreadableRelay);
@@ -132,12 +142,12 @@ impl RemoteEnvoys {
             calls.send((asked.request.clone(), caller)).await.ok();
             answer.await
         };
-        let why = match tokio::time::timeout(ZONE_TIMEOUT, answer).await {
+        let why = match tokio::time::timeout(zone_timeout(asked), answer).await {
             Ok(Ok(response)) => return Some(response),
             Ok(Err(_)) => AdminError::StreamEnded(asked.zone.clone()),
             Err(_) => AdminError::Timeout {
                 zone: asked.zone.clone(),
-                timeout: ZONE_TIMEOUT,
+                timeout: zone_timeout(asked),
             },
         };
         Some(AdminResponse::of(asked.request.id.clone(), Err(why)))
@@ -158,6 +168,36 @@ impl Relay for RemoteEnvoys {
 #[async_trait]
 impl Envoys for RemoteEnvoys {
     async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
+        self.ask_zone(proxy, question.page, AdminRequest::of(question))
+            .await
+    }
+
+    async fn send(&self, proxy: &Resource, order: &Order) -> Result<Observation, EnvoyError> {
+        let request = AdminRequest {
+            id: uuid::Uuid::new_v4().to_string(),
+            order: serde_json::to_vec(order).unwrap_or_default(),
+            ..AdminRequest::default()
+        };
+        let zone = proxy.zone();
+        let answer = self.ask_zone(proxy, EnvoyPage::Clusters, request).await;
+        let answer = answer.map_err(|error| EnvoyError::Zone(format!("zone {zone}: {error}")))?;
+        serde_json::from_slice(&answer).map_err(|_| {
+            EnvoyError::Zone(format!(
+                "zone {zone} cannot send calls: it runs Kuma, or it or a node of the global runs \
+                 Ikada 0.3.0 or earlier"
+            ))
+        })
+    }
+}
+
+impl RemoteEnvoys {
+    /// Sends a request about a proxy to its zone, on the stream of a page.
+    async fn ask_zone(
+        &self,
+        proxy: &Resource,
+        page: EnvoyPage,
+        request: AdminRequest,
+    ) -> Result<Vec<u8>, EnvoyError> {
         let insight = self
             .cluster
             .store()
@@ -176,11 +216,11 @@ impl Envoys for RemoteEnvoys {
             kind,
             name,
             mesh,
-            ..AdminRequest::of(question)
+            ..request
         };
         let asked = Forwarded {
             zone: proxy.zone().to_owned(),
-            operation: operation(question.page).to_owned(),
+            operation: operation(page).to_owned(),
             request,
         };
         self.call(&asked)

@@ -7,9 +7,12 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use ikada_api::{EnvoyError, EnvoyPage, EnvoyQuestion, Envoys};
+use ikada_envoy::ProxyMetadata;
 use ikada_model::{Kind, Resource};
 use ikada_pki::{Ca, PemPair, certificates_der, parse_certificate, private_key_der};
+use ikada_proxies::Proxies;
 use ikada_shares::{Holder, Pool};
+use ikada_traffic::send::{Observation, Order};
 use ikada_world::{Replicator, World, secrets};
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -23,7 +26,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
 };
-use tokio_rustls::TlsConnector;
+use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::task::AbortOnDropHandle;
 
 /// How long an Envoy may take, and how long a call may wait for its turn before.
@@ -40,6 +43,7 @@ const CALLS_OF_USER: usize = 3;
 /// The Envoys of this zone.
 pub struct LocalEnvoys {
     pub(super) store: Arc<dyn Replicator>,
+    pub(super) proxies: Arc<Proxies>,
     /// `bootstrapServer.params.adminPort`.
     default_port: u32,
     /// With the version of the CA that it is of.
@@ -146,21 +150,27 @@ async fn get_of(
     get(&mut sender, target, MAX_PAGE).await
 }
 
-/// Whether the proxy said that its admin is on a Unix socket.
-fn has_admin_socket(world: &World, proxy: &Resource) -> bool {
+/// What the proxy said about itself when it last connected.
+pub(super) fn metadata(world: &World, proxy: &Resource) -> Option<ProxyMetadata> {
     let insight = Kind::by_name(&format!("{}Insight", proxy.kind()))
         .and_then(|kind| world.find(kind, proxy.mesh(), proxy.name()));
-    insight.is_some_and(|i| {
-        !ikada_envoy::ProxyMetadata::from_json(&i.spec.parsed()["metadata"])
-            .admin_socket_path
-            .is_empty()
-    })
+    insight.map(|insight| ProxyMetadata::from_json(&insight.spec.parsed()["metadata"]))
+}
+
+/// Whether the proxy said that its admin is on a Unix socket.
+fn has_admin_socket(world: &World, proxy: &Resource) -> bool {
+    metadata(world, proxy).is_some_and(|metadata| !metadata.admin_socket_path.is_empty())
 }
 
 impl LocalEnvoys {
-    pub fn new(store: Arc<dyn Replicator>, default_port: u32) -> Arc<LocalEnvoys> {
+    pub fn new(
+        store: Arc<dyn Replicator>,
+        proxies: Arc<Proxies>,
+        default_port: u32,
+    ) -> Arc<LocalEnvoys> {
         Arc::new(LocalEnvoys {
             store,
+            proxies,
             default_port,
             tls: Mutex::default(),
             calls: Pool::with_share(CALLS, CALLS_OF_USER),
@@ -201,7 +211,7 @@ impl LocalEnvoys {
 
     /// Host and port of a proxy's admin. The advertised address of an ingress is for other zones,
     /// often that of a load balancer.
-    fn address(&self, proxy: &Resource) -> Result<(String, u16)> {
+    pub(super) fn address(&self, proxy: &Resource) -> Result<(String, u16)> {
         let networking = &proxy.spec.parsed()["networking"];
         let text = |field: &str| networking[field].as_str().filter(|text| !text.is_empty());
         let host = text("advertisedAddress")
@@ -221,6 +231,27 @@ impl LocalEnvoys {
         ))
     }
 
+    /// Connects to an admin listener with mTLS, and returns the URIs of its certificate.
+    pub(super) async fn connect(
+        &self,
+        host: &str,
+        port: u16,
+    ) -> Result<(TlsStream<TcpStream>, Vec<String>)> {
+        let connector = self.connector(&self.store.world())?;
+        let name = ServerName::try_from(host.to_owned())?;
+        let tls = connector
+            .connect(name, TcpStream::connect((host, port)).await?)
+            .await?;
+        let certificate = tls
+            .get_ref()
+            .1
+            .peer_certificates()
+            .and_then(<[_]>::first)
+            .context("it has no certificate")?;
+        let identities = parse_certificate(certificate)?.uris;
+        Ok((tls, identities))
+    }
+
     async fn fetch(
         &self,
         proxy: &Resource,
@@ -228,18 +259,7 @@ impl LocalEnvoys {
         target: &str,
     ) -> Result<Bytes> {
         if host != "127.0.0.1" {
-            let connector = self.connector(&self.store.world())?;
-            let name = ServerName::try_from(host.to_owned())?;
-            let tls = connector
-                .connect(name, TcpStream::connect((host, port)).await?)
-                .await?;
-            let certificate = tls
-                .get_ref()
-                .1
-                .peer_certificates()
-                .and_then(<[_]>::first)
-                .context("it has no certificate")?;
-            let identities = parse_certificate(certificate)?.uris;
+            let (tls, identities) = self.connect(host, port).await?;
             return get_of(proxy, &identities, tls, target).await;
         }
         if has_admin_socket(&self.store.world(), proxy) {
@@ -284,6 +304,12 @@ impl LocalEnvoys {
 impl Envoys for LocalEnvoys {
     async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
         self.page(proxy, question)
+            .await
+            .map_err(|e| EnvoyError::Proxy(format!("{e:#}")))
+    }
+
+    async fn send(&self, proxy: &Resource, order: &Order) -> Result<Observation, EnvoyError> {
+        self.pass_on(proxy, order)
             .await
             .map_err(|e| EnvoyError::Proxy(format!("{e:#}")))
     }

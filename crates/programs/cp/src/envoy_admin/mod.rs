@@ -5,6 +5,7 @@ mod error;
 mod global;
 mod local;
 mod rollout;
+mod send;
 mod streams;
 mod wire;
 mod zone;

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use ikada_api::{EnvoyError, EnvoyPage, EnvoyQuestion, Envoys, RolloutSource};
 use ikada_kds::{AdminRpc, AdminStreams, Pipe};
 use ikada_model::Resource;
+use ikada_traffic::send::{Observation, Order};
 use std::sync::Arc;
 
 /// How this control plane reaches Envoys.
@@ -64,6 +65,13 @@ impl Envoys for EnvoyAdmin {
         match self {
             EnvoyAdmin::Zone(envoys, ..) => envoys.ask(proxy, question).await,
             EnvoyAdmin::Global(envoys, _) => envoys.ask(proxy, question).await,
+        }
+    }
+
+    async fn send(&self, proxy: &Resource, order: &Order) -> Result<Observation, EnvoyError> {
+        match self {
+            EnvoyAdmin::Zone(envoys, ..) => envoys.send(proxy, order).await,
+            EnvoyAdmin::Global(envoys, _) => envoys.send(proxy, order).await,
         }
     }
 }

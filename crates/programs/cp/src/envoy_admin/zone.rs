@@ -62,6 +62,13 @@ impl LocalEnvoys {
             name: request.name.clone(),
             mesh: request.mesh.clone(),
         })?;
+        if !request.order.is_empty() {
+            let order =
+                serde_json::from_slice(&request.order).map_err(AdminError::UnreadableQuestion)?;
+            let seen = self.send_for_global(&own, order).await;
+            let seen = seen.map_err(|error| AdminError::Remote(format!("{error:#}")))?;
+            return Ok(serde_json::to_vec(&seen).unwrap_or_default());
+        }
         self.ask(&own, request.question(page))
             .await
             .map_err(|error| AdminError::Remote(error.to_string()))

@@ -188,7 +188,7 @@ impl Node {
                     Rollouts::start(self.cluster.clone(), proxies.clone()),
                 );
                 EnvoyAdmin::Zone(
-                    LocalEnvoys::new(self.store.clone(), c.bootstrap.admin_port),
+                    LocalEnvoys::new(self.store.clone(), proxies.clone(), c.bootstrap.admin_port),
                     c.multizone.max_message,
                     rollouts,
                 )

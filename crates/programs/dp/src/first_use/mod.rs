@@ -318,7 +318,7 @@ impl Loader {
     }
 
     /// Loads the service of a held connection, and returns whether Envoy has a listener for it.
-    async fn load_for_connection(&self, destination: SocketAddr) -> bool {
+    pub async fn load_for_connection(&self, destination: SocketAddr) -> bool {
         let ip = destination.ip().to_canonical();
         let port = Some(destination.port());
         if !self.note_use(ip, port, &self.loads_by_connection) {

@@ -13,6 +13,7 @@ use ikada_api_types::{
 use ikada_health::Survey;
 use ikada_model::Resource;
 use ikada_pki::token::{DataplaneClaims, ZoneClaims};
+use ikada_traffic::send::{Observation, Order};
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 
@@ -106,6 +107,10 @@ pub enum EnvoyError {
 pub trait Envoys: Send + Sync + 'static {
     /// The page of a Dataplane, ZoneIngress or ZoneEgress, without secrets.
     async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError>;
+    /// Has the sidecar of a Dataplane make one real call.
+    async fn send(&self, _proxy: &Resource, _order: &Order) -> Result<Observation, EnvoyError> {
+        Err(EnvoyError::Proxy("this node cannot send calls".to_owned()))
+    }
 }
 
 /// A probe could not start, because a configured file cannot be read or there are too many

@@ -7,7 +7,7 @@ use crate::{
         permission::Permission,
     },
     handlers::{
-        inspection::{effect, explain, permissions, service_map, top},
+        inspection::{effect, explain, permissions, send, service_map, top},
         writes::batch,
     },
 };
@@ -91,6 +91,19 @@ pub(super) fn rows() -> Vec<Endpoint> {
             "explainCall",
             "Follows a call through the proxies' configuration, and says how it ends, which \
              policies decide, and what is unknown.",
+        ),
+        Endpoint::post(
+            "/meshes/{mesh}/_send",
+            Permission::All(send::permission),
+            send::answer,
+        )
+        .dialing_out()
+        .body_limit(64 << 10)
+        .doc(
+            "sendCall",
+            "Has a client's sidecar make one real request without a body, or one TCP connection, \
+             to a service. It names the hop at which the call ended, and compares that with the \
+             prediction. No header or body of the response is returned.",
         ),
         Endpoint::get(
             "/meshes/{mesh}/_permissions",

@@ -260,10 +260,15 @@ pub fn permission(target: &Target) -> Vec<Action<'_>> {
 
 /// `GET /meshes/{mesh}/_why`
 pub async fn why(call: Call) -> Result<Json<AboutZones<Why>>, ApiError> {
+    let answer = predict(&call, question(&call)?).await?;
+    Ok(with_stale_zones(&call, answer))
+}
+
+/// Follows a call through the proxies' configuration.
+pub(super) async fn predict(call: &Call, question: Question) -> Result<Why, ApiError> {
     let world = call.world();
-    let question = question(&call)?;
     require_mesh(&world, Kind::Dataplane, &question.mesh)?;
-    let visibility = Some(health::survey(&call).await?.visibility.clone());
+    let visibility = Some(health::survey(call).await?.visibility.clone());
     let why = move |explainer: &Explainer| {
         Explainer {
             visibility,
@@ -284,7 +289,7 @@ pub async fn why(call: Call) -> Result<Json<AboutZones<Why>>, ApiError> {
             )
         })
     };
-    compute(call, move |_, explainer| why(explainer)).await
+    queued(call, why).await?
 }
 
 /// `POST /meshes/{mesh}/_reachable`

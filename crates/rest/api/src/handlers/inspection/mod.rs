@@ -15,5 +15,6 @@ pub mod loaded;
 pub mod permissions;
 pub mod proxy_config;
 pub mod rules;
+pub mod send;
 pub mod service_map;
 pub mod top;

@@ -1,0 +1,189 @@
+//! What `why --send` concludes when other traffic is in the counters, and what it refuses to send.
+//! The system suite `send` injects the faults into real Envoys.
+
+use crate::{synced, world};
+use ikada_api_types::{
+    explain::Why,
+    send::{Diagnosis, FailureCause, HopRole, SendOutcome},
+};
+use ikada_traffic::send::{
+    Answer, Counts, EnvoyReply, InvalidOrder, Observation, Order, Way, diagnose,
+};
+use serde_json::json;
+
+const INGRESS: &str = "10.0.0.1:10001";
+const PASSED: &str = "cluster.web.upstream_cx_total: 1";
+const DENIED: &str = "inbound_10_0_0_2_80.rbac.denied: 1";
+const SERVED: &str = "cluster.localhost_80.upstream_rq_total: 1";
+
+/// Diagnoses a call from `east` through an ingress to `web-1` or `web-2`. `pages` has the
+/// statistics that rose in these three, or `None` for one that was not read.
+fn diagnosis(answer: Answer, pages: [Option<&str>; 3]) -> Diagnosis {
+    let server = |name: &str, address: &str| {
+        let inbound = json!([{"port": 80, "tags": {"kuma.io/service": "web"}}]);
+        let networking = json!({"address": address, "inbound": inbound});
+        synced(
+            json!({"type": "Dataplane", "name": name, "networking": networking}),
+            "west",
+        )
+    };
+    let networking = json!({
+        "address": "10.0.0.1",
+        "port": 10001,
+        "advertisedAddress": "10.0.0.1",
+        "advertisedPort": 10001,
+    });
+    let ingress = json!({"type": "ZoneIngress", "name": "in", "networking": networking});
+    let world = world([
+        synced(ingress, "west"),
+        server("web-1", "10.0.0.2"),
+        server("web-2", "10.0.0.3"),
+    ]);
+    let endpoints = json!([{"address": INGRESS, "zone": "west", "priority": 0}]);
+    let call = json!({
+        "destination": "web",
+        "verdict": "allowed",
+        "reason": "",
+        "policies": [],
+        "backends": [{"cluster": "web", "weight": 1, "totalEndpoints": 1, "endpoints": endpoints}],
+        "permissions": [{"verdict": "allowed", "reason": "", "proxies": ["web-1", "web-2"]}],
+    });
+    let why = json!({"client": "client", "zone": "east", "identities": [], "calls": [call]});
+    let why: Why = serde_json::from_value(why).unwrap();
+    let mut way = Way::of(&world, ("default", "web"), (&why, &why.calls[0]), true);
+    assert_eq!(way.stations.len(), pages.len());
+    for (station, page) in way.stations.iter_mut().zip(pages) {
+        let is_wanted = |name: &str| station.clusters.contains(name);
+        station.counts = page.map(|page| Counts::parse(page, "", is_wanted));
+    }
+    let clusters = format!("web::{INGRESS}::rq_total::1");
+    let seen = Observation {
+        listener: "127.0.0.1:80".parse().unwrap(),
+        endpoints: Vec::new(),
+        is_http: true,
+        is_transparent: false,
+        answer,
+        milliseconds: 3000,
+        counts: Counts::parse("cluster.web.upstream_rq_total: 1", &clusters, |_| true),
+    };
+    diagnose(&way, &why.calls[0], &seen)
+}
+
+fn response(status: u16, is_forwarded: bool, text: &str) -> Answer {
+    Answer::Response {
+        status,
+        is_forwarded,
+        reply: EnvoyReply::of(text.as_bytes()),
+    }
+}
+
+fn reset() -> Answer {
+    let text = "upstream connect error or disconnect/reset before headers. reset reason: \
+                connection termination";
+    response(503, false, text)
+}
+
+fn place(found: &Diagnosis) -> Option<(HopRole, Option<&str>)> {
+    found
+        .hop
+        .as_ref()
+        .map(|hop| (hop.role, hop.name.as_deref()))
+}
+
+#[test]
+fn a_closed_connection_is_a_denial_only_if_a_counter_says_so() {
+    let counted = diagnosis(reset(), [Some(PASSED), Some(""), Some(DENIED)]);
+    assert_eq!(
+        place(&counted),
+        Some((HopRole::ServerSidecar, Some("web-2")))
+    );
+    assert_eq!(counted.cause, Some(FailureCause::Denied));
+    assert!(counted.difference.unwrap().contains("but it was denied"));
+
+    let unread = diagnosis(reset(), [None, None, None]);
+    assert_eq!((unread.outcome, unread.hop), (SendOutcome::Failed, None));
+}
+
+#[test]
+fn other_traffic_in_the_counters_makes_the_answer_less_precise() {
+    let both = diagnosis(reset(), [Some(PASSED), Some(DENIED), Some(DENIED)]);
+    assert_eq!(place(&both), Some((HopRole::ServerSidecar, None)));
+
+    let no_endpoint = "cluster.web.upstream_cx_none_healthy: 1";
+    let two_causes = diagnosis(reset(), [Some(no_endpoint), Some(DENIED), Some("")]);
+    assert_eq!(place(&two_causes), None);
+
+    let of_other_service = "cluster.web-2.upstream_cx_none_healthy: 1";
+    let unrelated = diagnosis(reset(), [Some(of_other_service), Some(DENIED), Some("")]);
+    assert_eq!(unrelated.cause, Some(FailureCause::Denied));
+
+    let mixed = format!("{DENIED}\n{SERVED}");
+    let forbidden = diagnosis(
+        response(403, true, ""),
+        [Some(PASSED), Some(&mixed), Some("")],
+    );
+    assert_eq!(forbidden.outcome, SendOutcome::Unknown);
+}
+
+#[test]
+fn an_instance_that_was_not_read_is_not_ruled_out() {
+    let found = diagnosis(response(200, true, ""), [Some(PASSED), Some(SERVED), None]);
+    assert_eq!(place(&found), Some((HopRole::Application, None)));
+}
+
+#[test]
+fn a_timeout_is_blamed_on_the_first_hop_that_saw_nothing() {
+    let timeout = response(504, false, "upstream request timeout");
+    for (pages, role) in [
+        ([Some(""), Some(""), Some("")], HopRole::Ingress),
+        ([Some(PASSED), Some(""), Some("")], HopRole::ServerSidecar),
+        (
+            [Some(PASSED), Some(SERVED), Some("")],
+            HopRole::ClientSidecar,
+        ),
+    ] {
+        assert_eq!(diagnosis(timeout, pages).hop.unwrap().role, role);
+    }
+}
+
+#[test]
+fn an_order_cannot_steer_envoy_or_announce_a_body() {
+    let check = |path: &str, name: &str, value: &str| {
+        let order = Order {
+            service: "web".to_owned(),
+            destination: "web".to_owned(),
+            listener: INGRESS.parse().unwrap(),
+            clusters: Vec::new(),
+            method: "GET".to_owned(),
+            path: path.to_owned(),
+            headers: vec![(name.to_owned(), value.to_owned())],
+            seconds: 1,
+        };
+        order.validate()
+    };
+    assert_eq!(check("/a?b=c", "authorization", "Bearer x"), Ok(()));
+    for name in [
+        "X-Envoy-Retry-On",
+        "x_envoy_internal",
+        "x-kuma-tags",
+        "Transfer-Encoding",
+    ] {
+        assert_eq!(
+            check("/", name, "1"),
+            Err(InvalidOrder::ReservedHeader(name.to_owned()))
+        );
+    }
+    for (name, value) in [(":authority", "a"), ("a", "b\r\nupgrade: c"), ("", "")] {
+        assert_eq!(
+            check("/", name, value),
+            Err(InvalidOrder::Header(name.to_owned()))
+        );
+    }
+    for path in ["", "http://other/", "/a b", "/a\r\n"] {
+        assert_eq!(check(path, "a", "b"), Err(InvalidOrder::Path));
+    }
+    assert_eq!(
+        check("/", "a", &"b".repeat(20_000)),
+        Err(InvalidOrder::TooLarge)
+    );
+}

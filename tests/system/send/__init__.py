@@ -1,0 +1,1 @@
+"""`ikadactl why --send`, with real Envoys in two zones."""

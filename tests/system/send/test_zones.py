@@ -1,0 +1,174 @@
+"""Each test injects one fault, asks where the call fails, and takes the fault away."""
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.system.harness import Server, free_port, request, resource, run
+
+from .mesh import EGRESS, INGRESS, Mesh, ends, send
+from .mesh import mesh as mesh_resource
+
+pytestmark = pytest.mark.sandbox
+
+
+@pytest.fixture(scope="module")
+def running_mesh(folder: Path) -> Mesh:
+    return Mesh(folder)
+
+
+@pytest.fixture
+def mesh(running_mesh: Mesh) -> Mesh:
+    """The mesh, in which the client reaches `web`."""
+    ends(running_mesh.global_cp, "web", outcome="reached", role="application", zone="west")
+    return running_mesh
+
+
+@contextlib.contextmanager
+def dropped(port: int) -> Iterator[None]:
+    """Drops the packets to a port of the sandbox, as a firewall does."""
+    rule = ["OUTPUT", "-p", "tcp", "--dport", port, "-j", "DROP"]
+    run("iptables", "-A", *rule)
+    try:
+        yield
+    finally:
+        run("iptables", "-D", *rule)
+
+
+@pytest.mark.short
+def test_every_node_sends_one_request_without_a_body(mesh):
+    ends(mesh.east, "near", outcome="reached", name="near-1")
+    app = mesh.apps["near"]
+    for node in (mesh.global_cp, mesh.follower, mesh.east):
+        app.requests.clear()
+        answer = send(node, "near", "--method=POST", "--path=/orders?id=7", "-H", "x-canary:1")
+        assert (answer["outcome"], answer["status"]) == ("reached", 200), answer
+        assert "difference" not in answer
+        (seen,) = app.requests
+        assert (seen.method, seen.path, seen.body) == ("POST", "/orders?id=7", b"")
+        assert seen.headers["x-canary"] == "1"
+        assert "URI=spiffe://default/client" in seen.headers["x-forwarded-client-cert"]
+
+
+@pytest.mark.short
+def test_nothing_is_sent_beyond_what_the_client_may_send(mesh):
+    ends(mesh.east, "near", outcome="reached")
+    mesh.apps["near"].requests.clear()
+    for arguments, error in [
+        (["near", "-H", "X-Envoy-Original-Dst-Host:127.0.0.7:1"], "steers Envoy"),
+        (["near", "-H", "content-length:5"], "steers Envoy"),
+        (["near", "--method=CONNECT"], "the method must be one of"),
+        (["near", "--send-timeout=31"], "from 1 to 30 seconds"),
+        (["127.0.0.7"], "has no service named"),
+        (["client"], "nothing was sent: The client has no listener"),
+    ]:
+        assert error in mesh.east.ctl_exiting(1, "why", "client", *arguments, "--send")
+    assert not mesh.apps["near"].requests
+    admin = mesh.east.get("/meshes/default/dataplanes/client")["networking"]
+    without_certificate = f"http://{admin['address']}:{admin['admin']['port']}/ikada/send"
+    assert request(without_certificate, "POST", {}).status == 404
+
+
+@pytest.mark.short
+def test_a_bad_instance_is_named(mesh):
+    mesh.apps["web-2"].status = 500
+    try:
+        ends(mesh.global_cp, "web", cause="errorStatus", role="application", name="web-2")
+        ends(mesh.global_cp, "web", outcome="reached", name="web-1")
+        in_zone = ends(mesh.east, "web", cause="errorStatus", role="application", name=None)
+        assert "Ask the global" in " ".join(in_zone["unknown"])
+    finally:
+        mesh.apps["web-2"].status = 200
+
+
+def test_an_application_is_told_from_its_sidecar(mesh):
+    ends(mesh.east, "near", "--path=/relayed", cause="errorStatus", role="application")
+    ends(mesh.east, "near", "--path=/crash", cause="connectionClosed", role="application")
+    ends(mesh.east, "near", "--path=/slow", "--send-timeout=1", outcome="unknown", role=None)
+
+
+def test_a_short_timeout_is_named_with_its_policy(mesh):
+    to = [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "300ms"}}}]
+    client = {"kind": "Dataplane", "labels": {"kuma.io/display-name": "client"}}
+    with mesh.applied(resource("MeshTimeout", "hasty", {"targetRef": client, "to": to})):
+        answer = ends(mesh.global_cp, "web", "--path=/slow", cause="timeout", role="clientSidecar")
+        assert "MeshTimeout hasty" in answer["summary"]
+        assert answer["difference"] == "The configuration allows the call, but it failed."
+
+
+@pytest.mark.short
+def test_a_denial_is_named_for_http_and_tcp(mesh):
+    ends(mesh.global_cp, "db", outcome="reached", name="web-1", request=None)
+    ends(mesh.east, "db", outcome="unknown")
+    deny = [{"spiffeID": {"type": "Exact", "value": "spiffe://default/client"}}]
+    policy = resource("MeshTrafficPermission", "block", {"rules": [{"default": {"deny": deny}}]})
+    with mesh.applied(policy):
+        for service in ("web", "db", "near"):
+            answer = ends(mesh.global_cp, service, cause="denied", role="serverSidecar")
+            assert "MeshTrafficPermission block" in answer["summary"]
+            assert "difference" not in answer
+
+
+def test_a_blocked_ingress_port_is_named(mesh):
+    address = f"{INGRESS}:{mesh.ingress_port}"
+    blocked = {"cause": "silent", "role": "ingress", "address": address, "zone": "west"}
+    with dropped(mesh.ingress_port):
+        # This call uses a connection that was open before.
+        answer = ends(mesh.follower, "web", "--send-timeout=3", **blocked)
+        assert answer["difference"] == "The configuration allows the call, but it failed."
+        ends(mesh.global_cp, "db", "--send-timeout=6", **blocked)
+        in_zone = ends(mesh.east, "db", "--send-timeout=6", **blocked)
+        assert "behind this zone proxy looks the same" in " ".join(in_zone["unknown"])
+
+
+def test_a_silent_server_is_not_blamed_on_the_ingress(mesh):
+    with dropped(5432):
+        answer = send(mesh.global_cp, "db", "--send-timeout=12")
+        assert answer["outcome"] == "failed", answer
+        assert answer.get("hop", {}).get("role") in ("serverSidecar", None), answer
+
+
+def test_a_wrong_advertised_port_is_named(mesh):
+    networking = mesh.ingress.dataplane["networking"]
+    other_program = Server(lambda _: (200, ""))
+    closed_port = free_port()
+    try:
+        for cause, address, port in [
+            ("connectionRefused", INGRESS, closed_port),
+            ("connectionFailed", "127.0.0.1", other_program.port),
+        ]:
+            networking |= {"advertisedAddress": address, "advertisedPort": port}
+            mesh.ingress.restart()
+            at = f"{address}:{port}"
+            answer = ends(mesh.global_cp, "web", cause=cause, role="ingress", address=at)
+            assert f"listens on {INGRESS}:{mesh.ingress_port}" in " ".join(answer["evidence"])
+    finally:
+        networking |= {"advertisedAddress": INGRESS, "advertisedPort": mesh.ingress_port}
+        mesh.ingress.restart()
+
+
+def test_a_missing_egress_is_named_and_a_running_one_is_followed(mesh):
+    mesh.global_cp.apply(mesh_resource(routing={"zoneEgress": True}))
+    egress = mesh.zone_proxy("Egress", EGRESS, free_port(), {})
+    try:
+        for node in (mesh.global_cp, mesh.east):
+            ends(node, "web", cause="missing", role="egress", zone="east")
+        egress.start()
+        answer = ends(mesh.global_cp, "web", outcome="reached", zone="west")
+        assert "The egress egress of zone east counted" in " ".join(answer["evidence"])
+        with dropped(mesh.ingress_port):
+            at = f"{INGRESS}:{mesh.ingress_port}"
+            ends(mesh.global_cp, "web", "--send-timeout=3", role="ingress", address=at)
+    finally:
+        mesh.global_cp.apply(mesh_resource())
+        egress.stop()
+
+
+def test_a_missing_ingress_is_named(mesh):
+    mesh.ingress.stop()
+    try:
+        ends(mesh.global_cp, "web", cause="missing", role="ingress", zone="west")
+    finally:
+        mesh.ingress.start()
