@@ -10,3 +10,4 @@ mod simulation;
 mod site;
 mod unsynced;
 mod versions;
+mod view;

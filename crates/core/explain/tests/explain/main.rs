@@ -10,6 +10,7 @@ mod protection;
 mod reachable;
 mod unreachable;
 mod why;
+mod zones;
 
 use ikada_controllers::{ServiceOptions, settle};
 use ikada_model::{Json, Key, Kind, decode};

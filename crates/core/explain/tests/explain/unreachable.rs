@@ -40,7 +40,9 @@ fn found(is_global: bool, before: &World, after: &World) -> UnreachableCalls {
         ..Explainer::default()
     };
     let found = explainer.impact(before, after, &ALL).unreachable.unwrap();
-    assert_eq!(found.incomplete, [""; 0]);
+    // The Zones of these worlds have no insights.
+    let is_expected = |reason: &String| reason.contains("has never connected");
+    assert!(found.incomplete.iter().all(is_expected), "{found:?}");
     found
 }
 
