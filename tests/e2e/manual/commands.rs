@@ -30,6 +30,7 @@ const MESH: &[&str] = &[
     "operate/history",
     "operate/ikadactl",
     "operate/monitor",
+    "operate/events",
     "operate/protection-gaps",
     "operate/prometheus",
     "operate/troubleshoot",

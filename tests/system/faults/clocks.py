@@ -18,10 +18,15 @@ def shifted(offset: str) -> dict[str, str]:
 
 def expiring_token(node: Node, kind: str, key_path: str, *flags: str) -> str:
     """Returns a token with 20 days of its year left. The secret at `key_path` signs it."""
+    return signed_token(node, kind, key_path, "-345d", *flags)
+
+
+def signed_token(node: Node, kind: str, key_path: str, offset: str, *flags: str) -> str:
+    """Returns a token for a year that was issued at an offset from now, such as `-400d`."""
     key = node.home / "signing.key"
     key.write_bytes(base64.b64decode(node.get(key_path)["data"]))
     signing = ["--valid-for=8760h", "--signing-key-path", key, "--kid=1"]
-    return node.ctl("generate", kind, *flags, *signing, env=shifted("-345d")).strip()
+    return node.ctl("generate", kind, *flags, *signing, env=shifted(offset)).strip()
 
 
 def certificate(

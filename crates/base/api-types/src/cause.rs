@@ -98,6 +98,7 @@ causes! {
     Proxies {
         ProxiesOffline = "proxies-offline",
         ProxyOffline = "proxy-offline",
+        ProxyRefused = "proxy-refused",
         ProxyRejects = "proxy-rejects",
         ProxyAddressStale = "proxy-address-stale",
         ProxyDuplicateName = "proxy-duplicate-name",

@@ -14,6 +14,7 @@ pub mod cluster_status;
 pub mod common;
 pub mod effective;
 pub mod enrollment;
+pub mod events;
 pub mod explain;
 pub mod health;
 pub mod history;

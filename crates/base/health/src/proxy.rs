@@ -137,7 +137,7 @@ impl ProxyHealth {
     }
 }
 
-fn subscriptions(insight: &Resource) -> &[Subscription] {
+pub(crate) fn subscriptions(insight: &Resource) -> &[Subscription] {
     let of_zone_proxy = || Some(&insight.view::<ZoneProxyInsight>()?.subscriptions[..]);
     insight
         .view::<DataplaneInsight>()

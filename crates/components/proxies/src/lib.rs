@@ -19,8 +19,8 @@ mod structs;
 mod tests;
 
 pub use authentication::{
-    Attempt, AuthError, Authenticator, EnrollmentError, Pod, PodAuthenticator, RenewalRejection,
-    Required, SigningError, Verified,
+    Attempt, AuthError, Authenticator, EnrollmentError, Pod, PodAuthenticator, Rejected, Rejection,
+    RejectionObserver, RenewalRejection, Required, SigningError, Verified,
 };
 pub use certificates::ExternalCaState;
 pub use connect::{liveness::Liveness, open::ProxySource};

@@ -13,6 +13,7 @@ mod liveness;
 mod moving;
 mod name_conflicts;
 mod pods;
+mod rejections;
 mod storm;
 
 use super::{connect::session, *};

@@ -14,6 +14,7 @@ mod policies;
 mod protections;
 mod proxies;
 mod rate_limits;
+mod rejections;
 mod signing_keys;
 #[cfg(test)]
 mod tests;
@@ -64,6 +65,7 @@ pub fn of_state(
         certificates::findings(world, mode, now),
         signing_keys::findings(world),
         zones::findings(world, mode, zone, now),
+        rejections::findings(world, &survey.visibility, now),
         proxies::findings(world, survey, now),
         of_controllers(world, mode, now)
             .into_iter()

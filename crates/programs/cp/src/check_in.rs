@@ -68,7 +68,7 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
         .and_then(|token| token.to_str().ok());
     let peer = parts.extensions.get::<Peer>().map(|peer| peer.address);
     if let Err(status) = proxies.check_credential(token).await {
-        proxies.audit_refusal(None, token, peer, &status);
+        proxies.report_refusal(None, token, peer, &status);
         let code = if status.code() == tonic::Code::Unavailable {
             StatusCode::SERVICE_UNAVAILABLE
         } else {
@@ -134,7 +134,7 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
     let token = match renewed {
         Ok(token) => token,
         Err(e @ EnrollmentError::Rejected(_)) => {
-            proxies.audit_refusal(
+            proxies.report_refusal(
                 None,
                 token,
                 peer,

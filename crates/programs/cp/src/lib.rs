@@ -15,6 +15,7 @@ mod command;
 mod diagnostics;
 mod dp_server;
 mod envoy_admin;
+mod events;
 mod first_steps;
 mod inspector;
 pub mod listen;

@@ -83,7 +83,7 @@ impl Logins {
             Ok(body) => reply(StatusCode::OK, "application/json", body.to_string()),
             Err(Failure::Refused(reason)) => {
                 tracing::info!(from, reason, "refused the login of a proxy");
-                self.proxies.audit_refusal(
+                self.proxies.report_refusal(
                     None,
                     None,
                     peer,

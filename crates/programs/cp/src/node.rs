@@ -529,6 +529,7 @@ impl Node {
                 services.envoys.clone(),
             )?;
             self.run_leader_tasks(services.tasks(), &services.proxies);
+            self.run_events(services.tasks(), &services.proxies);
         }
         Ok(())
     }

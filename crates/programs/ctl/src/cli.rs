@@ -74,6 +74,8 @@ pub enum Command {
     Why(crate::why::Why),
     /// Show who changed which policies, and their earlier versions
     History(crate::history::History),
+    /// Show what happened: rejected proxies, zones and ingresses that left, elections and revisions
+    Events(crate::events::Events),
     /// Return a policy, or a whole mesh, to an earlier revision
     Rollback(crate::history::Rollback),
     /// Print a token with which a proxy, a node or a zone joins in one command

@@ -18,6 +18,7 @@ mod describe;
 mod diff;
 mod edit;
 mod enroll;
+mod events;
 mod explain;
 mod export;
 mod generate;
@@ -82,6 +83,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Migrate(args) => migrate::run(root, &args).await,
         Command::Takeover(args) => migrate::kubernetes::run(&args).await,
         Command::History(args) => history::list(root, &args).await,
+        Command::Events(args) => events::run(root, &args).await,
         Command::Rollback(args) => history::rollback(root, &args).await,
         Command::Ca(args) => ca::run(root, &args).await,
         Command::Get(args) => get::run(root, &args).await,

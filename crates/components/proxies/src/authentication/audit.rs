@@ -44,7 +44,7 @@ impl Proxies {
 
     /// Records that a request was refused for its token. It ignores other failures. `id` is the
     /// proxy that the request names.
-    pub fn audit_refusal(
+    pub(super) fn audit_refusal(
         &self,
         id: Option<&ProxyId>,
         credential: Option<&str>,

@@ -13,6 +13,7 @@ mod grant;
 mod login;
 mod pods;
 mod proof;
+mod rejections;
 mod required;
 mod token_cache;
 mod tokens;
@@ -28,6 +29,7 @@ pub(crate) use login::validity;
 pub(crate) use pods::is_of_service_account;
 pub use pods::{Pod, PodAuthenticator};
 pub(crate) use proof::{Proof, UnprovedLabel};
+pub use rejections::{Rejected, Rejection, RejectionObserver};
 pub use required::Required;
 pub(crate) use zone_proxy_keys::is_zone_proxy_key;
 
@@ -120,6 +122,7 @@ pub(crate) struct Authentication {
     /// Limits the requests that wait for the resource of their Pod.
     waiting: Semaphore,
     audit: OnceLock<Arc<Audit>>,
+    rejections: OnceLock<RejectionObserver>,
 }
 
 /// Checks that a proxy has sent its resource, or that one is stored.
@@ -154,6 +157,7 @@ impl Authentication {
             pending: Semaphore::new(MAX_PENDING),
             waiting: Semaphore::new(pods::MAX_WAITING),
             audit: OnceLock::new(),
+            rejections: OnceLock::new(),
         }
     }
 

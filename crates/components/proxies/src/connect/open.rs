@@ -79,10 +79,12 @@ impl Source for ProxySource {
         let mut principal = None;
         let credential = open.credential.as_deref();
         let peer = open.peer;
-        let refused = |status: &Status| {
+        let report = |status: &Status, is_pod| {
             tracing::info!(proxy = %id, reason = status.message(), "stream refused");
-            self.0.audit_refusal(Some(&id), credential, peer, status);
+            self.0
+                .report_rejection(Some(&id), credential, peer, status, is_pod);
         };
+        let refused = |status: &Status| report(status, false);
         let sent = match metadata.dataplane_resource.clone() {
             Some(text) => {
                 // A large resource is parsed only after authentication.
@@ -122,6 +124,8 @@ impl Source for ProxySource {
                 .await
                 .inspect_err(refused)?,
         };
+        let is_pod = principal.grant.pod.is_some();
+        let refused = |status: &Status| report(status, is_pod);
         if let Some(uid) = principal.grant.pod.as_deref().filter(|_| sent.is_none()) {
             self.0.await_pod(&id, Some(uid)).await;
         }

@@ -4,8 +4,9 @@
 use super::{
     error::AdminError,
     send,
-    wire::{AdminRequest, AdminResponse, Forwarded, operation},
+    wire::{AdminRequest, AdminResponse, EVENTS_ID, Forwarded, operation},
 };
+use crate::events::ZoneCopies;
 use async_trait::async_trait;
 use ikada_api::{EnvoyError, EnvoyPage, EnvoyQuestion, Envoys};
 use ikada_cluster::{ClusterNode, Relay};
@@ -45,8 +46,12 @@ fn zone_timeout(asked: &Forwarded) -> Duration {
 }
 
 /// Pairs requests and responses until the stream ends or is replaced. A response that nobody waits
-/// for is dropped.
-async fn carry(mut calls: mpsc::Receiver<Call>, Pipe { tx, mut rx }: Pipe) {
+/// for is dropped, unless it has events.
+async fn carry(
+    mut calls: mpsc::Receiver<Call>,
+    Pipe { tx, mut rx }: Pipe,
+    events: Option<&ZoneCopies>,
+) {
     let mut waiting: HashMap<String, oneshot::Sender<AdminResponse>> = HashMap::new();
     loop {
         tokio::select! {
@@ -64,6 +69,8 @@ async fn carry(mut calls: mpsc::Receiver<Call>, Pipe { tx, mut rx }: Pipe) {
                 let Some(Ok(response)) = message.ok().flatten().map(AdminResponse::decode) else { return };
                 if let Some(caller) = waiting.remove(&response.id) {
                     caller.send(response).ok();
+                } else if let Some(events) = events.filter(|_| response.id == EVENTS_ID) {
+                    events.receive(&response.page);
                 }
             }
         }
@@ -112,7 +119,15 @@ impl RemoteEnvoys {
         self.streams
             .lock()
             .insert((zone.to_owned(), operation.to_owned()), caller);
-        carry(calls, pipe).await;
+        if operation != super::rollout::OPERATION {
+            return carry(calls, pipe, None).await;
+        }
+        let store: Arc<dyn Replicator> = self.cluster.store();
+        let events = ZoneCopies::new(&store, zone);
+        tokio::select! {
+            () = carry(calls, pipe, Some(&events)) => {}
+            () = events.run() => {}
+        }
     }
 
     /// Asks over the zone's stream, whichever node has it. `None` if no node has it.

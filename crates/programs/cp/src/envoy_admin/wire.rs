@@ -4,6 +4,10 @@
 use super::error::AdminError;
 use ikada_api::{EnvoyPage, EnvoyQuestion};
 
+/// The id of a response that answers no request, and has a zone's events. It comes on the stream
+/// for rollouts. An older global drops it, because nobody waits for it.
+pub const EVENTS_ID: &str = "events";
+
 /// The name of a page in errors, and between nodes.
 pub fn operation(page: EnvoyPage) -> &'static str {
     match page {

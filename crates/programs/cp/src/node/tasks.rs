@@ -5,6 +5,7 @@ use super::{Node, outside::Outside};
 use crate::{
     cluster::{Instances, Monitor, Rebalancer, Reporter},
     diagnostics::Diagnostics,
+    events,
     listen::ConnectionLimiter,
 };
 use anyhow::Result;
@@ -191,6 +192,16 @@ impl Node {
             "announce",
             self.agreement.clone().publish(self.stop.clone()),
         ));
+    }
+
+    /// Every node records whom it rejects, and the leader records who comes and goes.
+    pub(super) fn run_events(&self, tasks: &Tasks, proxies: &Proxies) {
+        let rejections = events::record_rejections(self.store.clone(), proxies);
+        let is_global = self.config.mode == Mode::Global;
+        let topology = events::record_topology(self.store.clone(), is_global);
+        let recording = async move { tokio::join!(rejections, topology) };
+        let recording = self.stop.clone().run_until_cancelled_owned(recording);
+        self.tracker.spawn(tasks.named("events", recording));
     }
 
     /// What is done for the whole cluster. Every node starts these tasks, and each of them acts

@@ -1,15 +1,15 @@
-//! Atomic writes, the version history and rollbacks.
+//! Atomic writes, the version history, rollbacks and events.
 
 use crate::{
     base::{
         auth::Action,
-        endpoint::{Endpoint, Param, Values},
+        endpoint::{Cost, Endpoint, Param, Values},
         error::title,
         interest::Watches,
         permission::Permission,
     },
     handlers::{
-        reads::versions,
+        reads::{events, versions},
         writes::{batch, rollback, rollout, watched},
     },
 };
@@ -76,6 +76,43 @@ pub(super) fn rows() -> Vec<Endpoint> {
         .doc(
             "listHistory",
             "Lists recent changes of policies, newest first, with their author, time and revision.",
+        ),
+        Endpoint::view(
+            "/_events",
+            Permission::PerItem(None),
+            Watches::Nothing,
+            events::list,
+        )
+        .cost(Cost::Large)
+        .title(title::LIST)
+        .query(&[
+            Param::text(
+                "since",
+                "Lists only what happened since a time in RFC 3339, or in a last period such as \
+                 `15m`.",
+            ),
+            Param::text("mesh", "Leaves out the events of other meshes."),
+            Param::text("zone", "Lists only the events of this zone."),
+            Param::text(
+                "name",
+                "Lists only the events about resources with this name.",
+            ),
+            Param::new(
+                "kind",
+                Values::Texts,
+                "Lists only the events of these kinds, such as `proxy-rejected`.",
+            ),
+            Param::new(
+                "size",
+                Values::Number(1, 1000),
+                "The number of events. The default is 100.",
+            ),
+        ])
+        .doc(
+            "listEvents",
+            "Lists rejected proxies, ingresses, egresses and zones that came or went, elections \
+             and revisions, newest first. A global has the events of its zones. It works without \
+             a quorum, and says what is missing.",
         ),
         Endpoint::get(
             "/_rollout",

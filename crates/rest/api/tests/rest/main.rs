@@ -5,6 +5,7 @@ mod cluster;
 mod common;
 mod consistency;
 mod corpus;
+mod events;
 mod history;
 mod inspect;
 mod live;

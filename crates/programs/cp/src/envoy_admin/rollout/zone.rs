@@ -5,8 +5,9 @@ use crate::{
     cluster::Rollouts,
     envoy_admin::{
         error::AdminError,
-        wire::{AdminRequest, AdminResponse},
+        wire::{AdminRequest, AdminResponse, EVENTS_ID},
     },
+    events,
 };
 use ikada_api::RolloutSource;
 use ikada_api_types::{batch::Rollout, propagation::PropagationReport};
@@ -108,8 +109,22 @@ impl ZoneRollouts {
         }
     }
 
-    /// Answers the global's questions one at a time, until the stream ends.
-    pub(in crate::envoy_admin) async fn answer_global(&self, mut pipe: Pipe) {
+    /// Answers the global's questions and sends it this zone's events, until the stream ends.
+    pub(in crate::envoy_admin) async fn answer_global(&self, pipe: Pipe) {
+        let responses = pipe.tx.clone();
+        let send = |report| {
+            let response = AdminResponse::of(EVENTS_ID.to_owned(), Ok(report));
+            let sent = responses.send(response.encode_to_vec().into());
+            async { sent.await.is_ok() }
+        };
+        tokio::select! {
+            () = self.answer_questions(pipe) => {}
+            () = events::send_to_global(&*self.store, send) => {}
+        }
+    }
+
+    /// Answers one question at a time.
+    async fn answer_questions(&self, mut pipe: Pipe) {
         while let Ok(Some(message)) = pipe.rx.message().await {
             let Ok(request) = AdminRequest::decode(message) else {
                 return;

@@ -1,5 +1,6 @@
 //! Reads, lists, searches and watches resources, their versions and their insights.
 
+pub mod events;
 pub mod global_insight;
 pub mod insights;
 pub mod kind_bodies;

@@ -172,6 +172,7 @@ fn earlier(version: &Resource, with_content: bool) -> HistoryEntry {
 }
 
 /// Which changes a request lists.
+#[derive(Clone, Copy)]
 struct Filter<'a> {
     kind: Option<Kind>,
     mesh: Option<&'a str>,
@@ -201,6 +202,12 @@ impl<'a> Filter<'a> {
             && self.name.is_none_or(|name| *name == *key.name)
     }
 
+    /// The edits that it accepts, newest first.
+    fn edits(self, world: &'a World) -> impl Iterator<Item = &'a Arc<Edit>> {
+        let edits = world.versions().edits().rev();
+        edits.filter(move |edit| self.accepts(&edit.key))
+    }
+
     /// The key, if the filter names one resource.
     fn key(&self) -> Option<Key> {
         let kind = self
@@ -221,6 +228,67 @@ impl<'a> Filter<'a> {
     }
 }
 
+/// An edit that the caller may see.
+struct Visible {
+    /// The version that it wrote.
+    after: Option<Arc<Resource>>,
+}
+
+/// Goes back through the edits. An edit holds the version that it replaced, which is the version
+/// that the next older edit wrote.
+struct Walk<'a> {
+    call: &'a Call,
+    world: &'a World,
+    versions: BTreeMap<&'a Key, Option<Arc<Resource>>>,
+}
+
+impl<'a> Walk<'a> {
+    fn new(call: &'a Call, world: &'a World) -> Self {
+        Walk {
+            call,
+            world,
+            versions: BTreeMap::new(),
+        }
+    }
+
+    /// Takes the next older edit. It is `None` if it is hidden, or not before the revision.
+    fn step(&mut self, edit: &'a Edit, before: u64) -> Option<Visible> {
+        let after = self.versions.insert(&edit.key, edit.before.clone());
+        if edit.revision >= before {
+            return None;
+        }
+        let after = match &edit.after {
+            After::Next => after.unwrap_or_else(|| self.world.current_version(&edit.key)),
+            After::Kept(version) => version.clone(),
+            After::Dropped => None,
+        };
+        // Without any version, nothing shows that the caller may see the change.
+        let has_version = edit.before.is_some() || after.is_some();
+        let mut versions = edit.before.iter().chain(&after);
+        let is_shown = has_version && versions.all(|version| is_visible(self.call, version));
+        is_shown.then_some(Visible { after })
+    }
+}
+
+/// The changes that the caller may see, newest first and without their content.
+pub fn changes<'a>(
+    call: &'a Call,
+    world: &'a World,
+    mesh: Option<&'a str>,
+    name: Option<&'a str>,
+) -> impl Iterator<Item = HistoryEntry> {
+    let filter = Filter {
+        kind: None,
+        mesh,
+        name,
+    };
+    let mut walk = Walk::new(call, world);
+    filter.edits(world).filter_map(move |edit| {
+        let Visible { after } = walk.step(edit, u64::MAX)?;
+        Some(entry(edit, after.as_deref(), false))
+    })
+}
+
 /// `GET /_history`
 pub fn list(call: &Call, world: &World) -> Result<Json<HistoryPage>, ApiError> {
     let filter = Filter::parse(call)?;
@@ -233,35 +301,12 @@ pub fn list(call: &Call, world: &World) -> Result<Json<HistoryPage>, ApiError> {
         oldest_revision: world.versions().oldest_complete(filter.mesh),
         next_before: None,
     };
-    // An edit holds the version that it replaced. Going back in time, that is the version which the
-    // next older edit wrote.
-    let mut versions: BTreeMap<&Key, Option<Arc<Resource>>> = BTreeMap::new();
+    let mut walk = Walk::new(call, world);
     let mut bytes = 0;
-    for edit in world
-        .versions()
-        .edits()
-        .rev()
-        .filter(|edit| filter.accepts(&edit.key))
-    {
-        let after = versions.insert(&edit.key, edit.before.clone());
-        if edit.revision >= before {
+    for edit in filter.edits(world) {
+        let Some(Visible { after }) = walk.step(edit, before) else {
             continue;
-        }
-        let after = match &edit.after {
-            After::Next => after.unwrap_or_else(|| world.current_version(&edit.key)),
-            After::Kept(version) => version.clone(),
-            After::Dropped => None,
         };
-        // Without any version, nothing shows that the caller may see the change.
-        if edit.before.is_none() && after.is_none()
-            || !edit
-                .before
-                .iter()
-                .chain(&after)
-                .all(|version| is_visible(call, version))
-        {
-            continue;
-        }
         let last = page.items.last().map(|last| last.revision);
         if (page.items.len() >= size || bytes > PAGE_BYTES) && last != Some(edit.revision) {
             page.next_before = last;
@@ -277,7 +322,8 @@ pub fn list(call: &Call, world: &World) -> Result<Json<HistoryPage>, ApiError> {
         page.items.push(entry(edit, after.as_deref(), with_content));
     }
     if let Some(key) = filter.key() {
-        let oldest = versions
+        let oldest = walk
+            .versions
             .get(&key)
             .cloned()
             .unwrap_or_else(|| world.current_version(&key));

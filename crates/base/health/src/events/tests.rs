@@ -1,0 +1,178 @@
+use super::*;
+use ikada_api_types::events::EventKind;
+use ikada_world::{Command, EntryMeta, Expect};
+use serde_json::{Value, json};
+
+const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
+
+fn rejection(mesh: &str, name: &str, address: &str) -> Event {
+    let message = "its token is revoked".to_owned();
+    Event {
+        resource: Some((&Key::new(Kind::Dataplane, mesh, name)).into()),
+        address: address.to_owned(),
+        ongoing: true,
+        ..Event::new(name.to_owned(), EventKind::ProxyRejected, NOW, message)
+    }
+}
+
+fn apply(world: &World, ops: Vec<Op>) -> World {
+    let index = world.index() + 1;
+    let command = Command {
+        id: u128::from(index).to_be_bytes(),
+        ops,
+    };
+    let (next, _, outcome) = world.apply(EntryMeta { index, time: NOW }, &command);
+    outcome.unwrap();
+    next
+}
+
+fn put(kind: Kind, name: &str, spec: &Value) -> Op {
+    let key = Key::new(kind, "", name);
+    Op::Put(Put::new(key, Labels::new(), Json::from_value(spec)))
+}
+
+fn delete(kind: Kind, name: &str) -> Op {
+    Op::Delete {
+        key: Key::new(kind, "", name),
+        expect: Expect::Any,
+    }
+}
+
+#[test]
+fn repeats_are_counted_until_the_rejection_is_over() {
+    let mut journal = Journal::default();
+    let again = || rejection("shop", "web", "192.0.2.1");
+    assert!(journal.add(Class::Proxies, again()));
+    assert!(!journal.add(Class::Proxies, again()));
+    journal.events[0].ongoing = false;
+    assert!(journal.add(Class::Proxies, again()));
+    let counts: Vec<u64> = journal.events.iter().map(|event| event.count).collect();
+    assert_eq!(counts, [2, 1]);
+}
+
+#[test]
+fn a_flood_evicts_only_its_own_events() {
+    let mut journal = Journal::default();
+    journal.add(Class::Proxies, rejection("bank", "other-mesh", "192.0.2.1"));
+    journal.add(Class::Proxies, rejection("shop", "same-mesh", "192.0.2.2"));
+    for number in 0..300 {
+        let name = format!("flood-{number}");
+        journal.add(Class::Proxies, rejection("shop", &name, "192.0.2.3"));
+    }
+    assert_eq!(journal.events[1].id, "same-mesh");
+    for number in 0..300 {
+        let address = format!("2001:db8::{number}");
+        journal.add(Class::Proxies, rejection("shop", "flood", &address));
+    }
+    assert_eq!(journal.events[0].id, "other-mesh");
+    assert_eq!(journal.events.len(), Class::Proxies.capacity());
+    assert_eq!(journal.dropped_until, Some(NOW.seconds()));
+}
+
+#[test]
+fn texts_are_escaped_and_cut() {
+    let mut journal = Journal::default();
+    let event = Event {
+        message: "\u{1b}[2J\nä".repeat(10_000),
+        ..rejection("shop", "\u{202e}bew", "192.0.2.1")
+    };
+    journal.add(Class::Proxies, event);
+    let stored = &journal.events[0];
+    assert!(stored.message.starts_with("\\u{1b}[2J\\nä"));
+    assert!(stored.message.len() <= 400);
+    assert_eq!(stored.resource.as_ref().unwrap().name, "\\u{202e}bew");
+}
+
+#[test]
+fn a_zone_reports_only_on_itself_and_its_copy_goes_with_it() {
+    let own = Event {
+        zone: "east".to_owned(),
+        last_time: Timestamp(i64::MAX),
+        ..rejection("shop", "web", "192.0.2.1")
+    };
+    let forged = Event {
+        kind: EventKind::ZoneOffline,
+        ..own.clone()
+    };
+    let sent = Journal {
+        events: [vec![own; 500], vec![forged]].concat(),
+        ..Journal::default()
+    };
+    let record = Record {
+        class: Class::Proxies,
+        source: Source::Zone("us-west".to_owned()),
+    };
+    let world = apply(
+        &World::empty(),
+        vec![put(Kind::Zone, "us-west", &json!({}))],
+    );
+    let copy = sent.accepted_from_zone(Class::Proxies, NOW);
+    let world = apply(&world, record.write(&world, &copy));
+    let stored: Vec<Record> = Record::all(&world).collect();
+    assert_eq!(stored, std::slice::from_ref(&record));
+
+    let events = record.view(&world, None, NOW).events;
+    assert_eq!(events.len(), Class::Proxies.capacity());
+    for event in events {
+        assert_eq!(event.kind, EventKind::ProxyRejected);
+        assert_eq!(event.zone, "us-west");
+        assert!(event.ongoing);
+    }
+    let later = Timestamp(NOW.0 + UNCONFIRMED_SECONDS * 1_000_000_000);
+    assert!(!record.view(&world, None, later).events[0].ongoing);
+    let world = apply(&world, vec![delete(Kind::Zone, "us-west")]);
+    assert!(world.is_empty());
+}
+
+#[test]
+fn only_the_first_write_moves_the_revision_and_an_unchanged_journal_is_not_written() {
+    let record = Record {
+        class: Class::Proxies,
+        source: Source::Node(1),
+    };
+    let mut journal = Journal::default();
+    assert!(record.write(&World::empty(), &journal).is_empty());
+    journal.add(Class::Proxies, rejection("shop", "web", "192.0.2.1"));
+    let first = apply(&World::empty(), record.write(&World::empty(), &journal));
+    assert!(record.write(&first, &journal).is_empty());
+    journal.add(Class::Proxies, rejection("shop", "db", "192.0.2.1"));
+    let second = apply(&first, record.write(&first, &journal));
+    assert_eq!(record.read(&second), journal);
+    assert_eq!(second.revision(), first.revision());
+}
+
+#[test]
+fn an_ingress_is_followed_also_across_an_election() {
+    let key = Key::new(Kind::ZoneIngress, "", "edge");
+    let insight = |stream: Value| {
+        let spec = json!({"subscriptions": [stream]});
+        vec![put(Kind::ZoneIngressInsight, "edge", &spec)]
+    };
+    let time = NOW.to_string();
+    let mut roster = Roster::resume(&World::empty(), &Journal::default(), false);
+    let stored = put(Kind::ZoneIngress, "edge", &json!({}));
+    let world = apply(&World::empty(), vec![stored]);
+    assert_eq!(roster.update(&world, &key), None);
+    let world = apply(&world, insight(json!({"connectTime": time})));
+    assert_eq!(
+        roster.update_all(&world),
+        [(key.clone(), Presence::Connected)]
+    );
+    assert_eq!(roster.update(&world, &key), None);
+
+    let joined = Event {
+        resource: Some((&key).into()),
+        ..Event::new("1".into(), EventKind::ZoneProxyJoined, NOW, String::new())
+    };
+    let mut journal = Journal::default();
+    journal.add(Class::Topology, joined);
+    let closed = json!({"connectTime": time, "disconnectTime": time});
+    let world = apply(&world, insight(closed));
+    let mut next = Roster::resume(&world, &journal, false);
+    assert_eq!(
+        next.update_all(&world),
+        [(key.clone(), Presence::Disconnected)]
+    );
+    let world = apply(&world, vec![delete(Kind::ZoneIngress, "edge")]);
+    assert_eq!(next.update_all(&world), [(key, Presence::Deleted)]);
+}
