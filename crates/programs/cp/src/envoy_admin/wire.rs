@@ -43,6 +43,9 @@ pub struct AdminRequest {
     /// On that stream, asks instead for the propagation of so many changes.
     #[prost(uint32, tag = "1002")]
     pub propagation: u32,
+    /// On that stream, asks instead for the zone's own checks.
+    #[prost(bool, tag = "1020")]
+    pub check: bool,
     /// On the stream for clusters, the order for a real call as JSON. Kuma and earlier releases
     /// skip it, and answer with the page.
     #[prost(bytes = "vec", tag = "1010")]

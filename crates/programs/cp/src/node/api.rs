@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     cluster::{Admin, Enrollments},
+    envoy_admin::EnvoyAdmin,
     inspector::Inspector,
     listen::{self, ConnectionLimiter, LocalClient, Opener, Peer, Reply},
     socket,
@@ -18,7 +19,7 @@ use axum::extract::ConnectInfo;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use ikada_api::{ApiOptions, ApiState, Index, OverTls, ThroughProxy};
+use ikada_api::{ApiOptions, ApiState, Checker, Index, OverTls, ThroughProxy};
 use ikada_controllers::{ServiceOptions, settle};
 use std::sync::Arc;
 
@@ -128,6 +129,10 @@ impl Node {
         .until(self.stop.clone())
         .with_load(proxies.load());
         services.reporter.envoys.get_or_init(|| envoys.clone());
+        if let EnvoyAdmin::Zone(.., zone) = &**envoys {
+            let checker: Arc<dyn Checker> = services.reporter.clone();
+            zone.checker.get_or_init(|| Arc::downgrade(&checker));
+        }
         let mut state = state
             .with_envoys(envoys.clone())
             .with_cluster(Arc::new(Admin(

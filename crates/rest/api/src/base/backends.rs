@@ -142,7 +142,7 @@ pub trait Checker: Send + Sync + 'static {
     async fn storage(&self) -> Vec<NodeStorage>;
 }
 
-/// Why a zone gave no propagation report.
+/// Why a zone gave no report.
 #[derive(Debug, thiserror::Error)]
 pub enum PropagationError {
     /// This control plane is a zone itself.
@@ -170,6 +170,10 @@ pub trait RolloutSource: Send + Sync + 'static {
         _zone: &str,
         _last: Option<usize>,
     ) -> Result<PropagationReport, PropagationError> {
+        Err(PropagationError::NotGlobal)
+    }
+    /// On a global, the checks that a zone's leader runs on its zone.
+    async fn zone_check(&self, _zone: &str) -> Result<CheckReport, PropagationError> {
         Err(PropagationError::NotGlobal)
     }
 }

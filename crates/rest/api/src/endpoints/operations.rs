@@ -17,11 +17,16 @@ const ADMIN: Permission = Permission::Do(Action::Cluster);
 
 pub(super) fn rows() -> Vec<Endpoint> {
     vec![
-        Endpoint::get("/_check", ADMIN, check::answer).doc(
-            "getCheck",
-            "Checks the cluster, its zones, proxies and policies. Each finding has its fix. It \
+        Endpoint::get("/_check", ADMIN, check::answer)
+            .query(&[Param::text(
+                "zone",
+                "On a global, asks this zone for its own checks instead.",
+            )])
+            .doc(
+                "getCheck",
+                "Checks the cluster, its zones, proxies and policies. Each finding has its fix. It \
              works without a quorum.",
-        ),
+            ),
         Endpoint::get(
             "/meshes/{mesh}/_health",
             Permission::All(explain::permission),

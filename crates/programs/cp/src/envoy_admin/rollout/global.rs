@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use ikada_api::{PropagationError, RolloutSource};
 use ikada_api_types::{
     batch::{Rollout, ZoneRollout, ZoneRolloutState},
+    check::CheckReport,
     propagation::PropagationReport,
 };
 use ikada_kds::Global;
@@ -148,6 +149,10 @@ async fn ask<A: DeserializeOwned>(
     let answer = timeout(ANSWER, zones.call(&asked))
         .await
         .map_err(|_| ZoneError::Timeout)?;
+    parse(answer)
+}
+
+fn parse<A: DeserializeOwned>(answer: Option<Result<Vec<u8>, AdminError>>) -> Result<A, ZoneError> {
     let answer = answer.ok_or(ZoneError::NoStream)??;
     if answer.len() > MAX_ANSWER {
         return Err(ZoneError::TooLarge);
@@ -241,6 +246,25 @@ impl RolloutSource for GlobalRollouts {
         }
         rollout.zones.sort_by(|a, b| a.name.cmp(&b.name));
         rollout
+    }
+
+    /// It takes no turn, so that a slow check delays no rollout.
+    async fn zone_check(&self, zone: &str) -> Result<CheckReport, PropagationError> {
+        let asked = Forwarded {
+            zone: zone.to_owned(),
+            operation: OPERATION.to_owned(),
+            request: AdminRequest {
+                id: uuid::Uuid::new_v4().to_string(),
+                check: true,
+                ..AdminRequest::default()
+            },
+        };
+        parse(self.zones.call(&asked).await).map_err(|error| {
+            PropagationError::Request(match error {
+                ZoneError::NoStream => "it is offline, or runs Kuma".to_owned(),
+                other => other.to_string(),
+            })
+        })
     }
 
     async fn propagation(

@@ -9,20 +9,25 @@ use crate::{
     },
     events,
 };
-use ikada_api::RolloutSource;
+use ikada_api::{Checker, RolloutSource};
 use ikada_api_types::{batch::Rollout, propagation::PropagationReport};
 use ikada_kds::Pipe;
 use ikada_world::Replicator;
 use ikada_zone_state::zones::Peer;
 use parking_lot::Mutex;
 use prost::Message;
-use std::{collections::VecDeque, sync::Arc};
-use tokio::sync::broadcast::error::RecvError;
+use std::{
+    collections::VecDeque,
+    sync::{Arc, OnceLock, Weak},
+};
+use tokio::{sync::broadcast::error::RecvError, task::JoinSet};
 
 /// The number of batches from the global whose local revision is kept.
 const BATCHES: usize = 256;
 /// The characters of Envoy's error that are sent to the global.
 const MAX_REASON: usize = 2000;
+/// The checks for the global that run or wait at a time.
+const OPEN_CHECKS: usize = 4;
 
 /// Maps the global's revisions to this zone's.
 #[derive(Default)]
@@ -69,6 +74,8 @@ pub struct ZoneRollouts {
     store: Arc<dyn Replicator>,
     pub(in crate::envoy_admin) local: Arc<Rollouts>,
     batches: Mutex<Batches>,
+    /// It is weak, because the checks hold these streams to read Envoys.
+    pub checker: OnceLock<Weak<dyn Checker>>,
 }
 
 impl ZoneRollouts {
@@ -77,6 +84,7 @@ impl ZoneRollouts {
             store,
             local,
             batches: Mutex::default(),
+            checker: OnceLock::new(),
         })
     }
 
@@ -123,12 +131,25 @@ impl ZoneRollouts {
         }
     }
 
-    /// Answers one question at a time.
+    /// Answers one question at a time. Checks can take seconds, so they run beside the others.
     async fn answer_questions(&self, mut pipe: Pipe) {
+        let mut checks = JoinSet::new();
         while let Ok(Some(message)) = pipe.rx.message().await {
             let Ok(request) = AdminRequest::decode(message) else {
                 return;
             };
+            if request.check {
+                if checks.len() == OPEN_CHECKS {
+                    checks.join_next().await;
+                }
+                let checker = self.checker.get().and_then(Weak::upgrade);
+                let responses = pipe.tx.clone();
+                checks.spawn(async move {
+                    let response = AdminResponse::of(request.id, own_checks(checker).await);
+                    responses.send(response.encode_to_vec().into()).await.ok();
+                });
+                continue;
+            }
             let answer = match serde_json::from_slice(&request.rollout) {
                 _ if request.propagation > 0 => {
                     serde_json::to_vec(&self.propagation(request.propagation))
@@ -185,6 +206,12 @@ impl ZoneRollouts {
         }
         Answer::Applied(rollout)
     }
+}
+
+async fn own_checks(checker: Option<Arc<dyn Checker>>) -> Result<Vec<u8>, AdminError> {
+    let checker = checker.ok_or_else(|| AdminError::Remote("it is starting".to_owned()))?;
+    let report = checker.check().await;
+    serde_json::to_vec(&report).map_err(|error| AdminError::Remote(error.to_string()))
 }
 
 #[cfg(test)]

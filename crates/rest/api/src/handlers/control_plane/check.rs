@@ -1,12 +1,50 @@
 //! `GET /_check` and `GET /cluster/storage`.
 
 use crate::base::{call::Call, error::ApiError, reply::Json};
-use ikada_api_types::{check::CheckReport, common::Items, storage::NodeStorage};
+use http::StatusCode;
+use ikada_api_types::{
+    cause::Cause,
+    check::{CheckReport, Severity},
+    common::Items,
+    storage::NodeStorage,
+};
+use ikada_model::{Kind, Mode, now};
+
+const TITLE: &str = "Could not run the checks";
+
+/// The checks of a zone of this global. If the zone gives none, that is the only finding.
+async fn of_zone(call: &Call, zone: &str) -> Result<CheckReport, ApiError> {
+    let is_known = call.state.options.mode == Mode::Global
+        && call.world().find(Kind::Zone, "", zone).is_some();
+    let zones = call.state.rollouts.clone().filter(|_| is_known);
+    let zones = zones.ok_or_else(|| {
+        let detail = format!("this is not the global of a zone {zone:?}");
+        ApiError::new(StatusCode::NOT_FOUND, TITLE, detail)
+    })?;
+    let report = zones.zone_check(zone).await;
+    Ok(report.unwrap_or_else(|why| {
+        let finding = Cause::StateUnknown.finding(
+            Severity::Warning,
+            format!("zone {zone:?}"),
+            format!("it was not checked: {why}"),
+            "Run `ikadactl check` in the zone. Kuma and Ikada 0.3 send no checks to a global.",
+        );
+        let topic = finding.topic;
+        let mut report = CheckReport::new(now().to_string(), false);
+        report.add(topic, &[finding]);
+        report
+    }))
+}
 
 pub(crate) async fn answer(call: Call) -> Result<Json<CheckReport>, ApiError> {
-    let checker = call.state.checker.clone().ok_or_else(|| {
-        ApiError::not_implemented("Could not run the checks", "checking the cluster")
-    })?;
+    if let Some(zone) = call.query.get("zone").filter(|zone| !zone.is_empty()) {
+        return of_zone(&call, zone).await.map(Json);
+    }
+    let checker = call
+        .state
+        .checker
+        .clone()
+        .ok_or_else(|| ApiError::not_implemented(TITLE, "checking the cluster"))?;
     Ok(Json(checker.check().await))
 }
 
