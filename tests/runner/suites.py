@@ -252,6 +252,10 @@ SUITES = {
             pytest("kubernetes/test_multizone.py", seconds=90, alone=True),
         ),
     ),
+    "comparison": Suite(
+        KUBELET,
+        full=(pytest("kubernetes/test_comparison.py", seconds=600, alone=True),),
+    ),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
         (tools.PROMETHEUS, tools.VAULT, *NAMESPACES, FAKETIME, program("openssl")),
