@@ -106,7 +106,7 @@ class Release:
 
         def change(action: str) -> None:
             for network, chain in itertools.product(networks, ("INPUT", "OUTPUT")):
-                rule = (action, chain, "-ptcp", "--dport=5690", "-jDROP")
+                rule = (action, chain, "-p", "tcp", "--dport=5690", "-j", "DROP")
                 run("nsenter", f"--net={network}", "iptables", *rule)
 
         change("-I")
