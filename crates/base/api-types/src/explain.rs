@@ -266,6 +266,8 @@ pub struct ChangedRequest {
 /// What happens when a client calls a service.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+// The schema of this name is that of `AboutZones<Why>`.
+#[schemars(inline)]
 pub struct Why {
     /// The proxy that was taken as the client.
     pub client: String,

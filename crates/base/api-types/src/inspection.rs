@@ -190,6 +190,8 @@ pub struct ZoneName {
 /// Whether a resource has any effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+// The schema of this name is that of `AboutZones<Effect>`.
+#[schemars(inline)]
 pub struct Effect {
     /// Where a protective resource does not protect. Unless it is idle, `warnings` has their texts.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -128,6 +128,7 @@ pub enum HopRole {
 /// Why a real call failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "SendFailureCause")]
 pub enum FailureCause {
     /// A permission or an OPA policy denied it.
     Denied,

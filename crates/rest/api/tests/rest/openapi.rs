@@ -91,6 +91,14 @@ async fn the_document_describes_every_endpoint_and_field() {
         });
         wrong.extend(undescribed.map(|(name, _)| format!("{at}: {name} has no description")));
     });
+    // The generator numbers the second type of a name.
+    let schemas = document["components"]["schemas"].as_object().unwrap();
+    let is_second = |name: &&String| {
+        let first = name.strip_suffix('2');
+        first.is_some_and(|first| schemas.contains_key(first))
+    };
+    let numbered = schemas.keys().filter(is_second);
+    wrong.extend(numbered.map(|name| format!("{name} has the name of another type")));
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 
     let schema = app.get("/_schemas/meshtimeouts").await.json();
