@@ -96,6 +96,11 @@ pub fn unenforced(global: &World, permission: &Resource) -> Option<String> {
     if permission.kind() != Kind::MeshTrafficPermission {
         return None;
     }
+    // Most permissions deny nobody, and need no look at the settings of each zone.
+    let spec = permission.spec.value();
+    if denials(spec) == 0 && !any(spec, &|conf| !conf["deny"].items().is_empty()) {
+        return None;
+    }
     let has_it = |zone: &&str| match permission.label(labels::ORIGIN) {
         Some("zone") => permission.zone() == *zone,
         _ => !is_kept_local(permission),

@@ -473,3 +473,31 @@ fn a_signing_key_that_is_no_key_is_critical_until_a_newer_one_replaces_it() {
     stored.push(key("dataplane-token-signing-key-m-10", &pem));
     assert_findings(&signing_keys::findings(&world(&stored)), &[]);
 }
+
+#[test]
+fn a_denial_that_a_kuma_zone_ignores_is_a_protection_gap() {
+    let gaps = |protocol: &str, matching: &str| {
+        let mtls = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});
+        let insight = json!({"sync": {"protocol": protocol}});
+        let denied = json!({"spiffeID": {"type": matching, "value": "spiffe://m/shop"}});
+        let permission = json!({"rules": [{"default": {"deny": [denied]}}]});
+        let world = world(&[
+            (Kind::Mesh, "", "m", json!({"mtls": mtls})),
+            (Kind::Zone, "", "old", json!({})),
+            (Kind::ZoneInsight, "", "old", insight),
+            (Kind::MeshTrafficPermission, "m", "block-shop", permission),
+        ]);
+        let found = policies::findings(&world, Mode::Global).into_iter();
+        found
+            .filter(|finding| finding.id == "protection-gap")
+            .map(|finding| finding.message)
+            .collect::<Vec<String>>()
+    };
+    let found = gaps("kuma", "Exact");
+    assert!(
+        found.len() == 1 && found[0].contains("zones that run Kuma (old) may allow"),
+        "{found:?}"
+    );
+    assert!(gaps("kuma", "Prefix").is_empty());
+    assert!(gaps("ikada", "Exact").is_empty());
+}
