@@ -8,8 +8,8 @@ use ikada_api_types::{
     batch::{PendingProxy, ProxyState, Rollout, ZoneRollout, ZoneRolloutState},
     watched_write::{WatchState, WatchedWrite},
 };
-use ikada_model::Resource;
-use serde_json::json;
+use ikada_model::{Mode, Resource};
+use serde_json::{Value, json};
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering::SeqCst},
@@ -84,7 +84,8 @@ impl RolloutSource for Proxies {
     }
 }
 
-async fn check((fault, state, summary): (Fault, WatchState, &str)) {
+/// The last event of a watched write.
+async fn watch(mode: Mode, fault: Fault, resource: Value) -> WatchedWrite {
     let proxies = Arc::new(Proxies {
         fault,
         readings: AtomicU64::new(0),
@@ -94,17 +95,13 @@ async fn check((fault, state, summary): (Fault, WatchState, &str)) {
         state.rollouts = Some(proxies.clone());
         state.with_envoys(proxies.clone())
     };
-    let app = start_with(
-        ZONE,
-        vec![permission(
-            "all",
-            rules("allow", "Prefix", "spiffe://default"),
-        )],
-        connect,
-    )
-    .await;
+    let mut all = permission("all", rules("allow", "Prefix", "spiffe://default"));
+    if mode.is_federated() {
+        all["labels"] = json!({"kuma.io/origin": "zone"});
+    }
+    let app = start_with(mode, vec![all], connect).await;
     let request = json!({
-        "batch": {"resources": [permission("no", rules("deny", "Exact", "spiffe://default/bad"))]},
+        "batch": {"resources": [resource]},
         "seconds": 1,
     });
     let answer = app
@@ -118,7 +115,12 @@ async fn check((fault, state, summary): (Fault, WatchState, &str)) {
         .text
         .rsplit_once("data: ")
         .unwrap_or_else(|| panic!("{answer:?}"));
-    let end: WatchedWrite = serde_json::from_str(last).unwrap();
+    serde_json::from_str(last).unwrap()
+}
+
+async fn check((fault, state, summary): (Fault, WatchState, &str)) {
+    let denial = permission("no", rules("deny", "Exact", "spiffe://default/bad"));
+    let end = watch(ZONE, fault, denial).await;
     assert!(
         end.state == state && end.summary.contains(summary),
         "{fault:?}: {end:#?}"
@@ -155,4 +157,32 @@ async fn a_write_passes_only_with_evidence() {
         ),
     ];
     futures::future::join_all(cases.map(check)).await;
+}
+
+#[tokio::test]
+async fn a_zone_does_not_pass_a_write_that_other_zones_get() {
+    let zone = Mode::Zone { federated: true };
+    let to = json!({
+        "targetRef": {"kind": "MeshService", "name": "orders"},
+        "default": {"http": {"requestTimeout": "10ms"}},
+    });
+    let local = json!({
+        "type": "MeshTimeout",
+        "mesh": "default",
+        "name": "orders",
+        "labels": {"kuma.io/origin": "zone"},
+        "spec": {"to": [to]},
+    });
+    let mut producer = local.clone();
+    producer["name"] = "orders.store".into();
+    producer["labels"]["k8s.kuma.io/namespace"] = "store".into();
+    producer["labels"]["kuma.io/policy-role"] = "producer".into();
+
+    let end = watch(zone, Fault::None, local).await;
+    assert_eq!(end.state, WatchState::Passed, "{end:#?}");
+    let end = watch(zone, Fault::None, producer).await;
+    assert!(
+        end.state == WatchState::Inconclusive && end.summary.contains("clients in other zones"),
+        "{end:#?}"
+    );
 }
