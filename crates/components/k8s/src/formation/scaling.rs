@@ -7,7 +7,7 @@ use super::{Formation, STATEFUL_SETS, StatefulSet};
 use anyhow::Result;
 use ikada_cluster::ClusterNode;
 use ikada_world::Replicator;
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 use tokio::time::{sleep, timeout};
 
 /// The kubelet kills a member 30 seconds after it has begun to stop it.
@@ -31,23 +31,32 @@ impl Formation {
         Ok(set.spec.replicas.unwrap_or(1))
     }
 
-    /// Removes the members whose Pods the StatefulSet no longer wants, one at a time.
+    /// Removes the members whose Pods the StatefulSet no longer wants, one at a time. The silent
+    /// ones go first, because the quorum may need the others until then.
     pub(super) async fn remove_surplus(&self, node: &ClusterNode) -> Result<()> {
         let replicas = self.replicas().await?;
-        for status in node.store().status().members {
-            let member = status.member;
-            if is_surplus(&self.name, replicas, &member.name) {
-                // The number of voters is even until the next one has gone.
-                node.remove(member.id, true).await?;
-                tracing::info!(
+        let store = node.store();
+        let mut members = store.status().members;
+        members.retain(|one| is_surplus(&self.name, replicas, &one.member.name));
+        members.sort_by_key(|one| {
+            let silence = one.progress.and_then(|progress| progress.last_ack);
+            let is_own = one.member.id == store.node_id();
+            (is_own, Reverse(silence.unwrap_or(Duration::MAX)))
+        });
+        let mut outcome = Ok(());
+        for member in members.into_iter().map(|one| one.member) {
+            // The number of voters is even until the next one has gone.
+            match node.remove(member.id, true).await {
+                Ok(()) => tracing::info!(
                     node = member.id,
                     pod = member.name,
                     replicas,
                     "removed a member beyond the StatefulSet's replicas"
-                );
+                ),
+                Err(error) => outcome = Err(error),
             }
         }
-        Ok(())
+        Ok(outcome?)
     }
 
     /// Removes this node from the cluster if its Pod stops because `replicas` was lowered.
