@@ -23,7 +23,7 @@ mod tests;
 
 pub use audit::{Drift, RunningPod};
 pub use error::{ConfigMapError, InjectError, PatchError, SettingsError};
-pub use repairs::{OWN_TOKEN_VOLUME, demands_cpu_limits, has_cpu_limits};
+pub use repairs::{OWN_TOKEN_VOLUME, demands_cpu_limits, has_cpu_limits, supplies_cpu_limits};
 pub use settings::Settings;
 
 use containers::tmp_volume;
@@ -63,7 +63,8 @@ pub struct Context {
     pub redirect_config: Option<String>,
     /// Whether the mesh of [`mesh_of`] exists.
     pub mesh_exists: bool,
-    /// Whether a ResourceQuota of the Namespace [`demands_cpu_limits`].
+    /// Whether a ResourceQuota of the Namespace [`demands_cpu_limits`], and no LimitRange
+    /// [`supplies_cpu_limits`].
     pub needs_cpu_limits: bool,
     /// Random letters, digits and hyphens. Only who knows them can call the Pod's HTTP hooks
     /// through its sidecar.

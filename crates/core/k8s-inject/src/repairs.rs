@@ -8,7 +8,7 @@ use crate::{
 };
 use ikada_k8s_annotations::{GATEWAY, PROBE_PROXY_PORT, StringMap, values::quantity_size};
 use ikada_model::Labels;
-use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceQuota};
+use k8s_openapi::api::core::v1::{Container, LimitRange, PodSpec, ResourceQuota};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -44,6 +44,16 @@ pub fn has_cpu_limits(spec: &PodSpec) -> bool {
 pub fn demands_cpu_limits(quota: &ResourceQuota) -> bool {
     let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
     hard.is_some_and(|hard| hard.contains_key("limits.cpu"))
+}
+
+/// Whether this LimitRange gives a CPU limit to each container that has none. The API server
+/// applies it again after injection.
+pub fn supplies_cpu_limits(range: &LimitRange) -> bool {
+    let items = range.spec.iter().flat_map(|spec| &spec.limits);
+    items
+        .filter(|item| item.type_ == "Container")
+        .filter_map(|item| item.default.as_ref())
+        .any(|defaults| defaults.contains_key("cpu"))
 }
 
 impl Injector {

@@ -37,8 +37,8 @@ metadata:
 rules:
 - {apiGroups: [""], resources: [namespaces, nodes, pods, services], verbs: [get, list, watch]}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list, watch]}
-# Under a quota on CPU limits, the injected containers get such limits.
-- {apiGroups: [""], resources: [resourcequotas], verbs: [list]}
+# Under a quota on CPU limits, the injected containers get such limits, unless a LimitRange supplies them.
+- {apiGroups: [""], resources: [resourcequotas, limitranges], verbs: [list]}
 # A Pod without a Service is named after its owner.
 - {apiGroups: [apps], resources: [replicasets], verbs: [get, list, watch]}
 - {apiGroups: [batch], resources: [jobs], verbs: [get, list, watch]}

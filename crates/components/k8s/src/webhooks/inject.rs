@@ -9,7 +9,7 @@ use crate::{
 use ikada_k8s_annotations::ZONE_PROXY_TYPE;
 use ikada_k8s_inject::{
     Context, InjectError, demands_cpu_limits, has_cpu_limits, may_precede_mesh, mesh_of,
-    redirect_config,
+    redirect_config, supplies_cpu_limits,
 };
 use ikada_k8s_resources::webhooks::{Request, Response};
 use ikada_k8s_workloads::{DecodeError, decode, decode_metadata};
@@ -17,6 +17,7 @@ use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectM
 use serde_json::Value;
 
 const RESOURCE_QUOTAS: Collection = Collection::new("v1", "ResourceQuota", "resourcequotas");
+const LIMIT_RANGES: Collection = Collection::new("v1", "LimitRange", "limitranges");
 
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
@@ -87,13 +88,27 @@ impl Runtime {
         if !pod.spec.as_ref().is_some_and(has_cpu_limits) {
             return Ok(false);
         }
-        let quotas = match self.api.list(RESOURCE_QUOTAS, namespace, "").await {
-            // The roles of a control plane on VMs may be those of an earlier release.
-            Err(error) if error.is(403) => Vec::new(),
-            listed => listed?,
-        };
-        let mut quotas = quotas.iter().filter_map(|quota| decode(quota).ok());
-        Ok(quotas.any(|quota| demands_cpu_limits(&quota)))
+        let quotas = self.list_if_allowed(RESOURCE_QUOTAS, namespace).await?;
+        let is_demanding = |quota: &Value| decode(quota).is_ok_and(|it| demands_cpu_limits(&it));
+        if !quotas.iter().any(is_demanding) {
+            return Ok(false);
+        }
+        // A limit of ours could exceed the LimitRange's maximum.
+        let ranges = self.list_if_allowed(LIMIT_RANGES, namespace).await?;
+        let is_supplying = |range: &Value| decode(range).is_ok_and(|it| supplies_cpu_limits(&it));
+        Ok(!ranges.iter().any(is_supplying))
+    }
+
+    /// The roles of a control plane on VMs may be those of an earlier release.
+    async fn list_if_allowed(
+        &self,
+        collection: Collection,
+        namespace: &str,
+    ) -> Result<Vec<Value>, ApiError> {
+        match self.api.list(collection, namespace, "").await {
+            Err(error) if error.is(403) => Ok(Vec::new()),
+            listed => listed,
+        }
     }
 
     /// Returns whether the Pod's mesh exists, or the Pod may start before it does.

@@ -96,6 +96,24 @@ fn under_a_quota_both_containers_get_the_sidecars_cpu_limit() {
 }
 
 #[test]
+fn only_a_default_for_containers_supplies_cpu_limits() {
+    for (item, expected) in [
+        (
+            json!({"type": "Container", "default": {"cpu": "200m"}}),
+            true,
+        ),
+        (
+            json!({"type": "Container", "default": {"memory": "1Gi"}}),
+            false,
+        ),
+        (json!({"type": "Pod", "max": {"cpu": "2"}}), false),
+    ] {
+        let range = serde_json::from_value(json!({"spec": {"limits": [item]}})).unwrap();
+        assert_eq!(supplies_cpu_limits(&range), expected, "{item}");
+    }
+}
+
+#[test]
 fn the_probe_proxy_leaves_its_port_to_the_application() {
     let ports =
         json!({"ports": [{"name": "http", "containerPort": 9001}, {"containerPort": 9002}]});
