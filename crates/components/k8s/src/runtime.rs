@@ -3,6 +3,7 @@
 use crate::{
     Api, GapFinder,
     leader::{self, Leader},
+    webhooks::eviction::Census,
 };
 use ikada_api_types::kubernetes::KubernetesFacts;
 use ikada_cluster::ClusterNode;
@@ -44,7 +45,7 @@ pub struct Runtime {
     pub(crate) store: Arc<dyn Replicator>,
     pub(crate) cluster: Arc<ClusterNode>,
     /// It is held during the review of an eviction.
-    pub(crate) evictions: tokio::sync::Mutex<()>,
+    pub(crate) census: tokio::sync::Mutex<Census>,
     pub(crate) settings: ikada_config::Kubernetes,
     pub(crate) creates_default_mesh: bool,
     pub(crate) gaps: Box<dyn GapFinder>,
@@ -91,7 +92,7 @@ impl Runtime {
             creates_default_mesh: !config.skip_mesh_creation && !config.skip_tenant_resources,
             leader: Mutex::default(),
             unreachable: Mutex::default(),
-            evictions: tokio::sync::Mutex::default(),
+            census: tokio::sync::Mutex::default(),
             api,
             store,
             cluster,

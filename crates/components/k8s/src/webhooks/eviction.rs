@@ -6,9 +6,17 @@
 use crate::Runtime;
 use ikada_api_types::cluster_status::MemberInfo;
 use ikada_k8s_resources::webhooks::{Request, Response};
+use tokio::time::Instant;
 
 /// `kubectl drain` and the autoscalers try again after this status.
 const TOO_MANY_REQUESTS: u16 = 429;
+
+/// What the members have last answered.
+#[derive(Default)]
+pub(crate) struct Census {
+    asked_at: Option<Instant>,
+    members: Vec<MemberInfo>,
+}
 
 /// Returns why the member in this Pod must stay. A single voter may go, because its node could
 /// never be drained otherwise.
@@ -28,10 +36,15 @@ fn objection(members: &[MemberInfo], pod: &str) -> Option<String> {
 
 impl Runtime {
     pub(super) async fn validate_eviction(&self, request: &Request<'_>) -> Response {
-        // Anybody can call a webhook, and each review asks all members.
-        let _turn = self.evictions.lock().await;
-        let status = self.cluster.status().await.unwrap_or_default();
-        match objection(&status.members, &request.new.metadata.name) {
+        // Anybody can call a webhook, so the reviews that wait together ask the members once.
+        let arrived = Instant::now();
+        let mut census = self.census.lock().await;
+        if census.asked_at.is_none_or(|asked_at| asked_at <= arrived) {
+            let asked_at = Some(Instant::now());
+            let members = self.cluster.status().await.unwrap_or_default().members;
+            *census = Census { asked_at, members };
+        }
+        match objection(&census.members, &request.new.metadata.name) {
             Some(reason) => Response::deny(TOO_MANY_REQUESTS, reason),
             None => Response::allow(),
         }

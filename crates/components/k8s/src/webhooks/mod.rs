@@ -3,7 +3,7 @@
 //!
 //! A request that cannot be decided is denied.
 
-mod eviction;
+pub(crate) mod eviction;
 mod inject;
 pub mod registration;
 
