@@ -294,7 +294,7 @@ impl Service {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Endpoint {
     pub addresses: Vec<String>,
-    /// The name and the uid of its Pod.
+    /// The name and the uid of its Pod, if that is in the same namespace.
     pub pod: Option<(String, String)>,
 }
 
@@ -308,12 +308,20 @@ pub(crate) struct EndpointSlice {
 
 impl EndpointSlice {
     pub fn read(slice: &discovery::EndpointSlice) -> EndpointSlice {
+        let is_in_namespace = |target: &&v1::ObjectReference| {
+            let namespaces = target
+                .namespace
+                .as_ref()
+                .zip(slice.metadata.namespace.as_ref());
+            namespaces.is_none_or(|(of_target, own)| of_target == own)
+        };
         let endpoint = |endpoint: &discovery::Endpoint| Endpoint {
             addresses: endpoint.addresses.clone(),
             pod: endpoint
                 .target_ref
                 .as_ref()
                 .filter(|target| target.kind.as_deref() == Some("Pod"))
+                .filter(is_in_namespace)
                 .map(|pod| (or_empty(&pod.name), or_empty(&pod.uid))),
         };
         let service = slice.metadata.labels.value("kubernetes.io/service-name");
