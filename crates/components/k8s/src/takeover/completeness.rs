@@ -16,6 +16,9 @@ const QUIET: Duration = Duration::from_secs(2);
 const MAX_SETTLING: Duration = Duration::from_secs(15);
 /// The resources of other zones come and go, so a missing one delays the takeover only this long.
 const OTHER_ZONES_TIMEOUT: Duration = Duration::from_secs(60);
+/// Any tenant can create a Pod that looks like a proxy and never gets a resource, so a missing one
+/// delays the takeover only this long.
+const PROXIES_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns the objects of a kind that are in the system namespace or in none.
 pub(super) async fn system_objects(leader: &Leader, kind: Kind) -> Result<Vec<Object>, Obstacle> {
@@ -117,5 +120,8 @@ pub(super) async fn check(
         check_sync(leader, began).await?;
     }
     settle(leader).await;
+    if began.elapsed() > PROXIES_TIMEOUT {
+        return Ok(());
+    }
     check_proxies(leader, takeover)
 }
