@@ -1,7 +1,8 @@
 //! Keeps one journal in memory, and writes it to the store at a bounded rate.
 
 use ikada_api_types::events::Event;
-use ikada_health::events::{Class, Journal, Record};
+use ikada_health::events::{Class, Journal, Record, Source};
+use ikada_model::Kind;
 use ikada_world::{Command, ProposeError, Replicator};
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
@@ -105,6 +106,14 @@ impl Recorder {
     }
 
     async fn write(&self) -> Result<(), ProposeError> {
+        // The store would reject a copy without its Zone, but only after it has logged the entry.
+        if let Source::Zone(zone) = &self.record.source
+            && self.store.world().find(Kind::Zone, "", zone).is_none()
+        {
+            return Err(ProposeError::Unavailable(format!(
+                "it has no zone {zone:?}"
+            )));
+        }
         let journal = self.journal.lock().clone();
         let ops = self.record.write(&self.store.world(), &journal);
         if !ops.is_empty() {
