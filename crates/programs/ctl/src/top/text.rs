@@ -133,7 +133,11 @@ fn headline(top: &Top, mesh: &str) -> String {
         );
     }
     if top.services.is_empty() && top.instances.is_empty() {
-        text += "No call was seen.\n";
+        text += if read == 0 && all > 0 {
+            "No proxy has given rates, so the calls are unknown.\n"
+        } else {
+            "No call was seen.\n"
+        };
     }
     text
 }
