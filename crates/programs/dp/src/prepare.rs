@@ -394,9 +394,11 @@ pub async fn prepare(
     if let Some(admin) = bootstrap.admin.clone()
         && args.proxy_type == ProxyKind::Dataplane
     {
-        match listen_for_questions(dir, send::ORDER_SOCKET) {
-            Ok(listener) => {
-                config = send::add_to_bootstrap(&config, dir)?;
+        let opened = listen_for_questions(dir, send::ORDER_SOCKET)
+            .and_then(|listener| Ok((listener, send::add_to_bootstrap(&config, dir)?)));
+        match opened {
+            Ok((listener, with_entrance)) => {
+                config = with_entrance;
                 let sender = Sender::new(admin, services.loader.clone(), dir, address);
                 services.tasks.spawn(sender.serve(listener));
             }
