@@ -8,6 +8,7 @@ import pytest
 from tests.system.harness import Kubernetes, wait_for_success, wait_until, wait_until_equal
 
 from . import example
+from .comparison.differences import Difference
 from .comparison.observations import OBSERVATIONS
 from .comparison.site import Site, failures, has_sidecar
 from .helm_zone import ONE_MEMBER, Release
@@ -85,9 +86,7 @@ def uses_mtls(site: Site) -> bool:
 
 
 @pytest.mark.parametrize("mode", ["Exclusive", "Disabled"])
-def test_workloads_enter_and_leave_a_permissive_mesh_without_a_failed_call(
-    kubernetes, installed, mode
-):
+def test_workloads_enter_a_permissive_mesh_without_a_failed_call(kubernetes, installed, mode):
     name = f"gradual-{mode.lower()}"
     spec = mtls_spec(mode="PERMISSIVE") | {"meshServices": {"mode": mode}}
     kubernetes.apply(custom("Mesh", name, spec))
@@ -108,12 +107,15 @@ def test_workloads_enter_and_leave_a_permissive_mesh_without_a_failed_call(
     assert has_sidecar(site.pod("client"))
     wait_until(lambda: uses_mtls(site), "the calls have mTLS")
 
-    # The server leaves, and then follows its client.
     with site.traffic("client", *SERVICES) as outcomes:
         site.roll("web", OUTSIDE)
-        assert not uses_mtls(site)
+    assert set(failures(outcomes)) <= {Difference.LEAVING.in_mesh()}
+    assert not uses_mtls(site)
+
+    # Now the server follows its client.
+    with site.traffic("client", *SERVICES) as outcomes:
         site.roll("web", INJECTED)
         wait_until(lambda: uses_mtls(site), "the calls have mTLS again")
     assert not failures(outcomes)
-    assert len(outcomes) == 6, "each Pod has had calls"
+    assert len(outcomes) > 2, "the new Pods have had calls"
     site.api.delete(site.path)

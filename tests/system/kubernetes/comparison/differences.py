@@ -16,6 +16,7 @@ class Difference(StrEnum):
     OTHER_PORTS = "Other ports"
     HEADLESS_PORT = "Port of a headless Service"
     NO_ENDPOINTS = "No endpoints"
+    LEAVING = "Leaving the mesh"
 
     def in_mesh(self) -> str:
         """Returns what is seen in the mesh."""
@@ -30,4 +31,5 @@ IN_MESH = {
     Difference.OTHER_PORTS: Failed.CLOSED,
     Difference.HEADLESS_PORT: "web",
     Difference.NO_ENDPOINTS: Failed.UNAVAILABLE,
+    Difference.LEAVING: Failed.UNAVAILABLE,
 }

@@ -179,7 +179,9 @@ class Site:
                     connection.request("GET", "/")
                     response = connection.getresponse()
                     body = response.read().decode().strip()
-                    outcome = body if response.status == 200 else f"{response.status} {body}"
+                    outcome = (
+                        body if response.status == 200 else f"{response.status} {body}".strip()
+                    )
                 except (OSError, HTTPException) as error:
                     outcome = f"{address}: {error!r}"
                     connection.close()
