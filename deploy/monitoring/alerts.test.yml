@@ -62,6 +62,23 @@ tests:
         exp_samples:
           - {labels: '{cause="NotHttp"}', value: 1}
 
+  - name: A path between zones is reported if it keeps failing, whatever its cause becomes.
+    interval: 1m
+    input_series:
+      - series: ikada_zone_path{job="kuma-control-plane", from_zone="a", to_zone="b", state="failing", cause="ingress-unreachable"}
+        values: 1x1 stale
+      - series: ikada_zone_path{job="kuma-control-plane", from_zone="a", to_zone="b", state="failing", cause="ingress-missing"}
+        values: _x2 1x3
+      - series: ikada_zone_path{job="kuma-control-plane", from_zone="a", to_zone="c", state="failing", cause="ingress-missing"}
+        values: 1x1 stale
+      - series: ikada_zone_path{job="kuma-control-plane", from_zone="b", to_zone="a", state="no-traffic"}
+        values: 1x5
+    promql_expr_test:
+      - expr: count by (from_zone, to_zone) (count_over_time(ALERTS{alertstate="firing"}[3m]))
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{from_zone="a", to_zone="b"}', value: 1}
+
   - name: A service that is down for a deployment raises nothing.
     interval: 1m
     input_series:

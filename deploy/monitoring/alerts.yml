@@ -309,6 +309,14 @@ groups:
           summary: The zone {{ $labels.zone_name }} has no connection to the global.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadazonedisconnected
 
+      - alert: IkadaZoneUnreachable
+        expr: max by (from_zone, to_zone) (ikada_zone_path{job="kuma-control-plane", state=~"failing|degraded"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Calls from the zone {{ $labels.from_zone }} do not reach {{ $labels.to_zone }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadazoneunreachable
+
       - alert: IkadaZoneSyncLagging
         expr: ikada_kds_lag_seconds{job="kuma-control-plane"} > 60
         for: 2m

@@ -258,7 +258,14 @@ SUITES = {
     ),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
-        (tools.PROMETHEUS, tools.VAULT, *NAMESPACES, FAKETIME, program("openssl")),
+        (
+            tools.PROMETHEUS,
+            tools.VAULT,
+            *NAMESPACES,
+            program("iptables"),
+            FAKETIME,
+            program("openssl"),
+        ),
         full=(pytest("faults", "--sandboxes=6", seconds=900, alone=True, show_output=True),),
         short=(pytest("faults", "-m", "short", "--sandboxes=6", seconds=30),),
     ),

@@ -195,6 +195,9 @@ impl Diagnostics {
             self.metrics
                 .credentials
                 .observe_cas(reporter.external_cas());
+            self.metrics
+                .health
+                .observe_zone_paths(reporter.zone_paths());
             if let Some(store) = self.store.get()
                 && let Some(round) = reporter.protections.poll(&store.world())
             {

@@ -14,6 +14,7 @@ mod readiness;
 mod rebalance;
 mod reporter;
 mod rollout;
+mod zone_paths;
 
 pub use admin::Admin;
 pub use agreement::Agreement;

@@ -1,7 +1,10 @@
 //! Gathers the inputs of `GET /_check` and the figures of `GET /cluster/storage` from all members.
 //! `ikada-checks` computes the findings.
 
-use super::{agreement::Agreement, monitor::Monitor, protections::Protections, rate_limits};
+use super::{
+    agreement::Agreement, monitor::Monitor, protections::Protections, rate_limits,
+    zone_paths::ZonePaths,
+};
 use crate::tls::Identity;
 use async_trait::async_trait;
 use ikada_api::Envoys;
@@ -10,11 +13,12 @@ use ikada_api_types::{
     check::{CheckReport, Severity},
     kubernetes::KubernetesFacts,
     storage::{NodeBackups, NodeStorage},
+    zone_paths::ZonePath,
 };
 use ikada_backup::{Backups, disk_space};
 use ikada_checks::{
     BackupFacts, ClusterFacts, Credential, FailingCa, MemberReport, NodeFacts, NodeReport,
-    OpenPort, Purpose, Validity,
+    OpenPort, PathReport, Purpose, Validity,
 };
 use ikada_cluster::{ClusterNode, Relay, RelayedAnswer};
 use ikada_health::Survey;
@@ -56,6 +60,7 @@ pub struct Reporter {
     running: tokio::sync::Mutex<rate_limits::Readings>,
     /// The gaps in the protective resources of all meshes.
     pub protections: Arc<Protections>,
+    zone_paths: Arc<ZonePaths>,
     /// The way to the proxies' statistics. The API sets it before it serves.
     pub envoys: OnceLock<Arc<dyn Envoys>>,
     kubernetes: OnceLock<Arc<dyn Fn() -> KubernetesFacts + Send + Sync>>,
@@ -78,6 +83,7 @@ impl Reporter {
         let is_global = agreement.current().mode == Mode::Global;
         let reporter = Arc::new(Reporter {
             protections: Protections::new(proxies.clone(), is_global),
+            zone_paths: ZonePaths::new(monitor.clone()),
             cluster,
             agreement,
             proxies,
@@ -250,6 +256,26 @@ impl Reporter {
         all.iter().chain(&stored.1).map(expiry).collect()
     }
 
+    /// Which zone reached which at the last round, for the metrics. Only the leader reads proxies
+    /// for them.
+    pub fn zone_paths(&self) -> Vec<ZonePath> {
+        let store = self.cluster.store();
+        match self.envoys.get() {
+            Some(envoys) if *store.leadership().borrow() => {
+                self.zone_paths.poll(envoys, store.world())
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    async fn read_zone_paths(&self) -> PathReport {
+        let world = self.cluster.store().world();
+        match self.envoys.get() {
+            Some(envoys) => self.zone_paths.round(envoys, world).await,
+            None => PathReport::default(),
+        }
+    }
+
     /// The external CAs, for the metrics.
     pub fn external_cas(&self) -> Vec<CaState> {
         let state = |ca: ExternalCaState| CaState {
@@ -341,10 +367,11 @@ impl Relay for Reporter {
 impl ikada_api::Checker for Reporter {
     async fn check(&self) -> CheckReport {
         let mut readings = self.running.lock().await;
-        let (status, answers, survey) = tokio::join!(
+        let (status, answers, survey, paths) = tokio::join!(
             self.cluster.status(),
             self.cluster.ask_each(CHECK, self.answer_timeout()),
-            self.survey()
+            self.survey(),
+            self.read_zone_paths()
         );
         let mut findings = match status {
             Ok(status) => {
@@ -373,6 +400,7 @@ impl ikada_api::Checker for Reporter {
             ],
         };
         findings.extend(ikada_checks::of_settings(self.agreement.differences()));
+        findings.extend(paths.findings);
 
         let world = self.cluster.store().world();
         let config = self.agreement.current();
@@ -417,7 +445,10 @@ impl ikada_api::Checker for Reporter {
                 .flatten()
                 .unwrap_or_else(failed),
         );
-        ikada_checks::report(&findings, is_stale, self.kubernetes.get().is_some(), now())
+        CheckReport {
+            zone_paths: paths.paths,
+            ..ikada_checks::report(&findings, is_stale, self.kubernetes.get().is_some(), now())
+        }
     }
 
     async fn survey(&self) -> Option<Arc<Survey>> {

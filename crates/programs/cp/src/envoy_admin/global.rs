@@ -25,7 +25,7 @@ const ZONE_TIMEOUT: Duration = Duration::from_secs(12);
 /// What the way through another node may add.
 const FORWARDING: Duration = Duration::from_secs(3);
 /// Requests on one stream that wait for their answers.
-const OPEN_REQUESTS: usize = 32;
+const OPEN_REQUESTS: usize = 64;
 
 /// A request, and who waits for its answer.
 type Call = (AdminRequest, oneshot::Sender<AdminResponse>);

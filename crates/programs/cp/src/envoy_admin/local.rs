@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use ikada_api::{EnvoyError, EnvoyPage, EnvoyQuestion, Envoys};
@@ -39,6 +39,16 @@ const MAX_SERVER_INFO: usize = 2 << 20;
 const CALLS: usize = 4;
 /// A watched write reads this many proxies at a time.
 const CALLS_OF_USER: usize = 3;
+/// The statistics of traffic are usually small, so more of them are read at a time. A larger page
+/// is read again, as one of the other calls.
+const SMALL_CALLS: usize = 32;
+const SMALL_CALLS_OF_USER: usize = 8;
+const MAX_SMALL_PAGE: usize = 1 << 20;
+
+/// A page has more than this many bytes.
+#[derive(Debug, thiserror::Error)]
+#[error("its answer has more than {0} bytes")]
+struct TooLarge(usize);
 
 /// The Envoys of this zone.
 pub struct LocalEnvoys {
@@ -49,6 +59,7 @@ pub struct LocalEnvoys {
     /// With the version of the CA that it is of.
     tls: Mutex<Option<(u64, TlsConnector)>>,
     calls: Pool,
+    small_calls: Pool,
 }
 
 /// The page with only the statistics of traffic. For a proxy that can reach 1,000 services, the
@@ -98,9 +109,11 @@ async fn get(sender: &mut SendRequest<Empty<Bytes>>, target: &str, limit: usize)
         response.status()
     );
     let page = Limited::new(response.into_body(), limit).collect().await;
-    Ok(page
-        .map_err(|e| anyhow!("cannot read its answer, which may have {limit} bytes: {e}"))?
-        .to_bytes())
+    match page {
+        Ok(page) => Ok(page.to_bytes()),
+        Err(e) if e.is::<LengthLimitError>() => Err(TooLarge(limit).into()),
+        Err(e) => Err(anyhow!("cannot read its answer: {e}")),
+    }
 }
 
 /// The part of `/server_info` that names the proxy.
@@ -124,7 +137,7 @@ async fn get_of(
     proxy: &Resource,
     identities: &[String],
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    target: &str,
+    (target, limit): (&str, usize),
 ) -> Result<Bytes> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
@@ -147,7 +160,7 @@ async fn get_of(
             )]
     };
     ensure!(is_proxy, "the Envoy at that address is another proxy");
-    get(&mut sender, target, MAX_PAGE).await
+    get(&mut sender, target, limit).await
 }
 
 /// What the proxy said about itself when it last connected.
@@ -174,6 +187,7 @@ impl LocalEnvoys {
             default_port,
             tls: Mutex::default(),
             calls: Pool::with_share(CALLS, CALLS_OF_USER),
+            small_calls: Pool::with_share(SMALL_CALLS, SMALL_CALLS_OF_USER),
         })
     }
 
@@ -239,9 +253,10 @@ impl LocalEnvoys {
     ) -> Result<(TlsStream<TcpStream>, Vec<String>)> {
         let connector = self.connector(&self.store.world())?;
         let name = ServerName::try_from(host.to_owned())?;
-        let tls = connector
-            .connect(name, TcpStream::connect((host, port)).await?)
-            .await?;
+        let tcp = TcpStream::connect((host, port)).await?;
+        // Otherwise the request waits for the ACK of the handshake's last message.
+        tcp.set_nodelay(true)?;
+        let tls = connector.connect(name, tcp).await?;
         let certificate = tls
             .get_ref()
             .1
@@ -256,7 +271,7 @@ impl LocalEnvoys {
         &self,
         proxy: &Resource,
         (host, port): (&str, u16),
-        target: &str,
+        target: (&str, usize),
     ) -> Result<Bytes> {
         if host != "127.0.0.1" {
             let (tls, identities) = self.connect(host, port).await?;
@@ -273,13 +288,31 @@ impl LocalEnvoys {
     }
 
     async fn page(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>> {
+        if question.traffic_only {
+            let small = self.page_within(proxy, question, &self.small_calls, MAX_SMALL_PAGE);
+            match small.await {
+                Err(error) if error.is::<TooLarge>() => {}
+                result => return result,
+            }
+        }
+        self.page_within(proxy, question, &self.calls, MAX_PAGE)
+            .await
+    }
+
+    async fn page_within(
+        &self,
+        proxy: &Resource,
+        question: EnvoyQuestion,
+        calls: &Pool,
+        limit: usize,
+    ) -> Result<Vec<u8>> {
         let (host, port) = self.address(proxy)?;
-        let turn = tokio::time::timeout(ENVOY_TIMEOUT, self.calls.acquire(Holder::current()))
+        let turn = tokio::time::timeout(ENVOY_TIMEOUT, calls.acquire(Holder::current()))
             .await
             .context("too many Envoy admin requests are in progress; try again")?;
         let page = tokio::time::timeout(
             ENVOY_TIMEOUT,
-            self.fetch(proxy, (&host, port), target(question)),
+            self.fetch(proxy, (&host, port), (target(question), limit)),
         )
         .await;
         let page = page.unwrap_or_else(|_| Err(anyhow!("no answer within {ENVOY_TIMEOUT:?}")));

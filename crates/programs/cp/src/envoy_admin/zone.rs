@@ -10,10 +10,12 @@ use ikada_kds::Pipe;
 use ikada_model::{Kind, labels::ORIGIN};
 use prost::Message;
 use std::sync::Arc;
-use tokio::task::JoinSet;
+use tokio::{sync::Semaphore, task::JoinSet};
 
 /// Requests of one stream that are in work or wait to be sent.
-const OPEN_REQUESTS: usize = 8;
+const OPEN_REQUESTS: usize = 32;
+/// A whole page can be large, so it counts as this many.
+const WEIGHT_OF_PAGE: u32 = 4;
 
 impl LocalEnvoys {
     /// Answers the global until the stream ends.
@@ -24,13 +26,18 @@ impl LocalEnvoys {
         max_message: usize,
     ) {
         let mut open = JoinSet::new();
+        let room = Arc::new(Semaphore::new(OPEN_REQUESTS));
         while let Ok(Some(message)) = pipe.rx.message().await {
             let Ok(request) = AdminRequest::decode(message) else {
                 return;
             };
-            if open.len() == OPEN_REQUESTS {
-                open.join_next().await;
-            }
+            let weight = if request.traffic_only {
+                1
+            } else {
+                WEIGHT_OF_PAGE
+            };
+            let place = room.clone().acquire_many_owned(weight).await;
+            while open.try_join_next().is_some() {}
             let envoys = self.clone();
             let responses = pipe.tx.clone();
             open.spawn(async move {
@@ -43,6 +50,7 @@ impl LocalEnvoys {
                     )
                     .await
                     .ok();
+                drop(place);
             });
         }
     }
