@@ -154,7 +154,9 @@ test.describe("a closed API with roles", () => {
 
     await expect(navigation(page).getByRole("link", { name: "Policies" })).toBeVisible();
     await expect(
-      navigation(page).getByRole("link", { name: /Cluster|Configuration|Proxies|Service map/ }),
+      navigation(page).getByRole("link", {
+        name: /Cluster|Configuration|Proxies|Service map|Live traffic/,
+      }),
     ).toHaveCount(0);
     await expect(navigation(page).getByRole("option")).toHaveText(["default"]);
     await navigation(page).getByRole("link", { name: "Overview" }).click();

@@ -16,14 +16,16 @@ test("a killed node and a cut zone appear by themselves", async ({ page, gui, sh
     "calls from recommendations: denied",
   );
   await gui.check("overview");
-  await findings
-    .getByRole("listitem")
-    .filter({ hasText: "--ignore backups" })
+  // The global and both zones lack backups.
+  const backups = findings.getByRole("listitem").filter({ hasText: "--ignore backups" });
+  await expect(backups).toHaveCount(3);
+  await backups
+    .filter({ hasText: "In west" })
     .getByRole("button", { name: /^Dismiss/ })
     .click();
-  await expect(page.getByText("--ignore backups")).toHaveCount(0);
+  await expect(backups).toHaveCount(2);
   await page.getByRole("button", { name: "Show 1 dismissed warning" }).click();
-  await expect(findings).toContainText("--ignore backups");
+  await expect(backups).toHaveCount(3);
 
   await page.getByRole("link", { name: "Cluster", exact: true }).click();
   await expect(

@@ -85,6 +85,8 @@ test("every page that is linked opens without an error, and passes axe", async (
       "cluster",
       "zones-x",
       "history",
+      "events",
+      "meshes-x-top",
       "meshes-x-map",
       "meshes-x-edit-kind-x",
     ]),

@@ -7,6 +7,7 @@ import { createRoot } from "react-dom/client";
 import { createBrowserRouter } from "react-router";
 import { RouterProvider } from "react-router/dom";
 import { basePath } from "./config";
+import { routes as incident } from "./incident/routes";
 import { routes as inventory } from "./inventory/routes";
 import { queryClient } from "./live/hooks";
 import { routes as map } from "./map/routes";
@@ -16,7 +17,14 @@ import { Crashed, NotFound } from "./shell/Problems";
 import { routes as system } from "./system/routes";
 import { Loading } from "./ui";
 
-const pages = [...system, ...inventory, ...policies, ...map, { path: "*", Component: NotFound }];
+const pages = [
+  ...system,
+  ...inventory,
+  ...policies,
+  ...map,
+  ...incident,
+  { path: "*", Component: NotFound },
+];
 const router = createBrowserRouter(
   [
     {

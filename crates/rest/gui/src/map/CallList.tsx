@@ -2,17 +2,7 @@ import { Ban } from "lucide-react";
 import { Link } from "react-router";
 import { count } from "../format";
 import { Badge } from "../ui";
-import {
-  amount,
-  type Call,
-  callHealth,
-  callId,
-  type Index,
-  isBusy,
-  isProblem,
-  millis,
-  severity,
-} from "./model";
+import { amount, byEnd, type Call, callHealth, callId, type Index, millis, urgency } from "./model";
 import { byText } from "./scene";
 import "./map.css";
 
@@ -43,17 +33,19 @@ interface Props {
  */
 export function CallList({ index, calls, end, link, empty, max = 50 }: Props) {
   if (!calls.length) return <p className="muted">{empty}</p>;
-  const rank = (call: Call) =>
-    isProblem(callHealth(call)) ? severity(callHealth(call)) : call.state === "declared" ? -1 : 0;
+  // A call that pauses must not move.
+  const rank = (call: Call) => (urgency(call) === 1 ? 0 : urgency(call));
   const service = (id: string) => index.services.get(id);
   const name = (call: Call) =>
     end === "both"
       ? `${service(call.from)?.name} → ${service(call.to)?.name}`
       : (service(call[end])?.name ?? "");
-  const sorted = calls.toSorted((a, b) => rank(b) - rank(a) || byText(name(a), name(b)));
+  const sorted = byEnd(calls, end).sort(
+    ({ call: a }, { call: b }) => rank(b) - rank(a) || byText(name(a), name(b)),
+  );
   return (
     <ul className="map-calls">
-      {sorted.slice(0, max).map((call) => (
+      {sorted.slice(0, max).map(({ call, traffic }) => (
         <li key={callId(call)}>
           <Link to={link(call)}>
             <span className="grow">
@@ -61,8 +53,8 @@ export function CallList({ index, calls, end, link, empty, max = 50 }: Props) {
               {end !== "both" && <span className="muted">{service(call[end])?.zone}</span>}
             </span>
             <span className="muted nowrap">
-              {isBusy(call.traffic) && amount(call.traffic)}
-              {call.traffic?.http?.latency && ` · ${millis(call.traffic.http.latency.p95)}`}
+              {traffic && amount(traffic)}
+              {traffic?.http?.latency && ` · ${millis(traffic.http.latency.p95)}`}
             </span>
             <CallState call={call} />
           </Link>

@@ -10,6 +10,8 @@ import { ServiceCard } from "./ServiceCard";
 import type { Card, Line, Scene } from "./scene";
 import { useSelectionLink } from "./selection";
 import { Viewport } from "./Viewport";
+import { ZoneProxyCard } from "./ZoneProxyViews";
+import { legsOf } from "./zoneProxies";
 
 const TONES = ["neutral", "ok", "warn", "bad", "info"];
 
@@ -23,6 +25,7 @@ interface Props {
   /** A panel takes some of the room. */
   hasPanel: boolean;
   onCard(card: Card): void;
+  onZoneProxies(id: string): void;
   onLine(line: Line): void;
   onBackground(): void;
 }
@@ -45,7 +48,7 @@ const classes = (all: Record<string, unknown>) =>
     .filter((name) => all[name])
     .join(" ");
 
-const shapeOf = (cards: readonly Card[], lines: readonly Line[]) =>
+const shapeOf = (cards: Shape["cards"], lines: readonly Line[]) =>
   JSON.stringify({
     cards: cards.map(({ id, zone }) => ({ id, zone })),
     lines: lines.map(({ id, from, to, hasLabel }) => ({ id, from, to, hasLabel })),
@@ -54,7 +57,8 @@ const shapeOf = (cards: readonly Card[], lines: readonly Line[]) =>
 /** The lines that are drawn of a graph that has too many. */
 const TOP_LINES = 16;
 
-function useLayout({ cards, lines }: Scene) {
+function useLayout({ lines, ...scene }: Scene) {
+  const cards = [...scene.cards, ...scene.zoneProxies.drawn];
   const whole = shapeOf(cards, lines);
   const first = useMemo(() => layOut(JSON.parse(whole)), [whole]);
   const isDense = !first.routes && lines.length > 0;
@@ -82,22 +86,42 @@ export function MapCanvas({
   selected,
   hasPanel,
   onCard,
+  onZoneProxies,
   onLine,
   onBackground,
 }: Props) {
   const { cards, lines } = scene;
+  const zoneProxies = scene.zoneProxies.drawn;
   const { layout, routed } = useLayout(scene);
   const [pointed, setPointed] = useState<string>();
 
   const titles = new Map(cards.map((card) => [card.id, card.title]));
   const current = [pointed, selected].find(
-    (id) => id && (titles.has(id) || lines.some((line) => line.id === id)),
+    (id) => id && (layout.cards.has(id) || lines.some((line) => line.id === id)),
   );
-  const touches = (line: Line, id?: string) => line.id === id || line.from === id || line.to === id;
+  const placesOf = (line: Line) => [
+    line.from,
+    line.to,
+    ...line.calls.flatMap(({ via }) => via ?? []),
+  ];
+  const touches = (line: Line, id?: string) =>
+    !!id && (line.id === id || placesOf(line).includes(id));
   const related = new Set([
     current,
-    ...lines.filter((line) => touches(line, current)).flatMap(({ from, to }) => [from, to]),
+    ...lines.filter((line) => touches(line, current)).flatMap(placesOf),
   ]);
+  // A line joins client and service. Only the current one also shows its way through zone proxies.
+  const way = lines
+    .filter(({ id, calls }) => id === current && calls.length === 1)
+    .flatMap(({ from, to, calls }) =>
+      calls.flatMap((call) =>
+        legsOf({ ...call, from, to }, zoneProxies, index.services.get(call.to)?.zone ?? ""),
+      ),
+    )
+    .flatMap((leg) => {
+      const [from, to] = leg.map((id) => layout.cards.get(id));
+      return from && to ? [directPath(from, to)] : [];
+    });
   const drawn = lines.flatMap((line) => {
     const [from, to, route] = [
       layout.cards.get(line.from),
@@ -169,6 +193,11 @@ export function MapCanvas({
               {label && <path className="map-hit" d={path} onPointerUp={() => onLine(line)} />}
             </g>
           ))}
+          {way.map((path) => (
+            <g key={path} className="map-line tone-info quiet">
+              <path d={path} strokeWidth={2} markerEnd="url(#map-arrow-info)" />
+            </g>
+          ))}
         </svg>
         {cards.map((card) => (
           <ServiceCard
@@ -188,6 +217,22 @@ export function MapCanvas({
             aria-pressed={card.isGroup ? undefined : card.id === selected}
             onClick={() => onCard(card)}
             {...pointer(card.id)}
+          />
+        ))}
+        {zoneProxies.map((group) => (
+          <ZoneProxyCard
+            key={group.id}
+            index={index}
+            group={group}
+            className={classes({ faded: current && !related.has(group.id) })}
+            style={{
+              left: layout.cards.get(group.id)?.x,
+              top: layout.cards.get(group.id)?.y,
+              ...CARD,
+            }}
+            aria-pressed={group.id === selected}
+            onClick={() => onZoneProxies(group.id)}
+            {...pointer(group.id)}
           />
         ))}
         {drawn.map(
@@ -213,6 +258,12 @@ export function MapCanvas({
       <div className="map-legend">
         <Legend />
         <Omissions scene={scene} drawn={routed} />
+        {scene.zoneProxies.hidden > 0 && (
+          <p>
+            It leaves out {plural(scene.zoneProxies.hidden, "card")} of ingresses and egresses. A
+            line's panel names those that its calls pass.
+          </p>
+        )}
       </div>
     </>
   );

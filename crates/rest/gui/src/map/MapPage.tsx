@@ -192,6 +192,7 @@ function MapView({ mesh, index }: { mesh: string; index: Index }) {
               {...{ index, scene, selected, onCard }}
               hasPanel={!!(selected ?? params.get("panel"))}
               figure={params.get("figure") ?? "rate"}
+              onZoneProxies={(node) => select({ node })}
               onLine={({ from, to }) => select({ from, to })}
               onBackground={() => selected && close()}
             />

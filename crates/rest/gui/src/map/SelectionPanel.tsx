@@ -2,13 +2,26 @@ import { Crosshair, ShieldCheck } from "lucide-react";
 import { lazy, Suspense, useState } from "react";
 import { Link, useSearchParams } from "react-router";
 import { count, plural } from "../format";
+import { CallFailures } from "../incident/CallFailures";
+import { qualified, topLink } from "../incident/top";
+import { maySeeRates } from "../incident/useTop";
 import { useAccess } from "../policies/ownership";
 import type { CallEnds } from "../policies/permissions/AllowDialog";
+import { useCan } from "../session/permissions";
 import { Badge, Button, Empty, LinkButton, ResourceLink } from "../ui";
 import { CallList, CallState } from "./CallList";
 import { CoveragePanel } from "./Coverage";
 import { serviceLink } from "./links";
-import { type Call, callId, callsOf, type Index, isBusy, type Service } from "./model";
+import {
+  type Call,
+  callHealth,
+  callId,
+  callsOf,
+  type Index,
+  isBusy,
+  isProblem,
+  type Service,
+} from "./model";
 import { Panel } from "./Panel";
 import { KINDS } from "./ServiceCard";
 import type { Scene } from "./scene";
@@ -16,6 +29,7 @@ import { useSelectionLink } from "./selection";
 import { Charts, Figures } from "./TrafficView";
 import { Why } from "./Why";
 import { WhyForm } from "./WhyForm";
+import { Passes, ZoneProxyPanel } from "./ZoneProxyViews";
 
 interface Props {
   mesh: string;
@@ -156,6 +170,12 @@ function AllowButton({
 
 function CallPanel({ mesh, index, call, onClose }: Props & { call: Call }) {
   const link = useSelectionLink();
+  const seesRates = maySeeRates(useCan(mesh));
+  // The explanation of a denial already has its cause.
+  const isFailing = isProblem(callHealth(call)) && call.verdict !== "denied";
+  // The causes stay once they are shown, so that rare failures do not make the panel jump.
+  const [hasFailed, setHasFailed] = useState(isFailing);
+  if (isFailing && !hasFailed) setHasFailed(true);
   const [from, to] = [index.services.get(call.from), index.services.get(call.to)];
   if (!from || !to) return null;
   const [{ traffic, client }, service] = [call, call.service ?? to.name];
@@ -192,8 +212,22 @@ function CallPanel({ mesh, index, call, onClose }: Props & { call: Call }) {
         <p className="muted">The client lists this outbound, but no call was seen.</p>
       )}
       {traffic && <Estimate service={from} />}
+      {hasFailed && seesRates && (
+        <CallFailures mesh={mesh} focus={{ client: from.id, service: to.id }} />
+      )}
+      {seesRates && client && (
+        <Link to={topLink(mesh, { client: qualified(from), service: qualified(to), by: "client" })}>
+          Show these calls in the live traffic
+        </Link>
+      )}
+      <Passes index={index} call={call} />
       {client ? (
-        <Why mesh={mesh} question={{ client, service, serviceZone: to.zone || undefined }} />
+        <Why
+          mesh={mesh}
+          question={{ client, service, serviceZone: to.zone || undefined }}
+          isFailing={hasFailed}
+          isGateway={from.kind === "gateway"}
+        />
       ) : (
         <p className="muted">
           These calls go to addresses that are not services of the mesh. A MeshPassthrough policy
@@ -221,6 +255,8 @@ export function SelectionPanel({ scene, ...props }: Props & { scene: Scene }) {
   if (!node && !(from && to)) return null;
   const service = node ? index.services.get(node) : undefined;
   if (service) return <ServicePanel key={service.id} {...props} service={service} />;
+  const group = index.map.zoneProxies?.find(({ id }) => id === node);
+  if (group) return <ZoneProxyPanel key={group.id} index={index} group={group} onClose={onClose} />;
   const call = index.map.edges.find((call) => call.from === from && call.to === to);
   if (call) return <CallPanel key={callId(call)} {...props} call={call} />;
   const line = scene.lines.find((line) => line.from === from && line.to === to);

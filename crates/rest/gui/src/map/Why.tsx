@@ -1,10 +1,21 @@
 import { Pencil, Plus } from "lucide-react";
 import { ApiError, type Schemas } from "../api/client";
 import { count, plural } from "../format";
+import { StaleZones } from "../inventory/common/StaleZones";
 import { useGet } from "../live/hooks";
 import { createLink, editLink } from "../policies/links";
 import { useCan } from "../session/permissions";
-import { CopyButton, Facts, LinkButton, Loaded, Notice, ResourceLink, type Tone } from "../ui";
+import {
+  Badge,
+  CopyButton,
+  Facts,
+  LinkButton,
+  Loaded,
+  Notice,
+  ResourceLink,
+  type Tone,
+} from "../ui";
+import { Send } from "./Send";
 
 type Policy = Schemas["ResourceId"];
 
@@ -24,6 +35,11 @@ export const VERDICTS: Record<Schemas["Verdict"], { tone: Tone; text: string }> 
   unreachable: { tone: "warn", text: "Unreachable" },
   unknown: { tone: "neutral", text: "Unknown" },
 };
+
+const PERMITTED = { tone: "neutral", text: "The configuration allows this call" } as const;
+
+const proxiesOf = ({ proxies }: Schemas["PermissionDecision"]) =>
+  proxies.length > 3 ? plural(proxies.length, "proxy", "proxies") : proxies.join(", ");
 
 const distinct = (policies: readonly Policy[]) => [
   ...new Map(policies.map((policy) => [`${policy.type}/${policy.name}`, policy])).values(),
@@ -67,14 +83,20 @@ function Permission({
   mesh,
   why,
   call,
+  isFailing,
 }: {
   mesh: string;
   why: Schemas["Why"];
   call: Schemas["CallPath"];
+  isFailing?: boolean;
 }) {
   const can = useCan(mesh);
-  const { tone, text } = VERDICTS[call.verdict];
-  const others = call.permissions.filter(({ reason }) => reason !== call.reason);
+  const { tone, text } =
+    isFailing && call.verdict === "allowed" ? PERMITTED : VERDICTS[call.verdict];
+  const others = call.permissions.filter(
+    ({ reason, standby }) => !standby && reason !== call.reason,
+  );
+  const standby = call.permissions.filter((decision) => decision.standby);
   const lacksPermission = call.permissions.some(
     ({ verdict, policy }) => verdict === "denied" && !policy,
   );
@@ -84,14 +106,25 @@ function Permission({
     <>
       <Notice tone={tone} title={text}>
         {call.reason}
-        {others.map(({ reason, proxies }) => (
-          <div key={`${reason} ${proxies}`}>
-            {proxies.length > 0 &&
-              `${proxies.length > 3 ? plural(proxies.length, "proxy", "proxies") : proxies.join(", ")}: `}
-            {reason}
+        {others.map((way) => (
+          <div key={`${way.reason} ${way.proxies}`}>
+            {way.proxies.length > 0 && `${proxiesOf(way)}: `}
+            {way.reason}
           </div>
         ))}
       </Notice>
+      {standby.length > 0 && (
+        <div className="map-section">
+          <h3>After a failover to a standby zone</h3>
+          {standby.map((way) => (
+            <p key={`${way.reason} ${way.proxies}`}>
+              <Badge tone={VERDICTS[way.verdict].tone}>{VERDICTS[way.verdict].text}</Badge>{" "}
+              {way.proxies.length > 0 && `${proxiesOf(way)}: `}
+              {way.reason}
+            </p>
+          ))}
+        </div>
+      )}
       <PolicyList
         mesh={mesh}
         title="Decided by"
@@ -132,11 +165,18 @@ function Path({
   const endpoints = backends.flatMap((backend) => backend.endpoints);
   const total = backends.reduce((sum, backend) => sum + backend.totalEndpoints, 0);
   const limit = (duration?: string | null) => (duration === "0s" ? "None" : duration);
-  const endpoint = ({ address, proxy, zone }: Schemas["CallEndpoint"]) => (
+  const preferred = Math.min(...endpoints.map(({ priority }) => priority));
+  const endpoint = ({ address, proxy, zone, priority }: Schemas["CallEndpoint"]) => (
     <div key={`${address} ${zone}`}>
       <code>{address}</code>{" "}
       <span className="muted">
-        {[proxy?.type === "Dataplane" ? proxy.name : proxy?.type, zone].filter(Boolean).join(", ")}
+        {[
+          proxy?.type === "Dataplane" ? proxy.name : proxy?.type,
+          zone,
+          priority > preferred && "standby",
+        ]
+          .filter(Boolean)
+          .join(", ")}
       </span>
     </div>
   );
@@ -199,8 +239,17 @@ function Path({
 const heading = ({ destination, request, listener }: Schemas["CallPath"]) =>
   request ? `${request} on ${listener}` : destination;
 
+interface Props {
+  mesh: string;
+  question: Question;
+  /** Real calls fail, so a permission must not look like good news. */
+  isFailing?: boolean;
+  /** A gateway has no sidecar that could send a request. */
+  isGateway?: boolean;
+}
+
 /** The control plane's explanation of a call. It follows changes of policies. */
-export function Why({ mesh, question }: { mesh: string; question: Question }) {
+export function Why({ mesh, question, isFailing, isGateway }: Props) {
   const result = useGet(
     "/meshes/{mesh}/_why",
     { path: { mesh }, query: question },
@@ -215,17 +264,23 @@ export function Why({ mesh, question }: { mesh: string; question: Question }) {
   }
   return (
     <Loaded query={result}>
-      {(why) =>
-        [...new Map(why.calls.map((call) => [heading(call), call]))].map(
-          ([title, call], _, all) => (
-            <div key={title} className="stack">
-              {(all.length > 1 || call.request) && <h3>{title}</h3>}
-              <Permission mesh={mesh} why={why} call={call} />
-              <Path mesh={mesh} why={why} call={call} />
-            </div>
-          ),
-        )
-      }
+      {(why) => (
+        <>
+          <StaleZones of={why} />
+          {[...new Map(why.calls.map((call) => [heading(call), call]))].map(
+            ([title, call], _, all) => (
+              <div key={title} className="stack">
+                {(all.length > 1 || call.request) && <h3>{title}</h3>}
+                <Permission mesh={mesh} why={why} call={call} isFailing={isFailing} />
+                {!isGateway && (
+                  <Send key={JSON.stringify(question)} {...{ mesh, question, why, call }} />
+                )}
+                <Path mesh={mesh} why={why} call={call} />
+              </div>
+            ),
+          )}
+        </>
+      )}
     </Loaded>
   );
 }

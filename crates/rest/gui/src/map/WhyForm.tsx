@@ -32,14 +32,18 @@ export function WhyForm({ mesh, index, onClose }: { mesh: string; index: Index; 
   const callers = index.map.nodes.filter((node) => node.proxy);
   const clientName = (node: Service) =>
     index.map.zones.length > 1 ? `${node.name} in ${node.zone}` : node.name;
-  const proxy = callers.find((node) => clientName(node) === client || node.name === client)?.proxy;
+  const caller = callers.find((node) => clientName(node) === client || node.name === client);
   const onSubmit = (event: SyntheticEvent<HTMLFormElement>) => {
     event.preventDefault();
     const form = new FormData(event.currentTarget);
     setParams(Object.fromEntries(QUESTION.map((name) => [name, String(form.get(name)).trim()])));
   };
   return (
-    <Panel title="Explain a call" subtitle="No request is sent to the service." onClose={onClose}>
+    <Panel
+      title="Explain a call"
+      subtitle="The explanation sends no request to the service."
+      onClose={onClose}
+    >
       <form className="map-form" onSubmit={onSubmit} autoComplete="off" spellCheck={false}>
         <label className="field wide">
           Client
@@ -100,8 +104,9 @@ export function WhyForm({ mesh, index, onClose }: { mesh: string; index: Index; 
       {client && service && (
         <Why
           mesh={mesh}
+          isGateway={caller?.kind === "gateway"}
           question={{
-            client: proxy ?? client,
+            client: caller?.proxy ?? client,
             service,
             port: Number(port) || undefined,
             method,

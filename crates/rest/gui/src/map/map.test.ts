@@ -2,6 +2,7 @@ import { describe, expect, test } from "vitest";
 import { historyOf, record } from "./history";
 import { CARD, type Layout, layOut } from "./layout";
 import {
+  byEnd,
   type Call,
   callHealth,
   indexOf,
@@ -13,6 +14,7 @@ import {
 import { topScope } from "./ranking";
 import { type Scene, sceneOf } from "./scene";
 import { type Filters, MAX_CARDS, scopeOf, sortKey } from "./scope";
+import { legsOf, MAX_ZONE_PROXIES, type ZoneProxies, zoneProxyHealth } from "./zoneProxies";
 
 const ALL: Filters = { search: "", zone: "", problems: false };
 
@@ -283,4 +285,75 @@ test("the history skips repeated answers, shows a pause as a gap, and forgets an
   ]);
   record("b", mapOf([], [], 95_000));
   expect(historyOf("x>y").values).toEqual([undefined]);
+});
+
+test("a client that calls a service in two ways is listed once, with its worst call", () => {
+  const failing = call("web", "multi-zone", { traffic: http(4, 2) });
+  const rows = byEnd([call("web", "api"), failing, call("job", "api")], "from");
+  expect(rows.map(({ call, traffic }) => [call.from, call.to, traffic?.http?.requests])).toEqual([
+    ["web", "multi-zone", 14],
+    ["job", "api", 10],
+  ]);
+});
+
+describe("ingresses and egresses", () => {
+  const group = (
+    id: string,
+    online: (boolean | undefined)[],
+    total = online.length,
+  ): ZoneProxies => ({
+    id,
+    role: id.startsWith("ingress") ? "ingress" : "egress",
+    zone: id.split("/")[1] ?? "",
+    total,
+    proxies: online.map((online) => ({
+      resource: { type: "ZoneIngress", name: id },
+      name: id,
+      online,
+      traffic: http(1),
+    })),
+  });
+  const groups = [
+    group("egress/east", [true]),
+    group("ingress/east", [true]),
+    group("ingress/west", []),
+  ];
+  const across = call("web", "api", { via: ["egress/east", "ingress/west"] });
+  const map = {
+    ...mapOf([service("web"), service("api", "west"), service("job")], [across]),
+    zoneProxies: groups,
+  };
+  const drawn = (scene: Scene) => scene.zoneProxies.drawn.map(({ id }) => id);
+
+  test("a state is claimed only where it is known", () => {
+    const text = (online: (boolean | undefined)[], total?: number) =>
+      zoneProxyHealth(map, group("ingress/west", online, total)).text;
+    expect(text([])).toBe("missing");
+    expect(text([false])).toBe("offline");
+    expect(text([true, false])).toBe("1 of 2 online");
+    expect(text([true])).toBe("healthy");
+    expect(text([undefined]), "that of another zone").toBe("state unknown");
+    expect(text([], 2), "hidden by roles").toBe("state unknown");
+  });
+
+  test("a filtered map has only those that its calls pass", () => {
+    expect(drawn(draw(map))).toEqual(["egress/east", "ingress/east", "ingress/west"]);
+    expect(drawn(draw(map, { search: "web" }))).toEqual(["egress/east", "ingress/west"]);
+  });
+
+  test("among too many, one with a problem stays", () => {
+    const many = Array.from({ length: 20 }, (_, i) => group(`ingress/z${i}`, [i !== 19]));
+    const scene = draw({ ...map, zoneProxies: many });
+    expect(drawn(scene)).toContain("ingress/z19");
+    expect(scene.zoneProxies.hidden).toBe(20 - MAX_ZONE_PROXIES);
+  });
+
+  test("a call's way leads through the egress and then the ingress", () => {
+    expect(legsOf(across, groups, "west")).toEqual([
+      ["web", "egress/east"],
+      ["egress/east", "ingress/west"],
+      ["ingress/west", "api"],
+    ]);
+    expect(legsOf(call("web", "job"), groups, "east")).toEqual([]);
+  });
 });

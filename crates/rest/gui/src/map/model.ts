@@ -66,7 +66,8 @@ export function amount(traffic: Traffic): string {
     : `${count(traffic.openConnections)} open`;
 }
 
-function failures(traffic?: Traffic | null): Health | undefined {
+/** The state of traffic of which at least 1% fails. */
+export function failures(traffic?: Traffic | null): Health | undefined {
   const [errors, forbidden] = [errorShare(traffic), forbiddenShare(traffic)];
   const worst = Math.max(errors, forbidden);
   if (worst < DEGRADED) return undefined;
@@ -174,6 +175,29 @@ export function callsOf(
     callers: map.edges.filter((call) => reached.has(call.to)),
     callees: map.edges.filter((call) => ids.has(call.from)),
   };
+}
+
+/** How much attention a call needs. A call that was never made needs least. */
+export function urgency(call: Call): number {
+  if (isProblem(callHealth(call))) return severity(callHealth(call));
+  return { active: 1, idle: 0, declared: -1 }[call.state];
+}
+
+/**
+ * One entry for each service at one end of some calls. A client may call a service both directly and
+ * through a multi-zone service. The entry has the most urgent of those calls, and their sum.
+ */
+export function byEnd(calls: readonly Call[], end: "from" | "to" | "both") {
+  const groups = new Map<string, { call: Call; all: Call[] }>();
+  for (const call of calls.toSorted((a, b) => urgency(b) - urgency(a))) {
+    const key = end === "both" ? callId(call) : call[end];
+    if (!groups.has(key)) groups.set(key, { call, all: [] });
+    groups.get(key)?.all.push(call);
+  }
+  return [...groups.values()].map(({ call, all }) => {
+    const busy = all.map(({ traffic }) => traffic).filter(isBusy);
+    return { call, traffic: busy.length > 1 ? sum(busy) : busy[0] };
+  });
 }
 
 /** Whether a node is the service that a page names, by its own name or by that of its resource. */

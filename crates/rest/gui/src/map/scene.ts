@@ -13,6 +13,7 @@ import {
   type Traffic,
 } from "./model";
 import { MAX_CARDS, type Scope, sortKey } from "./scope";
+import { type ZoneProxies, zoneProxiesOf } from "./zoneProxies";
 
 /** The number of groups that a large map aims at. */
 const GROUPS = 24;
@@ -45,6 +46,8 @@ export interface Line {
 export interface Scene {
   cards: Card[];
   lines: Line[];
+  /** The ingresses and egresses that have cards, and the number of further groups. */
+  zoneProxies: { drawn: ZoneProxies[]; hidden: number };
   /** The calls to and from services that are too many to have cards. */
   hiddenCalls: number;
   /** The calls within a group. */
@@ -192,7 +195,7 @@ function lineOf(
  * The order of cards and lines depends only on names, so that the same mesh always gets the same
  * layout. `scope` may be a part of `whole`.
  */
-export function sceneOf({ services }: Index, scope: Scope, whole = scope): Scene {
+export function sceneOf({ map, services }: Index, scope: Scope, whole = scope): Scene {
   const cards = cardsOf(scope);
   const cardOf = new Map(
     cards.flatMap((card) => card.services.map(({ id }) => [id, card] as const)),
@@ -222,6 +225,11 @@ export function sceneOf({ services }: Index, scope: Scope, whole = scope): Scene
   return {
     cards,
     lines: lines.sort((a, b) => byText(a.id, b.id)),
+    zoneProxies: zoneProxiesOf(
+      map,
+      lines.flatMap((line) => line.calls),
+      scope.services.length === map.nodes.length,
+    ),
     hiddenCalls,
     groupedCalls,
     hiddenServices,

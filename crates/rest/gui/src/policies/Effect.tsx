@@ -94,7 +94,9 @@ export function HealthNotice({ health }: { health?: HealthStatus }) {
     <Notice
       tone={TONES[health.state]}
       title={
-        isLacking(health) ? "Proxies may lack this policy" : "No proxy has confirmed this policy"
+        isLacking(health)
+          ? "Proxies may lack this policy"
+          : "It is unknown whether all proxies have this policy"
       }
     >
       {sentence(health.reason)}

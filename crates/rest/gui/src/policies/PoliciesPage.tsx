@@ -6,6 +6,7 @@ import { allKinds, type Kind, kindByPath, listPath } from "../api/kinds";
 import { config } from "../config";
 import { count, plural } from "../format";
 import { namespaceColumn } from "../inventory/common/names";
+import { StaleZones } from "../inventory/common/StaleZones";
 import { listLink, meshLink } from "../links";
 import { useGet, useJson } from "../live/hooks";
 import { useCan } from "../session/permissions";
@@ -281,6 +282,7 @@ function Actions({ mesh }: { mesh: string }) {
 export function PoliciesPage() {
   const [mesh, path] = [usePathParam("mesh"), usePathParam("kindPath")];
   const kind = kindByPath(path);
+  const effects = useEffects(mesh, kind?.name).query.data;
   if (path && !kind?.policy) return <NotFound />;
   const legacy =
     "This is a legacy kind. The command ikadactl convert rewrites such policies as their successors.";
@@ -295,6 +297,7 @@ export function PoliciesPage() {
       }
       actions={kind ? <CreateButton type={kind.name} mesh={mesh} /> : <Actions mesh={mesh} />}
     >
+      <StaleZones of={effects} />
       <div className="policy-layout">
         <KindMenu mesh={mesh} current={kind} />
         {kind ? (

@@ -4,6 +4,7 @@ import type { List, Schemas } from "../api/client";
 import { kindByPath, type ResourceRef, resourcePath } from "../api/kinds";
 import { config } from "../config";
 import type { HealthStatus } from "../inventory/common/health";
+import { StaleZones } from "../inventory/common/StaleZones";
 import { listLink, meshLink, resourceLink } from "../links";
 import { useJson } from "../live/hooks";
 import { useCan } from "../session/permissions";
@@ -114,6 +115,7 @@ function Overview({
   const mayInspect = useCan(policy.mesh).action("INSPECT");
   return (
     <>
+      <StaleZones of={effect} />
       {effect && !effect.idle && !isShadow(policy) && <HealthNotice health={health} />}
       {effect && <EffectNotice effect={effect} />}
       {isShadow(policy) && (

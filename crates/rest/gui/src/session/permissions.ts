@@ -6,6 +6,7 @@ export type Verb = keyof Schemas["TypePermissions"];
 export type Action =
   | "ADMINISTER_CLUSTER"
   | "INSPECT"
+  | "SEND_REQUEST"
   | "VIEW_CONFIG_DUMP"
   | "VIEW_STATS"
   | "VIEW_CLUSTERS"

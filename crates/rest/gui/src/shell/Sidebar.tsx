@@ -1,4 +1,5 @@
 import {
+  Activity,
   Box,
   Boxes,
   DoorOpen,
@@ -12,6 +13,7 @@ import {
   type LucideIcon,
   Network,
   Route,
+  ScrollText,
   Server,
   Settings,
   ShieldCheck,
@@ -22,6 +24,7 @@ import { useEffect } from "react";
 import { Link, NavLink, useLocation, useNavigate, useParams } from "react-router";
 import { allKinds } from "../api/kinds";
 import { config } from "../config";
+import { maySeeRates } from "../incident/useTop";
 import { meshLink } from "../links";
 import { useGet } from "../live/hooks";
 import { type Can, useCan } from "../session/permissions";
@@ -62,10 +65,12 @@ export function useDestinations() {
       ["Overview", "/", Gauge, true],
       ["Meshes", "/meshes", Layers, reads(can, "Mesh")],
       ["History", "/history", History, can.readable !== ""],
+      ["Events", "/events", ScrollText, can.readable !== ""],
     ]),
     inMesh: permitted([
       ["Mesh status", at("overview"), LayoutDashboard, reads(here, "Mesh")],
       ["Service map", at("map"), Waypoints, here.action("INSPECT")],
+      ["Live traffic", at("top"), Activity, maySeeRates(here)],
       [
         "Services",
         at("services"),
@@ -80,7 +85,7 @@ export function useDestinations() {
         "Permissions",
         at("permissions"),
         KeyRound,
-        here.action("INSPECT") && here.action("VIEW_STATS") && reads(here, "MeshTrafficPermission"),
+        maySeeRates(here) && reads(here, "MeshTrafficPermission"),
       ],
       ["Resources", at("resources"), Files, true],
     ]).filter(() => mesh),

@@ -8,9 +8,8 @@ import { displayName, zoneOf } from "../inventory/common/names";
 import { useJson } from "../live/hooks";
 import { Badge, Button, Card, Loaded, ResourceLink, Time, type Tone } from "../ui";
 import type { Dismissed } from "./dismissed";
+import type { Finding, Report } from "./report";
 import { subjectResource } from "./subject";
-
-type Report = Schemas["CheckReport"];
 
 const TONES: Record<Schemas["Severity"], Tone> = { ok: "ok", warning: "warn", critical: "bad" };
 
@@ -36,14 +35,15 @@ function Subject({ resource }: { resource: ResourceRef }) {
   );
 }
 
-function Finding({
-  finding: { severity, subject, message, fix },
+function Item({
+  finding: { severity, subject, message, fix, zone },
   onDismiss,
 }: {
-  finding: Schemas["Finding"];
+  finding: Finding;
   onDismiss: () => void;
 }) {
-  const resource = subjectResource(subject);
+  // A zone has other names for resources than its global.
+  const resource = zone ? undefined : subjectResource(subject);
   const hasPage =
     resource && kindByName(resource.type) && (resource.type !== "Zone" || config.mode === "global");
   return (
@@ -51,6 +51,11 @@ function Finding({
       {severity === "critical" ? <CircleAlert /> : <TriangleAlert />}
       <div className="grow">
         <span className="sr-only">{severity}: </span>
+        {zone && (
+          <>
+            <Badge>In {zone}</Badge>{" "}
+          </>
+        )}
         {hasPage ? (
           <Subject resource={resource} />
         ) : (
@@ -66,7 +71,7 @@ function Finding({
       {severity === "warning" && (
         <Button
           variant="quiet"
-          aria-label={`Dismiss the warning about ${subject}`}
+          aria-label={`Dismiss the warning about ${subject}${zone ? ` in ${zone}` : ""}`}
           title="Dismiss in this browser"
           onClick={onDismiss}
         >
@@ -100,12 +105,18 @@ export function Verdict({ report, dismissed }: { report: Report; dismissed: Dism
 
 export function Findings({
   query,
+  report,
+  unchecked,
   dismissed,
 }: {
-  query: UseQueryResult<Report>;
+  query: UseQueryResult<unknown>;
+  /** The result of the query, with the findings of the zones. */
+  report?: Report;
+  /** The connected zones whose own findings the report lacks. */
+  unchecked: readonly string[];
   dismissed: Dismissed;
 }) {
-  const checked = query.data && (
+  const checked = report && (
     <span className="muted">
       Checked <Time value={query.dataUpdatedAt} />
     </span>
@@ -113,7 +124,8 @@ export function Findings({
   return (
     <Card title="Checks" actions={checked} flush>
       <Loaded query={query}>
-        {({ checks }) => {
+        {() => {
+          const checks = report?.checks ?? [];
           const found = checks.flatMap(({ findings }) => findings);
           const all = found.filter((finding) => !dismissed.has(finding));
           const worstFirst = [
@@ -127,8 +139,8 @@ export function Findings({
                 // biome-ignore lint/a11y/noNoninteractiveTabindex: a long list must scroll by keyboard.
                 <ul className="system-list system-findings" aria-label="Findings" tabIndex={0}>
                   {worstFirst.map((finding) => (
-                    <Finding
-                      key={`${finding.subject} ${finding.message}`}
+                    <Item
+                      key={`${finding.zone} ${finding.subject} ${finding.message}`}
                       finding={finding}
                       onDismiss={() => dismissed.add(finding)}
                     />
@@ -151,6 +163,11 @@ export function Findings({
                     {topic === "api" ? "API" : <Sentence text={topic} />}
                   </Badge>
                 ))}
+                {unchecked.length > 0 && (
+                  <span className="muted">
+                    Not included: the own checks of {unchecked.join(", ")}
+                  </span>
+                )}
                 {found.length > all.length && (
                   <Button variant="quiet" onClick={dismissed.clear}>
                     Show {plural(found.length - all.length, "dismissed warning")}

@@ -1,10 +1,9 @@
 import { config } from "../config";
 import { count, plural } from "../format";
-import { useGet } from "../live/hooks";
 import { Card, type Column, Empty, Loaded, Notice, ResourceLink, Status, Table, Time } from "../ui";
 import { Sentence } from "./Findings";
 import { type Link, linkOf, linksOf, type ZoneInsight } from "./kds";
-import { useZones } from "./reads";
+import { useOwnZone, useZones } from "./reads";
 
 const total = (
   { stream }: Link,
@@ -103,7 +102,7 @@ function Links({ links }: { links: Link[] }) {
  */
 export function KdsConnections() {
   const zones = useZones();
-  const own = useGet("/zone", {}, { watch: ["ZoneInsight"], enabled: config.mode === "zone" }).data;
+  const own = useOwnZone();
   if (!zones.enabled && own?.state !== "member") return null;
   return (
     <Card

@@ -22,11 +22,13 @@ import {
 } from "../ui";
 import { useDismissed } from "./dismissed";
 import { Findings, Verdict } from "./Findings";
-import { type Link as KdsLink, linksOf } from "./kds";
+import { globalLinkOf, type Link as KdsLink, linksOf } from "./kds";
 import { Meter } from "./Meter";
 import { RecentChanges } from "./RecentChanges";
-import { paceOf, useChecks, useCluster, useZones } from "./reads";
+import { paceOf, useChecks, useCluster, useOwnZone, useZoneChecks, useZones } from "./reads";
+import { withZones } from "./report";
 import { ServiceProblems, useServiceProblems } from "./Services";
+import { ZonePaths } from "./ZonePaths";
 import "./system.css";
 
 const SHOWN = 8;
@@ -37,14 +39,22 @@ export function OverviewPage() {
   const isAdmin = can.action("ADMINISTER_CLUSTER");
   const cluster = useCluster(5000);
   const zones = useZones();
+  const own = useOwnZone();
   const links = linksOf(zones.query.data?.items ?? []);
   const totals = useGet("/global-insight", {}, { watch: COUNTED, enabled: can.action("INSPECT") });
   const states = JSON.stringify([
     cluster.data?.health.summary,
     links.map(({ name, state }) => name + state),
+    own && globalLinkOf(own).state,
   ]);
   const pace = paceOf(totals.data ? proxiesOf(totals.data).total : 0);
-  const report = useChecks(states, isAdmin && !cluster.isLoading && !zones.query.isLoading, pace);
+  const checks = useChecks(states, isAdmin && !cluster.isLoading && !zones.query.isLoading, pace);
+  const connected = links.filter(({ stream }) => isAdmin && stream && !stream.disconnectTime);
+  const { reports, unchecked } = useZoneChecks(
+    connected.map(({ name }) => name),
+    pace,
+  );
+  const report = checks.data && withZones(checks.data, reports);
   const dismissed = useDismissed();
   const seesMeshes = can.type("read", "Mesh");
   const seesChanges = can.readable !== "";
@@ -58,8 +68,8 @@ export function OverviewPage() {
   const [worst] = problems.rows;
   const badges = (
     <>
-      {report.data && !(worst && report.data.status === "ok") && (
-        <Verdict report={report.data} dismissed={dismissed} />
+      {report && (report.status !== "ok" || (!worst && !unchecked.length)) && (
+        <Verdict report={report} dismissed={dismissed} />
       )}
       {worst && (
         <Badge tone={worst.health.tone}>
@@ -69,11 +79,16 @@ export function OverviewPage() {
     </>
   );
   return (
-    <Page title="Overview" badges={badges}>
+    <Page
+      title="Overview"
+      badges={badges}
+      description={own && `This is the control plane of zone ${own.name}.`}
+    >
       {(cluster.data || totals.data) && (
         <div className="stats">
           {cluster.data && <ClusterStat cluster={cluster.data} />}
-          {totals.data && <Totals totals={totals.data} report={report.data} />}
+          {own && own.state !== "standalone" && <GlobalStat zone={own} />}
+          {totals.data && <Totals totals={totals.data} report={checks.data} />}
         </div>
       )}
       {totals.data && proxiesOf(totals.data).total === 0 && (
@@ -92,7 +107,15 @@ export function OverviewPage() {
       <div className="columns">
         {(isAdmin || zones.enabled || seesMeshes) && (
           <div className="stack">
-            {isAdmin && <Findings query={report} dismissed={dismissed} />}
+            {isAdmin && (
+              <Findings
+                query={checks}
+                report={report}
+                unchecked={unchecked}
+                dismissed={dismissed}
+              />
+            )}
+            <ZonePaths paths={report?.zonePaths} />
             {mapped.length > 0 && (
               <ServiceProblems
                 problems={problems}
@@ -131,6 +154,18 @@ function ClusterStat({ cluster: { health, members } }: { cluster: Schemas["Clust
       to="/cluster"
     />
   );
+}
+
+function GlobalStat({ zone }: { zone: Schemas["ZoneLink"] }) {
+  const { tone, state, since } = globalLinkOf(zone);
+  const note = since ? (
+    <span>
+      Since <Time value={since} />
+    </span>
+  ) : (
+    "It does not sync"
+  );
+  return <Stat label="Link to the global" value={state} note={note} tone={tone} to="/cluster" />;
 }
 
 function proxiesOf({ dataplanes }: Schemas["GlobalInsight"]) {

@@ -2,15 +2,13 @@
 // `ikadactl check` still see them.
 
 import { useState } from "react";
-import type { Schemas } from "../api/client";
 import { remembered } from "../shell/theme";
+import type { Finding } from "./report";
 
 const KEY = "ikada.dismissed";
 const MAX_KEPT = 200;
 
-type Finding = Schemas["Finding"];
-
-const keyOf = ({ id, subject }: Finding) => `${id} ${subject}`;
+const keyOf = ({ id, subject, zone }: Finding) => `${id} ${subject}${zone ? ` in ${zone}` : ""}`;
 
 export function useDismissed() {
   const [keys, setKeys] = useState(() => remembered(KEY)?.split("\n") ?? []);

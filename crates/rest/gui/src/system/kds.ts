@@ -37,3 +37,14 @@ export const linksOf = (zones: readonly Schemas["ZoneOverview"][]) =>
   zones
     .map(({ name, zone, zoneInsight }) => linkOf(name, zoneInsight, zone.enabled))
     .sort((a, b) => RANK.indexOf(a.tone) - RANK.indexOf(b.tone));
+
+/** How a zone stands to its global, in a word or two. */
+export function globalLinkOf({
+  name = "",
+  state,
+  zoneInsight,
+}: Schemas["ZoneLink"]): Pick<Link, "tone" | "state" | "since"> {
+  if (state === "member") return linkOf(name, zoneInsight as ZoneInsight | null);
+  if (state === "waiting") return { tone: "bad", state: "Not joined" };
+  return { tone: "neutral", state: state === "left" ? "Left" : "None" };
+}

@@ -1,5 +1,6 @@
 import { expect, test } from "vitest";
 import { linkOf } from "./kds";
+import { type Finding, type Report, withZones } from "./report";
 import { flatten } from "./settings";
 import { subjectResource } from "./subject";
 
@@ -39,4 +40,34 @@ test("a zone is online while any stream is open, unless changes are held", () =>
     linkOf("east", { subscriptions: [open], sync: { heldByPeer: { ...held, frozen: true } } })
       .state,
   ).toBe("Frozen");
+});
+
+test("a global's report gains the findings of its zones, without repeating its own", () => {
+  const report = (...findings: Finding[]): Report => ({
+    status: "warning",
+    time: "",
+    stale: false,
+    checks: findings.map((one) => ({
+      topic: one.topic,
+      status: one.severity,
+      findings: [one],
+      omitted: 0,
+    })),
+  });
+  const finding = (
+    topic: Finding["topic"],
+    severity: Finding["severity"] = "warning",
+  ): Finding => ({
+    ...{ id: topic, topic, severity, subject: "x", message: "m", fix: "" },
+  });
+  const own = report(finding("backups"), finding("policies"));
+  const west = report(finding("backups"), finding("policies"), finding("disks", "critical"));
+  const { status, checks } = withZones(own, [{ zone: "west", report: west }]);
+  expect(status).toBe("critical");
+  expect(checks.flatMap(({ findings }) => findings).map(({ id, zone }) => [id, zone])).toEqual([
+    ["backups", undefined],
+    ["backups", "west"],
+    ["policies", undefined],
+    ["disks", "west"],
+  ]);
 });

@@ -17,6 +17,7 @@ import {
   shortDuration,
 } from "../common/describe";
 import { Chips, NamedLink } from "../common/names";
+import { StaleZones } from "../common/StaleZones";
 
 type Section = Schemas["EffectiveSection"];
 type Setting = Schemas["EffectiveSetting"];
@@ -208,6 +209,7 @@ export function Effective({ proxy, port }: { proxy: ResourceRef; port?: string }
         );
         return (
           <>
+            <StaleZones of={query.data} />
             <div className="row">
               <span className="muted grow">Each value, with the policy that it comes from.</span>
               <Segmented label="Values to show" param="values" options={VALUES} />

@@ -1,6 +1,7 @@
 import type { ReactNode } from "react";
 import type { Query } from "../../api/client";
 import { config } from "../../config";
+import { useRateColumns } from "../../map/rateColumns";
 import { type Column, Labels, SelectFilter, Time } from "../../ui";
 import { useParam } from "../../url";
 import { Chips, None, ownLabels } from "../common/names";
@@ -29,15 +30,23 @@ interface Props {
   mesh?: string;
   /** Selects the proxies of a service, a workload or a gateway. */
   query?: Query;
+  /** The service whose rates are shown, by its name on the map. */
+  service?: string;
   empty: ReactNode;
 }
 
-export function ProxyList({ mesh, query, empty }: Props) {
+export function ProxyList({ mesh, query, service, empty }: Props) {
   const [[status], [type]] = [useParam("status"), useParam("type")];
+  const rates = useRateColumns(mesh, service);
   const columns: Column<Dataplane>[] = [
     { header: "Mesh", cell: (proxy) => proxy.mesh, hidden: mesh !== undefined, sort: "mesh" },
     { header: "Status", cell: (proxy) => <ProxyStatus proxy={proxy} /> },
-    { header: "Type", cell: (proxy) => <span className="nowrap">{proxyType(proxy)}</span> },
+    ...rates,
+    {
+      header: "Type",
+      cell: (proxy) => <span className="nowrap">{proxyType(proxy)}</span>,
+      hidden: rates.length > 0,
+    },
     {
       header: "Services",
       cell: (proxy) => <Chips values={servicesOf(proxy)} max={2} />,

@@ -215,6 +215,7 @@ export function MeshServicePage() {
             <ProxyList
               mesh={service.mesh}
               query={{ meshService: service.name }}
+              service={displayName(service)}
               empty={noProxies}
             />
           </>
@@ -395,6 +396,7 @@ function TagServiceDetails({ isGateway }: { isGateway?: boolean }) {
             <ProxyList
               mesh={service.mesh}
               query={{ service: service.name }}
+              service={service.name}
               empty={
                 <Empty title="This control plane has no proxy of it">
                   Its proxies may run in other zones.

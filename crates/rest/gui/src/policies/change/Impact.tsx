@@ -5,6 +5,7 @@ import { type ReactNode, useState } from "react";
 import type { Schemas } from "../../api/client";
 import { config } from "../../config";
 import { count, plural } from "../../format";
+import { StaleZones } from "../../inventory/common/StaleZones";
 import { Badge, Button, Notice, Table, type Tone } from "../../ui";
 import { toYaml } from "../../ui/YamlView";
 import { ChangeBadge } from "../HistoryTable";
@@ -106,6 +107,43 @@ function Permissions({ changes }: { changes: Impact["permissions"] }) {
               ...(changes.some(({ permissive }) => permissive)
                 ? [{ header: "Without mTLS", cell: uncheckedOf }]
                 : []),
+            ]}
+          />
+        </div>
+      )}
+    </Some>
+  );
+}
+
+function Unreachable({ calls }: { calls: readonly Schemas["UnreachableCall"][] }) {
+  const client = ({ client, zone }: (typeof calls)[number]) => (
+    <>
+      {client} {config.mode === "global" && <span className="muted">in {zone}</span>}
+    </>
+  );
+  const destination = ({ destination, request }: (typeof calls)[number]) => (
+    <>
+      {destination} {request && <code>{request}</code>}
+    </>
+  );
+  const outcome = ({ partly, status }: (typeof calls)[number]) => (
+    <Badge tone={partly ? "warn" : "bad"}>
+      {partly ? "Some" : "All"} {status ? `get ${status}` : "fail"}
+    </Badge>
+  );
+  return (
+    <Some items={calls}>
+      {(rows) => (
+        <div className="code-frame">
+          <Table
+            label="Calls that become unreachable"
+            rows={rows}
+            rowKey={(_, index) => String(index)}
+            columns={[
+              { header: "Client", cell: client },
+              { header: "Destination", cell: destination },
+              { header: "Outcome", cell: outcome },
+              { header: "Why", cell: (call) => call.reason },
             ]}
           />
         </div>
@@ -252,10 +290,15 @@ export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
   const lines = (texts: readonly string[]) => (
     <Some items={texts}>{(shown) => shown.map((text) => <div key={text}>{text}</div>)}</Some>
   );
+  // It is absent if the control plane did not look, which is not the same as none.
+  const { unreachable } = impact;
+  const lost = unreachable?.calls ?? [];
+  const doubts = unreachable?.incomplete ?? [];
   const soFar = impact.incomplete.length ? " in what was compared" : "";
   const proxies = `${count(impact.proxies.length)} of ${plural(impact.checked, "proxy", "proxies")}`;
   return (
     <div className="stack">
+      <StaleZones of={preview} />
       {failing.length > 0 && (
         <Notice
           tone="bad"
@@ -269,6 +312,23 @@ export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
           tone="bad"
           title={`${soFar && "At least "}${plural(denied, "call")} would no longer get through`}
         />
+      )}
+      {lost.length > 0 && (
+        <>
+          <Notice
+            tone="bad"
+            title={`${doubts.length ? "At least " : ""}${plural(lost.length, "call")} would become unreachable`}
+          />
+          <Unreachable calls={lost} />
+        </>
+      )}
+      {doubts.length > 0 && (
+        <Notice
+          tone="warn"
+          title={`It is unknown whether ${lost.length ? "other " : ""}calls become unreachable`}
+        >
+          {lines(doubts)}
+        </Notice>
       )}
       {impact.incomplete.length > 0 && (
         <Notice
@@ -289,6 +349,9 @@ export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
         </Section>
       )}
       {impact.permissionsOutcome === "unchanged" && <Section title="No permission changes" />}
+      {unreachable && !lost.length && !doubts.length && (
+        <Section title="No call becomes unreachable" />
+      )}
       <Section
         title={
           impact.proxies.length

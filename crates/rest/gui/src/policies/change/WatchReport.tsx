@@ -77,8 +77,10 @@ export function WatchReport({ revision, mesh }: { revision: number; mesh?: strin
             { header: "After", cell: (call) => outcomes(call.after) },
             {
               header: "Verdict",
-              cell: ({ verdict }) => (
-                <Status tone={VERDICTS[verdict][1]}>{VERDICTS[verdict][0]}</Status>
+              cell: ({ verdict, vanished }) => (
+                <Status tone={VERDICTS[verdict][1]}>
+                  {vanished ? "The calls have stopped" : VERDICTS[verdict][0]}
+                </Status>
               ),
             },
           ]}

@@ -5,6 +5,8 @@ import { Check, RefreshCw, ShieldOff } from "lucide-react";
 import { type ReactNode, useEffect, useState } from "react";
 import { ApiError, type Schemas } from "../../api/client";
 import { count, duration, plural } from "../../format";
+import { maySeeRates } from "../../incident/useTop";
+import { StaleZones } from "../../inventory/common/StaleZones";
 import { useCan } from "../../session/permissions";
 import {
   Badge,
@@ -237,6 +239,7 @@ function Content({ mesh }: { mesh: string }) {
         {(plan) => (
           <>
             {reason && <Notice tone="neutral">{reason}</Notice>}
+            <StaleZones of={plan} />
             <Steps plan={plan} reread={reread} onStep={reason ? undefined : setOpen} />
             {revision !== undefined && <WatchReport revision={revision} mesh={mesh} />}
             {revision !== undefined && !wasRolledBack && plan.stage !== "shadow" && (
@@ -271,7 +274,7 @@ export function PermissionsPage() {
     >
       {!can.ready ? (
         <Loading />
-      ) : can.action("INSPECT") && can.action("VIEW_STATS") ? (
+      ) : maySeeRates(can) ? (
         <Content key={mesh} mesh={mesh} />
       ) : (
         <Forbidden />

@@ -85,9 +85,17 @@ function Calls({ plan, onAllow }: Props) {
 }
 
 function Proxies({ mesh, plan }: Props) {
-  const observed = ({ observedSeconds, error }: Schemas["ObservedProxy"]) =>
+  const observed = ({ observedSeconds, droppedCounters, error }: Schemas["ObservedProxy"]) =>
     typeof observedSeconds === "number" ? (
-      duration(observedSeconds * 1000)
+      <>
+        {duration(observedSeconds * 1000)}
+        {droppedCounters && (
+          <div>
+            <Status tone="warn">Earlier calls may be missing</Status>{" "}
+            <span className="muted">Its Envoy has removed a cluster or had a hot restart.</span>
+          </div>
+        )}
+      </>
     ) : (
       <>
         <Status tone="warn">Not observed</Status> <span className="muted">{error}</span>

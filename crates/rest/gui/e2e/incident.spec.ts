@@ -1,0 +1,207 @@
+// The tools for an incident: live traffic, a real request, the paths between zones, and events.
+
+import type { Page } from "@playwright/test";
+import { review, rewrite } from "./editing";
+import { expect, test } from "./fixtures";
+import { admin, Bed, freePort } from "./node";
+
+const MESH = "/meshes/default";
+
+const row = (page: Page, table: string, name: string | RegExp) =>
+  page.getByRole("table", { name: table }).getByRole("row", { name });
+const reasons = (page: Page) => page.getByRole("list", { name: "Why calls fail" });
+
+test("a short timeout is found from the map, with its policy, and a real request confirms it", async ({
+  gui,
+  page,
+  shop,
+}) => {
+  const name = "hasty";
+  const targetRef = {
+    kind: "MeshService",
+    labels: { "kuma.io/display-name": "inventory", "kuma.io/zone": "west" },
+  };
+  const spec = {
+    targetRef: { kind: "Dataplane", labels: { app: "checkout" } },
+    to: [{ targetRef, default: { http: { requestTimeout: "1ms" } } }],
+  };
+  // The global stores a zone's policy under another name, which the link must find.
+  const policy = `${shop.zones.east}${MESH}/meshtimeouts/${name}`;
+  const labels = { "kuma.io/origin": "zone" };
+  await shop.api("PUT", policy, { type: "MeshTimeout", mesh: "default", name, labels, spec });
+  try {
+    await gui.open(`${MESH}/map`);
+    await expect(page.getByRole("button", { name: /^Ingress of west/ })).toBeVisible();
+    await page.getByRole("button", { name: /^checkout to inventory, .*% errors/ }).click();
+    const panel = page.getByRole("region", { name: "checkout → inventory" });
+    await expect(reasons(page)).toContainText(/Timeout: \d+%/);
+    await expect(panel).toContainText("The configuration allows this call");
+    await expect(panel.locator(".notice.tone-ok")).toHaveCount(0);
+    await expect(panel.getByRole("link", { name: /^Ingress of west/ })).toBeVisible();
+    await gui.check("map-failing");
+
+    await panel.getByRole("button", { name: "Send a request" }).click();
+    await expect(page.getByRole("dialog")).toContainText("This request is real");
+    await gui.check("send-question");
+    await page.getByRole("dialog").getByRole("button", { name: "Send" }).click();
+    const result = panel.getByRole("status").filter({ hasText: "Ended at" });
+    await expect(result).toContainText("The call failed");
+    await expect(result).toContainText(/Ended atThe client's sidecar/);
+    await expect(result).toContainText("This differs from the prediction");
+    await result.scrollIntoViewIfNeeded();
+    await gui.check("send-result");
+
+    await panel.getByRole("link", { name: "Show these calls in the live traffic" }).click();
+    await expect(row(page, "Calls by client", /^checkout east inventory west/)).toContainText(
+      "Timeout",
+    );
+    await gui.check("top-focus");
+    await reasons(page)
+      .getByRole("link", { name: `MeshTimeout ${name}` })
+      .first()
+      .click();
+    await expect(page.getByRole("heading", { level: 1 })).toHaveText(name);
+  } finally {
+    await shop.api("DELETE", policy);
+  }
+  await expect.poll(() => shop.call("checkout", "inventory")).toBe(200);
+});
+
+test("live traffic has the calls by service, client, instance and zone", async ({ gui, page }) => {
+  await gui.open(`${MESH}/top`);
+  await expect(row(page, "Calls by service", /^catalog/)).toContainText("Denied");
+  await expect(reasons(page)).toContainText("No permission allows the client");
+  await gui.check("top");
+  await page.getByRole("link", { name: "By zone" }).click();
+  await expect(row(page, "Calls by zone", /^west Sends/)).toContainText("Denied");
+  await gui.check("top-zones");
+
+  await page.getByRole("link", { name: "By instance" }).click();
+  await page.getByLabel("Service", { exact: true }).fill("frontend");
+  await page.keyboard.press("Enter");
+  await expect(row(page, "Calls by instance", /-\d/)).toHaveText([/^frontend-1/]);
+
+  gui.allowError(/status of 404.*_top/);
+  await gui.open(`${MESH}/top?service=nobody`);
+  await expect(page.getByText('the mesh has no service named "nobody"')).toBeVisible();
+});
+
+test("a service's proxies have rates, and an ingress has its calls", async ({ gui, page }) => {
+  await gui.open(`${MESH}/services/mesh-services?q=payments`);
+  await page.getByRole("link", { name: "payments", exact: true }).click();
+  await expect(row(page, "Dataplanes", /^payments-1/)).toContainText(/[1-9][\d.]* req\/s/);
+  await row(page, "Dataplanes", /^payments-1/).scrollIntoViewIfNeeded();
+  await gui.check("service-rates");
+
+  await gui.open(`${MESH}/map`);
+  await page.getByRole("button", { name: /^Ingress of west, .*\/s/ }).click();
+  await expect(page.getByRole("region", { name: "Ingress of west" })).toContainText(
+    "checkout → payments",
+  );
+  await gui.check("map-ingress");
+});
+
+test("the Overviews say which zone reaches which, and a zone's has its link", async ({
+  gui,
+  page,
+  shop,
+}) => {
+  await gui.open("/");
+  await expect(row(page, "Which zone reaches which", /^east west/)).toContainText("Reached");
+  await expect(page.getByRole("list", { name: "Findings" })).toContainText("In east");
+  await row(page, "Which zone reaches which", /^east west/).scrollIntoViewIfNeeded();
+  await gui.check("overview-paths");
+
+  await gui.open("/", shop.zones.west);
+  await expect(page.getByText("This is the control plane of zone west.")).toBeVisible();
+  await expect(page.getByRole("link", { name: /^Link to the global/ })).toContainText("Online");
+  await gui.check("overview-zone");
+});
+
+test("a preview lists the calls that become unreachable", async ({ gui, page }) => {
+  await gui.open(`${MESH}/edit/meshmultizoneservices/inventory`);
+  await rewrite(page, (text) => text.replace("display-name: inventory", "display-name: nothing"));
+  await review(page);
+  await expect(row(page, "Calls that become unreachable", /^catalog/)).toContainText("inventory");
+  await gui.check("editor-unreachable");
+});
+
+test("every answer says that a zone is cut off, and the events say when", async ({
+  gui,
+  page,
+  shop,
+}) => {
+  await shop.command("cut west");
+  try {
+    await gui.open("/events");
+    await page.getByLabel("Kind").selectOption("Zone offline");
+    await expect(page).toHaveURL(/kind=zone-offline/);
+    await page.reload();
+    await expect(row(page, "Events", /west/).first()).toContainText("Zone offline");
+    await expect(row(page, "Events", /Revision/)).toHaveCount(0);
+    await expect(page.getByText(/Zone "west" has been offline since/)).toBeVisible();
+    await page.getByLabel("Kind").selectOption("All kinds");
+    await expect(row(page, "Events", /Revision/).first()).toBeVisible();
+    await gui.check("events");
+
+    await gui.open(`${MESH}/top`);
+    await expect(page.getByRole("list", { name: "What was not read" })).toContainText(
+      "Zone west is offline",
+    );
+    await gui.check("top-cut-zone");
+
+    await gui.open(`${MESH}/map?panel=why&client=catalog&service=inventory`);
+    await expect(page.getByText("This may be wrong for zone west")).toBeVisible();
+    await gui.check("why-cut-zone");
+
+    await gui.open(`${MESH}/policies/meshmetrics/prometheus`);
+    await expect(
+      page.getByText("It is unknown whether all proxies have this policy"),
+    ).toBeVisible();
+  } finally {
+    await shop.command("reconnect west");
+  }
+  await gui.open("/events?zone=west");
+  await expect(row(page, "Events", /Zone (on|off)line/).first()).toContainText("Zone online");
+});
+
+test.describe("a user who may only read", () => {
+  let bed: Bed;
+  test.beforeAll(() => {
+    bed = new Bed();
+  });
+  test.afterAll(() => bed.close());
+
+  test("gets an explanation, but no request and no rates", async ({ gui, page }) => {
+    const port = await freePort();
+    const url = await bed.reverseProxy("/mesh", port);
+    await bed.node(port, { access: { static: { viewStats: { groups: ["mesh-system:admin"] } } } });
+    const proxy = (name: string, outbound: object[]) => ({
+      ...{ type: "Dataplane", mesh: "default", name },
+      networking: {
+        address: "127.0.0.2",
+        inbound: [{ port: 80, tags: { "kuma.io/service": name } }],
+        outbound,
+      },
+    });
+    const resources = [
+      proxy("web", [{ port: 10_001, tags: { "kuma.io/service": "db" } }]),
+      proxy("db", []),
+    ];
+    await admin(port, "POST", "/_batch", { resources });
+    const why = `${MESH}/map?panel=why&client=web&service=db`;
+    const send = page.getByRole("button", { name: "Send a request" });
+
+    await gui.open(why, `http://127.0.0.1:${port}`);
+    await expect(send).toBeVisible();
+    await gui.open(`${MESH}/top`, `http://127.0.0.1:${port}`);
+    await expect(page.getByText("No call was seen")).toBeVisible();
+    await gui.check("top-empty");
+
+    await gui.open(why, url);
+    await expect(page.getByText("Route, timeouts and endpoints")).toBeVisible();
+    await expect(send).toHaveCount(0);
+    await gui.open(`${MESH}/top`, url);
+    await expect(page.getByText("You may not see this")).toBeVisible();
+  });
+});

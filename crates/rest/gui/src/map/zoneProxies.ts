@@ -1,0 +1,71 @@
+// The ingresses and egresses of a map. Those of one role in one zone share a card.
+
+import type { Schemas } from "../api/client";
+import { type Call, failures, type Health, isBusy, isProblem, type ServiceMap, sum } from "./model";
+
+export type ZoneProxies = Schemas["MapZoneProxies"];
+
+/** The most cards that a map has for them. */
+export const MAX_ZONE_PROXIES = 12;
+
+export const ROLES: Record<ZoneProxies["role"], string> = { ingress: "Ingress", egress: "Egress" };
+
+export const forwarded = ({ proxies }: ZoneProxies) => sum(proxies.map(({ traffic }) => traffic));
+
+export function zoneProxyHealth(map: ServiceMap, group: ZoneProxies): Health {
+  const { zone, total, proxies } = group;
+  if (map.zones.some(({ name, connected }) => name === zone && !connected))
+    return { tone: "neutral", text: "zone offline" };
+  if (!total) return { tone: "bad", text: "missing" };
+  const known = proxies.filter(({ online }) => typeof online === "boolean");
+  const online = known.filter((proxy) => proxy.online).length;
+  if (!known.length) return { tone: "neutral", text: "state unknown" };
+  // Those that the user may not read can be online.
+  if (!online && proxies.length === total) return { tone: "bad", text: "offline" };
+  const traffic = forwarded(group);
+  const failing = failures(traffic);
+  if (failing) return failing;
+  if (online < known.length) return { tone: "warn", text: `${online} of ${known.length} online` };
+  if (isBusy(traffic)) return { tone: "ok", text: "healthy" };
+  return { tone: "neutral", text: traffic ? "idle" : "no statistics" };
+}
+
+/**
+ * The groups to draw, in the order of the map. A filtered map has only those that its calls pass.
+ * If there are too many, those with problems stay.
+ */
+export function zoneProxiesOf(map: ServiceMap, calls: readonly Call[], isWhole: boolean) {
+  const passed = new Set(calls.flatMap(({ via }) => via ?? []));
+  const wanted = (map.zoneProxies ?? []).filter(
+    ({ id, total }) => passed.has(id) || (isWhole && total > 0),
+  );
+  const rank = (group: ZoneProxies) =>
+    2 * Number(isProblem(zoneProxyHealth(map, group))) + Number(passed.has(group.id));
+  const kept = wanted.toSorted((a, b) => rank(b) - rank(a)).slice(0, MAX_ZONE_PROXIES);
+  return {
+    drawn: wanted.filter((group) => kept.includes(group)),
+    hidden: wanted.length - kept.length,
+  };
+}
+
+/**
+ * The pairs of cards between which a call travels. It takes one of its ingresses, and a multi-zone
+ * service's card has no zone, so that way ends at the ingresses.
+ */
+export function legsOf(
+  call: Call,
+  groups: readonly ZoneProxies[],
+  toZone: string,
+): [from: string, to: string][] {
+  const passed = groups.filter(({ id }) => call.via?.includes(id));
+  const egress = passed.find(({ role }) => role === "egress");
+  const ingresses = passed.filter(({ role }) => role === "ingress");
+  const start = egress?.id ?? call.from;
+  const legs: [string, string][] = egress ? [[call.from, egress.id]] : [];
+  for (const { id, zone } of ingresses) {
+    legs.push([start, id]);
+    if (zone === toZone) legs.push([id, call.to]);
+  }
+  if (egress && !ingresses.length) legs.push([egress.id, call.to]);
+  return legs;
+}
