@@ -2,6 +2,7 @@
 //! the calls that get through.
 
 mod drains;
+mod echo;
 mod formula;
 mod groups;
 mod guards;
@@ -171,11 +172,18 @@ impl Explainer {
             }
         };
         let names = self.zone_names(after);
-        let zones: Vec<[Zone; 2]> = names
+        let mut zones: Vec<[Zone; 2]> = names
             .iter()
             .take_while(|_| Instant::now() < deadline)
             .map(|n| [zone(before, n), zone(after, n)])
             .collect();
+        let has_echo = self.is_global && meshes.is_none();
+        let answered = has_echo.then(|| echo::answered(after, &zones)).flatten();
+        if let Some(answered) = &answered {
+            for pair in zones.iter_mut().take_while(|_| Instant::now() < deadline) {
+                pair[1] = zone(answered, pair[1].name());
+            }
+        }
         let mut deleted = changes
             .iter()
             .filter(|change| change.after.is_none())
@@ -264,7 +272,8 @@ impl Explainer {
         if detail == Detail::Everything {
             // The search has a share of the time, so that it delays no answer by much.
             let end = deadline.min(Instant::now() + self.time_limit / 4);
-            let mut found = suspects.examine(self, [before, after], zones, end);
+            let worlds = [before, answered.as_ref().unwrap_or(after)];
+            let mut found = suspects.examine(self, worlds, zones, end);
             let reason = is_cut_short.then(|| "Some proxies were not compared.".to_owned());
             found.incomplete.extend(reason);
             found.incomplete.extend(of_zones.iter().flatten().cloned());

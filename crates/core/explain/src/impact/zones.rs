@@ -1,5 +1,6 @@
 //! Why a global cannot tell all that a change does in a zone.
 
+use super::echo;
 use crate::zone::Zone;
 use ikada_health::zone::stale_zones;
 use ikada_model::{Key, Kind};
@@ -44,7 +45,8 @@ fn of_kuma(zone: &Zone, changed: &[&Key], changes_permissions: bool) -> Option<S
     ))
 }
 
-/// One sentence for each zone whose state is stale, or that runs Kuma and may act differently.
+/// One sentence for each zone whose state is stale, that runs Kuma and may act differently, or that
+/// would offer other legacy services.
 pub(super) fn doubts(
     global: &World,
     changed: &[&Key],
@@ -61,5 +63,6 @@ pub(super) fn doubts(
         .flatten()
         .filter(|zone| zone.runs_kuma)
         .filter_map(|zone| of_kuma(zone, changed, changes_permissions));
-    stale.chain(differences).collect()
+    let offers = zones.iter().filter_map(echo::doubt_about_offers);
+    stale.chain(differences).chain(offers).collect()
 }
