@@ -70,7 +70,7 @@ fn apply(world: &World, ops: Vec<Op>) -> World {
     next
 }
 
-fn key_of(body: &Value) -> Key {
+pub fn key_of(body: &Value) -> Key {
     let kind = Kind::by_name(body["type"].as_str().unwrap()).unwrap();
     Key::new(
         kind,

@@ -34,6 +34,8 @@ macro_rules! require {
     };
 }
 
+pub(super) use require;
+
 /// What has become of the requests of one probe.
 #[derive(Debug, PartialEq)]
 struct Observed {
@@ -110,7 +112,7 @@ fn seconds(duration: Option<&String>) -> Option<u64> {
 }
 
 /// Whether a request has ended as a decision of this proxy predicts.
-fn fits(
+pub fn fits(
     probe: &Probe,
     route: Option<&CallRoute>,
     (decision, proxy): (&PermissionDecision, &str),

@@ -152,11 +152,11 @@ pub struct Shape {
     pub has_identity: bool,
     pub has_gateway: bool,
     /// The kind of `outside`, if the mesh has it.
-    external: &'static str,
-    has_egress: bool,
+    pub external: &'static str,
+    pub has_egress: bool,
 }
 
-fn mesh(shape: Shape, mtls: &str) -> Value {
+pub fn mesh(shape: Shape, mtls: &str) -> Value {
     let mut mesh =
         json!({"type": "Mesh", "name": "default", "meshServices": {"mode": shape.services}});
     mesh["routing"] = json!({"zoneEgress": shape.has_egress && !mtls.is_empty()});
@@ -204,7 +204,7 @@ fn dataplane(name: &str, mut networking: Value) -> Value {
     })
 }
 
-fn inbound(port: u16, application: u16, service: &str, protocol: &str, version: &str) -> Value {
+pub fn inbound(port: u16, application: u16, service: &str, protocol: &str, version: &str) -> Value {
     json!({"port": port, "serviceAddress": "127.0.0.1", "servicePort": application,
         "tags": {"kuma.io/service": service, "kuma.io/protocol": protocol, "version": version}})
 }

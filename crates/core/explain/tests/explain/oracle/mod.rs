@@ -4,7 +4,8 @@
 //! resources and generates the configurations, and `envoys` loads them, in the mode `on-first-use`
 //! through the real `ikada-dp` of `sidecar`. `traffic` sends the requests and knows nothing of
 //! policies. `judge` compares what it has seen with the predictions. `shrink` reduces a case that
-//! fails. `protection` has meshes and a rule of its own, about the findings of `check`.
+//! fails. `protection` has meshes and a rule of its own, about the findings of `check`. `zones`
+//! has those with a global and two zones.
 //!
 //! `IKADA_ORACLE_SEEDS=7,500..2000 cargo test -p ikada-explain predictions_hold_on --
 //! --nocapture` runs these seeds, and `IKADA_ORACLE_GO_ON=1` lists every one that fails.
@@ -18,6 +19,7 @@ mod protection;
 mod shrink;
 mod sidecar;
 mod traffic;
+mod zones;
 
 use judge::Oracle;
 use meshes::Mode;

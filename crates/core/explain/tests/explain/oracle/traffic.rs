@@ -110,8 +110,16 @@ fn exchange(mut connection: impl Read + Write, request: &str) -> Vec<String> {
 
 impl Traffic {
     pub fn start(ports: &Ports, entrance: PathBuf) -> Traffic {
+        Traffic::with_applications(APPLICATIONS.into_iter().zip(ports.applications), entrance)
+    }
+
+    /// Starts an application for each name and port.
+    pub fn with_applications(
+        applications: impl Iterator<Item = (&'static str, u16)>,
+        entrance: PathBuf,
+    ) -> Traffic {
         let received = Arc::new(AtomicU64::new(0));
-        for (name, port) in APPLICATIONS.into_iter().zip(ports.applications) {
+        for (name, port) in applications {
             let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
             let received = received.clone();
             thread::spawn(move || {
