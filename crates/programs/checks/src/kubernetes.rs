@@ -119,7 +119,7 @@ fn of_takeover(takeover: &TakeoverFacts) -> Finding {
     };
     match stage {
         TakeoverStage::KumaRuns => blocked(
-            "Kuma's control plane runs, so Ikada writes nothing to the cluster",
+            "Kuma's control plane runs, so Ikada writes no custom resource and no gateway",
             "Scale Kuma's Deployment to zero, or uninstall Ikada.",
         ),
         TakeoverStage::Waiting(why) => blocked(

@@ -1,4 +1,5 @@
-//! Runs `kubectl`, which knows the operator's credentials, and has the fields that a takeover reads.
+//! Runs `kubectl`, which knows the operator's credentials. The types have the fields that a
+//! takeover reads.
 
 use crate::base::lenient;
 use anyhow::{Context, Result, ensure};

@@ -18,7 +18,7 @@ use release::Release;
 /// `takeover`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Both commands run kubectl with its current context, and need a cluster's administrator.
+    after_help = "Both commands run kubectl with its current context, as an administrator.
 
 Examples:
   ikadactl takeover preflight > ikada-values.yaml
@@ -44,8 +44,8 @@ pub struct Takeover {
 enum Step {
     /// Print the chart's values for the running Kuma, and list what would differ
     #[command(
-        after_help = "The command writes nothing to the cluster. The values go to standard output, and the report to standard error.
-It exits with 1 if something prevents the takeover.
+        after_help = "The command writes nothing to the cluster. The values go to standard output.
+The report goes to standard error. The exit code is 1 if something prevents the takeover.
 
 Examples:
   ikadactl takeover preflight > ikada-values.yaml
@@ -53,13 +53,12 @@ Examples:
     )]
     Preflight,
     /// Make Kuma's Helm release safe to uninstall
-    #[command(
-        after_help = "The command fails while a Pod dials Kuma's Service. Otherwise it takes everything but Kuma's own programs out of the release.
+    #[command(after_help = "The command fails while a Pod dials Kuma's Service.
+Otherwise it takes everything but Kuma's own programs out of the release.
 Those objects, such as Secrets and Meshes, then stay when you uninstall it.
 
 Examples:
-  ikadactl takeover finish && helm uninstall kuma -n kuma-system --no-hooks"
-    )]
+  ikadactl takeover finish && helm uninstall kuma -n kuma-system --no-hooks")]
     Finish,
 }
 

@@ -1,5 +1,6 @@
 //! Kuma's Helm release. `helm uninstall` deletes each object of the manifest that Helm has stored,
-//! and reads `helm.sh/resource-policy` only there. So an object stays only if it leaves the manifest.
+//! and reads `helm.sh/resource-policy` only there. So an object stays only if it leaves the
+//! manifest.
 
 use super::{
     cluster::{Cluster, Data},

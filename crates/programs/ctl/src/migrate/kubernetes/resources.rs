@@ -7,7 +7,7 @@ use super::{
 };
 use crate::migrate::differences;
 use anyhow::Result;
-use ikada_admission::Context;
+use ikada_admission::{Context, WarningKind};
 use ikada_k8s_resources::{
     GLOBAL_SECRET_TYPE, GROUP, Object, Refusal, SECRET_TYPE, Zone, crds, webhooks::with_objects,
 };
@@ -56,10 +56,15 @@ async fn admit(zone: &Zone, world: &World, object: &Value) -> Result<Vec<String>
     let context = Context {
         settings: &zone.admission,
         world,
+        now: ikada_model::now(),
         ..Context::offline()
     };
     let warnings = wanted.admit(context).await?.warnings;
-    Ok(warnings.into_iter().map(|it| it.message).collect())
+    // Kuma has deprecated the same fields.
+    let new = warnings
+        .into_iter()
+        .filter(|it| !matches!(it.kind, WarningKind::Deprecated));
+    Ok(new.map(|it| it.message).collect())
 }
 
 pub async fn examine(kuma: &Kuma, objects: &[Value], findings: &mut Findings) {
@@ -123,7 +128,12 @@ mod tests {
             if kind == "Mesh" {
                 metadata = json!({"name": name, "labels": {"kuma.io/origin": "global"}});
             }
-            json!({"apiVersion": "kuma.io/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec})
+            json!({
+                "apiVersion": "kuma.io/v1alpha1",
+                "kind": kind,
+                "metadata": metadata,
+                "spec": spec,
+            })
         };
         let timeout = |idle: &str| json!({"rules": [{"default": {"idleTimeout": idle}}]});
         let mtls = json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});

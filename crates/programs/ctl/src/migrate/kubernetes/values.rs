@@ -361,10 +361,11 @@ pub(super) mod tests {
             let spec = json!({"replicas": 3, "template": template});
             lenient::read(&json!({"metadata": {"name": name}, "spec": spec}))
         };
+        let renamed = json!({"key": "a", "path": "ca.crt"});
         let volumes = json!([
             {"name": "tls", "secret": {"secretName": "own-tls"}},
             {"name": "ca", "secret": {"secretName": "own-ca"}},
-            {"name": "kds", "secret": {"secretName": "kds", "items": [{"key": "a", "path": "ca.crt"}]}},
+            {"name": "kds", "secret": {"secretName": "kds", "items": [renamed]}},
             {"name": "files", "configMap": {"name": "files"}},
         ]);
         let ingress = json!({
