@@ -241,6 +241,7 @@ SUITES = {
             pytest("kubernetes/test_addresses.py", seconds=30),
             pytest("kubernetes/test_cert_manager.py", seconds=30),
             pytest("kubernetes/test_findings.py", seconds=60),
+            pytest("kubernetes/test_takeover.py", seconds=60),
         ),
     ),
     "kubelet": Suite(
@@ -248,6 +249,7 @@ SUITES = {
         full=(
             pytest("kubernetes/test_helm_zone.py", seconds=700, alone=True),
             pytest("kubernetes/test_operations.py", seconds=400, alone=True),
+            pytest("kubernetes/test_move.py", seconds=600, alone=True),
             pytest("kubernetes/test_cni.py", seconds=180, alone=True),
             pytest("kubernetes/test_multizone.py", seconds=90, alone=True),
         ),

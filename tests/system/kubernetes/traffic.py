@@ -23,19 +23,21 @@ def network_of(pod: str) -> Path:
 
 
 @contextlib.contextmanager
-def lossless_traffic(api: ApiClient) -> Iterator[Counter[str]]:
+def lossless_traffic(
+    api: ApiClient, namespace: str = "shop", pause: float = 0.03
+) -> Iterator[Counter[str]]:
     """Calls `web` from the Pod `client`, and fails if any request does. Counts answers by Pod."""
-    address = api.get(f"{CORE}/namespaces/shop/services/web")["spec"]["clusterIP"]
-    network = network_of(pods_of(api, "client")[0]["metadata"]["name"])
+    address = api.get(f"{CORE}/namespaces/{namespace}/services/web")["spec"]["clusterIP"]
+    network = network_of(pods_of(api, "client", namespace)[0]["metadata"]["name"])
     answers = Counter[str]()
     failures = Counter[str]()
     stopping = threading.Event()
 
     def send(keeps_connection: bool) -> None:
-        with network.open() as namespace:
-            assert LIBC.setns(namespace.fileno(), CLONE_NEWNET) == 0
+        with network.open() as file:
+            assert LIBC.setns(file.fileno(), CLONE_NEWNET) == 0
         connection = HTTPConnection(address, 8080, timeout=60)
-        while not stopping.wait(0.03):
+        while not stopping.wait(pause):
             try:
                 connection.request("GET", "/")
                 response = connection.getresponse()
