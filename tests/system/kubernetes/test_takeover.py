@@ -73,13 +73,18 @@ def add_kumas_objects(kubernetes: Kubernetes) -> None:
     add_kumas_pod(api, "old", "old", "10.90.1.2")
     table = json.dumps({"0:web_old_svc_80": {"address": "240.0.0.77"}})
     in_system = {"namespace": SYSTEM, "labels": {"kuma.io/origin": "zone"}}
-    insight = manifest("kuma.io/v1alpha1", "DataplaneInsight", "web", "shop", mesh="default")
+    status = {"mTLS": {"issuedBackend": "ca", "supportedBackends": ["ca"]}}
+    # The API shows a proxy's configuration only if the proxy has an insight.
+    insights = [
+        manifest("kuma.io/v1alpha1", "DataplaneInsight", "web", namespace, mesh=mesh, status=status)
+        for namespace, mesh in (("shop", "default"), ("old", "old"))
+    ]
     kubernetes.apply(
         *(custom("Mesh", name, spec, labels=OF_GLOBAL) for name, spec in MESHES.items()),
         custom("MeshRetry", "gone", {}, namespace=SYSTEM, labels=OF_GLOBAL),
         custom("MeshExternalService", "bank", EXTERNAL, **in_system)
         | {"status": {"vip": {"ip": "242.0.0.77"}}},
-        insight | {"status": {"mTLS": {"issuedBackend": "ca", "supportedBackends": ["ca"]}}},
+        *insights,
         manifest("v1", "ConfigMap", "kuma-old-dns-vips", SYSTEM, data={"config": table}),
     )
 
