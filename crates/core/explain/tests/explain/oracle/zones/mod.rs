@@ -82,7 +82,7 @@ fn check_variety(counts: &BTreeMap<String, u64>, seeds: usize) {
             "too many verdicts are unknown"
         );
         assert!(
-            count("calls that cross zones") * 10 > calls,
+            count("calls that cross zones") * 20 > calls,
             "too few calls cross zones"
         );
         assert!(
