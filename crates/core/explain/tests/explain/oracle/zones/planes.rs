@@ -86,7 +86,7 @@ impl Plane {
     }
 
     /// Writes a resource as a user would. One with a namespace comes from Kubernetes.
-    pub fn write(&mut self, body: &Value) -> Result<(), String> {
+    pub(crate) fn write(&mut self, body: &Value) -> Result<(), String> {
         let key = key_of(body);
         let decoded = decode::decode(key.kind, body).map_err(|error| format!("{error:?}"))?;
         let (mode, zone) = match self.name {

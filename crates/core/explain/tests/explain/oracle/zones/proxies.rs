@@ -144,7 +144,7 @@ impl Generator {
     }
 
     /// The configuration of the proxy with this name. It is empty if the zone has none.
-    pub fn generate(&mut self, zone: &Plane, name: &str) -> Result<Vec<Generated>, String> {
+    pub(crate) fn generate(&mut self, zone: &Plane, name: &str) -> Result<Vec<Generated>, String> {
         let world = &zone.world;
         let find = |kind: Kind| {
             let mesh = if kind.is_mesh_scoped() { "default" } else { "" };
