@@ -9,8 +9,8 @@ use ikada_api_types::service_map::{NodeKind, Traffic, ZoneProxyRole};
 use ikada_model::{
     Dataplane, Kind, Resource,
     kinds::{
-        mesh::Mesh, mesh_zone_address::MeshZoneAddress, zone_egress::ZoneEgress,
-        zone_ingress::ZoneIngress,
+        mesh::Mesh, mesh_external_service::MeshExternalService, mesh_zone_address::MeshZoneAddress,
+        zone_egress::ZoneEgress, zone_ingress::ZoneIngress,
     },
 };
 use ikada_world::World;
@@ -40,6 +40,8 @@ pub struct ZoneProxies {
     mesh: String,
     /// Calls to a `kuma.io/service` of another zone or outside of the mesh take the egress.
     has_egress_routing: bool,
+    /// The names of the MeshExternalServices that sidecars call without an egress.
+    direct: BTreeSet<String>,
 }
 
 /// The ingresses or the egresses of one zone.
@@ -170,8 +172,16 @@ impl ZoneProxies {
         }
         let spec = world.find(Kind::Mesh, "", mesh);
         let spec = spec.and_then(|resource| resource.view::<Mesh>());
+        let mut direct = BTreeSet::new();
+        for resource in world.list_in(Kind::MeshExternalService, mesh) {
+            let service = resource.view::<MeshExternalService>();
+            if service.is_some_and(|it| it.direct == Some(true)) {
+                direct.insert(resource.name().to_owned());
+            }
+        }
         ZoneProxies {
             all,
+            direct,
             mesh: mesh.to_owned(),
             has_egress_routing: spec.is_some_and(|it| it.routing.zone_egress && it.mtls_enabled()),
         }
@@ -189,9 +199,13 @@ impl Directory {
         let Some(target) = self.target(destination) else {
             return BTreeSet::new();
         };
+        let called = self.nodes[target.node].resource.as_ref();
+        let is_direct = called.is_some_and(|id| self.zone_proxies.direct.contains(&id.name));
         let by_egress = match destination {
             Destination::Service(_) => self.zone_proxies.has_egress_routing,
-            Destination::Resource { kri, .. } => kri.kind == Kind::MeshExternalService,
+            Destination::Resource { kri, .. } => {
+                kri.kind == Kind::MeshExternalService && !is_direct
+            }
         };
         let mut hops = BTreeSet::new();
         for node in self.with_members(target.node) {
