@@ -99,7 +99,7 @@ def ends(node: Node, *arguments: str, **expected: str | None) -> Json:
         if any(found.get(field) != value for field, value in expected.items()):
             raise Failure(json.dumps(answers[-1] | {"prediction": None}, indent=1))
 
-    wait_for_success(check, f"the call ends with {expected}", timeout=120)
+    wait_for_success(check, f"the call ends with {expected}", timeout=60)
     return answers[-1]
 
 

@@ -73,14 +73,15 @@ def test_nothing_is_sent_beyond_what_the_client_may_send(mesh):
 
 @pytest.mark.short
 def test_a_bad_instance_is_named(mesh):
-    mesh.apps["web-2"].status = 500
+    # The client's connection through the ingress stays with one instance.
+    bad = send(mesh.global_cp, "web")["hop"]["name"]
+    mesh.apps[bad].status = 500
     try:
-        ends(mesh.global_cp, "web", cause="errorStatus", role="application", name="web-2")
-        ends(mesh.global_cp, "web", outcome="reached", name="web-1")
+        ends(mesh.global_cp, "web", cause="errorStatus", role="application", name=bad)
         in_zone = ends(mesh.east, "web", cause="errorStatus", role="application", name=None)
         assert "Ask the global" in " ".join(in_zone["unknown"])
     finally:
-        mesh.apps["web-2"].status = 200
+        mesh.apps[bad].status = 200
 
 
 def test_an_application_is_told_from_its_sidecar(mesh):
