@@ -69,7 +69,7 @@ def outbound(service: str, zone: str) -> Json:
 def mesh(**fields: object) -> Json:
     # Retries would hide a bad instance.
     return mtls_mesh(
-        meshServices={"mode": "Exclusive"}, skipCreatingInitialPolicies=["MeshRetry"], **fields
+        meshServices={"mode": "Everywhere"}, skipCreatingInitialPolicies=["MeshRetry"], **fields
     )
 
 
@@ -119,6 +119,8 @@ class Mesh:
         db = served("db", apps.serve("db", wait_for_bytes), "tcp")
         zone_of = {"web": "west", "db": "west", "near": "east"}
         outbounds = [outbound(service, zone) for service, zone in zone_of.items()]
+        self.tag_port = free_port()
+        outbounds.append({"port": self.tag_port, "tags": {"kuma.io/service": "web"}})
         self.ingress_port = free_port()
         advertised = {"advertisedAddress": INGRESS, "advertisedPort": self.ingress_port}
         self.ingress = self.zone_proxy("Ingress", INGRESS, self.ingress_port, advertised)

@@ -149,6 +149,10 @@ impl Case<'_> {
             Some(EnvoyReply::Unreachable) => self.at_endpoint(ConnectionFailed),
             Some(EnvoyReply::ConnectTimeout) => self.not_connected(Silent),
             Some(EnvoyReply::Certificate) => self.not_connected(Tls),
+            // Newer Envoys leave the reason of a failed connection out of their text.
+            Some(EnvoyReply::ConnectFailure) if self.seen.counts.rejected_certificates > 0 => {
+                self.not_connected(Tls)
+            }
             Some(EnvoyReply::NotTls | EnvoyReply::ConnectFailure) => {
                 self.not_connected(ConnectionFailed)
             }
@@ -244,8 +248,8 @@ impl Case<'_> {
 
     fn no_endpoint(&self) -> End {
         match &self.way.missing {
-            Some(hop) if self.seen.counts.members == 0 => End::Failed(hop.clone(), Missing),
-            _ => End::Failed(self.way.client.clone(), NoHealthyEndpoint),
+            Some(hop) => End::Failed(hop.clone(), Missing),
+            None => End::Failed(self.way.client.clone(), NoHealthyEndpoint),
         }
     }
 
@@ -545,8 +549,11 @@ impl Case<'_> {
                 ));
             }
         }
-        if cause == Some(Missing) {
-            all.push("The cluster has no endpoint, and the zone has no such proxy.".to_owned());
+        if matches!(cause, Some(Missing | NoHealthyEndpoint)) && counts.no_endpoint > 0 {
+            let members = counts.members;
+            all.push(format!(
+                "The client's sidecar knows {members} endpoints of the service."
+            ));
         }
         all
     }

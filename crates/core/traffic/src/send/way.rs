@@ -8,7 +8,10 @@ use ikada_api_types::{
 };
 use ikada_model::{
     Dataplane, Kind, Resource,
-    kinds::{mesh::Mesh, zone_egress::ZoneEgress, zone_ingress::ZoneIngress},
+    kinds::{
+        mesh::Mesh, zone_egress::ZoneEgress, zone_ingress::ZoneIngress,
+        zone_proxy_insight::ZoneProxyInsight,
+    },
     labels::TAG_SERVICE,
 };
 use ikada_world::World;
@@ -43,7 +46,7 @@ pub struct Way {
     pub stations: Vec<Station>,
     /// The destination is outside the mesh, so it has no sidecar.
     pub is_external: bool,
-    /// A zone proxy that the call needs, and that its zone lacks.
+    /// A zone proxy that the call needs, and of which its zone has none that is online.
     pub missing: Option<Hop>,
     /// Why proxies were not read, as sentences.
     pub unread: Vec<String>,
@@ -337,7 +340,17 @@ impl<'a> Finder<'a> {
         }
     }
 
+    /// Whether a zone has such a zone proxy that is not known to be offline.
     fn has(&self, kind: Kind, zone: &str) -> bool {
+        let insights = match kind {
+            Kind::ZoneIngress => Kind::ZoneIngressInsight,
+            _ => Kind::ZoneEgressInsight,
+        };
+        let may_run = |proxy: &&Arc<Resource>| {
+            let insight = self.world.find(insights, "", proxy.name());
+            let insight = insight.and_then(|insight| insight.view::<ZoneProxyInsight>());
+            insight.is_none_or(ZoneProxyInsight::is_online)
+        };
         let of_mesh = self
             .world
             .list_in(Kind::Dataplane, self.mesh)
@@ -345,12 +358,16 @@ impl<'a> Finder<'a> {
                 let all = proxy.view::<Dataplane>().map(|d| &d.networking.listeners);
                 all.is_some_and(|all| all.iter().any(|listener| listener.kind == kind.name()))
             });
-        let mut all = self.world.list(kind).chain(of_mesh);
+        let mut all = self.world.list(kind).filter(may_run).chain(of_mesh);
         all.any(|proxy| self.zone_of(proxy) == zone)
     }
 
     fn missing(&self) -> Option<Hop> {
-        if self.endpoints().next().is_some() {
+        let is_direct = |endpoint: &CallEndpoint| {
+            let hop = self.way.addresses.get(&endpoint.address);
+            hop.is_none_or(|hop| hop.role > HopRole::Ingress)
+        };
+        if self.endpoints().any(is_direct) {
             return None;
         }
         let absent = |role, zone: &str| Hop {
@@ -361,7 +378,8 @@ impl<'a> Finder<'a> {
         };
         let remote = self.remote_zones();
         let mesh = self.world.mesh(self.mesh)?.view::<Mesh>()?;
-        let uses_egress = mesh.routing.zone_egress;
+        // A MeshService is reached without the egress.
+        let uses_egress = mesh.routing.zone_egress && self.call.destination == self.service;
         let needs_egress = self
             .call
             .destination
