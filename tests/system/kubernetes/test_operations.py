@@ -6,7 +6,7 @@ import textwrap
 
 import pytest
 
-from tests.system.harness import ROOT, Failure, run, wait_until, wait_until_equal
+from tests.system.harness import ROOT, Failure, run, wait_for_success, wait_until, wait_until_equal
 
 from .helm_zone import NAME, Release
 from .objects import CORE, INJECTED, SYSTEM, add_namespace, custom
@@ -28,7 +28,7 @@ def try_eviction(release: Release, ordinal: int) -> None:
 def check_writes(release: Release, name: str) -> None:
     spec = {"rules": [{"default": {"idleTimeout": "1h"}}]}
     policy = custom("MeshTimeout", name, spec, namespace=SYSTEM)
-    wait_until(lambda: release.kubernetes.apply(policy) is None, "the webhook answers")
+    wait_for_success(lambda: release.kubernetes.apply(policy), "the webhook answers")
     wait_until(lambda: name in release.ctl("get", "meshtimeouts"), interval=1)
 
 
@@ -48,10 +48,10 @@ class TestOperations:
         check_writes(release, "after-rollback")
 
     def test_no_eviction_ends_the_quorum_although_all_pods_are_ready(self, release):
-        wait_until(lambda: try_eviction(release, 0) is None, "one member may go")
+        wait_for_success(lambda: try_eviction(release, 0), "one member may go")
         with release.cut_off(2):
             wait_until_equal(lambda: release.status()["health"]["reachableVoters"], 2)
-            with pytest.raises(Failure, match=r"TooManyRequests|not a quorum"):
+            with pytest.raises(Failure, match="not a quorum"):
                 try_eviction(release, 0)
         release.wait_for_voters(3)
 
@@ -98,7 +98,7 @@ class TestOperations:
         add_namespace(api, "team", INJECTED)
         spec = {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1h"}}]}
         policy = custom("MeshTimeout", "own", spec, namespace="team")
-        wait_until(lambda: kubernetes.apply(policy) is None, "the webhook answers")
+        wait_for_success(lambda: kubernetes.apply(policy), "the webhook answers")
         for name in (SYSTEM, "team"):
             kubernetes.kubectl("delete", "namespace", name, "--timeout=5m")
         assert not {SYSTEM, "team"} & api.names(f"{CORE}/namespaces")

@@ -23,9 +23,9 @@ pub(crate) struct Census {
 fn objection(members: &[MemberInfo], pod: &str) -> Option<String> {
     let voters = members.iter().filter(|member| member.voter);
     let all = voters.clone().count();
-    let reachable = voters.filter(|member| member.reachable);
-    let (evicted, others): (Vec<_>, Vec<_>) = reachable.partition(|member| member.name == pod);
-    let others = others.len();
+    // The member that reviews may itself be cut off, so one that it cannot reach may be needed.
+    let (evicted, others): (Vec<_>, Vec<_>) = voters.partition(|member| member.name == pod);
+    let others = others.iter().filter(|member| member.reachable).count();
     (all > 1 && !evicted.is_empty() && others <= all / 2).then(|| {
         format!(
             "without {pod}, only {others} of the control plane's {all} voters would answer, which \
@@ -78,6 +78,7 @@ mod tests {
             ("VVVvv", 1, false),
             ("VVVVv", 1, true),
             ("Vvv", 0, false),
+            ("vvV", 0, false),
             ("V", 0, true),
         ] {
             assert_eq!(may_evict(members, ordinal), expected, "{members} {ordinal}");
