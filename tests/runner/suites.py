@@ -165,10 +165,10 @@ SUITES = {
         full=(pytest("first_use", seconds=65),),
         short=(pytest("first_use", seconds=65),),
     ),
-    "send": Suite(
+    "incidents": Suite(
         FIREWALL,
-        full=(pytest("send", seconds=120),),
-        short=(pytest("send", "-m", "short", seconds=25),),
+        full=(pytest("incidents", "-rP", seconds=300),),
+        short=(pytest("incidents", "-m", "short", seconds=25),),
     ),
     "outages": Suite(
         FIREWALL,

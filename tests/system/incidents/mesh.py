@@ -23,6 +23,7 @@ from tests.system.harness import (
     free_port,
     inbound,
     mtls_mesh,
+    run,
     wait_for_success,
 )
 
@@ -38,13 +39,13 @@ class App:
 
     def __init__(self) -> None:
         self.status = 200
+        self.delay = 0.0
         self.requests: list[Request] = []
         self.port = Server(self.respond).port
 
     def respond(self, request: Request) -> tuple[int, str]:
         self.requests.append(request)
-        if request.path == "/slow":
-            time.sleep(4)
+        time.sleep(4 if request.path == "/slow" else self.delay)
         if request.path == "/relayed":
             return 503, "no healthy upstream"
         if request.path == "/crash":
@@ -101,6 +102,17 @@ def ends(node: Node, *arguments: str, **expected: str | None) -> Json:
 
     wait_for_success(check, f"the call ends with {expected}", timeout=60)
     return answers[-1]
+
+
+@contextlib.contextmanager
+def dropped(port: int) -> Iterator[None]:
+    """Drops the packets to a port of the sandbox, as a firewall does."""
+    rule = ["OUTPUT", "-p", "tcp", "--dport", port, "-j", "DROP"]
+    run("iptables", "-A", *rule)
+    try:
+        yield
+    finally:
+        run("iptables", "-D", *rule)
 
 
 class Mesh:

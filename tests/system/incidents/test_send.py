@@ -1,14 +1,12 @@
 """Each test injects one fault, asks where the call fails, and takes the fault away."""
 
-import contextlib
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.system.harness import Server, free_port, request, resource, run
+from tests.system.harness import Server, free_port, request, resource
 
-from .mesh import EGRESS, INGRESS, Mesh, ends, send
+from .mesh import EGRESS, INGRESS, Mesh, dropped, ends, send
 from .mesh import mesh as mesh_resource
 
 pytestmark = pytest.mark.sandbox
@@ -24,17 +22,6 @@ def mesh(running_mesh: Mesh) -> Mesh:
     """The mesh, in which the client reaches `web`."""
     ends(running_mesh.global_cp, "web", outcome="reached", role="application", zone="west")
     return running_mesh
-
-
-@contextlib.contextmanager
-def dropped(port: int) -> Iterator[None]:
-    """Drops the packets to a port of the sandbox, as a firewall does."""
-    rule = ["OUTPUT", "-p", "tcp", "--dport", port, "-j", "DROP"]
-    run("iptables", "-A", *rule)
-    try:
-        yield
-    finally:
-        run("iptables", "-D", *rule)
 
 
 @pytest.mark.short

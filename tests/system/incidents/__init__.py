@@ -1,0 +1,1 @@
+"""The tools for an incident, with real Envoys in two zones."""

@@ -1,1 +1,0 @@
-"""`ikadactl why --send`, with real Envoys in two zones."""
