@@ -273,6 +273,11 @@ bench-opa: ## Measure the latency, CPU and memory that an OPA policy adds. Needs
 	$(PREPARE)
 	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.opa $(ARGS)
 
+.PHONY: bench-top
+bench-top: ## Measure how long ikadactl top takes for a service with 1,000 proxies, and how many of them it reads.
+	$(PREPARE) ikada-loadgen
+	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.top $(ARGS)
+
 .PHONY: bench-scale
 bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies; writes target/bench/scale.json. Options in ARGS, e.g. ARGS="--only lists".
 	$(PREPARE) ikada-loadgen

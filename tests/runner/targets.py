@@ -90,6 +90,7 @@ def table() -> dict[str, Target]:
         "bench-kubernetes": suites.API_SERVER,
         "bench-ca": (tools.VAULT, *NAMESPACES),
         "bench-gateway": NAMESPACES,
+        "bench-top": (*NAMESPACES, program("openssl")),
         "bench-rate-limit": (*NAMESPACES, h2load),
         "bench-opa": (*NAMESPACES, h2load),
         "bench-envoy": (*FIREWALL, program("openssl")),
