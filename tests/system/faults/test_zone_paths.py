@@ -117,8 +117,13 @@ def test_only_a_path_with_traffic_is_reached(zones):
     wait_until_equal(zones.paths, expected)
 
 
-@row(f"ingress-missing {ALERT}", fix="Start a ZoneIngress")
+@row(
+    f"ingress-missing {ALERT}",
+    fix="Start a ZoneIngress",
+    may_raise="service-down IkadaServiceDown policy-no-effect",
+)
 def test_ingress_is_missing(zones, fault):
+    """`east` knows another zone's `kuma.io/service` only from its ingress, so it misses that."""
     zones.ingress.stop()
     fault.wait_until_reported()
     assert 'zone "west" has no ingress' in messages(fault.findings)

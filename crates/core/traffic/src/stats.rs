@@ -9,9 +9,9 @@ pub const FILTER: &str = concat!(
     r"^cluster_manager\.(cluster_removed|cds\.update_time)$|",
     r"^server\.(uptime|hot_restart_epoch|concurrency|live)$|^cluster\..*\.(grpc\.[0-9]+|",
     r"upstream_rq_(completed|4xx|5xx|403|429|time|(per_try_(idle_)?)?timeout|retry|rx_reset|",
-    r"(pending|active)_overflow|pending_active)|health_check\.network_failure|",
+    r"(pending|active)_overflow|pending_(active|failure_eject))|health_check\.network_failure|",
     r"upstream_cx_(total|active|connect_(fail|timeout)|none_healthy|http[123]_total|overflow|",
-    r"destroy_remote_with_active_rq|[rt]x_bytes_total))$|",
+    r"destroy_(local|remote)_with_active_rq|[rt]x_bytes_total))$|",
     r"\.rbac\.denied$|local_rate_limit\.(enforced|tcp_rate_limit\.rate_limited)$|",
     r"^cluster\.meshglobalratelimit_.*\.membership_(healthy|total)$|^cluster\..*\.ratelimit\.(ok|over_limit|error)$"
 );
@@ -58,6 +58,10 @@ pub struct Counters {
     pub connect_timeouts: u64,
     /// Attempts that the other side has ended without an answer.
     pub resets: u64,
+    /// Attempts whose connection could not be opened. Many can wait for one connection.
+    pub unconnected_requests: u64,
+    /// Connections that the proxy has closed during a request, as after an unanswered probe.
+    pub abandoned_connections: u64,
     /// Requests beyond a limit of the circuit breaker.
     pub request_overflows: u64,
     /// Connections beyond its limit. An HTTP request then waits for another connection.
@@ -123,6 +127,8 @@ impl Counters {
             timeouts: with(self.timeouts, other.timeouts)?,
             connect_timeouts: with(self.connect_timeouts, other.connect_timeouts)?,
             resets: with(self.resets, other.resets)?,
+            unconnected_requests: with(self.unconnected_requests, other.unconnected_requests)?,
+            abandoned_connections: with(self.abandoned_connections, other.abandoned_connections)?,
             request_overflows: with(self.request_overflows, other.request_overflows)?,
             connection_overflows: with(self.connection_overflows, other.connection_overflows)?,
             retries: with(self.retries, other.retries)?,
@@ -271,6 +277,10 @@ impl ProxyStats {
             }
             "upstream_rq_pending_overflow" | "upstream_rq_active_overflow" => {
                 |c, n| add(&mut c.counters.request_overflows, n)
+            }
+            "upstream_rq_pending_failure_eject" => |c, n| c.counters.unconnected_requests = n,
+            "upstream_cx_destroy_local_with_active_rq" => {
+                |c, n| c.counters.abandoned_connections = n
             }
             "upstream_rq_retry" => |c, n| c.counters.retries = n,
             "upstream_rq_pending_active" => |c, n| c.waiting = n,

@@ -118,20 +118,28 @@ impl Tally {
         } else {
             Cause::Timeout
         };
+        let unconnected = counters.unconnected_requests;
         let own = [
             (Cause::NoHealthyEndpoint, counters.no_endpoint),
             (Cause::CircuitBreaker, counters.request_overflows),
             (late, counters.timeouts),
-            (Cause::ConnectionFailed, counters.failed_connections),
+            (
+                Cause::ConnectionFailed,
+                unconnected.max(counters.failed_connections),
+            ),
         ];
         for (cause, count) in own {
             self.fail(Status::ServerError, cause, take(count));
         }
         let resets = take(counters.resets);
-        let rest = if has_causes {
-            Cause::Application
-        } else {
-            Cause::Unknown
+        // A connection between proxies carries many requests, and its loss is counted once.
+        let is_lost = matches!(upstream, Upstream::Instances(_))
+            && counters.timeouts == 0
+            && (counters.resets > 0 || counters.abandoned_connections > 0);
+        let rest = match () {
+            () if !has_causes => Cause::Unknown,
+            () if is_lost || is_blocked => Cause::ConnectionFailed,
+            () => Cause::Application,
         };
         let forbidden = counters.forbidden.saturating_add(counters.grpc_denials);
         let limited = counters.over_limit.min(counters.too_many_requests);

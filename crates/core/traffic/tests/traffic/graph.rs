@@ -394,3 +394,19 @@ fn declared_edges_beyond_the_limit_are_counted_and_observed_ones_stay() {
             .any(|(edge, _)| edge.state == EdgeState::Active && edge.declared)
     );
 }
+
+#[test]
+fn an_edge_names_the_zone_proxies_on_its_way_and_a_node_its_instances() {
+    let proxies = [
+        synced(sidecar("web-0", "web"), "east"),
+        synced(sidecar("api-0", "api"), "west"),
+    ];
+    let directory = Directory::of(&world(proxies), "default", None);
+    let client = meter(&[String::new(), requests("api", 50)]);
+    let server = meter(&[String::new(), requests("localhost_8080", 40)]);
+    let graph = graph(&directory, &[("web-0", &client), ("api-0", &server)]);
+    assert_eq!(graph.edges[0].0.via, ["ingress/west"]);
+    let instance = &node(&graph, "service/west/api").instances[0];
+    let http = instance.traffic.clone().unwrap().http.unwrap();
+    assert_eq!((instance.name.as_str(), http.requests), ("api-0", 8.0));
+}

@@ -7,6 +7,7 @@ mod observed;
 mod permissions;
 mod send;
 mod stats;
+mod top;
 
 use ikada_model::{Json, Key, Kind, Timestamp, decode};
 use ikada_world::{Command, EntryMeta, Op, Put, World};

@@ -4,6 +4,8 @@
 //! at each ingress and egress, because calls between zones can be rare, and concludes from that.
 
 mod evidence;
+#[cfg(test)]
+mod tests;
 mod topology;
 mod verdict;
 

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// The time between two answers of the live view.
 const REFRESH: Duration = Duration::from_secs(2);
-/// How long one sample waits for slow proxies, if it has no rates at all.
+/// How long one sample waits for slow proxies, if the others have seen no call.
 const FIRST_RATES_TIMEOUT: Duration = Duration::from_secs(10);
 /// Moves the cursor to the top and clears the screen.
 const CLEAR: &str = "\u{1b}[H\u{1b}[2J";
@@ -86,7 +86,7 @@ impl Top {
         loop {
             let asked = Instant::now();
             let answer = self.ask(client).await?;
-            let lacks_rates = answer.window_seconds == 0.0 && answer.pending > 0;
+            let lacks_rates = answer.services.is_empty() && answer.pending > 0;
             let is_early = lacks_rates && started.elapsed() < FIRST_RATES_TIMEOUT;
             let left = wait.saturating_sub(asked - started);
             if !is_early && started.elapsed() >= wait {

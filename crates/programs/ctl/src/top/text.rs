@@ -127,8 +127,7 @@ fn headline(top: &Top, mesh: &str) -> String {
     );
     if top.pending > 0 {
         text += &format!(
-            "{} proxies have no rates yet, and the others stand for them. Pass --wait 10s to \
-             include more.\n",
+            "The others stand for the {} without rates so far. Pass --wait 10s to include more.\n",
             top.pending
         );
     }
@@ -180,7 +179,10 @@ pub(super) fn render(top: &Top, mesh: &str) -> String {
         section(&["ZONE"], zones),
         (top.omitted > 0).then(omitted),
         list("Why calls fail:", reasons),
-        list("Not read:", top.zones.iter().filter_map(gap).chain(silent)),
+        list(
+            "Not read, or not ready:",
+            top.zones.iter().filter_map(gap).chain(silent),
+        ),
     ];
     Vec::from_iter(sections.into_iter().flatten()).join("\n")
 }

@@ -20,6 +20,7 @@ mod service_map;
 mod shares;
 mod socket;
 mod stale_zones;
+mod top;
 mod walk;
 mod watch;
 mod watched;

@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep};
 const MAP: &str = "/meshes/default/_service-map";
 
 /// Each proxy calls `api` ten times a second. Those with `hung` in their name never answer.
-struct Proxies {
+pub struct Proxies {
     started: Instant,
-    asked: AtomicUsize,
+    pub asked: AtomicUsize,
     /// Each open request holds a clone.
     open: Arc<()>,
     most_open: AtomicUsize,
@@ -70,7 +70,7 @@ fn connected() -> Value {
     json!({"subscriptions": [{"id": "1", "connectTime": "2024-01-01T00:00:00Z"}]})
 }
 
-fn sidecar(name: &str, service: &str, zone: &str) -> [Op; 2] {
+pub fn sidecar(name: &str, service: &str, zone: &str) -> [Op; 2] {
     let labels = [("kuma.io/zone", zone), ("kuma.io/origin", "zone")]
         .map(|(key, value)| (key.to_owned(), value.to_owned()));
     let networking = json!({
@@ -89,7 +89,10 @@ fn sidecar(name: &str, service: &str, zone: &str) -> [Op; 2] {
     ]
 }
 
-fn start(options: ApiOptions, sidecars: impl IntoIterator<Item = [Op; 2]>) -> (App, Arc<Proxies>) {
+pub fn start(
+    options: ApiOptions,
+    sidecars: impl IntoIterator<Item = [Op; 2]>,
+) -> (App, Arc<Proxies>) {
     let proxies = Arc::new(Proxies {
         started: Instant::now(),
         asked: AtomicUsize::new(0),

@@ -250,6 +250,10 @@ impl Summary<'_> {
         let reason = match self.reading(subject) {
             _ if !subject.is_in_reach => return None,
             _ if !subject.health.is_connected() => subject.health.status().reason,
+            // It has left its service, so its rates do not show that its application is down.
+            _ if matches!(subject.health, ProxyHealth::NotReady { .. }) => {
+                subject.health.status().reason
+            }
             Some(reading) if reading.is_overdue() && reading.error.is_none() => {
                 "it has not answered yet".to_owned()
             }

@@ -107,7 +107,11 @@ fn selecting(world: &World, proxy: &Resource, kinds: &[Kind]) -> Vec<ResourceId>
 
 fn explain_instance(world: &World, proxy: &Resource, failure: &mut Failure) {
     let (kinds, detail): (&[Kind], &str) = match failure.cause {
-        Cause::Denied => (&[], "Its sidecar denies the calls."),
+        Cause::Denied => (
+            &[],
+            "Its sidecar denies the calls. The row of the client, or `ikadactl why`, names the \
+             permission.",
+        ),
         Cause::Timeout => (
             &[Kind::MeshTimeout],
             "Its sidecar does not wait for the answer.",
@@ -166,12 +170,13 @@ fn explain_call(call: &CallPath, failure: &mut Failure) {
             let denials = decisions.filter(|decision| decision.verdict != Verdict::Allowed);
             failure.policies = denials.filter_map(|it| it.policy.clone()).collect();
             failure.policies.dedup();
-            failure.detail = Some(match call.verdict {
-                Verdict::Allowed => "The permissions now allow `GET /`, so another request is \
-                                     denied, or the application answers with 403."
-                    .to_owned(),
-                _ => call.reason.clone(),
-            });
+            let allowed = "The permissions now allow `GET /`. They have changed, or deny another \
+                           request, or the application answers with 403.";
+            failure.detail = match call.verdict {
+                Verdict::Allowed => Some(allowed.to_owned()),
+                Verdict::Denied if !failure.policies.is_empty() => None,
+                _ => Some(call.reason.clone()),
+            };
         }
         Cause::Timeout => {
             let Some(route) = route else { return };

@@ -177,11 +177,14 @@ impl Readings {
         let interval = MIN_INTERVAL.max(INTERVAL_PER_PROXY * count);
         let mut jobs = Vec::from_iter(proxies.into_iter().map(|it| self.job(round, it)));
         let is_old = |at: Instant| at.elapsed() > MAX_AGE.max(3 * interval);
-        jobs.sort_by_cached_key(|job| {
+        for job in &jobs {
             let mut reading = job.slot.reading.lock();
             if reading.read_at.is_some_and(is_old) && reading.asked_at.is_none() {
                 *reading = Reading::default();
             }
+        }
+        jobs.sort_by_cached_key(|job| {
+            let reading = job.slot.reading.lock();
             let is_half_read = reading.needs_second_reading();
             (reading.error.is_some(), !is_half_read, reading.read_at)
         });
