@@ -69,8 +69,9 @@ def outbound(service: str, zone: str) -> Json:
 
 def mesh(**fields: object) -> Json:
     # Retries would hide a bad instance.
-    return mtls_mesh(
-        meshServices={"mode": "Everywhere"}, skipCreatingInitialPolicies=["MeshRetry"], **fields
+    return (
+        mtls_mesh(meshServices={"mode": "Everywhere"}, skipCreatingInitialPolicies=["MeshRetry"])
+        | fields
     )
 
 
