@@ -98,24 +98,21 @@ test("a service's proxies have rates, and an ingress has its calls", async ({ gu
   await expect(page.getByRole("region", { name: "Ingress of west" })).toContainText(
     "checkout → payments",
   );
+  // The shop's external service is called directly, so no egress is missing.
+  await expect(page.getByRole("button", { name: /^payments to card-network/ })).toBeVisible();
+  await expect(page.getByRole("button", { name: /^Egress/ })).toHaveCount(0);
   await gui.check("map-ingress");
 });
 
-test("the Overviews say which zone reaches which, and a zone's has its link", async ({
+test("the Overview says which zone reaches which, and has the zones' findings", async ({
   gui,
   page,
-  shop,
 }) => {
   await gui.open("/");
   await expect(row(page, "Which zone reaches which", /^east west/)).toContainText("Reached");
   await expect(page.getByRole("list", { name: "Findings" })).toContainText("In east");
   await row(page, "Which zone reaches which", /^east west/).scrollIntoViewIfNeeded();
   await gui.check("overview-paths");
-
-  await gui.open("/", shop.zones.west);
-  await expect(page.getByText("This is the control plane of zone west.")).toBeVisible();
-  await expect(page.getByRole("link", { name: /^Link to the global/ })).toContainText("Online");
-  await gui.check("overview-zone");
 });
 
 test("a preview lists the calls that become unreachable", async ({ gui, page }) => {
@@ -126,11 +123,7 @@ test("a preview lists the calls that become unreachable", async ({ gui, page }) 
   await gui.check("editor-unreachable");
 });
 
-test("every answer says that a zone is cut off, and the events say when", async ({
-  gui,
-  page,
-  shop,
-}) => {
+test("answers say that a zone is cut off, and the events say when", async ({ gui, page, shop }) => {
   await shop.command("cut west");
   try {
     await gui.open("/events");
@@ -165,14 +158,14 @@ test("every answer says that a zone is cut off, and the events say when", async 
   await expect(row(page, "Events", /Zone (on|off)line/).first()).toContainText("Zone online");
 });
 
-test.describe("a user who may only read", () => {
+test.describe("on a zone without a global", () => {
   let bed: Bed;
   test.beforeAll(() => {
     bed = new Bed();
   });
   test.afterAll(() => bed.close());
 
-  test("gets an explanation, but no request and no rates", async ({ gui, page }) => {
+  test("a reader gets an explanation, but no request and no rates", async ({ gui, page }) => {
     const port = await freePort();
     const url = await bed.reverseProxy("/mesh", port);
     await bed.node(port, { access: { static: { viewStats: { groups: ["mesh-system:admin"] } } } });
@@ -192,6 +185,8 @@ test.describe("a user who may only read", () => {
     const why = `${MESH}/map?panel=why&client=web&service=db`;
     const send = page.getByRole("button", { name: "Send a request" });
 
+    await gui.open("/", `http://127.0.0.1:${port}`);
+    await expect(page.getByText("This is the control plane of zone default.")).toBeVisible();
     await gui.open(why, `http://127.0.0.1:${port}`);
     await expect(send).toBeVisible();
     await gui.open(`${MESH}/top`, `http://127.0.0.1:${port}`);

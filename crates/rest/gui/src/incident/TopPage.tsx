@@ -36,7 +36,7 @@ const VIEWS = [
 const FIELDS = [
   ["service", "Service", "All services"],
   ["client", "Client", "All clients"],
-  ["zone", "Read only in zone", "All zones"],
+  ["zone", "Zone of the proxies", "All zones"],
 ] as const;
 
 /** The API rejects a name that it does not know, so the form waits until the name is complete. */

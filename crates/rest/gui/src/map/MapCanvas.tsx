@@ -194,8 +194,8 @@ export function MapCanvas({
             </g>
           ))}
           {way.map((path) => (
-            <g key={path} className="map-line tone-info quiet">
-              <path d={path} strokeWidth={2} markerEnd="url(#map-arrow-info)" />
+            <g key={path} className="map-line tone-info">
+              <path d={path} strokeWidth={1.2} markerEnd="url(#map-arrow-info)" />
             </g>
           ))}
         </svg>
@@ -276,6 +276,7 @@ const LEGEND = [
   ["tone-bad denied", "Denied"],
   ["tone-neutral quiet", "No traffic"],
   ["tone-neutral member", "Member"],
+  ["tone-info", "Way of a call"],
 ];
 
 function Legend() {

@@ -35,8 +35,17 @@ function hopText({ role, name, zone, address }: Schemas["Hop"]): string {
 
 function Result({ sent }: { sent: Sent }) {
   const [title, tone] = OUTCOMES[sent.outcome];
-  const lines = (texts: readonly string[]) =>
-    texts.length > 0 && texts.map((text, index) => <div key={index}>{text}</div>);
+  const list = (heading: string, texts: readonly string[]) =>
+    texts.length > 0 && (
+      <div>
+        <h3>{heading}</h3>
+        <ul aria-label={heading}>
+          {texts.map((text, index) => (
+            <li key={index}>{text}</li>
+          ))}
+        </ul>
+      </div>
+    );
   return (
     <>
       <Notice tone={tone} title={title}>
@@ -53,10 +62,10 @@ function Result({ sent }: { sent: Sent }) {
           ["Ended at", sent.hop ? hopText(sent.hop) : "The evidence does not say"],
           ["Status", sent.status],
           ["Took", millis(sent.milliseconds)],
-          ["Evidence", lines(sent.evidence)],
-          ["Unknown", lines(sent.unknown)],
         ]}
       />
+      {list("Evidence", sent.evidence)}
+      {list("What is unknown", sent.unknown)}
     </>
   );
 }
@@ -148,19 +157,21 @@ export function Send({ mesh, question, why, call }: Props) {
     send.mutate(request);
   };
   return (
-    <div className="map-section">
-      <Button disabled={send.isPending} onClick={() => setOpen(true)}>
-        <SendIcon />
-        Send a request
-      </Button>
-      <div className="stack map-sent" role="status">
-        {send.isPending && <p className="muted">The sidecar waits up to 20 s for an answer.</p>}
-        {send.error && (
-          <Notice tone="bad" title="The request has no result">
-            {sentence(send.error.message)}
-          </Notice>
-        )}
-        {send.data && <Result sent={send.data} />}
+    <>
+      <div className="map-section">
+        <Button disabled={send.isPending} onClick={() => setOpen(true)}>
+          <SendIcon />
+          Send a request
+        </Button>
+        <div className="stack map-sent" role="status">
+          {send.isPending && <p className="muted">The sidecar waits up to 20 s for an answer.</p>}
+          {send.error && (
+            <Notice tone="bad" title="The request has no result">
+              {sentence(send.error.message)}
+            </Notice>
+          )}
+          {send.data && <Result sent={send.data} />}
+        </div>
       </div>
       {isOpen && (
         <SendDialog
@@ -171,6 +182,6 @@ export function Send({ mesh, question, why, call }: Props) {
           onClose={() => setOpen(false)}
         />
       )}
-    </div>
+    </>
   );
 }

@@ -253,7 +253,7 @@ export function Why({ mesh, question, isFailing, isGateway }: Props) {
   const result = useGet(
     "/meshes/{mesh}/_why",
     { path: { mesh }, query: question },
-    { watch: ["policies", "Mesh"], mesh },
+    { watch: ["policies", "Mesh", "ZoneInsight"], mesh },
   );
   if (result.error instanceof ApiError && [400, 404, 409].includes(result.error.status)) {
     return (

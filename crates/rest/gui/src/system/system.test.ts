@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { linkOf } from "./kds";
+import { globalLinkOf, linkOf } from "./kds";
 import { type Finding, type Report, withZones } from "./report";
 import { flatten } from "./settings";
 import { subjectResource } from "./subject";
@@ -70,4 +70,13 @@ test("a global's report gains the findings of its zones, without repeating its o
     ["policies", undefined],
     ["disks", "west"],
   ]);
+});
+
+test("a zone's link to its global is online only while a stream is open", () => {
+  const link = (state: "member" | "waiting", stream: object) =>
+    globalLinkOf({ name: "west", state, zoneInsight: { subscriptions: [stream] } } as never).state;
+  const connectTime = "2026-01-01T00:00:00Z";
+  expect(link("member", { connectTime })).toBe("Online");
+  expect(link("member", { connectTime, disconnectTime: connectTime })).toBe("Offline");
+  expect(link("waiting", {})).toBe("Not joined");
 });
