@@ -58,8 +58,9 @@ class TestOperations:
     def test_a_drain_takes_one_member_and_then_waits(self, kubernetes, release):
         (node,) = kubernetes.get("nodes")["items"]
         name = node["metadata"]["name"]
+        flags = (f"--pod-selector=app={NAME}", "--delete-emptydir-data", "--timeout=15s")
         with pytest.raises(Failure, match="will retry"):
-            kubernetes.kubectl("drain", name, f"--pod-selector=app={NAME}", "--timeout=15s")
+            kubernetes.kubectl("drain", name, *flags)
         running = [pod for pod in release.pods() if pod["status"]["phase"] == "Running"]
         assert len(running) >= 2
         kubernetes.kubectl("uncordon", name)
