@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use ikada_api_types::top::Top as Answer;
 use std::{
-    io::{IsTerminal, stdout},
+    io::{IsTerminal, Write, stdout},
     time::Duration,
 };
 use tokio::time::{Instant, sleep_until};
@@ -101,7 +101,9 @@ impl Top {
         let mut asked = Instant::now();
         let mut screen = text::render(&self.ask(client).await?, &self.mesh);
         loop {
-            output::write(format!("{CLEAR}{screen}").as_bytes())?;
+            // `output::write` would show the control characters.
+            stdout().write_all(CLEAR.as_bytes())?;
+            output::write(screen.as_bytes())?;
             sleep_until(asked + REFRESH).await;
             asked = Instant::now();
             screen = match self.ask(client).await {
