@@ -1,7 +1,8 @@
 """Measures how long `ikadactl top` takes for a service with many proxies, and how many it covers.
 
 ikada-loadgen connects the proxies. They have no Envoy, so this process answers for their admin
-ports, with the TLS of real ones and a page of statistics of the usual size.
+ports, with mutual TLS and a small page of statistics. Each proxy has its own `kuma.io/service`, so
+that it connects quickly, and one MeshService selects them all.
 """
 
 import argparse
@@ -24,12 +25,13 @@ from tests.system.harness import (
     enter_sandbox,
     ip,
     new_certificate,
+    resource,
 )
 
 from .load_generator import LoadGenerator
 
 ADMIN_PORT = 9901
-SERVICE = "svc-0"
+SERVICE = "all"
 CALLS_PER_SECOND = 10
 COUNTERS = ("rq_completed", "cx_rx_bytes_total", "cx_tx_bytes_total")
 QUANTILES = " ".join(f"P{p}(2,2)" for p in (0, 25, 50, 75, 90, 95, 99, 99.5, 99.9, 100))
@@ -83,14 +85,15 @@ def serve_admin_ports(node: Node) -> None:
 
 
 def start(folder: Path, instances: int) -> Node:
-    ip("route", "add", "local", "10.0.0.0/8", "dev", "lo")
+    ip("route add local 10.0.0.0/8 dev lo")
     node = Node(folder, XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s")
     node.use_memory_disk()
     node.start()
     scenario = {
         "name": "top",
-        "services": 2,
-        "instances": instances,
+        "services": instances,
+        "instances": 1,
+        "proxiesPerConnection": 20,
         "reach": {"services": 1},
         "mesh": {"mtls": False},
     }
@@ -99,6 +102,8 @@ def start(folder: Path, instances: int) -> Node:
     generator.step("connect")
     # The node records its connections in batches.
     generator.ask({"idle": "5s"})
+    selector = {"dataplaneTags": {"kuma.io/protocol": "http"}}
+    node.apply(resource("MeshService", SERVICE, {"selector": selector, "ports": [{"port": 80}]}))
     serve_admin_ports(node)
     return node
 
@@ -111,9 +116,9 @@ def main() -> None:
     parser.add_argument("--runs", type=int, default=8, help="the runs in a row [%(default)s]")
     options = parser.parse_args()
     node = start(enter_sandbox(), options.instances)
-    print(f"The service has {options.instances} proxies, and its client as many.")
-    print("| Run | Seconds | Proxies with rates | Calls/s | CPU seconds of the node | Load |")
-    print("|---" * 6 + "|")
+    print(f"The service has {options.instances} proxies.")
+    print("| Run | Seconds | Proxies with rates | CPU seconds of the node | Load |")
+    print("|---" * 5 + "|")
     for number in range(1, options.runs + 1):
         cpu = cpu_seconds(node.pid)
         started = time.monotonic()
@@ -124,7 +129,7 @@ def main() -> None:
         coverage = top["zones"][0]["coverage"]
         print(
             f"| {number} | {took:.2f} | {coverage['read']} of {coverage['proxies']} "
-            f"| {top['services'][0]['rates']['calls']:.0f} | {cpu_seconds(node.pid) - cpu:.2f} "
+            f"| {cpu_seconds(node.pid) - cpu:.2f} "
             f"| {os.getloadavg()[0]:.1f} |"
         )
 
