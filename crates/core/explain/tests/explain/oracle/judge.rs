@@ -137,13 +137,11 @@ pub fn fits(
                 .flat_map(|route| [&route.timeout, &route.per_try_timeout])
                 .filter_map(|one| seconds(one.as_ref()))
                 .min();
+            // The clients of all zones have the server outside as their application.
+            let is_outside =
+                proxy == probe.client || proxy.starts_with("client-") || proxy == EGRESS;
             decision.verdict == Verdict::Allowed
-                && application
-                    == if proxy == probe.client || proxy == EGRESS {
-                        "outside"
-                    } else {
-                        proxy
-                    }
+                && application == if is_outside { "outside" } else { proxy }
                 && path == end.path.as_ref().unwrap_or(&probe.path)
                 && end.host.as_ref().is_none_or(|predicted| predicted == host)
                 && *timeout == seconds(end.timeout.as_ref()).or(of_client)
