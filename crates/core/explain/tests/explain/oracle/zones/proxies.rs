@@ -46,7 +46,8 @@ fn mesh_ca(world: &World) -> PemPair {
 struct Identity {
     issuer: String,
     spiffe_id: String,
-    ca: PemPair,
+    /// It is `None` until the zone's controller has created it.
+    ca: Option<PemPair>,
 }
 
 fn identity(zone: &Plane, proxy: &Resource) -> Option<Identity> {
@@ -61,7 +62,7 @@ fn identity(zone: &Plane, proxy: &Resource) -> Option<Identity> {
     Some(Identity {
         issuer: Kri::of(resource).to_string(),
         spiffe_id: terms.spec.spiffe_id(resource, proxy, zone.name).unwrap(),
-        ca: identity_ca::load(world, resource, spec, spec.bundled().unwrap()).unwrap(),
+        ca: identity_ca::load(world, resource, spec, spec.bundled().unwrap()).ok(),
     })
 }
 
@@ -76,7 +77,7 @@ pub fn insights(zone: &Plane, features: &[&str]) -> Vec<Op> {
         let mut spec = json!({"subscriptions": subscriptions()});
         if proxy.kind() == Kind::Dataplane {
             spec["metadata"] = json!({"features": features});
-            if let Some(identity) = identity(zone, proxy) {
+            if let Some(identity) = identity(zone, proxy).filter(|it| it.ca.is_some()) {
                 spec["mTLS"] =
                     json!({"issuedBackend": identity.issuer, "spiffeId": identity.spiffe_id});
             } else if mesh(world).mtls_enabled() {
@@ -125,7 +126,7 @@ impl Generator {
             ),
         };
         let (ca, id) = match identity(zone, proxy) {
-            Some(identity) => (identity.ca, Some(identity.spiffe_id)),
+            Some(identity) => (identity.ca.unwrap(), Some(identity.spiffe_id)),
             None => (mesh_ca(&zone.world), None),
         };
         let issue = || {
