@@ -112,6 +112,8 @@ class Kubernetes:
             f"--kubeconfig={self.kubeconfig}",
             "--leader-elect=false",
             "--secure-port=0",
+            # As in a real cluster, each controller has a user of its own.
+            "--use-service-account-credentials",
             f"--service-account-private-key-file={folder}/accounts.key",
             f"--root-ca-file={self.ca}",
         )
