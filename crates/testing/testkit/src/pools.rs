@@ -14,7 +14,7 @@ const NODE: [&str; 6] = [
 ];
 
 /// The files that may create a plain semaphore, because no user's request holds it.
-const PLAIN_SEMAPHORES: [&str; 14] = [
+const PLAIN_SEMAPHORES: [&str; 17] = [
     // The caller is not known yet. Connections have a limit for each address.
     "base/net/src/connection_limiter.rs",
     "base/request-budget/src/load.rs",
@@ -28,6 +28,11 @@ const PLAIN_SEMAPHORES: [&str; 14] = [
     "components/cluster/src/context.rs",
     "components/cluster/src/node.rs",
     "programs/cp/src/socket.rs",
+    // Only a zone's global sends these requests, and it gives each of its users a share.
+    "programs/cp/src/envoy_admin/send.rs",
+    "programs/cp/src/envoy_admin/zone.rs",
+    // Each round of readings has its own.
+    "programs/cp/src/cluster/zone_paths.rs",
     // The node takes these for its own work, once for each export, proxy, revision or mesh.
     "base/otlp-client/src/client.rs",
     "components/proxies/src/connect/first_generation.rs",

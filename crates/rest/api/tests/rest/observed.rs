@@ -209,7 +209,12 @@ async fn every_form_of_allow_all_is_replaced_and_denials_stay() {
         );
         assert_eq!(
             proposal.risks,
-            ["These services have served calls whose client was not observed: db."]
+            [
+                "These services have served calls whose client was not observed: db.",
+                "These services have served more calls than their clients have counted: db. Those \
+                 calls may be from these services, whose Envoys may have dropped counters: api, \
+                 bad, web."
+            ]
         );
         step(&app, "step=shadow").await;
         assert!(
