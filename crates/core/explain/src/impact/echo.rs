@@ -7,7 +7,7 @@ use crate::zone::Zone;
 use ikada_model::{
     Key, Kind, Labels, Mesh, Resource, Tags, Timestamp,
     kinds::external_service::ExternalService,
-    labels::{ORIGIN, TRUST_OF_ZONE, ZONE},
+    labels::{ORIGIN, TAG_SERVICE, TRUST_OF_ZONE, ZONE},
     mesh::MeshServicesMode,
 };
 use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
@@ -112,12 +112,33 @@ fn offer_inputs(zone: &Zone) -> Vec<(String, Vec<Tags>)> {
     Vec::from_iter(meshes.filter_map(|mesh| of_mesh(mesh)))
 }
 
+fn has_ingress(zone: &Zone) -> bool {
+    let mut ingresses = zone.world.list(Kind::ZoneIngress);
+    ingresses.any(|ingress| ingress.zone() == zone.name())
+}
+
+/// The meshes and names of the external services that a zone's ingress would begin to offer. Other
+/// zones have no endpoint for them until it does, which does not make them unreachable.
+pub(super) fn new_offers([before, after]: &[Zone; 2]) -> Vec<(String, String)> {
+    let offers = |zone: &Zone| -> Vec<(String, Tags)> {
+        let meshes = offer_inputs(zone).into_iter();
+        meshes
+            .flat_map(|(mesh, bound)| bound.into_iter().map(move |tags| (mesh.clone(), tags)))
+            .collect()
+    };
+    if !has_ingress(after) {
+        return Vec::new();
+    }
+    let old = offers(before);
+    let new = offers(after).into_iter().filter(|it| !old.contains(it));
+    new.filter_map(|(mesh, tags)| Some((mesh, tags.get(TAG_SERVICE)?.to_string())))
+        .collect()
+}
+
 /// Says so if the ingress of a zone would offer other legacy services, which is not simulated.
 pub(super) fn doubt_about_offers([before, after]: &[Zone; 2]) -> Option<String> {
     let zone = after.name();
-    let mut ingresses = after.world.list(Kind::ZoneIngress);
-    let has_ingress = ingresses.any(|ingress| ingress.zone() == zone);
-    (has_ingress && offer_inputs(before) != offer_inputs(after)).then(|| {
+    (has_ingress(after) && offer_inputs(before) != offer_inputs(after)).then(|| {
         format!(
             "The ingress of zone {zone} would offer other services. What that changes in other \
              zones was not compared."

@@ -273,7 +273,13 @@ impl Explainer {
             // The search has a share of the time, so that it delays no answer by much.
             let end = deadline.min(Instant::now() + self.time_limit / 4);
             let worlds = [before, answered.as_ref().unwrap_or(after)];
+            let on_global = zones.iter().filter(|_| self.is_global);
+            let offered: Vec<_> = on_global.flat_map(echo::new_offers).collect();
             let mut found = suspects.examine(self, worlds, zones, end);
+            found.calls.retain(|call| {
+                let mut offers = offered.iter();
+                !offers.any(|(mesh, service)| *mesh == call.mesh && *service == call.service)
+            });
             let reason = is_cut_short.then(|| "Some proxies were not compared.".to_owned());
             found.incomplete.extend(reason);
             found.incomplete.extend(of_zones.iter().flatten().cloned());

@@ -146,9 +146,12 @@ pub fn check_effect(
         let destination = old.answer.as_ref().map(|answer| &answer.destination);
         it.zone == *zone && it.client_proxy == probe.client && Some(&it.destination) == destination
     });
+    // The manual says that the list leaves out a service that keeps a working instance.
+    let has_one_backend = new.answer.as_ref().is_some_and(|it| it.backends.len() == 1);
+    let keeps_instance = effect == Effect::PartlyUnreachable && has_one_backend;
     let has_gaps = !impact.unreachable.as_ref().unwrap().incomplete.is_empty();
     require!(
-        is_listed || has_gaps,
+        is_listed || has_gaps || keeps_instance,
         "diff misses a call that becomes unreachable",
         "{}",
         context()
