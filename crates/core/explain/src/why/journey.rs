@@ -218,7 +218,13 @@ impl Hop<'_> {
                 .borrow_mut()
                 .insert(self.proxy.name().to_owned());
         }
-        let of_zone = || self.doubt_about_zone().filter(|_| !self.inquiry.is_survey);
+        let of_zone = || {
+            let doubt = || {
+                self.doubt_about_zone()
+                    .or_else(|| self.doubt_about_namesakes(&backends))
+            };
+            (!self.inquiry.is_survey).then(doubt).flatten()
+        };
         let health = health.and_then(|_| of_zone().map_or(Ok(()), Err));
         if let Some(reason) = self
             .site

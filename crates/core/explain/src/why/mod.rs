@@ -7,6 +7,7 @@
 mod chain;
 mod doubts;
 mod journey;
+mod namesakes;
 pub(crate) mod opa;
 pub(crate) mod outcome;
 mod search;
@@ -589,7 +590,9 @@ impl Investigation<'_> {
                 .into_iter()
                 .for_each(|decision| combine(&mut permissions, decision));
         }
-        if permissions.is_empty() && !self.exists() {
+        // A stale zone may still have a service that the global has deleted.
+        let is_stale = || inquiry.explainer.is_global && self.hop.doubt_about_client().is_some();
+        if permissions.is_empty() && !self.exists() && !is_stale() {
             return Err(WhyError::NoService {
                 mesh: mesh.clone(),
                 name: service.clone(),

@@ -144,14 +144,13 @@ fn run(seeds: &[u64]) {
     check_variety(&oracle.counts, seeds.len());
 }
 
-/// By default it runs the first seeds. A few of the others have a known difference: the global
-/// cannot know which of several services a zone finds by the same labels.
+/// By default it runs the first seeds, and those that have found a fault.
 #[test]
 fn answers_of_a_global_hold_on_real_envoys() {
     if env::var_os("IKADA_ORACLE_SEEDS").is_some() {
         run(&seeds(0));
     } else {
-        run(&Vec::from_iter(0..8));
+        run(&Vec::from_iter((0..8).chain([300, 351, 442])));
     }
 }
 

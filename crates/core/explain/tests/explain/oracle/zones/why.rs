@@ -19,7 +19,13 @@ const MAX_ROUNDS: usize = 2000;
 /// A client leaves an endpoint after three failures, and may have several clusters.
 const FAILOVER_SENDS: usize = 200;
 /// Only these are beyond `why` in these meshes.
-const CAUSES_OF_DOUBT: [&str; 4] = ["patch", "HTTP/2", "kds-sync", "not connected to the global"];
+const CAUSES_OF_DOUBT: [&str; 5] = [
+    "several zones",
+    "patch",
+    "HTTP/2",
+    "kds-sync",
+    "not connected to the global",
+];
 
 /// One of the ways in which a call can end, and the proxy that decides so.
 type Way<'a> = (&'a PermissionDecision, &'a str);
