@@ -129,7 +129,10 @@ fn types_are_those_of_stock_kuma() {
             .unwrap();
     let recorded: Value = serde_json::from_str(text.split_once('\n').unwrap().1).unwrap();
     let (config, _) = Config::load(None, [], &Flags::default()).unwrap();
-    let have = config.effective();
+    let mut have = config.effective();
+    // Kuma has no such permission.
+    let permissions = have["access"]["static"].as_object_mut().unwrap();
+    permissions.remove("sendRequest").unwrap();
     let mut out = Vec::new();
     other_types(&recorded, &have, "$", &mut out);
     assert_eq!(out, Vec::<String>::new());
