@@ -4,6 +4,7 @@ Kuma is the release of the chart in `kuma/`. Its proxies know only Kuma's name a
 """
 
 import contextlib
+import functools
 import json
 import os
 import re
@@ -129,6 +130,14 @@ def wait_until_web_answers(api: ApiClient, answers: Counter[str], url: str) -> N
     wait_until(is_replaced, f"each Pod of web dials {url} and answers")
 
 
+def has_answer(namespace: str) -> bool:
+    return "answers" in example.call("client", example.WEB, namespace)
+
+
+def are_online(release: Release, kind: str) -> bool:
+    return "Offline" not in release.ctl("inspect", kind)
+
+
 def restart(kubernetes: Kubernetes, namespace: str, app: str) -> None:
     old = pods_of(kubernetes.api, app, namespace)[0]["metadata"]["name"]
     kubernetes.kubectl("-n", namespace, "rollout", "restart", f"deployment/{app}")
@@ -186,7 +195,7 @@ def manual(folder: Path, kubernetes: Kubernetes, release: Release) -> Manual:
     wait_until(lambda: pods_of(kubernetes.api, "edge"), "the gateway is deployed")
     kubernetes.kubectl("wait", "-A", "--for=condition=Available", "--timeout=5m", "deploy", "--all")
     for namespace in NAMESPACES.values():
-        wait_until(lambda at=namespace: "answers" in example.call("client", example.WEB, at))
+        wait_until(functools.partial(has_answer, namespace))
     return Manual(folder)
 
 
@@ -208,7 +217,7 @@ class TestMove:
             assert "deployment/kuma-ingress in kuma-system" in report
             release = Release(kubernetes)
             for kind in ("dataplanes", "zoneingresses", "zoneegresses"):
-                wait_until(lambda of=kind: "Offline" not in release.ctl("inspect", of), interval=2)
+                wait_until(functools.partial(are_online, release, kind), interval=2)
             assert before.items() <= proxies(api).items()
             manual.restart_web()
             wait_until_web_answers(api, answers, IKADAS_URL)
