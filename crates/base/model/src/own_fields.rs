@@ -490,7 +490,9 @@ mod tests {
             Some((names, rest)) => names
                 .split('|')
                 .all(|name| remove(&mut schema["properties"][name], rest)),
-            None if [PATH_TEMPLATE, EXTERNAL_CA, CERT_MANAGER].contains(&path) => true,
+            None if [PATH_TEMPLATE, EXTERNAL_CA, CERT_MANAGER, SEND_REQUEST].contains(&path) => {
+                true
+            }
             None => path.split('|').all(|name| {
                 schema["properties"]
                     .as_object_mut()
