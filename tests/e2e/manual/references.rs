@@ -105,15 +105,15 @@ fn links_and_anchors_resolve() {
 }
 
 #[test]
-fn the_readme_links_to_every_page() {
-    let linked = links(&Page::read("README.md"));
-    assert_none(
-        "pages that README.md does not list",
-        &files("docs")
-            .into_iter()
-            .filter(|page| !linked.contains(page))
-            .collect::<Vec<_>>(),
-    );
+fn the_contents_list_every_page() {
+    let contents = Page::read("docs/SUMMARY.md");
+    let linked = links(&contents);
+    let unlisted: Vec<String> = Page::all("docs")
+        .into_iter()
+        .map(|page| page.path)
+        .filter(|path| *path != contents.path && !linked.contains(path))
+        .collect();
+    assert_none("pages that docs/SUMMARY.md does not list", &unlisted);
 }
 
 #[test]
