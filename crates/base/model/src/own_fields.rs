@@ -35,6 +35,8 @@ const EXTERNAL_CA: &str = "?external";
 const CERT_MANAGER: &str = "?certmanager";
 /// The same for the access value `SEND_REQUEST`.
 const SEND_REQUEST: &str = "?sendRequest";
+/// A last step: the listeners before it, but only if one port has several protocols.
+const MIXED_PORTS: &str = "?mixed";
 
 /// The label of a resource that a zone has in place of one that it cannot read. Its value is the
 /// kind of that resource.
@@ -63,6 +65,9 @@ pub enum Fallback {
     /// It decides who may connect to a gateway's listener. All listeners of that port are left out,
     /// because a wildcard would take over the host name.
     ClosePort,
+    /// It decides where a gateway's routes lead. The MeshGateway selects no gateway, because they
+    /// would lead to other servers, or without TLS.
+    CloseGateway,
     /// The item that has it is replaced by this JSON.
     ReplaceItem(&'static str),
 }
@@ -140,6 +145,46 @@ pub static ALL: &[OwnField] = &[
         path: "rules/*/default/ambiguousSlashes",
         name: "ambiguousSlashes",
         without: "slashes are normalized there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshGateway,
+        id: "directBackends",
+        path: "conf/directBackends|backendClientCertificate",
+        name: "directBackends or backendClientCertificate",
+        without: "this MeshGateway selects no gateway there",
+        fallback: Fallback::CloseGateway,
+    },
+    OwnField {
+        kind: Kind::MeshGateway,
+        id: "udpListeners",
+        path: "conf/udpListeners",
+        name: "udpListeners",
+        without: "these ports are closed there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshGateway,
+        id: "mixedPorts",
+        path: "conf/listeners/?mixed",
+        name: "HTTPS and TLS listeners on one port",
+        without: "these ports are closed there",
+        fallback: Fallback::ClosePort,
+    },
+    OwnField {
+        kind: Kind::MeshGateway,
+        id: "serverFirst",
+        path: "conf/listeners/*/serverFirst",
+        name: "serverFirst",
+        without: "these listeners wait for the client's first bytes there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshGateway,
+        id: "frontendValidationMode",
+        path: "conf/listeners/*/tls/frontendValidation/mode",
+        name: "tls.frontendValidation.mode",
+        without: "clients need a valid certificate there",
         fallback: Fallback::Omit,
     },
     OwnField {
@@ -333,6 +378,9 @@ fn is_set(value: &Value, path: &str) -> bool {
         EXTERNAL_CA => value.as_str().is_some_and(|name| {
             external_ca::TYPES.contains(&name) && name != external_ca::CERT_MANAGER
         }),
+        MIXED_PORTS => value
+            .as_array()
+            .is_some_and(|all| !mixed_ports(all).is_empty()),
         CERT_MANAGER => value == external_ca::CERT_MANAGER,
         SEND_REQUEST => value == Access::SendRequest.as_str(),
         names => names.split('|').any(|name| is_set(&value[name], rest)),
@@ -369,6 +417,19 @@ fn fall_back(value: &mut Value, path: &str, fallback: Fallback) {
     }
 }
 
+/// The ports that have both an HTTPS and a TLS listener.
+fn mixed_ports(listeners: &[Value]) -> BTreeSet<Option<u64>> {
+    let ports_of = |protocol: &str| {
+        let all = listeners.iter().filter(|one| one["protocol"] == protocol);
+        BTreeSet::from_iter(all.map(|one| one["port"].as_u64()))
+    };
+    &ports_of("HTTPS") & &ports_of("TLS")
+}
+
+fn select_no_gateway(gateway: &mut Value) {
+    gateway["selectors"] = json!([{"match": {"kuma.io/service": NO_GATEWAY}}]);
+}
+
 /// Removes the ports on which a listener has the field at `path`. A MeshGateway needs a listener,
 /// so one that would have none selects nothing.
 fn close_ports(gateway: &mut Value, path: &str) {
@@ -379,6 +440,10 @@ fn close_ports(gateway: &mut Value, path: &str) {
     else {
         return;
     };
+    if field.ends_with(MIXED_PORTS) {
+        let mixed = mixed_ports(listeners);
+        return listeners.retain(|one| !mixed.contains(&one["port"].as_u64()));
+    }
     let closed: BTreeSet<Option<u64>> = listeners
         .iter()
         .filter(|one| is_set(one, field))
@@ -388,7 +453,7 @@ fn close_ports(gateway: &mut Value, path: &str) {
     if listeners.iter().any(is_open) {
         listeners.retain(is_open);
     } else if !closed.is_empty() {
-        gateway["selectors"] = json!([{"match": {"kuma.io/service": NO_GATEWAY}}]);
+        select_no_gateway(gateway);
     }
 }
 
@@ -400,10 +465,19 @@ impl OwnField {
 
     /// Applies its [`Fallback`] to a spec of its kind.
     pub fn fall_back(&self, spec: &mut Value) {
+        let changes_gateway = self.kind == Kind::MeshGateway && self.is_set(spec);
+        if changes_gateway && self.fallback == Fallback::CloseGateway {
+            select_no_gateway(spec);
+        }
         if self.fallback == Fallback::ClosePort {
             close_ports(spec, self.path);
         }
         fall_back(spec, self.path, self.fallback);
+        // A MeshGateway without any listener would be rejected.
+        if changes_gateway && !is_set(spec, "conf/listeners|udpListeners/*") {
+            select_no_gateway(spec);
+            spec["conf"]["listeners"] = json!([{"port": 1, "protocol": "TCP"}]);
+        }
     }
 }
 
@@ -490,7 +564,15 @@ mod tests {
             Some((names, rest)) => names
                 .split('|')
                 .all(|name| remove(&mut schema["properties"][name], rest)),
-            None if [PATH_TEMPLATE, EXTERNAL_CA, CERT_MANAGER, SEND_REQUEST].contains(&path) => {
+            None if [
+                PATH_TEMPLATE,
+                MIXED_PORTS,
+                EXTERNAL_CA,
+                CERT_MANAGER,
+                SEND_REQUEST,
+            ]
+            .contains(&path) =>
+            {
                 true
             }
             None => path.split('|').all(|name| {
@@ -648,6 +730,27 @@ mod tests {
             gateway(json!([wildcard, strict, proxied])),
         );
         assert_eq!(sent["selectors"][0]["match"]["kuma.io/service"], NO_GATEWAY);
+    }
+
+    #[test]
+    fn a_gateway_that_cannot_be_expressed_selects_nothing() {
+        let tls = json!({"mode": "TERMINATE", "certificates": [{"secret": "s"}]});
+        let https = json!({"port": 443, "protocol": "HTTPS", "tls": tls});
+        let by_sni = json!({"port": 443, "protocol": "TLS", "hostname": "a", "tls": tls});
+        let udp = json!([{"port": 53}]);
+        for (conf, selected) in [
+            (json!({"listeners": [https], "udpListeners": udp}), "edge"),
+            (json!({"udpListeners": udp}), NO_GATEWAY),
+            (json!({"listeners": [https, by_sni]}), NO_GATEWAY),
+            (
+                json!({"listeners": [https], "directBackends": [{"name": "a"}]}),
+                NO_GATEWAY,
+            ),
+        ] {
+            let spec = json!({"selectors": [{"match": {"kuma.io/service": "edge"}}], "conf": conf});
+            let sent = for_kuma(Kind::MeshGateway, spec);
+            assert_eq!(sent["selectors"][0]["match"]["kuma.io/service"], selected);
+        }
     }
 
     #[test]

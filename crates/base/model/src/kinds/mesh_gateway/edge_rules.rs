@@ -1,6 +1,6 @@
 //! Validates the fields of a listener that Kuma lacks.
 
-use super::{Hsts, Listener, Protocol};
+use super::{DataSource, Hsts, Listener, Protocol};
 use crate::{
     checks::{self, EMPTY},
     policy::common,
@@ -40,6 +40,12 @@ pub(super) fn validate(l: &Listener, first: &Listener, at: &Path, out: &mut Viol
     }
     if l.cross_mesh && l.proxy_protocol {
         out.add(at.field("proxyProtocol"), "must not be set with crossMesh");
+    }
+    if l.server_first && (l.protocol != Protocol::Tcp || l.cross_mesh) {
+        out.add(
+            at.field("serverFirst"),
+            "needs the protocol TCP, without crossMesh",
+        );
     }
     match l.protocol {
         // Without TLS they share one filter chain.
@@ -122,19 +128,27 @@ fn client_certificates(l: &Listener, at: &Path, out: &mut Violations) {
     if !l.terminates_tls() {
         out.add(at, "needs an HTTPS or TLS listener that terminates TLS");
     }
-    let at = at.field("caCertificateRefs");
-    match conf.ca_certificate_refs.len() {
-        0 => out.add(&at, EMPTY),
-        n if n > MAX_CA_REFS => out.add(&at, format!("must have at most {MAX_CA_REFS} items")),
+    ca_certificates(
+        &conf.ca_certificate_refs,
+        &at.field("caCertificateRefs"),
+        out,
+    );
+}
+
+pub(super) fn ca_certificates(all: &[DataSource], at: &Path, out: &mut Violations) {
+    match all.len() {
+        0 => out.add(at, EMPTY),
+        n if n > MAX_CA_REFS => out.add(at, format!("must have at most {MAX_CA_REFS} items")),
         _ => {}
     }
-    for (i, source) in conf.ca_certificate_refs.iter().enumerate() {
-        if [&source.secret, &source.inline, &source.inline_string]
-            .into_iter()
-            .flatten()
-            .all(String::is_empty)
-        {
-            out.add(at.index(i), "must have secret, inline or inlineString");
-        }
+    for (i, one) in all.iter().enumerate() {
+        source(one, &at.index(i), out);
+    }
+}
+
+pub(super) fn source(source: &DataSource, at: &Path, out: &mut Violations) {
+    let forms = [&source.secret, &source.inline, &source.inline_string];
+    if forms.into_iter().flatten().all(String::is_empty) {
+        out.add(at, "must have secret, inline or inlineString");
     }
 }

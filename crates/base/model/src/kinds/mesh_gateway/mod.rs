@@ -1,10 +1,14 @@
 //! MeshGateway: what is known of it, and the typed view of its canonical spec.
 
+mod backends;
 mod edge_rules;
 mod rules;
 pub(super) mod selectors;
 
 pub use super::data_source::DataSource;
+pub use backends::{
+    BackendTls, DirectBackend, MAX_DIRECT_BACKENDS, MAX_ENDPOINTS, UdpBackend, UdpListener,
+};
 
 use super::{KindSpec, dataplane::Tags};
 use crate::{
@@ -14,6 +18,7 @@ use crate::{
     resource::View,
 };
 use serde::Deserialize;
+use std::sync::Arc;
 
 /// A MeshGateway defines the listeners of builtin gateways.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
@@ -44,12 +49,24 @@ pub struct Selector {
 
 /// `conf`
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Proto)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 #[proto("kuma.mesh.v1alpha1.MeshGateway.Conf")]
 pub struct Conf {
-    /// The listeners. Those on one port have the same protocol and different host names.
+    /// The listeners. Those on one port have different host names, and the same protocol or HTTPS
+    /// and TLS.
     #[proto(2)]
     pub listeners: Vec<Listener>,
+    /// The backends that the gateway calls by their addresses, in place of the services that its
+    /// routes name. Only Ikada has this field.
+    #[proto(1000)]
+    pub direct_backends: Vec<Arc<DirectBackend>>,
+    /// The certificate with its key that the gateway presents to direct backends with `tls`. Only
+    /// Ikada has this field.
+    #[proto(1001)]
+    pub backend_client_certificate: Option<Arc<DataSource>>,
+    /// The listeners that forward UDP. Only Ikada has this field.
+    #[proto(1002)]
+    pub udp_listeners: Vec<UdpListener>,
 }
 
 /// What a listener speaks.
@@ -118,6 +135,10 @@ pub struct Listener {
     /// The `Strict-Transport-Security` header of an HTTPS listener. Only Ikada has this field.
     #[proto(1006)]
     pub hsts: Option<Hsts>,
+    /// Connects to the backend of a TCP listener without waiting for the client's first bytes. Only
+    /// Ikada has this field.
+    #[proto(1007)]
+    pub server_first: bool,
 }
 
 /// What happens to a path with an escaped slash or backslash.
@@ -178,6 +199,21 @@ pub struct FrontendValidation {
     /// The CAs, in PEM, of which one must have issued the client's certificate.
     #[proto(1)]
     pub ca_certificate_refs: Vec<DataSource>,
+    /// What happens to a client without such a certificate.
+    #[proto(2)]
+    pub mode: FrontendValidationMode,
+}
+
+/// What happens to a client without a valid certificate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Proto)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[proto("ikada.MeshGateway.FrontendValidationMode")]
+pub enum FrontendValidationMode {
+    /// It is rejected.
+    #[default]
+    AllowValidOnly,
+    /// It is accepted.
+    AllowInsecureFallback,
 }
 
 /// Where TLS ends.
@@ -293,5 +329,20 @@ impl MeshGateway {
     /// `conf.listeners`, or none.
     pub fn listeners(&self) -> &[Listener] {
         self.conf.as_ref().map_or(&[], |c| &c.listeners)
+    }
+
+    /// `conf.directBackends`, or none.
+    pub fn direct_backends(&self) -> &[Arc<DirectBackend>] {
+        self.conf.as_ref().map_or(&[], |c| &c.direct_backends)
+    }
+
+    /// `conf.backendClientCertificate`
+    pub fn backend_client_certificate(&self) -> Option<&Arc<DataSource>> {
+        self.conf.as_ref()?.backend_client_certificate.as_ref()
+    }
+
+    /// `conf.udpListeners`, or none.
+    pub fn udp_listeners(&self) -> &[UdpListener] {
+        self.conf.as_ref().map_or(&[], |c| &c.udp_listeners)
     }
 }

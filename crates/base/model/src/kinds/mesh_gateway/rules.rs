@@ -1,6 +1,6 @@
 //! MeshGateway as it is written.
 
-use super::{Listener, MeshGateway, Protocol, TlsMode, edge_rules, selectors};
+use super::{Listener, MeshGateway, Protocol, TlsMode, backends, edge_rules, selectors};
 use crate::{
     checks::{self, EMPTY},
     ident,
@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
 /// In bytes.
-const MAX_HOSTNAME: usize = 253;
+pub(super) const MAX_HOSTNAME: usize = 253;
 const MAX_CERTIFICATES: usize = 2;
 
 pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
@@ -22,12 +22,13 @@ pub fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     selectors::validate(&gateway.selectors, out);
     selectors::own_tags(&gateway.tags, &Path::of("tags"), out);
     let at = Path::of("conf");
-    if gateway.conf.is_none() {
+    let Some(conf) = &gateway.conf else {
         return out.add(at, EMPTY);
-    }
+    };
+    backends::validate(conf, &at, out);
     let at = at.field("listeners");
     let listeners = gateway.listeners();
-    if listeners.is_empty() {
+    if listeners.is_empty() && conf.udp_listeners.is_empty() {
         out.add(&at, EMPTY);
     }
     // Proxies of other meshes know a gateway by the tags that select it.
@@ -111,6 +112,7 @@ struct Port<'a> {
     /// How often each is there.
     hostnames: HashMap<&'a str, usize>,
     limits: HashSet<u32>,
+    is_cross_mesh: bool,
 }
 
 fn limit(l: &Listener) -> Option<u32> {
@@ -123,10 +125,18 @@ impl<'a> Port<'a> {
         self.protocols.insert(l.protocol);
         *self.hostnames.entry(&l.hostname).or_default() += 1;
         self.limits.extend(limit(l));
+        self.is_cross_mesh |= l.cross_mesh;
+    }
+
+    /// Whether the server name of a client chooses exactly one listener.
+    fn is_divided_by_sni(&self) -> bool {
+        let has_sni = |protocol: &Protocol| matches!(protocol, Protocol::Https | Protocol::Tls);
+        let has_two_defaults = self.hostnames.contains_key("") && self.hostnames.contains_key("*");
+        self.protocols.iter().all(has_sni) && !self.is_cross_mesh && !has_two_defaults
     }
 
     fn check(&self, l: &Listener, at: &Path, out: &mut Violations) {
-        if self.protocols.len() > 1 {
+        if self.protocols.len() > 1 && !self.is_divided_by_sni() {
             out.add(at, "protocol conflicts with other listeners on this port");
         }
         if self
@@ -327,6 +337,54 @@ mod tests {
             with(json!([plain, other])).len()
         };
         assert_eq!((pair("HTTP"), pair("HTTPS")), (2, 1));
+    }
+
+    #[test]
+    fn https_and_tls_share_a_port_if_their_host_names_differ() {
+        let tls = json!({"mode": "TERMINATE", "certificates": [{"secret": "s"}]});
+        let beside_https = |protocol: &str, hostname: &str| {
+            with(json!([
+                {"port": 1, "protocol": "HTTPS", "tls": tls},
+                {"port": 1, "protocol": protocol, "hostname": hostname},
+            ]))
+        };
+        assert!(beside_https("TLS", "a").is_empty());
+        for (protocol, hostname) in [("TLS", ""), ("TLS", "*"), ("TCP", "a")] {
+            assert_eq!(beside_https(protocol, hostname).len(), 2);
+        }
+    }
+
+    #[test]
+    fn mistakes_in_direct_backends_and_udp_listeners_are_named() {
+        let tls = json!({"hostname": "*.a", "subjectAltNames": ["*.a", "spiffe://a/b", ""]});
+        let conf = json!({
+            "backendClientCertificate": {"file": "/key"},
+            "directBackends": [
+                {"name": "a", "endpoints": ["[::1]:1", "10.0.0.1", "host:1", "10.0.0.1:0"]},
+                {"name": "a", "tls": tls},
+                {"namespace": "b", "endpoints": vec![""; 1025]},
+            ],
+            "udpListeners": [{"port": 1}, {"port": 1, "backends": [{"endpoints": ["a"]}]}],
+        });
+        let all = found(json!({"selectors": [{"match": {"kuma.io/service": "a"}}], "conf": conf}));
+        assert_eq!(
+            Vec::from_iter(all.iter().filter_map(|one| one.split(':').next())),
+            [
+                "conf.backendClientCertificate",
+                "conf.directBackends[0].endpoints[1]",
+                "conf.directBackends[0].endpoints[2]",
+                "conf.directBackends[0].endpoints[3]",
+                "conf.directBackends[1].tls.hostname",
+                "conf.directBackends[1].tls.caCertificateRefs",
+                "conf.directBackends[1].tls.subjectAltNames[2]",
+                "conf.directBackends[1]",
+                "conf.directBackends[2].name",
+                "conf.directBackends[2].port",
+                "conf.directBackends[2].endpoints",
+                "conf.udpListeners[1].port",
+                "conf.udpListeners[1].backends[0].endpoints[0]",
+            ]
+        );
     }
 
     #[test]
