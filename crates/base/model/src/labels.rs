@@ -21,6 +21,8 @@ pub const MESH: &str = "kuma.io/mesh";
 pub const ORIGIN: &str = "kuma.io/origin";
 /// Of a MeshTrust that the global has copied: the zone that it is of.
 pub const TRUST_OF_ZONE: &str = "ikada.io/trust-of-zone";
+/// With the value `v3`, this label gives a Mesh the meanings of Kuma 3.0.
+pub const SEMANTICS: &str = "ikada.io/semantics";
 /// `kuma.io/zone`
 pub const ZONE: &str = "kuma.io/zone";
 /// `kuma.io/env`

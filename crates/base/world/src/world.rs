@@ -8,7 +8,11 @@ use crate::{
     stripes::Stripes,
     versions::Versions,
 };
-use ikada_model::{Dataplane, Json, Key, Kind, Labels, Resource, labels::WORKLOAD};
+use ikada_model::{
+    Dataplane, Json, Key, Kind, Labels, Resource,
+    labels::{DISPLAY_NAME, WORKLOAD},
+    mesh::{asks_for_v3, lacks_display_name},
+};
 use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 use serde_json::Value;
 use std::{
@@ -97,6 +101,17 @@ impl World {
     /// A mesh by name.
     pub fn mesh(&self, name: &str) -> Option<&Arc<Resource>> {
         self.find(Kind::Mesh, "", name)
+    }
+    /// Whether this mesh has the meanings of Kuma 3.0.
+    pub fn is_v3(&self, mesh: &str) -> bool {
+        self.mesh(mesh)
+            .is_some_and(|mesh| asks_for_v3(&mesh.labels))
+    }
+    /// Adds the display name to the labels of a resource, if its mesh computes display names.
+    pub fn add_display_name(&self, key: &Key, labels: &mut Labels) {
+        if lacks_display_name(key.kind, labels) && self.is_v3(&key.mesh) {
+            labels.insert(DISPLAY_NAME.to_owned(), key.name.to_string());
+        }
     }
     /// All resources of a kind, ordered by mesh, then name.
     pub fn list(&self, kind: Kind) -> impl Iterator<Item = &Arc<Resource>> {

@@ -177,10 +177,14 @@ impl Rights<'_> {
             let is_read = identities.iter().any(|identity| identity.path_reads(name));
             // An empty value only makes a label optional.
             for value in values.iter().filter(|value| !value.is_empty()) {
-                let is_reserved = !matches!(
-                    Setter::of(name, value),
-                    Setter::Writer | Setter::ControlPlane
-                );
+                // In a v3 mesh, these tags make the holder a zone proxy.
+                let is_listener = [labels::LISTENER_ZONE_INGRESS, labels::LISTENER_ZONE_EGRESS]
+                    .contains(&name.as_str());
+                let is_reserved = is_listener
+                    || !matches!(
+                        Setter::of(name, value),
+                        Setter::Writer | Setter::ControlPlane
+                    );
                 if is_reserved && !self.is_named_by_a_role(mesh, name, value) {
                     return Err(reserved(name, value));
                 }

@@ -190,7 +190,15 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
     let rules = spec.rules();
     let root = Path::of("spec");
     target_ref::validate_top(ctx, spec.target_ref.as_ref(), &TOP, spec.is_inbound(), out);
-    common::to_from_rules(to.len(), from.len(), rules.len(), out);
+    // Kuma 3.0 allows `rules` beside `to`. It has no `from`, and only these two targets.
+    let target = spec
+        .target_ref
+        .as_ref()
+        .map_or(K::Mesh, |target| target.kind);
+    let is_form_of_v3 = from.is_empty() && matches!(target, K::Mesh | K::Dataplane);
+    if rules.is_empty() || !is_form_of_v3 {
+        common::to_from_rules(to.len(), from.len(), rules.len(), out);
+    }
     for (name, items, kinds) in [
         ("from", from, &[K::Mesh] as &[K]),
         (

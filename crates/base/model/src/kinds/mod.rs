@@ -95,6 +95,9 @@ pub struct KindSpec {
     pub about: &'static str,
     /// The schema of its `status`, if that has a typed form.
     pub status: Option<fn() -> Schema>,
+    /// Rewrites the other spellings of a field to the one that is stored. It is the last step
+    /// towards the canonical form of a kind with a `spec`.
+    pub normalize: fn(&mut Value),
     /// The kind's own rules, on a canonical spec. One that was just read from a flat body still has
     /// its empty maps.
     pub validate: fn(&ValidateContext<'_>, &Value, &mut Violations),
@@ -143,6 +146,7 @@ impl KindSpec {
             shape,
             about: "",
             status: None,
+            normalize: |_| {},
             validate: |_, _, _| {},
             validate_write: |_, _| {},
             defaults: None,

@@ -87,6 +87,7 @@ impl KindSpec {
         schema
             .canonicalize(&mut spec)
             .map_err(|e| self.malformed(&e))?;
+        (self.normalize)(&mut spec);
         (self.validate)(&ValidateContext::default(), &spec, &mut out);
         if out.is_empty() {
             return Ok(spec);
@@ -109,6 +110,7 @@ impl KindSpec {
                 let mut spec = spec.clone();
                 schema().fill_defaults(&mut spec);
                 schema().canonicalize(&mut spec)?;
+                (self.normalize)(&mut spec);
                 Ok(spec)
             }
         }

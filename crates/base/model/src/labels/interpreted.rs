@@ -59,6 +59,7 @@ const TABLE: &[(&str, Setter)] = &[
     ("gateways.kuma.io/listener-name", Setter::Writer),
     ("gateways.kuma.io/listener-port", Setter::Writer),
     // These count only on a Mesh, and only for that mesh.
+    (labels::SEMANTICS, Setter::Writer),
     ("ikada.io/http10", Setter::Writer),
     ("ikada.io/initial-policies", Setter::Writer),
     ("cross-mesh.ikada.io/", Setter::Writer),

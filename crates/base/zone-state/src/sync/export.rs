@@ -7,7 +7,7 @@ use super::{
     withheld::Withheld,
 };
 use crate::zones::{keeps_name, may_cross};
-use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource, kind::kds, labels};
+use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource, kind::kds, labels, policy::reach};
 use ikada_pki::token::{KeyScope, public_key_pem};
 use ikada_world::{World, secrets};
 use serde_json::Value;
@@ -96,8 +96,9 @@ pub fn is_disabled(zone: &Resource) -> bool {
 fn is_producer(r: &Resource, spec: &Value) -> bool {
     let is_own = |to: &Value| {
         let field = |name: &str| to["targetRef"][name].text();
+        let is_by_labels = reach::are_labels_of_producer(r.namespace(), &to["targetRef"]["labels"]);
         matches!(field("kind"), "MeshService" | "MeshHTTPRoute")
-            && !field("name").is_empty()
+            && (is_by_labels || !field("name").is_empty())
             && ["", r.namespace()].contains(&field("namespace"))
     };
     r.label(labels::POLICY_ROLE) == Some("producer")
@@ -248,6 +249,10 @@ impl Exporter {
         let mut spec = canonical(kind, &spec).unwrap_or(spec);
         if kind.descriptor().insight {
             drop_generations(&mut spec);
+        }
+        // Kuma and earlier releases do not confine a producer's labels to its namespace.
+        if is_producer(r, &spec) {
+            reach::pin_targets(r.namespace(), &mut spec);
         }
         let audience = if is_zone {
             Audience::default()

@@ -4,8 +4,13 @@ pub(crate) mod ca;
 pub mod external_ca;
 pub(crate) mod metrics;
 pub(crate) mod rules;
+mod semantics;
 
 pub use metrics::prometheus_conf;
+pub use semantics::{
+    SELECTED_BY_LABELS, V2, V3, V3_SETTING, adopt_v3, asks_for_v3, lacks_display_name,
+    make_exclusive,
+};
 
 use super::KindSpec;
 use crate::{
@@ -13,7 +18,7 @@ use crate::{
     ident,
     kind::Kind,
     protobuf::{Proto, Unread},
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use external_ca::ExternalConf;
@@ -54,6 +59,8 @@ pub struct Mesh {
     /// Whether MeshServices are generated and used.
     #[proto(9)]
     pub mesh_services: MeshServices,
+    #[serde(skip)]
+    is_v3: bool,
 }
 
 /// `mtls`.
@@ -352,9 +359,23 @@ pub static KIND: KindSpec = KindSpec {
 
 impl View for Mesh {
     const KIND: Kind = Kind::Mesh;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        let mut mesh: Mesh = serde_json::from_str(resource.spec.text()).ok()?;
+        mesh.is_v3 = asks_for_v3(&resource.labels);
+        // Kuma's global passes the label on, and does not add the mode.
+        if mesh.is_v3 {
+            mesh.mesh_services.mode = MeshServicesMode::Exclusive;
+        }
+        Some(mesh)
+    }
 }
 
 impl Mesh {
+    /// Whether the mesh has the meanings of Kuma 3.0. Only the view of a resource knows that.
+    pub fn is_v3(&self) -> bool {
+        self.is_v3
+    }
     /// The enabled CA backend.
     pub fn enabled_backend(&self) -> Option<&CaBackend> {
         let m = self.mtls.as_ref()?;

@@ -1,8 +1,10 @@
 //! MeshExternalService: what is known of it, and the typed view of its canonical spec and status.
 
 mod rules;
+mod source;
 
 pub use super::data_source::DataSource;
+pub use source::{TlsSource, TlsSourceType};
 
 use super::{
     KindSpec,
@@ -175,15 +177,15 @@ pub struct Verification {
     /// The CA that signs the server's certificate. The default is the system's CAs.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(without("file"))]
-    pub ca_cert: Option<DataSource>,
+    pub ca_cert: Option<TlsSource>,
     /// The certificate that the proxy presents.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(without("file"))]
-    pub client_cert: Option<DataSource>,
+    pub client_cert: Option<TlsSource>,
     /// The private key of `clientCert`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(without("file"))]
-    pub client_key: Option<DataSource>,
+    pub client_key: Option<TlsSource>,
 }
 
 /// How a name in a certificate is compared.
@@ -226,6 +228,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(MeshExternalService::schema);
 
 /// What is known of the kind.
 pub static KIND: KindSpec = KindSpec {
+    normalize: source::normalize,
     validate: rules::validate,
     warnings: rules::warnings,
     status: Some(MeshExternalServiceStatus::schema),

@@ -1,6 +1,6 @@
 //! MeshExternalService as it is written.
 
-use super::{DataSource, MeshExternalService, Tls, TlsVersion};
+use super::{MeshExternalService, Tls, TlsSource, TlsVersion};
 use crate::{
     checks, ident,
     kind::Kind,
@@ -75,7 +75,15 @@ fn tls(tls: &Tls, at: &Path, out: &mut Violations) {
 }
 
 /// A source that names nothing, or several things, could only fail when proxies are configured.
-fn source(source: &DataSource, at: &Path, out: &mut Violations) {
+fn source(source: &TlsSource, at: &Path, out: &mut Violations) {
+    if source.has_fields_of_v3() {
+        return out.add(
+            at,
+            "must have only the type Secret and secretRef.name, or only the type InsecureInline \
+             and insecureInline.value",
+        );
+    }
+    let source = &source.data;
     let given = [&source.secret, &source.inline, &source.inline_string]
         .into_iter()
         .flatten()

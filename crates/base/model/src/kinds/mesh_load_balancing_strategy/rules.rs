@@ -56,6 +56,7 @@ pub(super) fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violat
                 K::MeshService,
                 K::MeshMultiZoneService,
                 K::MeshHTTPRoute,
+                K::MeshExternalService,
             ];
             let kinds = if gateway { &kinds[..3] } else { kinds };
             target_ref::validate(

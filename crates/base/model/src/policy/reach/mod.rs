@@ -13,7 +13,7 @@ pub use walk::confine;
 
 use crate::{
     BackendRef, Kind, Labels, TargetRefKind, Violation,
-    labels::{MESH, NAMESPACE, POLICY_ROLE},
+    labels::{DISPLAY_NAME, MESH, NAMESPACE, POLICY_ROLE},
 };
 use serde_json::Value;
 
@@ -98,6 +98,34 @@ impl<'a> Owned<'a> {
 /// Whether a `kuma.io/service`, such as `web_shop_svc_80`, belongs to this namespace.
 pub fn is_service_tag_of(namespace: &str, service: &str) -> bool {
     service.split('_').skip(1).take(2).eq([namespace, "svc"])
+}
+
+/// Whether the labels of a `to` item make it a producer's in Kuma 3.0. They are a display name, and
+/// at most the policy's own namespace.
+pub fn are_labels_of_producer(namespace: &str, labels: &Value) -> bool {
+    let is_allowed = |(name, value): (&String, &Value)| {
+        name == DISPLAY_NAME || (name == NAMESPACE && value == namespace)
+    };
+    labels[DISPLAY_NAME]
+        .as_str()
+        .is_some_and(|name| !name.is_empty())
+        && labels
+            .as_object()
+            .is_some_and(|all| all.iter().all(is_allowed))
+}
+
+/// Adds a producer's namespace to such labels. A display name alone would also select the services
+/// of other namespaces and of machines.
+pub fn pin_targets(namespace: &str, spec: &mut Value) {
+    let items = spec.get_mut("to").and_then(Value::as_array_mut);
+    for item in items.into_iter().flatten() {
+        if let Some(labels) = item.pointer_mut("/targetRef/labels")
+            && !namespace.is_empty()
+            && are_labels_of_producer(namespace, labels)
+        {
+            labels[NAMESPACE] = namespace.into();
+        }
+    }
 }
 
 /// Returns the first few values of a spec that the owner of a service may not set for its clients.

@@ -1,6 +1,6 @@
 //! Applies the declarations to a spec.
 
-use super::{Field, Owned, Reach, declaration, table::MAX_RING_SIZE};
+use super::{Field, Owned, Reach, declaration, pin_targets, table::MAX_RING_SIZE};
 use crate::{
     BackendRef, GoDuration, JsonExt, Kind, Violation,
     envoy_rules::format,
@@ -70,6 +70,9 @@ struct Walk<'a> {
 /// values that went further. Such a value is set to its bound or removed. A foreign backend becomes
 /// one that does not exist, so that its share of the calls fails.
 pub fn confine(kind: Kind, spec: &mut Value, owned: Owned<'_>) -> Vec<Violation> {
+    if let Owned::Namespace(own) = owned {
+        pin_targets(own, spec);
+    }
     let Some((name, reach)) = declaration(kind) else {
         return Vec::new();
     };

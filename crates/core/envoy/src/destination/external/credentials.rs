@@ -82,8 +82,8 @@ impl Credentials {
             text(source, secret).map_err(|cause| CredentialsError::Source { field, cause })
         };
         if let (Some(certificate), Some(key)) = (&wanted.client_cert, &wanted.client_key) {
-            let cert_pem = read("clientCert", certificate)?;
-            let key_pem = read("clientKey", key)?;
+            let cert_pem = read("clientCert", &certificate.data)?;
+            let key_pem = read("clientKey", &key.data)?;
             parse_chain(&cert_pem).map_err(|_| CredentialsError::ClientCertNotPem)?;
             if !key_matches(&cert_pem, &key_pem).map_err(|_| CredentialsError::UnusableKey)? {
                 return Err(CredentialsError::KeyMismatch);
@@ -96,7 +96,7 @@ impl Credentials {
         if let (Some(source), VerificationMode::Secured | VerificationMode::SkipSan) =
             (&wanted.ca_cert, wanted.mode)
         {
-            let bundle = read("caCert", source)?;
+            let bundle = read("caCert", &source.data)?;
             check_bundle(&bundle).map_err(|_| CredentialsError::CaCertNotPem)?;
             all.ca = Some(bundle);
         }

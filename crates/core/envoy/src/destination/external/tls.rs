@@ -44,9 +44,9 @@ pub(super) fn of_legacy(tls: &external_service::Tls) -> Tls {
         mode,
         server_name,
         subject_alt_names: None,
-        ca_cert,
-        client_cert,
-        client_key,
+        ca_cert: ca_cert.map(Into::into),
+        client_cert: client_cert.map(Into::into),
+        client_key: client_key.map(Into::into),
     };
     Tls {
         enabled,
