@@ -28,6 +28,7 @@ pub mod policy;
 pub mod protobuf;
 pub mod protocol;
 pub mod proxy;
+pub mod release;
 pub mod request_path;
 pub mod resource;
 pub mod rest;
