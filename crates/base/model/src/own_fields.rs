@@ -8,6 +8,7 @@ use crate::{
     Json, Labels, decode,
     kind::Kind,
     kinds::{access::Access, mesh::external_ca, mesh_opa},
+    policy::target_ref::UNRESOLVED_BACKEND,
     request_path,
 };
 use serde_json::{Value, json};
@@ -68,6 +69,8 @@ pub enum Fallback {
     /// It decides where a gateway's routes lead. The MeshGateway selects no gateway, because they
     /// would lead to other servers, or without TLS.
     CloseGateway,
+    /// It may protect a backend of a route, so that backend becomes one that does not exist.
+    FailBackend,
     /// The item that has it is replaced by this JSON.
     ReplaceItem(&'static str),
 }
@@ -276,6 +279,38 @@ pub static ALL: &[OwnField] = &[
         fallback: Fallback::Omit,
     },
     OwnField {
+        kind: Kind::MeshHTTPRoute,
+        id: "timeouts",
+        path: "to/*/rules/*/default/timeouts",
+        name: "timeouts in a rule",
+        without: "MeshTimeouts decide there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshHTTPRoute,
+        id: "retry",
+        path: "to/*/rules/*/default/retry",
+        name: "retry in a rule",
+        without: "MeshRetries decide there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshHTTPRoute,
+        id: "gatewayApi",
+        path: "to/*/rules/*/default/gatewayApi",
+        name: "gatewayApi",
+        without: "these rules match as Kuma's do there",
+        fallback: Fallback::Omit,
+    },
+    OwnField {
+        kind: Kind::MeshHTTPRoute,
+        id: "backendFilters",
+        path: "to/*/rules/*/default/backendRefs/*/filters",
+        name: "filters of a backend",
+        without: "these backends count as missing there",
+        fallback: Fallback::FailBackend,
+    },
+    OwnField {
         kind: Kind::MeshGatewayRoute,
         id: "keepQuery",
         path: "conf/http/rules/*/filters/*/redirect/keepQuery",
@@ -397,6 +432,10 @@ fn fall_back(value: &mut Value, path: &str, fallback: Fallback) {
                 .iter_mut()
                 .filter(|(name, _)| names.split('|').any(|wanted| wanted == *name));
             named.for_each(|(_, field)| fall_back(field, rest, fallback));
+        }
+        (None, item) if fallback == Fallback::FailBackend && is_set(item, path) => {
+            let weight = item["weight"].as_u64().unwrap_or(1);
+            *item = json!({"kind": "MeshService", "name": UNRESOLVED_BACKEND, "weight": weight});
         }
         (None, item) if matches!(fallback, Fallback::ReplaceItem(_)) => {
             if let (Fallback::ReplaceItem(other), true) = (fallback, is_set(item, path)) {
@@ -780,6 +819,22 @@ mod tests {
         assert_eq!(
             for_kuma(Kind::MeshHTTPRoute, route(written)),
             route(json!([no_origin, other, no_upgrade]))
+        );
+    }
+
+    #[test]
+    fn a_backend_gets_no_request_without_its_filters() {
+        let backend = |name| json!({"kind": "MeshService", "name": name, "weight": 3});
+        let route = |default: Value| {
+            let rules = json!([{"matches": [{"method": "GET"}], "default": default}]);
+            json!({"to": [{"targetRef": {"kind": "MeshService", "name": "web"}, "rules": rules}]})
+        };
+        let mut filtered = backend("canary");
+        filtered["filters"] = json!([{"type": "URLRewrite", "urlRewrite": {"hostname": "a"}}]);
+        let written = json!({"backendRefs": [backend("web"), filtered], "retry": {"attempts": 2}});
+        assert_eq!(
+            for_kuma(Kind::MeshHTTPRoute, route(written)),
+            route(json!({"backendRefs": [backend("web"), backend(UNRESOLVED_BACKEND)]}))
         );
     }
 

@@ -23,6 +23,7 @@ pub mod permission;
 pub mod provenance;
 pub mod reachable;
 pub mod resource;
+pub mod route_options;
 pub mod rules;
 pub mod select;
 pub mod spec;

@@ -74,7 +74,11 @@ fn walk(
 /// and what is wrong.
 fn flaws(kind: Kind, spec: &Value, mut found: impl FnMut(&[Step], Option<usize>, ValueError)) {
     let confs: &[&'static str] = match kind {
-        Kind::MeshHTTPRoute => &["to/*"],
+        Kind::MeshHTTPRoute => &[
+            "to/*/rules/*",
+            "to/*/rules/*/default",
+            "to/*/rules/*/default/backendRefs/*",
+        ],
         Kind::MeshExternalService => &["tls"],
         _ if kind.is_target_ref_policy() => &[
             "default",

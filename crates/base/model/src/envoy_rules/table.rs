@@ -42,73 +42,49 @@ pub(super) fn rules(kind: Kind, for_gateway: bool) -> impl Iterator<Item = &'sta
         .filter(move |rule| !(for_gateway && rule.path == SET_REQUEST_HEADER))
 }
 
-const SET_REQUEST_HEADER: &str = "rules/*/default/filters/*/requestHeaderModifier/set/*!/name";
+const SET_REQUEST_HEADER: &str = "filters/*/requestHeaderModifier/set/*!/name";
 
 const HTTP_ROUTE: &[Rule] = &[
-    rule("rules/*/matches/*!/path", regex_syntax),
-    rule("rules/*/matches/*/path", regex),
-    rule("rules/*/matches/*!/headers/*", regex_syntax),
-    rule("rules/*/matches/*/headers/*", regex),
-    rule("rules/*/matches/*!/queryParams/*", regex_syntax),
-    rule("rules/*/matches/*/queryParams/*", regex),
-    rule("rules/*/matches/*!/queryParams/*/name", |name| {
+    rule("matches/*!/path", regex_syntax),
+    rule("matches/*/path", regex),
+    rule("matches/*!/headers/*", regex_syntax),
+    rule("matches/*/headers/*", regex),
+    rule("matches/*!/queryParams/*", regex_syntax),
+    rule("matches/*/queryParams/*", regex),
+    rule("matches/*!/queryParams/*/name", |name| {
         demand(name.text().len() <= 1024, "must have at most 1024 bytes")
     }),
     rule(SET_REQUEST_HEADER, header_name),
+    rule("filters/*/requestHeaderModifier/set/*!/value", header_value),
+    rule("filters/*/requestHeaderModifier/add/*!/name", header_name),
+    rule("filters/*/requestHeaderModifier/add/*!/value", header_value),
     rule(
-        "rules/*/default/filters/*/requestHeaderModifier/set/*!/value",
-        header_value,
-    ),
-    rule(
-        "rules/*/default/filters/*/requestHeaderModifier/add/*!/name",
-        header_name,
-    ),
-    rule(
-        "rules/*/default/filters/*/requestHeaderModifier/add/*!/value",
-        header_value,
-    ),
-    rule(
-        "rules/*/default/filters/*/requestHeaderModifier/remove/*!",
+        "filters/*/requestHeaderModifier/remove/*!",
         removable_header,
     ),
+    rule("filters/*/responseHeaderModifier/set/*!/name", header_name),
     rule(
-        "rules/*/default/filters/*/responseHeaderModifier/set/*!/name",
-        header_name,
+        "filters/*/responseHeaderModifier/set/*!/value",
+        header_value,
     ),
+    rule("filters/*/responseHeaderModifier/add/*!/name", header_name),
     rule(
-        "rules/*/default/filters/*/responseHeaderModifier/set/*!/value",
+        "filters/*/responseHeaderModifier/add/*!/value",
         header_value,
     ),
     rule(
-        "rules/*/default/filters/*/responseHeaderModifier/add/*!/name",
-        header_name,
-    ),
-    rule(
-        "rules/*/default/filters/*/responseHeaderModifier/add/*!/value",
-        header_value,
-    ),
-    rule(
-        "rules/*/default/filters/*/responseHeaderModifier/remove/*!",
+        "filters/*/responseHeaderModifier/remove/*!",
         removable_header,
     ),
+    rule("filters/*/requestRedirect/path!/replaceFullPath", one_line),
     rule(
-        "rules/*/default/filters/*/requestRedirect/path!/replaceFullPath",
+        "filters/*/requestRedirect/path!/replacePrefixMatch",
         one_line,
     ),
-    rule(
-        "rules/*/default/filters/*/requestRedirect/path!/replacePrefixMatch",
-        one_line,
-    ),
-    rule(
-        "rules/*/default/filters/*/urlRewrite/path!/replaceFullPath",
-        one_line,
-    ),
-    rule(
-        "rules/*/default/filters/*/urlRewrite/path!/replacePrefixMatch",
-        one_line,
-    ),
-    rule("rules/*/default/filters", headers_of_route),
-    rule("rules/*/default/backendRefs", weights),
+    rule("filters/*/urlRewrite/path!/replaceFullPath", one_line),
+    rule("filters/*/urlRewrite/path!/replacePrefixMatch", one_line),
+    rule("filters", headers_of_route),
+    rule("backendRefs", weights),
 ];
 
 const RETRY: &[Rule] = &[

@@ -25,6 +25,12 @@ fn assert_declared(reach: Reach, schema: &Value, path: &str) {
             let known = "kind labels mesh name namespace port proxyTypes sectionName tags weight";
             assert_eq!(fields, BTreeSet::from_iter(known.split(' ')), "{path}");
         }
+        Reach::FilteredBackend(inner) => {
+            let mut plain = schema.clone();
+            let fields = plain["properties"].as_object_mut().unwrap();
+            assert_declared(*inner, &fields.remove("filters").unwrap(), path);
+            assert_declared(Reach::Backend, &plain, path);
+        }
         Reach::Object(declared) | Reach::Header(declared) => {
             let names = declared.iter().flat_map(|(names, _)| names.split(' '));
             assert_eq!(
@@ -99,6 +105,18 @@ fn a_value_that_acts_on_the_machine_is_removed_or_set_to_its_bound() {
         (Kind::MeshHealthCheck, "{interval: 5ms}", "{interval: 1s}"),
         (Kind::MeshHealthCheck, "{timeout: 1h}", "{timeout: 15s}"),
         (Kind::MeshHealthCheck, payload.as_str(), "{tcp: {}}"),
+        (
+            Kind::MeshHTTPRoute,
+            "{retry: {attempts: 11}}",
+            "{retry: {attempts: 10}}",
+        ),
+        (
+            Kind::MeshHTTPRoute,
+            "{backendRefs: [{kind: MeshService, name: db_team_svc_80, filters: \
+             [{requestHeaderModifier: {set: [{name: x-envoy-max-retries, value: '99'}]}}]}]}",
+            "{backendRefs: [{kind: MeshService, name: db_team_svc_80, filters: \
+             [{requestHeaderModifier: {set: []}}]}]}",
+        ),
         (Kind::MeshAccessLog, "{backends: []}", "{}"),
         (Kind::MeshTimeout, "{undeclared: 1}", "{}"),
         (

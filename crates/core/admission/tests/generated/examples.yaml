@@ -118,6 +118,26 @@ spec:
         - {type: WebSocket, webSocket: {enabled: false}}
         backendRefs: [{kind: MeshService, name: web, port: 80}]
 ---
+type: MeshHTTPRoute
+spec:
+  to:
+  - targetRef: {kind: MeshService, name: web}
+    rules:
+    - matches: [{path: {type: PathPrefix, value: "/f{n}"}}]
+      default:
+        timeouts: {request: 9s, backendRequest: 2s}
+        retry: {codes: [503], attempts: 2, backoff: 10ms}
+        gatewayApi: {rank: a, rejectUnmatched: true}
+        backendRefs:
+        - kind: MeshService
+          name: web
+          port: 80
+          filters:
+          - {type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: "s{n}", value: v}], add: [{name: "a{n}", value: v}], remove: ["r{n}"]}}
+          - {type: ResponseHeaderModifier, responseHeaderModifier: {set: [{name: "s{n}", value: v}], add: [{name: "a{n}", value: v}], remove: ["r{n}"]}}
+          - {type: URLRewrite, urlRewrite: {hostname: a.example.com, path: {type: ReplacePrefixMatch, replacePrefixMatch: /b}}}
+        - {kind: MeshService, name: web, port: 80}
+---
 type: MeshTCPRoute
 spec:
   to:

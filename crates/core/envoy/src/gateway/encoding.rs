@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     context::{Generated, type_urls},
-    policies::{self, global_rate_limit::gateway::PortLimits},
+    policies::{self, global_rate_limit::gateway::PortLimits, route_options},
     view::{ProxyView, Refusal},
     wire::{
         encode::{encode, version},
@@ -28,6 +28,7 @@ use ikada_model::{Kind, kinds::mesh_http_route::Match};
 use ikada_policy::{
     Matched, budget,
     gateway::{Entry, Listener, Port, Rule, ordered},
+    route_options::RuleOptions,
 };
 use prost::encoding::{WireType, encode_key, encode_varint};
 use std::{mem::take, ptr, sync::Arc};
@@ -157,6 +158,8 @@ fn is_same(old: &Arc<Rule>, new: &Arc<Rule>) -> bool {
             filters,
             backends,
             weight,
+            options,
+            host_rank,
         } = &**old;
         Arc::ptr_eq(route, &new.route)
             && *name == new.name
@@ -164,6 +167,8 @@ fn is_same(old: &Arc<Rule>, new: &Arc<Rule>) -> bool {
             && *filters == new.filters
             && *backends == new.backends
             && *weight == new.weight
+            && *options == new.options
+            && *host_rank == new.host_rank
     }
 }
 
@@ -275,7 +280,7 @@ impl Encoder<'_> {
             let mut pairs = old.source.rules.iter().zip(&host.rules);
             !old.order.value.is_ambiguous
                 && rules.iter().map(entries_of).eq(old_entries)
-                && pairs.all(|(old, new)| Arc::ptr_eq(old, new) || old.matches == new.matches)
+                && pairs.all(|(old, new)| Arc::ptr_eq(old, new) || old.sorts_like(new))
         };
         let order = old.filter(has_same_entries).map(|old| old.order);
         let order = Priced::reuse_or(order, || Order::of(&host.rules));
@@ -341,7 +346,7 @@ impl Encoder<'_> {
         for entry in &entries {
             let routes = builder.of_entry(listener, entry)?;
             summary.has_cors |= routes.iter().any(cors::needs_filter);
-            let piece = self.routes(proxy, routes);
+            let piece = self.routes(proxy, routes, &rule.options);
             summary.weight += size_of::<Match>() + piece.bytes.len();
             pieces[slot_of(entry)] = Some(piece);
         }
@@ -356,9 +361,17 @@ impl Encoder<'_> {
     }
 
     /// Applies the policies to some routes, and encodes them as fields of a virtual host.
-    fn routes(&self, proxy: &ProxyView<'_>, mut routes: Vec<Route>) -> Piece {
+    fn routes(
+        &self,
+        proxy: &ProxyView<'_>,
+        mut routes: Vec<Route>,
+        options: &RuleOptions,
+    ) -> Piece {
         budget::temporary(|| {
             policies::gateway::edit_routes(proxy, &mut routes, &self.port.key, self.matched);
+            for route in &mut routes {
+                route_options::override_policies(route, options);
+            }
         });
         Piece::new(encode(&VirtualHost {
             routes,
@@ -369,7 +382,9 @@ impl Encoder<'_> {
     /// Encodes a host as a field of a route configuration. Any `routes` replace its own.
     fn wrap(&self, proxy: &ProxyView<'_>, mut host: VirtualHost, routes: &[&Piece]) -> Piece {
         let own = take(&mut host.routes);
-        let own = routes.is_empty().then(|| self.routes(proxy, own));
+        let own = routes
+            .is_empty()
+            .then(|| self.routes(proxy, own, &RuleOptions::default()));
         // Only these two fields have lower numbers than the routes.
         let head = Piece::new(encode(&VirtualHost {
             name: take(&mut host.name),

@@ -10,8 +10,9 @@ use ikada_model::{
 };
 use ikada_policy::{
     ListenerKey, SubsetRule, TypedMatch, budget,
-    gateway::{Host, Listener, Rule, hostname},
+    gateway::{Host, HostRank, Listener, Rule, hostname},
     http_route::matches_hash,
+    route_options::RuleOptions,
 };
 use serde_json::Value;
 use std::{
@@ -69,10 +70,8 @@ pub(super) fn http_hosts<'l>(
                 .into_iter()
                 .filter(|name| hostname::intersection(name, own).is_some())
             {
-                by_hostname
-                    .entry(name)
-                    .or_default()
-                    .extend(http_rules(merged));
+                let rules = http_rules(merged, HostRank::of(&name));
+                by_hostname.entry(name).or_default().extend(rules);
             }
         }
         let mut names: Vec<&str> = by_hostname
@@ -112,18 +111,21 @@ pub(super) fn rule_of(
     route: &Arc<Resource>,
     rule: mesh_http_route::Rule,
     written: &Value,
+    host_rank: HostRank,
 ) -> Arc<Rule> {
     Arc::new(Rule {
         name,
         route: route.clone(),
         matches: rule.matches,
+        host_rank,
+        options: RuleOptions::of(&rule.default),
+        backends: rule.default.backends(),
         filters: rule.default.filters.unwrap_or_default(),
-        backends: rule.default.backend_refs.unwrap_or_default(),
         weight: written.get("default").map_or(0, budget::weight),
     })
 }
 
-fn http_rules(merged: &SubsetRule) -> impl Iterator<Item = Arc<Rule>> {
+fn http_rules(merged: &SubsetRule, host_rank: HostRank) -> impl Iterator<Item = Arc<Rule>> {
     let written = merged
         .conf
         .get("rules")
@@ -134,13 +136,13 @@ fn http_rules(merged: &SubsetRule) -> impl Iterator<Item = Arc<Rule>> {
         .rules
         .into_iter()
         .zip(written)
-        .filter_map(|(rule, written)| {
+        .filter_map(move |(rule, written)| {
             let name = matches_hash(written.get("matches").unwrap_or(&Value::Null));
             let route = merged
                 .origin_by_matches
                 .get(&name)
                 .or(merged.origins.last())?;
-            Some(rule_of(name, route, rule, written))
+            Some(rule_of(name, route, rule, written, host_rank))
         })
 }
 
@@ -160,6 +162,8 @@ pub(super) fn tcp_hosts<'l>(listeners: &'l [Listener<'l>], matched: &TypedMatch)
             filters: Vec::new(),
             backends,
             weight: 0,
+            options: RuleOptions::default(),
+            host_rank: HostRank::default(),
         };
         Some(Host {
             name: listener.key.hostname.clone(),

@@ -12,7 +12,7 @@ use foldhash::{HashMap, HashMapExt};
 use ikada_model::{JsonExt, Kind, Resource, TargetRefKind, kinds::mesh_http_route::Conf};
 use ikada_policy::{
     ListenerKey, PolicySpec, Proxy, budget,
-    gateway::{Rule, hostname},
+    gateway::{HostRank, Rule, hostname},
     http_route::matches_hash,
     merge,
     spec::{Role, is_shadow, role},
@@ -199,13 +199,14 @@ impl Policy {
         let Ok(typed) = Conf::deserialize(&**conf) else {
             return Effect::Unknown;
         };
-        let pairs = typed.rules.into_iter().zip(conf["rules"].items());
-        let rules: Arc<[Arc<Rule>]> = pairs
-            .map(|(rule, written)| {
+        let rules_with = |rank| {
+            let pairs = typed.rules.iter().zip(conf["rules"].items());
+            Arc::<[Arc<Rule>]>::from_iter(pairs.map(|(rule, written)| {
                 let name = matches_hash(&written["matches"]);
-                rule_of(name, &self.resource, rule, written)
-            })
-            .collect();
+                rule_of(name, &self.resource, rule.clone(), written, rank)
+            }))
+        };
+        let mut by_rank: BTreeMap<HostRank, Arc<[Arc<Rule>]>> = BTreeMap::new();
         let spellings = match typed.hostnames {
             Some(names) if !names.is_empty() => names.into_iter().map(Some).collect(),
             _ => vec![None],
@@ -214,6 +215,11 @@ impl Policy {
             let Some(name) = hostname::of_route(spelling.as_slice()).pop() else {
                 continue;
             };
+            let rank = HostRank::of(&name);
+            if !by_rank.is_empty() && !by_rank.contains_key(&rank) {
+                budget::copy(conf);
+            }
+            let rules = by_rank.entry(rank).or_insert_with(|| rules_with(rank));
             let name = Name(name.into());
             let position = (self.resource.key.name.clone(), self.places.len());
             let member = Member {
@@ -417,6 +423,12 @@ impl Overlap<'_> {
         self.confs.reverse();
         let written = json!({"matches": self.matches, "default": *merge(&self.confs)});
         let name = self.strongest.name.clone();
-        rule_of(name, &self.strongest.route, conf::read(&written), &written)
+        rule_of(
+            name,
+            &self.strongest.route,
+            conf::read(&written),
+            &written,
+            self.strongest.host_rank,
+        )
     }
 }

@@ -8,6 +8,7 @@ use crate::{
     policies::{
         conf::{decimal, fraction},
         http_route::{header, matching, redirect_code, regex, replace_path},
+        route_options::limit_to_branch,
     },
     view::{ProxyView, Refusal},
     wire::{
@@ -51,7 +52,8 @@ use ikada_model::{
 };
 use ikada_policy::{
     budget,
-    gateway::{Entry, Listener, Port},
+    gateway::{Entry, Listener, Port, Rule},
+    route_options::RuleOptions,
 };
 
 /// Seconds for which a request may be idle unless a policy says otherwise.
@@ -134,8 +136,47 @@ impl<'p, 'a> Routes<'p, 'a> {
         }
     }
 
-    /// An entry has one route, unless it needs more for CORS.
+    /// The routes of an entry, or those of each of its backends if any has filters.
     pub(super) fn of_entry(
+        &mut self,
+        listener: &Listener<'_>,
+        entry: &Entry<'_>,
+    ) -> Result<Vec<Route>, Refusal> {
+        let rule = entry.rule;
+        if rule.options.branches.is_empty() {
+            return self.with_cors(listener, entry);
+        }
+        // A backend with the weight 0 has no branch, but keeps its cluster and its connections.
+        self.backends.split(self.proxy, [(listener, rule)], true)?;
+        let mut routes = Vec::new();
+        for branch in &rule.options.branches {
+            let narrowed = Rule {
+                name: rule.name.clone(),
+                route: rule.route.clone(),
+                matches: Vec::new(),
+                filters: branch.filters_after(&rule.filters),
+                backends: vec![branch.backend.clone()],
+                options: RuleOptions {
+                    gateway_api: rule.options.gateway_api.clone(),
+                    ..RuleOptions::default()
+                },
+                ..*rule
+            };
+            let entry = Entry {
+                rule: &narrowed,
+                path: entry.path.clone(),
+                ..*entry
+            };
+            for mut route in self.with_cors(listener, &entry)? {
+                limit_to_branch(&mut route, branch);
+                routes.push(route);
+            }
+        }
+        Ok(routes)
+    }
+
+    /// Returns one route, unless CORS needs more.
+    fn with_cors(
         &mut self,
         listener: &Listener<'_>,
         entry: &Entry<'_>,
@@ -443,6 +484,7 @@ fn rewrite(action: &mut RouteAction, conf: &UrlRewrite, entry: &Entry<'_>) {
     // Kuma keeps the host of a request for exactly the prefix that is replaced, and a backend may
     // rely on that.
     if entry.is_whole_prefix
+        && !entry.rule.is_standard()
         && conf
             .path
             .as_ref()

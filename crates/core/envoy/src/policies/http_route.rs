@@ -2,6 +2,7 @@
 
 use super::{
     conf::{self, decimal, fraction},
+    route_options::limit_to_branch,
     split::Split,
 };
 use crate::{
@@ -40,15 +41,17 @@ use envoy_types::pb::envoy::{
     },
 };
 use ikada_model::{
-    Kind, Kri, Resource,
+    BackendRef, JsonExt, Kind, Kri, Resource,
     kinds::mesh_http_route::{
         self as model, Conf, Filter, FilterType, HeaderModifier, Match, PathMatch, PathMatchType,
-        PathRewrite, PathRewriteType, QueryParamMatchType, RequestRedirect, RuleConf,
+        PathRewrite, PathRewriteType, QueryParamMatchType, RequestRedirect,
     },
     labels::TAG_SERVICE,
     policy::common::{HeaderMatch, HeaderMatchType},
 };
-use ikada_policy::{RuleOrigin, ToRules, budget, http_route::matches_hash};
+use ikada_policy::{
+    RuleOrigin, ToRules, budget, http_route::matches_hash, route_options::RuleOptions,
+};
 use serde_json::Value;
 use std::{
     cmp::Reverse,
@@ -62,6 +65,9 @@ const CATCH_ALL: &str = "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=";
 const NO_BACKEND: &str = "No backendRef of the matching MeshHTTPRoute rule exists, speaks HTTP \
                           and has a weight above 0.\n";
 
+/// Body of the answer to a request that no rule matches, if a rule has `rejectUnmatched`.
+const NO_RULE: &str = "No rule of the routes for this service matches the request.\n";
+
 /// `kuma.io/service` of a legacy destination.
 pub(crate) fn service_of(destination: &Destination) -> Option<&str> {
     match &destination.target {
@@ -71,10 +77,17 @@ pub(crate) fn service_of(destination: &Destination) -> Option<&str> {
 }
 
 /// One entry of an outbound's route table.
+#[derive(Default)]
 struct Entry<'a> {
     name: String,
     matcher: Match,
-    conf: RuleConf,
+    filters: Vec<Filter>,
+    backends: Vec<BackendRef>,
+    options: Arc<RuleOptions>,
+    /// About how many bytes each of its routes takes.
+    weight: usize,
+    /// Its requests get 404.
+    is_rejected: bool,
     origin: Option<&'a Resource>,
 }
 
@@ -149,12 +162,13 @@ pub(crate) fn speaks_about(rules: &Effective, destination: &Destination) -> bool
 }
 
 /// The filter chain of an outbound to this destination, if it is HTTP or some rule makes it so.
-/// What it leads to is added to `needed`.
+/// What it leads to is added to `needed`, and the options of each of its routes to `options`.
 pub(crate) fn make(
     mesh_view: &MeshView<'_>,
     rules: &Effective,
     destination: &Arc<Destination>,
     needed: &mut Vec<Arc<Destination>>,
+    options: &mut Vec<Arc<RuleOptions>>,
 ) -> Result<Option<Chain>, Refusal> {
     let conf = conf_for(rules, destination);
     let has_rules = conf.as_ref().is_some_and(|c| !c.rules().is_empty());
@@ -164,7 +178,8 @@ pub(crate) fn make(
     let entries = table(conf.as_ref(), destination, mesh_view.naming.unified);
     let mut routes = Vec::new();
     for entry in &entries {
-        routes.extend(entry_routes(mesh_view, entry, destination, needed)?);
+        routes.extend(branch_routes(mesh_view, entry, destination, needed)?);
+        options.resize(routes.len(), entry.options.clone());
     }
     let virtual_host = destination.label();
     let route_config = match &destination.kri {
@@ -211,11 +226,17 @@ fn table<'a>(
             budget::bytes(rule.matches.len().saturating_mul(
                 2 * size_of::<Route>() + 3 * written.get("default").map_or(0, budget::weight),
             ));
-            for matcher in rule.matches {
+            let options = Arc::new(RuleOptions::of(&rule.default));
+            let of_filters = budget::weight(&written["default"]["filters"]);
+            for (matcher, as_written) in rule.matches.into_iter().zip(written["matches"].items()) {
                 entries.push(Entry {
                     name: name.clone(),
                     matcher,
-                    conf: rule.default.clone(),
+                    filters: rule.default.filters.clone().unwrap_or_default(),
+                    backends: rule.default.backends(),
+                    options: options.clone(),
+                    weight: size_of::<Route>() + of_filters + budget::weight(as_written),
+                    is_rejected: false,
                     origin: origin.map(|o| o.policy),
                 });
             }
@@ -223,6 +244,12 @@ fn table<'a>(
     }
     let headers = |m: &Match| m.headers.as_ref().map_or(0, Vec::len);
     let parameters = |m: &Match| m.query_params.as_ref().map_or(0, Vec::len);
+    if entries
+        .iter()
+        .all(|entry| entry.options.gateway_api.is_some())
+    {
+        entries.sort_by(|a, b| a.options.rank().cmp(&b.options.rank()));
+    }
     entries.sort_by_key(|Entry { matcher: m, .. }| {
         let (class, longer) = match &m.path {
             Some(PathMatch {
@@ -256,11 +283,14 @@ fn table<'a>(
             && parameters(m) == 0
     };
     if !entries.iter().any(takes_all) {
+        let is_rejected = entries
+            .iter()
+            .filter_map(|entry| entry.options.gateway_api.as_ref())
+            .any(|conf| conf.reject_unmatched == Some(true));
         entries.push(Entry {
             name: CATCH_ALL.to_owned(),
-            matcher: Match::default(),
-            conf: RuleConf::default(),
-            origin: None,
+            is_rejected,
+            ..Entry::default()
         });
     }
     entries
@@ -273,6 +303,35 @@ enum Form {
     Whole,
     /// `prefix: P/`.
     Prefix,
+}
+
+/// The routes of an entry, or those of each of its backends if any has filters.
+fn branch_routes(
+    mesh_view: &MeshView<'_>,
+    entry: &Entry<'_>,
+    own: &Arc<Destination>,
+    needed: &mut Vec<Arc<Destination>>,
+) -> Result<Vec<Route>, Refusal> {
+    if entry.options.branches.is_empty() {
+        return entry_routes(mesh_view, entry, own, needed);
+    }
+    let mut routes = Vec::new();
+    for branch in &entry.options.branches {
+        budget::bytes(3 * entry.weight);
+        let narrowed = Entry {
+            name: entry.name.clone(),
+            matcher: entry.matcher.clone(),
+            filters: branch.filters_after(&entry.filters),
+            backends: vec![branch.backend.clone()],
+            options: entry.options.clone(),
+            ..*entry
+        };
+        for mut route in entry_routes(mesh_view, &narrowed, own, needed)? {
+            limit_to_branch(&mut route, branch);
+            routes.push(route);
+        }
+    }
+    Ok(routes)
 }
 
 fn entry_routes(
@@ -308,7 +367,7 @@ fn entry_routes(
             action: Some(action.clone()),
             ..Default::default()
         };
-        for filter in entry.conf.filters.iter().flatten() {
+        for filter in &entry.filters {
             apply_filter(mesh_view, entry, filter, form, &mut r, needed)?;
         }
         out.push(r);
@@ -324,21 +383,29 @@ fn action(
     own: &Arc<Destination>,
     needed: &mut Vec<Arc<Destination>>,
 ) -> Result<route::Action, Refusal> {
-    let split = match (entry.conf.backend_refs.as_deref(), entry.origin) {
-        (Some(refs @ [_, ..]), Some(origin)) => {
-            Split::of(mesh_view, origin, refs, |destination| {
-                destination.protocol.is_http()
-            })?
-        }
+    let answer = |status, text: &str| {
+        Ok(route::Action::DirectResponse(DirectResponseAction {
+            status,
+            body: inline(text),
+            ..Default::default()
+        }))
+    };
+    if entry.is_rejected {
+        return answer(404, NO_RULE);
+    }
+    // A sidecar sends HTTP/2, which a TCP port hands to its application. For Gateway API, the
+    // backends of such a service understand that.
+    let takes_tcp = entry.options.gateway_api.is_some()
+        && matches!(own.protocol, Protocol::Http2 | Protocol::Grpc);
+    let split = match (entry.backends.as_slice(), entry.origin) {
+        (refs @ [_, ..], Some(origin)) => Split::of(mesh_view, origin, refs, |destination| {
+            destination.protocol.is_http() || takes_tcp
+        })?,
         _ if own.protocol.is_http() => Split::all_to(own),
         _ => Split::default(),
     };
     if split.found.is_empty() {
-        return Ok(route::Action::DirectResponse(DirectResponseAction {
-            status: 500,
-            body: inline(NO_BACKEND),
-            ..Default::default()
-        }));
+        return answer(500, NO_BACKEND);
     }
     let cluster_specifier = match split.clusters().as_slice() {
         [(one, _)] => ClusterSpecifier::Cluster(one.clone()),

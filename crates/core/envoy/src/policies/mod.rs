@@ -25,6 +25,7 @@ pub(crate) mod proxy_patch;
 mod rate_limit;
 mod reporter;
 mod retry;
+pub(crate) mod route_options;
 mod routed;
 pub(crate) mod sections;
 mod split;

@@ -34,7 +34,7 @@ impl Split {
         mesh_view: &MeshView<'_>,
         origin: &Resource,
         refs: &[BackendRef],
-        usable: fn(&Destination) -> bool,
+        usable: impl Fn(&Destination) -> bool,
     ) -> Result<Split, Refusal> {
         let mut split = Split::default();
         for r in refs.iter().filter(|r| r.weight() > 0) {

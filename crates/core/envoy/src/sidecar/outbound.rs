@@ -14,7 +14,7 @@ use crate::{
         self, Reporter, http_route,
         legacy::outbound::{Hop, LegacyOutbound},
         outbound_rules::{Effective, OutboundPolicies},
-        tcp_route,
+        route_options, tcp_route,
     },
     view::{MeshView, Refusal},
     wire::{
@@ -235,6 +235,7 @@ fn make_way(
     let destination = &outbound.destination;
     let mut needed = Vec::new();
     let mut hops = Vec::new();
+    let mut options = Vec::new();
     let mut chain = None;
     let mut sender = &*said.client.sender;
     let has_route = |kind| {
@@ -244,7 +245,7 @@ fn make_way(
     let applies = |kind| legacy.is_none_or(|legacy| legacy.gives_way_to(kind)) || has_route(kind);
     if applies(Kind::MeshHTTPRoute) {
         chain = budget::for_kind(Kind::MeshHTTPRoute, || {
-            http_route::make(mesh_view, effective, destination, &mut needed)
+            http_route::make(mesh_view, effective, destination, &mut needed, &mut options)
         })?;
     }
     if applies(Kind::MeshTCPRoute) {
@@ -280,6 +281,11 @@ fn make_way(
             said.reporter(effective).as_deref(),
             skipped,
         );
+        // No policy adds a route to an outbound, or moves one.
+        let routes = chain.hcms_mut().flat_map(|hcm| hcm.routes_mut());
+        for (route, options) in routes.zip(&options) {
+            route_options::override_policies(route, options);
+        }
         if said.client.resilience.skips_instances {
             resilience::retry_elsewhere(&mut chain);
         }

@@ -139,6 +139,8 @@ pub fn rules_of_gateway_route(route: &Arc<Resource>, is_http: bool) -> Vec<Arc<R
             filters,
             backends,
             weight,
+            options: Default::default(),
+            host_rank: Default::default(),
         })
     };
     if is_http {

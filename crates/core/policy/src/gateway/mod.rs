@@ -17,7 +17,7 @@ use ikada_model::{
 };
 pub use legacy_routes::{hosts_of_gateway_routes, rules_of_gateway_route, selects};
 use std::collections::BTreeMap;
-pub use table::{Entry, Host, Rule, ordered};
+pub use table::{Entry, Host, HostRank, Rule, ordered};
 
 /// A listener of a MeshGateway on one Dataplane.
 pub struct Listener<'a> {

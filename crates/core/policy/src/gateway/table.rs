@@ -1,7 +1,7 @@
 //! The route table of one host name, for both generations of route policies.
 
-use super::Listener;
-use crate::budget;
+use super::{Listener, hostname};
+use crate::{budget, route_options::RuleOptions};
 use ikada_model::{
     BackendRef, Resource,
     kinds::mesh_http_route::{Filter, Match, PathMatchType, PathRewrite},
@@ -24,6 +24,22 @@ pub struct Rule {
     pub backends: Vec<BackendRef>,
     /// About how many bytes its filters and backends take.
     pub weight: usize,
+    /// What only the rule of a MeshHTTPRoute can have.
+    pub options: RuleOptions,
+    /// How exact the host name of its route is.
+    pub host_rank: HostRank,
+}
+
+/// Orders the host names that match one request. The most exact comes first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HostRank(u8, Reverse<usize>);
+
+impl HostRank {
+    /// The rank of a route's host name.
+    pub fn of(name: &str) -> HostRank {
+        let (class, length, _) = hostname::exactness(name);
+        HostRank(class, length)
+    }
 }
 
 /// A virtual host.
@@ -51,12 +67,32 @@ pub struct Entry<'r> {
 }
 
 impl Rule {
+    /// Whether it follows Gateway API where Kuma differs.
+    pub fn is_standard(&self) -> bool {
+        self.options.gateway_api.is_some()
+    }
+
+    /// Whether it only stands in for a route that is left out.
+    fn is_placeholder(&self) -> bool {
+        self.backends.is_empty() && self.filters.is_empty()
+    }
+
+    /// Whether [`ordered`] puts the routes of both rules in the same places.
+    pub fn sorts_like(&self, other: &Rule) -> bool {
+        self.matches == other.matches
+            && self.host_rank == other.host_rank
+            && self.options.gateway_api == other.options.gateway_api
+            && self.is_placeholder() == other.is_placeholder()
+            && self.replaces_prefix() == other.replaces_prefix()
+    }
+
     /// Whether a filter replaces the prefix that matched.
     fn replaces_prefix(&self) -> bool {
         let replaces = |path: Option<&PathRewrite>| {
             path.is_some_and(|path| path.replace_prefix_match.is_some())
         };
-        self.filters.iter().any(|filter| {
+        let of_backends = self.options.branches.iter().flat_map(|one| &one.filters);
+        self.filters.iter().chain(of_backends).any(|filter| {
             replaces(filter.url_rewrite.as_ref().and_then(|r| r.path.as_ref()))
                 || replaces(
                     filter
@@ -70,6 +106,9 @@ impl Rule {
 
 /// The routes of a host, most specific first. A prefix matches whole segments, so `/a` becomes the
 /// prefix `/a/` and the path `/a`, unless some rule has that exact path.
+///
+/// If all rules follow Gateway API, a more exact host name comes before a more specific match, and
+/// ranks decide ties. Beside any other rule they do not, so that they take no requests from it.
 pub fn ordered(rules: &[Arc<Rule>]) -> Vec<Entry<'_>> {
     let matches = || {
         rules
@@ -104,17 +143,28 @@ pub fn ordered(rules: &[Arc<Rule>]) -> Vec<Entry<'_>> {
         let trimmed = value.trim_end_matches('/');
         entries.push(entry(kind, format!("{trimmed}/"), false));
         let whole = if trimmed.is_empty() { "/" } else { trimmed };
-        if !exact.contains(whole) && (!trimmed.is_empty() || rule.replaces_prefix()) {
+        let needs_whole = if rule.is_standard() {
+            !trimmed.is_empty()
+        } else {
+            !exact.contains(whole) && (!trimmed.is_empty() || rule.replaces_prefix())
+        };
+        if needs_whole {
             entries.push(entry(PathMatchType::Exact, whole.to_owned(), true));
         }
     }
-    entries.sort_by(|a, b| a.specificity().cmp(&b.specificity()));
+    let is_standard = rules.iter().any(|rule| rule.is_standard())
+        && rules
+            .iter()
+            .all(|rule| rule.is_standard() || rule.is_placeholder());
+    entries.sort_by(|a, b| a.precedence(is_standard).cmp(&b.precedence(is_standard)));
     entries
 }
 
 impl Entry<'_> {
-    fn specificity(&self) -> impl Ord {
+    fn precedence(&self, is_standard: bool) -> impl Ord {
+        let is_prefix = self.is_whole_prefix && self.rule.is_standard();
         let class = match self.kind {
+            _ if is_prefix => 1,
             PathMatchType::Exact => 0,
             PathMatchType::PathPrefix => 1,
             PathMatchType::RegularExpression => 2,
@@ -123,11 +173,13 @@ impl Entry<'_> {
         let headers = m.headers.as_ref().map_or(0, Vec::len);
         let parameters = m.query_params.as_ref().map_or(0, Vec::len);
         (
+            is_standard.then_some(self.rule.host_rank),
             class,
-            Reverse(self.path.len()),
+            Reverse(self.path.len() + usize::from(is_prefix)),
             m.method.is_none(),
             Reverse(headers),
             Reverse(parameters),
+            self.rule.options.rank().filter(|_| is_standard),
             self.path.as_str(),
         )
     }

@@ -85,7 +85,7 @@ fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule
         }
     }
     let filters = rule.default.filters.as_deref().unwrap_or_default();
-    let refs = rule.default.backend_refs.as_deref().unwrap_or_default();
+    let refs = &rule.default.backends();
     let redirect = filters
         .iter()
         .rposition(|filter| filter.filter_type == FilterType::RequestRedirect);
@@ -93,12 +93,12 @@ fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule
     match redirect {
         Some(_) if !refs.is_empty() => check.warn(&format!("{path}.default.backendRefs"), answered),
         // Only a gateway's items target the mesh, and a gateway speaks HTTP to a backend of any
-        // protocol.
+        // protocol. So does a sidecar for the gRPC rules of Gateway API.
         _ => backends(
             check,
             &format!("{path}.default.backendRefs"),
             refs,
-            destination.kind != TargetRefKind::Mesh,
+            destination.kind != TargetRefKind::Mesh && rule.default.gateway_api.is_none(),
         ),
     }
     for (i, filter) in filters.iter().enumerate() {

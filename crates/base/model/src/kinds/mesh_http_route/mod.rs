@@ -1,9 +1,13 @@
 //! MeshHTTPRoute.
 
+mod backends;
 mod cors;
+mod limits;
 mod validate;
 
+pub use backends::{BackendFilter, BackendFilterType, HttpBackendRef};
 pub use cors::{Cors, Origin};
+pub use limits::{Retry, Timeouts};
 
 use super::KindSpec;
 use crate::{
@@ -80,7 +84,37 @@ pub struct RuleConf {
     pub filters: Option<Vec<Filter>>,
     /// The destinations, by weight. The default is the original destination.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub backend_refs: Option<Vec<BackendRef>>,
+    pub backend_refs: Option<Vec<HttpBackendRef>>,
+    /// The timeouts of these requests, which override a MeshTimeout. Only Ikada has this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeouts: Option<Timeouts>,
+    /// The retries of these requests, which replace a MeshRetry. Only Ikada has this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry: Option<Retry>,
+    /// Makes the rule follow Gateway API where Kuma differs from it. Only Ikada has this field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway_api: Option<GatewayApi>,
+}
+
+impl RuleConf {
+    /// Returns the backends without their filters.
+    pub fn backends(&self) -> Vec<BackendRef> {
+        let all = self.backend_refs.iter().flatten();
+        all.map(|backend| backend.reference.clone()).collect()
+    }
+}
+
+/// `gatewayApi`
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, Describe)]
+#[serde(default, rename_all = "camelCase")]
+pub struct GatewayApi {
+    /// Of rules that match equally well, the one whose rank is first in alphabetical order wins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(at_most(512))]
+    pub rank: Option<String>,
+    /// Makes a sidecar answer 404 if no rule for the service matches, as a gateway always does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reject_unmatched: Option<bool>,
 }
 
 /// A condition on a request; all parts must match. Field order is that of the JSON that hashes are

@@ -99,6 +99,12 @@ fn validate_rule(rule: &Rule, gateway: bool, at: &Path, out: &mut Violations) {
             );
         }
     }
+    if let Some(timeouts) = &rule.default.timeouts {
+        timeouts.validate(&at.field("timeouts"), out);
+    }
+    if let Some(retry) = &rule.default.retry {
+        retry.validate(&at.field("retry"), out);
+    }
     let at = at.field("backendRefs");
     let backends = rule.default.backend_refs.as_deref().unwrap_or_default();
     let kinds = &[
@@ -108,7 +114,11 @@ fn validate_rule(rule: &Rule, gateway: bool, at: &Path, out: &mut Violations) {
         K::MeshMultiZoneService,
     ];
     for (i, backend) in backends.iter().enumerate() {
-        validate_backend(backend, kinds, &at.index(i), out);
+        validate_backend(&backend.reference, kinds, &at.index(i), out);
+        for (j, filter) in backend.filters.iter().flatten().enumerate() {
+            let at = at.index(i).field("filters").index(j);
+            validate_filter(&filter.into(), gateway, prefixes, &at, out);
+        }
     }
     if gateway
         && backends.is_empty()

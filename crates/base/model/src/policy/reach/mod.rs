@@ -39,6 +39,8 @@ pub enum Reach {
     Target,
     /// The client calls this service with its own identity, so the writer must own it.
     Backend,
+    /// The value is a backend whose `filters` have this reach.
+    FilteredBackend(&'static Reach),
     /// The value is a backend that gets a copy of each request.
     Mirror,
     /// The value has the tags of a TrafficRoute's backend.

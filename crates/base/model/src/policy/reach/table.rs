@@ -212,12 +212,21 @@ const NEW_PATH: Field = (
     "path",
     Object(&[("type replaceFullPath replacePrefixMatch", Calls)]),
 );
+const HEADER_MODIFIERS: Field = (
+    "requestHeaderModifier responseHeaderModifier",
+    Object(&[("set add", HEADERS), ("remove", Calls)]),
+);
+const URL_REWRITE: Field = (
+    "urlRewrite",
+    Object(&[("hostname hostToBackendHostname", Calls), NEW_PATH]),
+);
+const BACKEND_FILTERS: Reach = List(
+    16,
+    &Object(&[("type", Calls), HEADER_MODIFIERS, URL_REWRITE]),
+);
 const FILTER: Reach = Object(&[
     ("type", Calls),
-    (
-        "requestHeaderModifier responseHeaderModifier",
-        Object(&[("set add", HEADERS), ("remove", Calls)]),
-    ),
+    HEADER_MODIFIERS,
     // The service could answer with any redirect itself.
     (
         "requestRedirect",
@@ -226,10 +235,7 @@ const FILTER: Reach = Object(&[
             NEW_PATH,
         ]),
     ),
-    (
-        "urlRewrite",
-        Object(&[("hostname hostToBackendHostname", Calls), NEW_PATH]),
-    ),
+    URL_REWRITE,
     (
         "requestMirror",
         Object(&[("percentage", Calls), ("backendRef", Mirror)]),
@@ -256,7 +262,16 @@ const HTTP_RULES: Reach = Rules(&[
     ("matches", Each(&MATCH)),
     (
         "default",
-        Object(&[("filters", List(16, &FILTER)), BACKENDS]),
+        Object(&[
+            ("filters", List(16, &FILTER)),
+            ("backendRefs", Each(&FilteredBackend(&BACKEND_FILTERS))),
+            ("timeouts", Object(&[("request backendRequest", Calls)])),
+            (
+                "retry",
+                Object(&[("attempts", ATTEMPTS), ("codes backoff", Calls)]),
+            ),
+            ("gatewayApi", Object(&[("rank rejectUnmatched", Calls)])),
+        ]),
     ),
 ]);
 const TCP_RULES: Reach = Rules(&[("default", Object(&[BACKENDS]))]);

@@ -147,6 +147,12 @@ impl Walk<'_> {
                     self.visit(Reach::Object(declared), rule, &Place::Index(at, index));
                 }
             }
+            (Reach::FilteredBackend(inner), backend) => {
+                self.pin_namespace(backend);
+                if let Some(filters) = backend.get_mut("filters") {
+                    self.visit(*inner, filters, &Place::Field(at, "filters"));
+                }
+            }
             (Reach::Backend | Reach::Mirror, backend) => self.pin_namespace(backend),
             _ => {}
         }
@@ -180,7 +186,7 @@ impl Walk<'_> {
             Reach::Bytes(limit) => (value.text().len() > limit).then_some(Excess::Bytes(limit)),
             Reach::List(limit, _) => (value.items().len() > limit).then_some(Excess::Items(limit)),
             Reach::Header(_) => self.excess_of_header(value),
-            Reach::Backend => self.excess_of_backend(value),
+            Reach::Backend | Reach::FilteredBackend(_) => self.excess_of_backend(value),
             Reach::Mirror if self.rule.mirrors == MAX_MIRRORS => Some(Excess::Mirrors),
             Reach::Mirror => {
                 self.rule.mirrors += 1;
@@ -281,7 +287,7 @@ fn replacement(reach: Reach, value: &Value) -> Value {
             json!(GoDuration::from_secs(limit))
         }
         Reach::List(limit, _) => value.items().iter().take(limit).cloned().collect(),
-        Reach::Backend | Reach::Mirror => {
+        Reach::Backend | Reach::FilteredBackend(_) | Reach::Mirror => {
             json!({"kind": "MeshService", "weight": value["weight"].as_u64().unwrap_or(1)})
         }
         _ => Value::Null,
