@@ -84,6 +84,8 @@ pub(crate) fn matches(
             "headers" => all(wanted.items().iter().map(|wanted| header(wanted, request))),
             "queryParameters" => all(wanted.items().iter().map(parameter)),
             "filterState" => all(wanted.items().iter().map(state)),
+            // The caller divides the requests among such routes. A key lets the runtime decide.
+            "runtimeFraction" => wanted["runtimeKey"].is_null().then_some(true),
             _ => None,
         }))
 }

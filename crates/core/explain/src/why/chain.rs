@@ -30,6 +30,9 @@ const HARMLESS: [&str; 8] = [
     "router.v3.Router",
 ];
 
+/// The shares of the routes that divide a request add up to this number.
+const MILLION: u64 = 1_000_000;
+
 /// The client's side of a TLS handshake.
 #[derive(Clone, Default)]
 pub(super) struct Tls {
@@ -498,24 +501,45 @@ impl<'c> Passage<'c> {
                 ),
             ));
         }
-        let mut chosen = &Value::Null;
+        let mut branches: Vec<Branch<'_>> = Vec::new();
+        let mut taken = 0;
         for (at, candidate) in host["routes"].items().iter().enumerate() {
             let holds = route::matches(&candidate["match"], &request, &|matcher| {
                 self.has_state(matcher, caller)
             });
-            if holds.ok_or_else(|| {
-                Stop::unknown(&format!("The route that matches {}", candidate["match"]))
-            })? {
+            let unknown =
+                || Stop::unknown(&format!("The route that matches {}", candidate["match"]));
+            let threshold = threshold(candidate);
+            if !holds.ok_or_else(unknown)? || threshold <= taken {
+                continue;
+            }
+            if branches
+                .iter()
+                .all(|branch| branch.route["route"].is_null())
+            {
                 self.route = Some(route::describe(manager, host, candidate, &request));
                 self.place = (
                     text(&candidate["name"]).unwrap_or_default(),
                     text(&host["name"]).unwrap_or_default(),
                     at,
                 );
-                chosen = candidate;
+            }
+            branches.push(Branch {
+                route: candidate,
+                millionths: threshold - taken,
+            });
+            taken = threshold;
+            if taken == MILLION {
                 break;
             }
         }
+        if taken < MILLION {
+            branches.push(Branch {
+                route: &Value::Null,
+                millionths: MILLION - taken,
+            });
+        }
+        let chosen = branches.first().map_or(&Value::Null, |branch| branch.route);
         let is_accepted = |protocol: &str| {
             let mut all = chosen["route"]["upgradeConfigs"]
                 .items()
@@ -594,54 +618,106 @@ impl<'c> Passage<'c> {
                 .iter()
                 .any(|removed| removed.eq_ignore_ascii_case(name))
         });
-        let unknown = || Stop::unknown("The rewrite of the route");
-        if let Some(status) = chosen["directResponse"]["status"]
-            .as_u64()
-            .and_then(|status| u16::try_from(status).ok())
-        {
-            let body = chosen["directResponse"]["body"]["inlineString"]
-                .text()
-                .trim();
-            let reason =
-                format!("The proxy answers the request itself with status {status}. {body}")
-                    .trim_end()
-                    .to_owned();
-            return Err(Stop::Answer {
-                status,
-                location: None,
-                reason,
-            });
+        self.divide(&branches, |route| upstreams(route, host, routes, &request))
+    }
+
+    /// Joins the upstreams of the routes that share a request. Each of several has one cluster.
+    fn divide(
+        &mut self,
+        branches: &[Branch<'_>],
+        upstreams_of: impl Fn(&Value) -> Result<Vec<Upstream>, Stop>,
+    ) -> Result<Vec<Upstream>, Stop> {
+        if let [only] = branches {
+            return upstreams_of(only.route);
         }
-        if chosen.get("redirect").is_some() {
-            return Err(route::redirect(chosen, &request)
-                .map_or_else(unknown, |(status, location)| {
-                    Stop::redirect(status, location)
-                }));
+        let percent = MILLION / 100;
+        let are_percentages = branches
+            .iter()
+            .all(|one| one.millionths.is_multiple_of(percent));
+        let unit = if are_percentages { percent } else { 1 };
+        let mut all = Vec::new();
+        let mut stops = Vec::new();
+        for branch in branches {
+            match upstreams_of(branch.route) {
+                Ok(found) => all.extend(found.into_iter().map(|upstream| Upstream {
+                    weight: branch.millionths / unit,
+                    ..upstream
+                })),
+                Err(stop) => stops.push(stop),
+            }
         }
-        let action = chosen
-            .get("route")
-            .ok_or_else(|| Stop::answer(404, "No route matches the request"))?;
-        let upstreams = route::clusters(action).map(|(cluster, weight, entry)| {
-            Ok(Upstream {
-                cluster: cluster.to_owned(),
-                weight,
-                request: route::forwarded(chosen, [entry, chosen, host, routes], &request)
-                    .ok_or_else(unknown)?,
-                subset: Value::Null,
-                status_if_missing: if action["clusterNotFoundResponseCode"]
-                    == "INTERNAL_SERVER_ERROR"
-                {
-                    500
-                } else {
-                    503
-                },
-            })
+        let last = stops.pop_if(|_| all.is_empty());
+        self.faults.extend(stops);
+        last.map_or(Ok(all), Err)
+    }
+}
+
+/// A route that gets a share of the requests that match it.
+struct Branch<'r> {
+    route: &'r Value,
+    millionths: u64,
+}
+
+/// The millionths of the matching requests that a route and the earlier ones take together.
+fn threshold(route: &Value) -> u64 {
+    let fraction = route["match"].get("runtimeFraction");
+    fraction.map_or(MILLION, |fraction| {
+        (share(&fraction["defaultValue"]).min(1.0) * 1e6).round() as u64
+    })
+}
+
+/// Where the chosen route of a virtual host sends a request.
+fn upstreams(
+    chosen: &Value,
+    host: &Value,
+    routes: &Value,
+    request: &Request,
+) -> Result<Vec<Upstream>, Stop> {
+    let unknown = || Stop::unknown("The rewrite of the route");
+    if let Some(status) = chosen["directResponse"]["status"]
+        .as_u64()
+        .and_then(|status| u16::try_from(status).ok())
+    {
+        let body = chosen["directResponse"]["body"]["inlineString"]
+            .text()
+            .trim();
+        let reason = format!("The proxy answers the request itself with status {status}. {body}")
+            .trim_end()
+            .to_owned();
+        return Err(Stop::Answer {
+            status,
+            location: None,
+            reason,
         });
-        let upstreams: Vec<Upstream> = upstreams.collect::<Result<_, Stop>>()?;
-        if upstreams.is_empty() {
-            Err(Stop::unknown("The route's choice of a cluster"))
-        } else {
-            Ok(upstreams)
-        }
+    }
+    if chosen.get("redirect").is_some() {
+        return Err(
+            route::redirect(chosen, request).map_or_else(unknown, |(status, location)| {
+                Stop::redirect(status, location)
+            }),
+        );
+    }
+    let action = chosen
+        .get("route")
+        .ok_or_else(|| Stop::answer(404, "No route matches the request"))?;
+    let upstreams = route::clusters(action).map(|(cluster, weight, entry)| {
+        Ok(Upstream {
+            cluster: cluster.to_owned(),
+            weight,
+            request: route::forwarded(chosen, [entry, chosen, host, routes], request)
+                .ok_or_else(unknown)?,
+            subset: Value::Null,
+            status_if_missing: if action["clusterNotFoundResponseCode"] == "INTERNAL_SERVER_ERROR" {
+                500
+            } else {
+                503
+            },
+        })
+    });
+    let upstreams: Vec<Upstream> = upstreams.collect::<Result<_, Stop>>()?;
+    if upstreams.is_empty() {
+        Err(Stop::unknown("The route's choice of a cluster"))
+    } else {
+        Ok(upstreams)
     }
 }

@@ -47,11 +47,19 @@ fn mark(value: &mut Value, policy: &Key, marks_off: bool, settings: &mut Vec<(Ke
             for (name, value) in fields {
                 let number = FIRST_MARK + settings.len();
                 let (is_off, marked) = match (name.as_str(), value.as_u64()) {
-                    ("requestTimeout", None) if value.is_string() => (
-                        *value == "0s" || *value == "0",
-                        Value::from(format!("{number}s")),
-                    ),
-                    ("numRetries", Some(retries)) => (retries == 0, Value::from(number)),
+                    ("requestTimeout" | "request" | "backendRequest", None)
+                        if value.is_string() =>
+                    {
+                        (
+                            *value == "0s" || *value == "0",
+                            Value::from(format!("{number}s")),
+                        )
+                    }
+                    ("numRetries" | "attempts", Some(retries)) => {
+                        (retries == 0, Value::from(number))
+                    }
+                    // Their keys are the user's own.
+                    ("labels" | "tags", _) => continue,
                     ("maxConnectAttempt" | "maxConnectAttempts", Some(attempts)) => {
                         (attempts <= 1, Value::from(number + 1))
                     }
@@ -79,6 +87,7 @@ impl Tracer {
         let mut ops = Vec::new();
         let mut settings = Vec::new();
         let kinds = [
+            Kind::MeshHTTPRoute,
             Kind::MeshTimeout,
             Kind::Timeout,
             Kind::MeshRetry,
@@ -89,7 +98,11 @@ impl Tracer {
             .flat_map(|kind| site.zone.world.list_in(kind, &site.mesh))
         {
             let mut spec = policy.spec.parsed();
+            let known = settings.len();
             mark(&mut spec, &policy.key, marks_off, &mut settings);
+            if settings.len() == known {
+                continue;
+            }
             let times = Some((policy.creation_time, policy.modification_time));
             ops.push(Op::Put(Put {
                 times,
