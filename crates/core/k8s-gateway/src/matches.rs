@@ -40,7 +40,7 @@ fn keep_first_of_each_name(entries: &mut Vec<NamedMatch>) {
 }
 
 /// Removes the slashes at the end of a path, unless it is the root.
-pub(crate) fn without_trailing_slash(path: &str) -> String {
+fn without_trailing_slash(path: &str) -> String {
     match path.trim_end_matches('/') {
         "" => "/".to_owned(),
         trimmed => trimmed.to_owned(),

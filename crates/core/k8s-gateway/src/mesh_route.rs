@@ -1,7 +1,9 @@
 //! The rules of a generated MeshHTTPRoute. They may still have values that admission rejects.
 
-use crate::spec::route::{Cors, HeaderModifier, Match, Redirect, UrlRewrite};
-use ikada_model::{Labels, policy::target_ref::UNRESOLVED_BACKEND};
+use crate::spec::route::{Cors, HeaderModifier, Match, Redirect, Retry, Timeouts, UrlRewrite};
+use ikada_model::{
+    Labels, kinds::mesh_http_route::GatewayApi, policy::target_ref::UNRESOLVED_BACKEND,
+};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Serialize;
 
@@ -11,13 +13,18 @@ pub(crate) struct Rule {
     pub default: RuleConf,
 }
 
-#[derive(Clone, PartialEq, Serialize)]
+#[derive(Clone, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RuleConf {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<Filter>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub backend_refs: Vec<Backend>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeouts: Option<Timeouts>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry: Option<Retry>,
+    pub gateway_api: GatewayApi,
 }
 
 #[derive(Clone, PartialEq, Serialize)]
@@ -81,6 +88,20 @@ pub(crate) struct Backend {
     pub tags: Option<Labels>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub filters: Vec<Filter>,
+}
+
+impl Filter {
+    /// Whether one backend of a MeshHTTPRoute can have it.
+    pub fn fits_backend(&self) -> bool {
+        matches!(
+            self,
+            Filter::RequestHeaderModifier { .. }
+                | Filter::ResponseHeaderModifier { .. }
+                | Filter::UrlRewrite { .. }
+        )
+    }
 }
 
 impl Backend {

@@ -3,17 +3,15 @@
 use crate::{
     Id, Input, Type,
     backends::Port,
-    matches::{self, without_trailing_slash},
+    matches,
     mesh_route::{Backend, Filter, RequestMirror, RequestRedirect, Rule, RuleConf, WebSocket},
     spec::{
         Malformed,
-        route::{
-            self, BackendRef, FilterType, HeaderModifier, MatchType, Mirror, PathModifier,
-            PathModifierType, UrlRewrite,
-        },
+        route::{self, BackendRef, FilterType, HeaderModifier, Mirror, UrlRewrite},
     },
     status::Problem,
 };
+use ikada_model::kinds::mesh_http_route::GatewayApi;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::collections::BTreeSet;
 
@@ -22,7 +20,7 @@ use std::collections::BTreeSet;
 enum RuleError {
     #[error("the filter {0} is not supported")]
     UnsupportedFilter(String),
-    #[error("filters of a backend are not supported")]
+    #[error("the filters RequestMirror, RequestRedirect and CORS must be equal on all backends")]
     BackendFilters,
     #[error(transparent)]
     Malformed(#[from] Malformed),
@@ -76,28 +74,60 @@ fn mirrored_percentage(mirror: &Mirror) -> Option<IntOrString> {
     Some(IntOrString::String(format!("{percent:.4}")))
 }
 
-/// A second rule for the path that equals the prefix, if the rule rewrites both that prefix and the
-/// host. A gateway would keep the host there.
-fn for_whole_prefix(rule: &Rule) -> Option<Rule> {
-    let mut exact = rule.clone();
-    let path = exact.default.filters.iter_mut().find_map(|filter| {
-        let Filter::UrlRewrite { url_rewrite } = filter else {
-            return None;
-        };
-        let path = url_rewrite.path.as_mut()?;
-        let replaces_prefix = path.kind == Some(PathModifierType::ReplacePrefixMatch);
-        (replaces_prefix && url_rewrite.hostname.is_some()).then_some(path)
-    })?;
-    let prefix = path.replace_prefix_match.as_deref().unwrap_or_default();
-    *path = PathModifier {
-        kind: Some(PathModifierType::ReplaceFullPath),
-        replace_full_path: Some(without_trailing_slash(prefix)),
-        ..PathModifier::default()
+/// Ranks a consumer's route before a producer's, then the oldest first, and then by name.
+fn gateway_api(scope: Scope<'_>) -> GatewayApi {
+    let route = scope.route;
+    let object = scope.input.objects.get(route);
+    let created = object.map_or("", |object| object.metadata.creation_timestamp.as_str());
+    let role = match (scope.is_gateway, scope.is_for_others) {
+        (true, _) => "",
+        (false, false) => "consumer ",
+        (false, true) => "producer ",
     };
-    for matcher in &mut exact.matches {
-        matcher.path.kind = MatchType::Exact;
+    GatewayApi {
+        rank: Some(format!(
+            "{role}{created} {}/{}",
+            route.namespace, route.name
+        )),
+        reject_unmatched: (!scope.is_gateway).then_some(true),
     }
-    Some(exact)
+}
+
+/// Checks that the proxy can send the route's requests to a port.
+fn check_protocol(scope: Scope<'_>, port: &Port<'_>) -> Result<(), Problem> {
+    let is_grpc = scope.route.of == Type::GrpcRoute;
+    // To a port without a protocol, a gateway speaks HTTP/1.1 and a sidecar speaks HTTP/2.
+    let is_usable = port.is_http2()
+        || match (is_grpc, scope.is_gateway) {
+            (true, true) => false,
+            (true, false) => port.protocol() == "tcp",
+            (false, true) => true,
+            (false, false) => port.protocol() != "tcp",
+        };
+    if is_usable {
+        return Ok(());
+    }
+    let advice = if is_grpc {
+        "a backend of a GRPCRoute needs the appProtocol grpc, http2 or kubernetes.io/h2c"
+    } else {
+        "a backend of a route on a Service needs an appProtocol, such as http"
+    };
+    Err(Problem::new("UnsupportedProtocol", advice))
+}
+
+/// Takes the filters that only a whole rule can have from the backends.
+fn take_common_filters(backends: &mut [Backend]) -> Result<Vec<Filter>, RuleError> {
+    let mut common = None;
+    for backend in backends {
+        let own = backend
+            .filters
+            .extract_if(.., |filter| !filter.fits_backend());
+        let own: Vec<Filter> = own.collect();
+        if *common.get_or_insert_with(|| own.clone()) != own {
+            return Err(RuleError::BackendFilters);
+        }
+    }
+    Ok(common.unwrap_or_default())
 }
 
 impl Rules {
@@ -106,35 +136,27 @@ impl Rules {
         for (i, rule) in given.iter().enumerate() {
             rules.ignored.extend(rule.ignored_fields());
             let conf = rules.conf(scope, rule).unwrap_or_else(|error| {
-                rules.dropped.push(format!("rules[{i}]: {error}"));
+                let name = rule.name.as_ref().map(|name| format!(" ({name})"));
+                let name = name.unwrap_or_default();
+                rules.dropped.push(format!("rules[{i}]{name}: {error}"));
                 RuleConf {
-                    filters: Vec::new(),
                     backend_refs: vec![Backend::unresolved()],
+                    gateway_api: gateway_api(scope),
+                    ..RuleConf::default()
                 }
             });
-            let rule = Rule {
+            rules.all.push(Rule {
                 matches: matches::translate(scope.route.of, &rule.matches),
                 default: conf,
-            };
-            let of_prefix = for_whole_prefix(&rule).filter(|_| scope.is_gateway);
-            rules.all.push(rule);
-            rules.all.extend(of_prefix);
+            });
         }
         rules
     }
 
     fn port<'a>(&mut self, scope: Scope<'a>, reference: &BackendRef) -> Option<Port<'a>> {
         let needs_grant = scope.is_gateway || scope.is_for_others;
-        let port =
-            Port::resolve(scope.input, scope.route, needs_grant, reference).and_then(|port| {
-                let advice = "a backend of a GRPCRoute needs the appProtocol grpc, http2 or \
-                              kubernetes.io/h2c";
-                if scope.route.of == Type::GrpcRoute && !port.is_http2() {
-                    Err(Problem::new("UnsupportedProtocol", advice))
-                } else {
-                    Ok(port)
-                }
-            });
+        let port = Port::resolve(scope.input, scope.route, needs_grant, reference)
+            .and_then(|port| check_protocol(scope, &port).map(|()| port));
         port.map_err(|problem| self.unresolved = self.unresolved.take().or(Some(problem)))
             .ok()
     }
@@ -193,9 +215,6 @@ impl Rules {
         let mut backend_refs = Vec::new();
         let mut has_web_sockets = false;
         for reference in references {
-            if !reference.filters.is_empty() {
-                return Err(RuleError::BackendFilters);
-            }
             let mut backend = match self.port(scope, reference) {
                 Some(port) => {
                     has_web_sockets |= port.protocol() == "kubernetes.io/ws";
@@ -204,11 +223,16 @@ impl Rules {
                 None => Backend::unresolved(),
             };
             backend.weight = reference.weight.or(Some(1));
-            // A MeshHTTPRoute would share the requests equally if every weight were 0.
-            if backend.weight != Some(0) {
-                backend_refs.push(backend);
+            for filter in &reference.filters {
+                backend.filters.extend(self.filter(scope, filter)?);
             }
+            backend_refs.push(backend);
         }
+        // A MeshHTTPRoute would share the requests equally if every weight were 0.
+        if backend_refs.iter().all(|backend| backend.weight == Some(0)) {
+            backend_refs.clear();
+        }
+        filters.extend(take_common_filters(&mut backend_refs)?);
         if has_web_sockets && scope.is_gateway {
             filters.push(Filter::WebSocket {
                 web_socket: WebSocket { enabled: true },
@@ -225,6 +249,9 @@ impl Rules {
         Ok(RuleConf {
             filters,
             backend_refs,
+            timeouts: rule.timeouts.clone(),
+            retry: rule.retry.clone(),
+            gateway_api: gateway_api(scope),
         })
     }
 }

@@ -43,24 +43,22 @@ impl ParentRef {
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Rule {
+    /// The status names the rule by it.
+    pub name: Option<String>,
     pub matches: Vec<Match>,
     pub filters: Parsed<Vec<Filter>>,
     pub backend_refs: Parsed<Vec<BackendRef>>,
-    timeouts: Option<IgnoredAny>,
-    retry: Option<IgnoredAny>,
+    pub timeouts: Option<Timeouts>,
+    pub retry: Option<Retry>,
     session_persistence: Option<IgnoredAny>,
 }
 
 impl Rule {
     /// Returns the fields that are set and have no effect. None of them protects a backend.
     pub fn ignored_fields(&self) -> impl Iterator<Item = &'static str> {
-        [
-            ("timeouts", self.timeouts),
-            ("retry", self.retry),
-            ("sessionPersistence", self.session_persistence),
-        ]
-        .into_iter()
-        .filter_map(|(name, value)| value.map(|_| name))
+        self.session_persistence
+            .map(|_| "sessionPersistence")
+            .into_iter()
     }
 }
 
@@ -137,7 +135,27 @@ pub(crate) struct BackendRef {
     pub target: ObjectRef,
     pub port: Option<i32>,
     pub weight: Option<u64>,
-    pub filters: Vec<IgnoredAny>,
+    pub filters: Vec<Filter>,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Timeouts {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backend_request: Option<String>,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Retry {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    codes: Option<Vec<i64>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    attempts: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backoff: Option<String>,
 }
 
 /// A filter. Only the field that its type names has an effect.
