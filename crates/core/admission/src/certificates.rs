@@ -21,6 +21,18 @@ pub(crate) fn of_service(world: &World, service: &Resource) -> Option<String> {
     credentials_flaw(world, service).map(|flaw| not_called(service, &flaw))
 }
 
+type FindFlaw = fn(&World, &Resource) -> Option<CredentialsFlaw>;
+
+/// The checks of a MeshGateway's certificates, each with what its gateways do if it fails.
+const GATEWAY_FLAWS: [(FindFlaw, &str); 3] = [
+    (ikada_envoy::listener_flaw, "keep their last configuration"),
+    (ikada_envoy::client_ca_flaw, "reject the clients of a CA"),
+    (
+        ikada_envoy::backend_tls_flaw,
+        "fail the calls that need this certificate",
+    ),
+];
+
 fn not_called(service: &Resource, flaw: &CredentialsFlaw) -> String {
     format!("no proxy calls {}: {}", service.key, flaw.why)
 }
@@ -90,20 +102,16 @@ pub(crate) fn broken_user(cx: Context<'_>, stored: &Resource, spec: &Json) -> Op
     let old = of_secret(stored);
     let new = of_secret(after.get(key)?);
     let is_half_of_a_pair = old == new && old[0] != old[1];
-    let flaw = |world, r: &Resource| match r.kind() {
-        Kind::MeshGateway => {
-            ikada_envoy::listener_flaw(world, r).or_else(|| ikada_envoy::client_ca_flaw(world, r))
-        }
-        _ => credentials_flaw(world, r),
-    };
-    let mut working = users(world, key)
-        .take(if is_half_of_a_pair { 0 } else { MOST })
-        .filter(|r| flaw(world, r).is_none());
-    working.find_map(|r| {
+    let mut all = users(world, key).take(if is_half_of_a_pair { 0 } else { MOST });
+    all.find_map(|r| {
+        let new_flaw = |flaw: FindFlaw| flaw(&after, r).filter(|_| flaw(world, r).is_none());
+        let flaw = match r.kind() {
+            Kind::MeshGateway => GATEWAY_FLAWS.iter().find_map(|(flaw, _)| new_flaw(*flaw)),
+            _ => new_flaw(credentials_flaw),
+        };
         Some(format!(
             "{} uses this Secret and could not use the new data: {}",
-            r.key,
-            flaw(&after, r)?.why
+            r.key, flaw?.why
         ))
     })
 }
@@ -153,19 +161,9 @@ pub(crate) fn of_write(
             .map(|flaw| not_called(r, &flaw))
     };
     let of_gateway = |r: &Resource| {
-        let say = |flaw: Option<CredentialsFlaw>, effect: &str| {
-            flaw.filter(|flaw| !is_left_to_zones(flaw))
-                .map(|flaw| format!("the gateways of {} {effect}: {}", r.key, flaw.why))
-        };
-        say(
-            ikada_envoy::listener_flaw(&after, r),
-            "keep their last configuration",
-        )
-        .or_else(|| {
-            say(
-                ikada_envoy::client_ca_flaw(&after, r),
-                "reject the clients of a CA",
-            )
+        GATEWAY_FLAWS.iter().find_map(|(flaw, effect)| {
+            let flaw = flaw(&after, r).filter(|flaw| !is_left_to_zones(flaw))?;
+            Some(format!("the gateways of {} {effect}: {}", r.key, flaw.why))
         })
     };
     let mut all = match key.kind {

@@ -29,7 +29,12 @@ const RULES: [(&str, &[&str]); 12] = [
     ("permission", &["with_other_form"]),
     (
         "ikada_envoy",
-        &["client_ca_flaw", "credentials_flaw", "listener_flaw"],
+        &[
+            "backend_tls_flaw",
+            "client_ca_flaw",
+            "credentials_flaw",
+            "listener_flaw",
+        ],
     ),
     ("trial", &["check"]),
 ];

@@ -64,7 +64,10 @@ pub use destination::external::credentials::{CredentialsFlaw, credentials_flaw};
 pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};
 pub use extensions::{MISSING_EXTENSIONS_KEY, MissingExtensions};
 pub use first_use::FirstUse;
-pub use gateway::{CLIENT_CA_PREFIX, client_ca_flaw, listener_flaw, route_kind, virtual_hosts};
+pub use gateway::{
+    CLIENT_CA_PREFIX, DIRECT_BACKEND_METADATA, backend_tls_flaw, client_ca_flaw, listener_flaw,
+    route_kind, virtual_hosts,
+};
 pub use generate::{
     Generation, generate, generate_base, generate_shared, generate_traced,
     generate_without_services, match_shared,

@@ -245,19 +245,19 @@ fn gateway_listeners(proxy: &ProxyView<'_>) -> Vec<Port> {
     else {
         return Vec::new();
     };
-    let listeners = ikada_policy::gateway::ports(spec, proxy.dataplane)
-        .into_iter()
-        .map(|port| {
-            let name = gateway_listener(gateway.name(), port.protocol, port.key.port);
-            let protocol = if port.is_http() {
-                Protocol::Http
-            } else {
-                Protocol::Tcp
-            };
-            Port {
-                service: gateway.display_name().to_owned(),
-                ..Port::inbound(Role::GatewayListener, name, port.key, protocol)
-            }
-        });
+    let mut ports = ikada_policy::gateway::ports(spec, proxy.dataplane);
+    ports.dedup_by_key(|port| port.key.port);
+    let listeners = ports.into_iter().map(|port| {
+        let name = gateway_listener(gateway.name(), port.protocol, port.key.port);
+        let protocol = if port.is_http() {
+            Protocol::Http
+        } else {
+            Protocol::Tcp
+        };
+        Port {
+            service: gateway.display_name().to_owned(),
+            ..Port::inbound(Role::GatewayListener, name, port.key, protocol)
+        }
+    });
     listeners.collect()
 }

@@ -253,11 +253,15 @@ pub fn stored_credentials(world: &World) -> Vec<Credential> {
         mesh_ca::source_text(world, owner.mesh(), source).unwrap_or_default()
     };
     for gateway in world.list(Kind::MeshGateway) {
-        let listeners = gateway.spec.value()["conf"]["listeners"].items().iter();
+        let conf = &gateway.spec.value()["conf"];
+        let listeners = conf["listeners"].items().iter();
         let client_cas = listeners.clone().filter_map(|listener| {
             listener["tls"]["frontendValidation"]["caCertificateRefs"].as_array()
         });
-        let bundles = client_cas.filter_map(|sources| {
+        let backends = conf["directBackends"].items().iter();
+        let server_cas =
+            backends.filter_map(|backend| backend["tls"]["caCertificateRefs"].as_array());
+        let bundles = client_cas.chain(server_cas).filter_map(|sources| {
             of_bundle(
                 &sources
                     .iter()
@@ -273,6 +277,7 @@ pub fn stored_credentials(world: &World) -> Vec<Credential> {
         let mut sources: Vec<&Value> = listeners
             .filter_map(|listener| listener["tls"]["certificates"].as_array())
             .flatten()
+            .chain(conf.get("backendClientCertificate"))
             .collect();
         sources.dedup();
         add(

@@ -177,18 +177,27 @@ impl Destination {
         tags: Arc<Tags>,
     ) -> (Arc<Destination>, Option<Arc<Trace>>) {
         let (protocol, trace) = legacy_protocol(mesh_view, &tags);
+        (Destination::speaking(mesh_view, &tags, protocol), trace)
+    }
+
+    /// A service by its tags, whose protocol is known.
+    pub(crate) fn speaking(
+        mesh_view: &MeshView<'_>,
+        tags: &Arc<Tags>,
+        protocol: Protocol,
+    ) -> Arc<Destination> {
         let key = DestinationKey::Legacy {
             mesh: mesh_view.mesh_name.to_owned(),
             tags: tags.clone(),
             protocol,
         };
         let cluster = || {
-            cluster_of_tags(&tags)
-                + &cross_mesh::mesh_of(&tags)
+            cluster_of_tags(tags)
+                + &cross_mesh::mesh_of(tags)
                     .map(|mesh| format!("_{mesh}"))
                     .unwrap_or_default()
         };
-        let destination = mesh_view.memo.intern(key, || {
+        mesh_view.memo.intern(key, || {
             Arc::new(Destination {
                 cluster: cluster(),
                 kri: None,
@@ -196,8 +205,7 @@ impl Destination {
                 protocol,
                 target: Target::Legacy { tags: tags.clone() },
             })
-        });
-        (destination, trace)
+        })
     }
 
     /// The destination with these tags, where a route sends the traffic for this one. A subset of

@@ -222,6 +222,11 @@ pub(super) const EXTENSIONS: &[Extension] = &[
     ),
     extension(
         Traffic,
+        "envoy.filters.udp_listener.udp_proxy",
+        "envoy.extensions.filters.udp.udp_proxy.v3.UdpProxyConfig",
+    ),
+    extension(
+        Traffic,
         "envoy.clusters.dynamic_forward_proxy",
         "envoy.extensions.clusters.dynamic_forward_proxy.v3.ClusterConfig",
     ),

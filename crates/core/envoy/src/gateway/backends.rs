@@ -3,6 +3,7 @@
 
 use super::{
     RoutedBackend,
+    direct::Direct,
     edge::{BUFFER_BYTES, edge_http2},
     legacy::{self, ClusterPolicies, Legacy},
 };
@@ -51,6 +52,11 @@ enum Goal {
         servers: Vec<ByPtr<Resource>>,
     },
     Port(ByPtr<Destination>),
+    /// An item of the MeshGateway's `directBackends`.
+    Direct {
+        direct: Direct,
+        policies: ClusterPolicies,
+    },
 }
 
 /// A cluster that some route refers to.
@@ -144,7 +150,10 @@ impl<'a> Backends<'a> {
         is_http: bool,
     ) -> Result<Option<Share>, Refusal> {
         budget::steps(8 + listener.tags.len());
-        let (tags, port) = if reference.is_real() {
+        let direct = Direct::of(listener, route, reference);
+        let (tags, port) = if let Some(direct) = &direct {
+            (Arc::new(direct.tags()), None)
+        } else if reference.is_real() {
             let Some(destination) = Destination::of_backend_ref(proxy, route, reference)? else {
                 return Ok(None);
             };
@@ -166,13 +175,23 @@ impl<'a> Backends<'a> {
             }
             (Arc::new(tags), None)
         };
-        let name = gateway_cluster(&tags, &listener.tags);
+        let name = match &direct {
+            Some(direct) => direct.cluster_name(listener),
+            None => gateway_cluster(&tags, &listener.tags),
+        };
         let backend = self.by_cluster.entry(name.clone()).or_insert_with(|| {
-            let goal = port.map(Goal::Port).unwrap_or_else(|| Goal::Tags {
-                policies: self.legacy.of_cluster(listener, &tags),
-                servers: legacy::external_servers(proxy, &tags),
-                tags: tags.clone(),
-            });
+            let goal = match (port, direct) {
+                (Some(port), _) => Goal::Port(port),
+                (None, Some(direct)) => Goal::Direct {
+                    direct,
+                    policies: self.legacy.of_cluster(listener, &tags),
+                },
+                (None, None) => Goal::Tags {
+                    policies: self.legacy.of_cluster(listener, &tags),
+                    servers: legacy::external_servers(proxy, &tags),
+                    tags: tags.clone(),
+                },
+            };
             budget::bytes(size_of::<Backend>() + 512 + 2 * name.len());
             Backend {
                 name: name.as_str().into(),
@@ -185,6 +204,7 @@ impl<'a> Backends<'a> {
         let leaves_mesh = match &backend.goal {
             Goal::Tags { servers, .. } => !servers.is_empty(),
             Goal::Port(ByPtr(destination)) => destination.direct_service(proxy).is_some(),
+            Goal::Direct { .. } => true,
         };
         Ok(Some(Share {
             cluster: name,
@@ -235,8 +255,10 @@ impl Remembered for RenamedKey {
 pub(super) struct EncodedCluster {
     pub(super) cluster: Generated,
     pub(super) uses_mesh_secrets: bool,
-    /// It contains its endpoints.
+    /// Its endpoints are not those of the mesh.
     pub(super) is_direct: bool,
+    /// The endpoints that the MeshGateway lists for it.
+    pub(super) listed_endpoints: Option<Generated>,
     pub(super) spread: Option<Arc<Spread>>,
 }
 
@@ -249,6 +271,11 @@ impl Backend {
         match &self.goal {
             Goal::Tags { tags, .. } => Destination::legacy_traced(proxy, tags.clone()),
             Goal::Port(ByPtr(destination)) => (destination.clone(), None),
+            Goal::Direct { direct, .. } => {
+                let tags = Arc::new(direct.tags());
+                let protocol = direct.protocol(self.is_http);
+                (Destination::speaking(proxy, &tags, protocol), None)
+            }
         }
     }
 
@@ -281,7 +308,7 @@ impl Backend {
     pub(super) fn routed(&self, proxy: &ProxyView<'_>) -> RoutedBackend {
         let destination = match &self.goal {
             Goal::Tags { tags, .. } => Destination::legacy(proxy, tags.clone()),
-            Goal::Port(ByPtr(destination)) => destination.clone(),
+            Goal::Port(_) | Goal::Direct { .. } => self.destination(proxy).0,
         };
         RoutedBackend {
             cluster: self.name.to_string(),
@@ -291,10 +318,17 @@ impl Backend {
         }
     }
 
+    fn direct(&self) -> Option<&Direct> {
+        match &self.goal {
+            Goal::Direct { direct, .. } => Some(direct),
+            Goal::Tags { .. } | Goal::Port(_) => None,
+        }
+    }
+
     fn servers(&self) -> &[ByPtr<Resource>] {
         match &self.goal {
             Goal::Tags { servers, .. } => servers,
-            Goal::Port(_) => &[],
+            Goal::Port(_) | Goal::Direct { .. } => &[],
         }
     }
 
@@ -302,6 +336,7 @@ impl Backend {
     /// the reference names, or else that of the route.
     fn protocol(&self, destination: &Destination) -> Protocol {
         let named = match &destination.target {
+            _ if self.direct().is_some() => destination.protocol,
             Target::Legacy { tags } if self.servers().is_empty() => tags
                 .get(TAG_PROTOCOL)
                 .map_or(Protocol::Unknown, |protocol| Protocol::parse(protocol)),
@@ -322,6 +357,11 @@ impl Backend {
         protocol: Protocol,
         spread: Option<&Spread>,
     ) -> Option<ClusterItem> {
+        if let Some(direct) = self.direct() {
+            let mut item = direct.cluster(proxy, &self.name);
+            speak_from_edge(&mut item, protocol);
+            return Some(item);
+        }
         let mut item = match self.servers() {
             [] => destination.direct_service_cluster(proxy, &Caller::of(proxy))?,
             servers => direct_cluster(
@@ -356,7 +396,7 @@ impl Backend {
         let is_direct = outside.is_some();
         let mut item = outside.unwrap_or_else(|| in_mesh(proxy, matched, destination, protocol));
         item.cluster.per_connection_buffer_limit_bytes = u32v(BUFFER_BYTES);
-        if let Goal::Tags { policies, .. } = &self.goal {
+        if let Goal::Tags { policies, .. } | Goal::Direct { policies, .. } = &self.goal {
             policies.edit(&mut item, protocol);
         }
         item.track();
@@ -372,8 +412,12 @@ impl Backend {
                 renewal::renew_connections(&mut item);
             }
         }
-        let uses_mesh_secrets = item.cluster.transport_socket.is_some();
+        let uses_mesh_secrets = !is_direct && item.cluster.transport_socket.is_some();
+        let listed = self
+            .direct()
+            .filter(|_| item.cluster.eds_cluster_config.is_some());
         EncodedCluster {
+            listed_endpoints: listed.map(|direct| direct.endpoints(&self.name)),
             cluster: encoded(type_urls::CLUSTER, &self.name, &item.finish()),
             uses_mesh_secrets,
             is_direct,

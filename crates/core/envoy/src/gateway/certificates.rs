@@ -23,7 +23,7 @@ use envoy_types::pb::envoy::{
 };
 use ikada_model::{
     JsonExt, Kind, Resource,
-    kinds::mesh_gateway::{DataSource, MeshGateway, Protocol},
+    kinds::mesh_gateway::{DataSource, FrontendValidationMode, MeshGateway, Protocol},
 };
 use ikada_pki::{PemPair, ServerKey, server_bundle};
 use ikada_policy::{budget, gateway::Listener, identity::add_pem};
@@ -108,7 +108,9 @@ impl Certificates {
                 sds_config: Some(ads()),
             })
         });
-        let require_client_certificate = boolv(client_cas.is_some());
+        let mode = listener.spec.frontend_validation().map(|conf| conf.mode);
+        let require_client_certificate =
+            boolv(mode == Some(FrontendValidationMode::AllowValidOnly));
         let context = CommonTlsContext {
             validation_context_type: client_cas,
             tls_params: Some(TlsParameters {
@@ -187,7 +189,7 @@ impl Certificates {
     }
 }
 
-fn load<'w>(
+pub(super) fn load<'w>(
     source: &DataSource,
     find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>,
 ) -> Result<(ServerKey, PemPair), CertificateError> {

@@ -6,6 +6,7 @@ use super::{
     edge::{self, BUFFER_BYTES},
     legacy,
     routing::{Forwarding, Outline},
+    udp,
 };
 use crate::{
     context::{GenerateError, Generated, type_urls},
@@ -33,12 +34,19 @@ use envoy_types::pb::envoy::{
         },
     },
 };
-use ikada_model::Resource;
+use ikada_model::{Resource, kinds::mesh_gateway::UdpListener};
 use ikada_policy::{
     Matched,
     gateway::{Listener, Port, hostname},
 };
 use std::{collections::BTreeSet, sync::Arc};
+
+/// A port with the outline of each of its filter chains.
+#[derive(Clone, Copy)]
+pub(super) struct RoutedPort<'p> {
+    pub(super) port: &'p Port<'p>,
+    pub(super) outlines: &'p [Outline],
+}
 
 /// Collects the resources of all ports.
 pub(super) struct Builder<'p, 'a> {
@@ -51,27 +59,57 @@ pub(super) struct Builder<'p, 'a> {
 }
 
 impl Builder<'_, '_> {
-    /// Adds the listener of a port, and returns its name.
+    /// Adds the listener of a port, and returns its name. `tls` has the TLS listeners beside those
+    /// of an HTTPS port.
     pub(super) fn add_port(
         &mut self,
         gateway: &Resource,
-        port: &Port<'_>,
-        outlines: &[Outline],
+        first: RoutedPort<'_>,
+        tls: Option<RoutedPort<'_>>,
     ) -> Result<String, Refusal> {
-        let proxy = self.proxy;
-        let name = gateway_listener(gateway.name(), port.protocol, port.key.port);
-        let written = &port.key.address;
-        let unknown = || {
+        let mut item = self.listener(gateway, first)?;
+        if let Some(tls) = tls {
+            item.chains.extend(self.listener(gateway, tls)?.chains);
+        }
+        let name = item.listener.name.clone();
+        // Envoy rejects a listener without filter chains.
+        if !item.chains.is_empty() {
+            self.finish(item);
+        }
+        Ok(name)
+    }
+
+    pub(super) fn add_udp(
+        &mut self,
+        gateway: &Resource,
+        spec: &UdpListener,
+    ) -> Result<(), Refusal> {
+        let ip = self.ip()?;
+        self.resources
+            .extend(udp::resources(gateway.name(), &ip, spec));
+        Ok(())
+    }
+
+    /// The address on which the gateway listens.
+    fn ip(&self) -> Result<String, Refusal> {
+        let written = &self.proxy.dataplane.networking.address;
+        let found = self.proxy.world.resolve(written).map(str::to_owned);
+        found.ok_or_else(|| {
             Refusal::Invalid(format!(
                 "address {written:?} is not an IP address and could not be resolved"
             ))
-        };
+        })
+    }
+
+    fn listener(
+        &mut self,
+        gateway: &Resource,
+        RoutedPort { port, outlines }: RoutedPort<'_>,
+    ) -> Result<ListenerItem, Refusal> {
+        let proxy = self.proxy;
         let listener = envoy_listener::Listener {
-            name: name.clone(),
-            address: socket(
-                proxy.world.resolve(written).ok_or_else(unknown)?,
-                port.key.port,
-            ),
+            name: gateway_listener(gateway.name(), port.protocol, port.key.port),
+            address: socket(&self.ip()?, port.key.port),
             traffic_direction: TrafficDirection::Inbound as i32,
             per_connection_buffer_limit_bytes: u32v(BUFFER_BYTES),
             enable_reuse_port: boolv(true),
@@ -87,9 +125,10 @@ impl Builder<'_, '_> {
             chains: self.chains(gateway, port, outlines)?,
             part: ProxyPart::System,
         };
-        // Envoy rejects a listener without filter chains.
-        if !item.chains.is_empty() {
+        if !port.listeners.iter().any(|one| one.spec.server_first) {
             item.inspect_tls();
+        }
+        if !item.chains.is_empty() {
             legacy::edit_chains(proxy, &mut item.chains);
             policies::gateway::edit_listener(
                 proxy,
@@ -98,9 +137,8 @@ impl Builder<'_, '_> {
                 port.is_http(),
                 self.matched,
             );
-            self.finish(item);
         }
-        Ok(name)
+        Ok(item)
     }
 
     fn chains(

@@ -8,11 +8,12 @@ use crate::{
     wire::{proto::inline, resources::encoded},
 };
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::{
-    CertificateValidationContext, Secret, secret,
+    CertificateValidationContext, Secret, certificate_validation_context::TrustChainVerification,
+    secret,
 };
 use ikada_model::{
     Kind, Resource,
-    kinds::mesh_gateway::{DataSource, FrontendValidation, MeshGateway},
+    kinds::mesh_gateway::{DataSource, FrontendValidation, FrontendValidationMode, MeshGateway},
 };
 use ikada_pki::{certificate_pem, certificates_der, check_bundle};
 use ikada_policy::{ListenerKey, budget};
@@ -23,7 +24,7 @@ use std::sync::Arc;
 pub const CLIENT_CA_PREFIX: &str = "client_ca:";
 
 /// The certificates of a source, without any key that is stored beside them.
-fn load<'w>(
+pub(super) fn load<'w>(
     source: &DataSource,
     find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>,
 ) -> Result<String, CertificateError> {
@@ -32,14 +33,9 @@ fn load<'w>(
     Ok(all.iter().map(|der| certificate_pem(der)).collect())
 }
 
-/// The secret with the usable CAs of a listener. Without any, no client is accepted: the gateway's
-/// last configuration may have accepted all.
-pub(super) fn secret(
-    proxy: &ProxyView<'_>,
-    listener: &ListenerKey,
-    conf: &FrontendValidation,
-) -> Generated {
-    let usable = conf.ca_certificate_refs.iter().filter_map(|source| {
+/// The certificates of the usable sources, if there are any.
+pub(super) fn bundle(proxy: &ProxyView<'_>, sources: &[DataSource]) -> Option<String> {
+    let usable = sources.iter().filter_map(|source| {
         let found = load(source, |name| {
             proxy.world.reader.read(Read::Secret(name.into()));
             proxy.world.find(Kind::Secret, proxy.mesh_name, name)
@@ -47,16 +43,26 @@ pub(super) fn secret(
         budget::for_kind(Kind::MeshGateway, || budget::steps(STEPS_OF_CHECK));
         found.ok().inspect(|pem| budget::bytes(2 * pem.len()))
     });
-    let context = match usable.collect::<String>().as_str() {
-        "" => CertificateValidationContext {
-            verify_certificate_hash: vec!["0".repeat(64)],
-            ..Default::default()
-        },
-        pem => CertificateValidationContext {
-            trusted_ca: inline(pem),
-            ..Default::default()
-        },
-    };
+    Some(usable.collect::<String>()).filter(|pem| !pem.is_empty())
+}
+
+/// The secret with the usable CAs of a listener. Without any, no certificate is valid: the
+/// gateway's last configuration may have accepted all.
+pub(super) fn secret(
+    proxy: &ProxyView<'_>,
+    listener: &ListenerKey,
+    conf: &FrontendValidation,
+) -> Generated {
+    let mut context = CertificateValidationContext::default();
+    match bundle(proxy, &conf.ca_certificate_refs) {
+        Some(pem) => context.trusted_ca = inline(&pem),
+        None => context.verify_certificate_hash = vec!["0".repeat(64)],
+    }
+    if conf.mode == FrontendValidationMode::AllowInsecureFallback {
+        context.trust_chain_verification = TrustChainVerification::AcceptUntrusted as i32;
+        // With a hash, Envoy would require a certificate.
+        context.verify_certificate_hash.clear();
+    }
     let name = format!(
         "{CLIENT_CA_PREFIX}{}:{}",
         listener.listener.port, listener.hostname

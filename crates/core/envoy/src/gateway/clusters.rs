@@ -89,7 +89,10 @@ impl Clusters {
                 renamed, encoded, ..
             } = &cluster.value;
             keep(&encoded.cluster);
-            if !encoded.is_direct {
+            if let Some(listed) = &encoded.listed_endpoints {
+                keep(listed);
+                assignments.push(listed.clone());
+            } else if !encoded.is_direct {
                 let (assignment, trace) = endpoints(proxy, renamed, encoded.spread.clone())?;
                 keep(&assignment);
                 assignments.push(assignment);
@@ -114,7 +117,8 @@ impl Clusters {
                 endpoints: MadeList::new(proxy.tick, of_endpoints),
             },
             weight: all()
-                .map(|one| CLUSTER_BYTES + one.cluster.bytes.len())
+                .flat_map(|one| one.listed_endpoints.iter().chain([&one.cluster]))
+                .map(|resource| CLUSTER_BYTES + resource.bytes.len())
                 .sum(),
             backends: backends.clone(),
             by_name,

@@ -10,6 +10,7 @@ mod chains;
 mod client_cas;
 mod clusters;
 mod cors;
+mod direct;
 mod edge;
 mod encoding;
 mod legacy;
@@ -22,6 +23,7 @@ mod shared;
 mod table;
 #[cfg(test)]
 mod tests;
+mod udp;
 mod unrouted;
 
 use crate::{
@@ -33,13 +35,15 @@ use crate::{
 };
 use certificates::Certificates;
 pub use certificates::listener_flaw;
+use chains::RoutedPort;
 pub use client_cas::{CLIENT_CA_PREFIX, client_ca_flaw};
 use clusters::Reached;
+pub use direct::{DIRECT_BACKEND_METADATA, backend_tls_flaw};
 use envoy_types::pb::{
     envoy::service::runtime::v3::Runtime,
     google::protobuf::{Struct, Value, value},
 };
-use ikada_model::{Key, Kind, Labels, Resource};
+use ikada_model::{Key, Kind, Labels, Resource, kinds::mesh_gateway::MeshGateway};
 use ikada_policy::{ListenerKey, Matched, budget, select::selected_gateway};
 use routing::{Outline, ports_of};
 use shared::Shared;
@@ -51,7 +55,7 @@ const RUNTIME_LAYER: &str = "gateway.listeners";
 
 /// What one replica has of its own, ready to be sent.
 struct Front {
-    /// Listeners, certificates and the runtime layer.
+    /// Listeners, certificates, the clusters of UDP listeners, and the runtime layer.
     resources: Vec<Generated>,
     /// The route configurations that the listeners refer to.
     tables: BTreeSet<Arc<str>>,
@@ -174,10 +178,24 @@ fn front(
     let mut limits = Struct::default();
     let mut is_cross_mesh = false;
     if let Some(gateway) = gateway {
-        for (port, outlines) in ports_of(proxy, gateway)?.iter().zip(outlines) {
-            let name = builder.add_port(gateway, port, outlines)?;
+        let spec = gateway.view::<MeshGateway>();
+        for listener in spec.into_iter().flat_map(MeshGateway::udp_listeners) {
+            budget::for_kind(Kind::MeshGateway, || builder.add_udp(gateway, listener))?;
+        }
+        let ports = ports_of(proxy, gateway)?;
+        let routed = ports.iter().zip(outlines);
+        let mut routed = routed
+            .map(|(port, outlines)| RoutedPort { port, outlines })
+            .peekable();
+        while let Some(first) = routed.next() {
+            let port = first.port;
+            let tls = routed.next_if(|next| next.port.key == port.key);
+            let name = builder.add_port(gateway, first, tls)?;
             is_cross_mesh |= port.is_cross_mesh();
-            let limit = port.connection_limit().map(|limit| Value {
+            let limit = port
+                .connection_limit()
+                .or_else(|| tls?.port.connection_limit());
+            let limit = limit.map(|limit| Value {
                 kind: Some(value::Kind::NumberValue(limit.into())),
             });
             limits.fields.extend(limit.map(|limit| {

@@ -48,7 +48,7 @@ pub(crate) fn is_of_gateway(name: &str) -> bool {
     is_cluster
         || matches!(
             name.rsplit(':').nth(1),
-            Some("HTTP" | "HTTPS" | "TCP" | "TLS")
+            Some("HTTP" | "HTTPS" | "TCP" | "TLS" | "UDP")
         )
 }
 

@@ -16,7 +16,7 @@ use ikada_api_types::{
     batch::ResourceId,
     explain::{CallBackend, CallEnd, CallEndpoint, PermissionDecision, Verdict},
 };
-use ikada_envoy::type_urls;
+use ikada_envoy::{DIRECT_BACKEND_METADATA, type_urls};
 use ikada_health::ProxyHealth;
 use ikada_model::{JsonExt, Kind, Resource, dataplane::Inbound};
 use serde_json::Value;
@@ -26,6 +26,7 @@ use std::rc::Rc;
 pub(super) const MAX_LISTED: usize = 100;
 /// The longest way is from a client through an egress and an ingress to another egress.
 const MAX_HOPS: usize = 4;
+const TOO_LATE: &str = "The time ran out before all endpoints were examined.";
 
 /// A proxy on the way of a call.
 #[derive(Clone, Copy)]
@@ -333,17 +334,26 @@ impl Hop<'_> {
                 .chain(received.time_limit)
                 .reduce(f64::min),
         };
+        let direct = &cluster["metadata"]["filterMetadata"][DIRECT_BACKEND_METADATA];
         if assignment.is_null() {
             combine(
                 decisions,
                 self.stopped(Stop::too_large(), received, passage),
             );
         } else if all.is_empty() {
-            let missing = zone_proxies::missing(self, &backend.cluster);
+            let missing = match direct {
+                Value::Null => zone_proxies::missing(self, &backend.cluster),
+                direct => text(&direct["flaw"]),
+            };
             let reason = missing
                 .as_deref()
                 .unwrap_or("The destination has no healthy endpoint");
             combine(decisions, fails(503, reason));
+        } else if direct.is_object() {
+            for (endpoint, _) in &all {
+                let ends = self.call_directly(endpoint, &cluster, passage, &sent);
+                ends.into_iter().for_each(|end| combine(decisions, end));
+            }
         } else if separate.is_none() {
             combine(decisions, self.delivered(received, passage, &sent));
         } else {
@@ -353,12 +363,7 @@ impl Hop<'_> {
             let best = chosen.first().map(|(endpoint, _)| endpoint.priority);
             for (endpoint, metadata) in chosen {
                 if self.inquiry.is_late() {
-                    combine(
-                        decisions,
-                        self.unknown(
-                            "The time ran out before all endpoints were examined.".to_owned(),
-                        ),
-                    );
+                    combine(decisions, self.unknown(TOO_LATE.to_owned()));
                     break;
                 }
                 let matching = cluster["transportSocketMatches"]
@@ -396,6 +401,47 @@ impl Hop<'_> {
             ends.into_iter().for_each(|end| combine(decisions, end));
         }
         backend
+    }
+
+    /// All ways in which a gateway's call to an endpoint of a direct backend can end. A sidecar at
+    /// that address sees a client outside of the mesh.
+    fn call_directly(
+        &self,
+        endpoint: &CallEndpoint,
+        cluster: &Value,
+        passage: &Passage<'_>,
+        sent: &ProxiedCall,
+    ) -> Vec<PermissionDecision> {
+        if self.inquiry.is_late() {
+            return vec![self.unknown(TOO_LATE.to_owned())];
+        }
+        let tls = cluster.get("transportSocket").map(|socket| Tls {
+            server_name: text(&socket["typedConfig"]["sni"]).unwrap_or_default(),
+            identities: Vec::new(),
+            context: Value::Null,
+        });
+        let sent = ProxiedCall {
+            tls,
+            ..sent.clone()
+        };
+        let mut ends = if self.site.ports().contains_key(&endpoint.address) {
+            let outsider = Hop {
+                has_identity: false,
+                ..*self
+            };
+            outsider.connect(endpoint, &sent)
+        } else {
+            vec![self.delivered(&sent, passage, &sent)]
+        };
+        for end in &mut ends {
+            if sent.tls.is_some() && end.verdict == Verdict::Allowed {
+                end.reason.push_str(
+                    " NOTE: The server's certificate is not known. The call fails if the gateway \
+                     rejects it.",
+                );
+            }
+        }
+        ends
     }
 
     /// The end of a call that this proxy hands to an application, or to a server outside of the
@@ -565,19 +611,24 @@ impl Hop<'_> {
     /// certificate.
     fn handshake(&self, chain: &Value, proxied: &ProxiedCall) -> Result<(), Stop> {
         let own = self.site.zone.identities(self.proxy);
+        let mut filters = chain["filters"].items().iter();
+        let expects_http = filters.any(|filter| filter["typedConfig"]["httpFilters"].is_array());
         let reason = match (
             chain
                 .get("transportSocket")
                 .map(|socket| &socket["typedConfig"]["commonTlsContext"]),
             &proxied.tls,
         ) {
-            (None, Some(_)) if self.inbound.is_some() => {
+            (Some(_), _) if !self.has_identity => return Err(Stop::NoCertificate),
+            (None, Some(_)) if !self.has_identity && expects_http => {
+                "The gateway uses TLS, and the inbound expects HTTP. Set its protocol to tcp."
+            }
+            (None, Some(_)) if self.has_identity && self.inbound.is_some() => {
                 "The client's proxy uses mTLS, and the inbound does not."
             }
-            (Some(_), None) if self.has_identity => {
+            (Some(_), None) => {
                 "The service requires mTLS, and the client's cluster does not use it."
             }
-            (Some(_), None) => return Err(Stop::NoCertificate),
             (Some(_), Some(tls))
                 if self.proxy.kind() == Kind::Dataplane && !accepts(&tls.context, &own) =>
             {

@@ -481,11 +481,12 @@ impl Investigation<'_> {
                 .tracer(site)
                 .complete(site, route, proxy, listener, proxied);
         }
-        let cas = &passage.chain["transportSocket"]["typedConfig"]["commonTlsContext"]["validationContextSdsSecretConfig"]
-            ["name"];
-        let needs_certificate = cas
-            .as_str()
-            .is_some_and(|name| name.starts_with(ikada_envoy::CLIENT_CA_PREFIX));
+        let server = &passage.chain["transportSocket"]["typedConfig"];
+        let cas = &server["commonTlsContext"]["validationContextSdsSecretConfig"]["name"];
+        let needs_certificate = server["requireClientCertificate"] == true
+            && cas
+                .as_str()
+                .is_some_and(|name| name.starts_with(ikada_envoy::CLIENT_CA_PREFIX));
         // A gateway that passes the client's TLS through sends it inside its own.
         let (backends, mut permissions) = self.hop.leave(
             &ProxiedCall {
@@ -558,6 +559,7 @@ impl Investigation<'_> {
             .any(|(number, _)| port.is_none_or(|port| port == number))
             || world.dataplanes_of_service(mesh, service).next().is_some()
             || world.list_in(Kind::ExternalService, mesh).any(is_external)
+            || !self.direct_services().is_empty()
     }
 
     /// Whether the client would have a listener for the service without

@@ -13,7 +13,8 @@ use crate::{
 };
 use ikada_api_types::explain::{CallPath, Verdict};
 use ikada_envoy::type_urls;
-use ikada_model::{JsonExt, Kri};
+use ikada_model::{Dataplane, JsonExt, Kri, kinds::mesh_gateway::MeshGateway};
+use ikada_policy::select::selected_gateway;
 use ikada_traffic::{Destination, Destinations};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, rc::Rc};
@@ -40,6 +41,22 @@ pub(super) fn arriving(listener: &Value, request: &Request) -> ProxiedCall {
 }
 
 impl Investigation<'_> {
+    /// The `kuma.io/service` of each direct backend of the gateway that the question names.
+    pub(super) fn direct_services(&self) -> Vec<String> {
+        let question = self.question;
+        let proxy = self.hop.proxy;
+        let gateway = proxy.view::<Dataplane>().and_then(|dataplane| {
+            selected_gateway(&self.hop.site.zone.world, proxy, dataplane)?.view::<MeshGateway>()
+        });
+        let all = gateway.into_iter().flat_map(MeshGateway::direct_backends);
+        all.filter(|backend| backend.name == question.service)
+            .filter(|backend| {
+                backend.port == 0 || question.port.is_none_or(|port| port == backend.port)
+            })
+            .map(|backend| backend.service())
+            .collect()
+    }
+
     fn wanted(&self) -> Wanted {
         let question = self.question;
         let world = &self.hop.site.zone.world;
@@ -47,8 +64,9 @@ impl Investigation<'_> {
             .into_iter()
             .flat_map(|kind| world.list_in(kind, &question.mesh))
             .map(|resource| &**resource);
+        let direct = self.direct_services();
         let destinations = Destinations::new(
-            [question.service.as_str()],
+            direct.iter().chain([&question.service]).map(String::as_str),
             resources.filter(|resource| question.names(&Kri::of(resource))),
         );
         let clusters = self

@@ -310,23 +310,19 @@ fn of_gateway(
     let dataplane = client.view::<Dataplane>()?;
     let (name, host_name, position) = &passage.place;
     let gateway = selected_gateway(world, client, dataplane)?.view::<MeshGateway>()?;
-    let port = ports(gateway, dataplane)
-        .into_iter()
-        .find(|port| u64::from(port.key.port) == port_of(listener))?;
+    let ports = ports(gateway, dataplane);
     let older: Vec<&Arc<Resource>> = world.list_in(Kind::MeshGatewayRoute, &site.mesh).collect();
     let server_name = passage.chain["filterChainMatch"]["serverNames"][0]
         .as_str()
         .unwrap_or("*");
-    let listeners = port.chains().find(|listeners| {
-        !port.has_server_names() || listeners.iter().any(|one| one.key.hostname == server_name)
-    })?;
-    let hosts = virtual_hosts(
-        route_kind(&port, matched),
-        &port,
-        listeners,
-        matched,
-        &older,
-    );
+    let (port, listeners) = ports
+        .iter()
+        .filter(|port| u64::from(port.key.port) == port_of(listener))
+        .flat_map(|port| port.chains().map(move |listeners| (port, listeners)))
+        .find(|(port, listeners)| {
+            !port.has_server_names() || listeners.iter().any(|one| one.key.hostname == server_name)
+        })?;
+    let hosts = virtual_hosts(route_kind(port, matched), port, listeners, matched, &older);
     let host = hosts
         .iter()
         .find(|host| !passage.is_http || host.name == *host_name);

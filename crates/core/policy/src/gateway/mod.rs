@@ -2,6 +2,7 @@
 
 mod connections;
 pub mod cross_mesh;
+mod direct;
 pub mod hostname;
 mod legacy_routes;
 mod table;
@@ -11,6 +12,7 @@ use crate::{
     rules::{InboundKey, ListenerKey},
 };
 pub use connections::{CONNECTION_KINDS, Candidates};
+pub use direct::direct_backend;
 use ikada_model::{
     Dataplane, Kind, Tags,
     kinds::mesh_gateway::{self, MeshGateway, Protocol},
@@ -21,6 +23,8 @@ pub use table::{Entry, Host, HostRank, Rule, ordered};
 
 /// A listener of a MeshGateway on one Dataplane.
 pub struct Listener<'a> {
+    /// The MeshGateway that has it.
+    pub gateway: &'a MeshGateway,
     /// The listener as it was written.
     pub spec: &'a mesh_gateway::Listener,
     /// The key under which policies have rules for it.
@@ -29,11 +33,12 @@ pub struct Listener<'a> {
     pub tags: Tags,
 }
 
-/// The listeners of one port, which become one listener of Envoy.
+/// The listeners of one port and protocol. Only HTTPS and TLS can share a port, and then become one
+/// listener of Envoy together.
 pub struct Port<'a> {
     /// Its address and number.
     pub key: InboundKey,
-    /// Validation makes all its listeners agree on it.
+    /// The protocol of all its listeners.
     pub protocol: Protocol,
     /// The most exact host name comes first.
     pub listeners: Vec<Listener<'a>>,
@@ -80,7 +85,7 @@ fn weight_of_shared_tags(gateway: &MeshGateway, dataplane: &Dataplane) -> usize 
 }
 
 fn listener<'a>(
-    gateway: &MeshGateway,
+    gateway: &'a MeshGateway,
     dataplane: &Dataplane,
     spec: &'a mesh_gateway::Listener,
 ) -> Listener<'a> {
@@ -98,6 +103,7 @@ fn listener<'a>(
     }
     .to_owned();
     Listener {
+        gateway,
         spec,
         tags,
         key: ListenerKey {
@@ -110,9 +116,9 @@ fn listener<'a>(
     }
 }
 
-/// The same by port, in ascending order.
+/// The same by port, in ascending order. HTTPS comes before TLS.
 pub fn ports<'a>(gateway: &'a MeshGateway, dataplane: &Dataplane) -> Vec<Port<'a>> {
-    let mut ports: BTreeMap<u32, Port<'a>> = BTreeMap::new();
+    let mut ports: BTreeMap<(u32, bool), Port<'a>> = BTreeMap::new();
     for listener in listeners(gateway, dataplane) {
         budget::bytes(size_of::<Listener<'_>>() + budget::weight_of_tags(&listener.tags));
         let new = || Port {
@@ -121,7 +127,7 @@ pub fn ports<'a>(gateway: &'a MeshGateway, dataplane: &Dataplane) -> Vec<Port<'a
             listeners: Vec::new(),
         };
         ports
-            .entry(listener.spec.port)
+            .entry((listener.spec.port, listener.spec.protocol == Protocol::Tls))
             .or_insert_with(new)
             .listeners
             .push(listener);

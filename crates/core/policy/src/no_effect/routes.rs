@@ -7,13 +7,14 @@ use super::{
     no_port, pairs, zones,
 };
 use crate::{
-    Backend, backend::of_global, find_by_kri, resolve_backend_ref, resolve_port,
-    select::labels_match,
+    Backend, PolicySpec, backend::of_global, find_by_kri, gateway::direct_backend,
+    resolve_backend_ref, resolve_port, select::labels_match,
 };
 use ikada_model::{
     BackendRef, Kind, Resource, TargetRef, TargetRefKind, ident,
     kinds::{
         mesh_external_service::MeshExternalService,
+        mesh_gateway::MeshGateway,
         mesh_http_route::{FilterType, MeshHTTPRoute, Rule},
         mesh_tcp_route::MeshTCPRoute,
     },
@@ -200,13 +201,27 @@ fn backends(check: &Check<'_>, path: &str, refs: &[BackendRef], needs_http: bool
     }
 }
 
+/// Whether the route selects a MeshGateway that lists this backend in its `directBackends`.
+fn is_direct_backend(check: &Check<'_>, reference: &BackendRef) -> bool {
+    let route = check.resource;
+    let target = route.view::<PolicySpec>().map(|spec| &spec.target_ref);
+    let Some(target) = target.filter(|target| target.kind == TargetRefKind::MeshGateway) else {
+        return false;
+    };
+    check
+        .all(Kind::MeshGateway)
+        .filter(|gateway| gateway.name() == target.name || gateway.display_name() == target.name)
+        .filter_map(|gateway| gateway.view::<MeshGateway>())
+        .any(|gateway| direct_backend(gateway, route, reference).is_some())
+}
+
 /// The error says why the reference leads nowhere.
 fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), String> {
     let world = check.world;
     let policy = check.resource;
     let target = &r.target_ref;
     let kind = target.kind.resource().unwrap_or(Kind::MeshService);
-    if r.is_real() && !check.pay_for_lookup(kind, target) {
+    if is_direct_backend(check, r) || r.is_real() && !check.pay_for_lookup(kind, target) {
         return Ok(());
     }
     let protocols: Vec<&str> = match resolve_backend_ref(world, policy, r) {

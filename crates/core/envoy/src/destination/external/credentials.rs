@@ -51,7 +51,7 @@ enum CredentialsError {
 
 /// Those that the settings of a service name and use, as PEM.
 #[derive(Default)]
-pub(super) struct Credentials {
+pub(crate) struct Credentials {
     pub ca: Option<String>,
     pub client: Option<PemPair>,
 }

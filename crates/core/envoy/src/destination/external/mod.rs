@@ -2,7 +2,7 @@
 //! proxy calls the ExternalServices itself.
 
 pub(crate) mod credentials;
-mod tls;
+pub(crate) mod tls;
 
 use crate::{
     destination::{

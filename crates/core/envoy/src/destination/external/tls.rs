@@ -58,13 +58,14 @@ pub(super) fn of_legacy(tls: &external_service::Tls) -> Tls {
 
 /// Which proxy calls the server.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Style {
+pub(crate) enum Style {
+    /// An egress, or a proxy that calls a server in a way that only Ikada has.
     Egress,
     /// A sidecar or gateway. As in Kuma, it leaves the TLS versions to Envoy.
     Direct,
 }
 
-pub(super) fn upstream(
+pub(crate) fn upstream(
     caller: &Caller,
     style: Style,
     host: &str,
