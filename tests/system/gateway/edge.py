@@ -148,15 +148,23 @@ class Edge:
         )
         return output
 
-    def serve(self, listeners: list[Json], *specs: Json, also: tuple[Json, ...] = ()) -> str:
-        """Replaces the listeners and the routes."""
+    def serve(
+        self,
+        listeners: list[Json],
+        *specs: Json,
+        also: tuple[Json, ...] = (),
+        conf: Json | None = None,
+    ) -> str:
+        """Replaces the listeners and the routes. `conf` has further fields of the MeshGateway."""
         routes = [
             resource("MeshHTTPRoute", f"route-{at}", spec)
             for at, spec in enumerate(specs or [route()])
         ]
         self.node.delete(*self.routes[len(routes) :])
         self.routes = routes
-        return self.apply(mesh_gateway("edge", *listeners), *routes, *also)
+        gateway = mesh_gateway("edge", *listeners)
+        gateway["conf"] |= conf or {}
+        return self.apply(gateway, *routes, *also)
 
     def stat(self, suffix: str) -> int:
         lines = fetch(f"http://127.0.0.1:{self.admin_port}/stats").splitlines()
