@@ -1,7 +1,7 @@
 //! Why a stream is not accepted. The proxy gets these texts.
 
 use super::UnprovedLabel;
-use ikada_model::{Key, ProxyId};
+use ikada_model::{Key, ProxyId, mesh::V3_SETTING};
 use ikada_pki::token::TokenError;
 use std::{fmt::Display, sync::Arc};
 use tonic::Status;
@@ -26,7 +26,9 @@ pub enum AuthError {
     #[error(
         "the dataplane has a {listener} listener, which its token does not allow: use a token \
          from `ikadactl generate dataplane-token --proxy-type {proxy_type}`, or store the \
-         Dataplane through the API and use a token for its name"
+         Dataplane through the API and use a token for its name. If the Mesh has {}, a token \
+         with the tag kuma.io/listener-zone{proxy_type}=enabled works too",
+        V3_SETTING
     )]
     Role {
         listener: &'static str,
@@ -42,6 +44,21 @@ pub enum AuthError {
          a Pod: give its token that tag too"
     )]
     KubernetesTag { tag: String, value: String },
+    #[error(
+        "{cause}. A label counts as that tag only if the Mesh has {}",
+        V3_SETTING
+    )]
+    TagIsLabel { cause: TokenError },
+    #[error(
+        "the dataplane has the workload {0:?}, and its token is for another service: create a \
+         token with --workload"
+    )]
+    Workload(String),
+    #[error(
+        "the dataplane has the service {0:?}, and its token is for another workload: remove the \
+         tag kuma.io/service, or give the token that tag"
+    )]
+    Service(String),
     #[error(transparent)]
     Identity(#[from] UnprovedLabel),
     #[error("the dataplane is a {actual}, and its token is for a {bound}")]

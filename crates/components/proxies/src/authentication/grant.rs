@@ -2,7 +2,8 @@
 
 use super::{AuthError, Proof};
 use ikada_model::{
-    Dataplane, Resource,
+    Dataplane, Kind, Labels, Resource,
+    kinds::mesh_identity::issuing_specs,
     labels::{self, Setter},
 };
 use ikada_pki::token::{DataplaneClaims, Revocations, TokenError};
@@ -55,6 +56,8 @@ pub struct Grant {
     is_specific: bool,
     /// The token confirms the proxy's label `kuma.io/workload`, or no token is required.
     pub is_bound: bool,
+    /// The workload that the token names.
+    workload: Option<Box<str>>,
     proof: Proof,
     /// The token binds no labels, so those of a stored Dataplane count as its writer's grant.
     trusts_stored_labels: bool,
@@ -72,6 +75,7 @@ impl Grant {
             is_gateway: None,
             is_specific: true,
             is_bound: true,
+            workload: None,
             proof: Proof::Everything,
             trusts_stored_labels: false,
             pod: None,
@@ -108,6 +112,7 @@ impl Grant {
             is_gateway,
             is_specific: is_bound || !claims.name.is_empty(),
             is_bound,
+            workload: is_bound.then(|| claims.workload.as_str().into()),
             proof: Proof::of_token(claims),
             trusts_stored_labels: claims.labels.is_none(),
             pod: None,
@@ -124,6 +129,7 @@ impl Grant {
             is_gateway: None,
             is_specific: false,
             is_bound: false,
+            workload: None,
             proof: Proof::Everything,
             trusts_stored_labels: false,
             pod: None,
@@ -140,10 +146,41 @@ impl Grant {
         }
     }
 
+    /// The role that a v3 mesh gives to a token that names no type of proxy.
+    ///
+    /// An ingress gets no secret, and gets traffic only at a MeshZoneAddress, so any such token may
+    /// run one. An egress gets keys, so somebody must have chosen its workload or its token.
+    fn role_in_v3(&self, world: &World, mesh: &str) -> Role {
+        if !world.is_v3(mesh) || self.is_gateway.is_some() || self.role != Role::Sidecar {
+            return Role::Sidecar;
+        }
+        let is_listed =
+            |label: &'static str| self.proof.values(label).any(|value| value == "enabled");
+        let has_zone_address = self
+            .workload
+            .as_deref()
+            .and_then(|workload| world.find(Kind::MeshZoneAddress, mesh, workload))
+            .is_some_and(|address| address.label(labels::ORIGIN) != Some("global"));
+        if has_zone_address || is_listed(labels::LISTENER_ZONE_EGRESS) {
+            return Role::Egress;
+        }
+        let label = labels::LISTENER_ZONE_INGRESS;
+        let decides_identity = world
+            .list_in(Kind::MeshIdentity, mesh)
+            .flat_map(|identity| issuing_specs(identity))
+            .any(|identity| identity.path_reads(label) || identity.selected_value(label).is_some());
+        if is_listed(label) || !decides_identity {
+            Role::Ingress
+        } else {
+            Role::Sidecar
+        }
+    }
+
     /// Whether the holder may run as `dataplane`. `stored` is the Dataplane that is stored under
     /// its name.
     pub fn check_role(
         &self,
+        world: &World,
         dataplane: &Resource,
         stored: Option<&Resource>,
     ) -> Result<(), AuthError> {
@@ -162,7 +199,7 @@ impl Grant {
         let stored = stored
             .filter(|_| self.is_specific)
             .map_or(Role::Sidecar, Role::of);
-        if wanted <= self.role.max(stored) {
+        if wanted <= self.role.max(stored) || wanted <= self.role_in_v3(world, dataplane.mesh()) {
             return Ok(());
         }
         let (listener, proxy_type) = if wanted == Role::Egress {
@@ -276,6 +313,67 @@ fn has_tag(claims: &DataplaneClaims, tag: &str, value: &str) -> bool {
 
 fn has(values: &[String], value: &str) -> bool {
     values.iter().any(|allowed| allowed == value)
+}
+
+/// In a v3 mesh a workload is a service. So a token for some services allows only them as workloads,
+/// unless it is bound to another.
+pub fn check_workload(claims: &DataplaneClaims, dataplane: &Resource) -> Result<(), AuthError> {
+    let Some(workload) = dataplane.label(labels::WORKLOAD) else {
+        return Ok(());
+    };
+    let is_allowed = !claims.tags.contains_key(labels::TAG_SERVICE)
+        || has_tag(claims, labels::TAG_SERVICE, workload)
+        || claims.workload == workload;
+    if is_allowed {
+        Ok(())
+    } else {
+        Err(AuthError::Workload(workload.to_owned()))
+    }
+}
+
+/// The reverse of [`check_workload`]: a token for a workload allows no tag of another service, unless
+/// it lists services.
+pub fn check_services(claims: &DataplaneClaims, dataplane: &Resource) -> Result<(), AuthError> {
+    let names_workload = !claims.workload.is_empty() || claims.tags.contains_key(labels::WORKLOAD);
+    if !names_workload || claims.tags.contains_key(labels::TAG_SERVICE) {
+        return Ok(());
+    }
+    let workload = dataplane.label(labels::WORKLOAD);
+    let mut services = dataplane
+        .view::<Dataplane>()
+        .into_iter()
+        .flat_map(Dataplane::services);
+    match services.find(|service| Some(service.as_str()) != workload) {
+        Some(service) => Err(AuthError::Service(service)),
+        None => Ok(()),
+    }
+}
+
+/// Checks the tags of a token against the labels of a Dataplane, as Kuma 3.0 does. The workload
+/// stands for the service. `has_tags` says that the Dataplane's tags have matched the token.
+pub fn check_tags_as_labels(
+    claims: &DataplaneClaims,
+    dataplane: &Labels,
+    has_tags: bool,
+) -> Result<(), AuthError> {
+    for (tag, values) in &claims.tags {
+        let is_of_inbound = [labels::TAG_SERVICE, labels::TAG_PROTOCOL].contains(&tag.as_str());
+        // A token that binds labels lists the ones that it needs.
+        if has_tags && (is_of_inbound || claims.labels.is_some()) {
+            continue;
+        }
+        let label = match tag.as_str() {
+            labels::TAG_SERVICE if !dataplane.contains_key(tag) => labels::WORKLOAD,
+            tag => tag,
+        };
+        if !dataplane.get(label).is_some_and(|value| has(values, value)) {
+            return Err(AuthError::MissingLabel {
+                label: label.to_owned(),
+                values: values.clone(),
+            });
+        }
+    }
+    Ok(())
 }
 
 /// Checks that a Dataplane has the labels that its token binds. One that `is_replaced` may lack

@@ -49,6 +49,7 @@ use ikada_world::World;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::{
+    cell::LazyCell,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -136,6 +137,17 @@ pub(crate) fn check_exists(
     } else {
         Err(AuthError::NotFound(id.clone()))
     }
+}
+
+/// Whether a Dataplane must have the tags of its token. In a v3 mesh it may do without, unless it
+/// could thereby avoid a constraint, or a denial that reads the tags in its certificate.
+fn needs_tags(world: &World, dataplane: &Resource) -> bool {
+    let mesh = world
+        .mesh(dataplane.mesh())
+        .and_then(|mesh| mesh.view::<Mesh>());
+    let has_own_tags = |spec: &Dataplane| spec.tag_set().keys().any(|tag| tag != labels::ZONE);
+    mesh.is_none_or(|mesh| !mesh.is_v3() || mesh.mtls_enabled() || mesh.constraints.is_some())
+        || dataplane.view::<Dataplane>().is_some_and(has_own_tags)
 }
 
 impl Authentication {
@@ -297,26 +309,38 @@ impl Authentication {
                 principal.grant.is_bound,
                 dataplane,
             )?;
-            principal.grant.check_role(dataplane, stored)?;
+            principal.grant.check_role(world, dataplane, stored)?;
             grant::check_kubernetes_labels(&token.claims, dataplane, stored)
         };
+        let is_v3 = world.is_v3(&id.mesh);
         let proof = principal.grant.proof(sent.is_some());
         let is_limited = !matches!(proof, Proof::Everything);
         if let Some(sent) = sent {
             check(sent)?;
+            let registered = LazyCell::new(|| self.registered_labels(world, sent));
+            if is_v3 {
+                grant::check_workload(&token.claims, sent)?;
+                grant::check_services(&token.claims, sent)?;
+                grant::check_tags_as_labels(&token.claims, &registered, needs_tags(world, sent))?;
+            }
             if is_limited || self.pods.get().is_some() {
                 grant::check_kubernetes_tags(&token.claims, sent, stored)?;
             }
             grant::check_labels(&token.claims, sent, &self.zone)?;
             if is_limited {
-                self.check_identity_labels(world, &proof, sent)?;
+                self.check_identity_labels(world, &proof, sent, &registered)?;
             }
         } else if is_limited && let Some(stored) = stored {
             grant::check_kubernetes_tags(&token.claims, stored, None)?;
         }
-        let check_stored = |stored| {
-            check(stored)
-                .and_then(|()| grant::check_bound_labels(&token.claims, stored, sent.is_some()))
+        let check_stored = |stored: &Resource| -> Result<(), AuthError> {
+            check(stored)?;
+            // Tags prove whose a stored Dataplane is, so that its proxy can add the labels.
+            if !needs_tags(world, stored) {
+                grant::check_workload(&token.claims, stored)?;
+                grant::check_tags_as_labels(&token.claims, &stored.labels, false)?;
+            }
+            grant::check_bound_labels(&token.claims, stored, sent.is_some())
         };
         stored.map_or(Ok(()), check_stored).map_err(|error| {
             if sent.is_some() {
@@ -327,19 +351,8 @@ impl Authentication {
         })
     }
 
-    /// A label that the token does not prove must not be stored, because a second stream could
-    /// then present it as an administrator's.
-    fn check_identity_labels(
-        &self,
-        world: &World,
-        proof: &Proof,
-        sent: &Resource,
-    ) -> Result<(), UnprovedLabel> {
-        let mesh = world.mesh(sent.mesh()).and_then(|mesh| mesh.view::<Mesh>());
-        let mut identities = world.list_in(Kind::MeshIdentity, sent.mesh()).peekable();
-        if !mesh.is_some_and(has_identities) || identities.peek().is_none() {
-            return Ok(());
-        }
+    /// The labels with which a Dataplane would be stored.
+    fn registered_labels(&self, world: &World, sent: &Resource) -> Labels {
         let mut registered = Labels::clone(&sent.labels);
         registered.retain(|name, _| !labels::interpreted::is_dropped_at_registration(name));
         labels::compute(
@@ -350,17 +363,35 @@ impl Authentication {
             &sent.spec.parsed(),
             &mut registered,
         );
+        world.add_display_name(&sent.key, &mut registered);
+        registered
+    }
+
+    /// A label that the token does not prove must not be stored, because a second stream could
+    /// then present it as an administrator's.
+    fn check_identity_labels(
+        &self,
+        world: &World,
+        proof: &Proof,
+        sent: &Resource,
+        registered: &Labels,
+    ) -> Result<(), UnprovedLabel> {
+        let mesh = world.mesh(sent.mesh()).and_then(|mesh| mesh.view::<Mesh>());
+        let mut identities = world.list_in(Kind::MeshIdentity, sent.mesh()).peekable();
+        if !mesh.is_some_and(has_identities) || identities.peek().is_none() {
+            return Ok(());
+        }
         identities
             .flat_map(|identity| issuing_specs(identity))
-            .try_for_each(|identity| proof.check(&identity, &registered, &self.zone))
+            .try_for_each(|identity| proof.check(&identity, registered, &self.zone))
     }
 
     /// Checks that the grant of an open stream still holds.
     pub fn check_grant(&self, world: &World, id: &ProxyId, grant: &Grant) -> Result<(), AuthError> {
         self.check_token(world, id, grant)?;
-        world
-            .get(&id.key())
-            .map_or(Ok(()), |stored| grant.check_role(stored, Some(stored)))
+        world.get(&id.key()).map_or(Ok(()), |stored| {
+            grant.check_role(world, stored, Some(stored))
+        })
     }
 
     /// Checks a grant against the current settings, revocation lists and signing keys.
@@ -417,7 +448,24 @@ impl Authentication {
             workload: dataplane.label(labels::WORKLOAD),
             workload_identity,
         };
-        Ok(check_dataplane(claims, &facts)?)
+        let without_tags = || DataplaneClaims {
+            tags: Default::default(),
+            ..claims.clone()
+        };
+        if !needs_tags(world, dataplane) {
+            return Ok(check_dataplane(&without_tags(), &facts)?);
+        }
+        check_dataplane(claims, &facts).map_err(|cause| {
+            let works_in_v3 = !world.is_v3(&id.mesh)
+                && tags.keys().all(|tag| tag == labels::ZONE)
+                && check_dataplane(&without_tags(), &facts).is_ok()
+                && grant::check_tags_as_labels(claims, &dataplane.labels, false).is_ok();
+            if works_in_v3 {
+                AuthError::TagIsLabel { cause }
+            } else {
+                cause.into()
+            }
+        })
     }
 
     fn check_own_zone(&self, zone_proxy: &Resource) -> Result<(), AuthError> {

@@ -65,6 +65,18 @@ impl Proof {
         }
     }
 
+    /// The values that a token lists for a tag or a label.
+    pub fn values(&self, name: &str) -> impl Iterator<Item = &str> {
+        let listed: &[Claim] = match self {
+            Proof::Token(listed) => listed,
+            Proof::Everything | Proof::Pod => &[],
+        };
+        listed
+            .iter()
+            .filter(move |claim| *claim.name == *name)
+            .map(|claim| &*claim.value)
+    }
+
     /// Checks the labels of a Dataplane by which an identity selects or names it. `zone` is that of
     /// this control plane.
     pub fn check(

@@ -542,7 +542,7 @@ async fn tokens() {
         want("validFor", "is invalid: time: invalid duration \"x\"")
     );
     assert_eq!(
-        field(&post("/tokens/zone", json!({"zone": "east"})).await),
+        field(&post("/tokens/zone", json!({})).await),
         want("scope", "cannot be empty")
     );
     assert_eq!(

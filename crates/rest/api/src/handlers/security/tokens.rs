@@ -123,9 +123,14 @@ pub async fn zone(
     call: Call,
     body: Unparsed<Json<ZoneTokenRequest>>,
 ) -> Result<Prepared<Token>, ApiError> {
-    let Ok(rq) = body.parse() else {
+    let Ok(mut rq) = body.parse() else {
         return Ok(undecodable());
     };
+    // Kuma 3.0 sends no scope, because only its control planes use zone tokens. A token for all
+    // zones is too strong to be a default.
+    if rq.scope.is_none() && !rq.zone.is_empty() {
+        rq.scope = Some(vec!["cp".to_owned()]);
+    }
     call.caller.require(Action::ZoneToken {
         zone: &rq.zone,
         scope: rq.scope.as_deref().unwrap_or_default(),
