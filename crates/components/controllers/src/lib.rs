@@ -8,6 +8,7 @@ pub mod certificates;
 mod collectors;
 mod cross_mesh;
 mod derived;
+mod display_names;
 mod effort;
 mod hostnames;
 mod identities;
@@ -213,6 +214,13 @@ impl Dirty {
             let Some(key) = change.key() else { continue };
             // An import brings virtual IPs that the allocators do not know.
             self.all |= key.kind == Kind::Config && &*key.name == ikada_admission::import::MARKER;
+            if change
+                .after
+                .as_ref()
+                .is_some_and(|stored| display_names::is_missing(world, &stored.key))
+            {
+                self.all_services(&key.mesh);
+            }
             // The service may take a name back from a gateway of another mesh.
             if key.kind.descriptor().is_destination() && *has_cross_mesh && renames(change) {
                 self.all_services(&key.mesh);
@@ -458,6 +466,9 @@ impl Memory {
                     ..Plan::default()
                 })
             });
+        }
+        if part.services == Some(Touched::Whole) {
+            display_names::plan(world, mesh, &mut plan.ops);
         }
         plan.effort.exhaustions += self.vips.take_exhaustions();
         plan.problems = problems.list();

@@ -3,6 +3,7 @@
 //! A function of the world: what has to be written so that the MeshServices of one mesh are as they
 //! should be.
 
+mod grouping;
 mod scope;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ use super::{
     vips::Allocator,
     workloads::workload_of,
 };
+use grouping::Grouping;
 use ikada_metrics::Component;
 use ikada_model::{
     Dataplane, DataplaneInsight, Json, Key, Kind, Labels, Mesh, MeshService, Resource, Timestamp,
@@ -23,7 +25,7 @@ use ikada_model::{
     kinds::mesh_identity::MeshIdentity,
     labels::{self, TAG_SERVICE},
     mesh::MeshServicesMode,
-    mesh_service::{Identity, LabelSelector, Port, Selector, TargetPort},
+    mesh_service::{Identity, Port, Selector, TargetPort},
 };
 use ikada_policy::{
     budget,
@@ -115,10 +117,10 @@ fn port_of(inbound: &Inbound) -> Port {
 /// then name.
 fn offers<'a>(
     dataplanes: &[&'a Arc<Resource>],
-    by_workload: bool,
+    grouping: Grouping,
     notes: &mut Vec<String>,
-) -> BTreeMap<String, Vec<(&'a str, Vec<Port>)>> {
-    let mut by_service: BTreeMap<String, Vec<(&str, Vec<Port>)>> = BTreeMap::new();
+) -> BTreeMap<String, Vec<(&'a Resource, Vec<Port>)>> {
+    let mut by_service: BTreeMap<String, Vec<(&Resource, Vec<Port>)>> = BTreeMap::new();
     // The MeshServices of Pods come from their Services.
     for r in dataplanes.iter().filter(|r| r.kubernetes_uid().is_none()) {
         let Some(dp) = r.view::<Dataplane>() else {
@@ -126,11 +128,7 @@ fn offers<'a>(
         };
         let mut mine: BTreeMap<&str, Vec<Port>> = BTreeMap::new();
         for inbound in dp.networking.inbound.iter().filter(|i| i.port != NO_PORT) {
-            let service = if by_workload {
-                workload_of(r)
-            } else {
-                inbound.service()
-            };
+            let service = grouping.service(r, inbound);
             if let Some(service) = service.filter(|s| !s.is_empty()) {
                 mine.entry(service).or_default().push(port_of(inbound));
             }
@@ -140,7 +138,7 @@ fn offers<'a>(
                 by_service
                     .entry(service.to_owned())
                     .or_default()
-                    .push((r.name(), ports));
+                    .push((&***r, ports));
             } else {
                 notes.push(format!(
                     "no MeshService is generated for service {service:?} of dataplane {:?}: not a \
@@ -427,10 +425,11 @@ pub fn plan(
     if disabled && world.list_in(Kind::MeshService, mesh).next().is_none() {
         return plan;
     }
+    let grouping = Grouping::of(mesh_spec, cx.by_workload);
     let part = match part {
         Touched::Services(services)
             if !disabled
-                && !cx.by_workload
+                && grouping == Grouping::Tags
                 && scope::may_stand_alone(world, mesh, cx.zone, services) =>
         {
             Some(services)
@@ -448,7 +447,7 @@ pub fn plan(
     };
     // One that was made under an earlier name of the zone is taken over when its instances are
     // back.
-    let workloads: BTreeSet<&str> = if cx.by_workload {
+    let workloads: BTreeSet<&str> = if grouping != Grouping::Tags {
         world
             .list_in(Kind::Dataplane, mesh)
             .filter(|d| is_local(d, cx.zone))
@@ -493,7 +492,7 @@ pub fn plan(
     let mut offered = if disabled {
         BTreeMap::new()
     } else {
-        offers(&dataplanes, cx.by_workload, &mut plan.notes)
+        offers(&dataplanes, grouping, &mut plan.notes)
     };
     offered.retain(|service, _| part.is_none_or(|p| p.contains(service)));
     let mut wanted: Vec<Wanted> = Vec::new();
@@ -555,25 +554,14 @@ pub fn plan(
             continue;
         };
         for (dataplane, _) in ports.iter().filter(|(_, p)| *p != chosen) {
+            let dataplane = dataplane.name();
             plan.notes.push(format!(
                 "dataplane {dataplane:?} offers service {service:?} with other ports than its \
                  MeshService; they are not reachable"
             ));
         }
-        let by = |key: &str| [(key.to_owned(), service.clone())].into();
-        let selector = if cx.by_workload {
-            Selector {
-                dataplane_labels: Some(LabelSelector {
-                    match_labels: by(labels::WORKLOAD),
-                }),
-                ..Selector::default()
-            }
-        } else {
-            Selector {
-                dataplane_tags: Some(by(TAG_SERVICE)),
-                ..Selector::default()
-            }
-        };
+        let instances: Vec<&Resource> = ports.iter().map(|(instance, _)| *instance).collect();
+        let selector = grouping.selector(world, mesh, service, &instances, &mut plan.notes);
         match known.and_then(|i| wanted.get_mut(i)) {
             Some(w) => {
                 w.spec.ports = chosen;
@@ -766,6 +754,12 @@ fn write(
                 of("SpiffeID", &members.spiffe_ids),
             ]
             .concat();
+        }
+        // Only the mesh's own CA issues such names, and Kuma 3.0 cannot read them.
+        if mesh.is_v3() && !mesh.mtls_enabled() {
+            w.spec
+                .identities
+                .retain(|identity| identity.kind != "ServiceTag");
         }
         w.spec.state = if members.healthy > 0 {
             "Available"

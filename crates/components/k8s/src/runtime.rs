@@ -114,6 +114,7 @@ impl Runtime {
             system_namespace: self.settings.system_namespace.clone(),
             allowed_users: self.settings.allowed_users.clone(),
             disallow_multiple_meshes_per_namespace: self.settings.one_mesh_per_namespace,
+            ..Zone::default()
         }
     }
 

@@ -26,6 +26,7 @@ mod pipeline;
 pub mod restore;
 pub mod revocations;
 mod rules;
+mod semantics;
 pub mod shares;
 mod signing_keys;
 mod table;

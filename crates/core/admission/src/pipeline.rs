@@ -86,7 +86,7 @@ impl<'a> WriteRequest<'a> {
     }
 
     /// The resource with the labels and defaults that the control plane adds. It is not validated.
-    pub fn resource(&self, settings: &Settings) -> Resource {
+    pub fn resource(&self, settings: &Settings, world: &World) -> Resource {
         let mut all = self.labels.clone();
         if !self.origin.is_in(table::COPY | table::OFFLINE) {
             labels::compute(
@@ -97,10 +97,11 @@ impl<'a> WriteRequest<'a> {
                 self.spec,
                 &mut all,
             );
+            world.add_display_name(self.key, &mut all);
         }
         Resource::new(
             self.key.clone(),
-            self.encode(&crate::with_defaults(self.key.kind, self.spec)),
+            self.encode(&crate::with_defaults(self.key.kind, self.labels, self.spec)),
         )
         .with_labels(all)
     }
@@ -240,8 +241,9 @@ impl<'a> Candidate<'a> {
 
     /// See [`WriteRequest::resource`].
     pub fn resource(&self) -> &Resource {
+        let Draft { cx, request, .. } = &self.draft;
         self.resource
-            .get_or_init(|| self.draft.request.resource(self.draft.cx.settings))
+            .get_or_init(|| request.resource(cx.settings, cx.world))
     }
 
     /// Checks the other rules. Slow work runs on the blocking pool.
@@ -361,5 +363,6 @@ pub fn admit_blocking(
 /// The warnings about a write that was admitted. `after` is the world with the write and all others
 /// of its command, if there are others.
 pub fn warnings(cx: Context<'_>, request: WriteRequest<'_>, after: Option<&World>) -> Vec<Warning> {
-    Subject::of_write(cx, &request, &request.resource(cx.settings), after).warnings()
+    let resource = request.resource(cx.settings, after.unwrap_or(cx.world));
+    Subject::of_write(cx, &request, &resource, after).warnings()
 }

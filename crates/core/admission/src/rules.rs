@@ -2,13 +2,14 @@
 
 use crate::{
     AdmissionError, Origin, certificates, dataplane, external_services, hidden, import,
-    limits::Limits, mesh, own_fields, pipeline::Draft, revocations,
+    limits::Limits, mesh, own_fields, pipeline::Draft, revocations, semantics,
 };
 use ikada_model::{
     Kind, Labels, Mesh, Mode, Violation, Violations,
     dataplane::prepare_dataplane,
     decode, envoy_rules, ident, kinds, labels,
     labels::Rules,
+    mesh::{asks_for_v3, make_exclusive},
     policy::reach::{self, Owned},
 };
 use ikada_zone_state::sync::canonical::canonical;
@@ -96,13 +97,12 @@ pub(crate) fn label_syntax_and_origin(draft: &Draft<'_>, out: &mut Violations) {
             ..rules
         };
     }
-    labels::validate(
-        &rules,
-        draft.key.kind,
-        &draft.key.mesh,
-        &unchecked_labels(draft),
-        out,
-    );
+    let mut given = unchecked_labels(draft);
+    // A name may be longer than the value of a label, and clients send back what they have read.
+    if semantics::has_computed_display_name(draft.key, &given) {
+        given.to_mut().remove(labels::DISPLAY_NAME);
+    }
+    labels::validate(&rules, draft.key.kind, &draft.key.mesh, &given, out);
 }
 
 pub(crate) fn names(draft: &Draft<'_>, out: &mut Violations) {
@@ -197,12 +197,16 @@ pub(crate) fn restore_hidden_keys(draft: &mut Draft<'_>) -> Outcome {
 
 /// A spec as admission would store it. The mutating webhook of Kubernetes needs that before
 /// anything is validated.
-pub fn with_defaults(kind: Kind, spec: &Value) -> Cow<'_, Value> {
-    decode::default_spec(kind, spec)
+pub fn with_defaults<'a>(kind: Kind, labels: &Labels, spec: &'a Value) -> Cow<'a, Value> {
+    let mut filled = decode::default_spec(kind, spec);
+    if kind == Kind::Mesh && asks_for_v3(labels) && spec.get("meshServices").is_none() {
+        make_exclusive(filled.to_mut());
+    }
+    filled
 }
 
 pub(crate) fn fill_defaults(draft: &mut Draft<'_>) -> Outcome {
-    if let Cow::Owned(spec) = with_defaults(draft.key.kind, draft.spec()) {
+    if let Cow::Owned(spec) = with_defaults(draft.key.kind, &draft.labels, draft.spec()) {
         draft.set_spec(spec);
     }
     Ok(())

@@ -9,7 +9,7 @@ use crate::{
     AdmissionError, delete,
     origin::{Origin, Origins},
     pipeline::Draft,
-    rules, shares,
+    rules, semantics, shares,
     warnings::{self, Subject, Warning},
     writer,
 };
@@ -104,6 +104,9 @@ pub(crate) static CONTENT: &[Rule] = &[
     Require(MAY_STAND_IN, rules::no_stand_in),
     Complete(NOT_A_COPY, rules::decode_copy),
     Complete(COPY | OFFLINE, rules::compute_labels),
+    // A controller gives a copy its display name.
+    Complete(COPY | OFFLINE, semantics::compute_display_name),
+    Complete(COPY | OFFLINE | RELABELLED, semantics::keep_display_name),
     Require(
         COPY | LEFT_TO_SERVER | LABELLED_BY_KUBERNETES,
         rules::workload_label,
@@ -119,6 +122,7 @@ pub(crate) static CONTENT: &[Rule] = &[
     Collect(NONE, rules::schema),
     Collect(COPY | DECODED, rules::schema_of_writes),
     Collect(COPY | LEFT_TO_SERVER, rules::new_mesh_name),
+    Collect(COPY | LEFT_TO_SERVER, semantics::check_setting),
     Collect(LEFT_TO_SERVER, rules::client_subsets),
     Stop(AdmissionError::Invalid),
     // Generation leaves such a value of a copy out, and applies the rest of the policy.
@@ -192,6 +196,7 @@ pub(crate) static WARNINGS: &[(Origins, Advice)] = &[
     (NO_READER | AS_IN_KUMA | OFFLINE, warnings::certificates),
     (NOT_WRITING | OFFLINE, warnings::display_name),
     (NOT_WRITING | LEFT_TO_SERVER, warnings::mesh_labels),
+    (NOT_WRITING | OFFLINE, warnings::other_meaning_in_v3),
     (NOT_WRITING | LEFT_TO_SERVER, warnings::unused_fields),
     (NO_READER | REPORT | LEFT_TO_SERVER, warnings::opa_settings),
     (NO_READER | OFFLINE, warnings::opa_modules),

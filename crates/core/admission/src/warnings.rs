@@ -2,7 +2,8 @@
 
 use crate::{
     Context, Origin, Settings, WriteRequest, certificates, display_name, mesh_labels,
-    native::PatchRemarks, opa, own_fields, permissions, revocations, shares, signing_keys, table,
+    native::PatchRemarks, opa, own_fields, permissions, revocations, semantics, shares,
+    signing_keys, table,
 };
 use ikada_model::{
     Decoded, Json, Key, Kind, Labels, Mode, Resource, Timestamp, Violations, decode, envoy_rules,
@@ -505,6 +506,14 @@ pub(crate) fn mesh_labels(s: &Subject<'_>) -> Vec<Warning> {
     }
     let stored = s.cx.world.get(&s.resource.key).map(|mesh| &*mesh.labels);
     WarningKind::UnusedField.of(mesh_labels::warnings(&s.resource.labels, stored))
+}
+
+pub(crate) fn other_meaning_in_v3(s: &Subject<'_>) -> Vec<Warning> {
+    let messages = [
+        semantics::lost_setting(s.cx.world, s.resource),
+        semantics::would_be_producer(s.world(), s.resource, s.spec()),
+    ];
+    WarningKind::UnusedField.of(messages.into_iter().flatten())
 }
 
 pub(crate) fn unused_fields(s: &Subject<'_>) -> Vec<Warning> {

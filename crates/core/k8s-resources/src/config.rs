@@ -103,6 +103,7 @@ impl Zone {
             ),
             allowed_users: runtime.allowed_users,
             disallow_multiple_meshes_per_namespace: runtime.disallow_multiple_meshes_per_namespace,
+            ..Zone::default()
         }
     }
 }

@@ -7,6 +7,7 @@ use ikada_model::{
     labels::{
         self, DISPLAY_NAME, ENV, NAMESPACE, ORIGIN, POLICY_ROLE, SERVICE_ACCOUNT, Setter, WORKLOAD,
     },
+    policy::reach::are_labels_of_producer,
 };
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
@@ -66,19 +67,24 @@ struct TargetRef {
     name: String,
     #[serde(deserialize_with = "lenient::field")]
     namespace: String,
-    labels: Option<IgnoredAny>,
+    labels: Option<Value>,
 }
 
 impl TargetRef {
     /// Whether the target is one service or route of this namespace.
-    fn is_in(&self, namespace: &str) -> bool {
+    fn is_in(&self, namespace: &str, is_v3: bool) -> bool {
         // A name such as `web_shop_svc_80` has a namespace of its own.
         let namespace_in_name = self.name.split('_').nth(1);
+        let names_one = match &self.labels {
+            Some(labels) => {
+                is_v3 && self.name.is_empty() && are_labels_of_producer(namespace, labels)
+            }
+            None => !self.name.is_empty(),
+        };
         matches!(self.kind.as_str(), "MeshService" | "MeshHTTPRoute")
-            && !self.name.is_empty()
+            && names_one
             && (self.namespace.is_empty() || self.namespace == namespace)
             && namespace_in_name.is_none_or(|named| named == namespace)
-            && self.labels.is_none()
     }
 }
 
@@ -87,7 +93,12 @@ fn is_tenant(zone: &Zone, namespace: &str) -> bool {
 }
 
 /// The role of a targetRef policy in a namespace. It decides which proxies the policy can reach.
-pub(crate) fn role(zone: &Zone, namespace: &str, spec: &Value) -> Result<&'static str, Refusal> {
+pub(crate) fn role(
+    zone: &Zone,
+    mesh: &str,
+    namespace: &str,
+    spec: &Value,
+) -> Result<&'static str, Refusal> {
     if !is_tenant(zone, namespace) {
         return Ok("system");
     }
@@ -101,7 +112,10 @@ pub(crate) fn role(zone: &Zone, namespace: &str, spec: &Value) -> Result<&'stati
     if to.is_empty() || !rules.is_empty() {
         return Ok("workload-owner");
     }
-    let is_own = |item: &&ToItem| item.target_ref.is_in(namespace);
+    let is_own = |item: &&ToItem| {
+        item.target_ref
+            .is_in(namespace, zone.v3_meshes.contains(mesh))
+    };
     match to.iter().filter(is_own).count() {
         0 => Ok("consumer"),
         own if own == to.len() => Ok("producer"),
@@ -143,7 +157,7 @@ pub(crate) fn complete(
     if is_local && kind.is_target_ref_policy() && !namespace.is_empty() {
         all.insert(
             POLICY_ROLE.to_owned(),
-            role(zone, namespace, spec)?.to_owned(),
+            role(zone, mesh, namespace, spec)?.to_owned(),
         );
     }
     labels::compute(mode, &zone.admission.zone, kind, mesh, spec, all);

@@ -28,7 +28,9 @@ pub use object::Object;
 pub use refusal::Refusal;
 pub use wanted::{Derived, Wanted, derive, read, read_derived};
 
-use ikada_model::{Kind, Mode, access};
+use ikada_model::{Kind, Mode, access, mesh::asks_for_v3};
+use ikada_world::World;
+use std::collections::BTreeSet;
 
 /// The API group of the custom resources.
 pub const GROUP: &str = "kuma.io";
@@ -63,6 +65,8 @@ pub struct Zone {
     pub allowed_users: Vec<String>,
     /// `runtime.kubernetes.disallowMultipleMeshesPerNamespace`.
     pub disallow_multiple_meshes_per_namespace: bool,
+    /// The meshes with the meanings of Kuma 3.0, in which a producer may select by labels.
+    pub v3_meshes: BTreeSet<String>,
 }
 
 impl Default for Zone {
@@ -73,11 +77,24 @@ impl Default for Zone {
             system_namespace: SYSTEM_NAMESPACE.to_owned(),
             allowed_users: Vec::new(),
             disallow_multiple_meshes_per_namespace: false,
+            v3_meshes: BTreeSet::new(),
         }
     }
 }
 
 impl Zone {
+    /// Takes [`Zone::v3_meshes`] from a world, and returns the meshes that have changed.
+    pub fn follow_meshes(&mut self, world: &World) -> BTreeSet<String> {
+        let current: BTreeSet<String> = world
+            .list(Kind::Mesh)
+            .filter(|mesh| asks_for_v3(&mesh.labels))
+            .map(|mesh| mesh.name().to_owned())
+            .collect();
+        let changed = &current ^ &self.v3_meshes;
+        self.v3_meshes = current;
+        changed
+    }
+
     /// Whether this kind may be written in this namespace, which is empty for an object that has
     /// none.
     fn check_namespace(&self, kind: Kind, namespace: &str) -> Result<(), Refusal> {

@@ -254,6 +254,7 @@ impl Wanted {
     pub fn resource(&self) -> Resource {
         let spec = Json::from_value(&ikada_admission::with_defaults(
             self.key.kind,
+            &self.labels,
             &self.spec.parsed(),
         ));
         Resource::new(self.key.clone(), spec).with_labels(self.labels.clone())

@@ -7,7 +7,7 @@ use ikada_model::{
 };
 use ikada_world::World;
 use sha2::{Digest, Sha256};
-use std::sync::Arc;
+use std::{borrow::Borrow, sync::Arc};
 
 /// What a backendRef means.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +71,19 @@ pub fn of_global<'w>(
             && r.display_name() == name
             && r.label(ORIGIN) == Some("global")
     })
+}
+
+/// The MeshService that an outbound of a v3 mesh means by a name that its own zone lacks. It is the
+/// oldest with that display name. Those of Kubernetes come last, because any namespace can choose
+/// the name.
+pub fn of_any_zone<'w, R: Borrow<Resource>>(
+    all: impl Iterator<Item = &'w R>,
+    name: &str,
+) -> Option<&'w R> {
+    all.map(|found| (found, Borrow::<Resource>::borrow(found)))
+        .filter(|(_, r)| r.kind() == Kind::MeshService && r.display_name() == name)
+        .min_by_key(|&(_, r)| (!r.namespace().is_empty(), r.creation_time, r.name()))
+        .map(|(found, _)| found)
 }
 
 /// Name of the cluster of a destination that is known by tags: the service, and a hash when other

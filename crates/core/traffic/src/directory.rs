@@ -662,9 +662,11 @@ impl Directory {
                 .filter(|r| r.kind().name() == wanted.kind);
             let found = if wanted.labels.is_empty() {
                 let is_own = |r: &'w Resource| place.zone_of(r) == zone;
+                let elsewhere = ikada_policy::backend::of_any_zone(of_kind.clone(), &wanted.name);
                 of_kind
                     .filter(|r| is_own(r) || r.kind() != Kind::MeshService)
-                    .min_by_key(|r| !is_own(r))?
+                    .min_by_key(|r| !is_own(r))
+                    .or(elsewhere.filter(|_| world.is_v3(mesh)))?
             } else {
                 of_kind
                     .filter(|r| has_labels(r, &wanted.labels))

@@ -8,7 +8,7 @@ use crate::{
     object::{ObjectId, Reference, collection},
     watch::Watch,
 };
-use ikada_k8s_resources::{Object, Wanted, custom_kinds, is_source, read};
+use ikada_k8s_resources::{Object, Wanted, Zone, custom_kinds, is_source, read};
 use ikada_k8s_workloads::is_derived;
 use ikada_model::{Json, Key, Kind, Resource};
 use ikada_world::World;
@@ -33,6 +33,8 @@ pub fn watches(system_namespace: &str) -> Vec<Watch> {
 
 pub struct CustomResources {
     leader: Arc<Leader>,
+    /// The leader's zone, with the meshes of the latest round.
+    zone: Zone,
     keys: HashMap<ObjectId, Key>,
     objects: HashMap<Key, (Reference, Json)>,
     /// The key of each object, by its uid.
@@ -46,6 +48,7 @@ pub struct CustomResources {
 impl CustomResources {
     pub fn new(leader: Arc<Leader>) -> Self {
         CustomResources {
+            zone: Zone::clone(&leader.zone),
             leader,
             keys: HashMap::new(),
             objects: HashMap::new(),
@@ -116,7 +119,12 @@ impl Source for CustomResources {
         self.leader.mirror.gone(id);
     }
 
-    fn take_affected(&mut self, _: &World) -> Vec<Key> {
+    fn take_affected(&mut self, world: &World) -> Vec<Key> {
+        // The role of a policy depends on the semantics of its mesh.
+        for mesh in self.zone.follow_meshes(world) {
+            let of_mesh = self.objects.keys().filter(|key| *key.mesh == *mesh);
+            self.affected.extend(of_mesh.cloned());
+        }
         std::mem::take(&mut self.affected)
             .into_iter()
             .chain(std::mem::take(self.moved.get_mut()))
@@ -134,8 +142,7 @@ impl Source for CustomResources {
     fn target(&self, key: &Key, world: &World) -> Target {
         if let Some((reference, object)) = self.objects.get(key) {
             let object = object.parsed();
-            let wanted =
-                read(&self.leader.zone, &object).map(|wanted| with_stored_fields(wanted, world));
+            let wanted = read(&self.zone, &object).map(|wanted| with_stored_fields(wanted, world));
             return Target::Present(Box::new(Present {
                 wanted,
                 status: None,

@@ -91,7 +91,8 @@ impl Runtime {
     pub async fn review(&self, webhook: Webhook, review: &Value) -> Option<Value> {
         let request = &Request::of(&review["request"]);
         let uid = request.uid.clone()?;
-        let zone = self.zone();
+        let mut zone = self.zone();
+        zone.follow_meshes(&self.store.world());
         let answered = match (webhook, about_mirror(request)) {
             (Webhook::Pass, _) => Ok(Response::allow()),
             (Webhook::Inject, _) => Ok(self.inject(request).await),

@@ -82,7 +82,7 @@ impl Shop {
         // The labels that a write computes decide which policy wins.
         let labels = Labels::clone(
             &WriteRequest::new(Origin::Rest, &key, &Labels::new(), &spec)
-                .resource(&Default::default())
+                .resource(&Default::default(), &Default::default())
                 .labels,
         );
         let index = self.0.index() + 1;

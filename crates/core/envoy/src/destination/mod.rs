@@ -396,7 +396,8 @@ pub(crate) fn service_kind(name: &str) -> Option<Kind> {
     Kind::by_name(name).filter(|k| k.descriptor().is_destination())
 }
 
-/// By display name in the proxy's zone and mesh, or the oldest one with these labels.
+/// By display name in the proxy's zone and mesh, or the oldest one with these labels. In a v3 mesh,
+/// a name also finds the MeshService of another zone.
 fn find<'a>(
     mesh_view: &MeshView<'a>,
     kind: Kind,
@@ -408,6 +409,14 @@ fn find<'a>(
             .world
             .find(kind, mesh_view.mesh_name, name)
             .filter(|r| r.display_name() == name);
+        if own.is_none() && kind == Kind::MeshService && mesh_view.mesh.is_v3() {
+            let by_name = Tags::from([(
+                ikada_model::labels::DISPLAY_NAME.to_owned(),
+                name.to_owned(),
+            )]);
+            let named = resource::with_labels(mesh_view, kind, &by_name);
+            return ikada_policy::backend::of_any_zone(named.into_iter(), name);
+        }
         return own.or_else(|| of_global(mesh_view, kind, name));
     }
     ikada_policy::backend::oldest_with_labels(

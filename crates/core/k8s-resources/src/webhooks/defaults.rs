@@ -59,7 +59,7 @@ pub fn defaulted(zone: &Zone, request: &Request<'_>) -> Result<Value, Refusal> {
         add_defaults(
             spec,
             &canonical,
-            &ikada_admission::with_defaults(kind, &canonical),
+            &ikada_admission::with_defaults(kind, &given.metadata.labels, &canonical),
         );
     }
     let place = Place {

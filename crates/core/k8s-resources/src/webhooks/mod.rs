@@ -71,7 +71,8 @@ impl Request<'_> {
         }
         zone.check_kind(kind)?;
         if is_written && kind.is_target_ref_policy() {
-            role(zone, &self.namespace, &object.spec)?;
+            let mesh = crate::labels::Place::of(kind, object).mesh;
+            role(zone, mesh, &self.namespace, &object.spec)?;
         }
         if !kind.descriptor().is_plugin() {
             return Ok(());

@@ -208,8 +208,11 @@ pub fn with_objects(zone: &Zone, world: &World, objects: &[Value]) -> World {
             &object.metadata.uid,
         );
         Some(
-            Resource::new(place.key(), Json::from_value(&with_defaults(kind, &spec)))
-                .with_labels(all),
+            Resource::new(
+                place.key(),
+                Json::from_value(&with_defaults(kind, &all, &spec)),
+            )
+            .with_labels(all),
         )
     };
     objects

@@ -2,14 +2,14 @@
 
 use super::{Check, destinations::service_tag, no_port, not_found};
 use crate::{
-    backend::{of_global, oldest_with_labels},
+    backend::{of_any_zone, of_global, oldest_with_labels},
     resource::ports,
 };
 use ikada_model::{
     Dataplane, Kind, Mode,
     dataplane::{OutboundBackendRef, ReachableRef, TransparentProxying},
     labels::TAG_SERVICE,
-    mesh::MeshServicesMode,
+    mesh::{MeshServicesMode, V3_SETTING},
 };
 
 pub(super) fn check(check: &Check<'_>) {
@@ -127,7 +127,14 @@ fn resolve(check: &Check<'_>, r: &OutboundBackendRef) -> Result<(), String> {
         labels: r.labels.clone(),
         ..Default::default()
     };
-    let service = found.ok_or_else(|| check.why_not_found(kind, &target()))?;
+    let service = match found.or_else(|| of_any_zone(check.all(kind), &r.name)) {
+        Some(service) if found.is_some() || check.mesh.is_v3() => service,
+        Some(_) => {
+            let why = check.why_not_found(kind, &target());
+            return Err(format!("{why}, or give the Mesh {V3_SETTING}"));
+        }
+        None => return Err(check.why_not_found(kind, &target())),
+    };
     let has_port = (r.port == 0 && kind == Kind::MeshExternalService)
         || ports(service).iter().any(|(number, _)| *number == r.port);
     if has_port {

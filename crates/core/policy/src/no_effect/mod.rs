@@ -12,6 +12,7 @@ mod fields;
 mod gateways;
 mod proxies;
 mod routes;
+mod semantics;
 mod services;
 #[cfg(test)]
 mod tests;
@@ -94,6 +95,7 @@ pub fn warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<Finding> 
         check.apart(|| zones::failover(&check, spec));
         check.apart(|| undone::check(&check, spec, true));
     }
+    check.apart(|| semantics::check(&check));
     check.warnings.into_inner()
 }
 

@@ -26,7 +26,7 @@ use ikada_model::{
     protocol::canonical,
 };
 use ikada_policy::{
-    backend::oldest_with_labels,
+    backend::{of_any_zone, oldest_with_labels},
     identity::{Selected, selected_identity},
     resource::ports,
 };
@@ -77,19 +77,21 @@ fn protocol(destination: &Resource, port: u32) -> &str {
 }
 
 /// What `networking.outbound[].backendRef` of a dataplane leads to. Names are those of the proxy's
-/// own zone.
+/// own zone, and in a v3 mesh also of the others.
 fn referred<'w>(
     world: &'w World,
     dataplane: &Resource,
     r: &OutboundBackendRef,
 ) -> Option<&'w Arc<Resource>> {
-    let mut all = world.list_in(Kind::by_name(&r.kind)?, dataplane.mesh());
+    let kind = Kind::by_name(&r.kind)?;
+    let mesh = dataplane.mesh();
     if r.labels.is_empty() {
-        return all.find(|d| {
-            d.display_name() == r.name && (d.zone().is_empty() || d.zone() == dataplane.zone())
-        });
+        let named = || world.with_display_name(kind, mesh, &r.name);
+        return named()
+            .find(|d| d.zone().is_empty() || d.zone() == dataplane.zone())
+            .or_else(|| of_any_zone(named(), &r.name).filter(|_| world.is_v3(mesh)));
     }
-    oldest_with_labels(all, &r.labels)
+    oldest_with_labels(world.list_in(kind, mesh), &r.labels)
 }
 
 /// Whether the proxy can reach a port: what its outbounds refer to (`named`), and without such

@@ -280,8 +280,9 @@ fn require_writes(
         .map(|(key, decoded)| (key, Some(decoded)))
         .chain(plan.deletes.iter().map(|key| (key, None)))
     {
-        let new = decoded
-            .map(|decoded| WriteRequest::decoded(Origin::Batch, key, decoded).resource(settings));
+        let new = decoded.map(|decoded| {
+            WriteRequest::decoded(Origin::Batch, key, decoded).resource(settings, world)
+        });
         call.caller
             .require(Action::Write {
                 key,
