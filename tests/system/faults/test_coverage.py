@@ -20,6 +20,7 @@ NOT_CAUSED = {
     "zone-withheld": "It needs a zone of stock Kuma, because Ikada's zones freeze instead.",
     "policies-unknown": "It needs a search that takes ten seconds, which depends on the machine.",
     "kubernetes-unreachable": "It needs Kubernetes.",
+    "gateway-api-problem": "It needs Kubernetes.",
     "kubernetes-held": "It needs Kubernetes.",
     "kubernetes-unknown": "It needs Kubernetes.",
     "object-rejected": "It needs Kubernetes.",

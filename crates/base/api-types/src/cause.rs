@@ -125,6 +125,7 @@ causes! {
         KubernetesHeld = "kubernetes-held",
         KubernetesUnknown = "kubernetes-unknown",
         ObjectRejected = "object-rejected",
+        GatewayApiProblem = "gateway-api-problem",
         SidecarMissing = "sidecar-missing",
         SidecarOutdated = "sidecar-outdated",
         TakeoverBlocked = "takeover-blocked",

@@ -17,6 +17,8 @@ pub struct SourceFacts {
     /// Why nothing is taken in or deleted.
     pub held: Option<String>,
     pub refused: Vec<Refused>,
+    /// The objects of Gateway API whose status reports a problem.
+    pub gateway_api: Vec<Refused>,
     pub pods: Vec<PodProblem>,
     /// `None` unless the control plane replaces a Kuma.
     pub takeover: Option<TakeoverFacts>,

@@ -10,6 +10,7 @@ use crate::{
     watch::{self, Update, Watch},
 };
 use futures::StreamExt;
+use ikada_api_types::kubernetes::Refused;
 use ikada_k8s_gateway::{Id, Input, Objects, Plan, Type, plan};
 use ikada_k8s_resources::{Metadata, SECRET_TYPE};
 use ikada_model::{Json, Kind};
@@ -78,6 +79,13 @@ impl Version {
 fn affects_plan(set: &ChangeSet) -> bool {
     let mut keys = set.policy.iter().filter_map(|change| change.key());
     keys.any(|key| matches!(key.kind, Kind::Mesh | Kind::MeshGateway))
+}
+
+/// What `ikadactl check` says about gateways.
+#[derive(Clone, Default)]
+pub struct Facts {
+    pub failed_watches: BTreeMap<Type, String>,
+    pub problems: BTreeMap<Id, Refused>,
 }
 
 #[derive(Default)]

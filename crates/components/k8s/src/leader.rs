@@ -39,6 +39,7 @@ pub struct Leader {
     pub events: Events,
     pub mirror: Mirror,
     pub refused: Mutex<BTreeMap<Key, Refused>>,
+    pub gateways: Mutex<gateway::Facts>,
     pub sidecars: Mutex<Sidecars>,
     pub takeover: tokio::sync::watch::Sender<takeover::State>,
 }
@@ -91,11 +92,15 @@ impl Leader {
             .map(|injector| sidecars.problems(&injector))
             .unwrap_or_default();
         let takeover = takeover::facts(self);
+        let gateways = self.gateways.lock().clone();
         let guard = self.guard.borrow();
+        let mut incomplete = guard.incomplete();
+        incomplete.extend(gateways.failed_watches.into_values());
         SourceFacts {
-            incomplete: guard.incomplete(),
+            incomplete,
             held: guard.held.clone(),
             refused,
+            gateway_api: gateways.problems.into_values().collect(),
             pods,
             takeover,
         }
@@ -131,6 +136,7 @@ pub async fn lead(runtime: &Arc<Runtime>) {
         events: Events::start(runtime.api.clone()),
         mirror: Mirror::default(),
         refused: Mutex::default(),
+        gateways: Mutex::default(),
         sidecars: Mutex::default(),
         takeover: tokio::sync::watch::Sender::new(takeover::State::initial(
             runtime.settings.takeover.as_ref(),

@@ -74,6 +74,7 @@ fn of_source(source: &SourceFacts) -> Vec<Finding> {
     }
     all.extend(source.takeover.as_ref().map(of_takeover));
     all.extend(source.refused.iter().take(MOST).map(rejection));
+    all.extend(source.gateway_api.iter().take(MOST).map(of_gateway_api));
     for is_missing in [true, false] {
         let mut workloads = BTreeMap::<_, Vec<_>>::new();
         for pod in source
@@ -155,7 +156,19 @@ fn of_takeover(takeover: &TakeoverFacts) -> Finding {
     }
 }
 
-fn rejection(
+fn rejection(object: &Refused) -> Finding {
+    let effect = "it was rejected, and its last accepted version stays, if it has one";
+    of_object(Cause::ObjectRejected, effect, object)
+}
+
+fn of_gateway_api(object: &Refused) -> Finding {
+    let effect = "it does not work as it is written";
+    of_object(Cause::GatewayApiProblem, effect, object)
+}
+
+fn of_object(
+    cause: Cause,
+    effect: &str,
     Refused {
         kind,
         namespace,
@@ -176,12 +189,7 @@ fn rejection(
         "Correct it with `kubectl{scope} edit {} {name}`, or delete it.",
         kind.to_lowercase()
     );
-    Cause::ObjectRejected.finding(
-        Warning,
-        subject,
-        format!("it was rejected, and its last accepted version stays, if it has one: {reason}"),
-        fix,
-    )
+    cause.finding(Warning, subject, format!("{effect}: {reason}"), fix)
 }
 
 fn of_workload(

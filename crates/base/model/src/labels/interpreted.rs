@@ -58,6 +58,7 @@ const TABLE: &[(&str, Setter)] = &[
     ("ikada.io/observed", Setter::Writer),
     ("gateways.kuma.io/listener-name", Setter::Writer),
     ("gateways.kuma.io/listener-port", Setter::Writer),
+    ("gateways.kuma.io/route", Setter::Writer),
     // These count only on a Mesh, and only for that mesh.
     (labels::SEMANTICS, Setter::Writer),
     ("ikada.io/http10", Setter::Writer),
