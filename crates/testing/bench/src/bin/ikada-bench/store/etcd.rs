@@ -1,7 +1,7 @@
 //! Three etcd members on loopback with default settings, started by the benchmark.
 
 use super::client;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use ikada_harness::{Process, Wait, free_port};
 use std::{
     path::{Path, PathBuf},
@@ -26,9 +26,26 @@ pub fn binary() -> Option<PathBuf> {
         .find(|p| p.is_file())
 }
 
+/// A comparison with an outdated etcd says nothing about the one that users would run.
+fn require_recent(binary: &Path) -> Result<()> {
+    let output = Command::new(binary).arg("--version").output()?;
+    let version: Vec<u32> = String::from_utf8_lossy(&output.stdout)
+        .split([' ', '.'])
+        .filter_map(|part| part.parse().ok())
+        .take(2)
+        .collect();
+    ensure!(
+        version.into_iter().ge([3, 6]),
+        "{} is not etcd 3.6 or later; `make bench-store` builds one",
+        binary.display()
+    );
+    Ok(())
+}
+
 impl Etcd {
     /// Starts three members with data below `dir` and waits for a leader.
     pub async fn start(binary: &Path, dir: &Path) -> Result<Etcd> {
+        require_recent(binary)?;
         let mut names = Vec::new();
         for i in 0..3 {
             names.push((format!("e{i}"), free_port()?, free_port()?));
