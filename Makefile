@@ -1,5 +1,5 @@
 # Start with `make demo` and `make test`. Both do all the set-up on a Linux machine with Rust, a C compiler, Python 3.11 and make.
-# The GUI and the tests also need Node.js 20.
+# The GUI and the tests also need Node.js 20.19 or a later 20, or 22.12 or later.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -145,10 +145,31 @@ NEEDED_PACKAGES := $(if $(PACKAGES),,packages)
 PACKAGES_DIR := $(or $(PACKAGES),$(TARGET)/packages)
 
 .PHONY: packages
-packages: gui ## Write .deb, .rpm, a tarball and an OCI image to target/packages. Options: ARCH=arm64, FORMATS="deb tar", BASE_IMAGE=OCI archive, ENVOY=program for an image of ikada-dp, FROM=directory of built programs.
+packages: gui ## Write .deb, .rpm, a tarball, an OCI image and the Helm chart to target/packages. Options: ARCH=arm64, FORMATS="deb tar", BASE_IMAGE=OCI archive, ENVOY=program for an image of ikada-dp, FROM=directory of built programs.
 	$(if $(FROM),,$(COMPILE) $(if $(FIPS),fips))
 	@$(PYTHON) packaging --programs $(if $(FROM),$(FROM) --any-glibc,$(DIST)) --out $(TARGET)/packages --arch $(ARCH) $(if $(FORMATS),--formats $(FORMATS)) \
 		$(if $(FIPS),--fips --any-glibc) $(if $(BASE_IMAGE),--base-image '$(BASE_IMAGE)') $(if $(ENVOY),--envoy '$(ENVOY)')
+
+# Releases. docs/contribute/release.md has the steps, and .github/workflows/release.yml runs them.
+
+PUBLIC_KEY ?= packaging/release-key.pem
+PUBLISH = $(PYTHON) packaging/publish.py --packages '$(PACKAGES_DIR)' --public-key '$(PUBLIC_KEY)'
+
+.PHONY: release-check
+release-check: ## Check that the last commit's tag, Cargo.toml, the chart and the changelog name one version.
+	@$(PUBLISH) check
+
+.PHONY: release
+release: ENVOY ?= $(IKADA_ENVOY)
+release: setup packages ## Write all files of a release: those of `make packages`, with the image of ikada-dp.
+
+.PHONY: sign
+sign: ## Sign the checksums of the packages with the private key in IKADA_SIGNING_KEY. It must belong to PUBLIC_KEY=packaging/release-key.pem.
+	@$(PUBLISH) sign
+
+.PHONY: publish
+publish: ## Verify the signed packages, and upload them to GitHub as the draft of a release.
+	@$(PUBLISH) upload
 
 # The tiers of tests. ONLY=text runs the tests whose names contain that text. RECORD=1 updates the times that order the queue.
 
@@ -167,7 +188,7 @@ test-system: test-tools ## Run the suites that need root or heavy components. SU
 	@$(TIER) $(if $(SHORT),--short) $(if $(PACKAGES),--packages '$(PACKAGES)')
 
 .PHONY: conformance
-conformance: test-tools $(if $(ARGS),build) ## Compare with Kuma's test data in ../shared. ARGS="--suite 'api-*' -v" runs part of the corpus.
+conformance: test-tools $(if $(ARGS),build) ## Compare with Kuma's test data in ../shared, which is not published. ARGS="--suite 'api-*' -v" runs part of the corpus.
 	@$(if $(ARGS),IKADA_BIN_DIR=$(abspath $(TARGET))/debug $(VENV)/bin/python -m tests.conformance.corpus $(ARGS),$(TIER))
 
 .PHONY: soak
@@ -175,8 +196,14 @@ soak: test-tools $(NEEDED_PACKAGES) ## Build the packages, and run the slow test
 	@$(TIER) --packages '$(PACKAGES_DIR)'
 
 .PHONY: lint
-lint: test-tools ## Check formatting, lints, types, licenses and features.
+lint: test-tools ## Check formatting, lints, types, licenses, features, the workflows and the links of the manual's site.
 	@$(TIER)
+
+.PHONY: advisories
+advisories: ## Look up the crates and the GUI's npm packages in the databases of advisories. Needs the network.
+	@$(PYTHON) -m tests.runner.targets --fetch $@
+	PATH="$$PATH:$(CURDIR)/$(VENV)/cargo-deny/bin" cargo-deny --locked check advisories
+	npm audit --prefix $(GUI) --omit=dev
 
 .PHONY: fmt
 fmt: $(VENV)/.tools $(GUI)/node_modules/.done ## Format Rust, Python and TypeScript, and update crates/testing/workspace-hack.
@@ -193,6 +220,11 @@ golden: setup ## Rewrite the golden files of Envoy's configuration. Review the d
 .PHONY: docs
 docs: build ## Regenerate the Settings and CLI pages of the manual.
 	IKADA_UPDATE_DOCS=1 cargo test --locked -p ikada-tests --test e2e manual::generated
+
+.PHONY: site
+site: ## Build the manual as a site with search in target/site, and check its links.
+	@$(PYTHON) -m tests.runner.targets --fetch $@
+	@$(PYTHON) -m tests.runner.book
 
 .PHONY: proto
 proto: ## Regenerate proto/generated from the .proto files.
@@ -229,9 +261,9 @@ $(addprefix bench-,store zones xds policies envoy gateway rate-limit opa scale k
 PREPARE = $(PYTHON) -m tests.runner.targets --fetch $@ && $(COMPILE)
 
 .PHONY: bench-store
-bench-store: ## Measure the replicated store beside etcd; prints a table, writes target/bench/store.json. Options in ARGS, e.g. ARGS="--only rest".
+bench-store: ## Measure the replicated store beside etcd 3.6 or later; prints a table, writes target/bench/store.json. Options in ARGS, e.g. ARGS="--only rest".
 	$(PREPARE) ikada-bench
-	@PATH="$$PATH:$(CURDIR)/$(VENV)/etcd/bin" $(DIST)/ikada-bench store $(ARGS)
+	@PATH="$(CURDIR)/$(VENV)/etcd-server:$$PATH" $(DIST)/ikada-bench store $(ARGS)
 
 .PHONY: bench-zones
 bench-zones: ## Measure a global and its zones; writes target/bench/zones.json. Options in ARGS, e.g. ARGS="--only policies".

@@ -1,5 +1,5 @@
-"""Writes the packages of compiled programs: .deb, .rpm, a tarball, OCI images, an SBOM and
-checksums.
+"""Writes the packages of compiled programs: .deb, .rpm, a tarball, OCI images, the Helm chart, an
+SBOM and checksums.
 
 `make packages` compiles the programs and then runs this. The same programs and the same commit give
 the same bytes."""
@@ -21,15 +21,15 @@ import gui
 import oci
 import payload
 import rpm
-from release import ARCHITECTURES, PROGRAMS, PackagingError, Release
+from release import ARCHITECTURES, CHECKSUMS, PROGRAMS, PackagingError, Release
 
 FORMATS: dict[str, Callable[[Release, list[payload.Package]], list[Path]]] = {
     "deb": deb.write,
     "rpm": rpm.write,
     "tar": archives.write_tarball,
     "oci": oci.write,
+    "chart": archives.write_chart,
 }
-CHECKSUMS = "SHA256SUMS"
 
 
 def publish(files: list[Path], out: Path) -> None:

@@ -1,5 +1,5 @@
-"""Writes tar archives whose bytes depend only on the files in them, and the tarball for machines
-without dpkg or rpm.
+"""Writes tar archives whose bytes depend only on the files in them: the tarball for machines
+without dpkg or rpm, and the Helm chart.
 """
 
 import gzip
@@ -10,7 +10,7 @@ from pathlib import Path, PurePosixPath
 
 import payload
 from payload import Files, Package
-from release import ROOT, Release
+from release import CHART, ROOT, Release
 
 
 def write_tar(
@@ -55,6 +55,15 @@ def compress(release: Release, file: Path) -> Path:
         shutil.copyfileobj(reader, writer)
     file.unlink()
     return result
+
+
+def write_chart(release: Release, _: list[Package]) -> list[Path]:
+    """Writes what `helm package` would, but with the commit's time."""
+    files: Files = {
+        str(file.relative_to(CHART.parent)): file for file in CHART.rglob("*") if file.is_file()
+    }
+    write_tar(release, archive := release.work / "chart.tar", files)
+    return [compress(release, archive).rename(release.work / f"ikada-{release.version}.tgz")]
 
 
 def write_tarball(release: Release, packages: list[Package]) -> list[Path]:

@@ -11,6 +11,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 PROGRAMS = ("ikadactl", "ikada-cp", "ikada-dp")
+CHART = ROOT / "deploy/helm/ikada"
+CHECKSUMS = "SHA256SUMS"
 MAINTAINER = os.environ.get("MAINTAINER") or "Ikada maintainers <ikada@users.noreply.github.com>"
 
 

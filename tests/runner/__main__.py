@@ -3,7 +3,7 @@ call it.
 
 build        Only compiles what the other tiers need. CI runs it while their tools are installed,
              so it uses only the standard library.
-lint         Formatting, lints, types, licenses and features.
+lint         Formatting, lints, types, licenses, features, workflows and the manual's site.
 check        The linters, and the quick tests of the changed crates and their dependents.
 test         Every test that needs only the clone: neither root nor a system package.
 test-system  The suites that need heavy components or root. The variable SUITES selects some.
@@ -202,8 +202,9 @@ class Run:
         # Jobs run without the caller's proxy settings, so the downloads come first.
         subprocess.run(["cargo", "fetch", "--quiet", "--locked"], cwd=ROOT, check=True)
         prerequisites.obstacle([tools.CARGO_DENY])
-        # The check of advisories is left out: it needs the network, and its result changes without
-        # a commit.
+        prerequisites.obstacle([tools.ACTIONLINT])
+        site = linter("site", sys.executable, "-m", "tests.runner.book", seconds=4)
+        # Advisories have their own target: they need the network, and change without a commit.
         deny = linter(
             "cargo deny",
             tools.cargo_deny() or "",
@@ -233,6 +234,8 @@ class Run:
                 [linter("shellcheck", "shellcheck", ".ci/run", *scripts)],
             ),
             *self.given((tools.CARGO_DENY,), [deny]),
+            *self.given((tools.ACTIONLINT,), [linter("actionlint", tools.actionlint() or "")]),
+            *self.given((tools.MDBOOK,), [site]),
         ]
 
     def build_all(self) -> None:

@@ -128,6 +128,11 @@ SUITES = {
         full=(pytest("diagnostics", seconds=20),),
         short=(pytest("diagnostics", seconds=20),),
     ),
+    "release": Suite(
+        (program("openssl"), program("git")),
+        full=(pytest("release", seconds=2),),
+        short=(pytest("release", seconds=2),),
+    ),
     "base-image": Suite(
         (AS_ROOT, *NAMESPACES, READELF, program("skopeo"), program("umoci")),
         full=(pytest("platforms/test_base_image.py", seconds=40),),

@@ -69,7 +69,9 @@ def table() -> dict[str, Target]:
     demo = (*RUST, *VENV)
     tests = (*demo, NODE, program("curl"))
     linters = Target(
-        (*demo, NODE, RUST_LINTERS, GIT), (SHELLCHECK, tools.CARGO_DENY), installs=True
+        (*demo, NODE, RUST_LINTERS, GIT),
+        (SHELLCHECK, tools.CARGO_DENY, tools.ACTIONLINT, tools.MDBOOK),
+        installs=True,
     )
     every_suite = tuple(
         need
@@ -122,6 +124,15 @@ def table() -> dict[str, Target]:
         "fmt": Target((*demo, NODE, RUST_LINTERS)),
         "screenshots": Target((*tests, CHROMIUM), installs=True),
         "packages": Target(packages()),
+        "release-check": Target((GIT,)),
+        "release": Target(
+            (*packages(), *VENV, program("nft", "nftables"), program("ip", "iproute2")),
+            installs=True,
+        ),
+        "sign": Target((program("openssl"),)),
+        "publish": Target((GIT, program("openssl"), program("gh"))),
+        "advisories": Target((*RUST, NODE, tools.CARGO_DENY)),
+        "site": Target((tools.MDBOOK,)),
         "test": Target(tests, NAMESPACES),
         "test-system": Target(
             (*tests, *named_suites), () if suites.named() else every_suite, installs=True

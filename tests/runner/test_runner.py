@@ -45,7 +45,8 @@ class Prerequisites(unittest.TestCase):
         )
 
     def test_no_rule_runs_on_a_machine_without_programs(self) -> None:
-        for name in sorted(set(targets.table()) - {"setup", "gui-if-possible"}):
+        # `make site` needs only mdBook, which may already be in the virtual environment.
+        for name in sorted(set(targets.table()) - {"setup", "gui-if-possible", "site"}):
             with self.subTest(name):
                 done = make(name, programs=())
                 self.assertEqual((done.returncode, done.stdout), (2, ""))

@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from .prerequisites import ROOT, Need, obstacle, output
+from .prerequisites import ROOT, Need, obstacle, output, version
 
 # The tests of monitoring look for `prometheus`, `promtool` and `prometheus-kuma` in this folder.
 MONITORING = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus")
@@ -20,7 +20,11 @@ VAULT_DIR = ROOT / ".venv/vault"
 MOTO_DIR = ROOT / ".venv/moto"
 OPA_DIR = ROOT / ".venv/opa"
 OPA_MODULE = "github.com/open-policy-agent/opa@v1.22.4"
-ETCD_DIR = ROOT / ".venv/etcd"
+ETCD_DIR = ROOT / ".venv/etcd-server"
+ETCD_PACKAGE = "go.etcd.io/etcd/server/v3"
+ETCD_VERSION = "v3.6.17"
+ACTIONLINT_DIR = ROOT / ".venv/actionlint"
+MDBOOK_DIR = ROOT / ".venv/mdbook"
 # The conda environment with Kubernetes, and the unpacked packages of its container runtime.
 KUBERNETES_DIR = Path(os.environ.get("IKADA_KUBERNETES_DIR") or ROOT / ".venv/kubernetes")
 CONTAINERS_DIR = Path(os.environ.get("IKADA_CONTAINERS_DIR") or ROOT / ".venv/containers")
@@ -98,6 +102,14 @@ def cargo_deny() -> str | None:
     return shutil.which("cargo-deny") or shutil.which(DENY / "bin/cargo-deny")
 
 
+def actionlint() -> str | None:
+    return shutil.which("actionlint") or shutil.which(ACTIONLINT_DIR / "bin/actionlint")
+
+
+def mdbook() -> str | None:
+    return shutil.which("mdbook") or shutil.which(MDBOOK_DIR / "bin/mdbook")
+
+
 def vault() -> str | None:
     return shutil.which(os.environ.get("IKADA_VAULT") or "vault") or shutil.which(
         VAULT_DIR / "bin/vault"
@@ -129,6 +141,25 @@ def build_opa() -> None:
     cache = (output("go", "env", "GOMODCACHE") or "").strip()
     (OPA_DIR / "cases").unlink(missing_ok=True)
     (OPA_DIR / "cases").symlink_to(Path(cache, OPA_MODULE, "v1/test/cases/testdata"))
+
+
+def has_recent_etcd() -> bool:
+    """The one that we built comes first, because Debian and conda-forge have only 3.4."""
+    return version(shutil.which(ETCD_DIR / "etcd") or "etcd", "--version") >= (3, 6)
+
+
+def build_etcd() -> None:
+    """`go install` rejects etcd's module for its `replace` directives, so another one needs it."""
+    print(f"Building etcd {ETCD_VERSION} into {ETCD_DIR}.", flush=True)
+    steps = (
+        ("mod", "init", "etcd"),
+        ("get", f"{ETCD_PACKAGE}@{ETCD_VERSION}"),
+        ("build", "-o", str(ETCD_DIR / "etcd"), ETCD_PACKAGE),
+    )
+    with tempfile.TemporaryDirectory(prefix="ikada-etcd-") as module:
+        for step in steps:
+            if subprocess.run(["go", *step], cwd=module, check=False).returncode:
+                return
 
 
 def monitoring_program(name: str) -> Path | None:
@@ -176,6 +207,18 @@ CARGO_DENY = Need(
     lambda: install_conda("cargo-deny", DENY),
     "micromamba",
 )
+ACTIONLINT = Need(
+    actionlint,
+    "actionlint is missing. Install it, or micromamba.",
+    fetch=lambda: install_conda("actionlint=1.7", ACTIONLINT_DIR),
+    fetcher="micromamba",
+)
+MDBOOK = Need(
+    mdbook,
+    "mdbook is missing. Run `cargo install mdbook`, or install micromamba.",
+    fetch=lambda: install_conda("mdbook=0.5", MDBOOK_DIR),
+    fetcher="micromamba",
+)
 VAULT = Need(
     vault,
     "vault is missing. Set IKADA_VAULT, or install micromamba.",
@@ -191,10 +234,10 @@ MOTO = Need(
     sys.executable,
 )
 ETCD = Need(
-    lambda: shutil.which("etcd") or shutil.which(ETCD_DIR / "bin/etcd"),
-    "etcd is missing. Put it into PATH, or install micromamba.",
-    fetch=lambda: install_conda("etcd", ETCD_DIR),
-    fetcher="micromamba",
+    has_recent_etcd,
+    "etcd 3.6 or later is missing. Put it into PATH, or install Go, which builds it.",
+    fetch=build_etcd,
+    fetcher="go",
 )
 KUBERNETES = conda_programs(
     "kube-apiserver, etcd, kubectl, helm, kubelet, coredns",
@@ -247,5 +290,14 @@ RUST_FOR_WINDOWS = Need(
 )
 
 if __name__ == "__main__":
-    for need in (CARGO_DENY, PROMETHEUS, KUMA_SD, VAULT, KUBERNETES, CONTAINERS):
+    for need in (
+        CARGO_DENY,
+        ACTIONLINT,
+        MDBOOK,
+        PROMETHEUS,
+        KUMA_SD,
+        VAULT,
+        KUBERNETES,
+        CONTAINERS,
+    ):
         obstacle([need])

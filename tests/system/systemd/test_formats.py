@@ -56,7 +56,12 @@ def rpm(packages: Path, name: str) -> Path:
 
 def test_every_file_has_its_checksum(packages: Path) -> None:
     listed = run("sha256sum", "--check", "SHA256SUMS", cwd=packages).splitlines()
-    assert len(listed) == len(list(packages.iterdir())) - 1 == 9
+    assert len(listed) == len(list(packages.iterdir())) - 1 == 10
+
+
+def test_the_packaged_chart_is_that_of_the_source(packages: Path, folder: Path) -> None:
+    run("tar", "-xzf", next(packages.glob("*.tgz")), "--one-top-level=chart", cwd=folder)
+    run("diff", "--recursive", folder / "chart/ikada", ROOT / "deploy/helm/ikada")
 
 
 def test_the_sbom_lists_what_is_shipped_and_no_tools(sbom: Json) -> None:

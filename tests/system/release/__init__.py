@@ -1,0 +1,1 @@
+"""The steps that turn packages into a release."""

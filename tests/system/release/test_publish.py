@@ -1,0 +1,83 @@
+"""Signs files as the release workflow does, and verifies them by the manual's commands."""
+
+import re
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.system.harness import ROOT, Failure, run
+
+
+def new_key() -> str:
+    return run("openssl", "ecparam", "-genkey", "-noout", "-name", "prime256v1")
+
+
+def publish(step: str, folder: Path, key: str = "", source: Path = ROOT) -> str:
+    flags = (f"--packages={folder}", f"--public-key={folder}/release-key.pem")
+    script = source / "packaging/publish.py"
+    return run(sys.executable, script, *flags, step, env={"IKADA_SIGNING_KEY": key})
+
+
+def write_package(folder: Path, content: str) -> None:
+    (folder / "ikada.deb").write_text(content)
+    (folder / "SHA256SUMS").write_text(run("sha256sum", "ikada.deb", cwd=folder))
+
+
+def verify(folder: Path) -> str:
+    page = (ROOT / "docs/operate/packages.md").read_text()
+    [commands] = re.findall(r"```sh\n(openssl .*?)```", page, re.DOTALL)
+    return run("bash", "-c", commands, cwd=folder)
+
+
+@pytest.fixture
+def key(tmp_path):
+    """A private key. Its public key is in `tmp_path`, beside a package."""
+    private = new_key()
+    run("openssl", "pkey", "-pubout", "-out", tmp_path / "release-key.pem", stdin=private)
+    write_package(tmp_path, "built")
+    return private
+
+
+def test_the_manuals_commands_accept_only_what_was_signed(tmp_path, key):
+    publish("sign", tmp_path, key)
+    assert verify(tmp_path) == "Verified OK\nikada.deb: OK\n"
+    (tmp_path / "ikada.deb").write_text("changed")
+    with pytest.raises(Failure, match="FAILED"):
+        verify(tmp_path)
+    write_package(tmp_path, "changed")
+    with pytest.raises(Failure, match=r"Verification [Ff]ailure"):
+        verify(tmp_path)
+
+
+def test_a_wrong_key_or_a_changed_file_gives_no_signature(tmp_path, key):
+    with pytest.raises(Failure, match="Set IKADA_SIGNING_KEY"):
+        publish("sign", tmp_path)
+    with pytest.raises(Failure, match="does not verify"):
+        publish("sign", tmp_path, new_key())
+    (tmp_path / "ikada.deb").write_text("changed")
+    with pytest.raises(Failure, match="does not have the checksum"):
+        publish("sign", tmp_path, key)
+    assert not (tmp_path / "SHA256SUMS.sig").exists()
+
+
+@pytest.mark.usefixtures("key")
+def test_a_release_needs_its_tag_its_chart_and_a_date(tmp_path):
+    shutil.copytree(ROOT / "packaging", tmp_path / "packaging")
+    (tmp_path / "Cargo.toml").write_text('[workspace.package]\nversion = "1.2.3"\n')
+    chart = tmp_path / "deploy/helm/ikada/Chart.yaml"
+    chart.parent.mkdir(parents=True)
+    chart.write_text("version: 1.2.3\nappVersion: 1.2.2\n")
+    changelog = tmp_path / "CHANGELOG.md"
+    changelog.write_text("# Changelog\n## 1.2.3 (not yet released)\n")
+    git = ("git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.org")
+    run(*git, "init")
+    run(*git, "commit", "--allow-empty", "--message=release")
+    with pytest.raises(Failure, match=r"(?s)lacks the tag.*appVersion.*YYYY-MM-DD"):
+        publish("check", tmp_path, source=tmp_path)
+
+    run(*git, "tag", "v1.2.3")
+    chart.write_text("version: 1.2.3\nappVersion: 1.2.3\n")
+    changelog.write_text("# Changelog\n## 1.2.3 (2026-01-31)\n")
+    assert "is release 1.2.3" in publish("check", tmp_path, source=tmp_path)
