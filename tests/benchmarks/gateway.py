@@ -91,13 +91,15 @@ class Gateway:
     def route(self, number: int) -> Json:
         header = {"set": [{"name": HEADER, "value": str(self.edits)}]}
         service = f"s{number % self.options.services}"
-        rule = {
+        rule: Json = {
             "matches": [{"path": {"type": "PathPrefix", "value": f"/r{number}"}}],
             "default": {
                 "filters": [{"type": "ResponseHeaderModifier", "responseHeaderModifier": header}],
                 "backendRefs": [{"kind": "MeshService", "name": service}],
             },
         }
+        if self.options.gateway_api:
+            rule["default"]["gatewayApi"] = {"rank": f"{number:06}"}
         to = {"targetRef": {"kind": "Mesh"}, "hostnames": [self.host(number)], "rules": [rule]}
         spec = {"targetRef": {"kind": "MeshGateway", "name": "edge"}, "to": [to]}
         return resource("MeshHTTPRoute", f"r{number}", spec)
@@ -113,7 +115,8 @@ class Gateway:
             connection.close()
             self.failures += 1
             return False
-        self.failures += response.status != 200
+        is_pending = self.options.add and response.status == 404
+        self.failures += response.status != 200 and not is_pending
         return response.status == 200 and response.getheader(HEADER) == str(self.edits)
 
     def edit(self) -> list[float]:
@@ -121,6 +124,8 @@ class Gateway:
         self.edits += 1
         # The prime spreads the edits over the routes.
         number = self.edits * 7919 % self.options.routes
+        if self.options.add:
+            number = self.options.routes + self.edits
         start = time.monotonic()
         self.node.fetch(f"/meshes/default/meshhttproutes/r{number}", "PUT", self.route(number))
         latencies: dict[HTTPConnection, float] = {}
@@ -181,6 +186,10 @@ def main() -> None:
     }
     for name, (default, text) in counts.items():
         parser.add_argument(f"--{name}", type=int, default=default, help=f"{text} [%(default)s]")
+    parser.add_argument("--add", action="store_true", help="add a route with each edit")
+    parser.add_argument(
+        "--gateway-api", action="store_true", help="write rules like those of HTTPRoutes"
+    )
     parser.add_argument("--only", choices=LAYOUTS, help="measure one layout of the routes")
     parser.add_argument(
         "--profile",

@@ -61,6 +61,18 @@ pub(crate) fn virtual_host<'r>(routes: &'r Value, request: &Request) -> Option<&
     ranked.max_by_key(|(rank, _)| *rank).map(|(_, host)| host)
 }
 
+/// Whether a path begins with these whole segments.
+pub(crate) fn has_segments(path: &str, segments: &str) -> bool {
+    path.strip_prefix(segments)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// The path or the prefix of a `RouteMatch`.
+pub(crate) fn literal_path(matcher: &Value) -> Option<&str> {
+    let fields = ["path", "prefix", "pathSeparatedPrefix"];
+    fields.into_iter().find_map(|field| matcher[field].as_str())
+}
+
 /// A `RouteMatch`. `state` evaluates a `FilterStateMatcher`.
 pub(crate) fn matches(
     matcher: &Value,
@@ -79,6 +91,7 @@ pub(crate) fn matches(
         .iter()
         .map(|(field, wanted)| match field.as_str() {
             "prefix" => Some(path.starts_with(wanted.as_str()?)),
+            "pathSeparatedPrefix" => Some(has_segments(path, wanted.as_str()?)),
             "path" => Some(wanted == path),
             "safeRegex" => regex(wanted, path),
             "headers" => all(wanted.items().iter().map(|wanted| header(wanted, request))),
@@ -94,7 +107,7 @@ pub(crate) fn matches(
 /// solved.
 pub(crate) fn example(matcher: &Value, base: &Request) -> Option<Request> {
     let mut request = Request {
-        path: text(&matcher["path"]).or_else(|| text(&matcher["prefix"]))?,
+        path: literal_path(matcher)?.to_owned(),
         ..base.clone()
     };
     let parameters = matcher["queryParameters"]

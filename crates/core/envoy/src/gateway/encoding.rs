@@ -371,6 +371,9 @@ impl Encoder<'_> {
             policies::gateway::edit_routes(proxy, &mut routes, &self.port.key, self.matched);
             for route in &mut routes {
                 route_options::override_policies(route, options);
+                if options.gateway_api.is_some() {
+                    routes::compact(route);
+                }
             }
         });
         Piece::new(encode(&VirtualHost {

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     policies::{
-        conf::{decimal, fraction},
+        conf::{decimal, duration, fraction},
         http_route::{header, matching, redirect_code, regex, replace_path},
         route_options::limit_to_branch,
     },
@@ -28,6 +28,7 @@ use envoy_types::pb::envoy::config::{
         header_matcher::HeaderMatchSpecifier,
         query_parameter_matcher::QueryParameterMatchSpecifier,
         redirect_action::{PathRewriteSpecifier, SchemeRewriteSpecifier},
+        retry_policy::RetryBackOff,
         route::Action,
         route_action::{
             ClusterNotFoundResponseCode, ClusterSpecifier, HostRewriteSpecifier,
@@ -39,7 +40,7 @@ use envoy_types::pb::envoy::config::{
     },
 };
 use ikada_model::{
-    Kind,
+    GoDuration, Kind,
     envoy_rules::{MAX_HEADERS, is_host_header, removable_header},
     kinds::{
         mesh_gateway::Protocol,
@@ -329,9 +330,36 @@ impl<'p, 'a> Routes<'p, 'a> {
     }
 }
 
+/// Leaves out the parts of a route that have no effect. Envoy loads all routes of a filter chain
+/// again when one changes, and pays for each message in them. Kuma's rules keep Kuma's form.
+pub(super) fn compact(route: &mut Route) {
+    let Some(Action::Route(action)) = &mut route.action else {
+        return;
+    };
+    if let Some(ClusterSpecifier::WeightedClusters(split)) = &mut action.cluster_specifier {
+        // They have only the sender's header, which the route configuration removes again.
+        for cluster in &mut split.clusters {
+            cluster.request_headers_to_add.clear();
+        }
+        if let [only] = split.clusters.as_slice() {
+            action.cluster_specifier = Some(ClusterSpecifier::Cluster(only.name.clone()));
+        }
+    }
+    let of_envoy = RetryBackOff {
+        base_interval: duration(Some(GoDuration::from_millis(25))),
+        max_interval: duration(Some(GoDuration::from_millis(250))),
+    };
+    if let Some(policy) = &mut action.retry_policy {
+        policy.retry_back_off.take_if(|given| *given == of_envoy);
+    }
+}
+
 fn matcher(entry: &Entry<'_>) -> RouteMatch {
     let path_specifier = Some(match entry.kind {
         PathMatchType::Exact => PathSpecifier::Path(entry.path.clone()),
+        PathMatchType::PathPrefix if entry.includes_whole_prefix => {
+            PathSpecifier::PathSeparatedPrefix(entry.path.trim_end_matches('/').to_owned())
+        }
         PathMatchType::PathPrefix => PathSpecifier::Prefix(entry.path.clone()),
         PathMatchType::RegularExpression => PathSpecifier::SafeRegex(regex(&entry.path)),
     });

@@ -295,11 +295,17 @@ fn any_rule() -> impl Strategy<Value = Value> {
         json!([{"headers": [{"name": "x", "value": "1", "type": "Exact"}]}]),
     ];
     let rewrite = json!({"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/new"}});
+    let web = json!({"kind": "MeshService", "name": "web"});
+    let mut filtered = web.clone();
+    filtered["filters"] = json!([{"type": "URLRewrite", "urlRewrite": rewrite}]);
     let confs = vec![
         json!({"backendRefs": [{"kind": "MeshService", "name": "web"}]}),
         json!({"backendRefs": [{"kind": "MeshService", "name": "web", "port": 80}]}),
         json!({"backendRefs": [{"kind": "MeshService", "name": "api", "weight": 3}]}),
         json!({"filters": [{"type": "URLRewrite", "urlRewrite": rewrite}]}),
+        json!({"gatewayApi": {"rank": "a"}, "timeouts": {"request": "9s"}, "backendRefs": [web]}),
+        json!({"gatewayApi": {"rank": "b"}, "backendRefs": [filtered, web]}),
+        json!({"gatewayApi": {"rank": "c"}, "backendRefs": [web]}),
         json!({"filters": [{"type": "CORS", "cors": {"allowOrigins": ["https://a.test"]}}]}),
     ];
     (select(matches), select(confs))

@@ -1,7 +1,10 @@
 //! Makes up the requests that tell two lists of Envoy routes apart, and finds the route that each
 //! list gives them.
 
-use crate::matchers::{Request, header, string};
+use crate::{
+    matchers::{Request, header, string},
+    route::{has_segments, literal_path},
+};
 use ikada_model::JsonExt;
 use regex::{Regex, RegexBuilder};
 use regex_syntax::hir::{Class, Hir, HirKind};
@@ -110,12 +113,7 @@ pub(super) fn values(matcher: &Value) -> Option<Vec<String>> {
 fn paths(matcher: &Value) -> Option<Vec<String>> {
     let own = match matcher["safeRegex"]["regex"].as_str() {
         Some(pattern) => samples(pattern)?,
-        None => vec![
-            matcher["prefix"]
-                .as_str()
-                .or(matcher["path"].as_str())?
-                .to_owned(),
-        ],
+        None => vec![literal_path(matcher)?.to_owned()],
     };
     let near = own.iter().flat_map(|path| {
         [
@@ -211,7 +209,10 @@ fn accepts_paths(matcher: &Value, paths: &BTreeSet<String>) -> Option<Vec<bool>>
     ) {
         (_, Some(prefix), _) => path.starts_with(prefix),
         (Some(pattern), _, bare) => pattern.is_match(bare),
-        (.., bare) => matcher["path"] == bare,
+        (.., bare) => match matcher["pathSeparatedPrefix"].as_str() {
+            Some(segments) => has_segments(bare, segments),
+            None => matcher["path"] == bare,
+        },
     };
     Some(paths.iter().map(accepts).collect())
 }

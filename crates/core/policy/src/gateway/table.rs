@@ -64,6 +64,8 @@ pub struct Entry<'r> {
     pub path: String,
     /// It takes the path that equals a prefix without its slash.
     pub is_whole_prefix: bool,
+    /// It is a prefix that also takes that path, so that Envoy has to load only one route.
+    pub includes_whole_prefix: bool,
 }
 
 impl Rule {
@@ -135,16 +137,25 @@ pub fn ordered(rules: &[Arc<Rule>]) -> Vec<Entry<'_>> {
             kind,
             path,
             is_whole_prefix,
+            includes_whole_prefix: false,
         };
         if kind != PathMatchType::PathPrefix {
             entries.push(entry(kind, value.to_owned(), false));
             continue;
         }
         let trimmed = value.trim_end_matches('/');
-        entries.push(entry(kind, format!("{trimmed}/"), false));
+        // Envoy's `path_separated_prefix` accepts no other values, and cannot be replaced by `/`.
+        let includes_whole_prefix = rule.is_standard()
+            && trimmed.starts_with('/')
+            && !trimmed.contains(['?', '#'])
+            && !rule.replaces_prefix();
+        entries.push(Entry {
+            includes_whole_prefix,
+            ..entry(kind, format!("{trimmed}/"), false)
+        });
         let whole = if trimmed.is_empty() { "/" } else { trimmed };
         let needs_whole = if rule.is_standard() {
-            !trimmed.is_empty()
+            !trimmed.is_empty() && !includes_whole_prefix
         } else {
             !exact.contains(whole) && (!trimmed.is_empty() || rule.replaces_prefix())
         };
@@ -152,17 +163,31 @@ pub fn ordered(rules: &[Arc<Rule>]) -> Vec<Entry<'_>> {
             entries.push(entry(PathMatchType::Exact, whole.to_owned(), true));
         }
     }
-    let is_standard = rules.iter().any(|rule| rule.is_standard())
-        && rules
-            .iter()
-            .all(|rule| rule.is_standard() || rule.is_placeholder());
-    entries.sort_by(|a, b| a.precedence(is_standard).cmp(&b.precedence(is_standard)));
+    let is_kumas = |rule: &Arc<Rule>| !rule.is_standard() && !rule.is_placeholder();
+    let order = if !rules.iter().any(|rule| rule.is_standard()) {
+        Order::Kuma
+    } else if rules.iter().any(is_kumas) {
+        Order::Mixed
+    } else {
+        Order::Standard
+    };
+    entries.sort_by(|a, b| a.precedence(order).cmp(&b.precedence(order)));
     entries
 }
 
+/// Which kinds of rules a host has.
+#[derive(Clone, Copy, PartialEq)]
+enum Order {
+    Kuma,
+    Mixed,
+    Standard,
+}
+
 impl Entry<'_> {
-    fn precedence(&self, is_standard: bool) -> impl Ord {
-        let is_prefix = self.is_whole_prefix && self.rule.is_standard();
+    fn precedence(&self, order: Order) -> impl Ord {
+        let is_standard = order == Order::Standard;
+        // All forms of one prefix must tie, so that the order of their rules decides.
+        let is_prefix = self.is_whole_prefix && order != Order::Kuma;
         let class = match self.kind {
             _ if is_prefix => 1,
             PathMatchType::Exact => 0,
@@ -180,7 +205,7 @@ impl Entry<'_> {
             Reverse(headers),
             Reverse(parameters),
             self.rule.options.rank().filter(|_| is_standard),
-            self.path.as_str(),
+            (order == Order::Kuma).then_some(self.path.as_str()),
         )
     }
 }
