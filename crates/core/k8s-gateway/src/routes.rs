@@ -344,18 +344,13 @@ impl<'a> Router<'a, '_> {
 }
 
 impl Attachment {
-    fn conditions(mut self, mut conditions: Conditions<'_>) -> Vec<Condition> {
+    fn conditions(self, mut conditions: Conditions<'_>) -> Vec<Condition> {
         let Rules {
             all,
             unresolved,
             dropped,
-            ignored,
+            ..
         } = self.rules;
-        self.notes.extend(
-            ignored
-                .iter()
-                .map(|field| format!("the field {field} has no effect")),
-        );
         let of_dropped = format!(
             "Dropped Rule, whose requests get 500: {}",
             dropped.join("; ")

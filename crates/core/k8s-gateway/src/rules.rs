@@ -1,5 +1,8 @@
 //! The rules of an HTTPRoute or a GRPCRoute, as those of a MeshHTTPRoute.
 
+#[cfg(test)]
+mod tests;
+
 use crate::{
     Id, Input, Type,
     backends::Port,
@@ -35,7 +38,8 @@ pub(crate) struct Rules {
     /// The reason for each dropped rule. The requests of such a rule get 500, because a skipped
     /// filter might have protected the backend.
     pub(crate) dropped: Vec<String>,
-    pub(crate) ignored: BTreeSet<&'static str>,
+    /// The Services and ports of all backends and mirrors that resolve.
+    pub(crate) ports: BTreeSet<(Id, i32)>,
 }
 
 /// A route, and the place where its rules apply.
@@ -90,20 +94,20 @@ fn gateway_api(scope: Scope<'_>) -> GatewayApi {
             route.namespace, route.name
         )),
         reject_unmatched: (!scope.is_gateway).then_some(true),
+        http2: (route.of == Type::GrpcRoute).then_some(true),
     }
 }
 
 /// Checks that the proxy can send the route's requests to a port.
 fn check_protocol(scope: Scope<'_>, port: &Port<'_>) -> Result<(), Problem> {
     let is_grpc = scope.route.of == Type::GrpcRoute;
-    // To a port without a protocol, a gateway speaks HTTP/1.1 and a sidecar speaks HTTP/2.
-    let is_usable = port.is_http2()
-        || match (is_grpc, scope.is_gateway) {
-            (true, true) => false,
-            (true, false) => port.protocol() == "tcp",
-            (false, true) => true,
-            (false, false) => port.protocol() != "tcp",
-        };
+    let has_protocol = port.protocol() != "tcp";
+    let is_usable = if is_grpc {
+        port.is_http2() || !has_protocol
+    } else {
+        // A sidecar would send HTTP/2 to the application of a port without a protocol.
+        scope.is_gateway || has_protocol
+    };
     if is_usable {
         return Ok(());
     }
@@ -134,7 +138,6 @@ impl Rules {
     pub(crate) fn of(scope: Scope<'_>, given: &[route::Rule]) -> Rules {
         let mut rules = Rules::default();
         for (i, rule) in given.iter().enumerate() {
-            rules.ignored.extend(rule.ignored_fields());
             let conf = rules.conf(scope, rule).unwrap_or_else(|error| {
                 let name = rule.name.as_ref().map(|name| format!(" ({name})"));
                 let name = name.unwrap_or_default();
@@ -157,6 +160,10 @@ impl Rules {
         let needs_grant = scope.is_gateway || scope.is_for_others;
         let port = Port::resolve(scope.input, scope.route, needs_grant, reference)
             .and_then(|port| check_protocol(scope, &port).map(|()| port));
+        if let Ok(port) = &port {
+            let service = reference.target.id(Type::Service, scope.route);
+            self.ports.insert((service, port.number()));
+        }
         port.map_err(|problem| self.unresolved = self.unresolved.take().or(Some(problem)))
             .ok()
     }

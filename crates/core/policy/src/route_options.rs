@@ -48,6 +48,11 @@ impl RuleOptions {
         }
     }
 
+    /// Whether the backends understand HTTP/2, whatever their ports say.
+    pub fn has_http2(&self) -> bool {
+        self.gateway_api.as_ref().is_some_and(GatewayApi::has_http2)
+    }
+
     /// Decides between rules of Gateway API that match equally well. The lowest wins.
     pub fn rank(&self) -> Option<&str> {
         self.gateway_api.as_ref()?.rank.as_deref()

@@ -69,6 +69,8 @@ pub(super) struct Backend {
     hostname: String,
     /// It gets requests rather than connections.
     is_http: bool,
+    /// It gets HTTP/2, although it names no such protocol.
+    is_upgraded: bool,
 }
 
 /// The part of a route's traffic that one cluster gets.
@@ -85,6 +87,8 @@ pub(super) struct Share {
 pub(super) struct Backends<'a> {
     by_cluster: BTreeMap<String, Backend>,
     pub(super) legacy: &'a Legacy<'a>,
+    /// Whether the rule says that they understand HTTP/2.
+    pub(super) have_http2: bool,
 }
 
 impl<'a> Backends<'a> {
@@ -92,6 +96,7 @@ impl<'a> Backends<'a> {
         Backends {
             by_cluster: BTreeMap::new(),
             legacy,
+            have_http2: false,
         }
     }
 
@@ -175,8 +180,19 @@ impl<'a> Backends<'a> {
             }
             (Arc::new(tags), None)
         };
+        let has_protocol = match &port {
+            Some(ByPtr(destination)) => destination.protocol.is_http(),
+            None => direct.is_some() || tags.contains_key(TAG_PROTOCOL),
+        };
+        let is_upgraded = self.have_http2 && !has_protocol;
         let name = match &direct {
             Some(direct) => direct.cluster_name(listener),
+            // Other rules may speak HTTP/1.1 to the same port, so this cluster has its own name.
+            None if is_upgraded => {
+                let mut marked = Tags::clone(&tags);
+                marked.insert("ikada.io/upgraded".to_owned(), "http2".to_owned());
+                gateway_cluster(&marked, &listener.tags)
+            }
             None => gateway_cluster(&tags, &listener.tags),
         };
         let backend = self.by_cluster.entry(name.clone()).or_insert_with(|| {
@@ -199,6 +215,7 @@ impl<'a> Backends<'a> {
                 port: listener.key.listener.port,
                 hostname: listener.key.hostname.clone(),
                 is_http,
+                is_upgraded,
             }
         });
         let leaves_mesh = match &backend.goal {
@@ -343,6 +360,7 @@ impl Backend {
             _ => destination.protocol,
         };
         match named {
+            _ if self.is_upgraded => Protocol::Http2,
             Protocol::Unknown if self.is_http => Protocol::Http,
             Protocol::Unknown => Protocol::Tcp,
             named => named,

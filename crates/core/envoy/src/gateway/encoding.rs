@@ -338,6 +338,7 @@ impl Encoder<'_> {
         rule: &Arc<Rule>,
     ) -> Result<EncodedRule, Refusal> {
         let mut backends = Backends::new(self.legacy);
+        backends.have_http2 = rule.options.has_http2();
         let mut builder = Routes::new(proxy, &mut backends);
         let entries = ordered(std::slice::from_ref(rule));
         let mut pieces = Vec::new();

@@ -393,10 +393,8 @@ fn action(
     if entry.is_rejected {
         return answer(404, NO_RULE);
     }
-    // A sidecar sends HTTP/2, which a TCP port hands to its application. For Gateway API, the
-    // backends of such a service understand that.
-    let takes_tcp = entry.options.gateway_api.is_some()
-        && matches!(own.protocol, Protocol::Http2 | Protocol::Grpc);
+    // A sidecar sends HTTP/2, which a TCP port hands to its application.
+    let takes_tcp = entry.options.has_http2();
     let split = match (entry.backends.as_slice(), entry.origin) {
         (refs @ [_, ..], Some(origin)) => Split::of(mesh_view, origin, refs, |destination| {
             destination.protocol.is_http() || takes_tcp

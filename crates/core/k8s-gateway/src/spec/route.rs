@@ -2,7 +2,7 @@
 //! MeshHTTPRoute, whose admission validates their values.
 
 use super::{ObjectRef, Parsed};
-use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 #[derive(Default, PartialEq, Deserialize)]
@@ -50,16 +50,6 @@ pub(crate) struct Rule {
     pub backend_refs: Parsed<Vec<BackendRef>>,
     pub timeouts: Option<Timeouts>,
     pub retry: Option<Retry>,
-    session_persistence: Option<IgnoredAny>,
-}
-
-impl Rule {
-    /// Returns the fields that are set and have no effect. None of them protects a backend.
-    pub fn ignored_fields(&self) -> impl Iterator<Item = &'static str> {
-        self.session_persistence
-            .map(|_| "sessionPersistence")
-            .into_iter()
-    }
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -90,6 +90,7 @@ fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule
     let redirect = filters
         .iter()
         .rposition(|filter| filter.filter_type == FilterType::RequestRedirect);
+    let has_http2 = rule.default.gateway_api.iter().any(|conf| conf.has_http2());
     let answered = "the rule answers with a redirect, so this has no effect";
     match redirect {
         Some(_) if !refs.is_empty() => check.warn(&format!("{path}.default.backendRefs"), answered),
@@ -99,7 +100,7 @@ fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule
             check,
             &format!("{path}.default.backendRefs"),
             refs,
-            destination.kind != TargetRefKind::Mesh && rule.default.gateway_api.is_none(),
+            destination.kind != TargetRefKind::Mesh && !has_http2,
         ),
     }
     for (i, filter) in filters.iter().enumerate() {

@@ -115,6 +115,16 @@ pub struct GatewayApi {
     /// Makes a sidecar answer 404 if no rule for the service matches, as a gateway always does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reject_unmatched: Option<bool>,
+    /// Says that the backends understand HTTP/2, even if their ports have no protocol.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub http2: Option<bool>,
+}
+
+impl GatewayApi {
+    /// Whether `http2` is set.
+    pub fn has_http2(&self) -> bool {
+        self.http2 == Some(true)
+    }
 }
 
 /// A condition on a request; all parts must match. Field order is that of the JSON that hashes are

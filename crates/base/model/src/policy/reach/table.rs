@@ -270,7 +270,10 @@ const HTTP_RULES: Reach = Rules(&[
                 "retry",
                 Object(&[("attempts", ATTEMPTS), ("codes backoff", Calls)]),
             ),
-            ("gatewayApi", Object(&[("rank rejectUnmatched", Calls)])),
+            (
+                "gatewayApi",
+                Object(&[("rank rejectUnmatched http2", Calls)]),
+            ),
         ]),
     ),
 ]);
