@@ -5,5 +5,6 @@ mod legacy;
 mod own_fields;
 mod protections;
 mod resilience;
+mod route_rules;
 mod telemetry;
 mod traffic;
