@@ -3,7 +3,7 @@
 use crate::extensions::{MISSING_EXTENSIONS_KEY, MissingExtensions};
 use bytes::Bytes;
 use ikada_config_types::envoy::KNOWN_INTERNAL_CIDRS;
-use ikada_model::{JsonExt, ProxyKind, Resource, proxy::UnknownProxyKind};
+use ikada_model::{JsonExt, ProxyKind, Resource, proxy::UnknownProxyKind, release::Release};
 use ikada_policy::budget::{Limit, Limits};
 use ikada_world::World;
 use serde_json::Value;
@@ -197,15 +197,13 @@ impl ProxyMetadata {
                 r.get("port").map_or(default, |p| number(Some(p)))
             }
         };
+        let mut features: BTreeSet<String> = v["features"].texts().map(str::to_owned).collect();
+        // A bootstrap of Kuma's control plane has only the features that the proxy has listed.
+        let version = v["version"]["kumaDp"]["version"].text();
+        let release = Release::of(version, |feature| features.contains(feature));
+        features.extend(release.implied_proxy_features().map(str::to_owned));
         ProxyMetadata {
-            features: v
-                .get("features")
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten()
-                .filter_map(Value::as_str)
-                .map(str::to_owned)
-                .collect(),
+            features,
             admin_port: port("dataplane.admin.port"),
             admin_address: text("dataplane.admin.address"),
             admin_socket_path: text("dataplane.admin.socketPath"),

@@ -9,7 +9,7 @@ use crate::{
 use ikada_api_types::loaded::FirstUseInsight;
 use ikada_ca::rotation::EGRESS_RECEIPTS;
 use ikada_envoy::FirstUse;
-use ikada_model::{Json, JsonExt, Labels, ProxyKind, Timestamp, now};
+use ikada_model::{Json, JsonExt, Labels, ProxyKind, Timestamp, now, release::Release};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, Put, Reason, World};
 use ikada_xds::type_url;
 use serde_json::{Map, Value, json};
@@ -102,11 +102,11 @@ impl Subscription {
             .cloned()
             .unwrap_or_else(|| json!({}));
         if let Some(Value::Object(kuma_dp)) = version.get_mut("kumaDp") {
-            // Proxies of the same minor version and of the two before work.
             let compatible = kuma_dp
                 .get("version")
                 .and_then(Value::as_str)
-                .is_some_and(is_compatible);
+                .and_then(Release::known)
+                .is_some();
             kuma_dp.insert("kumaCpCompatible".into(), compatible.into());
         }
         Subscription {
@@ -227,14 +227,6 @@ impl Subscription {
             serde_json::from_str(&self.version).unwrap_or_default(),
         );
         m.into()
-    }
-}
-
-fn is_compatible(version: &str) -> bool {
-    let mut parts = version.split('.').map(|p| p.parse::<u32>());
-    match (parts.next(), parts.next()) {
-        (Some(Ok(2)), Some(Ok(minor))) => (12..=14).contains(&minor),
-        _ => false,
     }
 }
 

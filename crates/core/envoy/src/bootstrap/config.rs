@@ -117,7 +117,10 @@ impl<'a> Generator<'a> {
             let mesh = subject.mesh.and_then(|m| m.view::<Mesh>());
             let exclusive =
                 mesh.is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive);
-            let workload = if params.inbound_tags_disabled {
+            let is_known_by_workload = params.inbound_tags_disabled
+                || mesh.is_some_and(Mesh::is_v3)
+                || request.release().traits().has_workloads_only;
+            let workload = if is_known_by_workload {
                 subject.resource.label(ikada_model::labels::WORKLOAD)
             } else {
                 None
@@ -170,6 +173,7 @@ impl<'a> Generator<'a> {
     fn admin_socket(&self) -> Option<String> {
         (self.admin_port != 0
             && self.params.envoy_admin_unix_socket
+            && self.request.release().traits().has_admin_socket
             && !self.request.workdir.is_empty())
         .then(|| socket_path(&self.request.workdir, "kuma-envoy-admin"))
     }
@@ -195,7 +199,7 @@ impl<'a> Generator<'a> {
                 "envoy": envoy_version,
             }),
         );
-        m.insert("features".into(), json!(r.features));
+        m.insert("features".into(), json!(r.all_features()));
         m.insert("workdir".into(), json!(r.workdir));
         m.insert(
             "metricsCertPath".into(),

@@ -1,7 +1,7 @@
 //! Body of `POST /bootstrap`.
 
 use super::error::BootstrapError;
-use ikada_model::ProxyKind;
+use ikada_model::{ProxyKind, release::Release};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -195,9 +195,26 @@ impl BootstrapRequest {
             None => Err(invalid(format!("has no field type, it must be a {wanted}"))),
         }
     }
-    /// Whether the proxy sent a feature flag.
+    fn lists(&self, feature: &str) -> bool {
+        self.features.iter().any(|listed| listed == feature)
+    }
+    /// The release of Kuma that the proxy is treated as.
+    pub fn release(&self) -> Release {
+        Release::of(&self.version.kuma_dp.version, |feature| self.lists(feature))
+    }
+    /// The features that the proxy has listed, and those that its release implies.
+    pub fn all_features(&self) -> Vec<&str> {
+        let mut all: Vec<&str> = self.features.iter().map(String::as_str).collect();
+        for implied in self.release().implied_proxy_features() {
+            if !self.lists(implied) {
+                all.push(implied);
+            }
+        }
+        all
+    }
+    /// Whether the proxy has listed a feature, or its release implies it.
     pub fn has_feature(&self, feature: &str) -> bool {
-        self.features.iter().any(|f| f == feature)
+        self.lists(feature) || self.release().implies(feature)
     }
     /// Whether the proxy's machine redirects traffic to it, as far as Kuma takes that from a
     /// request: in the mode `ipv4` it also asks for an address that requests do not have, so there

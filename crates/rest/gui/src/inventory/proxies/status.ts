@@ -182,7 +182,7 @@ export function insightProblems(insight: Insight | undefined, now = Date.now()):
     problems.push({
       tone: "warn",
       title: "Unsupported sidecar",
-      detail: `It runs kuma-dp ${kumaDp.version}. Run ikada-dp, or kuma-dp 2.12 to 2.14.`,
+      detail: `It runs kuma-dp ${kumaDp.version}. Run ikada-dp, or kuma-dp 2.13 or 2.14.`,
     });
   }
   if (envoy?.version && !envoy.kumaDpCompatible) {
