@@ -76,5 +76,8 @@ fn chain(proxy: &ProxyView<'_>, set: &mut ResourceSet, way: &ServedPort<'_>) -> 
         .ok()?;
     set.put_ready_cluster(cluster);
     set.add_endpoints(endpoints);
-    Some(pass(way.sni.clone(), &way.cluster, &Tags::new()))
+    let mut chain = pass(way.sni.clone(), &way.cluster, &Tags::new());
+    let conditions = chain.filter_chain_match.as_mut()?;
+    conditions.server_names.extend(way.sni_by_number.clone());
+    Some(chain)
 }

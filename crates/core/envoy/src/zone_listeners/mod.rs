@@ -29,6 +29,8 @@ struct ServedPort<'a> {
     resource: &'a Arc<Resource>,
     destination: Arc<Destination>,
     sni: String,
+    /// The SNI with the number of a named port. Kuma 2.14 sends it if an outbound gives the number.
+    sni_by_number: Option<String>,
     cluster: String,
 }
 
@@ -160,10 +162,14 @@ fn ways<'a>(
                     resource,
                     destination: Destination::of_port(proxy, resource, port),
                     sni,
+                    sni_by_number: Some(kri_form(resource, &port.port.to_string())),
                     cluster,
                 });
             }
         }
+    }
+    for way in &mut all {
+        way.sni_by_number.take_if(|sni| !taken.insert(sni.clone()));
     }
     all
 }
