@@ -15,8 +15,8 @@ from .monitoring import alert_rules
 NOT_CAUSED = {
     "node-versions": "It needs the programs of another release.",
     "envoy-version": "It needs an Envoy older than 1.37.",
-    "sidecar-version": "It needs a kuma-dp older than 2.12.",
-    "zone-version": "It needs a control plane of Kuma that is three minor versions older.",
+    "sidecar-version": "It needs a kuma-dp of a version that Ikada does not know.",
+    "zone-version": "It needs a control plane of Kuma of a version that Ikada does not know.",
     "zone-withheld": "It needs a zone of stock Kuma, because Ikada's zones freeze instead.",
     "policies-unknown": "It needs a search that takes ten seconds, which depends on the machine.",
     "kubernetes-unreachable": "It needs Kubernetes.",

@@ -108,6 +108,8 @@ pub enum Capability {
     Projection,
     /// The node evicts from a full history by writer, and reads the snapshots of such a history.
     EvictionByWriter,
+    /// The node knows the label by which a Mesh asks for the meanings of Kuma 3.0.
+    V3Semantics,
 }
 
 impl Capability {
@@ -119,7 +121,11 @@ impl Capability {
             .map(Capability::Kind)
             .chain(fields)
             .chain(operations)
-            .chain([Capability::Projection, Capability::EvictionByWriter])
+            .chain([
+                Capability::Projection,
+                Capability::EvictionByWriter,
+                Capability::V3Semantics,
+            ])
     }
 
     /// Its name in announcements.
@@ -130,6 +136,7 @@ impl Capability {
             Capability::Operation(operation) => format!("op:{operation:?}"),
             Capability::Projection => "kds:Projection".to_owned(),
             Capability::EvictionByWriter => "history:EvictionByWriter".to_owned(),
+            Capability::V3Semantics => "Mesh.v3Semantics".to_owned(),
         }
     }
 
@@ -138,6 +145,7 @@ impl Capability {
         match self {
             Capability::Kind(kind) => Some(kind),
             Capability::Field(field) => Some(field.kind),
+            Capability::V3Semantics => Some(Kind::Mesh),
             Capability::Operation(_) | Capability::Projection | Capability::EvictionByWriter => {
                 None
             }
@@ -152,7 +160,10 @@ impl Capability {
                     || matches!(op, Op::Put(Put { owner: Some(owner), .. }) if owner.kind == kind)
             }
             Capability::Operation(operation) => Operation::of(op).contains(&operation),
-            Capability::Field(_) | Capability::Projection | Capability::EvictionByWriter => false,
+            Capability::Field(_)
+            | Capability::Projection
+            | Capability::EvictionByWriter
+            | Capability::V3Semantics => false,
         }
     }
 
@@ -161,9 +172,10 @@ impl Capability {
         match self {
             Capability::Kind(needed) => needed == kind,
             Capability::Field(field) => field.kind == kind && field.is_set(&spec.parsed()),
-            Capability::Operation(_) | Capability::Projection | Capability::EvictionByWriter => {
-                false
-            }
+            Capability::Operation(_)
+            | Capability::Projection
+            | Capability::EvictionByWriter
+            | Capability::V3Semantics => false,
         }
     }
 
@@ -200,6 +212,7 @@ impl fmt::Display for Capability {
             Capability::Operation(operation) => write!(f, "the log operation {operation:?}"),
             Capability::Projection => f.write_str("the capabilities of zones"),
             Capability::EvictionByWriter => f.write_str("a history that drops revisions by writer"),
+            Capability::V3Semantics => f.write_str("the label ikada.io/semantics of a Mesh"),
         }
     }
 }

@@ -93,6 +93,23 @@ impl Snapshot {
             .map(|(_, entry)| entry)
     }
 
+    /// A Mesh, and what it has of these kinds.
+    pub(crate) fn of_mesh<'a>(
+        &'a self,
+        mesh: &'a str,
+        kinds: impl IntoIterator<Item = Kind>,
+    ) -> impl Iterator<Item = &'a Arc<Entry>> {
+        let of_kind = move |kind: Kind| {
+            self.entries
+                .range(Key::new(kind, mesh, "")..)
+                .take_while(move |(key, _)| key.kind == kind && *key.mesh == *mesh)
+                .map(|(_, entry)| entry)
+        };
+        let itself = self.entries.get(&Key::new(Kind::Mesh, "", mesh));
+        let scoped = kinds.into_iter().filter(|kind| kind.is_mesh_scoped());
+        scoped.flat_map(of_kind).chain(itself)
+    }
+
     /// What is different for a receiver that `gets` some of the entries; `None` for what it has to
     /// remove.
     pub(crate) fn changes_since(

@@ -6,7 +6,7 @@ use crate::{
     proto::ikada::Held,
     rules::Direction,
 };
-use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource, Timestamp};
+use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource, Timestamp, release::Release};
 use ikada_world::{Expect, Op, Put, World};
 use ikada_zone_state::{holds::NAME_CLAIMED, zones::Peer};
 use serde_json::{Map, Value, json};
@@ -59,22 +59,6 @@ impl Counts {
     }
 }
 
-/// The same major version and at most two minor ones apart; what cannot be read counts as
-/// compatible.
-fn is_compatible(a: &Value, b: &Value) -> bool {
-    let numbers = |version: &Value| {
-        let mut parts = version["version"]
-            .as_str()
-            .filter(|text| !text.contains("preview"))?
-            .split('.')
-            .map(str::parse::<u32>);
-        parts.next()?.ok().zip(parts.next()?.ok())
-    };
-    numbers(a)
-        .zip(numbers(b))
-        .is_none_or(|(a, b)| a.0 == b.0 && a.1.abs_diff(b.1) <= 2)
-}
-
 /// An Ikada zone reports the store type `postgres`, because a Kuma global rejects unknown types.
 /// People read the insight, so it says `raft`.
 fn with_real_store(config: &str) -> String {
@@ -105,7 +89,7 @@ pub fn subscription(
     let mut version: Value = told
         .filter_map(|name| Some((name, shortened(peer.version[name].as_str()?))))
         .collect();
-    if is_compatible(&own.version, &peer.version) {
+    if !Release::is_unknown(peer.version["version"].as_str().unwrap_or_default()) {
         version["kumaCpGlobalCompatible"] = true.into();
     }
     let mut all = json!({

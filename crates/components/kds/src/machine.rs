@@ -2,9 +2,10 @@
 
 use crate::{catalog::Snapshot, intake::Sent, proto::ikada::Held, rules::Direction};
 use bytes::Bytes;
-use ikada_model::{Key, Kind};
+use ikada_model::{Key, Kind, release::Release};
 use ikada_trace::SpanContext;
 use ikada_world::{Capabilities, Capability, Op, World};
+use ikada_zone_state::sync::reader::Reader;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -189,6 +190,12 @@ pub trait Sender: Send {
     fn peer(&self) -> Option<&Introduction>;
     /// What the receiver has announced that it reads, if anything.
     fn announcement(&self) -> Option<&Capabilities>;
+    /// The features of Kuma's protocol that the receiver has listed.
+    fn listed_features(&self) -> &[&'static str] {
+        &[]
+    }
+    /// What the receiver reads.
+    fn reader(&self) -> &Reader;
     /// How far it is.
     fn progress(&self) -> Progress;
     /// What has happened since the last call.
@@ -221,6 +228,9 @@ pub trait Receiver: Send {
     }
     /// On a global: the bytes that all zones together may still add.
     fn set_room(&mut self, bytes: usize);
+    /// In a zone: the release of the global, which decides what its meshes mean. Kuma names it only
+    /// on the other stream. While it is `None`, no Mesh is stored.
+    fn set_release(&mut self, _: Option<Release>) {}
     /// Kinds that have not been answered by now are not waited for.
     fn stop_waiting(&mut self) {}
     /// Whether it has heard all that the other side had at the start.

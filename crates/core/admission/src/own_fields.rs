@@ -1,15 +1,18 @@
 //! Tells the writer of a resource which members cannot read it, and what becomes of it in zones
-//! that lack its kind or one of its fields.
+//! that lack its kind or one of its fields or forms.
 
 use ikada_model::{
     Json, Key, Kind, Resource,
     kind::kds,
     own_fields::{self, Fallback},
+    release::Release,
 };
-use ikada_world::{Capabilities, Capability, MemberCapabilities, World};
-use ikada_zone_state::sync::adapt::capabilities;
+use ikada_world::{Capability, MemberCapabilities, World};
+use ikada_zone_state::sync::{
+    adapt::Difference, export::Exporter, preview::previews, reader::Reader, rules::Direction,
+};
 use serde_json::Value;
-use std::sync::LazyLock;
+use std::collections::BTreeMap;
 
 /// The zones that a message names before it only counts them.
 const NAMED: usize = 5;
@@ -20,23 +23,22 @@ fn lacking<'a>(
     capability: Capability,
 ) -> Option<String> {
     let names: Vec<&str> = insights
-        .filter(|insight| capabilities(insight).is_some_and(|all| !all.has(capability)))
+        .filter(|insight| {
+            Reader::of_insight(insight).is_some_and(|it| !it.capabilities.has(capability))
+        })
         .map(Resource::name)
         .collect();
-    let more = if names.len() > NAMED {
-        format!(" and {} more", names.len() - NAMED)
-    } else {
-        String::new()
-    };
-    (!names.is_empty()).then(|| {
-        names
-            .iter()
-            .take(NAMED)
-            .copied()
-            .collect::<Vec<_>>()
-            .join(", ")
-            + &more
-    })
+    (!names.is_empty()).then(|| listed(names))
+}
+
+fn listed(mut names: Vec<&str>) -> String {
+    names.sort_unstable();
+    let more = names.len().saturating_sub(NAMED);
+    names.truncate(NAMED);
+    match more {
+        0 => names.join(", "),
+        _ => format!("{} and {more} more", names.join(", ")),
+    }
 }
 
 /// The insights of the zones that are sent a resource.
@@ -54,28 +56,35 @@ fn used(kind: Kind, spec: &Value) -> impl Iterator<Item = &'static own_fields::O
         .filter(move |field| field.kind == kind && field.is_set(spec))
 }
 
-/// One warning if some zone lacks the kind, and one for each field that some zone lacks.
-pub(crate) fn warnings(world: &World, key: &Key, spec: &Value) -> Vec<String> {
-    // Most writes are of Kuma's kinds, and need not look at the zones.
-    static KUMA: LazyLock<Capabilities> = LazyLock::new(|| Capabilities::of_format(1));
-    let kind = Capability::Kind(key.kind);
-    let zones = (!KUMA.has(kind) || key.kind.guards_inbounds())
-        .then(|| lacking(insights(world, key), kind))
-        .flatten();
-    let of_kind = zones.map(|zones| {
-        format!(
-            "some zones ({zones}) do not know {kind}, so {}",
-            own_fields::without_kind(key.kind, spec)
-        )
-    });
-    let of_fields = used(key.kind, spec).filter_map(|field| {
-        let zones = lacking(insights(world, key), Capability::Field(field))?;
-        Some(format!(
-            "zones that run Kuma or an older Ikada ({zones}) ignore {}, so {}",
-            field.name, field.without
-        ))
-    });
-    of_kind.into_iter().chain(of_fields).collect()
+/// One warning for each way in which a peer would not act on a resource as it is written.
+pub(crate) fn warnings(exporter: &Exporter, world: &World, written: &Resource) -> Vec<String> {
+    let mut found: BTreeMap<(Release, Difference), Vec<&str>> = BTreeMap::new();
+    for preview in previews(exporter, world, written) {
+        for difference in preview.adapted.differences {
+            let zones = found
+                .entry((preview.reader.release, difference))
+                .or_default();
+            zones.extend(&preview.zones);
+        }
+    }
+    let mut all = Vec::new();
+    for ((release, difference), zones) in found {
+        let program = if release == Release::default() {
+            "Kuma or an older Ikada".to_owned()
+        } else {
+            format!("Kuma {release}")
+        };
+        let subject = match exporter.direction {
+            Direction::ToZone => format!("zones that run {program} ({}) do", listed(zones)),
+            Direction::ToGlobal if difference.is_minor => continue,
+            Direction::ToGlobal => format!("the global runs {program} and does"),
+        };
+        all.push(format!(
+            "{subject} not know {}, so {}",
+            difference.unknown, difference.consequence
+        ));
+    }
+    all
 }
 
 /// Why a spec cannot be written yet. The first reason is the one that the leader gives when the
@@ -110,7 +119,7 @@ pub(crate) fn refusal(
 mod tests {
     use super::*;
     use ikada_model::{Labels, Timestamp};
-    use ikada_world::{Command, EntryMeta, Op, Put};
+    use ikada_world::{Capabilities, Command, EntryMeta, Op, Put};
     use serde_json::json;
 
     fn global() -> World {
@@ -160,6 +169,11 @@ mod tests {
             .0
     }
 
+    fn warnings(world: &World, key: &Key, spec: &Value) -> Vec<String> {
+        let written = Resource::new(key.clone(), Json::from_value(spec));
+        super::warnings(&Exporter::of_global(&[]), world, &written)
+    }
+
     fn permission() -> (Key, Json) {
         (
             Key::new(Kind::MeshTrafficPermission, "m", "p"),
@@ -174,7 +188,7 @@ mod tests {
         assert!(
             warnings(&world, &key, spec.value())
                 .concat()
-                .contains("(k8s, old) ignore path or method in allow")
+                .contains("(k8s, old) do not know path or method in allow")
         );
         assert_eq!(warnings(&world, &key, &json!({})), [""; 0]);
         let of_kind = warnings(&world, &Key::new(Kind::MeshTLS, "m", "p"), &json!({})).concat();

@@ -19,7 +19,10 @@ use ikada_policy::{
 use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
 use ikada_zone_state::{
     kuma,
-    sync::{export::is_kept_local, view},
+    sync::{
+        export::{Exporter, is_kept_local},
+        view,
+    },
 };
 use serde_json::Value;
 use std::borrow::Cow;
@@ -371,7 +374,12 @@ pub(crate) fn of_frozen_zones(cx: Context<'_>, kind: Kind) -> Vec<Warning> {
 }
 
 pub(crate) fn ignored_by_zones(s: &Subject<'_>) -> Vec<Warning> {
-    WarningKind::IgnoredByZones.of(own_fields::warnings(s.world(), &s.resource.key, s.spec()))
+    let exporter = match s.cx.settings.mode {
+        Mode::Global => Exporter::of_global(&[]),
+        Mode::Zone { federated: true } => Exporter::of_zone(&s.cx.settings.zone),
+        Mode::Zone { federated: false } => return Vec::new(),
+    };
+    WarningKind::IgnoredByZones.of(own_fields::warnings(&exporter, s.world(), s.resource))
 }
 
 pub(crate) fn unenforced_denial(s: &Subject<'_>) -> Vec<Warning> {

@@ -6,7 +6,9 @@ use ikada_envoy::{
     GenerateError, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
     generate_shared, json, type_urls,
 };
-use ikada_model::{Dataplane, Key, Kind, Mesh, ProxyId, Resource, labels::ORIGIN};
+use ikada_model::{
+    Dataplane, Key, Kind, Mesh, ProxyId, Resource, labels::ORIGIN, release::Release,
+};
 use ikada_policy::{
     identity::{Selected, shown_identity},
     reachable::certificate_names,
@@ -35,6 +37,10 @@ pub(crate) struct Zone {
     stored_keys: Arc<BTreeMap<Key, Key>>,
     /// This control plane is its global, and it runs Kuma.
     pub(crate) runs_kuma: bool,
+    /// See [`ZoneView::release`].
+    pub(crate) release: Release,
+    /// See [`ZoneView::notes`].
+    pub(crate) notes: Arc<BTreeMap<Key, String>>,
 }
 
 impl Explainer {
@@ -106,6 +112,8 @@ impl Explainer {
             memo: Memo::default(),
             stored_keys: Arc::default(),
             runs_kuma: false,
+            release: Release::default(),
+            notes: Arc::default(),
         };
         if self.is_global {
             let view = ZoneView::of(world, entries, name, &self.skip_prefixes);
@@ -116,6 +124,8 @@ impl Explainer {
             zone.settings.hosts = Arc::new(host_names::placeholders(world));
             zone.world = view.world;
             zone.stored_keys = Arc::new(view.stored_keys);
+            zone.release = view.release;
+            zone.notes = Arc::new(view.notes);
             zone.runs_kuma = kuma::runs_kuma(world, name);
         }
         zone
@@ -181,6 +191,8 @@ impl Zone {
             memo: Memo::default(),
             stored_keys: self.stored_keys.clone(),
             runs_kuma: self.runs_kuma,
+            release: self.release,
+            notes: self.notes.clone(),
         }
     }
 
@@ -196,6 +208,8 @@ impl Zone {
             memo: Memo::default(),
             stored_keys: self.stored_keys.clone(),
             runs_kuma: self.runs_kuma,
+            release: self.release,
+            notes: self.notes.clone(),
         })
     }
 

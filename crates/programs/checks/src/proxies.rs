@@ -13,7 +13,7 @@ use ikada_api_types::{
     health::{HealthState, ServiceHealth},
 };
 use ikada_health::{ProxyHealth, Survey, UnknownReason, ZoneProxies};
-use ikada_model::{JsonExt, Key, Kind, ProxyId, ProxyKind, Timestamp};
+use ikada_model::{JsonExt, Key, Kind, ProxyId, ProxyKind, Timestamp, release::Release};
 use ikada_policy::writer::Omission;
 use ikada_world::World;
 use serde::Deserialize;
@@ -219,13 +219,13 @@ fn of_insight(proxy: &Key, insight: &Insight, now: Timestamp) -> Vec<Finding> {
         .map_or(&Value::Null, |stream| &stream.version["kumaDp"]);
     if let Some(version) = sidecar["version"]
         .as_str()
-        .filter(|version| version.starts_with("2.") && sidecar["kumaCpCompatible"] != true)
+        .filter(|version| Release::is_unknown(version))
     {
-        let fix = "Run ikada-dp, or kuma-dp 2.12 to 2.14.";
+        let fix = "Run ikada-dp, or kuma-dp 2.13 or 2.14.";
         all.push(Cause::SidecarVersion.finding(
             Warning,
             proxy,
-            format!("it runs kuma-dp {version}, which is not supported"),
+            format!("it runs kuma-dp {version}, which Ikada does not know"),
             fix,
         ));
     }

@@ -9,9 +9,9 @@ use ikada_api_types::{
     },
 };
 use ikada_health::zone::ZoneHealth;
-use ikada_model::{Kind, Mode, Timestamp};
+use ikada_model::{Kind, Mode, Timestamp, release::Release};
 use ikada_world::World;
-use ikada_zone_state::zones::may_sync;
+use ikada_zone_state::{sync::reader::Reader, zones::may_sync};
 
 /// Seconds after which unacknowledged changes are a finding.
 const MAX_LAG: i64 = 60;
@@ -38,8 +38,28 @@ pub(super) fn findings(world: &World, mode: Mode, own_zone: &str, now: Timestamp
     };
     zones
         .into_iter()
-        .flat_map(|zone| of_zone(zone, &ZoneHealth::of(world, zone), now))
+        .flat_map(|zone| {
+            let health = ZoneHealth::of(world, zone);
+            let mut all = of_zone(zone, &health, now);
+            all.extend(unknown_version(world, zone, &health));
+            all
+        })
         .collect()
+}
+
+fn unknown_version(world: &World, zone: &str, health: &ZoneHealth<'_>) -> Option<Finding> {
+    let version = health.stream["version"]["kumaCp"]["version"].as_str();
+    let version = version.filter(|version| Release::is_unknown(version))?;
+    let release = Reader::of_insight(world.find(Kind::ZoneInsight, "", zone)?)?.release;
+    Some(Cause::ZoneVersion.finding(
+        Warning,
+        format!("zone {zone:?}"),
+        format!(
+            "the other side runs {version}, which Ikada does not know. It is treated as Kuma \
+             {release}, and may read policies differently"
+        ),
+        "Upgrade the older side.",
+    ))
 }
 
 fn of_zone(zone: &str, health: &ZoneHealth<'_>, now: Timestamp) -> Vec<Finding> {
@@ -133,15 +153,6 @@ fn of_zone(zone: &str, health: &ZoneHealth<'_>, now: Timestamp) -> Vec<Finding> 
             "another cluster tries to connect under its name".to_owned(),
             "Give the other cluster its own multizone.zone.name, or stop it.",
         );
-    }
-    let version = &health.stream["version"]["kumaCp"];
-    if let Some(number) = version["version"]
-        .as_str()
-        .filter(|_| version["kumaCpGlobalCompatible"] != true)
-    {
-        let message =
-            format!("the other side runs {number}, which is more than two minor versions apart");
-        all.push(Cause::ZoneVersion.finding(Warning, subject, message, "Upgrade the older side."));
     }
     all
 }

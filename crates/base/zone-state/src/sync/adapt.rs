@@ -1,104 +1,137 @@
-//! Adapts a resource to a peer that lacks kinds or fields, so that the peer never allows more
-//! traffic than was written.
+//! Adapts a resource to a peer that lacks kinds, fields or forms, so that the peer never allows
+//! more traffic than was written.
 
 use super::{
-    item::{Item, hash_of},
+    forms::{self, Draft, MeshFacts, Outcome},
+    item::Item,
+    reader::Reader,
     rules::Direction,
 };
 use ikada_model::{
-    Json, Key, Kind, Resource, labels,
+    Key, Kind,
     own_fields::{self, Fallback},
 };
-use ikada_world::{Capabilities, Capability};
+use ikada_world::Capability;
 
-/// What a peer gets for an entry that it cannot read.
+/// One way in which a peer does not act on a resource as it was written.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Difference {
+    /// What the peer does not know.
+    pub unknown: String,
+    /// What follows from that, as a clause.
+    pub consequence: &'static str,
+    /// Only the writer is told.
+    pub is_minor: bool,
+}
+
+/// What a peer gets for a resource.
 #[derive(Default)]
 pub struct Adapted {
-    /// It replaces the entry, or has a key of its own if the peer lacks the kind and so does not
-    /// ask for the entry.
-    pub item: Option<Item>,
-    /// What the operator is told.
-    pub note: Option<String>,
+    /// What it gets in place of the resource: a translation under the same key, stand-ins under
+    /// keys of their own, or nothing. It is `None` if it gets the resource as it is.
+    pub items: Option<Vec<Item>>,
+    /// It is empty if the peer reads them as the resource was written.
+    pub differences: Vec<Difference>,
+    /// They restrict proxies that the resource does not select.
+    pub is_widened: bool,
 }
 
-/// What the zone of a ZoneInsight read when it last connected.
-pub fn capabilities(insight: &Resource) -> Option<Capabilities> {
-    let insight = insight.spec.value();
-    let settings = || {
-        insight["subscriptions"]
-            .as_array()?
-            .iter()
-            .rev()
-            .find_map(|subscription| subscription["config"].as_str())
+impl Adapted {
+    /// What the operator is told about the resource with this key.
+    pub fn note(&self, direction: Direction, key: &Key) -> Option<String> {
+        let peer = match direction {
+            Direction::ToZone => "zone",
+            Direction::ToGlobal => "global",
+        };
+        let major = self.differences.iter().filter(|it| !it.is_minor);
+        let clauses: Vec<String> = major
+            .map(|it| {
+                format!(
+                    "the {peer} does not know {}, so {}",
+                    it.unknown, it.consequence
+                )
+            })
+            .collect();
+        (!clauses.is_empty()).then(|| format!("{key}: {}", clauses.join("; ")))
+    }
+}
+
+fn without_kind(draft: &mut Draft<'_>) -> Difference {
+    let kind = draft.kind();
+    draft.withhold();
+    let consequence = if forms::guards_inbounds(kind, &draft.spec) {
+        draft.close_selected();
+        forms::CLOSED
+    } else {
+        own_fields::without_kind(kind, &draft.spec)
     };
-    Capabilities::from_json(&insight["sync"]["capabilities"])
-        .or_else(|| settings().map(Capabilities::of_silent_zone))
-}
-
-fn stand_in(policy: &Item) -> Item {
-    let name = format!("unsupported-policy-{:016x}", hash_of(&policy.key));
-    let mut all = policy.labels.clone();
-    all.insert(labels::DISPLAY_NAME.to_owned(), name.clone());
-    all.insert(
-        own_fields::STAND_IN_LABEL.to_owned(),
-        policy.key.kind.name().to_owned(),
-    );
-    let spec = Json::from_value(&own_fields::deny_all(&policy.key.mesh, &all, &policy.spec));
-    Item {
-        key: Key::new(Kind::MeshProxyPatch, &policy.key.mesh, &name),
-        labels: all,
-        spec,
-        status: None,
+    Difference {
+        unknown: Capability::Kind(kind).to_string(),
+        consequence,
+        // A policy gets the address of its collector, or reports that it did not.
+        is_minor: kind == Kind::MeshOpenTelemetryBackend && draft.is_for_zone(),
     }
 }
 
-/// What a peer with these capabilities gets in place of an item.
-pub fn adapt(direction: Direction, peer: &Capabilities, item: &Item) -> Adapted {
-    let key = &item.key;
-    let to_zone = direction == Direction::ToZone;
-    if !peer.has(Capability::Kind(key.kind)) {
-        let spec = if key.kind.guards_inbounds() {
-            item.spec.parsed()
-        } else {
-            serde_json::Value::Null
-        };
-        // A global configures no proxies, so it needs no stand-in.
-        let note = if to_zone {
-            format!(
-                "{key}: the zone does not know the kind, so {}; upgrade the zone",
-                own_fields::without_kind(key.kind, &spec)
-            )
-        } else {
-            format!("{key}: the global does not know the kind; upgrade the global")
-        };
-        return Adapted {
-            item: (to_zone && own_fields::needs_stand_in(key.kind, &spec)).then(|| stand_in(item)),
-            note: Some(note),
-        };
-    }
-    if peer.missing_fields(key.kind).next().is_none() {
+fn without_own_fields(draft: &mut Draft<'_>) -> Vec<Difference> {
+    let missing = draft.reader.capabilities.missing_fields(draft.kind());
+    let used: Vec<_> = missing.filter(|field| field.is_set(&draft.spec)).collect();
+    used.iter()
+        .for_each(|field| field.fall_back(&mut draft.spec));
+    used.iter()
+        .map(|field| Difference {
+            unknown: field.name.to_owned(),
+            consequence: field.without,
+            // Nothing can stand in for a field that is still set, such as the type of a CA.
+            is_minor: !draft.is_for_zone()
+                || (field.fallback == Fallback::Omit && !field.is_set(&draft.spec)),
+        })
+        .collect()
+}
+
+/// Whether [`adapt`] may change a resource of this kind.
+pub fn may_change(reader: &Reader, kind: Kind) -> bool {
+    !reader.capabilities.has(Capability::Kind(kind))
+        || reader.capabilities.missing_fields(kind).next().is_some()
+        || forms::lacked_by(reader, kind).next().is_some()
+}
+
+/// What a peer gets in place of an item. `facts` are about the item's mesh.
+pub fn adapt(direction: Direction, reader: &Reader, facts: &MeshFacts, item: &Item) -> Adapted {
+    let kind = item.key.kind;
+    if !may_change(reader, kind) {
         return Adapted::default();
     }
-    let mut spec = item.spec.parsed();
-    let used: Vec<_> = peer
-        .missing_fields(key.kind)
-        .filter(|field| field.is_set(&spec))
-        .collect();
-    used.iter().for_each(|field| field.fall_back(&mut spec));
-    // Nothing can stand in for a field that is still set, such as the type of a CA.
-    let denying = used
-        .iter()
-        .find(|field| to_zone && (field.fallback != Fallback::Omit || field.is_set(&spec)));
+    let mut draft = Draft::new(direction, reader, facts, item);
+    let mut differences = if reader.capabilities.has(Capability::Kind(kind)) {
+        without_own_fields(&mut draft)
+    } else {
+        vec![without_kind(&mut draft)]
+    };
+    for form in forms::lacked_by(reader, kind) {
+        if !draft.is_withheld()
+            && let Outcome::Differs(consequence) = (form.translate)(&mut draft)
+        {
+            differences.push(Difference {
+                unknown: form.name.to_owned(),
+                consequence,
+                is_minor: false,
+            });
+        }
+    }
+    if direction == Direction::ToGlobal {
+        let consequence = if draft.is_withheld() {
+            "it would reject this resource, which works only in this zone"
+        } else {
+            "its copy differs from the one that applies in this zone"
+        };
+        for difference in &mut differences {
+            difference.consequence = consequence;
+        }
+    }
     Adapted {
-        item: (!used.is_empty()).then(|| Item {
-            spec: Json::from_value(&spec),
-            ..item.clone()
-        }),
-        note: denying.map(|field| {
-            format!(
-                "{key}: the zone does not know {}, so {}; upgrade the zone",
-                field.name, field.without
-            )
-        }),
+        is_widened: draft.is_widened,
+        items: draft.finish(),
+        differences,
     }
 }

@@ -7,7 +7,10 @@ use super::{
     withheld::Withheld,
 };
 use crate::zones::{keeps_name, may_cross};
-use ikada_model::{Json, JsonExt, Key, Kind, Labels, Resource, kind::kds, labels, policy::reach};
+use ikada_model::{
+    Json, JsonExt, Key, Kind, Labels, Resource, kind::kds, labels, policy::reach,
+    release::OPTIONAL_TARGET,
+};
 use ikada_pki::token::{KeyScope, public_key_pem};
 use ikada_world::{World, secrets};
 use serde_json::Value;
@@ -16,7 +19,6 @@ use serde_json::Value;
 pub const HASH_SUFFIX: &str = "hash-suffix";
 const MULTI_ZONE_SELECTOR: &str = "hg-mz-selector";
 const PRODUCER_POLICIES: &str = "producer-policy-flow";
-const OPTIONAL_TARGET: &str = "optional-top-level-target-ref";
 /// What a receiver of this version understands.
 pub const FEATURES: [&str; 5] = [
     "zone-token",
@@ -114,9 +116,6 @@ fn is_producer(r: &Resource, spec: &Value) -> bool {
 fn audience(world: &World, r: &Resource, spec: &Value) -> Option<Audience> {
     let kind = r.kind();
     let mut audience = Audience::default();
-    if kind.is_target_ref_policy() && spec["targetRef"].is_null() {
-        audience.features.push(OPTIONAL_TARGET);
-    }
     if kind == Kind::HostnameGenerator && !spec["selector"]["meshMultiZoneService"].is_null() {
         audience.features.push(MULTI_ZONE_SELECTOR);
     }
@@ -200,6 +199,15 @@ impl Exporter {
             zone: String::new(),
             skip_prefixes: skip_prefixes.to_vec(),
             withheld: Withheld::default(),
+        }
+    }
+
+    /// The exporter of the zone with this name, which keeps no policy to itself.
+    pub fn of_zone(zone: &str) -> Exporter {
+        Exporter {
+            direction: Direction::ToGlobal,
+            zone: zone.to_owned(),
+            ..Exporter::of_global(&[])
         }
     }
 

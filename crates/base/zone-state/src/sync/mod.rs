@@ -6,7 +6,10 @@
 pub mod adapt;
 pub mod canonical;
 pub mod export;
+pub mod forms;
 pub mod item;
+pub mod preview;
+pub mod reader;
 pub mod rules;
 pub mod view;
 pub mod withheld;

@@ -5,15 +5,14 @@
 //! is a matter of the zone's health.
 
 use super::{
-    adapt::{adapt, capabilities},
-    export::{Exported, Exporter, FEATURES, rank},
-    item::Item,
+    adapt::adapt,
+    export::{Exported, Exporter, rank},
+    forms::{MeshFacts, mesh_of},
+    reader::Reader,
     rules::Direction,
 };
-use ikada_model::{Json, Key, Kind, Labels, Resource, labels};
-use ikada_world::{
-    Capabilities, Capability, Command, EntryMeta, Expect, Op, Put, World, record::ResourceRecordV1,
-};
+use ikada_model::{Json, Key, Kind, Labels, Resource, labels, release::Release};
+use ikada_world::{Command, EntryMeta, Expect, Op, Put, World, record::ResourceRecordV1};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The resources of one zone, without what its controllers derive and do not sync.
@@ -23,6 +22,10 @@ pub struct ZoneView {
     /// The global's keys of the policies, the MeshIdentities and all that it sends, by their keys
     /// in the zone.
     pub stored_keys: BTreeMap<Key, Key>,
+    /// How the zone deviates from what was written, by the key of the written resource.
+    pub notes: BTreeMap<Key, String>,
+    /// The release of Kuma whose forms the zone reads.
+    pub release: Release,
 }
 
 /// The key that a resource had before its zone synced it. On Kubernetes the name ends with the
@@ -75,13 +78,6 @@ fn own(global: &World, zone: &str, stored: &Resource) -> Option<Resource> {
     Some(own)
 }
 
-/// What a zone with these capabilities stores for an item.
-fn received(peer: &Capabilities, item: Item) -> Option<Item> {
-    let is_asked_for = peer.has(Capability::Kind(item.key.kind));
-    let replacement = adapt(Direction::ToZone, peer, &item).item;
-    replacement.or(is_asked_for.then_some(item))
-}
-
 impl ZoneView {
     /// The view that follows from some or all of the global's [`World::iter`]. The global leaves
     /// out the labels with `skip_prefixes`.
@@ -113,22 +109,38 @@ impl ZoneView {
             (item.key.clone(), rank(&stored.key, item, audience))
         });
         sent.dedup_by(|(_, later, _), (_, first, _)| later.key == first.key);
-        let peer = global
+        let reader = global
             .find(Kind::ZoneInsight, "", zone)
-            .and_then(|insight| capabilities(insight))
+            .and_then(|insight| Reader::of_insight(insight))
             .unwrap_or_default();
-        for (stored, item, audience) in sent {
-            // A zone keeps its own resource if the global sends one of that name.
-            if audience.includes(zone, &FEATURES)
-                && let Some(item) = received(&peer, item)
-                && world.get(&item.key).is_none()
-            {
-                stored_keys.insert(item.key.clone(), stored.key.clone());
-                let copy = copy(stored, item.key, item.labels, item.spec);
-                insert(&mut world, false, &copy);
+        sent.retain(|(_, _, audience)| audience.includes(zone, &reader.features));
+        let mut facts = BTreeMap::new();
+        let mut notes = BTreeMap::new();
+        for (stored, item, _) in sent {
+            let facts = facts
+                .entry(mesh_of(&stored.key))
+                .or_insert_with_key(|mesh| {
+                    MeshFacts::of(&reader, &MeshFacts::inputs(&exporter, global, mesh, None))
+                });
+            let adapted = adapt(Direction::ToZone, &reader, facts, &item);
+            if let Some(note) = adapted.note(Direction::ToZone, &stored.key) {
+                notes.insert(stored.key.clone(), note);
+            }
+            for item in adapted.items.unwrap_or_else(|| vec![item]) {
+                // A zone keeps its own resource if the global sends one of that name.
+                if world.get(&item.key).is_none() {
+                    stored_keys.insert(item.key.clone(), stored.key.clone());
+                    let copy = copy(stored, item.key, item.labels, item.spec);
+                    insert(&mut world, false, &copy);
+                }
             }
         }
-        ZoneView { world, stored_keys }
+        ZoneView {
+            world,
+            stored_keys,
+            notes,
+            release: reader.release,
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use ikada_model::{Json, Key, Kind};
 use ikada_trace::SpanContext;
 use ikada_world::{Capabilities, Capability, HISTORY_FORMAT, World};
-use ikada_zone_state::holds::Authority;
+use ikada_zone_state::{holds::Authority, sync::reader::Reader};
 use prost::Message;
 use serde_json::json;
 use std::{
@@ -116,7 +116,7 @@ pub(crate) fn with_traces(piece: Bytes, traces: &[SpanContext], limit: usize) ->
 impl BatchSender {
     pub fn new(end: End) -> Self {
         BatchSender {
-            projection: Projection::new(&end, Capabilities::default()),
+            projection: Projection::new(&end, Reader::default()),
             end,
             state: State::AwaitsHello,
             kinds: BTreeSet::new(),
@@ -166,7 +166,7 @@ impl BatchSender {
             .filter(|kind| !self.kinds.contains(kind));
         self.projection = Projection::new(
             &self.end,
-            capabilities.without(unasked.map(Capability::Kind)),
+            Reader::ikada(capabilities.without(unasked.map(Capability::Kind))),
         );
         self.peer = Some(Introduction {
             instance: hello.instance,
@@ -425,6 +425,10 @@ impl Sender for BatchSender {
 
     fn announcement(&self) -> Option<&Capabilities> {
         self.announcement.as_ref()
+    }
+
+    fn reader(&self) -> &Reader {
+        self.projection.reader()
     }
 
     fn progress(&self) -> Progress {

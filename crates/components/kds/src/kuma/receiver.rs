@@ -8,14 +8,14 @@ use super::{CAPABILITIES, codec};
 use crate::{
     export::FEATURES,
     hold::{self, Source},
-    intake::Intake,
+    intake::{Intake, Sent},
     machine::{End, Event, LinkError, Receiver, Report, Step, shortened},
     position,
     proto::{ikada::Position, kuma::Response},
     rules::Direction,
 };
 use bytes::Bytes;
-use ikada_model::{JsonExt, Key, Kind};
+use ikada_model::{JsonExt, Key, Kind, mesh::adopt_v3, release::Release};
 use ikada_world::{Capabilities, Capability, World};
 use ikada_zone_state::{CLUSTER_ID, holds::Authority, zones::Peer};
 use prost::Message;
@@ -38,6 +38,10 @@ pub(crate) struct DeltaReceiver {
     owed: Option<(Kind, String)>,
     /// The answer to a response of an unknown kind.
     declined: Option<Value>,
+    /// The release of the sender, once it is known.
+    release: Option<Release>,
+    /// The response with meshes that waits for that.
+    early_meshes: Option<Bytes>,
 }
 
 impl DeltaReceiver {
@@ -53,6 +57,8 @@ impl DeltaReceiver {
             is_identified: false,
             owed: None,
             declined: None,
+            release: Some(Release::default()),
+            early_meshes: None,
         }
     }
 
@@ -106,6 +112,21 @@ impl DeltaReceiver {
             .any(|kind| kuma.has(Capability::Kind(*kind)))
     }
 
+    /// Gives a Mesh of Kuma 3.0 the meanings that it has there. One with a field of 2.x shows that
+    /// a global of an unknown version is older.
+    fn as_meant(&self, kind: Kind, mut sent: Sent) -> Sent {
+        let is_v3 = self
+            .release
+            .is_some_and(|it| it.traits().has_workloads_only);
+        let is_older = ["mtls", "meshServices"]
+            .iter()
+            .any(|field| !sent.spec[field].is_null());
+        if kind == Kind::Mesh && is_v3 && !is_older {
+            adopt_v3(&mut sent.labels, &mut sent.spec);
+        }
+        sent
+    }
+
     /// Lets the intake begin once enough is known of the sender.
     fn identify(&mut self, world: &World) {
         let is_global = self.intake.sender().is_none();
@@ -130,7 +151,7 @@ impl DeltaReceiver {
 
 impl Receiver for DeltaReceiver {
     fn receive(&mut self, message: Bytes, world: &World) -> Result<(), LinkError> {
-        let response = Response::decode(message)?;
+        let response = Response::decode(message.clone())?;
         let direction = self.intake.end.direction;
         if response.nonce.len() > MAX_NONCE {
             return Err(LinkError(format!(
@@ -149,6 +170,12 @@ impl Receiver for DeltaReceiver {
             }));
             return Ok(());
         };
+        if kind == Kind::Mesh && self.release.is_none() {
+            return match self.early_meshes.replace(message) {
+                Some(_) => Err("the global has sent meshes again without an answer".into()),
+                None => Ok(()),
+            };
+        }
         if self.unanswered.remove(&kind) {
             let copies: Vec<Key> = direction
                 .copies(&self.intake.end.zone, world, kind)
@@ -171,7 +198,7 @@ impl Receiver for DeltaReceiver {
                     self.deployment = Some(shortened(sent.spec["config"].text()));
                 }
             }
-            let sent = sent.map(|sent| self.intake.end.readable(kind, sent));
+            let sent = sent.map(|sent| self.intake.end.readable(kind, self.as_meant(kind, sent)));
             self.intake.put(key, sent)?;
         }
         self.owed = Some((kind, response.nonce));
@@ -179,6 +206,10 @@ impl Receiver for DeltaReceiver {
     }
 
     fn step(&mut self, world: &World) -> Result<Step, LinkError> {
+        let is_ready = self.release.is_some() && self.owed.is_none();
+        if let Some(meshes) = self.early_meshes.take_if(|_| is_ready) {
+            self.receive(meshes, world)?;
+        }
         if let Some(other) = self
             .deployment
             .as_ref()
@@ -214,7 +245,11 @@ impl Receiver for DeltaReceiver {
     }
 
     fn stop_waiting(&mut self) {
-        self.is_patient = false;
+        self.is_patient &= self.early_meshes.is_some();
+    }
+
+    fn set_release(&mut self, release: Option<Release>) {
+        self.release = release;
     }
 
     fn set_room(&mut self, bytes: usize) {

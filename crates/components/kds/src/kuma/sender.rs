@@ -8,7 +8,7 @@ use super::{
 use crate::{
     catalog::Snapshot,
     entry::Entry,
-    export::{FEATURES, HASH_SUFFIX},
+    export::HASH_SUFFIX,
     machine::{
         EXAMPLES, End, Event, Introduction, LinkError, Progress, Report, Sender, contents,
         shortened,
@@ -18,8 +18,9 @@ use crate::{
     rules::{Direction, has_flags},
 };
 use bytes::Bytes;
-use ikada_model::{JsonExt, Key, Kind, kind::kds};
+use ikada_model::{JsonExt, Key, Kind, kind::kds, own_fields::STAND_IN_LABEL};
 use ikada_world::{Capabilities, World};
+use ikada_zone_state::sync::reader::{Reader, listed_features};
 use prost::Message;
 use serde_json::Value;
 use std::{
@@ -42,11 +43,22 @@ struct Subscription {
     awaited: Option<(u64, Vec<Key>)>,
 }
 
+/// The order of responses that are due together.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Turn {
+    /// They close proxies before the policies that they replace are removed.
+    StandIns,
+    Others,
+    /// A mesh goes after the CA and the permissions that were written with it.
+    Meshes,
+}
+
 pub(crate) struct DeltaSender {
     end: End,
     peer: Option<Introduction>,
     announcement: Option<Capabilities>,
     projection: Projection,
+    /// The features that the receiver has listed.
     features: Vec<&'static str>,
     subscriptions: BTreeMap<Kind, Subscription>,
     seen: Snapshot,
@@ -70,7 +82,7 @@ impl DeltaSender {
     pub fn new(end: End) -> Self {
         let (subscriptions, refused, rejected) = Default::default();
         DeltaSender {
-            projection: Projection::new(&end, Capabilities::default()),
+            projection: Projection::new(&end, Reader::default()),
             end,
             peer: None,
             announcement: None,
@@ -85,7 +97,9 @@ impl DeltaSender {
     }
 
     fn gets(&self, entry: &Entry) -> bool {
-        entry.audience.includes(&self.end.zone, &self.features)
+        entry
+            .audience
+            .includes(&self.end.zone, &self.reader().features)
     }
 
     /// A Kuma zone cannot freeze, and would delete what the backup of the global lacks.
@@ -109,26 +123,19 @@ impl DeltaSender {
 
     fn introduce(&mut self, metadata: &Value) -> Result<(), LinkError> {
         let text = |name: &str| metadata[name].text().to_owned();
-        self.features = FEATURES
-            .into_iter()
-            .filter(|f| {
-                metadata["features"]
-                    .as_array()
-                    .is_some_and(|all| all.iter().any(|v| v == f))
-            })
-            .collect();
+        self.features = listed_features(&metadata["features"]);
         if self.end.direction == Direction::ToZone && !self.features.contains(&HASH_SUFFIX) {
             return Err(
                 "the zone lacks the feature hash-suffix: it needs Kuma 2.6 or later".into(),
             );
         }
         self.announcement = Capabilities::from_json(&metadata[CAPABILITIES]);
-        self.projection = Projection::new(
-            &self.end,
-            self.announcement
-                .clone()
-                .unwrap_or_else(|| Capabilities::of_silent_zone(&text("config"))),
-        );
+        let version = metadata["version"]["kumaCp"]["version"].text();
+        let reader = match &self.announcement {
+            Some(announced) => Reader::ikada(announced.clone()),
+            None => Reader::silent(version, &self.features, &text("config")),
+        };
+        self.projection = Projection::new(&self.end, reader);
         self.peer = Some(Introduction {
             instance: text("control-plane-id"),
             version: metadata["version"]["kumaCp"].clone(),
@@ -248,6 +255,18 @@ impl DeltaSender {
         (response, keys)
     }
 
+    fn turn(&self, kind: Kind, subscription: &Subscription) -> Turn {
+        let is_new_stand_in = |entry: &Arc<Entry>| {
+            entry.item.labels.contains_key(STAND_IN_LABEL)
+                && (!subscription.is_begun || subscription.changed.contains(&entry.item.key))
+        };
+        match kind {
+            Kind::MeshProxyPatch if self.seen.of_kind(kind).any(is_new_stand_in) => Turn::StandIns,
+            Kind::Mesh => Turn::Meshes,
+            _ => Turn::Others,
+        }
+    }
+
     fn respond(&mut self, kind: Kind, subscription: &mut Subscription) -> Option<Bytes> {
         let (response, keys) = if subscription.is_begun {
             self.later(&mut subscription.changed)
@@ -332,13 +351,12 @@ impl Sender for DeltaSender {
                 s.awaited.is_none()
                     && (!s.changed.is_empty() || (!s.is_begun && s.obstacle.is_none()))
             };
-            // A mesh goes after the CA and the permissions that were written with it.
             let kind = self
                 .subscriptions
                 .iter()
                 .filter(|(kind, s)| is_due(s) && (s.is_begun || self.may_begin(**kind)))
-                .map(|(kind, _)| *kind)
-                .min_by_key(|kind| *kind == Kind::Mesh)?;
+                .min_by_key(|(kind, s)| self.turn(**kind, s))
+                .map(|(kind, _)| *kind)?;
             let mut subscription = self.subscriptions.remove(&kind)?;
             let response = self.respond(kind, &mut subscription);
             self.subscriptions.insert(kind, subscription);
@@ -361,8 +379,16 @@ impl Sender for DeltaSender {
         self.peer.as_ref()
     }
 
+    fn listed_features(&self) -> &[&'static str] {
+        &self.features
+    }
+
     fn announcement(&self) -> Option<&Capabilities> {
         self.announcement.as_ref()
+    }
+
+    fn reader(&self) -> &Reader {
+        self.projection.reader()
     }
 
     fn progress(&self) -> Progress {

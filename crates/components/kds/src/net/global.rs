@@ -593,7 +593,15 @@ impl Global {
                 let status = self
                     .supervise(
                         call,
-                        receive(node, end, protocol, wire(protocol, pipe), || (), || ()),
+                        receive(
+                            node,
+                            end,
+                            protocol,
+                            wire(protocol, pipe),
+                            None,
+                            || (),
+                            || (),
+                        ),
                     )
                     .await;
                 tracing::info!(

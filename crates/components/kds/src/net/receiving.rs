@@ -12,12 +12,14 @@ use crate::{
     rules::Direction,
 };
 use bytes::Bytes;
+use ikada_model::release::Release;
 use parking_lot::Mutex;
 use std::{
     convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
+use tokio::sync::watch;
 
 /// How long after Kuma's first response those of the other kinds are waited for: an older one does
 /// not know all.
@@ -117,12 +119,14 @@ async fn tell(
 }
 
 /// Until the stream has to end. `identified` is called when the other side is known to be the right
-/// one, and `complete` when all that it had at the start is stored.
+/// one, and `complete` when all that it had at the start is stored. A zone passes the `release` of
+/// its global.
 pub(super) async fn receive(
     node: &Node,
     end: End,
     protocol: Protocol,
     mut wire: Wire,
+    mut release: Option<watch::Receiver<Option<Release>>>,
     identified: impl FnOnce(),
     complete: impl FnOnce(),
 ) -> Result<Infallible, LinkError> {
@@ -138,6 +142,9 @@ pub(super) async fn receive(
     // A zone of Kuma that has nothing says nothing.
     let may_be_silent = protocol == Protocol::Kuma && end.direction == Direction::ToGlobal;
     loop {
+        if let Some(release) = &mut release {
+            receiver.lock().set_release(*release.borrow_and_update());
+        }
         settle(node, &end.zone, &receiver, &wire, incoming.take()).await?;
         if let Some(identified) = identified.take_if(|_| receiver.lock().is_identified()) {
             identified();
@@ -152,6 +159,7 @@ pub(super) async fn receive(
                 first_heard.get_or_insert(last_heard);
                 continue;
             }
+            Some(()) = async { release.as_mut()?.changed().await.ok() } => continue,
             _ = ticks.tick() => {}
         }
         if !end
@@ -248,6 +256,7 @@ mod tests {
                 node.end(Direction::ToZone, "east"),
                 Protocol::Ikada,
                 wire,
+                None,
                 || (),
                 || ()
             ),

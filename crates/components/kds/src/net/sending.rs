@@ -12,7 +12,7 @@ use crate::{
     machine::{End, Event, Introduction, LinkError, Progress, Report},
     protocol::Protocol,
 };
-use ikada_model::Timestamp;
+use ikada_model::{Timestamp, release::Release};
 use ikada_net::backoff::Backoff;
 use ikada_world::Capabilities;
 use parking_lot::Mutex;
@@ -22,6 +22,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+use tokio::sync::watch;
 
 const WITHHELD: &str = "this global was restored or recovered, and sends nothing to Kuma of its \
                         meshes, keys and policies: Kuma would delete what is missing here. When \
@@ -70,6 +71,7 @@ pub(super) struct Sending<'a> {
     protocol: Protocol,
     caller: Caller,
     ledger: Mutex<Ledger>,
+    release: watch::Sender<Option<Release>>,
 }
 
 impl<'a> Sending<'a> {
@@ -80,7 +82,13 @@ impl<'a> Sending<'a> {
             protocol,
             caller,
             ledger: Mutex::default(),
+            release: watch::Sender::default(),
         }
+    }
+
+    /// The release of the peer, once it has subscribed.
+    pub fn release(&self) -> watch::Receiver<Option<Release>> {
+        self.release.subscribe()
     }
 
     pub fn id(&self) -> &str {
@@ -92,6 +100,7 @@ impl<'a> Sending<'a> {
         insight: &mut Insight,
         peer: &Introduction,
         announced: &[String],
+        features: &[&str],
     ) -> Result<(), insight::NameConflict> {
         let End {
             direction,
@@ -120,6 +129,7 @@ impl<'a> Sending<'a> {
         insight.subscribe(subscription, self.node.options.subscription_limit);
         insight.note("protocol", self.protocol.name());
         insight.note("capabilities", announced);
+        insight.note("features", features);
         insight.note("cluster", self.caller.cluster.as_str());
         insight.note_error("", now());
         Ok(())
@@ -192,8 +202,11 @@ impl<'a> Sending<'a> {
             .announcement()
             .map(Capabilities::names)
             .unwrap_or_default();
+        let features = sender.lock().listed_features().to_vec();
+        self.release
+            .send_replace(Some(sender.lock().reader().release));
         node.edit_insight(zone, false, |insight| {
-            self.subscribe(insight, &peer, &announced)
+            self.subscribe(insight, &peer, &announced, &features)
         })
         .await?
         .map_err(|conflict| LinkError(conflict.to_string()))?;

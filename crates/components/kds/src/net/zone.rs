@@ -344,8 +344,17 @@ impl Zone<'_> {
             incarnation: connection.incarnation.clone(),
             ..node.end(Direction::ToZone, self.name)
         };
+        let taking = receive(
+            node,
+            end,
+            protocol,
+            wire(Direction::ToZone),
+            Some(sending.release()),
+            || known.notify_one(),
+            complete,
+        );
         let Err(why) = tokio::select! {
-            ended = receive(node, end, protocol, wire(Direction::ToZone), || known.notify_one(), complete) => ended,
+            ended = taking => ended,
             ended = giving => ended,
             ended = check_health(connection, health), if protocol == Protocol::Kuma => ended,
             ended = self.watch_token(connection, access.token.clone()), if !access.token.is_empty() => ended,

@@ -6,7 +6,10 @@ use crate::zone::Zone;
 use ikada_api_types::explain::CallBackend;
 use ikada_model::{DataplaneInsight, Kind, Resource};
 use ikada_policy::{PolicySpec, selection};
-use ikada_zone_state::{kuma, sync::withheld};
+use ikada_zone_state::{
+    kuma,
+    sync::{forms::mesh_of, withheld},
+};
 
 impl Hop<'_> {
     /// The reason, as a clause.
@@ -17,6 +20,35 @@ impl Hop<'_> {
         self.local_policies()
             .or_else(|| self.difference_of_kuma())
             .or_else(|| other_certificate(&self.site.zone, self.proxy))
+            .or_else(|| self.preview_release())
+    }
+
+    fn preview_release(&self) -> Option<String> {
+        let zone = &self.site.zone;
+        let name = zone.name();
+        let release = zone.release;
+        release
+            .traits()
+            .is_preview
+            .then(|| format!("zone {name} runs Kuma {release}, whose support is a preview"))
+    }
+
+    /// A sentence about what the zone was sent in place of the mesh's resources. It names first
+    /// those that decide who may call.
+    pub(super) fn note_about_translations(&self) -> Option<String> {
+        let Site { zone, mesh, .. } = &**self.site;
+        if self.inquiry.is_survey {
+            return None;
+        }
+        let notes = zone.notes.iter().filter(|(key, _)| mesh_of(key) == mesh);
+        let (_, first) = notes
+            .clone()
+            .min_by_key(|(key, _)| !key.kind.guards_inbounds())?;
+        let more = match notes.count() - 1 {
+            0 => String::new(),
+            count => format!(" `ikadactl inspect zones` has {count} more."),
+        };
+        Some(format!(" NOTE: In zone {}, {first}.{more}", zone.name()))
     }
 
     /// Why a client may have a listener that the global does not find, as a sentence.

@@ -246,6 +246,11 @@ impl Hop<'_> {
                 decision.reason = reason;
             }
         }
+        if let Some(note) = self.note_about_translations() {
+            for decision in decisions.iter_mut().filter(|it| !it.reason.contains(&note)) {
+                decision.reason.push_str(&note);
+            }
+        }
         (backends, decisions)
     }
 

@@ -1,0 +1,343 @@
+//! The forms of resources that some releases of Kuma lack, and what they are sent instead.
+//!
+//! Kuma drops the fields that it does not know, and skips a resource that is invalid afterwards.
+//! Either can allow a call that was denied. A form is therefore translated to one that the peer
+//! reads alike. If there is none, the peer gets one that allows less.
+//!
+//! The translations edit JSON, because they run on many kinds and must keep all other fields.
+
+mod draft;
+mod facts;
+mod meshes;
+mod references;
+mod rules;
+mod selection;
+mod services;
+mod telemetry;
+
+pub(super) use draft::Draft;
+pub use facts::{MeshFacts, mesh_of};
+pub(super) use selection::guards_inbounds;
+
+use super::{item::Item, reader::Reader, rules::Direction};
+use ikada_model::{
+    Kind,
+    release::{
+        OPTIONAL_TARGET,
+        Release::{self, V2_13, V3_0},
+    },
+};
+
+pub(super) const CLOSED: &str = "the proxies that it may select there deny all inbound connections";
+const NO_EFFECT: &str = "it has no effect there";
+
+/// What a translation has done.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// The resource does not have the form.
+    Unused,
+    /// The peer acts as was written.
+    Alike,
+    /// The peer acts as this clause says.
+    Differs(&'static str),
+}
+
+impl Outcome {
+    fn only_if(self, is_used: bool) -> Outcome {
+        if is_used { self } else { Outcome::Unused }
+    }
+}
+
+/// The peers that lack a form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lacking {
+    /// One release of Kuma.
+    Kuma(Release),
+    /// Kuma 2.x, and Ikada before it had the meanings of 3.0.
+    BeforeV3,
+    /// Those that neither list nor imply a feature.
+    Feature(&'static str),
+}
+
+/// A way to write a resource that only some peers read.
+pub struct Form {
+    /// Its name in messages, which is unique.
+    pub name: &'static str,
+    /// Who lacks it.
+    pub lacking: Lacking,
+    /// The kinds that have it, or [`POLICIES`].
+    kinds: &'static [Kind],
+    pub(super) translate: fn(&mut Draft<'_>) -> Outcome,
+}
+
+/// Stands for all policies with a `targetRef`.
+const POLICIES: &[Kind] = &[];
+const MESH: &[Kind] = &[Kind::Mesh];
+const PERMISSION: &[Kind] = &[Kind::MeshTrafficPermission];
+const TELEMETRY: &[Kind] = &[Kind::MeshAccessLog, Kind::MeshTrace, Kind::MeshMetric];
+
+/// Every such form, in the order of translation. A test fails if a row has no example.
+pub static ALL: &[Form] = &[
+    Form {
+        name: "a policy without a targetRef",
+        lacking: Lacking::Feature(OPTIONAL_TARGET),
+        kinds: POLICIES,
+        translate: selection::absent_target,
+    },
+    Form {
+        name: "sni in allow",
+        lacking: Lacking::Kuma(V2_13),
+        kinds: PERMISSION,
+        translate: rules::allowed_sni,
+    },
+    Form {
+        name: "sni in deny",
+        lacking: Lacking::Kuma(V2_13),
+        kinds: PERMISSION,
+        translate: rules::denied_sni,
+    },
+    Form {
+        name: "sni in the matches of a fault",
+        lacking: Lacking::Kuma(V2_13),
+        kinds: &[Kind::MeshFaultInjection],
+        translate: rules::fault_sni,
+    },
+    Form {
+        name: "rules[].matches",
+        lacking: Lacking::Kuma(V2_13),
+        kinds: &[Kind::MeshTimeout, Kind::MeshAccessLog],
+        translate: rules::matches,
+    },
+    Form {
+        name: "the matches of a rate limit",
+        lacking: Lacking::Kuma(V2_13),
+        kinds: &[Kind::MeshRateLimit],
+        translate: rules::rate_limit_matches,
+    },
+    Form {
+        name: "openTelemetry.backendRef",
+        lacking: Lacking::Kuma(V2_13),
+        kinds: TELEMETRY,
+        translate: telemetry::backend_ref,
+    },
+    Form {
+        name: "the priority of an endpoint",
+        lacking: Lacking::Kuma(V2_13),
+        kinds: &[Kind::MeshExternalService],
+        translate: services::priority,
+    },
+    Form {
+        name: "the identity provider Extension",
+        lacking: Lacking::Kuma(V2_13),
+        kinds: &[Kind::MeshIdentity],
+        translate: meshes::extension,
+    },
+    Form {
+        name: "selector.dataplaneLabels",
+        lacking: Lacking::Kuma(V2_13),
+        kinds: &[Kind::MeshService],
+        translate: services::dataplane_labels,
+    },
+    Form {
+        name: "a Dataplane without a service tag",
+        lacking: Lacking::Kuma(V2_13),
+        kinds: &[Kind::Dataplane],
+        translate: services::without_service_tag,
+    },
+    Form {
+        name: "networking.listeners or inbound[].protocol",
+        lacking: Lacking::Kuma(V2_13),
+        kinds: &[Kind::Dataplane],
+        translate: services::listeners_or_protocol,
+    },
+    Form {
+        name: "the label ikada.io/semantics",
+        lacking: Lacking::BeforeV3,
+        kinds: MESH,
+        translate: meshes::semantics,
+    },
+    Form {
+        name: "a policy for the display name of a Dataplane",
+        lacking: Lacking::BeforeV3,
+        kinds: POLICIES,
+        translate: selection::display_name,
+    },
+    Form {
+        name: "an identity for the display name of a Dataplane",
+        lacking: Lacking::BeforeV3,
+        kinds: &[Kind::MeshIdentity],
+        translate: selection::display_name,
+    },
+    Form {
+        name: "the display name that another policy selects by",
+        lacking: Lacking::BeforeV3,
+        kinds: &[Kind::MeshTLS, Kind::MeshPassthrough],
+        translate: selection::precedence,
+    },
+    Form {
+        name: "load balancing for a MeshExternalService",
+        lacking: Lacking::BeforeV3,
+        kinds: &[Kind::MeshLoadBalancingStrategy],
+        translate: references::balanced_external_service,
+    },
+    Form {
+        name: "a circuit breaker with both rules and to",
+        lacking: Lacking::BeforeV3,
+        kinds: &[Kind::MeshCircuitBreaker],
+        translate: rules::split,
+    },
+    Form {
+        name: "mtls",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: MESH,
+        translate: meshes::mtls,
+    },
+    Form {
+        name: "constraints",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: MESH,
+        translate: meshes::constraints,
+    },
+    Form {
+        name: "networking.outbound.passthrough",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: MESH,
+        translate: meshes::passthrough,
+    },
+    Form {
+        name: "the routing, metrics, logging or tracing of a Mesh",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: MESH,
+        translate: meshes::other_settings,
+    },
+    Form {
+        name: "a mesh whose services are not Exclusive",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: MESH,
+        translate: meshes::service_mode,
+    },
+    Form {
+        name: "a name that is no RFC 1035 label",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: &[
+            Kind::Mesh,
+            Kind::MeshService,
+            Kind::MeshExternalService,
+            Kind::MeshMultiZoneService,
+        ],
+        translate: meshes::name,
+    },
+    Form {
+        name: "the origin of a MeshTrust",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: &[Kind::MeshTrust],
+        translate: meshes::trust_origin,
+    },
+    Form {
+        name: "a permission with from",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: PERMISSION,
+        translate: rules::permission_from,
+    },
+    Form {
+        name: "a patch for the tags of listeners",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: &[Kind::MeshProxyPatch],
+        translate: selection::listener_tags,
+    },
+    Form {
+        name: "a targetRef with a name, tags or proxyTypes",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: POLICIES,
+        translate: selection::target,
+    },
+    Form {
+        name: "the targetRef that another policy selects by",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: &[Kind::MeshTLS, Kind::MeshPassthrough],
+        translate: selection::precedence,
+    },
+    Form {
+        name: "a destination with a name or tags",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: POLICIES,
+        translate: references::destinations,
+    },
+    Form {
+        name: "a backend with a name or tags",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: &[Kind::MeshHTTPRoute, Kind::MeshTCPRoute],
+        translate: references::backends,
+    },
+    Form {
+        name: "openTelemetry.endpoint",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: TELEMETRY,
+        translate: telemetry::endpoint,
+    },
+    Form {
+        name: "the healthyPanicThreshold of a health check",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: &[Kind::MeshHealthCheck],
+        translate: services::panic_threshold,
+    },
+    Form {
+        name: "nested hashPolicies or their type SourceIP",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: &[Kind::MeshLoadBalancingStrategy],
+        translate: services::hash_policies,
+    },
+    Form {
+        name: "the list from",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: POLICIES,
+        translate: rules::from,
+    },
+    Form {
+        name: "secret, inline or inlineString in tls.verification",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: &[Kind::MeshExternalService],
+        translate: services::data_sources,
+    },
+    Form {
+        name: "dataplaneTags or the identity ServiceTag",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: &[Kind::MeshService],
+        translate: services::service_tags,
+    },
+    Form {
+        name: "the tags, builtin gateways and other removed fields of a Dataplane",
+        lacking: Lacking::Kuma(V3_0),
+        kinds: &[Kind::Dataplane],
+        translate: services::removed_from_dataplane,
+    },
+];
+
+impl Form {
+    fn is_of(&self, kind: Kind) -> bool {
+        self.kinds.contains(&kind) || (self.kinds == POLICIES && kind.is_target_ref_policy())
+    }
+
+    /// Whether a peer lacks it.
+    pub fn is_lacked_by(&self, reader: &Reader) -> bool {
+        match self.lacking {
+            Lacking::Kuma(release) => reader.release == release,
+            Lacking::BeforeV3 => !reader.knows_v3(),
+            Lacking::Feature(feature) => !reader.features.contains(&feature),
+        }
+    }
+
+    /// Whether a resource has it.
+    pub fn is_used_by(&self, reader: &Reader, facts: &MeshFacts, item: &Item) -> bool {
+        self.is_of(item.key.kind) && {
+            let mut draft = Draft::new(Direction::ToZone, reader, facts, item);
+            (self.translate)(&mut draft) != Outcome::Unused
+        }
+    }
+}
+
+/// The forms of a kind that a peer lacks.
+pub fn lacked_by(reader: &Reader, kind: Kind) -> impl Iterator<Item = &'static Form> {
+    ALL.iter()
+        .filter(move |form| form.is_of(kind) && form.is_lacked_by(reader))
+}
