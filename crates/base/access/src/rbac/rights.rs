@@ -78,6 +78,12 @@ pub enum Denial {
          a narrower targetRef than that policy has"
     )]
     SharedModules,
+    /// In a zone of another release, the policy would restrict the proxies of other tenants.
+    #[error(
+        "a zone of another release cannot select these proxies, so the policy would restrict \
+         others there. Select Dataplanes by a label such as kuma.io/workload"
+    )]
+    WidenedInZone,
     /// The resource would pass for one that the user may not write.
     #[error(
         "the user's roles do not allow the display name {0:?}, or the other resource that has it"

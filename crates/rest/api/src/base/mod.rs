@@ -22,6 +22,7 @@ pub mod feed;
 pub mod headers;
 pub mod inspection_budget;
 pub mod interest;
+pub mod kumactl;
 pub mod list;
 pub mod observer;
 pub mod options;

@@ -5,8 +5,9 @@ use crate::base::{
     backends::EnvoyPage,
 };
 use ikada_access::rbac::{Denial, Rights, Scope};
-use ikada_model::{Key, kinds::access::Access};
+use ikada_model::{Key, Resource, kinds::access::Access};
 use ikada_world::World;
+use ikada_zone_state::sync::{export::Exporter, preview::previews};
 
 /// The access value that guards a page of Envoy's admin interface.
 pub fn page_access(page: EnvoyPage) -> Access {
@@ -35,6 +36,23 @@ fn needs(access: Access, is_allowed: bool) -> Result<(), Denial> {
     } else {
         Err(Denial::NoRule(access))
     }
+}
+
+/// A zone that cannot select a policy's proxies is sent its restrictions for others too. Only a
+/// user who may restrict all of them may cause that.
+fn check_zones(rights: &Rights<'_>, world: &World, new: &Resource) -> Result<(), Denial> {
+    let writes_any = |access| rights.all(access, Scope::of(&new.key));
+    if new.kind().descriptor().policy.is_none()
+        || writes_any(Access::Create)
+        || writes_any(Access::Update)
+    {
+        return Ok(());
+    }
+    let all = previews(&Exporter::of_global(&[]), world, new);
+    if all.iter().any(|preview| preview.adapted.is_widened) {
+        return Err(Denial::WidenedInZone);
+    }
+    Ok(())
 }
 
 /// Decides one action.
@@ -84,7 +102,10 @@ pub fn decide(rights: &Rights<'_>, world: &World, action: &Action<'_>) -> Result
             }
         }
         Action::Read(resource) => needs(Access::Read, rights.allows(Access::Read, resource)),
-        Action::Write { key, stored, new } => rights.check_write(key, stored, new),
+        Action::Write { key, stored, new } => {
+            rights.check_write(key, stored, new)?;
+            new.map_or(Ok(()), |new| check_zones(rights, world, new))
+        }
         Action::Inspect { mesh } if rights.reads_everything(mesh) => Ok(()),
         Action::Summary if rights.reads_everything(None) => Ok(()),
         Action::Inspect { .. } | Action::Summary => Err(Denial::PartialRead),

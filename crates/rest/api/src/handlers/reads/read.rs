@@ -7,6 +7,7 @@ use crate::{
         call::Call,
         error::{ApiError, Parameter, title},
         headers::etag,
+        kumactl,
         list::{Filter, Page, Query},
         order::Order,
         reply::Prepared,
@@ -61,7 +62,8 @@ fn wants_kubernetes(query: &Query) -> Result<bool, ApiError> {
 }
 
 /// The response with one resource, in the format that the request asks for.
-pub fn formatted(call: &Call, kind: Kind, resource: Ordered) -> Result<Response, ApiError> {
+pub fn formatted(call: &Call, kind: Kind, mut resource: Ordered) -> Result<Response, ApiError> {
+    kumactl::make_readable(call, kind, &mut resource.0);
     if !wants_kubernetes(&call.query)? {
         return Ok(body::json(StatusCode::OK, &resource));
     }

@@ -9,6 +9,7 @@ use crate::{
         caller::Caller,
         error::{ApiError, title},
         headers::{IDEMPOTENCY_KEY, LASTING_WARNINGS, REVISION, WARNING, etag, warning_value},
+        kumactl,
         reply::{Prepared, Unparsed},
         require::require_mesh,
         state::ApiState,
@@ -378,6 +379,9 @@ async fn store(
             return Err(precondition_failed(title));
         }
         let mut admitted = candidate.admit().await.map_err(|e| rejected(title, e))?;
+        if let Some(stored) = &current {
+            kumactl::check_update(call, title, stored, &admitted.put.spec)?;
+        }
         Box::pin(super::external_ca::try_out(
             &world,
             &admission.settings,

@@ -1,0 +1,76 @@
+//! A `kumactl` of another release drops the fields that it does not know, before it sends a
+//! resource and after it has read one.
+
+use crate::base::{call::Call, error::ApiError};
+use http::{StatusCode, header};
+use ikada_model::{Json, JsonExt, Kind, Resource, release::Release};
+use ikada_zone_state::sync::{
+    export::FEATURES,
+    forms::{self, MeshFacts},
+    item::Item,
+    reader::Reader,
+};
+use serde_json::Value;
+
+fn release(call: &Call) -> Option<Release> {
+    let agent = call.parts.headers.get(header::USER_AGENT)?;
+    Release::of_kumactl(agent.to_str().ok()?).filter(|release| *release != Release::default())
+}
+
+/// Leaves out of a resource what would make the caller reject the whole answer.
+pub fn make_readable(call: &Call, kind: Kind, resource: &mut Value) {
+    if kind == Kind::MeshService
+        && release(call).is_some_and(|release| release.traits().has_workloads_only)
+        && let Some(Value::Array(identities)) = resource.pointer_mut("/spec/identities")
+    {
+        identities.retain(|identity| identity["type"] != "ServiceTag");
+    }
+}
+
+/// What the stored resource has, the new spec lacks, and the release could not have sent.
+fn lost<'a>(release: Release, stored: &'a Resource, new: &Json) -> Option<&'a str> {
+    let kind = stored.kind();
+    if kind == Kind::Mesh {
+        let mut fields = stored.spec.value().entries();
+        let (name, _) = fields.find(|(name, value)| {
+            value.entries().next().is_some() && new.value()[name.as_str()].is_null()
+        })?;
+        return release.traits().has_workloads_only.then_some(name.as_str());
+    }
+    if !kind.is_target_ref_policy() {
+        return None;
+    }
+    let reader = Reader::silent(&release.to_string(), &FEATURES, "");
+    let facts = MeshFacts::default();
+    let item = |spec: &Json| Item {
+        key: stored.key.clone(),
+        labels: stored.labels.clone(),
+        spec: spec.clone(),
+        status: None,
+    };
+    let form = forms::lacked_by(&reader, kind).find(|form| {
+        form.is_used_by(&reader, &facts, &item(&stored.spec))
+            && !form.is_used_by(&reader, &facts, &item(new))
+    });
+    form.map(|form| form.name)
+}
+
+/// Rejects an update from which the caller may have dropped a part without its user's knowledge.
+pub fn check_update(
+    call: &Call,
+    title: &str,
+    stored: &Resource,
+    new: &Json,
+) -> Result<(), ApiError> {
+    if let Some(release) = release(call)
+        && let Some(part) = lost(release, stored, new)
+    {
+        let detail = format!(
+            "kumactl {release} does not know {part}, and this write would remove that from the \
+             stored resource. Use ikadactl, or kumactl {}",
+            Release::default()
+        );
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, title, detail));
+    }
+    Ok(())
+}
