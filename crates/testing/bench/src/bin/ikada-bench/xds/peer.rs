@@ -23,12 +23,12 @@ pub const SIZE: Size = Size {
 
 /// What stock Kuma 2.14.3 took in that run, on two cores and with its memory store.
 const RECORDED: [(Figure, f64); 6] = [
-    (EndpointP50, 2130.0),
-    (ServicePolicyP50, 2670.0),
-    (MeshPolicyP50, 3940.0),
-    (ConfiguredCpu, 80.0),
-    (Idle, 60.0),
-    (Memory, 396e6),
+    (EndpointP50, 1480.0),
+    (ServicePolicyP50, 2240.0),
+    (MeshPolicyP50, 3530.0),
+    (ConfiguredCpu, 53.0),
+    (Idle, 30.0),
+    (Memory, 354e6),
 ];
 
 /// How many times better than Kuma a figure should be.
