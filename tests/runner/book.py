@@ -21,7 +21,7 @@ from .prerequisites import ROOT, TARGET
 SITE = TARGET / "site"
 CONTENTS = "docs/SUMMARY.md"
 # mdBook gives these two names a meaning of their own.
-RENAMED = {"README.md": "index.md", CONTENTS: "docs/contents.md"}
+RENAMED = {"README.md": "index.md", CONTENTS: "contents.md"}
 PICTURES = (".png", ".svg")
 # The path of a relative link, without its anchor.
 LINK = re.compile(r"(?<=\]\()[\w./@-]+(?=[#)])")
@@ -54,10 +54,11 @@ def copy_manual(source: Path) -> None:
     }
     files = pages | pictures
     for name in files:
-        copy = source / RENAMED.get(name, name)
+        path = RENAMED.get(name, name)
+        copy = source / path
         copy.parent.mkdir(parents=True, exist_ok=True)
         if name in pages:
-            copy.write_text(relinked(name, posixpath.dirname(name), files))
+            copy.write_text(relinked(name, posixpath.dirname(path), files))
         else:
             shutil.copy(ROOT / name, copy)
     summary = relinked(CONTENTS, "", files)

@@ -1,8 +1,9 @@
-"""Tests the site's links, the workflows and the choice of etcd."""
+"""Tests the site's links, the page of alerts, the workflows and the choice of etcd."""
 
 import re
 
 import pytest
+import yaml  # type: ignore[import-untyped]
 
 from . import book, targets, tools
 from .prerequisites import ROOT
@@ -20,8 +21,20 @@ def test_a_missing_page_anchor_or_picture_is_a_broken_link(tmp_path):
 def test_only_links_that_leave_the_site_lead_to_the_repository():
     text = book.relinked("README.md", "", {"CHANGELOG.md", book.CONTENTS})
     assert "](CHANGELOG.md)" in text
-    assert "](docs/contents.md)" in text
+    assert "](contents.md)" in text
     assert f"]({book.REPOSITORY}/blob/main/LICENSE)" in text
+
+
+def test_the_manual_has_the_severity_and_the_delay_of_each_alert():
+    groups = yaml.safe_load((ROOT / "deploy/monitoring/alerts.yml").read_text())["groups"]
+    rules = [rule for group in groups for rule in group["rules"]]
+    shipped = {(one["alert"], one["labels"]["severity"], one.get("for", "0m")) for one in rules}
+    listed = {
+        (alert, section.split()[0], delay)
+        for section in (ROOT / "docs/operate/alerts.md").read_text().split("## Severity ")
+        for alert, delay in re.findall(r"^\| \[(\w+)\].* \| (\w+) \|$", section, re.MULTILINE)
+    }
+    assert listed == shipped
 
 
 def test_the_workflows_only_call_make_targets():

@@ -46,6 +46,8 @@ const CLUSTER: &[&str] = &[
     "operate/cluster",
     "operate/upgrade",
     "operate/tuning",
+    "operate/reachable-services",
+    "security/admin-token",
     "security/encryption",
     "operate/backup",
 ];
