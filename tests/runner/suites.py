@@ -255,6 +255,7 @@ SUITES = {
             pytest("kubernetes/test_helm_zone.py", seconds=700, alone=True),
             pytest("kubernetes/test_operations.py", seconds=400, alone=True),
             pytest("kubernetes/test_move.py", seconds=600, alone=True),
+            pytest("kubernetes/test_uninstall.py", seconds=240, alone=True),
             pytest("kubernetes/test_cni.py", seconds=180, alone=True),
             pytest("kubernetes/test_multizone.py", seconds=90, alone=True),
         ),

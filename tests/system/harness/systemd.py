@@ -281,6 +281,13 @@ class Network:
             hosts.writelines(f"{machine.address} {name}.{DOMAIN}\n" for machine in machines)
         os.kill(self.dns.pid, signal.SIGHUP)
 
+    def withdraw(self, name: str) -> None:
+        """Removes a name under example.org from the DNS."""
+        hosts = self.home / "hosts"
+        lines = hosts.read_text().splitlines(keepends=True)
+        hosts.write_text("".join(line for line in lines if f" {name}.{DOMAIN}" not in line))
+        os.kill(self.dns.pid, signal.SIGHUP)
+
     def add(self, *names: str) -> list[SystemdMachine]:
         added = [
             SystemdMachine(self, name, number)

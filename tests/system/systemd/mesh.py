@@ -84,6 +84,11 @@ def wait_until_online(node: SystemdMachine, proxies: int) -> None:
     node.wait_for(f"test $(ikadactl inspect dataplanes | grep -c Online) = {proxies}")
 
 
+def wait_for_streams(node: SystemdMachine, count: int) -> None:
+    """An insight could still show a connection from before the node's restart."""
+    node.wait_for(f"curl -s localhost:5680/metrics | grep '^xds_streams_active.* {count}$'")
+
+
 def wait_until_healthy(nodes: list[SystemdMachine], voters: int = 3) -> None:
     nodes[0].wait_for(f"ikadactl cluster status --check | grep '{voters} of {voters} voters'")
     for node in nodes:

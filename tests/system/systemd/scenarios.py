@@ -34,6 +34,7 @@ class Scenario:
 SCENARIOS = {
     "test_ansible.py": Scenario(("deploy/ansible/*",), last_release=True, ansible=True),
     "test_autoscaling.py": Scenario(("docs/operate/autoscaling.md#*",), image="cloud"),
+    "test_certificates.py": Scenario(("docs/operate/certificates.md#*",)),
     "test_changes.py": Scenario(),
     "test_chaos.py": Scenario(),
     "test_containers.py": Scenario(image="cloud", all_formats=True),
@@ -45,6 +46,7 @@ SCENARIOS = {
     "test_install.py": Scenario(
         ("deploy/systemd/*.service", "deploy/sysusers.d/*", "deploy/tmpfiles.d/*")
     ),
+    "test_new_machines.py": Scenario(),
     "test_profiles.py": Scenario(),
     "test_removal.py": Scenario(),
     "test_tarball_and_rpm.py": Scenario(("docs/operate/packages.md#*",), all_formats=True),
