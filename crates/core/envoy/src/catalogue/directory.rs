@@ -20,7 +20,16 @@ struct Index {
     /// Each port with its service.
     ports: Box<[(Port, Box<str>)]>,
     /// Each DNS name in lower case, with one of its addresses.
-    names: Box<[(Box<str>, IpAddr)]>,
+    names: Box<[(Box<str>, Answer)]>,
+}
+
+/// An address of a DNS name, with one of its ports.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Answer {
+    ip: IpAddr,
+    port: u16,
+    /// It leads to a `kuma.io/service`, and not to a service resource.
+    is_legacy: bool,
 }
 
 /// Finds services by their address, and addresses by their name.
@@ -42,6 +51,11 @@ impl Directory {
                 else {
                     continue;
                 };
+                let answer = Answer {
+                    ip,
+                    port,
+                    is_legacy: !outbound.tags.is_empty(),
+                };
                 let port = Port {
                     address: SocketAddr::new(ip, port),
                     is_cluster_ip: outbound.is_cluster_ip,
@@ -50,7 +64,7 @@ impl Directory {
                 names.extend(
                     row.names
                         .iter()
-                        .map(|name| (name.to_ascii_lowercase().into(), ip)),
+                        .map(|name| (name.to_ascii_lowercase().into(), answer)),
                 );
             }
         }
@@ -93,14 +107,20 @@ impl Directory {
         })
     }
 
-    /// The addresses of a name in lower case, in order.
+    /// The addresses of a name in lower case, in order. A legacy address counts only for ports
+    /// that no service resource has under that name.
     pub fn resolve(&self, name: &str) -> Vec<IpAddr> {
         let found = self.pages.values().flat_map(|index| {
             let first = index.names.partition_point(|(other, _)| **other < *name);
             let rest = index.names.iter().skip(first);
             rest.take_while(|(other, _)| **other == *name)
         });
-        let addresses: BTreeSet<IpAddr> = found.map(|(_, ip)| *ip).collect();
+        let found: Vec<Answer> = found.map(|(_, answer)| *answer).collect();
+        let is_succeeded = |port: u16| found.iter().any(|it| !it.is_legacy && it.port == port);
+        let kept = found
+            .iter()
+            .filter(|it| !it.is_legacy || !is_succeeded(it.port));
+        let addresses: BTreeSet<IpAddr> = kept.map(|answer| answer.ip).collect();
         addresses.into_iter().collect()
     }
 }

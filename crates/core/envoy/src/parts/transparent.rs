@@ -401,6 +401,10 @@ pub(crate) fn virtual_outbounds(
     // Two headless Services have the address of a Pod that both select, and a ClusterIP can also
     // lead to a legacy service. The first one wins.
     let mut used = HashSet::new();
+    // A name leads to its legacy address only for ports that no service resource has under that
+    // name. Clients then leave that address before an Exclusive mesh removes it.
+    let mut succeeded: HashSet<(String, u32)> = HashSet::new();
+    let has_legacy = mesh_view.mesh.mesh_services.mode != MeshServicesMode::Exclusive;
     let mut add = |ip: IpAddr,
                    (address, is_alias): (&str, bool),
                    port: u32,
@@ -414,6 +418,11 @@ pub(crate) fn virtual_outbounds(
         budget::steps(names.iter().map(|name| 2 + name.len() / 32).sum());
         // The catalogue has all names.
         for name in names.iter().filter(|_| key.only.is_none()) {
+            if has_legacy && destination.kri.is_some() {
+                succeeded.insert((name.clone(), port));
+            } else if !succeeded.is_empty() && succeeded.contains(&(name.clone(), port)) {
+                continue;
+            }
             domains.entry(name.clone()).or_default().insert(ip);
         }
         if used.insert((ip, port)) {
@@ -469,7 +478,7 @@ pub(crate) fn virtual_outbounds(
             );
         }
     }
-    if mesh_view.mesh.mesh_services.mode != MeshServicesMode::Exclusive {
+    if has_legacy {
         // A proxy that binds its outbounds cannot take the real address of an ExternalService.
         let vips = legacy_vips(mesh_view);
         let candidates = virtual_services::pick(
