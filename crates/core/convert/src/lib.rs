@@ -1,15 +1,18 @@
 //! Rewrites the legacy policies of a mesh as targetRef policies.
 //!
 //! `plan` writes the successors. Whether they keep the traffic as it is, is then read from the
-//! generated configuration: a kind whose successors would change it stays.
+//! generated configuration: a kind whose successors would change it stays. `steps` goes on from
+//! there to labels, MeshServices and a MeshIdentity.
 
 mod draft;
 mod gateway;
 mod merging;
+mod newer;
 mod opa;
 mod order;
 mod plan;
 mod routes;
+pub mod steps;
 
 pub use plan::{Difference, Kept, Plan};
 
@@ -22,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub fn kinds() -> impl Iterator<Item = Kind> {
     let others = [
         Kind::MeshTCPRoute,
+        Kind::MeshLoadBalancingStrategy,
         Kind::ExternalService,
         Kind::VirtualOutbound,
         Kind::MeshGateway,

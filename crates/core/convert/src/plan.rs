@@ -5,7 +5,7 @@
 
 use super::{
     draft::{Draft, Drafts, Input, Unconvertible, is_everything, of_clients, proxies, spec},
-    gateway, merging, order, routes,
+    gateway, merging, newer, order, routes,
 };
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking};
 use ikada_api_types::{
@@ -68,7 +68,7 @@ const NEED_ROUTES: [Kind; 5] = [
 const SHOWN: usize = 20;
 
 /// A legacy resource that is not converted.
-#[derive(Debug, Serialize)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Kept {
     /// The resource.
     #[serde(flatten)]
@@ -275,6 +275,13 @@ impl Plan {
         let mut all: Vec<&mut Draft> = drafts.iter_mut().map(|(_, draft)| draft).collect();
         order::keep(&mut all);
         merging::separate(&mut all).map_err(|(at, why)| (drafts[at].0, why))?;
+        let mut all: Vec<&mut Draft> = drafts.iter_mut().map(|(_, draft)| draft).collect();
+        if newer::prefer(input, &mut all) {
+            notes.insert(
+                "Some new policies select proxies by labels. Later proxies need those labels too."
+                    .to_owned(),
+            );
+        }
         let width = drafts.len().to_string().len();
         let mut created = Vec::new();
         for (place, (policy, draft)) in drafts.iter().enumerate() {
@@ -431,7 +438,7 @@ impl fmt::Display for Plan {
     }
 }
 
-fn validate(key: &Key, body: &Value) -> Result<(), Unconvertible> {
+pub(crate) fn validate(key: &Key, body: &Value) -> Result<(), Unconvertible> {
     let decoded =
         decode(key.kind, body).map_err(|error| Unconvertible::Invalid(error.to_string()))?;
     admit_blocking(

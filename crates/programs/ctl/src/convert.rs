@@ -1,5 +1,9 @@
 //! `convert`: rewrites the legacy policies of a mesh as targetRef policies, and shows what that
-//! would change.
+//! would change. With `--steps` it goes on to identities, labels and MeshServices.
+
+mod folder;
+mod planning;
+mod stepping;
 
 use crate::{
     apply,
@@ -13,7 +17,8 @@ use crate::{
     },
 };
 use anyhow::{Context, Result, anyhow, ensure};
-use clap::Args;
+use clap::{ArgGroup, Args};
+use folder::{Folder, Move};
 use ikada_api_types::{
     batch::BatchRequest,
     explain::{Impact, PreviewRequest},
@@ -27,16 +32,21 @@ use std::{collections::BTreeSet, path::PathBuf};
 /// `convert`.
 #[derive(Debug, Args)]
 #[command(
+    group(ArgGroup::new("writes").args(["apply", "steps"])),
     after_help = "The new policies go to standard output. The report goes to standard error: what \
                   stays and why, and what each proxy
 would do differently. A kind stays if its successors would change traffic. Nothing is written \
                   without --apply.
 The new policies are in Kubernetes' form if the old ones are.
+With --steps, it prints ordered steps that move the whole mesh from mtls and tags to a \
+                  MeshIdentity, labels and MeshServices.
 
 Examples:
   ikadactl convert --mesh shop > policies.yaml
   ikadactl convert --mesh shop --apply --wait
-  ikadactl convert -f manifests/"
+  ikadactl convert -f manifests/
+  ikadactl convert --mesh shop --steps shop-steps
+  ikadactl convert --steps shop-steps --step 1"
 )]
 pub struct Convert {
     /// The mesh whose policies are converted
@@ -52,9 +62,9 @@ pub struct Convert {
     /// Create the new policies and delete the converted ones, in one atomic write
     #[arg(long)]
     apply: bool,
-    /// With --apply, write even if a call would be allowed or denied differently, or if that is not
-    /// known
-    #[arg(long, requires = "apply")]
+    /// With --apply or --steps, go on even if a call would be allowed or denied differently, or if
+    /// that is not known
+    #[arg(long, requires = "writes")]
     accept_permission_changes: bool,
     /// Also convert the kinds whose successors change routes, timeouts, retries or limits
     #[arg(long)]
@@ -66,6 +76,15 @@ pub struct Convert {
     /// a Kuma control plane
     #[arg(long, conflicts_with_all = ["apply", "full"])]
     dry_run: bool,
+    /// Plan the way to a MeshIdentity, labels and MeshServices, and keep its steps in this folder
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["file", "dry_run"])]
+    steps: Option<PathBuf>,
+    /// Apply this step of the folder's plan, and wait until the next one is safe
+    #[arg(long, value_name = "NUMBER", requires = "steps", conflicts_with_all = ["apply", "file", "dry_run"])]
+    step: Option<usize>,
+    /// Undo this step of the folder's plan, and wait until the one before can be undone
+    #[arg(long, value_name = "NUMBER", requires = "steps", conflicts_with_all = ["step", "apply", "file", "dry_run"])]
+    undo: Option<usize>,
     #[command(flatten)]
     write: WriteFlags,
 }
@@ -80,6 +99,83 @@ async fn read(client: &Client, kind: Kind, mesh: &str) -> Result<Vec<Resource>> 
             rest::from_value_verbatim(item).map_err(|why| anyhow!("cannot read a {kind}: {why}"))
         })
         .collect()
+}
+
+async fn read_all(
+    client: &Client,
+    kinds: impl IntoIterator<Item = Kind>,
+    mesh: &str,
+) -> Result<Vec<Resource>> {
+    let mut all = Vec::new();
+    for kind in kinds {
+        all.extend(read(client, kind, if kind.is_mesh_scoped() { mesh } else { "" }).await?);
+    }
+    Ok(all)
+}
+
+async fn read_mesh(client: &Client, name: &str) -> Result<Resource> {
+    let meshes = read(client, Kind::Mesh, "").await?;
+    let mesh = meshes.iter().find(|mesh| mesh.name() == name);
+    mesh.cloned().with_context(|| {
+        let suggestion = ikada_model::spelling::suggestion(name, meshes.iter().map(Resource::name));
+        format!("there is no mesh {name:?}{suggestion}")
+    })
+}
+
+/// Converts the kinds whose successors keep the traffic, as the control plane predicts it.
+async fn compare(
+    client: &Client,
+    mesh: &Mesh,
+    all: &[Resource],
+    args: &Convert,
+) -> Result<(Plan, Impact)> {
+    let impact_of = async |batch: BatchRequest| -> Result<Impact> {
+        let mut preview = preview(
+            client,
+            &PreviewRequest {
+                batch: Some(batch),
+                ..Default::default()
+            },
+        )
+        .await?;
+        hide_keys_of(&mut preview.impact);
+        Ok(preview.impact)
+    };
+    ikada_convert::verified(mesh, all, args.accept_traffic_changes, impact_of).await
+}
+
+/// Fails if the successors have an impact that the flags do not accept.
+fn ensure_harmless(impact: &Impact, args: &Convert) -> Result<()> {
+    ensure!(
+        impact.proxies.iter().all(|proxy| proxy.error.is_none()),
+        "nothing was written, because some proxies could not be configured"
+    );
+    ensure!(
+        args.accept_permission_changes
+            || (impact.permissions.is_empty() && impact.incomplete.is_empty()),
+        "nothing was written, because permissions would change, or that is unknown. Add \
+         --accept-permission-changes to write anyway"
+    );
+    ensure!(
+        args.accept_traffic_changes || impact.incomplete.is_empty(),
+        "nothing was written, because it is unknown whether the traffic stays the same. Add \
+         --accept-traffic-changes to write anyway"
+    );
+    let mut lost = impact.unreachable.iter().flat_map(|found| &found.calls);
+    ensure!(
+        args.accept_traffic_changes || lost.next().is_none(),
+        "nothing was written, because some calls would become unreachable. Add \
+         --accept-traffic-changes to write anyway"
+    );
+    Ok(())
+}
+
+fn write_report(args: &Convert, report: &impl serde::Serialize) -> Result<()> {
+    let Some(path) = &args.report else {
+        return Ok(());
+    };
+    std::fs::write(path, serde_json::to_string_pretty(report)? + "\n")
+        .with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn report(text: &str) {
@@ -148,22 +244,9 @@ async fn of_files(args: &Convert) -> Result<Conversion> {
 
 /// Converts the stored policies. Unless `--dry-run` is set, it compares the traffic.
 async fn of_store(client: &Client, args: &Convert) -> Result<Conversion> {
-    let meshes = read(client, Kind::Mesh, "").await?;
-    let mesh = meshes
-        .iter()
-        .find(|mesh| mesh.name() == args.mesh)
-        .and_then(|mesh| mesh.view::<Mesh>());
-    let mesh = mesh.with_context(|| {
-        format!(
-            "there is no mesh {:?}{}",
-            args.mesh,
-            ikada_model::spelling::suggestion(&args.mesh, meshes.iter().map(|mesh| mesh.name()))
-        )
-    })?;
-    let mut all = Vec::new();
-    for kind in ikada_convert::kinds() {
-        all.extend(read(client, kind, &args.mesh).await?);
-    }
+    let mesh = read_mesh(client, &args.mesh).await?;
+    let mesh = mesh.view::<Mesh>().context("the Mesh cannot be read")?;
+    let all = read_all(client, ikada_convert::kinds(), &args.mesh).await?;
     let is_of_kubernetes = |r: &Resource| {
         r.kubernetes_uid().is_some()
             && r.kind()
@@ -183,20 +266,7 @@ async fn of_store(client: &Client, args: &Convert) -> Result<Conversion> {
             kubernetes,
         });
     }
-    let impact_of = async |batch: BatchRequest| -> Result<Impact> {
-        let mut preview = preview(
-            client,
-            &PreviewRequest {
-                batch: Some(batch),
-                ..Default::default()
-            },
-        )
-        .await?;
-        hide_keys_of(&mut preview.impact);
-        Ok(preview.impact)
-    };
-    let (plan, impact) =
-        ikada_convert::verified(mesh, &all, args.accept_traffic_changes, impact_of).await?;
+    let (plan, impact) = compare(client, mesh, &all, args).await?;
     Ok(Conversion {
         plan,
         impact: Some(impact),
@@ -210,6 +280,13 @@ async fn of_store(client: &Client, args: &Convert) -> Result<Conversion> {
 /// A list cannot be read, the control plane rejects the change, or `--apply` would change a
 /// permission.
 pub async fn run(root: &Root, args: &Convert) -> Result<()> {
+    if let Some(path) = &args.steps {
+        let client = Client::new(root)?;
+        return match args.step.map(Move::Step).or(args.undo.map(Move::Undo)) {
+            Some(next) => stepping::run(&client, args, &Folder(path), next).await,
+            None => planning::run(&client, args, &Folder(path)).await,
+        };
+    }
     ensure!(args.apply || !args.write.wait, "--wait needs --apply");
     let conversion = if args.file.is_empty() {
         of_store(&Client::new(root)?, args).await?
@@ -230,10 +307,7 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
         impact,
         kubernetes,
     } = conversion;
-    if let Some(path) = &args.report {
-        std::fs::write(path, serde_json::to_string_pretty(&plan)? + "\n")
-            .with_context(|| format!("cannot write {}", path.display()))?;
-    }
+    write_report(args, &plan)?;
     report(&if args.full {
         format!("{plan:#}")
     } else {
@@ -256,27 +330,7 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
         report(&format!("Nothing was written. {how}."));
         return Ok(());
     }
-    ensure!(
-        impact.proxies.iter().all(|proxy| proxy.error.is_none()),
-        "nothing was written, because some proxies could not be configured"
-    );
-    ensure!(
-        args.accept_permission_changes
-            || (impact.permissions.is_empty() && impact.incomplete.is_empty()),
-        "nothing was written, because permissions would change, or that is unknown. Add \
-         --accept-permission-changes to write anyway"
-    );
-    ensure!(
-        args.accept_traffic_changes || impact.incomplete.is_empty(),
-        "nothing was written, because it is unknown whether the traffic stays the same. Add \
-         --accept-traffic-changes to write anyway"
-    );
-    let mut lost = impact.unreachable.iter().flat_map(|found| &found.calls);
-    ensure!(
-        args.accept_traffic_changes || lost.next().is_none(),
-        "nothing was written, because some calls would become unreachable. Add \
-         --accept-traffic-changes to write anyway"
-    );
+    ensure_harmless(&impact, args)?;
     let message = args
         .write
         .message

@@ -48,6 +48,7 @@ pub struct Kds {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Zone {
+    pub name: String,
     pub global_address: String,
 }
 
