@@ -8,6 +8,7 @@ mod opa;
 mod oracle;
 mod protection;
 mod reachable;
+mod steps;
 mod unreachable;
 mod why;
 mod zones;

@@ -162,7 +162,12 @@ impl Control {
             ));
         }
         let decoded = decode::decode(key.kind, body).map_err(|error| format!("{error:?}"))?;
+        let mut settings = Context::offline().settings.clone();
+        if self.explainer.is_global {
+            settings.mode = ikada_model::Mode::Global;
+        }
         let context = Context {
+            settings: &settings,
             world,
             now: ikada_model::now(),
             ..Context::offline()
@@ -305,6 +310,16 @@ impl Control {
                 rest::from_value_verbatim(&rest::to_value(resource, &Value::Null)).unwrap()
             })
             .collect();
+        self.convert_these(world, &all, accepts_changes)
+    }
+
+    /// The same for some of the world's resources.
+    pub(crate) fn convert_these(
+        &self,
+        world: &World,
+        all: &[Resource],
+        accepts_changes: bool,
+    ) -> Result<Conversion, String> {
         let written = |batch: &BatchRequest| {
             let kept = batch
                 .delete
@@ -322,13 +337,8 @@ impl Control {
             .and_then(|mesh| mesh.view::<Mesh>())
             .unwrap();
         // The previews block on the runtime, so the conversion is polled outside of it.
-        let polled = pin!(ikada_convert::verified(
-            mesh,
-            &all,
-            accepts_changes,
-            preview
-        ))
-        .poll(&mut task::Context::from_waker(Waker::noop()));
+        let polled = pin!(ikada_convert::verified(mesh, all, accepts_changes, preview))
+            .poll(&mut task::Context::from_waker(Waker::noop()));
         let Poll::Ready(result) = polled else {
             panic!("a conversion waits for nothing but its previews")
         };

@@ -55,7 +55,7 @@ pub struct ZonePorts {
     /// The ports of inbounds and zone proxies.
     pub shared: Ports,
     /// Those of the clients in east and west.
-    outbounds: [[u16; OUTBOUNDS]; 2],
+    pub outbounds: [[u16; OUTBOUNDS]; 2],
     pub applications: [u16; APPLICATIONS.len()],
 }
 
@@ -403,7 +403,7 @@ impl<'a> Layout<'a> {
     }
 }
 
-fn dataplane(slot: &'static str, mut networking: Value) -> Write {
+pub fn dataplane(slot: &'static str, mut networking: Value) -> Write {
     let (zone, name) = zone_and_name(slot);
     networking["address"] = address_of(slot).into();
     let body = json!({

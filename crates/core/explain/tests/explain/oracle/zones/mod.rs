@@ -4,14 +4,17 @@
 //! on three control planes, and runs the real sync between those. `proxies` generates each Envoy's
 //! configuration from the `World` of its zone, while all answers come from the `World` of the
 //! global. `judge` runs a case, and `why` and `diff` compare the answers with the traffic.
+//! `conversion` takes the meshes of `old_meshes` through the steps of `convert`.
 //!
 //! `IKADA_ORACLE_SEEDS=7,500..2000 cargo test -p ikada-explain answers_of_a_global_hold_on --
 //! --nocapture` runs these seeds, and `IKADA_ORACLE_GO_ON=1` lists every one that fails.
 
 mod cases;
+mod conversion;
 mod diff;
 mod judge;
 mod layout;
+mod old_meshes;
 mod planes;
 mod proxies;
 mod regressions;
