@@ -95,12 +95,12 @@ impl Leader {
         let gateways = self.gateways.lock().clone();
         let guard = self.guard.borrow();
         let mut incomplete = guard.incomplete();
-        incomplete.extend(gateways.failed_watches.into_values());
+        incomplete.extend(gateways.failed_watches.values().cloned());
         SourceFacts {
             incomplete,
             held: guard.held.clone(),
             refused,
-            gateway_api: gateways.problems.into_values().collect(),
+            gateway_api: gateways.problems(),
             pods,
             takeover,
         }

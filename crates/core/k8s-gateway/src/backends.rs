@@ -13,18 +13,42 @@ use ikada_model::{
 use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 use serde_json::{Value, json};
 
-/// A TCP port of a Service.
+/// The `protocol` of a Service's port.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Transport {
+    Tcp,
+    Udp,
+}
+
+impl Transport {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Transport::Tcp => "TCP",
+            Transport::Udp => "UDP",
+        }
+    }
+
+    pub(crate) fn of(port: &ServicePort) -> Option<Transport> {
+        match port.protocol.as_deref() {
+            None | Some("TCP") => Some(Transport::Tcp),
+            Some("UDP") => Some(Transport::Udp),
+            Some(_) => None,
+        }
+    }
+}
+
+/// A port of a Service.
 #[derive(Clone)]
 pub(crate) struct Port<'a> {
-    service: Id,
-    metadata: &'a Metadata,
-    service_spec: &'a ServiceSpec,
+    pub(crate) service: Id,
+    pub(crate) metadata: &'a Metadata,
+    pub(crate) service_spec: &'a ServiceSpec,
     spec: &'a ServicePort,
 }
 
 impl<'a> Port<'a> {
     /// The ports of a Service, or `None` if the mesh cannot route to it.
-    pub(crate) fn all(input: Input<'a>, id: &Id) -> Option<Vec<Port<'a>>> {
+    pub(crate) fn all(input: Input<'a>, id: &Id, transport: Transport) -> Option<Vec<Port<'a>>> {
         let object = input.objects.get(id)?;
         let Content::Service(service) = &object.content else {
             return None;
@@ -32,7 +56,7 @@ impl<'a> Port<'a> {
         if service.spec.type_.as_deref() == Some("ExternalName") {
             return None;
         }
-        let is_tcp = |port: &&ServicePort| matches!(port.protocol.as_deref(), None | Some("TCP"));
+        let is_wanted = |port: &&ServicePort| Transport::of(port) == Some(transport);
         let port = |spec| Port {
             service: id.clone(),
             metadata: &object.metadata,
@@ -40,7 +64,17 @@ impl<'a> Port<'a> {
             spec,
         };
         let ports = service.spec.ports.iter().flatten();
-        Some(ports.filter(is_tcp).map(port).collect())
+        Some(ports.filter(is_wanted).map(port).collect())
+    }
+
+    pub(crate) fn find(
+        input: Input<'a>,
+        service: &Id,
+        transport: Transport,
+        number: i32,
+    ) -> Option<Port<'a>> {
+        let all = Port::all(input, service, transport)?;
+        all.into_iter().find(|port| port.number() == number)
     }
 
     /// The port that a `backendRef` of a route names. Only a route for the sidecars of its own
@@ -65,15 +99,19 @@ impl<'a> Port<'a> {
                 format!("no ReferenceGrant allows the Service {name}"),
             ));
         }
-        let port = Port::all(input, &service)
-            .into_iter()
-            .flatten()
-            .find(|port| Some(port.number()) == reference.port);
+        let transport = match route.of {
+            Type::UdpRoute => Transport::Udp,
+            _ => Transport::Tcp,
+        };
+        let port = reference
+            .port
+            .and_then(|number| Port::find(input, &service, transport, number));
         port.ok_or_else(|| {
             Problem::new(
                 "BackendNotFound",
                 format!(
-                    "there is no Service {name} with the TCP port {}",
+                    "there is no Service {name} with the {} port {}",
+                    transport.name(),
                     json!(reference.port)
                 ),
             )

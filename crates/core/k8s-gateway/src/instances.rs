@@ -2,6 +2,7 @@
 
 use crate::{
     Id, Input, Plan, Type,
+    backends::Transport,
     object::{self, Content, Object},
     spec::instance::InstanceSpec,
     status::{Address, Conditions, InstanceStatus, Problem},
@@ -33,9 +34,10 @@ use std::collections::BTreeSet;
 
 const CONTAINER: &str = "kuma-gateway";
 const TMP_VOLUME: &str = "tmp";
-const LOAD_BALANCER: &str = "LoadBalancer";
+pub(crate) const LOAD_BALANCER: &str = "LoadBalancer";
 /// The status of a Gateway can have this many addresses.
 const MAX_ADDRESSES: usize = 16;
+pub(crate) const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
 pub(crate) const NO_ADDRESS: &str = "LoadBalancerAddressNotReady";
 
 /// The `kuma.io/service` of its proxies.
@@ -74,7 +76,7 @@ struct Instance<'a> {
     spec: &'a InstanceSpec,
     mesh: &'a str,
     tags: Labels,
-    ports: BTreeSet<i32>,
+    ports: BTreeSet<(i32, Transport)>,
     container: Container,
 }
 
@@ -123,16 +125,16 @@ impl<'a> Instance<'a> {
         })?;
         let container = (input.container)(mesh, &spec.pod_template.metadata.annotations)
             .map_err(|error| Problem::new("Invalid", error.to_string()))?;
+        let tcp = gateway.listeners().iter();
+        let tcp = tcp.map(|listener| (listener.port.cast_signed(), Transport::Tcp));
+        let udp = gateway.udp_listeners().iter();
+        let udp = udp.map(|listener| (listener.port.cast_signed(), Transport::Udp));
         Ok(Instance {
             id,
             spec,
             mesh,
             tags,
-            ports: gateway
-                .listeners()
-                .iter()
-                .map(|listener| listener.port.cast_signed())
-                .collect(),
+            ports: tcp.chain(udp).collect(),
             container,
         })
     }
@@ -148,9 +150,12 @@ impl<'a> Instance<'a> {
     fn service(&self) -> Service {
         let template = &self.spec.service_template;
         let kind = self.spec.service_type.as_deref().unwrap_or(LOAD_BALANCER);
-        let port = |&port: &i32| ServicePort {
-            name: Some(port.to_string()),
-            protocol: Some("TCP".to_owned()),
+        let port = |&(port, transport): &(i32, Transport)| ServicePort {
+            name: Some(match transport {
+                Transport::Tcp => port.to_string(),
+                Transport::Udp => format!("{port}-udp"),
+            }),
+            protocol: Some(transport.name().to_owned()),
             port,
             target_port: Some(IntOrString::Int(port)),
             node_port: (kind == "NodePort").then_some(port),
@@ -256,8 +261,15 @@ impl<'a> Instance<'a> {
     }
 
     fn deployment(&self) -> Value {
+        let given = &self.spec.pod_template.metadata;
+        let mut metadata = self.metadata();
+        // Gateway API puts a Gateway's labels on everything that is deployed for it.
+        if given.label(GATEWAY_NAME).is_some() {
+            metadata.labels = Some(given.labels.clone());
+            metadata.annotations = Some(given.annotations.clone());
+        }
         let deployment = Deployment {
-            metadata: self.metadata(),
+            metadata,
             spec: Some(DeploymentSpec {
                 replicas: self.spec.replicas.or(Some(1)),
                 selector: LabelSelector {
@@ -321,7 +333,11 @@ fn not_ready(input: Input<'_>, instance: &Instance<'_>) -> Option<Problem> {
     let ports = deployed_service(input, instance.id)
         .and_then(|service| service.spec.ports.as_deref())
         .unwrap_or_default();
-    if !ports.iter().map(|port| &port.port).eq(&instance.ports) {
+    let ports: BTreeSet<_> = ports
+        .iter()
+        .filter_map(|port| Some((port.port, Transport::of(port)?)))
+        .collect();
+    if ports != instance.ports {
         Some(Problem::new(
             "ServiceNotReady",
             "its Service does not have the ports of the listeners yet: see its Events",

@@ -1,17 +1,24 @@
 //! Translates Gateway API's objects into Kuma's custom resources, and a MeshGatewayInstance into a
 //! Deployment and a Service.
 //!
-//! [`plan`] is a function of the cluster's objects and the stored resources. A Gateway becomes a
-//! MeshGateway, a MeshGatewayInstance and copies of its certificates. A route becomes one
-//! MeshHTTPRoute for each listener or Service that it attaches to. The control plane then takes
-//! these in like a user's, so every command that explains traffic works on them.
+//! A [`Planner`] reads the cluster's objects and the stored resources. A Gateway and its
+//! ListenerSets become a MeshGateway, a MeshGatewayInstance and copies of their certificates. A
+//! route becomes one MeshHTTPRoute or MeshTCPRoute for each listener or Service that it attaches
+//! to. The control plane then takes these in like a user's, so every command that explains traffic
+//! works on them.
+//!
+//! Each plan translates all Gateways, but only the routes that a change affects.
 
 mod backends;
+mod certificates;
+mod classes;
+mod endpoints;
 mod gateways;
+mod id;
 mod instances;
-mod listeners;
 mod matches;
 mod mesh_route;
+mod namespaces;
 mod object;
 mod objects;
 mod routes;
@@ -21,13 +28,15 @@ mod status;
 #[cfg(test)]
 mod tests;
 
+pub use id::{Id, Type};
 pub use object::Object;
-pub use objects::{Id, Objects, Type};
+pub use objects::Objects;
 
 use ikada_k8s_resources::Zone;
 use ikada_model::Timestamp;
 use ikada_world::World;
 use k8s_openapi::api::core::v1::Container;
+use objects::Read;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
@@ -49,7 +58,7 @@ pub struct Input<'a> {
     pub zone: &'a Zone,
     /// The cluster.
     pub objects: &'a Objects,
-    /// The stored resources, of which it reads Meshes and MeshGateways.
+    /// The stored resources, of which it reads Meshes, MeshGateways and the names of Dataplanes.
     pub world: &'a World,
     /// The injector's container.
     pub container: ProxyContainer<'a>,
@@ -60,12 +69,15 @@ pub struct Input<'a> {
 /// What the cluster should have.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// The objects that should exist, in an order in which they can be written.
+    /// The objects that should exist, in an order in which they can be written. The
+    /// MeshHTTPRoutes of unaffected routes are left out.
     pub wanted: BTreeMap<Id, Value>,
     /// The generated objects that are no longer wanted.
     pub deleted: Vec<Id>,
     /// Each status that differs from the one that its object has.
     pub statuses: BTreeMap<Id, Value>,
+    /// The problem of each object that this plan has looked at, or `None` if it has none.
+    pub problems: BTreeMap<Id, Option<String>>,
     /// Generated objects that stay as they are, although they are not wanted now.
     kept: BTreeSet<Id>,
 }
@@ -73,35 +85,74 @@ pub struct Plan {
 impl Plan {
     fn set_status(&mut self, id: &Id, object: &Object, status: &impl Serialize) {
         let status = json!(status);
+        self.problems.insert(id.clone(), status::problem(&status));
         if !status::is_same(&status, &object.status) {
             self.statuses.insert(id.clone(), status);
         }
     }
 }
 
-/// Decides what to write.
-pub fn plan(input: Input<'_>) -> Plan {
-    let mut plan = Plan::default();
-    let classes = gateways::classes(input, &mut plan);
-    let mut gateways = gateways::read(input, &classes);
-    routes::translate(input, &mut gateways, &mut plan);
-    gateways
-        .values()
-        .for_each(|gateway| gateway.translate(input, &mut plan));
-    instances::deploy(input, &mut plan);
-    // Without these lists, everything that was generated would seem to be left over.
-    if [Type::GatewayClass, Type::Gateway, Type::HttpRoute]
-        .iter()
-        .all(|listed| input.objects.is_listed(*listed))
-    {
-        let is_left = |id: &Id| !plan.wanted.contains_key(id) && !plan.kept.contains(id);
-        plan.deleted = input
-            .objects
-            .generated()
-            .filter(|id| is_left(id))
-            .rev()
-            .cloned()
-            .collect();
+/// Makes one plan after another for the same [`Objects`].
+#[derive(Default)]
+pub struct Planner {
+    routes: routes::Routes,
+    /// What the last plan read, apart from the routes' own reads.
+    reads: BTreeSet<Read>,
+}
+
+impl Planner {
+    /// Whether a plan could differ after the changes of the objects. Forgets those that do not
+    /// matter, such as the endpoints of a Service that no route names.
+    pub fn is_outdated(&self, objects: &Objects) -> bool {
+        objects.retain_changes(|read| self.reads.contains(read) || self.routes.depend_on(read))
     }
-    plan
+
+    /// Decides what to write. If a write is not made, [`Objects::touch`] gets it planned again.
+    pub fn plan(&mut self, input: Input<'_>) -> Plan {
+        let changes = input.objects.take_changes();
+        let mut plan = Plan::default();
+        for change in &changes {
+            if let Read::Object(id) = change {
+                plan.problems.insert(id.clone(), None);
+            }
+        }
+        let ((), reads) = input.objects.recording(|| {
+            for of in [Type::Gateway, Type::ListenerSet] {
+                let all = input.objects.of(of);
+                plan.problems.extend(all.map(|(id, _)| (id.clone(), None)));
+            }
+            let classes = classes::read(input, &mut plan);
+            let gateways = gateways::read(input, &classes);
+            let parents = gateways::parents(&gateways);
+            self.routes.update(input, parents, &changes, &mut plan);
+            gateways::translate(input, &gateways, &self.routes, &mut plan);
+            instances::deploy(input, &mut plan);
+            plan.deleted = self.left_over(input.objects, &plan);
+        });
+        self.reads = reads;
+        plan
+    }
+
+    fn left_over(&self, objects: &Objects, plan: &Plan) -> Vec<Id> {
+        // Without these lists, everything that was generated would seem to be left over.
+        let sources = [Type::GatewayClass, Type::Gateway, Type::HttpRoute];
+        if !sources.iter().all(|of| objects.is_listed(*of)) {
+            return Vec::new();
+        }
+        let mut all = self.routes.left_over().clone();
+        for of in [
+            Type::MeshSecret,
+            Type::MeshGateway,
+            Type::MeshTcpRoute,
+            Type::Instance,
+        ] {
+            for (id, object) in objects.of(of) {
+                let is_wanted = plan.wanted.contains_key(id) || plan.kept.contains(id);
+                if object.is_generated(id) && !is_wanted {
+                    all.insert(id.clone());
+                }
+            }
+        }
+        all.into_iter().rev().collect()
+    }
 }

@@ -2,23 +2,27 @@
 
 use crate::{
     Id, Type,
-    objects::OWNER,
+    certificates::{CaBundle, KeyPair},
+    endpoints::Slice,
+    id::OWNER,
     spec::{
-        gateway::{ClassSpec, GatewaySpec, GrantSpec},
+        backend_tls::PolicySpec,
+        fields,
+        gateway::{ClassSpec, GatewaySpec, GrantSpec, ListenerSetSpec},
         instance::{ConfigSpec, InstanceSpec},
         route::RouteSpec,
     },
 };
 use ikada_k8s_resources::{Metadata, lenient};
-use k8s_openapi::{
-    ByteString,
-    api::{
-        apps::v1::DeploymentStatus,
-        core::v1::{LoadBalancerIngress, ServiceSpec, ServiceStatus},
-    },
+use ikada_model::labels::MESH;
+use k8s_openapi::api::{
+    apps::v1::DeploymentStatus,
+    core::v1::{LoadBalancerIngress, ServiceSpec, ServiceStatus},
 };
 use serde_json::Value;
-use std::collections::BTreeMap;
+
+/// All rules of a generated MeshHTTPRoute have this field, or none.
+const REJECT_UNMATCHED: &str = "/to/0/rules/0/default/gatewayApi/rejectUnmatched";
 
 /// An object of the cluster. If its spec cannot be read, it has an empty one, which allows nothing.
 /// It still occupies its name.
@@ -29,6 +33,8 @@ pub struct Object {
     pub(crate) content: Content,
     /// The status, if a plan writes it. It stays JSON, because other controllers write to it too.
     pub(crate) status: Value,
+    /// The paths of the fields of its spec that this release does not support.
+    pub(crate) unsupported: Vec<String>,
 }
 
 #[derive(PartialEq)]
@@ -37,11 +43,19 @@ pub(crate) enum Content {
     None,
     Class(ClassSpec),
     Config(ConfigSpec),
-    Gateway(GatewaySpec),
+    Gateway(Box<GatewaySpec>),
+    ListenerSet(ListenerSetSpec),
+    BackendTls(PolicySpec),
     Route(RouteSpec),
     Grant(GrantSpec),
     /// The data of a TLS Secret.
-    Certificate(BTreeMap<String, ByteString>),
+    Certificate(KeyPair),
+    /// The key `ca.crt` of a ConfigMap.
+    CaBundle(CaBundle),
+    Slice(Slice),
+    MeshRoute {
+        rejects_unmatched: bool,
+    },
     Instance(Box<InstanceSpec>),
     Service(Box<Service>),
     Deployment(DeploymentStatus),
@@ -59,13 +73,18 @@ pub(crate) struct Service {
 fn pruned(of: Type, is_deployed: bool, metadata: Metadata) -> Metadata {
     let mut kept = Metadata::default();
     match of {
-        Type::Service if !is_deployed => kept.annotations = metadata.annotations,
+        Type::Service if !is_deployed => {
+            kept.annotations = metadata.annotations;
+            kept.labels = metadata.labels;
+            kept.labels.retain(|name, _| name == MESH);
+        }
+        Type::Certificate | Type::ConfigMap | Type::EndpointSlice => {}
         Type::Deployment if !is_deployed => {}
         Type::Namespace => {
             kept.labels = metadata.labels;
             kept.annotations = metadata.annotations;
         }
-        Type::MeshSecret | Type::MeshGateway | Type::MeshRoute => {
+        Type::MeshSecret | Type::MeshGateway | Type::MeshRoute | Type::MeshTcpRoute => {
             kept.labels = metadata.labels;
             kept.generation = metadata.generation;
             kept.resource_version = metadata.resource_version;
@@ -85,9 +104,20 @@ impl Object {
             Type::GatewayClass => Content::Class(lenient::read(spec)),
             Type::Config => Content::Config(lenient::read(spec)),
             Type::Gateway => Content::Gateway(lenient::read(spec)),
-            Type::HttpRoute | Type::GrpcRoute => Content::Route(lenient::read(spec)),
+            Type::ListenerSet => Content::ListenerSet(lenient::read(spec)),
+            Type::BackendTlsPolicy => Content::BackendTls(lenient::read(spec)),
+            Type::HttpRoute
+            | Type::GrpcRoute
+            | Type::TlsRoute
+            | Type::TcpRoute
+            | Type::UdpRoute => Content::Route(lenient::read(spec)),
             Type::ReferenceGrant => Content::Grant(lenient::read(spec)),
-            Type::Certificate => Content::Certificate(lenient::read(&object["data"])),
+            Type::Certificate => Content::Certificate(KeyPair::read(&object["data"])),
+            Type::ConfigMap => Content::CaBundle(CaBundle::read(&object["data"])),
+            Type::EndpointSlice => Content::Slice(Slice::read(&metadata, object)),
+            Type::MeshRoute => Content::MeshRoute {
+                rejects_unmatched: spec.pointer(REJECT_UNMATCHED).is_some(),
+            },
             Type::Instance => Content::Instance(lenient::read(spec)),
             Type::Service => {
                 let status: ServiceStatus = lenient::read(status);
@@ -104,18 +134,22 @@ impl Object {
             | Type::Namespace
             | Type::MeshSecret
             | Type::MeshGateway
-            | Type::MeshRoute => Content::None,
+            | Type::MeshTcpRoute => Content::None,
         };
         let status = match content {
-            Content::Class(_) | Content::Gateway(_) | Content::Route(_) | Content::Instance(_) => {
-                status.clone()
-            }
+            Content::Class(_)
+            | Content::Gateway(_)
+            | Content::ListenerSet(_)
+            | Content::BackendTls(_)
+            | Content::Route(_)
+            | Content::Instance(_) => status.clone(),
             _ => Value::Null,
         };
         Object {
             metadata: pruned(of, is_deployed, metadata),
             content,
             status,
+            unsupported: fields::unsupported(of, spec),
         }
     }
 
@@ -127,8 +161,11 @@ impl Object {
             .any(|by| by.kind == owner.of.kind() && by.name == owner.name)
     }
 
-    /// Whether the object has the label of what is generated from Gateway API.
-    pub(crate) fn has_owner_label(&self) -> bool {
-        self.metadata.label(OWNER).is_some()
+    /// Whether the object in this place was generated from one of Gateway API.
+    pub(crate) fn is_generated(&self, id: &Id) -> bool {
+        match id.of {
+            Type::Instance => self.is_controlled_by(&id.with_type(Type::Gateway)),
+            _ => self.metadata.label(OWNER).is_some(),
+        }
     }
 }

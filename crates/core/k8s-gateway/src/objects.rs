@@ -1,176 +1,33 @@
 //! The objects of the cluster that gateways depend on.
+//!
+//! Every accessor records what it reads, and every change records what it affects. A translation
+//! therefore cannot depend on an object without being repeated when that changes.
 
-use crate::object::{Content, Object};
-use ikada_k8s_resources::{API_VERSION, Metadata, metadata::OwnerReference};
-use ikada_model::kri::fnv1a64;
-use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::{
+    Id, Type,
+    endpoints::Slice,
+    object::{Content, Object},
+};
+use ikada_k8s_resources::Metadata;
+use parking_lot::Mutex;
+use serde_json::Value;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+};
 
-/// The label of a custom resource or a Secret that was generated. Kuma's have it too, so they are
-/// replaced.
-pub(crate) const OWNER: &str = ikada_policy::writer::GATEWAY_API_OWNER;
-
-/// A collection of objects. Those that are generated are in the order in which they depend on each
-/// other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs)]
-pub enum Type {
-    Namespace,
-    GatewayClass,
-    Config,
-    Gateway,
-    HttpRoute,
-    GrpcRoute,
-    ReferenceGrant,
-    /// The Secrets of type `kubernetes.io/tls`.
-    Certificate,
-    /// The Secrets of meshes.
-    MeshSecret,
-    MeshGateway,
-    MeshRoute,
-    Instance,
-    Service,
-    Deployment,
-}
-
-impl Type {
-    /// All of them.
-    pub const ALL: [Type; 14] = {
-        use Type::*;
-        [
-            Namespace,
-            GatewayClass,
-            Config,
-            Gateway,
-            HttpRoute,
-            GrpcRoute,
-            ReferenceGrant,
-            Certificate,
-            MeshSecret,
-            MeshGateway,
-            MeshRoute,
-            Instance,
-            Service,
-            Deployment,
-        ]
-    };
-
-    /// The `apiVersion`, the `kind` and the plural of its objects.
-    pub const fn names(self) -> (&'static str, &'static str, &'static str) {
-        const V1: &str = "gateway.networking.k8s.io/v1";
-        match self {
-            Type::Namespace => ("v1", "Namespace", "namespaces"),
-            Type::GatewayClass => (V1, "GatewayClass", "gatewayclasses"),
-            Type::Config => (API_VERSION, "MeshGatewayConfig", "meshgatewayconfigs"),
-            Type::Gateway => (V1, "Gateway", "gateways"),
-            Type::HttpRoute => (V1, "HTTPRoute", "httproutes"),
-            Type::GrpcRoute => (V1, "GRPCRoute", "grpcroutes"),
-            Type::ReferenceGrant => (
-                "gateway.networking.k8s.io/v1beta1",
-                "ReferenceGrant",
-                "referencegrants",
-            ),
-            Type::Certificate | Type::MeshSecret => ("v1", "Secret", "secrets"),
-            Type::MeshGateway => (API_VERSION, "MeshGateway", "meshgateways"),
-            Type::MeshRoute => (API_VERSION, "MeshHTTPRoute", "meshhttproutes"),
-            Type::Instance => (API_VERSION, "MeshGatewayInstance", "meshgatewayinstances"),
-            Type::Service => ("v1", "Service", "services"),
-            Type::Deployment => ("apps/v1", "Deployment", "deployments"),
-        }
-    }
-
-    pub(crate) fn kind(self) -> &'static str {
-        self.names().1
-    }
-}
-
-/// Where an object is.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Id {
-    /// Its collection.
-    pub of: Type,
-    /// It is empty for a cluster-scoped object.
-    pub namespace: String,
-    /// Its name.
-    pub name: String,
-}
-
-impl Id {
-    pub(crate) fn new(of: Type, namespace: &str, name: &str) -> Id {
-        Id {
-            of,
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-        }
-    }
-
-    /// The place of an object.
-    pub fn of(of: Type, object: &Value) -> Id {
-        let Metadata {
-            namespace, name, ..
-        } = Metadata::of(object);
-        Id {
-            of,
-            namespace,
-            name,
-        }
-    }
-
-    /// Returns the place of the object of another type that has the same namespace and name.
-    #[must_use]
-    pub fn with_type(&self, of: Type) -> Id {
-        Id { of, ..self.clone() }
-    }
-
-    /// Returns an object in this place. `content` has its other fields, such as `spec`.
-    pub(crate) fn object(&self, mut content: Value) -> Value {
-        let (version, kind, _) = self.of.names();
-        content["apiVersion"] = version.into();
-        content["kind"] = kind.into();
-        content["metadata"] = match self.namespace.as_str() {
-            "" => json!({"name": self.name}),
-            namespace => json!({"name": self.name, "namespace": namespace}),
-        };
-        content
-    }
-
-    /// Returns the reference for what this object controls, and what Kubernetes deletes with it.
-    pub(crate) fn as_owner(&self, object: &Object) -> OwnerReference {
-        let (version, kind, _) = self.of.names();
-        OwnerReference {
-            api_version: version.to_owned(),
-            kind: kind.to_owned(),
-            name: self.name.clone(),
-            uid: object.metadata.uid.clone(),
-            controller: Some(true),
-        }
-    }
-
-    /// The value of [`OWNER`] for what is generated from this object.
-    pub(crate) fn as_label(&self) -> String {
-        hashed(
-            &format!("{}_{}", self.namespace, self.name),
-            63,
-            &[self.of.kind()],
-        )
-    }
-}
-
-/// A name of at most `limit` characters that begins with `readable`. It differs for each `readable`
-/// and `parts`.
-pub(crate) fn hashed(readable: &str, limit: usize, parts: &[&str]) -> String {
-    let hash = fnv1a64(
-        &[&[readable], parts]
-            .concat()
-            .into_iter()
-            .flat_map(|part| [part, "/"])
-            .collect::<Vec<_>>(),
-    );
-    format!(
-        "{}-{:012x}",
-        readable[..readable.floor_char_boundary(limit - 13)].trim_end_matches(['.', '-']),
-        hash >> 16
-    )
+/// Something that a translation can depend on.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Read {
+    /// An object, its absence, or the error of its last write.
+    Object(Id),
+    All(Type),
+    /// The ReferenceGrants of a namespace.
+    Grants(String),
+    /// The EndpointSlices of a Service.
+    Endpoints(Id),
+    /// What a Gateway or a ListenerSet offers to routes.
+    Parent(Id),
 }
 
 /// What is known of a cluster.
@@ -178,39 +35,122 @@ pub(crate) fn hashed(readable: &str, limit: usize, parts: &[&str]) -> String {
 pub struct Objects {
     all: BTreeMap<Id, Object>,
     listed: BTreeSet<Type>,
+    /// The EndpointSlices of each Service.
+    slices: BTreeMap<Id, BTreeSet<Id>>,
+    write_errors: BTreeMap<Id, String>,
+    /// What has changed since the last plan.
+    changes: Mutex<BTreeSet<Read>>,
+    reads: Mutex<Option<BTreeSet<Read>>>,
 }
 
 impl Objects {
-    /// Adds or replaces an object, and tells whether a plan could differ now.
-    pub fn apply(&mut self, of: Type, object: Value) -> bool {
+    /// Adds or replaces an object.
+    pub fn apply(&mut self, of: Type, object: Value) {
         let id = Id::of(of, &object);
         let object = Object::read(of, &object);
-        let is_changed = self.all.get(&id) != Some(&object);
+        if self.all.get(&id) == Some(&object) {
+            return;
+        }
+        self.remove(&id);
+        if let Content::Slice(slice) = &object.content {
+            let service = slice.service.clone();
+            self.changes
+                .get_mut()
+                .insert(Read::Endpoints(service.clone()));
+            self.slices.entry(service).or_default().insert(id.clone());
+        }
         self.all.insert(id, object);
-        is_changed
     }
 
     /// Removes an object.
     pub fn remove(&mut self, id: &Id) {
-        self.all.remove(id);
+        self.touch(id);
+        if let Some(Content::Slice(slice)) = self.all.remove(id).map(|object| object.content) {
+            let others = self.slices.entry(slice.service.clone()).or_default();
+            others.remove(id);
+            if others.is_empty() {
+                self.slices.remove(&slice.service);
+            }
+            self.changes
+                .get_mut()
+                .insert(Read::Endpoints(slice.service));
+        }
     }
 
     /// Replaces a collection by a complete list.
     pub fn replace(&mut self, of: Type, objects: impl IntoIterator<Item = Value>) {
-        self.all.retain(|id, _| id.of != of);
+        let mut gone: BTreeSet<Id> = self.of(of).map(|(id, _)| id.clone()).collect();
         self.listed.insert(of);
         for object in objects {
+            gone.remove(&Id::of(of, &object));
             self.apply(of, object);
+        }
+        gone.iter().for_each(|id| self.remove(id));
+    }
+
+    /// Makes the next plan treat an object as changed.
+    pub fn touch(&mut self, id: &Id) {
+        let changes = self.changes.get_mut();
+        changes.insert(Read::Object(id.clone()));
+        changes.insert(Read::All(id.of));
+        if id.of == Type::ReferenceGrant {
+            changes.insert(Read::Grants(id.namespace.clone()));
         }
     }
 
-    /// Whether a collection has been listed.
-    pub fn is_listed(&self, of: Type) -> bool {
+    /// Records why a generated object could not be written, for the status of its source. Returns
+    /// whether it has begun or ceased to fail.
+    pub fn set_write_error(&mut self, id: &Id, error: Option<String>) -> bool {
+        let before = match &error {
+            Some(error) => self.write_errors.insert(id.clone(), error.clone()),
+            None => self.write_errors.remove(id),
+        };
+        if before != error {
+            self.touch(id);
+        }
+        before.is_some() != error.is_some()
+    }
+
+    pub(crate) fn write_error(&self, id: &Id) -> Option<&str> {
+        self.record(|| Read::Object(id.clone()));
+        self.write_errors.get(id).map(String::as_str)
+    }
+
+    pub(crate) fn take_changes(&self) -> BTreeSet<Read> {
+        mem::take(&mut self.changes.lock())
+    }
+
+    /// Returns whether any change is left.
+    pub(crate) fn retain_changes(&self, matters: impl Fn(&Read) -> bool) -> bool {
+        let mut changes = self.changes.lock();
+        changes.retain(|change| match change {
+            Read::Object(id) => matters(&Read::All(id.of)) || matters(change),
+            _ => matters(change),
+        });
+        !changes.is_empty()
+    }
+
+    /// Returns the result of `translate`, and what it has read outside of nested recordings.
+    pub(crate) fn recording<T>(&self, translate: impl FnOnce() -> T) -> (T, BTreeSet<Read>) {
+        let outer = self.reads.lock().replace(BTreeSet::new());
+        let result = translate();
+        let own = mem::replace(&mut *self.reads.lock(), outer);
+        (result, own.unwrap_or_default())
+    }
+
+    pub(crate) fn record(&self, read: impl FnOnce() -> Read) {
+        if let Some(reads) = self.reads.lock().as_mut() {
+            reads.insert(read());
+        }
+    }
+
+    pub(crate) fn is_listed(&self, of: Type) -> bool {
         self.listed.contains(&of)
     }
 
     /// One object.
     pub fn get(&self, id: &Id) -> Option<&Object> {
+        self.record(|| Read::Object(id.clone()));
         self.all.get(id)
     }
 
@@ -223,35 +163,42 @@ impl Objects {
     }
 
     pub(crate) fn of(&self, of: Type) -> impl Iterator<Item = (&Id, &Object)> {
+        self.record(|| Read::All(of));
         self.all
             .range(Id::new(of, "", "")..)
             .take_while(move |(id, _)| id.of == of)
     }
 
-    /// The objects that were generated from Gateway API's.
-    pub(crate) fn generated(&self) -> impl DoubleEndedIterator<Item = &Id> {
-        let is_generated = |id: &Id, object: &Object| match id.of {
-            Type::MeshSecret | Type::MeshGateway | Type::MeshRoute => object.has_owner_label(),
-            Type::Instance => object.is_controlled_by(&id.with_type(Type::Gateway)),
-            _ => false,
-        };
-        self.all
-            .iter()
-            .filter(move |(id, object)| is_generated(id, object))
-            .map(|(id, _)| id)
+    /// Returns a collection in the order that decides conflicts: by age, and then by name.
+    pub(crate) fn oldest_first(&self, of: Type) -> Vec<(&Id, &Object)> {
+        let mut all: Vec<_> = self.of(of).collect();
+        all.sort_by_key(|&(_, object)| &object.metadata.creation_timestamp);
+        all
+    }
+
+    pub(crate) fn slices(&self, service: &Id) -> Vec<&Slice> {
+        self.record(|| Read::Endpoints(service.clone()));
+        let ids = self.slices.get(service).into_iter().flatten();
+        ids.filter_map(|id| match &self.all.get(id)?.content {
+            Content::Slice(slice) => Some(slice),
+            _ => None,
+        })
+        .collect()
     }
 
     /// Whether an object may refer to one of the core group. Across namespaces that takes a
     /// ReferenceGrant beside the target.
     pub(crate) fn may_refer(&self, from: &Id, to: &Id) -> bool {
-        let grants = self
-            .all
-            .range(Id::new(Type::ReferenceGrant, &to.namespace, "")..);
-        let mut grants = grants
-            .take_while(|(id, _)| id.of == Type::ReferenceGrant && id.namespace == to.namespace);
-        from.namespace == to.namespace
-            || grants.any(|(_, grant)| match &grant.content {
-                Content::Grant(spec) => spec.allows(from, to),
+        if from.namespace == to.namespace {
+            return true;
+        }
+        self.record(|| Read::Grants(to.namespace.clone()));
+        self.all
+            .range(Id::new(Type::ReferenceGrant, &to.namespace, "")..)
+            .take_while(|(id, _)| id.of == Type::ReferenceGrant && id.namespace == to.namespace)
+            .any(|(_, grant)| match &grant.content {
+                // A grant has no status, and an unknown field might narrow it.
+                Content::Grant(spec) => grant.unsupported.is_empty() && spec.allows(from, to),
                 _ => false,
             })
     }

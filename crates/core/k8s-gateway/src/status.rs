@@ -1,15 +1,27 @@
 //! The statuses of objects, and their conditions. Only the fields that a plan compares or keeps are
 //! read back.
 
-use crate::Object;
+use crate::{CONTROLLER, Object};
 use ikada_k8s_resources::lenient;
 use ikada_model::Timestamp;
 use k8s_openapi::api::core::v1::LoadBalancerStatus;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The longest message of a condition, in bytes.
 const MAX_MESSAGE: usize = 1024;
+/// The CRDs allow this many conditions in a list.
+const MAX_CONDITIONS: usize = 8;
+/// This condition is present while a part of the spec has no effect.
+const PARTLY_IGNORED: &str = "ikada.io/PartlyIgnored";
+/// The conditions that are absent unless they are true. Any other that a plan does not set belongs
+/// to another controller.
+const OPTIONAL: [&str; 4] = [
+    PARTLY_IGNORED,
+    "PartiallyInvalid",
+    "OverlappingTLSConfig",
+    "InsecureFrontendValidationMode",
+];
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -30,6 +42,17 @@ pub(crate) struct GatewayStatus {
     pub listeners: Vec<ListenerStatus>,
     #[serde(skip_deserializing)]
     pub addresses: Vec<Address>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub attached_listener_sets: Option<usize>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ListenerSetStatus {
+    #[serde(deserialize_with = "lenient::items")]
+    pub conditions: Vec<Condition>,
+    #[serde(deserialize_with = "lenient::items")]
+    pub listeners: Vec<ListenerStatus>,
 }
 
 #[derive(Serialize)]
@@ -60,23 +83,6 @@ pub(crate) struct SupportedKind {
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct RouteStatus {
-    /// Each item is a [`ParentStatus`]. Those of other controllers are written back as they are.
-    pub parents: Vec<Value>,
-}
-
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(crate) struct ParentStatus {
-    pub parent_ref: Value,
-    #[serde(deserialize_with = "lenient::field")]
-    pub controller_name: String,
-    #[serde(deserialize_with = "lenient::items")]
-    pub conditions: Vec<Condition>,
-}
-
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
 pub(crate) struct InstanceStatus {
     #[serde(deserialize_with = "lenient::items")]
     pub conditions: Vec<Condition>,
@@ -84,7 +90,7 @@ pub(crate) struct InstanceStatus {
     pub load_balancer: LoadBalancerStatus,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Condition {
     #[serde(rename = "type")]
@@ -92,6 +98,7 @@ pub(crate) struct Condition {
     status: String,
     reason: String,
     message: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
     observed_generation: Option<i64>,
     /// The time stays a string, so that an unchanged condition equals the stored one.
     last_transition_time: Option<String>,
@@ -160,7 +167,33 @@ impl<'a> Conditions<'a> {
         }
     }
 
-    pub(crate) fn into_vec(self) -> Vec<Condition> {
+    /// Reports the object's unsupported fields, and the other parts of it that have no effect.
+    pub(crate) fn ignored(&mut self, object: &Object, others: &[String]) {
+        let fields = object.unsupported.iter();
+        let fields = fields.map(|field| format!("{field} is not supported"));
+        let all: Vec<String> = fields.chain(others.iter().cloned()).collect();
+        if !all.is_empty() {
+            self.add(PARTLY_IGNORED, true, "NoEffect", &all.join("; "));
+        }
+    }
+
+    /// Returns the conditions, with those of other controllers as they were.
+    pub(crate) fn into_vec(mut self) -> Vec<Condition> {
+        let before = self.before;
+        for stored in before {
+            let is_own = OPTIONAL.contains(&stored.kind.as_str())
+                || self.all.iter().any(|own| own.kind == stored.kind);
+            if !is_own && self.all.len() < MAX_CONDITIONS {
+                self.all.push(stored.clone());
+            }
+        }
+        // Two controllers that each put their own conditions first would write for ever.
+        self.all.sort_by_key(|condition| {
+            let position = before
+                .iter()
+                .position(|stored| stored.kind == condition.kind);
+            position.unwrap_or(usize::MAX)
+        });
         self.all
     }
 }
@@ -176,5 +209,98 @@ pub(crate) fn is_same(wanted: &Value, stored: &Value) -> bool {
             wanted.len() == stored.len() && wanted.iter().zip(stored).all(|(a, b)| is_same(a, b))
         }
         _ => wanted == stored,
+    }
+}
+
+/// Any status of Gateway API, or one entry of it.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Entry {
+    controller_name: Option<String>,
+    #[serde(rename = "parentRef", alias = "ancestorRef")]
+    reference: Value,
+    #[serde(deserialize_with = "lenient::items")]
+    conditions: Vec<Condition>,
+    #[serde(rename = "listeners", alias = "parents", alias = "ancestors")]
+    entries: Vec<Entry>,
+}
+
+impl Entry {
+    fn is_ours(&self) -> bool {
+        self.controller_name.as_deref() == Some(CONTROLLER)
+    }
+
+    fn problem(&self) -> Option<String> {
+        if self.controller_name.is_some() && !self.is_ours() {
+            return None;
+        }
+        let is_problem = |condition: &&Condition| match condition.kind.as_str() {
+            "Accepted" | "ResolvedRefs" => condition.status == "False",
+            "Programmed" => matches!(condition.reason.as_str(), "Invalid" | "AddressNotUsable"),
+            kind => kind == PARTLY_IGNORED || kind == "PartiallyInvalid",
+        };
+        self.entries.iter().find_map(Entry::problem).or_else(|| {
+            let found = self.conditions.iter().find(is_problem)?;
+            Some(format!("{} ({})", found.message, found.reason))
+        })
+    }
+}
+
+/// Returns the first problem that this controller reports in a status.
+pub(crate) fn problem(status: &Value) -> Option<String> {
+    lenient::read::<Entry>(status).problem()
+}
+
+/// A status that has one entry for each controller and Gateway.
+pub(crate) struct SharedStatus {
+    list: &'static str,
+    reference: &'static str,
+    max_entries: usize,
+}
+
+impl SharedStatus {
+    pub(crate) const OF_ROUTE: Self = SharedStatus {
+        list: "parents",
+        reference: "parentRef",
+        max_entries: 32,
+    };
+    pub(crate) const OF_POLICY: Self = SharedStatus {
+        list: "ancestors",
+        reference: "ancestorRef",
+        max_entries: 16,
+    };
+
+    /// Returns the status with the entries of other controllers, and one for each of `own`.
+    pub(crate) fn merged<T>(
+        &self,
+        object: &Object,
+        now: Timestamp,
+        own: impl IntoIterator<Item = (Value, T)>,
+        describe: impl Fn(T, &mut Conditions<'_>),
+    ) -> Value {
+        let stored = object.status[self.list].as_array();
+        let stored = stored.map(Vec::as_slice).unwrap_or_default();
+        let before: Vec<Entry> = stored.iter().map(lenient::read).collect();
+        let foreign = (0..stored.len()).filter(|&at| !before[at].is_ours());
+        let mut entries: Vec<_> = foreign.map(|at| (at, stored[at].clone())).collect();
+        for (reference, item) in own {
+            let at = before
+                .iter()
+                .position(|entry| entry.is_ours() && entry.reference == reference);
+            let earlier = at.map(|at| before[at].conditions.as_slice());
+            let mut conditions = Conditions::of(object, earlier.unwrap_or_default(), now);
+            describe(item, &mut conditions);
+            let entry = json!({
+                self.reference: reference,
+                "controllerName": CONTROLLER,
+                "conditions": conditions.into_vec(),
+            });
+            entries.push((at.unwrap_or(usize::MAX), entry));
+        }
+        // The stored order stays, as that of conditions does.
+        entries.sort_by_key(|(at, _)| *at);
+        entries.truncate(self.max_entries);
+        let entries: Vec<Value> = entries.into_iter().map(|(_, entry)| entry).collect();
+        json!({self.list: entries})
     }
 }

@@ -9,8 +9,23 @@ rules:
 - {apiGroups: [""], resources: [services], verbs: [create, patch]}
 # A listener's certificate may be in any namespace. A role cannot be limited to one type of Secret.
 - {apiGroups: [""], resources: [secrets], verbs: [list, watch]}
-- {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses, gateways, httproutes, grpcroutes, referencegrants], verbs: [list, watch]}
-- {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses/status, gateways/status, httproutes/status, grpcroutes/status], verbs: [patch]}
+# ConfigMaps have the CAs of clients and of backends.
+- {apiGroups: [""], resources: [configmaps], verbs: [list, watch]}
+- apiGroups: [gateway.networking.k8s.io]
+  resources: [gatewayclasses, gateways, listenersets, httproutes, grpcroutes, tlsroutes, tcproutes, udproutes, backendtlspolicies, referencegrants]
+  verbs: [list, watch]
+- apiGroups: [gateway.networking.k8s.io]
+  resources:
+  - gatewayclasses/status
+  - gateways/status
+  - listenersets/status
+  - httproutes/status
+  - grpcroutes/status
+  - tlsroutes/status
+  - tcproutes/status
+  - udproutes/status
+  - backendtlspolicies/status
+  verbs: [patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

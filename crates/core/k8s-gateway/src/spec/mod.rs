@@ -7,6 +7,8 @@
 //! The API server checks the type of each field against the CRD. If a part of a spec still cannot
 //! be read, it is [`Malformed`] and allows nothing.
 
+pub(crate) mod backend_tls;
+pub(crate) mod fields;
 pub(crate) mod gateway;
 pub(crate) mod instance;
 pub(crate) mod route;

@@ -1,6 +1,11 @@
 //! Plans for small clusters. Gateway API's own suite tests the rest, in tests/system/kubernetes.
 
-use crate::{Id, Input, Objects, Plan, Type, plan};
+mod changes;
+mod example;
+mod features;
+mod schemas;
+
+use crate::{Id, Input, Objects, Plan, Planner, Type};
 use ikada_k8s_resources::{Zone, read, webhooks::with_objects};
 use ikada_model::{Timestamp, yaml};
 use ikada_world::World;
@@ -52,17 +57,28 @@ fn cluster() -> Vec<(Type, Value)> {
     ]
 }
 
-fn planned(objects: &Objects, stored: &[Value]) -> Plan {
-    let zone = Zone::default();
-    let now = Timestamp::from_millis(1500);
-    let world = with_objects(&zone, &World::empty(), stored);
-    plan(Input {
-        zone: &zone,
+fn plan_with(planner: &mut Planner, objects: &Objects, world: &World, now: Timestamp) -> Plan {
+    planner.plan(Input {
+        zone: &Zone::default(),
         objects,
-        world: &world,
+        world,
         container: &|_, _| Ok(serde_json::from_value(json!({"image": "ikada-dp"}))?),
         now,
     })
+}
+
+/// Returns the plan of a new leader, to which every object is new.
+fn planned(objects: &mut Objects, stored: &[Value]) -> Plan {
+    let all = Type::ALL.into_iter().flat_map(|of| objects.of(of));
+    let ids: Vec<Id> = all.map(|(id, _)| id.clone()).collect();
+    ids.iter().for_each(|id| objects.touch(id));
+    let world = with_objects(&Zone::default(), &World::empty(), stored);
+    plan_with(
+        &mut Planner::default(),
+        objects,
+        &world,
+        Timestamp::from_millis(1500),
+    )
 }
 
 fn listed(all: &[(Type, Value)]) -> Objects {
@@ -88,7 +104,7 @@ fn settled(all: &[(Type, Value)]) -> (Objects, Plan) {
         .collect();
     let mut stored = Vec::new();
     for round in 0..6 {
-        let plan = planned(&objects, &stored);
+        let plan = planned(&mut objects, &stored);
         if round > 2 && plan.statuses.is_empty() && plan.deleted.is_empty() {
             return (objects, plan);
         }
@@ -165,7 +181,7 @@ fn a_gateway_gets_resources_that_are_valid_and_a_deployment() {
                 .unwrap()
                 .status
         ),
-        ["Accepted", "Pending"]
+        ["Accepted", "Pending", "ResolvedRefs"]
     );
 }
 
@@ -191,39 +207,13 @@ fn a_newer_route_cannot_take_or_change_the_match_of_an_older_one() {
 }
 
 #[test]
-fn the_host_is_rewritten_also_for_the_prefix_itself() {
-    let rewrite = "{type: URLRewrite, urlRewrite: {hostname: inner, path: {type: \
-                   ReplacePrefixMatch, replacePrefixMatch: /}}}";
-    let (_, plan) = settled(
-        &[
-            cluster(),
-            vec![route(
-                "shop/api",
-                "2026",
-                &format!("[{{matches: [{{path: {{value: /api}}}}], filters: [{rewrite}]}}]"),
-            )],
-        ]
-        .concat(),
-    );
-    let exact = &rules_of(&plan, "api").unwrap()[1];
-    assert_eq!(
-        exact["matches"],
-        json!([{"path": {"type": "Exact", "value": "/api"}}])
-    );
-    assert_eq!(
-        exact["default"]["filters"][0]["urlRewrite"],
-        json!({"hostname": "inner", "path": {"type": "ReplaceFullPath", "replaceFullPath": "/"}})
-    );
-}
-
-#[test]
 fn what_cannot_be_carried_out_is_reported_and_reaches_no_backend() {
     let guarded = "{matches: [{path: {value: /admin}}], filters: [{type: ExtensionRef}], \
                    backendRefs: [{name: web, port: 80}]}";
     let partial = route(
         "shop/partial",
         "2026-02-01",
-        &format!("[{guarded}, {{matches: [{{method: PUT}}], timeouts: {{request: 1s}}}}]"),
+        &format!("[{guarded}, {{matches: [{{method: PUT}}], sessionPersistence: {{}}}}]"),
     );
     let invalid = route(
         "shop/invalid",
@@ -237,11 +227,11 @@ fn what_cannot_be_carried_out_is_reported_and_reaches_no_backend() {
     );
     assert_eq!(
         reasons(parent_status(&objects, "shop", "partial")),
-        ["Accepted", "UnsupportedValue", "ResolvedRefs"]
+        ["Accepted", "UnsupportedValue", "ResolvedRefs", "NoEffect"]
     );
     assert_eq!(
-        parent_status(&objects, "shop", "partial")["conditions"][0]["message"],
-        "the field timeouts has no effect"
+        parent_status(&objects, "shop", "partial")["conditions"][3]["message"],
+        "spec.rules[1].sessionPersistence is not supported"
     );
     assert_eq!(
         (
@@ -288,7 +278,7 @@ fn a_mistake_closes_the_listeners_and_keeps_the_address() {
     gateway["spec"]["listeners"][0]["protocol"] = "HTTPS".into();
     objects.apply(of, gateway);
     assert_eq!(
-        planned(&objects, &[])
+        planned(&mut objects, &[])
             .deleted
             .iter()
             .map(|id| id.of)
@@ -308,8 +298,8 @@ fn a_mistake_closes_the_listeners_and_keeps_the_address() {
     );
     assert_eq!(
         (
-            unlisted.generated().count(),
-            planned(&unlisted, &[]).deleted.len()
+            unlisted.of(Type::MeshGateway).count(),
+            planned(&mut unlisted, &[]).deleted.len()
         ),
         (1, 0)
     );
@@ -348,10 +338,13 @@ fn a_malformed_gateway_is_closed_and_keeps_its_address() {
     gateway["spec"]["listeners"][0]["hostname"] = 7.into();
     let id = Id::of(of, &gateway);
     objects.apply(of, gateway);
-    let plan = planned(&objects, &[]);
+    let plan = planned(&mut objects, &[]);
     let deleted: Vec<Type> = plan.deleted.iter().map(|id| id.of).collect();
     assert_eq!(deleted, [Type::MeshRoute, Type::MeshGateway]);
-    assert_eq!(reasons(&plan.statuses[&id]), ["Invalid", "Invalid"]);
+    assert_eq!(
+        reasons(&plan.statuses[&id]),
+        ["Invalid", "Invalid", "ResolvedRefs"]
+    );
 }
 
 #[test]
@@ -396,11 +389,13 @@ fn damage(value: &mut Value, random: &mut StdRng) {
 #[test]
 fn plans_for_damaged_objects_settle() {
     let mut random = StdRng::seed_from_u64(ikada_testkit::seed());
-    for _ in 0..200 {
-        let mut all = cluster();
-        all.iter_mut()
-            .skip(1)
-            .for_each(|(_, object)| damage(&mut object["spec"], &mut random));
+    for _ in 0..40 {
+        let mut all = example::objects();
+        for (_, object) in &mut all {
+            if random.random_bool(0.3) {
+                damage(&mut object["spec"], &mut random);
+            }
+        }
         settled(&all);
     }
 }
