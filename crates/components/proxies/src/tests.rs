@@ -14,6 +14,7 @@ mod moving;
 mod name_conflicts;
 mod pods;
 mod rejections;
+mod semantics;
 mod storm;
 
 use super::{connect::session, *};

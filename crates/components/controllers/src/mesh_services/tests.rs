@@ -411,3 +411,58 @@ fn a_new_service_concerns_the_others_only_if_it_wants_one_of_their_names() {
     ));
     assert!(adds_a_service_as_a_whole_plan_would("same.mesh.local"));
 }
+
+#[test]
+fn in_a_v3_mesh_instances_drop_their_tags_without_leaving_their_service() {
+    let of_workload = |op: Op, environment: &str| {
+        labelled(op, &[(labels::WORKLOAD, "web"), (labels::ENV, environment)])
+    };
+    let with_inbound = |name: &str, inbound: Value| {
+        put(
+            Kind::Dataplane,
+            "m",
+            name,
+            json!({"networking": {"address": "127.0.0.1", "inbound": [inbound]}}),
+        )
+    };
+    let untagged = |name: &str| with_inbound(name, json!({"port": 80, "protocol": "http"}));
+    let members = |world: &World| -> Vec<String> {
+        let service = world.find(Kind::MeshService, "m", "web").unwrap();
+        let selector = &service.view::<MeshService>().unwrap().selector;
+        world
+            .list_in(Kind::Dataplane, "m")
+            .filter(|dataplane| selector.inbounds(dataplane).is_some())
+            .map(|dataplane| dataplane.name().to_owned())
+            .collect()
+    };
+    let settled = |world: &World, ops: Vec<Op>| {
+        crate::settle(apply(world, ops), &crate::ServiceOptions::default())
+    };
+    let mesh = labelled(
+        put(Kind::Mesh, "", "m", json!({})),
+        &[(labels::SEMANTICS, "v3")],
+    );
+    let other = || with_inbound("other", json!({"port": 80, "tags": {TAG_SERVICE: "other"}}));
+    let tagged = of_workload(dataplane("a", 80, "http"), "universal");
+
+    // An instance of another service does not come in by a workload label that it had before.
+    let world = settled(
+        &World::empty(),
+        vec![mesh, tagged, of_workload(other(), "universal")],
+    );
+    assert_eq!(members(&world), ["a"]);
+
+    let world = settled(&world, vec![other()]);
+    let world = apply(
+        &world,
+        vec![
+            of_workload(untagged("a"), "universal"),
+            of_workload(untagged("pod"), "kubernetes"),
+        ],
+    );
+    assert_eq!(members(&world), ["a"]);
+
+    // A late instance that has only the tag displaces nobody.
+    let world = settled(&world, vec![dataplane("late", 80, "http")]);
+    assert_eq!(members(&world), ["a"]);
+}

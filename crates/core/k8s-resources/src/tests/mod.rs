@@ -2,6 +2,7 @@
 
 mod crds;
 mod recording;
+mod semantics;
 mod tenants;
 
 use crate::{

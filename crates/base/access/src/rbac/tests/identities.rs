@@ -144,3 +144,15 @@ fn a_team_cannot_turn_the_ca_of_an_administrator_to_other_names_or_proxies() {
         assert_eq!(update(identity("lab", "b")), Err(Denial::UsesNode));
     });
 }
+
+#[test]
+fn a_narrow_role_issues_no_token_that_makes_a_zone_proxy() {
+    with_identity(json!({}), Value::Null, |rights| {
+        for claim in ["Tags", "Labels"] {
+            let mut token = json!({"Mesh": "m", "Tags": {"kuma.io/service": ["web"]}});
+            assert!(issues(rights, token.clone()));
+            token[claim]["kuma.io/listener-zoneegress"] = json!(["enabled"]);
+            assert!(!issues(rights, token));
+        }
+    });
+}
