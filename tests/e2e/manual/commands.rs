@@ -39,6 +39,7 @@ const MESH: &[&str] = &[
     "mesh/mtls",
     "mesh/identities",
     "mesh/gateways",
+    "mesh/kuma-3",
     // This page ends by disconnecting all sidecars.
     "security/tokens",
 ];
