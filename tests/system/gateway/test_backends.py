@@ -282,3 +282,11 @@ def test_udp_follows_weights_beside_a_tcp_server_that_speaks_first(edge):
         {ports[2], None},
         "the share of the backend without endpoints is dropped",
     )
+
+
+def test_a_gateway_needs_only_a_udp_listener(edge):
+    backend = start(socketserver.UDPServer(("127.0.0.1", 0), UdpEcho))
+    udp: Json = {"port": free_port(), "backends": [{"endpoints": [f"127.0.0.1:{backend}"]}]}
+    edge.serve([], conf={"udpListeners": [udp]})
+    assert ask_udp(udp["port"]) == backend
+    assert "UNKNOWN\nThe listener forwards UDP" in edge.why(udp)

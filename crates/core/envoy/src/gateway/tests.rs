@@ -358,7 +358,21 @@ fn any_other_change() -> impl Strategy<Value = Op> {
         "backends": [{"destination": web}],
     });
     let timeout = json!({"http": {"requestTimeout": "3s"}});
+    let with_direct_backend = |endpoint: &str| {
+        let conf = json!({
+            "listeners": listeners(),
+            "directBackends": [{"name": "web", "endpoints": [endpoint]}],
+            "udpListeners": [{"port": 80, "backends": [{"endpoints": [endpoint]}]}],
+        });
+        put(
+            Kind::MeshGateway,
+            "edge",
+            json!({"selectors": all, "conf": conf}),
+        )
+    };
     let puts = vec![
+        with_direct_backend("192.0.2.7:80"),
+        with_direct_backend("192.0.2.8:80"),
         gateway(json!(listeners()[1..])),
         timeout_on_route("r0"),
         route(0, 1, 1),

@@ -605,6 +605,9 @@ impl Investigation<'_> {
             (Verdict::Unknown, doubt.reason)
         } else if let Some(doubt) = self.hop.doubt_about_client() {
             (Verdict::Unknown, doubt)
+        } else if self.asks_about_udp() {
+            let reason = "The listener forwards UDP, and datagrams are not followed.";
+            (Verdict::Unknown, reason.to_owned())
         } else if let Some(port) = listener {
             (
                 Verdict::Unreachable,

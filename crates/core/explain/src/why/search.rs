@@ -57,6 +57,14 @@ impl Investigation<'_> {
             .collect()
     }
 
+    /// Whether the gateway has a UDP listener on the port that was asked about.
+    pub(super) fn asks_about_udp(&self) -> bool {
+        self.question.listener.is_some_and(|port| {
+            let suffix = format!(":UDP:{port}");
+            listeners(&self.hop.configuration.resources).any(|it| it.name.ends_with(&suffix))
+        })
+    }
+
     fn wanted(&self) -> Wanted {
         let question = self.question;
         let world = &self.hop.site.zone.world;
