@@ -138,7 +138,13 @@ def table() -> dict[str, Target]:
             (*tests, *named_suites), () if suites.named() else every_suite, installs=True
         ),
         "conformance": Target(
-            (*tests, *map(shared_folder, ("conformance", "kubernetes-cases", "live", "recorded"))),
+            (
+                *tests,
+                *map(
+                    shared_folder,
+                    ("conformance", "kubernetes-cases", "live", "recorded", "reference"),
+                ),
+            ),
             FIREWALL,
             installs=True,
         ),

@@ -3,4 +3,5 @@
 mod forms;
 pub mod migration;
 mod recordings;
+mod releases;
 mod semantics;

@@ -12,7 +12,7 @@ use tower::ServiceExt;
 
 const GRPC: (&str, &str) = ("content-type", "application/grpc");
 
-fn framed(is_compressed: bool, message: &[u8]) -> Vec<u8> {
+pub fn framed(is_compressed: bool, message: &[u8]) -> Vec<u8> {
     [
         &[u8::from(is_compressed)][..],
         &u32::try_from(message.len()).unwrap().to_be_bytes(),

@@ -2,7 +2,7 @@
 
 mod admission;
 mod hostile;
-mod intake;
+pub mod intake;
 mod lifecycle;
 mod memory;
 mod products;

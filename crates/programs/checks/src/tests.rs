@@ -220,6 +220,15 @@ fn zones_that_are_offline_frozen_or_incomplete_are_found() {
         "version": {"kumaCp": {"version": "2.14.3", "kumaCpGlobalCompatible": true}},
     }]);
     assert_findings(&of(json!({"subscriptions": online})), &[]);
+    let running = |version: &str| {
+        let stream = json!({"connectTime": now(), "version": {"kumaCp": {"version": version}}});
+        of(json!({"subscriptions": [stream]}))
+    };
+    assert_findings(&running("3.0.0"), &[]);
+    assert_findings(
+        &running("3.4.0"),
+        &[(Topic::Versions, Severity::Warning, "treated as Kuma 3.0")],
+    );
     assert_findings(
         &of(json!({"subscriptions": [{"disconnectTime": days_later(-3)}]})),
         &[(Topic::Zones, Severity::Critical, "for 3 days")],

@@ -5,6 +5,7 @@ mod cases;
 mod hostile;
 mod identity;
 mod recordings;
+mod releases;
 mod restores;
 mod simulation;
 mod site;

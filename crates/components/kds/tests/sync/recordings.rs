@@ -80,7 +80,7 @@ fn bytes(line: &Value, kind: Kind) -> Bytes {
 }
 
 /// A resource of ours as the recorder writes one.
-fn shown(kind: Kind, bytes: Bytes) -> Value {
+pub fn shown(kind: Kind, bytes: Bytes) -> Value {
     let named = Named::decode(bytes).unwrap();
     let any = named.resource.unwrap();
     let KumaResource { meta, spec, status } = KumaResource::decode(any.value).unwrap();

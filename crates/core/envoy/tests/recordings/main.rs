@@ -17,6 +17,7 @@ mod naming;
 mod passthrough;
 mod patches;
 mod real_envoy;
+mod releases;
 mod remade;
 mod robust;
 mod routes;

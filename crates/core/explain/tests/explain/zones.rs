@@ -420,3 +420,30 @@ fn an_identity_that_a_proxy_does_not_have_yet_makes_the_answer_unknown() {
         "is not yet spiffe://shop/web",
     );
 }
+
+#[test]
+fn an_answer_names_what_a_zone_of_another_release_was_sent() {
+    let running = |version: &str| {
+        let version = json!({"kumaCp": {"version": version}});
+        let stream = json!({"connectTime": "2026-01-01T00:00:00Z", "version": version});
+        let sync = json!({"protocol": "kuma", "notSentCount": 1});
+        let insight = json!({"subscriptions": [stream], "sync": sync});
+        reported(&zones(), Kind::ZoneInsight, "west", insight)
+    };
+    let mut by_sni = rule("all", "allow", "Prefix", "spiffe://default");
+    by_sni["spec"]["rules"][0]["default"]["allow"][0]["sni"] =
+        json!({"type": "Exact", "value": "bank"});
+    let older = with(&running("2.13.10"), [by_sni]);
+    expect(
+        &older,
+        "backend",
+        Verdict::Unknown,
+        "does not know sni in allow",
+    );
+    expect(
+        &running("3.0.0"),
+        "backend",
+        Verdict::Unknown,
+        "does not know mtls",
+    );
+}

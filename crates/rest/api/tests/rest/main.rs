@@ -15,6 +15,7 @@ mod openapi;
 mod protection;
 mod proxy_lists;
 mod rbac;
+mod releases;
 mod requests;
 mod service_map;
 mod shares;
