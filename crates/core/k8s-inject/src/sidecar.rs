@@ -255,7 +255,12 @@ impl Injector {
         mesh: &str,
         annotations: &Labels,
     ) -> Result<Container, InjectError> {
-        self.container(mesh, annotations, &ObjectMeta::default(), 0)
+        let mut container = self.container(mesh, annotations, &ObjectMeta::default(), 0)?;
+        // Such a proxy gets no DNS records. With DNS on, its readiness would wait for them.
+        let env = container.env.get_or_insert_default();
+        env.retain(|variable| !variable.name.starts_with("KUMA_DNS_"));
+        env.push(variable("KUMA_DNS_ENABLED", false));
+        Ok(container)
     }
 
     pub(crate) fn sidecar(

@@ -99,6 +99,16 @@ fn sidecar_of(annotations: Value, context: &Context) -> Result<Value, InjectErro
 }
 
 #[test]
+fn a_proxy_with_its_own_pod_serves_no_dns() {
+    let container = injector(&[]).proxy_container("default", &ikada_model::Labels::default());
+    let mut env = container.unwrap().env.unwrap();
+    env.retain(|variable| variable.name.starts_with("KUMA_DNS_"));
+    assert_eq!(env.len(), 1);
+    assert_eq!(env[0].name, "KUMA_DNS_ENABLED");
+    assert_eq!(env[0].value.as_deref(), Some("false"));
+}
+
+#[test]
 fn the_patch_gives_the_injected_pod_and_keeps_unknown_fields() {
     let injector = injector(&[]);
     let context = context(json!({}));
