@@ -207,7 +207,7 @@ fn not_printed<'a>(sample: &'a str, output: &str) -> Vec<&'a str> {
                 .map_or(&found[0], |(_, pattern)| pattern)
                 .to_owned()
         });
-        Regex::new(&format!("(?m)^ *{pattern} *$"))
+        Regex::new(&format!("(?m)^ *{pattern} *\r?$"))
             .unwrap()
             .is_match(output)
     };
