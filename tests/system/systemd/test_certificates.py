@@ -2,7 +2,6 @@
 
 import pytest
 
-from tests.system.harness import Failure
 from tests.system.harness.systemd import SystemdMachine
 
 from .mesh import join, wait_for_streams
@@ -56,9 +55,7 @@ class TestOwnCertificate:
         assert expiry in site.follow(PAGE, "Verify")
         wait_for_streams(node, 2)
 
-    def test_a_token_from_before_the_renewal_needs_the_root(self, site: Site) -> None:
+    def test_a_token_from_before_the_renewal_still_works(self, site: Site) -> None:
         machine = site.network["web-2"]
         site.command(machine, "ikada-dp leave")
-        with pytest.raises(Failure, match="needs --ca-cert-file"):
-            site.command(machine, "ikada-dp join TOKEN --transparent-proxy")
-        site.command(machine, "ikada-dp join TOKEN --transparent-proxy --ca-cert-file root.crt")
+        site.command(machine, "ikada-dp join TOKEN --transparent-proxy")

@@ -26,8 +26,24 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(tokio_rustls::rustls::crypto::aws_lc_rs::default_provider())
 }
 
+/// What clients must trust to accept an operator's chain. Anybody may download this text.
+fn anchor_of(chain_pem: &str, chain: &[CertificateDer<'_>], leaf: Option<&CertInfo>) -> String {
+    // A bootstrap request is rejected if its CA file begins with a certificate that is no CA.
+    let skips_leaf =
+        chain.len() > 1 && leaf.is_some_and(|leaf| leaf.has_basic_constraints && !leaf.is_ca);
+    if !skips_leaf && !chain_pem.contains("PRIVATE KEY") {
+        // Enrollment tokens have the hash of this exact text.
+        return chain_pem.to_owned();
+    }
+    chain
+        .iter()
+        .skip(usize::from(skips_leaf))
+        .map(|certificate| ikada_pki::certificate_pem(certificate))
+        .collect()
+}
+
 impl Certificate {
-    /// From PEM texts. Proxies are told to trust `anchor`, or the chain itself.
+    /// From PEM texts. Proxies are told to trust `anchor`, or else the CAs of the chain.
     pub fn new(chain_pem: &str, key_pem: &str, anchor_pem: Option<&str>) -> Result<Certificate> {
         let chain = CertificateDer::pem_slice_iter(chain_pem.as_bytes())
             .collect::<Result<Vec<_>, _>>()
@@ -36,13 +52,17 @@ impl Certificate {
             chain.first().context("no certificate in PEM form found")?,
         )
         .ok();
+        let anchor_pem = match anchor_pem {
+            Some(given) => given.to_owned(),
+            None => anchor_of(chain_pem, &chain, info.as_ref()),
+        };
         let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
             .map_err(|e| anyhow!("not a PEM private key: {e}"))?;
         let key =
             Arc::new(CertifiedKey::from_der(chain, key, &provider()).map_err(|e| anyhow!("{e}"))?);
         Ok(Certificate {
             key,
-            anchor_pem: anchor_pem.unwrap_or(chain_pem).to_owned(),
+            anchor_pem,
             info,
         })
     }
@@ -147,5 +167,32 @@ impl ResolvesServerCert for Identity {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let host = hello.server_name().unwrap_or_default();
         self.for_host(host).map(|c| c.key.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Certificate;
+    use ikada_pki::{Ca, certificates_der, server_ca};
+    use std::time::{Duration, SystemTime};
+
+    #[test]
+    fn clients_get_the_cas_of_a_chain_and_never_a_key_from_its_file() {
+        let now = SystemTime::now();
+        let root = server_ca("test", now).unwrap();
+        let leaf = Ca::from_pem(&root.cert_pem, &root.key_pem)
+            .unwrap()
+            .server_certificate(&["cp".to_owned()], &[], Duration::from_secs(3600), now)
+            .unwrap();
+        let issued = format!("{}{}{}", leaf.cert_pem, root.cert_pem, leaf.key_pem);
+        let self_signed = format!("{}{}", root.key_pem, root.cert_pem);
+        for file in [issued, self_signed] {
+            let anchor = Certificate::new(&file, &file, None).unwrap().anchor_pem;
+            assert!(!anchor.contains("PRIVATE KEY"));
+            assert_eq!(
+                certificates_der(&anchor).unwrap(),
+                certificates_der(&root.cert_pem).unwrap()
+            );
+        }
     }
 }
