@@ -104,6 +104,7 @@ fn validate(ctx: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {
             K::MeshExternalService,
             K::MeshMultiZoneService,
         ],
+        invalid_name: Some(target_ref::UNRESOLVED_BACKEND),
         ..Allowed::default()
     };
     for (i, to) in spec.to.iter().flatten().enumerate() {
