@@ -104,7 +104,7 @@ cni:
       memory: 32Mi
 
 gateways:
-  # Deploys MeshGatewayInstances and serves Gateway API. The control plane may then write Deployments and Services, and read Secrets, in all namespaces.
+  # Deploys MeshGatewayInstances and serves Gateway API. The control plane may then write Deployments and Services, and read Secrets and ConfigMaps, in all namespaces.
   enabled: false
   # The name of a GatewayClass to create, such as kuma. The cluster must have the CRDs of Gateway API for that.
   className: ""
