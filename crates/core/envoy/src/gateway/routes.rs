@@ -151,17 +151,19 @@ impl<'p, 'a> Routes<'p, 'a> {
         self.backends.split(self.proxy, [(listener, rule)], true)?;
         let mut routes = Vec::new();
         for branch in &rule.options.branches {
+            let filters = branch.filters_after(&rule.filters);
             let narrowed = Rule {
                 name: rule.name.clone(),
                 route: rule.route.clone(),
                 matches: Vec::new(),
-                filters: branch.filters_after(&rule.filters),
+                weight: budget::weight(&serde_json::json!(filters)),
+                filters,
                 backends: vec![branch.backend.clone()],
                 options: RuleOptions {
                     gateway_api: rule.options.gateway_api.clone(),
                     ..RuleOptions::default()
                 },
-                ..*rule
+                host_rank: rule.host_rank,
             };
             let entry = Entry {
                 rule: &narrowed,
