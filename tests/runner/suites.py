@@ -212,6 +212,11 @@ SUITES = {
         full=(pytest("changes", seconds=60),),
         short=(pytest("changes", "-m", "short", seconds=15),),
     ),
+    "conversion": Suite(
+        (AS_ROOT, *NAMESPACES, *FIREWALL, program("iptables")),
+        full=(pytest("conversion", "-rP", seconds=780, alone=True),),
+        short=(pytest("conversion", "-m", "short", seconds=15),),
+    ),
     "opa": Suite(
         (AS_ROOT, *NAMESPACES),
         full=(pytest("opa", seconds=30),),
