@@ -27,6 +27,7 @@ const MESH: &[&str] = &[
     "mesh/rate-limits",
     "security/opa",
     "mesh/legacy-policies",
+    "mesh/convert",
     "operate/history",
     "operate/ikadactl",
     "operate/monitor",
