@@ -39,6 +39,8 @@ pub struct Leader {
     pub events: Events,
     pub mirror: Mirror,
     pub refused: Mutex<BTreeMap<Key, Refused>>,
+    /// Tells the controller of gateways that `refused` has changed.
+    pub refused_changed: tokio::sync::Notify,
     pub gateways: Mutex<gateway::Facts>,
     pub sidecars: Mutex<Sidecars>,
     pub takeover: tokio::sync::watch::Sender<takeover::State>,
@@ -136,6 +138,7 @@ pub async fn lead(runtime: &Arc<Runtime>) {
         events: Events::start(runtime.api.clone()),
         mirror: Mirror::default(),
         refused: Mutex::default(),
+        refused_changed: tokio::sync::Notify::new(),
         gateways: Mutex::default(),
         sidecars: Mutex::default(),
         takeover: tokio::sync::watch::Sender::new(takeover::State::initial(

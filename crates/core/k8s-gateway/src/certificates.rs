@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 /// A MeshGateway takes this many sources of CAs in one list.
 const MAX_CA_REFERENCES: usize = 8;
 /// The Secret with a copy must stay below the API server's limit.
-const MAX_CA_BYTES: usize = 512 << 10;
+const MAX_PEM_BYTES: usize = 512 << 10;
 const INVALID_CA: &str = "InvalidCACertificateRef";
 
 /// A text that is parsed only if something refers to it, and only once.
@@ -53,7 +53,7 @@ impl KeyPair {
 impl CaBundle {
     pub(crate) fn read(data: &Value) -> Self {
         let text = data["ca.crt"].as_str();
-        let text = text.filter(|text| text.len() <= MAX_CA_BYTES);
+        let text = text.filter(|text| text.len() <= MAX_PEM_BYTES);
         Pem {
             text: text.unwrap_or_default().to_owned(),
             parsed: OnceLock::new(),
@@ -158,6 +158,9 @@ pub(crate) fn key_pair<'a>(
         let message = format!("there is no {source} of type kubernetes.io/tls");
         return Err(Problem::new(invalid, message));
     };
+    if pair.text.len() > MAX_PEM_BYTES {
+        return Err(Problem::new(invalid, format!("the {source} is too large")));
+    }
     let key = pair
         .key()
         .map_err(|flaw| Problem::new(invalid, format!("{source}: {flaw}")))?;

@@ -17,6 +17,7 @@ mod gateways;
 mod id;
 mod instances;
 mod matches;
+mod members;
 mod mesh_route;
 mod namespaces;
 mod object;
@@ -34,7 +35,7 @@ pub use objects::Objects;
 
 use ikada_k8s_resources::Zone;
 use ikada_model::Timestamp;
-use ikada_world::World;
+use ikada_world::{Capabilities, World};
 use k8s_openapi::api::core::v1::Container;
 use objects::Read;
 use serde::Serialize;
@@ -60,6 +61,8 @@ pub struct Input<'a> {
     pub objects: &'a Objects,
     /// The stored resources, of which it reads Meshes, MeshGateways and the names of Dataplanes.
     pub world: &'a World,
+    /// What all members of the control plane can read.
+    pub members: &'a Capabilities,
     /// The injector's container.
     pub container: ProxyContainer<'a>,
     /// The time for conditions that change.
@@ -80,12 +83,15 @@ pub struct Plan {
     pub problems: BTreeMap<Id, Option<String>>,
     /// Generated objects that stay as they are, although they are not wanted now.
     kept: BTreeSet<Id>,
+    /// What the Gateways have left out of each route, for its status.
+    left_out: BTreeMap<Id, String>,
 }
 
 impl Plan {
     fn set_status(&mut self, id: &Id, object: &Object, status: &impl Serialize) {
         let status = json!(status);
         self.problems.insert(id.clone(), status::problem(&status));
+        self.statuses.remove(id);
         if !status::is_same(&status, &object.status) {
             self.statuses.insert(id.clone(), status);
         }
@@ -126,6 +132,7 @@ impl Planner {
             let parents = gateways::parents(&gateways);
             self.routes.update(input, parents, &changes, &mut plan);
             gateways::translate(input, &gateways, &self.routes, &mut plan);
+            self.routes.report_left_out(input, &mut plan);
             instances::deploy(input, &mut plan);
             plan.deleted = self.left_over(input.objects, &plan);
         });

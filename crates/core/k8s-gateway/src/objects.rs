@@ -38,6 +38,8 @@ pub struct Objects {
     /// The EndpointSlices of each Service.
     slices: BTreeMap<Id, BTreeSet<Id>>,
     write_errors: BTreeMap<Id, String>,
+    /// Why the store has not taken objects that the API server has.
+    refusals: BTreeMap<Id, String>,
     /// What has changed since the last plan.
     changes: Mutex<BTreeSet<Read>>,
     reads: Mutex<Option<BTreeSet<Read>>>,
@@ -111,9 +113,22 @@ impl Objects {
         before.is_some() != error.is_some()
     }
 
+    /// Records which generated objects the store rejects, for the statuses of their sources.
+    pub fn set_refusals(&mut self, refusals: BTreeMap<Id, String>) {
+        let before = mem::take(&mut self.refusals);
+        for id in before.keys().chain(refusals.keys()) {
+            if before.get(id) != refusals.get(id) {
+                self.touch(id);
+            }
+        }
+        self.refusals = refusals;
+    }
+
+    /// Returns why a generated object is not in force as it was planned.
     pub(crate) fn write_error(&self, id: &Id) -> Option<&str> {
         self.record(|| Read::Object(id.clone()));
-        self.write_errors.get(id).map(String::as_str)
+        let error = self.write_errors.get(id).or(self.refusals.get(id));
+        error.map(String::as_str)
     }
 
     pub(crate) fn take_changes(&self) -> BTreeSet<Read> {

@@ -69,6 +69,25 @@ fn affects_plan(set: &ChangeSet) -> bool {
         })
 }
 
+/// Returns why the store rejects generated objects. The control plane's own writes pass no webhook.
+fn refusals(leader: &Leader) -> BTreeMap<Id, String> {
+    let generated = [Type::MeshGateway, Type::MeshRoute, Type::MeshTcpRoute];
+    let all = leader.refused.lock();
+    let of_gateways = all.values().filter_map(|refused| {
+        let object = &refused.object.as_ref()?.id;
+        let id = Id {
+            of: generated
+                .into_iter()
+                .find(|of| collection(*of) == object.collection)?,
+            namespace: object.namespace.clone(),
+            name: object.name.clone(),
+        };
+        let message = format!("the {id} is rejected: {}", refused.message);
+        Some((id, message))
+    });
+    of_gateways.collect()
+}
+
 /// What `ikadactl check` says about gateways.
 #[derive(Clone, Default)]
 pub struct Facts {
@@ -100,6 +119,8 @@ struct Controller {
     lists: BTreeMap<Type, Option<String>>,
     /// Something that a plan depends on has changed.
     is_outdated: bool,
+    /// A member runs an older release. Nothing signals its upgrade, so plans are repeated.
+    waits_for_members: bool,
 }
 
 impl Controller {
@@ -144,6 +165,8 @@ impl Controller {
     /// Returns `None` unless every list has come, and from the zone's own cluster.
     async fn plan(&mut self, leader: &Leader) -> Option<Plan> {
         let world = leader.runtime.store.world();
+        let members = leader.runtime.store.member_capabilities().common();
+        self.waits_for_members = !members.missing().is_empty();
         let zone = leader.zone.clone();
         let injector = leader.runtime.injector()?;
         let known = Record::of(&world)?.uid;
@@ -165,6 +188,7 @@ impl Controller {
                 zone: &zone,
                 objects: &objects,
                 world: &world,
+                members: &members,
                 container: &container,
                 now: ikada_model::now(),
             });
@@ -247,6 +271,9 @@ pub async fn run(leader: &Leader) {
             set = changes.recv() => {
                 controller.is_outdated |= set.ok().is_none_or(|set| affects_plan(&set));
             }
+            () = leader.refused_changed.notified() => {
+                controller.objects.set_refusals(refusals(leader));
+            }
             () = sleep_until(retry_at.unwrap_or(rested_at)), if retry_at.is_some() => {
                 retry_at = None;
                 controller.writer.retry(&mut controller.objects);
@@ -270,10 +297,14 @@ pub async fn run(leader: &Leader) {
                     // This drops the changes that do not matter, so that they do not pile up.
                     None => _ = controller.planner.is_outdated(&controller.objects),
                 }
-                if could_plan && controller.writer.is_done() {
+                let is_done =
+                    could_plan && controller.writer.is_done() && !controller.waits_for_members;
+                // An object that always fails must not delay the retry of another.
+                if controller.writer.take_new_failure() || is_done {
                     retry_at = None;
                     backoff.reset();
-                } else if retry_at.is_none() {
+                }
+                if !is_done && retry_at.is_none() {
                     retry_at = Some(Instant::now() + backoff.next_delay());
                 }
             }

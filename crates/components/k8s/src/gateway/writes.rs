@@ -10,6 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// This many objects of one type are written at a time.
 const CONCURRENCY: usize = 8;
+/// One plan makes this many writes of routes, deletions and statuses each. The next plan has the
+/// rest, so that the endpoints of a gateway never wait for thousands of routes.
+const WRITES_PER_PLAN: usize = 128;
 
 /// A value that changes whenever somebody changes what was applied.
 #[derive(PartialEq)]
@@ -38,6 +41,7 @@ pub(super) struct Writer {
     unfinished: BTreeSet<Id>,
     /// The errors that were reported and have not ended.
     errors: BTreeMap<Id, String>,
+    has_new_failure: bool,
 }
 
 /// A takeover restarts no Pod unless its operator asks for that.
@@ -52,6 +56,10 @@ fn stays_kumas(leader: &Leader, objects: &Objects, id: &Id) -> bool {
 impl Writer {
     pub(super) fn is_done(&self) -> bool {
         self.unfinished.is_empty()
+    }
+
+    pub(super) fn take_new_failure(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_failure)
     }
 
     pub(super) fn errors(&self) -> &BTreeMap<Id, String> {
@@ -73,16 +81,31 @@ impl Writer {
     /// Writes what differs. One object that is rejected does not hold up the others.
     pub(super) async fn carry_out(&mut self, leader: &Leader, objects: &mut Objects, plan: Plan) {
         let wanted = plan.wanted.into_iter();
-        let due: Vec<_> = wanted
+        let mut due: Vec<_> = wanted
             .filter(|(id, object)| self.is_due(leader, objects, id, object))
             .collect();
+        // A listener must find its route when another TLSRoute takes over its host name.
+        due.sort_by_key(|(id, _)| id.of != Type::MeshTcpRoute || objects.get(id).is_some());
+        let mut routes = 0;
+        due.retain(|(id, _)| {
+            routes += usize::from(id.of == Type::MeshRoute);
+            let is_deferred = id.of == Type::MeshRoute && routes > WRITES_PER_PLAN;
+            if is_deferred {
+                objects.touch(id);
+            }
+            !is_deferred
+        });
         let Some(has_news) = self.apply(leader, objects, &due).await else {
             self.unfinished.extend(due.into_iter().map(|(id, _)| id));
             self.unfinished.extend(plan.statuses.into_keys());
             return;
         };
+        // A route stays until its successor is written, and a status until it is true.
+        if routes > WRITES_PER_PLAN {
+            return plan.statuses.keys().for_each(|id| objects.touch(id));
+        }
         let api = &leader.runtime.api;
-        for id in plan.deleted {
+        for id in plan.deleted.into_iter().take(WRITES_PER_PLAN) {
             match api.delete(collection(id.of), &id.namespace, &id.name).await {
                 Ok(()) => objects.remove(&id),
                 Err(error) => drop(self.fail(leader, objects, &id, &error)),
@@ -164,6 +187,13 @@ impl Writer {
         let api = &leader.runtime.api;
         let mut calls = Vec::new();
         for (id, status) in statuses {
+            if self.unfinished.contains(&id) {
+                continue;
+            }
+            if calls.len() == WRITES_PER_PLAN {
+                objects.touch(&id);
+                continue;
+            }
             // Other controllers write to the same status.
             let version = objects
                 .get(&id)
@@ -192,6 +222,7 @@ impl Writer {
         let message = format!("cannot write the {id}: {error}");
         self.unfinished.insert(id.clone());
         let before = self.errors.insert(id.clone(), message.clone());
+        self.has_new_failure |= before.is_none();
         let instance = objects.get(&id.with_type(Type::Instance));
         match instance.filter(|_| matches!(id.of, Type::Service | Type::Deployment)) {
             _ if before.as_ref() == Some(&message) => {}

@@ -347,6 +347,7 @@ impl Follower {
         if self.refused.remove(key).is_some() {
             self.leader.refused.lock().remove(key);
             self.leader.mirror.changed(key);
+            self.leader.refused_changed.notify_one();
         }
     }
 
@@ -379,6 +380,7 @@ impl Follower {
                 None => tracing::warn!("{key}: {}", refused.message),
             }
             self.leader.mirror.changed(key);
+            self.leader.refused_changed.notify_one();
         }
     }
 }

@@ -74,12 +74,33 @@ pub(super) fn is_hostname(name: &str) -> bool {
     name == ANY || ident::is_rfc1123_subdomain(name.strip_prefix("*.").unwrap_or(name))
 }
 
-fn unsupported(owner: &Id, spec: &ListenerSpec, is_cross_mesh: bool) -> Option<Problem> {
+/// Returns why a ListenerSet's listener on this port would break the whole gateway.
+fn unavailable(gateway: &Gateway<'_>, conf: &GatewayConf, port: i32) -> Option<Problem> {
+    let service_type = gateway
+        .config
+        .and_then(|config| config.instance.get("serviceType")?.as_str());
+    let is_new = conf.listeners.iter().all(|own| own.port != port);
+    let why = if PROXY_PORTS.contains(&port) {
+        "the gateway's proxy uses this port"
+    } else if service_type == Some("NodePort") && is_new {
+        "only the Gateway itself can open a port of the nodes"
+    } else {
+        return None;
+    };
+    Some(Problem::new("PortUnavailable", why))
+}
+
+fn unsupported(
+    gateway: &Gateway<'_>,
+    conf: &GatewayConf,
+    owner: &Id,
+    spec: &ListenerSpec,
+) -> Option<Problem> {
     let protocol = |why| Some(Problem::new("UnsupportedProtocol", why));
     let value = |why| Some(Problem::new("UnsupportedValue", why));
     match spec.protocol {
         Protocol::Unsupported => protocol("the protocol must be HTTP, HTTPS, TLS, TCP or UDP"),
-        other if is_cross_mesh && other != Protocol::Http => {
+        other if gateway.is_cross_mesh() && other != Protocol::Http => {
             protocol("a gateway between meshes has only HTTP listeners")
         }
         Protocol::Https if spec.tls.mode != TlsMode::Terminate => value("HTTPS must terminate TLS"),
@@ -88,9 +109,7 @@ fn unsupported(owner: &Id, spec: &ListenerSpec, is_cross_mesh: bool) -> Option<P
         }
         _ if spec.filters.is_some() => value("filters of a listener are not supported"),
         _ if !spec.hostname.as_deref().is_none_or(is_hostname) => value("the host name is invalid"),
-        _ if owner.of == Type::ListenerSet && PROXY_PORTS.contains(&spec.port) => Some(
-            Problem::new("PortUnavailable", "the gateway's proxy uses this port"),
-        ),
+        _ if owner.of == Type::ListenerSet => unavailable(gateway, conf, spec.port),
         _ => None,
     }
 }
@@ -127,7 +146,7 @@ impl<'a> Listener<'a> {
             is_insecure: validation
                 .is_some_and(|validation| validation.mode == ValidationMode::AllowInsecureFallback),
             certificates: server_certificates(input, owner, spec),
-            unsupported: unsupported(owner, spec, gateway.is_cross_mesh())
+            unsupported: unsupported(gateway, conf, owner, spec)
                 .or_else(|| client_cas.as_ref()?.rejection()),
             client_cas,
             conflict: None,

@@ -15,7 +15,7 @@ use crate::{
     Id, Input, Plan, Type,
     certificates::{self, Credential, SecretRef},
     classes::Classes,
-    instances,
+    instances, members,
     object::{Content, Object},
     routes::{Parent, Parents, Routes, Section},
     spec::{
@@ -252,9 +252,11 @@ impl<'a> Gateway<'a> {
                 _ => of_streams.push(listener),
             }
         }
-        let mut ignored = streams::add(input, self, &of_streams, routes, &mut conf, plan);
-        let removed = direct_backends::add(input, self, routes, policies, &mut conf, plan);
-        ignored.extend(budget::message(&removed));
+        let mut removed = streams::add(input, self, &of_streams, routes, &mut conf, plan);
+        removed.extend(direct_backends::add(
+            input, self, routes, policies, &mut conf, plan,
+        ));
+        let mut ignored = Vec::from_iter(budget::message(&removed));
         conf.backend_client_certificate = match &self.client_certificate {
             None => None,
             Some(Ok(credential)) => {
@@ -265,12 +267,22 @@ impl<'a> Gateway<'a> {
                 secret: MISSING_SECRET.to_owned(),
             }),
         };
+        let id = mesh_gateway_of(self.id);
+        let unusable = members::unusable_fields(input, &id, self.mesh);
+        // The fallback of these fields would close a gateway that works without them.
+        let waits = unusable.iter().any(|field| field.id == "directBackends");
+        if waits {
+            conf.direct_backends.clear();
+            conf.backend_client_certificate = None;
+        }
         let spec = json!({
             "selectors": [{"match": {TAG_SERVICE: instances::service_tag(self.id)}}],
             "conf": conf,
         });
-        let id = mesh_gateway_of(self.id);
-        let object = id.generated(self.id, self.mesh, json!({"mesh": self.mesh, "spec": spec}));
+        let mut object = id.generated(self.id, self.mesh, json!({"mesh": self.mesh, "spec": spec}));
+        if members::fall_back(&unusable, &mut object) || waits {
+            ignored.push(members::UPGRADING.to_owned());
+        }
         plan.wanted.insert(id, object);
         ignored
     }

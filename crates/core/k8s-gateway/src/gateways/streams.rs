@@ -19,7 +19,7 @@ use crate::{
 };
 use ikada_policy::gateway::hostname::{contains, exactness, intersection};
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The value of the route's tag on a listener that has no route.
 const NO_ROUTE: &str = "none";
@@ -61,28 +61,44 @@ fn served<'a>(
     gateway: &'a Gateway<'a>,
     listener: &'a Listener<'a>,
     routes: &'a Routes,
+    plan: &mut Plan,
 ) -> Vec<Served<'a>> {
     let own = listener.hostname();
-    let narrower: Vec<&str> = gateway
+    let narrower: Vec<&Listener<'_>> = gateway
         .listeners
         .iter()
         .filter(|other| other.spec.port == listener.spec.port && other.holds_its_name())
-        .map(Listener::hostname)
-        .filter(|other| *other != own && contains(own, other))
+        .filter(|other| other.hostname() != own && contains(own, other.hostname()))
         .collect();
     let mut offers = routes.streams(gateway.id, &listener.tag);
     offers.sort_by_key(|offer| exactness(offer.hostname));
-    let mut taken = BTreeSet::new();
+    let mut taken = BTreeMap::new();
     let mut all = BTreeMap::new();
     for offer in offers {
         let Some(name) = intersection(offer.hostname, own) else {
             continue;
         };
-        let belongs_to_another = narrower.iter().any(|other| contains(other, name));
-        if belongs_to_another || !is_hostname(name) || !taken.insert(name) {
+        let closest = narrower
+            .iter()
+            .filter(|other| contains(other.hostname(), name))
+            .min_by_key(|other| exactness(other.hostname()));
+        let route = &offer.rank.id;
+        // A route may be attached to the narrower listener too.
+        let is_lost = match closest {
+            Some(other) => !routes.is_attached(gateway.id, &other.tag, offer.rank),
+            None => taken.get(name).is_some_and(|winner| *winner != route),
+        };
+        if is_lost && route.of == Type::TlsRoute {
+            let message = format!(
+                "another listener or route of the {} gets {name}",
+                gateway.id
+            );
+            plan.left_out.insert(route.clone(), message);
+        }
+        if closest.is_some() || !is_hostname(name) || taken.contains_key(name) {
             continue;
         }
-        let route = &offer.rank.id;
+        taken.insert(name, route);
         let served = all.entry(offer.rank).or_insert_with(|| Served {
             route,
             listener,
@@ -134,7 +150,8 @@ fn add_route(
     id
 }
 
-/// Adds these listeners to a MeshGateway, and their routes to the plan. Returns what has no effect.
+/// Adds these listeners to a MeshGateway, and their routes to the plan. Returns the routes that do
+/// not fit.
 pub(super) fn add<'a>(
     input: Input<'_>,
     gateway: &'a Gateway<'a>,
@@ -142,14 +159,17 @@ pub(super) fn add<'a>(
     routes: &'a Routes,
     conf: &mut Conf<'a>,
     plan: &mut Plan,
-) -> Vec<String> {
-    let of_listener = |listener: &&'a Listener<'a>| served(input, gateway, listener, routes);
+) -> Vec<Id> {
+    let of_listener = |listener: &&'a Listener<'a>| served(input, gateway, listener, routes, plan);
     let mut all: Vec<Served<'a>> = listeners.iter().flat_map(of_listener).collect();
     let removed = budget::trim(&mut all, budget::STREAM_ROUTES, |served| {
         let bytes = budget::size(&served.hosts) + budget::size(&served.udp_backends);
         (served.route, bytes)
     });
-    let mut ignored = Vec::from_iter(budget::message(&removed));
+    for route in &removed {
+        let message = format!("the {} is full, and does not serve this route", gateway.id);
+        plan.left_out.insert(route.clone(), message);
+    }
     let mut all = all.into_iter().peekable();
     for &listener in listeners {
         let mut udp_backends = Vec::new();
@@ -164,7 +184,9 @@ pub(super) fn add<'a>(
                     served.shares,
                     plan,
                 );
-                ignored.extend(input.objects.write_error(&id).map(str::to_owned));
+                if let Some(error) = input.objects.write_error(&id) {
+                    plan.left_out.insert(served.route.clone(), error.to_owned());
+                }
             }
             let mut names = served.hosts.iter().map(|host| host.hostname);
             is_routed |= names.any(|name| name == listener.hostname());
@@ -183,5 +205,5 @@ pub(super) fn add<'a>(
             conf.listeners.push(closed);
         }
     }
-    ignored
+    removed
 }

@@ -13,9 +13,11 @@ pub(crate) use attach::{Parent, Parents, Section, Share};
 use crate::{Id, Input, Plan, Type, object::Content, objects::Read, spec::route::Match};
 use attach::Attachment;
 use ikada_model::{Kind, Mesh, Timestamp, mesh::MeshServicesMode};
+use ikada_world::Capabilities;
 use placement::{Claim, Placement};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    mem,
     sync::Arc,
 };
 
@@ -131,8 +133,11 @@ pub(crate) struct Routes {
     sources: BTreeMap<Id, Arc<Rank>>,
     left_over: BTreeSet<Id>,
     parents: Parents,
-    /// The mode of each mesh, which is all that routes read of the store.
+    /// The mode of each mesh, which decides how routes name a Service.
     modes: Vec<(String, MeshServicesMode)>,
+    members: Capabilities,
+    /// What the Gateways have left out of each route.
+    left_out: BTreeMap<Id, String>,
 }
 
 fn remove_from<K: Ord>(index: &mut BTreeMap<K, Ranks>, key: &K, rank: &Rank) {
@@ -182,7 +187,7 @@ impl Routes {
             }
         }
         for route in affected.iter().filter_map(|rank| self.all.get(&rank.id)) {
-            route.render(input, &self.claims, plan);
+            route.render(input, self, plan);
             let generated = route
                 .placements()
                 .map(|(_, placement)| &placement.generated);
@@ -193,6 +198,16 @@ impl Routes {
             !plan.wanted.contains_key(id) && stored.is_some_and(|object| object.is_generated(id))
         });
         self.settle_backends(input.now);
+    }
+
+    /// Updates the statuses of the routes of which the Gateways now leave out more or less.
+    pub(crate) fn report_left_out(&mut self, input: Input<'_>, plan: &mut Plan) {
+        let before = mem::replace(&mut self.left_out, mem::take(&mut plan.left_out));
+        let ids = before.keys().chain(self.left_out.keys());
+        let changed = ids.filter(|id| before.get(id) != self.left_out.get(id));
+        for route in changed.filter_map(|id| self.all.get(id)) {
+            route.render(input, self, plan);
+        }
     }
 
     fn readers_of(&self, read: &Read) -> Vec<Id> {
@@ -213,7 +228,7 @@ impl Routes {
             })
             .collect();
         let mut outdated = BTreeSet::new();
-        if modes != self.modes {
+        if modes != self.modes || input.members.missing() != self.members.missing() {
             outdated.extend(self.all.keys().cloned());
         }
         for id in parents.keys().chain(self.parents.keys()) {
@@ -222,6 +237,7 @@ impl Routes {
             }
         }
         self.modes = modes;
+        self.members = input.members.clone();
         self.parents = parents;
         outdated
     }
@@ -312,6 +328,11 @@ impl Routes {
 
     fn on_listener(&self, gateway: &Id, tag: &str) -> Option<&Ranks> {
         self.gateways.get(gateway)?.routes.get(tag)
+    }
+
+    pub(crate) fn is_attached(&self, gateway: &Id, tag: &str, route: &Rank) -> bool {
+        self.on_listener(gateway, tag)
+            .is_some_and(|all| all.contains(route))
     }
 
     /// Returns the number of routes that a listener has accepted.

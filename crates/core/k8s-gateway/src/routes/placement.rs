@@ -32,7 +32,7 @@ pub(super) struct Placement {
     pub(super) hostnames: BTreeSet<String>,
     /// The MeshHTTPRoute of an HTTPRoute or a GRPCRoute.
     pub(super) generated: Id,
-    mesh: String,
+    pub(super) mesh: String,
     /// Routes compete for their matches where this is equal.
     place: String,
 }

@@ -1,8 +1,8 @@
 //! Writes the MeshHTTPRoutes and the status of one route, once its matches are decided.
 
-use super::{Claims, Route, attach::Attachment, placement::Placement};
+use super::{Claims, Route, Routes, attach::Attachment, placement::Placement};
 use crate::{
-    Input, Plan,
+    Input, Plan, members,
     mesh_route::Rule,
     object::{Content, Object},
     spec::route::Match,
@@ -109,24 +109,32 @@ impl Route {
                 outcome.ignored.push(FALLS_THROUGH.to_owned());
             }
             let rules_of = |hostname: &str| self.own_rules(claims, placement, hostname, &rules);
-            let Some(object) = placement.object(&self.rank.id, rules_of) else {
+            let Some(mut object) = placement.object(&self.rank.id, rules_of) else {
                 continue;
             };
+            let unusable = members::unusable_fields(input, &placement.generated, &placement.mesh);
+            if members::fall_back(&unusable, &mut object) {
+                outcome.ignored.push(members::UPGRADING.to_owned());
+            }
             plan.wanted.insert(placement.generated.clone(), object);
             if let Some(error) = input.objects.write_error(&placement.generated) {
                 outcome.failed = Some(Problem::new("Pending", error));
             }
         }
+        outcome.ignored.sort();
         outcome.ignored.dedup();
         outcome
     }
 
-    pub(super) fn render(&self, input: Input<'_>, claims: &Claims, plan: &mut Plan) {
+    pub(super) fn render(&self, input: Input<'_>, routes: &Routes, plan: &mut Plan) {
         let Some(object) = input.objects.get(&self.rank.id) else {
             return;
         };
         let entries = self.attachments.iter().map(|attachment| {
-            let outcome = self.generate(input, claims, attachment, plan);
+            let mut outcome = self.generate(input, &routes.claims, attachment, plan);
+            outcome
+                .ignored
+                .extend(routes.left_out.get(&self.rank.id).cloned());
             (attachment.parent_ref.clone(), (attachment, outcome))
         });
         let shared = SharedStatus::OF_ROUTE;

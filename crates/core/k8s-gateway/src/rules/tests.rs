@@ -4,7 +4,7 @@ use super::{Rules, Scope};
 use crate::{Id, Input, Objects, Type, spec::route};
 use ikada_k8s_resources::Zone;
 use ikada_model::{Timestamp, policy::target_ref::UNRESOLVED_BACKEND, yaml};
-use ikada_world::World;
+use ikada_world::{Capabilities, World};
 use serde_json::{Value, json};
 
 const REWRITE: &str = "{type: URLRewrite, urlRewrite: {hostname: inner}}";
@@ -22,6 +22,7 @@ fn translated(of: Type, rule: &str) -> Rules {
             zone: &Zone::default(),
             objects: &objects,
             world: &World::empty(),
+            members: &Capabilities::default(),
             container: &|_, _| unreachable!("a rule needs no container"),
             now: Timestamp::from_millis(0),
         },

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{Id, Type};
 use ikada_model::Timestamp;
+use ikada_world::{Capabilities, Capability};
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::json;
 
@@ -112,6 +113,36 @@ fn a_route_is_not_accepted_while_its_translation_cannot_be_written() {
         .set_write_error(&generated, Some("exceeded quota".to_owned()));
     cluster.assert_problem(&id(Type::HttpRoute, "shop/old"), "exceeded quota");
     cluster.objects.set_write_error(&generated, None);
+    cluster.settle();
+    assert!(cluster.problems.is_empty());
+}
+
+#[test]
+fn new_fields_wait_for_the_last_member() {
+    let mut cluster = Cluster::of(super::cluster());
+    let upgraded = cluster.stored.clone();
+    let fields = Capability::all().filter(|one| matches!(one, Capability::Field(_)));
+    cluster.members = Capabilities::default().without(fields);
+    let written = json!(Vec::from_iter(cluster.step().wanted.into_values())).to_string();
+    assert!(written.contains("web_shop_svc_80") && written.contains("edge_infra_svc"));
+    assert!(!written.contains("gatewayApi") && !written.contains("directBackends"));
+    cluster.assert_problem(&id(Type::HttpRoute, "shop/old"), "upgraded");
+
+    cluster.members = Capabilities::default();
+    cluster.step();
+    assert_eq!(cluster.stored, upgraded);
+}
+
+#[test]
+fn a_gateway_is_not_programmed_while_the_store_rejects_it() {
+    let mut cluster = Cluster::of(super::cluster());
+    let refusal = (
+        id(Type::MeshGateway, "edge.infra"),
+        "no such mesh".to_owned(),
+    );
+    cluster.objects.set_refusals([refusal].into());
+    cluster.assert_problem(&id(Type::Gateway, "infra/edge"), "no such mesh");
+    cluster.objects.set_refusals([].into());
     cluster.settle();
     assert!(cluster.problems.is_empty());
 }

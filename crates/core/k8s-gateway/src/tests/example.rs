@@ -4,7 +4,7 @@ use super::{listed, plan_with};
 use crate::{Id, Objects, Plan, Planner, Type};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::{Timestamp, yaml};
-use ikada_world::World;
+use ikada_world::{Capabilities, World};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::LazyLock, time::SystemTime};
 
@@ -49,6 +49,7 @@ pub(super) struct Cluster {
     pub objects: Objects,
     pub planner: Planner,
     pub world: World,
+    pub members: Capabilities,
     pub now: Timestamp,
 }
 
@@ -63,6 +64,7 @@ impl Cluster {
             problems: BTreeMap::new(),
             planner: Planner::default(),
             world: World::empty(),
+            members: Capabilities::default(),
             now: Timestamp::default(),
         };
         cluster.step();
@@ -92,7 +94,13 @@ impl Cluster {
 
     /// Makes one plan and carries it out.
     pub fn step(&mut self) -> Plan {
-        let plan = plan_with(&mut self.planner, &self.objects, &self.world, self.now);
+        let plan = plan_with(
+            &mut self.planner,
+            &self.objects,
+            &self.world,
+            &self.members,
+            self.now,
+        );
         for (id, object) in &plan.wanted {
             let mut object = object.clone();
             object["status"] = json!(self.stored.get(id).map(|before| &before["status"]));

@@ -95,6 +95,7 @@ fn a_missing_ca_closes_what_it_protects() {
         assert_ne!(listener["protocol"], "HTTPS");
         assert_ne!(listener["tags"]["gateways.kuma.io/route"], "shop_web");
     }
+    cluster.assert_problem(&id(Type::TlsRoute, "shop/web"), "gets www.example.com");
 }
 
 #[test]
@@ -139,6 +140,7 @@ fn one_namespace_cannot_fill_a_gateway() {
     assert!(conf.to_string().len() < 300 << 10);
     assert_admitted(&cluster, &[Type::MeshGateway]);
     cluster.assert_problem(&id(Type::Gateway, "infra/edge"), "TLSRoute a/flood");
+    cluster.assert_problem(&id(Type::TlsRoute, "a/flood-9"), "is full");
 }
 
 #[test]

@@ -8,7 +8,7 @@ mod schemas;
 use crate::{Id, Input, Objects, Plan, Planner, Type};
 use ikada_k8s_resources::{Zone, read, webhooks::with_objects};
 use ikada_model::{Timestamp, yaml};
-use ikada_world::World;
+use ikada_world::{Capabilities, World};
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -57,11 +57,18 @@ fn cluster() -> Vec<(Type, Value)> {
     ]
 }
 
-fn plan_with(planner: &mut Planner, objects: &Objects, world: &World, now: Timestamp) -> Plan {
+fn plan_with(
+    planner: &mut Planner,
+    objects: &Objects,
+    world: &World,
+    members: &Capabilities,
+    now: Timestamp,
+) -> Plan {
     planner.plan(Input {
         zone: &Zone::default(),
         objects,
         world,
+        members,
         container: &|_, _| Ok(serde_json::from_value(json!({"image": "ikada-dp"}))?),
         now,
     })
@@ -77,6 +84,7 @@ fn planned(objects: &mut Objects, stored: &[Value]) -> Plan {
         &mut Planner::default(),
         objects,
         &world,
+        &Capabilities::default(),
         Timestamp::from_millis(1500),
     )
 }

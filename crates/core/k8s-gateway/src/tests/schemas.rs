@@ -36,7 +36,7 @@ fn insert(value: &mut Value, path: &[&str]) {
     }
 }
 
-/// Returns another value, which is one of `choices` if the field has those.
+/// Returns another value, or all `choices` if the field has those.
 fn another(value: &Value, choices: &[&str]) -> Vec<Value> {
     let parse = |choice: &&str| serde_json::from_str(choice).unwrap_or_else(|_| json!(choice));
     match value {
@@ -86,10 +86,15 @@ fn every_field_of_the_crds_is_translated_or_reported() {
             }
             Some(pointer) => {
                 let others = another(original.pointer(pointer).unwrap(), choices);
-                others.into_iter().any(|other| {
-                    *object.pointer_mut(pointer).unwrap() = other;
-                    object != *original && plan_for(of, &object, original).wanted != before.wanted
-                })
+                // The example's selectors allow all its namespaces already.
+                others
+                    .into_iter()
+                    .filter(|other| other != "All")
+                    .all(|other| {
+                        *object.pointer_mut(pointer).unwrap() = other;
+                        object == *original
+                            || plan_for(of, &object, original).wanted != before.wanted
+                    })
             }
         };
         if !has_effect && !FOR_READERS.contains(field) {
