@@ -173,6 +173,14 @@ impl Rights<'_> {
     pub(super) fn check_token_labels(&self, claims: &DataplaneClaims) -> Result<(), Denial> {
         let mesh = claims.mesh.as_str();
         let identities = self.identities(mesh);
+        // In a v3 mesh a workload limits a token to its service, and a service tag would widen it.
+        let names_workload =
+            !claims.workload.is_empty() || claims.tags.contains_key(labels::WORKLOAD);
+        if names_workload && self.world.is_v3(mesh) {
+            for service in claims.tags.get(labels::TAG_SERVICE).into_iter().flatten() {
+                self.check_identity_label(mesh, labels::TAG_SERVICE, service)?;
+            }
+        }
         for (name, values) in claims.tags.iter().chain(claims.labels.iter().flatten()) {
             let is_read = identities.iter().any(|identity| identity.path_reads(name));
             // An empty value only makes a label optional.

@@ -156,3 +156,27 @@ fn a_narrow_role_issues_no_token_that_makes_a_zone_proxy() {
         }
     });
 }
+
+#[test]
+fn a_role_for_a_workload_of_a_v3_mesh_issues_no_token_for_another_service() {
+    let rules = json!([{
+        "mesh": "m",
+        "access": ["GENERATE_DATAPLANE_TOKEN"],
+        "when": [{"dpToken": {"tags": [{"name": "kuma.io/workload", "value": "web"}]}}],
+    }]);
+    let stored = [role("team", rules), binding("team", "team", "team")];
+    let mesh = labelled(
+        unchecked(Kind::Mesh, "", "m", json!({})),
+        json!({"ikada.io/semantics": "v3"}),
+    );
+    let world = try_apply(&with_defaults(), stored.map(put).into())
+        .unwrap()
+        .with_resource(mesh);
+    let groups = ["team".to_owned()];
+    let rbac = Rbac::default();
+    let rights = rbac.rights(&world, "ann", &groups);
+    for (service, is_allowed) in [("web", true), ("bank", false)] {
+        let token = json!({"Mesh": "m", "Workload": "web", "Tags": {"kuma.io/service": [service]}});
+        assert_eq!(issues(&rights, token), is_allowed, "{service}");
+    }
+}
