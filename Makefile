@@ -316,7 +316,7 @@ bench-scale: ## Grow a mesh of 10,000 services on three nodes to 100,000 proxies
 	@$(PYTHON) -m tests.benchmarks.scale --programs $(DIST) --json $(TARGET)/bench/scale.json $(ARGS)
 
 .PHONY: bench-kubernetes
-bench-kubernetes: ## Measure propagation, memory and API calls with 5,000 Pods on a local API server. Needs root. Options in ARGS, e.g. ARGS="--pods 500".
+bench-kubernetes: ## Measure 5,000 Pods on a local API server, and 3,000 new HTTPRoutes of a real gateway. Needs root and Go. Options in ARGS, e.g. ARGS="--only routes".
 	$(PREPARE)
 	@IKADA_BIN_DIR=$(DIST) $(PYTHON) -m tests.benchmarks.kubernetes $(ARGS)
 
