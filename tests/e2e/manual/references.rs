@@ -196,6 +196,7 @@ fn settings_named_in_the_manual_exist() {
             let is_setting = key
                 .split_once('.')
                 .is_some_and(|(section, _)| sections.contains(section))
+                && !key.ends_with(".crt")
                 && !key.starts_with("store.postgres");
             if is_setting && !SETTINGS.iter().any(|setting| setting.key.starts_with(key)) {
                 unknown.push(format!("{}: {key}", page.path));
