@@ -32,6 +32,8 @@ pub struct Traits {
     number: [u32; 2],
     /// The features that its proxies or control planes always have, and no longer list.
     implied_features: &'static [&'static str],
+    /// The features that no later release lists or has.
+    last_features: &'static [&'static str],
     /// The kinds of Kuma 2.14 that it lacks.
     pub missing_kinds: &'static [Kind],
     /// Its `kuma-dp` can reach Envoy's admin API on a Unix socket.
@@ -44,6 +46,7 @@ pub struct Traits {
 
 const KUMA_2_13: Traits = Traits {
     number: [2, 13],
+    last_features: &["feature-readiness-unix-socket"],
     implied_features: &[],
     missing_kinds: &[Kind::MeshZoneAddress, Kind::MeshOpenTelemetryBackend],
     has_admin_socket: false,
@@ -53,6 +56,7 @@ const KUMA_2_13: Traits = Traits {
 
 const KUMA_2_14: Traits = Traits {
     number: [2, 14],
+    last_features: &[],
     implied_features: &[],
     missing_kinds: &[],
     has_admin_socket: true,
@@ -62,6 +66,7 @@ const KUMA_2_14: Traits = Traits {
 
 const KUMA_3_0: Traits = Traits {
     number: [3, 0],
+    last_features: &[],
     implied_features: &[
         "feature-embedded-dns",
         "feature-delta-grpc",
@@ -129,10 +134,10 @@ impl Release {
 
     /// The release that a peer is treated as. `lists` says whether it has listed a feature.
     ///
-    /// An unknown version gets the newest row, unless the peer shows that it is older: by a lower
-    /// number than that of any row, or by listing a feature that the newest release implies.
+    /// An unknown version gets the newest row, unless the peer shows that it is older: by its
+    /// number, or by listing a feature that later releases imply or have dropped.
     pub fn of(version: &str, lists: impl Fn(&str) -> bool) -> Release {
-        let [oldest, .., newest] = Release::ALL;
+        let [oldest, ..] = Release::ALL;
         if !Release::is_unknown(version) {
             return Release::known(version).unwrap_or_default();
         }
@@ -140,11 +145,14 @@ impl Release {
             let implied = release.traits().implied_features;
             !implied.iter().copied().any(&lists)
         };
-        match number(version) {
-            Some(number) if number < oldest.traits().number => oldest,
-            Some(number) if number > newest.traits().number => newest,
-            _ => Release::ALL.into_iter().rfind(fits).unwrap_or(oldest),
-        }
+        let is_last =
+            |release: &Release| release.traits().last_features.iter().copied().any(&lists);
+        let mut all = Release::ALL.into_iter();
+        let found = match number(version) {
+            Some(number) => all.rfind(|release| release.traits().number < number),
+            None => all.clone().find(is_last).or_else(|| all.rfind(fits)),
+        };
+        found.unwrap_or(oldest)
     }
 
     /// The release of the `kumactl` that sends this `User-Agent`, if it is one.
@@ -187,7 +195,8 @@ mod tests {
             ("3.7.0", OPTIONAL_TARGET, Release::V3_0, true),
             ("0.0.0-preview.v348b6528bc", "", Release::V3_0, true),
             ("99999999999.1", "", Release::V3_0, true),
-            ("2.15.0", OPTIONAL_TARGET, Release::V2_14, true),
+            ("2.15.0", "", Release::V2_14, true),
+            ("dev", "feature-readiness-unix-socket", Release::V2_13, true),
             ("unknown", "feature-embedded-dns", Release::V2_14, true),
         ] {
             let found = Release::of(version, |feature| feature == listed);

@@ -3,11 +3,12 @@
 use super::{
     adapt::{Adapted, adapt, may_change},
     export::Exporter,
-    forms::{MeshFacts, mesh_of},
+    forms::{self, MeshFacts, mesh_of},
     reader::Reader,
 };
-use ikada_model::{Kind, Resource};
-use ikada_world::World;
+use ikada_model::{Kind, Resource, own_fields, release::Release};
+use ikada_world::{Capabilities, Capability, World};
+use std::sync::LazyLock;
 
 /// What the peers that read alike would get.
 pub struct Preview<'w> {
@@ -19,9 +20,23 @@ pub struct Preview<'w> {
     pub adapted: Adapted,
 }
 
+/// Whether every release reads all of a kind, so that a write need not look at the peers.
+fn is_read_by_all(kind: Kind) -> bool {
+    static OLDEST: LazyLock<Capabilities> = LazyLock::new(|| Capabilities::of_format(1));
+    OLDEST.has(Capability::Kind(kind))
+        && !Release::ALL
+            .iter()
+            .any(|release| release.traits().missing_kinds.contains(&kind))
+        && !own_fields::ALL.iter().any(|field| field.kind == kind)
+        && !forms::ALL.iter().any(|form| form.is_of(kind))
+}
+
 /// The previews for the peers that may not get a resource as it is.
 pub fn previews<'w>(exporter: &Exporter, world: &'w World, written: &Resource) -> Vec<Preview<'w>> {
     let mut all: Vec<Preview<'w>> = Vec::new();
+    if !exporter.direction.carries(written.kind()) || is_read_by_all(written.kind()) {
+        return all;
+    }
     for insight in world.list(Kind::ZoneInsight) {
         let reader = Reader::of_insight(insight);
         let Some(reader) = reader.filter(|reader| may_change(reader, written.kind())) else {

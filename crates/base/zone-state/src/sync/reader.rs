@@ -3,6 +3,7 @@
 use super::export::FEATURES;
 use ikada_model::{JsonExt, Resource, release::Release};
 use ikada_world::{Capabilities, Capability};
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 use std::sync::LazyLock;
 
@@ -17,6 +18,13 @@ pub struct Reader {
     pub features: Vec<&'static str>,
     /// It is a Kuma on Kubernetes, where every resource has a display name.
     pub is_kuma_on_kubernetes: bool,
+}
+
+/// The few of a zone's many settings that tell which program it runs.
+#[derive(Default, Deserialize)]
+struct Settings {
+    environment: Option<String>,
+    raft: Option<IgnoredAny>,
 }
 
 impl Default for Reader {
@@ -48,14 +56,14 @@ impl Reader {
         let release = Release::of(version, |feature| listed.contains(&feature));
         let missing = release.traits().missing_kinds.iter().copied();
         let has = |feature: &&str| listed.contains(feature) || release.implies(feature);
-        let parsed: Value = serde_json::from_str(settings).unwrap_or_default();
+        let parsed: Settings = serde_json::from_str(settings).unwrap_or_default();
+        let is_kuma = parsed.raft.is_none();
         Reader {
-            capabilities: Capabilities::of_silent_zone(settings)
+            capabilities: Capabilities::of_silent_zone(if is_kuma { "" } else { settings })
                 .without(missing.map(Capability::Kind)),
             release,
             features: FEATURES.into_iter().filter(has).collect(),
-            is_kuma_on_kubernetes: parsed["environment"] == "kubernetes"
-                && parsed["raft"].is_null(),
+            is_kuma_on_kubernetes: is_kuma && parsed.environment.as_deref() == Some("kubernetes"),
         }
     }
 

@@ -4,7 +4,7 @@
 //! A zone that has synced before stores nothing until the global has sent its id and its meshes: it
 //! may be another global, or have lost a mesh.
 
-use super::{CAPABILITIES, codec};
+use super::{CAPABILITIES, codec, meshes};
 use crate::{
     export::FEATURES,
     hold::{self, Source},
@@ -20,7 +20,7 @@ use ikada_world::{Capabilities, Capability, World};
 use ikada_zone_state::{CLUSTER_ID, holds::Authority, zones::Peer};
 use prost::Message;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes of a nonce, which is sent back.
 const MAX_NONCE: usize = 256;
@@ -42,6 +42,8 @@ pub(crate) struct DeltaReceiver {
     release: Option<Release>,
     /// The response with meshes that waits for that.
     early_meshes: Option<Bytes>,
+    /// The meshes that are refused until they would cause no [`meshes::Loss`].
+    unprotected: BTreeMap<Key, Sent>,
 }
 
 impl DeltaReceiver {
@@ -59,6 +61,7 @@ impl DeltaReceiver {
             declined: None,
             release: Some(Release::default()),
             early_meshes: None,
+            unprotected: BTreeMap::new(),
         }
     }
 
@@ -112,19 +115,17 @@ impl DeltaReceiver {
             .any(|kind| kuma.has(Capability::Kind(*kind)))
     }
 
-    /// Gives a Mesh of Kuma 3.0 the meanings that it has there. One with a field of 2.x shows that
-    /// a global of an unknown version is older.
-    fn as_meant(&self, kind: Kind, mut sent: Sent) -> Sent {
-        let is_v3 = self
-            .release
-            .is_some_and(|it| it.traits().has_workloads_only);
-        let is_older = ["mtls", "meshServices"]
-            .iter()
-            .any(|field| !sent.spec[field].is_null());
-        if kind == Kind::Mesh && is_v3 && !is_older {
+    fn put(&mut self, world: &World, key: Key, mut sent: Sent) -> Result<(), LinkError> {
+        if key.kind == Kind::Mesh && meshes::is_of_v3(self.release, &sent) {
+            if let Some(loss) = meshes::loss(world, &key) {
+                self.unprotected.insert(key.clone(), sent);
+                return self.intake.put(key, Err(loss.into()));
+            }
+            meshes::warn_of_constraints(world, &key);
             adopt_v3(&mut sent.labels, &mut sent.spec);
         }
-        sent
+        let sent = self.intake.end.readable(key.kind, sent);
+        self.intake.put(key, Ok(sent))
     }
 
     /// Lets the intake begin once enough is known of the sender.
@@ -186,6 +187,7 @@ impl Receiver for DeltaReceiver {
         for name in &response.removed_resources {
             if let Some(key) = codec::keys_of(kind, name).min_by_key(|key| world.get(key).is_none())
             {
+                self.unprotected.remove(&key);
                 self.intake.remove(key)?;
             }
         }
@@ -198,8 +200,11 @@ impl Receiver for DeltaReceiver {
                     self.deployment = Some(shortened(sent.spec["config"].text()));
                 }
             }
-            let sent = sent.map(|sent| self.intake.end.readable(kind, self.as_meant(kind, sent)));
-            self.intake.put(key, sent)?;
+            self.unprotected.remove(&key);
+            match sent {
+                Ok(sent) => self.put(world, key, sent)?,
+                Err(why) => self.intake.put(key, Err(why))?,
+            }
         }
         self.owed = Some((kind, response.nonce));
         Ok(())
@@ -216,6 +221,12 @@ impl Receiver for DeltaReceiver {
             .filter(|id| hold::is_other_global(world, id))
         {
             return hold::refuse(world, other);
+        }
+        let protected = self
+            .unprotected
+            .extract_if(.., |key, _| meshes::loss(world, key).is_none());
+        for (key, sent) in Vec::from_iter(protected) {
+            self.put(world, key, sent)?;
         }
         self.identify(world);
         if let Some(ops) = self.intake.plan(world)? {

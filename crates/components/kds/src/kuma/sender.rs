@@ -43,14 +43,20 @@ struct Subscription {
     awaited: Option<(u64, Vec<Key>)>,
 }
 
-/// The order of responses that are due together.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Turn {
-    /// They close proxies before the policies that they replace are removed.
-    StandIns,
-    Others,
-    /// A mesh goes after the CA and the permissions that were written with it.
-    Meshes,
+/// The kinds whose changes can open proxies that a stand-in closes.
+const GUARDS: [Kind; 4] = [
+    Kind::Mesh,
+    Kind::MeshIdentity,
+    Kind::MeshTLS,
+    Kind::MeshTrafficPermission,
+];
+
+impl Subscription {
+    /// The keys whose changes are not acknowledged.
+    fn pending(&self) -> impl Iterator<Item = &Key> {
+        let sent = self.awaited.iter().flat_map(|(_, keys)| keys);
+        self.changed.iter().chain(sent)
+    }
 }
 
 pub(crate) struct DeltaSender {
@@ -255,16 +261,36 @@ impl DeltaSender {
         (response, keys)
     }
 
-    fn turn(&self, kind: Kind, subscription: &Subscription) -> Turn {
-        let is_new_stand_in = |entry: &Arc<Entry>| {
-            entry.item.labels.contains_key(STAND_IN_LABEL)
-                && (!subscription.is_begun || subscription.changed.contains(&entry.item.key))
-        };
-        match kind {
-            Kind::MeshProxyPatch if self.seen.of_kind(kind).any(is_new_stand_in) => Turn::StandIns,
-            Kind::Mesh => Turn::Meshes,
-            _ => Turn::Others,
+    /// Whether the receiver has yet to acknowledge a patch that closes proxies.
+    fn owes_stand_in(&self) -> bool {
+        let is_stand_in =
+            |entry: &Arc<Entry>| entry.item.labels.contains_key(STAND_IN_LABEL) && self.gets(entry);
+        match self.subscriptions.get(&Kind::MeshProxyPatch) {
+            Some(patches) if patches.is_begun => patches
+                .pending()
+                .filter_map(|key| self.seen.entries.get(key))
+                .any(is_stand_in),
+            // New denials must not wait for patches that cannot be sent.
+            Some(patches) if patches.obstacle.is_some() => false,
+            _ => self.seen.of_kind(Kind::MeshProxyPatch).any(is_stand_in),
         }
+    }
+
+    /// Kuma stores each kind by itself. A stand-in must arrive before what it replaces is removed,
+    /// and stay until that is back.
+    fn must_wait(&self, kind: Kind, subscription: &Subscription) -> bool {
+        if kind != Kind::MeshProxyPatch {
+            return GUARDS.contains(&kind) && self.owes_stand_in();
+        }
+        let mut guards = GUARDS
+            .iter()
+            .filter_map(|kind| self.subscriptions.get(kind));
+        subscription
+            .changed
+            .iter()
+            .any(|key| !self.seen.entries.contains_key(key))
+            && guards.any(|guard| guard.pending().next().is_some())
+            && !self.owes_stand_in()
     }
 
     fn respond(&mut self, kind: Kind, subscription: &mut Subscription) -> Option<Bytes> {
@@ -351,12 +377,14 @@ impl Sender for DeltaSender {
                 s.awaited.is_none()
                     && (!s.changed.is_empty() || (!s.is_begun && s.obstacle.is_none()))
             };
+            // A mesh goes after the CA and the permissions that were written with it.
             let kind = self
                 .subscriptions
                 .iter()
                 .filter(|(kind, s)| is_due(s) && (s.is_begun || self.may_begin(**kind)))
-                .min_by_key(|(kind, s)| self.turn(**kind, s))
-                .map(|(kind, _)| *kind)?;
+                .filter(|(kind, s)| !self.must_wait(**kind, s))
+                .map(|(kind, _)| *kind)
+                .min_by_key(|kind| *kind == Kind::Mesh)?;
             let mut subscription = self.subscriptions.remove(&kind)?;
             let response = self.respond(kind, &mut subscription);
             self.subscriptions.insert(kind, subscription);

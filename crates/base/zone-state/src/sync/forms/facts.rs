@@ -12,7 +12,7 @@ pub struct MeshFacts {
     /// The mesh has the meanings of Kuma 3.0.
     pub(super) is_v3: bool,
     /// The mesh has `mtls`, under which an inbound without `rules` obeys older permissions.
-    pub(super) has_fallback_permissions: bool,
+    pub(super) has_mtls: bool,
     /// Every proxy gets a certificate from a MeshIdentity that Kuma can issue.
     pub(super) has_identity_for_all: bool,
     /// The kinds of which a restriction is sent with a wider target, and so has less precedence.
@@ -60,7 +60,7 @@ impl MeshFacts {
         };
         let mut facts = MeshFacts {
             is_v3: of_kind(Kind::Mesh).any(|mesh| asks_for_v3(&mesh.labels)),
-            has_fallback_permissions: of_kind(Kind::Mesh)
+            has_mtls: of_kind(Kind::Mesh)
                 .any(|mesh| is_set(&mesh.spec.value()["mtls"]["enabledBackend"])),
             has_identity_for_all: of_kind(Kind::MeshIdentity).any(selects_all)
                 && of_kind(Kind::MeshIdentity).all(leaves_no_gap),

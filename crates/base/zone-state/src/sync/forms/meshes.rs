@@ -7,7 +7,7 @@ use super::{
     Draft, Outcome,
     draft::{is_set, take},
 };
-use ikada_model::{Kind, ident, labels, mesh::asks_for_v3};
+use ikada_model::{JsonExt, Kind, ident, labels, mesh::asks_for_v3};
 use serde_json::json;
 
 fn is_exclusive(draft: &Draft<'_>) -> bool {
@@ -20,6 +20,13 @@ pub(super) fn mtls(draft: &mut Draft<'_>) -> Outcome {
     }
     // In any other mode the identity is not in use, so the permissions name other SPIFFE IDs.
     if draft.facts.has_identity_for_all && is_exclusive(draft) {
+        let mtls = &draft.spec["mtls"];
+        let mut backends = mtls["backends"].items().iter();
+        if backends.any(|it| it["name"] == mtls["enabledBackend"] && it["mode"] == "PERMISSIVE") {
+            return Outcome::Differs(
+                "inbounds there accept plain text only under a permissive MeshTLS",
+            );
+        }
         return Outcome::Alike;
     }
     draft.close_selected();

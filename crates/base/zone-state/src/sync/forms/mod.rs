@@ -314,7 +314,7 @@ pub static ALL: &[Form] = &[
 ];
 
 impl Form {
-    fn is_of(&self, kind: Kind) -> bool {
+    pub(super) fn is_of(&self, kind: Kind) -> bool {
         self.kinds.contains(&kind) || (self.kinds == POLICIES && kind.is_target_ref_policy())
     }
 

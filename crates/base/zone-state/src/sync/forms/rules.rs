@@ -4,11 +4,13 @@ use super::{
     CLOSED, Draft, Outcome,
     draft::{is_set, objects, take},
 };
-use ikada_model::{GoDuration, JsonExt, Kind};
+use ikada_model::{GoDuration, JsonExt, Kind, labels};
 use serde_json::{Value, json};
 
 /// A SPIFFE ID that no certificate has.
 pub(super) const NO_IDENTITY: &str = "spiffe://needs-ikada.invalid/nobody";
+/// The limits of a MeshRateLimit, each with the field of its rate.
+const RATES: [(&str, &str); 2] = [("http", "requestRate"), ("tcp", "connectionRate")];
 const RULES_LEFT_OUT: Outcome = Outcome::Differs("these rules are left out there");
 
 /// A match for no client. It keeps a permission valid, and keeps its inbounds from falling back to
@@ -43,6 +45,9 @@ pub(super) fn denied_sni(draft: &mut Draft<'_>) -> Outcome {
         if !is_set(item) {
             *item = nobody();
             denies_everybody = true;
+        } else if draft.facts.has_mtls && item["spiffeID"].is_object() {
+            // Kuma compares all names of such a certificate as one text, so Exact never matches.
+            item["spiffeID"]["type"] = "Prefix".into();
         }
     }
     if denies_everybody {
@@ -72,17 +77,13 @@ fn per_second(rate: &Value) -> Option<f64> {
     Some(rate["num"].as_f64()? / interval.as_secs_f64())
 }
 
-/// The peer would give every client the last rule, which may be one client's exemption.
-pub(super) fn rate_limit_matches(draft: &mut Draft<'_>) -> Outcome {
-    let rules = draft.spec["rules"].items();
-    if !rules.iter().any(|rule| is_set(&rule["matches"])) {
-        return Outcome::Unused;
-    }
+/// One rule with the lowest limits of a MeshRateLimit, if it has any for inbounds.
+pub(super) fn lowest_limits(spec: &Value) -> Option<Value> {
     let mut local = json!({});
-    for (protocol, rate) in [("http", "requestRate"), ("tcp", "connectionRate")] {
-        let lowest = rules
-            .iter()
-            .map(|rule| &rule["default"]["local"][protocol])
+    for (protocol, rate) in RATES {
+        let items = spec["rules"].items().iter().chain(spec["from"].items());
+        let lowest = items
+            .map(|item| &item["default"]["local"][protocol])
             .filter(|limit| !limit["disabled"].is_true())
             .filter_map(|limit| Some((per_second(&limit[rate])?, limit)))
             .min_by(|(a, _), (b, _)| a.total_cmp(b));
@@ -90,11 +91,39 @@ pub(super) fn rate_limit_matches(draft: &mut Draft<'_>) -> Outcome {
             local[protocol] = limit.clone();
         }
     }
-    if !is_set(&local) {
-        return matches(draft);
+    is_set(&local).then(|| json!({"default": {"local": local}}))
+}
+
+/// Keeps a rate limit from raising the limits of those for whom it was not written. Its display
+/// name then sorts after those of other policies, and after those of lower limits like it.
+pub(super) fn give_way(draft: &mut Draft<'_>) {
+    let local = &draft.spec["rules"][0]["default"]["local"];
+    let rate = RATES
+        .into_iter()
+        .find_map(|(protocol, rate)| per_second(&local[protocol][rate]));
+    let per_day = rate.unwrap_or_default() * 86_400.0;
+    let name = draft.stand_in_name(&format!("zzzzzzzz-{per_day:020.0}"));
+    draft.labels.insert(labels::DISPLAY_NAME.to_owned(), name);
+}
+
+/// The peer would give every client the last rule, which may be one client's exemption.
+pub(super) fn rate_limit_matches(draft: &mut Draft<'_>) -> Outcome {
+    let rules = draft.spec["rules"].items();
+    let has_matches = |rule: &Value| is_set(&rule["matches"]);
+    if !rules.iter().any(has_matches) {
+        return Outcome::Unused;
     }
-    draft.spec["rules"] = json!([{"default": {"local": local}}]);
-    Outcome::Differs("its lowest limit applies to all clients there")
+    let is_for_some_clients = rules.iter().all(has_matches);
+    let Some(rule) = lowest_limits(&draft.spec) else {
+        return matches(draft);
+    };
+    draft.spec["rules"] = json!([rule]);
+    if is_for_some_clients {
+        give_way(draft);
+    }
+    Outcome::Differs(
+        "its lowest limit applies to all clients there, unless another policy outranks it",
+    )
 }
 
 /// Moves `rules` into a policy of their own if this one also has `to`.

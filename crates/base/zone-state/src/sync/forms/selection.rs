@@ -5,7 +5,7 @@ use super::{
     CLOSED, Draft, NO_EFFECT, Outcome,
     draft::{is_set, objects, take},
     references::{KubernetesService, labels_for_name},
-    rules::{denies_in_from, nobody},
+    rules::{denies_in_from, give_way, lowest_limits, nobody},
 };
 use ikada_model::{JsonExt, Kind, labels, own_fields};
 use serde_json::{Value, json};
@@ -55,19 +55,10 @@ pub(in crate::sync) fn guards_inbounds(kind: Kind, spec: &Value) -> bool {
     own_fields::needs_stand_in(kind, spec) || filter_patches(spec).any(adds_inbound_filter)
 }
 
-/// An item of a MeshRateLimit as a rule, without the limits that it switches off.
-fn enabled_limits(item: &Value) -> Option<Value> {
-    let mut rule = item.clone();
-    take(&mut rule, "targetRef");
-    let limits = rule.pointer_mut("/default/local")?.as_object_mut()?;
-    limits.retain(|_, limit| !limit["disabled"].is_true());
-    (!limits.is_empty()).then_some(rule)
-}
-
 /// Returns `None` for a kind that does not decide which calls are allowed.
 fn restriction(kind: Kind, spec: &Value) -> Option<Restriction> {
     let items = spec["rules"].items().iter().chain(spec["from"].items());
-    let mut confs = items.clone().map(|item| &item["default"]);
+    let mut confs = items.map(|item| &item["default"]);
     let restricting = match kind {
         Kind::MeshTrafficPermission if denies_in_from(spec) => {
             return Some(Restriction::Inseparable);
@@ -81,10 +72,7 @@ fn restriction(kind: Kind, spec: &Value) -> Option<Restriction> {
             .then(|| json!({"rules": [{"default": {"mode": "Strict"}}]})),
         Kind::MeshPassthrough => (spec["default"]["passthroughMode"] != "All")
             .then(|| json!({"default": {"passthroughMode": "None"}})),
-        Kind::MeshRateLimit => {
-            let rules: Vec<Value> = items.filter_map(enabled_limits).collect();
-            (!rules.is_empty()).then(|| json!({"rules": rules}))
-        }
+        Kind::MeshRateLimit => lowest_limits(spec).map(|rule| json!({"rules": [rule]})),
         Kind::MeshIdentity => return Some(Restriction::Inseparable),
         _ => return guards_inbounds(kind, spec).then_some(Restriction::Inseparable),
     };
@@ -160,7 +148,9 @@ fn reach(draft: &Draft<'_>, target: &Value) -> Reach {
     }
     let lacks_names = draft.facts.is_v3 && !reader.knows_v3() && !reader.is_kuma_on_kubernetes;
     let mut others = target["labels"].clone();
+    // Only a Pod has a namespace, and every release gives it a display name.
     if lacks_names
+        && others[labels::NAMESPACE].is_null()
         && target["kind"] == "Dataplane"
         && take(&mut others, labels::DISPLAY_NAME).is_some()
     {
@@ -173,8 +163,8 @@ fn reach(draft: &Draft<'_>, target: &Value) -> Reach {
 /// A target with which the peer selects at least the same proxies, if it can have any.
 pub(super) fn widen(draft: &mut Draft<'_>, target: &Value) -> Option<Value> {
     match reach(draft, target) {
-        Reach::Same(target) | Reach::Namesakes(target) => Some(target),
-        Reach::Wider(target) => {
+        Reach::Same(target) => Some(target),
+        Reach::Namesakes(target) | Reach::Wider(target) => {
             draft.is_widened = true;
             Some(target)
         }
@@ -198,9 +188,10 @@ fn restrict(draft: &mut Draft<'_>) -> Outcome {
         Some(Restriction::Spec(mut spec)) => {
             let written = written_target(draft);
             spec["targetRef"] = widen(draft, &written).unwrap_or_default();
-            // These kinds also change the other policies of the mesh.
-            draft.is_widened |= matches!(draft.kind(), Kind::MeshTLS | Kind::MeshPassthrough);
             draft.spec = spec;
+            if draft.kind() == Kind::MeshRateLimit {
+                give_way(draft);
+            }
             Outcome::Differs(WIDENED)
         }
         Some(Restriction::Inseparable) => {
@@ -225,10 +216,9 @@ pub(super) fn absent_target(draft: &mut Draft<'_>) -> Outcome {
 
 pub(super) fn target(draft: &mut Draft<'_>) -> Outcome {
     let written = written_target(draft);
-    let may_allow = matches!(
-        restriction(draft.kind(), &draft.spec),
-        Some(Restriction::None | Restriction::Spec(_))
-    );
+    // A patch can remove a filter that authorizes requests.
+    let may_allow =
+        draft.kind() == Kind::MeshProxyPatch || restriction(draft.kind(), &draft.spec).is_some();
     match reach(draft, &written) {
         Reach::Same(target) if target == written => Outcome::Unused,
         Reach::Same(target) => {
@@ -261,7 +251,7 @@ pub(super) fn display_name(draft: &mut Draft<'_>) -> Outcome {
     match restriction(draft.kind(), &draft.spec) {
         // An inbound that has no `rules` falls back to other permissions.
         Some(Restriction::None)
-            if draft.facts.has_fallback_permissions
+            if draft.facts.has_mtls
                 && draft.kind() == Kind::MeshTrafficPermission
                 && is_set(&draft.spec["rules"]) =>
         {

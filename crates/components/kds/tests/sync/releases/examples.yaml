@@ -728,3 +728,56 @@ resources:
   name: legacy
   sources: [{match: {kuma.io/service: web}}]
   destinations: [{match: {kuma.io/service: cart}}]
+---
+form: "a targetRef with a name, tags or proxyTypes"
+peer: "3.0"
+told: no effect
+resources:
+- type: MeshProxyPatch
+  name: unguarded
+  spec:
+    targetRef: {kind: Dataplane, name: cart-1}
+    default:
+      appendModifications:
+      - httpFilter: {operation: Remove, match: {name: envoy.filters.http.rbac}}
+---
+form: "a targetRef with a name, tags or proxyTypes"
+peer: "3.0"
+told: its restrictions apply
+resources:
+- type: MeshRateLimit
+  name: generous
+  spec:
+    targetRef: {kind: MeshService, name: cart}
+    rules: [{default: {local: {http: {requestRate: {num: 10000, interval: 1s}}}}}]
+- type: MeshRateLimit
+  name: limit
+  spec:
+    targetRef: {kind: Dataplane}
+    rules: [{default: {local: {http: {requestRate: {num: 5, interval: 1s}}}}}]
+---
+form: "sni in deny"
+peer: "2.13"
+told: every call of their clients
+sent: '"deny":[{"spiffeID":{"type":"Prefix"'
+resources:
+- type: Mesh
+  name: default
+  mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}
+- type: MeshTrafficPermission
+  name: deny-sni
+  spec:
+    rules:
+    - default:
+        deny:
+        - spiffeID: {type: Exact, value: "spiffe://shop/web"}
+          sni: {type: Exact, value: bank}
+---
+form: "mtls"
+peer: "3.0"
+told: permissive MeshTLS
+resources:
+- type: Mesh
+  name: default
+  meshServices: {mode: Exclusive}
+  mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin, mode: PERMISSIVE}]}

@@ -6,7 +6,7 @@ mod schema;
 mod stock;
 
 use crate::site::Site;
-use ikada_kds::Item;
+use ikada_kds::{Direction, Item, Protocol};
 use ikada_model::{
     Json, JsonExt, Key, Kind, Labels, Resource, decode, release::Release, rest, yaml,
 };
@@ -215,6 +215,9 @@ fn a_mesh_with_mtls_is_closed_in_3_0_before_it_loses_its_identity() {
     let open = subscriber.sync(&mut global);
     subscriber.answered.clear();
     global.delete(Kind::MeshIdentity, "all");
+    subscriber.slow = Some(Kind::MeshProxyPatch);
+    subscriber.sync(&mut global);
+    assert_eq!(subscriber.answered, [Kind::MeshProxyPatch]);
     let closed = subscriber.sync(&mut global);
     assert_no_more_open(Release::V3_0, &global, &closed);
     assert_eq!(
@@ -222,6 +225,9 @@ fn a_mesh_with_mtls_is_closed_in_3_0_before_it_loses_its_identity() {
         [Kind::MeshProxyPatch, Kind::MeshIdentity]
     );
     global.put([yaml::parse_documents(BASE).unwrap().remove(1)]);
+    subscriber.slow = Some(Kind::MeshIdentity);
+    subscriber.sync(&mut global);
+    assert_eq!(subscriber.answered[2..], [Kind::MeshIdentity]);
     assert_eq!(subscriber.sync(&mut global), open);
     assert_eq!(
         subscriber.answered[2..],
@@ -261,4 +267,30 @@ fn a_mesh_has_the_meanings_of_its_globals_release() {
         let zone = stock::zone_under(release, &[item(&json!({"type": "Mesh", "name": "shop"}))]);
         assert_eq!(zone.world.is_v3("shop"), release == Release::V3_0);
     }
+}
+
+#[test]
+fn a_zone_keeps_the_protections_that_the_upgrade_of_its_global_drops() {
+    let empty = json!({"type": "Mesh", "name": "default"});
+    let mut secure = empty.clone();
+    secure["mtls"] =
+        json!({"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]});
+    secure["networking"] = json!({"outbound": {"passthrough": false}});
+    let mut zone = stock::zone_under(Release::V2_14, &[item(&secure)]);
+    let mut receiver = Protocol::Kuma.receiver(zone.end(Direction::ToZone, "east"));
+    receiver.set_release(Some(Release::V3_0));
+    zone.serve(&mut *receiver).unwrap();
+    let identity = yaml::parse_documents(BASE).unwrap().remove(1);
+    let closed = json!({"default": {"passthroughMode": "None"}});
+    let closed = json!({"type": "MeshPassthrough", "name": "closed", "spec": closed});
+    for (resource, is_kept) in [(empty, true), (identity, true), (closed, false)] {
+        let item = item(&resource);
+        let response = stock::response(item.key.kind, &[item]);
+        receiver.receive(response, &zone.world).unwrap();
+        zone.serve(&mut *receiver).unwrap();
+        let mesh = zone.world.mesh("default").unwrap();
+        assert_eq!(mesh.spec.value()["mtls"].is_object(), is_kept, "{resource}");
+        assert_eq!(receiver.report().refused_count, u64::from(is_kept));
+    }
+    assert!(zone.world.is_v3("default"));
 }

@@ -1,5 +1,8 @@
 //! A model of what a zone on Universal lets through. It shares no code with the translations that
 //! it judges, or with Ikada's generation.
+//!
+//! It models the fields that a release lacks. It leaves out the denials that Kuma 2 knows and still
+//! ignores, which `ikada_zone_state::kuma::ignored_denials` lists.
 
 use super::schema;
 use ikada_model::{JsonExt, release::Release};

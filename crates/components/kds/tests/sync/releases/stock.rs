@@ -32,6 +32,9 @@ pub struct Subscriber {
     resources: BTreeMap<(Kind, String), Value>,
     /// The kinds of the responses, in order.
     pub answered: Vec<Kind>,
+    /// The next sync leaves the response of this kind to be ACKed by the one after it.
+    pub slow: Option<Kind>,
+    late_ack: Option<Bytes>,
 }
 
 impl Subscriber {
@@ -52,11 +55,16 @@ impl Subscriber {
             sender,
             resources: BTreeMap::new(),
             answered: Vec::new(),
+            slow: None,
+            late_ack: None,
         }
     }
 
     /// Takes all changes. Returns each resource as `type`, `name`, `labels` and `spec`.
     pub fn sync(&mut self, site: &mut Site) -> Vec<Value> {
+        if let Some(ack) = self.late_ack.take() {
+            self.sender.receive(ack, &site.world).unwrap();
+        }
         while let Some(message) = self.sender.poll(site.snapshot()) {
             let response = Response::decode(message).unwrap();
             let kind = Kind::by_name(&response.type_url).unwrap();
@@ -76,9 +84,11 @@ impl Subscriber {
                     .insert((kind, sent["name"].text().to_owned()), resource);
             }
             let ack = json!({"typeUrl": kind.name(), "responseNonce": response.nonce});
-            self.sender
-                .receive(codec::encode_request(&ack).unwrap(), &site.world)
-                .unwrap();
+            let ack = codec::encode_request(&ack).unwrap();
+            match self.slow.take_if(|slow| *slow == kind) {
+                Some(_) => self.late_ack = Some(ack),
+                None => self.sender.receive(ack, &site.world).unwrap(),
+            }
         }
         self.resources.values().cloned().collect()
     }
@@ -93,7 +103,7 @@ impl Subscriber {
     }
 }
 
-fn response(kind: Kind, items: &[Item]) -> Bytes {
+pub fn response(kind: Kind, items: &[Item]) -> Bytes {
     let of_kind = items.iter().filter(|item| item.key.kind == kind);
     let response = Response {
         resources: of_kind
