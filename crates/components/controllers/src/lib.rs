@@ -197,6 +197,12 @@ impl Dirty {
                     .into_iter()
                     .flat_map(|r| kubernetes::selecting(world, r)),
             );
+            let of_v3 = dataplane.filter(|r| world.is_v3(r.mesh()));
+            all.extend(
+                of_v3
+                    .and_then(|r| workloads::workload_of(r))
+                    .map(str::to_owned),
+            );
             all
         };
         let insights = changes
@@ -757,12 +763,13 @@ mod tests {
     /// leaves nothing to do for one who looks at everything.
     #[test]
     fn a_part_is_as_good_as_the_whole() {
-        assert!(parts_of_random_changes(false, 3000) > 300);
-        parts_of_random_changes(true, 1000);
+        assert!(parts_of_random_changes(false, "v2", 3000) > 300);
+        assert!(parts_of_random_changes(false, "v3", 1500) > 150);
+        parts_of_random_changes(true, "v2", 1000);
     }
 
     /// How many plans were of a part.
-    fn parts_of_random_changes(by_workload: bool, steps: usize) -> usize {
+    fn parts_of_random_changes(by_workload: bool, semantics: &str, steps: usize) -> usize {
         use serde_json::json;
         let options = ServiceOptions {
             by_workload,
@@ -822,12 +829,17 @@ mod tests {
                     expect: Expect::Any,
                 },
                 0..9 => {
+                    let tags = if semantics == "v3" && team == "x" {
+                        json!({})
+                    } else {
+                        json!({"kuma.io/service": service})
+                    };
                     let spec = json!({
                         "networking": {
                             "address": "127.0.0.1",
                             "inbound": [{
                                 "port": 80 + below(2),
-                                "tags": {"kuma.io/service": service},
+                                "tags": tags,
                                 "state": (["Ready", "NotReady"][below(2) as usize]),
                             }],
                         },
@@ -835,7 +847,7 @@ mod tests {
                     let workload = ["", "api", "batch"][below(3) as usize];
                     testing::labelled(
                         testing::put(Kind::Dataplane, "m", &below(9).to_string(), spec),
-                        &[("kuma.io/workload", workload)],
+                        &[("kuma.io/workload", workload), ("kuma.io/env", "universal")],
                     )
                 }
                 9..12 => Op::Delete {
@@ -938,6 +950,10 @@ mod tests {
                         },
                     }),
                 ),
+            };
+            let op = match op.key().kind {
+                Kind::Mesh => testing::labelled(op, &[("ikada.io/semantics", semantics)]),
+                _ => op,
             };
             let mut ops = vec![op];
             let mut dirty = Dirty::default();

@@ -371,6 +371,15 @@ fn service_of(selector: &Selector) -> Option<&String> {
         .and_then(|tags| tags.get(TAG_SERVICE))
 }
 
+/// The workload that a selector by labels names.
+fn workload_in(selector: &Selector) -> Option<&String> {
+    let is_by_labels = selector.dataplane_tags.is_none() && selector.dataplane_ref.is_none();
+    let wanted = &selector.dataplane_labels.as_ref()?.match_labels;
+    wanted
+        .get(labels::WORKLOAD)
+        .filter(|name| is_by_labels && !name.is_empty())
+}
+
 /// The Dataplanes that a selector may select, if they can be found without reading the others.
 fn indexed<'w>(
     world: &'w World,
@@ -395,6 +404,9 @@ fn indexed<'w>(
         }
         (None, None, labels) => &labels.as_ref()?.match_labels,
     };
+    if workload_in(selector).is_some() && !wanted.contains_key(labels::NAMESPACE) {
+        return Some(world.dataplane_candidates(mesh, wanted).collect());
+    }
     Some(
         world
             .dataplanes_with_tag(mesh, world.rarest_tag(mesh, wanted)?)
@@ -429,8 +441,8 @@ pub fn plan(
     let part = match part {
         Touched::Services(services)
             if !disabled
-                && grouping == Grouping::Tags
-                && scope::may_stand_alone(world, mesh, cx.zone, services) =>
+                && grouping != Grouping::Workloads
+                && scope::may_stand_alone(world, mesh, cx.zone, grouping, services) =>
         {
             Some(services)
         }
@@ -442,25 +454,17 @@ pub fn plan(
         part.is_none_or(|p| {
             p.contains(r.name())
                 || !r.is_derived_from_kubernetes()
-                    && service_of(&spec.selector).is_none_or(|s| p.contains(s))
+                    && grouping
+                        .touched_name(&spec.selector)
+                        .is_none_or(|s| p.contains(s))
         })
     };
     // One that was made under an earlier name of the zone is taken over when its instances are
     // back.
-    let workloads: BTreeSet<&str> = if grouping != Grouping::Tags {
-        world
-            .list_in(Kind::Dataplane, mesh)
-            .filter(|d| is_local(d, cx.zone))
-            .filter_map(|d| workload_of(d))
-            .collect()
-    } else {
-        BTreeSet::new()
-    };
     let has_instances = |name: &str| {
-        workloads.contains(name)
-            || world
-                .dataplanes_of_service(mesh, name)
-                .any(|d| is_local(d, cx.zone))
+        grouping
+            .candidates(world, mesh, name)
+            .any(|d| is_local(d, cx.zone))
     };
     let is_inherited = |r: &Resource| !synced_services::is_synced(r) && has_instances(r.name());
     let services = world
@@ -473,12 +477,12 @@ pub fn plan(
     let mut dataplanes: Vec<_> = match part {
         Some(part)
             if services.iter().all(|(r, spec)| {
-                service_of(&spec.selector).is_some() || r.is_derived_from_kubernetes()
+                grouping.touched_name(&spec.selector).is_some() || r.is_derived_from_kubernetes()
             }) =>
         {
             let mut of_part: Vec<_> = part
                 .iter()
-                .flat_map(|s| world.dataplanes_of_service(mesh, s))
+                .flat_map(|s| grouping.candidates(world, mesh, s))
                 .collect();
             of_part.sort_by_key(|r| &r.key);
             of_part.dedup_by_key(|r| &r.key);
@@ -700,29 +704,14 @@ fn write(
             synced().filter_map(|r| synced_services::plan(r, &names, vips, &mut plan.notes)),
         );
     }
-    let mut by_workload: BTreeMap<&str, Vec<&Arc<Resource>>> = BTreeMap::new();
-    dataplanes
-        .iter()
-        .filter_map(|r| Some((workload_of(r)?, r)))
-        .for_each(|(workload, r)| by_workload.entry(workload).or_default().push(r));
     for mut w in wanted {
-        let workload = w
-            .spec
-            .selector
-            .dataplane_labels
-            .as_ref()
-            .and_then(|l| l.match_labels.get(labels::WORKLOAD))
-            .filter(|name| !name.is_empty());
-        let candidates = workload.map_or(dataplanes, |name| {
-            by_workload.get(name.as_str()).map_or(&[], Vec::as_slice)
-        });
         let members = budget::for_kind(Kind::MeshService, || {
             members(
                 world,
                 zone,
                 (mesh_resource.name(), mesh),
                 &w.spec,
-                candidates,
+                dataplanes,
             )
         });
         // Nobody is accepted for a service without identities. While it has no instances it keeps

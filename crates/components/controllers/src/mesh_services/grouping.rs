@@ -9,6 +9,7 @@ use ikada_model::{
 };
 use ikada_policy::{budget, select::labels_match};
 use ikada_world::World;
+use std::sync::Arc;
 
 /// What names a generated MeshService.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,6 +53,27 @@ impl Grouping {
         }
     }
 
+    /// The Dataplanes that may be instances of a service. One can come twice.
+    pub(super) fn candidates<'w>(
+        self,
+        world: &'w World,
+        mesh: &str,
+        service: &str,
+    ) -> impl Iterator<Item = &'w Arc<Resource>> + use<'w> {
+        let of_workload = (self != Grouping::Tags).then(|| {
+            world.dataplane_candidates(mesh, &[(WORKLOAD.to_owned(), service.to_owned())].into())
+        });
+        world
+            .dataplanes_of_service(mesh, service)
+            .chain(of_workload.into_iter().flatten())
+    }
+
+    /// The name that a change of a Dataplane touches if this selector selects it.
+    pub(super) fn touched_name(self, selector: &Selector) -> Option<&String> {
+        let workload = super::workload_in(selector).filter(|_| self == Grouping::TagsOrWorkloads);
+        super::service_of(selector).or(workload)
+    }
+
     /// The selector of a service that has these instances.
     pub(super) fn selector(
         self,
@@ -84,19 +106,22 @@ impl Grouping {
             inbounds(instance)
                 .all(|inbound| inbound.service().is_some() || !is_own(instance, inbound))
         });
+        // An instance without tags can be selected only as a whole, with all its inbounds.
         let labels_select_others = world
             .dataplanes_with_labels(mesh, &labels)
-            .any(|dataplane| inbounds(dataplane).any(|inbound| !is_own(dataplane, inbound)));
-        match (all_have_labels, all_have_tags) {
-            (true, true) if labels_select_others => by_tag,
+            .any(|dataplane| {
+                inbounds(dataplane).all(|inbound| inbound.service().is_some())
+                    && inbounds(dataplane).any(|inbound| !is_own(dataplane, inbound))
+            });
+        match (all_have_labels && !labels_select_others, all_have_tags) {
             // The labels are used as early as possible, so that an instance can drop its tags
             // without leaving the service for a moment.
             (true, _) => by_labels(labels),
             (false, true) => by_tag,
             (false, false) => {
                 notes.push(format!(
-                    "MeshService {service:?} cannot select all its dataplanes: give each the \
-                     label {WORKLOAD}: {service}"
+                    "MeshService {service:?} cannot select exactly its dataplanes: give the label \
+                     {WORKLOAD}: {service} to each of them, and to no other"
                 ));
                 // A new instance must not displace those that serve.
                 world

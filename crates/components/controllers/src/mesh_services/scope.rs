@@ -1,8 +1,8 @@
 //! Decides whether some services can be planned without the rest of their mesh.
 
-use super::{Dataplane, NO_PORT, Wanted, is_dns_label, is_local};
+use super::{Dataplane, Grouping, NO_PORT, Wanted, is_dns_label, is_local};
 use crate::hostnames;
-use ikada_model::{Kind, Timestamp, labels};
+use ikada_model::{Kind, Resource, Timestamp, labels};
 use ikada_policy::budget;
 use ikada_world::World;
 use std::collections::BTreeSet;
@@ -12,9 +12,9 @@ const MAX_NEW_NAMES: usize = 32;
 
 /// Whether a service has a MeshService and instances, as it had before, or gets none: then what
 /// changes with its dataplanes concerns no other service.
-fn is_steady(world: &World, mesh: &str, zone: &str, service: &str) -> bool {
-    let mut instances = world
-        .dataplanes_of_service(mesh, service)
+fn is_steady(world: &World, mesh: &str, zone: &str, grouping: Grouping, service: &str) -> bool {
+    let mut instances = grouping
+        .candidates(world, mesh, service)
         .filter(|r| is_local(r, zone));
     match world
         .find(Kind::MeshService, mesh, service)
@@ -23,17 +23,17 @@ fn is_steady(world: &World, mesh: &str, zone: &str, service: &str) -> bool {
         Some(stored) if stored.is_derived_from_kubernetes() => true,
         Some(stored) => stored.label(labels::GRACE_PERIOD).is_none() && instances.next().is_some(),
         None => {
-            let has_port = |dp: &Dataplane| {
+            let has_port = |r: &Resource, dp: &Dataplane| {
                 budget::for_kind(Kind::Dataplane, || {
                     budget::steps(dp.networking.inbound.len())
                 });
                 dp.networking
                     .inbound
                     .iter()
-                    .any(|i| i.port != NO_PORT && i.service() == Some(service))
+                    .any(|i| i.port != NO_PORT && grouping.service(r, i) == Some(service))
             };
             !is_dns_label(service)
-                || !instances.any(|r| r.view::<Dataplane>().is_some_and(has_port))
+                || !instances.any(|r| r.view::<Dataplane>().is_some_and(|dp| has_port(r, dp)))
         }
     }
 }
@@ -44,12 +44,13 @@ pub(super) fn may_stand_alone(
     world: &World,
     mesh: &str,
     zone: &str,
+    grouping: Grouping,
     services: &BTreeSet<String>,
 ) -> bool {
     let has_identities = world.list_in(Kind::MeshIdentity, mesh).next().is_some();
     services.iter().all(|service| {
         let is_new = world.find(Kind::MeshService, mesh, service).is_none();
-        is_new && !has_identities || is_steady(world, mesh, zone, service)
+        is_new && !has_identities || is_steady(world, mesh, zone, grouping, service)
     })
 }
 

@@ -451,6 +451,8 @@ fn in_a_v3_mesh_instances_drop_their_tags_without_leaving_their_service() {
         vec![mesh, tagged, of_workload(other(), "universal")],
     );
     assert_eq!(members(&world), ["a"]);
+    let early = of_workload(untagged("early"), "universal");
+    assert_eq!(members(&settled(&world, vec![early])), ["a"]);
 
     let world = settled(&world, vec![other()]);
     let world = apply(
