@@ -256,6 +256,8 @@ async fn a_stored_mesh_warns_and_keeps_its_meaning_until_it_is_switched() -> Res
     assert_eq!(stored["labels"][DISPLAY_NAME], name);
     cp.api.apply(&stored).await?;
 
+    let printed = apply(&cp, &json!({"type": "Mesh", "name": "default"})).await?;
+    assert!(printed.contains("would answer plain text"), "{printed}");
     let printed = apply(&cp, &mesh("v2")).await?;
     assert!(printed.contains("this write removes"), "{printed}");
     for file in &files {

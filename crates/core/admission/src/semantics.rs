@@ -2,29 +2,44 @@
 
 use crate::{AdmissionError, pipeline::Draft};
 use ikada_model::{
-    JsonExt, Key, Kind, Labels, Resource, Violations,
-    labels::{DISPLAY_NAME, POLICY_ROLE, SEMANTICS},
+    Dataplane, JsonExt, Key, Kind, Labels, Resource, Violations,
+    labels::{DISPLAY_NAME, POLICY_ROLE, SEMANTICS, WORKLOAD},
     mesh::{SELECTED_BY_LABELS, V2, V3, V3_SETTING, asks_for_v3, lacks_display_name},
     policy::reach::are_labels_of_producer,
 };
-use ikada_world::World;
+use ikada_world::{Capability, World};
+use ikada_zone_state::sync::reader::Reader;
 use serde_json::Value;
 
-/// A misspelled value is rejected, because the mesh would run without identities.
+/// A misspelled or forgotten value is rejected, because the mesh would run without identities.
 pub(crate) fn check_setting(draft: &Draft<'_>, out: &mut Violations) {
     if draft.key.kind != Kind::Mesh {
         return;
     }
+    let at = format!("labels[{SEMANTICS:?}]");
+    let was_v3 = draft.cx.world.is_v3(&draft.key.name);
+    let is_file_of_v3 = ["meshServices", "mtls"]
+        .iter()
+        .all(|field| draft.spec().get(field).is_none());
     match draft.labels.get(SEMANTICS).map(String::as_str) {
         Some(V3) if draft.spec()["meshServices"]["mode"] != "Exclusive" => out.add(
             "meshServices.mode",
             format!("must be Exclusive in a Mesh with {V3_SETTING}"),
         ),
-        None | Some(V2 | V3) => {}
-        Some(_) => out.add(
-            format!("labels[{SEMANTICS:?}]"),
-            format!("must be {V2} or {V3}"),
+        Some(V3) if !was_v3 => {
+            if let Some(member) = draft.cx.members.lacking(Capability::V3Semantics) {
+                out.add(
+                    at,
+                    format!("{member} does not know this label: upgrade it first"),
+                );
+            }
+        }
+        None if was_v3 && is_file_of_v3 => out.add(
+            at,
+            format!("without it the mesh would answer plain text: keep {V3}, or confirm with {V2}"),
         ),
+        None | Some(V2 | V3) => {}
+        Some(_) => out.add(at, format!("must be {V2} or {V3}")),
     }
 }
 
@@ -72,6 +87,44 @@ pub(crate) fn lost_setting(before: &World, new: &Resource) -> Option<String> {
     })
 }
 
+/// The warnings for a write that gives a stored Mesh the meanings of Kuma 3.0.
+pub(crate) fn gained_setting(before: &World, new: &Resource) -> Vec<String> {
+    let mesh = new.name();
+    let is_gained = new.kind() == Kind::Mesh && asks_for_v3(&new.labels) && !before.is_v3(mesh);
+    if !is_gained {
+        return Vec::new();
+    }
+    let has_two_names = |dataplane: &Resource| {
+        let mut services = dataplane
+            .view::<Dataplane>()
+            .into_iter()
+            .flat_map(Dataplane::services);
+        let workload = dataplane.label(WORKLOAD);
+        workload.is_some_and(|workload| services.any(|service| service != workload))
+    };
+    let of_tokens = before
+        .list_in(Kind::Dataplane, mesh)
+        .find(|dataplane| dataplane.namespace().is_empty() && has_two_names(dataplane))
+        .map(|dataplane| {
+            format!(
+                "labels: a proxy whose service tag differs from its workload, such as {:?}, \
+                 cannot register again with a token that names only one of them",
+                dataplane.display_name()
+            )
+        });
+    let of_zones = before
+        .list(Kind::ZoneInsight)
+        .find(|insight| Reader::of_insight(insight).is_some_and(|zone| !zone.knows_v3()))
+        .map(|zone| {
+            format!(
+                "labels: a zone that does not know {V3_SETTING}, such as {:?}, may apply a \
+                 restriction by display name to all its proxies. Run `ikadactl check`",
+                zone.name()
+            )
+        });
+    of_tokens.into_iter().chain(of_zones).collect()
+}
+
 /// The warning for a consumer's policy that Kuma 3.0 would apply to all clients.
 pub(crate) fn would_be_producer(world: &World, policy: &Resource, spec: &Value) -> Option<String> {
     if policy.label(POLICY_ROLE) != Some("consumer") || world.is_v3(policy.mesh()) {
@@ -89,4 +142,52 @@ pub(crate) fn would_be_producer(world: &World, policy: &Resource, spec: &Value) 
              all clients, refer to the service by name, or give the Mesh {V3_SETTING}"
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Candidate, Context, Origin, WriteRequest};
+    use ikada_model::Json;
+    use ikada_world::Capabilities;
+    use serde_json::json;
+
+    fn mesh() -> Resource {
+        Resource::new(Key::new(Kind::Mesh, "", "m"), Json::default())
+            .with_labels([(SEMANTICS.to_owned(), V3.to_owned())].into())
+    }
+
+    #[tokio::test]
+    async fn the_label_waits_for_a_member_that_does_not_know_it() {
+        let older = Capabilities::default().without([Capability::V3Semantics]);
+        let members = [("node 7".to_owned(), older)].into_iter().collect();
+        let cx = Context {
+            members: &members,
+            ..Context::offline()
+        };
+        let mesh = mesh();
+        let request = WriteRequest::new(Origin::Rest, &mesh.key, &mesh.labels, &mesh.spec);
+        let error = Candidate::new(cx, request)
+            .unwrap()
+            .check()
+            .await
+            .unwrap_err();
+        assert!(format!("{error:?}").contains("node 7"), "{error:?}");
+    }
+
+    #[test]
+    fn the_switch_names_a_proxy_and_a_zone_that_it_may_cut_off() {
+        let spec = json!({"networking": {"inbound": [{"tags": {"kuma.io/service": "batch"}}]}});
+        let proxy = Resource::new(Key::new(Kind::Dataplane, "m", "vm"), spec.into())
+            .with_labels([(WORKLOAD.to_owned(), "batch-v1".to_owned())].into());
+        let insight = json!({"subscriptions": [{"config": "{}"}], "sync": {"protocol": "kuma"}});
+        let zone = Resource::new(Key::new(Kind::ZoneInsight, "", "old"), insight.into());
+        let world = World::empty().with_resource(proxy).with_resource(zone);
+        let warnings = gained_setting(&world, &mesh()).concat();
+        assert!(
+            warnings.contains("\"vm\"") && warnings.contains("\"old\""),
+            "{warnings}"
+        );
+        assert!(gained_setting(&world.with_resource(mesh()), &mesh()).is_empty());
+    }
 }

@@ -521,7 +521,10 @@ pub(crate) fn other_meaning_in_v3(s: &Subject<'_>) -> Vec<Warning> {
         semantics::lost_setting(s.cx.world, s.resource),
         semantics::would_be_producer(s.world(), s.resource, s.spec()),
     ];
-    WarningKind::UnusedField.of(messages.into_iter().flatten())
+    let mut all = WarningKind::UnusedField.of(messages.into_iter().flatten());
+    let of_switch = semantics::gained_setting(s.cx.world, s.resource);
+    all.extend(WarningKind::Conflict.about(s.resource.name(), &[Kind::Dataplane], of_switch));
+    all
 }
 
 pub(crate) fn unused_fields(s: &Subject<'_>) -> Vec<Warning> {

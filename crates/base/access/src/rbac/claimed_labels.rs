@@ -158,6 +158,13 @@ impl Rights<'_> {
         if !is_dataplane || may_be_any_service {
             return Ok(());
         }
+        // In a v3 mesh the workload makes the proxy a member of a service.
+        if let Some(workload) = new.label(labels::WORKLOAD)
+            && self.world.is_v3(mesh)
+            && stored.and_then(|stored| stored.label(labels::WORKLOAD)) != Some(workload)
+        {
+            self.check_identity_label(mesh, labels::WORKLOAD, workload)?;
+        }
         for identity in self.identities(mesh) {
             let deciding = added(stored, new, |dataplane| {
                 identity.deciding_labels(&dataplane.labels)

@@ -56,8 +56,6 @@ pub struct Grant {
     is_specific: bool,
     /// The token confirms the proxy's label `kuma.io/workload`, or no token is required.
     pub is_bound: bool,
-    /// The workload that the token names.
-    workload: Option<Box<str>>,
     proof: Proof,
     /// The token binds no labels, so those of a stored Dataplane count as its writer's grant.
     trusts_stored_labels: bool,
@@ -75,7 +73,6 @@ impl Grant {
             is_gateway: None,
             is_specific: true,
             is_bound: true,
-            workload: None,
             proof: Proof::Everything,
             trusts_stored_labels: false,
             pod: None,
@@ -112,7 +109,6 @@ impl Grant {
             is_gateway,
             is_specific: is_bound || !claims.name.is_empty(),
             is_bound,
-            workload: is_bound.then(|| claims.workload.as_str().into()),
             proof: Proof::of_token(claims),
             trusts_stored_labels: claims.labels.is_none(),
             pod: None,
@@ -129,7 +125,6 @@ impl Grant {
             is_gateway: None,
             is_specific: false,
             is_bound: false,
-            workload: None,
             proof: Proof::Everything,
             trusts_stored_labels: false,
             pod: None,
@@ -146,30 +141,24 @@ impl Grant {
         }
     }
 
-    /// The role that a v3 mesh gives to a token that names no type of proxy.
+    /// The role that a v3 mesh gives to a token, beyond that of its type.
     ///
-    /// An ingress gets no secret, and gets traffic only at a MeshZoneAddress, so any such token may
-    /// run one. An egress gets keys, so somebody must have chosen its workload or its token.
-    fn role_in_v3(&self, world: &World, mesh: &str) -> Role {
-        if !world.is_v3(mesh) || self.is_gateway.is_some() || self.role != Role::Sidecar {
-            return Role::Sidecar;
-        }
+    /// An ingress gets no secret, and gets traffic only at a MeshZoneAddress, so an ordinary token
+    /// may run one unless that gives it an identity. An egress gets keys, so it must be granted.
+    fn role_in_v3(&self, world: &World, mesh: &str, stored: Role) -> Role {
         let is_listed =
             |label: &'static str| self.proof.values(label).any(|value| value == "enabled");
-        let has_zone_address = self
-            .workload
-            .as_deref()
-            .and_then(|workload| world.find(Kind::MeshZoneAddress, mesh, workload))
-            .is_some_and(|address| address.label(labels::ORIGIN) != Some("global"));
-        if has_zone_address || is_listed(labels::LISTENER_ZONE_EGRESS) {
+        if stored == Role::Egress || is_listed(labels::LISTENER_ZONE_EGRESS) {
             return Role::Egress;
         }
         let label = labels::LISTENER_ZONE_INGRESS;
+        // A stored ingress proves nothing then, because its proxy may have registered it.
         let decides_identity = world
             .list_in(Kind::MeshIdentity, mesh)
             .flat_map(|identity| issuing_specs(identity))
             .any(|identity| identity.path_reads(label) || identity.selected_value(label).is_some());
-        if is_listed(label) || !decides_identity {
+        let is_eligible = self.is_gateway.is_none() || stored == Role::Ingress;
+        if is_listed(label) || (is_eligible && !decides_identity) {
             Role::Ingress
         } else {
             Role::Sidecar
@@ -196,10 +185,19 @@ impl Grant {
             return Err(AuthError::ProxyType { actual, bound });
         }
         let wanted = Role::of(dataplane);
+        if wanted <= self.role {
+            return Ok(());
+        }
         let stored = stored
             .filter(|_| self.is_specific)
             .map_or(Role::Sidecar, Role::of);
-        if wanted <= self.role.max(stored) || wanted <= self.role_in_v3(world, dataplane.mesh()) {
+        let mesh = dataplane.mesh();
+        let allowed = if world.is_v3(mesh) {
+            self.role_in_v3(world, mesh, stored)
+        } else {
+            stored
+        };
+        if wanted <= allowed {
             return Ok(());
         }
         let (listener, proxy_type) = if wanted == Role::Egress {
@@ -315,8 +313,8 @@ fn has(values: &[String], value: &str) -> bool {
     values.iter().any(|allowed| allowed == value)
 }
 
-/// In a v3 mesh a workload is a service. So a token for some services allows only them as workloads,
-/// unless it is bound to another.
+/// In a v3 mesh a workload is a service. So a token for some services allows only them as
+/// workloads, unless it is bound to another.
 pub fn check_workload(claims: &DataplaneClaims, dataplane: &Resource) -> Result<(), AuthError> {
     let Some(workload) = dataplane.label(labels::WORKLOAD) else {
         return Ok(());
@@ -331,8 +329,8 @@ pub fn check_workload(claims: &DataplaneClaims, dataplane: &Resource) -> Result<
     }
 }
 
-/// The reverse of [`check_workload`]: a token for a workload allows no tag of another service, unless
-/// it lists services.
+/// The reverse of [`check_workload`]: a token for a workload allows no tag of another service,
+/// unless it lists services.
 pub fn check_services(claims: &DataplaneClaims, dataplane: &Resource) -> Result<(), AuthError> {
     let names_workload = !claims.workload.is_empty() || claims.tags.contains_key(labels::WORKLOAD);
     if !names_workload || claims.tags.contains_key(labels::TAG_SERVICE) {
@@ -356,10 +354,10 @@ pub fn check_tags_as_labels(
     dataplane: &Labels,
     has_tags: bool,
 ) -> Result<(), AuthError> {
+    // A token with a service tag is one of Kuma 2, and its proxy must outlast the switch.
+    let tags_suffice = has_tags && claims.tags.contains_key(labels::TAG_SERVICE);
     for (tag, values) in &claims.tags {
-        let is_of_inbound = [labels::TAG_SERVICE, labels::TAG_PROTOCOL].contains(&tag.as_str());
-        // A token that binds labels lists the ones that it needs.
-        if has_tags && (is_of_inbound || claims.labels.is_some()) {
+        if tags_suffice && (claims.labels.is_some() || !dataplane.contains_key(tag)) {
             continue;
         }
         let label = match tag.as_str() {

@@ -29,9 +29,13 @@ impl Proxies {
 
     fn enforce_after(&self, changes: &ChangeSet) {
         let keys = || changes.policy.iter().filter_map(|change| change.key());
+        let decides_roles = |key: &ikada_model::Key| {
+            key.kind == Kind::MeshIdentity && self.store.world().is_v3(&key.mesh)
+        };
         if keys().any(|key| {
             matches!(key.kind, Kind::Secret | Kind::GlobalSecret) && key.name.contains("-token-")
                 || is_zone_proxy_key(key)
+                || decides_roles(key)
         }) {
             return self.enforce_all_grants();
         }

@@ -97,6 +97,12 @@ async fn a_token_joins_no_other_service_by_a_workload_or_by_a_tag() {
     .await;
     let labelled = untagged("web", json!({TAG_SERVICE: "web", WORKLOAD: "bank"}));
     rejects(&b, &labelled, &of_service, "for another service").await;
+    let mut versioned = resource("old");
+    versioned["networking"]["inbound"][0]["tags"]["version"] = json!("v1");
+    let of_version = json!({"Tags": {TAG_SERVICE: ["old"], "version": ["v1"]}});
+    accepts(&b, &versioned, &of_version).await;
+    versioned["labels"] = json!({"version": "v2"});
+    rejects(&b, &versioned, &of_version, "needs the label").await;
     // The same token works before and after the proxy drops its tags.
     accepts(&b, &resource("web"), &of_service).await;
     accepts(
@@ -120,15 +126,6 @@ async fn an_ordinary_token_runs_an_ingress_and_a_chosen_one_an_egress() {
     let egress = zone_proxy("out", "ZoneEgress");
     let of_workload = json!({"Workload": "out"});
     rejects(&b, &egress, &of_workload, "listener").await;
-    put(
-        &b,
-        Kind::MeshZoneAddress,
-        "out",
-        json!({"address": "192.0.2.1", "port": 1}),
-    )
-    .await;
-    rejects(&b, &egress, &json!({"Name": "out"}), "listener").await;
-    accepts(&b, &egress, &of_workload).await;
     let with_tag = json!({"Tags": {LISTENER_ZONE_EGRESS: ["enabled"]}});
     accepts(&b, &zone_proxy("exit", "ZoneEgress"), &with_tag).await;
 }
@@ -138,6 +135,8 @@ async fn neither_a_name_nor_a_listener_gives_an_identity() {
     let b = bench().await;
     switch_to_v3(&b).await;
     let claims = json!({"Workload": "web"});
+    // The proxy has stored its listener before an identity reads it.
+    accepts(&b, &zone_proxy("web", "ZoneIngress"), &claims).await;
     for (selector, dataplane, reason) in [
         (
             json!({DISPLAY_NAME: "vault"}),

@@ -161,8 +161,11 @@ fn a_narrow_role_issues_no_token_that_makes_a_zone_proxy() {
 fn a_role_for_a_workload_of_a_v3_mesh_issues_no_token_for_another_service() {
     let rules = json!([{
         "mesh": "m",
-        "access": ["GENERATE_DATAPLANE_TOKEN"],
-        "when": [{"dpToken": {"tags": [{"name": "kuma.io/workload", "value": "web"}]}}],
+        "access": ["CREATE", "GENERATE_DATAPLANE_TOKEN"],
+        "when": [
+            {"dpToken": {"tags": [{"name": "kuma.io/workload", "value": "web"}]}},
+            {"selectors": {"match": {"kuma.io/service": "web"}}},
+        ],
     }]);
     let stored = [role("team", rules), binding("team", "team", "team")];
     let mesh = labelled(
@@ -178,5 +181,7 @@ fn a_role_for_a_workload_of_a_v3_mesh_issues_no_token_for_another_service() {
     for (service, is_allowed) in [("web", true), ("bank", false)] {
         let token = json!({"Mesh": "m", "Workload": "web", "Tags": {"kuma.io/service": [service]}});
         assert_eq!(issues(&rights, token), is_allowed, "{service}");
+        let member = vm(json!({"kuma.io/workload": service}), json!({}));
+        assert_eq!(create(&rights, &member).is_ok(), is_allowed, "{service}");
     }
 }
