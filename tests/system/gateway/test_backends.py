@@ -168,7 +168,8 @@ def test_a_backend_must_have_the_ca_and_one_of_the_names(edge):
     assert 'there is no Secret "servers"' in serve_by_path(edge, plain, *backends)
     assert len(failing()) == len(backends)
     assert "tls.caCertificateRefs" in edge.why(plain, "--path=/host")
-    edge.apply(secret("servers", ca.cert.read_text()))
+    # The bundle of an operating system has about as many certificates.
+    edge.apply(secret("servers", ca.cert.read_text() * 140))
     wait_until_equal(failing, {*rejected, "plain-text"}, "the gateway has the CA")
     assert edge.request(plain, "/host").seen("alpn") == "http/1.1"
     edge.apply(secret("servers", edge.site.cert.read_text()))

@@ -167,6 +167,18 @@ pub fn check_bundle(pem: &str) -> Result<()> {
     })
 }
 
+/// The certificates of a bundle of trusted CAs, without any key or other text beside them.
+///
+/// # Errors
+/// Those of [`check_bundle`].
+pub fn bundle_pem(pem: &str) -> Result<String> {
+    check_bundle(pem)?;
+    Ok(bundle_der(pem)?
+        .iter()
+        .map(|der| certificate_pem(der))
+        .collect())
+}
+
 fn at_most(max: usize, pem: &str) -> Result<Vec<CertificateDer<'static>>> {
     let mut chain = Vec::new();
     for cert in CertificateDer::pem_slice_iter(pem.as_bytes()) {

@@ -32,8 +32,8 @@ pub use ca::{
     workload_uris,
 };
 pub use cert::{
-    CertInfo, certificate_pem, certificates_der, check_bundle, forbids_handshakes, key_matches,
-    parse_certificate, parse_chain, private_key_der,
+    CertInfo, bundle_pem, certificate_pem, certificates_der, check_bundle, forbids_handshakes,
+    key_matches, parse_certificate, parse_chain, private_key_der,
 };
 pub use cluster::{
     CLUSTER_CA_EXPIRY, CertificateRequest, certificate_fingerprint, certificate_request,

@@ -61,15 +61,7 @@ impl CaBundle {
     }
 
     fn certificates(&self) -> Option<&str> {
-        let parse = || {
-            ikada_pki::check_bundle(&self.text).ok()?;
-            let all = ikada_pki::certificates_der(&self.text).ok()?;
-            Some(
-                all.iter()
-                    .map(|der| ikada_pki::certificate_pem(der))
-                    .collect(),
-            )
-        };
+        let parse = || ikada_pki::bundle_pem(&self.text).ok();
         self.parsed.get_or_init(parse).as_deref()
     }
 }

@@ -15,7 +15,7 @@ use ikada_model::{
     Kind, Resource,
     kinds::mesh_gateway::{DataSource, FrontendValidation, FrontendValidationMode, MeshGateway},
 };
-use ikada_pki::{certificate_pem, certificates_der, check_bundle};
+use ikada_pki::bundle_pem;
 use ikada_policy::{ListenerKey, budget};
 use ikada_world::World;
 use std::sync::Arc;
@@ -28,9 +28,7 @@ pub(super) fn load<'w>(
     source: &DataSource,
     find_secret: impl Fn(&str) -> Option<&'w Arc<Resource>>,
 ) -> Result<String, CertificateError> {
-    let pem = read_pem(source, find_secret)?;
-    let all = check_bundle(&pem).and_then(|()| certificates_der(&pem))?;
-    Ok(all.iter().map(|der| certificate_pem(der)).collect())
+    Ok(bundle_pem(&read_pem(source, find_secret)?)?)
 }
 
 /// The certificates of the usable sources, if there are any.
