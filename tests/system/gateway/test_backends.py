@@ -17,6 +17,7 @@ from tests.system.harness import (
     dataplane,
     free_port,
     inbound,
+    mesh_gateway,
     new_certificate,
     resource,
     secret,
@@ -231,8 +232,16 @@ def test_https_termination_and_passthrough_share_a_port(edge):
     client = new_certificate(edge.folder, "visitor", IS_CA)
     backend = direct("api", start_tls(edge.site, clients=client), tls=TRUST_SITE)
     routes = (tcp_route(ends, "api"), tcp_route(passes, "api"), tcp_route(closes, "missing"))
-    edge.serve([passes, https, ends, closes], also=routes, conf={"directBackends": [backend]})
+    named = route(hostnames=(ends["hostname"],))
+    edge.serve(
+        [passes, https, ends, closes],
+        route(),
+        named,
+        also=routes,
+        conf={"directBackends": [backend]},
+    )
     assert edge.request(https).seen("x-forwarded-proto") == "https"
+    assert edge.request(https, "/", {"Host": ends["hostname"]}).status == 421
     assert edge.request(ends, name=ends["hostname"], client=client).seen("client") == "None"
     assert "visitor" in edge.request(passes, name=passes["hostname"], client=client).seen("client")
     assert edge.request(closes, name=closes["hostname"]).status == 0
@@ -291,3 +300,24 @@ def test_a_gateway_needs_only_a_udp_listener(edge):
     edge.serve([], conf={"udpListeners": [udp]})
     assert ask_udp(udp["port"]) == backend
     assert "UNKNOWN\nThe listener forwards UDP" in edge.why(udp)
+
+
+def test_listeners_from_gateway_api_do_not_disturb_each_other(edge):
+    first = listener("TLS", hostname="first.shop.test", tls=TLS)
+    https = listener("HTTPS", first["port"])
+    missing = TLS | {"certificates": [{"secret": "late"}]}
+    late = listener("HTTPS", first["port"], hostname="late.shop.test", tls=missing)
+    owned = {"labels": {"gateways.kuma.io/gateway.networking.k8s.io-owner": "shop_edge"}}
+    edge.serve([listener("HTTP")])
+    edge.apply(mesh_gateway("edge", first) | owned, tcp_route(first, "web"))
+    added = edge.stat("listener_added")
+    edge.apply(mesh_gateway("edge", first, https, late) | owned)
+    assert edge.stat("listener_added") == added
+
+    def statuses() -> list[int]:
+        hosts = ("first", "other", "late")
+        return [edge.request(https, name=f"{host}.shop.test").status for host in hosts]
+
+    assert statuses() == [200, 200, 0]
+    edge.apply(secret("late", edge.site.text()))
+    wait_until_equal(statuses, [200, 200, 200], "the gateway has the certificate")

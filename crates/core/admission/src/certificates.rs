@@ -24,14 +24,20 @@ pub(crate) fn of_service(world: &World, service: &Resource) -> Option<String> {
 type FindFlaw = fn(&World, &Resource) -> Option<CredentialsFlaw>;
 
 /// The checks of a MeshGateway's certificates, each with what its gateways do if it fails.
-const GATEWAY_FLAWS: [(FindFlaw, &str); 3] = [
-    (ikada_envoy::listener_flaw, "keep their last configuration"),
-    (ikada_envoy::client_ca_flaw, "reject the clients of a CA"),
-    (
-        ikada_envoy::backend_tls_flaw,
-        "fail the calls that need this certificate",
-    ),
-];
+fn gateway_flaws(gateway: &Resource) -> [(FindFlaw, &'static str); 3] {
+    let without_certificate = match gateway.label(ikada_policy::writer::GATEWAY_API_OWNER) {
+        Some(_) => "close the connections to one host",
+        None => "keep their last configuration",
+    };
+    [
+        (ikada_envoy::listener_flaw, without_certificate),
+        (ikada_envoy::client_ca_flaw, "reject the clients of a CA"),
+        (
+            ikada_envoy::backend_tls_flaw,
+            "fail the calls that need this certificate",
+        ),
+    ]
+}
 
 fn not_called(service: &Resource, flaw: &CredentialsFlaw) -> String {
     format!("no proxy calls {}: {}", service.key, flaw.why)
@@ -106,7 +112,9 @@ pub(crate) fn broken_user(cx: Context<'_>, stored: &Resource, spec: &Json) -> Op
     all.find_map(|r| {
         let new_flaw = |flaw: FindFlaw| flaw(&after, r).filter(|_| flaw(world, r).is_none());
         let flaw = match r.kind() {
-            Kind::MeshGateway => GATEWAY_FLAWS.iter().find_map(|(flaw, _)| new_flaw(*flaw)),
+            Kind::MeshGateway => gateway_flaws(r)
+                .iter()
+                .find_map(|(flaw, _)| new_flaw(*flaw)),
             _ => new_flaw(credentials_flaw),
         };
         Some(format!(
@@ -161,7 +169,7 @@ pub(crate) fn of_write(
             .map(|flaw| not_called(r, &flaw))
     };
     let of_gateway = |r: &Resource| {
-        GATEWAY_FLAWS.iter().find_map(|(flaw, effect)| {
+        gateway_flaws(r).iter().find_map(|(flaw, effect)| {
             let flaw = flaw(&after, r).filter(|flaw| !is_left_to_zones(flaw))?;
             Some(format!("the gateways of {} {effect}: {}", r.key, flaw.why))
         })

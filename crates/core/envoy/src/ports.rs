@@ -248,7 +248,7 @@ fn gateway_listeners(proxy: &ProxyView<'_>) -> Vec<Port> {
     let mut ports = ikada_policy::gateway::ports(spec, proxy.dataplane);
     ports.dedup_by_key(|port| port.key.port);
     let listeners = ports.into_iter().map(|port| {
-        let name = gateway_listener(gateway.name(), port.protocol, port.key.port);
+        let name = gateway_listener(gateway, port.protocol, port.key.port);
         let protocol = if port.is_http() {
             Protocol::Http
         } else {

@@ -190,7 +190,7 @@ impl<'a> Backends<'a> {
             // Other rules may speak HTTP/1.1 to the same port, so this cluster has its own name.
             None if is_upgraded => {
                 let mut marked = Tags::clone(&tags);
-                marked.insert("ikada.io/upgraded".to_owned(), "http2".to_owned());
+                marked.insert("ikada.upgraded".to_owned(), "http2".to_owned());
                 gateway_cluster(&marked, &listener.tags)
             }
             None => gateway_cluster(&tags, &listener.tags),

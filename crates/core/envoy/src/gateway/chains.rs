@@ -38,6 +38,7 @@ use ikada_model::{Resource, kinds::mesh_gateway::UdpListener};
 use ikada_policy::{
     Matched,
     gateway::{Listener, Port, hostname},
+    writer::GATEWAY_API_OWNER,
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -108,7 +109,7 @@ impl Builder<'_, '_> {
     ) -> Result<ListenerItem, Refusal> {
         let proxy = self.proxy;
         let listener = envoy_listener::Listener {
-            name: gateway_listener(gateway.name(), port.protocol, port.key.port),
+            name: gateway_listener(gateway, port.protocol, port.key.port),
             address: socket(&self.ip()?, port.key.port),
             traffic_direction: TrafficDirection::Inbound as i32,
             per_connection_buffer_limit_bytes: u32v(BUFFER_BYTES),
@@ -158,6 +159,15 @@ impl Builder<'_, '_> {
                 continue;
             }
             let mut chain = match self.secure(gateway, port, first) {
+                // Its listeners may belong to several teams, so one Secret must not stop all.
+                // A chain without filters closes its connections, which keeps them from a wildcard.
+                Err(_) if port.has_server_names() && gateway.label(GATEWAY_API_OWNER).is_some() => {
+                    chains.push(Chain {
+                        filter_chain_match: Some(by_server_name(first)),
+                        ..Chain::default()
+                    });
+                    continue;
+                }
                 // A listener may be written before its certificate and its routes. That must not
                 // stop the others.
                 Err(_) if is_unused => continue,
@@ -184,10 +194,6 @@ impl Builder<'_, '_> {
         port: &Port<'_>,
         listener: &Listener<'_>,
     ) -> Result<Chain, Refusal> {
-        let of_tls = FilterChainMatch {
-            transport_protocol: "tls".to_owned(),
-            ..Default::default()
-        };
         if port.is_cross_mesh() {
             if self.proxy.mtls().is_none() {
                 let message = "mTLS must be enabled for crossMesh-enabled MeshGateways".to_owned();
@@ -198,7 +204,7 @@ impl Builder<'_, '_> {
             }
             let filter_chain_match = Some(FilterChainMatch {
                 application_protocols: vec![tls::ALPN.to_owned()],
-                ..of_tls
+                ..of_tls()
             });
             return Ok(Chain {
                 filter_chain_match,
@@ -209,16 +215,8 @@ impl Builder<'_, '_> {
         if !port.has_server_names() {
             return Ok(Chain::default());
         }
-        let server_names = Some(&listener.key.hostname)
-            .filter(|name| *name != hostname::ANY)
-            .cloned()
-            .into_iter()
-            .collect();
         Ok(Chain {
-            filter_chain_match: Some(FilterChainMatch {
-                server_names,
-                ..of_tls
-            }),
+            filter_chain_match: Some(by_server_name(listener)),
             transport_socket: listener
                 .spec
                 .terminates_tls()
@@ -300,5 +298,20 @@ impl Builder<'_, '_> {
         };
         self.resources
             .push(encoded(type_urls::LISTENER, &listener.name, &listener));
+    }
+}
+
+fn of_tls() -> FilterChainMatch {
+    FilterChainMatch {
+        transport_protocol: "tls".to_owned(),
+        ..Default::default()
+    }
+}
+
+fn by_server_name(listener: &Listener<'_>) -> FilterChainMatch {
+    let name = Some(&listener.key.hostname).filter(|name| *name != hostname::ANY);
+    FilterChainMatch {
+        server_names: name.cloned().into_iter().collect(),
+        ..of_tls()
     }
 }

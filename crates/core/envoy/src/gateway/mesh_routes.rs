@@ -10,7 +10,7 @@ use ikada_model::{
 };
 use ikada_policy::{
     ListenerKey, SubsetRule, TypedMatch, budget,
-    gateway::{Host, HostRank, Listener, Rule, hostname},
+    gateway::{Host, HostRank, Listener, Port, Rule, hostname},
     http_route::matches_hash,
     route_options::RuleOptions,
 };
@@ -47,14 +47,11 @@ pub(super) fn has_any(matched: &TypedMatch) -> bool {
 /// The virtual hosts of some listeners of a port. A host name that a more exact listener of the
 /// `port` covers is left to that listener.
 pub(super) fn http_hosts<'l>(
-    port: &[Listener<'_>],
+    port: &Port<'_>,
     listeners: &'l [Listener<'l>],
     matched: &TypedMatch,
 ) -> Vec<Host<'l>> {
-    let of_port: HashSet<&str> = port
-        .iter()
-        .map(|listener| listener.key.hostname.as_str())
-        .collect();
+    let of_port: HashSet<&str> = port.hostnames().collect();
     let mut hosts = Vec::new();
     for listener in listeners {
         let own = listener.key.hostname.as_str();

@@ -147,11 +147,7 @@ impl Builder<'_, '_> {
         } else {
             Vec::new()
         };
-        let of_port: HashSet<&str> = port
-            .listeners
-            .iter()
-            .map(|l| l.key.hostname.as_str())
-            .collect();
+        let of_port: HashSet<&str> = port.hostnames().collect();
         let legacy = Legacy::of(proxy, &port.listeners);
         let encoder = Encoder {
             port,
@@ -207,7 +203,7 @@ impl Builder<'_, '_> {
             .first()
             .filter(|_| port.has_server_names())
             .map_or(hostname::ANY, |first| first.key.hostname.as_str());
-        let listener = gateway_listener(self.gateway.name(), port.protocol, port.key.port);
+        let listener = gateway_listener(self.gateway, port.protocol, port.key.port);
         let table: Arc<str> = format!("{listener}:{server_name}").into();
         let key = (kind, table.clone());
         let made = Traced::renew(

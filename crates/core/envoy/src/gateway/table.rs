@@ -33,9 +33,7 @@ pub fn virtual_hosts<'l>(
     older: &[&Arc<Resource>],
 ) -> Vec<Host<'l>> {
     budget::for_kind(kind, || match kind {
-        Kind::MeshHTTPRoute => {
-            mesh_routes::http_hosts(&port.listeners, listeners, matched.of(kind))
-        }
+        Kind::MeshHTTPRoute => mesh_routes::http_hosts(port, listeners, matched.of(kind)),
         Kind::MeshTCPRoute => mesh_routes::tcp_hosts(listeners, matched.of(kind)),
         _ => {
             let mut hosts = hosts_of_gateway_routes(listeners, port.is_http(), older);
@@ -43,9 +41,7 @@ pub fn virtual_hosts<'l>(
             // client is sent to another filter chain.
             if port.has_server_names() && hosts.len() > 1 {
                 let others: HashSet<&str> = port
-                    .listeners
-                    .iter()
-                    .map(|l| l.key.hostname.as_str())
+                    .hostnames()
                     .filter(|name| *name != hostname::ANY)
                     .collect();
                 hosts.retain(|host| {

@@ -39,13 +39,10 @@ impl<'p> Unrouted<'p> {
         let mut misdirected = Vec::new();
         if let ([listener], true) = (listeners, port.has_server_names()) {
             let own = listener.key.hostname.as_str();
-            let is_large = port.listeners.len() > MAX_NAMED;
-            budget::steps(port.listeners.len() / 8);
-            let others = port
-                .listeners
-                .iter()
-                .map(|other| other.key.hostname.as_str())
-                .filter(|other| *other != own);
+            let count = port.hostnames().count();
+            let is_large = count > MAX_NAMED;
+            budget::steps(count / 8);
+            let others = port.hostnames().filter(|other| *other != own);
             misdirected.extend(others.filter(|other| !is_large || hostname::contains(own, other)));
             misdirected.extend((is_large && own != hostname::ANY).then_some(hostname::ANY));
             not_found.extend(

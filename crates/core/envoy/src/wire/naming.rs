@@ -2,8 +2,10 @@
 
 use crate::wire::proto::host_port;
 use ikada_model::{
-    Dataplane, Kri, Tags, kinds::mesh_gateway::Protocol, kri::fnv1a64, labels::TAG_SERVICE,
+    Dataplane, Kri, Resource, Tags, kinds::mesh_gateway::Protocol, kri::fnv1a64,
+    labels::TAG_SERVICE,
 };
+use ikada_policy::writer::GATEWAY_API_OWNER;
 use std::collections::BTreeMap;
 
 /// Longest path of a unix socket before its suffix, bytes.
@@ -27,8 +29,13 @@ pub(crate) fn sender(dataplane: &Dataplane) -> String {
 }
 
 /// The listener for one port of a MeshGateway.
-pub(crate) fn gateway_listener(gateway: &str, protocol: Protocol, port: u32) -> String {
-    format!("{gateway}:{}:{port}", protocol.as_str())
+pub(crate) fn gateway_listener(gateway: &Resource, protocol: Protocol, port: u32) -> String {
+    // A new name drains all connections, and in Gateway API another team may add HTTPS to a port.
+    let protocol = match protocol {
+        Protocol::Tls if gateway.label(GATEWAY_API_OWNER).is_some() => Protocol::Https,
+        other => other,
+    };
+    format!("{}:{}:{port}", gateway.name(), protocol.as_str())
 }
 
 /// The cluster of a destination behind the listeners of a gateway that have these tags.

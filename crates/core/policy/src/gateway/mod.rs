@@ -42,6 +42,8 @@ pub struct Port<'a> {
     pub protocol: Protocol,
     /// The most exact host name comes first.
     pub listeners: Vec<Listener<'a>>,
+    /// The host names of the TLS listeners that share an HTTPS port.
+    tls_hostnames: Vec<String>,
 }
 
 /// The most bytes of tags that the listeners of one gateway may have together. Each has a copy of
@@ -125,6 +127,7 @@ pub fn ports<'a>(gateway: &'a MeshGateway, dataplane: &Dataplane) -> Vec<Port<'a
             key: listener.key.listener.clone(),
             protocol: listener.spec.protocol,
             listeners: Vec::new(),
+            tls_hostnames: Vec::new(),
         };
         ports
             .entry((listener.spec.port, listener.spec.protocol == Protocol::Tls))
@@ -141,10 +144,23 @@ pub fn ports<'a>(gateway: &'a MeshGateway, dataplane: &Dataplane) -> Vec<Port<'a
         port.listeners
             .dedup_by(|a, b| a.key.hostname == b.key.hostname);
     }
-    ports.into_values().collect()
+    let mut all: Vec<Port<'a>> = Vec::new();
+    for port in ports.into_values() {
+        if let Some(https) = all.last_mut().filter(|last| last.key == port.key) {
+            https.tls_hostnames = port.hostnames().map(str::to_owned).collect();
+        }
+        all.push(port);
+    }
+    all
 }
 
 impl<'a> Port<'a> {
+    /// The host names of its listeners, and of the TLS listeners that take clients away from them.
+    pub fn hostnames(&self) -> impl Iterator<Item = &str> {
+        let own = self.listeners.iter().map(|one| &one.key.hostname);
+        own.chain(&self.tls_hostnames).map(String::as_str)
+    }
+
     /// Whether it routes requests rather than connections.
     pub fn is_http(&self) -> bool {
         matches!(self.protocol, Protocol::Http | Protocol::Https)
