@@ -180,7 +180,9 @@ async fn a_rule_overrides_the_policies(router: &Router<'_>, web: &App) {
     ];
     router.route(&rules).await;
     router.reaches("/plain", "web").await;
-    assert_eq!(router.get("/plainer").await.status, 404);
+    // A sidecar rejects only if all its rules ask for that.
+    let unmatched = if router.name == "edge" { 404 } else { 200 };
+    assert_eq!(router.get("/plainer").await.status, unmatched);
     for (path, status, requests) in [
         ("/twice", 500, 3),
         ("/twice", 503, 1),
@@ -210,7 +212,7 @@ async fn a_rule_overrides_the_policies(router: &Router<'_>, web: &App) {
 
 async fn each_backend_has_its_own_filters(router: &Router<'_>) {
     let conf = format!(
-        "gatewayApi: {{}}, filters: [{{type: RequestHeaderModifier, \
+        "gatewayApi: {{rejectUnmatched: true}}, filters: [{{type: RequestHeaderModifier, \
            requestHeaderModifier: {{set: [{{name: x-rule, value: a}}]}}}}], \
          backendRefs: [{{{WEB}, filters: [ \
            {{type: RequestHeaderModifier, requestHeaderModifier: {{remove: [x-rule]}}}}, \
@@ -222,6 +224,7 @@ async fn each_backend_has_its_own_filters(router: &Router<'_>) {
     );
     router.route(&[rule("/old", &conf)]).await;
     router.reaches("/old", "filtered").await;
+    assert_eq!(router.get("/older").await.status, 404);
     let mut seen = BTreeSet::new();
     for rest in ["", "/a"].repeat(30) {
         let answer = router.get(&format!("/old{rest}")).await;

@@ -103,8 +103,27 @@ fn merge_rules(confs: &[&Value]) -> Vec<Value> {
     rules
         .iter()
         .rev()
-        .map(|(matches, (_, parts))| json!({ "matches": matches, "default": *merge(parts) }))
+        .map(|(matches, (_, parts))| json!({ "matches": matches, "default": *merge_defaults(parts) }))
         .collect()
+}
+
+/// Merges the confs of rules with equal matches, weakest first. Gateway API does not merge, so only
+/// the strongest of its rules takes part.
+pub fn merge_defaults(confs: &[Arc<Value>]) -> Arc<Value> {
+    let is_standard = |conf: &Arc<Value>| conf.get("gatewayApi").is_some();
+    let Some(strongest) = confs.iter().rposition(is_standard) else {
+        return merge(confs);
+    };
+    let weaker = confs[..strongest].iter().filter(|conf| !is_standard(conf));
+    let parts: Vec<Arc<Value>> = weaker.chain(&confs[strongest..]).cloned().collect();
+    let mut merged = merge(&parts);
+    // The writer of any other rule relies on unmatched requests reaching the service.
+    if parts.len() > 1
+        && let Some(Value::Object(fields)) = Arc::make_mut(&mut merged).get_mut("gatewayApi")
+    {
+        fields.remove("rejectUnmatched");
+    }
+    merged
 }
 
 /// Hashes of the `matches` of a conf's rules; empty for every kind but MeshHTTPRoute.
@@ -270,6 +289,19 @@ mod tests {
             rule("/b", json!({})),
         ];
         assert_eq!(merged[0]["rules"], json!(want));
+    }
+
+    #[test]
+    fn a_rule_of_gateway_api_inherits_only_from_other_kinds_of_rules() {
+        let plain = Arc::new(json!({"filters": [1]}));
+        let producer = Arc::new(json!({"gatewayApi": {}, "retry": {}}));
+        let consumer = Arc::new(json!({"gatewayApi": {"rejectUnmatched": true}}));
+        let all = [plain, producer, consumer];
+        assert_eq!(merge_defaults(&all[1..]), all[2]);
+        assert_eq!(
+            *merge_defaults(&all),
+            json!({"filters": [1], "gatewayApi": {}})
+        );
     }
 
     #[test]

@@ -53,6 +53,12 @@ impl RuleOptions {
         self.gateway_api.as_ref().is_some_and(GatewayApi::has_http2)
     }
 
+    /// Whether the rule wants 404 for the requests that no rule matches.
+    pub fn rejects_unmatched(&self) -> bool {
+        let conf = self.gateway_api.as_ref();
+        conf.is_some_and(|conf| conf.reject_unmatched == Some(true))
+    }
+
     /// Decides between rules of Gateway API that match equally well. The lowest wins.
     pub fn rank(&self) -> Option<&str> {
         self.gateway_api.as_ref()?.rank.as_deref()
@@ -86,7 +92,7 @@ impl Branch {
     pub fn filters_after(&self, of_rule: &[Filter]) -> Vec<Filter> {
         let mut all = [of_rule, self.filters.as_slice()].concat();
         let (earlier, own) = all.split_at_mut(of_rule.len());
-        // Envoy removes headers before it adds any, so the rule must not add what a backend removes.
+        // Envoy removes headers first, so the rule must not add what a backend removes.
         for kind in [
             FilterType::RequestHeaderModifier,
             FilterType::ResponseHeaderModifier,

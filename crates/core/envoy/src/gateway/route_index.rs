@@ -13,8 +13,7 @@ use ikada_model::{JsonExt, Kind, Resource, TargetRefKind, kinds::mesh_http_route
 use ikada_policy::{
     ListenerKey, PolicySpec, Proxy, budget,
     gateway::{HostRank, Rule, hostname},
-    http_route::matches_hash,
-    merge,
+    http_route::{matches_hash, merge_defaults},
     spec::{Role, is_shadow, role},
 };
 use serde::Deserialize;
@@ -421,7 +420,7 @@ struct Overlap<'m> {
 impl Overlap<'_> {
     fn merged(mut self) -> Arc<Rule> {
         self.confs.reverse();
-        let written = json!({"matches": self.matches, "default": *merge(&self.confs)});
+        let written = json!({"matches": self.matches, "default": *merge_defaults(&self.confs)});
         let name = self.strongest.name.clone();
         rule_of(
             name,

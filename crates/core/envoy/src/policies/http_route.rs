@@ -65,7 +65,7 @@ const CATCH_ALL: &str = "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=";
 const NO_BACKEND: &str = "No backendRef of the matching MeshHTTPRoute rule exists, speaks HTTP \
                           and has a weight above 0.\n";
 
-/// Body of the answer to a request that no rule matches, if a rule has `rejectUnmatched`.
+/// Body of the answer to a request that no rule matches, if all rules have `rejectUnmatched`.
 const NO_RULE: &str = "No rule of the routes for this service matches the request.\n";
 
 /// `kuma.io/service` of a legacy destination.
@@ -283,10 +283,8 @@ fn table<'a>(
             && parameters(m) == 0
     };
     if !entries.iter().any(takes_all) {
-        let is_rejected = entries
-            .iter()
-            .filter_map(|entry| entry.options.gateway_api.as_ref())
-            .any(|conf| conf.reject_unmatched == Some(true));
+        let rejects = |entry: &Entry<'_>| entry.options.rejects_unmatched();
+        let is_rejected = !entries.is_empty() && entries.iter().all(rejects);
         entries.push(Entry {
             name: CATCH_ALL.to_owned(),
             is_rejected,
