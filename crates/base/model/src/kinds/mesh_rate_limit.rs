@@ -341,11 +341,9 @@ fn warnings(_: &ValidateContext<'_>, spec: &Value) -> Vec<String> {
             ));
         }
     }
-    if !spec.to().is_empty() {
-        all.push(
-            "spec.to: stored, but this control plane does not configure builtin gateways yet"
-                .to_owned(),
-        );
+    let target = spec.target_ref.as_ref().map(|target| target.kind);
+    if !spec.to().is_empty() && target != Some(target_ref::TargetRefKind::MeshGateway) {
+        all.push("spec.to: it applies only to builtin gateways".to_owned());
     }
     all.extend(target_ref::top_level_warning(spec.target_ref.as_ref()));
     all

@@ -113,6 +113,7 @@ pub struct GatewayApi {
     #[schema(at_most(512))]
     pub rank: Option<String>,
     /// Makes a sidecar answer 404 if no rule for the service matches, as a gateway always does.
+    /// All rules for the service must set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reject_unmatched: Option<bool>,
     /// Says that the backends understand HTTP/2, even if their ports have no protocol.
