@@ -13,12 +13,18 @@ from .helm_zone import Release
 from .images import load_images
 from .objects import INJECTED, add_namespace, wait_until_injected
 
+GO_BUILDS = {
+    "test_gateway_api.py": gateway_api_suite.build_backend_and_crds,
+    "test_gateway_conformance.py": gateway_api_suite.build_suite,
+    "test_canary.py": gateway_api_suite.build_flagger,
+}
+
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Builds Gateway API's suite before the sandboxes start, in which Go cannot download it."""
-    is_needed = any(item.path.name == "test_gateway_api.py" for item in session.items)
-    if is_needed and not session.config.option.collectonly:
-        gateway_api_suite.build()
+    """Builds the Go programs before the sandboxes start, in which Go cannot download them."""
+    if not session.config.option.collectonly:
+        for module in GO_BUILDS.keys() & {item.path.name for item in session.items}:
+            GO_BUILDS[module]()
 
 
 @pytest.fixture(scope="module")

@@ -1,34 +1,68 @@
-"""Builds Gateway API's conformance suite with Go."""
+"""Builds Gateway API's conformance suite, its backends and Flagger with Go.
 
+Call the functions before a sandbox starts, in which Go cannot download modules.
+"""
+
+import json
 import os
+import shutil
 from pathlib import Path
 
 from tests.system.harness import ROOT, run
 
 MODULE = Path(__file__).with_name("conformance")
 BUILT = Path(os.environ.get("IKADA_GATEWAY_API_DIR") or ROOT / ".venv/gateway-api")
+# Go downloads this version of itself, which Gateway API needs.
+TOOLCHAIN = "go1.27.3"
+# Without optimization, a build takes half as long.
+FLAGS = ("-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w")
 UPSTREAM = "sigs.k8s.io/gateway-api"
+OLDEST_VERSION = "v1.5.1"
+FLAGGER_MODULE = "github.com/fluxcd/flagger"
+FLAGGER_VERSION = "v1.36.1"
+
+CRDS = BUILT / "crds.yaml"
+OLDEST_CRDS = BUILT / "oldest-crds.yaml"
+ECHO = BUILT / "echo-basic"
+SUITE = BUILT / "suite"
+MESH_CLIENT = BUILT / "mesh-client"
+MESH_SERVER = BUILT / "mesh-server"
+FLAGGER = BUILT / "flagger"
+FLAGGER_CRDS = BUILT / "flagger-crds.yaml"
 
 
 def go(*arguments: object) -> str:
-    return run("go", "-C", MODULE, *arguments, env={"CGO_ENABLED": "0"})
-
-
-def directory_of(module: str) -> Path:
-    return Path(go("list", "-m", "-f={{.Dir}}", module).strip())
-
-
-def build() -> None:
-    """Builds the suite and its backend, and copies its manifests, unless they are up to date."""
-    base = BUILT / "base.yaml"
-    changed_at = max(file.stat().st_mtime for file in MODULE.iterdir())
-    if base.exists() and base.stat().st_mtime > changed_at:
-        return
     BUILT.mkdir(parents=True, exist_ok=True)
-    # Without optimization, the build takes half as long.
-    flags = ["-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w"]
-    go("test", "-c", "-vet=off", *flags, "-o", BUILT / "suite", ".")
-    go("build", *flags, "-o", BUILT / "echo-basic", f"{UPSTREAM}/conformance/echo-basic")
-    crds = sorted((directory_of(UPSTREAM) / "config/crd/standard").glob("*s.yaml"))
-    (BUILT / "crds.yaml").write_text("\n---\n".join(file.read_text() for file in crds))
-    base.write_text((directory_of(f"{UPSTREAM}/conformance") / "base/manifests.yaml").read_text())
+    env = {"CGO_ENABLED": "0", "GOTOOLCHAIN": TOOLCHAIN, "GOBIN": str(BUILT)}
+    return run("go", "-C", MODULE, *arguments, env=env)
+
+
+def download(module: str) -> Path:
+    return Path(json.loads(go("mod", "download", "-json", module))["Dir"])
+
+
+def standard_crds(module: str) -> str:
+    files = sorted((download(module) / "config/crd/standard").glob("*.yaml"))
+    return "\n---\n".join(file.read_text() for file in files)
+
+
+def build_backend_and_crds() -> None:
+    go("build", *FLAGS, "-o", ECHO, f"{UPSTREAM}-conformance-images/echo-basic")
+    CRDS.write_text(standard_crds(UPSTREAM))
+    OLDEST_CRDS.write_text(standard_crds(f"{UPSTREAM}@{OLDEST_VERSION}"))
+
+
+def build_suite() -> None:
+    build_backend_and_crds()
+    go("test", "-c", "-vet=off", *FLAGS, "-o", SUITE, ".")
+    # The image of the mesh tests is Istio's test application under another name.
+    go("build", *FLAGS, "-o", MESH_CLIENT, "istio.io/istio/pkg/test/echo/cmd/client")
+    go("build", *FLAGS, "-o", MESH_SERVER, "istio.io/istio/pkg/test/echo/cmd/server")
+
+
+def build_flagger() -> None:
+    """Flagger is not in go.mod, because it needs older Kubernetes modules than the suite."""
+    build_backend_and_crds()
+    go("install", *FLAGS, f"{FLAGGER_MODULE}/cmd/flagger@{FLAGGER_VERSION}")
+    source = download(f"{FLAGGER_MODULE}@{FLAGGER_VERSION}")
+    shutil.copyfile(source / "artifacts/flagger/crd.yaml", FLAGGER_CRDS)

@@ -1,30 +1,37 @@
-"""Gateway API and MeshGatewayInstances on a real kubelet.
-
-IKADA_GATEWAY_API_TESTS may name some tests of Gateway API's own suite, such as HTTPRouteWeight.
-"""
+"""Routes, Gateways and MeshGatewayInstances on a real kubelet, with the oldest supported CRDs."""
 
 import json
-import os
-from collections.abc import Iterator
 
 import pytest
-import yaml  # type: ignore[import-untyped]
 
 from tests.system.harness import (
     Json,
     Kubelet,
     Kubernetes,
     Node,
-    Process,
     fetch_json,
     wait_until,
     wait_until_equal,
 )
 from tests.system.harness.kubernetes import ApiClient, manifest
+from tests.system.harness.load_balancer import LoadBalancer
 
-from . import chart, images
-from .control_plane import KubernetesNode, install_crds_and_roles, install_webhooks
-from .gateway_api_suite import BUILT
+from .echo_traffic import Caller, EchoTraffic, caller_in_client
+from .gateway_api_suite import OLDEST_CRDS
+from .gateways import (
+    ECHO_IMAGE,
+    ECHO_PORT,
+    GATEWAY_API,
+    MESH,
+    add_backend,
+    add_client,
+    add_gateway,
+    conditions_of,
+    http_route,
+    routes_in,
+    service_parent,
+    start_zone,
+)
 from .objects import (
     ALLOW_ALL,
     CORE,
@@ -32,72 +39,41 @@ from .objects import (
     KUMA,
     SYSTEM,
     add_namespace,
-    add_service,
     custom,
     mtls_spec,
     pod,
+    pods_of,
     wait_until_injected,
 )
 
 pytestmark = pytest.mark.sandbox
 
-GATEWAY_API = "gateway.networking.k8s.io/v1"
-CLASS = "kuma"
-ECHO_IMAGE = "local.invalid/echo-basic:1"
-MESH = f"{KUMA}/meshes/default"
 INSTANCE = f"{KUMA}/namespaces/front/meshgatewayinstances/edge"
+CALLER = "X-Forwarded-Client-Cert"
 
 
 @pytest.fixture(scope="module")
-def node(kubernetes: Kubernetes, api: ApiClient, kubelet: Kubelet) -> Node:
-    images.load_images(kubelet, "ikada-dp")
-    kubelet.add_image(ECHO_IMAGE, {"echo-basic": BUILT / "echo-basic"}, ["/echo-basic"])
-    values = f"--set=gateways.enabled=true,gateways.className={CLASS}"
-    install_crds_and_roles(kubernetes, values)
-    kubernetes.kubectl("create", "-f", BUILT / "crds.yaml")
-    kubernetes.kubectl("wait", "--for=condition=Established", "crd", "--all", "--timeout=5m")
-    # Nothing gives a LoadBalancer an address here, but the node reaches every ClusterIP.
-    kubernetes.apply(custom("MeshGatewayConfig", "local", {"serviceType": "ClusterIP"}))
-    install_webhooks(kubernetes, values)
-    gateways = chart.render("--show-only=templates/gateways.yaml", values)
-    kubernetes.kubectl("create", "-f-", stdin=gateways)
-    config = {"group": "kuma.io", "kind": "MeshGatewayConfig", "name": "local"}
-    api.patch(f"/apis/{GATEWAY_API}/gatewayclasses/{CLASS}", {"spec": {"parametersRef": config}})
-    one_worker = "KUMA_DATAPLANE_RUNTIME_CONCURRENCY:1"
-    started = KubernetesNode(
-        kubernetes,
-        RUNTIME_KUBERNETES_DEPLOY_GATEWAYS="true",
-        RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE=f"ikada-dp:{images.version()}",
-        RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_ENV_VARS=one_worker,
-        RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_DRAIN_TIME="1s",
-    )
-    started.start()
-    kubernetes.kubectl("wait", "--for=condition=Accepted", f"gatewayclass/{CLASS}", "--timeout=2m")
-    wait_until(lambda: started.get("/meshes/default"), "the default mesh exists")
-    return started
+def node(kubelet: Kubelet) -> Node:
+    return start_zone(kubelet, OLDEST_CRDS)
 
 
-def add_backend(api: ApiClient, app: str, **port: object) -> None:
-    add_service(api, "shop", app, ports=[{"port": 80, "targetPort": 3000, **port}])
-    env = [{"name": "POD_NAME", "value": app}]
-    api.post(f"{CORE}/namespaces/shop/pods", pod(app, app, image=ECHO_IMAGE, env=env, ports=[]))
-
-
-@pytest.fixture(scope="class")
-def workloads(api: ApiClient, node: Node) -> Iterator[None]:
+@pytest.fixture(scope="module")
+def workloads(api: ApiClient, node: Node) -> None:
     """The Services `web` and `canary` in the namespace `shop`, and a client in `front`."""
     for namespace in ("shop", "front"):
         add_namespace(api, namespace, INJECTED)
         wait_until_injected(api, namespace)
     for app in ("web", "canary"):
-        add_backend(api, app, name="http", appProtocol="http")
-    command = ["sh", "-c", "trap exit TERM; sleep 86400 & wait"]
-    client = pod("client", "client", image=images.EXAMPLE_IMAGE, command=command, ports=[])
-    api.post(f"{CORE}/namespaces/front/pods", client)
-    yield
-    for namespace in ("shop", "front"):
-        api.delete(f"{CORE}/namespaces/{namespace}")
-    api.patch(MESH, {"spec": {"meshServices": None, "mtls": None}})
+        add_backend(api, "shop", app)
+    add_client(api, "front")
+
+
+@pytest.fixture(scope="module")
+def door(kubernetes: Kubernetes, api: ApiClient) -> Caller:
+    """A Gateway in the namespace `legacy`, which has no label for injection."""
+    LoadBalancer(kubernetes).start()
+    add_namespace(api, "legacy")
+    return Caller(add_gateway(api, "legacy", "door"))
 
 
 def route_to_canary(namespace: str, via: str) -> Json:
@@ -107,30 +83,30 @@ def route_to_canary(namespace: str, via: str) -> Json:
         "filters": [{"type": "RequestHeaderModifier", "requestHeaderModifier": modifier}],
         "backendRefs": [{"name": "canary", "namespace": "shop", "port": 80}],
     }
-    parent = {"group": "", "kind": "Service", "name": "web", "namespace": "shop"}
-    spec = {"parentRefs": [parent], "rules": [rule]}
-    return manifest(GATEWAY_API, "HTTPRoute", "web", namespace, spec=spec)
+    return http_route(namespace, "web", [service_parent("shop", "web")], rule)
 
 
 def check_routes_on_a_service(kubernetes: Kubernetes) -> None:
     """A consumer's route overrides the producer's, and both end with their deletion."""
+    web = caller_in_client(kubernetes.api, "shop", "web")
 
-    def call(path: str) -> tuple[str, str | None]:
-        command = f"-n front exec client -c app -- wget -qO- http://web.shop{path}"
-        answer = json.loads(kubernetes.kubectl(*command.split()))
+    def call(path: str) -> tuple[str, str | None] | int:
+        response = web.get(path)
+        if not response.ok:
+            return response.status
+        answer = response.json()
         return answer["pod"], answer["headers"].get("X-Via", [None])[0]
 
     kubernetes.apply(route_to_canary("shop", "producer 100%"))
-    wait_until_equal(lambda: call("/new"), ("canary", "producer 100%"), interval=1)
-    wait_until_equal(lambda: call("/old"), ("web", None), interval=1)
+    wait_until_equal(lambda: call("/new"), ("canary", "producer 100%"))
+    wait_until_equal(lambda: call("/old"), 404)
     kubernetes.apply(route_to_canary("front", "consumer"))
-    wait_until_equal(lambda: call("/new"), ("canary", "consumer"), interval=1)
+    wait_until_equal(lambda: call("/new"), ("canary", "consumer"))
     parent = kubernetes.get("-n", "front", "httproute", "web")["status"]["parents"][0]
-    conditions = {one["type"]: one["status"] for one in parent["conditions"]}
-    assert conditions == {"Accepted": "True", "ResolvedRefs": "True"}
+    assert conditions_of(parent) == {"Accepted": "True", "ResolvedRefs": "True"}
     for namespace in ("shop", "front"):
         kubernetes.kubectl("-n", namespace, "delete", "httproute", "web")
-    wait_until_equal(lambda: call("/new"), ("web", None), interval=1)
+    wait_until_equal(lambda: call("/new"), ("web", None))
 
 
 def reason_of_instance(api: ApiClient) -> object:
@@ -163,7 +139,7 @@ class TestRoutes:
         wait_until_equal(lambda: reason_of_instance(api), "Ready")
 
     def test_an_instance_forwards_to_a_service_without_a_protocol(self, kubernetes, api):
-        add_backend(api, "plain")
+        add_backend(api, "shop", "plain", protocol=None)
         backend = {"kind": "MeshService", "name": "plain", "namespace": "shop", "port": 80}
         rule = {
             "matches": [{"path": {"type": "PathPrefix", "value": "/"}}],
@@ -182,49 +158,41 @@ class TestRoutes:
         wait_until_equal(lambda: kubernetes.get("-n", "front", "deployments,services")["items"], [])
         kubernetes.kubectl("-n", SYSTEM, "delete", "meshgateway,meshhttproute", "edge")
 
+    def test_a_gateway_of_a_strict_mesh_calls_a_pod_without_a_sidecar(self, api, node, door):
+        add_backend(api, "legacy", "app")
+        rule = {"backendRefs": [{"name": "app", "port": 80}]}
+        api.post(routes_in("legacy"), http_route("legacy", "app", [{"name": "door"}], rule))
+        wait_until_equal(door.backend, "app")
+        assert CALLER not in door.get().json()["headers"]
 
-def base_manifests() -> str:
-    """Returns the suite's manifests with one Pod for each backend of HTTP and gRPC routes."""
-    kept = []
-    for document in filter(None, yaml.safe_load_all((BUILT / "base.yaml").read_text())):
-        if document["kind"] == "Deployment":
-            if document["metadata"]["name"].startswith(("tls-", "tcp-", "coredns")):
-                continue
-            document["spec"]["replicas"] = 1
-            document["spec"]["template"]["spec"]["containers"][0]["image"] = ECHO_IMAGE
-        kept.append(document)
-    return str(yaml.safe_dump_all(kept))
+        why = node.ctl("why", "door_legacy_svc", "door_legacy_svc", "--listener=80")
+        assert "ALLOWED" in why
+        assert pods_of(api, "app", "legacy")[0]["status"]["podIP"] in why
 
+    def test_a_backend_gets_its_sidecar_without_a_failed_request(self, api, door):
+        api.patch(f"{CORE}/namespaces/legacy", {"metadata": {"labels": INJECTED}})
+        wait_until_injected(api, "legacy")
+        env = [{"name": "POD_NAME", "value": "injected"}]
+        probe = {"tcpSocket": {"port": ECHO_PORT}}
+        injected = pod("injected", "app", image=ECHO_IMAGE, env=env, readinessProbe=probe)
+        with EchoTraffic(door, pause=0.005) as traffic:
+            api.post(f"{CORE}/namespaces/legacy/pods", injected)
+            wait_until(lambda: traffic.answers["injected"] > 50, "the new Pod gets the requests")
+        assert not traffic.failures
+        assert "spiffe://default/door" in door.get().json()["headers"][CALLER][0]
 
-def test_gateway_apis_conformance_suite_passes(folder, node):
-    selected = os.environ.get("IKADA_GATEWAY_API_TESTS", "").split()
-    flags = [
-        f"--gateway-class={CLASS}",
-        "--namespace-labels=kuma.io/sidecar-injection=enabled",
-        "--cleanup-base-resources=false",
-        "--report-output=report.yaml",
-        "--conformance-profiles=GATEWAY-HTTP,GATEWAY-GRPC",
-        "--organization=Ikada",
-        "--project=Ikada",
-        "--version=dev",
-        "--url=https://ikada.invalid",
-        "--contact=nobody",
-        "-test.v",
-        "-test.timeout=1h",
-    ]
-    if selected:
-        flags.append(f"-test.run=TestConformance/^({'|'.join(selected)})$")
-    suite = Process(folder, "suite", BUILT / "suite", *flags)
-    (suite.home / "one-node.yaml").write_text(base_manifests())
-    suite.launch()
-    assert suite.child
-    code = suite.child.wait()
-    lines = suite.log.read_text().splitlines()
-    results = [line for line in lines if line.startswith(("    --- PASS", "    --- FAIL"))]
-    print(*results, sep="\n")
-    assert code == 0
-    assert results
-    if not selected:
-        profiles = yaml.safe_load((suite.home / "report.yaml").read_text())["profiles"]
-        print(yaml.safe_dump(profiles))
-        assert [profile["core"]["result"] for profile in profiles] == ["success"] * 2
+    def test_a_producers_route_to_another_namespace_needs_a_grant(self, kubernetes, api, node):
+        def problems() -> list[Json]:
+            return [one for one in node.findings() if one["id"] == "gateway-api-problem"]
+
+        web = caller_in_client(api, "shop", "web")
+        rule = {"backendRefs": [{"name": "app", "namespace": "legacy", "port": 80}]}
+        kubernetes.apply(http_route("shop", "away", [service_parent("shop", "web")], rule))
+        wait_until_equal(lambda: web.get().status, 500)
+        assert "ReferenceGrant" in json.dumps(wait_until(problems, "check reports the route"))
+
+        routes = {"group": "gateway.networking.k8s.io", "kind": "HTTPRoute", "namespace": "shop"}
+        grant = {"from": [routes], "to": [{"group": "", "kind": "Service"}]}
+        kubernetes.apply(manifest(GATEWAY_API, "ReferenceGrant", "shop", "legacy", spec=grant))
+        wait_until_equal(web.backend, "injected")
+        wait_until_equal(problems, [])
