@@ -28,6 +28,7 @@ GUI = ROOT / "crates/rest/gui"
 # What the harness's Kubernetes needs without a kubelet, and with one.
 API_SERVER = (AS_ROOT, *NAMESPACES, program("openssl"), tools.KUBERNETES)
 KUBELET = (*API_SERVER, *FIREWALL, READELF, tools.CONTAINERS)
+GATEWAY_API = (*KUBELET, program("go", "golang-go"))
 
 
 @dataclass(frozen=True)
@@ -241,8 +242,13 @@ SUITES = {
         short=(pytest("kubernetes/test_chart.py", seconds=5),),
     ),
     "gateway-api": Suite(
-        (*KUBELET, program("go", "golang-go")),
-        full=(pytest("kubernetes/test_gateway_api.py", seconds=900, alone=True),),
+        (*GATEWAY_API, tools.PROMETHEUS),
+        full=(
+            pytest("kubernetes/test_gateway_api_fields.py", seconds=10),
+            pytest("kubernetes/test_gateway_api.py", seconds=180, alone=True),
+            pytest("kubernetes/test_gateway_conformance.py", seconds=900, alone=True),
+            pytest("kubernetes/test_canary.py", seconds=700, alone=True),
+        ),
     ),
     "injection": Suite(
         (*API_SERVER, *FIREWALL),
