@@ -2,7 +2,9 @@
 
 The clients are simulated sidecars of further Pods. Each authenticates with its Pod's token, speaks
 delta xDS, and has the endpoints of all services. The time of a sample runs from this program's
-watch event for a ready Pod until the last client has sent its ACK of that endpoint."""
+watch event for a ready Pod until the last client has sent its ACK of that endpoint.
+
+The second part, in kubernetes_routes.py, creates the HTTPRoutes of a real gateway."""
 
 import argparse
 import contextlib
@@ -12,6 +14,8 @@ import selectors
 import socket
 import ssl
 import struct
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -23,7 +27,6 @@ from tests.system.harness import (
     Node,
     cpu_seconds,
     enter_sandbox,
-    memory_bytes,
     wait_until,
     wait_until_equal,
 )
@@ -34,6 +37,7 @@ from tests.system.kubernetes.control_plane import (
     install_crds_and_roles,
     install_webhooks,
 )
+from tests.system.kubernetes.gateway_api_suite import build_backend_and_crds
 from tests.system.kubernetes.objects import (
     CORE,
     INJECTED,
@@ -45,6 +49,10 @@ from tests.system.kubernetes.objects import (
     set_status,
 )
 
+from . import kubernetes_routes
+from .kubernetes_report import memory_of, percentiles, report
+
+PARTS = ("pods", "routes")
 PODS_PER_SERVICE = 10
 SERVICES_PER_NAMESPACE = 25
 CLUSTERS = b"type.googleapis.com/envoy.config.cluster.v3.Cluster"
@@ -266,10 +274,7 @@ class Bench:
         return max(acknowledged.values()) - arrived
 
     def memory(self) -> str:
-        status = f"/proc/{self.node.pid}/status"
-        now = memory_bytes(status, "VmRSS") >> 20
-        peak = memory_bytes(status, "VmHWM") >> 20
-        return f"{now} MiB now, {peak} MiB at most"
+        return memory_of(self.node.pid)
 
     def cpu(self) -> float:
         return cpu_seconds(self.node.pid)
@@ -278,9 +283,6 @@ class Bench:
 def main(
     kubernetes: Kubernetes, pods: int, samples: int, clients: int, rate: float, rest: float
 ) -> None:
-    def report(name: str, value: str) -> None:
-        print(f"{name:<52}{value}", flush=True)
-
     bench = Bench(kubernetes, pods)
     for service in range(bench.services):
         namespace, _, _ = bench.place(service)
@@ -307,15 +309,7 @@ def main(
     for number in range(pods - samples, pods):
         times.append(bench.sample(number, events))
         bench.idle(1 / rate - times[-1])
-    times.sort()
-    percentiles = ", ".join(
-        f"{name} {times[min(samples - 1, int(samples * share))] * 1000:.1f} ms"
-        for name, share in (("p50", 0.5), ("p99", 0.99), ("max", 1))
-    )
-    report(
-        f"From a ready Pod's event to the ACKs of {clients} clients",
-        f"{percentiles} ({samples} samples)",
-    )
+    report(f"From a ready Pod's event to the ACKs of {clients} clients", percentiles(times))
     calls = bench.settled_calls()
     cpu = bench.cpu()
     bench.idle(rest)
@@ -354,7 +348,17 @@ if __name__ == "__main__":
     parser.add_argument("--clients", type=int, default=20)
     parser.add_argument("--rate", type=float, default=5, help="samples per second")
     parser.add_argument("--rest", type=float, default=30, help="seconds at rest")
+    parser.add_argument("--routes", type=int, default=3000)
+    parser.add_argument(
+        "--layout",
+        choices=("hosts", "paths"),
+        default="hosts",
+        help="whether each route has its own host name, or only its own path",
+    )
+    parser.add_argument("--only", choices=PARTS)
     options = parser.parse_args()
+    if options.routes < 1:
+        parser.error("there must be a route")
     if not (
         options.samples > 0 < options.clients <= options.pods - options.samples and options.rate > 0
     ):
@@ -362,4 +366,14 @@ if __name__ == "__main__":
             "the samples, the clients and the rate must be positive, "
             "and there must be a Pod for each sample and each client"
         )
-    main(Kubernetes(enter_sandbox()), **vars(options))
+    if options.only == "pods":
+        cluster = Kubernetes(enter_sandbox())
+        main(cluster, options.pods, options.samples, options.clients, options.rate, options.rest)
+    elif options.only == "routes":
+        build_backend_and_crds()
+        kubernetes_routes.main(Kubernetes(enter_sandbox()), options.routes, options.layout)
+    else:
+        # Each part needs its own sandbox, which a process cannot leave.
+        for part in PARTS:
+            if code := subprocess.call([*sys.orig_argv, f"--only={part}"]):
+                sys.exit(code)

@@ -89,7 +89,7 @@ def table() -> dict[str, Target]:
             ("bench-xds", "bench-policies", "bench-scale", "bench-planner", "bench-zones"), ()
         ),
         "bench-store": (tools.ETCD,),
-        "bench-kubernetes": suites.API_SERVER,
+        "bench-kubernetes": suites.GATEWAY_API,
         "bench-ca": (tools.VAULT, *NAMESPACES),
         "bench-gateway": NAMESPACES,
         "bench-top": (*NAMESPACES, program("openssl")),
