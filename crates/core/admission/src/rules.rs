@@ -335,6 +335,28 @@ pub(crate) fn complete_dataplane(draft: &mut Draft<'_>) -> Outcome {
     Ok(())
 }
 
+/// A controller writes a MeshService's identities and state into its spec. If an update took them
+/// away, clients would accept no instance until that controller had run again.
+pub(crate) fn keep_service_identities(draft: &mut Draft<'_>) -> Outcome {
+    let Some(current) = draft.current.filter(|it| it.kind() == Kind::MeshService) else {
+        return Ok(());
+    };
+    let stored = current.spec.value();
+    if stored["identities"].is_null() || !draft.spec()["identities"].is_null() {
+        return Ok(());
+    }
+    if let Some(spec) = draft.spec_mut().as_object_mut() {
+        for field in ["identities", "state"] {
+            spec.extend(
+                stored
+                    .get(field)
+                    .map(|value| (field.to_owned(), value.clone())),
+            );
+        }
+    }
+    Ok(())
+}
+
 pub(crate) fn mesh_membership(draft: &Draft<'_>) -> Outcome {
     let Some(mesh) = mesh_of_dataplane(draft) else {
         return Ok(());

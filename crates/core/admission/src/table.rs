@@ -133,6 +133,7 @@ pub(crate) static CONTENT: &[Rule] = &[
     Require(COPY | LEFT_TO_SERVER, rules::revocation_list),
     Require(COPY | OFFLINE, rules::rate_limits_of_external_services),
     Complete(COPY | OFFLINE | FROM_A_POD, rules::complete_dataplane),
+    Complete(COPY | OFFLINE, rules::keep_service_identities),
     Require(COPY | OFFLINE, rules::mesh_membership),
     Collect(
         MEASURED_BY_KDS | ALREADY_STORED | LEFT_TO_SERVER,
