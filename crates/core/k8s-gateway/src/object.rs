@@ -14,7 +14,7 @@ use crate::{
     },
 };
 use ikada_k8s_resources::{Metadata, lenient};
-use ikada_model::labels::MESH;
+use ikada_model::{Json, labels::MESH};
 use k8s_openapi::api::{
     apps::v1::DeploymentStatus,
     core::v1::{LoadBalancerIngress, ServiceSpec, ServiceStatus},
@@ -55,6 +55,7 @@ pub(crate) enum Content {
     Slice(Slice),
     MeshRoute {
         rejects_unmatched: bool,
+        spec: Json,
     },
     Instance(Box<InstanceSpec>),
     Service(Box<Service>),
@@ -117,6 +118,7 @@ impl Object {
             Type::EndpointSlice => Content::Slice(Slice::read(&metadata, object)),
             Type::MeshRoute => Content::MeshRoute {
                 rejects_unmatched: spec.pointer(REJECT_UNMATCHED).is_some(),
+                spec: Json::from_value(spec),
             },
             Type::Instance => Content::Instance(lenient::read(spec)),
             Type::Service => {
@@ -151,6 +153,16 @@ impl Object {
             status,
             unsupported: fields::unsupported(of, spec),
         }
+    }
+
+    /// Whether this is a MeshHTTPRoute that has the spec and the labels of `wanted`.
+    pub fn is_route_like(&self, wanted: &Value) -> bool {
+        let Content::MeshRoute { spec, .. } = &self.content else {
+            return false;
+        };
+        let mut labels = Metadata::of(wanted).labels.into_iter();
+        labels.all(|(name, value)| self.metadata.label(&name) == Some(&value))
+            && spec.parsed() == wanted["spec"]
     }
 
     /// Whether the object has an owner of this type and name.

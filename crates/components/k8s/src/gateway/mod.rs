@@ -121,6 +121,8 @@ struct Controller {
     is_outdated: bool,
     /// A member runs an older release. Nothing signals its upgrade, so plans are repeated.
     waits_for_members: bool,
+    /// A plan has panicked, and taken the objects with it.
+    is_lost: bool,
 }
 
 impl Controller {
@@ -194,8 +196,7 @@ impl Controller {
             });
             (plan, planner, objects)
         });
-        // After a panic the objects are lost, and an empty cluster must not be planned for.
-        let (plan, planner, objects) = planning.await.inspect_err(|_| self.lists.clear()).ok()?;
+        let (plan, planner, objects) = planning.await.inspect_err(|_| self.is_lost = true).ok()?;
         self.planner = planner;
         self.objects = objects;
         Some(plan)
@@ -248,6 +249,23 @@ pub async fn run(leader: &Leader) {
     if !runtime.deploys_gateways() {
         return warn_instances(leader).await;
     }
+    let mut backoff = BACKOFF;
+    loop {
+        follow(leader).await;
+        let message = "the controller of gateways has failed, and lists the cluster again";
+        tracing::error!("{message}");
+        *leader.gateways.lock() = Facts {
+            failed_watches: BTreeMap::from([(Type::Gateway, message.to_owned())]),
+            ..Facts::default()
+        };
+        backoff.wait().await;
+        leader.refused_changed.notify_one();
+    }
+}
+
+/// Returns if it has lost what it knew of the cluster.
+async fn follow(leader: &Leader) {
+    let runtime = &leader.runtime;
     let mut updates = watch::start(
         &runtime.api,
         Type::ALL.map(|of| watch_of(of, &leader.zone.system_namespace)),
@@ -259,7 +277,7 @@ pub async fn run(leader: &Leader) {
     // Planning takes at most half of a core, however often the cluster changes.
     let mut rested_at = Instant::now();
     let mut could_plan = false;
-    loop {
+    while !controller.is_lost {
         if could_plan && !controller.is_outdated {
             controller.is_outdated = controller.planner.is_outdated(&controller.objects);
         }

@@ -104,12 +104,11 @@ impl Writer {
         if routes > WRITES_PER_PLAN {
             return plan.statuses.keys().for_each(|id| objects.touch(id));
         }
-        let api = &leader.runtime.api;
-        for id in plan.deleted.into_iter().take(WRITES_PER_PLAN) {
-            match api.delete(collection(id.of), &id.namespace, &id.name).await {
-                Ok(()) => objects.remove(&id),
-                Err(error) => drop(self.fail(leader, objects, &id, &error)),
-            }
+        if self.has_new_failure {
+            // A passing error must not leave a gap between an object and its successor.
+            self.unfinished.extend(plan.deleted);
+        } else {
+            self.delete(leader, objects, plan.deleted).await;
         }
         if has_news {
             // These statuses do not know yet which writes fail.
@@ -128,6 +127,13 @@ impl Writer {
     fn is_due(&self, leader: &Leader, objects: &Objects, id: &Id, wanted: &Value) -> bool {
         if let Some(rejected) = self.rejected.get(id) {
             return rejected != wanted;
+        }
+        // A new leader has applied nothing yet, and must not write thousands of routes again.
+        if objects
+            .get(id)
+            .is_some_and(|stored| stored.is_route_like(wanted))
+        {
+            return false;
         }
         let stored = objects.get(id).map(|object| Version::of(&object.metadata));
         let is_applied = self
@@ -176,6 +182,25 @@ impl Writer {
             }
         }
         Some(has_news)
+    }
+
+    async fn delete(&mut self, leader: &Leader, objects: &mut Objects, mut ids: Vec<Id>) {
+        let api = &leader.runtime.api;
+        ids.retain(|id| !self.unfinished.contains(id));
+        for (i, id) in ids.iter().enumerate() {
+            if i == WRITES_PER_PLAN {
+                return objects.touch(id);
+            }
+            match api.delete(collection(id.of), &id.namespace, &id.name).await {
+                Ok(()) => objects.remove(id),
+                Err(error) => {
+                    self.fail(leader, objects, id, &error);
+                    if matches!(error, ApiError::Unreachable(_)) {
+                        return;
+                    }
+                }
+            }
+        }
     }
 
     async fn write_statuses(

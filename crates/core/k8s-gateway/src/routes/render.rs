@@ -30,7 +30,8 @@ fn falls_through(input: Input<'_>, placement: &Placement, rules: &[Rule]) -> boo
         && matches!(
             stored,
             Some(Content::MeshRoute {
-                rejects_unmatched: false
+                rejects_unmatched: false,
+                ..
             })
         )
         && !matches.any(|matcher| *matcher == Match::default())

@@ -146,3 +146,15 @@ fn a_gateway_is_not_programmed_while_the_store_rejects_it() {
     cluster.settle();
     assert!(cluster.problems.is_empty());
 }
+
+#[test]
+fn a_new_leader_recognizes_the_routes_that_are_written() {
+    let cluster = Cluster::of(super::cluster());
+    let (id, stored) = cluster.objects.of(Type::MeshRoute).next().unwrap();
+    assert!(stored.is_route_like(&cluster.stored[id]));
+    for pointer in ["/spec/targetRef/name", "/metadata/labels/kuma.io~1mesh"] {
+        let mut wanted = cluster.stored[id].clone();
+        *wanted.pointer_mut(pointer).unwrap() = "other".into();
+        assert!(!stored.is_route_like(&wanted));
+    }
+}
