@@ -21,6 +21,7 @@ from tests.system.kubernetes.gateways import (
     add_backend,
     add_gateway,
     http_route,
+    remove_default_retries,
     routes_in,
     start_zone,
 )
@@ -87,6 +88,7 @@ def measure(kubelet: Kubelet, count: int, layout: str) -> None:
     add_namespace(api, NAMESPACE)
     add_backend(api, NAMESPACE, "web")
     caller = Caller(add_gateway(api, NAMESPACE, "edge"))
+    remove_default_retries(api)
     api.post(routes_in(NAMESPACE), route("steady", None))
     pids = {
         "the node": node.pid,

@@ -9,7 +9,7 @@ from tests.system.harness.kubernetes import ApiClient, manifest
 from . import chart, images
 from .control_plane import KubernetesNode, install_crds_and_roles, install_webhooks
 from .gateway_api_suite import CRDS, ECHO
-from .objects import CORE, KUMA, add_service, is_ready, pod
+from .objects import CORE, KUMA, SYSTEM, add_service, is_ready, pod
 
 GATEWAY_API = "gateway.networking.k8s.io/v1"
 CLASS = "kuma"
@@ -43,6 +43,13 @@ def start_zone(kubelet: Kubelet, crds: Path = CRDS, /, **settings: object) -> Ku
     kubernetes.kubectl("wait", "--for=condition=Accepted", f"gatewayclass/{CLASS}", "--timeout=5m")
     wait_until(lambda: node.get("/meshes/default"), "the default mesh exists")
     return node
+
+
+def remove_default_retries(api: ApiClient) -> None:
+    """The default MeshRetry would hide a failed request from the client."""
+    retry = f"{KUMA}/namespaces/{SYSTEM}/meshretries/mesh-retry-all-default"
+    wait_until(lambda: api.get(retry), "the default policies exist")
+    api.delete(retry)
 
 
 def add_ready_pod(api: ApiClient, namespace: str, app: str, **container: object) -> None:

@@ -35,6 +35,7 @@ from .gateways import (
     add_client,
     add_gateway,
     http_route,
+    remove_default_retries,
     routes_in,
     service_parent,
     start_zone,
@@ -68,6 +69,7 @@ def node(kubernetes: Kubernetes, api: ApiClient, kubelet: Kubelet) -> Node:
     kubernetes.apply(custom("MeshTrafficPermission", "all", ALLOW_ALL, namespace=SYSTEM))
     api.patch(MESH, {"spec": mtls_spec()})
     add_client(api, "shop")
+    remove_default_retries(api)
     return started
 
 

@@ -28,6 +28,7 @@ from .gateways import (
     add_gateway,
     conditions_of,
     http_route,
+    remove_default_retries,
     routes_in,
     service_parent,
     start_zone,
@@ -170,6 +171,7 @@ class TestRoutes:
         assert pods_of(api, "app", "legacy")[0]["status"]["podIP"] in why
 
     def test_a_backend_gets_its_sidecar_without_a_failed_request(self, api, door):
+        remove_default_retries(api)
         api.patch(f"{CORE}/namespaces/legacy", {"metadata": {"labels": INJECTED}})
         wait_until_injected(api, "legacy")
         env = [{"name": "POD_NAME", "value": "injected"}]
