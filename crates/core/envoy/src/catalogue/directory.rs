@@ -116,10 +116,11 @@ impl Directory {
             rest.take_while(|(other, _)| **other == *name)
         });
         let found: Vec<Answer> = found.map(|(_, answer)| *answer).collect();
-        let is_succeeded = |port: u16| found.iter().any(|it| !it.is_legacy && it.port == port);
+        let of_resources = found.iter().filter(|answer| !answer.is_legacy);
+        let succeeded: BTreeSet<u16> = of_resources.map(|answer| answer.port).collect();
         let kept = found
             .iter()
-            .filter(|it| !it.is_legacy || !is_succeeded(it.port));
+            .filter(|it| !it.is_legacy || !succeeded.contains(&it.port));
         let addresses: BTreeSet<IpAddr> = kept.map(|answer| answer.ip).collect();
         addresses.into_iter().collect()
     }

@@ -403,7 +403,7 @@ pub(crate) fn virtual_outbounds(
     let mut used = HashSet::new();
     // A name leads to its legacy address only for ports that no service resource has under that
     // name. Clients then leave that address before an Exclusive mesh removes it.
-    let mut succeeded: HashSet<(String, u32)> = HashSet::new();
+    let mut succeeded: BTreeMap<String, HashSet<u32>> = BTreeMap::new();
     let has_legacy = mesh_view.mesh.mesh_services.mode != MeshServicesMode::Exclusive;
     let mut add = |ip: IpAddr,
                    (address, is_alias): (&str, bool),
@@ -419,8 +419,8 @@ pub(crate) fn virtual_outbounds(
         // The catalogue has all names.
         for name in names.iter().filter(|_| key.only.is_none()) {
             if has_legacy && destination.kri.is_some() {
-                succeeded.insert((name.clone(), port));
-            } else if !succeeded.is_empty() && succeeded.contains(&(name.clone(), port)) {
+                succeeded.entry(name.clone()).or_default().insert(port);
+            } else if succeeded.get(name).is_some_and(|all| all.contains(&port)) {
                 continue;
             }
             domains.entry(name.clone()).or_default().insert(ip);
