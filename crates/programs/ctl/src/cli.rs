@@ -68,7 +68,7 @@ pub enum Command {
     Delete(crate::delete::Delete),
     /// Show what applying files, or a rollback, would do to resources, proxies and permissions
     Diff(crate::diff::Diff),
-    /// Rewrite the legacy policies of a mesh, or move it from mtls and tags to identities and labels
+    /// Rewrite legacy policies, or move a mesh from mtls and tags to identities and labels
     Convert(crate::convert::Convert),
     /// Explain whether a client can call a service, and which policies and endpoints apply
     Why(crate::why::Why),
