@@ -1,13 +1,13 @@
 apiVersion: gateway.networking.k8s.io/v1
-date: "2026-12-31T05:57:57Z"
+date: "2026-12-31T07:10:56Z"
 gatewayAPIChannel: standard
 gatewayAPIVersion: v1.7.0
 implementation:
   contact:
-  - nobody
+  - https://github.com/ikada/ikada/issues
   organization: Ikada
   project: Ikada
-  url: https://ikada.invalid
+  url: https://github.com/ikada/ikada
   version: 0.3.0
 kind: ConformanceReport
 mode: default
