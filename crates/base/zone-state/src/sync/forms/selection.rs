@@ -20,7 +20,7 @@ enum Reach {
     /// This target selects the same proxies.
     Same(Value),
     /// This target selects every proxy of that name, in any zone or namespace that is not given.
-    Namesakes(Value),
+    SameNames(Value),
     /// This target selects the same proxies and others.
     Wider(Value),
     /// The peer has no such proxies.
@@ -126,7 +126,7 @@ fn reach_by_labels(draft: &Draft<'_>, target: &Value) -> Reach {
             if is_set(&target["sectionName"]) {
                 named["sectionName"] = target["sectionName"].clone();
             }
-            Reach::Namesakes(named)
+            Reach::SameNames(named)
         }
         "Dataplane" if is_set(&target["namespace"]) => Reach::Nothing,
         "Dataplane" => Reach::Same(target.clone()),
@@ -164,7 +164,7 @@ fn reach(draft: &Draft<'_>, target: &Value) -> Reach {
 pub(super) fn widen(draft: &mut Draft<'_>, target: &Value) -> Option<Value> {
     match reach(draft, target) {
         Reach::Same(target) => Some(target),
-        Reach::Namesakes(target) | Reach::Wider(target) => {
+        Reach::SameNames(target) | Reach::Wider(target) => {
             draft.is_widened = true;
             Some(target)
         }
@@ -175,7 +175,7 @@ pub(super) fn widen(draft: &mut Draft<'_>, target: &Value) -> Option<Value> {
 /// Whether a policy restricts, and is sent with a target that other policies may outrank.
 pub(super) fn loses_precedence(draft: &Draft<'_>) -> bool {
     let reach = reach(draft, &draft.spec["targetRef"]);
-    matches!(reach, Reach::Namesakes(_) | Reach::Wider(_))
+    matches!(reach, Reach::SameNames(_) | Reach::Wider(_))
         && matches!(
             restriction(draft.kind(), &draft.spec),
             Some(Restriction::Spec(_))
@@ -225,7 +225,7 @@ pub(super) fn target(draft: &mut Draft<'_>) -> Outcome {
             draft.spec["targetRef"] = target;
             Outcome::Alike
         }
-        Reach::Namesakes(target) if !may_allow => {
+        Reach::SameNames(target) if !may_allow => {
             draft.spec["targetRef"] = target;
             Outcome::Differs("it applies to the proxies with that display name there")
         }
@@ -240,7 +240,7 @@ pub(super) fn target(draft: &mut Draft<'_>) -> Outcome {
                 Outcome::Differs(NO_EFFECT)
             }
         }
-        Reach::Namesakes(_) | Reach::Wider(_) => restrict(draft),
+        Reach::SameNames(_) | Reach::Wider(_) => restrict(draft),
     }
 }
 
