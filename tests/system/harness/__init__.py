@@ -22,6 +22,7 @@ docs/contribute/system-tests.md explains how to write and run a test.
     systemd       `SystemdMachine`: a container that boots systemd, and can lose its power
     debian        The Debian systems that those machines start from
     packages      `build_packages`, and `UnpackedImage`: the container image in a chroot
+    releases      `last_release_programs`: what the tests of upgrades start from
     apps          Servers and a client on bare sockets, for tests that control each connection
     pprof         A reader of CPU and heap profiles
     kubernetes    `Kubernetes`: an API server with its controllers

@@ -1,34 +1,20 @@
-"""Builds earlier releases from git, for the scenarios that upgrade them."""
+"""Packages earlier releases for the scenarios that upgrade them."""
 
-import os
 import re
 import shutil
 from pathlib import Path
 
 from tests.system.harness import (
     ROOT,
-    TARGET,
     run,
 )
 from tests.system.harness.packages import PACKAGE_NAMES
+from tests.system.harness.releases import LAST_RELEASE, build_release, last_release_programs
 from tests.system.harness.systemd import (
     SystemdMachine,
 )
 
-LAST_RELEASE = "26906688"
 RELEASE_0_2 = "26aac69"
-
-
-def build_release(commit: str) -> Path:
-    """Returns the directory with the programs of a commit."""
-    source = TARGET / "released" / commit
-    print(f"Building the release {commit} in {source}", flush=True)
-    source.mkdir(parents=True, exist_ok=True)
-    run("git", "archive", f"--output={source}/source.tar", commit, cwd=ROOT)
-    run("tar", "-xf", "source.tar", cwd=source)
-    command = ["cargo", "build", "--locked", *(f"--package={name}" for name in PACKAGE_NAMES)]
-    run(*command, cwd=source, env={"CARGO_TARGET_DIR": str(source / "target")})
-    return source / "target/debug"
 
 
 def unit_of(commit: str, name: str) -> str:
@@ -37,7 +23,7 @@ def unit_of(commit: str, name: str) -> str:
 
 def package_last_release(current: Path, out: Path) -> None:
     """Copies the current packages, with the release's programs and units and a lower version."""
-    programs = Path(os.environ.get("IKADA_RELEASED_DIR") or build_release(LAST_RELEASE))
+    programs = last_release_programs()
     out.mkdir()
     for name in PACKAGE_NAMES:
         root = out / name

@@ -1,0 +1,31 @@
+"""Builds earlier releases from git, for the tests that upgrade them."""
+
+import os
+from pathlib import Path
+
+from .packages import PACKAGE_NAMES
+from .programs import ROOT, TARGET, run
+
+# The commit of 0.3.0.
+LAST_RELEASE = "b56b73a0"
+
+
+def build_release(commit: str) -> Path:
+    """Returns the directory with the programs of a commit."""
+    source = TARGET / "released" / commit
+    print(f"Building the release {commit} in {source}", flush=True)
+    source.mkdir(parents=True, exist_ok=True)
+    run("git", "archive", f"--output={source}/source.tar", commit, cwd=ROOT)
+    run("tar", "-xf", "source.tar", cwd=source)
+    command = ["cargo", "build", "--locked", *(f"--package={name}" for name in PACKAGE_NAMES)]
+    run(*command, cwd=source, env={"CARGO_TARGET_DIR": str(source / "target")})
+    return source / "target/debug"
+
+
+def last_release_programs() -> Path:
+    """Returns the directory with the programs of the last release.
+
+    It builds them unless IKADA_RELEASED_DIR is set. A build may download crates, so call this
+    outside of a sandbox.
+    """
+    return Path(os.environ.get("IKADA_RELEASED_DIR") or build_release(LAST_RELEASE)).absolute()
