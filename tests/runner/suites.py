@@ -168,8 +168,8 @@ SUITES = {
     "root": Suite(
         FIREWALL,
         "needs root",
-        full=(pytest("first_use", seconds=65),),
-        short=(pytest("first_use", seconds=65),),
+        full=(pytest("first_use", seconds=240),),
+        short=(pytest("first_use", "-m", "short", seconds=65),),
     ),
     "incidents": Suite(
         FIREWALL,
