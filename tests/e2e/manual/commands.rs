@@ -22,6 +22,7 @@ const MESH: &[&str] = &[
     "start/quick-start",
     "mesh/workload",
     "mesh/policies",
+    "mesh/meshes",
     "mesh/explain",
     "operate/send",
     "mesh/rate-limits",
@@ -54,7 +55,13 @@ const CLUSTER: &[&str] = &[
     "operate/backup",
 ];
 const ACCESS: &[&str] = &["security/rbac", "security/audit", "security/login"];
-const ZONES: &[&str] = &["multizone/setup", "multizone/traffic", "multizone/recovery"];
+const ZONES: &[&str] = &[
+    "multizone/setup",
+    "multizone/traffic",
+    "multizone/recovery",
+    "multizone/maintenance",
+    "security/team",
+];
 
 /// The machine of blocks that name none.
 const LOCAL: &str = "local";
@@ -137,7 +144,8 @@ impl Machines<'_> {
         let commands = commands
             .replace("$(hostname -s)", machine)
             .replace("/etc/ikada", "etc/ikada")
-            .replace("/var/lib/", "var/lib/");
+            .replace("/var/lib/", "var/lib/")
+            .replace("/var/log/", "var/log/");
         let address = Regex::new(
             r"([a-z]+-[0-9]\.example\.org|192\.0\.2\.[0-9]+)(?::([0-9]+))?|\b[0-9]{4,5}\b",
         )
