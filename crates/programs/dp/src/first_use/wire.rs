@@ -16,6 +16,8 @@ pub const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets
 
 /// No resource has this version, so the control plane sends or removes one that is claimed with it.
 pub const UNKNOWN_VERSION: &str = "unknown";
+/// The stage claims a listener with this version if Envoy has it, but may not serve it yet.
+pub const WARMING_VERSION: &str = "warming";
 
 /// `DeltaDiscoveryRequest`.
 #[derive(Clone, PartialEq, Message)]

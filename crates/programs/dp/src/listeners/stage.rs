@@ -8,12 +8,14 @@
 //! - The routes of an existing chain change only after Envoy has ACKed the listener.
 //! - An ACK is passed on when Envoy has also ACKed the routes. If it rejects those, it gets the
 //!   listener in Kuma's form, and its answer to that counts.
+//! - On a new stream, Envoy also claims a listener that still waits for its first routes. The
+//!   machine must not take that one for loaded.
 //! - A listener keeps the control plane's version, so that a program without this stage can serve
 //!   the same Envoy.
 
 use super::routes::{Rejection, RouteServer};
 use crate::first_use::wire::{
-    Any, LISTENER, ROUTES, Request, Resource, Response, Status, UNKNOWN_VERSION,
+    Any, LISTENER, ROUTES, Request, Resource, Response, Status, UNKNOWN_VERSION, WARMING_VERSION,
 };
 use bytes::Bytes;
 use ikada_listeners::{DrainReason, EXTENSIONS, Ids, Layout, RetiredChain};
@@ -42,6 +44,9 @@ struct Entry {
     /// Envoy has not answered this, or has rejected its response.
     #[prost(message, optional, tag = "2")]
     sent: Option<Form>,
+    /// No version of the listener has been ACKed together with its routes.
+    #[prost(bool, tag = "3")]
+    is_warming: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -214,19 +219,24 @@ impl Stage {
                     version: version.clone(),
                     layout: Layout::default(),
                 }),
-                sent: None,
+                ..Entry::default()
             });
             if let Some(accepted) = &entry.accepted {
                 self.routes.require(name, accepted.layout.routes());
             }
-            if entry.sent.is_some() {
+            if entry.is_warming {
+                WARMING_VERSION.clone_into(version);
+            } else if entry.sent.is_some() {
                 UNKNOWN_VERSION.clone_into(version);
             }
             self.entries.insert(name.clone(), entry);
         }
         // The answer may have been lost with the stream, and the machine has nothing to repeat.
-        let is_certain = self.entries.values().all(|entry| entry.sent.is_none());
-        if self.start == Start::Pending && is_certain && !self.entries.is_empty() {
+        let is_certain = |entry: &Entry| entry.sent.is_none() && !entry.is_warming;
+        if self.start == Start::Pending
+            && !self.entries.is_empty()
+            && self.entries.values().all(is_certain)
+        {
             self.start = Start::Accepted;
         }
         self.revision += 1;
@@ -278,7 +288,11 @@ impl Stage {
     fn answer(&mut self, requests: &mut Vec<Request>) {
         for mut pending in take(&mut self.stream.pending) {
             while pending.names.first().is_some_and(|it| self.is_settled(it)) {
-                pending.names.pop_first();
+                if let Some(name) = pending.names.pop_first()
+                    && let Some(entry) = self.entries.get_mut(&name)
+                {
+                    entry.is_warming = entry.accepted.is_none();
+                }
             }
             if !pending.names.is_empty() {
                 self.stream.pending.push(pending);
@@ -434,7 +448,9 @@ impl Stage {
                     value: form.layout.listener(),
                 }),
             });
-            self.entries.entry(name).or_default().sent = Some(form);
+            let entry = self.entries.entry(name).or_default();
+            entry.is_warming |= entry.accepted.is_none();
+            entry.sent = Some(form);
         }
         response
     }

@@ -3,7 +3,7 @@ use super::{
     stage::{Extension, Node},
 };
 use crate::first_use::wire::{
-    Any, LISTENER, ROUTES, Request, Resource, Response, Status, UNKNOWN_VERSION,
+    Any, LISTENER, ROUTES, Request, Resource, Response, Status, UNKNOWN_VERSION, WARMING_VERSION,
 };
 use ikada_envoy::json;
 use ikada_listeners::Ids;
@@ -184,6 +184,24 @@ fn an_update_that_a_broken_stream_has_left_in_doubt_is_asked_for_again() {
     only(stage.forward(vec![update("2", "2s")]));
     stage.on_envoy_closed();
     assert_eq!(stage.on_request(claim("2")), [claim(UNKNOWN_VERSION)]);
+}
+
+#[test]
+fn a_listener_without_its_first_routes_is_still_warming_in_the_next_program() {
+    for has_ack_arrived in [false, true] {
+        let mut stage = subscribed(request(LISTENER, &[]));
+        let first = only(stage.forward(vec![update("1", "1s")]));
+        if has_ack_arrived {
+            stage.on_request(ack(&first));
+        }
+        let saved = SavedListeners::decode(&stage.save().encode_to_vec()[..]).unwrap();
+        let mut next = Stage::with_ids(saved, Ids::starting_at(1000));
+        assert_eq!(next.on_request(claim("1")), [claim(WARMING_VERSION)]);
+        let repeated = deliver(&mut next, update("1", "1s"));
+        assert_eq!(repeated.resources, first.resources);
+        next.on_envoy_closed();
+        assert_eq!(next.on_request(claim("1")), [claim("1")]);
+    }
 }
 
 #[test]

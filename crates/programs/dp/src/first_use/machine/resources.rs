@@ -5,7 +5,9 @@ mod last_good;
 mod upstream;
 
 use super::held::{Held, Local, Name};
-use crate::first_use::wire::{Any, CLUSTER, LISTENER, Request, Resource, Response, Status};
+use crate::first_use::wire::{
+    Any, CLUSTER, LISTENER, Request, Resource, Response, Status, WARMING_VERSION,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -355,7 +357,7 @@ impl Resources {
                     name,
                     Slot {
                         outcome: Outcome::Accepted,
-                        is_active: true,
+                        is_active: version != WARMING_VERSION,
                         version: Some(version.as_str().into()),
                     },
                 );
