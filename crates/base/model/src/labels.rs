@@ -46,6 +46,8 @@ pub const KUBERNETES_CONTROLLER: &str = "k8s-controller";
 /// services. The value has the ClusterIPs, separated by `_` and with a `-` for each `:`, or is
 /// `None`.
 pub const CLUSTER_IP_PREFIX: &str = "cluster-ip.ikada.io/";
+/// A ZoneEgress has this label while its Pod is not ready or is ending.
+pub const NOT_READY: &str = "ikada.io/not-ready";
 /// A MeshService has this label if its Service has `sessionAffinity: ClientIP`.
 pub const SESSION_AFFINITY: &str = "ikada.io/session-affinity";
 /// This label of a MeshService says which Pods its Service prefers: `Local` for the client's node

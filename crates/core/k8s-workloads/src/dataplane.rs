@@ -95,7 +95,13 @@ impl Subject<'_> {
                 self.sidecar(events)?
             }
             ProxyKind::Ingress => self.zone_ingress()?,
-            ProxyKind::Egress => self.zone_egress()?,
+            ProxyKind::Egress => {
+                // The proxy needs its resource to become ready, and while it drains.
+                if pod.is_unready || pod.is_terminating {
+                    set(labels::NOT_READY, "true");
+                }
+                self.zone_egress()?
+            }
         };
         let kind: Kind = kind.resource();
         Ok(Draft::new(

@@ -39,6 +39,7 @@ const TABLE: &[(&str, Setter)] = &[
     (labels::SERVICE_NAME, Setter::Controller),
     (labels::SERVICE_PORT, Setter::Controller),
     (labels::CLUSTER_IP_PREFIX, Setter::Controller),
+    (labels::NOT_READY, Setter::Controller),
     (labels::SESSION_AFFINITY, Setter::Controller),
     (labels::TRAFFIC_DISTRIBUTION, Setter::Controller),
     (STAND_IN_LABEL, Setter::Controller),

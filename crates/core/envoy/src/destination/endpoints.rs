@@ -326,7 +326,7 @@ pub(crate) fn add_external_services(
 }
 
 fn add_egresses(out: &mut Localities, mesh_view: &MeshView<'_>, tags: &Tags) {
-    gates::egresses(mesh_view)
+    gates::serving_egresses(mesh_view)
         .into_iter()
         .for_each(|gate| add_gate(out, mesh_view, gate, tags, 1));
 }

@@ -13,6 +13,7 @@ use ikada_model::{
         zone_egress::ZoneEgress,
         zone_ingress::{AvailableService, ZoneIngress},
     },
+    labels,
 };
 use std::collections::BTreeSet;
 
@@ -72,11 +73,31 @@ pub(crate) fn zone_ingresses<'a>(mesh_view: &MeshView<'a>, zone: &str) -> BTreeS
 
 /// The egresses of this zone. They serve meshes with mTLS.
 pub(crate) fn egresses<'a>(mesh_view: &MeshView<'a>) -> BTreeSet<Gate<'a>> {
+    egresses_where(mesh_view, |_| true)
+}
+
+/// The egresses that get calls. If none is ready, all do, because one that drains still answers.
+pub(crate) fn serving_egresses<'a>(mesh_view: &MeshView<'a>) -> BTreeSet<Gate<'a>> {
+    let ready = egresses_where(mesh_view, |egress| {
+        egress.label(labels::NOT_READY).is_none()
+    });
+    if ready.is_empty() {
+        egresses(mesh_view)
+    } else {
+        ready
+    }
+}
+
+fn egresses_where<'a>(
+    mesh_view: &MeshView<'a>,
+    is_wanted: fn(&Resource) -> bool,
+) -> BTreeSet<Gate<'a>> {
     note_gates(mesh_view);
     let world = &mesh_view.world;
     let all = world
         .unrecorded()
         .list(Kind::ZoneEgress)
+        .filter(|egress| is_wanted(egress))
         .filter_map(|r| r.view::<ZoneEgress>());
     let own = all.filter(|egress| {
         mesh_view.mtls().is_some()

@@ -6,6 +6,7 @@ use ikada_model::{
     kinds::{
         external_service::ExternalService, zone_egress::ZoneEgress, zone_ingress::ZoneIngress,
     },
+    labels,
     resource::View,
 };
 use ikada_world::Change;
@@ -15,12 +16,16 @@ fn versions<V: View>(change: &Change) -> [Option<&V>; 2] {
     [&change.before, &change.after].map(|side| side.as_ref()?.view())
 }
 
-/// A zone proxy that clients dial came, went, or has another address.
+/// A zone proxy that clients dial came, went, or has another address or readiness.
 pub fn moves_zone_proxy(change: &Change) -> bool {
     let [was, is] = versions::<ZoneIngress>(change)
         .map(|ingress| ingress?.advertised().filter(|(zone, ..)| !zone.is_empty()));
     let [before, after] = versions::<ZoneEgress>(change);
-    was != is || before != after
+    let [was_unready, is_unready] = [&change.before, &change.after].map(|side| {
+        side.as_ref()
+            .is_some_and(|proxy| proxy.label(labels::NOT_READY).is_some())
+    });
+    was != is || before != after || (after.is_some() && was_unready != is_unready)
 }
 
 /// Mesh and name of the legacy services of which there is something else now in other zones, or

@@ -182,6 +182,26 @@ fn weights_and_priorities() {
 }
 
 #[test]
+fn an_egress_that_is_not_ready_gets_calls_only_if_no_other_is() {
+    let unready = |name: &str, port: u16| {
+        json!({
+            "type": "ZoneEgress",
+            "name": name,
+            "labels": {"ikada.io/not-ready": "true"},
+            "networking": {"address": "10.0.0.9", "port": port},
+        })
+    };
+    let ports =
+        |w: &Filler| Vec::from_iter(endpoints(w, "web", "web").iter().map(|[port, ..]| *port));
+    let mut w = east();
+    w.put(&mesh(&json!({"zoneEgress": true})));
+    w.put(&unready("starting", 10));
+    assert_eq!(ports(&w), [9, 80]);
+    w.put(&unready("out", 9));
+    assert_eq!(ports(&w), [9, 10, 80]);
+}
+
+#[test]
 fn a_strategy_orders_zones_at_the_client_or_at_the_egress() {
     let mut w = east();
     let failover = json!([{"to": {"type": "Only", "zones": ["north"]}}, {"to": {"type": "Any"}}]);
