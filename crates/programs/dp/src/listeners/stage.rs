@@ -159,6 +159,12 @@ impl Stage {
         }
     }
 
+    /// Whether Envoy has answered every update of listeners, and has their routes.
+    pub fn is_idle(&self) -> bool {
+        let stream = &self.stream;
+        stream.queue.is_empty() && stream.unanswered.is_none() && stream.pending.is_empty()
+    }
+
     pub fn on_envoy_closed(&mut self) {
         self.stream = Stream::default();
         self.routes = RouteServer::default();

@@ -194,11 +194,13 @@ fn a_listener_without_its_first_routes_is_still_warming_in_the_next_program() {
         if has_ack_arrived {
             stage.on_request(ack(&first));
         }
+        assert!(!stage.is_idle());
         let saved = SavedListeners::decode(&stage.save().encode_to_vec()[..]).unwrap();
         let mut next = Stage::with_ids(saved, Ids::starting_at(1000));
         assert_eq!(next.on_request(claim("1")), [claim(WARMING_VERSION)]);
         let repeated = deliver(&mut next, update("1", "1s"));
         assert_eq!(repeated.resources, first.resources);
+        assert!(next.is_idle());
         next.on_envoy_closed();
         assert_eq!(next.on_request(claim("1")), [claim("1")]);
     }

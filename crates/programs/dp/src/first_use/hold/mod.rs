@@ -12,7 +12,7 @@ pub use library::{Library, can_hold, check_library};
 pub(super) use lists::Lists;
 
 use super::{Loader, Session, machine::Machine};
-use crate::handover;
+use crate::{handover, listeners::Stage};
 use anyhow::{Context, ensure};
 use futures::{StreamExt, stream::FuturesUnordered};
 use ikada_dp_common::{logging::ThrottledWarning, net::within};
@@ -251,7 +251,8 @@ impl Loader {
         // The first pause lets the holder take what the library has just passed on.
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if self.held.load(Relaxed) == 0 {
+            // The next program cannot serve the routes that a new listener may still wait for.
+            if self.held.load(Relaxed) == 0 && session.read_stage(Stage::is_idle) {
                 return Some(guard);
             }
         }
