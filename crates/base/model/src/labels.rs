@@ -46,8 +46,10 @@ pub const KUBERNETES_CONTROLLER: &str = "k8s-controller";
 /// services. The value has the ClusterIPs, separated by `_` and with a `-` for each `:`, or is
 /// `None`.
 pub const CLUSTER_IP_PREFIX: &str = "cluster-ip.ikada.io/";
-/// A ZoneEgress has this label while its Pod is not ready or is ending.
+/// A ZoneEgress has this label while its Pod is not ready. The value is `true` or [`TERMINATING`].
 pub const NOT_READY: &str = "ikada.io/not-ready";
+/// This value of [`NOT_READY`] says that the Pod is ending. Its proxy answers while it drains.
+pub const TERMINATING: &str = "terminating";
 /// A MeshService has this label if its Service has `sessionAffinity: ClientIP`.
 pub const SESSION_AFFINITY: &str = "ikada.io/session-affinity";
 /// This label of a MeshService says which Pods its Service prefers: `Local` for the client's node

@@ -97,7 +97,9 @@ impl Subject<'_> {
             ProxyKind::Ingress => self.zone_ingress()?,
             ProxyKind::Egress => {
                 // The proxy needs its resource to become ready, and while it drains.
-                if pod.is_unready || pod.is_terminating {
+                if pod.is_terminating {
+                    set(labels::NOT_READY, labels::TERMINATING);
+                } else if pod.is_unready {
                     set(labels::NOT_READY, "true");
                 }
                 self.zone_egress()?

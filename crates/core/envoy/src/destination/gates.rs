@@ -76,21 +76,18 @@ pub(crate) fn egresses<'a>(mesh_view: &MeshView<'a>) -> BTreeSet<Gate<'a>> {
     egresses_where(mesh_view, |_| true)
 }
 
-/// The egresses that get calls. If none is ready, all do, because one that drains still answers.
+/// The egresses that get calls: those that are ready, or else those that drain, or else all.
 pub(crate) fn serving_egresses<'a>(mesh_view: &MeshView<'a>) -> BTreeSet<Gate<'a>> {
-    let ready = egresses_where(mesh_view, |egress| {
-        egress.label(labels::NOT_READY).is_none()
-    });
-    if ready.is_empty() {
-        egresses(mesh_view)
-    } else {
-        ready
-    }
+    [None, Some(labels::TERMINATING)]
+        .into_iter()
+        .map(|state| egresses_where(mesh_view, |egress| egress.label(labels::NOT_READY) == state))
+        .find(|found| !found.is_empty())
+        .unwrap_or_else(|| egresses(mesh_view))
 }
 
 fn egresses_where<'a>(
     mesh_view: &MeshView<'a>,
-    is_wanted: fn(&Resource) -> bool,
+    is_wanted: impl Fn(&Resource) -> bool,
 ) -> BTreeSet<Gate<'a>> {
     note_gates(mesh_view);
     let world = &mesh_view.world;

@@ -21,10 +21,8 @@ pub fn moves_zone_proxy(change: &Change) -> bool {
     let [was, is] = versions::<ZoneIngress>(change)
         .map(|ingress| ingress?.advertised().filter(|(zone, ..)| !zone.is_empty()));
     let [before, after] = versions::<ZoneEgress>(change);
-    let [was_unready, is_unready] = [&change.before, &change.after].map(|side| {
-        side.as_ref()
-            .is_some_and(|proxy| proxy.label(labels::NOT_READY).is_some())
-    });
+    let [was_unready, is_unready] =
+        [&change.before, &change.after].map(|side| side.as_ref()?.label(labels::NOT_READY));
     was != is || before != after || (after.is_some() && was_unready != is_unready)
 }
 

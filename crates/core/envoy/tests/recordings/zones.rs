@@ -183,11 +183,11 @@ fn weights_and_priorities() {
 
 #[test]
 fn an_egress_that_is_not_ready_gets_calls_only_if_no_other_is() {
-    let unready = |name: &str, port: u16| {
+    let unready = |name: &str, port: u16, state: &str| {
         json!({
             "type": "ZoneEgress",
             "name": name,
-            "labels": {"ikada.io/not-ready": "true"},
+            "labels": {"ikada.io/not-ready": state},
             "networking": {"address": "10.0.0.9", "port": port},
         })
     };
@@ -195,9 +195,11 @@ fn an_egress_that_is_not_ready_gets_calls_only_if_no_other_is() {
         |w: &Filler| Vec::from_iter(endpoints(w, "web", "web").iter().map(|[port, ..]| *port));
     let mut w = east();
     w.put(&mesh(&json!({"zoneEgress": true})));
-    w.put(&unready("starting", 10));
+    w.put(&unready("starting", 10, "true"));
     assert_eq!(ports(&w), [9, 80]);
-    w.put(&unready("out", 9));
+    w.put(&unready("out", 9, "terminating"));
+    assert_eq!(ports(&w), [9, 80]);
+    w.put(&unready("out", 9, "true"));
     assert_eq!(ports(&w), [9, 10, 80]);
 }
 

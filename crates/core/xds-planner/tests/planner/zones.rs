@@ -199,10 +199,14 @@ impl Random<'_> {
         let op = match self.number(25) {
             20.. => self.mesh_gate(),
             0..5 => self.ingress(),
-            5 | 6 => put(
+            5 | 6 => labelled(
                 Kind::ZoneEgress,
                 "",
                 self.one(&["own", "own", "x"]),
+                &[(
+                    self.one(&["ikada.io/not-ready", "other"]),
+                    self.one(&["true", "terminating"]),
+                )],
                 json!({"networking": {"address": self.gate_address(), "port": 1 + self.number(2)}}),
             ),
             7..10 => {
