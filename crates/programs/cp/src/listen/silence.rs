@@ -309,30 +309,22 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Makes the kernel drop every packet for this socket, as a machine without power does.
-    #[expect(unsafe_code, reason = "nix has no wrapper for SO_ATTACH_FILTER")]
+    /// It demands a TTL that no packet has, because newer kernels let only root attach a filter.
+    #[expect(unsafe_code, reason = "nix has no wrapper for IP_MINTTL")]
     fn cut(stream: &TcpStream) {
-        let mut drop_all = libc::sock_filter {
-            code: u16::try_from(libc::BPF_RET).unwrap(),
-            jt: 0,
-            jf: 0,
-            k: 0,
-        };
-        let program = libc::sock_fprog {
-            len: 1,
-            filter: &raw mut drop_all,
-        };
-        let length = libc::socklen_t::try_from(size_of_val(&program)).unwrap();
-        // SAFETY: the kernel copies the program, which lives until the call returns.
+        let ttl: libc::c_int = 255;
+        let length = libc::socklen_t::try_from(size_of_val(&ttl)).unwrap();
+        // SAFETY: the kernel copies the value, which lives until the call returns.
         let result = unsafe {
             libc::setsockopt(
                 stream.as_raw_fd(),
-                libc::SOL_SOCKET,
-                libc::SO_ATTACH_FILTER,
-                (&raw const program).cast(),
+                libc::IPPROTO_IP,
+                libc::IP_MINTTL,
+                (&raw const ttl).cast(),
                 length,
             )
         };
-        assert_eq!(result, 0);
+        assert_eq!(result, 0, "{}", io::Error::last_os_error());
     }
 
     /// Returns the socket of a machine, and the task that serves it until its connection fails. The
