@@ -34,6 +34,9 @@ use serde::{Deserialize, Serialize};
 /// Whether this build can compile modules.
 pub const HAS_EVALUATOR: bool = cfg!(feature = "evaluator");
 
+/// The name of a worker in the list of processes.
+pub const WORKER_NAME: &str = "ikada-rego";
+
 /// Why modules do not compile.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]

@@ -2,7 +2,7 @@
 //! Rust aborts, and a timer of CPU time sends `SIGPROF`.
 
 use super::process::Stop;
-use crate::limits::Limits;
+use crate::{WORKER_NAME, limits::Limits};
 use nix::{
     errno::Errno,
     libc,
@@ -36,7 +36,7 @@ const ALLOCATOR_SETTINGS: [(&str, &str); 2] = [
 /// The command that starts the running program again, even if a package has replaced its file.
 pub(super) fn command() -> io::Result<Command> {
     let mut command = Command::new("/proc/self/exe");
-    command.arg0("ikada-rego");
+    command.arg0(WORKER_NAME);
     command.env_clear().envs(ALLOCATOR_SETTINGS);
     command.envs(std::env::var_os("LD_LIBRARY_PATH").map(|path| ("LD_LIBRARY_PATH", path)));
     // A proxy still decides while it drains after Ctrl-C.
@@ -57,7 +57,6 @@ pub(super) fn cause_of(status: ExitStatus) -> Stop {
 /// the latter, and would end the worker with the thread that has started it.
 #[expect(unsafe_code, reason = "nix is built without poll")]
 pub(super) fn watch_parent<T>(_work: JoinHandle<T>) {
-    let _ = prctl::set_name(c"ikada-rego");
     // Without events, only the closing of the other end is reported.
     let mut orders = libc::pollfd {
         fd: libc::STDIN_FILENO,
@@ -78,6 +77,8 @@ pub(super) struct Confinement {
 impl Confinement {
     #[expect(unsafe_code, reason = "signal and sysconf have no safe form here")]
     pub fn new() -> io::Result<Confinement> {
+        // A node on this machine must know a worker by its name before its files are hidden.
+        let _ = fs::write("/proc/self/comm", WORKER_NAME);
         // If the machine runs out of memory, a worker is the smallest loss.
         let _ = fs::write("/proc/self/oom_score_adj", "1000");
         let statm = File::open("/proc/self/statm")?;

@@ -128,6 +128,8 @@ fn is_proxy(name: &str, parent: Option<&(String, u32)>) -> bool {
         || parent.is_some_and(|(name, _)| SUPERVISORS.contains(&name.as_str()))
 }
 
+/// A proxy's Rego workers are left out. They open no connections, and they hide their files even
+/// from their own user, so every connection of that user would count as a proxy's.
 fn proxy_processes() -> Vec<u32> {
     let pids = fs::read_dir("/proc")
         .into_iter()
@@ -139,6 +141,7 @@ fn proxy_processes() -> Vec<u32> {
         .collect();
     all.iter()
         .filter(|(_, (name, parent))| is_proxy(name, all.get(parent)))
+        .filter(|(_, (name, _))| name != ikada_rego::WORKER_NAME)
         .map(|(pid, _)| *pid)
         .collect()
 }
