@@ -1,11 +1,13 @@
 """The fixtures that the modules of this suite share."""
 
 import os
+from pathlib import Path
 
 import pytest
 
 from tests.system.harness import Kubelet, Kubernetes
 from tests.system.harness.kubernetes import API_PORT, HOST, ApiClient
+from tests.system.harness.releases import last_release_programs
 
 from . import gateway_api_suite
 from .control_plane import KubernetesNode, install_crds_and_roles, install_webhooks
@@ -18,13 +20,22 @@ GO_BUILDS = {
     "test_gateway_conformance.py": gateway_api_suite.build_suite,
     "test_canary.py": gateway_api_suite.build_flagger,
 }
+OLD_PROGRAMS = pytest.StashKey[Path]()
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Builds the Go programs before the sandboxes start, in which Go cannot download them."""
+    """Builds other programs before the sandboxes start, in which nothing can be downloaded."""
     if not session.config.option.collectonly:
         for module in GO_BUILDS.keys() & {item.path.name for item in session.items}:
             GO_BUILDS[module]()
+        if any("old_programs" in getattr(item, "fixturenames", ()) for item in session.items):
+            session.config.stash[OLD_PROGRAMS] = last_release_programs()
+
+
+@pytest.fixture(scope="module")
+def old_programs(pytestconfig: pytest.Config) -> Path:
+    """The folder with the programs of the last release."""
+    return pytestconfig.stash[OLD_PROGRAMS]
 
 
 @pytest.fixture(scope="module")

@@ -11,10 +11,9 @@ from typing import Self
 from tests.system.harness import Failure, wait_until
 from tests.system.harness.http import REQUEST_TIMEOUT, Response
 from tests.system.harness.kubernetes import ApiClient
-from tests.system.harness.sandbox import CLONE_NEWNET, LIBC
 
 from .objects import CORE
-from .traffic import network_of
+from .traffic import enter_network, network_of
 
 
 class Caller:
@@ -52,8 +51,7 @@ class Caller:
 
     def _connect(self) -> socket.socket:
         if self.network:
-            with self.network.open() as file:
-                assert LIBC.setns(file.fileno(), CLONE_NEWNET) == 0
+            enter_network(self.network)
         return socket.create_connection((self.address, 80), REQUEST_TIMEOUT)
 
 

@@ -57,10 +57,10 @@ class Release:
         """Runs ikadactl in the first Pod."""
         return self.kubectl("exec", f"{NAME}-0", "--", "ikadactl", *arguments)
 
-    def install(self, *values: str) -> None:
+    def install(self, *values: str, chart: Path = CHART) -> None:
         flags = [f"--set={value}" for value in values]
         self.helm(
-            "install", "ikada", CHART, "--create-namespace", "--wait", "--timeout=10m", *flags
+            "install", "ikada", chart, "--create-namespace", "--wait", "--timeout=10m", *flags
         )
 
     def upgrade(self, *values: str) -> None:

@@ -14,6 +14,7 @@ from tests.system.harness.process import children
 from . import netns
 
 PROXY_USER = 5678
+AS_PROXY = (f"--setuid={PROXY_USER}", f"--setgid={PROXY_USER}")
 NAMESPACES = ("--net", "--mount", "--pid")
 _numbers = itertools.count(1)
 
@@ -21,7 +22,7 @@ _numbers = itertools.count(1)
 class Vm:
     """Serves HTTP on port 8080 until the end of a `with` block."""
 
-    def __init__(self, folder: Path, name: str) -> None:
+    def __init__(self, folder: Path, name: str, programs: Path = PROGRAMS) -> None:
         self.name = name
         # The proxy's user can reach this folder of the sandbox, wherever `folder` is.
         self.home = Path("/run", name)
@@ -39,11 +40,12 @@ class Vm:
         )
         (pid,) = children(self.init.pid)
         self.enter = ["nsenter", f"--target={pid}", *NAMESPACES]
-        netns.connect(pid, name, f"10.91.{next(_numbers)}")
+        self.network = Path(f"/proc/{pid}/ns/net")
+        self.address = netns.connect(pid, name, f"10.91.{next(_numbers)}")
         run(*self.enter, "mount", "--bind", self.home / "resolv.conf", "/etc/resolv.conf")
         run(*self.enter, "mount", "-t", "tmpfs", "tmpfs", "/dev/shm")
-        programs = {"ikada-dp": PROGRAMS / "ikada-dp", "envoy": ENVOY, "busybox": BUSYBOX}
-        for program, file in programs.items():
+        files = {"ikada-dp": programs / "ikada-dp", "envoy": ENVOY, "busybox": BUSYBOX}
+        for program, file in files.items():
             (self.home / program).touch()
             run(*self.enter, "mount", "--bind", file, self.home / program)
         run(*self.enter, self.home / "busybox", "httpd", "-p", "8080", "-h", self.home / "www")
@@ -61,14 +63,20 @@ class Vm:
         redirect = {"kumaDPUser": str(PROXY_USER), "redirect": {"dns": {"enabled": True}}}
         config.write_text(json.dumps(redirect))
         run(*self.enter, program, "install", "transparent-proxy", f"--config-file={config}")
-        env = {
-            "IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG": str(config),
-            "KUMA_DATAPLANE_RUNTIME_CONCURRENCY": "1",
-            "TMPDIR": str(self.home),
-        }
-        user = [f"--setuid={PROXY_USER}", f"--setgid={PROXY_USER}"]
+        self.start_proxy(token, IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG=str(config))
+
+    def start_proxy(self, token: str, **env: str) -> None:
+        """Runs `ikada-dp join`, and redirects no traffic."""
+        env |= {"KUMA_DATAPLANE_RUNTIME_CONCURRENCY": "1", "TMPDIR": str(self.home)}
         flags = [f"--root={self.home}", f"--name={self.name}", f"--binary-path={self.home}/envoy"]
-        run(*self.enter, *user, program, "join", token, *flags, env=env)
+        run(*self.enter, *AS_PROXY, self.home / "ikada-dp", "join", token, *flags, env=env)
+
+    def upgrade(self) -> None:
+        """Installs the `ikada-dp` under test, and reloads the proxy as its systemd unit would."""
+        program = self.home / "ikada-dp"
+        run(*self.enter, "mount", "--bind", PROGRAMS / "ikada-dp", program)
+        (pid_file,) = self.home.glob("run/*/ikada-dp.pid")
+        run(*self.enter, *AS_PROXY, program, "reload", f"--work-dir={pid_file.parent}")
 
     def call(self, url: str) -> str:
         """Returns the answer or the error."""
