@@ -20,7 +20,7 @@ from typing import TypeVar
 from .process import Process
 from .programs import attempt, ip, run
 from .sandbox import require_sandbox
-from .waiting import TIMEOUT, wait_until
+from .waiting import TIMEOUT, Failure, wait_until
 
 T = TypeVar("T")
 DOMAIN = "example.org"
@@ -217,10 +217,17 @@ class SystemdMachine:
         return done.stdout.strip()
 
     def wait_for(self, *commands: str) -> None:
-        """Repeats the commands until all succeed in a row."""
+        """Repeats the commands until all succeed in a row. A timeout shows their last output."""
         script = "\n".join(commands)
         what = f"this succeeds on {self.name}: {script}"
-        wait_until(lambda: self.succeeds(script), what, interval=POLL_INTERVAL)
+
+        def succeeds() -> bool:
+            done = self.attempt(script)
+            if done.returncode:
+                raise Failure(f"exit code {done.returncode}: {done.stdout}{done.stderr}")
+            return True
+
+        wait_until(succeeds, what, interval=POLL_INTERVAL)
 
     def write(self, path: str, text: str) -> None:
         self.run(

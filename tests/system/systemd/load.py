@@ -46,17 +46,24 @@ def start_application(machine: SystemdMachine) -> None:
 
 
 class Client:
-    """A client on a machine that calls a service through its sidecar."""
+    """A client on a machine that calls a service through its sidecar.
+
+    With `is_denied`, a request counts as failed unless the mesh denies it.
+    """
 
     numbers = itertools.count()
 
-    def __init__(self, machine: SystemdMachine, target: str) -> None:
+    def __init__(self, machine: SystemdMachine, target: str, is_denied: bool = False) -> None:
         self.machine = machine
         self.unit = f"client-{next(self.numbers)}"
-        machine.wait_for(f"curl -sf --max-time 10 {target}")
+        self.target = target
+        self.reported = 0
+        status = f"curl -s --max-time 10 -o /dev/null -w '%{{http_code}}' {target}"
+        machine.wait_for(f"test $({status}) = {403 if is_denied else 200}")
+        arguments = f"{target} --denied" if is_denied else target
         machine.run(
             f"systemd-run --unit {self.unit} --uid www-data "
-            f"-p StandardOutput=file:/run/{self.unit} python3 /mnt/guest/client.py {target}"
+            f"-p StandardOutput=file:/run/{self.unit} python3 /mnt/guest/client.py {arguments}"
         )
         self.wait_for_progress()
 
@@ -72,10 +79,15 @@ class Client:
             interval=POLL_INTERVAL,
         )
 
-    def stop(self) -> list[str]:
+    def new_results(self) -> list[str]:
+        """Returns the results since the last call."""
+        results = self.results()[self.reported :]
+        self.reported += len(results)
+        return results
+
+    def stop(self) -> None:
         self.wait_for_progress()
         self.machine.run(f"systemctl stop {self.unit}")
-        return self.results()
 
 
 class Writer(threading.Thread):

@@ -15,9 +15,10 @@ from tests.system.harness.systemd import (
 )
 
 from .load import start_application
-from .site import INSTALL, Site
+from .site import Site
 
 WEB = "web.svc.mesh.local:8080"
+EAST_WEB = "web.svc.east.mesh.local:8080"
 
 
 @dataclass(frozen=True)
@@ -31,8 +32,9 @@ def start_mesh(site: Site, packages: str = "packages") -> Mesh:
     *nodes, web, app = site.network.add("cp-1", "cp-2", "cp-3", "web-1", "app-1")
     site.install(nodes, [web, app], packages)
     start_application(web)
-    site.follow(INSTALL, "Start the mesh")
-    assert site.follow(INSTALL, "Verify") == "hello from web-1"
+    page = site.install_page(packages)
+    site.follow(page, "Start the mesh")
+    assert site.follow(page, "Verify") == "hello from web-1"
     wait_until_healthy(nodes)
     return Mesh(nodes, web, app)
 

@@ -14,6 +14,8 @@ from tests.system.harness.systemd import (
     SystemdMachine,
 )
 
+from .site import INSTALL
+
 RELEASE_0_2 = "26aac69"
 
 
@@ -22,9 +24,13 @@ def unit_of(commit: str, name: str) -> str:
 
 
 def package_last_release(current: Path, out: Path) -> None:
-    """Copies the current packages, with the release's programs and units and a lower version."""
+    """Copies the current packages, with the release's programs and units and a lower version.
+
+    The release's Install page is put beside them.
+    """
     programs = last_release_programs()
     out.mkdir()
+    (out / "install.md").write_text(run("git", "show", f"{LAST_RELEASE}:{INSTALL}", cwd=ROOT))
     for name in PACKAGE_NAMES:
         root = out / name
         run("dpkg-deb", "--raw-extract", next(current.glob(f"{name}_*.deb")), root)

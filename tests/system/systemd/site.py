@@ -64,9 +64,18 @@ class Site:
         """
         clients = [Client(machine, target) for target in targets]
         yield
-        results = [result for client in clients for result in client.stop()]
-        failed = [result for result in results if result != "ok"]
-        self.counts.requests += len(results)
+        for client in clients:
+            client.stop()
+        self.check_requests(clients, may_fail)
+
+    def check_requests(self, clients: list[Client], may_fail: bool = False) -> None:
+        """Counts the requests that the clients have made since the last check."""
+        failed = []
+        for client in clients:
+            results = client.new_results()
+            call = f"{client.machine.name} to {client.target}"
+            failed += [f"{call}: {result}" for result in results if result != "ok"]
+            self.counts.requests += len(results)
         self.counts.failed += len(failed)
         assert may_fail or not failed, f"{len(failed)} requests failed:\n" + "\n".join(failed[:10])
 
@@ -139,6 +148,12 @@ class Site:
             machines,
         )
 
+    def install_page(self, packages: str) -> str:
+        """The last release is installed as its own manual says."""
+        if packages == "released":
+            return str(self.network.files / "released/install.md")
+        return INSTALL
+
     def install(
         self,
         nodes: list[SystemdMachine],
@@ -146,6 +161,7 @@ class Site:
         packages: str = "packages",
     ) -> None:
         self.download(nodes + workloads, packages)
+        page = self.install_page(packages)
         self.follow(
-            INSTALL, "Install the packages", {"cp-1": nodes, "web-1": workloads}, together=True
+            page, "Install the packages", {"cp-1": nodes, "web-1": workloads}, together=True
         )

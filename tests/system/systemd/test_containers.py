@@ -125,8 +125,8 @@ class TestPublishedPort:
 
 def test_containerd_and_docker_know_the_image_by_its_name(docker: SystemdMachine) -> None:
     docker.run(
-        "ctr images import --no-unpack /mnt/packages/*.oci.tar",
-        "docker load -i /mnt/packages/*.oci.tar",
+        "ctr images import --no-unpack /mnt/packages/ikada-cp-*.oci.tar",
+        "docker load -i /mnt/packages/ikada-cp-*.oci.tar",
     )
     [name] = docker.run("ctr images list --quiet | grep ikada").split()
     assert name.startswith("docker.io/library/ikada-cp:")

@@ -56,7 +56,10 @@ def rpm(packages: Path, name: str) -> Path:
 
 def test_every_file_has_its_checksum(packages: Path) -> None:
     listed = run("sha256sum", "--check", "SHA256SUMS", cwd=packages).splitlines()
-    assert len(listed) == len(list(packages.iterdir())) - 1 == 10
+    assert len(listed) == len(list(packages.iterdir())) - 1
+    # The image of the sidecar exists only if the packages were built with an Envoy.
+    has_sidecar_image = any(packages.glob("ikada-dp-*.oci.tar"))
+    assert len(listed) == (11 if has_sidecar_image else 10)
 
 
 def test_the_packaged_chart_is_that_of_the_source(packages: Path, folder: Path) -> None:
@@ -117,13 +120,13 @@ def test_the_dashboards_and_alerts_are_shipped(share: Path) -> None:
 
 
 def test_the_image_is_also_a_docker_archive(packages: Path) -> None:
-    archive = next(packages.glob("*.oci.tar"))
+    archive = next(packages.glob("ikada-cp-*.oci.tar"))
     assert json.loads(skopeo("inspect", f"docker-archive:{archive}"))["Layers"]
 
 
 def test_the_image_serves_its_ikadactl_and_denies_others(packages: Path, folder: Path) -> None:
     ip(f"address add {GATEWAY}/32 dev lo")
-    image = UnpackedImage(next(packages.glob("*.oci.tar")), folder)
+    image = UnpackedImage(next(packages.glob("ikada-cp-*.oci.tar")), folder)
     image.start()
     image.node.wait_while_running(
         lambda: "default" in image.run("ikadactl", "get", "meshes"), "the default mesh is listed"

@@ -4,6 +4,7 @@ import pytest
 
 from .load import start_application
 from .mesh import (
+    EAST_WEB,
     WEB,
     Mesh,
 )
@@ -11,8 +12,7 @@ from .site import INSTALL, Site
 
 pytestmark = pytest.mark.sandbox
 
-
-EAST_WEB = "web.svc.east.mesh.local:8080"
+PRINT_CA = "ikadactl get secret default.ca-builtin-cert-ca-1 -o 'jsonpath={.data}'"
 
 
 @pytest.mark.scenario
@@ -23,8 +23,11 @@ class TestZones:
         global_cp, east, edge, web = site.network.add("global-1", "east-1", "edge-1", "web-2")
         site.install([global_cp, east], [edge, web])
         start_application(web)
+        ca = mesh.nodes[0].run(PRINT_CA)
         with site.traffic(mesh.app, WEB):
             assert site.follow(INSTALL, "Add a global and a second zone") == "hello from web-2"
+        assert ca
+        assert global_cp.run(PRINT_CA) == ca
 
     def test_both_zones_get_every_write_despite_reboots(self, site: Site, mesh: Mesh) -> None:
         global_cp = site.network["global-1"]

@@ -1,5 +1,5 @@
 """Calls HOST:PORT several times a second, and prints `ok` or the error for each request. It never
-retries.
+retries. With `--denied`, a request is `ok` only if the mesh denies it.
 
 Requests alternate between a connection that stays open and a new one, which also needs a DNS query.
 """
@@ -9,6 +9,7 @@ import sys
 import time
 from http.client import HTTPConnection, HTTPException
 
+status, text = (403, b"RBAC: access denied") if "--denied" in sys.argv else (200, b"hello")
 kept = HTTPConnection(sys.argv[1], timeout=60)
 for is_new in itertools.cycle((True, False)):
     connection = HTTPConnection(sys.argv[1], timeout=60) if is_new else kept
@@ -18,7 +19,7 @@ for is_new in itertools.cycle((True, False)):
         body = response.read()
         result = (
             "ok"
-            if response.status == 200 and body.startswith(b"hello")
+            if response.status == status and body.startswith(text)
             else f"{response.status} {body!r}"
         )
     except (OSError, HTTPException) as error:

@@ -1,0 +1,149 @@
+"""Upgrades a global and two zones from the last release, under writes and traffic.
+
+The same clients call from the first step to the last, and never retry. One zone is upgraded before
+the global and one after it, because the manual allows either order.
+"""
+
+import json
+from dataclasses import dataclass
+
+import pytest
+
+from tests.system.harness import ROOT, Json
+from tests.system.harness.systemd import SystemdMachine, in_parallel
+
+from . import manual
+from .released_zones import ReleasedZones
+from .releases import runs_program_of
+from .site import UPGRADE, Site
+
+pytestmark = pytest.mark.sandbox
+
+TAKE_BACKUP, INSTALL_PACKAGES, RESTART = manual.steps(ROOT / UPGRADE, "Upgrade a cluster")
+
+
+@dataclass(frozen=True)
+class Stored:
+    """What a node had before the upgrade."""
+
+    node: SystemdMachine
+    resources: set[str]
+    history: list[Json]
+
+
+def exported(node: SystemdMachine) -> set[str]:
+    return set(node.run("ikadactl export --include-secrets --include-proxies").split("\n---\n"))
+
+
+def history(node: SystemdMachine, flags: str = "") -> list[Json]:
+    """Returns the changes, newest first."""
+    page = json.loads(node.run(f"ikadactl history --all-meshes --limit 1000 -o json {flags}"))
+    return list(page["items"])
+
+
+def leads(node: SystemdMachine) -> bool:
+    return node.succeeds(f"ikadactl cluster members | grep -w {node.name} | grep -iw leader")
+
+
+@pytest.fixture(scope="module")
+def zones(site: Site) -> ReleasedZones:
+    started = ReleasedZones(site)
+    site.download(list(started.units))
+    return started
+
+
+@pytest.fixture(scope="module", autouse=True)
+def stored(zones: ReleasedZones) -> list[Stored]:
+    return [Stored(node, exported(node), history(node)) for node in zones.nodes]
+
+
+def assert_running(zones: ReleasedZones, machine: SystemdMachine, packages: str) -> None:
+    for unit in zones.units[machine]:
+        assert runs_program_of(machine, unit, packages), f"{unit} on {machine.name}"
+
+
+def assert_mesh_works(zones: ReleasedZones, stage: str) -> None:
+    zones.change_a_route(stage)
+    zones.add_a_service(stage)
+    zones.check_requests()
+
+
+def upgrade_cluster(site: Site, zones: ReleasedZones, nodes: list[SystemdMachine]) -> None:
+    site.run_steps(nodes[0], TAKE_BACKUP)
+    leader_last = sorted(nodes, key=leads)
+    for node in leader_last:
+        assert_running(zones, node, "released")
+        with site.writes([zones.global_cp]), site.writes(zones.west.nodes, in_zone=True):
+            site.run_steps(node, INSTALL_PACKAGES, RESTART)
+        assert_running(zones, node, "packages")
+        assert_mesh_works(zones, f"after-{node.name}")
+    site.covered.add(f"{UPGRADE}#Upgrade a cluster")
+
+
+def upgrade_proxies(site: Site, zones: ReleasedZones, *machines: SystemdMachine) -> None:
+    for machine in machines:
+        assert_running(zones, machine, "released")
+        site.follow(UPGRADE, "Upgrade a proxy", {"web-1": [machine]})
+        assert_running(zones, machine, "packages")
+        assert_mesh_works(zones, f"after-{machine.name}")
+
+
+@pytest.mark.scenario
+class TestUpgradeOfZones:
+    """These steps run in order."""
+
+    def test_the_last_release_carries_the_traffic(self, zones: ReleasedZones) -> None:
+        assert not runs_program_of(zones.global_cp, "ikada-cp", "packages")
+        assert not runs_program_of(zones.west.app, "ikada-dp@app", "packages")
+        assert_mesh_works(zones, "before")
+
+    def test_a_zone_upgrades_before_the_global(self, site: Site, zones: ReleasedZones) -> None:
+        upgrade_cluster(site, zones, [zones.east_node])
+
+    def test_the_global_upgrades(self, site: Site, zones: ReleasedZones) -> None:
+        upgrade_cluster(site, zones, [zones.global_cp])
+
+    def test_the_other_zone_upgrades_node_by_node(self, site: Site, zones: ReleasedZones) -> None:
+        upgrade_cluster(site, zones, zones.west.nodes)
+
+    def test_the_proxies_of_one_zone_upgrade(self, site: Site, zones: ReleasedZones) -> None:
+        upgrade_proxies(site, zones, zones.east_ingress, zones.east_web)
+
+    def test_the_other_sidecars_upgrade(self, site: Site, zones: ReleasedZones) -> None:
+        upgrade_proxies(site, zones, zones.west.app, zones.west.web)
+
+    def test_the_other_zone_proxies_upgrade(self, site: Site, zones: ReleasedZones) -> None:
+        upgrade_proxies(site, zones, zones.west_ingress, zones.west_egress)
+
+    def test_the_old_envoys_exit(self, zones: ReleasedZones) -> None:
+        """An old Envoy may stay for an hour. Another reload makes it exit now."""
+        proxies = [machine for machine in zones.units if machine not in zones.nodes]
+        in_parallel(lambda machine: machine.run("systemctl reload 'ikada-dp@*'"), proxies)
+        for machine in proxies:
+            # The upgrade has replaced the file of each program.
+            machine.wait_for("test -z \"$(find /proc/[0-9]*/exe -lname '*/bin/* (deleted)')\"")
+        assert_mesh_works(zones, "upgraded")
+
+    def test_every_node_has_its_resources_and_its_history(self, stored: list[Stored]) -> None:
+        for before in stored:
+            assert before.resources <= exported(before.node)
+            newest = before.history[0]["revision"]
+            assert history(before.node, f"--before {newest + 1}") == before.history
+
+    def test_no_write_was_lost(self, site: Site, zones: ReleasedZones) -> None:
+        for writer in site.writers:
+            is_global = writer.nodes == [zones.global_cp]
+            for node in zones.nodes if is_global else [*writer.nodes, zones.global_cp]:
+                writer.wait_until_synced(node)
+
+    def test_check_finds_nothing(self, site: Site, zones: ReleasedZones) -> None:
+        # The policies of the writers select no proxy, which is a finding.
+        for writer in site.writers:
+            deletions = [
+                f"ikadactl delete meshcircuitbreaker {name}" for name in writer.acknowledged
+            ]
+            writer.nodes[0].run(*deletions)
+        for node in zones.nodes:
+            # No release schedules backups by default.
+            node.wait_for("ikadactl check --ignore backups")
+        zones.check_requests()
