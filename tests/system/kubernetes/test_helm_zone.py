@@ -124,6 +124,7 @@ class TestLifeOfAZone:
     def test_a_vm_joins_while_the_api_server_is_down(self, folder, kubernetes, api, release):
         release.open_to_vms()
         token = release.enroll("stock")
+        release.allow("stock", "within-stock", {"team": "stock"})
         web = "http://web.shop.svc.mesh.local:8080"
         stock = "http://stock.svc.mesh.local:8080"
         with Vm(folder, "stock-1") as first, Vm(folder, "stock-2") as second:
