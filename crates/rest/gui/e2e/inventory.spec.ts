@@ -290,7 +290,8 @@ test("a standalone zone says what to do while it is empty, and shows services th
     await expect(page.getByText("192.0.2.9:443")).toBeVisible();
     await open(`${M}/gateways/delegated`);
     await link(page, "kong").click();
-    await expect(row(page, "Dataplanes", "kong-1")).toContainText("Delegated gateway");
+    await expect(row(page, "Dataplanes", "kong-1")).toBeVisible();
+    await expect(page.getByRole("heading", { name: /^Delegated gateway$/ })).toBeVisible();
     await gui.check("delegated-gateway");
   } finally {
     await page.close();
