@@ -117,9 +117,8 @@ def vault() -> str | None:
 
 
 def moto() -> str | None:
-    return shutil.which(os.environ.get("IKADA_MOTO") or "moto_server") or shutil.which(
-        MOTO_DIR / "bin/moto_server"
-    )
+    """The machine's own is not used, because an older botocore knows other endpoints."""
+    return shutil.which(os.environ.get("IKADA_MOTO") or MOTO_DIR / "bin/moto_server")
 
 
 def install_moto() -> None:
