@@ -73,6 +73,9 @@ fn opener(client: SocketAddr, server: SocketAddr) -> Opener {
                 .collect::<io::Result<Vec<_>>>()
         }) {
             Ok(open) => sockets.extend(open.into_iter().flatten()),
+            // A Rego worker opens no connections, and hides its files even from its own user. It
+            // takes its name just before that, so the name is read after the failure.
+            Err(_) if is_rego_worker(*pid) => {}
             // The files of another user's process are hidden, so any socket of that user may be the
             // proxy's.
             Err(_) => users.extend(user_of(*pid)),
@@ -128,8 +131,10 @@ fn is_proxy(name: &str, parent: Option<&(String, u32)>) -> bool {
         || parent.is_some_and(|(name, _)| SUPERVISORS.contains(&name.as_str()))
 }
 
-/// A proxy's Rego workers are left out. They open no connections, and they hide their files even
-/// from their own user, so every connection of that user would count as a proxy's.
+fn is_rego_worker(pid: u32) -> bool {
+    name_and_parent(pid).is_some_and(|(name, _)| name == ikada_rego::WORKER_NAME)
+}
+
 fn proxy_processes() -> Vec<u32> {
     let pids = fs::read_dir("/proc")
         .into_iter()
@@ -141,7 +146,6 @@ fn proxy_processes() -> Vec<u32> {
         .collect();
     all.iter()
         .filter(|(_, (name, parent))| is_proxy(name, all.get(parent)))
-        .filter(|(_, (name, _))| name != ikada_rego::WORKER_NAME)
         .map(|(pid, _)| *pid)
         .collect()
 }
