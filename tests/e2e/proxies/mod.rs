@@ -5,6 +5,7 @@ mod envoy_admin;
 mod fleet;
 mod gateway;
 mod health;
+mod load_generator;
 pub mod mesh;
 mod probes;
 mod reachable;

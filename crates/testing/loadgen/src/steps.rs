@@ -25,7 +25,7 @@ const SILENCE: Duration = Duration::from_secs(1);
 const RESUMED: Duration = Duration::from_secs(3);
 /// Distance between services that change one after the other: a prime, so that all have their turn.
 pub(crate) const NEXT_SERVICE: usize = 37;
-/// How long an instance that comes by churn stays.
+/// An instance that comes by churn stays at least this long.
 const INSTANCE_LIFE: Duration = Duration::from_secs(3);
 const MESH_POLICY: &str = "loadgen-mesh";
 
@@ -51,6 +51,22 @@ impl Step {
             Step::Nack(_) => "nack",
             Step::SlowReaders(_) => "slowReaders",
         }
+    }
+}
+
+/// An instance that the step `churn` has added.
+struct Instance {
+    number: usize,
+    service: usize,
+    since: Instant,
+    addition: Arc<Change>,
+}
+
+impl Instance {
+    /// It stays until all its clients have it. A busy node would otherwise merge its addition with
+    /// its removal, and rightly send neither.
+    fn may_leave(&self) -> bool {
+        self.since.elapsed() >= INSTANCE_LIFE && self.addition.left() == 0
     }
 }
 
@@ -424,20 +440,23 @@ impl Fleet {
         let mut ticks = interval(Duration::from_secs_f64(1.0 / c.rate));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
         let end = Instant::now() + c.time.0;
-        let mut alive: VecDeque<(usize, usize, Instant)> = VecDeque::new();
+        let mut alive: VecDeque<Instance> = VecDeque::new();
         let mut waiting = Vec::new();
         let mut turn = 0;
         while Instant::now() < end {
             ticks.tick().await;
             turn += 1;
-            let due = alive
-                .front()
-                .is_some_and(|(_, _, since)| since.elapsed() >= INSTANCE_LIFE);
+            let leaving = if turn % 2 == 0 {
+                alive.iter().position(Instance::may_leave)
+            } else {
+                None
+            };
             let mesh = self.topology.mesh().to_owned();
             let api = self.api.clone();
-            let (change, written) = match alive.front().copied() {
-                Some((n, service, _)) if due && turn % 2 == 0 => {
-                    alive.pop_front();
+            let (change, written) = match leaving.and_then(|at| alive.remove(at)) {
+                Some(Instance {
+                    number: n, service, ..
+                }) => {
                     let change = Change::endpoint_removed(
                         service,
                         &self.topology.address_of_extra(n),
@@ -454,15 +473,20 @@ impl Fleet {
                         }),
                     )
                 }
-                _ => {
+                None => {
                     let n = self.shared.next_extra();
                     let service = turn * NEXT_SERVICE % self.topology.services();
-                    alive.push_back((n, service, Instant::now()));
                     let change = Change::endpoint_added(
                         service,
                         &self.topology.address_of_extra(n),
                         self.reaching(service),
                     );
+                    alive.push_back(Instance {
+                        number: n,
+                        service,
+                        since: Instant::now(),
+                        addition: change.clone(),
+                    });
                     let extra = self.topology.extra(n, service);
                     self.begin(&change);
                     (
@@ -481,12 +505,17 @@ impl Fleet {
         let mut collected = Collected::default();
         for (change, written) in waiting {
             change.answer_at(written.await.context("a write")??);
-            let missing = self.missing(&change, c.timeout.0).await;
+            // All changes are under way, so the timeout of one is that of the others too.
+            let missing = if collected.missed == 0 {
+                self.missing(&change, c.timeout.0).await
+            } else {
+                change.missing()
+            };
             collected.add(&change, &missing, &self.topology);
             self.forget(&change);
         }
         report.propagation = Some(collected.propagation());
-        for (n, ..) in alive {
+        for Instance { number: n, .. } in alive {
             self.api
                 .delete("Dataplane", self.topology.mesh(), &Topology::extra_name(n))
                 .await?;
