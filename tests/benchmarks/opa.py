@@ -5,6 +5,8 @@ h2load sends one request at a time for the latency, and sixteen for the CPU time
 Envoy and ikada-dp. The figures of ikada-dp include its workers."""
 
 import argparse
+import contextlib
+import os
 from pathlib import Path
 from statistics import median
 
@@ -49,20 +51,38 @@ def load(log: Path, requests: int, connections: int) -> list[int]:
     return sorted(int(microseconds) for *_, microseconds in rows)
 
 
+def cpu_of_ended_children(pid: int) -> float:
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    user, system = fields[13:15]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
+def cpu_with_workers(pid: int) -> float:
+    """Spare workers start and end at any time, so this counts those that have ended too."""
+    while True:
+        ended = cpu_of_ended_children(pid)
+        with contextlib.suppress(OSError):
+            running = sum(map(cpu_seconds, {pid} | workers_of(pid)))
+            if ended == cpu_of_ended_children(pid):
+                return running + ended
+
+
 def measure(mesh: Mesh, requests: int, rounds: int) -> list[float]:
     log = mesh.cp.home / "requests.tsv"
 
     def sidecar() -> set[int]:
         return {mesh.server.pid} | workers_of(mesh.server.pid)
 
+    def cpu() -> tuple[float, float]:
+        return cpu_seconds(mesh.server.envoy_pid()), cpu_with_workers(mesh.server.pid)
+
     def one_round() -> list[float]:
         times = load(log, requests, 1)
         # Spare workers end while there is one request at a time, so this starts them again.
         load(log, 100, 16)
-        programs = ({mesh.server.envoy_pid()}, sidecar())
-        before = [sum(map(cpu_seconds, pids)) for pids in programs]
+        before = cpu()
         load(log, requests, 16)
-        after = [sum(map(cpu_seconds, pids)) for pids in programs]
+        after = cpu()
         return [
             median(times),
             times[len(times) * 99 // 100],
