@@ -255,7 +255,8 @@ class Run:
         findings = self.nodes[0].findings("--ignore", "backups,ports,disks")
         if self.is_installed:
             # Its stored instances never connect, which `check` reports.
-            return f"{len(findings):,} findings"
+            unknown = sum(finding["id"] == "policies-unknown" for finding in findings)
+            return f"{len(findings):,} findings, {unknown} of them policies-unknown"
         if findings:
             raise Failure(
                 "; ".join(
