@@ -1,4 +1,4 @@
-# The larger of the two scenarios in which stock Kuma 2.14.3 was measured (docs/reference/benchmarks.md).
+# The larger of the two scenarios in which stock Kuma 2.14.3 was measured.
 name: 200 services, 1000 sidecars
 services: 200
 instances: 5

@@ -1,4 +1,4 @@
-# The smaller of the two scenarios in which stock Kuma 2.14.3 was measured (docs/reference/benchmarks.md).
+# The smaller of the two scenarios in which stock Kuma 2.14.3 was measured.
 name: 60 services, 300 sidecars
 services: 60
 instances: 5

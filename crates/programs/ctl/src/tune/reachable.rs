@@ -21,7 +21,7 @@ use serde_json::json;
 use std::{cmp::Reverse, fmt::Write, time::Duration};
 
 /// Envoy's resident memory for one service, that is a listener, a cluster and an endpoint.
-/// `make bench-envoy` measures it.
+/// Policies add to it, as the access log of `make bench-envoy` does.
 const BYTES_PER_SERVICE: u64 = 162 << 10;
 /// A request gets no further workload once it has this many names of Dataplanes and clusters.
 const NAMES_PER_REQUEST: usize = 2000;
