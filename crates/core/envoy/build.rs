@@ -12,9 +12,9 @@ const SOURCES: [&str; 7] = [
     "src",
     "assets",
     "../policy/src",
-    "../../base/first-use/src",
-    "../../base/model/src",
-    "../../base/world/src",
+    "../../domain/first-use/src",
+    "../../domain/model/src",
+    "../../domain/world/src",
     "../../../Cargo.lock",
 ];
 

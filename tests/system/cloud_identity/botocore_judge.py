@@ -1,4 +1,4 @@
-"""Checks that botocore gives the answers in crates/base/aws/tests/botocore, or with `--write`
+"""Checks that botocore gives the answers in crates/io/aws/tests/botocore, or with `--write`
 records them. The tests of `ikada-aws` demand the same answers from Ikada.
 
 It runs with a Python that has botocore, and calls only its own server on loopback.
@@ -21,7 +21,7 @@ import botocore.exceptions  # type: ignore[import-not-found]
 import botocore.loaders  # type: ignore[import-not-found]
 import botocore.session  # type: ignore[import-not-found]
 
-RECORDS = Path(__file__).parents[3] / "crates/base/aws/tests/botocore"
+RECORDS = Path(__file__).parents[3] / "crates/io/aws/tests/botocore"
 CALLS = {
     "sts": "get_caller_identity",
     "acm-pca": "list_certificate_authorities",

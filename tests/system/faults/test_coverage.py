@@ -48,7 +48,7 @@ def raised() -> set[str]:
 
 
 def alerts_and_findings() -> set[str]:
-    source = (ROOT / "crates/base/api-types/src/cause.rs").read_text()
+    source = (ROOT / "crates/domain/api-types/src/cause.rs").read_text()
     findings = re.findall(r'^ +\w+ = "([a-z-]+)",$', source, re.MULTILINE)
     return {*findings, *(rule["alert"] for rule in alert_rules())}
 

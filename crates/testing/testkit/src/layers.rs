@@ -12,17 +12,31 @@ use std::{
 
 /// Each folder of `crates/`, and the other folders that its crates may depend on. ARCHITECTURE.md
 /// says what belongs in each.
-const LAYERS: [(&str, &[&str]); 7] = [
-    ("base", &[]),
-    ("node", &["base"]),
-    ("core", &["base"]),
-    ("components", &["base", "node", "core"]),
+const LAYERS: [(&str, &[&str]); 9] = [
+    ("util", &[]),
+    ("domain", &["util"]),
+    ("io", &["util", "domain"]),
+    ("node", &["util", "domain", "io"]),
+    ("core", &["util", "domain"]),
+    ("components", &["util", "domain", "io", "node", "core"]),
     // The API reaches the components through traits, so that it compiles beside them.
-    ("rest", &["base", "core"]),
-    ("programs", &["base", "node", "core", "components", "rest"]),
+    ("rest", &["util", "domain", "io", "core"]),
+    (
+        "programs",
+        &["util", "domain", "io", "node", "core", "components", "rest"],
+    ),
     (
         "testing",
-        &["base", "node", "core", "components", "rest", "programs"],
+        &[
+            "util",
+            "domain",
+            "io",
+            "node",
+            "core",
+            "components",
+            "rest",
+            "programs",
+        ],
     ),
 ];
 

@@ -6,7 +6,7 @@ use crate::{
 };
 use std::fs;
 
-const RULE: &str = "base/net/src/outgoing.rs";
+const RULE: &str = "io/net/src/outgoing.rs";
 
 /// Code that bypasses the rule, and the files that may have it.
 const BYPASSES: [(&str, &[&str]); 13] = [

@@ -4,8 +4,10 @@ use crate::{layers::files, workspace};
 use std::{collections::BTreeSet, fs};
 
 /// The folders of `crates/` whose code runs in a node.
-const NODE: [&str; 6] = [
-    "base",
+const NODE: [&str; 8] = [
+    "util",
+    "domain",
+    "io",
     "core",
     "node",
     "components",
@@ -16,8 +18,8 @@ const NODE: [&str; 6] = [
 /// The files that may create a plain semaphore, because no user's request holds it.
 const PLAIN_SEMAPHORES: [&str; 17] = [
     // The caller is not known yet. Connections have a limit for each address.
-    "base/net/src/connection_limiter.rs",
-    "base/request-budget/src/load.rs",
+    "io/net/src/connection_limiter.rs",
+    "io/request-budget/src/load.rs",
     "components/k8s/src/authentication.rs",
     "components/proxies/src/authentication/mod.rs",
     "programs/cp/src/dp_server.rs",
@@ -34,7 +36,7 @@ const PLAIN_SEMAPHORES: [&str; 17] = [
     // Each round of readings has its own.
     "programs/cp/src/cluster/zone_paths.rs",
     // The node takes these for its own work, once for each export, proxy, revision or mesh.
-    "base/otlp-client/src/client.rs",
+    "io/otlp-client/src/client.rs",
     "components/proxies/src/connect/first_generation.rs",
     "components/proxies/src/progress/traces.rs",
     "rest/api/src/handlers/inspection/service_map/collection.rs",

@@ -30,7 +30,7 @@ FASTER = [
 MUTANTS = {
     "fsync": (
         "the log is acknowledged without a sync",
-        "crates/base/store/src/log/file.rs",
+        "crates/io/store/src/log/file.rs",
         "let done = file.sync_data();",
         "let done: std::io::Result<()> = Ok(drop(file));",
     ),
@@ -42,7 +42,7 @@ MUTANTS = {
     ),
     "idempotency": (
         "an idempotency key that was used before is not looked for",
-        "crates/base/world/src/apply.rs",
+        "crates/domain/world/src/apply.rs",
         "if let Some(known) = self.outcomes.get(&command.id) {",
         "if let Some(known) = self.outcomes.get(&[0; 16]) {",
     ),

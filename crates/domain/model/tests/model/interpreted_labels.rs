@@ -61,7 +61,9 @@ fn every_label_in_the_source_has_a_row() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut found = BTreeSet::new();
     for folder in [
-        "base",
+        "util",
+        "domain",
+        "io",
         "core",
         "components",
         "rest",
