@@ -9,7 +9,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 const LIMIT: Duration = Duration::from_secs(40);
 /// Longest pause of writes that a failover may make here, on a busy machine and without
 /// optimisation.
-const FAILOVER: Duration = Duration::from_secs(20);
+const FAILOVER: Duration = Duration::from_secs(40);
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

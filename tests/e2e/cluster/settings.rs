@@ -113,7 +113,7 @@ async fn a_leader_without_address_ca_and_token_syncs_with_those_of_the_others() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_of_the_global_without_the_setting_requires_tokens_too() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let global = Global::start(dir.path(), &[]).await?;
+    let global = Global::start(dir.path(), &RAFT_TIMING).await?;
     let port = free_port()?.to_string();
     let mut lax = member(
         dir.path(),
@@ -145,7 +145,7 @@ async fn a_node_of_the_global_without_the_setting_requires_tokens_too() -> Resul
 #[tokio::test(flavor = "multi_thread")]
 async fn a_zone_is_renamed_with_its_policies_when_all_nodes_have_the_name() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let mut first = Zone::start(dir.path(), "default", &[]).await?.cp;
+    let mut first = Zone::start(dir.path(), "default", &RAFT_TIMING).await?.cp;
     let mut deny = permission("Deny");
     deny["spec"]["from"][0]["targetRef"] =
         json!({"kind": "MeshSubset", "tags": {"kuma.io/zone": "default"}});

@@ -63,7 +63,7 @@ impl Api {
             port,
             http: reqwest::Client::builder()
                 .no_proxy()
-                .timeout(Duration::from_secs(30))
+                .timeout(WAIT_LIMIT)
                 .build()?,
         })
     }

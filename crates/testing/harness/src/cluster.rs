@@ -1,21 +1,23 @@
 //! Nodes that form one Raft cluster.
 
-use crate::{Node, NodeConfig, Wait, ctl, shows};
+use crate::{Node, NodeConfig, WAIT_LIMIT, Wait, ctl};
 use anyhow::{Context, Result};
 use serde_json::Value;
 use std::{path::Path, time::Duration};
 use tempfile::TempDir;
 
 /// These times are longer than those of the profile `lan`, because many unoptimized nodes run at
-/// once.
-pub const RAFT_TIMING: [(&str, &str); 4] = [
+/// once. A leader discards an answer that takes longer than a heartbeat, so a longer election
+/// timeout alone does not keep its quorum.
+pub const RAFT_TIMING: [(&str, &str); 5] = [
     ("IKADA_RAFT_PROFILE", "custom"),
-    ("IKADA_RAFT_HEARTBEAT", "250ms"),
-    ("IKADA_RAFT_ELECTION_MIN", "1s"),
-    ("IKADA_RAFT_ELECTION_MAX", "1500ms"),
+    ("IKADA_RAFT_HEARTBEAT", "500ms"),
+    ("IKADA_RAFT_ELECTION_MIN", "2s"),
+    ("IKADA_RAFT_ELECTION_MAX", "3s"),
+    ("IKADA_RAFT_PROPOSAL_DEADLINE", "10s"),
 ];
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(40);
-const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
+/// For each status, the node makes a TLS connection to every other member.
+const STATUS_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Starts the first node, lets the others join it, and waits until `voters` of them vote.
 pub async fn form(configs: Vec<NodeConfig>, voters: usize) -> Result<Vec<Node>> {
@@ -32,11 +34,24 @@ pub async fn form(configs: Vec<NodeConfig>, voters: usize) -> Result<Vec<Node>> 
     for node in &mut nodes[1..] {
         node.ready().await?;
     }
-    shows(&nodes[0], "/cluster", |status| {
-        status["health"]["voters"] == voters
-    })
-    .await?;
+    wait_for_voters(&nodes[0], voters).await?;
     Ok(nodes)
+}
+
+async fn wait_for_voters(node: &Node, voters: usize) -> Result<()> {
+    let wait = Wait::new(&format!("{voters} nodes vote"), WAIT_LIMIT).every(STATUS_INTERVAL);
+    loop {
+        let answer = node.api.get("/cluster").await;
+        if let Ok(answer) = &answer
+            && let Ok(status) = answer.json()
+            && status["health"]["voters"] == voters
+        {
+            return Ok(());
+        }
+        wait.retry(&format!("{answer:?}"))
+            .await
+            .with_context(|| node.process.describe())?;
+    }
 }
 
 /// Configures a node with [`RAFT_TIMING`] in `dir/NAME`.
@@ -48,7 +63,7 @@ pub fn member(dir: &Path, name: &str) -> Result<NodeConfig> {
 
 /// Waits until one of the nodes reports that it leads, and returns its index.
 pub async fn leader_of(nodes: &[Node]) -> Result<usize> {
-    let wait = Wait::new("a node leads", LEADER_TIMEOUT);
+    let wait = Wait::new("a node leads", WAIT_LIMIT).every(STATUS_INTERVAL);
     loop {
         for (index, node) in nodes.iter().enumerate() {
             if let Ok(answer) = node.api.get("/cluster").await
@@ -99,7 +114,7 @@ impl Cluster {
     /// Waits until `ikadactl cluster status --check` passes and shows this many voters.
     pub async fn healthy(&self, voters: usize) -> Result<()> {
         let args = ["cluster", "status", "--check", "-o", "json"];
-        let wait = Wait::new("the cluster is healthy", HEALTH_TIMEOUT);
+        let wait = Wait::new("the cluster is healthy", WAIT_LIMIT).every(STATUS_INTERVAL);
         loop {
             let output = ctl(self.nodes.first(), &args).await;
             let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();

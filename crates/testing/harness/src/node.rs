@@ -1,6 +1,6 @@
 //! One node of a control plane: `ikada-cp run` as a process.
 
-use crate::{Api, Process, Program, Wait, free_port};
+use crate::{Api, Process, Program, WAIT_LIMIT, Wait, free_port};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::{
@@ -10,8 +10,6 @@ use std::{
     process::Command,
     time::Duration,
 };
-
-const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The ports on which a node listens.
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +65,8 @@ impl NodeConfig {
             .env("KUMA_API_SERVER_HTTPS_ENABLED", "false")
             .env("KUMA_MULTIZONE_GLOBAL_KDS_GRPC_PORT", "0")
             .env("IKADA_RAFT_NEW_CLUSTER", "true")
+            // A large write can take an unoptimized node longer than the default.
+            .env("IKADA_RAFT_PROPOSAL_DEADLINE", "60s")
             .env("IKADA_DATA_DIR", dir.join("data")))
     }
 
@@ -203,7 +203,7 @@ impl Node {
 
     /// Waits until the node is ready. It fails at once if the process has exited.
     pub async fn ready(&mut self) -> Result<()> {
-        let wait = Wait::new("the node is ready", READY_TIMEOUT);
+        let wait = Wait::new("the node is ready", WAIT_LIMIT);
         while !matches!(self.readiness().await, Ok((200..300, _))) {
             ensure!(
                 self.process.is_running(),
