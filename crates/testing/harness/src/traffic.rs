@@ -5,6 +5,11 @@ use anyhow::Result;
 use std::time::Duration;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
+/// The pause of [`answers`] while the path works.
+const SAMPLE_PAUSE: Duration = Duration::from_millis(2);
+/// The pause between two requests of [`Traffic`].
+const TRAFFIC_PAUSE: Duration = Duration::from_millis(20);
+
 /// Waits until so many requests in a row to a port get an answer that is `wanted`.
 pub async fn answers(
     port: u16,
@@ -12,7 +17,8 @@ pub async fn answers(
     wanted: impl Fn(&apps::Answer) -> bool,
 ) -> Result<()> {
     let what = format!("port {port} gives the wanted answer");
-    let wait = Wait::new(&what, WAIT_LIMIT).every(Duration::from_millis(2));
+    let backoff = Wait::new(&what, WAIT_LIMIT);
+    let sampling = Wait::new(&what, WAIT_LIMIT).every(SAMPLE_PAUSE);
     let mut good = 0;
     while good < in_a_row {
         let answer = apps::get(port, "/").await;
@@ -21,6 +27,10 @@ pub async fn answers(
         } else {
             0
         };
+        // It can take many requests until the load balancer picks the wanted instance. Failing
+        // requests only take CPU time from the proxies that are starting.
+        let is_served = good > 0 || answer.as_ref().is_ok_and(|answer| answer.status == 200);
+        let wait = if is_served { &sampling } else { &backoff };
         wait.retry(&format!("{answer:?}")).await?;
     }
     Ok(())
@@ -46,7 +56,7 @@ impl Traffic {
                     Ok(answer) if answer.status == 200 => {}
                     other => failed.push(format!("{other:?}")),
                 }
-                tokio::time::sleep(Duration::from_millis(5)).await;
+                tokio::time::sleep(TRAFFIC_PAUSE).await;
             }
             (sent, failed)
         });

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// The time that any step may take on a busy machine.
 pub const WAIT_LIMIT: Duration = Duration::from_secs(90);
 const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
-const LONGEST_PAUSE: Duration = Duration::from_millis(50);
+const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 
 /// Waits until `check` returns true, and returns how long that took. The error names `what`.
 pub async fn wait_until<F: Future<Output = bool>>(

@@ -7,7 +7,9 @@ use ikada_bench::{
 };
 use ikada_cli::ServerTrust;
 use ikada_harness::{
-    Global, WAIT_LIMIT, answers, api_url, apps::App, find_envoy, free_port, resources,
+    Global, WAIT_LIMIT, Wait, answers, api_url,
+    apps::{self, App},
+    find_envoy, free_port, resources,
 };
 use ikada_loadgen::{
     api::Api,
@@ -146,7 +148,13 @@ pub async fn new_services(dir: PathBuf) -> Result<Vec<Row>> {
         inbound["tags"]["kuma.io/service"] = name.as_str().into();
         let start = Instant::now();
         west.cp.api.apply(&server).await?;
-        answers(*local, 1, |answer| answer.status == 200).await?;
+        let wait = Wait::new("the new service answers", WAIT_LIMIT).every(Duration::from_millis(2));
+        while !apps::get(*local, "/")
+            .await
+            .is_ok_and(|answer| answer.status == 200)
+        {
+            wait.retry("").await?;
+        }
         times.push(start.elapsed().as_secs_f64() * 1000.0);
     }
     let Spread { p50, p99, .. } = Spread::of(times);

@@ -4,7 +4,7 @@
 use super::relay::Link;
 use anyhow::Result;
 use ikada_bench::{report::Row, rows::row};
-use ikada_harness::{Api, Global, Zone, free_port, resources::mesh, shows};
+use ikada_harness::{Api, Global, WAIT_LIMIT, Wait, Zone, free_port, resources::mesh, shows};
 use ikada_loadgen::{scenario::Scenario, topology::Topology, usage};
 use std::{
     path::PathBuf,
@@ -39,10 +39,16 @@ async fn fill(zone: &Zone, topology: &Topology, dataplanes: usize) -> Result<()>
 }
 
 async fn has(global: &Global, dataplanes: usize) -> Result<Duration> {
-    shows(&global.cp, "/meshes/default/dataplanes?size=1", |page| {
-        page["total"] == dataplanes
-    })
-    .await
+    let has_all = || async {
+        let answer = global.cp.api.get("/meshes/default/dataplanes?size=1").await;
+        answer
+            .and_then(|answer| answer.json())
+            .is_ok_and(|page| page["total"] == dataplanes)
+    };
+    Wait::new("the global has all Dataplanes", WAIT_LIMIT)
+        .every(Duration::from_millis(50))
+        .until(has_all)
+        .await
 }
 
 /// The first zone is watched on its link; then the others come.
