@@ -62,6 +62,17 @@ struct Lab {
     life: Duration,
 }
 
+/// Timings for a busy machine. A leader discards an answer that takes longer than a heartbeat, so a
+/// longer election timeout alone does not keep its quorum.
+fn busy_settings() -> Settings {
+    Settings {
+        heartbeat: Duration::from_millis(300),
+        election: (Duration::from_millis(1200), Duration::from_secs(2)),
+        proposal_deadline: Duration::from_secs(15),
+        ..Settings::lan()
+    }
+}
+
 fn free_port() -> u16 {
     ikada_testkit::free_port().unwrap()
 }
@@ -85,12 +96,13 @@ impl Lab {
         let port = *self.ports.entry(name.to_owned()).or_insert_with(free_port);
         let mut raft = ikada_raft::Options::new(self.dir(name));
         raft.clock = self.clock.clone();
+        raft.profile = Profile::Custom(busy_settings());
         if let Some(disk) = self.disks.get(name) {
             raft.disk = Arc::new(disk.clone());
             raft.simulated = true;
             raft.profile = Profile::Custom(Settings {
                 segment_bytes: 64 << 10,
-                ..Settings::lan()
+                ..busy_settings()
             });
         }
         let mut o = Options::new(raft, format!("127.0.0.1:{port}"), name);
@@ -100,7 +112,9 @@ impl Lab {
     }
 
     async fn start(&mut self, name: &str) -> Arc<ClusterNode> {
-        let options = self.options(name);
+        let mut options = self.options(name);
+        // Otherwise a founder listens for an older cluster for two leases.
+        options.new_cluster = true;
         start(options).await.unwrap()
     }
 

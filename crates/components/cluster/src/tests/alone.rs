@@ -125,7 +125,7 @@ async fn the_cluster_is_measured() {
         report
             .settings
             .iter()
-            .any(|s| s.name == "heartbeat" && s.current == "100ms"),
+            .any(|s| s.name == "heartbeat" && s.current == "300ms"),
         "{report:?}"
     );
     assert!(!report.reasons.is_empty() && !report.apply.is_empty());

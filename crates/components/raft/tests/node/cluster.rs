@@ -1,20 +1,10 @@
 //! Three nodes in one process.
 
-use crate::mesh::{Cluster, LONG};
+use crate::mesh::{Cluster, LONG, settings};
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_raft::{RaftStore, Settings};
 use ikada_world::{Applied, Command, Expect, Op, ProposeError, Put, Replicator, World};
 use std::time::Duration;
-
-/// As in one data centre, with longer timeouts for a machine that does other things too.
-fn settings() -> Settings {
-    Settings {
-        heartbeat: Duration::from_millis(100),
-        election: (Duration::from_millis(600), Duration::from_millis(1000)),
-        proposal_deadline: Duration::from_secs(10),
-        ..Settings::lan()
-    }
-}
 
 fn key(name: &str) -> Key {
     Key::new(Kind::MeshTimeout, "default", name)
@@ -263,7 +253,7 @@ async fn who_is_behind_a_narrow_link_catches_up() {
             .await
             .unwrap();
     }
-    *cluster.mesh.narrow.lock() = Some((away, 1_000_000));
+    *cluster.mesh.narrow.lock() = Some((away, 500_000));
     cluster.restart(away).await;
     all_the_same(&cluster).await;
     cluster.shutdown().await;
@@ -273,7 +263,7 @@ async fn who_is_behind_a_narrow_link_catches_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_is_tried_again_after_a_failover_is_done_once() {
     let cluster = Cluster::of_three(Settings {
-        proposal_deadline: Duration::from_secs(3),
+        proposal_deadline: settings().derived().worst_failover * 2,
         ..settings()
     })
     .await;

@@ -41,7 +41,7 @@ fn small_log() -> Settings {
         snapshot_every: 10,
         keep_entries: 2,
         segment_bytes: 4 << 10,
-        heartbeat: Duration::from_millis(100),
+        heartbeat: Duration::from_millis(500),
         election: (Duration::from_secs(2), Duration::from_secs(3)),
         proposal_deadline: Duration::from_secs(30),
         ..Settings::lan()

@@ -1,6 +1,6 @@
 //! Nodes come, get a vote, lead, lose it and go, while others write.
 
-use crate::mesh::{Cluster, LONG};
+use crate::mesh::{Cluster, LONG, settings};
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_raft::{MembershipError, Options, RaftStore, Role, Settings, Start, recover, restore};
 use ikada_world::{Command, Op, ProposeError, Put, Replicator, World};
@@ -13,16 +13,6 @@ use std::{
     },
     time::Duration,
 };
-
-/// As in one data centre, with longer timeouts for a machine that does other things too.
-fn settings() -> Settings {
-    Settings {
-        heartbeat: Duration::from_millis(100),
-        election: (Duration::from_millis(600), Duration::from_millis(1000)),
-        proposal_deadline: Duration::from_secs(10),
-        ..Settings::lan()
-    }
-}
 
 fn key(n: u64) -> Key {
     Key::new(Kind::MeshTimeout, "default", &format!("t-{n:05}"))
@@ -199,7 +189,7 @@ async fn a_voter_that_does_not_answer_or_lacks_entries_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_quorum_says_nothing_certain_about_members() {
     let short = Settings {
-        proposal_deadline: Duration::from_secs(3),
+        proposal_deadline: Duration::from_secs(5),
         ..settings()
     };
     let mut cluster = Cluster::of_three(short).await;

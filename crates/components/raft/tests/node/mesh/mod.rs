@@ -25,6 +25,17 @@ use tonic::service::Routes;
 /// Longest time that anything here may take on a busy machine.
 pub const LONG: Duration = Duration::from_secs(60);
 
+/// Timings for a busy machine. A leader discards an answer that takes longer than a heartbeat, so a
+/// longer election timeout alone does not keep its quorum.
+pub fn settings() -> Settings {
+    Settings {
+        heartbeat: Duration::from_millis(300),
+        election: (Duration::from_millis(1200), Duration::from_secs(2)),
+        proposal_deadline: Duration::from_secs(15),
+        ..Settings::lan()
+    }
+}
+
 struct Link {
     ends: (u64, u64),
     dead: Arc<AtomicBool>,
