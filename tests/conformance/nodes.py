@@ -17,8 +17,16 @@ from typing import Any
 
 from tests.system.harness import Cluster, Json, Node, ports, wait_until_equal
 
-START_TIMEOUT = 30
-VOTE_TIMEOUT = 60
+START_TIMEOUT = 90
+VOTE_TIMEOUT = 90
+# With the profile `lan`, unoptimized nodes lose their quorum on a busy machine.
+RAFT_TIMING = {
+    "RAFT_PROFILE": "custom",
+    "RAFT_HEARTBEAT": "500ms",
+    "RAFT_ELECTION_MIN": "2s",
+    "RAFT_ELECTION_MAX": "3s",
+    "RAFT_PROPOSAL_DEADLINE": "30s",
+}
 
 # How many requests each node has answered, by its index.
 answered: collections.Counter[int] = collections.Counter()
@@ -108,13 +116,16 @@ class Launcher:
             for number in range(self.options.nodes)
         ]
         first, *others = self.nodes
+        if others:
+            for node in self.nodes:
+                node.set(**RAFT_TIMING)
         if bundle != os.devnull:
             first.command += ["--load", os.path.abspath(bundle)]
         first.start()
         if others:
             Cluster.join(first, *others)
             wait_until_equal(
-                first.count_voters, len(self.nodes), "all vote", timeout=VOTE_TIMEOUT, interval=0.05
+                first.count_voters, len(self.nodes), "all vote", timeout=VOTE_TIMEOUT, interval=0.3
             )
 
     def stop(self) -> None:
