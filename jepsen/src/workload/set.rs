@@ -2,6 +2,7 @@
 
 use super::{Connections, Shared, number_of, put};
 use crate::{edn::Edn, history::Type, http::Ask, judge::element_name, record::Actor, rng::Rng};
+use ikada_harness::Wait;
 use serde_json::Value;
 use std::{
     sync::{
@@ -15,6 +16,8 @@ use std::{
 pub const MESH: &str = "chaos-set";
 /// Largest page of a list.
 const PAGE: usize = 1000;
+/// For how long a node's last read is repeated while it gets no answer.
+const FINAL_READ_LIMIT: Duration = Duration::from_secs(30);
 
 /// Adds elements until the run stops. `own` is the host of its node.
 pub async fn adder(shared: &Shared, elements: &Arc<AtomicI64>, own: usize, mut rng: Rng) {
@@ -62,7 +65,14 @@ pub async fn reader(shared: &Shared, own: usize, mut rng: Rng) {
 /// A last linearizable read from a node; whether it was answered.
 pub async fn final_read(shared: &Shared, own: usize) -> bool {
     let mut actor = Actor::new(&shared.recorder, "set");
-    read(&mut Connections::new(shared, own), &mut actor, "read").await
+    let mut connections = Connections::new(shared, own);
+    let wait = Wait::new("the last read is answered", FINAL_READ_LIMIT);
+    while !read(&mut connections, &mut actor, "read").await {
+        if wait.retry("").await.is_err() {
+            return false;
+        }
+    }
+    true
 }
 
 async fn read(connections: &mut Connections<'_>, actor: &mut Actor<'_>, f: &str) -> bool {

@@ -5,7 +5,7 @@ use crate::{
     check::sync::State, edn::Edn, history::Type, http::Ask, record::Actor, rng::Rng, topology::Site,
 };
 use http::Method;
-use ikada_harness::Wait;
+use ikada_harness::{WAIT_LIMIT, Wait};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -305,12 +305,15 @@ pub async fn last_reads(shared: &Shared) {
     };
     let mut actor = Actor::new(&shared.recorder, "sync");
     let wait = Wait::new("all hosts catch up", CATCH_UP).every(Duration::from_millis(100));
+    // A read without an answer shows nothing about sync, so it is repeated for longer.
+    let unanswered = Wait::new("all hosts answer", WAIT_LIMIT);
     for (host, source) in viewers(shared) {
         let mut here = Connections::new(shared, host);
         let mut there = Connections::new(shared, source.site.hosts.start);
         actor.invoke("see-last", Edn::Nil);
         let read = loop {
             let read = slots(&mut here, &source, true).await;
+            let wait = if read.is_ok() { &wait } else { &unanswered };
             if (read.is_ok() && read == slots(&mut there, &source, true).await)
                 || wait.retry("").await.is_err()
             {
