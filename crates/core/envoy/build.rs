@@ -1,5 +1,9 @@
 //! Computes the fingerprint of the source that generation depends on. A node and a sidecar with the
 //! same fingerprint generate the same resources, and nobody has to remember to change it.
+//!
+//! `assets/dependencies.txt` adds the versions of third-party crates, and a test in `ikada-testkit`
+//! compares it with `Cargo.lock`. Reading that file here would rebuild this crate and all above it
+//! for every unrelated dependency.
 
 use std::{
     fs,
@@ -8,14 +12,15 @@ use std::{
     path::Path,
 };
 
-const SOURCES: [&str; 7] = [
+const SOURCES: [&str; 8] = [
     "src",
     "assets",
     "../policy/src",
     "../../domain/first-use/src",
     "../../domain/model/src",
     "../../domain/world/src",
-    "../../../Cargo.lock",
+    "../../util/go-compat/src",
+    "../../util/text/src",
 ];
 
 fn add(path: &Path, hasher: &mut DefaultHasher) -> io::Result<()> {

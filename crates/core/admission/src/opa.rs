@@ -23,7 +23,7 @@ const MAX_TRIALS: usize = 8;
 /// The most pairs of a proxy and another policy that are matched for one write.
 const MAX_MATCHES: usize = 20_000;
 
-/// The writes that compile. They wait here, because `ikada-rego` rejects what exceeds a share.
+/// The writes that compile. They wait here, because the sandbox rejects what exceeds a share.
 static WRITES: Pool = Pool::with_share(16, 1);
 
 /// The modules of one policy that are compiled together, each with its field.
@@ -208,7 +208,7 @@ pub(crate) fn trials(
         let Some(conf) = Conf::of(key.kind, spec.value()) else {
             return Ok(Vec::new());
         };
-        if !ikada_rego::HAS_EVALUATOR {
+        if !ikada_rego::has_evaluator() {
             return Err(invalid(Violation::new(
                 "type",
                 "this program was built without the cargo feature opa, so it cannot check Rego",

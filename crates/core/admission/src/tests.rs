@@ -3,6 +3,7 @@ use crate::{
     table::{self, Rule},
 };
 use ikada_model::{Json, Key, Kind, Labels};
+use ikada_rego_evaluator as _;
 use ikada_world::{Capabilities, Op, Put, World};
 use serde_json::json;
 use std::{fs, path::Path};
@@ -39,8 +40,7 @@ const RULES: [(&str, &[&str]); 12] = [
     ("trial", &["check"]),
 ];
 /// The crates that define them.
-/// `rego` has an unrelated module `trial`.
-const OWNERS: [&str; 4] = ["model", "policy", "envoy", "rego"];
+const OWNERS: [&str; 3] = ["model", "policy", "envoy"];
 
 /// The rules that source text calls by their path or imports.
 fn rules_in(source: &str) -> Vec<String> {

@@ -92,8 +92,11 @@ pub struct UnreadableFile {
     cause: io::Error,
 }
 
-fn read(path: &Path) -> Result<String, UnreadableFile> {
-    ikada_model::text::read(path).map_err(|e| UnreadableFile {
+/// Returns the text of a file. The caller provides it, because this crate has no I/O.
+pub type FileReader = fn(&Path) -> io::Result<String>;
+
+fn read(path: &Path, reader: FileReader) -> Result<String, UnreadableFile> {
+    reader(path).map_err(|e| UnreadableFile {
         path: path.to_owned(),
         cause: e,
     })
@@ -102,8 +105,12 @@ fn read(path: &Path) -> Result<String, UnreadableFile> {
 impl Dialing {
     /// Each part from the first source that has it: this node's configuration, that of the other
     /// nodes, `joined`.
-    pub fn over(&self, joined: GlobalAccess) -> Result<GlobalAccess, UnreadableFile> {
-        let own = self.configured()?;
+    pub fn over(
+        &self,
+        joined: GlobalAccess,
+        reader: FileReader,
+    ) -> Result<GlobalAccess, UnreadableFile> {
+        let own = self.configured(reader)?;
         let others = self.inherited.clone();
         let has_configured_ca = self.ca_file.is_some() || !others.ca_pem.is_empty();
         let first = |all: [String; 2]| {
@@ -137,11 +144,11 @@ impl Dialing {
     ///
     /// # Errors
     /// A file cannot be read.
-    pub fn configured(&self) -> Result<GlobalAccess, UnreadableFile> {
+    pub fn configured(&self, reader: FileReader) -> Result<GlobalAccess, UnreadableFile> {
         let token = self
             .token_file
             .as_deref()
-            .map(read)
+            .map(|path| read(path, reader))
             .transpose()?
             .or_else(|| self.token.clone())
             .unwrap_or_default();
@@ -150,7 +157,7 @@ impl Dialing {
             ca_pem: self
                 .ca_file
                 .as_deref()
-                .map(read)
+                .map(|path| read(path, reader))
                 .transpose()?
                 .unwrap_or_default(),
             token: token.trim().to_owned(),
@@ -208,6 +215,10 @@ pub fn parse_address(address: &str) -> Result<GlobalAddress, InvalidAddress> {
 mod tests {
     use super::*;
 
+    fn no_files(_: &Path) -> io::Result<String> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+
     #[test]
     fn addresses() {
         assert_eq!(
@@ -256,12 +267,12 @@ mod tests {
             ..Dialing::default()
         };
         assert!(
-            dialing.over(joined()).unwrap()
+            dialing.over(joined(), no_files).unwrap()
                 == GlobalAccess {
                     token: "own".to_owned(),
                     ..access("other")
                 }
         );
-        assert!(Dialing::default().over(joined()).unwrap() == joined());
+        assert!(Dialing::default().over(joined(), no_files).unwrap() == joined());
     }
 }

@@ -9,7 +9,6 @@ pub mod checks;
 pub mod decode;
 pub mod duration;
 pub mod envoy_rules;
-pub mod escape;
 pub mod forwarding;
 pub mod hidden;
 pub mod hostname;
@@ -35,21 +34,20 @@ pub mod rest;
 pub mod schema;
 mod shared_labels;
 pub mod spelling;
-pub mod text;
 pub mod time;
 pub mod unknown;
 mod unmarshal;
 pub mod url;
 pub mod violation;
-pub mod yaml;
 
 pub use dataplane::Dataplane;
 pub use dataplane_insight::DataplaneInsight;
 pub use decode::{DecodeError, Decoded};
 pub use duration::GoDuration;
 pub use ikada_go_compat::{
-    self as go, json as go_json, regex as go_regex, template as go_template,
+    self as go, json as go_json, regex as go_regex, template as go_template, yaml,
 };
+pub use ikada_text::escape;
 pub use json_ext::JsonExt;
 pub use kind::{Kind, Scope};
 pub use kinds::{dataplane, dataplane_insight, mesh, mesh_service};

@@ -29,7 +29,7 @@ pub struct Decision {
 }
 
 impl Decision {
-    pub(crate) fn denial(status: u16) -> Decision {
+    pub fn denial(status: u16) -> Decision {
         Decision {
             status,
             ..Decision::default()
@@ -37,7 +37,7 @@ impl Decision {
     }
 
     /// Adds the edits of another package that allows the request.
-    pub(crate) fn add(&mut self, other: Decision) {
+    pub fn add(&mut self, other: Decision) {
         self.headers.extend(other.headers);
         self.headers_to_remove.extend(other.headers_to_remove);
         self.response_headers.extend(other.response_headers);
@@ -48,7 +48,7 @@ impl Decision {
 
     /// Adds the edits of a later program, except for the headers and parameters that this decision
     /// sets or removes.
-    pub(crate) fn add_weaker(&mut self, mut other: Decision) {
+    pub fn add_weaker(&mut self, mut other: Decision) {
         let is_free = untouched_by(&self.headers, &self.headers_to_remove);
         other.headers.retain(|(name, _)| is_free(name));
         other.headers_to_remove.retain(|name| is_free(name));
@@ -67,7 +67,6 @@ fn untouched_by(set: &[(String, String)], removed: &[String]) -> impl Fn(&str) -
     move |name| !names.contains(&name.to_ascii_lowercase())
 }
 
-#[cfg(feature = "evaluator")]
 mod result {
     use super::Decision;
     use crate::ResultError;
@@ -76,7 +75,7 @@ mod result {
 
     impl Decision {
         /// Reads the value of a rule `allow`.
-        pub(crate) fn of(result: &Value) -> Result<Decision, ResultError> {
+        pub fn of(result: &Value) -> Result<Decision, ResultError> {
             if let Value::Bool(allowed) = *result {
                 return Ok(Decision {
                     allowed,

@@ -1,6 +1,6 @@
 //! Why a document does not compile, or a request gets no decision.
 
-use crate::{MAX_MEMORY, MAX_TIME, limits::MAX_WAIT};
+use crate::{MAX_MEMORY, MAX_TIME, MAX_WAIT};
 use serde::{Deserialize, Serialize};
 
 /// Why no worker has answered. It says nothing about the modules.

@@ -1,38 +1,23 @@
-//! Compiles the Rego modules of OPA policies, and evaluates them for HTTP requests as OPA's Envoy
-//! plugin does.
+//! What the Rego modules of OPA policies are asked, and what they answer.
 //!
-//! A [`Program`] turns the [`Input`] of a [`Request`] into a [`Decision`]. Nothing can stop it, so
-//! it runs only in a worker: a child process whose time and memory the kernel limits. A proxy keeps
-//! workers in its [`Programs`]. All others call [`compile`], [`check`] or [`decide`].
+//! Nothing can stop an evaluation, so it runs only in a [`Sandbox`]. [`compile`], [`check`] and
+//! [`decide`] use the one that `ikada-rego-evaluator` installs in each program that links it. In
+//! any other program no module compiles.
 
 mod decision;
 mod error;
-#[cfg(feature = "evaluator")]
-mod evaluator;
-mod input;
 mod limits;
-mod programs;
-mod runner;
-#[cfg(all(test, feature = "evaluator"))]
-mod tests;
-mod trial;
-mod worker;
+mod request;
+mod sandbox;
 
 pub use decision::Decision;
 pub use error::{DocumentError, EvaluationError, ResultError, WorkerError};
-#[cfg(feature = "evaluator")]
-pub use evaluator::{Fault, Program, Rules};
-pub use input::{Input, Malformed, Peer, Request};
-pub use limits::{MAX_MEMORY, MAX_TIME, STACK_BYTES};
-pub use programs::Programs;
-pub use trial::{check, compile, decide};
-pub use worker::{Question, Suspension, suspend_workers};
+pub use limits::{MAX_MEMORY, MAX_TIME, MAX_WAIT, STACK_BYTES};
+pub use request::{Peer, Request};
+pub use sandbox::{Sandbox, check, compile, decide, has_evaluator, install};
 
-use ikada_model::kinds::mesh_opa::{Module, package_of};
+use ikada_model::kinds::mesh_opa::{Document, Group, Module, package_of};
 use serde::{Deserialize, Serialize};
-
-/// Whether this build can compile modules.
-pub const HAS_EVALUATOR: bool = cfg!(feature = "evaluator");
 
 /// The name of a worker in the list of processes.
 pub const WORKER_NAME: &str = "ikada-rego";
@@ -48,9 +33,19 @@ pub struct CompileError {
 }
 
 impl CompileError {
+    /// The error of every compilation in a program that has no evaluator.
+    pub fn no_evaluator() -> CompileError {
+        CompileError {
+            module: None,
+            message: "this program was built without the cargo feature opa, so it cannot compile \
+                      Rego"
+                .to_owned(),
+        }
+    }
+
     /// Adds the name of the module at fault. A reason may name any rule or variable of the program,
     /// and the writers of other policies see it. It is therefore left out beside a Secret.
-    fn locate(mut self, modules: &[Module]) -> DocumentError {
+    pub fn locate(mut self, modules: &[Module]) -> DocumentError {
         if modules.iter().any(|module| module.secret.is_some()) {
             "it does not compile; apply its policy again to see why".clone_into(&mut self.message);
         }
@@ -64,7 +59,8 @@ impl CompileError {
     }
 }
 
-fn name_of(module: &Module) -> String {
+/// How an error names a module.
+pub fn name_of(module: &Module) -> String {
     match &module.secret {
         Some(secret) => format!("the Secret {:?}", secret.name),
         None => format!(
@@ -83,28 +79,15 @@ pub enum OtherPackages {
     Assumed,
 }
 
-/// Compiled modules. This build has none.
-#[cfg(not(feature = "evaluator"))]
-#[derive(Clone)]
-pub struct Program(std::convert::Infallible);
-
-#[cfg(not(feature = "evaluator"))]
-#[allow(missing_docs)]
-impl Program {
-    pub fn new(_: &[Module], _: OtherPackages) -> Result<Program, CompileError> {
-        Err(CompileError {
-            module: None,
-            message: "this program was built without the cargo feature opa, so it cannot compile \
-                      Rego"
-                .to_owned(),
-        })
+/// What is compiled for a group.
+pub fn modules_of(document: &Document, group: &Group) -> Result<Vec<Module>, DocumentError> {
+    let unavailable = |reason: &str| DocumentError::Unavailable {
+        reason: reason.to_owned(),
+    };
+    if let Some(error) = &group.error {
+        return Err(unavailable(error));
     }
-
-    pub fn lacking_allow(&self) -> Vec<&str> {
-        match self.0 {}
-    }
-
-    pub fn decide(&mut self, _: &Input) -> Result<Decision, EvaluationError> {
-        match self.0 {}
-    }
+    document
+        .modules_of(group)
+        .ok_or_else(|| unavailable("the document lacks a module that it refers to"))
 }

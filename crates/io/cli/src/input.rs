@@ -1,6 +1,6 @@
 //! Texts that people give, from files and pipes.
 
-use ikada_model::text::EncodingError;
+use ikada_text::encoding::EncodingError;
 use std::io::Read;
 
 /// Why an input cannot be read as text.
@@ -34,7 +34,7 @@ pub fn read_bounded(source: impl Read, name: &str, limit: u64) -> Result<String,
             limit,
         });
     }
-    ikada_model::text::decode(bytes).map_err(|cause| InputError::Encoding {
+    ikada_text::encoding::decode(bytes).map_err(|cause| InputError::Encoding {
         name: name.to_owned(),
         cause,
     })

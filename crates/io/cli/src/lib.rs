@@ -21,7 +21,7 @@ use std::time::Duration;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
     #[error(transparent)]
-    Syntax(#[from] ikada_model::go::DurationError),
+    Syntax(#[from] ikada_go_compat::DurationError),
     #[error("{text} is negative")]
     Negative { text: String },
 }
@@ -31,7 +31,7 @@ pub enum DurationError {
 /// # Errors
 /// Go's text for the mistake.
 pub fn duration(text: &str) -> Result<Duration, DurationError> {
-    let nanos = ikada_model::go::parse_duration(text)?;
+    let nanos = ikada_go_compat::parse_duration(text)?;
     u64::try_from(nanos)
         .map(Duration::from_nanos)
         .map_err(|_| DurationError::Negative {

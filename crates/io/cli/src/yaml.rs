@@ -1,6 +1,6 @@
 //! YAML (and JSON) input of people.
 
-use ikada_model::yaml::{YamlError, parse_file};
+use ikada_go_compat::yaml::{YamlError, parse_file};
 use serde_json::{Map, Value};
 
 /// One YAML or JSON document as JSON, by the rules of Kuma's tools: `yes` is true, `010` is 8. A

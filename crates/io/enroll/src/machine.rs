@@ -124,7 +124,7 @@ impl Machine {
     /// Reports progress on standard error.
     pub fn say(&self, text: &str) {
         // Progress that cannot be shown is no reason to stop halfway.
-        let _ = writeln!(io::stderr(), "{}", ikada_model::escape::escape(text));
+        let _ = writeln!(io::stderr(), "{}", ikada_text::escape::escape(text));
     }
 
     /// Reports a change of the machine.
@@ -147,7 +147,7 @@ impl Machine {
 
     /// Returns `None` if there is no such file.
     pub fn read(&self, path: &str) -> Result<Option<String>, SetupError> {
-        match ikada_model::text::read(&self.path(path)) {
+        match ikada_fs::read_text(&self.path(path)) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             read => read.map(Some).map_err(failed("read", &self.path(path))),
         }

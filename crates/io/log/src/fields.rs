@@ -1,6 +1,6 @@
 //! Fields of log lines: whatever stands in them, they are on one line and of bounded length.
 
-use ikada_model::escape::{escape_json, push_escaped};
+use ikada_text::escape::{escape_json, push_escaped};
 use std::fmt::{self, Debug, Write};
 use tracing::{
     field::{Field, Visit},

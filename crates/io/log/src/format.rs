@@ -272,7 +272,7 @@ mod tests {
         // The event, and the end of its span.
         assert_eq!(text.lines().count(), 2, "{text:?}");
         assert!(
-            !text.contains(|c: char| c != '\n' && ikada_model::escape::is_unsafe(c)),
+            !text.contains(|c: char| c != '\n' && ikada_text::escape::is_unsafe(c)),
             "{text:?}"
         );
         assert!(
@@ -292,7 +292,7 @@ mod tests {
     fn json_lines_keep_their_fields() {
         let text = written(true, provoke);
         assert!(
-            !text.contains(|c: char| c != '\n' && ikada_model::escape::is_unsafe(c)),
+            !text.contains(|c: char| c != '\n' && ikada_text::escape::is_unsafe(c)),
             "{text:?}"
         );
         let lines: Vec<Value> = text

@@ -79,7 +79,7 @@ pub fn print_error(prefix: &str, error: &anyhow::Error) {
     if FILE.get().is_some() {
         tracing::error!("{text}");
     }
-    stderr().send(format!("{prefix}: {}\n", ikada_model::escape::escape_lines(&text)).as_bytes());
+    stderr().send(format!("{prefix}: {}\n", ikada_text::escape::escape_lines(&text)).as_bytes());
 }
 
 /// Waits briefly for the lines that are still queued. Programs call this last.

@@ -158,7 +158,7 @@ fn oidc(v: &Values) -> Result<Option<Arc<Provider>>> {
     };
     let file = |name: &str| {
         let read = |path: String| {
-            ikada_model::text::read(path.as_ref())
+            ikada_fs::read_text(path.as_ref())
                 .with_context(|| format!("{}: cannot read {path}", key(name)))
         };
         v.optional(&key(name)).map(read).transpose()

@@ -99,8 +99,7 @@ fn issuers(v: &Values) -> Result<Vec<Arc<WorkloadIssuer>>> {
                 options.issuer
             );
             let ca = options.ca_file.as_ref().map(|path| {
-                ikada_model::text::read(path.as_ref())
-                    .with_context(|| format!("cannot read {path}"))
+                ikada_fs::read_text(path.as_ref()).with_context(|| format!("cannot read {path}"))
             });
             Ok(WorkloadIssuer::new(options, ca.transpose()?)?)
         };

@@ -56,7 +56,7 @@ pub fn as_written(key: &str, value: &Value) -> Option<Value> {
 
 /// What clients trust in a certificate: its issuer, or its key if it is self-signed.
 fn trusted_part(path: &Path) -> Result<String> {
-    let chain = ikada_pki::parse_chain(&ikada_model::text::read(path)?).unwrap_or_default();
+    let chain = ikada_pki::parse_chain(&ikada_fs::read_text(path)?).unwrap_or_default();
     // A server can show certificates that this parser rejects.
     let Some(certificate) = chain.first() else {
         return Ok("of an unknown form".to_owned());

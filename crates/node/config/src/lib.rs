@@ -281,7 +281,7 @@ fn bootstrap_params(v: &mut Values, dp_port: u16) -> Result<BootstrapParams> {
         Some(path) => {
             let bytes =
                 std::fs::read(&path).with_context(|| format!("{COREFILE}: cannot read {path}"))?;
-            let text = ikada_model::text::decode(bytes.clone()).map(String::into_bytes);
+            let text = ikada_text::encoding::decode(bytes.clone()).map(String::into_bytes);
             Some(text.unwrap_or_else(|reason| {
                 v.warnings.push(format!(
                     "{COREFILE}: {path} goes to proxies as it is: {reason}"

@@ -251,7 +251,7 @@ impl Values {
                 "--config-file is empty, so no configuration file is read; {DEFAULTS_APPLY}"
             ));
         } else if let Some(path) = file {
-            let text = ikada_model::text::read(path)
+            let text = ikada_fs::read_text(path)
                 .with_context(|| format!("cannot read configuration file {}", path.display()))?;
             let (doc, lines) =
                 document(&text).map_err(|e| anyhow::anyhow!("{}: {e}", path.display()))?;

@@ -77,7 +77,7 @@ impl TokenSource {
                         path.display()
                     );
                 }
-                ikada_model::text::read(path)
+                ikada_fs::read_text(path)
                     .with_context(|| format!("cannot read the join token in {}", path.display()))?
             }
         };

@@ -158,7 +158,7 @@ impl TlsRules {
     /// Requires a client certificate if the setting `key` names the file of its CA.
     pub(super) fn with_client_ca(mut self, v: &Values, key: &str) -> Result<TlsRules> {
         if let Some(file) = v.optional(key) {
-            let bundle = ikada_model::text::read(file.as_ref())
+            let bundle = ikada_fs::read_text(file.as_ref())
                 .with_context(|| format!("{key}{}: cannot read {file}", v.origin(key)))?;
             self.clients = Some(
                 ikada_pki::tls::client_verifier(&bundle)
@@ -186,7 +186,7 @@ impl TlsRules {
         }
         let mut bundle = String::new();
         if let Some(file) = v.optional(FILE) {
-            bundle = ikada_model::text::read(file.as_ref())
+            bundle = ikada_fs::read_text(file.as_ref())
                 .with_context(|| format!("{FILE}{}: cannot read {file}", v.origin(FILE)))?;
         }
         if let Some(dir) = v.optional(DIR) {
@@ -215,7 +215,7 @@ impl TlsRules {
                     continue;
                 }
                 let read = |file: &Path| {
-                    ikada_model::text::read(file)
+                    ikada_fs::read_text(file)
                         .with_context(|| format!("{DIR}: cannot read {}", file.display()))
                 };
                 bundle = bundle + "\n" + &read(&file)?;

@@ -62,7 +62,7 @@ fn key(item: &Value, with_mesh: bool) -> Result<StaticKey> {
     let pem = match (text(item, "key"), text(item, "keyFile")) {
         (pem, file) if file.is_empty() && !pem.is_empty() => pem,
         (pem, file) if pem.is_empty() && !file.is_empty() => {
-            ikada_model::text::read(file.as_ref()).with_context(|| format!("cannot read {file}"))?
+            ikada_fs::read_text(file.as_ref()).with_context(|| format!("cannot read {file}"))?
         }
         _ => bail!("needs either key or keyFile"),
     };

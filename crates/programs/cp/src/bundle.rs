@@ -15,7 +15,7 @@ const PARTLY: &str = "cannot store the whole bundle; the data directory holds a 
 /// Reads a bundle: documents in REST form, in order; a later one of the same type, mesh and name
 /// replaces the earlier. Errors name the document.
 pub fn read(path: &Path) -> Result<Vec<Resource>> {
-    let text = ikada_model::text::read(path)
+    let text = ikada_fs::read_text(path)
         .with_context(|| format!("cannot read bundle {}", path.display()))?;
     // As stock reads bundles: a block text at the end has no line break after its last line.
     let documents = ikada_model::yaml::parse_documents(text.trim_end())

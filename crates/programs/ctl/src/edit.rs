@@ -76,7 +76,7 @@ fn in_editor(file: &Path, notes: &str, text: &str) -> Result<String> {
     let status = run_editor(&editor, file).context("cannot start the editor")?;
     ensure!(status.success(), "the editor {editor:?} failed ({status})");
     let saved =
-        ikada_model::text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+        ikada_fs::read_text(file).with_context(|| format!("cannot read {}", file.display()))?;
     Ok(saved
         .split_inclusive('\n')
         .skip_while(|line| line.starts_with(NOTE))

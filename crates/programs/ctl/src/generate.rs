@@ -155,7 +155,7 @@ fn encryption_key(id: Option<&str>) -> anyhow::Result<String> {
 
 /// The key of a file as PEM or DER. It may be in base64, as `generate signing-key` prints it.
 fn key_data(file: Vec<u8>) -> Vec<u8> {
-    let Ok(text) = ikada_model::text::decode(file.clone()) else {
+    let Ok(text) = ikada_text::encoding::decode(file.clone()) else {
         return file;
     };
     let packed: String = text.split_whitespace().collect();

@@ -40,6 +40,8 @@ mod zone;
 use base::output;
 use clap::CommandFactory;
 use cli::{Cli, Command};
+#[cfg(feature = "opa")]
+use ikada_rego_evaluator as _;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

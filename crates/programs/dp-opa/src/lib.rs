@@ -20,7 +20,8 @@ use ikada_dp_common::{
     net::collect,
 };
 use ikada_model::kinds::mesh_opa::{Document, MAX_BODY_BYTES, MAX_BODY_HEADER, PATH};
-use ikada_rego::{Decision, Question, Request};
+use ikada_rego::{Decision, Request};
+use ikada_rego_workers::Question;
 use policy::Policy;
 use prost::Message;
 use std::{

@@ -2,7 +2,8 @@
 
 use ikada_dp_common::logging::ThrottledWarning;
 use ikada_model::kinds::mesh_opa::Document;
-use ikada_rego::{Decision, DocumentError, EvaluationError, Programs, Question};
+use ikada_rego::{Decision, DocumentError, EvaluationError};
+use ikada_rego_workers::{Programs, Question};
 
 const LOG_TARGET: &str = "ikada_dp::opa::policy";
 

@@ -228,7 +228,7 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
         (args.bind_outbounds, "feature-bind-outbounds"),
         (args.spire, "feature-spire"),
         (
-            ikada_rego::HAS_EVALUATOR && args.proxy_type == ProxyKind::Dataplane,
+            ikada_rego::has_evaluator() && args.proxy_type == ProxyKind::Dataplane,
             ikada_model::kinds::mesh_opa::FEATURE,
         ),
         (

@@ -326,7 +326,7 @@ impl Handover {
                 .flatten()
                 .try_for_each(|(_, fd)| fcntl(fd, FcntlArg::F_SETFD(flags)).map(drop))
         };
-        let _suspension = ikada_rego::suspend_workers();
+        let _suspension = ikada_rego_workers::suspend_workers();
         // Signals stay pending until the new program has its handlers.
         handled_signals().thread_block()?;
         let Err(error) =

@@ -48,6 +48,8 @@ mod workdir;
 use anyhow::Context;
 use cli::{Cli, Command, Installed, Uninstalled};
 use ikada_dp_common::input;
+#[cfg(feature = "opa")]
+use ikada_rego_evaluator as _;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

@@ -383,7 +383,7 @@ pub async fn prepare(
     if let Some(session) = services.loader.session() {
         readiness.wait_for_routes(session);
     }
-    if args.proxy_type == ProxyKind::Dataplane && ikada_rego::HAS_EVALUATOR {
+    if args.proxy_type == ProxyKind::Dataplane && ikada_rego::has_evaluator() {
         // A proxy whose socket cannot be opened still serves. Envoy denies the requests that need a
         // decision.
         match listen_for_questions(dir, mesh_opa::SOCKET) {

@@ -11,7 +11,7 @@
 //! | Applications and requests | [`apps`] and [`Traffic`] |
 //! | A wait | [`wait_until`], or the [`Wait`] behind it for a loop that keeps state |
 //!
-//! This crate uses nothing above the layer `base`, so it compiles beside the control plane.
+//! This crate uses nothing above the layer `domain`, so it compiles beside the control plane.
 
 mod api;
 pub mod apps;

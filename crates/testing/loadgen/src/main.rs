@@ -108,7 +108,7 @@ struct RunArgs {
 }
 
 fn read(path: &Path) -> Result<String> {
-    ikada_model::text::read(path).with_context(|| format!("cannot read {}", path.display()))
+    ikada_fs::read_text(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 async fn run(args: RunArgs) -> Result<bool> {

@@ -404,8 +404,8 @@ impl Scenario {
     /// # Errors
     /// It cannot be read, or something in it makes no sense.
     pub fn load(path: &Path) -> Result<Scenario> {
-        let text = ikada_model::text::read(path)
-            .with_context(|| format!("cannot read {}", path.display()))?;
+        let text =
+            ikada_fs::read_text(path).with_context(|| format!("cannot read {}", path.display()))?;
         Self::parse(&text).with_context(|| path.display().to_string())
     }
 

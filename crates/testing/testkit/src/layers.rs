@@ -40,6 +40,28 @@ const LAYERS: [(&str, &[&str]); 9] = [
     ),
 ];
 
+const LAYERS_WITHOUT_IO: [&str; 3] = ["util", "domain", "core"];
+
+/// The third-party crates that those layers may use. Of `tokio`, they use tasks, timers and
+/// channels. Of `envoy-types`, they use the messages.
+const CRATES_WITHOUT_IO: &str = "
+    async-trait aws-lc-rs base64 bytes envoy-types foldhash http imbl ipnet itoa json-patch
+    jsonwebtoken k8s-openapi memchr parking_lot proc-macro2 prometheus-client prost prost-reflect
+    quote rand rcgen regex regex-syntax rustls schemars serde serde-saphyr serde_json
+    serde_path_to_error sha2 smallvec strsim syn thiserror time tokio uuid x509-parser zstd";
+
+/// The names through which code reaches sockets and the standard streams. `std::net` and `std::io`
+/// cannot be forbidden whole, because they also have addresses and errors.
+const IO_NAMES: [&str; 7] = [
+    "TcpListener",
+    "TcpStream",
+    "ToSocketAddrs",
+    "UdpSocket",
+    "stderr",
+    "stdin",
+    "stdout",
+];
+
 /// Folders, and the top-level modules of their crate that they may import.
 const FOLDERS: [(&str, &[&str]); 3] = [
     ("rest/api/src/base", &["base"]),
@@ -78,6 +100,10 @@ impl Member {
             Ok(path) => path.iter().next().unwrap().to_str().unwrap(),
             Err(_) => "testing",
         }
+    }
+
+    fn forbids_io(&self) -> bool {
+        LAYERS_WITHOUT_IO.contains(&self.layer())
     }
 
     /// The names of its dependencies, other than those of its tests.
@@ -129,6 +155,96 @@ fn crates_depend_only_on_the_layers_below_them() {
         }
     }
     assert!(violations.is_empty(), "{violations:#?}");
+}
+
+#[test]
+fn layers_without_io_depend_on_no_third_party_io() {
+    let members = members();
+    let allowed = Vec::from_iter(CRATES_WITHOUT_IO.split_whitespace());
+
+    let mut violations = Vec::new();
+    for member in members.values().filter(|member| member.forbids_io()) {
+        for name in member.dependencies() {
+            if !members.contains_key(name) && !allowed.contains(&name) {
+                violations.push(format!("{} depends on {name}", member.name));
+            }
+        }
+    }
+    assert!(
+        violations.is_empty(),
+        "add a crate that has no I/O to CRATES_WITHOUT_IO: {violations:#?}"
+    );
+}
+
+/// The modules and names for I/O that a source file uses outside of its comments and tests.
+fn io_in(source: &str) -> Vec<String> {
+    let lines = source
+        .lines()
+        .take_while(|line| *line != "mod tests {")
+        .filter(|line| !line.trim_start().starts_with("//"));
+    // Like a panic, this only ends the program.
+    let code = Vec::from_iter(lines)
+        .join("\n")
+        .replace("std::process::abort()", "");
+
+    let mut found = Vec::new();
+    for (root, forbidden) in [
+        ("std::", ["fs", "os", "process"]),
+        ("tokio::", ["fs", "net", "process"]),
+    ] {
+        let modules = imported_modules(&code, root).into_iter();
+        found.extend(modules.filter(|module| forbidden.contains(&module.as_str())));
+    }
+    let words = code.split(|c: char| !c.is_alphanumeric() && c != '_' && c != '"' && c != '/');
+    found.extend(
+        words
+            .filter(|word| IO_NAMES.contains(word))
+            .map(str::to_owned),
+    );
+    found
+}
+
+#[test]
+fn io_is_found_outside_of_comments_and_tests() {
+    assert_eq!(io_in("use std::{fmt, fs::File};"), ["fs"]);
+    assert_eq!(io_in("tokio::process::Command::new(x)"), ["process"]);
+    assert_eq!(io_in("use std::net::{IpAddr, TcpStream};"), ["TcpStream"]);
+    assert!(io_in("// std::fs\nmod tests {\n use std::fs;").is_empty());
+}
+
+#[test]
+fn layers_without_io_use_no_files_sockets_or_processes() {
+    let mut violations = Vec::new();
+    for member in members().values().filter(|member| member.forbids_io()) {
+        for file in files(&member.folder().join("src")) {
+            let path = file
+                .strip_prefix(member.folder())
+                .unwrap()
+                .to_str()
+                .unwrap();
+            if !path.ends_with(".rs") || path.contains("tests") {
+                continue;
+            }
+            for name in io_in(&fs::read_to_string(&file).unwrap()) {
+                violations.push(format!("{} uses {name}", file.display()));
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+#[test]
+fn only_the_programs_depend_on_the_rego_evaluator() {
+    let mut users = members();
+    users.retain(|_, member| {
+        member
+            .dependencies()
+            .any(|name| name == "ikada-rego-evaluator")
+    });
+    assert_eq!(
+        Vec::from_iter(users.keys()),
+        ["ikada-cp", "ikada-dp", "ikadactl"]
+    );
 }
 
 #[test]

@@ -18,6 +18,8 @@
 pub mod edits;
 pub mod exceptions;
 #[cfg(test)]
+mod fingerprint;
+#[cfg(test)]
 mod layers;
 #[cfg(test)]
 mod outgoing;

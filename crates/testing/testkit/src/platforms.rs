@@ -114,7 +114,7 @@ fn ikadactl_has_no_code_that_only_linux_compiles() {
     let mut found = Vec::new();
     while let Some(member) = todo.pop() {
         // Their manifests name these for Linux only.
-        let for_linux = [("ikadactl", "ikada-enroll"), ("ikada-rego", "nix")];
+        let for_linux = [("ikadactl", "ikada-enroll"), ("ikada-rego-workers", "nix")];
         let dependencies = members[member]
             .dependencies()
             .filter(|name| !for_linux.contains(&(member, *name)));

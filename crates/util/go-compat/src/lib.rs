@@ -1,5 +1,5 @@
-//! Emulates the parts of Go's standard library that Kuma's users see: quoting, durations, JSON
-//! errors, regular expressions and templates.
+//! Emulates the parts of Go's libraries that Kuma's users see: quoting, durations, JSON errors,
+//! regular expressions, templates and YAML.
 //!
 //! Kuma is written in Go, so its resources use Go's syntax and its error messages use Go's wording.
 //! This crate knows nothing about meshes.
@@ -7,6 +7,7 @@
 pub mod json;
 pub mod regex;
 pub mod template;
+pub mod yaml;
 
 use serde_json::Value;
 use std::fmt::Write as _;

@@ -48,7 +48,10 @@ pub(super) fn access(dialing: &Dialing, world: &World) -> Result<GlobalAccess, L
         Some(Membership::Joined(access)) => access,
         _ => GlobalAccess::default(),
     };
-    Ok(tokens::with_renewed(dialing.over(joined)?, world))
+    Ok(tokens::with_renewed(
+        dialing.over(joined, ikada_fs::read_text)?,
+        world,
+    ))
 }
 
 impl From<UnreadableFile> for LinkError {

@@ -34,7 +34,10 @@ pub async fn probe(
     offered: GlobalAccess,
     may_register: bool,
 ) -> Result<Vec<ProbeResult>, LinkError> {
-    let access = &tokens::with_renewed(dialing.over(offered)?, &options.store.world());
+    let access = &tokens::with_renewed(
+        dialing.over(offered, ikada_fs::read_text)?,
+        &options.store.world(),
+    );
     let end = &Node::new(options, Direction::ToGlobal, zone).end(Direction::ToGlobal, zone);
     if access.addresses.len() > MAX_ADDRESSES {
         return Err(LinkError(format!(

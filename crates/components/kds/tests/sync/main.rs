@@ -12,3 +12,5 @@ mod site;
 mod unsynced;
 mod versions;
 mod view;
+
+use ikada_rego_evaluator as _;

@@ -10,3 +10,5 @@ mod mesh;
 mod patches;
 mod shares;
 mod warnings;
+
+use ikada_rego_evaluator as _;

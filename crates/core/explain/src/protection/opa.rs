@@ -118,7 +118,7 @@ fn compiles(modules: Vec<Module>) -> Result<bool, Obstacle> {
     if let Some(known) = results().get(&hash) {
         return Ok(*known);
     }
-    if !ikada_rego::HAS_EVALUATOR {
+    if !ikada_rego::has_evaluator() {
         return Err(Obstacle::NotCompiled);
     }
     let document = Document {

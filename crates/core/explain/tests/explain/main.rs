@@ -15,6 +15,7 @@ mod zones;
 
 use ikada_controllers::{ServiceOptions, settle};
 use ikada_model::{Json, Key, Kind, decode};
+use ikada_rego_evaluator as _;
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use serde_json::{Value, json};
 

@@ -12,6 +12,7 @@ mod setup;
 mod writes;
 mod zone;
 
+use ikada_rego_evaluator as _;
 use ikada_world::World;
 use rules::{Baseline, Breach};
 use setup::Naming;

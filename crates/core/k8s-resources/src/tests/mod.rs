@@ -12,6 +12,7 @@ use crate::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_admission::{Context, Origin, WriteRequest, admit, admit_deletion};
 use ikada_model::{Json, Key, Labels, Resource, labels, yaml};
+use ikada_rego_evaluator as _;
 use ikada_world::{Op, World};
 use rand::{
     Rng, SeedableRng,

@@ -350,7 +350,7 @@ impl Agreement {
             loop {
                 // A file that cannot be read is reported by the KDS client. The others keep what
                 // they have.
-                match self.own.multizone.dialing.configured() {
+                match self.own.multizone.dialing.configured(ikada_fs::read_text) {
                     _ if self.own.mode == Mode::Global => {}
                     Ok(access) => record.global_access = access,
                     Err(_) => record

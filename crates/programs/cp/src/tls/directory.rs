@@ -43,7 +43,7 @@ impl Directory {
     /// `None` when it is not there, or empty as a crash may leave it.
     fn read(&self, name: &str, kind: &str) -> Result<Option<String>> {
         let path = self.path(name, kind);
-        match ikada_model::text::read(&path) {
+        match ikada_fs::read_text(&path) {
             Ok(text) => Ok(Some(text).filter(|t| !t.is_empty())),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(e).with_context(|| format!("cannot read {}", path.display())),

@@ -88,7 +88,7 @@ impl fmt::Debug for Identity {
 }
 
 fn read(path: &Path) -> Result<String> {
-    ikada_model::text::read(path).with_context(|| format!("cannot read {}", path.display()))
+    ikada_fs::read_text(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 impl Identity {

@@ -79,7 +79,8 @@ pub async fn read(source: &str) -> anyhow::Result<Vec<SourceDocument>> {
         }
         return Ok(split(
             source,
-            &ikada_model::text::decode(bytes).map_err(|e| anyhow!("cannot read {source}: {e}"))?,
+            &ikada_text::encoding::decode(bytes)
+                .map_err(|e| anyhow!("cannot read {source}: {e}"))?,
         ));
     }
     let path = Path::new(source);

@@ -148,7 +148,7 @@ impl CanI {
 
     async fn answer(&self, client: &Client) -> anyhow::Result<Verdict> {
         if let Some(file) = &self.file {
-            let text = ikada_model::text::read(file)
+            let text = ikada_fs::read_text(file)
                 .with_context(|| format!("cannot read {}", file.display()))?;
             return self
                 .answer_for_documents(client, &text)

@@ -231,7 +231,7 @@ impl Client {
         let ca_pem = match api.ca_cert_file.as_str() {
             "" => None,
             file => Some(
-                ikada_model::text::read(file.as_ref())
+                ikada_fs::read_text(file.as_ref())
                     .with_context(|| format!("cannot read the CA certificate {file}"))?,
             ),
         };

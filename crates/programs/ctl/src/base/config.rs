@@ -172,7 +172,7 @@ pub fn in_use(root: &Root) -> anyhow::Result<Configuration> {
 /// # Errors
 /// It cannot be read or is damaged.
 pub fn load(path: &Path) -> anyhow::Result<Configuration> {
-    let text = match ikada_model::text::read(path) {
+    let text = match ikada_fs::read_text(path) {
         Ok(text) => text,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Configuration::initial()),
         Err(e) => {
@@ -312,7 +312,7 @@ pub fn override_with(api: &mut ApiServer, root: &Root) -> anyhow::Result<()> {
     let token = match (&root.token, &root.token_file) {
         (Some(token), _) => Some(token.clone()),
         (None, Some(file)) => Some(
-            ikada_model::text::read(file)
+            ikada_fs::read_text(file)
                 .with_context(|| format!("cannot read the token file {}", file.display()))?,
         ),
         (None, None) => None,

@@ -71,7 +71,7 @@ fn command(step: RotationStep) -> &'static str {
 }
 
 fn read(file: &Path) -> anyhow::Result<String> {
-    ikada_model::text::read(file).with_context(|| format!("cannot read {}", file.display()))
+    ikada_fs::read_text(file).with_context(|| format!("cannot read {}", file.display()))
 }
 
 /// Reads an entry of `mtls.backends`, and returns its name and the rest. No error quotes a value,

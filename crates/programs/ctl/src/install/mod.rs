@@ -86,8 +86,8 @@ impl ControlPlane {
         let mut all = yaml::parse(chart!("values.yaml"))?;
         for file in &self.values {
             let named = || format!("cannot read {}", file.display());
-            let given = yaml::parse(&ikada_model::text::read(file).with_context(named)?)
-                .with_context(named)?;
+            let given =
+                yaml::parse(&ikada_fs::read_text(file).with_context(named)?).with_context(named)?;
             ensure!(
                 given.is_object() || given.is_null(),
                 "{} must be a YAML mapping",

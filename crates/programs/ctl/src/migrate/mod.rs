@@ -107,7 +107,7 @@ fn source_client(root: &Root, args: &Migrate) -> Result<Client> {
         .map(|file| file.display().to_string())
         .unwrap_or_default();
     if let Some(file) = &args.from_token_file {
-        let token = ikada_model::text::read(file)
+        let token = ikada_fs::read_text(file)
             .with_context(|| format!("cannot read the token file {}", file.display()))?;
         api.auth_type = "tokens".to_owned();
         api.auth_conf

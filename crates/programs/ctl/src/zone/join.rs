@@ -77,7 +77,7 @@ async fn list<T: DeserializeOwned>(client: &Client, path: &str) -> Result<Vec<T>
 }
 
 fn read(file: &Path) -> Result<String> {
-    Ok(ikada_model::text::read(file)
+    Ok(ikada_fs::read_text(file)
         .with_context(|| format!("cannot read {}", file.display()))?
         .trim()
         .to_owned())

@@ -25,3 +25,5 @@ mod top;
 mod walk;
 mod watch;
 mod watched;
+
+use ikada_rego_evaluator as _;

@@ -1,0 +1,104 @@
+//! Compiles and evaluates once, for the control plane and `ikadactl`. Each call blocks its thread.
+
+use crate::{
+    CompileError, Decision, DocumentError, EvaluationError, OtherPackages, Request, WorkerError,
+    modules_of,
+};
+use ikada_model::kinds::mesh_opa::{Document, Module};
+use std::sync::OnceLock;
+
+/// Runs modules with limits on their time and memory.
+pub trait Sandbox: Sync {
+    /// Implements [`compile`].
+    fn compile(
+        &self,
+        modules: Vec<Module>,
+        others: OtherPackages,
+    ) -> Result<Result<Vec<String>, CompileError>, WorkerError>;
+
+    /// Implements [`decide`], or [`check`] if there is no request.
+    fn evaluate(
+        &self,
+        document: &Document,
+        shadow: bool,
+        request: Option<Request>,
+    ) -> Result<Option<Result<Decision, EvaluationError>>, DocumentError>;
+}
+
+static INSTALLED: OnceLock<&'static dyn Sandbox> = OnceLock::new();
+
+/// Sets the sandbox of this process. Only the first call has an effect.
+pub fn install(sandbox: &'static dyn Sandbox) {
+    INSTALLED.get_or_init(|| sandbox);
+}
+
+/// Whether this program can compile modules.
+pub fn has_evaluator() -> bool {
+    INSTALLED.get().is_some()
+}
+
+fn sandbox() -> &'static dyn Sandbox {
+    match INSTALLED.get() {
+        Some(installed) => *installed,
+        None => &NoEvaluator,
+    }
+}
+
+/// Rejects every module.
+struct NoEvaluator;
+
+impl Sandbox for NoEvaluator {
+    fn compile(
+        &self,
+        _modules: Vec<Module>,
+        _others: OtherPackages,
+    ) -> Result<Result<Vec<String>, CompileError>, WorkerError> {
+        Ok(Err(CompileError::no_evaluator()))
+    }
+
+    fn evaluate(
+        &self,
+        document: &Document,
+        shadow: bool,
+        _request: Option<Request>,
+    ) -> Result<Option<Result<Decision, EvaluationError>>, DocumentError> {
+        let groups = document.groups_of(shadow);
+        let Some(group) = groups.first() else {
+            return Ok(None);
+        };
+        Err(CompileError::no_evaluator().locate(&modules_of(document, group)?))
+    }
+}
+
+/// Compiles the modules of one program. It returns the deciding packages that deny every request,
+/// because they have no rule `allow`.
+///
+/// # Errors
+/// The outer error says nothing about the modules.
+pub fn compile(
+    modules: Vec<Module>,
+    others: OtherPackages,
+) -> Result<Result<Vec<String>, CompileError>, WorkerError> {
+    sandbox().compile(modules, others)
+}
+
+/// Compiles the modules that a proxy enforces, or those in shadow mode with the libraries.
+///
+/// # Errors
+/// The control plane could not provide the modules, one of them does not compile, or no worker has
+/// answered.
+pub fn check(document: &Document, shadow: bool) -> Result<(), DocumentError> {
+    sandbox().evaluate(document, shadow, None).map(drop)
+}
+
+/// Decides as a proxy with this document does. It is `None` if there is nothing to ask.
+///
+/// # Errors
+/// As for [`check`].
+pub fn decide(
+    document: &Document,
+    shadow: bool,
+    request: Request,
+) -> Result<Option<Result<Decision, EvaluationError>>, DocumentError> {
+    sandbox().evaluate(document, shadow, Some(request))
+}
