@@ -231,7 +231,7 @@ class Run:
             linter("features", sys.executable, "-m", "tests.runner.workspace_hack", "check"),
             *self.given(
                 (prerequisites.SHELLCHECK,),
-                [linter("shellcheck", "shellcheck", ".ci/run", *scripts)],
+                [linter("shellcheck", "shellcheck", ".ci/run", ".ci/as-user", *scripts)],
             ),
             *self.given((tools.CARGO_DENY,), [deny]),
             *self.given((tools.ACTIONLINT,), [linter("actionlint", tools.actionlint() or "")]),

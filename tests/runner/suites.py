@@ -154,7 +154,8 @@ SUITES = {
     "chaos": Suite(
         (*DISKS, *NAMESPACES, FAKETIME),
         full=(chaos(300, zones=False), chaos(300, zones=True)),
-        short=(chaos(30, zones=True),),
+        # `make test` also runs one cluster, but a power loss drops unsynced writes only for root.
+        short=(chaos(30, zones=False), chaos(30, zones=True)),
     ),
     "vault": Suite(
         (tools.VAULT, *NAMESPACES, program("openssl")),
