@@ -1,5 +1,5 @@
-"""The suites of `make test-system`. A suite that needs a heavy component or root is one row of
-SUITES.
+"""The suites of `make test-system`. A suite that needs a heavy component, root or much CPU time is
+one row of SUITES.
 """
 
 import os
@@ -103,6 +103,7 @@ CORES = len(os.sched_getaffinity(0)) if sys.platform == "linux" else 1
 # This many scenarios run at a time. Each waits a lot, and needs two cores when it does not.
 SYSTEMD_SCENARIOS = min(max(CORES // 2, 1), 4)
 SUITES = {
+    "long": Suite((), "long"),
     "browser": Suite(
         (CHROMIUM,),
         full=(browser(seconds=540),),
