@@ -94,7 +94,7 @@ class Test:
         estimate = (10, 4) if self.suite == END_TO_END else (0.1, 0.1)
         name = f"{self.suite} {self.name}"
         variables = cargo_variables(self.folder)
-        background = self.suite in COMPUTE_ONLY and not self.reason
+        background = self.suite in COMPUTE_ONLY and self.reason in (None, SUITES["long"].reason)
         may_starve = self.suite in REAL_CLUSTERS
         return Job(
             name,
