@@ -16,6 +16,7 @@ use ikada_world::{
     Applied, Change, ChangeSet, Command, CommandId, OpResult, Rejection, Replicator, World,
 };
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet, hash_map::DefaultHasher},
     hash::{Hash, Hasher},
     path::Path,
@@ -66,10 +67,32 @@ fn resource_hash(is_status: bool, r: &Resource) -> u64 {
     item_hash(&slot(is_status, &r.key), &item(r))
 }
 
+struct CachedHash {
+    hash: u64,
+    /// Keeps the resource unchanged, and its address from being reused.
+    _resource: Arc<Resource>,
+}
+
+thread_local! {
+    /// The key is a resource's address, and whether it is a status. Consecutive worlds share nearly
+    /// all of their resources.
+    static HASHES: RefCell<BTreeMap<(usize, bool), CachedHash>> =
+        const { RefCell::new(BTreeMap::new()) };
+}
+
 /// Independent of order, so that a change set moves it by what went and what came.
 pub fn digest(world: &World) -> u64 {
-    world.iter().fold(0, |sum, (is_status, r)| {
-        sum.wrapping_add(resource_hash(is_status, r))
+    HASHES.with_borrow_mut(|hashes| {
+        let mut sum = 0_u64;
+        for (is_status, resource) in world.iter() {
+            let key = (Arc::as_ptr(resource).addr(), is_status);
+            let cached = hashes.entry(key).or_insert_with(|| CachedHash {
+                hash: resource_hash(is_status, resource),
+                _resource: Arc::clone(resource),
+            });
+            sum = sum.wrapping_add(cached.hash);
+        }
+        sum
     })
 }
 
