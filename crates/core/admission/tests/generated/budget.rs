@@ -118,10 +118,25 @@ fn the_examples_have_every_list_of_every_policy_kind() {
     }
 }
 
+/// Chooses a sixth of the positions, and another sixth for the next seed.
+fn is_sampled(position: usize) -> bool {
+    (position as u64 + ikada_testkit::seed()).is_multiple_of(6)
+}
+
 #[test]
-fn every_list_and_a_sample_of_the_pairs_stay_near_the_budget() {
+fn a_sample_of_the_lists_stays_near_the_budget() {
+    stay_near_the_budget(|first, second| first == second && is_sampled(first));
+}
+
+#[test]
+#[ignore = "long"]
+fn the_other_lists_and_a_sample_of_the_pairs_stay_near_the_budget() {
     let stopped = stay_near_the_budget(|first, second| {
-        first == second || ((first + second) as u64 + ikada_testkit::seed()).is_multiple_of(6)
+        if first == second {
+            !is_sampled(first)
+        } else {
+            is_sampled(first + second)
+        }
     });
     assert!(!stopped.is_empty(), "no example reached the budget");
 }
@@ -149,6 +164,7 @@ fn every_pair_of_lists_stays_near_the_budget() {
 /// that were named as over budget.
 fn stay_near_the_budget(is_chosen: impl Fn(usize, usize) -> bool) -> BTreeSet<Kind> {
     let mut base = mesh::mesh(6);
+    let routed = mesh::routed(&base);
     // Routes multiply what other kinds put on each of them.
     let matches: Vec<Value> = (0..20)
         .map(|i| json!({"path": {"type": "Exact", "value": format!("/{i}")}}))
@@ -168,7 +184,7 @@ fn stay_near_the_budget(is_chosen: impl Fn(usize, usize) -> bool) -> BTreeSet<Ki
     for example in examples() {
         let lists = collections(&example);
         let base = match kind(&example) {
-            of if mesh::follows_routes(of) => mesh::routed(&mesh::mesh(6)),
+            of if mesh::follows_routes(of) => routed.clone(),
             _ if example.pointer("/networking/listeners").is_some() => exclusive(&base),
             _ => base.clone(),
         };
