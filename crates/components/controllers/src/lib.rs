@@ -763,9 +763,14 @@ mod tests {
     /// leaves nothing to do for one who looks at everything.
     #[test]
     fn a_part_is_as_good_as_the_whole() {
-        assert!(parts_of_random_changes(false, "v2", 3000) > 300);
         assert!(parts_of_random_changes(false, "v3", 1500) > 150);
         parts_of_random_changes(true, "v2", 1000);
+    }
+
+    #[test]
+    #[ignore = "long"]
+    fn a_part_is_as_good_as_the_whole_in_thousands_of_changes() {
+        assert!(parts_of_random_changes(false, "v2", 3000) > 300);
     }
 
     /// How many plans were of a part.
