@@ -318,15 +318,19 @@ mod tests {
             (6, "{transparent: true}"),
         ] {
             let t = topology(services, 3, reach);
-            for service in 0..services {
+            let mut clients = vec![Vec::<usize>::new(); services];
+            for sidecar in 0..t.sidecars() {
+                for service in t.reached(t.service_of(sidecar)) {
+                    clients[service].push(sidecar);
+                }
+            }
+
+            for (service, expected) in clients.into_iter().enumerate() {
                 let mut reached = t.reached(service);
                 assert_eq!(reached.len(), t.reach());
                 reached.sort_unstable();
                 reached.dedup();
                 assert_eq!(reached.len(), t.reach(), "{services} {reach}: each once");
-                let expected: Vec<usize> = (0..t.sidecars())
-                    .filter(|i| t.reached(t.service_of(*i)).contains(&service))
-                    .collect();
                 let mut reaching = t.reaching(service);
                 reaching.sort_unstable();
                 assert_eq!(reaching, expected, "{services} {reach} {service}");
