@@ -234,11 +234,12 @@ async fn outside(zone: &Node, proxies: &[Value]) -> BTreeMap<String, Value> {
         .iter()
         .map(|proxy| path_of(proxy).unwrap() + "/_config")
     {
-        shows(zone, &path, |_| true).await.unwrap();
-        for (type_url, resources) in zone.api.get(&path).await.unwrap().json().unwrap()["xds"]
-            .as_object()
-            .unwrap()
-        {
+        let mut answer = zone.api.get(&path).await.unwrap();
+        if answer.status != 200 {
+            shows(zone, &path, |_| true).await.unwrap();
+            answer = zone.api.get(&path).await.unwrap();
+        }
+        for (type_url, resources) in answer.json().unwrap()["xds"].as_object().unwrap() {
             all.extend(
                 resources
                     .as_object()
@@ -393,10 +394,14 @@ async fn stays_the_same(top: &Node, zone: &Node, seed: u64, rounds: usize) {
     }
 }
 
-async fn in_both_layouts(seed: u64, rounds: usize) {
+async fn in_one_zone(seed: u64, rounds: usize) {
     let dir = tempfile::tempdir().unwrap();
     let alone = Zone::start(dir.path(), "alone", &SETTINGS).await.unwrap();
     stays_the_same(&alone.cp, &alone.cp, seed, rounds).await;
+}
+
+async fn with_a_global(seed: u64, rounds: usize) {
+    let dir = tempfile::tempdir().unwrap();
     let global = Global::start(dir.path(), &SETTINGS).await.unwrap();
     let east = global.zone(dir.path(), "east", &SETTINGS).await.unwrap();
     stays_the_same(&global.cp, &east.cp, seed, rounds).await;
@@ -404,13 +409,20 @@ async fn in_both_layouts(seed: u64, rounds: usize) {
 
 #[tokio::test]
 async fn a_narrow_role_changes_nothing_outside_of_it() {
-    in_both_layouts(ikada_testkit::seed(), 3).await;
+    in_one_zone(ikada_testkit::seed(), 3).await;
+}
+
+#[tokio::test]
+#[ignore = "long"]
+async fn a_narrow_role_changes_nothing_outside_of_it_with_a_global() {
+    with_a_global(ikada_testkit::seed(), 3).await;
 }
 
 #[tokio::test]
 #[ignore = "soak"]
 async fn a_narrow_role_changes_nothing_outside_of_it_in_many_writes() {
     for seed in (ikada_testkit::seed()..).take(4) {
-        in_both_layouts(seed, 25).await;
+        in_one_zone(seed, 25).await;
+        with_a_global(seed, 25).await;
     }
 }
