@@ -11,3 +11,8 @@ Run these from the repository's root, as in `python -m tests.conformance.corpus 
 exceptions.yaml lists where Ikada differs on purpose. The Rust crate in eval/ evaluates the cases
 that are pure functions.
 """
+
+import yaml  # type: ignore[import-untyped]
+
+# `safe_load` and the corpus's own loader use this one. libyaml's is several times as fast.
+yaml.SafeLoader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)

@@ -53,8 +53,6 @@ import urllib.parse
 from collections.abc import Iterator
 from typing import Any, NoReturn
 
-import yaml  # type: ignore[import-untyped]
-
 from tests.runner.prerequisites import shared
 from tests.system.harness import (
     ENVOY,
@@ -101,8 +99,6 @@ def die(text: str) -> NoReturn:
 
 def load_runner(corpus: pathlib.Path) -> Any:
     """Returns the corpus's run.py as a module, with its HTTP calls recorded."""
-    # The corpus derives its loader from this one. libyaml's is several times as fast.
-    yaml.SafeLoader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     run = load_module(corpus / "run.py")
     # A timeout of the harness then fails a case, and `wait_until` retries a failure of run.py.
     run.Fail = Failure
@@ -186,11 +182,6 @@ class Worker:
             relax=False,
             kumactl=options.kumactl,
         )
-        self.built = set(
-            subprocess.run(
-                [options.eval, "--kinds"], capture_output=True, text=True, check=True
-            ).stdout.split()
-        )
         self.runner = run.Runner(o)
         self.runner.cp.launch = self.launch
 
@@ -206,7 +197,8 @@ class Worker:
         if not case.get("resources"):
             return []
         documents = self.run.yload_all((pathlib.Path(case["_dir"]) / case["resources"]).read_text())
-        return sorted({d.get("type", "") for d in documents} - self.built)
+        built = subprocess.check_output([self.options.eval, "--kinds"], text=True).split()
+        return sorted({d.get("type", "") for d in documents} - set(built))
 
     def one(self, case: Json) -> tuple[str, str]:
         run = self.run
@@ -253,7 +245,7 @@ class Worker:
         """Deletes what a case of validation has created, which is much cheaper than a new process.
         Returns whether it is gone.
         """
-        if status != 201 or not case["suite"].startswith("validation-") or self.options.nodes > 1:
+        if status != 201 or "validation" not in case["suite"] or self.options.nodes > 1:
             return False
         with contextlib.suppress(OSError):
             return bool(self.run.http("DELETE", url)[0] == 200)

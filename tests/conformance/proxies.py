@@ -10,6 +10,7 @@ expected output as well; such a case passes with a remark.
 import argparse
 import contextlib
 import fnmatch
+import functools
 import json
 import os
 import pathlib
@@ -347,6 +348,11 @@ class ProxyRunner:
             for name in ("demo-client", "test-server")
         ]
 
+    @functools.cached_property
+    def baseline_configs(self) -> list[str]:
+        """The configurations between two cases. Each case deletes its policy."""
+        return self.configs()
+
     def in_force(self, policies: list[Json], look: Callable[[], object] = lambda: None) -> object:
         """Applies policies, which Envoy must accept, and returns what `look` sees meanwhile."""
         for policy in policies:
@@ -493,7 +499,7 @@ class ProxyRunner:
         )
         if '"op": "replace", "path": "/foo/' in json.dumps(policy):
             return self.held_back(policy, "there is nothing at")
-        before = self.configs()
+        before = self.baseline_configs
         try:
             is_idle = self.in_force([policy], self.configs) == before
         except Failure as refusal:

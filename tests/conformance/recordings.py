@@ -114,6 +114,7 @@ def compare(
                         streams[name] = cp.open_stream(proxy["mesh"], name, proxy["metadata"])
                 # The first answers come before the controllers have run.
                 time.sleep(0.5)
+                is_last_try = time.monotonic() > end
                 found = list[str]()
                 used = set[str]()
                 for asked, kuma, ikada in answers(check, cp, folder, proxies):
@@ -122,7 +123,9 @@ def compare(
                         exceptions.expected(f"{name_of(folder)}/{asked}", kuma, ikada, used),
                         ikada,
                     )
-                if not found or time.monotonic() > end:
+                    if found and not is_last_try:
+                        break
+                if not found or is_last_try:
                     return found, used
         finally:
             for stream in streams.values():
