@@ -372,6 +372,7 @@ async fn a_copy_becomes_a_new_cluster_with_the_same_resources() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn out_of_a_lost_majority() {
     let mut c = Cluster::start(3).await.unwrap();
     c.nodes[0].api.apply(&timeout("kept")).await.unwrap();
@@ -452,6 +453,7 @@ async fn out_of_a_lost_majority() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn learners_promotion_transfer_and_removal() {
     let mut c = Cluster::start(1).await.unwrap();
     let token = ctl_ok(

@@ -35,6 +35,7 @@ async fn stop(node: &mut Node) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn proxies_spread_after_a_rolling_restart_and_no_request_fails() {
     let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();

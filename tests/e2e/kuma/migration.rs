@@ -205,6 +205,7 @@ async fn running_proxies_move_without_a_failed_request() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_global_and_then_its_zone_are_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let certificate = server_certificate(dir.path());

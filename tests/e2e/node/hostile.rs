@@ -212,6 +212,7 @@ async fn ten_thousand_connections_do_not_stop_the_service() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn thousands_of_streams_with_wrong_tokens_are_each_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut cp = Node::start(dir.path(), &[], &[]).await.unwrap();

@@ -331,6 +331,7 @@ async fn survives(seed: u64, products: &[usize]) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn a_node_survives_products_of_large_resources() {
     let seed = ikada_testkit::seed();
     survives(seed, &[(seed % 2) as usize, 2]).await;

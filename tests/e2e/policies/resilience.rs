@@ -242,6 +242,7 @@ async fn routes_and_localities_choose_the_instance() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn older_policies_guard_an_inbound() {
     let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();

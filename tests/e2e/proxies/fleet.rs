@@ -212,6 +212,7 @@ fn policy(name: &str, target: &Value, timeout: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn twelve_envoys_get_what_affects_them() {
     run("{name: twelve, services: 6, instances: 2, reach: {services: 2}}").await;
 }

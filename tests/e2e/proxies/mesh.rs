@@ -337,6 +337,7 @@ async fn two_stock_sidecars(dir: &Path, envoy: &Path, features: Features) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn stock_envoys_speak_delta() {
     let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();

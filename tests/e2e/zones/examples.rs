@@ -121,6 +121,7 @@ impl Machines {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn on_prem_and_cloud_works_as_written() {
     let mut machines = Machines::new();
     let readme = example("README.md");

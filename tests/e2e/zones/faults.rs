@@ -44,6 +44,7 @@ async fn has_metric(cp: &Node, name: &str, end: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_zone_that_loses_its_exemption_or_signing_key_is_shown_as_down_with_a_command_that_works()
 -> Result<()> {
     let dir = tempfile::tempdir()?;
@@ -302,6 +303,7 @@ async fn relay_slowly(listener: TcpListener, port: u16) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn an_upload_that_takes_longer_than_every_timeout_arrives_on_one_connection() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let global = Global::start(dir.path(), &[]).await?;

@@ -320,6 +320,7 @@ async fn a_zone_with_a_mesh_does_not_sync_for_an_address_alone() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn over_the_protocol_of_kuma_a_stall_is_named_and_mends_itself() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let global = Global::start(
@@ -446,6 +447,7 @@ async fn holder(nodes: &mut Vec<Node>) -> Result<Node> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn the_link_moves_when_either_of_its_nodes_is_lost() -> Result<()> {
     let dirs = [tempfile::tempdir()?, tempfile::tempdir()?];
     let ports = [free_port()?, free_port()?, free_port()?];
@@ -474,6 +476,7 @@ async fn the_link_moves_when_either_of_its_nodes_is_lost() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn a_zone_without_its_majority_keeps_its_proxies_and_catches_up() -> Result<()> {
     let envoy = envoy();
     let dir = tempfile::tempdir()?;

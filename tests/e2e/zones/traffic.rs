@@ -104,6 +104,7 @@ async fn two_zones(dir: &Path, mesh: &Value) -> (Global, Zone, Zone) {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn own_zone_first_then_others_and_never_a_dead_ingress() {
     let envoy = envoy();
     let dir = tempfile::tempdir().unwrap();

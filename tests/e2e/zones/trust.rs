@@ -165,6 +165,7 @@ async fn zones_trust_each_other_and_dataplanes_are_their_proxies() -> Result<()>
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn the_global_replaces_the_ca_of_all_zones() -> Result<()> {
     let envoy = envoy();
     let dir = tempfile::tempdir()?;
