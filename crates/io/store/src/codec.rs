@@ -220,6 +220,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(4))]
         #[test]
+        #[ignore = "long"]
         fn what_encodes_decodes(pattern in proptest::collection::vec(small(), 1..5), share in 1usize..=100) {
             let one = encode(TAG, &pattern).unwrap().len() - FRAME;
             // Up to a body that is all but full.

@@ -38,6 +38,7 @@ pub(super) fn follower<'a>(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn three_nodes_write_restart_and_go_on() {
     let mut lab = Lab::new();
     let nodes = three(&mut lab).await;

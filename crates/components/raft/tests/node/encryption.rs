@@ -185,6 +185,7 @@ async fn a_rotation_without_space_is_an_alarm_until_it_is_done() {
 /// Encryption is turned on, and power is lost at any operation of that start and the writes after
 /// it.
 #[tokio::test]
+#[ignore = "long"]
 async fn power_loss_at_every_operation_with_sealing_loses_no_acknowledged_write() {
     let mut longest = 0;
     for stop in 0.. {

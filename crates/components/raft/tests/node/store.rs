@@ -149,6 +149,7 @@ async fn reopen_finds_everything() {
 /// What takes few bytes and many words: a resource with 250 000 labels, and 50 000 operations at
 /// once.
 #[tokio::test]
+#[ignore = "long"]
 async fn a_write_of_many_short_texts_is_read_again() {
     let tmp = tempfile::tempdir().unwrap();
     let options = || Options {

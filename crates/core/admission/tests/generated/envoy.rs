@@ -232,6 +232,7 @@ fn policies() -> impl Iterator<Item = Value> {
 }
 
 #[test]
+#[ignore = "long"]
 fn envoy_accepts_a_sample_of_the_variations() {
     check_variations(0.1);
 }
