@@ -8,6 +8,7 @@
 //! | attribute | runs in |
 //! |---|---|
 //! | none | `make test`, which has neither root nor system packages |
+//! | `#[ignore = "long"]` | `make test-system SUITES=long`, which needs no more than `make test` |
 //! | `#[ignore = "needs root"]` | `make test-system SUITES=root` |
 //! | `#[ignore = "needs prometheus"]` | `make test-system SUITES=prometheus` |
 //! | `#[ignore = "needs kuma_sd"]` | `make test-system SUITES=kuma-sd` |
