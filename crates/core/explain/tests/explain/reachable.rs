@@ -665,7 +665,9 @@ fn no_call_that_a_server_allows_is_cut_off() {
 #[test]
 #[ignore = "soak"]
 fn no_call_is_cut_off_in_thousands_of_meshes() {
-    check(0..3000);
+    let first = ikada_testkit::seed();
+    let count: u64 = std::env::var("IKADA_SEEDS").map_or(3000, |text| text.parse().unwrap());
+    check(first..first + count);
 }
 
 #[test]

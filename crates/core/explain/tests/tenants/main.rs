@@ -126,7 +126,8 @@ fn a_tenant_harms_no_other() {
 #[test]
 #[ignore = "soak"]
 fn a_tenant_harms_no_other_in_thousands_of_writes() {
-    run(200, 1);
+    let count = std::env::var("IKADA_SEEDS").map_or(200, |text| text.parse().unwrap());
+    run(count, 1);
 }
 
 #[test]

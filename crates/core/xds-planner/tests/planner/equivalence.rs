@@ -227,13 +227,18 @@ fn automatic_services_equal_a_full_generation() {
 #[test]
 #[ignore = "soak"]
 fn many_seeds_with_automatic_services() {
-    compare(0..MANY_SEEDS, true);
+    compare(many_seeds(), true);
 }
 
 #[test]
 #[ignore = "soak"]
 fn many_seeds_exercise_every_kind_of_policy() {
-    compare(0..MANY_SEEDS, false);
+    compare(many_seeds(), false);
+}
+
+fn many_seeds() -> std::ops::Range<u64> {
+    let first = number("IKADA_SEED").unwrap_or(0);
+    first..first + number("IKADA_SEEDS").unwrap_or(MANY_SEEDS)
 }
 
 fn compare(seeds: std::ops::Range<u64>, is_automatic: bool) {
