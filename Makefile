@@ -20,8 +20,15 @@ ARCH ?= $(HOST_ARCH)
 ifneq ($(filter-out 1,$(FIPS)),)
 $(error FIPS must be 1 or empty)
 endif
-ifneq ($(and $(filter soak bench-%,$(MAKECMDGOALS)),$(FIPS)$(filter-out $(HOST_ARCH),$(ARCH))),)
+ifneq ($(and $(filter soak bench bench-%,$(MAKECMDGOALS)),$(FIPS)$(filter-out $(HOST_ARCH),$(ARCH))),)
 $(error The benchmarks and `make soak` run the ordinary programs of this machine's architecture. Leave out FIPS and ARCH)
+endif
+
+ifneq ($(and $(filter soak,$(MAKECMDGOALS)),$(FULL),$(BUDGET)$(filter-out 1,$(FULL))),)
+$(error FULL must be 1 or empty, and a full run takes no BUDGET)
+endif
+ifneq ($(and $(filter soak,$(MAKECMDGOALS)),$(BUDGET),$(shell [[ '$(BUDGET)' =~ ^[0-9]+([.][0-9]+)?[smh]$$ && '$(BUDGET)' =~ [1-9] ]] || echo invalid)),)
+$(error BUDGET must be a time such as 90s, 30m or 2h)
 endif
 
 # The prerequisites of all goals are checked here, before any rule runs. tests/runner/targets.py has a row for each target.
@@ -30,7 +37,7 @@ ifneq ($(strip $(GOALS)),)
 ifneq ($(shell $(PYTHON) -c 'import sys; print(sys.version_info >= (3, 11))' 2>/dev/null),True)
 $(error $(PYTHON) is missing or older than 3.11. Install Python 3.11 or later, or name it, as in PYTHON=python3.11)
 endif
-ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' PACKAGES='$(PACKAGES)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)'
+ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' FULL='$(FULL)' PACKAGES='$(PACKAGES)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)'
 DRY_RUN := $(if $(findstring n,$(firstword -$(MAKEFLAGS))),--dry-run)
 ifneq ($(shell $(ASKED) $(PYTHON) -B -m tests.runner.targets $(DRY_RUN) $(GOALS) >&2 && echo met),met)
 $(error Nothing was built)
@@ -192,8 +199,12 @@ conformance: test-tools $(if $(ARGS),build) ## Compare with Kuma's test data in 
 	@$(if $(ARGS),IKADA_BIN_DIR=$(abspath $(TARGET))/debug $(VENV)/bin/python -m tests.conformance.corpus $(ARGS),$(TIER))
 
 .PHONY: soak
-soak: test-tools $(NEEDED_PACKAGES) ## Build the packages, and run the slow tests, the system suites, the simulation and the benchmarks. This takes hours.
-	@$(TIER) --packages '$(PACKAGES_DIR)'
+soak: test-tools $(NEEDED_PACKAGES) ## Build the packages, and run the seeded and slow tests for BUDGET=2h. FULL=1 has no budget, and adds the system suites. An interrupted run continues.
+	@$(TIER) --packages '$(PACKAGES_DIR)' $(if $(BUDGET),--budget '$(BUDGET)') $(if $(FULL),--full)
+
+.PHONY: bench
+bench: test-tools ## Run the main benchmarks in turn. PACKAGES=directory also checks that they measured the programs of those packages.
+	@$(TIER) $(if $(PACKAGES),--packages '$(PACKAGES)')
 
 .PHONY: lint
 lint: test-tools ## Check formatting, lints, types, licenses, features, the workflows and the links of the manual's site.
@@ -230,7 +241,7 @@ site: ## Build the manual as a site with search in target/site, and check its li
 proto: ## Regenerate proto/generated from the .proto files.
 	IKADA_WRITE_PROTO=1 cargo test --locked -p ikada-protogen
 
-# Long runs. `make soak` includes most of them.
+# Long runs. `make soak FULL=1` and `make bench` include most of them.
 
 .PHONY: reproducible
 reproducible: $(NEEDED_PACKAGES) ## Run lintian and rpmlint on the packages, and compare them with those that another clone of the last commit builds.

@@ -8,11 +8,13 @@ check        The linters, and the quick tests of the changed crates and their de
 test         Every test that needs only the clone: neither root nor a system package.
 test-system  The suites that need heavy components or root. The variable SUITES selects some.
 conformance  Everything that reads Kuma's test data and recordings.
-soak         Slow tests, the system suites, many simulation seeds, reproducible packages and the
-             benchmarks.
+soak         The seeded and the slow tests, within a time budget. With --full, each at its full
+             size, and also the system suites and reproducible packages.
+bench        The benchmarks.
 """
 
 import argparse
+import math
 import os
 import platform
 import re
@@ -24,7 +26,7 @@ import tempfile
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from . import jobs, packaged, prerequisites, rust, suites, targets, tools
+from . import jobs, packaged, prerequisites, rust, soak, soak_plan, suites, targets, tools
 from .jobs import Job
 from .prerequisites import ROOT, Need
 from .report import Report
@@ -35,6 +37,8 @@ TOOLS = Path(sys.executable).parent
 QUICK = 5
 # Settings of the caller's shell that would change what the programs under test do.
 FOREIGN_VARIABLE = re.compile(r"(?i:(http|https|all)_proxy)|(KUMA|IKADA_API|IKADACTL|OTEL)_.*")
+# A soak run continues only while these variables keep their values.
+SOAK_SETTING = re.compile(r"(IKADA|PROPTEST)_.*|SEEDS")
 BENCHMARKS = [
     f"bench-{name}"
     for name in (
@@ -109,6 +113,19 @@ def gui_jobs() -> list[Job]:
     ]
 
 
+def report_soak(run: soak.SoakRun, report: Report) -> None:
+    print("", *run.summary(), sep="\n")
+    for test in filter(run.has_result, run.tests):
+        cpu = sum(batch.cpu_seconds for batch in run.batches(test))
+        report.jobs.append(
+            replace(test.job, wall=run.seconds_of(test), cpu=cpu, failure=run.failure(test))
+        )
+    if missing := [test.job.name for test in run.tests if not run.has_result(test)]:
+        report.skipped["The run ended before they had a result."] += missing
+        advice = "Raise BUDGET" if run.state.has_ended else "The same command continues the run"
+        report.errors.append(f"{len(missing)} tests have no result. {advice}.")
+
+
 @dataclass
 class Run:
     report: Report
@@ -121,6 +138,9 @@ class Run:
     # The tests install these packages and start their programs, instead of those of the debug
     # build.
     packages: Path | None
+    # The options of `soak`.
+    budget_seconds: float
+    is_full: bool
 
     def skip(self, todo: list[Job], reason: str) -> None:
         for job in todo:
@@ -150,41 +170,35 @@ class Run:
             )
         return [test.job() for test in tests if not test.reason]
 
-    def queue(self, todo: list[Job], phase: str = "tests") -> None:
+    def selected(self, todo: list[Job]) -> list[Job]:
         self.skip(
             [job for job in todo if self.only not in job.name], f"Their names lack {self.only!r}."
         )
-        first = str(seed())
+        return [job for job in todo if self.only in job.name]
+
+    def prepare_environment(self) -> dict[str, Path]:
+        """Sets the variables that all jobs inherit. Returns the folders that commands may name."""
         target = rust.target_directory()
         programs = packaged.programs(self.packages, target) if self.packages else target / "debug"
+        for name in [name for name in os.environ if FOREIGN_VARIABLE.fullmatch(name)]:
+            del os.environ[name]
+        os.environ.update(IKADA_BIN_DIR=str(programs), PROPTEST_DISABLE_FAILURE_PERSISTENCE="1")
+        if self.packages:
+            print(f"The programs are those of {self.packages}.", flush=True)
+            os.environ["IKADA_PACKAGES_DIR"] = str(self.packages)
+        return {"target": target, "programs": programs}
 
-        def filled(job: Job) -> Job:
-            values = {"seed": first, "target": str(target), "programs": str(programs)}
-            return replace(
-                job,
-                command=[
-                    re.sub(r"\{(\w+)\}", lambda found: values.get(found[1], found[0]), part)
-                    for part in job.command
-                ],
-            )
+    def queue(self, todo: list[Job], phase: str = "tests") -> None:
+        first = str(seed())
+        folders = self.prepare_environment()
+        os.environ.update(IKADA_SEED=first, PROPTEST_RNG_SEED=first)
+        chosen = [job.filled(seed=first, **folders) for job in self.selected(todo)]
 
-        chosen = [filled(job) for job in todo if self.only in job.name]
         with self.report.phase(phase), tempfile.TemporaryDirectory(prefix="ikada-tests-") as logs:
             print(
                 f"Running {len(chosen)} jobs on {self.cores:g} cores with IKADA_SEED={first}.",
                 flush=True,
             )
-            for name in [name for name in os.environ if FOREIGN_VARIABLE.fullmatch(name)]:
-                del os.environ[name]
-            os.environ.update(
-                IKADA_BIN_DIR=str(programs),
-                IKADA_SEED=first,
-                PROPTEST_RNG_SEED=first,
-                PROPTEST_DISABLE_FAILURE_PERSISTENCE="1",
-            )
-            if self.packages:
-                print(f"The programs are those of {self.packages}.", flush=True)
-                os.environ["IKADA_PACKAGES_DIR"] = str(self.packages)
             jobs.run(chosen, self.cores, Path(logs), self.report.add, self.report.add_retry)
 
     def clippy(self, packages: list[str]) -> None:
@@ -349,47 +363,77 @@ class Run:
         )
         self.queue(tests + self.given(prerequisites.FIREWALL, [scraped]))
 
-    def soak(self) -> None:
+    def full_plan(self, tests: list[rust.Test]) -> list[soak.SoakTest]:
+        reproducible = soak_plan.make("reproducible", f"PACKAGES={self.packages or ''}")
+        slow = [test.job() for test in tests if test.reason == rust.SOAK]
+        todo = [
+            *(replace(job, timeout=soak_plan.FULL_TIMEOUT_SECONDS) for job in slow),
+            *self.system_jobs(tests),
+            *self.given((prerequisites.shared_folder("recorded"),), [soak_plan.RECORDED_REQUESTS]),
+            *self.given(targets.table()["reproducible"].needs, [reproducible]),
+            soak_plan.simulation(),
+        ]
+        return list(map(soak.SoakTest, self.selected(todo)))
+
+    def budgeted_plan(self, tests: list[rust.Test]) -> list[soak.SoakTest]:
+        self.report.skipped["They run in `make soak FULL=1`."] += [
+            "the seeded tests at their full size",
+            "the full system suites",
+            soak_plan.RECORDED_REQUESTS.name,
+            "make reproducible",
+        ]
+        return [
+            test
+            for test, needs in soak_plan.budgeted(tests)
+            if self.selected([test.job]) and self.given(needs, [test.job])
+        ]
+
+    def soak_fingerprint(self) -> str:
+        settings = sorted(item for item in os.environ.items() if SOAK_SETTING.fullmatch(item[0]))
+        tarball = packaged.tarball(self.packages).read_bytes() if self.packages else b""
+        return soak.digest(f"{soak.source_fingerprint(ROOT)} {settings}".encode() + tarball)
+
+    def run_soak(self) -> None:
+        fingerprint = self.soak_fingerprint()
+        first_seed = seed() if os.environ.get("IKADA_SEED") else None
         tests = self.build([])
-        callers = dict(os.environ)
-        replay = Job(
-            "recorded requests",
-            [sys.executable, "-m", "tests.conformance.recorded_requests"],
-            ROOT,
-            estimate=(200, 200),
-            timeout=1800,
-        )
-        slow = [replace(test.job(), timeout=7200) for test in tests if test.reason == rust.SOAK]
-        self.queue(
-            slow
-            + self.system_jobs(tests)
-            + self.given((prerequisites.shared_folder("recorded"),), [replay])
-        )
-        # These targets download tools, so they get the caller's proxy settings. A benchmark starts
-        # the programs that were compiled with it.
-        callers.pop("IKADA_BIN_DIR", None)
-        for target in ("reproducible", "sim", *BENCHMARKS):
-            job = Job(
-                f"make {target}",
-                ["make", "--no-print-directory", target, f"PACKAGES={self.packages or ''}"],
-                ROOT,
-            )
-            if self.only not in job.name:
-                self.skip([job], f"Their names lack {self.only!r}.")
-            elif self.given(targets.table()[target].needs, [job]):
+        plan = self.full_plan(tests) if self.is_full else self.budgeted_plan(tests)
+        if any(test.job.name == "make sim" for test in plan):
+            with self.report.phase("build the simulation"):
+                # If this fails, so does the simulation's first batch.
+                subprocess.run(soak_plan.simulation("SEEDS=0").command, cwd=ROOT, check=False)
+
+        folders = self.prepare_environment()
+        plan = [replace(test, job=test.job.filled(**folders)) for test in plan]
+        # Each selection has its own state, so that a run of one test keeps that of a long run.
+        selection = soak.digest(repr((self.is_full, self.only, suites.named())).encode())[:8]
+        folder = folders["target"] / "soak-runs" / selection
+        budget = math.inf if self.is_full else self.budget_seconds
+        with (
+            self.report.phase("tests"),
+            soak.open_run(plan, budget, folder, fingerprint, first_seed) as run,
+        ):
+            try:
+                run.run()
+            finally:
+                report_soak(run, self.report)
+
+    def bench(self) -> None:
+        # A benchmark starts the programs that were compiled with it.
+        os.environ.pop("IKADA_BIN_DIR", None)
+        for target in BENCHMARKS:
+            job = Job(f"make {target}", ["make", "--no-print-directory", target], ROOT)
+            if self.selected([job]) and self.given(targets.table()[target].needs, [job]):
                 with self.report.phase(target):
-                    code = subprocess.run(
-                        job.command, cwd=ROOT, env=callers, check=False
-                    ).returncode
+                    code = subprocess.run(job.command, cwd=ROOT, check=False).returncode
                 _, wall, cpu = self.report.phases[-1]
                 self.report.add(
                     replace(job, wall=wall, cpu=cpu, failure=f"exit code {code}" if code else None)
                 )
         compiled = rust.target_directory() / f"{platform.machine()}-unknown-linux-gnu/dist"
-        has_measured = any(job.name.startswith("make bench-") for job in self.report.jobs)
         if (
             self.packages
-            and has_measured
+            and self.report.jobs
             and (other := packaged.differing(self.packages, compiled))
         ):
             self.report.errors.append(
@@ -405,7 +449,8 @@ TIERS = {
     "test": Run.test,
     "test-system": Run.test_system,
     "conformance": Run.conformance,
-    "soak": Run.soak,
+    "soak": Run.run_soak,
+    "bench": Run.bench,
 }
 
 
@@ -443,6 +488,15 @@ def main() -> int:
         action="store_true",
         help="write the measured times to tests/runner/durations.json",
     )
+    size = parser.add_mutually_exclusive_group()
+    size.add_argument(
+        "--budget",
+        type=soak.duration,
+        default="2h",
+        metavar="90s|30m|2h",
+        help="how long `soak` runs after its build [%(default)s]",
+    )
+    size.add_argument("--full", action="store_true", help="run all of `soak`, without a budget")
     options = parser.parse_args()
     if options.cores <= 0:
         parser.error("--cores must be positive")
@@ -456,7 +510,15 @@ def main() -> int:
         packages = options.packages and options.packages.resolve()
         TIERS[options.tier](
             Run(
-                report, options.only, options.cores, options.base, options.short, no_skips, packages
+                report,
+                options.only,
+                options.cores,
+                options.base,
+                options.short,
+                no_skips,
+                packages,
+                options.budget,
+                options.full,
             )
         )
         is_whole_tier = not (options.only or suites.named())

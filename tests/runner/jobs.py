@@ -7,6 +7,7 @@ others leave while they wait."""
 import contextlib
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -49,7 +50,17 @@ class Job:
     wall: float = 0
     cpu: float = 0
     failure: str | None = None
+    has_timed_out: bool = False
     output: str = ""
+
+    def filled(self, **values: object) -> "Job":
+        """Returns a copy with these values in place of each {name} in its command and variables."""
+
+        def fill(text: str) -> str:
+            return re.sub(r"\{(\w+)\}", lambda found: str(values.get(found[1], found[0])), text)
+
+        env = {name: fill(value) for name, value in self.env.items()}
+        return replace(self, command=list(map(fill, self.command)), env=env)
 
     def seconds(self) -> float:
         """Returns how long it took. The wall time of a background job says only how busy the
@@ -97,6 +108,13 @@ def record_durations(tier: str, jobs: list[Job], is_whole_tier: bool) -> None:
     )
 
 
+def kill_session(leader: int) -> None:
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            if os.getsid(pid) == leader:
+                os.killpg(os.getpgid(pid), signal.SIGKILL)
+
+
 @dataclass
 class Running:
     job: Job
@@ -113,10 +131,7 @@ class Running:
     def abort(self) -> None:
         """Also kills the other process groups of its session, which it had no time to stop."""
         self.kill()
-        for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
-            with contextlib.suppress(ProcessLookupError, PermissionError):
-                if os.getsid(pid) == self.process.pid:
-                    os.kill(pid, signal.SIGKILL)
+        kill_session(self.process.pid)
 
     def poll(self) -> bool:
         """Returns True once the process has exited, and then fills in the result of the job."""
@@ -126,6 +141,7 @@ class Running:
         if not pid:
             if job.wall > (BACKGROUND_TIMEOUT if job.background else job.timeout):
                 job.failure = f"it was killed after {job.wall:.0f} s"
+                job.has_timed_out = True
                 self.abort()
             return False
         self.kill()

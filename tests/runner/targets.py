@@ -80,6 +80,9 @@ def table() -> dict[str, Target]:
         for need in suite.needs
     )
     named_suites = tuple(need for name in suites.named() for need in suites.SUITES[name].needs)
+    seeded_suites = tuple(
+        need for name in ("chaos", "applications", "rego") for need in suites.SUITES[name].needs
+    )
     reproducible = (*packages(), GIT, program("lintian"), program("rpmlint"))
     unless_built = () if os.environ.get("PACKAGES") else packages()
     h2load = program("h2load", "nghttp2-client")
@@ -150,7 +153,14 @@ def table() -> dict[str, Target]:
         ),
         "soak": Target(
             (*tests, *unless_built),
-            (*reproducible, *every_suite, h2load, tools.ETCD, shared_folder("recorded")),
+            (*reproducible, *every_suite, shared_folder("recorded"))
+            if os.environ.get("FULL")
+            else seeded_suites,
+            installs=True,
+        ),
+        "bench": Target(
+            (*demo, NODE, READELF),
+            tuple(need for needs in benchmarks.values() for need in needs),
             installs=True,
         ),
         "reproducible": Target(reproducible, installs=True),
