@@ -199,7 +199,7 @@ class Run:
                 f"Running {len(chosen)} jobs on {self.cores:g} cores with IKADA_SEED={first}.",
                 flush=True,
             )
-            jobs.run(chosen, self.cores, Path(logs), self.report.add, self.report.add_retry)
+            jobs.run(chosen, self.cores, Path(logs), self.report.add)
 
     def clippy(self, packages: list[str]) -> None:
         with self.report.phase("clippy"):

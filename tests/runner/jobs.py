@@ -22,8 +22,6 @@ RECORDED_FROM = 1.0
 LEAST_LOAD = 0.3
 # A background job may have to wait until the whole queue has run.
 BACKGROUND_TIMEOUT = 3600
-# More failures than this are not caused by a slow host.
-MOST_RETRIES = 6
 
 
 @dataclass
@@ -44,9 +42,6 @@ class Job:
     background: bool = False
     # It fails if it gets too little CPU time, so it runs first and has the cores to itself.
     alone: bool = False
-    # It starts several nodes, which lose their quorum when a slow host starves them. If it fails,
-    # it runs once more alone.
-    may_starve: bool = False
     wall: float = 0
     cpu: float = 0
     failure: str | None = None
@@ -176,28 +171,7 @@ def start(job: Job, log: Path, load: float) -> Running:
     return Running(job, process, log, load, time.monotonic())
 
 
-def run(
-    jobs: list[Job],
-    cores: float,
-    logs: Path,
-    on_exit: Callable[[Job], None],
-    on_retry: Callable[[Job], None],
-) -> None:
-    """Runs all jobs, and then each one that may have starved again, with the cores to itself."""
-    again: list[Job] = []
-
-    def first_exit(job: Job) -> None:
-        if job.failure and job.may_starve and len(again) < MOST_RETRIES:
-            on_retry(job)
-            again.append(replace(job, failure=None, alone=True))
-        else:
-            on_exit(job)
-
-    run_queue(jobs, cores, logs, first_exit)
-    run_queue(again, cores, logs, on_exit)
-
-
-def run_queue(jobs: list[Job], cores: float, logs: Path, on_exit: Callable[[Job], None]) -> None:
+def run(jobs: list[Job], cores: float, logs: Path, on_exit: Callable[[Job], None]) -> None:
     """Runs each job once. A job starts when its expected load, CPU time over wall time, fits into
     the cores that the running jobs leave.
     """

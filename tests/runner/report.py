@@ -48,7 +48,7 @@ class Report:
     jobs: list[Job] = field(default_factory=list)
     # The names of what did not run, by reason.
     skipped: dict[str, list[str]] = field(default_factory=lambda: collections.defaultdict(list))
-    # The names of the tests that ran again after they had failed.
+    # The names of the browser tests that Playwright ran again after they had failed.
     retried: list[str] = field(default_factory=list)
     # What failed outside of the queue.
     errors: list[str] = field(default_factory=list)
@@ -70,10 +70,6 @@ class Report:
             self.skipped[f"A part of the test did not run: {part}."].append(job.name)
         self.retried += [f"{job.name}: {test}" for test in re.findall(r"RETRIED: (.*)", job.output)]
         show(job, "FAILED" if job.failure else "ok")
-
-    def add_retry(self, job: Job) -> None:
-        self.retried.append(f"{job.name}: {job.failure}")
-        show(job, "RETRY")
 
     def failures(self) -> list[str]:
         return [f"{job.name}: {job.failure}" for job in self.jobs if job.failure] + self.errors

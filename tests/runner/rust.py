@@ -21,8 +21,6 @@ TARGET_OF_REASON = {NEEDS_SHARED: "conformance", SOAK: "soak"} | {
     suite.reason: "test-system" for suite in SUITES.values() if suite.reason
 }
 END_TO_END = "ikada-tests/e2e"
-# These suites run Raft clusters in real time.
-REAL_CLUSTERS = (END_TO_END, "ikada-cluster", "ikada-raft/node")
 # These suites have neither real time nor real sockets.
 COMPUTE_ONLY = ("ikada-raft/sim", "ikada-xds-planner/planner")
 
@@ -95,7 +93,6 @@ class Test:
         name = f"{self.suite} {self.name}"
         variables = cargo_variables(self.folder)
         background = self.suite in COMPUTE_ONLY and self.reason in (None, SUITES["long"].reason)
-        may_starve = self.suite in REAL_CLUSTERS
         return Job(
             name,
             command,
@@ -104,7 +101,6 @@ class Test:
             estimate,
             proof=" 1 passed;",
             background=background,
-            may_starve=may_starve,
         )
 
 

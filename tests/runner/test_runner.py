@@ -74,7 +74,7 @@ class Queue(unittest.TestCase):
     def run_jobs(self, *todo: Job) -> Report:
         report = Report("none")
         with tempfile.TemporaryDirectory() as logs, mock.patch("builtins.print"):
-            jobs.run(list(todo), 1, Path(logs), report.add, report.add_retry)
+            jobs.run(list(todo), 1, Path(logs), report.add)
         return report
 
     def test_the_summary_names_failed_and_retried_tests(self) -> None:
@@ -97,18 +97,11 @@ class Queue(unittest.TestCase):
         program = Path(f"/proc/{int(job.output)}/exe")
         wait_until(lambda: not program.exists(), "the job's child is killed", timeout=30)
 
-    def test_only_a_job_that_may_starve_runs_again_and_only_once(self) -> None:
+    def test_a_job_that_would_pass_the_second_time_fails(self) -> None:
         with tempfile.TemporaryDirectory() as folder:
-            second_time = Job(
-                "starved", ["sh", "-c", "test -e ran || ! touch ran"], Path(folder), may_starve=True
-            )
-            report = self.run_jobs(
-                second_time,
-                Job("broken", ["false"], ROOT, may_starve=True),
-                Job("unit", ["false"], ROOT),
-            )
-        self.assertEqual(sorted(report.retried), ["broken: exit code 1", "starved: exit code 1"])
-        self.assertEqual(sorted(report.failures()), ["broken: exit code 1", "unit: exit code 1"])
+            flaky = Job("flaky", ["sh", "-c", "test -e ran || ! touch ran"], Path(folder))
+            report = self.run_jobs(flaky)
+        self.assertEqual(report.failures(), ["flaky: exit code 1"])
 
     def test_a_background_job_runs_beside_a_full_queue_at_a_low_priority(self) -> None:
         with tempfile.TemporaryDirectory() as folder:
