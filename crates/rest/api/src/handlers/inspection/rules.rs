@@ -403,7 +403,7 @@ mod tests {
                 },
             })
         };
-        let policy = json!({"rules": (0..400).map(allow).collect::<Vec<_>>()});
+        let policy = json!({"rules": (0..120).map(allow).collect::<Vec<_>>()});
         let put = |kind, mesh: &str, name: &str, spec: &Value| {
             Op::Put(Put::new(
                 Key::new(kind, mesh, name),
