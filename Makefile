@@ -258,7 +258,7 @@ SEEDS ?= 2000
 .PHONY: sim
 sim: ## Simulate SEEDS=2000 Raft clusters on all cores, or print one with SEED=n. SHORT=1 takes the short runs of `make test`.
 ifdef SEED
-	IKADA_SIM_VERBOSE=1 IKADA_SIM_SEED=$(SEED) $(if $(SHORT),IKADA_SIM_SHORT=1) cargo test --quiet --locked -p ikada-raft --test sim -- --exact one --nocapture
+	IKADA_SIM_VERBOSE=1 IKADA_SIM_SEED=$(SEED) $(if $(SHORT),IKADA_SIM_SHORT=1) cargo test --quiet --locked -p ikada-raft --test sim -- --exact one --ignored --nocapture
 else
 	IKADA_SIM_SEEDS=$(SEEDS) cargo test --quiet --locked --profile soak -p ikada-raft --test sim -- --exact $(if $(SHORT),short_runs,many) --nocapture
 endif

@@ -44,8 +44,11 @@ const RESULT: &str = "sim-result ";
 const ENOUGH_SEEDS: u64 = 200;
 /// The short and the full runs of `make test`. Their seeds start at [`ikada_testkit::seed`], so
 /// each commit tries others in CI.
-const SHORT_SEEDS: u64 = 100;
-const FEW_SEEDS: u64 = 4;
+const SHORT_SEEDS: u64 = 8;
+const FULL_SEEDS: u64 = 1;
+/// The runs of the suite `long`, whose seeds follow those of `make test`.
+const MORE_SHORT_SEEDS: u64 = 92;
+const MORE_FULL_SEEDS: u64 = 4;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|v| v.parse().ok())
@@ -54,6 +57,7 @@ fn number(name: &str) -> Option<u64> {
 /// One run in a process of its own: several libraries count in statics, and their counts decide
 /// about order.
 #[test]
+#[ignore = "child process"]
 fn one() {
     let seed = number(SEED).unwrap_or_else(ikada_testkit::seed);
     let verbose = std::env::var_os(VERBOSE).is_some();
@@ -122,7 +126,13 @@ fn run_apart(seed: u64, is_short: bool) -> Said {
     let program = std::env::current_exe().unwrap();
     let mut command = Command::new(program);
     command
-        .args(["--exact", "one", "--nocapture", "--test-threads=1"])
+        .args([
+            "--exact",
+            "one",
+            "--ignored",
+            "--nocapture",
+            "--test-threads=1",
+        ])
         .env(SEED, seed.to_string())
         .env_remove(VERBOSE)
         .env_remove("RUST_LOG");
@@ -164,7 +174,17 @@ fn run_apart(seed: u64, is_short: bool) -> Said {
 /// The same seed gives the same run, to the last event.
 #[test]
 fn a_run_is_repeated_by_its_seed() {
-    for seed in [3, 5, 9] {
+    assert_repeatable(&[3]);
+}
+
+#[test]
+#[ignore = "long"]
+fn more_runs_are_repeated_by_their_seeds() {
+    assert_repeatable(&[5, 9]);
+}
+
+fn assert_repeatable(seeds: &[u64]) {
+    for &seed in seeds {
         let a = run_apart(seed, true);
         let b = run_apart(seed, true);
         assert_eq!(a.hash.len(), 16, "{}", a.output);
@@ -176,8 +196,8 @@ fn a_run_is_repeated_by_its_seed() {
 /// Runs of full length.
 #[test]
 fn many() {
-    let seeds = number(SEEDS).unwrap_or(FEW_SEEDS);
-    let counts = run_seeds(seeds, false);
+    let seeds = number(SEEDS).unwrap_or(FULL_SEEDS);
+    let counts = run_seeds(0, seeds, false);
     if seeds >= ENOUGH_SEEDS {
         for what in EXERCISED {
             assert!(
@@ -189,11 +209,29 @@ fn many() {
     }
 }
 
-/// Each short run has faults, and is validated like a full one. Together they have every kind of
-/// fault.
+#[test]
+#[ignore = "long"]
+fn more_full_runs() {
+    run_seeds(FULL_SEEDS, MORE_FULL_SEEDS, false);
+}
+
+/// Each short run has faults, and is validated like a full one.
 #[test]
 fn short_runs() {
-    let counts = run_seeds(number(SEEDS).unwrap_or(SHORT_SEEDS).max(SHORT_SEEDS), true);
+    let seeds = number(SEEDS).unwrap_or(SHORT_SEEDS);
+    let counts = run_seeds(0, seeds, true);
+    if seeds >= MORE_SHORT_SEEDS {
+        assert_every_kind_of_fault(&counts);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn more_short_runs_have_every_kind_of_fault() {
+    assert_every_kind_of_fault(&run_seeds(SHORT_SEEDS, MORE_SHORT_SEEDS, true));
+}
+
+fn assert_every_kind_of_fault(counts: &BTreeMap<String, u64>) {
     for what in nemesis::KINDS.map(nemesis::Kind::text).into_iter().chain([
         "commands that took effect",
         "linearizable reads",
@@ -205,8 +243,8 @@ fn short_runs() {
 
 /// Runs seeds on all cores, and returns the sums of their counts. A failing seed is named with the
 /// command that repeats it.
-fn run_seeds(seeds: u64, is_short: bool) -> BTreeMap<String, u64> {
-    let from = number(FROM).unwrap_or(ikada_testkit::seed() + 1);
+fn run_seeds(skipped: u64, seeds: u64, is_short: bool) -> BTreeMap<String, u64> {
+    let from = number(FROM).unwrap_or(ikada_testkit::seed() + 1) + skipped;
     let repeat = if is_short {
         "make sim SHORT=1"
     } else {
