@@ -607,6 +607,9 @@ impl Random {
     }
 }
 
+/// The seeds of `make test`. So few worlds can be one-sided.
+const FEW_SEEDS: u64 = 6;
+
 /// Asks about every outbound that a client loses, with the setting off. No instance behind it may
 /// allow any of the requests.
 fn check(seeds: std::ops::Range<u64>) {
@@ -615,6 +618,7 @@ fn check(seeds: std::ops::Range<u64>) {
         path: p.into(),
         headers: Vec::new(),
     });
+    let are_few = seeds.end - seeds.start <= FEW_SEEDS;
     let mut lost = 0;
     let mut kept = 0;
     // The cache of the automatic side lasts, so its graph is also updated from one random world to
@@ -651,7 +655,7 @@ fn check(seeds: std::ops::Range<u64>) {
         }
     }
     assert!(
-        lost > kept / 10 && kept > lost / 10,
+        are_few || (lost > kept / 10 && kept > lost / 10),
         "the worlds are one-sided: {lost} outbounds were lost and {kept} kept"
     );
 }
@@ -659,7 +663,14 @@ fn check(seeds: std::ops::Range<u64>) {
 #[test]
 fn no_call_that_a_server_allows_is_cut_off() {
     let first = ikada_testkit::seed();
-    check(first..first + 60);
+    check(first..first + FEW_SEEDS);
+}
+
+#[test]
+#[ignore = "long"]
+fn no_call_is_cut_off_in_more_meshes() {
+    let first = ikada_testkit::seed();
+    check(first + FEW_SEEDS..first + 60);
 }
 
 #[test]

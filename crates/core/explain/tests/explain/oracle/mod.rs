@@ -31,8 +31,14 @@ const REPETITIONS: usize = 3;
 
 /// `IKADA_ORACLE_SEEDS=7,500..2000` selects the seeds. Otherwise they begin at `IKADA_SEED`.
 fn seeds(count: u64) -> Vec<u64> {
+    seeds_after(0, count)
+}
+
+/// Like [`seeds`], for a long form that skips the seeds of its short form.
+fn seeds_after(skipped: u64, count: u64) -> Vec<u64> {
     let Ok(text) = env::var("IKADA_ORACLE_SEEDS") else {
-        return Vec::from_iter(ikada_testkit::seed()..ikada_testkit::seed() + count);
+        let first = ikada_testkit::seed() + skipped;
+        return Vec::from_iter(first..first + count);
     };
     let number = |text: &str| {
         text.parse::<u64>()
@@ -123,7 +129,13 @@ fn run(seeds: &[u64]) {
 
 #[test]
 fn predictions_hold_on_real_envoys() {
-    run(&seeds(20));
+    run(&seeds(3));
+}
+
+#[test]
+#[ignore = "long"]
+fn predictions_hold_for_more_meshes() {
+    run(&seeds_after(3, 17));
 }
 
 #[test]

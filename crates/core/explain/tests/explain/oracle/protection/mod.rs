@@ -312,9 +312,15 @@ fn run(seeds: &[u64]) {
 
 #[test]
 fn protections_hold_on_real_envoys_or_are_reported() {
+    run(&seeds(2));
+}
+
+#[test]
+#[ignore = "long"]
+fn protections_hold_in_more_meshes_or_are_reported() {
     // These seeds have found faults: a new server under a denial that misses its client, a patched
     // limit for a header, and a host without a rate beside one that has it.
-    run(&[seeds(9), vec![344, 609, 1552]].concat());
+    run(&[super::seeds_after(2, 7), vec![344, 609, 1552]].concat());
 }
 
 #[test]

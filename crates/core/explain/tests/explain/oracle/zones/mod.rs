@@ -147,14 +147,21 @@ fn run(seeds: &[u64]) {
     check_variety(&oracle.counts, seeds.len());
 }
 
-/// By default it runs the first seeds, and those that have found a fault.
+/// By default it runs a seed that has found a fault.
 #[test]
 fn answers_of_a_global_hold_on_real_envoys() {
     if env::var_os("IKADA_ORACLE_SEEDS").is_some() {
         run(&seeds(0));
     } else {
-        run(&Vec::from_iter((0..8).chain([300, 351, 442])));
+        run(&[300]);
     }
+}
+
+/// The first seeds, and the others that have found a fault.
+#[test]
+#[ignore = "long"]
+fn answers_of_a_global_hold_for_more_meshes() {
+    run(&Vec::from_iter((0..8).chain([351, 442])));
 }
 
 #[test]
