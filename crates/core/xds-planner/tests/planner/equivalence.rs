@@ -13,8 +13,10 @@ use std::{collections::BTreeMap, env};
 
 /// Seeds of `make test`, and of `make soak`, which are enough for every kind of policy to change a
 /// proxy.
-const FEW_SEEDS: u64 = 6;
+const FEW_SEEDS: u64 = 2;
 const MANY_SEEDS: u64 = 300;
+/// Seeds of `make test` and the suite `long` together.
+const CI_SEEDS: u64 = 6;
 const STEPS: u64 = 100;
 
 pub fn number(name: &str) -> Option<u64> {
@@ -213,6 +215,14 @@ fn incremental_equals_full() {
         first..first + number("IKADA_SEEDS").unwrap_or(FEW_SEEDS),
         false,
     );
+}
+
+#[test]
+#[ignore = "long"]
+fn more_seeds_equal_a_full_generation() {
+    let first = number("IKADA_SEED").unwrap_or(0);
+    compare(first + FEW_SEEDS..first + CI_SEEDS, false);
+    compare(first + FEW_SEEDS / 2..first + CI_SEEDS / 2, true);
 }
 
 #[test]
