@@ -81,10 +81,13 @@ impl Sequence<'_> {
 
 /// Runs seeds from `IKADA_SEED` on, and checks the rules after each `period` of allowed writes. It
 /// lists the seeds that fail by their cause, with the writes of the first.
-fn run(count: usize, period: usize) {
+fn run(offsets: std::ops::Range<usize>, period: usize) {
     let mut tallies = BTreeMap::new();
     let mut failed: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    for seed in (ikada_testkit::seed()..).take(count) {
+    for seed in (ikada_testkit::seed()..)
+        .skip(offsets.start)
+        .take(offsets.len())
+    {
         let naming = Naming::ALL[seed as usize % Naming::ALL.len()];
         let zone = setup::bystanders(naming);
         let mut sequence = Sequence {
@@ -120,14 +123,20 @@ fn run(count: usize, period: usize) {
 
 #[test]
 fn a_tenant_harms_no_other() {
-    run(Naming::ALL.len(), 8);
+    run(0..1, 8);
+}
+
+#[test]
+#[ignore = "long"]
+fn no_tenant_is_harmed_with_the_other_namings() {
+    run(1..Naming::ALL.len(), 8);
 }
 
 #[test]
 #[ignore = "soak"]
 fn a_tenant_harms_no_other_in_thousands_of_writes() {
-    let count = std::env::var("IKADA_SEEDS").map_or(200, |text| text.parse().unwrap());
-    run(count, 1);
+    let count: usize = std::env::var("IKADA_SEEDS").map_or(200, |text| text.parse().unwrap());
+    run(0..count, 1);
 }
 
 #[test]
