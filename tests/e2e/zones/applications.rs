@@ -42,8 +42,13 @@ async fn calls_avoid_an_application_that_has_stopped() {
     let global = Global::start(dir.path(), &[]).await.unwrap();
     global.cp.api.apply(&mesh).await.unwrap();
     global.cp.api.apply(&permission("Allow")).await.unwrap();
-    let zone = |name| global.zone(dir.path(), name, &QUICK_REPORTS);
-    let (east, west) = tokio::try_join!(zone("east"), zone("west")).unwrap();
+    // West keeps the default interval. A node ignores only the first report that Envoy is not
+    // ready, so quick reports would briefly take `steady` out after a start of over a second.
+    let (east, west) = tokio::try_join!(
+        global.zone(dir.path(), "east", &QUICK_REPORTS),
+        global.zone(dir.path(), "west", &[]),
+    )
+    .unwrap();
     let ports @ [web, db] = [port(), port()];
     let [to_west, by_egress, to_any_web, to_any_db] = [(); 4].map(|()| port());
     let mut outbounds = vec![
