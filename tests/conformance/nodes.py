@@ -16,17 +16,10 @@ from pathlib import Path
 from typing import Any
 
 from tests.system.harness import Cluster, Json, Node, ports, wait_until_equal
+from tests.system.harness.cluster import RAFT_TIMING
 
 START_TIMEOUT = 90
 VOTE_TIMEOUT = 90
-# With the profile `lan`, unoptimized nodes lose their quorum on a busy machine.
-RAFT_TIMING = {
-    "RAFT_PROFILE": "custom",
-    "RAFT_HEARTBEAT": "500ms",
-    "RAFT_ELECTION_MIN": "2s",
-    "RAFT_ELECTION_MAX": "3s",
-    "RAFT_PROPOSAL_DEADLINE": "30s",
-}
 
 # How many requests each node has answered, by its index.
 answered: collections.Counter[int] = collections.Counter()

@@ -23,6 +23,7 @@ from tests.system.harness import (
     run,
     wait_until,
 )
+from tests.system.harness.cluster import RAFT_TIMING
 from tests.system.harness.hub import create_hub
 from tests.system.harness.plugin import HAS_FAILED
 from tests.system.harness.process import kill_all
@@ -60,7 +61,7 @@ def node(folder: Path) -> Node:
 @pytest.fixture(scope="module")
 def cluster(folder: Path) -> Cluster[Node]:
     """A running cluster of three voters."""
-    started = Cluster.of_size(folder, 3)
+    started = Cluster.of_size(folder, 3, **RAFT_TIMING)
     started.start()
     return started
 

@@ -11,6 +11,15 @@ from .waiting import wait_until_equal
 
 N = TypeVar("N", bound=Node)
 
+# With the profile `lan`, unoptimized nodes lose their quorum on a busy machine.
+RAFT_TIMING = {
+    "RAFT_PROFILE": "custom",
+    "RAFT_HEARTBEAT": "500ms",
+    "RAFT_ELECTION_MIN": "2s",
+    "RAFT_ELECTION_MAX": "3s",
+    "RAFT_PROPOSAL_DEADLINE": "30s",
+}
+
 
 class Cluster(Generic[N]):
     """The first node founds the cluster, and the others join it."""
