@@ -162,9 +162,10 @@ pub trait View: DeserializeOwned + Send + Sync + 'static {
         kind == Self::KIND
     }
     /// Reads a stored spec; `None` when it does not parse.
-    fn parse(resource: &Resource) -> Option<Self> {
-        serde_json::from_str(resource.spec.text()).ok()
-    }
+    ///
+    /// It has no default, because every crate that reads the view would then compile its own copy
+    /// of the deserializer.
+    fn parse(resource: &Resource) -> Option<Self>;
 }
 
 /// Spec or status text for `Debug`: that of kinds for administrators alone (secrets) and of the
@@ -326,6 +327,10 @@ impl Resource {
             .get_or_init(|| V::parse(self).map(|v| Box::new(v) as Box<dyn Any + Send + Sync>))
             .as_ref()?
             .downcast_ref()
+    }
+    /// Deserializes the spec for [`View::parse`].
+    pub(crate) fn parse_spec<V: View>(&self) -> Option<V> {
+        serde_json::from_str(self.spec.text()).ok()
     }
 }
 

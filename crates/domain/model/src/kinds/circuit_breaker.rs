@@ -7,7 +7,7 @@ use crate::{
     kind::Kind,
     policy::common::IntOrString,
     protobuf::Proto,
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -32,6 +32,10 @@ pub struct CircuitBreaker {
 
 impl View for CircuitBreaker {
     const KIND: Kind = Kind::CircuitBreaker;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// The limits and detectors of one service.

@@ -5,7 +5,7 @@ use super::KindSpec;
 use crate::{
     kind::Kind,
     protobuf::{Proto, Type, Unread},
-    resource::View,
+    resource::{Resource, View},
 };
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -241,6 +241,10 @@ pub struct OpenTelemetrySignal {
 
 impl View for DataplaneInsight {
     const KIND: Kind = Kind::DataplaneInsight;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 impl DataplaneInsight {

@@ -8,7 +8,7 @@ use crate::{
     labels::{self, TAG_SERVICE},
     meta::ValidateContext,
     protobuf::{Proto, Type},
-    resource::View,
+    resource::{Resource, View},
     url::split_host_port,
     violation::{Path, Violations},
 };
@@ -31,6 +31,10 @@ pub struct ExternalService {
 
 impl View for ExternalService {
     const KIND: Kind = Kind::ExternalService;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// Where the server is.

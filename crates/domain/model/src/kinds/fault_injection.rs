@@ -12,7 +12,7 @@ use crate::{
     kind::Kind,
     policy::common::IntOrString,
     protobuf::Proto,
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -37,6 +37,10 @@ pub struct FaultInjection {
 
 impl View for FaultInjection {
     const KIND: Kind = Kind::FaultInjection;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// The faults of one service.

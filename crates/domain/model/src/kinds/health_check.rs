@@ -11,7 +11,7 @@ use crate::{
     kind::Kind,
     policy::common::IntOrString,
     protobuf::{Proto, Type},
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -36,6 +36,10 @@ pub struct HealthCheck {
 
 impl View for HealthCheck {
     const KIND: Kind = Kind::HealthCheck;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// The probe of one service.

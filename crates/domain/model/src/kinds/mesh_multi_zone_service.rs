@@ -11,7 +11,7 @@ use crate::{
     kind::Kind,
     meta::ValidateContext,
     policy::common,
-    resource::View,
+    resource::{Resource, View},
     schema::{Describe, Schema},
     violation::{Path, Violations},
 };
@@ -106,6 +106,10 @@ pub static KIND: KindSpec = KindSpec {
 
 impl View for MeshMultiZoneService {
     const KIND: Kind = Kind::MeshMultiZoneService;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 impl MeshMultiZoneService {

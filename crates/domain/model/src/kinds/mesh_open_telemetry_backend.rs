@@ -5,7 +5,7 @@ use crate::{
     kind::Kind,
     meta::ValidateContext,
     policy::common,
-    resource::View,
+    resource::{Resource, View},
     schema::{Describe, Schema},
     violation::{Path, Violations},
 };
@@ -128,6 +128,10 @@ pub static KIND: KindSpec = KindSpec {
 
 impl View for MeshOpenTelemetryBackend {
     const KIND: Kind = Kind::MeshOpenTelemetryBackend;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {

@@ -6,7 +6,7 @@ use crate::{
     meta::ValidateContext,
     pem::{self, Flaw},
     policy::common,
-    resource::View,
+    resource::{Resource, View},
     schema::{Describe, Schema},
     violation::{Path, Violations},
 };
@@ -115,6 +115,10 @@ pub static KIND: KindSpec = KindSpec {
 
 impl View for MeshTrust {
     const KIND: Kind = Kind::MeshTrust;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 impl MeshTrust {

@@ -3,7 +3,7 @@
 use super::KindSpec;
 use crate::{
     kind::Kind,
-    resource::View,
+    resource::{Resource, View},
     schema::{Describe, Schema},
 };
 use serde::{Deserialize, Serialize};
@@ -28,4 +28,8 @@ pub static KIND: KindSpec = KindSpec::spec(Kind::MeshZoneAddress, || &SCHEMA);
 
 impl View for MeshZoneAddress {
     const KIND: Kind = Kind::MeshZoneAddress;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }

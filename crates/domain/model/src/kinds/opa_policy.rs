@@ -10,7 +10,7 @@ use crate::{
     duration::GoDuration,
     kind::Kind,
     protobuf::Proto,
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -35,6 +35,10 @@ pub struct OpaPolicy {
 
 impl View for OpaPolicy {
     const KIND: Kind = Kind::OPAPolicy;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// The modules, and how they are asked.

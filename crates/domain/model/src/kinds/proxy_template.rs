@@ -15,7 +15,7 @@ use crate::{
     meta::ValidateContext,
     native,
     protobuf::Proto,
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -37,6 +37,10 @@ pub struct ProxyTemplate {
 
 impl View for ProxyTemplate {
     const KIND: Kind = Kind::ProxyTemplate;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// The parts of the configuration, in the order in which they apply.

@@ -12,7 +12,7 @@ use crate::{
     duration::GoDuration,
     kind::Kind,
     protobuf::Proto,
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -37,6 +37,10 @@ pub struct RateLimit {
 
 impl View for RateLimit {
     const KIND: Kind = Kind::RateLimit;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// The limit, by protocol.

@@ -8,7 +8,7 @@ use crate::{
     go,
     kind::Kind,
     protobuf::Proto,
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -33,6 +33,10 @@ pub struct Retry {
 
 impl View for Retry {
     const KIND: Kind = Kind::Retry;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// The retries of one service.

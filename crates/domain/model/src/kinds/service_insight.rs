@@ -5,7 +5,7 @@ use super::KindSpec;
 use crate::{
     kind::Kind,
     protobuf::{Proto, Unread},
-    resource::View,
+    resource::{Resource, View},
 };
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -100,6 +100,10 @@ pub static KIND: KindSpec = KindSpec::message::<ServiceInsight>(Kind::ServiceIns
 
 impl View for ServiceInsight {
     const KIND: Kind = Kind::ServiceInsight;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 impl Service {

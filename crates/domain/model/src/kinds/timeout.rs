@@ -6,7 +6,7 @@ use crate::{
     duration::GoDuration,
     kind::Kind,
     protobuf::Proto,
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -30,6 +30,10 @@ pub struct Timeout {
 
 impl View for Timeout {
     const KIND: Kind = Kind::Timeout;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// The timeouts of one service.

@@ -7,7 +7,12 @@ use super::{
     mesh_gateway::Selector,
     selectors,
 };
-use crate::{JsonExt, kind::Kind, protobuf::Proto, resource::View};
+use crate::{
+    JsonExt,
+    kind::Kind,
+    protobuf::Proto,
+    resource::{Resource, View},
+};
 use serde::Deserialize;
 
 /// Makes clients log their requests and connections. MeshAccessLog is its successor.
@@ -28,6 +33,10 @@ pub struct TrafficLog {
 
 impl View for TrafficLog {
     const KIND: Kind = Kind::TrafficLog;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// Where the entries go.

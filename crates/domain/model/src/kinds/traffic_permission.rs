@@ -5,7 +5,11 @@ use super::{
     mesh_gateway::Selector,
     selectors::{self, Needs},
 };
-use crate::{kind::Kind, protobuf::Proto, resource::View};
+use crate::{
+    kind::Kind,
+    protobuf::Proto,
+    resource::{Resource, View},
+};
 use serde::Deserialize;
 
 /// Allows clients to connect to a service. Only the closest match of an inbound applies.
@@ -24,6 +28,10 @@ pub struct TrafficPermission {
 
 impl View for TrafficPermission {
     const KIND: Kind = Kind::TrafficPermission;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// What is known of the kind.

@@ -15,7 +15,7 @@ use crate::{
     kind::Kind,
     policy::common::IntOrString,
     protobuf::{Proto, canonicalize},
-    resource::View,
+    resource::{Resource, View},
 };
 use serde::Deserialize;
 
@@ -35,6 +35,10 @@ pub struct TrafficTrace {
 
 impl View for TrafficTrace {
     const KIND: Kind = Kind::TrafficTrace;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// Where the spans go.

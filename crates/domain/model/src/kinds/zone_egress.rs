@@ -6,7 +6,7 @@ use crate::{
     kind::Kind,
     meta::ValidateContext,
     protobuf::{Proto, Unread},
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -50,6 +50,10 @@ pub static KIND: KindSpec = KindSpec {
 
 impl View for ZoneEgress {
     const KIND: Kind = Kind::ZoneEgress;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 fn validate(_: &ValidateContext<'_>, spec: &Value, out: &mut Violations) {

@@ -8,7 +8,7 @@ use crate::{
     labels::TAG_SERVICE,
     meta::ValidateContext,
     protobuf::{Proto, Unread},
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -88,6 +88,10 @@ pub static KIND: KindSpec = KindSpec {
 
 impl View for ZoneIngress {
     const KIND: Kind = Kind::ZoneIngress;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 impl ZoneIngress {

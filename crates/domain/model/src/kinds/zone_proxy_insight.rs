@@ -8,7 +8,7 @@ use super::{
 use crate::{
     kind::Kind,
     protobuf::{Message, Proto, Unread, message},
-    resource::View,
+    resource::{Resource, View},
 };
 use serde::Deserialize;
 
@@ -29,6 +29,10 @@ impl View for ZoneProxyInsight {
     const KIND: Kind = Kind::ZoneIngressInsight;
     fn reads(kind: Kind) -> bool {
         matches!(kind, Kind::ZoneIngressInsight | Kind::ZoneEgressInsight)
+    }
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
     }
 }
 

@@ -5,7 +5,7 @@ use crate::{
     kind::Kind,
     kinds::KindSpec,
     protobuf::Proto,
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -44,6 +44,10 @@ pub struct AuditRule {
 
 impl View for AccessAudit {
     const KIND: Kind = Kind::AccessAudit;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 pub static KIND: KindSpec = KindSpec {

@@ -5,7 +5,7 @@ use crate::{
     kind::Kind,
     kinds::KindSpec,
     protobuf::Proto,
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -47,6 +47,10 @@ impl Subject {
 
 impl View for AccessRoleBinding {
     const KIND: Kind = Kind::AccessRoleBinding;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 pub static KIND: KindSpec = KindSpec {

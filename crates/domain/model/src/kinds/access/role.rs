@@ -7,7 +7,7 @@ use crate::{
     kinds::KindSpec,
     policy::target_ref::TargetRefKind,
     protobuf::Proto,
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -147,6 +147,10 @@ pub struct TokenTag {
 
 impl View for AccessRole {
     const KIND: Kind = Kind::AccessRole;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 pub static KIND: KindSpec = KindSpec {

@@ -438,6 +438,10 @@ pub static KIND: KindSpec = KindSpec {
 
 impl View for Dataplane {
     const KIND: Kind = Kind::Dataplane;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 impl Inbound {

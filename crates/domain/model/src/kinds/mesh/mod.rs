@@ -361,7 +361,7 @@ impl View for Mesh {
     const KIND: Kind = Kind::Mesh;
 
     fn parse(resource: &Resource) -> Option<Self> {
-        let mut mesh: Mesh = serde_json::from_str(resource.spec.text()).ok()?;
+        let mut mesh: Mesh = resource.parse_spec()?;
         mesh.is_v3 = asks_for_v3(&resource.labels);
         // Kuma's global passes the label on, and does not add the mode.
         if mesh.is_v3 {

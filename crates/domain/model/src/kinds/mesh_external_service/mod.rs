@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     kind::Kind,
-    resource::View,
+    resource::{Resource, View},
     schema::{Describe, Schema},
 };
 use serde::{Deserialize, Serialize};
@@ -237,4 +237,8 @@ pub static KIND: KindSpec = KindSpec {
 
 impl View for MeshExternalService {
     const KIND: Kind = Kind::MeshExternalService;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }

@@ -15,7 +15,7 @@ use crate::{
     duration::GoDuration,
     kind::Kind,
     protobuf::{Proto, Unread},
-    resource::View,
+    resource::{Resource, View},
 };
 use serde::Deserialize;
 use std::sync::Arc;
@@ -273,6 +273,10 @@ pub static KIND: KindSpec = KindSpec {
 
 impl View for MeshGateway {
     const KIND: Kind = Kind::MeshGateway;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 impl Protocol {

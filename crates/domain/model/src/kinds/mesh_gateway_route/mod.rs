@@ -3,7 +3,11 @@
 mod rules;
 
 use super::{KindSpec, dataplane::Tags, mesh_gateway::Selector};
-use crate::{kind::Kind, protobuf::Proto, resource::View};
+use crate::{
+    kind::Kind,
+    protobuf::Proto,
+    resource::{Resource, View},
+};
 use serde::Deserialize;
 
 /// A MeshGatewayRoute routes the traffic of builtin gateways. MeshHTTPRoute and MeshTCPRoute
@@ -331,4 +335,8 @@ pub static KIND: KindSpec = KindSpec {
 
 impl View for MeshGatewayRoute {
     const KIND: Kind = Kind::MeshGatewayRoute;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }

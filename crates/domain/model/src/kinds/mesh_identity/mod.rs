@@ -346,6 +346,10 @@ pub static KIND: KindSpec = KindSpec {
 
 impl View for MeshIdentity {
     const KIND: Kind = Kind::MeshIdentity;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 impl MeshIdentity {

@@ -174,6 +174,10 @@ pub static KIND: KindSpec = KindSpec {
 
 impl View for MeshService {
     const KIND: Kind = Kind::MeshService;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 impl Port {

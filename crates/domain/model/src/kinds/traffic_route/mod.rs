@@ -12,7 +12,7 @@ use crate::{
     envoy_rules,
     kind::Kind,
     protobuf::{Proto, Type},
-    resource::View,
+    resource::{Resource, View},
 };
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -36,6 +36,10 @@ pub struct TrafficRoute {
 
 impl View for TrafficRoute {
     const KIND: Kind = Kind::TrafficRoute;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// The routes of one service.

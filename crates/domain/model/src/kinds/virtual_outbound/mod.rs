@@ -14,7 +14,7 @@ use crate::{
     kind::Kind,
     labels::TAG_SERVICE,
     protobuf::Proto,
-    resource::View,
+    resource::{Resource, View},
     violation::{Path, Violations},
 };
 use serde::Deserialize;
@@ -37,6 +37,10 @@ pub struct VirtualOutbound {
 
 impl View for VirtualOutbound {
     const KIND: Kind = Kind::VirtualOutbound;
+
+    fn parse(resource: &Resource) -> Option<Self> {
+        resource.parse_spec()
+    }
 }
 
 /// A host name and port that lead to the instances with the same values of the parameters.
