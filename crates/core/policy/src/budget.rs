@@ -259,37 +259,52 @@ pub fn temporary<T>(work: impl FnOnce() -> T) -> T {
 
 /// Does `work` and tells what it was charged.
 pub fn measure<T>(work: impl FnOnce() -> T) -> (T, Cost) {
-    let before = with_meter(|meter| {
-        (
-            meter.held,
-            std::mem::replace(&mut meter.peak, meter.held),
-            meter.steps,
-            meter.steps_by_kind,
-        )
-    });
+    let measurement = Measurement::start();
     let result = work();
-    let cost = before.and_then(|(held, peak, steps, by_kind)| {
+    let cost = measurement.as_ref().and_then(Measurement::finish);
+    (result, cost.unwrap_or_default())
+}
+
+/// The meter's values before some work. This part of [`measure`] is not generic, so it is compiled
+/// once.
+struct Measurement {
+    held: usize,
+    peak: usize,
+    steps: usize,
+    steps_by_kind: [usize; KINDS],
+}
+
+impl Measurement {
+    fn start() -> Option<Measurement> {
+        with_meter(|meter| Measurement {
+            held: meter.held,
+            peak: std::mem::replace(&mut meter.peak, meter.held),
+            steps: meter.steps,
+            steps_by_kind: meter.steps_by_kind,
+        })
+    }
+
+    fn finish(&self) -> Option<Cost> {
         with_meter(|meter| {
             let by_kind = meter
                 .steps_by_kind
                 .iter()
-                .zip(by_kind)
+                .zip(self.steps_by_kind)
                 .map(|(now, before)| now - before);
             let largest = by_kind
                 .enumerate()
                 .max_by_key(|(_, steps)| *steps)
                 .unwrap_or_default();
             let cost = Cost {
-                steps: meter.steps - steps,
-                peak: meter.peak - held,
-                kept: meter.held.saturating_sub(held),
+                steps: meter.steps - self.steps,
+                peak: meter.peak - self.held,
+                kept: meter.held.saturating_sub(self.held),
                 largest,
             };
-            meter.peak = meter.peak.max(peak);
+            meter.peak = meter.peak.max(self.peak);
             cost
         })
-    });
-    (result, cost.unwrap_or_default())
+    }
 }
 
 /// Charges what a cached value cost when it was built.
