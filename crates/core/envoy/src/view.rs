@@ -210,7 +210,8 @@ impl<'a> MeshView<'a> {
         make: impl FnOnce(&MeshView<'a>) -> Result<K::Value, Refusal>,
     ) -> Result<(K::Value, Arc<Trace>), Refusal> {
         let mesh_view = self.again();
-        let (value, effort) = if K::OVERRUN == Overrun::NotCached {
+        // With `const`, a table of overruns is compiled only for the keys that use one.
+        let (value, effort) = if const { matches!(K::OVERRUN, Overrun::NotCached) } {
             measure(|| make(&mesh_view))
         } else {
             key = self.memo.stop_if_overrun(self.tick, key);

@@ -62,7 +62,24 @@ pub(super) fn is_recording() -> bool {
 }
 
 /// Ends a recording, also if the work unwinds. The work around it then inherits its leases.
-struct Recording;
+struct Recording {
+    /// The index of the work's first lease in the recorder.
+    first: usize,
+}
+
+impl Recording {
+    fn start() -> Recording {
+        let first = RECORDER.with_borrow_mut(|recorder| {
+            recorder.depth += 1;
+            recorder.leases.len()
+        });
+        Recording { first }
+    }
+
+    fn finish(self) -> Vec<Lease> {
+        RECORDER.with_borrow_mut(|recorder| recorder.leases.drain(self.first..).collect())
+    }
+}
 
 impl Drop for Recording {
     fn drop(&mut self) {
@@ -78,14 +95,9 @@ impl Drop for Recording {
 
 /// Does `work`, and returns the leases of the entries that it has looked up.
 pub(super) fn record<T>(work: impl FnOnce() -> T) -> (T, Vec<Lease>) {
-    let start = RECORDER.with_borrow_mut(|recorder| {
-        recorder.depth += 1;
-        recorder.leases.len()
-    });
-    let _recording = Recording;
+    let recording = Recording::start();
     let result = work();
-    let uses = RECORDER.with_borrow_mut(|recorder| recorder.leases.drain(start..).collect());
-    (result, uses)
+    (result, recording.finish())
 }
 
 /// What making a value took: its charge to the generation budget, and other entries.

@@ -1,4 +1,7 @@
 //! The entries of one cache.
+//!
+//! This code is compiled for each of about 60 types of keys. The sweeps use plain loops, because
+//! every iterator adapter would be compiled as often.
 
 use super::{
     CacheSize, HashMap, Remembered,
@@ -80,6 +83,9 @@ impl<K: Remembered> Entries<K> {
     }
 }
 
+/// Selects the entries that a sweep removes.
+type Condition<'a, K, V> = &'a dyn Fn(&K, &mut Entry<V>) -> bool;
+
 /// The cache for one type of keys. Values are freed outside of its lock.
 pub(super) struct Table<K: Remembered>(Mutex<Entries<K>>);
 
@@ -144,14 +150,14 @@ impl<K: Remembered> Table<K> {
     }
 
     /// Returns the number of removed entries.
-    fn remove_if(
-        &self,
-        account: &Account,
-        condition: impl FnMut(&K, &mut Entry<K::Value>) -> bool,
-    ) -> usize {
+    fn remove_if(&self, account: &Account, condition: Condition<'_, K, K::Value>) -> usize {
+        let mut removed = Vec::new();
+        let mut freed = 0;
         let mut entries = lock(&self.0);
-        let removed: Vec<_> = entries.map.extract_if(condition).collect();
-        let freed = removed.iter().map(|(_, entry)| entry.bytes()).sum();
+        for (key, entry) in entries.map.extract_if(condition) {
+            freed += entry.bytes();
+            removed.push((key, entry));
+        }
         entries.resize(account, freed, 0);
         let room = 2 * entries.map.len();
         entries.map.shrink_to(room);
@@ -186,14 +192,14 @@ impl<K: Remembered> Cache for Table<K> {
     }
 
     fn drop_unused(&self, account: &Account, recent: Recent) -> usize {
-        self.remove_if(account, |_, entry| {
+        self.remove_if(account, &|_, entry| {
             let is_spared = std::mem::take(&mut entry.is_recent) && recent == Recent::Spare;
             !is_spared && !entry.lease.is_held()
         })
     }
 
     fn drop_superseded(&self, account: &Account, world: &World, tick: u64) {
-        self.remove_if(account, |key, entry| {
+        self.remove_if(account, &|key, entry| {
             key.is_superseded(world)
                 && entry
                     .cached
@@ -203,15 +209,15 @@ impl<K: Remembered> Cache for Table<K> {
     }
 
     fn drop_outdated(&self, account: &Account, clock: &RwLock<Clock>, tick: u64) {
-        let mut traces: Vec<Arc<Trace>> = lock(&self.0)
-            .map
-            .values()
-            .filter_map(|entry| entry.cached.as_ref())
-            .flat_map(Self::traces)
-            .cloned()
-            .collect();
+        let mut traces = Vec::new();
+        for entry in lock(&self.0).map.values() {
+            if let Some(cached) = &entry.cached {
+                traces.extend(Self::traces(cached).cloned());
+            }
+        }
+
         // This check takes most of the time, so generation does not wait for it.
-        traces.retain(|trace| trace.tick() < tick && !trace.is_right(tick, clock));
+        retain_outdated(&mut traces, clock, tick);
         if traces.is_empty() {
             return;
         }
@@ -231,4 +237,8 @@ impl<K: Remembered> Cache for Table<K> {
         entries.resize(account, freed, 0);
         drop(entries);
     }
+}
+
+fn retain_outdated(traces: &mut Vec<Arc<Trace>>, clock: &RwLock<Clock>, tick: u64) {
+    traces.retain(|trace| trace.tick() < tick && !trace.is_right(tick, clock));
 }
