@@ -1,10 +1,14 @@
 //! On whose behalf a task works.
 
 use std::{
+    any::Any,
+    marker::PhantomData,
     net::{IpAddr, Ipv6Addr},
+    pin::Pin,
     sync::Arc,
+    task::{Context, Poll, ready},
 };
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 
 tokio::task_local! {
     static CURRENT: Holder;
@@ -49,7 +53,32 @@ impl Holder {
 /// Runs `work` on tokio's blocking pool, for the current holder.
 pub fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> JoinHandle<T> {
+) -> BlockingTask<T> {
+    BlockingTask {
+        task: spawn_boxed(Box::new(move || Box::new(work()))),
+        output: PhantomData,
+    }
+}
+
+type AnyOutput = Box<dyn Any + Send>;
+
+/// Not generic, because tokio's code for a task is compiled again for each type of work.
+fn spawn_boxed(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> JoinHandle<AnyOutput> {
     let holder = Holder::current();
     tokio::task::spawn_blocking(move || CURRENT.sync_scope(holder, work))
+}
+
+/// Waits for the result of [`spawn_blocking`]. The work continues if this is dropped.
+pub struct BlockingTask<T> {
+    task: JoinHandle<AnyOutput>,
+    output: PhantomData<fn() -> T>,
+}
+
+impl<T: 'static> Future for BlockingTask<T> {
+    type Output = Result<T, JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let output = ready!(Pin::new(&mut self.task).poll(context))?;
+        Poll::Ready(Ok(*output.downcast().expect("the work returns a T")))
+    }
 }

@@ -8,5 +8,5 @@ mod holder;
 mod ledger;
 mod pool;
 
-pub use holder::{Holder, spawn_blocking};
+pub use holder::{BlockingTask, Holder, spawn_blocking};
 pub use pool::{Full, Permit, Pool};
