@@ -169,16 +169,3 @@ mod rfc3339 {
         Timestamp::parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_names_of_kinds_are_those_of_json() {
-        for name in EventKind::NAMES.into_iter().chain(["unknown"]) {
-            let kind: EventKind = serde_json::from_value(name.into()).unwrap();
-            assert_eq!(kind.name(), name);
-        }
-    }
-}

@@ -1,0 +1,40 @@
+//! The methods of the bodies. Unit tests would compile all the derived code a second time.
+
+use ikada_api_types::{events::EventKind, incarnation::Incarnation};
+
+#[test]
+fn the_names_of_kinds_are_those_of_json() {
+    for name in EventKind::NAMES.into_iter().chain(["unknown"]) {
+        let kind: EventKind = serde_json::from_value(name.into()).unwrap();
+        assert_eq!(kind.name(), name);
+    }
+}
+
+#[test]
+fn only_a_later_cluster_of_the_same_lineage_replaces_one() {
+    let read = |text: &str| Incarnation::from_header(text.as_bytes());
+    let second = read("l/b/5/true/more").unwrap();
+    assert_eq!(second.header(), "l/b/5/true");
+    for (other, replaces) in [
+        ("l/c/6/false", true),
+        ("l/a/0/false", false),
+        ("l/b/6/true", false),
+        ("m/c/6/true", false),
+    ] {
+        assert_eq!(
+            second.is_replaced_by(&read(other).unwrap()),
+            replaces,
+            "{other}"
+        );
+    }
+    for odd in [
+        "",
+        "l/b/5",
+        "l//5/true",
+        "l/b/-1/true",
+        "l/b\n/5/true",
+        &format!("{}/b/5/true", "l".repeat(65)),
+    ] {
+        assert_eq!(read(odd), None, "{odd}");
+    }
+}
