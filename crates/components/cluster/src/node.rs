@@ -20,6 +20,7 @@ use crate::{
     tune,
     wire::Accept,
 };
+use futures::FutureExt;
 use ikada_api_types::incarnation::Incarnation;
 use ikada_model::Timestamp;
 use ikada_raft::{ClusterId, Profile, RaftStore, Settings, Start};
@@ -236,17 +237,21 @@ impl ClusterNode {
     fn run(&self, socket: Box<dyn Accept>) {
         let shared = &self.shared;
         let stop = || self.stop.clone();
-        self.tasks
-            .spawn(Listener::new(shared.clone()).run(socket, stop()));
-        self.tasks.spawn(shared.clone().run_certificates(stop()));
-        self.tasks.spawn(shared.clone().run_autopilot(stop()));
-        self.tasks.spawn(shared.clone().run_tuned(stop()));
-        self.tasks
-            .spawn(shared.clone().run_standing(stop(), stop()));
-        self.tasks.spawn(shared.clone().run_succession(stop()));
-        self.tasks.spawn(shared.clone().run_places(stop()));
-        self.tasks.spawn(shared.clone().run_compare(stop()));
-        self.tasks.spawn(shared.clone().run_capabilities(stop()));
+        // Boxed, so that tokio's code for a task is compiled once.
+        let tasks = [
+            Listener::new(shared.clone()).run(socket, stop()).boxed(),
+            shared.clone().run_certificates(stop()).boxed(),
+            shared.clone().run_autopilot(stop()).boxed(),
+            shared.clone().run_tuned(stop()).boxed(),
+            shared.clone().run_standing(stop(), stop()).boxed(),
+            shared.clone().run_succession(stop()).boxed(),
+            shared.clone().run_places(stop()).boxed(),
+            shared.clone().run_compare(stop()).boxed(),
+            shared.clone().run_capabilities(stop()).boxed(),
+        ];
+        for task in tasks {
+            self.tasks.spawn(task);
+        }
     }
 
     /// The replicated store.
