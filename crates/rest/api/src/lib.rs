@@ -14,6 +14,7 @@ pub mod openapi;
 mod router;
 
 pub use base::{
+    audit::is_recorded_when_allowed,
     auth,
     backends::{
         ApprovedEnrollment, Checker, ConfigInspector, Credential, Enroller, EnvoyError, EnvoyPage,
@@ -37,4 +38,4 @@ pub use base::{
     state::ApiState,
     write_examiner::WriteExaminer,
 };
-pub use router::{handle, redact::whole as redact_json};
+pub use router::{handle, redact::whole as redact_json, route};

@@ -5,7 +5,7 @@ mod cors;
 mod guard;
 mod receive;
 pub(crate) mod redact;
-mod route;
+pub mod route;
 
 use crate::base::{
     auth::{Action, User},

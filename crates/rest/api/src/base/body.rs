@@ -70,7 +70,12 @@ pub fn pretty_to(
 
 /// A JSON answer.
 pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
-    let (status, bytes) = match pretty(value) {
+    encoded_json(status, pretty(value))
+}
+
+/// The part of [`json`] that is compiled once for all types.
+fn encoded_json(status: StatusCode, encoded: Result<Vec<u8>, serde_json::Error>) -> Response {
+    let (status, bytes) = match encoded {
         Ok(b) => (status, b),
         Err(e) => {
             tracing::error!(

@@ -18,6 +18,7 @@ use http::Method;
 use ikada_model::{Key, Kind, Mode, kinds::access::Access};
 use ikada_world::World;
 use ikada_zone_state::sync::view::all_zones;
+use std::sync::Arc;
 
 /// The default limit of a request body, in bytes.
 const SMALL_REQUEST: usize = 1 << 20;
@@ -28,6 +29,7 @@ static LARGE_VIEWS: FairQueue = FairQueue::new(16, usize::MAX);
 
 type Handler =
     Box<dyn Fn(Call, Bytes) -> BoxFuture<'static, Result<Response, ApiError>> + Send + Sync>;
+type ViewFn = dyn Fn(&Call, &World) -> Result<Response, ApiError> + Send + Sync;
 /// Describes a request or response body.
 pub type Description = fn(&mut Schemas) -> Vec<Content>;
 
@@ -139,7 +141,8 @@ pub struct Endpoint {
     pub(crate) pattern: Pattern,
     pub(crate) serves: fn(Kind) -> bool,
     pub(crate) fixed_kind: Option<Kind>,
-    pub(crate) is_enabled: fn(&ApiOptions) -> bool,
+    /// Whether a node with these settings serves the path.
+    pub is_enabled: fn(&ApiOptions) -> bool,
     pub(crate) ignores_base_path: bool,
     pub(crate) is_confidential: fn(&Target) -> bool,
     pub(crate) attempt: Option<Access>,
@@ -245,7 +248,19 @@ impl Endpoint {
         watches: Watches,
         handler: fn(&Call, &World) -> Result<R, ApiError>,
     ) -> Self {
-        let handler: Handler = Box::new(move |call, _| {
+        let view = move |call: &Call, world: &World| handler(call, world).map(Reply::into_response);
+        let handler = Endpoint::view_handler(Arc::new(view));
+        Endpoint {
+            watches,
+            ..Endpoint::new(Method::GET, path, permission, R::describe, handler)
+        }
+    }
+
+    /// Runs `view` at once or in a queue, depending on its cost. This is compiled once for all
+    /// types of reply.
+    fn view_handler(view: Arc<ViewFn>) -> Handler {
+        Box::new(move |call, _| {
+            let view = view.clone();
             Box::pin(async move {
                 // A list that is searched, sorted or filtered by roles reads the content of every
                 // resource.
@@ -268,8 +283,7 @@ impl Endpoint {
                     let world = call.world();
                     let of_zones =
                         (cost == Cost::Budgeted).then(|| with_synced_labels(&call, &world));
-                    handler(&call, of_zones.flatten().as_ref().unwrap_or(&world))
-                        .map(Reply::into_response)
+                    view(&call, of_zones.flatten().as_ref().unwrap_or(&world))
                 };
                 match cost {
                     Cost::Small => work(),
@@ -277,11 +291,7 @@ impl Endpoint {
                     Cost::Budgeted => crate::base::inspection_budget::run(caller, work).await,
                 }
             })
-        });
-        Endpoint {
-            watches,
-            ..Endpoint::new(Method::GET, path, permission, R::describe, handler)
-        }
+        })
     }
 
     /// Any other GET.

@@ -32,17 +32,7 @@ impl FairQueue {
         caller: Holder,
         work: impl FnOnce(&CancellationToken) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
-        if self.workers.demand(&caller) >= self.max_per_caller {
-            let detail = format!(
-                "you have {} such requests in progress; try again when they are answered",
-                self.max_per_caller
-            );
-            return Err(ApiError::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                title::GET,
-                detail,
-            ));
-        }
+        self.check_demand(&caller)?;
         let worker = self.workers.acquire(caller).await;
         let abandoned = CancellationToken::new();
         let _on_drop = abandoned.clone().drop_guard();
@@ -54,6 +44,21 @@ impl FairQueue {
         ikada_shares::spawn_blocking(work)
             .await
             .map_err(|e| ApiError::internal(title::GET, e))
+    }
+
+    fn check_demand(&self, caller: &Holder) -> Result<(), ApiError> {
+        if self.workers.demand(caller) >= self.max_per_caller {
+            let detail = format!(
+                "you have {} such requests in progress; try again when they are answered",
+                self.max_per_caller
+            );
+            return Err(ApiError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                title::GET,
+                detail,
+            ));
+        }
+        Ok(())
     }
 }
 

@@ -19,7 +19,7 @@ use ikada_api_types::common::ErrorBody;
 use ikada_model::Kind;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 const DESCRIPTION: &str = "The REST API of an Ikada control plane. It includes the API of Kuma on \
                            Universal. Every node answers every request.";
@@ -194,7 +194,8 @@ pub fn document() -> Value {
 
 /// `GET /openapi.json`
 pub(crate) async fn answer(call: Call) -> Result<Prepared<Json<Map<String, Value>>>, ApiError> {
-    static TEXT: LazyLock<String> = LazyLock::new(|| document().to_string());
+    // A `LazyLock` would compile every handler into the unit tests.
+    static TEXT: OnceLock<String> = OnceLock::new();
     let options = &call.state.options;
     let url = options
         .root_url
@@ -202,7 +203,10 @@ pub(crate) async fn answer(call: Call) -> Result<Prepared<Json<Map<String, Value
         .unwrap_or(&options.base_path)
         .trim_end_matches('/');
     let servers = json!([{"url": if url.is_empty() { "/" } else { url }}]);
-    let write = move || format!("{{\"servers\":{servers},{}", TEXT.trim_start_matches('{'));
+    let write = move || {
+        let text = TEXT.get_or_init(|| document().to_string());
+        format!("{{\"servers\":{servers},{}", text.trim_start_matches('{'))
+    };
     let text = ikada_shares::spawn_blocking(write)
         .await
         .map_err(|e| ApiError::internal(title::GET, e))?;

@@ -127,6 +127,3 @@ fn segments<'a>(path: &'a str, base: &str) -> Option<Vec<Cow<'a, str>>> {
         .map(|s| decoded(s).filter(|d| !d.is_empty()))
         .collect()
 }
-
-#[cfg(test)]
-mod tests;

@@ -17,6 +17,7 @@ mod proxy_lists;
 mod rbac;
 mod releases;
 mod requests;
+mod routes;
 mod service_map;
 mod shares;
 mod socket;

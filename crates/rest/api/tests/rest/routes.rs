@@ -1,6 +1,14 @@
-use super::*;
-use crate::base::interest::Interest;
-use ikada_model::Key;
+//! The table of endpoints, and the row that serves each path. As unit tests, these would compile
+//! every handler a second time.
+
+use http::Method;
+use ikada_api::{
+    ApiOptions, Interest, Permission,
+    auth::Action,
+    endpoints, is_recorded_when_allowed,
+    route::{Route, find},
+};
+use ikada_model::{Key, Kind};
 
 fn with(options: &ApiOptions, method: Method, path: &str) -> Option<Route> {
     find(options, &method, path)
@@ -191,4 +199,26 @@ fn what_requests_are_about() {
     assert!(mesh.wants(&key(Kind::Mesh, "", "m")) && !mesh.wants(&key(Kind::Mesh, "", "n")));
     assert!(interest_of("/zones").wants(&key(Kind::Zone, "", "z")));
     assert!(interest_of("/meshes/m/dataplanes/d/_rules").wants(&key(Kind::MeshRetry, "m", "r")));
+}
+
+/// A new read of administrators must be added here or to `STATUS_PAGES` in `base/audit.rs`.
+#[test]
+fn the_reads_of_administrators_are_recorded_unless_they_are_polled() {
+    let reads = endpoints::all().filter(|row| {
+        row.method == Method::GET && matches!(row.permission, Permission::Do(Action::Cluster))
+    });
+    let mut recorded: Vec<&str> = reads
+        .map(|row| row.path)
+        .filter(|path| is_recorded_when_allowed(&Action::Cluster, &Method::GET, path))
+        .collect();
+    recorded.sort_unstable();
+    assert_eq!(
+        recorded,
+        [
+            "/cluster/join-tokens",
+            "/cluster/snapshot",
+            "/zone/export",
+            "/zone/synced"
+        ]
+    );
 }
