@@ -4,11 +4,12 @@
 use crate::{
     admin::{self, AdminAddress},
     logging::ThrottledWarning,
+    tasks::TaskSet,
 };
 use http::{HeaderValue, StatusCode};
 use serde::de::DeserializeOwned;
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
-use tokio::{sync::watch, task::JoinSet};
+use tokio::sync::watch;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(10);
@@ -28,7 +29,7 @@ impl Source {
     pub fn follow<T: DeserializeOwned + Send + Sync + 'static>(
         &self,
         path: &'static str,
-        tasks: &mut JoinSet<()>,
+        tasks: &mut TaskSet,
     ) -> Latest<T> {
         let (sender, latest) = watch::channel(None);
         let source = self.clone();
@@ -93,8 +94,8 @@ impl Source {
 }
 
 /// Keeps the tasks that `start` makes of a document running until there is another.
-pub async fn for_each<T>(mut latest: Latest<T>, start: impl Fn(&T, &mut JoinSet<()>)) {
-    let mut tasks = JoinSet::new();
+pub async fn for_each<T>(mut latest: Latest<T>, start: impl Fn(&T, &mut TaskSet)) {
+    let mut tasks = TaskSet::default();
     while latest.changed().await.is_ok() {
         tasks.shutdown().await;
         if let Some(document) = latest.borrow_and_update().as_deref() {

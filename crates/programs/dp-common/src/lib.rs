@@ -17,6 +17,7 @@ pub mod logging;
 pub mod net;
 pub mod signals;
 pub mod systemd;
+pub mod tasks;
 
 /// The `User-Agent` of the HTTP requests of `ikada-dp`.
 pub const USER_AGENT: &str = "ikada-dp";

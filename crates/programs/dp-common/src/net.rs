@@ -1,11 +1,15 @@
 //! What the small servers and clients of this program share.
+//!
+//! Streams, handlers and futures are boxed, so that hyper's and tokio's code is compiled once.
 
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Collected, Empty, Full, Limited};
 use hyper::{
     body::{Body, Incoming},
+    client::conn::http1::{SendRequest, handshake},
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -37,7 +41,7 @@ pub async fn accept_all<S, A, Accepted, Served>(
     loop {
         tokio::select! {
             accepted = accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                Ok((stream, _)) => drop(connections.spawn(serve(stream))),
+                Ok((stream, _)) => drop(connections.spawn(serve(stream).boxed())),
                 // Out of file descriptors: pause instead of spinning.
                 Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
             },
@@ -61,21 +65,54 @@ pub fn listen_at(path: &Path) -> anyhow::Result<UnixListener> {
 }
 
 /// Answers the HTTP/1 requests of a connection.
-pub async fn serve_http<F: Future<Output = Response<Full<Bytes>>>>(
+pub fn serve_http<F: Future<Output = Response<Full<Bytes>>> + Send + 'static>(
     stream: impl Stream,
-    answer: impl Fn(Request<Incoming>) -> F,
-) -> anyhow::Result<()> {
-    let service =
-        service_fn(move |request| futures::FutureExt::map(answer(request), Ok::<_, Infallible>));
+    answer: impl Fn(Request<Incoming>) -> F + Send + 'static,
+) -> BoxFuture<'static, anyhow::Result<()>> {
+    serve_boxed(
+        Box::new(stream),
+        Box::new(move |request| answer(request).boxed()),
+    )
+}
+
+type HttpHandler = dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Full<Bytes>>> + Send;
+
+fn serve_boxed(
+    stream: Box<dyn Stream>,
+    answer: Box<HttpHandler>,
+) -> BoxFuture<'static, anyhow::Result<()>> {
+    let service = service_fn(move |request| answer(request).map(Ok::<_, Infallible>));
     let mut builder = hyper::server::conn::http1::Builder::new();
     // Not a usual interval of probes or scrapes: a request that comes just as the connection is
     // closed is lost.
     builder
         .timer(TokioTimer::new())
         .header_read_timeout(Duration::from_millis(4300));
-    Ok(builder
+    builder
         .serve_connection(TokioIo::new(stream), service)
-        .await?)
+        .err_into()
+        .boxed()
+}
+
+/// An HTTP/1 connection for requests without a body. Dropping it ends the connection.
+pub struct HttpConnection {
+    _driver: JoinSet<hyper::Result<()>>,
+    pub sender: SendRequest<Empty<Bytes>>,
+}
+
+impl HttpConnection {
+    pub fn open(stream: Box<dyn Stream>) -> BoxFuture<'static, hyper::Result<Self>> {
+        handshake(TokioIo::new(stream))
+            .map_ok(|(sender, connection)| {
+                let mut driver = JoinSet::new();
+                driver.spawn(connection);
+                HttpConnection {
+                    _driver: driver,
+                    sender,
+                }
+            })
+            .boxed()
+    }
 }
 
 /// A whole body of at most `limit` bytes.
@@ -96,13 +133,11 @@ pub async fn exchange(
     request: http::request::Builder,
     limit: usize,
 ) -> anyhow::Result<Response<Bytes>> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+    let mut connection = HttpConnection::open(Box::new(stream))
         .await
         .context("the HTTP handshake failed")?;
-    // The connection is driven for as long as this call lasts.
-    let mut driver = JoinSet::new();
-    driver.spawn(connection);
-    let (head, body) = sender
+    let (head, body) = connection
+        .sender
         .send_request(request.body(Empty::<Bytes>::new())?)
         .await?
         .into_parts();

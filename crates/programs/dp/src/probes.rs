@@ -11,7 +11,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use ikada_dp_common::{
     host::Family,
     logging::ThrottledWarning,
-    net::{accept_all, collect, serve_http, within},
+    net::{HttpConnection, accept_all, collect, serve_http, within},
 };
 use ikada_pki::tls::{Trust, client_config};
 use percent_encoding::percent_decode_str;
@@ -308,12 +308,9 @@ async fn head(
     request: http::request::Builder,
     is_hook: bool,
 ) -> anyhow::Result<http::response::Parts> {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let mut driver = JoinSet::new();
-    driver.spawn(connection);
+    let mut connection = HttpConnection::open(Box::new(stream)).await?;
     let request = request.body(Empty::<Bytes>::new())?;
-    let (head, body) = sender.send_request(request).await?.into_parts();
+    let (head, body) = connection.sender.send_request(request).await?.into_parts();
     if is_hook {
         collect(body, MAX_HOOK_RESPONSE).await.ok();
     }

@@ -2,11 +2,10 @@
 
 use crate::{cli::Run, prepare::listen_privately, workdir::WorkDir};
 use anyhow::Context;
-use ikada_dp_common::input::read_file;
+use ikada_dp_common::{input::read_file, tasks::TaskSet};
 use ikada_model::kinds::mesh_global_rate_limit::SOCKET;
 use ikada_rate_limit::{Limiter, Redis};
 use std::{path::Path, sync::Arc};
-use tokio::task::JoinSet;
 
 /// The text of a file that has a URL of Redis, and that server.
 pub fn read_redis_url(file: &Path) -> anyhow::Result<(String, Redis)> {
@@ -19,7 +18,7 @@ pub fn read_redis_url(file: &Path) -> anyhow::Result<(String, Redis)> {
 pub fn start(
     args: &Run,
     dir: &WorkDir,
-    tasks: &mut JoinSet<()>,
+    tasks: &mut TaskSet,
 ) -> anyhow::Result<Option<Arc<Limiter>>> {
     if !args.rate_limit_service {
         return Ok(None);

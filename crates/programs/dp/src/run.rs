@@ -16,7 +16,7 @@ use crate::{
     workdir::WorkDir,
 };
 use anyhow::{Context, anyhow, bail};
-use ikada_dp_common::{admin::AdminAddress, signals::Signals, systemd::notify};
+use ikada_dp_common::{admin::AdminAddress, signals::Signals, systemd::notify, tasks::TaskSet};
 use ikada_log::LogLevel;
 use ikada_net::backoff::Backoff;
 use nix::unistd::Pid;
@@ -177,7 +177,7 @@ impl Runner<'_> {
                 .tasks
                 .spawn(report_ready(prepared.readiness.clone(), Instant::now()));
             let writer = Writer::new(self.args, &prepared);
-            let mut while_serving = tokio::task::JoinSet::new();
+            let mut while_serving = TaskSet::default();
             while_serving.spawn(outage::report_staleness(prepared.services.loader.clone()));
             if let Some(writer) = &writer {
                 while_serving.spawn(writer.clone().run());

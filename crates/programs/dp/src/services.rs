@@ -16,6 +16,7 @@ use ikada_dp_common::{
     dynamic::{self, Latest, Source},
     host,
     net::listen_at,
+    tasks::TaskSet,
 };
 use ikada_dp_firewall::config::RESOLV_CONF;
 use ikada_dp_opa::Authorizer;
@@ -25,13 +26,12 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use tokio::task::JoinSet;
 
 const RESUME_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The tasks beside Envoy; they end with this value.
 pub struct Services {
-    pub tasks: JoinSet<()>,
+    pub tasks: TaskSet,
     /// The names of the mesh, where applications cannot do without them.
     pub needed_records: Option<Latest<Records>>,
     pub loader: Arc<Loader>,
@@ -48,7 +48,7 @@ impl Services {
             interval: args.dynamic_configuration_interval,
         };
         let mut services = Services {
-            tasks: JoinSet::new(),
+            tasks: TaskSet::default(),
             needed_records: None,
             loader: Arc::default(),
             source,
@@ -144,7 +144,7 @@ impl Services {
         };
         let metrics = Metrics::new(name, scraper, policy.clone(), bootstrap.aggregate.clone());
         match listen_at(&dir.socket(&format!("kuma-mh-{name}-{mesh}"))) {
-            Ok(listener) => drop(self.tasks.spawn(metrics.clone().serve(listener))),
+            Ok(listener) => self.tasks.spawn(metrics.clone().serve(listener)),
             Err(e) => tracing::warn!("cannot serve metrics to Prometheus: {e:#}"),
         }
         let collectors = Arc::new(Collectors {
@@ -210,25 +210,23 @@ impl Collectors {
         Ok(path)
     }
 
-    fn start_behind_envoy(&self, document: &metrics::Document, tasks: &mut JoinSet<()>) {
+    fn start_behind_envoy(&self, document: &metrics::Document, tasks: &mut TaskSet) {
         for collector in first_collectors(document.collectors().collect()) {
             match self
                 .own_socket(&collector.endpoint)
                 .map(|socket| Exporter::through_envoy(Signal::Metrics, socket.to_owned()))
             {
-                Ok(exporter) => drop(
-                    tasks.spawn(
-                        self.metrics
-                            .clone()
-                            .push(exporter, collector.refresh_interval),
-                    ),
+                Ok(exporter) => tasks.spawn(
+                    self.metrics
+                        .clone()
+                        .push(exporter, collector.refresh_interval),
                 ),
                 Err(e) => tracing::warn!("cannot send metrics to a collector: {e:#}"),
             }
         }
     }
 
-    fn start_backends(&self, document: &otel::Document, tasks: &mut JoinSet<()>) {
+    fn start_backends(&self, document: &otel::Document, tasks: &mut TaskSet) {
         for backend in first_collectors(document.backends.iter().flatten().collect()) {
             if let Some((plan, exporter)) = backend
                 .plan(Signal::Metrics)
@@ -241,7 +239,7 @@ impl Collectors {
                 .filter_map(|signal| self.exporter(backend, signal))
                 .collect();
             match self.own_socket(&backend.socket_path).and_then(listen_at) {
-                Ok(listener) => drop(tasks.spawn(otel::relay(listener, exporters))),
+                Ok(listener) => tasks.spawn(otel::relay(listener, exporters)),
                 Err(e) => tracing::warn!(
                     backend = backend.name,
                     "cannot forward traces and logs: {e:#}"

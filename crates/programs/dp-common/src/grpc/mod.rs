@@ -10,12 +10,12 @@ pub use messages::{Messages, StreamError, framed, status};
 
 use crate::net::accept_all;
 use bytes::Bytes;
-use futures::{FutureExt, TryFutureExt};
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use http::{HeaderMap, HeaderName, HeaderValue, header::CONTENT_TYPE};
 use http_body_util::{BodyExt, Empty, Full, combinators::BoxBody};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use std::convert::Infallible;
+use std::{convert::Infallible, sync::Arc};
 use tokio::net::UnixListener;
 
 pub const MEDIA_TYPE: &str = "application/grpc";
@@ -25,6 +25,7 @@ const MESSAGE: &str = "grpc-message";
 pub type Body = BoxBody<Bytes, hyper::Error>;
 pub type Request = http::Request<Incoming>;
 pub type Response = http::Response<Body>;
+type Handler = dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync;
 
 /// The gRPC status codes that the sidecar sends.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -66,16 +67,22 @@ impl Server {
     /// Answers each call with `handler`, until the future is dropped.
     pub async fn serve<H, F>(self, listener: &UnixListener, handler: H)
     where
-        H: Fn(Request) -> F + Clone + Send + 'static,
+        H: Fn(Request) -> F + Send + Sync + 'static,
         F: Future<Output = Response> + Send + 'static,
     {
+        let handler: Arc<Handler> = Arc::new(move |request| handler(request).boxed());
+        self.serve_boxed(listener, handler).await;
+    }
+
+    /// Not generic, so that hyper's server is compiled once for all services.
+    fn serve_boxed(self, listener: &UnixListener, handler: Arc<Handler>) -> BoxFuture<'_, ()> {
         let service = service_fn(move |request| handler(request).map(Ok::<_, Infallible>));
-        let serve = |stream| {
+        let serve = move |stream| {
             self.0
                 .serve_connection(TokioIo::new(stream), service.clone())
                 .err_into()
         };
-        accept_all(|| listener.accept(), serve).await;
+        accept_all(|| listener.accept(), serve).boxed()
     }
 }
 

@@ -6,13 +6,12 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
+use ikada_dp_common::net::{HttpConnection, Stream};
 use ikada_traffic::send::{Answer, EnvoyReply, Order};
 use percent_encoding::percent_decode;
 use std::time::Duration;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    task::JoinSet,
+    io::{AsyncReadExt, AsyncWriteExt},
     time::{Instant, timeout},
 };
 
@@ -22,10 +21,6 @@ const MAX_TEXT: usize = 1024;
 const TEXT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that stays open for this long after Envoy has connected counts as accepted.
 const QUIET: Duration = Duration::from_millis(500);
-
-/// A connection to one of Envoy's listeners.
-pub(super) trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Io for S {}
 
 async fn reply(response: Response<Incoming>) -> Option<EnvoyReply> {
     let (head, mut body) = response.into_parts();
@@ -52,7 +47,7 @@ async fn reply(response: Response<Incoming>) -> Option<EnvoyReply> {
 
 /// Sends the request of an order, and returns the answer with the time until its headers.
 pub(super) async fn request(
-    stream: Box<dyn Io>,
+    stream: Box<dyn Stream>,
     order: &Order,
     limit: Duration,
 ) -> Result<(Answer, Duration)> {
@@ -65,11 +60,8 @@ pub(super) async fn request(
     }
     let request = request.body(Empty::<Bytes>::new())?;
     let start = Instant::now();
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let mut driver = JoinSet::new();
-    driver.spawn(connection);
-    let response = timeout(limit, sender.send_request(request)).await;
+    let mut connection = HttpConnection::open(stream).await?;
+    let response = timeout(limit, connection.sender.send_request(request)).await;
     let duration = start.elapsed();
     let answer = match response {
         Err(_) => Answer::Nothing,
@@ -87,7 +79,7 @@ pub(super) async fn request(
 
 /// Keeps a TCP connection open until Envoy has connected to an endpoint, and sends no byte.
 pub(super) async fn connection<F: Future<Output = bool>>(
-    mut stream: Box<dyn Io>,
+    mut stream: Box<dyn Stream>,
     limit: Duration,
     is_connecting: impl Fn() -> F,
 ) -> (Answer, Duration) {

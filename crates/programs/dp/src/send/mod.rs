@@ -17,7 +17,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use ikada_dp_common::{
     admin::{self, AdminAddress},
-    net::{accept_all, collect, serve_http, within},
+    net::{Stream, accept_all, collect, serve_http, within},
 };
 use ikada_traffic::{
     send::{Counts, MAX_DURATION, Observation, Order},
@@ -152,7 +152,7 @@ impl Sender {
         })
     }
 
-    async fn connect(&self, outbound: &Outbound, at: SocketAddr) -> Result<Box<dyn call::Io>> {
+    async fn connect(&self, outbound: &Outbound, at: SocketAddr) -> Result<Box<dyn Stream>> {
         Ok(if outbound.is_bound {
             Box::new(TcpStream::connect(at).await?)
         } else {

@@ -11,10 +11,13 @@ use anyhow::Context;
 use bytes::Bytes;
 use http::Response;
 use http_body_util::Full;
-use ikada_dp_common::net::{accept_all, listen_at, serve_http};
+use ikada_dp_common::{
+    net::{accept_all, listen_at, serve_http},
+    tasks::TaskSet,
+};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use tokio::{sync::watch, task::JoinSet};
+use tokio::sync::watch;
 
 /// The name of the gate's listener, cluster and routes.
 pub const NAME: &str = "system_reload_gate";
@@ -25,7 +28,7 @@ pub struct Gate {
     server: PathBuf,
     listener: PathBuf,
     is_open: watch::Sender<bool>,
-    _task: JoinSet<()>,
+    _task: TaskSet,
 }
 
 async fn routes(mut is_open: watch::Receiver<bool>) -> Response<Full<Bytes>> {
@@ -45,7 +48,7 @@ impl Gate {
     pub fn close(dir: &WorkDir) -> anyhow::Result<Gate> {
         let server = dir.socket("kuma-gate-rds");
         let (is_open, seen) = watch::channel(false);
-        let mut task = JoinSet::new();
+        let mut task = TaskSet::default();
         let socket = listen_at(&server)?;
         task.spawn(async move {
             let serve = |stream: tokio::net::UnixStream| {

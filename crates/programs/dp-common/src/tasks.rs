@@ -1,0 +1,25 @@
+//! Background tasks that end with their owner.
+
+use futures::future::BoxFuture;
+use tokio::task::JoinSet;
+
+/// Tasks that are aborted when this value is dropped.
+///
+/// Their futures are boxed, because tokio's code for a task is compiled again for each type.
+#[derive(Default)]
+pub struct TaskSet(JoinSet<()>);
+
+impl TaskSet {
+    pub fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    fn spawn_boxed(&mut self, task: BoxFuture<'static, ()>) {
+        self.0.spawn(task);
+    }
+
+    /// Aborts the tasks, and waits until they have ended.
+    pub async fn shutdown(&mut self) {
+        self.0.shutdown().await;
+    }
+}
