@@ -10,7 +10,6 @@ use crate::{
 };
 use ikada_metrics::Line;
 use parking_lot::Mutex;
-use pin_project_lite::pin_project;
 use std::{
     collections::BTreeMap,
     fmt::Write,
@@ -45,28 +44,25 @@ pub struct Tasks {
     ids: AtomicU64,
 }
 
-pin_project! {
-    /// A future whose task is known.
-    pub struct Named<F> {
-        task: Arc<Task>,
-        #[pin]
-        inner: F,
-    }
+/// A future whose task is known. It is boxed, so that tokio's code for a task is compiled once.
+pub struct Named<T> {
+    task: Arc<Task>,
+    inner: Pin<Box<dyn Future<Output = T> + Send>>,
 }
 
 fn nanos(d: Duration) -> u64 {
     u64::try_from(d.as_nanos()).unwrap_or(u64::MAX)
 }
 
-impl<F: Future> Future for Named<F> {
-    type Output = F::Output;
+impl<T> Future for Named<T> {
+    type Output = T;
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let this = self.project();
-        let task = &**this.task;
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        let this = self.get_mut();
+        let task = &*this.task;
         let from = nanos(task.began.elapsed());
         task.running.store(from + 1, Ordering::Relaxed);
-        let poll = this.inner.poll(cx);
+        let poll = this.inner.as_mut().poll(cx);
         let to = nanos(task.began.elapsed());
         task.running.store(0, Ordering::Relaxed);
         task.last.store(to, Ordering::Relaxed);
@@ -79,7 +75,11 @@ impl<F: Future> Future for Named<F> {
 
 impl Tasks {
     /// Lists a future under a name until it ends.
-    pub fn named<F: Future>(&self, name: &'static str, inner: F) -> Named<F> {
+    pub fn named<T>(
+        &self,
+        name: &'static str,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Named<T> {
         let id = self.ids.fetch_add(1, Ordering::Relaxed) + 1;
         let zero = || AtomicU64::new(0);
         let task = Arc::new(Task {
@@ -94,7 +94,10 @@ impl Tasks {
         let mut all = self.all.lock();
         all.retain(|t| t.strong_count() > 0);
         all.push(Arc::downgrade(&task));
-        Named { task, inner }
+        Named {
+            task,
+            inner: Box::pin(future),
+        }
     }
     /// The named tasks that have not ended.
     pub fn lines(&self) -> Vec<Line> {

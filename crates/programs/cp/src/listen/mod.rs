@@ -44,6 +44,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub type Reply = Response<ReplyBody>;
 type ReplyBody = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
+/// All listeners have this one type of handler, so that the HTTP servers are compiled once.
+type Handler = Arc<dyn Fn(Request<Incoming>) -> PendingReply + Send + Sync>;
+type PendingReply = Pin<Box<dyn Future<Output = Reply> + Send>>;
+
 /// A plain answer.
 pub fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Reply {
     let mut response = Response::new(
@@ -168,9 +172,19 @@ pub async fn serve<F, Fut>(
     handler: F,
     stop: CancellationToken,
 ) where
-    F: Fn(Request<Incoming>) -> Fut + Clone + Send + Sync + 'static,
+    F: Fn(Request<Incoming>) -> Fut + Send + Sync + 'static,
     Fut: Future<Output = Reply> + Send + 'static,
 {
+    let handler: Handler = Arc::new(move |request| Box::pin(handler(request)));
+    accept(listener, options, handler, stop).await;
+}
+
+async fn accept(
+    listener: TcpListener,
+    options: Options,
+    handler: Handler,
+    stop: CancellationToken,
+) {
     let tasks = TaskTracker::new();
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES));
     let forced = CancellationToken::new();
@@ -235,18 +249,15 @@ pub async fn serve<F, Fut>(
 
 /// What is needed for a while only is boxed here and below: the task of a connection is as large as
 /// its largest moment, for as long as it lives.
-async fn connection<F, Fut>(
+async fn connection(
     stream: TcpStream,
     address: SocketAddr,
     permit: Arc<Permit>,
     options: &Options,
-    handler: F,
+    handler: Handler,
     handshakes: Arc<Semaphore>,
     stop: CancellationToken,
-) where
-    F: Fn(Request<Incoming>) -> Fut + Clone + Send + Sync + 'static,
-    Fut: Future<Output = Reply> + Send + 'static,
-{
+) {
     stream.set_nodelay(true).ok();
     keep_alive(&stream);
     let idle = options.timeouts.map_or(IDLE, |timeouts| timeouts.idle);
@@ -266,7 +277,7 @@ async fn connection<F, Fut>(
             if let Some(local) = &local {
                 request.extensions_mut().insert(local.clone());
             }
-            let reply = Box::pin(handler(request));
+            let reply = handler(request);
             let permit = (!several).then(|| permit.clone());
             let open = requests.as_ref().map(Requests::open);
             async move {
