@@ -11,7 +11,7 @@ target=$(realpath "${CARGO_TARGET_DIR:-target}")
 
 # These flags replace those of .cargo/config.toml and of the environment. CPU profiles follow stacks by frame pointers.
 rust=(-Cforce-frame-pointers=yes)
-c=(-fno-omit-frame-pointer)
+c=(-fno-omit-frame-pointer -g0)
 # Heap profiles must use the unwinder. Zig has no libgcc, so jemalloc's configure script would choose
 # to follow frame pointers without any check, which crashes in the frames of glibc below `main`.
 c+=(-DJEMALLOC_PROF_LIBGCC=)
@@ -20,7 +20,7 @@ for mapping in "${CARGO_HOME:-$HOME/.cargo}=/cargo" "$PWD=/ikada" "$target=/targ
   c+=("-ffile-prefix-map=$mapping")
 done
 CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${rust[*]}")
-export CARGO_ENCODED_RUSTFLAGS CFLAGS="${c[*]}" CARGO_INCREMENTAL=0
+export CARGO_ENCODED_RUSTFLAGS CFLAGS="${c[*]}" CARGO_INCREMENTAL=0 AWS_LC_SYS_NO_JITTER_ENTROPY=0
 
 # The metric cp_info shows these. The date is that of the commit, so that the build stays reproducible.
 if IKADA_GIT_COMMIT=$(git rev-parse HEAD 2>/dev/null); then

@@ -243,6 +243,7 @@ class Run:
             linter("biome", "npm", "run", "--prefix", GUI, "--silent", "lint"),
             linter("style", sys.executable, "-m", "tests.runner.style", seconds=4),
             linter("features", sys.executable, "-m", "tests.runner.workspace_hack", "check"),
+            linter("rebuilds", sys.executable, "-m", "tests.runner.rebuilds", seconds=10),
             *self.given(
                 (prerequisites.SHELLCHECK,),
                 [linter("shellcheck", "shellcheck", ".ci/run", ".ci/as-user", *scripts)],
@@ -294,8 +295,15 @@ class Run:
             ROOT,
             proof=" passed",
         )
+        examples = Job(
+            "examples in doc comments",
+            ["cargo", "test", "--locked", "--workspace", "--doc"],
+            ROOT,
+            estimate=(3, 3),
+            proof="compile fail ... ok",
+        )
         chaos = self.given(prerequisites.NAMESPACES, [suites.chaos(30, zones=False)])
-        self.queue([*self.everyday(self.build([])), *chaos, *gui_jobs(), own, rows])
+        self.queue([*self.everyday(self.build([])), *chaos, *gui_jobs(), own, rows, examples])
 
     def system_jobs(self, tests: list[rust.Test]) -> list[Job]:
         todo = []

@@ -14,6 +14,7 @@ use ikada_model::Timestamp;
 use ikada_raft::{
     Clock, ClusterId, MembershipError, RaftStatus, RaftStore, Randomness, Role, Settings,
 };
+use ikada_send_sync::SendSync;
 use ikada_world::{Applied, Command, Op, ProposeError, Replicator};
 use std::{
     collections::BTreeMap,
@@ -49,6 +50,7 @@ pub trait Relay: Send + Sync + 'static {
 }
 
 /// What the parts of a node share.
+#[derive(SendSync)]
 pub(crate) struct NodeContext {
     pub store: Arc<RaftStore>,
     pub clock: Arc<dyn Clock>,

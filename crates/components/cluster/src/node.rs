@@ -24,6 +24,7 @@ use futures::FutureExt;
 use ikada_api_types::incarnation::Incarnation;
 use ikada_model::Timestamp;
 use ikada_raft::{ClusterId, Profile, RaftStore, Settings, Start};
+use ikada_send_sync::SendSync;
 use ikada_store::DataDir;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::sync::{Mutex, Semaphore, watch};
@@ -34,6 +35,7 @@ const STOP_GRACE: Duration = Duration::from_secs(3);
 
 /// A node that takes part in a cluster: its store, its peer listener, and what keeps it a member.
 /// All calls work on any node; those that change the cluster are carried out by the leader.
+#[derive(SendSync)]
 pub struct ClusterNode {
     pub(crate) shared: Arc<NodeContext>,
     listening: SocketAddr,

@@ -10,6 +10,7 @@ use ikada_cluster::ClusterNode;
 use ikada_config::Config;
 use ikada_k8s_inject::{Injector, SettingsError};
 use ikada_k8s_resources::Zone;
+use ikada_send_sync::SendSync;
 use ikada_world::Replicator;
 use parking_lot::Mutex;
 use std::{
@@ -40,6 +41,7 @@ pub struct Options {
 }
 
 /// Answers the webhooks, and while its node leads, keeps the store and the cluster in step.
+#[derive(SendSync)]
 pub struct Runtime {
     pub(crate) api: Api,
     pub(crate) store: Arc<dyn Replicator>,

@@ -35,6 +35,7 @@ use ikada_model::{
     kinds::zone_proxy_insight::ZoneProxyInsight,
 };
 use ikada_request_budget::Load;
+use ikada_send_sync::SendSync;
 use ikada_world::Replicator;
 use ikada_xds::{Snapshot, StreamHandle};
 use parking_lot::Mutex;
@@ -85,6 +86,7 @@ pub struct ProxiesOptions {
 }
 
 /// All connected proxies of this node.
+#[derive(SendSync)]
 pub struct Proxies {
     store: Arc<dyn Replicator>,
     options: ProxiesOptions,
@@ -103,6 +105,7 @@ pub struct Proxies {
 }
 
 /// One connected proxy.
+#[derive(SendSync)]
 pub struct Proxy {
     me: Weak<Proxy>,
     id: ProxyId,

@@ -15,6 +15,7 @@ use crate::{
 use bytes::Bytes;
 use futures::StreamExt;
 use ikada_model::Timestamp;
+use ikada_send_sync::SendSync;
 use ikada_store::codec::CodecError;
 use ikada_world::{Applied, Author, Command, ProposeError, Rejection, Unreadable};
 use openraft::raft::WriteOption;
@@ -153,6 +154,7 @@ struct Queue {
 
 /// Commands on their way to leaders. What several callers want to send at a time goes in one
 /// message.
+#[derive(SendSync)]
 pub(crate) struct Forwarder {
     peers: Arc<Peers>,
     limit: Duration,

@@ -13,6 +13,7 @@ use crate::{
 };
 use arc_swap::ArcSwap;
 use futures::{Stream, StreamExt};
+use ikada_send_sync::SendSync;
 use ikada_store::{LogStore, Mark, SnapshotStore, StoreError};
 use ikada_world::{ChangeSet, EntryMeta, World};
 use openraft::{
@@ -48,6 +49,7 @@ pub(crate) type RaftNode = openraft::Raft<TypeConfig, Machine>;
 type Subscription = (Arc<World>, broadcast::Receiver<Arc<ChangeSet>>);
 
 /// Where readers find the applied world.
+#[derive(SendSync)]
 pub(crate) struct Published {
     pub world: ArcSwap<World>,
     pub bus: broadcast::Sender<Arc<ChangeSet>>,
@@ -135,6 +137,7 @@ impl Published {
 }
 
 /// The state machine.
+#[derive(SendSync)]
 pub(crate) struct Machine {
     pub published: Arc<Published>,
     pub position: Position,

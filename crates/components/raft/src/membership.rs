@@ -15,6 +15,7 @@ use crate::{
     timings::Timings,
     types::{NodeRecord, TypeConfig},
 };
+use ikada_send_sync::SendSync;
 use ikada_store::ClusterId;
 use ikada_world::{ProposeError, Replicator};
 use openraft::{Instant, ServerState, async_runtime::watch::WatchReceiver};
@@ -248,6 +249,7 @@ pub enum MembershipError {
 pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
 
 /// What a store keeps for its membership.
+#[derive(SendSync)]
 pub(crate) struct Members {
     /// One change at a time; others wait.
     turn: Arc<tokio::sync::Mutex<()>>,

@@ -13,6 +13,7 @@ use crate::{
     types::TypeConfig,
 };
 use futures::future::BoxFuture;
+use ikada_send_sync::SendSync;
 use ikada_world::{ProposeError, World};
 use openraft::{
     ReadPolicy,
@@ -101,6 +102,7 @@ impl ReadRounds {
 }
 
 /// The rounds of one node.
+#[derive(SendSync)]
 pub(crate) struct Reads {
     raft: RaftNode,
     peers: Arc<Peers>,

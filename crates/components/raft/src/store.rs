@@ -22,6 +22,7 @@ use crate::{
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use ikada_model::Timestamp;
+use ikada_send_sync::SendSync;
 use ikada_store::{ClusterId, DataDir, Identity, SnapshotStore};
 use ikada_world::{
     Applied, Author, ChangeSet, Command, Contact, MemberCapabilities, ProposeError, Replicator,
@@ -47,6 +48,7 @@ const CONNECT_HEARTBEATS: u32 = 5;
 const SYNC_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The store of one node.
+#[derive(SendSync)]
 pub struct RaftStore {
     pub(crate) raft: RaftNode,
     pub(crate) members: Members,

@@ -49,6 +49,7 @@ use anyhow::{Context, Result, bail};
 use ikada_access::users::{Allowed, StaticAccess};
 use ikada_config_types::envoy::{BootstrapParams, KNOWN_INTERNAL_CIDRS};
 use ikada_model::Mode;
+use ikada_send_sync::SendSync;
 use ikada_store::Keys;
 use std::{
     ffi::OsStr,
@@ -167,7 +168,7 @@ impl Flags {
 }
 
 /// Everything.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, SendSync)]
 pub struct Config {
     /// Data directory.
     pub data_dir: PathBuf,

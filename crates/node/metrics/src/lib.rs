@@ -28,6 +28,7 @@ pub use line::Line;
 pub use plain::Plain;
 pub use stage::Stage;
 
+use ikada_send_sync::SendSync;
 use ikada_xds::{Snapshot, type_url::ORDER};
 use parking_lot::Mutex;
 use prometheus_client::{
@@ -76,6 +77,7 @@ labels! {
 pub type Timed<L> = Family<L, Histogram, fn() -> Histogram>;
 
 /// All metrics.
+#[derive(SendSync)]
 pub struct Metrics {
     registry: Registry,
     generation: Timed<Generation>,

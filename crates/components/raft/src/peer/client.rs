@@ -11,6 +11,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use ikada_net::backoff::Backoff;
+use ikada_send_sync::SendSync;
 use ikada_store::Identity;
 use ikada_world::Capabilities;
 use parking_lot::Mutex;
@@ -124,6 +125,7 @@ struct Slot {
 type Slots = BTreeMap<(u64, Lane), Arc<tokio::sync::Mutex<Slot>>>;
 
 /// The peers of one node.
+#[derive(SendSync)]
 pub(crate) struct Peers {
     net: Arc<dyn Net>,
     me: Identity,

@@ -14,6 +14,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use futures::{Stream, StreamExt, stream::BoxStream};
+use ikada_send_sync::SendSync;
 use ikada_store::{Mark, SnapshotMeta};
 use openraft::{
     EntryPayload, Snapshot,
@@ -37,7 +38,7 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 const KEPT_RETRY: Duration = Duration::from_millis(10);
 
 /// The peer service of one node. It does not keep the store alive.
-#[derive(Clone)]
+#[derive(Clone, SendSync)]
 pub(crate) struct Service {
     store: Weak<RaftStore>,
 }

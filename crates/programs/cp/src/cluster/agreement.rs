@@ -16,6 +16,7 @@ use ikada_config::{
 };
 use ikada_model::Mode;
 use ikada_raft::RaftStore;
+use ikada_send_sync::SendSync;
 use ikada_world::{Command, Replicator, World};
 use ikada_zone_state::zones::GlobalAccess;
 use parking_lot::Mutex;
@@ -52,6 +53,7 @@ struct State {
 }
 
 /// The configuration that applies on this node.
+#[derive(SendSync)]
 pub struct Agreement {
     store: Arc<RaftStore>,
     own: Arc<Config>,

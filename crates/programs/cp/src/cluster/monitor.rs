@@ -11,6 +11,7 @@ use ikada_health::{Survey, Visibility};
 use ikada_metrics::{Metrics, number};
 use ikada_model::{Mode, now};
 use ikada_raft::{MemberStatus, Role};
+use ikada_send_sync::SendSync;
 use ikada_world::{Replicator, World};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,7 @@ struct LeaderView {
 }
 
 /// The health of the cluster as this node sees it.
+#[derive(SendSync)]
 pub struct Monitor {
     cluster: Arc<ClusterNode>,
     agreement: Arc<Agreement>,

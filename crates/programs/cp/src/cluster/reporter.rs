@@ -27,6 +27,7 @@ use ikada_model::{Key, Mode, now};
 use ikada_pki::token::unverified_claims;
 use ikada_proxies::{ExternalCaState, Proxies};
 use ikada_raft::MAX_PROMOTION_LAG;
+use ikada_send_sync::SendSync;
 use ikada_world::Replicator;
 use ikada_zone_state::zones::{self, Membership};
 use parking_lot::Mutex;
@@ -44,6 +45,7 @@ const STORAGE: &[u8] = b"\0storage";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reports on this node to the other members, and on the whole cluster to the API.
+#[derive(SendSync)]
 pub struct Reporter {
     cluster: Arc<ClusterNode>,
     agreement: Arc<Agreement>,

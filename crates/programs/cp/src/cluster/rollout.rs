@@ -10,6 +10,7 @@ use ikada_cluster::{ClusterNode, Relay};
 use ikada_model::{Kind, Resource};
 use ikada_proxies::Proxies;
 use ikada_raft::Member;
+use ikada_send_sync::SendSync;
 use ikada_world::{Replicator, World};
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
@@ -28,6 +29,7 @@ struct Question {
 }
 
 /// Answers `GET /_rollout`, and the same question from other nodes.
+#[derive(SendSync)]
 pub struct Rollouts {
     cluster: Arc<ClusterNode>,
     proxies: Arc<Proxies>,

@@ -12,6 +12,7 @@ use ikada_api::{EnvoyError, EnvoyPage, EnvoyQuestion, Envoys};
 use ikada_cluster::{ClusterNode, Relay};
 use ikada_kds::Pipe;
 use ikada_model::{JsonExt, Kind, Resource};
+use ikada_send_sync::SendSync;
 use ikada_traffic::send::{Observation, Order};
 use ikada_world::Replicator;
 use parking_lot::Mutex;
@@ -31,6 +32,7 @@ const OPEN_REQUESTS: usize = 64;
 type Call = (AdminRequest, oneshot::Sender<AdminResponse>);
 
 /// The Envoys of all zones.
+#[derive(SendSync)]
 pub struct RemoteEnvoys {
     cluster: Arc<ClusterNode>,
     /// The newest stream of each zone and operation.

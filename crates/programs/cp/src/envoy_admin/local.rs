@@ -11,6 +11,7 @@ use ikada_envoy::ProxyMetadata;
 use ikada_model::{Kind, Resource};
 use ikada_pki::{Ca, PemPair, certificates_der, parse_certificate, private_key_der};
 use ikada_proxies::Proxies;
+use ikada_send_sync::SendSync;
 use ikada_shares::{Holder, Pool};
 use ikada_traffic::send::{Observation, Order};
 use ikada_world::{Replicator, World, secrets};
@@ -51,6 +52,7 @@ const MAX_SMALL_PAGE: usize = 1 << 20;
 struct TooLarge(usize);
 
 /// The Envoys of this zone.
+#[derive(SendSync)]
 pub struct LocalEnvoys {
     pub(super) store: Arc<dyn Replicator>,
     pub(super) proxies: Arc<Proxies>,
