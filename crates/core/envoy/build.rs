@@ -12,12 +12,15 @@ use std::{
     path::Path,
 };
 
-const SOURCES: [&str; 8] = [
+const SOURCES: [&str; 11] = [
     "src",
     "assets",
     "../policy/src",
+    "../../domain/config-types/src",
     "../../domain/first-use/src",
     "../../domain/model/src",
+    "../../domain/model-derive/src",
+    "../../domain/pki/src",
     "../../domain/world/src",
     "../../util/go-compat/src",
     "../../util/text/src",

@@ -1,4 +1,4 @@
-//! What the Rego modules of OPA policies are asked, and what they answer.
+//! The requests, decisions and errors of Rego evaluation.
 //!
 //! Nothing can stop an evaluation, so it runs only in a [`Sandbox`]. [`compile`], [`check`] and
 //! [`decide`] use the one that `ikada-rego-evaluator` installs in each program that links it. In
