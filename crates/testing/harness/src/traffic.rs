@@ -8,7 +8,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 /// The pause of [`answers`] while the path works.
 const SAMPLE_PAUSE: Duration = Duration::from_millis(2);
 /// The pause between two requests of [`Traffic`].
-const TRAFFIC_PAUSE: Duration = Duration::from_millis(20);
+const TRAFFIC_PAUSE: Duration = Duration::from_millis(5);
 
 /// Waits until so many requests in a row to a port get an answer that is `wanted`.
 pub async fn answers(

@@ -83,7 +83,7 @@ impl Wait {
             self.what,
             self.limit
         );
-        let growing = (elapsed / 8).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
+        let growing = (elapsed / 16).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
         Ok(self.interval.unwrap_or(growing))
     }
 }

@@ -262,8 +262,9 @@ async fn who_is_behind_a_narrow_link_catches_up() {
 /// A write whose answer never came is done once, however often it is tried and whoever leads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_is_tried_again_after_a_failover_is_done_once() {
+    let two_failovers = settings().derived().worst_failover * 2;
     let cluster = Cluster::of_three(Settings {
-        proposal_deadline: settings().derived().worst_failover * 2,
+        proposal_deadline: Duration::from_secs(two_failovers.as_secs() + 1),
         ..settings()
     })
     .await;

@@ -40,7 +40,7 @@ const FROM: &str = "IKADA_SIM_FROM";
 const FAILURES: &str = "IKADA_SIM_FAILURES";
 /// Begins the lines that are read by the parent.
 const RESULT: &str = "sim-result ";
-/// From this many seeds on, every fault of [`EXERCISED`] must have occurred. `make soak` runs more.
+/// From this many seeds on, every fault of [`EXERCISED`] must have occurred. `make sim` runs more.
 const ENOUGH_SEEDS: u64 = 200;
 /// The short and the full runs of `make test`. Their seeds start at [`ikada_testkit::seed`], so
 /// each commit tries others in CI.
