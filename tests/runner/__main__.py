@@ -54,6 +54,9 @@ BENCHMARKS = [
         "kubernetes",
     )
 ]
+GUI_UNIT_TESTS = Job(
+    "gui unit tests", ["npm", "run", "--silent", "test"], GUI, estimate=(4, 5), proof=" passed"
+)
 
 
 def git(*arguments: str) -> str | None:
@@ -89,28 +92,6 @@ def changed_files(base: str | None) -> list[str]:
 
 def linter(name: str, *command: str | Path, seconds: float = 1) -> Job:
     return Job(name, list(map(str, command)), ROOT, estimate=(seconds, seconds))
-
-
-def gui_jobs() -> list[Job]:
-    """The type check generates the client from the built ikada-cp, so it cannot be one of the
-    linters.
-    """
-    return [
-        Job(
-            "gui types",
-            ["npm", "run", "--silent", "types"],
-            GUI,
-            estimate=(30, 30),
-            background=True,
-        ),
-        Job(
-            "gui unit tests",
-            ["npm", "run", "--silent", "test"],
-            GUI,
-            estimate=(4, 5),
-            proof=" passed",
-        ),
-    ]
 
 
 def report_soak(run: soak.SoakRun, report: Report) -> None:
@@ -279,7 +260,7 @@ class Run:
                     )
                 else:
                     todo.append(job)
-        self.queue(todo + (gui_jobs() if "ikada-cp" in packages else []))
+        self.queue(todo + ([suites.GUI_TYPES, GUI_UNIT_TESTS] if "ikada-cp" in packages else []))
 
     def test(self) -> None:
         own = Job(
@@ -297,13 +278,13 @@ class Run:
         )
         examples = Job(
             "examples in doc comments",
-            ["cargo", "test", "--locked", "--workspace", "--doc"],
+            ["cargo", "test", "--locked", "--doc", "-pikada-send-sync", "-pikada-workspace-hack"],
             ROOT,
             estimate=(3, 3),
             proof="compile fail ... ok",
         )
         chaos = self.given(prerequisites.NAMESPACES, [suites.chaos(30, zones=False)])
-        self.queue([*self.everyday(self.build([])), *chaos, *gui_jobs(), own, rows, examples])
+        self.queue([*self.everyday(self.build([])), *chaos, GUI_UNIT_TESTS, own, rows, examples])
 
     def system_jobs(self, tests: list[rust.Test]) -> list[Job]:
         todo = []

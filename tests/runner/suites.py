@@ -102,8 +102,12 @@ def pytest(
 CORES = len(os.sched_getaffinity(0)) if sys.platform == "linux" else 1
 # This many scenarios run at a time. Each waits a lot, and needs two cores when it does not.
 SYSTEMD_SCENARIOS = min(max(CORES // 2, 1), 4)
+# The type check generates the client from the built ikada-cp, so it cannot be one of the linters.
+GUI_TYPES = Job(
+    "gui types", ["npm", "run", "--silent", "types"], GUI, estimate=(30, 30), background=True
+)
 SUITES = {
-    "long": Suite((), "long"),
+    "long": Suite((), "long", full=(GUI_TYPES,), short=(GUI_TYPES,)),
     "browser": Suite(
         (CHROMIUM,),
         full=(browser(seconds=540),),

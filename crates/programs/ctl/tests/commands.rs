@@ -639,6 +639,7 @@ async fn a_rate_limit_that_is_shown_on_an_outbound_says_where_it_acts() {
 
 /// What kumactl says and does of a kind follows from the registry, so it is tried for all of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn every_kind_has_every_command() {
     let server = serve(App::started(ApiOptions::default()).await).await;
     let run = async |line: String| {

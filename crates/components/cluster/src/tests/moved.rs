@@ -43,6 +43,7 @@ fn has_address(status: &ClusterStatus, port: u16) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn a_moved_member_that_starts_after_the_election_is_found() {
     let mut lab = Lab::new();
     stop_all(&three(&mut lab).await).await;

@@ -96,6 +96,7 @@ fn a_revocation_on_the_global_reaches_a_zone_that_has_its_own_list() {
 }
 
 #[test]
+#[ignore = "long"]
 fn blocked_secrets_that_do_not_fit_into_memory_come_with_a_new_stream() {
     let mut global = Site::global();
     let mut zone = Site::new("east");

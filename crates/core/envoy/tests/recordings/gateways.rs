@@ -390,6 +390,7 @@ fn a_changed_instance_regenerates_only_its_endpoints() {
 }
 
 #[test]
+#[ignore = "long"]
 fn hosts_times_rules_are_within_the_budget() {
     let mut w = mesh(json!([{"port": 80, "protocol": "HTTP"}]));
     let rule = json!({

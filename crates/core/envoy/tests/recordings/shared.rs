@@ -330,6 +330,7 @@ proptest! {
     /// In every world of a history, also when it goes back, each proxy gets what it would get
     /// alone; and leaves the same trace.
     #[test]
+    #[ignore = "long"]
     fn shared_is_as_alone(start in mesh(), steps in vec(step(), 1..24)) {
         let features = json!(["feature-unified-resource-naming"]);
         let dns = |workdir: &str| json!({

@@ -49,6 +49,7 @@ fn another(value: &Value, choices: &[&str]) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_field_of_the_crds_is_translated_or_reported() {
     let all = example::objects();
     let mut objects = listed(&all);

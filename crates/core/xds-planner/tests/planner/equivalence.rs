@@ -11,8 +11,8 @@ use ikada_world::Op;
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use std::{collections::BTreeMap, env};
 
-/// Seeds of `make test`, and of `make soak`, which are enough for every kind of policy to change a
-/// proxy.
+/// Seeds of `make test`, and of `make soak FULL=1`, which are enough for every kind of policy to
+/// change a proxy.
 const FEW_SEEDS: u64 = 2;
 const MANY_SEEDS: u64 = 300;
 /// Seeds of `make test` and the suite `long` together.
