@@ -96,12 +96,12 @@ def linter(name: str, *command: str | Path, seconds: float = 1) -> Job:
 
 def report_soak(run: soak.SoakRun, report: Report) -> None:
     print("", *run.summary(), sep="\n")
-    for test in filter(run.has_result, run.tests):
+    for test in filter(run.batches, run.tests):
         cpu = sum(batch.cpu_seconds for batch in run.batches(test))
         report.jobs.append(
             replace(test.job, wall=run.seconds_of(test), cpu=cpu, failure=run.failure(test))
         )
-    if missing := [test.job.name for test in run.tests if not run.has_result(test)]:
+    if missing := [test.job.name for test in run.tests if not run.batches(test)]:
         report.skipped["The run ended before they had a result."] += missing
         advice = "Raise BUDGET" if run.state.has_ended else "The same command continues the run"
         report.errors.append(f"{len(missing)} tests have no result. {advice}.")
@@ -483,7 +483,7 @@ def main() -> int:
         type=soak.duration,
         default="2h",
         metavar="90s|30m|2h",
-        help="how long `soak` runs after its build [%(default)s]",
+        help="how long `soak` starts tests after its build [%(default)s]",
     )
     size.add_argument("--full", action="store_true", help="run all of `soak`, without a budget")
     options = parser.parse_args()

@@ -23,6 +23,10 @@ TARGET_OF_REASON = {NEEDS_SHARED: "conformance", SOAK: "soak"} | {
 END_TO_END = "ikada-tests/e2e"
 # These suites have neither real time nor real sockets.
 COMPUTE_ONLY = ("ikada-raft/sim", "ikada-xds-planner/planner")
+SEED_USE = re.compile(r'\bproptest!|testkit::seed\b|(?<![\w.])seed\(\)|"IKADA_SEED"')
+# These two rely on formatted code, where a block ends at the indentation of its first line.
+FUNCTION = re.compile(r"(?ms)^( *)(?:pub\S* )?(?:async )?fn (\w+)(?=([^\n]*[;}]$|.*?^\1\}))")
+PROPTEST_BLOCK = re.compile(r"(?ms)^( *)(?:proptest::)?proptest! \{(.*?)^\1\}")
 
 
 @cache
@@ -87,6 +91,9 @@ class Test:
     # Why a plain `cargo test` ignores it.
     reason: str | None
 
+    def function(self) -> str:
+        return self.name.rpartition("::")[2]
+
     def job(self) -> Job:
         command = [str(self.program), "--exact", self.name, "--include-ignored", "--nocapture"]
         estimate = (10, 4) if self.suite == END_TO_END else (0.1, 0.1)
@@ -102,6 +109,45 @@ class Test:
             proof=" 1 passed;",
             background=background,
         )
+
+
+def sources_of(program: Path) -> dict[Path, str]:
+    """Returns the text of each Rust file that the compiler has read for this program."""
+    names = re.findall(r"(?m)^(.*\.rs):$", program.with_suffix(".d").read_text())
+    files = [ROOT / name.replace("\\ ", " ") for name in names]
+    return {file: file.read_text() for file in files}
+
+
+def seeded_functions(program: Path) -> set[str]:
+    """Returns the names of the property tests, the functions that read the seed, and their callers.
+
+    Calls are matched by name, so the result can include a function that takes no seed.
+    """
+    sources = sources_of(program)
+    functions = cache(lambda file: FUNCTION.findall(sources[file]))
+    properties = set()
+    pending = set()
+    for file, text in sources.items():
+        if SEED_USE.search(text):
+            pending |= {(file, name) for _, name, body in functions(file) if SEED_USE.search(body)}
+            for _, block in PROPTEST_BLOCK.findall(text):
+                properties.update(re.findall(r"\bfn (\w+)", block))
+
+    found = set(pending)
+    while pending:
+        origin, callee = pending.pop()
+        module = origin.parent if origin.stem in ("mod", "main", "lib") else origin.with_suffix("")
+        call = re.compile(rf"\b{callee}\(")
+        callers = {
+            (file, name)
+            for file, text in sources.items()
+            if file == origin or file.is_relative_to(module) or f"{module.name}::" in text
+            for _, name, body in functions(file)
+            if callee in body and call.search(body)
+        }
+        pending |= callers - found
+        found |= callers
+    return properties | {name for _, name in found}
 
 
 def ask(program: Path, *arguments: str) -> str:

@@ -3,6 +3,9 @@
 A test runs in batches of consecutive seeds, one process at a time. Each test first runs its
 smallest batch. After that, the test that has had the least time goes next. A batch counts only when
 it has ended and is saved, so an interrupted batch runs again. soak_plan.py lists the tests.
+
+The budget decides only which batches start. Many tests report their failing seeds at the end, so
+stopping a batch early could hide a fault.
 """
 
 import contextlib
@@ -64,13 +67,8 @@ class BatchResult:
     seconds: float
     cpu_seconds: float
     failure: str | None
-    # The budget ended first, so the batch has neither passed nor failed.
-    is_unfinished: bool
     # The lines in which the test reported what it left out or retried.
     notes: list[str]
-
-    def has_passed(self) -> bool:
-        return not (self.failure or self.is_unfinished)
 
 
 @dataclass
@@ -189,7 +187,7 @@ class SoakRun:
     def can_repeat(self, test: SoakTest) -> bool:
         batches = self.batches(test)
         fits = batches[0].seconds * TIME_MARGIN <= self.seconds_left()
-        return test.min_seeds > 0 and batches[-1].has_passed() and fits
+        return test.min_seeds > 0 and not batches[-1].failure and fits
 
     def next_batch(self) -> tuple[SoakTest, int] | None:
         """Returns the next test and its number of seeds."""
@@ -222,18 +220,15 @@ class SoakRun:
     def run_batch(self, test: SoakTest, count: int) -> None:
         seed = self.state.first_seed + sum(batch.count for batch in self.batches(test))
         job = test.job_for(seed, count)
-        timeout = self.timeout(test, count)
-        job.timeout = min(timeout, self.seconds_left())
+        job.timeout = self.timeout(test, count)
         print(f"Starting {job.name}: {describe_seeds(seed, count)}", flush=True)
         run_job(job, self.log(test))
 
-        is_unfinished = job.has_timed_out and job.timeout < timeout
-        failure = None if is_unfinished else job.failure
         notes = re.findall(r"(?:SKIPPED|RETRIED)[:,] .*", job.output)
-        result = BatchResult(seed, count, job.wall, job.cpu, failure, is_unfinished, notes)
+        result = BatchResult(seed, count, job.wall, job.cpu, job.failure, notes)
         self.state.batches.setdefault(job.name, []).append(result)
         self.state.save(self.folder / "state")
-        show(job, "UNFINISHED" if is_unfinished else "FAILED" if failure else "ok")
+        show(job, "FAILED" if job.failure else "ok")
 
     def run(self) -> None:
         self.state.save(self.folder / "state")
@@ -245,25 +240,21 @@ class SoakRun:
     def failure(self, test: SoakTest) -> str | None:
         return next((batch.failure for batch in self.batches(test) if batch.failure), None)
 
-    def has_result(self, test: SoakTest) -> bool:
-        return any(not batch.is_unfinished for batch in self.batches(test))
-
     def summary(self) -> Iterator[str]:
         for test in self.tests:
             verdict = "FAILED" if self.failure(test) else "ok"
-            if not self.has_result(test):
+            if not self.batches(test):
                 verdict = "NOT RUN"
             yield f"{verdict:7} {self.seconds_of(test):6.0f} s  {test.job.name}"
             yield from (f"{'':18}{line}" for line in self.details(test))
 
     def details(self, test: SoakTest) -> Iterator[str]:
         batches = self.batches(test)
-        if passed := [batch.count for batch in batches if batch.has_passed()]:
+        if passed := [batch.count for batch in batches if not batch.failure]:
             yield f"passed: {describe_seeds(self.state.first_seed, sum(passed))}"
         yield from sorted({note for batch in batches for note in batch.notes})
-        if batches and not (last := batches[-1]).has_passed():
-            outcome = last.failure or "unfinished at the end of the budget"
-            yield f"{outcome}: {describe_seeds(last.seed, last.count)}"
+        if batches and (last := batches[-1]).failure:
+            yield f"{last.failure}: {describe_seeds(last.seed, last.count)}"
             yield f"log: {self.log(test)}"
             yield f"repeat: {repeat_command(test.job_for(last.seed, last.count))}"
 

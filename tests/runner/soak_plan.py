@@ -3,10 +3,11 @@
 import os
 import sys
 from dataclasses import replace
+from pathlib import Path
 
 from . import rust, suites
 from .jobs import Job
-from .prerequisites import ROOT, Need
+from .prerequisites import ROOT, Need, shared_folder
 from .soak import MAX_BATCH_SECONDS, SoakTest
 
 BATCH_TIMEOUT_SECONDS = 4 * MAX_BATCH_SECONDS
@@ -14,16 +15,17 @@ FULL_TIMEOUT_SECONDS = 6 * 3600
 COUNT = {"IKADA_SEEDS": "{count}"}
 ORACLE = {"IKADA_ORACLE_SEEDS": "{seed}..{end}"}
 SYNC = {"IKADA_SYNC_SEEDS": "{seed}..{end}"}
-# The smallest batch and the variables of each seeded Rust test, by the name of its function. Many
-# of them check that their cases are varied, which a smaller batch could miss by chance.
-# A slow test without a row runs once.
+# The smallest batch and the variables of each Rust test with a share of its own, by the name of its
+# function. Many of them check that their cases are varied, which a smaller batch could miss by
+# chance. Other seeded tests are found in the sources.
 RUST_TESTS: dict[str, tuple[int, dict[str, str]]] = {
     "predictions_hold_for_thousands_of_meshes": (20, ORACLE),
     "protections_hold_in_thousands_of_meshes_or_are_reported": (20, ORACLE),
     "answers_of_a_global_hold_for_thousands_of_meshes": (40, ORACLE),
     "steps_keep_the_traffic_of_hundreds_of_meshes": (20, ORACLE),
     "no_call_is_cut_off_in_thousands_of_meshes": (60, COUNT),
-    "a_tenant_harms_no_other_in_thousands_of_writes": (3, COUNT),
+    # The seed selects one of four namings.
+    "a_tenant_harms_no_other_in_thousands_of_writes": (4, COUNT),
     "many_seeds_of_the_catalogue": (6, COUNT),
     "many_seeds_with_automatic_services": (6, COUNT),
     "many_seeds_exercise_every_kind_of_policy": (6, COUNT),
@@ -40,6 +42,14 @@ RUST_TESTS: dict[str, tuple[int, dict[str, str]]] = {
         {"IKADA_EDITS": os.environ.get("IKADA_EDITS", "10000")},
     ),
 }
+# Takes a test program and the names of its tests. As in `make test`, each test has its own process,
+# because some depend on global state.
+SEED_LOOP = (
+    "for seed in $(seq {seed} $(({end} - 1))); do for name; do "
+    'echo "IKADA_SEED=$seed PROPTEST_RNG_SEED=$seed $name"; '
+    'IKADA_SEED=$seed PROPTEST_RNG_SEED=$seed "$0" --exact "$name" --include-ignored --nocapture '
+    "|| exit; done; done"
+)
 THREE_WAYS = "applications/test_three_ways.py"
 # The suite, the job and the smallest batch of each seeded system test.
 SYSTEM_TESTS = (
@@ -78,19 +88,49 @@ def simulation(*options: str) -> Job:
     return replace(job, env=job.env | {"IKADA_SIM_FROM": "{seed}"}, proof=" 1 passed;")
 
 
+def seeded_groups(tests: list[rust.Test]) -> list[list[rust.Test]]:
+    """Groups the seeded tests by program and by `ignore` reason, which decides what they need."""
+    programs = {test.program for test in tests}
+    seeded = {program: rust.seeded_functions(program) for program in programs}
+    groups: dict[tuple[Path, str | None], list[rust.Test]] = {}
+    for test in tests:
+        if test.function() in seeded[test.program]:
+            groups.setdefault((test.program, test.reason), []).append(test)
+    return list(groups.values())
+
+
+def group_job(group: list[rust.Test]) -> Job:
+    first = group[0]
+    name = f"{first.suite} seeded tests" + (f" ({first.reason})" if first.reason else "")
+    command = ["sh", "-c", SEED_LOOP, str(first.program), *(test.name for test in group)]
+    return replace(first.job(), name=name, command=command)
+
+
 def budgeted(tests: list[rust.Test]) -> list[tuple[SoakTest, tuple[Need, ...]]]:
     """Returns the tests that share the budget, and their needs. Small first batches come first."""
+    if unknown := sorted(RUST_TESTS.keys() - {test.function() for test in tests}):
+        sys.exit(
+            f"No test is named {', '.join(unknown)}. "
+            "Update RUST_TESTS in tests/runner/soak_plan.py."
+        )
+
     needs_of_reason = {
         suite.reason: suite.needs for suite in suites.SUITES.values() if suite.reason
     }
+    needs_of_reason[rust.NEEDS_SHARED] = (shared_folder("recorded"),)
     rows = [(job, seeds, suites.SUITES[suite].needs) for suite, job, seeds in SYSTEM_TESTS]
     rows.insert(0, (simulation("SEEDS={count}"), 8, ()))
+    others = []
     for test in sorted(tests, key=lambda test: (test.suite, test.name)):
-        seeds, variables = RUST_TESTS.get(test.name.rpartition("::")[2], (0, {}))
+        seeds, variables = RUST_TESTS.get(test.function(), (0, {}))
         if seeds or test.reason == rust.SOAK:
             job = test.job()
             needs = needs_of_reason.get(test.reason or "", ())
             rows.append((replace(job, env=job.env | variables), seeds, needs))
+        else:
+            others.append(test)
+    for group in seeded_groups(others):
+        rows.append((group_job(group), 1, needs_of_reason.get(group[0].reason or "", ())))
 
     plan = [
         (SoakTest(replace(job, timeout=BATCH_TIMEOUT_SECONDS), seeds), needs)

@@ -36,9 +36,7 @@ def test_fast_and_slow_tests_get_equal_shares_of_the_budget(tmp_path):
 
     while batch := run.next_batch():
         test, count = batch
-        result = BatchResult(
-            0, count, 1 + count * seconds_per_seed[test.job.name], 0, None, False, []
-        )
+        result = BatchResult(0, count, 1 + count * seconds_per_seed[test.job.name], 0, None, [])
         run.state.batches.setdefault(test.job.name, []).append(result)
 
     assert 0 <= run.seconds_left() < 10
@@ -62,13 +60,23 @@ def test_a_test_that_hangs_fails_and_the_run_goes_on(tmp_path):
 
 
 def test_tests_that_do_not_fit_into_the_budget_fail_the_run(tmp_path, capsys):
-    tests = [shell(tmp_path, "long", "sleep 600"), shell(tmp_path, "late", "true")]
+    tests = [shell(tmp_path, "long", "sleep 0.3"), shell(tmp_path, "late", "true")]
     report = Report("soak")
 
     tiers.report_soak(finish(tmp_path, *tests, budget=0.1), report)
 
-    assert capsys.readouterr().out.count("NOT RUN") == 2
-    assert list(report.summary())[-1] == "0 passed, 1 failed, 2 skipped"
+    assert capsys.readouterr().out.count("NOT RUN") == 1
+    assert list(report.summary())[-1] == "1 passed, 1 failed, 1 skipped"
+
+
+def test_a_batch_that_fails_after_the_end_of_the_budget_fails_its_test(tmp_path):
+    test = shell(tmp_path, "fails late", "sleep 0.3; exit 7", 1)
+    passed = BatchResult(0, 1, 0.01, 0, None, [])
+    run = SoakRun([test], 0.1, tmp_path, SoakState("commit", 0, batches={"fails late": [passed]}))
+
+    run.run()
+
+    assert run.failure(test) == "exit code 7"
 
 
 def test_a_run_after_one_that_has_ended_has_a_new_seed(tmp_path):
@@ -138,7 +146,84 @@ def test_every_row_of_the_plan_names_a_rust_test():
     assert sorted(re.findall(r"fn (\w+)", found)) == sorted(soak_plan.RUST_TESTS)
 
 
-def test_a_slow_test_without_a_row_runs_once(monkeypatch):
+def test_a_row_that_matches_no_built_test_stops_the_run():
+    with pytest.raises(SystemExit, match=r"No test is named .*many_seeds_of_the_catalogue"):
+        soak_plan.budgeted([])
+
+
+def test_the_smallest_batch_of_the_tenants_has_all_four_namings():
+    assert soak_plan.RUST_TESTS["a_tenant_harms_no_other_in_thousands_of_writes"][0] == 4
+
+
+SOURCES = {
+    "main.rs": """
+fn first() -> u64 {
+    ikada_testkit::seed()
+}
+mod tests {
+    proptest! {
+        fn property(a in 0..1) {}
+    }
+    fn plain() {}
+    fn closure() {
+        proptest!(|(a in 0..1)| {});
+    }
+}
+""",
+    "child.rs": """
+async fn indirect() {
+    super::first();
+}
+fn variable() {
+    number("IKADA_SEED");
+}
+""",
+}
+
+
+@pytest.fixture
+def program(tmp_path, monkeypatch):
+    """Stands in for a test program. It records its calls, and `closure` fails with the seed 8."""
     monkeypatch.setattr(rust, "cargo_variables", lambda _: {})
-    plan = soak_plan.budgeted([rust.Test(Path("program"), ROOT, "crate", "new", rust.SOAK)])
-    assert [test.min_seeds for test, _ in plan if test.job.name == "crate new"] == [0]
+    monkeypatch.setattr(soak_plan, "RUST_TESTS", {})
+    for name, text in SOURCES.items():
+        (tmp_path / name).write_text(text)
+    (tmp_path / "program.d").write_text("".join(f"{tmp_path / name}:\n" for name in SOURCES))
+    file = tmp_path / "program"
+    file.write_text(
+        "#!/bin/sh\necho $2 $IKADA_SEED $PROPTEST_RNG_SEED >> calls\n"
+        "test $2$IKADA_SEED != closure8 && echo 'ok. 1 passed;'\n"
+    )
+    file.chmod(0o755)
+    return file
+
+
+def plan_of(program: Path, **reasons: str | None) -> list[SoakTest]:
+    tests = [rust.Test(program, program.parent, "crate", *item) for item in reasons.items()]
+    return [test for test, _ in soak_plan.budgeted(tests) if test.job.name.startswith("crate")]
+
+
+def test_seeded_tests_are_found_in_the_sources(program):
+    expected = {"first", "property", "closure", "indirect", "variable"}
+    assert rust.seeded_functions(program) == expected
+
+
+def test_long_seeded_tests_have_their_own_share(program):
+    names = [test.job.name for test in plan_of(program, closure=None, indirect="long")]
+    assert names == ["crate seeded tests", "crate seeded tests (long)"]
+
+
+def test_each_seeded_test_gets_each_seed_in_its_own_process_until_one_fails(program, tmp_path):
+    [test] = plan_of(program, closure=None, plain=None, property=None)
+    run = SoakRun([test], math.inf, tmp_path, SoakState("commit", 6))
+
+    run.run_batch(test, 1)
+    run.run_batch(test, 5)
+
+    assert [batch.failure for batch in run.batches(test)] == [None, "exit code 1"]
+    calls = (tmp_path / "calls").read_text().splitlines()
+    assert calls == ["closure 6 6", "property 6 6", "closure 7 7", "property 7 7", "closure 8 8"]
+
+
+def test_a_slow_test_without_a_row_runs_once(program):
+    assert [test.min_seeds for test in plan_of(program, new=rust.SOAK)] == [0]
