@@ -14,8 +14,6 @@ PIP := $(VENV)/bin/pip install --quiet --disable-pip-version-check
 RUNNER := $(VENV)/bin/python -m tests.runner
 export IKADA_ENVOY ?= $(CURDIR)/$(VENV)/envoy
 export PYTHONDONTWRITEBYTECODE := 1
-# The compiler is faster with huge pages. The allocator of ikada-cp reads another variable.
-export MALLOC_CONF ?= $(if $(wildcard /sys/kernel/mm/transparent_hugepage),thp:always)
 HOST_ARCH := $(subst x86_64,amd64,$(subst aarch64,arm64,$(shell uname -m)))
 ARCH ?= $(HOST_ARCH)
 
