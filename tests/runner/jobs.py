@@ -45,7 +45,6 @@ class Job:
     wall: float = 0
     cpu: float = 0
     failure: str | None = None
-    has_timed_out: bool = False
     output: str = ""
 
     def filled(self, **values: object) -> "Job":
@@ -136,7 +135,6 @@ class Running:
         if not pid:
             if job.wall > (BACKGROUND_TIMEOUT if job.background else job.timeout):
                 job.failure = f"it was killed after {job.wall:.0f} s"
-                job.has_timed_out = True
                 self.abort()
             return False
         self.kill()
