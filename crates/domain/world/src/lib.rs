@@ -14,6 +14,7 @@ mod capabilities;
 mod change;
 mod command;
 mod digest;
+mod fitness;
 mod history;
 mod namespaces;
 mod outcome;
@@ -30,6 +31,7 @@ pub use change::{Change, ChangeSet};
 pub use command::{
     Applied, Command, CommandId, EntryMeta, Expect, Op, OpResult, Put, Reason, Rejection,
 };
+pub use fitness::Fitness;
 pub use history::{Happened, History, HistoryLimits};
 pub use namespaces::NamespacedTag;
 pub use outcome::REMEMBERED_OUTCOMES;

@@ -5,6 +5,7 @@ use crate::{
     capabilities::{Capability, MemberCapabilities, Unreadable},
     change::ChangeSet,
     command::{Applied, Command, Rejection},
+    fitness::Fitness,
     world::World,
 };
 use async_trait::async_trait;
@@ -114,6 +115,10 @@ pub trait Replicator: Send + Sync + 'static {
     /// How well this node is in touch with the leader. Never blocks.
     fn contact(&self) -> Contact {
         Contact::ALONE
+    }
+    /// This node's verdict on itself. Never blocks.
+    fn fitness(&self) -> Fitness {
+        Fitness::default()
     }
     /// What this node has applied after the term `than`, if anything. It knows of every entry in a
     /// world that was read before the call.
