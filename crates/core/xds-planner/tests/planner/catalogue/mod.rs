@@ -12,7 +12,8 @@ use crate::{
     random::{MESHES, Random},
 };
 use ikada_envoy::{
-    Generation, MISSING_EXTENSIONS_KEY, Memo, ProxyContext, ProxyMetadata, RESILIENCE_FEATURE,
+    GenerateError, Generation, MISSING_EXTENSIONS_KEY, Memo, ProxyContext, ProxyMetadata,
+    RESILIENCE_FEATURE,
     catalogue::{self, Builder, Changes, Edition, Effect},
     generate_shared, generate_traced, json,
     type_urls::{CLUSTER, SECRET},
@@ -36,6 +37,7 @@ struct Proxy {
     is_of_other_release: bool,
     edition: Option<Edition>,
     is_generated: bool,
+    lacks_secret: bool,
     sidecar: Sidecar,
 }
 
@@ -86,6 +88,7 @@ impl Bed {
             is_of_other_release,
             edition: None,
             is_generated: false,
+            lacks_secret: false,
             sidecar: Sidecar::default(),
         };
         let id = id(MESHES[0], name);
@@ -111,11 +114,13 @@ impl Bed {
         });
         let mut outcome = Outcome::failed(false);
         proxy.is_generated = false;
+        proxy.lacks_secret = false;
         if let Some(Generation {
             resources, reach, ..
         }) = generation
         {
             outcome.reach = reach;
+            proxy.lacks_secret = matches!(resources, Err(GenerateError::NoSecret(_)));
             if let Ok(resources) = resources {
                 proxy.is_generated = true;
                 proxy.sidecar.take_resources(resources);
@@ -184,6 +189,11 @@ impl Bed {
             let Some(mut expected) = full(&of_all) else {
                 continue;
             };
+            // Any service of a catalogue may need mTLS. So its proxy waits for the secrets even if
+            // no listener or cluster uses them yet.
+            if proxy.lacks_secret && expected.keys().all(|(type_url, _)| *type_url != SECRET) {
+                continue;
+            }
             assert!(proxy.is_generated, "{when}: {id} has no configuration");
             // These listeners also hold the connections that wait for a first use.
             let marked = full(&proxy.metadata).unwrap().into_iter();
@@ -204,11 +214,29 @@ impl Bed {
                     );
                 }
             }
+            if has_virtual_ip_as_cluster_ip(sidecar) {
+                for configuration in [&mut actual, &mut expected] {
+                    configuration.retain(|(_, name), _| !name.contains("passthrough"));
+                }
+            }
             assert_equal(&actual, &expected, &format!("{when}: {id}"));
             compared += listeners;
         }
         compared
     }
+}
+
+/// A random status can give a Service another service's virtual IP. Only the sidecar then adds a
+/// chain for that ClusterIP, which holds the same connections as the pool's chain.
+fn has_virtual_ip_as_cluster_ip(sidecar: &Sidecar) -> bool {
+    let of_pool = || {
+        let ports = sidecar.directory.ports();
+        ports.filter(|port| port.address.to_string().starts_with("241."))
+    };
+    of_pool().any(|port| {
+        port.is_cluster_ip
+            && of_pool().any(|other| other.address == port.address && !other.is_cluster_ip)
+    })
 }
 
 /// Removes the listener with the DNS table, and returns the IPv4 addresses of each name.
