@@ -1,6 +1,6 @@
 //! The requests, decisions and errors of Rego evaluation.
 //!
-//! Nothing can stop an evaluation, so it runs only in a [`Sandbox`]. [`compile`], [`check`] and
+//! Nothing can stop an evaluation, so it runs only in a [`RegoSandbox`]. [`compile`], [`check`] and
 //! [`decide`] use the one that `ikada-rego-evaluator` installs in each program that links it. In
 //! any other program no module compiles.
 
@@ -14,7 +14,7 @@ pub use decision::Decision;
 pub use error::{DocumentError, EvaluationError, ResultError, WorkerError};
 pub use limits::{MAX_MEMORY, MAX_TIME, MAX_WAIT, STACK_BYTES};
 pub use request::{Peer, Request};
-pub use sandbox::{Sandbox, check, compile, decide, has_evaluator, install};
+pub use sandbox::{RegoSandbox, check, compile, decide, has_evaluator, install};
 
 use ikada_model::kinds::mesh_opa::{Document, Group, Module, package_of};
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ use ikada_model::kinds::mesh_opa::{Document, Module};
 use std::sync::OnceLock;
 
 /// Runs modules with limits on their time and memory.
-pub trait Sandbox: Sync {
+pub trait RegoSandbox: Sync {
     /// Implements [`compile`].
     fn compile(
         &self,
@@ -25,10 +25,10 @@ pub trait Sandbox: Sync {
     ) -> Result<Option<Result<Decision, EvaluationError>>, DocumentError>;
 }
 
-static INSTALLED: OnceLock<&'static dyn Sandbox> = OnceLock::new();
+static INSTALLED: OnceLock<&'static dyn RegoSandbox> = OnceLock::new();
 
 /// Sets the sandbox of this process. Only the first call has an effect.
-pub fn install(sandbox: &'static dyn Sandbox) {
+pub fn install(sandbox: &'static dyn RegoSandbox) {
     INSTALLED.get_or_init(|| sandbox);
 }
 
@@ -37,7 +37,7 @@ pub fn has_evaluator() -> bool {
     INSTALLED.get().is_some()
 }
 
-fn sandbox() -> &'static dyn Sandbox {
+fn sandbox() -> &'static dyn RegoSandbox {
     match INSTALLED.get() {
         Some(installed) => *installed,
         None => &NoEvaluator,
@@ -47,7 +47,7 @@ fn sandbox() -> &'static dyn Sandbox {
 /// Rejects every module.
 struct NoEvaluator;
 
-impl Sandbox for NoEvaluator {
+impl RegoSandbox for NoEvaluator {
     fn compile(
         &self,
         _modules: Vec<Module>,

@@ -37,7 +37,7 @@ extern "C" fn take_over() {
     ikada_rego_workers::serve_or_install::<Program>();
 }
 
-impl ikada_rego_workers::Evaluator for Program {
+impl ikada_rego_workers::RegoEvaluator for Program {
     type Input = Input;
 
     fn compile(modules: &[Module], others: OtherPackages) -> Result<Program, CompileError> {

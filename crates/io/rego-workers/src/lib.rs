@@ -1,7 +1,8 @@
 //! Runs Rego in workers: child processes whose time and memory the kernel limits.
 //!
 //! A proxy keeps workers in its [`Programs`]. All others reach them through the functions of
-//! `ikada-rego`. The language itself is in `ikada-rego-evaluator`, which implements [`Evaluator`].
+//! `ikada-rego`. The language itself is in `ikada-rego-evaluator`, which implements
+//! [`RegoEvaluator`].
 
 mod limits;
 mod programs;
@@ -10,4 +11,4 @@ mod trial;
 mod worker;
 
 pub use programs::Programs;
-pub use worker::{Evaluator, Question, Suspension, serve_or_install, suspend_workers};
+pub use worker::{Question, RegoEvaluator, Suspension, serve_or_install, suspend_workers};

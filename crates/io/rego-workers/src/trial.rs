@@ -9,8 +9,8 @@ use crate::{
 };
 use ikada_model::kinds::mesh_opa::{Document, Module};
 use ikada_rego::{
-    CompileError, Decision, DocumentError, EvaluationError, MAX_WAIT, OtherPackages, Request,
-    Sandbox, WorkerError, modules_of,
+    CompileError, Decision, DocumentError, EvaluationError, MAX_WAIT, OtherPackages, RegoSandbox,
+    Request, WorkerError, modules_of,
 };
 use ikada_shares::{Holder, Pool};
 use parking_lot::Mutex;
@@ -72,7 +72,7 @@ fn return_worker(worker: Worker) {
 /// The sandbox whose limits the kernel enforces.
 pub(crate) struct WorkerSandbox;
 
-impl Sandbox for WorkerSandbox {
+impl RegoSandbox for WorkerSandbox {
     fn compile(
         &self,
         modules: Vec<Module>,

@@ -20,7 +20,7 @@ use std::{
 };
 
 /// The compiled modules that a worker holds.
-pub trait Evaluator: Sized + 'static {
+pub trait RegoEvaluator: Sized + 'static {
     /// What modules see of a request.
     type Input: From<Request>;
 
@@ -37,7 +37,7 @@ pub trait Evaluator: Sized + 'static {
 
 /// In a worker, follows the parent's orders and never returns. In any other process, installs
 /// workers as the sandbox of `ikada-rego`. It must run before `main`.
-pub fn serve_or_install<E: Evaluator>() {
+pub fn serve_or_install<E: RegoEvaluator>() {
     if std::env::var_os(MARKER).is_none() {
         ikada_rego::install(&WorkerSandbox);
         return;
@@ -50,7 +50,7 @@ pub fn serve_or_install<E: Evaluator>() {
 }
 
 /// Follows orders until the parent closes the pipe.
-fn serve<E: Evaluator>() -> io::Result<()> {
+fn serve<E: RegoEvaluator>() -> io::Result<()> {
     let mut child = Child::<E>::new()?;
     let mut orders = io::stdin().lock();
     loop {
@@ -82,7 +82,7 @@ fn serve<E: Evaluator>() -> io::Result<()> {
 }
 
 /// The program must allow the request, also with the path that a lenient server reads.
-fn evaluate<E: Evaluator>(program: &mut E, input: E::Input) -> Decided {
+fn evaluate<E: RegoEvaluator>(program: &mut E, input: E::Input) -> Decided {
     let exact = program.decide(&input);
     let Some(lenient) = (!is_denial(&exact)).then(|| E::lenient(&input)).flatten() else {
         return exact;
@@ -105,7 +105,7 @@ struct Child<E> {
     loaded_size: usize,
 }
 
-impl<E: Evaluator> Child<E> {
+impl<E: RegoEvaluator> Child<E> {
     fn new() -> io::Result<Self> {
         let confinement = Confinement::new()?;
         let size = confinement.size()?;

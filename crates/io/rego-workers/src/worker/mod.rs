@@ -12,7 +12,7 @@ mod parent;
 mod process;
 mod protocol;
 
-pub use child::{Evaluator, serve_or_install};
+pub use child::{RegoEvaluator, serve_or_install};
 pub(crate) use idle::Idle;
 pub(crate) use parent::{CompileFailure, Worker};
 pub use process::{Suspension, suspend_workers};
