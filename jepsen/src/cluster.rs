@@ -1,26 +1,28 @@
 //! The nodes of a run, and what is done to them.
 
+mod install;
 pub mod restores;
 mod succession;
 
 use crate::{
     bed::{
+        self,
         net::{self, Net},
         node::{Join, Node},
     },
-    edn::Edn,
-    history::{Process, Type},
+    check::Verdict,
+    faults::{Evidence, Fault, Hit, Repair, Target},
     http::{Answer, Ask, Client, Reply},
-    nemesis::Fault,
+    mesh::Mesh,
     options::Options,
-    run::Testbed,
+    run::{Row, Testbed},
+    tools::Tools,
     topology::{Site, Topology},
-    workload::{Shared, put, put_mesh, register, set, sync},
+    workload::{Shared, put_mesh, register, set, sync},
 };
 use anyhow::{Context, Result, bail};
 use http::Method;
 use ikada_harness::Wait;
-use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
@@ -35,18 +37,32 @@ pub const READY: Duration = Duration::from_secs(60);
 const ANSWER: Duration = Duration::from_secs(4);
 /// Shown of the log of a node that does not come back.
 const LOG_LINES: usize = 6;
+/// Beside a mesh, the store's clients pause this many times as long, so that they do not starve it.
+const SLOWDOWN_IN_BRIEF_STEPS: u32 = 20;
+const SLOWDOWN_IN_LASTING_STEPS: u32 = 400;
 
 /// Nodes, network, and what is broken at the moment.
 pub struct Cluster {
-    nodes: Vec<Node>,
-    net: Net,
-    shared: Arc<Shared>,
-    runtime: Handle,
-    /// Nodes without power.
-    dark: BTreeSet<usize>,
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) net: Net,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) runtime: Handle,
+    pub(crate) mesh: Option<Mesh>,
+    /// The faults that are in force, in the order of their injection.
+    injected: Vec<(Hit, Repair)>,
+    effects: FaultEffects,
     cuts: BTreeSet<(usize, usize)>,
     /// Nodes that ended without having been told to.
     pub deaths: Vec<String>,
+}
+
+/// How many faults were seen to take effect.
+#[derive(Default)]
+struct FaultEffects {
+    injected: usize,
+    seen: usize,
+    /// The faults that had no effect, although they were alone.
+    missing: Vec<String>,
 }
 
 impl Cluster {
@@ -70,23 +86,21 @@ impl Cluster {
             net,
             shared,
             runtime,
-            dark: BTreeSet::new(),
+            mesh: None,
+            injected: Vec::new(),
+            effects: FaultEffects::default(),
             cuts: BTreeSet::new(),
             deaths: Vec::new(),
         })
     }
-    /// Whether clocks can be moved.
-    pub fn has_fake_clocks(&self) -> bool {
-        self.nodes.iter().all(Node::has_fake_clock)
-    }
-    fn start(&mut self, host: usize) -> Result<()> {
+    pub(crate) fn start(&mut self, host: usize) -> Result<()> {
         if let (Some(node), Some(boot)) = (self.nodes.get_mut(host), self.shared.boots.get(host)) {
             boot.fetch_add(1, Ordering::Relaxed);
             node.start()?;
         }
         Ok(())
     }
-    fn ask(&self, host: usize, ask: &Ask) -> Result<Answer> {
+    pub(crate) fn ask(&self, host: usize, ask: &Ask) -> Result<Answer> {
         let net = self.shared.hosts.get(host).context("no such host")?.clone();
         match self
             .runtime
@@ -98,7 +112,7 @@ impl Cluster {
     }
     /// Asks until the answer is good. Errors with the last answer when that takes too long, at once
     /// when the node ended.
-    fn until(
+    pub(crate) fn until(
         &mut self,
         host: usize,
         limit: Duration,
@@ -124,13 +138,18 @@ impl Cluster {
             }
         }
     }
+    /// The meshes that the store's clients write to.
+    fn store_meshes(&self) -> Vec<&'static str> {
+        let mut meshes = vec![register::MESH, set::MESH];
+        meshes.extend((!self.shared.topology.zones.is_empty()).then_some(sync::MESH));
+        meshes
+    }
     /// Starts all nodes. Returns when all vote, and zones have the meshes of their global.
     pub fn form(&mut self) -> Result<()> {
         let Topology { main, zones } = self.shared.topology.clone();
-        let mut meshes = vec![register::MESH, set::MESH];
+        let meshes = self.store_meshes();
         let mut settings = Vec::new();
         if !zones.is_empty() {
-            meshes.push(sync::MESH);
             settings.push(("KUMA_MODE", "global".to_owned()));
         }
         self.form_site(&main, &settings, meshes.iter().map(|mesh| put_mesh(mesh)))?;
@@ -189,7 +208,7 @@ impl Cluster {
         self.whole(site)
     }
     /// Starts a node with a token of a member.
-    fn join(&mut self, host: usize, member: usize) -> Result<()> {
+    pub(crate) fn join(&mut self, host: usize, member: usize) -> Result<()> {
         let token = Ask::send(
             Method::POST,
             "/cluster/join-tokens",
@@ -210,7 +229,7 @@ impl Cluster {
         self.start(host)
     }
     /// Id of the member on a host, as another one says.
-    fn member(&self, host: usize, asked: usize) -> Result<Option<u64>> {
+    pub(crate) fn member(&self, host: usize, asked: usize) -> Result<Option<u64>> {
         let answer = self.ask(asked, &Ask::get("/cluster"))?;
         let status: Value = serde_json::from_slice(&answer.body).context("GET /cluster")?;
         let members = status
@@ -221,33 +240,6 @@ impl Cluster {
             .iter()
             .find(|m| m.get("name").and_then(Value::as_str) == Some(&net::name(host)));
         Ok(found.and_then(|m| m.get("id")).and_then(Value::as_u64))
-    }
-    /// Removes a node, empties its disk, and lets it join anew. Says what came of it; where it
-    /// could not be removed it stays as it is.
-    fn replace(&mut self, host: usize) -> Result<String> {
-        let other = self.shared.topology.site_of(host).after(host, 1);
-        let id = match self.member(host, other) {
-            Ok(Some(id)) => id,
-            Ok(None) => return Ok("it is no member".into()),
-            Err(e) => return Ok(format!("not removed: {e:#}")),
-        };
-        // Two voters are left, an even number: that takes force.
-        let remove = Ask::send(
-            Method::POST,
-            format!("/cluster/members/{id}:remove"),
-            &json!({"force": true}),
-        );
-        let answer = self.ask(other, &remove);
-        // Whatever was answered, what counts is whether it is a member: one that is must not lose
-        // its disk.
-        if self.member(host, other).ok() != Some(None) {
-            let why = answer.map_or_else(|e| format!("{e:#}"), |a| a.error());
-            return Ok(format!("not removed: {why}"));
-        }
-        self.nodes[host].kill();
-        self.nodes[host].disk.wipe()?;
-        self.join(host, other)?;
-        Ok(format!("member {id} is gone"))
     }
     /// Waits until every node says that all nodes vote.
     fn whole(&mut self, site: &Site) -> Result<()> {
@@ -284,12 +276,56 @@ impl Cluster {
             self.nodes.iter().find(|n| n.name() == name).map(|n| n.host)
         })
     }
-    fn note(&self, f: &str, value: Edn) {
-        self.shared
-            .recorder
-            .add(Process::Nemesis, Type::Info, f, value, Vec::new());
+    /// The host of [`Target::Serving`].
+    fn serving(&self, site: &Site) -> Option<usize> {
+        site.hosts.clone().max_by_key(|&host| {
+            let peers = net::accepted_connections(host, site.serving_port()).unwrap_or_default();
+            let addresses = peers
+                .iter()
+                .filter_map(|peer| Some(peer.rsplit_once(':')?.0.trim_end_matches(']')));
+            addresses
+                .filter(|address| !address.ends_with(net::SWITCH_ADDRESS))
+                .count()
+        })
     }
-    fn cut(&mut self, cut: impl Fn(usize, usize) -> bool) -> Result<()> {
+    /// Ends the faults in force, and notes whether each has taken effect.
+    fn repair(&mut self) -> Result<()> {
+        let is_alone = self.injected.len() == 1;
+        while let Some((hit, repair)) = self.injected.pop() {
+            self.effects.injected += 1;
+            let line = match repair(self)? {
+                Evidence::Seen(what) => {
+                    self.effects.seen += 1;
+                    what
+                }
+                Evidence::Skipped(why) => format!("SKIPPED: {why}"),
+                Evidence::Missing(what) => {
+                    if is_alone {
+                        self.effects
+                            .missing
+                            .push(format!("{hit}: not confirmed: {what}"));
+                    }
+                    format!("NOT CONFIRMED: {what}")
+                }
+            };
+            println!("          {}: {line}", hit.fault.name());
+        }
+        Ok(())
+    }
+    /// The report's row about the faults themselves.
+    pub fn effects(&self) -> Row {
+        let FaultEffects {
+            injected,
+            seen,
+            missing,
+        } = &self.effects;
+        (
+            "faults".to_owned(),
+            Verdict::of(missing.clone()),
+            format!("{seen} of {injected} were seen to take effect"),
+        )
+    }
+    pub(crate) fn cut(&mut self, cut: impl Fn(usize, usize) -> bool) -> Result<()> {
         let n = self.nodes.len();
         self.cuts.extend(
             (0..n)
@@ -300,15 +336,10 @@ impl Cluster {
     }
     /// Lines of the logs that tell of a panic.
     pub fn panics(&self) -> Vec<String> {
-        let of = |n: &Node| {
-            let text = std::fs::read(n.log()).unwrap_or_default();
-            let text = String::from_utf8_lossy(&text).into_owned();
-            text.lines()
-                .filter(|l| l.contains("panicked at"))
-                .map(|l| format!("{}: {l}", n.name()))
-                .collect::<Vec<_>>()
-        };
-        self.nodes.iter().flat_map(of).collect()
+        self.nodes
+            .iter()
+            .flat_map(|node| bed::panics(&node.name(), node.log()))
+            .collect()
     }
     /// Ends all nodes and deletes their disks.
     pub fn remove(&mut self) {
@@ -320,67 +351,50 @@ impl Cluster {
 }
 
 impl Testbed for Cluster {
-    fn apply(&mut self, site: &Site, fault: Fault) -> Result<String> {
-        let hosts = fault.hosts(site, || self.leader(site));
-        let names: Vec<String> = hosts.iter().map(|&h| net::name(h)).collect();
-        self.note(
-            fault.name(),
-            Edn::Vector(names.iter().map(Edn::text).collect()),
-        );
-        match fault {
-            Fault::Isolate(_)
-            | Fault::Halves(_)
-            | Fault::Bridge(_)
-            | Fault::Deaf(_)
-            | Fault::Mute(_) => {
-                self.cuts.extend(fault.cuts(site, &hosts, self.nodes.len()));
-                self.net.cut(&self.cuts)?;
-            }
-            Fault::PowerLoss(_) => {
-                // All at the same moment: first nobody writes any more, then the disks go.
-                for &h in &hosts {
-                    self.nodes[h].signal(Signal::SIGSTOP)?;
-                }
-                for &h in &hosts {
-                    if self.dark.insert(h) {
-                        self.nodes[h].cut_power()?;
-                    }
-                }
-            }
-            Fault::Kill(_) => hosts.iter().for_each(|&h| self.nodes[h].kill()),
-            Fault::Pause(_) => hosts
-                .iter()
-                .try_for_each(|&h| self.nodes[h].signal(Signal::SIGSTOP))?,
-            Fault::FullDisk(_) => {
-                for &h in hosts.iter().filter(|h| !self.dark.contains(h)) {
-                    self.nodes[h].disk.fill()?;
-                }
-            }
-            Fault::Replace(_) => {
-                let what = self.replace(hosts.first().copied().unwrap_or(0))?;
-                return Ok(format!("{} ({}): {what}", fault.at(site), names.join(", ")));
-            }
-            Fault::Clock(_, s) => hosts.iter().try_for_each(|&h| self.nodes[h].set_clock(s))?,
-        }
-        Ok(format!("{} ({})", fault.at(site), names.join(", ")))
+    fn hosts(&self, site: &Site, fault: Fault) -> Vec<usize> {
+        fault.hosts(site, || match fault.target {
+            Target::Serving => self.serving(site),
+            _ => self.leader(site),
+        })
+    }
+    fn apply(&mut self, hit: &Hit) -> Result<()> {
+        let repair = hit.fault.kind.inject(self, hit)?;
+        self.injected.push((hit.clone(), repair));
+        Ok(())
     }
     fn heal(&mut self) -> Result<()> {
+        self.repair()?;
         self.cuts.clear();
         self.net.cut(&self.cuts)?;
-        for h in 0..self.nodes.len() {
-            let node = &mut self.nodes[h];
-            node.set_clock(0)?;
-            if self.dark.remove(&h) {
-                node.disk.power_on()?;
-            }
-            node.disk.unfill()?;
-            node.signal(Signal::SIGCONT)?;
-            if !node.wanted {
-                self.start(h)?;
+        for host in 0..self.nodes.len() {
+            if !self.nodes[host].wanted {
+                self.start(host)?;
             }
         }
-        self.note("heal", Edn::Nil);
         Ok(())
+    }
+    fn tools(&self) -> Option<&Tools> {
+        self.mesh.as_ref().map(|mesh| &mesh.tools)
+    }
+    fn begin_step(&self, is_lasting: bool) {
+        if self.mesh.is_some() {
+            let slowdown = if is_lasting {
+                SLOWDOWN_IN_LASTING_STEPS
+            } else {
+                SLOWDOWN_IN_BRIEF_STEPS
+            };
+            self.shared.slowdown.store(slowdown, Ordering::Relaxed);
+        }
+    }
+    fn change_permissions(&self) {
+        if let Some(mesh) = &self.mesh {
+            mesh.rounds.request_next();
+        }
+    }
+    fn stop_mesh(&mut self) {
+        if let Some(mesh) = self.mesh.take() {
+            self.deaths.extend(mesh.stop(&self.runtime));
+        }
     }
     fn look_after(&mut self) {
         for node in &mut self.nodes {
@@ -399,12 +413,7 @@ impl Testbed for Cluster {
         let begun = Instant::now();
         let mut starts = 0;
         for host in 0..self.nodes.len() {
-            let name = format!("probe-{}", net::name(host));
-            let probe = if self.shared.topology.main.hosts.contains(&host) {
-                put(register::MESH, &name, 1)
-            } else {
-                sync::put_dataplane(&name, 1)
-            };
+            let probe = self.shared.probe(host);
             let end = Instant::now() + READY;
             // A node that ended is started again: its death is a finding of its own.
             while let Err(e) =

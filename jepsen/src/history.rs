@@ -40,6 +40,8 @@ pub enum Process {
     Client(u64),
     /// What breaks things.
     Nemesis,
+    /// The source of every [`crate::facts::Fact`].
+    Mesh,
 }
 
 impl fmt::Display for Process {
@@ -47,6 +49,7 @@ impl fmt::Display for Process {
         match self {
             Process::Client(n) => write!(f, "{n}"),
             Process::Nemesis => f.write_str(":nemesis"),
+            Process::Mesh => f.write_str(":mesh"),
         }
     }
 }
@@ -80,6 +83,7 @@ impl Event {
         let process = match self.process {
             Process::Client(n) => Edn::int(n),
             Process::Nemesis => Edn::keyword("nemesis"),
+            Process::Mesh => Edn::keyword("mesh"),
         };
         let own = [
             ("process", process),
@@ -106,6 +110,7 @@ impl Event {
                     .map_err(|_| anyhow!("operation {position}: a negative process"))?,
             ),
             Some(p) if p.as_name() == Some("nemesis") => Process::Nemesis,
+            Some(p) if p.as_name() == Some("mesh") => Process::Mesh,
             other => bail!("operation {position}: :process is {other:?}"),
         };
         let kind = match map.get("type").and_then(Edn::as_name) {
@@ -217,7 +222,7 @@ impl fmt::Display for Op {
     }
 }
 
-/// Pairs begins with ends, in the order of the begins. The nemesis' events are left out. Errors
+/// Pairs begins with ends, in the order of the begins. Only clients' events count. Errors
 /// when a process does two things at a time or acts on after an indeterminate operation, and when
 /// indices do not rise.
 pub fn operations(events: &[Event]) -> Result<Vec<Op>> {

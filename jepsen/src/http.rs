@@ -126,6 +126,8 @@ impl Ask {
 
 /// The way to a node's API.
 pub enum Route {
+    /// A port of the runner's own loopback interface.
+    Local(u16),
     /// The loopback interface of a network namespace of this machine.
     Namespace(NetNs),
     /// A relay on the node's machine, through the standard input and output of the operator's
@@ -138,6 +140,34 @@ pub enum Route {
         /// An administrator's user token.
         token: String,
     },
+}
+
+/// A connection of any [`Route`].
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
+
+impl Route {
+    /// Connects to a port of the host's loopback interface. A relayed connection lasts as long as
+    /// the returned process.
+    pub async fn connect(&self, port: u16) -> Result<(Box<dyn ByteStream>, Option<Child>)> {
+        let socket = match self {
+            Route::Local(_) => TcpSocket::new_v4(),
+            Route::Namespace(net) => net.visit(TcpSocket::new_v4).context("network namespace")?,
+            Route::Relay { shell, .. } => {
+                let (stream, relay) = shell.connect(port).await?;
+                return Ok((Box::new(stream), Some(relay)));
+            }
+        };
+
+        let to = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let stream = timeout(CONNECT, socket.context("socket")?.connect(to))
+            .await
+            .context("connect: timeout")?
+            .context("connect")?;
+        stream.set_nodelay(true).ok();
+        Ok((Box::new(stream), None))
+    }
 }
 
 /// Speaks HTTP on a stream, and drops `owner` when the connection closes.
@@ -176,25 +206,12 @@ impl Client {
         {
             return Ok(sender);
         }
-        match &*self.route {
-            Route::Namespace(net) => {
-                let socket = net
-                    .visit(TcpSocket::new_v4)
-                    .context("network namespace")?
-                    .context("socket")?;
-                let to = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT));
-                let stream = timeout(CONNECT, socket.connect(to))
-                    .await
-                    .context("connect: timeout")?
-                    .context("connect")?;
-                stream.set_nodelay(true).ok();
-                handshake(stream, None).await
-            }
-            Route::Relay { shell, port, .. } => {
-                let (stream, relay) = shell.connect(*port).await?;
-                handshake(stream, Some(relay)).await
-            }
-        }
+        let port = match *self.route {
+            Route::Namespace(_) => PORT,
+            Route::Local(port) | Route::Relay { port, .. } => port,
+        };
+        let (stream, relay) = self.route.connect(port).await?;
+        handshake(stream, relay).await
     }
     /// One request with its whole answer.
     pub async fn ask(&mut self, ask: &Ask, limit: Duration) -> Reply {

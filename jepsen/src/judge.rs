@@ -2,13 +2,14 @@
 
 use crate::{
     check::{
-        Verdict,
+        Verdict, calls, denials,
         linear::Bounds,
-        order, register, set, sync,
+        order, recovery, register, set, sync, verdicts,
         watch::{self, Written},
     },
     edn::Edn,
-    history::{self, Event, Op},
+    history::{self, Event, Op, Process},
+    timeline::Timeline,
 };
 use anyhow::{Result, bail};
 
@@ -25,11 +26,23 @@ pub enum Checker {
     Watch,
     /// [`sync`]
     Sync,
+    /// [`calls`]
+    Calls,
+    /// [`denials`]
+    Denials,
+    /// [`verdicts`]
+    Verdicts,
+    /// [`recovery`]
+    Recovery,
 }
 
 impl Checker {
     /// All, in the order of the report.
-    pub const ALL: [Checker; 5] = [
+    pub const ALL: [Checker; 9] = [
+        Checker::Calls,
+        Checker::Denials,
+        Checker::Verdicts,
+        Checker::Recovery,
         Checker::Register,
         Checker::Set,
         Checker::Watch,
@@ -44,6 +57,10 @@ impl Checker {
             Checker::Order => "order",
             Checker::Watch => "watch",
             Checker::Sync => "sync",
+            Checker::Calls => "calls",
+            Checker::Denials => "denials",
+            Checker::Verdicts => "verdicts",
+            Checker::Recovery => "recovery",
         }
     }
     /// By name.
@@ -84,9 +101,14 @@ fn written(ops: &[&Op]) -> Vec<Written> {
     adds.filter_map(written).collect()
 }
 
+fn without_mesh() -> (Verdict, String) {
+    let why = "the history has no :start of a mesh".to_owned();
+    (Verdict::Unknown(why), "nothing".to_owned())
+}
+
 /// Runs a checker over the operations of its workload. Operations without `:workload` belong to
 /// every one.
-pub fn judge(checker: Checker, ops: &[Op], bounds: Bounds) -> Result<Finding> {
+fn judge(checker: Checker, ops: &[Op], mesh: Option<&Timeline>, bounds: Bounds) -> Result<Finding> {
     let of = |name: &str, o: &Op| {
         o.invoke
             .extra("workload")
@@ -94,6 +116,10 @@ pub fn judge(checker: Checker, ops: &[Op], bounds: Bounds) -> Result<Finding> {
             .is_none_or(|w| w == name)
     };
     let (verdict, looked_at) = match checker {
+        Checker::Calls => mesh.map_or_else(without_mesh, calls::check),
+        Checker::Denials => mesh.map_or_else(without_mesh, denials::check),
+        Checker::Verdicts => mesh.map_or_else(without_mesh, verdicts::check),
+        Checker::Recovery => mesh.map_or_else(without_mesh, recovery::check),
         Checker::Register => {
             let linearizable = ops
                 .iter()
@@ -154,7 +180,16 @@ pub fn judge(checker: Checker, ops: &[Op], bounds: Bounds) -> Result<Finding> {
 /// Runs the given checkers over a history; all that have something to look at when none is given.
 pub fn judge_all(events: &[Event], checkers: &[Checker], bounds: Bounds) -> Result<Vec<Finding>> {
     let ops = history::operations(events)?;
+    let has_mesh = events
+        .iter()
+        .any(|event| event.process == Process::Mesh && event.f == "start");
+    let mesh = has_mesh.then(|| Timeline::of(events)).transpose()?;
+
     let has = |c: Checker| match c {
+        Checker::Calls | Checker::Denials => mesh
+            .as_ref()
+            .is_some_and(|mesh| !mesh.permissions.is_empty()),
+        Checker::Verdicts | Checker::Recovery => has_mesh,
         Checker::Register => ops.iter().any(|o| matches!(o.f(), "write" | "cas")),
         Checker::Set => ops.iter().any(|o| o.f() == "add"),
         Checker::Sync => ops.iter().any(|o| o.f() == "step"),
@@ -169,5 +204,8 @@ pub fn judge_all(events: &[Event], checkers: &[Checker], bounds: Bounds) -> Resu
     if chosen.is_empty() {
         bail!("the history has no operation that a checker knows");
     }
-    chosen.into_iter().map(|c| judge(c, &ops, bounds)).collect()
+    chosen
+        .into_iter()
+        .map(|c| judge(c, &ops, mesh.as_ref(), bounds))
+        .collect()
 }

@@ -8,21 +8,34 @@ use ikada_jepsen::{
     check::{Verdict, linear::Bounds},
     history,
     judge::{Checker, judge_all},
-    options::Options,
+    nemesis::StepRequest,
+    options::{MeshOptions, Options},
     remote::{self, RemoteArgs},
     run::{self, Report},
+    tools::find_prometheus,
     topology::Topology,
 };
 use std::{
     hash::{BuildHasher, RandomState},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::ExitCode,
     time::Duration,
 };
 
-/// Breaks a real cluster and judges what its clients saw.
+const EXAMPLES: &str = "Examples:
+  ikada-chaos run --mesh --time 600
+  ikada-chaos remote --command 'ssh root@{node}' cp-1 cp-2 cp-3";
+const RUN_EXAMPLES: &str = "Examples:
+  ikada-chaos run --time 60                     # only the store; needs no root
+  ikada-chaos run --mesh --zones --time 1800
+  ikada-chaos run --mesh --faults hung-disk,broken-link+slow-disk:120";
+const CHECK_EXAMPLES: &str = "Examples:
+  ikada-chaos check history.edn
+  ikada-chaos check history.edn --checker denials";
+
+/// Injects faults into a real mesh or cluster, and checks what its clients saw.
 #[derive(Parser)]
-#[command(name = "ikada-chaos", version, long_about = None)]
+#[command(name = "ikada-chaos", version, long_about = None, after_help = EXAMPLES)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -32,16 +45,19 @@ struct Cli {
 enum Command {
     /// Start nodes, break them for a while, check the history. Without root, a power loss only
     /// kills a node.
+    #[command(after_help = RUN_EXAMPLES)]
     Run(RunArgs),
     /// Break a running cluster of systemd machines through a command such as ssh, and check the
     /// history. Never use it on a production cluster.
     #[command(after_help = remote::EXAMPLES)]
     Remote(RemoteArgs),
     /// Check a history that was written before.
+    #[command(after_help = CHECK_EXAMPLES)]
     Check {
         /// File in Jepsen's form.
         history: PathBuf,
-        /// Only these checkers: register, set, watch, order, sync.
+        /// Only these checkers: register, set, watch, order, sync, calls, denials, verdicts,
+        /// recovery.
         #[arg(long)]
         checker: Vec<String>,
     },
@@ -49,9 +65,34 @@ enum Command {
 
 #[derive(clap::Args)]
 struct RunArgs {
-    /// How long things are broken, in seconds.
-    #[arg(long, default_value_t = 300)]
-    time: u64,
+    /// Also run sidecars and applications, and check calls, denials, verdicts and recovery. It
+    /// needs root, Envoy and Prometheus.
+    #[arg(long)]
+    mesh: bool,
+    /// How long things are broken, in seconds [default: 300, or one pass through --faults].
+    #[arg(long)]
+    time: Option<u64>,
+    /// Inject these faults in turn. Join names with + for faults at the same time, and write none
+    /// for a step without a fault. An unknown name lists the known ones [default: as the seed
+    /// chooses].
+    #[arg(long, value_name = "NAME[+NAME][:SECONDS]", value_delimiter = ',')]
+    faults: Vec<StepRequest>,
+    /// Divide the nodes' timeouts of minutes by this factor. The checkers' bounds stay the same.
+    #[arg(long, default_value_t = 10, requires = "mesh")]
+    #[arg(value_name = "FACTOR", value_parser = clap::value_parser!(u32).range(1..=20))]
+    speedup: u32,
+    /// Set Raft's heartbeat, and scale the election timeouts with it. A small machine needs about
+    /// 500 for all these nodes [default: that of the profile lan].
+    #[arg(long, requires = "mesh")]
+    #[arg(value_name = "MILLISECONDS", value_parser = clap::value_parser!(u32).range(50..=1000))]
+    heartbeat: Option<u32>,
+    /// Take ikada-cp, ikada-dp and ikadactl from this directory [default: IKADA_BIN_DIR, or that of
+    /// this program].
+    #[arg(long, value_name = "DIR")]
+    bin_dir: Option<PathBuf>,
+    /// Run this Envoy [default: IKADA_ENVOY, or envoy in PATH].
+    #[arg(long, value_name = "FILE", requires = "mesh")]
+    envoy: Option<PathBuf>,
     /// What is broken when follows from it [default: another one each time].
     #[arg(long)]
     seed: Option<u64>,
@@ -65,7 +106,7 @@ struct RunArgs {
     #[arg(long, default_value = "target/chaos")]
     out: PathBuf,
     /// The control plane. Repeat it to mix versions, which the nodes take in turn [default:
-    /// ikada-cp in IKADA_BIN_DIR or beside this program].
+    /// ikada-cp in --bin-dir].
     #[arg(long)]
     program: Vec<PathBuf>,
     /// A library that is loaded into the nodes before all others, to break them on purpose and see
@@ -78,6 +119,36 @@ struct RunArgs {
     /// Where the machine does not allow it, say so and succeed; but fail where CI=true.
     #[arg(long)]
     skip_when_impossible: bool,
+}
+
+impl RunArgs {
+    fn find_program(&self, name: &str) -> Result<PathBuf> {
+        match &self.bin_dir {
+            Some(dir) => absolute(&dir.join(name)),
+            None => absolute(&ikada_harness::program(name)?),
+        }
+    }
+
+    fn mesh_options(&self) -> Result<MeshOptions> {
+        let envoy = self
+            .envoy
+            .clone()
+            .or_else(|| std::env::var_os("IKADA_ENVOY").map(PathBuf::from))
+            .or_else(|| bed::find("envoy"))
+            .context("there is no envoy in PATH: set --envoy")?;
+        Ok(MeshOptions {
+            ikada_dp: self.find_program("ikada-dp")?,
+            ikadactl: self.find_program("ikadactl")?,
+            envoy: absolute(&envoy)?,
+            prometheus: find_prometheus()?,
+            speedup: self.speedup,
+            heartbeat_millis: self.heartbeat,
+        })
+    }
+}
+
+fn absolute(program: &Path) -> Result<PathBuf> {
+    Ok(Program::at(program)?.path)
 }
 
 fn main() -> ExitCode {
@@ -98,7 +169,7 @@ fn main() -> ExitCode {
 }
 
 fn start(args: RunArgs) -> Result<ExitCode> {
-    if let Err(e) = bed::prepare() {
+    if let Err(e) = bed::prepare(args.mesh) {
         if args.skip_when_impossible && std::env::var("CI").as_deref() != Ok("true") {
             println!("chaos on real processes: SKIPPED, {e:#}");
             return Ok(ExitCode::SUCCESS);
@@ -107,16 +178,20 @@ fn start(args: RunArgs) -> Result<ExitCode> {
     }
     bed::enter()?;
     let seed = args.seed.unwrap_or_else(new_seed);
-    let mut programs = args.program;
+    let mesh = args.mesh.then(|| args.mesh_options()).transpose()?;
+    let mut programs = args
+        .program
+        .iter()
+        .map(|path| absolute(path))
+        .collect::<Result<Vec<_>>>()?;
     if programs.is_empty() {
-        programs.push(ikada_harness::program("ikada-cp")?);
+        programs.push(args.find_program("ikada-cp")?);
     }
-    for program in &mut programs {
-        *program = Program::at(program)?.path;
-    }
+
     std::fs::create_dir_all(&args.out)?;
     let out = std::fs::canonicalize(&args.out)?;
-    let time = Duration::from_secs(args.time);
+    let usual_time = if args.faults.is_empty() { 300 } else { 0 };
+    let time = Duration::from_secs(args.time.unwrap_or(usual_time));
     let preload = args
         .preload
         .map(|p| std::fs::canonicalize(&p).with_context(|| p.display().to_string()))
@@ -134,15 +209,12 @@ fn start(args: RunArgs) -> Result<ExitCode> {
         programs,
         preload,
         stale_reads: args.stale_reads,
+        faults: args.faults,
+        mesh,
     })?;
     let code = show(&report);
     if !report.interrupted && !report.is_valid() {
-        println!(
-            "replay the same plan: make chaos TIME={} SEED={seed} NODES={}{}",
-            args.time,
-            args.nodes,
-            if args.zones { " ZONES=1" } else { "" }
-        );
+        println!("to repeat the plan, give the same options and --seed {seed}");
     }
     Ok(code)
 }

@@ -1,166 +1,44 @@
-//! What is broken, when, and how it is healed. The plan follows from the seed and is printed before
-//! it is carried out.
+//! Plans what is broken when. A plan follows from the seed.
+
+mod carry_out;
+mod request;
+
+pub use carry_out::Nemesis;
+pub use request::StepRequest;
 
 use crate::{
+    faults::{self, Fault, FaultKind, Need, Target},
     rng::Rng,
     topology::{Site, Topology},
 };
+use anyhow::{Result, ensure};
 use std::{fmt, time::Duration};
 
-/// Which nodes of a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// One, by its place.
-    One(usize),
-    /// The one that leads at that time; the first when nobody says who does.
-    Leader,
-    /// More than half, from this place on.
-    Majority(usize),
-    /// All.
-    All,
-}
+/// A fault of this length outlasts the minute in which denials and verdicts must follow.
+pub const LASTING: Duration = Duration::from_secs(80);
+/// The kinds that come first in a plan for the store, so that short runs have them.
+const FIRST: [&str; 5] = ["kill", "power-loss", "partition", "pause", "link"];
 
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Target::One(n) => write!(f, "n{}", n + 1),
-            Target::Leader => f.write_str("the leader"),
-            Target::Majority(n) => write!(f, "a majority from n{}", n + 1),
-            Target::All => f.write_str("all nodes"),
-        }
-    }
-}
-
-/// A fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
-    /// SIGKILL; healed by a start.
-    Kill(Target),
-    /// SIGSTOP; healed by SIGCONT.
-    Pause(Target),
-    /// The target is cut off from all others, both ways.
-    Isolate(Target),
-    /// Two halves; the first node of the second half is this one.
-    Halves(usize),
-    /// No two nodes but those that include this one hear each other: a bridge.
-    Bridge(usize),
-    /// The target hears nobody, but is heard.
-    Deaf(Target),
-    /// The target is not heard, but hears.
-    Mute(Target),
-    /// The disk loses what was not synced; healed by a start.
-    PowerLoss(Target),
-    /// The disk has no space left.
-    FullDisk(Target),
-    /// The wall clock is wrong by so many seconds.
-    Clock(Target, i64),
-    /// It is removed from the cluster, its disk is emptied, and it joins anew, under another id.
-    Replace(Target),
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Fault::Kill(t) => write!(f, "kill -9 of {t}"),
-            Fault::Pause(t) => write!(f, "pause of {t}"),
-            Fault::Isolate(t) => write!(f, "{t} cut off"),
-            Fault::Halves(n) => write!(f, "network in halves, the second from n{}", n + 1),
-            Fault::Bridge(n) => write!(f, "n{} the only bridge", n + 1),
-            Fault::Deaf(t) => write!(f, "{t} deaf (one-way cut)"),
-            Fault::Mute(t) => write!(f, "{t} mute (one-way cut)"),
-            Fault::PowerLoss(t) => write!(f, "power loss of {t}"),
-            Fault::FullDisk(t) => write!(f, "full disk of {t}"),
-            Fault::Clock(t, s) => write!(f, "clock of {t} wrong by {s:+} s"),
-            Fault::Replace(t) => write!(f, "{t} removed, wiped and joined anew"),
-        }
-    }
-}
-
-impl Fault {
-    /// Its text, with the cluster where there are several.
-    pub fn at(&self, site: &Site) -> String {
-        if site.name.is_empty() {
-            self.to_string()
-        } else {
-            format!("{}: {self}", site.name)
-        }
-    }
-    /// Returns the hosts that it names. `leader` is called only if the fault is aimed at the
-    /// leader.
-    pub fn hosts(self, site: &Site, leader: impl FnOnce() -> Option<usize>) -> Vec<usize> {
-        let target = match self {
-            Fault::Kill(t)
-            | Fault::Pause(t)
-            | Fault::Isolate(t)
-            | Fault::Deaf(t)
-            | Fault::Mute(t)
-            | Fault::PowerLoss(t) => t,
-            Fault::FullDisk(t) | Fault::Clock(t, _) | Fault::Replace(t) => t,
-            Fault::Halves(h) | Fault::Bridge(h) => Target::One(h),
-        };
-        match target {
-            Target::One(h) => vec![h],
-            Target::Leader if site.hosts.len() > 1 => vec![leader().unwrap_or(site.hosts.start)],
-            Target::Majority(h) => (0..=site.hosts.len() / 2)
-                .map(|i| site.after(h, i))
-                .collect(),
-            Target::Leader | Target::All => site.hosts.clone().collect(),
-        }
-    }
-    /// Returns the links (from, to) among `count` hosts that it cuts. `hit` is the result of
-    /// [`Fault::hosts`].
-    pub fn cuts(self, site: &Site, hit: &[usize], count: usize) -> Vec<(usize, usize)> {
-        let n = site.hosts.len();
-        // These cuts leave links to other clusters alone: a minority goes on talking to them.
-        let inside = |a: usize, b: usize| site.hosts.contains(&a) && site.hosts.contains(&b);
-        let is_cut = |a: usize, b: usize| match self {
-            Fault::Isolate(_) => hit.contains(&a) != hit.contains(&b),
-            Fault::Halves(h) => {
-                inside(a, b) && ((a + n - h) % n < n / 2) != ((b + n - h) % n < n / 2)
-            }
-            Fault::Bridge(h) => inside(a, b) && a != h && b != h,
-            Fault::Deaf(_) => !hit.contains(&a) && hit.contains(&b),
-            Fault::Mute(_) => hit.contains(&a) && !hit.contains(&b),
-            _ => false,
-        };
-        (0..count)
-            .flat_map(|a| (0..count).map(move |b| (a, b)))
-            .filter(|&(a, b)| a != b && is_cut(a, b))
-            .collect()
-    }
-    /// Name of its kind, as the history has it.
-    pub fn name(&self) -> &'static str {
-        match self {
-            Fault::Kill(_) => "kill",
-            Fault::Pause(_) => "pause",
-            Fault::Isolate(_) | Fault::Halves(_) | Fault::Bridge(_) => "partition",
-            Fault::Deaf(_) | Fault::Mute(_) => "one-way-partition",
-            Fault::PowerLoss(_) => "power-loss",
-            Fault::FullDisk(_) => "full-disk",
-            Fault::Clock(..) => "clock",
-            Fault::Replace(_) => "replace",
-        }
-    }
-}
+type Kinds = Vec<&'static dyn FaultKind>;
 
 /// Faults at the same time, how long they last, and how long it is quiet afterwards.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Step {
-    /// Where, and what.
     pub faults: Vec<(Site, Fault)>,
-    /// How long.
     pub hold: Duration,
-    /// Afterwards.
     pub quiet: Duration,
 }
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let faults: Vec<String> = self
+        let mut faults: Vec<String> = self
             .faults
             .iter()
             .map(|(site, fault)| fault.at(site))
             .collect();
+        if faults.is_empty() {
+            faults.push("no fault".to_owned());
+        }
         write!(
             f,
             "{} for {:.1} s, then quiet for {:.1} s",
@@ -171,142 +49,105 @@ impl fmt::Display for Step {
     }
 }
 
-/// Kinds that come first in every plan, so that short runs have them.
-const FIRST: [&str; 5] = ["kill", "power-loss", "partition", "pause", "link"];
-const LATER: [&str; 5] = [
-    "one-way-partition",
-    "full-disk",
-    "clock",
-    "replace",
-    "one-way-link",
-];
-
-fn host(rng: &mut Rng, site: &Site) -> usize {
-    site.hosts.start + rng.index(site.hosts.len())
-}
-
-/// How many nodes a cluster needs for a kind of fault.
-fn nodes_needed(kind: &str) -> usize {
-    match kind {
-        "partition" | "one-way-partition" => 2,
-        "replace" => 3,
-        _ => 1,
-    }
-}
-
-/// A fault in one of the clusters that are large enough for it.
-fn placed(kind: &str, rng: &mut Rng, topology: &Topology) -> (Site, Fault) {
-    let sites: Vec<&Site> = topology
+/// The clusters that a kind of fault can hit.
+fn sites_for<'a>(kind: &dyn FaultKind, topology: &'a Topology) -> Vec<&'a Site> {
+    let is_met = |need: &Need, site: &Site| match *need {
+        Need::Nodes(count) => site.hosts.len() >= count,
+        Need::Zones => !topology.zones.is_empty(),
+        Need::Balancer => *site == topology.mesh_zones()[0],
+        Need::Mesh | Need::FakeClock | Need::Alone => true,
+    };
+    topology
         .sites()
-        .filter(|site| site.hosts.len() >= nodes_needed(kind))
-        .collect();
-    let site = if sites.len() > 1 {
-        sites[rng.index(sites.len())]
-    } else {
-        &topology.main
+        .filter(|site| kind.needs().iter().all(|need| is_met(need, site)))
+        .collect()
+}
+
+fn possible_kinds(topology: &Topology, impossible: &[&str]) -> Kinds {
+    let mut kinds = faults::ALL.to_vec();
+    kinds.retain(|kind| {
+        !impossible.contains(&kind.name()) && !sites_for(*kind, topology).is_empty()
+    });
+    kinds
+}
+
+/// Chooses the cluster, the variant and the target of a kind that is possible.
+fn place(kind: &'static dyn FaultKind, rng: &mut Rng, topology: &Topology) -> (Site, Fault) {
+    let site = match sites_for(kind, topology)[..] {
+        [only] => only,
+        ref sites => sites[rng.index(sites.len())],
     };
-    (site.clone(), fault(kind, rng, site))
-}
-
-fn target(rng: &mut Rng, site: &Site) -> Target {
-    match rng.below(10) {
-        0..3 => Target::One(host(rng, site)),
-        3..7 => Target::Leader,
-        7..9 if site.hosts.len() > 1 => Target::Majority(host(rng, site)),
-        _ => Target::All,
-    }
-}
-
-/// One node: what cuts off or deafens more than one is the same as cutting off the rest.
-fn single(rng: &mut Rng, site: &Site) -> Target {
-    if rng.chance(60) {
-        Target::Leader
-    } else {
-        Target::One(host(rng, site))
-    }
-}
-
-fn fault(kind: &str, rng: &mut Rng, site: &Site) -> Fault {
-    match kind {
-        "kill" => Fault::Kill(target(rng, site)),
-        "pause" => Fault::Pause(target(rng, site)),
-        "partition" => match rng.below(3) {
-            0 => Fault::Isolate(single(rng, site)),
-            1 => Fault::Halves(host(rng, site)),
-            _ => Fault::Bridge(host(rng, site)),
+    let variant = kind.variant(rng);
+    let target = kind.target(variant, rng, site);
+    (
+        site.clone(),
+        Fault {
+            kind,
+            target,
+            variant,
         },
-        "one-way-partition" if rng.chance(50) => Fault::Deaf(single(rng, site)),
-        "one-way-partition" => Fault::Mute(single(rng, site)),
-        "link" => Fault::Isolate(Target::All),
-        "one-way-link" if rng.chance(50) => Fault::Deaf(Target::All),
-        "one-way-link" => Fault::Mute(Target::All),
-        "power-loss" => Fault::PowerLoss(target(rng, site)),
-        "full-disk" => Fault::FullDisk(single(rng, site)),
-        "replace" => Fault::Replace(single(rng, site)),
-        _ => {
-            let seconds = [-3600, -60, -2, 2, 60, 3600][rng.index(6)];
-            Fault::Clock(single(rng, site), seconds)
-        }
-    }
+    )
 }
 
-/// A plan for so much time, without the kinds of fault in `impossible`.
+/// With a chance of so many percent, chooses a kind to go with `kind`.
+fn partner(
+    kind: &dyn FaultKind,
+    kinds: &Kinds,
+    percent: u64,
+    rng: &mut Rng,
+) -> Option<&'static dyn FaultKind> {
+    if kind.needs().contains(&Need::Alone) || !rng.chance(percent) {
+        return None;
+    }
+    let mut others = kinds.clone();
+    others.retain(|other| other.name() != kind.name() && !other.needs().contains(&Need::Alone));
+    others.get(rng.index(others.len())).copied()
+}
+
+/// Shuffles kinds for popping, so that the preferred ones come first.
+fn shuffled(kinds: &Kinds, rng: &mut Rng, is_preferred: impl Fn(&dyn FaultKind) -> bool) -> Kinds {
+    let (mut first, mut later): (Kinds, Kinds) =
+        kinds.iter().partition(|kind| is_preferred(**kind));
+    rng.shuffle(&mut first);
+    rng.shuffle(&mut later);
+    [later, first].concat()
+}
+
+fn length(steps: &[Step]) -> Duration {
+    steps.iter().map(|step| step.hold + step.quiet).sum()
+}
+
+/// Plans faults of a few seconds for the store, without the kinds in `impossible`.
 pub fn plan(mut rng: Rng, topology: &Topology, time: Duration, impossible: &[&str]) -> Vec<Step> {
-    let possible = |kind: &&str| match *kind {
-        kind if impossible.contains(&kind) => false,
-        "link" | "one-way-link" => !topology.zones.is_empty(),
-        _ => topology.main.hosts.len() >= nodes_needed(kind),
-    };
+    let mut kinds = possible_kinds(topology, impossible);
+    kinds.retain(|kind| !kind.needs().contains(&Need::Mesh));
+    let is_short = time < Duration::from_secs(90);
+    // In short plans steps are short, so that all of the first kinds fit.
+    let longest_millis = if is_short { 3500 } else { 8000 };
+    let pair_percent = if topology.zones.is_empty() { 25 } else { 60 };
+
     let mut steps = Vec::new();
     let mut left = time;
-    let mut bag: Vec<&str> = Vec::new();
-    let mut rounds = 0;
-    // The longest step has to fit.
+    let mut bag = shuffled(&kinds, &mut rng, |kind| FIRST.contains(&kind.name()));
     while left > Duration::from_secs(6) {
         if bag.is_empty() {
-            bag = FIRST.into_iter().filter(possible).collect();
-            if rounds > 0 {
-                bag.extend(LATER.into_iter().filter(possible));
-            }
-            rng.shuffle(&mut bag);
-            if rounds == 0 {
-                let mut later: Vec<&str> = LATER.into_iter().filter(possible).collect();
-                rng.shuffle(&mut later);
-                // Taken from the end.
-                later.append(&mut bag);
-                bag = later;
-            }
-            rounds += 1;
+            bag = shuffled(&kinds, &mut rng, |_| true);
         }
         let Some(kind) = bag.pop() else { break };
-        let mut faults = vec![placed(kind, &mut rng, topology)];
-        // Now and then two things break at once, in the first round never.
-        if rounds > 1
-            && kind != "replace"
-            && rng.chance(if topology.zones.is_empty() { 25 } else { 60 })
-        {
-            let others: Vec<&str> = FIRST
-                .into_iter()
-                .chain(LATER)
-                .filter(possible)
-                .filter(|k| *k != kind && *k != "replace")
-                .collect();
-            if let Some(other) = others.get(rng.index(others.len())) {
-                faults.push(placed(other, &mut rng, topology));
-            }
+
+        let is_first_round = steps.len() < kinds.len();
+        let mut faults = vec![place(kind, &mut rng, topology)];
+        if !is_first_round && let Some(other) = partner(kind, &kinds, pair_percent, &mut rng) {
+            faults.push(place(other, &mut rng, topology));
         }
-        // In short plans steps are short, so that all of the first kinds come to pass.
-        let longest = if time < Duration::from_secs(90) {
-            3500
-        } else {
-            8000
-        };
+
+        let mut hold = Duration::from_millis(rng.between(1500, longest_millis));
         // A link outlives a short cut by TCP alone. In long plans the first cuts last until both
         // ends have given it up.
-        let outlasts = rounds == 1 && kind.ends_with("link") && time >= Duration::from_secs(90);
-        let hold =
-            Duration::from_millis(rng.between(1500, longest) + if outlasts { 12_000 } else { 0 });
-        let quiet = Duration::from_millis(rng.between(1500, longest.min(5000)));
+        if is_first_round && !is_short && kind.needs().contains(&Need::Zones) {
+            hold += Duration::from_secs(12);
+        }
+        let quiet = Duration::from_millis(rng.between(1500, longest_millis.min(5000)));
         left = left.saturating_sub(hold + quiet);
         steps.push(Step {
             faults,
@@ -317,95 +158,221 @@ pub fn plan(mut rng: Rng, topology: &Topology, time: Duration, impossible: &[&st
     steps
 }
 
+/// Plans lasting faults for a mesh, alone and in pairs, with brief ones between them. The first and
+/// then every sixth lasts for `longest_timeout`.
+pub fn mesh_plan(
+    mut rng: Rng,
+    topology: &Topology,
+    time: Duration,
+    impossible: &[&str],
+    longest_timeout: Duration,
+) -> Vec<Step> {
+    let kinds = possible_kinds(topology, impossible);
+    let mut brief = plan(rng.fork(1), topology, time, impossible).into_iter();
+    let mut steps = vec![step(&[], Duration::from_secs(10), &mut rng, topology, true)];
+
+    // Every run needs a fault that the tools must report, so it begins with one.
+    let mut bag = shuffled(&kinds, &mut rng, |kind| kind.needs().contains(&Need::Mesh));
+    let mut certain = kinds.clone();
+    certain.retain(|kind| ["partition", "hung-disk", "pause"].contains(&kind.name()));
+    bag.extend(certain.get(rng.index(certain.len())));
+
+    for number in 0.. {
+        if bag.is_empty() {
+            bag = shuffled(&kinds, &mut rng, |_| true);
+        }
+        let Some(kind) = bag.pop() else { break };
+
+        let mut together = vec![kind];
+        if number > 0 {
+            together.extend(partner(kind, &kinds, 50, &mut rng));
+        }
+        let left = time.saturating_sub(length(&steps));
+        let hold = if number % 6 == 0 {
+            longest_timeout.min(left).max(LASTING)
+        } else {
+            LASTING
+        };
+        steps.push(step(&together, hold, &mut rng, topology, true));
+
+        if length(&steps) + LASTING > time {
+            break;
+        }
+        steps.extend(brief.next());
+    }
+    steps
+}
+
+/// Plans the requested steps in order, and repeats them all until they fill `time`.
+pub fn listed(
+    mut rng: Rng,
+    topology: &Topology,
+    requests: &[StepRequest],
+    time: Duration,
+    is_mesh: bool,
+) -> Result<Vec<Step>> {
+    for kind in requests.iter().flat_map(|request| &request.kinds) {
+        ensure!(
+            !sites_for(*kind, topology).is_empty(),
+            "the fault {} needs more nodes, or --zones",
+            kind.name()
+        );
+    }
+
+    let usual = if is_mesh {
+        LASTING
+    } else {
+        Duration::from_secs(5)
+    };
+    let mut steps = Vec::new();
+    loop {
+        for request in requests {
+            steps.push(step(
+                &request.kinds,
+                request.hold.unwrap_or(usual),
+                &mut rng,
+                topology,
+                is_mesh,
+            ));
+        }
+        if steps.is_empty() || length(&steps) >= time {
+            return Ok(steps);
+        }
+    }
+}
+
+fn step(
+    kinds: &[&'static dyn FaultKind],
+    hold: Duration,
+    rng: &mut Rng,
+    topology: &Topology,
+    is_mesh: bool,
+) -> Step {
+    let mut faults: Vec<_> = kinds
+        .iter()
+        .map(|kind| place(*kind, rng, topology))
+        .collect();
+    // The mesh has few sidecars, so a node that is chosen blindly often has none.
+    if is_mesh
+        && let Some((_, first)) = faults.first_mut()
+        && matches!(first.target, Target::One(_))
+    {
+        first.target = Target::Serving;
+    }
+
+    let quiet_millis = if hold >= LASTING {
+        rng.between(5000, 20_000)
+    } else {
+        rng.between(2000, 4000)
+    };
+    Step {
+        faults,
+        hold,
+        quiet: Duration::from_millis(quiet_millis),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeSet;
+
+    fn store_plan(seed: u64, nodes: usize, seconds: u64, impossible: &[&str]) -> Vec<Step> {
+        plan(
+            Rng::new(seed),
+            &Topology::alone(nodes),
+            Duration::from_secs(seconds),
+            impossible,
+        )
+    }
+
+    fn names(steps: &[Step]) -> BTreeSet<&'static str> {
+        steps
+            .iter()
+            .flat_map(|step| &step.faults)
+            .map(|(_, fault)| fault.name())
+            .collect()
+    }
 
     #[test]
-    fn a_plan_follows_from_its_seed_and_has_everything() {
-        let text = |seed, nodes, seconds| {
-            plan(
+    fn a_plan_follows_from_its_seed() {
+        let text = |seed| Vec::from_iter(store_plan(seed, 3, 300, &[]).iter().map(Step::to_string));
+
+        assert_eq!(text(5), text(5));
+        assert_ne!(text(5), text(6));
+    }
+
+    #[test]
+    fn a_plan_for_the_store_has_all_of_its_kinds_and_the_main_ones_first() {
+        let first = BTreeSet::from(["kill", "partition", "pause", "power-loss"]);
+        let later = BTreeSet::from(["clock", "full-disk", "one-way-partition", "replace"]);
+
+        for seed in 0..20 {
+            assert_eq!(names(&store_plan(seed, 3, 300, &[])), &first | &later);
+            assert!(names(&store_plan(seed, 3, 35, &[])).is_superset(&first));
+        }
+    }
+
+    #[test]
+    fn a_plan_leaves_out_what_is_impossible() {
+        assert!(!names(&store_plan(1, 3, 600, &["clock"])).contains("clock"));
+        assert!(!names(&store_plan(1, 1, 600, &[])).contains("partition"));
+        assert!(store_plan(1, 3, 3, &[]).is_empty());
+    }
+
+    #[test]
+    fn an_hour_of_the_mesh_has_every_kind_and_pairs_and_outlasts_the_timeouts() {
+        let longest = Duration::from_secs(180);
+        for seed in 0..10 {
+            let mut steps = mesh_plan(
                 Rng::new(seed),
-                &Topology::alone(nodes),
-                Duration::from_secs(seconds),
+                &Topology::with_zones(3),
+                Duration::from_secs(3600),
                 &[],
-            )
-            .iter()
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-        };
-        assert_eq!(text(5, 3, 300), text(5, 3, 300));
-        assert_ne!(text(5, 3, 300), text(6, 3, 300));
-        let kinds = |nodes, seconds: u64| {
-            let mut all: Vec<_> = (0..20)
-                .map(|seed| {
-                    let mut kinds: Vec<_> = plan(
-                        Rng::new(seed),
-                        &Topology::alone(nodes),
-                        Duration::from_secs(seconds),
-                        &[],
-                    )
-                    .iter()
-                    .flat_map(|s| s.faults.iter().map(|(_, fault)| fault.name()))
-                    .collect();
-                    kinds.sort_unstable();
-                    kinds.dedup();
-                    kinds
-                })
-                .collect();
-            all.sort();
-            all
-        };
-        for k in kinds(3, 300) {
-            assert_eq!(
-                k,
-                [
-                    "clock",
-                    "full-disk",
-                    "kill",
-                    "one-way-partition",
-                    "partition",
-                    "pause",
-                    "power-loss",
-                    "replace"
-                ]
+                longest,
             );
+            steps.retain(|step| step.hold >= LASTING);
+
+            assert_eq!(names(&steps).len(), faults::ALL.len());
+            assert!(steps.iter().any(|step| step.faults.len() == 2));
+            assert!(steps.iter().any(|step| step.hold == longest));
         }
-        for k in kinds(3, 35) {
-            assert!(
-                FIRST
-                    .iter()
-                    .filter(|f| **f != "link")
-                    .all(|f| k.contains(f)),
-                "{k:?}"
-            );
-        }
-        let limited = plan(
+    }
+
+    #[test]
+    fn requested_steps_keep_their_order_and_their_times() {
+        let requests = ["none:7", "kill+hung-disk"].map(|text| text.parse().unwrap());
+        let steps = listed(
             Rng::new(1),
             &Topology::alone(3),
-            Duration::from_secs(600),
-            &["power-loss", "clock"],
-        );
+            &requests,
+            Duration::ZERO,
+            true,
+        )
+        .unwrap();
+
+        assert!(steps[0].faults.is_empty());
+        assert_eq!(steps[0].hold, Duration::from_secs(7));
+        assert_eq!(names(&steps[1..]), BTreeSet::from(["hung-disk", "kill"]));
+        assert_eq!(steps[1].hold, LASTING);
+    }
+
+    #[test]
+    fn an_invalid_request_is_rejected() {
+        for text in ["", "flood", "kill:soon", "kill+kill", "kill+replace"] {
+            assert!(text.parse::<StepRequest>().is_err(), "{text}");
+        }
+
+        let link = ["link".parse().unwrap()];
         assert!(
-            limited
-                .iter()
-                .flat_map(|step| &step.faults)
-                .all(|(_, fault)| !matches!(fault, Fault::PowerLoss(_) | Fault::Clock(..)))
-        );
-        assert!(
-            kinds(1, 300)
-                .iter()
-                .flatten()
-                .all(|k| !k.contains("partition"))
-        );
-        assert!(
-            plan(
+            listed(
                 Rng::new(1),
                 &Topology::alone(3),
-                Duration::from_secs(3),
-                &[]
+                &link,
+                Duration::ZERO,
+                true
             )
-            .is_empty()
+            .is_err()
         );
     }
 }

@@ -1,10 +1,10 @@
 //! What a run is told.
 
-use crate::topology::Topology;
+use crate::{nemesis::StepRequest, topology::Topology};
 use std::{path::PathBuf, time::Duration};
 
 /// What to do.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Options {
     /// How long things are broken.
     pub time: Duration,
@@ -20,4 +20,21 @@ pub struct Options {
     pub preload: Option<PathBuf>,
     /// Clients take stale reads for linearizable ones.
     pub stale_reads: bool,
+    /// The steps of the plan. If there are none, the seed chooses them.
+    pub faults: Vec<StepRequest>,
+    /// Without it, only the store is tested.
+    pub mesh: Option<MeshOptions>,
+}
+
+/// What a run of the whole mesh needs besides nodes.
+#[derive(Clone)]
+pub struct MeshOptions {
+    pub ikada_dp: PathBuf,
+    pub ikadactl: PathBuf,
+    pub envoy: PathBuf,
+    pub prometheus: PathBuf,
+    /// The factor by which [`crate::mesh::timeouts`] are shortened.
+    pub speedup: u32,
+    /// Replaces the heartbeat of the Raft profile that `init` chooses.
+    pub heartbeat_millis: Option<u32>,
 }

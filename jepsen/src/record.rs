@@ -2,6 +2,7 @@
 
 use crate::{
     edn::Edn,
+    facts::Fact,
     history::{Event, Process, Type},
 };
 use anyhow::{Context, Result};
@@ -86,9 +87,24 @@ impl Recorder {
         writeln!(inner.file, "{}", event.to_edn()).ok();
         inner.events.push(event);
     }
+    /// Adds a fact of the mesh now.
+    pub fn note(&self, fact: Fact) {
+        let (f, value) = fact.to_edn();
+        self.add(Process::Mesh, Type::Info, &f, value, Vec::new());
+    }
     /// How many operations began, succeeded, failed, and are indeterminate.
     pub fn counts(&self) -> [u64; 4] {
         self.counts.each_ref().map(|c| c.load(Ordering::Relaxed))
+    }
+    /// Returns the events of the mesh so far. Clients can record while they are copied.
+    pub fn facts(&self) -> Vec<Event> {
+        let count = self.inner().events.len();
+        (0..count)
+            .filter_map(|index| {
+                let event = &self.inner().events[index];
+                (event.process == Process::Mesh).then(|| event.clone())
+            })
+            .collect()
     }
     /// All events so far, and everything in the file.
     pub fn events(&self) -> Result<Vec<Event>> {

@@ -8,17 +8,20 @@ use crate::{
         restores::{self, Restores},
     },
     edn::Edn,
+    faults::{self, Fault, Hit, Need},
     history::Type,
     http::Route,
     judge::judge_all,
-    nemesis::{self, Fault, Step},
+    mesh::{Mesh, layout, timeouts},
+    nemesis::{self, Nemesis, Step},
     options::Options,
     record::Actor,
     rng::Rng,
+    tools::Tools,
     topology::Site,
     workload::{Connections, Shared, display_name, number_of, register, set, sync, watch},
 };
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use ikada_harness::Wait;
 use std::{
     collections::BTreeMap,
@@ -43,8 +46,10 @@ pub type Row = (String, Verdict, String);
 
 /// Nodes that a plan can be carried out on.
 pub trait Testbed {
-    /// Injects a fault. Returns its description, with the nodes that it hit.
-    fn apply(&mut self, site: &Site, fault: Fault) -> Result<String>;
+    /// Returns the hosts that a fault would hit now.
+    fn hosts(&self, site: &Site, fault: Fault) -> Vec<usize>;
+    /// Injects a fault.
+    fn apply(&mut self, hit: &Hit) -> Result<()>;
     /// Ends all faults.
     fn heal(&mut self) -> Result<()>;
     /// Notes nodes that exited by themselves. It is called many times a second.
@@ -52,6 +57,16 @@ pub trait Testbed {
     /// Waits until every node accepts a write and all nodes vote. Returns the time that the writes
     /// took.
     fn recover(&mut self) -> Result<Duration>;
+    /// The operator's tools, if their verdicts are checked.
+    fn tools(&self) -> Option<&Tools> {
+        None
+    }
+    /// Sets the pace of the store's clients for a step.
+    fn begin_step(&self, _is_lasting: bool) {}
+    /// If there is a mesh, reverses its changing permissions in the background.
+    fn change_permissions(&self) {}
+    /// If there is a mesh, ends its traffic and its proxies. The run must have been stopped.
+    fn stop_mesh(&mut self) {}
 }
 
 /// Outcome of a run.
@@ -148,8 +163,74 @@ pub(crate) fn watch_signals(runtime: &Runtime) -> Arc<AtomicBool> {
     interrupted
 }
 
-/// Runs.
+fn choose_plan(options: &Options, rng: Rng) -> Result<Vec<Step>> {
+    let Options {
+        topology,
+        time,
+        mesh,
+        ..
+    } = options;
+    let has_fake_clock = Path::new(bed::FAKETIME).is_file();
+
+    if !options.faults.is_empty() {
+        let plan = nemesis::listed(rng, topology, &options.faults, *time, mesh.is_some())?;
+        for (_, fault) in plan.iter().flat_map(|step| &step.faults) {
+            let needs = fault.kind.needs();
+            let name = fault.name();
+            ensure!(
+                mesh.is_some() || !needs.contains(&Need::Mesh),
+                "the fault {name} needs --mesh"
+            );
+            ensure!(
+                has_fake_clock || !needs.contains(&Need::FakeClock),
+                "the fault {name} needs libfaketime"
+            );
+        }
+        return Ok(plan);
+    }
+
+    let mut impossible = Vec::new();
+    if !has_fake_clock {
+        println!("SKIPPED: wrong clocks, which need libfaketime");
+        let clocks = faults::ALL
+            .iter()
+            .filter(|kind| kind.needs().contains(&Need::FakeClock));
+        impossible.extend(clocks.map(|kind| kind.name()));
+    }
+    Ok(match mesh {
+        Some(mesh) => nemesis::mesh_plan(
+            rng,
+            topology,
+            *time,
+            &impossible,
+            timeouts::longest(mesh.speedup),
+        ),
+        None => nemesis::plan(rng, topology, *time, &impossible),
+    })
+}
+
+fn build_network(options: &Options) -> Result<Net> {
+    if options.mesh.is_none() {
+        return Net::build(options.topology.hosts());
+    }
+    bed::machine::mount_roots()?;
+    Net::build(layout::ingress_hosts(&options.topology).end)
+}
+
+fn form(cluster: &mut Cluster, options: &Options, dir: &Path) -> Result<()> {
+    let Some(mesh) = &options.mesh else {
+        return cluster.form();
+    };
+    cluster.install(mesh)?;
+    cluster.mesh = Some(Mesh::start(cluster, mesh, dir)?);
+    Ok(())
+}
+
+/// Sets the nodes up, carries out the plan, and checks the history.
 pub fn run(options: &Options) -> Result<Report> {
+    let rng = Rng::new(options.seed);
+    let plan = choose_plan(options, rng.fork(2))?;
+
     let (dir, _lock) = directory(&options.out, options.seed)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -158,7 +239,7 @@ pub fn run(options: &Options) -> Result<Report> {
         .context("runtime")?;
     let interrupted = watch_signals(&runtime);
     let nodes = options.topology.hosts();
-    let net = Net::build(nodes)?;
+    let net = build_network(options)?;
     let routes = (0..nodes)
         .map(|h| {
             Ok(Route::Namespace(bed::sys::NetNs::open(
@@ -166,7 +247,6 @@ pub fn run(options: &Options) -> Result<Report> {
             )?))
         })
         .collect::<Result<Vec<_>>>()?;
-    let rng = Rng::new(options.seed);
     let shared = Shared::new(
         &dir.join("history.edn"),
         options.topology.clone(),
@@ -175,15 +255,10 @@ pub fn run(options: &Options) -> Result<Report> {
         options.stale_reads,
     )?;
     let mut cluster = Cluster::new(net, &dir, options, shared.clone(), runtime.handle().clone())?;
-    let impossible: &[&str] = if cluster.has_fake_clocks() {
-        &[]
-    } else {
-        &["clock"]
-    };
-    let plan = nemesis::plan(rng.fork(2), &options.topology, options.time, impossible);
+
     let plan_text = announce(&plan, options.seed, &dir);
     let begun = Instant::now();
-    let formed = cluster.form();
+    let formed = form(&mut cluster, options, &dir);
     let mut rows = Vec::new();
     if let Err(e) = formed {
         rows.push((
@@ -213,6 +288,9 @@ pub fn run(options: &Options) -> Result<Report> {
         }
         shared.stop.store(true, Ordering::Relaxed);
         shared.watched.store(true, Ordering::Relaxed);
+        cluster.stop_mesh();
+        rows.push(cluster.effects());
+
         if !options.topology.zones.is_empty()
             && rows
                 .iter()
@@ -332,47 +410,39 @@ pub(crate) fn broken(
     rows: &mut Vec<Row>,
 ) -> Result<()> {
     let nodes = shared.topology.main.hosts.len();
+    cluster.begin_step(false);
     let clients = start_clients(shared, runtime, nodes);
     let (watchers, views) = start_watchers(shared, runtime, nodes);
-    let mut progress = Progress {
-        last: Instant::now(),
-        shared: shared.clone(),
-    };
-    let wait = |cluster: &mut dyn Testbed, time: Duration, progress: &mut Progress| {
-        let end = Instant::now() + time;
-        while Instant::now() < end && !interrupted.load(Ordering::Relaxed) {
-            std::thread::sleep(Duration::from_millis(50));
-            cluster.look_after();
-            progress.show();
-        }
-    };
-    wait(cluster, Duration::from_secs(2), &mut progress);
+
+    let mut nemesis = Nemesis::new(cluster, shared, interrupted);
+    nemesis.wait(Duration::from_secs(2));
     for (n, step) in plan.iter().enumerate() {
         if interrupted.load(Ordering::Relaxed) {
             break;
         }
-        for (site, fault) in &step.faults {
-            let what = cluster.apply(site, *fault)?;
-            progress.say(&what);
-        }
-        wait(cluster, step.hold, &mut progress);
-        cluster.heal()?;
-        progress.say("healed");
-        wait(cluster, step.quiet, &mut progress);
+        nemesis.carry_out(step)?;
         // A later fault or write would revive a link that has stalled. Not after each step: faults
         // must also hit links that are catching up.
         if !shared.topology.zones.is_empty() && n % 2 == 1 {
             let begun = Instant::now();
             runtime.block_on(sync::last_reads(shared));
-            progress.say(&format!(
+            nemesis.say(&format!(
                 "waited {:.1} s for sync",
                 begun.elapsed().as_secs_f64()
             ));
         }
     }
-    cluster.heal()?;
-    let recovered = cluster.recover();
+
+    nemesis.await_recovery()?;
+    // With the tools, the checker `recovery` has the row of that name.
+    let row_name = if nemesis.testbed.tools().is_some() {
+        "members"
+    } else {
+        "recovery"
+    };
+    let recovered = nemesis.testbed.recover();
     shared.stop.store(true, Ordering::Relaxed);
+    nemesis.testbed.stop_mesh();
     runtime.block_on(async {
         for client in clients {
             client.await.ok();
@@ -381,15 +451,15 @@ pub(crate) fn broken(
     let whole = recovered.is_ok();
     match recovered {
         Ok(time) => rows.push((
-            "recovery".to_owned(),
+            row_name.to_owned(),
             Verdict::Valid,
             format!(
-                "a write on each node {:.2} s after the last fault",
+                "all nodes vote, and a write on each took {:.2} s",
                 time.as_secs_f64()
             ),
         )),
         Err(e) => rows.push((
-            "recovery".to_owned(),
+            row_name.to_owned(),
             Verdict::Invalid(vec![format!("{e:#}")]),
             "a write on each node".to_owned(),
         )),
@@ -401,10 +471,10 @@ pub(crate) fn broken(
         }
         read
     });
-    progress.say(&format!("last reads answered by {read} node(s)"));
+    nemesis.say(&format!("last reads answered by {read} node(s)"));
     if !shared.topology.zones.is_empty() {
         runtime.block_on(sync::last_reads(shared));
-        progress.say("last reads of what was synced");
+        nemesis.say("last reads of what was synced");
     }
     let lists = if whole {
         runtime.block_on(last_lists(shared, nodes, &views))
@@ -615,28 +685,6 @@ async fn agreement(shared: &Shared) -> Row {
                 Verdict::Invalid(vec![finding]),
                 looked_at,
             );
-        }
-    }
-}
-
-/// Lines on the terminal.
-struct Progress {
-    last: Instant,
-    shared: Arc<Shared>,
-}
-
-impl Progress {
-    fn say(&mut self, what: &str) {
-        let [_, ok, fail, info] = self.shared.recorder.counts();
-        println!(
-            "{:6.1} s  {ok:>6} ok {fail:>5} failed {info:>4} unknown  {what}",
-            self.shared.recorder.seconds()
-        );
-        self.last = Instant::now();
-    }
-    fn show(&mut self) {
-        if self.last.elapsed() > Duration::from_secs(10) {
-            self.say("");
         }
     }
 }

@@ -2,6 +2,11 @@
 
 use std::ops::Range;
 
+pub const PROXY_PORT: u16 = 5678;
+pub const DIAGNOSTICS_PORT: u16 = 5680;
+pub const KDS_PORT: u16 = 5685;
+pub const PEER_PORT: u16 = 5690;
+
 /// The hosts of one Raft cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Site {
@@ -12,6 +17,17 @@ pub struct Site {
 }
 
 impl Site {
+    pub fn quorum(&self) -> usize {
+        self.hosts.len() / 2 + 1
+    }
+    /// The port to which its proxies connect, or on a global its zones.
+    pub fn serving_port(&self) -> u16 {
+        if self.name == "global" {
+            KDS_PORT
+        } else {
+            PROXY_PORT
+        }
+    }
     /// The host that comes so many places after another one, round and round.
     pub fn after(&self, host: usize, places: usize) -> usize {
         self.hosts.start + (host - self.hosts.start + places) % self.hosts.len()
@@ -69,7 +85,15 @@ impl Topology {
             .find(|zone| zone.hosts.contains(&host))
             .unwrap_or(&self.main)
     }
-    /// How many hosts there are.
+    /// The clusters that can have proxies.
+    pub fn mesh_zones(&self) -> &[Site] {
+        if self.zones.is_empty() {
+            std::slice::from_ref(&self.main)
+        } else {
+            &self.zones
+        }
+    }
+    /// How many hosts have a node.
     pub fn hosts(&self) -> usize {
         self.sites().map(|site| site.hosts.len()).sum()
     }

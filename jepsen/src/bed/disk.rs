@@ -75,6 +75,14 @@ impl Disk {
     pub fn path(&self) -> &Path {
         &self.mount
     }
+    /// Whether it is a tmpfs, which loses nothing with its power.
+    pub fn is_in_memory(&self) -> bool {
+        self.in_memory
+    }
+    /// Returns false while it has no power.
+    pub fn accepts_writes(&self) -> bool {
+        fs::File::create(self.mount.join("probe")).is_ok()
+    }
     fn mount(&self) -> Result<()> {
         run(
             "mount",

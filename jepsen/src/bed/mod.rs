@@ -4,19 +4,22 @@
 //! kernel then kills the nodes, and removes the mounts, loop devices and network namespaces. For a
 //! user other than root, all of this happens inside of a user namespace.
 
+pub mod delay_line;
 pub mod disk;
+pub mod disk_delay;
+pub mod machine;
 pub mod net;
 pub mod node;
 pub mod sys;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::{Pid, geteuid},
 };
 use std::{
     ffi::OsStr,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, ExitStatus, Stdio},
 };
 use tokio::signal::unix::{SignalKind, signal};
@@ -34,13 +37,26 @@ const TOOLS: [(&str, &str); 6] = [
     ("fallocate", "util-linux"),
 ];
 
+/// The further programs that a run of the mesh needs.
+const MESH_TOOLS: [(&str, &str); 4] = [
+    ("nft", "nftables"),
+    ("tc", "iproute2"),
+    ("ss", "iproute2"),
+    ("cc", "gcc"),
+];
+
 /// Debian's libfaketime; without it clocks are left alone.
 pub const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
-/// Whether a program is in the path.
+/// Finds a program in `PATH`.
+pub fn find(program: &str) -> Option<PathBuf> {
+    std::env::split_paths(&std::env::var_os("PATH")?)
+        .map(|dir| dir.join(program))
+        .find(|file| file.is_file())
+}
+
 fn has(program: &str) -> bool {
-    std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
-        .any(|dir| dir.join(program).is_file())
+    find(program).is_some()
 }
 
 /// Whether root started the runner. In a user namespace it only appears to be root.
@@ -74,8 +90,14 @@ fn namespaces() -> Vec<&'static str> {
 
 /// Checks that a run is possible. The error says what to install, or what the machine does not
 /// allow.
-pub fn prepare() -> Result<()> {
-    if let Some((program, package)) = TOOLS.into_iter().find(|(program, _)| !has(program)) {
+pub fn prepare(is_mesh: bool) -> Result<()> {
+    let mut tools = TOOLS.to_vec();
+    if is_mesh {
+        ensure!(is_real_root(), "--mesh needs root");
+        tools.extend(MESH_TOOLS);
+    }
+
+    if let Some((program, package)) = tools.into_iter().find(|(program, _)| !has(program)) {
         bail!("{program} is missing: install the package {package}");
     }
     run("unshare", namespaces().into_iter().chain(["true"]))
@@ -143,17 +165,38 @@ async fn outside() -> Result<ExitStatus> {
 
 /// Runs a program; errors with what it wrote when it fails.
 pub fn run(program: &str, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Result<()> {
-    let mut command = Command::new(program);
-    command.args(args);
+    output(Command::new(program).args(args)).map(drop)
+}
+
+/// Runs a command, and returns what it printed.
+pub fn output(command: &mut Command) -> Result<String> {
     let out = command
         .stdin(Stdio::null())
         .output()
-        .with_context(|| format!("cannot run {program}"))?;
+        .with_context(|| format!("cannot run {}", command.get_program().display()))?;
     if !out.status.success() {
+        // Scripts and tokens are too long to be shown.
+        let args: Vec<_> = command.get_args().filter(|arg| arg.len() < 200).collect();
         bail!(
-            "{command:?}: {}",
+            "{} {args:?}: {}",
+            command.get_program().display(),
             String::from_utf8_lossy(&out.stderr).trim()
         );
     }
-    Ok(())
+    Ok(String::from_utf8_lossy(&out.stdout).trim().to_owned())
+}
+
+/// Returns the state of a process as `ps` shows it, such as `T` for a stopped one.
+pub fn process_state(pid: Pid) -> Option<char> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit_once(") ")?.1.chars().next()
+}
+
+/// Returns the lines of a program's log that report a panic.
+pub fn panics(name: &str, log: &Path) -> Vec<String> {
+    String::from_utf8_lossy(&std::fs::read(log).unwrap_or_default())
+        .lines()
+        .filter(|line| line.contains("panicked at"))
+        .map(|line| format!("{name}: {line}"))
+        .collect()
 }

@@ -1,13 +1,18 @@
 //! A node: `ikada-cp run` on a host of its own.
 
-use super::{FAKETIME, disk::Disk, net};
+use super::{FAKETIME, disk::Disk, disk_delay::DiskDelay, machine, net};
 use anyhow::{Context, Result};
 use ikada_harness::{NodeConfig, Process, Program};
-use nix::sys::signal::Signal;
+use nix::{sys::signal::Signal, unistd::Pid};
 use std::{
     fs,
     path::{Path, PathBuf},
     process::ExitStatus,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 /// Small, so that runs of a minute have snapshots, followers that need one, and disks that end. The
@@ -41,6 +46,12 @@ pub struct Node {
     pub join: Option<Join>,
     /// Settings beside those of every node.
     pub settings: Vec<(&'static str, String)>,
+    /// Only an installed node has it.
+    pub disk_delay: Option<DiskDelay>,
+    /// While it is set, no other fault may continue the process.
+    pub is_paused: Arc<AtomicBool>,
+    /// What `init` or `join` has written.
+    config_file: Option<PathBuf>,
     process: Option<Process>,
     program: PathBuf,
     log: PathBuf,
@@ -63,6 +74,9 @@ impl Node {
             wanted: false,
             join: None,
             settings: Vec::new(),
+            disk_delay: None,
+            is_paused: Arc::default(),
+            config_file: None,
             process: None,
             program: program.to_owned(),
             log: run.join(format!("{name}.log")),
@@ -79,6 +93,39 @@ impl Node {
     pub fn log(&self) -> &Path {
         &self.log
     }
+    /// Its data directory.
+    pub fn data(&self) -> PathBuf {
+        self.disk.path().join("data")
+    }
+    /// Copies the data directory of a node that has got SIGSTOP.
+    pub fn copy_data(&self, to: &Path) -> Result<()> {
+        // A thread stops only when its system call has ended.
+        std::thread::sleep(Duration::from_millis(200));
+        super::run("cp", [Path::new("-a"), &self.data(), to])
+    }
+    /// Runs `ikada-cp init` or `join`, and ends the process that it has started. From then on
+    /// [`Node::start`] takes the place of the unit.
+    pub fn install(&mut self, args: &[&str]) -> Result<()> {
+        let root = machine::root(self.host);
+        fs::create_dir_all(root.join("var/lib"))?;
+        fs::create_dir(self.data())?;
+        std::os::unix::fs::symlink(self.data(), root.join("var/lib/ikada-cp"))?;
+
+        let mut command = machine::command(self.host, &self.program);
+        command
+            .args(args)
+            .env("IKADA_RAFT_NAME", self.name())
+            .envs(SMALL)
+            .envs(self.settings.clone());
+        super::output(&mut command)?;
+        machine::kill_service(machine::service_pid(self.host, "ikada-cp")?);
+        fs::copy(root.join("var/log/ikada-cp.service.log"), &self.log)?;
+
+        let run = self.log.parent().context("the run has no directory")?;
+        self.disk_delay = Some(DiskDelay::create(run, &self.name())?);
+        self.config_file = Some(root.join("etc/ikada/cp.yaml"));
+        Ok(())
+    }
     fn config(&self) -> Result<NodeConfig> {
         let namespace = format!("--net={}", net::namespace(self.host).display());
         let program = Program {
@@ -86,13 +133,16 @@ impl Node {
             wrapper: vec!["nsenter".to_owned(), namespace, "--".to_owned()],
         };
         let mut config = NodeConfig::bare(program, self.disk.path())
-            .flag("--data-dir", self.disk.path().join("data"))
-            .env("KUMA_API_SERVER_HTTPS_ENABLED", "false")
+            .flag("--data-dir", self.data())
             .env("IKADA_RAFT_NAME", self.name())
             .env(
                 "IKADA_RAFT_ADVERTISE",
                 format!("{}:5690", net::address(self.host)),
             );
+        config = match &self.config_file {
+            Some(file) => config.flag("--config-file", file),
+            None => config.env("KUMA_API_SERVER_HTTPS_ENABLED", "false"),
+        };
         if let Some(join) = &self.join {
             config = config
                 .flag("--join", &join.address)
@@ -104,6 +154,12 @@ impl Node {
             }
         }
         let mut libraries = Vec::from_iter(self.preload.as_deref());
+        if let Some(delay) = &self.disk_delay {
+            libraries.push(&delay.library);
+            config = config
+                .env("DISK_DELAY_CONTROL", &delay.control)
+                .env("DISK_DELAY_MOUNT", self.disk.path());
+        }
         if self.fake_clock {
             libraries.push(Path::new(FAKETIME));
             config = config
@@ -133,6 +189,22 @@ impl Node {
             .as_ref()
             .map_or(Ok(()), |process| process.signal(signal))
     }
+    /// Returns `None` while it is down.
+    pub fn pid(&self) -> Option<Pid> {
+        Some(Pid::from_raw(self.process.as_ref()?.id().cast_signed()))
+    }
+    pub fn pause(&self) -> Result<()> {
+        self.is_paused.store(true, Ordering::SeqCst);
+        self.signal(Signal::SIGSTOP)
+    }
+    pub fn resume(&self) -> Result<()> {
+        self.is_paused.store(false, Ordering::SeqCst);
+        self.signal(Signal::SIGCONT)
+    }
+    /// Whether the kernel shows its process as stopped.
+    pub fn is_stopped(&self) -> bool {
+        self.pid().and_then(super::process_state) == Some('T')
+    }
     /// SIGKILL, and waits for its end.
     pub fn kill(&mut self) {
         self.wanted = false;
@@ -152,10 +224,6 @@ impl Node {
         self.disk.cut_power()?;
         self.kill();
         Ok(())
-    }
-    /// Whether its clock can be moved.
-    pub fn has_fake_clock(&self) -> bool {
-        self.fake_clock
     }
     /// Moves its wall clock by so many seconds from the true time.
     pub fn set_clock(&self, seconds: i64) -> Result<()> {

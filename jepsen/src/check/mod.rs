@@ -1,10 +1,15 @@
 //! Checkers: from a history to a verdict.
 
+pub mod calls;
+pub mod denials;
 pub mod linear;
 pub mod order;
+pub mod recovery;
 pub mod register;
 pub mod set;
 pub mod sync;
+pub mod verdicts;
+mod violations;
 pub mod watch;
 
 use std::fmt;
@@ -61,7 +66,7 @@ impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Verdict::Valid => f.write_str("valid"),
-            Verdict::Invalid(findings) => write!(f, "INVALID: {}", findings.join("; ")),
+            Verdict::Invalid(findings) => write!(f, "INVALID: {}", findings.join("\n    ")),
             Verdict::Unknown(why) => write!(f, "unknown: {why}"),
         }
     }

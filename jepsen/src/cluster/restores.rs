@@ -272,18 +272,9 @@ impl<'a> Restores<'a> {
         nodes
             .iter()
             .try_for_each(|node| node.signal(Signal::SIGSTOP))?;
-        // A thread stops only when its system call has ended.
-        std::thread::sleep(Duration::from_millis(200));
-        let copied = nodes.iter().try_for_each(|node| {
-            bed::run(
-                "cp",
-                [
-                    Path::new("-a"),
-                    &node.disk.path().join("data"),
-                    &self.image_path(node.host),
-                ],
-            )
-        });
+        let copied = nodes
+            .iter()
+            .try_for_each(|node| node.copy_data(&self.image_path(node.host)));
         nodes
             .iter()
             .try_for_each(|node| node.signal(Signal::SIGCONT))

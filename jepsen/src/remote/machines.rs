@@ -7,11 +7,11 @@ use super::{
 use crate::{
     bed::net,
     check::Verdict,
-    edn::Edn,
-    history::{Process, Type},
-    http::{Answer, Ask, Client, Reply},
-    nemesis::Fault,
+    facts::{Fact, Layout},
+    faults::{Fault, Hit},
+    http::{Answer, Ask, Client, Reply, Route},
     run::{Row, Testbed},
+    tools::{ToolOptions, Tools},
     topology::Site,
     workload::{Shared, put, put_mesh, register, set},
 };
@@ -21,7 +21,7 @@ use ikada_harness::Wait;
 use serde_json::Value;
 use std::{
     net::IpAddr,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -36,11 +36,15 @@ systemctl --quiet is-active ikada-cp || fail "the unit ikada-cp is not active""#
 /// Ends every fault on a machine.
 const HEAL: &str = "nft delete table inet ikada_chaos 2> /dev/null; systemctl kill --signal CONT \
                     ikada-cp 2> /dev/null; systemctl start --no-block ikada-cp";
+const ADD_CHAIN: &str = "add table inet ikada_chaos\nadd chain inet ikada_chaos input { type \
+                         filter hook input priority -10; }\n";
 const DISARM: &str = "systemctl stop ikada-chaos-heal.timer 2> /dev/null || true";
 /// A machine heals itself this long after a fault, in case the runner is gone.
 const SELF_HEAL_SECONDS: u32 = 300;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// A lasting fault tests the verdicts, so the store's clients pause this many times longer.
+const LASTING_SLOWDOWN: u32 = 50;
 const MESHES: [&str; 2] = [register::MESH, set::MESH];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +76,8 @@ pub struct Machines {
     args: RemoteArgs,
     shared: Arc<Shared>,
     runtime: Handle,
-    voters: u64,
+    pub voters: u64,
+    tools: Option<Tools>,
     findings: Vec<String>,
     /// The packets that partitions have dropped, or `None` before the first partition.
     dropped: Option<u64>,
@@ -98,9 +103,7 @@ fn packets(listing: &str) -> u64 {
 /// Returns the nft commands with which `to` drops what `from` sends on Raft's connections. Other
 /// traffic, such as ssh, passes.
 fn cut_rules(from: &Machine, to: &Machine) -> String {
-    let mut rules = "add table inet ikada_chaos\nadd chain inet ikada_chaos input { type filter \
-                     hook input priority -10; }\n"
-        .to_owned();
+    let mut rules = String::new();
     for address in &from.addresses {
         let family = if address.is_ipv4() { "ip" } else { "ip6" };
         for (field, port) in [("dport", to.peer_port), ("sport", from.peer_port)] {
@@ -128,6 +131,7 @@ impl Machines {
             shared,
             runtime,
             voters: 0,
+            tools: None,
             findings: Vec::new(),
             dropped: None,
         };
@@ -221,8 +225,53 @@ impl Machines {
         }
         Ok(())
     }
+    /// Fails unless every node serves its metrics in plain text.
+    pub fn require_metrics(&self) -> Result<()> {
+        let port = self.args.metrics_port;
+        for machine in &self.all {
+            let route = Route::Relay {
+                shell: machine.shell.clone(),
+                port,
+                token: String::new(),
+            };
+            let mut client = Client::new(Arc::new(route));
+            let reply = self
+                .runtime
+                .block_on(client.ask(&Ask::get("/metrics"), ANSWER_TIMEOUT));
+            ensure!(
+                matches!(reply, Reply::Answer(answer) if is_success(&answer)),
+                "{} has no metrics at http://127.0.0.1:{port}; see --metrics-port",
+                machine.shell.node
+            );
+        }
+        Ok(())
+    }
+    /// Starts to ask each machine's own `ikadactl`, and to evaluate the alerts here.
+    pub fn start_tools(&mut self, prometheus: Option<PathBuf>, dir: &Path) -> Result<()> {
+        let shells: Vec<Shell> = self
+            .all
+            .iter()
+            .map(|machine| machine.shell.clone())
+            .collect();
+        let shared = self.shared.clone();
+        let options = ToolOptions {
+            ikadactl: Box::new(move |host, arguments| {
+                shells[host].remote(&format!("ikadactl {}", arguments.join(" ")))
+            }),
+            prometheus,
+            metrics_port: self.args.metrics_port,
+            dir: dir.to_owned(),
+            probe: Box::new(move |host| shared.probe(host)),
+        };
+        self.tools = Some(Tools::start(&self.shared, &self.runtime, options)?);
+
+        let layout = Layout::new(&self.shared.topology, Vec::new());
+        self.shared.recorder.note(Fact::Start(layout));
+        Ok(())
+    }
     /// Saves the nodes' logs, deletes the meshes, and returns what was seen on the machines.
     pub fn finish(mut self, dir: &Path) -> Vec<Row> {
+        self.tools = None;
         for host in 0..self.all.len() {
             if let Err(error) = self
                 .note_restarts(host)
@@ -354,6 +403,11 @@ impl Machines {
         )
         .map(drop)
     }
+    /// Adds nft rules, which the machine's timer removes too.
+    fn filter(&mut self, host: usize, rules: &str) -> Result<()> {
+        let commands = quote(&format!("{ADD_CHAIN}{rules}"));
+        self.disturb(host, &format!("nft -f - <<< {commands}"))
+    }
     fn power(&self, host: usize, template: Option<&str>) -> Result<()> {
         self.runtime
             .block_on(
@@ -364,10 +418,15 @@ impl Machines {
             .map(drop)
     }
     fn inject(&mut self, host: usize, fault: Fault) -> Result<()> {
-        match (fault, self.all[host].state) {
-            (_, State::PoweredOff) | (Fault::Kill(_) | Fault::Pause(_), State::Killed) => Ok(()),
-            (Fault::Pause(_), _) => self.disturb(host, "systemctl kill --signal STOP ikada-cp"),
-            (Fault::Kill(_), _) => {
+        match (fault.name(), self.all[host].state) {
+            (_, State::PoweredOff) | ("kill" | "pause", State::Killed) => Ok(()),
+            ("pause", _) => self.disturb(host, "systemctl kill --signal STOP ikada-cp"),
+            ("closed-port", _) => {
+                let port = self.all[host].peer_port;
+                let rule = format!("tcp dport {port} tcp flags & (syn | ack) == syn drop");
+                self.filter(host, &format!("add rule inet ikada_chaos input {rule}"))
+            }
+            ("kill", _) => {
                 self.note_restarts(host)?;
                 self.all[host].state = State::Killed;
                 // The stop cancels systemd's own restart.
@@ -376,7 +435,7 @@ impl Machines {
                     "systemctl kill --signal KILL ikada-cp; systemctl stop ikada-cp",
                 )
             }
-            (Fault::PowerLoss(_), state) => {
+            ("power-loss", state) => {
                 if state != State::Killed {
                     self.note_restarts(host)?;
                 }
@@ -419,50 +478,24 @@ fn retry<T>(attempt: impl Fn() -> Result<T>) -> Result<T> {
 }
 
 impl Testbed for Machines {
-    fn apply(&mut self, site: &Site, fault: Fault) -> Result<String> {
-        let hosts = fault.hosts(site, || self.leader());
-        let names = hosts
-            .iter()
-            .map(|&host| Edn::text(net::name(host)))
-            .collect();
-        self.shared.recorder.add(
-            Process::Nemesis,
-            Type::Info,
-            fault.name(),
-            Edn::Vector(names),
-            Vec::new(),
-        );
-        if matches!(
-            fault,
-            Fault::Isolate(_)
-                | Fault::Halves(_)
-                | Fault::Bridge(_)
-                | Fault::Deaf(_)
-                | Fault::Mute(_)
-        ) {
-            for (from, to) in fault.cuts(site, &hosts, self.all.len()) {
+    fn hosts(&self, site: &Site, fault: Fault) -> Vec<usize> {
+        fault.hosts(site, || self.leader())
+    }
+    fn apply(&mut self, hit: &Hit) -> Result<()> {
+        let cuts = hit.cuts(self.all.len());
+        if !cuts.is_empty() {
+            for (from, to) in cuts {
                 if self.all[to].state != State::PoweredOff {
-                    let script = format!(
-                        "nft -f - <<< {}",
-                        quote(&cut_rules(&self.all[from], &self.all[to]))
-                    );
-                    self.disturb(to, &script)?;
+                    self.filter(to, &cut_rules(&self.all[from], &self.all[to]))?;
                     self.dropped.get_or_insert(0);
                 }
             }
         } else {
-            hosts
+            hit.hosts
                 .iter()
-                .try_for_each(|&host| self.inject(host, fault))?;
+                .try_for_each(|&host| self.inject(host, hit.fault))?;
         }
-        Ok(format!(
-            "{fault} ({})",
-            hosts
-                .iter()
-                .map(|&host| self.all[host].shell.node.as_str())
-                .collect::<Vec<_>>()
-                .join(", ")
-        ))
+        Ok(())
     }
     fn heal(&mut self) -> Result<()> {
         // One machine that cannot be reached must not leave the others broken.
@@ -477,10 +510,14 @@ impl Testbed for Machines {
                 results.push(self.repair(host));
             }
         }
-        self.shared
-            .recorder
-            .add(Process::Nemesis, Type::Info, "heal", Edn::Nil, Vec::new());
         results.into_iter().collect()
+    }
+    fn tools(&self) -> Option<&Tools> {
+        self.tools.as_ref()
+    }
+    fn begin_step(&self, is_lasting: bool) {
+        let slowdown = if is_lasting { LASTING_SLOWDOWN } else { 1 };
+        self.shared.slowdown.store(slowdown, Ordering::Relaxed);
     }
     /// systemd counts the restarts, and we read its count before each kill and at the end.
     fn look_after(&mut self) {}

@@ -2,21 +2,23 @@
 //! operator supplies, such as ssh.
 
 mod machines;
+mod plan;
 pub mod shell;
 
 use crate::{
     check::Verdict,
     http::{PORT, Route},
-    nemesis,
     rng::Rng,
     run::{self, Report, Testbed},
+    tools::find_prometheus,
     topology::Topology,
     workload::Shared,
 };
 use anyhow::{Context, Result, bail, ensure};
 use machines::Machines;
+use plan::SECONDS_PER_LASTING_FAULT;
 use shell::{PLACEHOLDER, Shell};
-use std::{path::PathBuf, sync::atomic::Ordering, time::Duration};
+use std::{path::PathBuf, sync::atomic::Ordering};
 
 /// The end of the command's help.
 pub const EXAMPLES: &str = "Examples:
@@ -45,7 +47,11 @@ pub struct RemoteArgs {
     /// The HTTP port of the API on each machine's loopback interface.
     #[arg(long, default_value_t = PORT)]
     pub api_port: u16,
-    /// Inject faults for this many seconds.
+    /// The HTTP port of the metrics on each machine's loopback interface. If this machine has the
+    /// program prometheus, it evaluates the shipped alerts on them.
+    #[arg(long, default_value_t = 5680)]
+    pub metrics_port: u16,
+    /// Inject faults for this many seconds. From 150 on, the verdicts are checked too.
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u64).range(7..=86_400))]
     pub time: u64,
     /// Derive the plan of faults from this number [default: a new one].
@@ -135,15 +141,7 @@ pub fn run(args: &RemoteArgs, seed: u64) -> Result<Report> {
     )?;
     let mut machines = Machines::find(args, shells, shared.clone(), runtime.handle().clone())?;
 
-    // These faults would harm what else runs on the machines, or destroy a node's data.
-    let mut impossible = vec!["full-disk", "clock", "replace"];
-    impossible.extend(args.power_off.is_none().then_some("power-loss"));
-    let plan = nemesis::plan(
-        rng.fork(2),
-        &topology,
-        Duration::from_secs(args.time),
-        &impossible,
-    );
+    let plan = plan::plan(args, &rng, &topology, machines.voters)?;
     let names: String = args
         .nodes
         .iter()
@@ -152,6 +150,18 @@ pub fn run(args: &RemoteArgs, seed: u64) -> Result<Report> {
         .collect();
     let plan_text = run::announce(&plan, seed, &dir) + &names;
     print!("{names}");
+
+    let checks_verdicts = args.time >= SECONDS_PER_LASTING_FAULT;
+    let mut prometheus = None;
+    if checks_verdicts {
+        prometheus = machines
+            .require_metrics()
+            .and_then(|()| find_prometheus())
+            .inspect_err(|error| println!("the alerts are NOT checked: {error:#}"))
+            .ok();
+    } else {
+        println!("the verdicts are NOT checked: that needs --time {SECONDS_PER_LASTING_FAULT}");
+    }
     if !args.yes {
         bail!("no fault was injected. To carry out this plan, add --seed {seed} --yes");
     }
@@ -159,6 +169,9 @@ pub fn run(args: &RemoteArgs, seed: u64) -> Result<Report> {
     let interrupted = run::watch_signals(&runtime);
     let mut rows = Vec::new();
     if let Err(error) = machines.create_meshes().and_then(|()| {
+        if checks_verdicts {
+            machines.start_tools(prometheus, &dir)?;
+        }
         run::broken(
             &mut machines,
             &shared,

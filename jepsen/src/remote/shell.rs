@@ -49,7 +49,8 @@ impl Shell {
             command: template.replace(PLACEHOLDER, node),
         }
     }
-    fn remote(&self, script: &str) -> Command {
+    /// Returns the local command that runs a bash script on the machine.
+    pub fn remote(&self, script: &str) -> Command {
         sh(&format!(
             "exec {} {}",
             self.command,

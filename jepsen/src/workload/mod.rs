@@ -19,7 +19,7 @@ use std::{
     path::Path,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -50,6 +50,9 @@ pub struct Shared {
     pub stale_reads: bool,
     /// Answers that no fault explains.
     pub odd: Mutex<Vec<String>>,
+    /// The factor by which the store's clients lengthen their pauses.
+    pub slowdown: AtomicU32,
+    probes: AtomicI64,
 }
 
 impl Shared {
@@ -72,11 +75,31 @@ impl Shared {
             rng,
             stale_reads,
             odd: Mutex::new(Vec::new()),
+            slowdown: AtomicU32::new(1),
+            probes: AtomicI64::new(1),
         }))
     }
     /// Whether clients are to end.
     pub fn stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
+    }
+    /// Waits between two operations of a client.
+    async fn pause(&self, millis: u64) {
+        let mut times = 0;
+        while times < self.slowdown.load(Ordering::Relaxed) && !self.stopped() {
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+            times += 1;
+        }
+    }
+    /// Returns a harmless write for the node of a host. Each changes a value.
+    pub fn probe(&self, host: usize) -> Ask {
+        let name = format!("probe-{}", crate::bed::net::name(host));
+        let value = self.probes.fetch_add(1, Ordering::Relaxed);
+        if self.topology.main.hosts.contains(&host) {
+            put(register::MESH, &name, value)
+        } else {
+            sync::put_dataplane(&name, value)
+        }
     }
     /// Notes an answer that no fault explains.
     pub fn odd_answer(&self, what: String) {

@@ -6,12 +6,9 @@
 
 use super::{Connections, Shared, number_of, path, put};
 use crate::{edn::Edn, history::Type, http::Ask, record::Actor, rng::Rng};
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicI64, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicI64, Ordering},
 };
 
 /// Mesh that the registers are in.
@@ -124,7 +121,7 @@ pub async fn client(shared: &Shared, group: &Group, own: usize, mut rng: Rng) {
         } else {
             rng.between(60, 200)
         };
-        tokio::time::sleep(Duration::from_millis(pause)).await;
+        shared.pause(pause).await;
     }
 }
 

@@ -43,7 +43,7 @@ pub async fn adder(shared: &Shared, elements: &Arc<AtomicI64>, own: usize, mut r
         } else {
             rng.between(100, 300)
         };
-        tokio::time::sleep(Duration::from_millis(pause)).await;
+        shared.pause(pause).await;
     }
 }
 
@@ -58,7 +58,7 @@ pub async fn reader(shared: &Shared, own: usize, mut rng: Rng) {
             ["read-local", "read-stale"][rng.index(2)]
         };
         read(&mut connections, &mut actor, f).await;
-        tokio::time::sleep(Duration::from_millis(rng.between(1500, 4000))).await;
+        shared.pause(rng.between(1500, 4000)).await;
     }
 }
 

@@ -183,7 +183,7 @@ pub async fn writer(shared: &Shared, source: &Source, mut rng: Rng) {
         }
         actor.end(Type::Ok, "step", step, Vec::new());
         drop(writing);
-        tokio::time::sleep(Duration::from_millis(rng.between(0, 300))).await;
+        shared.pause(rng.between(0, 300)).await;
     }
 }
 
@@ -291,7 +291,7 @@ pub async fn reader(shared: &Shared, host: usize, source: &Source, mut rng: Rng)
             shared.topology.site_of(host),
             slots(&mut connections, source, false).await,
         );
-        tokio::time::sleep(Duration::from_millis(rng.between(50, 400))).await;
+        shared.pause(rng.between(50, 400)).await;
     }
 }
 

@@ -1,4 +1,5 @@
 //! Tests of the history checkers.
 
 mod brute;
+mod mesh;
 mod samples;

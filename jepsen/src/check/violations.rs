@@ -1,0 +1,120 @@
+//! Reports the violations of a mesh's properties: what happened, when, and under which faults.
+
+use super::Verdict;
+use crate::{
+    facts::{Seconds, Tool},
+    timeline::Timeline,
+};
+use std::collections::BTreeMap;
+
+/// Violations with one subject under the same faults.
+struct ViolationSeries {
+    what: String,
+    first: Seconds,
+    last: Seconds,
+    count: usize,
+}
+
+/// Collects violations, so that a thousand failed calls make one finding.
+pub struct Violations<'a> {
+    timeline: &'a Timeline,
+    /// The key is the index of the period of faults, and the subject.
+    series: BTreeMap<(usize, String), ViolationSeries>,
+}
+
+impl<'a> Violations<'a> {
+    pub fn new(timeline: &'a Timeline) -> Self {
+        Violations {
+            timeline,
+            series: BTreeMap::new(),
+        }
+    }
+
+    /// Adds a violation. Of a series, only the first `what` is shown.
+    pub fn add(&mut self, at: Seconds, subject: String, what: String) {
+        let period = self
+            .timeline
+            .periods
+            .partition_point(|period| period.until <= at);
+        let series = self
+            .series
+            .entry((period, subject))
+            .or_insert(ViolationSeries {
+                what,
+                first: at,
+                last: at,
+                count: 0,
+            });
+        series.last = at;
+        series.count += 1;
+    }
+
+    /// `missing` says what the history lacks to show that the property holds.
+    pub fn into_verdict(self, missing: Option<&str>) -> Verdict {
+        let findings = self.series.iter().map(|((period, subject), series)| {
+            let repeats = match series.count {
+                1 => String::new(),
+                count => format!(", {count} times until {:.1} s", series.last),
+            };
+            format!(
+                "{subject}: {}\n      at {:.1} s ({} UTC in the logs){repeats}, {}{}",
+                series.what,
+                series.first,
+                self.time_of_day(series.first),
+                self.describe_faults(*period),
+                self.describe_nodes(series.first),
+            )
+        });
+
+        match (Verdict::of(findings.collect()), missing) {
+            (Verdict::Valid, Some(missing)) => Verdict::Unknown(missing.to_owned()),
+            (verdict, _) => verdict,
+        }
+    }
+
+    fn time_of_day(&self, at: Seconds) -> String {
+        let layout = &self.timeline.layout;
+        let seconds = (layout.unix_time + at - layout.at) as u64;
+        format!(
+            "{:02}:{:02}:{:02}",
+            seconds / 3600 % 24,
+            seconds / 60 % 60,
+            seconds % 60
+        )
+    }
+
+    fn describe_faults(&self, index: usize) -> String {
+        let so_far = self.timeline.periods.iter().enumerate().take(index + 1);
+        let Some((found, period)) = so_far.rev().find(|(_, period)| !period.is_quiet()) else {
+            return "before any fault".to_owned();
+        };
+
+        let names = period.faults.names.join(" and ");
+        if found == index {
+            format!("under {names} since {:.1} s", period.from)
+        } else {
+            format!("after {names}, which ended at {:.1} s", period.until)
+        }
+    }
+
+    /// Lists what each node last said about its cluster, which shows whose log to read.
+    fn describe_nodes(&self, at: Seconds) -> String {
+        let mut nodes_by_status: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for node in &self.timeline.layout.nodes {
+            let last = self.timeline.readings.iter().rfind(|reading| {
+                reading.tool == Tool::Status && reading.node == node.name && reading.began <= at
+            });
+            if let Some(last) = last {
+                nodes_by_status
+                    .entry(&last.said)
+                    .or_default()
+                    .push(&node.name);
+            }
+        }
+
+        nodes_by_status
+            .iter()
+            .map(|(said, nodes)| format!("\n      last status on {}: {said}", nodes.join(", ")))
+            .collect()
+    }
+}

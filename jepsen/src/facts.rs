@@ -1,0 +1,281 @@
+//! The events of a mesh's history: what clients, applications, the nemesis and the operator's tools
+//! saw. Each is one event, which is recorded when its outcome is known.
+//!
+//! Nodes have the names of [`crate::bed::net::name`], and clusters those of their
+//! [`crate::topology::Site`].
+
+use crate::{
+    edn::Edn,
+    history::{Event, Process},
+    topology::Topology,
+};
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::{fmt, time::UNIX_EPOCH};
+
+/// A time since the start of the run, or a duration.
+pub type Seconds = f64;
+
+/// One event of the process `:mesh`. The variant is its `:f`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "f", content = "value", rename_all = "kebab-case")]
+pub enum Fact {
+    /// The mesh is installed and works. Earlier facts are not checked.
+    Start(Layout),
+    Call(Call),
+    Arrival(Arrival),
+    Connection(HeldConnection),
+    Write(Write),
+    /// Replaces the previous faults. It is recorded before an injection and after a repair.
+    Faults(Faults),
+    Reading(ToolReading),
+    Alerts(ActiveAlerts),
+    Trial(ToleranceTrial),
+}
+
+/// The mesh at the start of a run.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Layout {
+    /// The time of this event in seconds since 1970, which relates the history to the logs.
+    pub unix_time: f64,
+    pub nodes: Vec<NodePlace>,
+    /// The paths that are allowed at the start. All others are denied.
+    pub allowed: Vec<CallPath>,
+}
+
+/// A node and its cluster.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NodePlace {
+    pub name: String,
+    pub cluster: String,
+}
+
+impl Layout {
+    /// Lists the nodes of `topology`.
+    pub fn new(topology: &Topology, allowed: Vec<CallPath>) -> Layout {
+        let nodes = (0..topology.hosts()).map(|host| NodePlace {
+            name: crate::bed::net::name(host),
+            cluster: topology.site_of(host).name.to_owned(),
+        });
+        Layout {
+            unix_time: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(),
+            nodes: nodes.collect(),
+            allowed,
+        }
+    }
+}
+
+/// A client and a service that it calls. One permission decides about all of its calls.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CallPath {
+    pub client: String,
+    pub service: String,
+}
+
+impl fmt::Display for CallPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} -> {}", self.client, self.service)
+    }
+}
+
+/// An HTTP request, or an exchange on a new TCP connection, as its client saw it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Call {
+    /// Unique in the run. The call carries it to the application.
+    pub id: u64,
+    pub path: CallPath,
+    pub began: Seconds,
+    /// What the client got in place of the application's answer, such as `403`.
+    pub error: Option<String>,
+}
+
+/// A call as the application saw it, before it answered.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Arrival {
+    pub id: u64,
+    /// The application's Dataplane.
+    pub instance: String,
+}
+
+/// The end of a connection that was established, and that its client kept using.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct HeldConnection {
+    pub path: CallPath,
+    pub began: Seconds,
+    /// How it broke. It is `None` if the client closed it.
+    pub error: Option<String>,
+}
+
+/// A write through the API of one node.
+///
+/// The permission of a path has one writer, who sends `If-Match`. A write with an unknown outcome
+/// therefore cannot take effect after a later one was committed.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Write {
+    pub node: String,
+    pub began: Seconds,
+    pub outcome: WriteOutcome,
+    /// It is `None` for a write that only shows whether the node accepts writes.
+    pub permission: Option<Permission>,
+}
+
+/// What the writer was told.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WriteOutcome {
+    Committed,
+    /// It had no effect, and never will.
+    Rejected(String),
+    Unknown(String),
+}
+
+/// What a write decides about a path.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Permission {
+    pub path: CallPath,
+    pub allows: bool,
+}
+
+/// All faults that are in force, and what they take away together. The nemesis derives that from
+/// what it did, and never from what the product reports. The default is a mesh without faults.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Faults {
+    /// Each fault with the nodes that it hit.
+    pub names: Vec<String>,
+    /// The clusters that have certainly lost a voter or their quorum.
+    pub degraded: Vec<String>,
+    /// The clusters that have certainly lost something outside Raft, such as all proxies or the
+    /// link between a zone and the global. `cluster status` does not cover that.
+    pub impaired: Vec<String>,
+    /// The clients and services that changes may not reach: a proxy of theirs may have no fit node
+    /// within reach, or their zone may have no link to the global.
+    pub stranded: Vec<String>,
+}
+
+/// A command with which an operator asks whether all is well.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Tool {
+    Check,
+    Status,
+}
+
+impl fmt::Display for Tool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Tool::Check => "`ikadactl check`",
+            Tool::Status => "`ikadactl cluster status --check`",
+        })
+    }
+}
+
+/// What a tool's answer amounts to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Level {
+    Ok,
+    Warning,
+    Critical,
+    /// The tool failed or timed out.
+    NoAnswer,
+}
+
+/// What a tool said on one node.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ToolReading {
+    pub tool: Tool,
+    pub node: String,
+    pub began: Seconds,
+    pub level: Level,
+    /// How many more nodes may fail. Only the status says that.
+    pub tolerates: Option<u64>,
+    /// The summary, the findings or the error.
+    pub said: String,
+}
+
+/// The shipped alerts whose conditions hold, as Prometheus evaluated them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ActiveAlerts {
+    pub alerts: Vec<Alert>,
+}
+
+/// An alert that is pending or firing.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Alert {
+    pub name: String,
+    pub summary: String,
+    /// A critical alert pages when it fires.
+    pub critical: bool,
+    pub firing: bool,
+    /// How far its expression looks back. It is 0 for an alert about the present.
+    pub range: Seconds,
+}
+
+/// A test of "1 more may fail": the nemesis read a status, stopped one node of that cluster, and
+/// tried to write through the others.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ToleranceTrial {
+    /// The status that was read just before.
+    pub status: ToolReading,
+    pub stopped: String,
+    /// The last error, if no node committed a write within a minute.
+    pub error: Option<String>,
+}
+
+impl Fact {
+    /// Returns the `:f` and the `:value` of its event.
+    pub fn to_edn(&self) -> (String, Edn) {
+        let tagged = json!(self);
+        let name = tagged["f"].as_str().unwrap_or_default();
+        (name.to_owned(), edn_of(&tagged["value"]))
+    }
+
+    /// Returns `None` for an event of another process.
+    pub fn from_event(event: &Event) -> Result<Option<Fact>> {
+        if event.process != Process::Mesh {
+            return Ok(None);
+        }
+        serde_json::from_value(json!({"f": event.f, "value": json_of(&event.value)}))
+            .with_context(|| format!("index {}: invalid :{}", event.index, event.f))
+    }
+}
+
+fn edn_of(value: &Value) -> Edn {
+    match value {
+        Value::Null => Edn::Nil,
+        Value::Bool(flag) => Edn::Bool(*flag),
+        Value::Number(number) => match number.as_i64() {
+            Some(whole) => Edn::Int(whole),
+            None => number.as_f64().map_or(Edn::Nil, Edn::Float),
+        },
+        Value::String(text) => Edn::text(text),
+        Value::Array(items) => Edn::Vector(items.iter().map(edn_of).collect()),
+        Value::Object(fields) => Edn::Map(
+            fields
+                .iter()
+                .filter(|(_, field)| !field.is_null())
+                .map(|(key, field)| (Edn::keyword(key), edn_of(field)))
+                .collect(),
+        ),
+    }
+}
+
+fn json_of(value: &Edn) -> Value {
+    match value {
+        Edn::Nil => Value::Null,
+        Edn::Bool(flag) => json!(flag),
+        Edn::Int(number) => json!(number),
+        Edn::Float(number) => json!(number),
+        Edn::Str(text) | Edn::Keyword(text) | Edn::Symbol(text) => json!(text),
+        Edn::Vector(items) | Edn::List(items) | Edn::Set(items) => {
+            items.iter().map(json_of).collect()
+        }
+        Edn::Map(pairs) => pairs
+            .iter()
+            .filter_map(|(key, field)| Some((key.as_name()?, json_of(field))))
+            .collect(),
+        Edn::Tagged(_, inner) => json_of(inner),
+    }
+}

@@ -1,0 +1,218 @@
+//! The kinds of fault. Each is one module with a [`FaultKind`], and one entry in [`ALL`].
+
+mod balancer;
+mod clock;
+mod closed_port;
+mod disk_delay;
+mod effect;
+mod full_disk;
+mod kill;
+mod partition;
+mod pause;
+mod power_loss;
+mod replace;
+mod slow_line;
+mod slow_node;
+mod snapshot;
+mod starved_node;
+mod target;
+mod zone_link;
+
+pub use closed_port::PEERS_STAY;
+pub use effect::{Harm, in_force, most_needed_node};
+pub use kill::Kill;
+pub use target::Target;
+
+use crate::{bed::net, cluster::Cluster, rng::Rng, topology::Site};
+use anyhow::Result;
+use std::fmt;
+
+/// Every kind. A new one goes to the end, because seeds choose by position.
+pub static ALL: &[&dyn FaultKind] = &[
+    &kill::Kill,
+    &power_loss::PowerLoss,
+    &partition::Partition,
+    &pause::Pause,
+    &zone_link::ZoneLink,
+    &partition::OneWayPartition,
+    &full_disk::FullDisk,
+    &clock::OFFSET,
+    &replace::Replace,
+    &zone_link::OneWayZoneLink,
+    &disk_delay::HungDisk,
+    &disk_delay::SlowDisk,
+    &starved_node::StarvedNode,
+    &slow_node::SlowNode,
+    &closed_port::ClosedPort,
+    &partition::BrokenLink,
+    &slow_line::SlowLine,
+    &balancer::DeadBalancer,
+    &clock::JUMP,
+    &snapshot::VmSnapshot,
+];
+
+/// What a kind of fault requires of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// A cluster of at least so many nodes.
+    Nodes(usize),
+    Zones,
+    /// A run of the whole mesh, which has root and the tools for it.
+    Mesh,
+    /// The cluster that has the load balancer.
+    Balancer,
+    FakeClock,
+    /// No other fault at the same time.
+    Alone,
+}
+
+/// Whether a fault was seen to take effect.
+pub enum Evidence {
+    Seen(String),
+    /// That fails the run, unless another fault of the step may have hidden the effect.
+    Missing(String),
+    /// The cluster's state did not allow the fault.
+    Skipped(String),
+}
+
+impl Evidence {
+    /// `what` states the expected effect.
+    pub fn of(is_seen: bool, what: impl Into<String>) -> Evidence {
+        if is_seen {
+            Evidence::Seen(what.into())
+        } else {
+            Evidence::Missing(what.into())
+        }
+    }
+
+    /// For a fault that leaves nothing to repair but cut links and stopped nodes.
+    fn without_repair(self) -> Repair {
+        Box::new(|_| Ok(self))
+    }
+}
+
+/// Ends a fault. Afterwards the cluster restores all links, and starts the stopped nodes.
+pub type Repair = Box<dyn FnOnce(&mut Cluster) -> Result<Evidence>>;
+
+/// One way to break a mesh.
+pub trait FaultKind: Sync {
+    /// Its name in `--faults` and in the history.
+    fn name(&self) -> &'static str;
+
+    fn needs(&self) -> &'static [Need] {
+        &[]
+    }
+
+    /// Chooses a variant, whose meaning is the kind's own.
+    fn variant(&self, _rng: &mut Rng) -> usize {
+        0
+    }
+
+    fn target(&self, _variant: usize, rng: &mut Rng, site: &Site) -> Target {
+        Target::single(rng, site)
+    }
+
+    fn describe(&self, fault: Fault) -> String;
+
+    /// What it does to the nodes that it hits, besides cutting links.
+    fn harm(&self, _hit: &Hit) -> Harm {
+        Harm::None
+    }
+
+    /// Returns true if it drops the packets of one node to another.
+    fn cuts(&self, _hit: &Hit, _from: usize, _to: usize) -> bool {
+        false
+    }
+
+    /// By default it cuts the links of [`FaultKind::cuts`].
+    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+        let links = hit.cuts(cluster.nodes.len());
+        cluster.cut(|from, to| links.contains(&(from, to)))?;
+
+        let is_silent = !links.is_empty() && !cluster.net.delivers_any(&links)?;
+        let what = format!("no datagram passes in {} directions", links.len());
+        Ok(Evidence::of(is_silent, what).without_repair())
+    }
+}
+
+/// A fault of a plan.
+#[derive(Clone, Copy)]
+pub struct Fault {
+    pub kind: &'static dyn FaultKind,
+    pub target: Target,
+    pub variant: usize,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.kind.describe(*self))
+    }
+}
+
+impl Fault {
+    /// The name of its kind.
+    pub fn name(&self) -> &'static str {
+        self.kind.name()
+    }
+
+    /// Its text, with the cluster where there are several.
+    pub fn at(&self, site: &Site) -> String {
+        if site.name.is_empty() {
+            self.to_string()
+        } else {
+            format!("{}: {self}", site.name)
+        }
+    }
+
+    /// Returns the hosts that it names. `find` is called only if the target depends on the
+    /// cluster's state.
+    pub fn hosts(self, site: &Site, find: impl FnOnce() -> Option<usize>) -> Vec<usize> {
+        match self.target {
+            Target::One(host) => vec![host],
+            Target::Leader | Target::Serving if site.hosts.len() > 1 => {
+                vec![find().unwrap_or(site.hosts.start)]
+            }
+            Target::Majority(host) => (0..site.quorum()).map(|i| site.after(host, i)).collect(),
+            Target::Leader | Target::Serving | Target::All => site.hosts.clone().collect(),
+        }
+    }
+}
+
+/// A fault, and the hosts that it hits. There is at least one.
+#[derive(Clone)]
+pub struct Hit {
+    pub site: Site,
+    pub fault: Fault,
+    pub hosts: Vec<usize>,
+}
+
+impl Hit {
+    /// The host of a fault that hits only one.
+    pub fn host(&self) -> usize {
+        self.hosts[0]
+    }
+
+    pub fn includes(&self, host: usize) -> bool {
+        self.hosts.contains(&host)
+    }
+
+    /// Returns the links (from, to) among `count` nodes that it cuts.
+    pub fn cuts(&self, count: usize) -> Vec<(usize, usize)> {
+        (0..count)
+            .flat_map(|from| (0..count).map(move |to| (from, to)))
+            .filter(|&(from, to)| from != to && self.fault.kind.cuts(self, from, to))
+            .collect()
+    }
+}
+
+impl fmt::Display for Hit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<String> = self.hosts.iter().map(|&host| net::name(host)).collect();
+        write!(f, "{} ({})", self.fault.at(&self.site), names.join(", "))
+    }
+}
+
+/// Finds a kind by its name.
+pub fn named(name: &str) -> Option<&'static dyn FaultKind> {
+    ALL.iter().copied().find(|kind| kind.name() == name)
+}

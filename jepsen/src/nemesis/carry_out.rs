@@ -1,0 +1,176 @@
+//! Carries out the steps of a plan, and records which faults are in force.
+
+use super::{LASTING, Step};
+use crate::{
+    bed::net,
+    edn::Edn,
+    facts::{Fact, Faults},
+    faults::{self, Fault, Hit, Kill, Target},
+    history::{Process, Type},
+    run::Testbed,
+    topology::Site,
+    workload::Shared,
+};
+use anyhow::Result;
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::{Duration, Instant},
+};
+
+/// Permissions change this long after a lasting fault has begun.
+const PERMISSION_DELAY: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Breaks and heals one testbed.
+pub struct Nemesis<'a> {
+    pub testbed: &'a mut dyn Testbed,
+    shared: &'a Shared,
+    interrupted: &'a AtomicBool,
+    hits: Vec<Hit>,
+    trials: usize,
+    last_line: Instant,
+}
+
+impl<'a> Nemesis<'a> {
+    pub fn new(
+        testbed: &'a mut dyn Testbed,
+        shared: &'a Shared,
+        interrupted: &'a AtomicBool,
+    ) -> Self {
+        Nemesis {
+            testbed,
+            shared,
+            interrupted,
+            hits: Vec::new(),
+            trials: 0,
+            last_line: Instant::now(),
+        }
+    }
+
+    pub fn carry_out(&mut self, step: &Step) -> Result<()> {
+        let is_lasting = step.hold >= LASTING;
+        self.testbed.begin_step(is_lasting);
+        for (site, fault) in &step.faults {
+            self.inject(site, *fault)?;
+        }
+
+        if is_lasting {
+            self.wait(PERMISSION_DELAY);
+            self.testbed.change_permissions();
+            self.wait(step.hold - PERMISSION_DELAY);
+        } else {
+            self.wait(step.hold);
+        }
+
+        if step.faults.is_empty() {
+            self.test_tolerance(&self.shared.topology.mesh_zones()[0])?;
+        } else if is_lasting {
+            let mut sites: Vec<&Site> = step.faults.iter().map(|(site, _)| site).collect();
+            sites.dedup();
+            sites
+                .into_iter()
+                .try_for_each(|site| self.test_tolerance(site))?;
+        }
+
+        self.heal()?;
+        self.wait(step.quiet);
+        Ok(())
+    }
+
+    /// After the last step, waits until a change reaches every proxy and the tools are content.
+    pub fn await_recovery(&mut self) -> Result<()> {
+        self.testbed.begin_step(true);
+        self.testbed.change_permissions();
+        self.testbed
+            .tools()
+            .map_or(Ok(()), |tools| tools.await_recovery(self.interrupted))
+    }
+
+    fn inject(&mut self, site: &Site, fault: Fault) -> Result<()> {
+        let hit = Hit {
+            site: site.clone(),
+            fault,
+            hosts: self.testbed.hosts(site, fault),
+        };
+        self.hits.push(hit.clone());
+
+        let names = hit.hosts.iter().map(|&host| Edn::text(net::name(host)));
+        self.note(fault.name(), Edn::Vector(names.collect()));
+        self.note_faults(faults::in_force(&self.shared.topology, &self.hits));
+        self.say(&hit.to_string());
+        self.testbed.apply(&hit)
+    }
+
+    /// If any node of the cluster says that one more may fail, kills one and tries to write.
+    fn test_tolerance(&mut self, site: &Site) -> Result<()> {
+        if self.interrupted.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let Some(status) = self.testbed.tools().and_then(|tools| tools.tolerance(site)) else {
+            return Ok(());
+        };
+
+        self.trials += 1;
+        let host = faults::most_needed_node(&self.shared.topology, &self.hits, site, self.trials);
+        self.say(&format!("{} says that one more node may fail", status.node));
+        self.inject(
+            site,
+            Fault {
+                kind: &Kill,
+                target: Target::One(host),
+                variant: 0,
+            },
+        )?;
+
+        if let Some(tools) = self.testbed.tools() {
+            tools.try_writes(site, status, host);
+        }
+        Ok(())
+    }
+
+    fn heal(&mut self) -> Result<()> {
+        // Repairs take time, and a tool may rightly be content before the last one is done.
+        let mut ending = faults::in_force(&self.shared.topology, &self.hits);
+        ending.degraded.clear();
+        ending.impaired.clear();
+        self.note_faults(ending);
+
+        self.testbed.heal()?;
+        self.hits.clear();
+        self.note("heal", Edn::Nil);
+        self.note_faults(Faults::default());
+        self.say("healed");
+        Ok(())
+    }
+
+    fn note(&self, f: &str, value: Edn) {
+        self.shared
+            .recorder
+            .add(Process::Nemesis, Type::Info, f, value, Vec::new());
+    }
+
+    fn note_faults(&self, faults: Faults) {
+        if self.testbed.tools().is_some() {
+            self.shared.recorder.note(Fact::Faults(faults));
+        }
+    }
+
+    pub fn wait(&mut self, time: Duration) {
+        let end = Instant::now() + time;
+        while Instant::now() < end && !self.interrupted.load(Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_millis(50));
+            self.testbed.look_after();
+            if self.last_line.elapsed() > PROGRESS_INTERVAL {
+                self.say("");
+            }
+        }
+    }
+
+    /// Prints a line with the time, and the outcomes of the store's clients so far.
+    pub fn say(&mut self, what: &str) {
+        let [_, ok, fail, info] = self.shared.recorder.counts();
+        let seconds = self.shared.recorder.seconds();
+        println!("{seconds:6.1} s  {ok:>6} ok {fail:>5} failed {info:>4} unknown  {what}");
+        self.last_line = Instant::now();
+    }
+}

@@ -1,0 +1,232 @@
+//! The facts of a mesh's history, with what follows from them for every checker: which faults were
+//! in force at a time, and what the permissions demanded of a call.
+
+use crate::{
+    facts::{
+        ActiveAlerts, Arrival, Call, CallPath, Fact, Faults, HeldConnection, Layout, Seconds,
+        ToleranceTrial, ToolReading, Write, WriteOutcome,
+    },
+    history::Event,
+};
+use anyhow::{Context, Result};
+use std::{
+    collections::{BTreeMap, HashMap},
+    ops::Deref,
+};
+
+/// A change is enforced and a fault is reported within this time.
+pub const REACTION_SECONDS: Seconds = 60.0;
+/// Everything works this long after the last fault.
+pub const RECOVERY_SECONDS: Seconds = 120.0;
+
+/// A fact, and when it was recorded.
+pub struct Timed<T> {
+    pub at: Seconds,
+    fact: T,
+}
+
+impl<T> Deref for Timed<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.fact
+    }
+}
+
+/// A time in which the faults did not change. The first and the last one have an open end.
+pub struct FaultPeriod {
+    pub from: Seconds,
+    pub until: Seconds,
+    pub faults: Faults,
+}
+
+impl FaultPeriod {
+    /// Returns true if no fault was in force.
+    pub fn is_quiet(&self) -> bool {
+        self.faults.names.is_empty()
+    }
+}
+
+/// A time in which the stored permission of a path is certain.
+pub struct PermissionPeriod {
+    pub allows: bool,
+    /// It is `None` for the permission that the run began with.
+    pub committed: Option<Seconds>,
+    /// When the proxies must enforce it.
+    pub due: Seconds,
+    /// When a write began that may have reversed it.
+    pub until: Seconds,
+}
+
+/// The facts since [`Fact::Start`], each kind in the order of the history.
+pub struct Timeline {
+    pub layout: Timed<Layout>,
+    pub calls: Vec<Timed<Call>>,
+    /// The first arrival of each call, by its id.
+    pub arrivals: HashMap<u64, Timed<Arrival>>,
+    pub connections: Vec<Timed<HeldConnection>>,
+    pub writes: Vec<Timed<Write>>,
+    pub readings: Vec<Timed<ToolReading>>,
+    pub alerts: Vec<Timed<ActiveAlerts>>,
+    pub trials: Vec<Timed<ToleranceTrial>>,
+    pub periods: Vec<FaultPeriod>,
+    pub permissions: BTreeMap<CallPath, Vec<PermissionPeriod>>,
+}
+
+impl Timeline {
+    /// Fails if a fact is malformed, or if the history is not that of a mesh.
+    pub fn of(events: &[Event]) -> Result<Timeline> {
+        let mut timeline: Option<Timeline> = None;
+        for event in events {
+            let at = event.time as f64 / 1e9;
+            match (Fact::from_event(event)?, &mut timeline) {
+                (Some(Fact::Start(fact)), None) => {
+                    timeline = Some(Timeline::starting(Timed { at, fact }));
+                }
+                (Some(fact), Some(timeline)) => timeline.add(at, fact),
+                _ => {}
+            }
+        }
+        let mut timeline = timeline.context("the history has no :start of a mesh")?;
+
+        let called = timeline.calls.iter().map(|call| &call.path);
+        let held = timeline.connections.iter().map(|held| &held.path);
+        let mut permissions = BTreeMap::new();
+        for path in called.chain(held).chain(&timeline.layout.allowed) {
+            if !permissions.contains_key(path) {
+                permissions.insert(path.clone(), timeline.permission_periods(path));
+            }
+        }
+        timeline.permissions = permissions;
+        Ok(timeline)
+    }
+
+    fn starting(layout: Timed<Layout>) -> Timeline {
+        Timeline {
+            layout,
+            calls: Vec::new(),
+            arrivals: HashMap::new(),
+            connections: Vec::new(),
+            writes: Vec::new(),
+            readings: Vec::new(),
+            alerts: Vec::new(),
+            trials: Vec::new(),
+            periods: vec![FaultPeriod {
+                from: Seconds::NEG_INFINITY,
+                until: Seconds::INFINITY,
+                faults: Faults::default(),
+            }],
+            permissions: BTreeMap::new(),
+        }
+    }
+
+    fn add(&mut self, at: Seconds, fact: Fact) {
+        match fact {
+            Fact::Start(_) => {}
+            Fact::Call(fact) if fact.began < self.layout.at => {}
+            Fact::Call(fact) => self.calls.push(Timed { at, fact }),
+            Fact::Arrival(fact) => {
+                self.arrivals.entry(fact.id).or_insert(Timed { at, fact });
+            }
+            Fact::Connection(fact) => self.connections.push(Timed { at, fact }),
+            Fact::Write(fact) => self.writes.push(Timed { at, fact }),
+            Fact::Reading(fact) => self.readings.push(Timed { at, fact }),
+            Fact::Alerts(fact) => self.alerts.push(Timed { at, fact }),
+            Fact::Trial(fact) => self.trials.push(Timed { at, fact }),
+            Fact::Faults(faults) => {
+                if let Some(last) = self.periods.last_mut()
+                    && last.faults != faults
+                {
+                    last.until = at;
+                    self.periods.push(FaultPeriod {
+                        from: at,
+                        until: Seconds::INFINITY,
+                        faults,
+                    });
+                }
+            }
+        }
+    }
+
+    fn permission_periods(&self, path: &CallPath) -> Vec<PermissionPeriod> {
+        let mut periods = Vec::new();
+        let mut current = Some(PermissionPeriod {
+            allows: self.layout.allowed.contains(path),
+            committed: None,
+            due: Seconds::NEG_INFINITY,
+            until: Seconds::INFINITY,
+        });
+
+        for write in &self.writes {
+            let Some(permission) = &write.permission else {
+                continue;
+            };
+            if permission.path != *path || matches!(write.outcome, WriteOutcome::Rejected(_)) {
+                continue;
+            }
+
+            if let Some(mut ended) = current.take_if(|period| period.allows != permission.allows) {
+                ended.until = write.began;
+                periods.push(ended);
+            }
+            if current.is_none() && write.outcome == WriteOutcome::Committed {
+                current = Some(PermissionPeriod {
+                    allows: permission.allows,
+                    committed: Some(write.at),
+                    due: self.due(path, write.at),
+                    until: Seconds::INFINITY,
+                });
+            }
+        }
+
+        periods.extend(current);
+        periods
+    }
+
+    /// Returns when a change must be enforced. The nemesis cannot know when the nodes of a stranded
+    /// proxy are fit again, so the bound of recovery applies to that proxy.
+    fn due(&self, path: &CallPath, committed: Seconds) -> Seconds {
+        let mut due = committed + REACTION_SECONDS;
+        for period in &self.periods {
+            let stranded = &period.faults.stranded;
+            if period.from < due
+                && period.until > committed
+                && (stranded.contains(&path.client) || stranded.contains(&path.service))
+            {
+                due = period.until + RECOVERY_SECONDS;
+            }
+        }
+        due
+    }
+
+    /// Returns the permission that was certainly stored during all of this time.
+    pub fn stored(&self, path: &CallPath, from: Seconds, to: Seconds) -> Option<&PermissionPeriod> {
+        self.permissions.get(path)?.iter().find(|period| {
+            period.committed.is_none_or(|committed| committed <= from) && to <= period.until
+        })
+    }
+
+    /// Returns the permission that the proxies had to enforce during all of this time.
+    pub fn binding(
+        &self,
+        path: &CallPath,
+        from: Seconds,
+        to: Seconds,
+    ) -> Option<&PermissionPeriod> {
+        self.stored(path, from, to)
+            .filter(|period| period.due <= from)
+    }
+
+    /// Returns true if the faults met the condition during all of this time.
+    pub fn throughout(&self, from: Seconds, to: Seconds, holds: impl Fn(&Faults) -> bool) -> bool {
+        self.periods
+            .iter()
+            .filter(|period| period.from <= to && from < period.until)
+            .all(|period| holds(&period.faults))
+    }
+
+    /// Returns true if no fault was in force during this time.
+    pub fn is_quiet(&self, from: Seconds, to: Seconds) -> bool {
+        self.throughout(from, to, |faults| faults.names.is_empty())
+    }
+}

@@ -1,0 +1,218 @@
+//! Reads the answers of `ikadactl check` and `ikadactl cluster status --check`.
+//!
+//! The types have only fields that every release has, because a run may mix versions.
+
+use crate::{
+    facts::{Level, Tool},
+    workload::{register, set, sync},
+};
+use serde::Deserialize;
+use std::{collections::BTreeSet, process::Output};
+
+/// What a tool printed, and what its exit code means.
+#[derive(Debug)]
+pub struct ToolAnswer {
+    pub level: Level,
+    pub tolerates: Option<u64>,
+    pub said: String,
+    /// The findings of `check`, without the standing warnings.
+    pub findings: Vec<CheckFinding>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct CheckFinding {
+    #[serde(default)]
+    id: String,
+    topic: String,
+    pub severity: Level,
+    subject: String,
+    message: String,
+}
+
+impl CheckFinding {
+    /// Identifies the finding across answers.
+    pub fn key(&self) -> String {
+        format!("{} ({})", self.id, self.subject)
+    }
+
+    /// The store's clients write policies without proxies, and Dataplanes that never connect.
+    fn is_about_store_clients(&self) -> bool {
+        [register::MESH, set::MESH, sync::MESH]
+            .iter()
+            .any(|mesh| self.subject.contains(&format!("mesh {mesh:?}")))
+    }
+
+    /// Returns true if a mesh that has just started may still lose this finding.
+    pub fn may_pass(&self) -> bool {
+        self.severity != Level::Warning || ["quorum", "zones", "proxies"].contains(&&*self.topic)
+    }
+}
+
+#[derive(Deserialize)]
+struct CheckReport {
+    checks: Vec<CheckTopic>,
+}
+
+#[derive(Deserialize)]
+struct CheckTopic {
+    findings: Vec<CheckFinding>,
+}
+
+#[derive(Deserialize)]
+struct ClusterStatus {
+    health: ClusterHealth,
+    leader: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct ClusterHealth {
+    tolerates: u64,
+    summary: String,
+}
+
+/// Returns the arguments of `ikadactl`.
+pub fn arguments(tool: Tool) -> &'static [&'static str] {
+    match tool {
+        Tool::Check => &["check", "--output=json"],
+        Tool::Status => &["cluster", "status", "--check", "--output=json"],
+    }
+}
+
+impl ToolAnswer {
+    /// The answer of a tool that did not work.
+    pub fn failed(said: String) -> ToolAnswer {
+        ToolAnswer {
+            level: Level::NoAnswer,
+            tolerates: None,
+            said,
+            findings: Vec::new(),
+        }
+    }
+
+    /// `standing` has the keys of the warnings that preceded all faults. They are left out, because
+    /// a warning about backups would otherwise pass for the report of every fault.
+    pub fn parse(tool: Tool, output: &Output, standing: &BTreeSet<String>) -> ToolAnswer {
+        let parsed = match tool {
+            Tool::Check => parse_check(output, standing),
+            Tool::Status => parse_status(output),
+        };
+        parsed.unwrap_or_else(|error| {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            let reason = stderr
+                .lines()
+                .next()
+                .map_or_else(|| error.to_string(), str::to_owned);
+            ToolAnswer::failed(format!("{}: {reason}", output.status))
+        })
+    }
+}
+
+fn parse_check(output: &Output, standing: &BTreeSet<String>) -> serde_json::Result<ToolAnswer> {
+    let report: CheckReport = serde_json::from_slice(&output.stdout)?;
+    let findings: Vec<CheckFinding> = report
+        .checks
+        .into_iter()
+        .flat_map(|topic| topic.findings)
+        .filter(|finding| !finding.is_about_store_clients())
+        .filter(|finding| match finding.severity {
+            Level::Ok => false,
+            Level::Warning => !standing.contains(&finding.key()),
+            Level::Critical | Level::NoAnswer => true,
+        })
+        .collect();
+
+    let level = match output.status.code() {
+        Some(0) => Level::Ok,
+        Some(1 | 2) if findings.is_empty() => Level::Ok,
+        Some(2)
+            if findings
+                .iter()
+                .any(|found| found.severity == Level::Critical) =>
+        {
+            Level::Critical
+        }
+        Some(1 | 2) => Level::Warning,
+        _ => Level::NoAnswer,
+    };
+    let lines: Vec<String> = findings
+        .iter()
+        .map(|finding| format!("{}: {}", finding.key(), finding.message))
+        .collect();
+    Ok(ToolAnswer {
+        level,
+        tolerates: None,
+        said: if lines.is_empty() {
+            "no new finding".to_owned()
+        } else {
+            lines.join("; ")
+        },
+        findings,
+    })
+}
+
+fn parse_status(output: &Output) -> serde_json::Result<ToolAnswer> {
+    let ClusterStatus { health, leader } = serde_json::from_slice(&output.stdout)?;
+    let says_healthy = output.status.success() || health.summary.starts_with("healthy");
+    Ok(ToolAnswer {
+        level: if says_healthy {
+            Level::Ok
+        } else {
+            Level::Critical
+        },
+        tolerates: Some(health.tolerates),
+        said: match leader {
+            Some(leader) => format!("{} (member {leader} leads)", health.summary),
+            None => health.summary,
+        },
+        findings: Vec::new(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+    use std::{os::unix::process::ExitStatusExt, process::ExitStatus};
+
+    fn level(tool: Tool, code: i32, printed: &Value) -> Level {
+        let output = Output {
+            status: ExitStatus::from_raw(code << 8),
+            stdout: printed.to_string().into_bytes(),
+            stderr: Vec::new(),
+        };
+        ToolAnswer::parse(tool, &output, &BTreeSet::from(["disk-low (n1)".to_owned()])).level
+    }
+
+    fn report(subject: &str, severity: &str) -> Value {
+        json!({"checks": [{"findings": [{
+            "id": "disk-low",
+            "topic": "disks",
+            "severity": severity,
+            "subject": subject,
+            "message": "",
+        }]}]})
+    }
+
+    #[test]
+    fn a_standing_warning_does_not_pass_for_the_report_of_a_fault() {
+        assert_eq!(level(Tool::Check, 1, &report("n1", "warning")), Level::Ok);
+        assert_eq!(
+            level(Tool::Check, 1, &report("n2", "warning")),
+            Level::Warning
+        );
+        assert_eq!(
+            level(Tool::Check, 2, &report("n1", "critical")),
+            Level::Critical
+        );
+    }
+
+    #[test]
+    fn the_status_is_ok_if_its_exit_code_or_its_summary_says_so() {
+        let status = |summary| json!({"health": {"tolerates": 0, "summary": summary}});
+
+        assert_eq!(level(Tool::Status, 0, &status("degraded")), Level::Ok);
+        assert_eq!(level(Tool::Status, 3, &status("healthy")), Level::Ok);
+        assert_eq!(level(Tool::Status, 3, &status("degraded")), Level::Critical);
+        assert_eq!(level(Tool::Status, 0, &json!("a banner")), Level::NoAnswer);
+    }
+}
