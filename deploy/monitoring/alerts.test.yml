@@ -65,6 +65,8 @@ tests:
   - name: A path between zones is reported if it keeps failing, whatever its cause becomes.
     interval: 1m
     input_series:
+      - series: up{instance="cp-1", job="kuma-control-plane"}
+        values: 1x10
       - series: ikada_zone_path{job="kuma-control-plane", from_zone="a", to_zone="b", state="failing", cause="ingress-unreachable"}
         values: 1x1 stale
       - series: ikada_zone_path{job="kuma-control-plane", from_zone="a", to_zone="b", state="failing", cause="ingress-missing"}
@@ -82,6 +84,8 @@ tests:
   - name: A service that is down for a deployment raises nothing.
     interval: 1m
     input_series:
+      - series: up{instance="cp-1", job="kuma-control-plane"}
+        values: 1x10
       - series: ikada_service_down{job="kuma-control-plane", mesh="default", service="deployed", service_zone="east"}
         values: 1x3 stale
       - series: ikada_service_down{job="kuma-control-plane", mesh="default", service="dead", service_zone="east"}
@@ -91,3 +95,44 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{alertname="IkadaServiceDown", service="dead"}', value: 1}
+
+  - name: Only a cluster without any node pages, and neither a renamed nor a retired one.
+    interval: 1m
+    input_series:
+      - series: up{instance="west-1", job="kuma-control-plane"}
+        values: 1 0x30
+      - series: raft_term{instance="west-1", job="kuma-control-plane", zone="west"}
+        values: 1 stale
+      - series: up{instance="east-1", job="kuma-control-plane"}
+        values: 1 0x30
+      - series: raft_term{instance="east-1", job="kuma-control-plane", zone="renamed"}
+        values: 1 stale
+      - series: up{instance="east-2", job="kuma-control-plane"}
+        values: 1x30
+      - series: raft_term{instance="east-2", job="kuma-control-plane", zone="renamed"}
+        values: 1 stale
+      - series: raft_term{instance="east-2", job="kuma-control-plane", zone="east"}
+        values: _ 1x30
+      - series: up{instance="retired-1", job="kuma-control-plane"}
+        values: 1 0 stale
+      - series: raft_term{instance="retired-1", job="kuma-control-plane", zone="retired"}
+        values: 1 stale
+    promql_expr_test:
+      - expr: count by (alertname, zone) (ALERTS{alertstate="firing", severity="critical"})
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="IkadaControlPlaneDown", zone="west"}', value: 1}
+
+  - name: It pages if all targets vanish.
+    interval: 1m
+    input_series:
+      - series: up{instance="cp-1", job="kuma-control-plane"}
+        values: 1 stale
+    alert_rule_test:
+      - alertname: IkadaControlPlaneDown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Prometheus reaches no node of any control plane.
+              runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacontrolplanedown

@@ -10,6 +10,33 @@ groups:
           summary: Prometheus cannot scrape the node {{ $labels.instance }}.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadanodedown
 
+      # `up` has no zone, so a node's earlier series supply it. `absent` covers discovered targets, which vanish.
+      - alert: IkadaControlPlaneDown
+        expr: |-
+          max by (zone) (0 * last_over_time(raft_term{job="kuma-control-plane"}[24h]) + on (instance) group_left () max by (instance) (up{job="kuma-control-plane"})) == 0
+          or on () absent(up{job="kuma-control-plane"} == 1)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus reaches no node of {{ or $labels.zone "any control plane" }}.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacontrolplanedown
+
+      - alert: IkadaNodeUnfit
+        expr: ikada_node_fit{job="kuma-control-plane"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The node {{ $labels.instance }} is behind, or has a hung disk or a doubtful clock.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadanodeunfit
+
+      - alert: IkadaClusterDegraded
+        expr: min by (zone) (ikada_cluster_healthy{job="kuma-control-plane"}) == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster of {{ $labels.zone }} is not healthy, and may not tolerate another failure.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaclusterdegraded
+
       - alert: IkadaNoLeader
         expr: raft_leader{job="kuma-control-plane"} == 0
         for: 1m
@@ -86,6 +113,14 @@ groups:
         annotations:
           summary: Less than 2 GiB and a tenth of the data disk of the node {{ $labels.instance }} are free.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadadisknearlyfull
+
+      - alert: IkadaStoreNearQuota
+        expr: max by (zone) (ikada_store_size_bytes{job="kuma-control-plane"} / (ikada_store_quota_bytes{job="kuma-control-plane"} > 0)) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The store uses 80% of its quota or more. At the quota, writes that add data are rejected.
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadastorenearquota
 
       - alert: IkadaTooManyOpenFiles
         expr: process_open_fds{job="kuma-control-plane"} / process_max_fds{job="kuma-control-plane"} > 0.7

@@ -158,6 +158,35 @@ pub struct NodeStatus {
     /// What its state came to after some of the latest entries.
     #[prost(message, repeated, tag = "16")]
     pub digests: ::prost::alloc::vec::Vec<Digest>,
+    /// Releases up to 0.4.0 have none.
+    #[prost(message, optional, tag = "17")]
+    pub verdict: ::core::option::Option<Verdict>,
+    /// The members that it keeps failing to call in time on a new connection.
+    #[prost(message, repeated, tag = "18")]
+    pub broken_links: ::prost::alloc::vec::Vec<FailedProbe>,
+    /// The members whose port for proxies or zones has stopped accepting its connections.
+    #[prost(message, repeated, tag = "19")]
+    pub closed_ports: ::prost::alloc::vec::Vec<FailedProbe>,
+    /// Its port for proxies or zones, or 0 if it has none at the host of its peer address.
+    #[prost(uint32, tag = "20")]
+    pub client_port: u32,
+}
+/// Why a node is unfit. A fit node sets no field.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Verdict {
+    #[prost(string, optional, tag = "1")]
+    pub stale: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "2")]
+    pub overdue_sync: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub doubtful_clock: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FailedProbe {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Digest {
@@ -194,6 +223,9 @@ pub struct RoundTrip {
     pub node: u64,
     #[prost(message, optional, tag = "2")]
     pub time: ::core::option::Option<Percentiles>,
+    /// Nanoseconds. Releases up to 0.4.0 do not report it.
+    #[prost(uint64, optional, tag = "3")]
+    pub fastest: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdminRequest {

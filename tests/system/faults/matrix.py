@@ -56,10 +56,13 @@ class Fault:
         assert self.row.fix in advice
         self.is_reported = True
 
-    def run_printed_fix(self, node: Node, *flags: object) -> None:
-        """Runs the first command of ikadactl in the fix, apart from inspect, get and check."""
+    def printed_commands(self) -> list[list[str]]:
+        """The arguments of ikadactl in the first fix, apart from inspect, get and check."""
         commands = re.findall(r"`ikadactl ((?!inspect|get|check)[^`]*)`", self.findings[0]["fix"])
-        node.ctl(*shlex.split(commands[0]), *flags)
+        return [shlex.split(command) for command in commands]
+
+    def run_printed_fix(self, node: Node, *flags: object) -> None:
+        node.ctl(*self.printed_commands()[0], *flags)
 
     def wait_until_cleared(self) -> None:
         assert self.is_reported, "the test has not waited for its fault"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import Cluster, Node, free_port, wait_for_success
+from tests.system.harness import Cluster, Node, free_port, secret, wait_for_success
 
 from .clocks import certificate, shifted
 from .clusters import make_leader, member_id, new_member, start_cluster, start_together
@@ -16,9 +16,10 @@ from .monitoring import Monitor
 
 pytestmark = pytest.mark.sandbox(renew_after_failure=True)
 # What a node that is gone raises, sooner or later.
-GONE = "member-down IkadaNodeDown IkadaMemberUnreachable"
+GONE = "member-down IkadaNodeDown IkadaMemberUnreachable IkadaClusterDegraded"
 # Restarts and lost quorums cause elections.
 ELECTIONS = "IkadaFrequentElections"
+UNFIT = "member-unfit IkadaNodeUnfit IkadaClusterDegraded"
 NO_QUORUM = "no-quorum state-unknown IkadaNoLeader IkadaNodeDown"
 
 
@@ -28,7 +29,7 @@ def cluster(folder: Path, monitor: Monitor) -> Cluster[Node]:
 
 
 @pytest.mark.short
-@row(NO_QUORUM, fix="Start the missing nodes", may_raise=f"{GONE} {ELECTIONS}")
+@row(NO_QUORUM, fix="Start the missing nodes", may_raise=f"{GONE} {UNFIT} {ELECTIONS}")
 def test_leader_loses_its_quorum(cluster, fault):
     make_leader(cluster, cluster.nodes[0])
     for node in cluster.nodes[1:]:
@@ -38,22 +39,13 @@ def test_leader_loses_its_quorum(cluster, fault):
     fault.wait_until_cleared()
 
 
-@row(NO_QUORUM, fix="Start the missing nodes", may_raise=f"{GONE} {ELECTIONS}")
+@row(NO_QUORUM, fix="Start the missing nodes", may_raise=f"{GONE} {UNFIT} {ELECTIONS}")
 def test_follower_is_left_alone(cluster, fault):
     make_leader(cluster, cluster.nodes[1])
     for node in cluster.nodes[1:]:
         node.kill()
     fault.wait_until_reported()
     start_together(*cluster.nodes[1:])
-    fault.wait_until_cleared()
-
-
-@row(GONE, fix="Start ikada-cp on it")
-def test_follower_is_killed(cluster, fault):
-    make_leader(cluster, cluster.nodes[0])
-    cluster.nodes[2].kill()
-    fault.wait_until_reported()
-    cluster.nodes[2].start()
     fault.wait_until_cleared()
 
 
@@ -67,7 +59,21 @@ def test_leader_is_killed(cluster, fault):
     fault.wait_until_cleared()
 
 
-@row(ELECTIONS, fix="tune replication")
+@row("ca-expiring IkadaCredentialExpiring", fix="Delete the secret", may_raise=ELECTIONS)
+def test_envoy_admin_ca_expires(cluster, folder, fault):
+    """The leader is not the node that has created the first CA."""
+    make_leader(cluster, cluster.nodes[1])
+    node = cluster.nodes[0]
+    expiring = certificate(folder, "admin-ca", days_left=20, is_ca=True)
+    stored = secret("envoy-admin-ca", expiring.text(), mesh=None)
+    node.apply(stored)
+    fault.wait_until_reported()
+    node.delete(stored)
+    wait_for_success(lambda: node.get("/global-secrets/envoy-admin-ca"), "there is a new CA")
+    fault.wait_until_cleared()
+
+
+@row(ELECTIONS, fix="tune replication", may_raise="IkadaClusterDegraded")
 def test_leadership_keeps_moving(cluster, fault):
     """It ends when the transfers do, as after a rolling restart."""
     for node in cluster.nodes * 2:
@@ -80,7 +86,8 @@ def test_leadership_keeps_moving(cluster, fault):
 @row(
     "member-behind IkadaMemberLagging",
     fix="check its disk",
-    may_raise="IkadaMemberUnreachable IkadaNoLeader IkadaWritesStopped",
+    may_raise=f"{UNFIT} store-alarm IkadaStoreAlarm IkadaMemberUnreachable IkadaNoLeader "
+    "IkadaWritesStopped",
 )
 def test_follower_falls_behind(cluster, fault):
     slow = cluster.nodes[2]
@@ -103,7 +110,7 @@ def test_settings_differ(cluster, fault):
     fault.wait_until_cleared()
 
 
-@row("clock-offset", fix="Synchronise both clocks")
+@row("clock-offset", fix="Synchronise both clocks", may_raise=UNFIT)
 def test_clock_of_a_node_is_wrong(cluster, fault):
     node = cluster.nodes[2]
     usual = dict(cluster.nodes[2].env)
@@ -140,7 +147,7 @@ def test_fourth_node_votes(cluster, folder, fault):
         "it is promoted",
     )
     fault.wait_until_reported()
-    cluster.nodes[0].ctl("cluster", "remove", member_id(cluster, fourth))
+    fault.run_printed_fix(cluster.nodes[0])
     fourth.kill()
     fault.wait_until_cleared()
 

@@ -16,7 +16,7 @@ from .resources import external_service, gateway
 pytestmark = pytest.mark.sandbox(renew_after_failure=True)
 
 
-@row("api-unreachable IkadaNodeDown", fix="journalctl -u ikada-cp")
+@row("api-unreachable IkadaNodeDown IkadaControlPlaneDown", fix="journalctl -u ikada-cp")
 def test_node_is_killed(node, fault):
     node.kill()
     fault.wait_until_reported()
@@ -47,6 +47,19 @@ def test_route_53_is_unreachable(node, fault):
     fault.wait_until_cleared()
 
 
+@row("store-quota IkadaStoreNearQuota", fix="Delete resources that are not needed")
+def test_store_is_above_its_quota(node, fault):
+    fillers = [secret(f"filler-{number}", "x" * 600_000, mesh=None) for number in range(3)]
+    node.apply(*fillers[:2])
+    node.restart(STORE_QUOTA_BYTES=str(2 << 20))
+    with pytest.raises(Failure, match="quota of 2 MiB"):
+        node.apply(fillers[2])
+    fault.wait_until_reported()
+    node.delete(*fillers[:2])
+    fault.wait_until_cleared()
+    node.restart(STORE_QUOTA_BYTES="0")
+
+
 @row("disk-full IkadaDiskNearlyFull", fix="Free space")
 def test_disk_is_nearly_full(node, fault):
     filler = fill_disk(node, leave=10 << 20)
@@ -58,6 +71,7 @@ def test_disk_is_nearly_full(node, fault):
 @row(
     "store-alarm writes-stopped disk-full IkadaStoreAlarm IkadaWritesStopped IkadaDiskNearlyFull",
     fix="Free space",
+    may_raise="IkadaClusterDegraded",
 )
 def test_disk_is_full(node, fault):
     filler = fill_disk(node, leave=0)
@@ -137,7 +151,8 @@ def test_clock_of_the_client_is_wrong(node, monitor, fault):
 @row(
     "peer-certificate-expired",
     fix="Check its clock",
-    may_raise="clock-offset server-certificate-expiring",
+    may_raise="clock-offset server-certificate-expiring member-unfit IkadaNodeUnfit "
+    "IkadaClusterDegraded",
 )
 def test_clock_jumps_by_years(node, folder, fault):
     """A node checks its certificates once a minute, so the restart delays their renewal."""

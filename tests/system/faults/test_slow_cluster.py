@@ -42,7 +42,10 @@ def test_slow_cluster_is_healthy(cluster, relays, monitor):
             assert monitor.observe().raised == set(), node.name
 
 
-@row("node-unknown", fix="Run `ikadactl check` on that node")
+@row(
+    "link-broken member-unknown node-unknown IkadaClusterDegraded",
+    fix="Open the peer port between the two nodes",
+)
 def test_member_accepts_no_new_connection(cluster, relays, monitor, fault):
     """The leader's heartbeats still reach it, so it is not down."""
     for relay in relays.values():
@@ -52,5 +55,6 @@ def test_member_accepts_no_new_connection(cluster, relays, monitor, fault):
     write_entries(cluster.nodes[0], 1)
     relays[cluster.nodes[2]].ignores_new = True
     fault.wait_until_reported()
-    monitor.checked = cluster.nodes[2:]
+    cluster.nodes[2].ctl_exiting(3, "cluster", "status", "--check")
+    relays[cluster.nodes[2]].ignores_new = False
     fault.wait_until_cleared()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import Node, Zones, secret, wait_for_success
+from tests.system.harness import Cluster, Node, Zones, secret, wait_for_success
 
 from .clocks import expiring_token
 from .matrix import row
@@ -60,12 +60,35 @@ def test_zone_is_cut_off(relay, west, fault):
     fault.wait_until_cleared()
 
 
-@row("zone-behind IkadaZoneSyncLagging", fix="check the network")
+@row("zone-behind IkadaZoneSyncLagging", fix="check the network", may_raise="zone-unknown")
 def test_kds_connection_is_too_slow(zones, relay, fault):
     relay.rate = 4000
     zones.global_cp.apply(secret("large", os.urandom(500_000).hex()))
     fault.wait_until_reported()
     relay.rate = 0
+    fault.wait_until_cleared()
+
+
+@row("zone-unknown", fix="check the network")
+def test_zone_answers_late(relay, fault):
+    relay.delay = 6
+    fault.wait_until_reported()
+    relay.delay = 0
+    fault.wait_until_cleared()
+
+
+@row(
+    "zone-degraded member-down IkadaClusterDegraded",
+    fix="Run `ikadactl check` in the zone",
+    may_raise="IkadaMemberUnreachable",
+)
+def test_member_of_the_zone_is_down(folder, zones, relay, west, fault):
+    second = new_node(folder, "west-2")
+    zones.connect(second, "west", relay.port)
+    Cluster.join(west, second)
+    second.kill()
+    fault.wait_until_reported()
+    west.ctl("cluster", "remove", "west-2")
     fault.wait_until_cleared()
 
 

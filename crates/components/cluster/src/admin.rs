@@ -3,6 +3,7 @@
 use crate::{
     ClusterError,
     client::CallError,
+    collect_status::count_as_voters,
     context::NodeContext,
     proto::{
         AdminRequest, AdminResponse, Announce, CreateToken, Promote, Remove, RevokeToken, Token,
@@ -156,6 +157,9 @@ impl NodeContext {
         }
         let world = self.store.linearizable().await?;
         let now = self.now();
+        if let Some(reason) = self.store.fitness().doubtful_clock {
+            return Err(ClusterError::Unavailable(reason).into());
+        }
         let ca = records::ca(&world)
             .and_then(|pair| certificates_der(&pair.cert_pem).ok()?.into_iter().next());
         let ca = ca.ok_or_else(|| {
@@ -358,7 +362,27 @@ impl NodeContext {
             );
             return Err(ClusterError::forcible(text).into());
         }
-        Ok(())
+        if force {
+            return Ok(());
+        }
+
+        // A new leader needs a moment to learn the positions.
+        loop {
+            let counted = count_as_voters(self, next).await;
+            self.leading()?;
+            if counted > next.len() / 2 {
+                return Ok(());
+            }
+            if began.elapsed() >= ALIVE {
+                let text = format!(
+                    "without node {id} only {counted} of {} voters could be counted on, which is \
+                     not a quorum; first repair what `ikadactl cluster status` names",
+                    next.len()
+                );
+                return Err(ClusterError::forcible(text).into());
+            }
+            tokio::time::sleep(self.settings.heartbeat).await;
+        }
     }
 
     async fn transfer(&self, c: &TransferLeader) -> Result<AdminResponse, CallError> {

@@ -4,17 +4,17 @@ use crate::{
     ClusterStatus, MemberInfo, NodeRole,
     autopilot::next_voters,
     context::{MAX_VOTERS, NodeContext, no_majority},
+    member_problems::{COMPARE_CLOCKS, MemberReports},
     proto::{Digest, NodeStatus, Percentiles, Progress, RoundTrip},
 };
 use futures::future::join_all;
 use ikada_health::cluster::{self, Commits};
 use ikada_model::Timestamp;
-use ikada_raft::{MAX_PROMOTION_LAG, Member, RaftStatus, Role};
+use ikada_raft::{Member, RaftStatus, Role};
 use ikada_store::FORMAT_VERSION;
 use ikada_world::Replicator;
 use std::{
-    collections::BTreeMap,
-    sync::Arc,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, SystemTime},
 };
 use tokio::time::timeout;
@@ -69,12 +69,20 @@ fn percentiles(p: &ikada_raft::Percentiles) -> Percentiles {
 }
 
 /// What this node knows of itself.
-pub(crate) async fn own_status(shared: &Arc<NodeContext>, measure: bool) -> NodeStatus {
+pub(crate) async fn own_status(shared: &NodeContext, measure: bool) -> NodeStatus {
     let round_trips = if measure {
         round_trips(shared).await
     } else {
         Vec::new()
     };
+    NodeStatus {
+        round_trips,
+        ..unmeasured_status(shared)
+    }
+}
+
+/// It reads only memory, so a node with a hung disk still answers.
+fn unmeasured_status(shared: &NodeContext) -> NodeStatus {
     let status = shared.store.status();
     let expires = shared
         .tls
@@ -101,7 +109,15 @@ pub(crate) async fn own_status(shared: &Arc<NodeContext>, measure: bool) -> Node
         certificate_expires: expires.map_or(0, |d| i64::try_from(d.as_secs()).unwrap_or(i64::MAX)),
         progress: progress.collect(),
         fsync: Some(percentiles(&shared.store.timings().fsync)),
-        round_trips,
+        round_trips: Vec::new(),
+        verdict: Some(shared.store.fitness().into()),
+        broken_links: shared.broken_links(),
+        closed_ports: shared.probes.closed_ports(),
+        client_port: shared
+            .probes
+            .client_port
+            .get()
+            .map_or(0, |port| u32::from(*port)),
         unwritable: status.unwritable.unwrap_or_default(),
         alarms: status.alarms,
         digests: shared
@@ -114,7 +130,7 @@ pub(crate) async fn own_status(shared: &Arc<NodeContext>, measure: bool) -> Node
 }
 
 /// Measures the round trip to every other member, over a connection that is open already.
-async fn round_trips(shared: &Arc<NodeContext>) -> Vec<RoundTrip> {
+async fn round_trips(shared: &NodeContext) -> Vec<RoundTrip> {
     let others: Vec<Member> = shared
         .store
         .status()
@@ -149,6 +165,7 @@ async fn round_trips(shared: &Arc<NodeContext>) -> Vec<RoundTrip> {
         let count = u64::try_from(times.len()).unwrap_or(u64::MAX);
         RoundTrip {
             node: m.id,
+            fastest: times.first().copied(),
             time: Some(Percentiles {
                 count,
                 p50: at(50),
@@ -170,9 +187,46 @@ impl NodeContext {
     }
 }
 
+/// Asks another member on a new connection.
+pub(crate) async fn ask(
+    shared: &NodeContext,
+    member: &Member,
+    measure: bool,
+    within: Duration,
+) -> Answer {
+    let call = async {
+        let connected = shared.call(&member.address, member.id).await;
+        let mut peer = connected.map_err(|error| match error.get_ref() {
+            Some(cause) if cause.is::<tonic::transport::Error>() => closed_after_handshake(),
+            _ => error.to_string(),
+        })?;
+
+        // Twice: the first call also settles the connection.
+        let first = peer.status(false, 2 * within).await;
+        first.map_err(|error| match std::error::Error::source(&error) {
+            Some(_) => closed_after_handshake(),
+            None => error.message().to_owned(),
+        })?;
+        let second = peer.status(measure, 2 * within).await;
+        let (status, took) = second.map_err(|error| error.message().to_owned())?;
+        Ok((status, Some(took)))
+    };
+    timeout(within, call)
+        .await
+        .unwrap_or_else(|_| Err(format!("{TIMED_OUT} {} s", within.as_secs())))
+}
+
+/// In TLS 1.3, a client learns only after the handshake that its certificate was rejected.
+fn closed_after_handshake() -> String {
+    format!(
+        "it closed the connection after the TLS handshake; unless it is stopping, \
+         {COMPARE_CLOCKS} of the two machines"
+    )
+}
+
 /// Asks every member, all at once.
 pub(crate) async fn ask_all(
-    shared: &Arc<NodeContext>,
+    shared: &NodeContext,
     status: &RaftStatus,
     measure: bool,
 ) -> BTreeMap<u64, Answer> {
@@ -189,36 +243,15 @@ pub(crate) async fn ask_all(
             if m.id == shared.node() {
                 return (m.id, Ok((own_status(shared, measure).await, None)));
             }
-            let call = async {
-                let mut peer = shared
-                    .call(&m.address, m.id)
-                    .await
-                    .map_err(|e| e.to_string())?;
-                // Twice: the first call also settles the connection.
-                peer.status(false, 2 * within)
-                    .await
-                    .map_err(|e| e.message().to_owned())?;
-                let (status, took) = peer
-                    .status(measure, 2 * within)
-                    .await
-                    .map_err(|e| e.message().to_owned())?;
-                Ok((status, Some(took)))
-            };
-            let answer = timeout(within, call)
-                .await
-                .unwrap_or_else(|_| Err(format!("{TIMED_OUT} {} s", within.as_secs())));
-            (m.id, answer)
+            (m.id, ask(shared, m, measure, within).await)
         });
     join_all(asked).await.into_iter().collect()
 }
 
 /// The whole status.
-pub(crate) async fn cluster_status(
-    shared: &Arc<NodeContext>,
-    warnings: Vec<String>,
-) -> ClusterStatus {
+pub(crate) async fn cluster_status(shared: &NodeContext, warnings: Vec<String>) -> ClusterStatus {
     let status = shared.store.status();
-    let answers = ask_all(shared, &status, false).await;
+    let mut answers = ask_all(shared, &status, false).await;
     // Where nobody tells this node who leads, a member that answered may know better.
     let claims = |a: &Answer| {
         a.as_ref()
@@ -243,6 +276,10 @@ pub(crate) async fn cluster_status(
         }
         _ => None,
     };
+    if let Some(leader) = leader {
+        replace_late_answers(&mut answers, leader, lease, |id| shared.probes.answer(id));
+    }
+
     let abandoned = shared.succession.abandoned.lock().clone();
     let warnings = [
         abandoned.iter().map(ToString::to_string).collect(),
@@ -254,6 +291,66 @@ pub(crate) async fn cluster_status(
         abandoned,
         ..summarize(&status, (leader, lease), &answers, shared.now(), warnings)
     }
+}
+
+/// Takes the answer to the latest probe from each member that is too busy to answer now, but still
+/// takes part in Raft.
+fn replace_late_answers(
+    answers: &mut BTreeMap<u64, Answer>,
+    leader: u64,
+    lease: Duration,
+    probed: impl Fn(u64) -> Option<Answer>,
+) {
+    let mut ids: Vec<u64> = answers.keys().copied().collect();
+    // The leader's answer says who takes part.
+    ids.sort_by_key(|id| *id != leader);
+    for id in ids {
+        if matches!(answers.get(&id), Some(Err(error)) if error.contains(TIMED_OUT))
+            && (id == leader || last_ack(answers, leader, id).is_some_and(|ago| ago <= lease))
+            && let Some(answer @ Ok(_)) = probed(id)
+        {
+            answers.insert(id, answer);
+        }
+    }
+}
+
+/// The status by what the other members answered to the latest probes.
+pub(crate) fn latest_status(shared: &NodeContext) -> ClusterStatus {
+    let status = shared.store.status();
+    let mut answers = BTreeMap::from([(status.node, Ok((unmeasured_status(shared), None)))]);
+    for id in status.members.iter().map(|m| m.member.id) {
+        answers.entry(id).or_insert_with(|| {
+            let probed = shared.probes.answer(id);
+            probed.unwrap_or_else(|| Err("it has not been called yet".to_owned()))
+        });
+    }
+
+    let leader = cluster::leader(&shared.store.contact());
+    let lease = shared.settings.election.1;
+    summarize(&status, (leader, lease), &answers, shared.now(), Vec::new())
+}
+
+/// On the leader: how many voters the cluster would count if these members were its voters.
+pub(crate) async fn count_as_voters(shared: &NodeContext, voters: &BTreeSet<u64>) -> usize {
+    let mut status = shared.store.status();
+    for member in &mut status.members {
+        member.voter = voters.contains(&member.member.id);
+    }
+    let leader = status.node;
+    status.members.retain(|m| m.voter || m.member.id == leader);
+
+    let lease = shared.settings.election.1;
+    let mut answers = ask_all(shared, &status, false).await;
+    replace_late_answers(&mut answers, leader, lease, |id| shared.probes.answer(id));
+    summarize(
+        &status,
+        (Some(leader), lease),
+        &answers,
+        shared.now(),
+        Vec::new(),
+    )
+    .health
+    .counted_voters
 }
 
 /// How long ago a member answered the Raft messages of a leader, as that leader has told.
@@ -320,7 +417,7 @@ fn summarize(
     let of_leader = leader
         .and_then(|l| answers.get(&l)?.as_ref().ok())
         .map(|(s, _)| s);
-    let members: Vec<MemberInfo> = status
+    let mut members: Vec<MemberInfo> = status
         .members
         .iter()
         .map(|m| {
@@ -371,9 +468,38 @@ fn summarize(
                         Timestamp(s.certificate_expires.saturating_mul(1_000_000_000)).to_string()
                     },
                 ),
+                fit: answer
+                    .filter(|(s, _)| s.verdict.is_some())
+                    .map(|(s, _)| s.fitness().is_fit()),
+                counted: false,
+                problems: Vec::new(),
             }
         })
         .collect();
+
+    let reports = MemberReports {
+        leader,
+        lease,
+        voters: members.iter().filter(|m| m.voter).map(|m| m.id).collect(),
+        statuses: answers
+            .iter()
+            .filter_map(|(id, answer)| Some((*id, &answer.as_ref().ok()?.0)))
+            .collect(),
+    };
+    for member in &mut members {
+        member.problems = reports.problems(member);
+    }
+
+    let unwritable = answers
+        .iter()
+        .filter_map(|(id, answer)| Some((*id, unwritable(answer)?)))
+        .collect();
+    let commits = Commits { leader, unwritable };
+    let counted = cluster::counted(members.iter().filter(|m| m.voter), &commits);
+    for member in &mut members {
+        member.counted = counted.contains(&member.id);
+    }
+
     let expired = |id: u64| {
         let at = answers
             .get(&id)
@@ -391,7 +517,7 @@ fn summarize(
     } else if leader.is_none() {
         warnings.push(no_majority(status));
     }
-    let voters = members.iter().filter(|m| m.voter).map(|m| m.id).collect();
+    let voters = reports.voters;
     let waiting: Vec<u64> = members
         .iter()
         .filter(|m| !m.voter && m.wants_vote && m.reachable)
@@ -428,28 +554,20 @@ fn summarize(
         } else if let Some(e) = m.error.as_ref().filter(|_| !m.reachable) {
             warnings.push(format!("{} does not answer: {e}", label(m)));
         }
-        if m.reachable && m.version.is_none() {
-            warnings.push(format!(
-                "{} follows Raft, but was too slow to report its status",
-                label(m)
-            ));
+        if m.reachable {
+            let messages = m.problems.iter().map(|problem| &problem.message);
+            warnings.extend(messages.map(|message| format!("{}: {message}", label(m))));
         }
         warnings.extend(
             m.alarms
                 .iter()
+                .filter(|alarm| !m.problems.iter().any(|p| p.message.ends_with(*alarm)))
                 .map(|alarm| format!("{}: {alarm}", label(m))),
         );
         if expired(m.id) {
             warnings.push(format!(
                 "the certificate of {} has expired: check its clock and its disk",
                 label(m)
-            ));
-        }
-        if m.reachable && m.lag.is_some_and(|lag| lag > MAX_PROMOTION_LAG) {
-            warnings.push(format!(
-                "{} is {} entries behind",
-                label(m),
-                m.lag.unwrap_or_default()
             ));
         }
         if waiting.contains(&m.id) {
@@ -484,19 +602,8 @@ fn summarize(
         ));
     }
     warnings.extend(further_warnings);
-    let unwritable = answers
-        .iter()
-        .filter_map(|(id, answer)| Some((*id, unwritable(answer)?)))
-        .collect();
-    let health = cluster::health(
-        &members,
-        &Commits {
-            leader,
-            unwritable,
-            max_lag: MAX_PROMOTION_LAG,
-        },
-        warnings.len(),
-    );
+
+    let health = cluster::health(&members, &commits, warnings.len());
     ClusterStatus {
         cluster: status.cluster.to_string(),
         node: status.node,
@@ -510,292 +617,4 @@ fn summarize(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use ikada_raft::{ClusterId, MemberStatus};
-
-    fn status(voters: &[u64], learners: &[u64]) -> RaftStatus {
-        let member = |id: &u64, voter| MemberStatus {
-            member: Member {
-                id: *id,
-                address: format!("h{id}:1"),
-                name: format!("n{id}"),
-                wants_vote: true,
-                format: 1,
-            },
-            voter,
-            progress: None,
-        };
-        RaftStatus {
-            cluster: ClusterId([1; 16]),
-            node: 1,
-            role: Role::Leader,
-            term: 3,
-            leader: Some(1),
-            last_log: 50,
-            committed: 50,
-            applied: 50,
-            snapshot: None,
-            members: voters
-                .iter()
-                .map(|id| member(id, true))
-                .chain(learners.iter().map(|id| member(id, false)))
-                .collect(),
-            membership_at: 0,
-            joint: false,
-            last_quorum_ack: None,
-            unwritable: None,
-            alarms: Vec::new(),
-        }
-    }
-
-    fn answer(node: u64, leader: bool) -> Answer {
-        let progress = |node, matched| Progress {
-            node,
-            matched,
-            last_ack_ms: Some(5),
-        };
-        let progress = if leader {
-            vec![
-                progress(1, Some(50)),
-                progress(2, Some(48)),
-                progress(3, None),
-            ]
-        } else {
-            Vec::new()
-        };
-        let role = if leader { "leader" } else { "follower" };
-        Ok((
-            NodeStatus {
-                node,
-                role: role.to_owned(),
-                last_log: 50,
-                applied: 48,
-                version: "1".to_owned(),
-                format: 1,
-                progress,
-                ..NodeStatus::default()
-            },
-            None,
-        ))
-    }
-
-    #[test]
-    fn a_dead_voter_is_seen_and_counted() {
-        let answers = BTreeMap::from([
-            (1, answer(1, true)),
-            (2, answer(2, false)),
-            (3, Err("refused".to_owned())),
-        ]);
-        let s = summarize(
-            &status(&[1, 2, 3], &[]),
-            (Some(1), ANSWER),
-            &answers,
-            Timestamp(0),
-            Vec::new(),
-        );
-        let h = &s.health;
-        assert_eq!(
-            (
-                h.healthy,
-                h.writable,
-                h.voters,
-                h.reachable_voters,
-                h.tolerates
-            ),
-            (false, true, 3, 2, 0)
-        );
-        assert_eq!(
-            (
-                s.members[1].lag,
-                s.members[1].last_contact_ms,
-                s.members[0].last_contact_ms
-            ),
-            (Some(2), Some(5), None)
-        );
-        assert_eq!(s.warnings, ["node 3 (n3, h3:1) does not answer: refused"]);
-        let answers = BTreeMap::from([
-            (1, answer(1, false)),
-            (2, Err(String::new())),
-            (3, Err(String::new())),
-        ]);
-        let s = summarize(
-            &status(&[1, 2, 3], &[]),
-            (None, ANSWER),
-            &answers,
-            Timestamp(0),
-            Vec::new(),
-        );
-        assert!(
-            !s.health.writable
-                && s.warnings[0].contains("recover")
-                && s.health.summary.contains("1 of 3"),
-            "{s:?}"
-        );
-    }
-
-    #[test]
-    fn only_a_learner_that_would_make_the_voters_even_waits_for_another_node() {
-        let waits = |voters: &[u64], learners: &[u64]| {
-            let answers = voters
-                .iter()
-                .chain(learners)
-                .map(|id| (*id, answer(*id, *id == 1)))
-                .collect();
-            let warnings = summarize(
-                &status(voters, learners),
-                (Some(1), ANSWER),
-                &answers,
-                Timestamp(0),
-                Vec::new(),
-            )
-            .warnings;
-            warnings
-                .iter()
-                .filter(|text| text.contains("will be promoted"))
-                .map(|text| text.contains("one more node"))
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(waits(&[1], &[2]), [true]);
-        assert_eq!(waits(&[1], &[2, 3]), [false, false]);
-        assert_eq!(waits(&[1], &[2, 3, 4]), [false, false, true]);
-        assert_eq!(waits(&[1, 2], &[3, 4]), [false, true]);
-        assert!(waits(&[1, 2, 3, 4, 5, 6, 7], &[8]).is_empty());
-    }
-
-    #[test]
-    fn raft_and_not_the_probe_decides_whether_there_is_a_quorum() {
-        let of = |error: &str, last_ack_ms| {
-            let (mut leader, _) = answer(1, true).unwrap();
-            leader
-                .progress
-                .iter_mut()
-                .filter(|progress| progress.node != 1)
-                .for_each(|progress| progress.last_ack_ms = Some(last_ack_ms));
-            let status = status(&[1, 2, 3], &[]);
-            let answers = BTreeMap::from([
-                (1, Ok((leader, None))),
-                (2, Err(error.into())),
-                (3, Err(error.into())),
-            ]);
-            let leader = has_quorum(&status, 1, &answers, ANSWER).then_some(1);
-            let health = summarize(
-                &status,
-                (leader, ANSWER),
-                &answers,
-                Timestamp(0),
-                Vec::new(),
-            )
-            .health;
-            (health.writable, health.healthy)
-        };
-        assert_eq!(
-            [
-                of(&format!("node 2: {TIMED_OUT} 5 s"), 900),
-                of(TIMED_OUT, 1100),
-                of("refused", 900)
-            ],
-            [(true, true), (false, false), (false, false)]
-        );
-    }
-
-    #[test]
-    fn writes_are_accepted_only_where_a_majority_can_take_them() {
-        let unable = |node, leader, new: bool| {
-            let (mut s, took) = answer(node, leader).unwrap();
-            let why = format!("no space left on the disk that holds /{node}");
-            s.alarms.push(why.clone());
-            s.unwritable = if new { why } else { String::new() };
-            Ok((s, took))
-        };
-        let health = |answers: [Answer; 3]| {
-            let answers = (1..).zip(answers).collect();
-            summarize(
-                &status(&[1, 2, 3], &[]),
-                (Some(1), ANSWER),
-                &answers,
-                Timestamp(0),
-                Vec::new(),
-            )
-            .health
-        };
-        for new in [true, false] {
-            let full_leader = health([unable(1, true, new), answer(2, false), answer(3, false)]);
-            assert!(
-                !full_leader.writable && full_leader.summary.contains("the leader: no space left"),
-                "{full_leader:?}"
-            );
-            let full_follower = health([answer(1, true), unable(2, false, new), answer(3, false)]);
-            assert!(
-                full_follower.writable && !full_follower.healthy && full_follower.tolerates == 0,
-                "{full_follower:?}"
-            );
-            let two = health([
-                answer(1, true),
-                unable(2, false, new),
-                unable(3, false, new),
-            ]);
-            assert!(
-                !two.writable && two.summary.contains("only 1 of 3 voters can take them"),
-                "{two:?}"
-            );
-        }
-    }
-
-    #[test]
-    fn what_to_do_is_said() {
-        let s = summarize(
-            &status(&[], &[]),
-            (None, ANSWER),
-            &BTreeMap::new(),
-            Timestamp(0),
-            Vec::new(),
-        );
-        assert!(
-            !s.health.writable && s.warnings.len() == 1 && s.warnings[0].contains("advertises"),
-            "{s:?}"
-        );
-        let answers = BTreeMap::from([
-            (1, answer(1, true)),
-            (2, answer(2, false)),
-            (3, Err("x".to_owned())),
-        ]);
-        let s = summarize(
-            &status(&[1], &[2, 3]),
-            (Some(1), ANSWER),
-            &answers,
-            Timestamp(0),
-            Vec::new(),
-        );
-        assert!(
-            s.warnings
-                .iter()
-                .any(|w| w.contains("node 2") && w.contains("one more node")),
-            "{:?}",
-            s.warnings
-        );
-        assert!(
-            s.warnings
-                .iter()
-                .any(|w| w.contains("node 3") && w.contains("remove 3")),
-            "{:?}",
-            s.warnings
-        );
-        let mut two = status(&[1, 2], &[]);
-        two.members[0].member.address = "h2:1".to_owned();
-        let answers = BTreeMap::from([(1, Err("x".to_owned())), (2, answer(2, true))]);
-        let s = summarize(&two, (Some(2), ANSWER), &answers, Timestamp(0), Vec::new());
-        assert!(
-            s.warnings.iter().any(|w| w.contains("replaced by node 2")),
-            "{:?}",
-            s.warnings
-        );
-        assert!(
-            s.warnings
-                .iter()
-                .any(|w| w.contains("2 voters tolerate no more")),
-            "{:?}",
-            s.warnings
-        );
-    }
-}
+mod tests;

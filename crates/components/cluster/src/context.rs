@@ -6,6 +6,7 @@ use crate::{
     identity::{NodeName, PeerDir},
     limit::LogLimit,
     moved::Moved,
+    probes::Probes,
     proto::{AdminRequest, AdminResponse},
     succession::Succession,
     tls::{Tls, TlsNet, system_time},
@@ -69,6 +70,8 @@ pub(crate) struct NodeContext {
     pub told: Vec<String>,
     /// Members that are elsewhere than the membership says.
     pub moved: Moved,
+    /// The results of its periodic calls to the other members.
+    pub probes: Probes,
     /// What it has observed of its quorum and its predecessors.
     pub succession: Succession,
     /// One change of the cluster at a time on this node.
@@ -223,7 +226,9 @@ impl From<ProposeError> for CallError {
             ProposeError::Rejected(_) => {
                 ClusterError::refused("another request made a conflicting change; try again")
             }
-            ProposeError::Unreadable(_) => ClusterError::refused(e.to_string()),
+            ProposeError::Unreadable(_) | ProposeError::OverQuota(_) => {
+                ClusterError::refused(e.to_string())
+            }
             ProposeError::TooLarge { .. } => ClusterError::Invalid(e.to_string()),
         })
     }

@@ -14,6 +14,7 @@
 //! | `capabilities` | keeps the record of what each member can read current |
 //! | `compare` | checks that all nodes have the same state |
 //! | `collect_status`, `tune` | the reports of `cluster status` and `cluster tune` |
+//! | `probes`, `member_problems` | which links between members work, and what is wrong with each member |
 //! | `applied_settings` | replication settings that apply to all nodes |
 //! | `relay` | forwards requests to other nodes |
 //! | `records` | the replicated records of all this |
@@ -34,10 +35,12 @@ mod identity;
 mod join;
 mod limit;
 mod listen;
+mod member_problems;
 mod moved;
 mod node;
 mod options;
 mod places;
+mod probes;
 mod records;
 mod relay;
 mod service;

@@ -11,6 +11,7 @@ use crate::{
     listen::Listener,
     moved::Moved,
     options::{address_fault, name_fault},
+    probes::Probes,
     proto::{
         AdminRequest, CreateToken, ListTokens, Promote, Remove, RevokeToken, Token, TransferLeader,
         admin_request::Call,
@@ -178,6 +179,7 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
         started,
         told: o.join.map(|join| join.addresses).unwrap_or_default(),
         moved: Moved::default(),
+        probes: Probes::default(),
         succession: Succession::default(),
         turn: Mutex::new(()),
         joins: Semaphore::new(MAX_JOINS),
@@ -249,6 +251,7 @@ impl ClusterNode {
             shared.clone().run_succession(stop()).boxed(),
             shared.clone().run_places(stop()).boxed(),
             shared.clone().run_compare(stop()).boxed(),
+            shared.clone().run_probes(stop()).boxed(),
             shared.clone().run_capabilities(stop()).boxed(),
         ];
         for task in tasks {

@@ -6,6 +6,7 @@ mod cluster;
 mod disks;
 mod hostile;
 mod join;
+mod links;
 mod moved;
 mod succession;
 

@@ -5,7 +5,7 @@ use crate::{
     client::CallError,
     collect_status::ask_all,
     context::{NodeContext, no_leader},
-    proto::Percentiles,
+    proto::{Percentiles, RoundTrip},
     records,
     stored_settings::Tuned,
 };
@@ -76,6 +76,42 @@ fn table(now: &Settings, next: &Settings) -> Vec<TunedSetting> {
     ]
 }
 
+/// How far apart the two ends of a link are. A starved node answers most calls late, but only
+/// distance delays all of them.
+fn distance(link: &RoundTrip) -> Option<u64> {
+    link.fastest.or(counted(link.time).map(|time| time.p50))
+}
+
+/// The settings that fit the measurements, or why there are none. `missing` has the voters that
+/// were not measured.
+fn proposal(
+    trips: (Duration, Duration),
+    sync: Duration,
+    missing: &[String],
+) -> Result<Settings, String> {
+    if !missing.is_empty() {
+        return Err(format!(
+            "node {} did not answer, and the settings have to fit its links too; try again when \
+             all voters are reachable",
+            missing.join(", ")
+        ));
+    }
+
+    let proposed = Settings::propose(trips, sync);
+    let failover = proposed.derived().worst_failover;
+    if failover > LONGEST_FAILOVER {
+        return Err(format!(
+            "with round trips up to {} and syncs up to {} it would take up to {} s until a lost \
+             leader is replaced. See whether a node lacks CPU or has a slow disk, and measure \
+             again",
+            text(trips.1),
+            text(sync),
+            failover.as_secs()
+        ));
+    }
+    Ok(proposed)
+}
+
 async fn store(shared: &NodeContext, settings: Option<&Tuned>) -> Result<(), ClusterError> {
     match shared.propose(vec![records::put_tuned(settings)]).await {
         Ok(_) => Ok(()),
@@ -132,29 +168,37 @@ pub(crate) async fn tune(
             .and_then(|a| a.as_ref().ok())
             .map(|(s, _)| s)
     };
+
+    let is_alone = status.members.iter().filter(|m| m.voter).count() == 1;
     let mut measured = Vec::new();
-    let mut median_trip = 0;
+    let mut missing = Vec::new();
+    let mut longest_distance = 0;
     let mut slowest_trip = 0;
     let mut slowest_sync = 0;
     for m in &status.members {
         let id = m.member.id;
-        let trips: Vec<Percentiles> = status
+        let links: Vec<RoundTrip> = status
             .members
             .iter()
             .filter_map(|from| {
-                counted(
-                    of(from.member.id)?
-                        .round_trips
-                        .iter()
-                        .find(|r| r.node == id)?
-                        .time,
-                )
+                of(from.member.id)?
+                    .round_trips
+                    .iter()
+                    .find(|r| r.node == id)
             })
+            .copied()
             .collect();
+        let trips: Vec<Percentiles> = links.iter().filter_map(|link| counted(link.time)).collect();
         let sync = of(id).and_then(|s| counted(s.fsync));
         // A learner may be slow: nothing waits for it.
         if m.voter {
-            median_trip = trips.iter().map(|p| p.p50).fold(median_trip, u64::max);
+            if of(id).is_none() || (!is_alone && trips.is_empty()) {
+                missing.push(id.to_string());
+            }
+            longest_distance = links
+                .iter()
+                .filter_map(distance)
+                .fold(longest_distance, u64::max);
             slowest_trip = trips.iter().map(|p| p.p99).fold(slowest_trip, u64::max);
             slowest_sync = slowest_sync.max(sync.map_or(0, |p| p.p99));
         }
@@ -173,10 +217,25 @@ pub(crate) async fn tune(
             "no voter has measured its disk; try again when the cluster accepts writes".to_owned(),
         ));
     }
+
     let trip = duration(slowest_trip);
     let sync = duration(slowest_sync);
-    let trips = (duration(median_trip), trip);
-    let proposed = Settings::propose(trips, sync);
+    let trips = (duration(longest_distance), trip);
+    let proposed = match proposal(trips, sync, &missing) {
+        Ok(proposed) => proposed,
+        Err(why) if apply => {
+            return Err(ClusterError::refused(format!("nothing was applied: {why}")));
+        }
+        Err(why) => {
+            return Ok(TuneReport {
+                measured,
+                settings: table(&shared.settings, &shared.settings),
+                reasons: vec![why],
+                apply: "no settings can be proposed from this measurement".to_owned(),
+            });
+        }
+    };
+
     let settings = table(&shared.settings, &proposed);
     let mut reasons = Settings::reasons(trips, sync);
     reasons.extend(shared.settings.warnings(trip, sync));
@@ -197,35 +256,6 @@ pub(crate) async fn tune(
         .map(|s| format!("{}: {}", s.name, s.proposed))
         .collect();
     if apply {
-        let voters = || status.members.iter().filter(|m| m.voter);
-        let alone = voters().count() == 1;
-        let missing = |id: u64| {
-            measured.iter().any(|m| {
-                m.id == id && (m.error.is_some() || !alone && m.round_trip_p99_ms.is_none())
-            })
-        };
-        let missing: Vec<String> = voters()
-            .map(|m| m.member.id)
-            .filter(|id| missing(*id))
-            .map(|id| id.to_string())
-            .collect();
-        if !missing.is_empty() {
-            let nodes = missing.join(", ");
-            return Err(ClusterError::refused(format!(
-                "nothing was applied: node {nodes} did not answer, and the settings have to fit \
-                 its links too; try again when all voters are reachable"
-            )));
-        }
-        let failover = proposed.derived().worst_failover;
-        if failover > LONGEST_FAILOVER {
-            return Err(ClusterError::refused(format!(
-                "nothing was applied: with round trips up to {} and syncs up to {} it would take \
-                 up to {} s until a lost leader is replaced. See what is slow, and measure again",
-                text(trip),
-                text(sync),
-                failover.as_secs()
-            )));
-        }
         // Also when they are those of this node: others may have other ones.
         let wanted = Tuned::of(shared.cluster(), &proposed);
         if stored(shared).await?.as_ref() != Some(&wanted) {
@@ -253,4 +283,43 @@ pub(crate) async fn tune(
         reasons,
         apply,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: u64 = 1_000_000;
+
+    fn proposal_for(fastest_ms: u64, p99_ms: u64) -> Result<Settings, String> {
+        let link = RoundTrip {
+            node: 2,
+            fastest: Some(fastest_ms * MS),
+            time: Some(Percentiles {
+                count: 200,
+                p50: 40 * MS,
+                p99: p99_ms * MS,
+                max: p99_ms * MS,
+            }),
+        };
+        let trips = (duration(distance(&link).unwrap()), duration(p99_ms * MS));
+        proposal(trips, duration(MS), &[])
+    }
+
+    #[test]
+    fn starved_nodes_are_not_taken_for_separate_sites() {
+        assert_eq!(
+            proposal_for(1, 80).unwrap().batch_linger,
+            Settings::lan().batch_linger
+        );
+        assert_eq!(
+            proposal_for(35, 80).unwrap().batch_linger,
+            Settings::wan().batch_linger
+        );
+    }
+
+    #[test]
+    fn settings_with_too_long_a_failover_are_not_proposed() {
+        assert!(proposal_for(1, 600).unwrap_err().contains("lacks CPU"));
+    }
 }

@@ -36,10 +36,15 @@ causes! {
         EvenVoters = "even-voters",
         MemberDown = "member-down",
         MemberBehind = "member-behind",
+        MemberUnfit = "member-unfit",
+        MemberUnknown = "member-unknown",
+        LinkBroken = "link-broken",
+        PortClosed = "port-closed",
         OtherCluster = "other-cluster",
     }
     Disks {
         StoreAlarm = "store-alarm",
+        StoreQuota = "store-quota",
         DiskFull = "disk-full",
         DiskSlow = "disk-slow",
     }
@@ -85,6 +90,8 @@ causes! {
         ZoneNotJoined = "zone-not-joined",
         ZoneDisconnected = "zone-disconnected",
         ZoneBehind = "zone-behind",
+        ZoneDegraded = "zone-degraded",
+        ZoneUnknown = "zone-unknown",
         ZoneHeld = "zone-held",
         ZoneWithheld = "zone-withheld",
         ZoneUnsynced = "zone-unsynced",

@@ -27,7 +27,7 @@ pub enum Severity {
 pub enum Topic {
     /// The API answers. Only a client can report this.
     Api,
-    /// The cluster has a leader, and all members answer and are up to date.
+    /// The cluster has a leader, and all members are fit, up to date, and reach each other.
     Quorum,
     /// Every node has room on its disk, and syncs it quickly.
     Disks,

@@ -82,7 +82,7 @@ impl std::fmt::Display for AbandonedNode {
 #[serde(default, rename_all = "camelCase")]
 #[schemars(rename = "ClusterHealth")]
 pub struct Health {
-    /// There is a leader, and every member is reachable, without alarm and up to date.
+    /// There is a leader, and every member is reachable and has no alarm and no problem.
     pub healthy: bool,
     /// Writes are accepted: a quorum acknowledges the leader, and has room for them.
     pub writable: bool,
@@ -90,7 +90,9 @@ pub struct Health {
     pub voters: usize,
     /// Voters that answer.
     pub reachable_voters: usize,
-    /// How many more voters may fail until writes stop.
+    /// Voters that are fit, up to date, and can call each other.
+    pub counted_voters: usize,
+    /// How many more voters may fail, whichever they are, without stopping writes.
     pub tolerates: usize,
     /// One line for people.
     pub summary: String,
@@ -132,6 +134,47 @@ pub struct MemberInfo {
     pub alarms: Vec<String>,
     /// End of its certificate, RFC 3339.
     pub certificate_expires: Option<String>,
+    /// Its verdict on itself. Absent if it did not answer, or runs a release up to 0.4.0.
+    pub fit: Option<bool>,
+    /// It is one of the voters that `countedVoters` counts.
+    pub counted: bool,
+    /// What is wrong with it beside its alarms, the most basic cause first.
+    pub problems: Vec<MemberProblem>,
+}
+
+/// Something that keeps a member from doing its part.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MemberProblem {
+    /// What is wrong.
+    pub kind: MemberProblemKind,
+    /// The member that fails to connect to this one.
+    pub peer: Option<u64>,
+    /// One line for people.
+    pub message: String,
+}
+
+/// The kinds of a member's problems.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum MemberProblemKind {
+    /// It is unfit, because a sync of its disk has not returned.
+    OverdueSync,
+    /// It is unfit, because its clock disagrees with its peers'.
+    DoubtfulClock,
+    /// It is unfit, because it may be missing changes.
+    Stale,
+    /// It runs, but it and the asking node do not accept each other's certificates.
+    Rejected,
+    /// The leader does not know it to be up to date.
+    Behind,
+    /// Another voter cannot call it in time on a new connection.
+    BrokenLink,
+    /// Its port for proxies or zones accepts no new connections.
+    ClosedPort,
+    /// Its verdict or its position could not be read.
+    #[serde(other)]
+    Unknown,
 }
 
 /// A join token as it is kept: without the secret.

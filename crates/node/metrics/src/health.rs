@@ -4,6 +4,7 @@
 use super::{MOST_LABELS, OTHER, number};
 use ikada_api_types::{
     cause::Cause,
+    cluster_status::Health,
     health::{HealthState, ServiceHealth},
     protection::Protection,
     zone_paths::ZonePath,
@@ -41,6 +42,10 @@ pub struct HealthMetrics {
     pub other_nodes: Gauge,
     /// The handshakes in which a client rejected the DP server's certificate.
     pub certificate_rejections: Counter,
+    fit: Gauge,
+    healthy: Gauge,
+    counted_voters: Gauge,
+    tolerated_failures: Gauge,
     proxies: Gauges<2>,
     proxy_problems: Gauges<2>,
     services: Gauges<2>,
@@ -85,6 +90,26 @@ fn set_services(family: &Gauges<3>, services: impl Iterator<Item = [String; 3]>)
 impl HealthMetrics {
     pub(super) fn new(registry: &mut Registry) -> Self {
         let m = HealthMetrics::default();
+        registry.register(
+            "ikada_node_fit",
+            "1 while this node is up to date, its disk syncs, and its clock agrees with its peers",
+            m.fit.clone(),
+        );
+        registry.register(
+            "ikada_cluster_healthy",
+            "1 while the status of the cluster is healthy, as this node sees it",
+            m.healthy.clone(),
+        );
+        registry.register(
+            "ikada_cluster_counted_voters",
+            "Voters that are fit, up to date, and can call each other",
+            m.counted_voters.clone(),
+        );
+        registry.register(
+            "ikada_cluster_tolerated_failures",
+            "Further voters that may fail without stopping writes",
+            m.tolerated_failures.clone(),
+        );
         registry.register(
             "ikada_cluster_writable",
             "1 while this node's leader has a quorum and commits entries",
@@ -140,6 +165,14 @@ impl HealthMetrics {
             m.zone_paths.clone(),
         );
         m
+    }
+
+    /// Sets this node's verdict on itself, and the health of its cluster.
+    pub fn observe_cluster(&self, is_fit: bool, health: &Health) {
+        self.fit.set(is_fit.into());
+        self.healthy.set(health.healthy.into());
+        self.counted_voters.set(number(health.counted_voters));
+        self.tolerated_failures.set(number(health.tolerates));
     }
 
     /// Sets the gauge of gaps. A mesh that was not examined in full has the cause `Unknown`.

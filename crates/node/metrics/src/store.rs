@@ -5,16 +5,13 @@ use super::{
 };
 use ikada_ca::mesh_ca;
 use ikada_model::{Kind, Mesh};
-use ikada_world::World;
+use ikada_world::{Replicator, World};
 use parking_lot::Mutex;
 use prometheus_client::{
     metrics::{family::Family, gauge::Gauge},
     registry::Registry,
 };
-use std::{
-    path::Path,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 type TwoLabels = [(&'static str, &'static str); 2];
 
@@ -28,6 +25,8 @@ pub struct StoreMetrics {
     ca_revision: Mutex<Option<u64>>,
     free_bytes: Gauge,
     size_bytes: Gauge,
+    store_bytes: Gauge,
+    quota_bytes: Gauge,
 }
 
 /// When the first certificate of the mesh's CA chain expires, in seconds since 1970.
@@ -56,6 +55,8 @@ impl StoreMetrics {
             ca_revision: Mutex::default(),
             free_bytes: Gauge::default(),
             size_bytes: Gauge::default(),
+            store_bytes: Gauge::default(),
+            quota_bytes: Gauge::default(),
         };
         registry.register(
             "store",
@@ -82,6 +83,16 @@ impl StoreMetrics {
             "ikada_data_dir_size_bytes",
             "Size of the file system that has the data directory",
             m.size_bytes.clone(),
+        );
+        registry.register(
+            "ikada_store_size_bytes",
+            "Estimated memory of all stored resources",
+            m.store_bytes.clone(),
+        );
+        registry.register(
+            "ikada_store_quota_bytes",
+            "Size of the store beyond which writes that add data are rejected; 0 = none",
+            m.quota_bytes.clone(),
         );
         m
     }
@@ -113,9 +124,8 @@ impl StoreMetrics {
         }
     }
 
-    /// Reads the CAs of the meshes if a resource has changed since the last call, and the space of
-    /// the data directory.
-    pub fn observe(&self, world: &World, data_dir: &Path) {
+    /// Reads the CAs of the meshes if a resource has changed since the last call.
+    pub fn observe(&self, world: &World) {
         let mut read_at = self.ca_revision.lock();
         if read_at.replace(world.revision()) != Some(world.revision()) {
             self.ca_expirations.clear();
@@ -131,12 +141,19 @@ impl StoreMetrics {
                     .set(at);
             }
         }
-        if let Ok(disk) = nix::sys::statvfs::statvfs(data_dir) {
-            let bytes = |blocks: u64| {
-                i64::try_from(blocks.saturating_mul(disk.fragment_size())).unwrap_or(i64::MAX)
-            };
-            self.free_bytes.set(bytes(disk.blocks_available()));
-            self.size_bytes.set(bytes(disk.blocks()));
-        }
+    }
+
+    /// Sets the size of the store and its quota.
+    pub fn observe_quota(&self, store: &dyn Replicator) {
+        let size = store.world().size();
+        let quota = store.quota().limit().unwrap_or(0);
+        self.store_bytes.set(size.try_into().unwrap_or(i64::MAX));
+        self.quota_bytes.set(quota.try_into().unwrap_or(i64::MAX));
+    }
+
+    /// Sets the free and the total bytes of the data directory's disk.
+    pub fn observe_disk(&self, (free, size): (u64, u64)) {
+        self.free_bytes.set(free.try_into().unwrap_or(i64::MAX));
+        self.size_bytes.set(size.try_into().unwrap_or(i64::MAX));
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::{
     kubernetes::{KubernetesReport, unknown_kubernetes},
+    members::{self, CLOCK_FIX, has_clock_problem},
     node::{NodeReport, TRUSTED_CERTIFICATE},
 };
 use ikada_api_types::{
@@ -23,8 +24,6 @@ const CLOCK_OFFSETS: (i64, i64) = (2_000, 60_000);
 pub struct ClusterFacts {
     /// The members and their health.
     pub status: ClusterStatus,
-    /// The number of entries by which a member may be behind the leader.
-    pub max_lag: u64,
     /// This node's own report.
     pub own: NodeReport,
     /// The reports of the other members that answered, by their ids.
@@ -42,12 +41,12 @@ pub struct MemberReport {
 
 /// The findings about the quorum and about each member.
 pub fn of_cluster(facts: ClusterFacts, now: Timestamp) -> Vec<Finding> {
-    let mut all = members(&facts.status, facts.max_lag, now);
+    let mut all = members(&facts.status, now);
     all.extend(reports(&facts.status, facts.own, facts.others));
     all
 }
 
-fn label(member: &MemberInfo) -> String {
+pub(super) fn label(member: &MemberInfo) -> String {
     format!(
         "node {} ({})",
         member.id,
@@ -60,7 +59,7 @@ fn label(member: &MemberInfo) -> String {
 }
 
 /// Quorum, alarms and versions.
-fn members(status: &ClusterStatus, max_lag: u64, now: Timestamp) -> Vec<Finding> {
+fn members(status: &ClusterStatus, now: Timestamp) -> Vec<Finding> {
     let mut all = Vec::new();
     let health = &status.health;
     if !health.writable {
@@ -70,6 +69,8 @@ fn members(status: &ClusterStatus, max_lag: u64, now: Timestamp) -> Vec<Finding>
                 "Fix what the findings about the nodes' disks name. Writes then resume by \
                  themselves.",
             )
+        } else if status.members.iter().any(has_clock_problem) {
+            (Cause::NoQuorum, CLOCK_FIX)
         } else if health.reachable_voters > health.voters / 2 {
             (
                 Cause::NoQuorum,
@@ -94,7 +95,10 @@ fn members(status: &ClusterStatus, max_lag: u64, now: Timestamp) -> Vec<Finding>
                    test, create it again with --copy.";
         all.push(Cause::OtherCluster.finding(Critical, "cluster", message, fix));
     }
-    if health.voters > 0 && health.voters.is_multiple_of(2) {
+    let voters = status.members.iter().filter(|member| member.voter);
+    if health.voters.is_multiple_of(2)
+        && let Some(spare) = voters.max_by_key(|member| (!member.counted, member.id))
+    {
         let message = format!(
             "{} voters tolerate no more failures than {}",
             health.voters,
@@ -104,33 +108,16 @@ fn members(status: &ClusterStatus, max_lag: u64, now: Timestamp) -> Vec<Finding>
             Warning,
             "cluster",
             message,
-            "Join one more node, or remove one.",
+            format!(
+                "Join one more node, or remove one: `ikadactl cluster remove {}`.",
+                spare.id
+            ),
         ));
     }
     for member in &status.members {
-        if !member.reachable {
-            let message = format!(
-                "it does not answer at {}: {}",
-                member.address,
-                member.error.as_deref().unwrap_or("no reason is known")
-            );
-            let fix = format!(
-                "Start ikada-cp on it. If it is gone for good, join another node and run \
-                 `ikadactl cluster remove {}`.",
-                member.id
-            );
-            all.push(Cause::MemberDown.finding(Warning, label(member), message, fix));
-        } else if let Some(lag) = member.lag.filter(|lag| *lag > max_lag) {
-            let fix = "Wait if it has just started. Otherwise check its disk and its connection \
-                       to the leader.";
-            all.push(Cause::MemberBehind.finding(
-                Warning,
-                label(member),
-                format!("it is {lag} entries behind the leader"),
-                fix,
-            ));
-        }
-        let fix = "See \"Disk failures\" in docs/operate/backup.md.";
+        all.extend(members::findings(status, member));
+        let fix = "Free space on a full disk, and repair one that hangs. For other alarms, see \
+                   \"Disk failures\" in docs/operate/backup.md.";
         all.extend(
             member
                 .alarms

@@ -9,6 +9,7 @@ mod cluster;
 mod credentials;
 mod derived;
 mod kubernetes;
+mod members;
 mod node;
 mod policies;
 mod protections;
@@ -32,6 +33,7 @@ pub use rate_limits::{
 };
 pub use validity::Validity;
 pub use zone_paths::{PathObserver, PathReading, PathReport, Testimony, Topology, Witness};
+pub use zones::{of_silent_zone, of_zone_cluster};
 
 use ikada_api_types::{
     cause::Cause,
@@ -93,7 +95,7 @@ pub fn report(
         .into_iter()
         .filter(|_| is_stale)
     {
-        let message = "it has no quorum, so its state may be old";
+        let message = "it has no quorum or is behind, so its state may be old";
         let fix = "Restore the quorum, or check another node with --address.";
         report.add(
             topic,

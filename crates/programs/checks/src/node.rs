@@ -34,6 +34,9 @@ pub struct NodeFacts {
     pub data_dir: PathBuf,
     /// The free and the total bytes of the data directory's disk.
     pub disk_space: Option<(u64, u64)>,
+    /// The estimated memory of the stored resources, and its limit, in bytes.
+    pub store_size: u64,
+    pub store_quota: Option<u64>,
     /// How many syncs of the log were timed.
     pub syncs: u64,
     /// The median time of those syncs.
@@ -148,6 +151,25 @@ pub(super) fn disk(path: &Path, (free, total): (u64, u64)) -> Option<Finding> {
     (free < (total / 10).min(2 << 30)).then(|| Cause::DiskFull.finding(severity, "", message, fix))
 }
 
+pub(super) fn quota(size: u64, quota: Option<u64>) -> Option<Finding> {
+    let quota = quota?;
+    let percent = size.saturating_mul(100).checked_div(quota)?;
+    let severity = match percent {
+        ..80 => return None,
+        80..95 => Warning,
+        _ => Critical,
+    };
+
+    let message = format!(
+        "the store uses {percent}% of its quota of {} MiB. At the quota, writes that add data are \
+         rejected",
+        quota.div_ceil(1 << 20)
+    );
+    let fix = "Delete resources that are not needed, or give all nodes more memory or a higher \
+               store.quotaBytes. The lowest quota of all nodes applies.";
+    Some(Cause::StoreQuota.finding(severity, "", message, fix))
+}
+
 pub(super) fn backup(backups: &BackupFacts) -> Option<Finding> {
     let newest = backups.newest.as_ref().map_or_else(
         || "there is no backup yet".to_owned(),
@@ -186,9 +208,10 @@ impl NodeFacts {
                 Warning,
                 "",
                 message,
-                "Move the data directory to a faster disk, or run `ikadactl cluster tune`.",
+                "Move the data directory to a faster disk, or stop other heavy writers.",
             ));
         }
+        findings.extend(quota(self.store_size, self.store_quota));
         findings.extend(self.backups.as_ref().and_then(backup));
         for port in self.open_ports {
             findings.push(Cause::OpenPort.finding(

@@ -7,6 +7,7 @@ use ikada_api_types::{
         Finding,
         Severity::{Critical, Warning},
     },
+    cluster_status::Health,
 };
 use ikada_health::zone::ZoneHealth;
 use ikada_model::{Kind, Mode, Timestamp, release::Release};
@@ -15,6 +16,8 @@ use ikada_zone_state::{sync::reader::Reader, zones::may_sync};
 
 /// Seconds after which unacknowledged changes are a finding.
 const MAX_LAG: i64 = 60;
+/// How much of a zone's own text a finding quotes.
+const MAX_SUMMARY_CHARS: usize = 300;
 
 pub(super) fn findings(world: &World, mode: Mode, own_zone: &str, now: Timestamp) -> Vec<Finding> {
     let zones: Vec<&str> = match mode {
@@ -45,6 +48,29 @@ pub(super) fn findings(world: &World, mode: Mode, own_zone: &str, now: Timestamp
             all
         })
         .collect()
+}
+
+/// On a global: the finding about what a zone has reported about its own nodes.
+pub fn of_zone_cluster(zone: &str, health: &Health) -> Option<Finding> {
+    let summary: String = health.summary.chars().take(MAX_SUMMARY_CHARS).collect();
+    (!health.healthy).then(|| {
+        Cause::ZoneDegraded.finding(
+            if health.writable { Warning } else { Critical },
+            format!("zone {zone:?}"),
+            format!("the status of its cluster is {summary:?}"),
+            "Run `ikadactl check` in the zone, which names the node and the fix.",
+        )
+    })
+}
+
+/// On a global: the finding about a connected zone that has not reported on its nodes.
+pub fn of_silent_zone(zone: &str, reason: &str) -> Finding {
+    Cause::ZoneUnknown.finding(
+        Warning,
+        format!("zone {zone:?}"),
+        format!("the health of its nodes is unknown: {reason}"),
+        "Run `ikadactl check` in the zone, and check the network.",
+    )
 }
 
 fn unknown_version(world: &World, zone: &str, health: &ZoneHealth<'_>) -> Option<Finding> {

@@ -211,7 +211,7 @@ impl Diagnostics {
                 .and_then(|id| id.spec.value()["config"].as_str());
             self.metrics
                 .identified(instance_id, cluster_id.unwrap_or_default());
-            self.metrics.store.observe(&world, &config.data_dir);
+            self.metrics.store.observe(&world);
             if config.telemetry.counts_resources {
                 let began = Instant::now();
                 self.metrics.store.count_resources(&world);
@@ -226,7 +226,7 @@ impl Diagnostics {
                 &store.world(),
                 config.mode,
                 &config.zone,
-                ikada_health::cluster::leader(&store.contact()).is_some(),
+                ikada_health::cluster::is_current(&**store),
             );
             self.metrics
                 .differing_settings

@@ -25,11 +25,11 @@ fn objection(members: &[MemberInfo], pod: &str) -> Option<String> {
     let all = voters.clone().count();
     // The member that reviews may itself be cut off, so one that it cannot reach may be needed.
     let (evicted, others): (Vec<_>, Vec<_>) = voters.partition(|member| member.name == pod);
-    let others = others.iter().filter(|member| member.reachable).count();
+    let others = others.iter().filter(|member| member.counted).count();
     (all > 1 && !evicted.is_empty() && others <= all / 2).then(|| {
         format!(
-            "without {pod}, only {others} of the control plane's {all} voters would answer, which \
-             is not a quorum; `ikadactl cluster status` names the missing ones"
+            "without {pod}, only {others} of the control plane's {all} voters would answer and \
+             be fit, which is not a quorum; `ikadactl cluster status` names the missing ones"
         )
     })
 }
@@ -55,12 +55,13 @@ impl Runtime {
 mod tests {
     use super::*;
 
-    /// `V` is a voter that answers, `v` one that does not, and `L` a learner.
+    /// `V` is a voter that answers, `v` one that does not, `U` an unfit one, and `L` a learner.
     fn may_evict(members: &str, ordinal: usize) -> bool {
         let member = |(index, state)| MemberInfo {
             name: format!("cp-{index}"),
             voter: state != 'L',
             reachable: state != 'v',
+            counted: state == 'V',
             ..MemberInfo::default()
         };
         let members: Vec<_> = members.chars().enumerate().map(member).collect();
@@ -73,6 +74,8 @@ mod tests {
             ("VVV", 0, true),
             ("VVv", 0, false),
             ("VVv", 2, true),
+            ("VVU", 0, false),
+            ("VVU", 2, true),
             ("VVvL", 0, false),
             ("VVvL", 3, true),
             ("VVVvv", 1, false),

@@ -3,8 +3,8 @@
 use super::{Settings, Text, ms};
 use std::time::Duration;
 
-/// Above this median of round trips the nodes are sites apart: batches wait for each other, more of
-/// the log is kept, snapshots get longer.
+/// If no round trip is faster, the nodes are sites apart: batches wait for each other, more of the
+/// log is kept, snapshots get longer.
 const SITES_APART: Duration = ms(5);
 /// The slowest of a thousand syncs, by the slowest of a hundred. Flushes of a drive's cache make
 /// the tail long.
@@ -48,20 +48,20 @@ fn least(rtt_p99: Duration, fsync_p99: Duration) -> (Duration, Duration) {
 }
 
 impl Settings {
-    /// Settings for a cluster whose slowest link has round trips of `rtt` (median, 99th
+    /// Settings for a cluster whose slowest link has round trips of `rtt` (fastest, 99th
     /// percentile), and whose slowest disk a 99th percentile of `fdatasync` of `fsync_p99`, both
-    /// under load. The median tells how far apart nodes are: a busy machine answers late, too.
+    /// under load. The fastest tells how far apart nodes are: a busy machine answers late, too.
     ///
     /// The heartbeat, which is the budget of an append as well, is at least 4/3 of a slow append
     /// (round trip, three times the sync, the transfer), and 100 ms. The shortest election timeout
     /// is at least four heartbeats, ten round trips and ten slow appends; the longest half as much
     /// again, so that two nodes rarely stand at once. [`Settings::reasons`] says it with the
     /// numbers.
-    pub fn propose((rtt_p50, rtt_p99): (Duration, Duration), fsync_p99: Duration) -> Settings {
+    pub fn propose((rtt_min, rtt_p99): (Duration, Duration), fsync_p99: Duration) -> Settings {
         let longest = ms(60_000);
         let rtt_p99 = rtt_p99.min(longest);
         let fsync_p99 = fsync_p99.min(longest);
-        let base = if rtt_p50 >= SITES_APART {
+        let base = if rtt_min >= SITES_APART {
             Settings::wan()
         } else {
             Settings::lan()
@@ -84,8 +84,8 @@ impl Settings {
     }
 
     /// Why [`Settings::propose`] gives what it gives, one line each.
-    pub fn reasons((rtt_p50, rtt_p99): (Duration, Duration), fsync_p99: Duration) -> Vec<String> {
-        let proposed = Settings::propose((rtt_p50, rtt_p99), fsync_p99);
+    pub fn reasons((rtt_min, rtt_p99): (Duration, Duration), fsync_p99: Duration) -> Vec<String> {
+        let proposed = Settings::propose((rtt_min, rtt_p99), fsync_p99);
         let rtt = Text(rtt_p99);
         let append = slow_append(rtt_p99, fsync_p99);
         let mut reasons = vec![
@@ -114,11 +114,11 @@ impl Settings {
                 Text(proposed.derived().worst_failover)
             ),
         ];
-        if rtt_p50 >= SITES_APART {
+        if rtt_min >= SITES_APART {
             reasons.push(format!(
-                "round trips of mostly {} are between sites: writes are collected for {}, {} \
+                "round trips of at least {} are between sites: writes are collected for {}, {} \
                  entries stay in the log for those who were away, a snapshot gets {}",
-                Text(rtt_p50),
+                Text(rtt_min),
                 Text(proposed.batch_linger),
                 proposed.keep_entries,
                 Text(proposed.snapshot_deadline)

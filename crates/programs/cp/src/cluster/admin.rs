@@ -1,6 +1,6 @@
 //! The cluster behind the REST API's `/cluster…`.
 
-use super::Agreement;
+use super::{Agreement, Monitor};
 use async_trait::async_trait;
 use bytes::Bytes;
 use ikada_api::cluster::{ClusterAdmin, ClusterError, Snapshot};
@@ -20,7 +20,7 @@ const QUEUE: usize = 8;
 const PART: usize = 64 << 10;
 
 /// Administration of the cluster that this node is a member of.
-pub struct Admin(pub Arc<ClusterNode>, pub Arc<Agreement>);
+pub struct Admin(pub Arc<ClusterNode>, pub Arc<Agreement>, pub Arc<Monitor>);
 
 pub(super) fn error(e: ikada_cluster::ClusterError) -> ClusterError {
     use ikada_cluster::ClusterError as E;
@@ -37,10 +37,12 @@ pub(super) fn error(e: ikada_cluster::ClusterError) -> ClusterError {
 impl ClusterAdmin for Admin {
     async fn status(&self) -> Result<ClusterStatus, ClusterError> {
         self.1.refresh();
-        self.0
-            .status_with(self.1.differences())
-            .await
-            .map_err(error)
+        let mut warnings = self.1.differences();
+        let monitor = self.2.clone();
+        let offline = tokio::task::spawn_blocking(move || monitor.offline_warning()).await;
+        warnings.extend(offline.ok().flatten());
+
+        self.0.status_with(warnings).await.map_err(error)
     }
     async fn create_join_token(
         &self,

@@ -3,6 +3,8 @@
 
 mod admin;
 mod agreement;
+mod default_quota;
+mod disk_space;
 mod enrollment;
 pub mod formation;
 mod identity;
@@ -22,7 +24,7 @@ pub use enrollment::Enrollments;
 pub use identity::{Identity, Step};
 pub use instances::Instances;
 pub use monitor::Monitor;
-pub use readiness::{Readiness, reason, watch};
+pub use readiness::{Readiness, watch};
 pub use rebalance::Rebalancer;
 pub use reporter::Reporter;
 pub use rollout::Rollouts;

@@ -3,7 +3,11 @@
 //!
 //! Only a request causes work, so an idle node does none.
 
-use super::{agreement::Agreement, instances};
+use super::{
+    agreement::Agreement,
+    disk_space::{DiskSpace, DiskSpaceReader},
+    instances,
+};
 use crate::listen::Rejections;
 use async_trait::async_trait;
 use ikada_cluster::{ClusterNode, Relay};
@@ -55,6 +59,7 @@ pub struct Monitor {
     metrics: Arc<Metrics>,
     /// The clients that have rejected the DP server's certificate.
     pub rejections: Arc<Rejections>,
+    disk_space: DiskSpaceReader,
     /// When the leader was last asked. It is locked until the answer has come.
     asked: tokio::sync::Mutex<Option<Instant>>,
     answer: Mutex<Option<(Instant, LeaderView)>>,
@@ -69,6 +74,16 @@ impl Monitor {
         agreement: Arc<Agreement>,
         metrics: Arc<Metrics>,
     ) -> Arc<Monitor> {
+        let config = agreement.current();
+        let for_zones = config
+            .multizone
+            .server
+            .as_ref()
+            .map(|server| server.address);
+        if let Some(address) = for_zones.or(config.dp.as_ref().map(|server| server.address)) {
+            cluster.announce_client_port(address);
+        }
+
         let rejections = Rejections::new(metrics.clone());
         let asked = tokio::sync::Mutex::default();
         let monitor = Arc::new(Monitor {
@@ -76,6 +91,7 @@ impl Monitor {
             agreement,
             metrics,
             rejections,
+            disk_space: DiskSpaceReader::default(),
             asked,
             answer: Mutex::default(),
             latest: Mutex::default(),
@@ -166,7 +182,8 @@ impl Monitor {
                     .collect()
             }),
             zone,
-            is_current: self.leader().is_some() && view.as_ref().is_none_or(|view| view.has_quorum),
+            is_current: ikada_health::cluster::is_current(&*self.cluster.store())
+                && view.as_ref().is_none_or(|view| view.has_quorum),
             has_insights: config.insights.subscription_limit > 0,
         }
     }
@@ -192,6 +209,25 @@ impl Monitor {
         }
     }
 
+    /// The space of the data disk. It blocks, but not for long.
+    pub(super) fn disk_space(&self) -> DiskSpace {
+        let path = self.agreement.current().data_dir.clone();
+        self.disk_space
+            .read(move || ikada_backup::disk_space(&path).ok())
+    }
+
+    /// The warning of the cluster's status if no proxy reaches the nodes. It blocks.
+    pub(super) fn offline_warning(&self) -> Option<String> {
+        let survey = self.survey();
+        let proxies = survey.zones.get(survey.visibility.zone.as_ref()?)?;
+        (proxies.connected == 0 && proxies.lost > 0).then(|| {
+            format!(
+                "none of the {} proxies is connected: run `ikadactl check`",
+                proxies.total
+            )
+        })
+    }
+
     /// Sets the metrics. It blocks.
     pub fn observe(&self) {
         let survey = self.survey();
@@ -211,11 +247,17 @@ impl Monitor {
         health
             .other_nodes
             .set(number(self.cluster.abandoned().len()));
-        health.writable.set(
-            (survey.visibility.is_current
-                && self.leader_view().is_none_or(|view| view.is_writable))
-            .into(),
-        );
+
+        let cluster = self.cluster.latest_status().health;
+        health.observe_cluster(self.cluster.store().fitness().is_fit(), &cluster);
+        let is_writable =
+            cluster.writable && self.leader_view().is_none_or(|view| view.is_writable);
+        health.writable.set(is_writable.into());
+
+        self.metrics.store.observe_quota(&*self.cluster.store());
+        if let Some(space) = self.disk_space() {
+            self.metrics.store.observe_disk(space);
+        }
     }
 
     /// What `/ready` reports beside the store's alarms. The node still serves, so it stays in its

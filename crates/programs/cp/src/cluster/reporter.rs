@@ -2,20 +2,20 @@
 //! `ikada-checks` computes the findings.
 
 use super::{
-    agreement::Agreement, monitor::Monitor, protections::Protections, rate_limits,
-    zone_paths::ZonePaths,
+    agreement::Agreement, disk_space::DiskSpace, monitor::Monitor, protections::Protections,
+    rate_limits, zone_paths::ZonePaths,
 };
-use crate::tls::Identity;
+use crate::{envoy_admin::GlobalRollouts, tls::Identity};
 use async_trait::async_trait;
 use ikada_api::Envoys;
 use ikada_api_types::{
     cause::Cause,
-    check::{CheckReport, Severity},
+    check::{CheckReport, Finding, Severity},
     kubernetes::KubernetesFacts,
     storage::{NodeBackups, NodeStorage},
     zone_paths::ZonePath,
 };
-use ikada_backup::{Backups, disk_space};
+use ikada_backup::Backups;
 use ikada_checks::{
     BackupFacts, ClusterFacts, Credential, FailingCa, MemberReport, NodeFacts, NodeReport,
     OpenPort, PathReport, Purpose, Validity,
@@ -26,7 +26,6 @@ use ikada_metrics::{CaState, Expiry};
 use ikada_model::{Key, Mode, now};
 use ikada_pki::token::unverified_claims;
 use ikada_proxies::{ExternalCaState, Proxies};
-use ikada_raft::MAX_PROMOTION_LAG;
 use ikada_send_sync::SendSync;
 use ikada_world::Replicator;
 use ikada_zone_state::zones::{self, Membership};
@@ -50,7 +49,7 @@ pub struct Reporter {
     cluster: Arc<ClusterNode>,
     agreement: Arc<Agreement>,
     proxies: Arc<Proxies>,
-    monitor: Arc<Monitor>,
+    pub monitor: Arc<Monitor>,
     backups: Option<Arc<Backups>>,
     cloud_failures: Arc<ikada_cloud::Failures>,
     /// The certificates that this node's servers present, by the name of the server.
@@ -65,6 +64,8 @@ pub struct Reporter {
     zone_paths: Arc<ZonePaths>,
     /// The way to the proxies' statistics. The API sets it before it serves.
     pub envoys: OnceLock<Arc<dyn Envoys>>,
+    /// On a global, asks the zones. The API sets it before it serves.
+    pub zones: OnceLock<Arc<GlobalRollouts>>,
     kubernetes: OnceLock<Arc<dyn Fn() -> KubernetesFacts + Send + Sync>>,
 }
 
@@ -96,6 +97,7 @@ impl Reporter {
             stored,
             running,
             envoys: OnceLock::new(),
+            zones: OnceLock::new(),
             kubernetes: OnceLock::new(),
         });
         reporter
@@ -119,7 +121,22 @@ impl Reporter {
         self.cluster.answer_timeout().max(ANSWER_TIMEOUT)
     }
 
+    async fn disk_space(&self) -> DiskSpace {
+        let monitor = self.monitor.clone();
+        tokio::task::spawn_blocking(move || monitor.disk_space())
+            .await
+            .ok()?
+    }
+
+    async fn check_zone_clusters(&self) -> Vec<Finding> {
+        match self.zones.get() {
+            Some(zones) => zones.check_clusters().await,
+            None => Vec::new(),
+        }
+    }
+
     async fn own_report(&self) -> NodeReport {
+        let disk_space = self.disk_space().await;
         let kubernetes = match self.kubernetes.get().cloned() {
             Some(facts) => Some(ikada_checks::of_kubernetes(
                 tokio::task::spawn_blocking(move || facts())
@@ -159,7 +176,9 @@ impl Reporter {
         };
         let facts = NodeFacts {
             data_dir: config.data_dir.clone(),
-            disk_space: disk_space(&config.data_dir).ok(),
+            disk_space,
+            store_size: self.cluster.store().world().size(),
+            store_quota: self.cluster.store().quota().limit(),
             syncs: fsync.count,
             median_sync: fsync.p50,
             backups,
@@ -201,7 +220,7 @@ impl Reporter {
             Some(Credential {
                 purpose: Purpose::Server(server),
                 owner: None,
-                validity: chain.min_by_key(|validity| validity.until)?,
+                validity: chain.reduce(|a, b| a.chained(b, now()))?,
             })
         };
         let mut all: Vec<Credential> = self.servers.lock().iter().filter_map(of_server).collect();
@@ -309,10 +328,10 @@ impl Reporter {
         }
     }
 
-    fn own_storage(&self) -> NodeStorage {
+    async fn own_storage(&self) -> NodeStorage {
+        let space = self.disk_space().await;
         let config = self.agreement.current();
         let store = self.cluster.store();
-        let space = disk_space(&config.data_dir).ok();
         let fsync = store.timings().fsync;
         let ms = |time: Duration| (fsync.count > 0).then_some(time.as_secs_f64() * 1000.0);
         let backups = self.backups.as_ref().map(|backups| {
@@ -359,7 +378,7 @@ impl Relay for Reporter {
     async fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
         match question {
             CHECK => serde_json::to_vec(&self.own_report().await).ok(),
-            STORAGE => serde_json::to_vec(&self.own_storage()).ok(),
+            STORAGE => serde_json::to_vec(&self.own_storage().await).ok(),
             _ => None,
         }
     }
@@ -369,11 +388,12 @@ impl Relay for Reporter {
 impl ikada_api::Checker for Reporter {
     async fn check(&self) -> CheckReport {
         let mut readings = self.running.lock().await;
-        let (status, answers, survey, paths) = tokio::join!(
+        let (status, answers, survey, paths, of_zones) = tokio::join!(
             self.cluster.status(),
             self.cluster.ask_each(CHECK, self.answer_timeout()),
             self.survey(),
-            self.read_zone_paths()
+            self.read_zone_paths(),
+            self.check_zone_clusters()
         );
         let mut findings = match status {
             Ok(status) => {
@@ -384,7 +404,6 @@ impl ikada_api::Checker for Reporter {
                 ikada_checks::of_cluster(
                     ClusterFacts {
                         status,
-                        max_lag: MAX_PROMOTION_LAG,
                         own: self.own_report().await,
                         others,
                     },
@@ -403,6 +422,7 @@ impl ikada_api::Checker for Reporter {
         };
         findings.extend(ikada_checks::of_settings(self.agreement.differences()));
         findings.extend(paths.findings);
+        findings.extend(of_zones);
 
         let world = self.cluster.store().world();
         let config = self.agreement.current();
@@ -467,7 +487,7 @@ impl ikada_api::Checker for Reporter {
             .values()
             .filter_map(|answer| serde_json::from_slice(&answer.content).ok())
             .collect();
-        all.push(self.own_storage());
+        all.push(self.own_storage().await);
         all.sort_by_key(|node| node.id);
         all
     }

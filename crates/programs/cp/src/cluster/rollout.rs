@@ -4,6 +4,7 @@ use super::instances::instance;
 use async_trait::async_trait;
 use ikada_api_types::{
     batch::{PendingProxy, ProxyState, Rollout},
+    cluster_status::Health,
     propagation::PropagationReport,
 };
 use ikada_cluster::{ClusterNode, Relay};
@@ -53,6 +54,11 @@ impl Rollouts {
     /// How the last changes have reached the proxies of this node.
     pub fn propagation(&self, last: usize) -> PropagationReport {
         self.proxies.propagation_report(Some(last))
+    }
+
+    /// The health of this node's cluster, as of a few seconds ago.
+    pub fn cluster_health(&self) -> Health {
+        self.cluster.latest_status().health
     }
 
     fn here(&self, question: &Question) -> Rollout {

@@ -46,6 +46,10 @@ pub struct AdminRequest {
     /// On that stream, asks instead for the zone's own checks.
     #[prost(bool, tag = "1020")]
     pub check: bool,
+    /// On that stream, asks instead for the health of the zone's cluster. Releases up to 0.4.0
+    /// answer with an error.
+    #[prost(bool, tag = "1021")]
+    pub health: bool,
     /// On the stream for clusters, the order for a real call as JSON. Kuma and earlier releases
     /// skip it, and answer with the page.
     #[prost(bytes = "vec", tag = "1010")]

@@ -129,6 +129,9 @@ impl Node {
         .until(self.stop.clone())
         .with_load(proxies.load());
         services.reporter.envoys.get_or_init(|| envoys.clone());
+        if let EnvoyAdmin::Global(_, zones) = &**envoys {
+            services.reporter.zones.get_or_init(|| zones.clone());
+        }
         if let EnvoyAdmin::Zone(.., zone) = &**envoys {
             let checker: Arc<dyn Checker> = services.reporter.clone();
             zone.checker.get_or_init(|| Arc::downgrade(&checker));
@@ -138,6 +141,7 @@ impl Node {
             .with_cluster(Arc::new(Admin(
                 self.cluster.clone(),
                 self.agreement.clone(),
+                services.reporter.monitor.clone(),
             )));
         state.prober = Some(Arc::new(self.clone()));
         let service_options = self.service_options();

@@ -83,6 +83,9 @@ const MEMBERS: [&str; 11] = [
 pub fn members(items: &[MemberInfo]) -> String {
     let row = |m: &MemberInfo| {
         let mut notes = m.alarms.clone();
+        if notes.is_empty() {
+            notes.extend(m.problems.first().map(|problem| problem.message.clone()));
+        }
         if !m.reachable {
             notes.insert(
                 0,

@@ -110,7 +110,7 @@ impl ApiState {
         let zone = (self.options.mode != Mode::Global).then(|| self.options.zone.clone());
         Visibility {
             zone,
-            is_current: ikada_health::cluster::leader(&self.replicator.contact()).is_some(),
+            is_current: ikada_health::cluster::is_current(&*self.replicator),
             has_insights: true,
             instances: None,
         }

@@ -70,9 +70,9 @@ export function ClusterPage() {
 function Summary({ cluster: { health, members, leader, term, warnings } }: { cluster: Cluster }) {
   const applied = Math.max(0, ...members.map((member) => member.applied ?? 0));
   const lag = Math.max(0, ...members.map((member) => member.lag ?? 0));
-  const noLag = members.every(({ reachable }) => reachable)
+  const noLag = members.every((member) => member.reachable && member.lag != null)
     ? "No member lags"
-    : "No member that answers lags";
+    : "The lag of some members is unknown";
   const isAlone = members.length === 1;
   return (
     <>
@@ -95,7 +95,7 @@ function Summary({ cluster: { health, members, leader, term, warnings } }: { clu
           label="Voters that answer"
           value={`${health.reachableVoters} of ${health.voters}`}
           note={health.writable ? "Writes are accepted" : "Writes are refused"}
-          tone={health.writable ? "ok" : "bad"}
+          tone={health.healthy ? "ok" : health.writable ? "warn" : "bad"}
         />
         <Stat
           label="Failures tolerated"
@@ -122,14 +122,18 @@ function Summary({ cluster: { health, members, leader, term, warnings } }: { clu
 const orDash = (value: number | null | undefined, format: (value: number) => string) =>
   value == null ? <span className="muted">–</span> : format(value);
 
-function MemberStatus({ member: { reachable, error, alarms } }: { member: Member }) {
-  if (reachable && !alarms.length) return <Status tone="ok">Reachable</Status>;
+function MemberStatus({ member: { reachable, error, alarms, fit, problems } }: { member: Member }) {
+  // Behind a load balancer, a node of 0.4.0 may answer, and it lists no problems.
+  const notes = alarms.length ? alarms : (problems ?? []).map(({ message }) => message);
+  if (reachable && fit !== false && !notes.length) return <Status tone="ok">Reachable</Status>;
+
+  const state = alarms.length ? "Alarm" : fit === false ? "Unfit" : "Degraded";
   return (
     <>
       <Status tone="bad" title={error ?? undefined}>
-        {reachable ? "Alarm" : "Unreachable"}
+        {reachable ? state : "Unreachable"}
       </Status>
-      {alarms.length > 0 && <div className="muted">{alarms.join("; ")}</div>}
+      {notes.length > 0 && <div className="muted">{notes.join("; ")}</div>}
     </>
   );
 }

@@ -10,7 +10,8 @@ use async_trait::async_trait;
 use ikada_api::{PropagationError, RolloutSource};
 use ikada_api_types::{
     batch::{Rollout, ZoneRollout, ZoneRolloutState},
-    check::CheckReport,
+    check::{CheckReport, Finding},
+    cluster_status::Health,
     propagation::PropagationReport,
 };
 use ikada_kds::Global;
@@ -75,6 +76,22 @@ impl GlobalRollouts {
     /// Learns from this KDS server which writes are sent to zones. Without one, all count as sent.
     pub fn follow(&self, sync: &Arc<Global>) {
         self.sync.get_or_init(|| Arc::downgrade(sync));
+    }
+
+    /// Asks each connected zone of Ikada whether its own nodes are healthy.
+    pub async fn check_clusters(&self) -> Vec<Finding> {
+        let mut calls = JoinSet::new();
+        for insight in self.store.world().list(Kind::ZoneInsight) {
+            let spec = insight.spec.parsed();
+            if is_online(&spec) && spec["sync"]["protocol"] != "kuma" {
+                let name = insight.name().to_owned();
+                calls.spawn(check_cluster(self.zones.clone(), self.turns.clone(), name));
+            }
+        }
+
+        let mut findings = Vec::from_iter(calls.join_all().await.into_iter().flatten());
+        findings.sort_by(|a, b| a.subject.cmp(&b.subject));
+        findings
     }
 
     async fn may_sync(&self, revision: u64) -> bool {
@@ -150,6 +167,23 @@ async fn ask<A: DeserializeOwned>(
         .await
         .map_err(|_| ZoneError::Timeout)?;
     parse(answer)
+}
+
+async fn check_cluster(
+    zones: Arc<RemoteEnvoys>,
+    turns: Arc<Turns>,
+    zone: String,
+) -> Option<Finding> {
+    let request = AdminRequest {
+        health: true,
+        ..AdminRequest::default()
+    };
+    match ask::<Health>(&zones, &turns, &zone, request).await {
+        Ok(health) => ikada_checks::of_zone_cluster(&zone, &health),
+        // Releases up to 0.4.0 cannot read the question, or lack the stream.
+        Err(ZoneError::NoStream | ZoneError::Admin(AdminError::Remote(_))) => None,
+        Err(error) => Some(ikada_checks::of_silent_zone(&zone, &error.to_string())),
+    }
 }
 
 fn parse<A: DeserializeOwned>(answer: Option<Result<Vec<u8>, AdminError>>) -> Result<A, ZoneError> {

@@ -151,6 +151,7 @@ impl ZoneRollouts {
                 continue;
             }
             let answer = match serde_json::from_slice(&request.rollout) {
+                _ if request.health => serde_json::to_vec(&self.local.cluster_health()),
                 _ if request.propagation > 0 => {
                     serde_json::to_vec(&self.propagation(request.propagation))
                 }
