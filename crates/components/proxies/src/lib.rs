@@ -23,6 +23,7 @@ pub use authentication::{
     RejectionObserver, RenewalRejection, Required, SigningError, Verified,
 };
 pub use certificates::ExternalCaState;
+pub use connect::evacuation::OtherNodes;
 pub use connect::{liveness::Liveness, open::ProxySource};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -116,6 +117,8 @@ pub struct Proxy {
     peer: Option<IpAddr>,
     /// The port from which it connects.
     peer_port: u16,
+    /// Its sidecar leaves an unfit node by itself.
+    moves_itself: bool,
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
     /// The proxy has registered its own Dataplane, which is therefore deleted after the stream
     /// closes.
@@ -125,6 +128,8 @@ pub struct Proxy {
     grant: authentication::Grant,
     /// The start and the end of its token's life, in seconds since 1970.
     token_validity: Option<(i64, i64)>,
+    /// The same for the newest version of a token that the proxy renews.
+    renewable_validity: Mutex<Option<(i64, i64)>>,
     /// Locked before `sync`.
     state: Mutex<State>,
     sync: Mutex<progress::sync::State>,
@@ -188,10 +193,14 @@ impl Proxies {
         wrap: impl FnOnce(Arc<dyn Authenticator>) -> Arc<dyn Authenticator>,
     ) -> Arc<Self> {
         Arc::new(Proxies {
-            store,
+            store: store.clone(),
             authentication: authentication::Authentication::new(&options, wrap),
             connect: connect::Connect::default(),
-            certificates: certificates::Certificates::new(options.zone.clone(), metrics.clone()),
+            certificates: certificates::Certificates::new(
+                store,
+                options.zone.clone(),
+                metrics.clone(),
+            ),
             configure: configure::Configure::new(options.settings.clone()),
             progress: progress::Progress::default(),
             health: health::State::default(),

@@ -4,6 +4,7 @@ mod authenticator;
 mod batches;
 mod budget;
 mod catalogues;
+mod evacuation;
 mod external;
 mod first_report;
 mod grants;
@@ -189,6 +190,7 @@ impl Bench {
             returns: resumes,
             report: None,
             peer: None,
+            revision: None,
             handle: StreamHandle::default(),
         }
     }
@@ -807,49 +809,6 @@ async fn a_proxy_that_left_is_deregistered_also_when_the_store_refuses_at_first(
     assert!(b.dataplane("web").is_some());
     b.store.conditions().refuses_writes = false;
     eventually("deregistered", LIMIT, || b.dataplane("web").is_none()).await;
-}
-
-#[tokio::test]
-async fn a_proxy_that_died_unseen_is_found_once_others_have_been_connected_for_a_while() {
-    const TIMEOUT: Duration = Duration::from_secs(300);
-    let b = Bench::new(Duration::from_secs(3600)).await;
-    b.mesh(json!({})).await;
-    let ours = |name: &str| {
-        json!({
-            "dataplane.type": "dataplane",
-            "dataplane.resource": resource(name).to_string(),
-            "version": "ikada-dp-1",
-        })
-    };
-    for session in [
-        b.connect_with("dead", &ours("dead")).await,
-        b.connect_with("slow", &ours("slow")).await,
-        b.connect("stock").await,
-    ] {
-        b.proxies.flush_insights().await;
-        session.closed(&client_left());
-    }
-    b.proxies.flush_insights().await;
-    let mut absences = crate::connect::abandoned::Absences::default();
-    let start = std::time::Instant::now();
-    let mut found =
-        |rounds: u32| absences.abandoned(&b.store.world(), start + TIMEOUT * rounds, TIMEOUT);
-    assert!(
-        found(0).is_empty() && found(5).is_empty(),
-        "no proxy reaches the control plane"
-    );
-    let _alive = b.connect("alive").await;
-    b.proxies.flush_insights().await;
-    assert!(
-        found(0).is_empty() && found(5).is_empty(),
-        "most proxies are away"
-    );
-    let _other = b.connect("other").await;
-    b.proxies.flush_insights().await;
-    assert!(found(6).is_empty(), "the outage does not count");
-    let _slow = b.connect_with("slow", &ours("slow")).await;
-    b.proxies.flush_insights().await;
-    assert!(found(7) == [(b.id("dead"), b.dataplane("dead").unwrap().version)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,8 +6,14 @@ use serde::{Deserialize, Serialize};
 /// `GET` returns the CA of the server's certificate as PEM, without authentication. A joining proxy
 /// compares it with the hash in its token.
 pub const CA_PATH: &str = "/ikada/ca";
+/// The response header of [`CA_PATH`] with a [`NodeState`]. A connected sidecar polls it with
+/// `HEAD`. Nodes of 0.4.0 do not send it.
+pub const STATE_HEADER: &str = "ikada-node-state";
 /// `POST` takes a [`Request`] and the proxy's token in `authorization`, and returns a [`Response`].
 pub const PATH: &str = "/ikada/check-in";
+/// The request header of an xDS stream with the revision that the sidecar's configuration may have.
+/// A sidecar that sends it leaves an unfit node by itself.
+pub const REVISION_HEADER: &str = "ikada-revision";
 /// The claim that makes a token renewable. Its value is the lifetime of each renewed token, in
 /// seconds.
 pub const RENEW_FOR: &str = "RenewFor";
@@ -20,6 +26,37 @@ pub struct Request {
     /// Asks who is connected under the name of this proxy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holder_of: Option<ProxyName>,
+    /// Says that this proxy stops. Nodes of 0.4.0 ignore it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopping: Option<ProxyName>,
+}
+
+/// What a sidecar chooses its node by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeState {
+    pub is_fit: bool,
+    /// The revision of the node's resources.
+    pub revision: u64,
+}
+
+impl NodeState {
+    /// The value of [`STATE_HEADER`].
+    pub fn header(self) -> String {
+        format!(
+            "{}/{}",
+            if self.is_fit { "fit" } else { "unfit" },
+            self.revision
+        )
+    }
+
+    /// Reads the value of [`STATE_HEADER`]. Later versions may append parts.
+    pub fn from_header(value: &[u8]) -> Option<NodeState> {
+        let mut parts = std::str::from_utf8(value).ok()?.split('/');
+        Some(NodeState {
+            is_fit: parts.next()? == "fit",
+            revision: parts.next()?.parse().ok()?,
+        })
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -39,7 +39,7 @@ struct Origin {
 
 /// The clients that share a limit: an IPv4 address, or an IPv6 /64 network, because one client can
 /// use all of its addresses.
-fn origin(ip: IpAddr) -> IpAddr {
+pub fn origin(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() >> 64 << 64).into(),
         v4 => v4,

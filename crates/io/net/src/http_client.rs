@@ -33,7 +33,7 @@ impl Resolve for Rotated {
 
 /// The first attempt keeps the system's order. Later ones sort first, since a name server may
 /// rotate the addresses too.
-pub fn rotated(mut addresses: Vec<SocketAddr>, steps: usize) -> Vec<SocketAddr> {
+fn rotated(mut addresses: Vec<SocketAddr>, steps: usize) -> Vec<SocketAddr> {
     if let Some(by) = steps.checked_rem(addresses.len()).filter(|_| steps > 0) {
         addresses.sort_unstable();
         addresses.rotate_left(by);

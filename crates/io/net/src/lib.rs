@@ -5,5 +5,6 @@ pub mod connection_limiter;
 pub mod http_client;
 pub mod outgoing;
 pub mod proxy;
+pub mod reconnect;
 pub mod retry;
 pub mod tcp;

@@ -31,7 +31,7 @@ pub use extensions::Extensions;
 pub use grpc::ResponseBody;
 pub use options::Options;
 pub use resource::{Encoded, Interner, Resource, content_hash};
-pub use service::{Ads, PATH, PeerAddr, service};
+pub use service::{Ads, PATH, PeerAddr, PeerRevision, service};
 pub use snapshot::{MissingEndpoints, Paged, Snapshot, SnapshotBuilder, Typed};
 pub use source::{
     CloseReason, Nack, Sent, Session, Source, StreamHandle, StreamOpen, Unacknowledged,

@@ -27,6 +27,10 @@ use tonic::{Status, codegen::Service, server::NamedService};
 #[derive(Debug, Clone, Copy)]
 pub struct PeerAddr(pub SocketAddr);
 
+/// Request extension with the revision of the source that the client says it has.
+#[derive(Debug, Clone, Copy)]
+pub struct PeerRevision(pub u64);
+
 /// The service over a source: a tower service of `http::Request`s, for tonic's router or for
 /// routing by hand (path [`PATH`]`/…`). Cheap to clone. Needs a tokio runtime: one task per stream.
 #[derive(Debug)]
@@ -78,6 +82,7 @@ impl<S: Source> Ads<S> {
             requests,
             credential: credential(&parts.headers),
             peer,
+            revision: parts.extensions.get::<PeerRevision>().map(|r| r.0),
         };
         self.0.options.counts(P::VARIANT).started();
         let (responses, body) = pipe();

@@ -34,6 +34,8 @@ pub struct StreamOpen {
     pub report: Option<Report>,
     /// Address of the peer, when the transport tells it (see [`crate::PeerAddr`]).
     pub peer: Option<SocketAddr>,
+    /// See [`crate::PeerRevision`].
+    pub revision: Option<u64>,
     /// Ends the stream from outside, e.g. when a newer stream of the same proxy took over. Keep a
     /// clone.
     pub handle: StreamHandle,

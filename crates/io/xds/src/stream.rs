@@ -101,6 +101,7 @@ pub(crate) struct Incoming<B> {
     pub requests: Messages<B>,
     pub credential: Result<Option<String>, Status>,
     pub peer: Option<SocketAddr>,
+    pub revision: Option<u64>,
 }
 
 /// The task of a stream.
@@ -168,6 +169,7 @@ where
             mut requests,
             credential,
             peer,
+            revision,
         } = incoming;
         let checked = match &credential {
             Ok(credential) => source.check_credential(credential.as_deref()).await,
@@ -235,6 +237,7 @@ where
             report,
             delta: P::VARIANT == Variant::Delta,
             peer,
+            revision,
             handle: handle.clone(),
         };
         let session = tokio::select! {
@@ -698,6 +701,7 @@ mod tests {
             requests: intake().messages(http_body_util::StreamBody::new(requests)),
             credential: Ok(None),
             peer: None,
+            revision: None,
         };
         let (responses, mut body) = pipe();
         let options = Arc::new(Options {
@@ -743,6 +747,7 @@ mod tests {
             requests,
             credential: Ok(None),
             peer: None,
+            revision: None,
         };
         let task = run::<Delta, Nowhere, _>(Arc::new(Nowhere), Arc::default(), incoming, pipe().0);
         let size = std::mem::size_of_val(&task);

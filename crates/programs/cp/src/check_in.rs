@@ -1,5 +1,5 @@
-//! The paths of the data plane server for enrolled proxies: the CA, the list of nodes, and token
-//! renewal.
+//! The paths of the data plane server for enrolled proxies: the CA, the node's state, the list of
+//! nodes, token renewal, and the notice of a stop.
 
 use crate::{
     cluster::Agreement,
@@ -13,18 +13,39 @@ use ikada_model::ProxyId;
 use ikada_pki::token::unverified_claims;
 use ikada_proxies::{EnrollmentError, Proxies};
 use ikada_request_budget::read_body;
+use ikada_world::Replicator;
 use std::time::Duration;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const MAX_BODY: usize = 4096;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub fn ca(identity: &Identity) -> Reply {
+/// Answers a sidecar that chooses a node with `GET`, or polls its own with `HEAD`.
+pub fn probe(identity: &Identity, store: &dyn Replicator, method: &Method) -> Reply {
+    let is_poll = method == Method::HEAD;
+    let mut response = if is_poll {
+        reply(StatusCode::OK, TEXT, "")
+    } else {
+        ca(identity)
+    };
+
+    // A short loss of the leader is a reason to prefer another node, but none to leave this one.
+    let state = check_in::NodeState {
+        is_fit: store.fitness().is_fit() && (is_poll || store.contact().is_recent()),
+        revision: store.world().revision(),
+    };
+    if let Ok(value) = state.header().parse() {
+        response.headers_mut().insert(check_in::STATE_HEADER, value);
+    }
+    response
+}
+
+fn ca(identity: &Identity) -> Reply {
     match identity.current() {
         Some(certificate) => reply(
             StatusCode::OK,
             "application/x-pem-file",
-            certificate.anchor_pem.clone(),
+            certificate.pinned_pem.clone(),
         ),
         None => reply(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -34,21 +55,42 @@ pub fn ca(identity: &Identity) -> Reply {
     }
 }
 
+fn proxy_id(proxy: &check_in::ProxyName) -> Result<ProxyId, tonic::Status> {
+    let kind = proxy
+        .proxy_type
+        .parse()
+        .map_err(|_| tonic::Status::invalid_argument("there is no such type of proxy"))?;
+    Ok(ProxyId {
+        kind,
+        mesh: proxy.mesh.as_str().into(),
+        name: proxy.name.as_str().into(),
+    })
+}
+
+fn rejection(status: &tonic::Status) -> Reply {
+    let code = match status.code() {
+        tonic::Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::FORBIDDEN,
+    };
+    reply(code, TEXT, format!("{}\n", status.message()))
+}
+
+async fn announce_stop(
+    proxies: &Proxies,
+    proxy: &check_in::ProxyName,
+    token: Option<&str>,
+) -> Result<Reply, tonic::Status> {
+    proxies.announce_stop(&proxy_id(proxy)?, token).await?;
+    Ok(reply(StatusCode::OK, "application/json", "{}"))
+}
+
 async fn holder(
     proxies: &Proxies,
     agreement: &Agreement,
     proxy: &check_in::ProxyName,
     token: &str,
 ) -> Result<Option<String>, tonic::Status> {
-    let kind = proxy
-        .proxy_type
-        .parse()
-        .map_err(|_| tonic::Status::invalid_argument("there is no such type of proxy"))?;
-    let id = ProxyId {
-        kind,
-        mesh: proxy.mesh.as_str().into(),
-        name: proxy.name.as_str().into(),
-    };
+    let id = proxy_id(proxy)?;
     // The subscriptions of a node's earlier process stay open for some minutes.
     proxies
         .holder(&id, token, |instance| {
@@ -88,6 +130,14 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
         Ok(received) => serde_json::from_slice::<check_in::Request>(&received.bytes),
         Err(e) => return reply(e.status(), TEXT, format!("{e}\n")),
     };
+
+    if let Ok(request) = &request
+        && let Some(proxy) = &request.stopping
+    {
+        let announced = announce_stop(proxies, proxy, token).await;
+        return announced.unwrap_or_else(|status| rejection(&status));
+    }
+
     let holder = match request
         .as_ref()
         .ok()
@@ -98,21 +148,9 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
     };
     let holder = match holder {
         Ok(holder) => holder,
-        Err(status) if status.code() == tonic::Code::Unavailable => {
-            return reply(
-                StatusCode::SERVICE_UNAVAILABLE,
-                TEXT,
-                format!("{}\n", status.message()),
-            );
-        }
-        Err(status) => {
-            return reply(
-                StatusCode::FORBIDDEN,
-                TEXT,
-                format!("{}\n", status.message()),
-            );
-        }
+        Err(status) => return rejection(&status),
     };
+
     let renewed = match request {
         Ok(request) => {
             let token = token.unwrap_or_default();

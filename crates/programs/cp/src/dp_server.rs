@@ -31,7 +31,7 @@ use ikada_request_budget::{
     read_body,
 };
 use ikada_world::Replicator;
-use ikada_xds::PeerAddr;
+use ikada_xds::{PeerAddr, PeerRevision};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 use tower::ServiceExt;
@@ -105,6 +105,12 @@ impl DpServer {
             if let Some(peer) = request.extensions().get::<Peer>().copied() {
                 request.extensions_mut().insert(PeerAddr(peer.address));
             }
+            let revision = request
+                .headers()
+                .get(ikada_enroll::check_in::REVISION_HEADER);
+            if let Some(revision) = revision.and_then(|value| value.to_str().ok()?.parse().ok()) {
+                request.extensions_mut().insert(PeerRevision(revision));
+            }
             return match &self.hds {
                 Some(hds) if request.uri().path().starts_with(health::PATH) => {
                     self.health_discovery(hds.clone(), request).await
@@ -114,7 +120,9 @@ impl DpServer {
         }
         match request.uri().path() {
             "/bootstrap" => {}
-            ikada_enroll::check_in::CA_PATH => return check_in::ca(&self.identity),
+            ikada_enroll::check_in::CA_PATH => {
+                return check_in::probe(&self.identity, &*self.store, request.method());
+            }
             ikada_enroll::check_in::PATH => {
                 return check_in::answer(&self.proxies, &self.agreement, request).await;
             }
@@ -243,7 +251,14 @@ impl DpServer {
             let first = chain.first()?;
             first.has_basic_constraints.then_some(first.is_ca)
         })?;
-        let resource = self.resource(&request)?;
+        let resource = match self.resource(&request) {
+            // The mesh or the Dataplane may be newer than this node's resources.
+            Err(error) if self.store.fitness().stale.is_some() => {
+                let text = format!("this node may be missing changes: {error}\n");
+                return Ok(reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text));
+            }
+            resource => resource?,
+        };
         let world = self.store.world();
         let mesh = Some(resource.mesh())
             .filter(|m| !m.is_empty())

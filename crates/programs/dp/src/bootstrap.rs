@@ -29,10 +29,11 @@ pub const KUMA_VERSION: &str = "2.14.3";
 /// The advice for a certificate that lacks the name that was dialled.
 pub const WRONG_NAME: &str = "dial a name or address that the certificate has, or add this one to \
                               general.tlsNames on every node and restart them";
-/// One call may take this long.
+/// One call may take this long at first. The time doubles after a round without any answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Without retries the next node is called after this long, so that one that is switched off does
-/// not look like an outage.
+const LONGEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The next node is called after this long, so that one that is switched off does not look like an
+/// outage.
 const HEAD_START: Duration = Duration::from_secs(1);
 /// Largest answer that is read, in bytes.
 const MAX_ANSWER: usize = 16 << 20;
@@ -354,33 +355,32 @@ pub async fn fetch(
     let mut backoff = Backoff::new(Duration::from_millis(250), longest_pause);
     let mut last_warning: Option<(String, Instant)> = None;
     let mut failures = 0;
-    let head_start = if args.retry_max_duration.is_zero() {
-        HEAD_START
-    } else {
-        TIMEOUT
-    };
+    let mut timeout = TIMEOUT;
     loop {
+        let round_start = Instant::now();
         let urls = nodes.in_order(failures);
         let mut reasons = Vec::new();
         let mut untrusted = 0;
+        let mut first_end = None;
         let mut is_proxy_unknown = false;
         anyhow::ensure!(!urls.is_empty(), "--cp-address is empty");
         let mut uncalled = urls.iter();
         let mut calls = FuturesUnordered::new();
         loop {
             if let Some(url) = uncalled.next() {
-                let builder = client_builder(url, trust, TIMEOUT)
+                let builder = client_builder(url, trust, timeout)
                     .context("cannot connect to the control plane")?;
                 let client = ikada_net::http_client::after_failures(builder, failures)
                     .build()
                     .context("cannot create an HTTP client")?;
                 calls.push(async move { (url, call(&client, url, request).await) });
             }
-            let (url, outcome) = match tokio::time::timeout(head_start, calls.next()).await {
+            let (url, outcome) = match tokio::time::timeout(HEAD_START, calls.next()).await {
                 Ok(Some(ended)) => ended,
                 Ok(None) => break,
                 Err(_) => continue,
             };
+            first_end.get_or_insert(round_start.elapsed());
             let reason = match outcome {
                 Ok(bootstrap) => return Ok(bootstrap),
                 Err(Failure::Final(e)) => return Err(e),
@@ -401,6 +401,10 @@ pub async fn fetch(
             });
         }
         failures += 1;
+        if first_end.is_some_and(|after| after >= timeout) {
+            let time_left = args.retry_max_duration.saturating_sub(start.elapsed());
+            timeout = (2 * timeout).min(time_left).clamp(TIMEOUT, LONGEST_TIMEOUT);
+        }
         reasons.sort();
         let reason = reasons.join("; ");
         anyhow::ensure!(untrusted < urls.len(), reason);

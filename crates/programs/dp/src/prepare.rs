@@ -3,7 +3,7 @@
 use crate::{
     bootstrap::Bootstrap,
     cli::Run,
-    control_plane::{self, Nodes, Relay, check_in},
+    control_plane::{self, Nodes, ReceivedRevision, Relay, check_in},
     envoy,
     first_use::{self, Fallback, Holder, Library, LoadServices, Saved},
     handover,
@@ -22,6 +22,7 @@ use crate::{
 };
 use anyhow::{Context, ensure};
 use ikada_dp_common::{admin::AdminAddress, input::read_file, net::listen_at};
+use ikada_enroll::check_in::ProxyName;
 use ikada_model::{ProxyKind, kinds::mesh_opa};
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -49,6 +50,20 @@ pub struct Prepared {
     pub library: Option<Library>,
     /// The previous Envoy can reach the control plane until this is taken.
     pub predecessor: Option<oneshot::Sender<()>>,
+}
+
+impl Prepared {
+    /// Tells the control plane that no other Envoy follows this one under its name.
+    pub async fn announce_stop(&self, kind: ProxyKind) {
+        if let Some(relay) = &self.services.relay {
+            let proxy = ProxyName {
+                proxy_type: kind.as_str().to_owned(),
+                mesh: self.plan.identity.mesh.clone(),
+                name: self.plan.identity.name.clone(),
+            };
+            check_in::announce_stop(relay, proxy).await;
+        }
+    }
 }
 
 /// Each Envoy has its own socket, so that the two of a hot restart do not replace each other's xDS
@@ -153,7 +168,7 @@ fn start_relays(
     bootstrap: &Bootstrap,
     (dir, epoch): (&WorkDir, u32),
     replaced: oneshot::Receiver<()>,
-    saved: Option<&Saved>,
+    (saved, revision): (Option<&Saved>, Arc<ReceivedRevision>),
     services: &mut Services,
 ) -> anyhow::Result<String> {
     let rerouted = control_plane::reroute(&bootstrap.yaml, &relay_socket(dir, epoch))?;
@@ -175,8 +190,9 @@ fn start_relays(
             Nodes::fixed(vec![rerouted.server.clone()]).remembering(args)
         }
     };
-    let new_relay = || Relay::new(nodes(), token.clone(), &rerouted.ca_pem);
+    let new_relay = || Relay::new(nodes(), token.clone(), revision.clone(), &rerouted.ca_pem);
     let relay = Arc::new(new_relay()?);
+    services.relay = Some(relay.clone());
     let earlier = |by: u32| epoch.checked_sub(by).map(|epoch| relay_socket(dir, epoch));
     let mut session = None;
     let mut previous_session = None;
@@ -306,6 +322,11 @@ pub async fn prepare(
     {
         services.tasks.spawn(token.follow());
     }
+    let can_fall_back = plan.reuse != Reuse::Never && fallback.is_some();
+    let revision = Arc::new(ReceivedRevision::load(
+        args,
+        can_fall_back || saved.is_some(),
+    ));
     let mut config = match needs_relay {
         true => start_relays(
             args,
@@ -313,7 +334,7 @@ pub async fn prepare(
             &bootstrap,
             (dir, epoch),
             replaced,
-            saved,
+            (saved, revision),
             &mut services,
         )?,
         false => bootstrap.yaml.clone(),

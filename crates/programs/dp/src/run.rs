@@ -228,15 +228,16 @@ impl Runner<'_> {
                     } else {
                         self.args.drain_time
                     };
-                    supervise::stop(
+                    let stop = supervise::stop(
                         &mut envoy,
                         &mut self.signals.exit,
                         &prepared.readiness,
                         prepared.admin.as_ref(),
                         drain_time,
-                    )
-                    .await
-                    .map(|()| None)
+                    );
+                    let ((), stopped) =
+                        tokio::join!(prepared.announce_stop(self.args.proxy_type), stop);
+                    stopped.map(|()| None)
                 }
                 (Ok(End::Failed(failure)), StartOutcome::TookOverFrom(previous))
                     if handover::is_running(previous) =>
@@ -281,6 +282,10 @@ impl Runner<'_> {
                 (Ok(End::Restart(plan)), _) => envoy.stop().await.map(|()| Some(*plan)),
                 (Ok(End::Failed(error)) | Err(error), _) => Err(error),
             };
+            if !matches!(plan, Ok(Some(_))) {
+                // Envoy has failed, or the proxy may have moved while it drained.
+                prepared.announce_stop(self.args.proxy_type).await;
+            }
             envoy.finish_output().await;
             while_serving.shutdown().await;
             prepared.services.tasks.shutdown().await;

@@ -4,6 +4,7 @@ use crate::{
     access_log::Streamer,
     bootstrap::Bootstrap,
     cli::Run,
+    control_plane::Relay,
     dns::{self, Records, Upstream},
     first_use::Loader,
     metrics::{self, Metrics, Scraper},
@@ -35,6 +36,8 @@ pub struct Services {
     /// The names of the mesh, where applications cannot do without them.
     pub needed_records: Option<Latest<Records>>,
     pub loader: Arc<Loader>,
+    /// It is `None` if Envoy connects to the control plane itself.
+    pub relay: Option<Arc<Relay>>,
     source: Source,
     dns_counters: Arc<dns::Counters>,
 }
@@ -51,6 +54,7 @@ impl Services {
             tasks: TaskSet::default(),
             needed_records: None,
             loader: Arc::default(),
+            relay: None,
             source,
             dns_counters: Arc::default(),
         };

@@ -1,5 +1,5 @@
 //! One simulated proxy: a task with a connection and an ADS stream on it, which comes back as Envoy
-//! does.
+//! does, or in the installed mesh as `ikada-dp` does.
 
 use crate::{
     ads::{Client, Expected, Outcome, Response},
@@ -10,7 +10,7 @@ use crate::{
     node::{Launcher, node},
     scenario::{Installed, Variant},
     topology::Topology,
-    transport::{Channel, Group, Transport},
+    transport::{Channel, DialHistory, Group, Http2, Transport},
     wire,
 };
 use anyhow::{Result, anyhow, bail};
@@ -64,7 +64,7 @@ pub struct FleetState {
     pub configured: Notify,
     /// See [`crate::scenario::Scenario::installed`].
     pub installed: Option<Installed>,
-    /// A proxy of the installed mesh holds a permit from its connection until it is configured.
+    /// A proxy of the installed mesh holds a permit from its start until it is configured.
     pub starting: Semaphore,
     /// The churn of the installed mesh pauses while this is locked.
     pub churn_pause: tokio::sync::Mutex<()>,
@@ -106,6 +106,27 @@ impl FleetState {
     /// The way to the zone of a sidecar.
     fn transport(&self, sidecar: usize) -> &Transport {
         &self.transports[sidecar / self.topology.services() % self.transports.len()]
+    }
+
+    /// Opens the connection with this number for a sidecar.
+    async fn connect(
+        &self,
+        sidecar: usize,
+        number: usize,
+        history: &mut DialHistory,
+    ) -> Result<Http2> {
+        let transport = self.transport(sidecar);
+        if self.installed.is_none() {
+            history.attempts += 1;
+            return transport.connect(number, history.attempts - 1).await;
+        }
+
+        let dialer = calls::SidecarDialer {
+            transport,
+            counters: &self.counters,
+            number,
+        };
+        Ok(*history.reconnect.search(&dialer).await)
     }
 
     /// What a proxy must have.
@@ -216,6 +237,7 @@ struct Task<'a> {
     /// Only the installed mesh has it.
     sidecar: Option<Sidecar<'a>>,
     starting: Option<SemaphorePermit<'a>>,
+    history: DialHistory,
 }
 
 /// Runs proxy `n` for ever.
@@ -232,16 +254,20 @@ pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
         client: Client::new(shared.variant, shared.warming),
         sidecar,
         starting: None,
+        history: DialHistory::default(),
     };
     let mut backoff = Backoff::new(BASE_BACKOFF, MAX_BACKOFF).with_jitter(0.0..=1.0);
-    for attempt in 0.. {
+    loop {
         while !proxy.wanted.load(Ordering::Acquire) {
             proxy.wake.notified().await;
         }
-        let ended = task.session(attempt).await;
+        let ended = task.session().await;
         task.starting = None;
         let was_configured = proxy.configured.load(Ordering::Acquire);
         proxy.set(&shared, false);
+        if was_configured {
+            task.reset_dial_backoff();
+        }
         if !proxy.wanted.load(Ordering::Acquire) {
             backoff.reset();
             continue;
@@ -257,6 +283,10 @@ pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
         );
         if was_configured {
             backoff.reset();
+        }
+        // The search for a node has its own backoff, but a shared connection may still be open.
+        if task.sidecar.is_some() && task.group().is_none() {
+            continue;
         }
         tokio::select! {
             () = backoff.wait() => {}
@@ -312,32 +342,57 @@ fn send_all(requests: &mut Requests, messages: impl IntoIterator<Item = Vec<u8>>
     Ok(())
 }
 
-impl Task<'_> {
+impl<'a> Task<'a> {
+    /// The proxies with which this one shares its connection.
+    fn group(&self) -> Option<&'a tokio::sync::Mutex<Group>> {
+        if self.shared.topology.is_on_first_use(self.n) {
+            return None;
+        }
+        self.shared.groups.get(self.n / self.shared.per_connection)
+    }
+
+    fn reset_dial_backoff(&mut self) {
+        self.history.reconnect.reset();
+        // A group that is locked is dialling already.
+        if let Some(mut group) = self.group().and_then(|group| group.try_lock().ok()) {
+            group.history.reconnect.reset();
+        }
+    }
+
     /// One stream. Ends without an error only when the proxy is not wanted any more.
-    async fn session(&mut self, attempt: usize) -> Result<()> {
+    async fn session(&mut self) -> Result<()> {
         let shared = self.shared;
-        if self.sidecar.is_some() {
+        if self.sidecar.is_some() && !self.proxy.resume.load(Ordering::Acquire) {
             self.starting = tokio::select! {
                 permit = shared.starting.acquire() => Some(permit?),
                 () = unwanted(self.proxy) => return Ok(()),
             };
         }
-        let number = self.n / shared.per_connection;
-        let group = shared.groups.get(number);
-        if let Some(group) = group.filter(|_| !shared.topology.is_on_first_use(self.n)) {
+        if let Some(group) = self.group() {
+            let n = self.n;
+            let open = async move {
+                let mut group = group.lock().await;
+                if let Some(connection) = group.connection() {
+                    return anyhow::Ok(connection);
+                }
+                let opened = shared
+                    .connect(n, n / shared.per_connection, &mut group.history)
+                    .await?;
+                Ok(group.share(opened))
+            };
             let connection = tokio::select! {
-                opened = Box::pin(shared.transport(self.n).share(number, group)) => opened?,
+                opened = Box::pin(open) => opened?,
                 () = unwanted(self.proxy) => return Ok(()),
             };
             return self.use_channel(&connection.channel).await;
         }
-        Box::pin(self.own_connection(attempt)).await
+        Box::pin(self.own_connection()).await
     }
 
-    async fn own_connection(&mut self, attempt: usize) -> Result<()> {
+    async fn own_connection(&mut self) -> Result<()> {
         let proxy = self.proxy;
         let (channel, mut connection) = tokio::select! {
-            opened = self.shared.transport(self.n).connect(self.n, attempt) => opened?,
+            opened = Box::pin(self.shared.connect(self.n, self.n, &mut self.history)) => opened?,
             () = unwanted(proxy) => return Ok(()),
         };
         // Connection and stream are driven by one task; a paused proxy does not even read from its
@@ -364,10 +419,9 @@ impl Task<'_> {
         }
         let shared = self.shared;
         let authority = shared.transport(self.n).authority();
-        Box::pin(calls::probe(channel, authority)).await?;
         tokio::select! {
             never = calls::check_in(channel, authority, shared.token(self.n)) => match never {},
-            never = calls::ping(channel, self.proxy, &shared.counters) => match never {},
+            error = calls::poll(channel, authority, self.proxy, &shared.counters) => Err(error),
             ended = self.stream(channel) => ended,
         }
     }

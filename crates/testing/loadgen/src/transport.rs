@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
+use ikada_net::reconnect::Reconnect;
 use ikada_pki::tls::{Trust, client_config};
 use rustls::pki_types::ServerName;
 use std::{
@@ -12,7 +13,6 @@ use std::{
 use tokio::{
     io::BufReader,
     net::{TcpSocket, TcpStream},
-    sync::Mutex,
     task::JoinHandle,
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -31,8 +31,6 @@ const CONNECTION_WINDOW: u32 = 24 << 20;
 pub struct Channel {
     /// Opens streams.
     pub send: h2::client::SendRequest<Bytes>,
-    /// A connection has one ping at a time.
-    pub pings: Mutex<h2::PingPong>,
     /// The node at its other end.
     pub node: SocketAddr,
 }
@@ -56,11 +54,41 @@ impl Drop for Shared {
     }
 }
 
+/// What the owner of a connection keeps from one to the next.
+#[derive(Default)]
+pub struct DialHistory {
+    /// The attempts of an Envoy that dials by itself.
+    pub attempts: usize,
+    /// The backoff of `ikada-dp`.
+    pub reconnect: Reconnect,
+}
+
 /// The proxies that share a connection.
 #[derive(Default)]
 pub struct Group {
-    attempts: usize,
+    /// Their common dials.
+    pub history: DialHistory,
     open: Weak<Shared>,
+}
+
+impl Group {
+    /// Their connection, while it is open.
+    pub fn connection(&self) -> Option<Arc<Shared>> {
+        self.open
+            .upgrade()
+            .filter(|open| !open.driver.is_finished())
+    }
+
+    /// Makes this their connection.
+    pub fn share(&mut self, (channel, connection): Http2) -> Arc<Shared> {
+        // Its streams learn of an error by themselves.
+        let driver = tokio::spawn(async move {
+            connection.await.ok();
+        });
+        let open = Arc::new(Shared { channel, driver });
+        self.open = Arc::downgrade(&open);
+        open
+    }
 }
 
 /// How to reach a DP server.
@@ -120,42 +148,27 @@ impl Transport {
     /// # Errors
     /// Nobody answers, or not with TLS and HTTP/2.
     pub async fn connect(&self, n: usize, attempt: usize) -> Result<Http2> {
-        tokio::time::timeout(TIMEOUT, self.open(n, attempt))
+        tokio::time::timeout(TIMEOUT, self.open(n, self.address(n, attempt)))
             .await
             .context("no connection in time")?
     }
 
-    /// The connection of group `n`, which is opened if the group has none.
-    ///
-    /// # Errors
-    /// As for [`Transport::connect`].
-    pub async fn share(&self, n: usize, group: &Mutex<Group>) -> Result<Arc<Shared>> {
-        let mut group = group.lock().await;
-        if let Some(open) = group
-            .open
-            .upgrade()
-            .filter(|open| !open.driver.is_finished())
-        {
-            return Ok(open);
-        }
-        let attempt = group.attempts;
-        group.attempts += 1;
-        let (channel, connection) = self.connect(n, attempt).await?;
-        // Its streams learn of an error by themselves.
-        let driver = tokio::spawn(async move {
-            connection.await.ok();
-        });
-        let open = Arc::new(Shared { channel, driver });
-        group.open = Arc::downgrade(&open);
-        Ok(open)
+    /// All addresses, in the order in which proxy `n` dials them from this attempt on.
+    pub(crate) fn in_order(&self, n: usize, attempt: usize) -> Vec<SocketAddr> {
+        (0..self.addresses.len())
+            .map(|next| self.address(n, attempt + next))
+            .collect()
     }
 
-    async fn open(&self, n: usize, attempt: usize) -> Result<Http2> {
+    fn address(&self, n: usize, attempt: usize) -> SocketAddr {
         let nodes = self.addresses.len();
         let away = (attempt % nodes)
             .checked_sub(1)
             .map_or(0, |turn| 1 + (n / nodes + turn) % (nodes - 1));
-        let address = self.addresses[(n + away) % nodes];
+        self.addresses[(n + away) % nodes]
+    }
+
+    pub(crate) async fn open(&self, n: usize, address: SocketAddr) -> Result<Http2> {
         let socket = if address.is_ipv4() {
             TcpSocket::new_v4()?
         } else {
@@ -185,13 +198,9 @@ impl Transport {
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .enable_push(false);
-        let (send, mut connection) = builder.handshake(stream).await?;
-        let pings = connection
-            .ping_pong()
-            .context("the connection cannot ping")?;
+        let (send, connection) = builder.handshake(stream).await?;
         let channel = Channel {
             send,
-            pings: Mutex::new(pings),
             node: address,
         };
         Ok((channel, connection))

@@ -1,7 +1,10 @@
 //! Opens and closes the streams of proxies.
 
 pub(crate) mod abandoned;
+mod departures;
+mod deregistration;
 pub(crate) mod disconnect;
+pub(crate) mod evacuation;
 pub(crate) mod first_generation;
 pub(crate) mod liveness;
 pub(crate) mod metadata;
@@ -9,6 +12,7 @@ pub(crate) mod name_conflict;
 pub(crate) mod open;
 pub(crate) mod rebalance;
 pub(crate) mod registration;
+mod replicas;
 mod revocation;
 pub(crate) mod session;
 
@@ -27,6 +31,8 @@ pub(crate) struct Connect {
     pub(super) disconnected: Mutex<HashMap<ProxyId, Arc<Proxy>>>,
     /// The latest pending deregistration of each proxy. Earlier ones find that they are not here,
     /// and do nothing.
-    pub(super) deregistrations: Mutex<HashMap<ProxyId, Arc<()>>>,
+    pub(super) deregistrations: Mutex<HashMap<ProxyId, Arc<deregistration::Deregistration>>>,
+    departures: departures::RecentDepartures,
+    pub(super) evacuation: Mutex<evacuation::Evacuation>,
     pub(super) releases: Mutex<rebalance::Releases>,
 }

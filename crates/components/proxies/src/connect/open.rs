@@ -7,7 +7,10 @@ use crate::{
     authentication::{Grant, check_exists, is_of_service_account},
     certificates::Holder,
     configure::catalogues::Usage,
-    connect::{disconnect::deregistered, name_conflict, session::ProxySession},
+    connect::{
+        deregistration::Deregistration, disconnect::deregistered, name_conflict,
+        session::ProxySession,
+    },
     health,
     progress::{insight::Subscription, sync},
     stopping,
@@ -40,7 +43,7 @@ const AVAILABLE_SERVICES: &str = "availableServices";
 /// How long a write can still be in flight after its client has disconnected.
 const ABANDONED_DELAY: Duration = Duration::from_secs(2);
 
-/// Undoes a registration whose client has disconnected before the outcome was known.
+/// Undoes a first registration whose client has disconnected before the outcome was known.
 struct Abandoned(Option<(Arc<Proxies>, ProxyId)>);
 
 impl Drop for Abandoned {
@@ -51,7 +54,7 @@ impl Drop for Abandoned {
                 .insights
                 .deregistration_delay
                 .max(ABANDONED_DELAY);
-            proxies.deregister(id, super::liveness::Departure::Closed, delay);
+            proxies.deregister(Deregistration::of_unopened(id), delay);
         }
     }
 }
@@ -132,6 +135,7 @@ impl Source for ProxySource {
         self.0
             .authorize(&id, &principal, sent.as_ref())
             .inspect_err(refused)?;
+        self.0.check_arrival(&id, &open).await?;
         if let Some(text) = metadata
             .dataplane_resource
             .as_deref()
@@ -142,6 +146,9 @@ impl Source for ProxySource {
                 .inspect_err(refused)?;
         }
         let mut subscription = Subscription::new(&self.0.options.instance_id, &node_metadata);
+        if let Some(insight) = self.0.store.world().get(&id.insight()) {
+            subscription.begin_after_open(insight);
+        }
         if let Some((resource, text)) = sent.as_ref().zip(metadata.dataplane_resource.as_deref()) {
             self.0
                 .register(&id, resource, text, &mut subscription)
@@ -307,7 +314,8 @@ impl Proxies {
             let Some(put) = self.registration(&world, id, sent).await? else {
                 return Ok(());
             };
-            let mut abandoned = Abandoned(Some((self.clone(), id.clone())));
+            let is_first = world.get(&id.key()).is_none();
+            let mut abandoned = Abandoned(is_first.then(|| (self.clone(), id.clone())));
             let has_insights = self.options.insights.subscription_limit > 0;
             let done = match has_insights
                 .then(|| name_conflict::claim(&world, id, &put, text, subscription))
@@ -399,6 +407,7 @@ impl Proxies {
             shared_metadata,
             peer: open.peer.map(|p| p.ip().to_canonical()),
             peer_port: open.peer.map_or(0, |p| p.port()),
+            moves_itself: open.revision.is_some(),
             snapshot: watch::channel(None).0,
             registered,
             certificates: Holder::new(
@@ -409,6 +418,11 @@ impl Proxies {
                 open.resumes,
             ),
             grant,
+            renewable_validity: Mutex::new(
+                open.credential
+                    .as_deref()
+                    .and_then(crate::authentication::renewable_validity),
+            ),
             token_validity: open
                 .credential
                 .as_deref()

@@ -13,7 +13,7 @@ use std::{
 /// A proxy that came back this often stays. A load balancer in front of three nodes returns one
 /// proxy in 27 that often.
 const ATTEMPTS: u8 = 3;
-/// The shortest time for which the Dataplane of a released proxy is kept. Envoy's backoff reaches
+/// The time in which a released proxy is expected to find a node. Envoy's backoff reaches
 /// 30 s when it dials a node that is down.
 const RETURN: Duration = Duration::from_secs(120);
 
@@ -28,7 +28,7 @@ pub(crate) struct Releases {
 impl Proxy {
     /// Whether its token is still valid when it has found a node. An open stream outlives its
     /// token, but a new one is rejected.
-    fn can_return(&self, now: SystemTime) -> bool {
+    pub(super) fn can_return(&self, now: SystemTime) -> bool {
         let latest = (now + RETURN)
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
@@ -85,14 +85,8 @@ impl Proxies {
         self.connect.releases.lock().attempts = HashMap::new();
     }
 
-    /// How long the Dataplane of a proxy outlives its stream. A released proxy is known to run, so
-    /// it gets more time to find a node.
-    pub(super) fn deregistration_delay(&self, proxy: &Proxy) -> Duration {
-        let delay = self.options.insights.deregistration_delay;
-        if self.connect.releases.lock().last_round.get(&proxy.id) == Some(&proxy.stream_id) {
-            delay.max(RETURN)
-        } else {
-            delay
-        }
+    /// Whether this node has closed the proxy's connection. Such a proxy is known to run.
+    pub(super) fn was_released(&self, proxy: &Proxy) -> bool {
+        self.connect.releases.lock().last_round.get(&proxy.id) == Some(&proxy.stream_id)
     }
 }

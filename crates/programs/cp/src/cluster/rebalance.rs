@@ -3,12 +3,15 @@
 //! A proxy stays with its node for as long as that runs, so the node that was restarted last has
 //! none. Each node therefore asks the others for their numbers, and closes the connections of a few
 //! proxies while it has more than its share. Nothing is written to the store.
+//! An unfit node has no share, and releases its proxies without asking.
 
 use super::Readiness;
 use crate::listen::ConnectionLimiter;
 use async_trait::async_trait;
 use ikada_cluster::{ClusterNode, Relay};
-use ikada_proxies::Proxies;
+use ikada_proxies::{OtherNodes, Proxies};
+use ikada_raft::RaftStore;
+use ikada_world::Replicator;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::sleep};
@@ -28,6 +31,8 @@ const MOST: usize = 500;
 const TRIAL_ROUNDS: u32 = 4;
 /// The longest backoff, in rounds.
 const MAX_BACKOFF: u32 = 360;
+/// The time between two releases of an unfit node.
+const EVACUATION_STEP: Duration = Duration::from_secs(1);
 
 /// The answer of a node that is ready.
 #[derive(Serialize, Deserialize)]
@@ -146,6 +151,7 @@ impl Pace {
 /// One node's part in the rebalancing.
 pub struct Rebalancer {
     pub cluster: Arc<ClusterNode>,
+    pub store: Arc<RaftStore>,
     pub proxies: Arc<Proxies>,
     /// The connections of the DP server.
     pub connections: Arc<ConnectionLimiter>,
@@ -171,12 +177,36 @@ impl Rebalancer {
             .collect()
     }
 
-    /// Runs until it is dropped. With an interval of zero it only answers the other nodes.
+    /// Runs until it is dropped. With an interval of zero a fit node releases no proxy.
     pub async fn run(self: Arc<Self>, interval: Duration) {
         self.cluster
             .answer_with(Arc::<Rebalancer>::downgrade(&self));
+        tokio::join!(self.evacuate(), self.spread(interval));
+    }
+
+    fn other_nodes(&self) -> OtherNodes {
+        if self.store.status().members.len() == 1 {
+            OtherNodes::Absent
+        } else if self.store.has_fit_peer() || self.store.fitness().stale.is_some() {
+            OtherNodes::MayBeFit
+        } else {
+            OtherNodes::Unfit
+        }
+    }
+
+    async fn evacuate(&self) {
+        loop {
+            for client in self.proxies.evacuate(self.other_nodes()) {
+                tracing::debug!(%client, "closing a connection so that its proxy finds a fit node");
+                self.connections.close(client);
+            }
+            crate::ticks::next(EVACUATION_STEP).await;
+        }
+    }
+
+    async fn spread(&self, interval: Duration) {
         if interval.is_zero() {
-            return std::future::pending().await;
+            return;
         }
         let mut pace = Pace::default();
         loop {

@@ -2,6 +2,7 @@
 //! end.
 
 mod batched;
+mod handshakes;
 mod heads;
 mod local_client;
 mod rejections;
@@ -18,6 +19,7 @@ pub use timeouts::Timeouts;
 use crate::allocator::with_sparse_buffers;
 use anyhow::{Result, anyhow};
 use bytes::Bytes;
+use handshakes::HandshakeQueue;
 use heads::{Answer, Heads};
 use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
@@ -34,7 +36,6 @@ use std::{
 use timeouts::{Requests, WriteTimeout};
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
     time::{Instant, timeout},
 };
 use tokio_rustls::{TlsAcceptor, rustls::ServerConfig, server::TlsStream};
@@ -70,10 +71,6 @@ pub fn reply(status: StatusCode, content_type: &'static str, body: impl Into<Byt
 
 /// Longest TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Handshakes at a time on one listener. Further ones wait in the order in which they came, and
-/// their time does not run: when thousands come at once, each is quick when it is its turn, instead
-/// of all being slow together and giving up.
-const HANDSHAKES: usize = 256;
 /// After this long a handshake no longer counts, so that a slow client delays no other.
 const HANDSHAKE_SLOT: Duration = Duration::from_millis(250);
 /// The shortest time between two warnings about the per-address limit of one listener.
@@ -186,7 +183,7 @@ async fn accept(
     stop: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
-    let handshakes = Arc::new(Semaphore::new(HANDSHAKES));
+    let handshakes = Arc::new(HandshakeQueue::new());
     let forced = CancellationToken::new();
     let mut warned_at = None::<Instant>;
     while let Some(reservation) = stop.run_until_cancelled(options.limiter.reserve()).await {
@@ -255,7 +252,7 @@ async fn connection(
     permit: Arc<Permit>,
     options: &Options,
     handler: Handler,
-    handshakes: Arc<Semaphore>,
+    handshakes: Arc<HandshakeQueue>,
     stop: CancellationToken,
 ) {
     stream.set_nodelay(true).ok();
@@ -394,9 +391,18 @@ async fn handshake(
     address: SocketAddr,
     options: &Options,
     tls: Arc<ServerConfig>,
-    handshakes: Arc<Semaphore>,
+    handshakes: Arc<HandshakeQueue>,
 ) -> Option<Box<TlsStream<Watched>>> {
-    let permit = handshakes.acquire_owned().await.ok()?;
+    // A client that sends nothing takes no place in the queue.
+    timeout(HANDSHAKE, stream.readable()).await.ok()?.ok()?;
+    let Some(permit) = handshakes.wait_for_turn(address.ip()).await else {
+        tracing::debug!(listener = options.name, peer = %address, "too many handshakes wait");
+        return None;
+    };
+    if stream.is_closed() {
+        return None;
+    }
+
     let mut accept = TlsAcceptor::from(tls).accept(stream);
     let accepted = match timeout(HANDSHAKE_SLOT, &mut accept).await {
         Ok(accepted) => accepted,

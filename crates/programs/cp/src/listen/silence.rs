@@ -37,6 +37,8 @@ const ROUND_TRIP: Duration = Duration::from_millis(500);
 const SLACK: Duration = Duration::from_millis(1500);
 /// One packet without an answer may just be on its way.
 const MIN_UNANSWERED: u16 = 2;
+/// The state of a connection that neither side has closed, in `tcp_info`.
+const TCP_ESTABLISHED: u8 = 1;
 
 /// A connection that is watched if its listener has a [`Liveness`].
 pub struct Watched {
@@ -75,6 +77,7 @@ struct Answers {
     has_all: bool,
     /// Its last packet was the answer to a probe.
     is_probed: bool,
+    is_closed: bool,
 }
 
 #[expect(unsafe_code, reason = "nix has no wrapper for TCP_INFO")]
@@ -108,6 +111,7 @@ fn answers(stream: &TcpStream) -> Option<Answers> {
         unanswered: u16::from(info.tcpi_probes) + u16::from(info.tcpi_retransmits),
         has_all: queued == 0,
         is_probed: ack + RECHECK < data,
+        is_closed: info.tcpi_state != TCP_ESTABLISHED,
     })
 }
 
@@ -149,6 +153,15 @@ impl Watched {
             });
         Watched { stream, watch }
     }
+
+    pub async fn readable(&self) -> io::Result<()> {
+        self.stream.readable().await
+    }
+
+    /// Whether the client has left, even if what it sent before is still unread.
+    pub fn is_closed(&self) -> bool {
+        answers(&self.stream).is_some_and(|answers| answers.is_closed)
+    }
 }
 
 /// The silence after which the kernel probes.
@@ -188,6 +201,7 @@ impl Watch {
             unanswered,
             has_all,
             is_probed,
+            ..
         } = answers(stream).unwrap_or_default();
         let last = now.checked_sub(silence).unwrap_or(now);
         if let Some(at) = self
@@ -356,6 +370,27 @@ mod tests {
             }
         };
         (client, tokio::spawn(serve))
+    }
+
+    #[tokio::test]
+    async fn a_client_that_has_left_is_recognized_before_its_bytes_are_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        client.write_all(b"hello").await.unwrap();
+        let (stream, peer) = listener.accept().await.unwrap();
+        let stream = Watched::new(stream, peer, None);
+        assert!(!stream.is_closed());
+
+        drop(client);
+
+        let closed = async {
+            while !stream.is_closed() {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(Duration::from_secs(60), closed).await.unwrap();
     }
 
     #[tokio::test]

@@ -9,7 +9,7 @@ use crate::{
     telemetry::DpRequest,
 };
 use anyhow::Result;
-use http::{Request, StatusCode};
+use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use ikada_enroll::check_in::CA_PATH;
 use std::sync::{Arc, atomic::Ordering};
@@ -62,7 +62,7 @@ impl Node {
         let handler = move |request: Request<Incoming>| {
             let server = is_open.load(Ordering::Relaxed).then(|| server.clone());
             let measured = DpRequest::begin(&metrics, &request);
-            let incarnation = (request.uri().path() == CA_PATH)
+            let incarnation = (request.uri().path() == CA_PATH && request.method() != Method::HEAD)
                 .then(|| cluster.incarnation())
                 .flatten();
             async move {

@@ -99,6 +99,7 @@ impl Node {
         let instance = self.agreement.instance().to_owned();
         let rebalancer = Arc::new(Rebalancer {
             cluster,
+            store: self.store.clone(),
             proxies,
             connections,
             readiness: diagnostics.readiness.subscribe(),

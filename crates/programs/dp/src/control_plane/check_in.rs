@@ -1,22 +1,26 @@
-//! Asks the control plane for its nodes, and for a renewed token when one is due.
+//! Asks the control plane for its nodes, and for a renewed token when one is due. Tells it when
+//! the proxy stops.
 
 use super::{Relay, relay};
 use crate::token::Lifetime;
 use anyhow::ensure;
 use http::{Request, StatusCode};
 use ikada_dp_common::{
+    grpc::Body,
     logging::ThrottledWarning,
     net::{collect, within},
 };
-use ikada_enroll::check_in::{self, Response};
+use ikada_enroll::check_in::{self, ProxyName, Response};
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, SystemTime},
 };
 
 const INTERVAL: Duration = Duration::from_secs(60);
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest time by which its notice delays a stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 pub const MAX_RESPONSE: usize = 256 << 10;
 
 /// Checks in once a minute and after each new connection, until dropped.
@@ -25,14 +29,13 @@ pub async fn run(relay: Arc<Relay>, name: String) {
     loop {
         let lifetime = || {
             relay
-                .token
-                .as_ref()
+                .token()
                 .and_then(|token| Lifetime::of_renewable(&token.current()))
         };
         let pause = lifetime().map_or(INTERVAL, |lifetime| {
             (lifetime.length() / 10).clamp(SHORTEST_INTERVAL, INTERVAL)
         });
-        let _ = tokio::time::timeout(pause, relay.connected.notified()).await;
+        let _ = tokio::time::timeout(pause, relay.upstream.connected.notified()).await;
         let renew_as = lifetime()
             .is_some_and(|lifetime| lifetime.is_due(SystemTime::now()))
             .then(|| name.clone());
@@ -41,7 +44,7 @@ pub async fn run(relay: Arc<Relay>, name: String) {
         } else {
             "update the list of nodes"
         };
-        if (renew_as.is_some() || relay.nodes.follows())
+        if (renew_as.is_some() || relay.upstream.nodes.follows())
             && let Err(e) = within(TIMEOUT, call(&relay, renew_as)).await
         {
             warning.log(format_args!("cannot {task}, trying again: {e:#}"));
@@ -50,16 +53,39 @@ pub async fn run(relay: Arc<Relay>, name: String) {
     }
 }
 
+pub(super) fn request(content: &check_in::Request) -> anyhow::Result<Request<Body>> {
+    Ok(Request::post(check_in::PATH).body(relay::body(serde_json::to_vec(content)?))?)
+}
+
+/// Tells the proxy's node that the end of its xDS stream is final. Each node is told once.
+pub async fn announce_stop(relay: &Relay, proxy: ProxyName) {
+    let Some(connection) = relay.upstream.current() else {
+        return;
+    };
+    if connection.knows_of_stop.swap(true, Ordering::Relaxed) {
+        return;
+    }
+
+    let send = async {
+        let request = request(&check_in::Request {
+            stopping: Some(proxy),
+            ..Default::default()
+        })?;
+        Ok(connection.send(request, relay.token()).await?.status())
+    };
+    match within(STOP_TIMEOUT, send).await {
+        Ok(status) => tracing::debug!(%status, "told the control plane that the proxy stops"),
+        Err(e) => tracing::info!("cannot tell the control plane that the proxy stops: {e:#}"),
+    }
+}
+
 async fn call(relay: &Relay, renew_as: Option<String>) -> anyhow::Result<()> {
     let wants_token = renew_as.is_some();
-    let body = relay::body(serde_json::to_vec(&check_in::Request {
+    let request = request(&check_in::Request {
         renew_as,
         ..Default::default()
-    })?);
-    let (head, body) = relay
-        .send(Request::post(check_in::PATH).body(body)?)
-        .await?
-        .into_parts();
+    })?;
+    let (head, body) = relay.open(request).await?.into_parts();
     let body = collect(body, MAX_RESPONSE).await?.to_bytes();
     if head.status == StatusCode::NOT_FOUND && !wants_token {
         // Kuma and earlier versions report no nodes.
@@ -72,8 +98,8 @@ async fn call(relay: &Relay, renew_as: Option<String>) -> anyhow::Result<()> {
         String::from_utf8_lossy(&body).trim()
     );
     let response: Response = serde_json::from_slice(&body)?;
-    let saved = relay.nodes.update(response.nodes);
-    if let Some((token, renewed)) = relay.token.as_ref().zip(response.token) {
+    let saved = relay.upstream.nodes.update(response.nodes);
+    if let Some((token, renewed)) = relay.token().zip(response.token) {
         token.renew(renewed)?;
     }
     saved

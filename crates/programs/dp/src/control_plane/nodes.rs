@@ -3,17 +3,69 @@
 
 use super::incarnations::Incarnations;
 use crate::{cli::Run, workdir::write_secret};
+use anyhow::{Context, ensure};
+use futures::{StreamExt, stream::FuturesUnordered};
 use ikada_dp_common::input::read_file;
 use parking_lot::Mutex;
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
 use std::{
+    fmt,
     hash::{BuildHasher, RandomState},
+    net::SocketAddr,
     path::PathBuf,
+    time::Duration,
 };
+use tokio::time::{Instant, timeout_at};
 
 /// More reported nodes are ignored.
 const MAX_NODES: usize = 64;
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
+/// Once a name is resolved, the other lookups get this much more time.
+const LOOKUP_GRACE: Duration = Duration::from_secs(1);
+
+/// One address of a node's URL.
+#[derive(Clone, PartialEq)]
+pub struct NodeAddress {
+    /// The host as a URL has it, so an IPv6 address is in brackets.
+    host: String,
+    pub socket: SocketAddr,
+}
+
+impl NodeAddress {
+    pub fn server_name(&self) -> &str {
+        self.host.trim_matches(['[', ']'])
+    }
+
+    pub fn url(&self) -> String {
+        format!("https://{}:{}", self.host, self.socket.port())
+    }
+}
+
+impl fmt::Display for NodeAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.url())?;
+        if self.server_name() != self.socket.ip().to_string() {
+            write!(f, " ({})", self.socket.ip())?;
+        }
+        Ok(())
+    }
+}
+
+async fn look_up(url: &str) -> anyhow::Result<Vec<NodeAddress>> {
+    let url = Url::parse(url)?;
+    let (host, port) = url
+        .host_str()
+        .zip(url.port_or_known_default())
+        .context("the address has no host")?;
+    let sockets = tokio::net::lookup_host(format!("{host}:{port}")).await?;
+    Ok(sockets
+        .map(|socket| NodeAddress {
+            host: host.to_owned(),
+            socket,
+        })
+        .collect())
+}
 
 /// Splits a list of URLs at its commas.
 pub fn addresses(list: &str) -> Vec<String> {
@@ -112,6 +164,35 @@ impl Nodes {
             .filter(|url| !all.contains(url))
             .collect();
         [all, others].concat()
+    }
+
+    /// Resolves [`Nodes::in_order`]. The addresses of one name are ordered in the same way.
+    pub async fn resolve(&self, turn: usize) -> anyhow::Result<Vec<NodeAddress>> {
+        let urls = self.in_order(turn);
+        let mut lookups = FuturesUnordered::new();
+        for (index, url) in urls.iter().enumerate() {
+            lookups.push(async move { (index, look_up(url).await) });
+        }
+
+        let mut found = vec![Vec::new(); urls.len()];
+        let mut reason = format!("the lookup of {} timed out", urls.join(", "));
+        let mut deadline = Instant::now() + LOOKUP_TIMEOUT;
+        while let Ok(Some((index, outcome))) = timeout_at(deadline, lookups.next()).await {
+            match outcome {
+                Ok(mut addresses) => {
+                    addresses.sort_by_cached_key(|address| self.order.hash_one(address.socket));
+                    let by = turn.checked_rem(addresses.len()).unwrap_or(0);
+                    addresses.rotate_left(by);
+                    found[index] = addresses;
+                    deadline = deadline.min(Instant::now() + LOOKUP_GRACE);
+                }
+                Err(e) => reason = format!("{}: {e:#}", urls[index]),
+            }
+        }
+
+        let addresses = found.concat();
+        ensure!(!addresses.is_empty(), reason);
+        Ok(addresses)
     }
 
     /// Takes the list that a node has reported, and saves it for the next start.

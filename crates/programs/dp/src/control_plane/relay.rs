@@ -1,35 +1,23 @@
 //! Forwards Envoy's gRPC streams to one node of the control plane at a time. It does not read the
 //! messages.
 
-use super::Nodes;
+use super::{Nodes, ReceivedRevision, upstream::Upstream};
 use crate::token::Token;
-use anyhow::{Context, anyhow, ensure};
+use anyhow::ensure;
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, Uri, header::AUTHORIZATION};
+use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
-use hyper::{body::Incoming, client::conn::http2};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use ikada_api_types::incarnation::{self, Incarnation};
 use ikada_dp_common::{
     grpc::{self, Body, Code},
     logging::ThrottledWarning,
-    net::within,
 };
-use ikada_enroll::check_in::CA_PATH;
-use ikada_pki::tls::{Trust, client_config};
-use rustls::pki_types::ServerName;
-use std::{net::SocketAddr, sync::Arc, time::Duration};
-use tokio::{
-    net::{TcpStream, UnixListener},
-    sync::{Mutex, Notify, watch},
-    time::Instant,
+use ikada_enroll::check_in::REVISION_HEADER;
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
-use tokio_rustls::TlsConnector;
+use tokio::{net::UnixListener, sync::watch, time::Instant};
 
-/// The time for a lookup, and for the handshakes and the first answer of one address.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node is pinged at this interval, and given up when a ping has no answer for as long.
-const PING: Duration = Duration::from_secs(10);
 /// The new Envoy of a hot restart usually has its stream within this time, so that the previous one
 /// needs none.
 const HEAD_START: Duration = Duration::from_secs(3);
@@ -38,34 +26,13 @@ pub fn body(bytes: Vec<u8>) -> Body {
     Full::from(bytes).map_err(|never| match never {}).boxed()
 }
 
-struct Connection {
-    sender: http2::SendRequest<Body>,
-    authority: String,
-    has_carried_xds: bool,
-}
-
-#[derive(Default)]
-struct Upstream {
-    connection: Option<Connection>,
-    turn: usize,
-}
-
 pub struct Relay {
-    pub nodes: Nodes,
-    pub token: Option<Token>,
-    /// Signals each new connection.
-    pub connected: Notify,
+    pub(super) upstream: Upstream,
     /// Each open xDS stream holds a receiver.
     xds_streams: watch::Sender<()>,
     /// The relay of the next Envoy, and the end of its head start.
     successor: Option<(Arc<Relay>, Instant)>,
-    tls: TlsConnector,
-    upstream: Mutex<Upstream>,
     warning: ThrottledWarning,
-}
-
-fn uri(authority: &str, path: &str) -> anyhow::Result<Uri> {
-    Ok(format!("https://{authority}{path}").parse()?)
 }
 
 fn is_xds<B>(request: &Request<B>) -> bool {
@@ -83,20 +50,16 @@ pub async fn park(listener: UnixListener) {
 }
 
 impl Relay {
-    pub fn new(nodes: Nodes, token: Option<Token>, ca_pem: &str) -> anyhow::Result<Relay> {
-        let mut tls = client_config(Trust::Bundle(ca_pem))
-            .context("the control plane's CA cannot be used")?;
-        tls.alpn_protocols = vec![b"h2".to_vec()];
-        let tls = Arc::new(tls).into();
-        let connected = Notify::new();
+    pub fn new(
+        nodes: Nodes,
+        token: Option<Token>,
+        revision: Arc<ReceivedRevision>,
+        ca_pem: &str,
+    ) -> anyhow::Result<Relay> {
         Ok(Relay {
-            nodes,
-            token,
-            connected,
+            upstream: Upstream::new(nodes, token, revision, ca_pem)?,
             xds_streams: watch::channel(()).0,
             successor: None,
-            tls,
-            upstream: Mutex::default(),
             warning: ThrottledWarning::default(),
         })
     }
@@ -126,17 +89,34 @@ impl Relay {
             .await;
     }
 
-    /// Opens a stream for Envoy, or in its place.
-    pub async fn open(&self, request: Request<Body>) -> anyhow::Result<Response<Body>> {
-        let open = is_xds(&request).then(|| self.xds_streams.subscribe());
+    /// Opens a stream with the current token, for Envoy or in its place.
+    pub async fn open(&self, mut request: Request<Body>) -> anyhow::Result<Response<Body>> {
+        // A node would reject the proxy, although only its cloud may be down.
+        ensure!(
+            !self.token().is_some_and(Token::is_missing),
+            "the proxy has not logged in yet"
+        );
+
+        let xds = is_xds(&request).then(|| self.xds_streams.subscribe());
+        let connection = self.upstream.connection(xds.is_some()).await?;
+        if xds.is_some() {
+            let revision = self.upstream.revision.of(&connection.cluster);
+            request
+                .headers_mut()
+                .insert(REVISION_HEADER, revision.into());
+        }
+        let response = connection.send(request, self.token()).await?;
+
         let while_open = move |frame: hyper::body::Frame<Bytes>| {
-            let _open = &open;
+            if xds.is_some()
+                && frame.is_data()
+                && !connection.has_served.swap(true, Ordering::Relaxed)
+            {
+                connection.policies_received.notify_one();
+            }
             frame
         };
-        Ok(self
-            .send(request)
-            .await?
-            .map(|body| body.map_frame(while_open).boxed()))
+        Ok(response.map(|body| body.map_frame(while_open).boxed()))
     }
 
     pub async fn forward(self: Arc<Self>, request: grpc::Request) -> grpc::Response {
@@ -152,119 +132,31 @@ impl Relay {
         }
     }
 
-    /// Sends a request with the current token. Envoy opens a second xDS stream only after the first
-    /// has failed, so that one goes to the next node.
-    pub async fn send(&self, mut request: Request<Body>) -> anyhow::Result<Response<Incoming>> {
-        // A node would reject the proxy, although only its cloud may be down.
-        ensure!(
-            !self.token.as_ref().is_some_and(Token::is_missing),
-            "the proxy has not logged in yet"
-        );
-        let is_xds = is_xds(&request);
-        let mut sender = {
-            let mut upstream = self.upstream.lock().await;
-            let usable = upstream
-                .connection
-                .take()
-                .filter(|open| !(open.sender.is_closed() || is_xds && open.has_carried_xds));
-            let mut connection = match usable {
-                Some(connection) => connection,
-                None => self.connect_to_any(&mut upstream.turn).await?,
-            };
-            connection.has_carried_xds |= is_xds;
-            *request.uri_mut() = uri(&connection.authority, request.uri().path())?;
-            upstream.connection.insert(connection).sender.clone()
-        };
-        if let Some(token) = &self.token {
-            let mut value = HeaderValue::from_str(&token.current())
-                .context("the token has characters that a header cannot have")?;
-            value.set_sensitive(true);
-            request.headers_mut().insert(AUTHORIZATION, value);
-        }
-        Ok(sender.send_request(request).await?)
+    pub fn token(&self) -> Option<&Token> {
+        self.upstream.token.as_ref()
     }
 
-    async fn connect_to_any(&self, turn: &mut usize) -> anyhow::Result<Connection> {
-        *turn = turn.wrapping_add(1);
-        let mut reasons = Vec::new();
-        for url in self.nodes.in_order(*turn) {
-            match self.connect_to(&url, *turn).await {
-                Ok(connection) => {
-                    tracing::info!(node = url, "connected to the control plane");
-                    self.connected.notify_one();
-                    return Ok(connection);
-                }
-                Err(e) => reasons.push(format!("{url}: {e:#}")),
-            }
-        }
-        Err(anyhow!(reasons.join("; ")))
+    /// Streams can be opened only while this runs.
+    pub async fn keep_connected(&self) {
+        self.upstream.run().await;
     }
 
-    async fn connect_to(&self, url: &str, turn: usize) -> anyhow::Result<Connection> {
-        let url = reqwest::Url::parse(url)?;
-        let (host, port) = url
-            .host_str()
-            .zip(url.port_or_known_default())
-            .context("the address has no host")?;
-        let authority = format!("{host}:{port}");
-        let host = host.trim_matches(['[', ']']);
-        let addresses = within(CONNECT_TIMEOUT, async {
-            Ok(tokio::net::lookup_host((host, port))
-                .await?
-                .collect::<Vec<_>>())
-        })
-        .await?;
-        let mut last_error = anyhow!("the name has no address");
-        for address in ikada_net::http_client::rotated(addresses, turn) {
-            match within(CONNECT_TIMEOUT, self.handshake(address, host, &authority)).await {
-                Ok(sender) => {
-                    return Ok(Connection {
-                        sender,
-                        authority,
-                        has_carried_xds: false,
-                    });
-                }
-                Err(e) => last_error = e,
-            }
-        }
-        Err(last_error)
+    /// Waits for the end of an outage, if there is one.
+    pub async fn until_reachable(&self) {
+        self.upstream.until_reachable().await;
     }
 
-    async fn handshake(
-        &self,
-        address: SocketAddr,
-        host: &str,
-        authority: &str,
-    ) -> anyhow::Result<http2::SendRequest<Body>> {
-        let tcp = TcpStream::connect(address).await?;
-        tcp.set_nodelay(true)?;
-        let tls = self
-            .tls
-            .connect(ServerName::try_from(host.to_owned())?, tcp)
-            .await?;
-        let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder
-            .timer(TokioTimer::new())
-            .keep_alive_interval(PING)
-            .keep_alive_timeout(PING);
-        let (mut sender, connection) = builder.handshake::<_, Body>(TokioIo::new(tls)).await?;
-        // It ends when the sender and all streams are gone.
-        tokio::spawn(connection);
-        // A node that has not caught up answers every request with 503. Kuma and earlier versions
-        // answer this one with 404.
-        let probe = Request::get(uri(authority, CA_PATH)?).body(body(Vec::new()))?;
-        let answer = sender.send_request(probe).await?;
-        ensure!(
-            answer.status() != StatusCode::SERVICE_UNAVAILABLE,
-            "the node is not ready"
-        );
-        if let Some(offered) = answer
-            .headers()
-            .get(incarnation::HEADER)
-            .and_then(|value| Incarnation::from_header(value.as_bytes()))
-        {
-            self.nodes.incarnations.admit(offered)?;
+    /// Asks the node for its revision now, because it may have sent a denial.
+    pub fn note_policies(&self) {
+        if let Some(connection) = self.upstream.current() {
+            connection.policies_received.notify_one();
         }
-        Ok(sender)
+    }
+
+    /// Lets the backoff grow although the xDS stream has brought configuration.
+    pub fn note_unusable_response(&self) {
+        if let Some(connection) = self.upstream.current() {
+            connection.has_served.store(false, Ordering::Relaxed);
+        }
     }
 }

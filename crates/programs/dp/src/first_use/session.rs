@@ -17,7 +17,6 @@ use ikada_dp_common::{
 };
 use ikada_dp_opa::Authorizer;
 use ikada_first_use::{HEADER, REPORT_TYPE, catalogue};
-use ikada_net::backoff::Backoff;
 use parking_lot::Mutex;
 use std::{
     sync::{Arc, OnceLock},
@@ -26,15 +25,17 @@ use std::{
 use tokio::{
     net::UnixListener,
     sync::watch,
-    time::{Instant, sleep},
+    time::{sleep, timeout},
 };
 
 const PATH: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
-const LONGEST_BACKOFF: Duration = Duration::from_secs(10);
-/// The delay before the next stream to the control plane.
-const BACKOFF: Backoff =
-    Backoff::new(Duration::from_millis(500), LONGEST_BACKOFF).with_jitter(0.0..=1.0);
+/// The shortest time between two streams to the control plane. The relay has the backoff.
+const STREAM_PAUSE: Duration = Duration::from_millis(100);
+/// How often a proxy without a token looks whether it has logged in.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(2);
+/// During an outage, its reason is read again at this interval.
+const OUTAGE_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest time between two reports of what is loaded.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// After a response with this many resources and removals, freed memory is given back.
@@ -112,7 +113,8 @@ fn release_memory() {
 /// others.
 pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<Arc<Session>>) {
     let Some(session) = session else {
-        return relay.serve(listener).await;
+        tokio::join!(relay.keep_connected(), relay.clone().serve(listener));
+        return;
     };
     let (opened, mut streams) = mpsc::unbounded();
     let forwarder = relay.clone();
@@ -152,6 +154,7 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
     };
     tokio::join!(
         grpc::Server::default().serve(listener, handler),
+        relay.keep_connected(),
         follow,
         session.generate()
     );
@@ -346,14 +349,11 @@ impl Session {
 
     /// Keeps a stream to the control plane open, until dropped.
     async fn follow_control_plane(&self, relay: &Relay) {
-        let mut failures = 0_u32;
         let mut last_status = String::new();
         let mut warning = ThrottledWarning::default();
         let mut asks_for_catalogue = self.asks_for_catalogue.subscribe();
         loop {
             relay.turn().await;
-            let start = Instant::now();
-            let mut has_responded = false;
             let asks = *asks_for_catalogue.borrow_and_update();
             let end = tokio::select! {
                 biased;
@@ -361,18 +361,12 @@ impl Session {
                     self.close_upstream();
                     continue;
                 }
-                end = self.stream(relay, asks, &mut has_responded) => end,
+                end = self.stream(relay, asks) => end,
             };
-            let has_lasted = self.is_connected() && start.elapsed() > LONGEST_BACKOFF;
             self.close_upstream();
-            failures = if has_responded || has_lasted {
-                0
-            } else {
-                failures.saturating_add(1)
-            };
             if let Err(e) = end {
                 // The token of a login expires in an outage, and the next login decides.
-                let needs_login = relay.token.iter().any(|token| token.needs_login());
+                let needs_login = relay.token().is_some_and(|token| token.needs_login());
                 if !needs_login && e.downcast_ref().is_some_and(is_rejection) {
                     self.step(Machine::on_rejected);
                 }
@@ -388,16 +382,19 @@ impl Session {
                      {e:#}"
                 ));
             }
-            sleep(BACKOFF.nth_delay(failures)).await;
+
+            let awaits_login = relay.token().is_some_and(|token| token.is_missing());
+            sleep(if awaits_login {
+                LOGIN_INTERVAL
+            } else {
+                STREAM_PAUSE
+            })
+            .await;
+            let _ = timeout(OUTAGE_INTERVAL, relay.until_reachable()).await;
         }
     }
 
-    async fn stream(
-        &self,
-        relay: &Relay,
-        asks_for_catalogue: bool,
-        has_responded: &mut bool,
-    ) -> anyhow::Result<()> {
+    async fn stream(&self, relay: &Relay, asks_for_catalogue: bool) -> anyhow::Result<()> {
         let (outbox, body) = Outbox::new();
         self.state.lock().control_plane = Some(outbox);
         // Kuma sends no headers before it has the first request.
@@ -423,6 +420,7 @@ impl Session {
         if head.headers.contains_key(catalogue::HEADER) {
             self.step(Machine::on_catalogue_known);
         }
+        let mut has_responded = false;
         let mut responses = Messages::new(body);
         let mut report = std::pin::pin!(self.report());
         loop {
@@ -430,13 +428,16 @@ impl Session {
                 response = responses.next() => response?,
                 () = &mut report, if self.is_on_first_use() => return Ok(()),
             };
-            if !std::mem::replace(has_responded, true) {
+            if !std::mem::replace(&mut has_responded, true) {
                 self.state.lock().is_feature_unknown = !knows_feature;
                 if !knows_feature && self.is_on_first_use() {
                     say_all_is_loaded(
                         "the control plane does not know --load-services on-first-use",
                     );
                 }
+            }
+            if response.type_url == wire::LISTENER {
+                relay.note_policies();
             }
             let size = response.resources.len() + response.removed.len();
             self.step(|machine| machine.on_response(response));
@@ -445,7 +446,7 @@ impl Session {
             }
             if let Some(error) = self.state.lock().machine.take_catalogue_error() {
                 // The next stream may bring the same page, so the backoff has to grow.
-                *has_responded = false;
+                relay.note_unusable_response();
                 return Err(error.into());
             }
         }

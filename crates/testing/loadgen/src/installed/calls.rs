@@ -1,21 +1,20 @@
-//! What `ikada-dp` sends on its connection beside the ADS stream.
+//! How `ikada-dp` dials, and what it sends on its connection beside the ADS stream.
 
 use crate::{
     proxy::{Counters, Proxy},
-    transport::Channel,
+    transport::{Channel, Http2, Transport},
 };
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use http::{Request, StatusCode, request::Builder};
-use ikada_enroll::check_in;
-use std::{convert::Infallible, future::poll_fn, sync::atomic::Ordering, time::Duration};
-use tokio::time::{Instant, sleep};
+use http::{Request, Response, StatusCode, request::Builder};
+use ikada_enroll::check_in::{self, NodeState};
+use ikada_net::reconnect::{Dialer, Offer, PING, poll_interval};
+use std::{convert::Infallible, net::SocketAddr, sync::atomic::Ordering, time::Duration};
+use tokio::time::{Instant, sleep, timeout_at};
 
-/// `ikada-dp` pings after this much silence, and waits as long for the answer.
-const PING: Duration = Duration::from_secs(10);
 const CHECK_IN: Duration = Duration::from_secs(60);
 
-async fn call(channel: &Channel, request: Builder, body: Bytes) -> Result<StatusCode> {
+async fn call(channel: &Channel, request: Builder, body: Bytes) -> Result<Response<()>> {
     let mut send = channel.send.clone().ready().await?;
     let (response, mut stream) = send.send_request(request.body(())?, body.is_empty())?;
     if !body.is_empty() {
@@ -26,18 +25,60 @@ async fn call(channel: &Channel, request: Builder, body: Bytes) -> Result<Status
     while let Some(data) = body.data().await {
         body.flow_control().release_capacity(data?.len())?;
     }
-    Ok(response.status())
+    Ok(response.map(drop))
 }
 
-/// Asks whether the node is ready, before a stream is opened.
-pub async fn probe(channel: &Channel, authority: &str) -> Result<()> {
-    let request = Request::get(format!("https://{authority}{}", check_in::CA_PATH));
-    let status = call(channel, request, Bytes::new()).await?;
-    ensure!(
-        status != StatusCode::SERVICE_UNAVAILABLE,
-        "the node is not ready"
-    );
-    Ok(())
+/// Dials for the connection with this number, and asks each node whether it is ready and fit.
+pub struct SidecarDialer<'a> {
+    pub transport: &'a Transport,
+    pub counters: &'a Counters,
+    pub number: usize,
+}
+
+impl Dialer for SidecarDialer<'_> {
+    type Address = SocketAddr;
+    type Connection = Box<Http2>;
+
+    async fn resolve(&self, turn: usize) -> Result<Vec<SocketAddr>> {
+        Ok(self.transport.in_order(self.number, turn))
+    }
+
+    async fn dial(&self, address: SocketAddr) -> Result<Offer<Box<Http2>>> {
+        let (channel, mut driver) = self.transport.open(self.number, address).await?;
+        let url = format!(
+            "https://{}{}",
+            self.transport.authority(),
+            check_in::CA_PATH
+        );
+        let answer = tokio::select! {
+            answer = call(&channel, Request::get(url), Bytes::new()) => answer?,
+            _ = &mut driver => bail!("the connection was closed"),
+        };
+        ensure!(
+            answer.status() != StatusCode::SERVICE_UNAVAILABLE,
+            "the node is not ready"
+        );
+
+        let connection = Box::new((channel, driver));
+        let state = answer.headers().get(check_in::STATE_HEADER);
+        Ok(
+            match state.and_then(|value| NodeState::from_header(value.as_bytes())) {
+                Some(NodeState {
+                    is_fit: false,
+                    revision,
+                }) => Offer::Unfit {
+                    connection,
+                    revision,
+                },
+                _ => Offer::Fit(connection),
+            },
+        )
+    }
+
+    fn report(&self, reasons: String) {
+        self.counters.lost.fetch_add(1, Ordering::Relaxed);
+        *self.counters.reason.lock() = reasons;
+    }
 }
 
 /// Asks for the list of nodes now and once a minute. A failure does not end the stream.
@@ -55,24 +96,29 @@ pub async fn check_in(channel: &Channel, authority: &str, token: Option<&str>) -
     }
 }
 
-/// Pings whenever the stream has been silent. A late answer is only counted, because this process
-/// may be the one that is late.
-pub async fn ping(channel: &Channel, proxy: &Proxy, counters: &Counters) -> Infallible {
-    let mut pause = PING;
+/// Polls the node, and returns when that has been silent for as long as `ikada-dp` waits.
+pub async fn poll(
+    channel: &Channel,
+    authority: &str,
+    proxy: &Proxy,
+    counters: &Counters,
+) -> anyhow::Error {
     loop {
-        sleep(pause).await;
-        let silence = proxy.acknowledged_at.lock().map_or(PING, |at| at.elapsed());
-        pause = PING.saturating_sub(silence);
-        if !pause.is_zero() {
-            continue;
+        let mut heard = Instant::now();
+        sleep(poll_interval()).await;
+
+        let request = Request::head(format!("https://{authority}{}", check_in::CA_PATH));
+        let mut answer = Box::pin(call(channel, request, Bytes::new()));
+        while timeout_at(heard + 2 * PING, &mut answer).await.is_err() {
+            let acknowledged = proxy.acknowledged_at.lock().map(Instant::from_std);
+            heard = match acknowledged {
+                _ if proxy.paused.load(Ordering::Acquire) => Instant::now(),
+                Some(at) if at > heard => at,
+                _ => {
+                    counters.late_pings.fetch_add(1, Ordering::Relaxed);
+                    return anyhow!("the node has been silent for {:?}", 2 * PING);
+                }
+            };
         }
-        let mut pings = channel.pings.lock().await;
-        let start = Instant::now();
-        // A proxy that has left a shared connection may have left its ping unanswered.
-        pings.send_ping(h2::Ping::opaque()).ok();
-        if poll_fn(|cx| pings.poll_pong(cx)).await.is_ok() && start.elapsed() > PING {
-            counters.late_pings.fetch_add(1, Ordering::Relaxed);
-        }
-        pause = PING;
     }
 }

@@ -1,0 +1,145 @@
+//! One HTTP/2 connection to a node, which carries all streams of a proxy.
+
+use super::{incarnations::Incarnations, nodes::NodeAddress, relay::body};
+use crate::token::Token;
+use anyhow::{Context, ensure};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header::AUTHORIZATION};
+use hyper::{body::Incoming, client::conn::http2};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use ikada_api_types::incarnation::{self, Incarnation};
+use ikada_dp_common::{grpc::Body, net::within};
+use ikada_enroll::check_in::{CA_PATH, NodeState, STATE_HEADER};
+use ikada_net::reconnect::PING;
+use rustls::pki_types::ServerName;
+use std::{
+    net::Shutdown,
+    os::fd::AsFd,
+    sync::{Arc, atomic::AtomicBool},
+};
+use tokio::{
+    net::TcpStream,
+    sync::{Notify, watch},
+};
+use tokio_rustls::TlsConnector;
+
+pub struct Connection {
+    pub address: NodeAddress,
+    /// The id of the node's cluster. It is empty for Kuma.
+    pub cluster: String,
+    /// What the node said when the connection was opened. Kuma and 0.4.0 say nothing.
+    pub first_state: Option<NodeState>,
+    /// The latest xDS stream has brought configuration.
+    pub has_served: AtomicBool,
+    /// Signals configuration that may have a denial.
+    pub policies_received: Notify,
+    /// The node was told that the proxy stops.
+    pub knows_of_stop: AtomicBool,
+    sender: http2::SendRequest<Body>,
+    /// hyper keeps a connection open while it has streams, so it is closed through this duplicate.
+    socket: std::net::TcpStream,
+    /// The task of the connection holds the only receiver.
+    task: watch::Sender<()>,
+}
+
+fn state_in(headers: &HeaderMap) -> Option<NodeState> {
+    NodeState::from_header(headers.get(STATE_HEADER)?.as_bytes())
+}
+
+impl Connection {
+    /// Connects, and fails unless the node is ready and its cluster was not replaced.
+    pub async fn open(
+        address: NodeAddress,
+        tls: &TlsConnector,
+        incarnations: &Incarnations,
+    ) -> anyhow::Result<Arc<Connection>> {
+        // The kernel of a slow node answers at once.
+        let tcp = within(PING, async {
+            Ok(TcpStream::connect(address.socket).await?)
+        })
+        .await?;
+        tcp.set_nodelay(true)?;
+        let socket = tcp.as_fd().try_clone_to_owned()?.into();
+        let name = ServerName::try_from(address.server_name().to_owned())?;
+        let stream = tls.connect(name, tcp).await?;
+
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder
+            .timer(TokioTimer::new())
+            .keep_alive_interval(PING)
+            .keep_alive_timeout(PING);
+        let (sender, driver) = builder.handshake::<_, Body>(TokioIo::new(stream)).await?;
+        let (task, running) = watch::channel(());
+        tokio::spawn(async move {
+            let _running = running;
+            driver.await
+        });
+        let mut connection = Connection {
+            address,
+            cluster: String::new(),
+            first_state: None,
+            has_served: AtomicBool::new(false),
+            policies_received: Notify::new(),
+            knows_of_stop: AtomicBool::new(false),
+            sender,
+            socket,
+            task,
+        };
+
+        // A node that has not caught up answers every request with 503. Kuma answers this with 404.
+        let probe = Request::get(CA_PATH).body(body(Vec::new()))?;
+        let answer = connection.send(probe, None).await?;
+        ensure!(
+            answer.status() != StatusCode::SERVICE_UNAVAILABLE,
+            "the node is not ready"
+        );
+        connection.first_state = state_in(answer.headers());
+        if let Some(value) = answer.headers().get(incarnation::HEADER)
+            && let Some(offered) = Incarnation::from_header(value.as_bytes())
+        {
+            connection.cluster.clone_from(&offered.cluster);
+            incarnations.admit(offered)?;
+        }
+        Ok(Arc::new(connection))
+    }
+
+    pub async fn send(
+        &self,
+        mut request: Request<Body>,
+        token: Option<&Token>,
+    ) -> anyhow::Result<Response<Incoming>> {
+        *request.uri_mut() = (self.address.url() + request.uri().path()).parse()?;
+        if let Some(token) = token {
+            let mut value = HeaderValue::from_str(&token.current())
+                .context("the token has characters that a header cannot have")?;
+            value.set_sensitive(true);
+            request.headers_mut().insert(AUTHORIZATION, value);
+        }
+        Ok(self.sender.clone().send_request(request).await?)
+    }
+
+    /// Asks the node for its state.
+    pub async fn poll(&self) -> Option<NodeState> {
+        self.first_state?;
+        let request = Request::head(CA_PATH).body(body(Vec::new())).ok()?;
+        state_in(self.send(request, None).await.ok()?.headers())
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.task.is_closed()
+    }
+
+    pub async fn closed(&self) {
+        self.task.closed().await;
+    }
+
+    /// Ends all streams.
+    pub fn close(&self) {
+        let _ = self.socket.shutdown(Shutdown::Both);
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.close();
+    }
+}

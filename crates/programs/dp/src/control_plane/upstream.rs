@@ -1,0 +1,312 @@
+//! Keeps one connection to the control plane, to a fit node if there is one.
+//!
+//! Only [`Upstream::run`] dials, so all streams share its backoff, and a caller that gives up ends
+//! no handshake. A connection that works is closed only when the next one does.
+
+use super::{Nodes, ReceivedRevision, check_in, connection::Connection, nodes::NodeAddress};
+use crate::token::Token;
+use anyhow::{Context, bail, ensure};
+use http::StatusCode;
+use ikada_dp_common::logging::ThrottledWarning;
+use ikada_net::reconnect::{Dialer, Offer, Reconnect, poll_interval};
+use ikada_pki::tls::{Trust, client_config};
+use std::{
+    convert::Infallible,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, sleep, timeout},
+};
+use tokio_rustls::TlsConnector;
+
+/// After its xDS stream has failed, a connection gets another if no new one works within this time.
+const REUSE_DELAY: Duration = Duration::from_secs(10);
+/// A connection that has lasted this long ends the backoff, even if it has brought nothing new.
+const STABLE_AFTER: Duration = Duration::from_secs(15);
+/// How long the proxy waits for its own node to recover after it has found a fit one.
+const RECOVERY_DELAY: Duration = Duration::from_secs(1);
+/// How long an unfit node may take to say that it has recovered, before the proxy leaves it.
+const LAST_POLL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the current connection can do for xDS. Envoy opens a second stream only after the first has
+/// failed, so that one goes to the next node.
+#[derive(Clone, Copy, Default, PartialEq)]
+enum XdsUse {
+    #[default]
+    Unused,
+    Used,
+    Failed,
+}
+
+#[derive(Default)]
+struct State {
+    connection: Option<Arc<Connection>>,
+    xds: XdsUse,
+    /// Why the current search has found no node so far.
+    failure: Option<String>,
+}
+
+pub struct Upstream {
+    pub nodes: Nodes,
+    pub token: Option<Token>,
+    pub revision: Arc<ReceivedRevision>,
+    /// Signals each new connection.
+    pub connected: Notify,
+    /// Nothing is dialled before the first request.
+    needed: Notify,
+    state: watch::Sender<State>,
+    tls: TlsConnector,
+}
+
+impl Upstream {
+    pub fn new(
+        nodes: Nodes,
+        token: Option<Token>,
+        revision: Arc<ReceivedRevision>,
+        ca_pem: &str,
+    ) -> anyhow::Result<Upstream> {
+        let mut tls = client_config(Trust::Bundle(ca_pem))
+            .context("the control plane's CA cannot be used")?;
+        tls.alpn_protocols = vec![b"h2".to_vec()];
+        Ok(Upstream {
+            nodes,
+            token,
+            revision,
+            connected: Notify::new(),
+            needed: Notify::new(),
+            state: watch::Sender::default(),
+            tls: Arc::new(tls).into(),
+        })
+    }
+
+    pub fn current(&self) -> Option<Arc<Connection>> {
+        self.state.borrow().connection.clone()
+    }
+
+    /// Waits for a connection. During an outage it fails at once, with the reason.
+    pub async fn connection(&self, is_for_xds: bool) -> anyhow::Result<Arc<Connection>> {
+        self.needed.notify_one();
+        let mut changes = self.state.subscribe();
+        loop {
+            if let Some(connection) = self.current().filter(|current| !current.is_closed())
+                && (!is_for_xds || self.claim_for_xds())
+            {
+                return Ok(connection);
+            }
+            if let Some(reasons) = self.state.borrow().failure.clone() {
+                bail!(reasons);
+            }
+            changes.changed().await?;
+        }
+    }
+
+    /// Returns false if the connection has had an xDS stream, and then asks for the next one.
+    fn claim_for_xds(&self) -> bool {
+        let before = self.state.borrow().xds;
+        match before {
+            XdsUse::Unused => self.state.send_modify(|state| state.xds = XdsUse::Used),
+            XdsUse::Used => self.state.send_modify(|state| state.xds = XdsUse::Failed),
+            XdsUse::Failed => {}
+        }
+        before == XdsUse::Unused
+    }
+
+    async fn wait_for(&self, condition: fn(&State) -> bool) {
+        let _ = self.state.subscribe().wait_for(condition).await;
+    }
+
+    /// Waits for the end of an outage, if there is one.
+    pub async fn until_reachable(&self) {
+        self.wait_for(|state| state.failure.is_none()).await;
+    }
+
+    /// Connects and reconnects until dropped.
+    pub async fn run(&self) {
+        self.needed.notified().await;
+        let mut reconnect = Reconnect::default();
+        let mut current = reconnect.search(&Search::new(self, Goal::AnyNode)).await;
+
+        loop {
+            self.switch_to(&current);
+            let since = Instant::now();
+            let is_fit = watch::Sender::new(true);
+            let fit_node = tokio::select! {
+                () = current.closed() => None,
+                () = self.wait_for(|state| state.xds == XdsUse::Failed) => None,
+                never = self.poll_node(&current, &is_fit) => match never {},
+                found = self.leave_when_unfit(&current, &is_fit, &mut reconnect) => Some(found),
+            };
+
+            if current.has_served.swap(false, Ordering::Relaxed) || since.elapsed() > STABLE_AFTER {
+                reconnect.reset();
+            }
+            current = match fit_node {
+                Some(connection) => connection,
+                None => self.replace(current, &mut reconnect).await,
+            };
+        }
+    }
+
+    fn switch_to(&self, next: &Arc<Connection>) {
+        let previous = self.state.send_replace(State {
+            connection: Some(next.clone()),
+            ..State::default()
+        });
+        match previous.connection {
+            Some(previous) if Arc::ptr_eq(&previous, next) => return,
+            Some(previous) => previous.close(),
+            None => {}
+        }
+        tracing::info!(node = next.address.url(), "connected to the control plane");
+        self.connected.notify_one();
+    }
+
+    /// Returns a new connection, or the `old` one if only that works.
+    async fn replace(&self, old: Arc<Connection>, reconnect: &mut Reconnect) -> Arc<Connection> {
+        let stays_open = async {
+            if timeout(REUSE_DELAY, old.closed()).await.is_ok() {
+                old.close();
+                std::future::pending::<()>().await;
+            }
+        };
+        let search = Search::new(self, Goal::AnyNode);
+        tokio::select! {
+            found = reconnect.search(&search) => found,
+            () = stays_open => old.clone(),
+        }
+    }
+
+    /// Follows the node's verdict and its revision.
+    async fn poll_node(&self, connection: &Connection, is_fit: &watch::Sender<bool>) -> Infallible {
+        loop {
+            let received = timeout(poll_interval(), connection.policies_received.notified()).await;
+            let has_served = connection.has_served.load(Ordering::Relaxed);
+            let Some(state) = connection.poll().await else {
+                continue;
+            };
+
+            is_fit.send_replace(state.is_fit);
+            if has_served {
+                self.revision.set(&connection.cluster, state.revision);
+            }
+            if received.is_ok()
+                && let Err(e) = self.revision.save().await
+            {
+                tracing::debug!("cannot save the revision of the configuration: {e:#}");
+            }
+        }
+    }
+
+    /// Returns a connection to a fit node, once the `current` one is unfit and there is one.
+    async fn leave_when_unfit(
+        &self,
+        current: &Connection,
+        is_fit: &watch::Sender<bool>,
+        reconnect: &mut Reconnect,
+    ) -> Arc<Connection> {
+        let mut verdicts = is_fit.subscribe();
+        let search = Search::new(self, Goal::FitNode);
+        loop {
+            let _ = verdicts.wait_for(|is_fit| !is_fit).await;
+            tracing::info!(
+                node = current.address.url(),
+                "the node is unfit; looking for another"
+            );
+            reconnect.reset();
+
+            let recovers = async { verdicts.wait_for(|is_fit| *is_fit).await.is_ok() };
+            let found = tokio::select! {
+                found = reconnect.search(&search) => found,
+                _ = recovers => continue,
+            };
+
+            // When a quorum returns, all nodes become fit at about the same time.
+            sleep(RECOVERY_DELAY).await;
+            match timeout(LAST_POLL_TIMEOUT, current.poll()).await {
+                Ok(Some(state)) if state.is_fit => is_fit.send_replace(true),
+                _ if found.is_closed() => continue,
+                _ => return found,
+            };
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Goal {
+    AnyNode,
+    /// The proxy has a node, and gives it up only for a better one.
+    FitNode,
+}
+
+struct Search<'a> {
+    upstream: &'a Upstream,
+    goal: Goal,
+    warning: ThrottledWarning,
+}
+
+impl<'a> Search<'a> {
+    fn new(upstream: &'a Upstream, goal: Goal) -> Self {
+        Search {
+            upstream,
+            goal,
+            warning: ThrottledWarning::default(),
+        }
+    }
+}
+
+impl Dialer for Search<'_> {
+    type Address = NodeAddress;
+    type Connection = Arc<Connection>;
+
+    async fn resolve(&self, turn: usize) -> anyhow::Result<Vec<NodeAddress>> {
+        self.upstream.nodes.resolve(turn).await
+    }
+
+    async fn dial(&self, address: NodeAddress) -> anyhow::Result<Offer<Arc<Connection>>> {
+        let upstream = self.upstream;
+        tracing::debug!(%address, "dialling the control plane");
+        let connection =
+            Connection::open(address, &upstream.tls, &upstream.nodes.incarnations).await?;
+
+        if let Some(state) = connection.first_state
+            && (!state.is_fit || state.revision < upstream.revision.of(&connection.cluster))
+        {
+            ensure!(self.goal == Goal::AnyNode, "the node is unfit or behind");
+            return Ok(Offer::Unfit {
+                connection,
+                revision: state.revision,
+            });
+        }
+
+        // An open stream outlives its token, but a new one would be rejected.
+        if self.goal == Goal::FitNode {
+            let request = check_in::request(&Default::default())?;
+            let status = connection
+                .send(request, upstream.token.as_ref())
+                .await?
+                .status();
+            ensure!(
+                status != StatusCode::UNAUTHORIZED,
+                "the node rejects the token"
+            );
+        }
+        Ok(Offer::Fit(connection))
+    }
+
+    fn report(&self, reasons: String) {
+        match self.goal {
+            Goal::AnyNode => self
+                .upstream
+                .state
+                .send_modify(|state| state.failure = Some(reasons)),
+            Goal::FitNode => self.warning.log(format_args!(
+                "no fit node answers, so the proxy stays with its own: {reasons}"
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
