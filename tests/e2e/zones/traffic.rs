@@ -403,7 +403,7 @@ async fn an_egress_calls_a_mesh_external_service() {
     let other = ikada_pki::identity_ca("client", SystemTime::now()).unwrap();
     let own = Ca::from_pair(&other)
         .unwrap()
-        .admin_client_certificate(SystemTime::now())
+        .admin_client_certificate()
         .unwrap();
     let with_key = |key: &str| {
         json!({

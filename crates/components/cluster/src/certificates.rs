@@ -3,41 +3,22 @@
 //! certificates have expired while the cluster was off.
 
 use crate::{StartError, context::NodeContext, identity::Credentials, identity::NodeName, records};
-use ikada_pki::{Ca, CertificateRequest, PemPair, certificate_request, certificates_der};
+use ikada_pki::{
+    Ca, CertInfo, CertificateRequest, PemPair, RENEWAL_CHECK_INTERVAL, Renewal,
+    certificate_request, certificates_der,
+};
 use ikada_raft::Role;
 use ikada_world::{ProposeError, Replicator};
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 /// Attempts to make the CA when a node starts.
 const CA_ATTEMPTS: usize = 5;
 /// The bounds of the interval at which a node checks whether to renew its certificate.
-const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(60));
+const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_millis(200), RENEWAL_CHECK_INTERVAL);
 
 fn identity(e: impl std::fmt::Display) -> StartError {
     StartError::Identity(e.to_string())
-}
-
-/// Whether a certificate is still good: valid, and not in the last third of its life.
-pub(crate) fn fresh(
-    not_before: SystemTime,
-    not_after: SystemTime,
-    now: SystemTime,
-    life: Duration,
-) -> bool {
-    // Certificates begin some time before they were made: the configured life counts, if it is
-    // shorter.
-    let life = not_after
-        .duration_since(not_before)
-        .unwrap_or_default()
-        .min(life);
-    now >= not_before
-        && not_after
-            .duration_since(now)
-            .is_ok_and(|left| left > life / 3)
 }
 
 impl NodeContext {
@@ -86,19 +67,27 @@ impl NodeContext {
         self.dir.store(&credentials)
     }
 
+    /// A node with a doubtful clock keeps its certificate, unless that may be what cuts it off. It
+    /// needs its peers to learn that its clock is right.
+    fn should_renew(&self, own: &CertInfo) -> bool {
+        let now = self.system_now();
+        if !Renewal::of_internal(own, self.certificate_life).is_due(now) {
+            return false;
+        }
+        let fitness = self.store.fitness();
+        let is_valid = (own.not_before..own.not_after).contains(&now);
+        fitness.doubtful_clock.is_none() || (!is_valid && fitness.stale.is_some())
+    }
+
     /// Gives this node a good certificate if it has none and can.
     pub(crate) async fn ensure_certificate(&self) -> Result<(), StartError> {
         let pair = self.ensure_ca().await?;
         let usable = |name: Option<NodeName>| name == Some(self.identity());
         let good = usable(self.tls.name())
-            && self.tls.validity().is_some_and(|v| {
-                fresh(
-                    v.not_before,
-                    v.not_after,
-                    self.system_now(),
-                    self.certificate_life,
-                )
-            });
+            && self
+                .tls
+                .validity()
+                .is_some_and(|own| !self.should_renew(&own));
         match pair {
             Some(pair) => {
                 let ours = certificates_der(&pair.cert_pem)
@@ -126,8 +115,8 @@ impl NodeContext {
         }
     }
 
-    /// Renews the certificate when two thirds of its life are over, and makes the CA when a cluster
-    /// that has none gets its first leader.
+    /// Renews the certificate when it is due, and makes the CA when a cluster that has none gets
+    /// its first leader.
     pub(crate) async fn run_certificates(self: Arc<Self>, stop: CancellationToken) {
         let every = (self.certificate_life / 20).clamp(CHECK_INTERVAL.0, CHECK_INTERVAL.1);
         let mut leads = self.store.leadership();

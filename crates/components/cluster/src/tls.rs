@@ -8,7 +8,7 @@ use crate::{
 };
 use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
-use ikada_pki::sha256;
+use ikada_pki::{CertInfo, sha256};
 use ikada_raft::{
     Clock, ClusterId,
     connection::{Io, Net},
@@ -74,17 +74,10 @@ pub(crate) struct Tls {
 
 struct Material {
     name: NodeName,
-    not_before: SystemTime,
-    not_after: SystemTime,
+    info: CertInfo,
     ca_hash: [u8; 32],
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
-}
-
-/// A node's certificate, as the status shows it.
-pub(crate) struct Validity {
-    pub not_before: SystemTime,
-    pub not_after: SystemTime,
 }
 
 fn invalid(e: impl fmt::Display) -> io::Error {
@@ -131,8 +124,7 @@ impl Tls {
             .with_client_auth_cert(chain, c.key.clone_key())?;
         self.current.store(Some(Arc::new(Material {
             name: c.name,
-            not_before: c.info.not_before,
-            not_after: c.info.not_after,
+            info: c.info.clone(),
             ca_hash: c.ca_hash(),
             server: Arc::new(server),
             client: Arc::new(finished(client)),
@@ -150,11 +142,9 @@ impl Tls {
         self.current.load().as_ref().map(|m| m.ca_hash)
     }
 
-    pub(crate) fn validity(&self) -> Option<Validity> {
-        self.current.load().as_ref().map(|m| Validity {
-            not_before: m.not_before,
-            not_after: m.not_after,
-        })
+    /// The certificate in use, with its dates.
+    pub(crate) fn validity(&self) -> Option<CertInfo> {
+        self.current.load().as_ref().map(|m| m.info.clone())
     }
 
     /// Shakes hands with who connected. The node that it proved to be, if it showed a certificate.

@@ -401,7 +401,7 @@ mod tests {
             let world = &mut World::empty();
             let own = ikada_pki::Ca::from_pair(&pair())
                 .unwrap()
-                .admin_client_certificate(NOW.system_time())
+                .admin_client_certificate()
                 .unwrap();
             write(world, Kind::Mesh, "m", &json!({}));
             assert!(

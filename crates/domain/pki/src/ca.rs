@@ -1,7 +1,7 @@
 //! Certificate authorities and what they issue.
 
 use crate::{
-    Error, Result,
+    Error, Renewal, Result,
     cert::{CertInfo, certificates_der, parse_certificate, private_key_der},
     key, pem,
     signer::Signer,
@@ -25,7 +25,10 @@ pub const DEFAULT_WORKLOAD_EXPIRY: Duration = Duration::from_secs(24 * 3600);
 pub const ADMIN_CA_COMMON_NAME: &str = "Envoy Admin CA";
 /// Certificates are valid from this long before they are made, because the clock of a peer may be
 /// behind. Kuma allows 10 s.
-const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
+pub(crate) const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
+/// A CA with a life up to this keeps its true start, from which the warnings of its expiry are
+/// computed.
+const SHORT_CA_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A certificate (or chain) and its private key.
 #[derive(Clone, PartialEq, Eq)]
@@ -62,6 +65,31 @@ impl PemPair {
             cert_pem,
             key_pem: key::private_pem(&private_key_der(data)?)?,
         })
+    }
+
+    /// This self-signed CA for another `life`, if it is due. It keeps its key and its subject, so
+    /// the old and the new certificate verify the same leaves. A renewal only widens the validity,
+    /// even if the clock is wrong.
+    ///
+    /// # Errors
+    /// The pair is damaged, or the library cannot sign.
+    pub fn renewed_ca(&self, life: Duration, now: SystemTime) -> Result<Option<PemPair>> {
+        let chain = certificates_der(&self.cert_pem)?;
+        let der = chain.first().ok_or(Error::NoPem("certificate"))?;
+        let info = parse_certificate(der)?;
+        if !(info.is_ca && info.is_self_issued && Renewal::of_internal(&info, life).is_due(now)) {
+            return Ok(None);
+        }
+
+        let end = now.checked_add(life).ok_or(Error::Time)?;
+        let mut params = empty_params();
+        params.serial_number = Some(random_serial());
+        params.not_before = OffsetDateTime::UNIX_EPOCH;
+        params.not_after = seconds(end.max(info.not_after))?;
+        Ok(Some(PemPair {
+            cert_pem: Ca::from_pair(self)?.signer.sign_again(der, &params)?,
+            key_pem: self.key_pem.clone(),
+        }))
     }
 }
 
@@ -137,6 +165,22 @@ pub(crate) fn validity(
     Ok(())
 }
 
+/// A CA with a long life begins in 1970. Its copies are hard to replace, and so they are valid even
+/// if the clock was ahead when it was created.
+pub(crate) fn set_ca_validity(
+    params: &mut CertificateParams,
+    life: Duration,
+    now: SystemTime,
+) -> Result<()> {
+    params.not_after = seconds(now.checked_add(life).ok_or(Error::Time)?)?;
+    params.not_before = if life > SHORT_CA_LIFE {
+        OffsetDateTime::UNIX_EPOCH
+    } else {
+        seconds(now.checked_sub(CLOCK_SKEW).ok_or(Error::Time)?)?
+    };
+    Ok(())
+}
+
 pub(crate) fn ascii(text: &str) -> Result<Ia5String> {
     Ia5String::try_from(text).map_err(|_| Error::Name(text.to_owned()))
 }
@@ -199,12 +243,7 @@ fn root(
     now: SystemTime,
 ) -> Result<PemPair> {
     let mut params = empty_params();
-    validity(
-        &mut params,
-        now,
-        CLOCK_SKEW,
-        now.checked_add(expiry).ok_or(Error::Time)?,
-    )?;
+    set_ca_validity(&mut params, expiry, now)?;
     params.serial_number = Some(serial);
     params
         .distinguished_name
@@ -241,7 +280,7 @@ fn no_serial() -> SerialNumber {
 }
 
 /// The CA of a `builtin` backend: serial 0, `O=Kuma, OU=Mesh, CN=<mesh>`, URI SAN
-/// `spiffe://<mesh>`, valid from `now` − 5 min to `now` + `expiry`. `rsa_bits` 0 means a P-256 key,
+/// `spiffe://<mesh>`, valid until `now` + `expiry`. `rsa_bits` 0 means a P-256 key,
 /// which signs thirty times as fast as Kuma's default of RSA 2048; sizes that the library lacks are
 /// rounded up (2048, 3072, 4096), and their keys take long to make.
 ///
@@ -474,44 +513,32 @@ impl Ca {
     }
 
     /// Server certificate of a proxy's admin listener: P-256, SANs = `addresses` (IPs as IP, URIs
-    /// as URI, others as DNS names), serverAuth, ten years. Call it on the Envoy admin CA.
+    /// as URI, others as DNS names), serverAuth. Call it on the Envoy admin CA.
     ///
     /// # Errors
     /// An address that is not ASCII.
-    pub fn admin_server_certificate(
-        &self,
-        addresses: &[String],
-        now: SystemTime,
-    ) -> Result<PemPair> {
-        self.server(addresses, ExtendedKeyUsagePurpose::ServerAuth, now)
+    pub fn admin_server_certificate(&self, addresses: &[String]) -> Result<PemPair> {
+        self.admin_certificate(addresses, ExtendedKeyUsagePurpose::ServerAuth)
     }
 
     /// Client certificate with which the control plane calls admin listeners: DNS SAN `kuma-cp`,
-    /// clientAuth, ten years.
+    /// clientAuth.
     ///
     /// # Errors
     /// The library cannot sign.
-    pub fn admin_client_certificate(&self, now: SystemTime) -> Result<PemPair> {
-        self.server(
-            &["kuma-cp".to_owned()],
-            ExtendedKeyUsagePurpose::ClientAuth,
-            now,
-        )
+    pub fn admin_client_certificate(&self) -> Result<PemPair> {
+        self.admin_certificate(&["kuma-cp".to_owned()], ExtendedKeyUsagePurpose::ClientAuth)
     }
 
-    fn server(
+    /// It has the dates of its CA and is replaced with it, so it depends on no node's clock.
+    fn admin_certificate(
         &self,
         names: &[String],
         usage: ExtendedKeyUsagePurpose,
-        now: SystemTime,
     ) -> Result<PemPair> {
         let mut params = empty_params();
-        validity(
-            &mut params,
-            now,
-            CLOCK_SKEW,
-            now.checked_add(DEFAULT_CA_EXPIRY).ok_or(Error::Time)?,
-        )?;
+        params.not_before = seconds(self.info.not_before.max(SystemTime::UNIX_EPOCH))?;
+        params.not_after = seconds(self.info.not_after)?;
         for name in names {
             params.subject_alt_names.push(match name.parse::<IpAddr>() {
                 Ok(ip) => SanType::IpAddress(ip),

@@ -2,7 +2,7 @@
 
 use crate::{
     Error, Result,
-    ca::{Ca, PemPair, crypto, empty_params, random_serial, seconds, validity},
+    ca::{Ca, PemPair, crypto, empty_params, random_serial, seconds, set_ca_validity, validity},
     cert::parse_certificate,
     key,
 };
@@ -23,18 +23,16 @@ const SKEW: Duration = Duration::from_secs(3600);
 const MAX_REQUEST: usize = 4096;
 
 /// The CA of a cluster: P-256, random serial number, `O=Ikada, CN=Ikada cluster <id>`, CA:TRUE with
-/// path length 0, valid from an hour before `now` for twenty years.
+/// path length 0, valid for twenty years.
+///
+/// It is never renewed, because its hash names the cluster to join tokens, sidecars and zones. It
+/// need not be: only nodes trust it, and they do not read the dates of a trust anchor.
 ///
 /// # Errors
 /// The library cannot sign; a clock before 1970.
 pub fn cluster_ca(cluster: &str, now: SystemTime) -> Result<PemPair> {
     let mut params = empty_params();
-    validity(
-        &mut params,
-        now,
-        SKEW,
-        now.checked_add(CLUSTER_CA_EXPIRY).ok_or(Error::Time)?,
-    )?;
+    set_ca_validity(&mut params, CLUSTER_CA_EXPIRY, now)?;
     params.serial_number = Some(random_serial());
     params
         .distinguished_name
@@ -109,7 +107,7 @@ pub fn sha256(data: &[u8]) -> [u8; 32] {
 impl Ca {
     /// The certificate of a node of a cluster, PEM: the request's key, empty subject, the one URI
     /// SAN `uri`, serverAuth and clientAuth, valid from an hour before `now` until `now` + `life`,
-    /// or until the CA ends.
+    /// also beyond the CA's own end.
     ///
     /// # Errors
     /// A name that is not ASCII; a clock before 1970.
@@ -124,8 +122,7 @@ impl Ca {
         let end = now
             .checked_add(life)
             .filter(|end| seconds(*end).is_ok())
-            .unwrap_or(self.info().not_after)
-            .min(self.info().not_after);
+            .unwrap_or(self.info().not_after);
         validity(&mut params, now, SKEW, end)?;
         params.serial_number = Some(random_serial());
         params.use_authority_key_identifier_extension = true;
@@ -193,7 +190,7 @@ mod tests {
             parse_certificate(&certificates_der(&long).unwrap()[0])
                 .unwrap()
                 .not_after,
-            ca.info().not_after
+            now() + CLUSTER_CA_EXPIRY * 2
         );
     }
 

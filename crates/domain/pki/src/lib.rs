@@ -20,6 +20,7 @@ mod listener;
 mod mac;
 mod pem;
 mod provided;
+mod renewal;
 mod server;
 mod signer;
 pub mod tls;
@@ -45,6 +46,7 @@ pub use library::{fips_line, install_provider, random};
 pub use listener::{BundleFlaw, ServerKey, server_bundle};
 pub use mac::MacKey;
 pub use provided::{CaViolation, validate_provided};
+pub use renewal::{RENEWAL_CHECK_INTERVAL, Renewal};
 pub use server::server_ca;
 pub use trial::verify_trial_certificate;
 

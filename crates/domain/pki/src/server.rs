@@ -3,7 +3,7 @@
 
 use crate::{
     Error, PemPair, Result,
-    ca::{Ca, crypto, empty_params, random_serial, validity},
+    ca::{Ca, crypto, empty_params, random_serial, set_ca_validity, validity},
     cert::certificates_der,
     cluster::CLUSTER_CA_EXPIRY,
     key,
@@ -37,19 +37,13 @@ fn ca_params(organization: &str, common_name: &str) -> CertificateParams {
 }
 
 /// The CA of the servers: P-256, `O=Ikada, CN=Ikada servers <name>`, CA:TRUE with path length 0,
-/// valid from an hour before `now` for twenty years. `name` tells it from those of other clusters
-/// in one bundle.
+/// valid for twenty years. `name` tells it from those of other clusters in one bundle.
 ///
 /// # Errors
 /// The library cannot sign; a clock before 1970.
 pub fn server_ca(name: &str, now: SystemTime) -> Result<PemPair> {
     let mut params = ca_params("Ikada", &format!("Ikada servers {name}"));
-    validity(
-        &mut params,
-        now,
-        SKEW,
-        now.checked_add(CLUSTER_CA_EXPIRY).ok_or(Error::Time)?,
-    )?;
+    set_ca_validity(&mut params, CLUSTER_CA_EXPIRY, now)?;
     let key = key::p256()?;
     let cert = params.self_signed(&key).map_err(crypto)?;
     Ok(PemPair {

@@ -18,6 +18,8 @@ const BIT_STRING: u8 = 0x03;
 /// Position of the issuer in a TBSCertificate: after version, serial number and signature
 /// algorithm.
 const ISSUER_FIELD: usize = 3;
+/// The subject follows the issuer and the validity. After it come the key and the extensions.
+const SUBJECT_FIELD: usize = 5;
 
 #[derive(Debug)]
 pub(crate) struct Signer {
@@ -70,6 +72,24 @@ impl Signer {
         params: &CertificateParams,
         public_key: &impl PublicKeyData,
     ) -> Result<String> {
+        self.sign_fields(params, public_key, None)
+    }
+
+    /// Signs the CA's own certificate again, with the serial number and the dates of `params`.
+    pub(crate) fn sign_again(&self, ca_der: &[u8], params: &CertificateParams) -> Result<String> {
+        let parts = elements(ca_der)?;
+        let fields = elements(parts.first().copied().ok_or_else(malformed)?)?;
+        let kept = fields.get(SUBJECT_FIELD..).ok_or_else(malformed)?;
+        self.sign_fields(params, &self.key, Some(kept))
+    }
+
+    /// `from_subject` replaces the subject and all fields after it.
+    fn sign_fields(
+        &self,
+        params: &CertificateParams,
+        public_key: &impl PublicKeyData,
+        from_subject: Option<&[&[u8]]>,
+    ) -> Result<String> {
         let mut nameless = empty_params();
         nameless.key_identifier_method = self.key_id.clone();
         let draft = params
@@ -81,6 +101,11 @@ impl Signer {
         };
         let mut fields = elements(to_be_signed)?;
         *fields.get_mut(ISSUER_FIELD).ok_or_else(malformed)? = &self.name;
+        if let Some(kept) = from_subject {
+            fields.truncate(SUBJECT_FIELD);
+            fields.extend_from_slice(kept);
+        }
+
         let to_be_signed = encode(SEQUENCE, &fields);
         let signature = self.key.sign(&to_be_signed).map_err(crypto)?;
         // A bit string begins with the number of its unused bits.
@@ -161,7 +186,7 @@ mod tests {
         let parts = elements(draft.der()).unwrap();
         let mut fields = elements(parts[0]).unwrap();
         fields[ISSUER_FIELD] = subject;
-        fields[ISSUER_FIELD + 2] = subject;
+        fields[SUBJECT_FIELD] = subject;
         let der = encode(SEQUENCE, &[&encode(SEQUENCE, &fields), parts[1], parts[2]]);
         PemPair {
             cert_pem: pem::encode("CERTIFICATE", &der),
@@ -190,7 +215,7 @@ mod tests {
                 .identity_certificate("spiffe://m/web", Duration::from_secs(60), now)
                 .unwrap()
                 .chain_pem;
-            for issued in [workload, ca.admin_client_certificate(now).unwrap().cert_pem] {
+            for issued in [workload, ca.admin_client_certificate().unwrap().cert_pem] {
                 let chain = certificates_der(&(issued + &pair.cert_pem)).unwrap();
                 let [leaf, root] = [0, 1].map(|i| X509Certificate::from_der(&chain[i]).unwrap().1);
                 assert_eq!(leaf.issuer().as_raw(), subject);

@@ -197,7 +197,13 @@ impl Link {
         }
         self.probe(node, client, leads, memory).await;
         let is_stored = self.store_signer(node, client, &mut memory.signer).await;
-        let is_following = leads && self.follow_root(node, memory).await;
+
+        // Former roots are dropped by their age, and an intermediate is renewed by its age.
+        let trusts_clock = node.store.fitness().doubtful_clock.is_none();
+        let is_following = leads && trusts_clock && self.follow_root(node, memory).await;
+        if !trusts_clock {
+            memory.prepare.not_before = Some(Instant::now() + SHORTEST_POLL);
+        }
         if memory.prepare.is_due() {
             let result = self.prepare(node, client, leads, &mut memory.pending).await;
             memory.prepare.record(result);

@@ -302,7 +302,7 @@ impl Queue {
 /// Tells the proxy of an answer. If the CA's clock is ahead, the certificate has to begin first.
 async fn announce(order: Arc<Order>, begins: Option<SystemTime>) {
     while let Some(wait) = begins.and_then(|at| at.duration_since(SystemTime::now()).ok()) {
-        tokio::time::sleep(wait).await;
+        tokio::time::sleep(wait.min(ikada_pki::RENEWAL_CHECK_INTERVAL)).await;
     }
     (order.notify)();
 }

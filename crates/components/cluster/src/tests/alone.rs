@@ -186,3 +186,24 @@ async fn applied_settings_are_there_for_the_next_start_and_for_joiners() {
     .await;
     node.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_node_joins_after_the_end_of_the_ca_whose_hash_stays() {
+    let mut lab = Lab::new();
+    let node = lab.start("a").await;
+    let hash = node.shared.tls.ca_hash();
+    node.shutdown().await.unwrap();
+    drop(node);
+    lab.clock.forward(ikada_pki::CLUSTER_CA_EXPIRY + 48 * HOUR);
+
+    let node = lab.start("a").await;
+    let joined = lab.join("b", &token(&node, 1).await).await;
+
+    eventually("a read through the leader", || async {
+        joined.store().linearizable().await.is_ok()
+    })
+    .await;
+    assert_eq!(joined.shared.tls.ca_hash(), hash);
+    joined.shutdown().await.unwrap();
+    node.shutdown().await.unwrap();
+}

@@ -3,6 +3,7 @@
 
 use super::{External, as_stored};
 use ikada_model::{Json, Key, Labels, Timestamp};
+use ikada_pki::Renewal;
 use ikada_world::{Op, Put, World};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -26,9 +27,10 @@ pub struct Intermediate {
 }
 
 impl Intermediate {
-    /// It is replaced after half of its life, so the other half is left for an outage of the CA.
-    pub fn renew_at(&self) -> Timestamp {
-        Timestamp(self.signed.0 / 2 + self.expires.0 / 2)
+    /// Whether it has to be replaced.
+    pub fn is_due(&self, now: Timestamp) -> bool {
+        Renewal::of_intermediate(self.signed.system_time(), self.expires.system_time())
+            .is_due(now.system_time())
     }
 }
 

@@ -80,8 +80,8 @@ fn builtin_ca_has_kumas_shape() {
     let info = &parse_chain(&ca_pair().cert_pem).unwrap()[0];
     assert!(info.is_ca && info.has_basic_constraints);
     assert_eq!(info.uris, ["spiffe://default"]);
-    let life = info.not_after.duration_since(info.not_before).unwrap();
-    assert_eq!(life, DEFAULT_CA_EXPIRY + Duration::from_secs(300));
+    let left = info.not_after.duration_since(now()).unwrap();
+    assert!(left.abs_diff(DEFAULT_CA_EXPIRY) < HOUR);
     assert!(
         ca_pair()
             .key_pem
@@ -545,7 +545,7 @@ fn a_server_with_a_ca_of_its_own_is_accepted_by_chain() {
     let pair = envoy_admin_ca(now()).unwrap();
     let server = Ca::from_pair(&pair)
         .unwrap()
-        .admin_server_certificate(&["localhost".to_owned()], now())
+        .admin_server_certificate(&["localhost".to_owned()])
         .unwrap();
     let connect = |host: &'static str| {
         let client = Arc::new(client_config(Trust::Bundle(&pair.cert_pem)).unwrap());
@@ -570,14 +570,11 @@ fn admin_ca_bundle_round_trips_and_issues() {
     assert_eq!(ca.info().subject, "O=Kuma, OU=Mesh, CN=Envoy Admin CA");
     assert!(ca.info().uris.is_empty());
     let server = ca
-        .admin_server_certificate(
-            &["10.1.2.3".to_owned(), "proxy.example.org".to_owned()],
-            now(),
-        )
+        .admin_server_certificate(&["10.1.2.3".to_owned(), "proxy.example.org".to_owned()])
         .unwrap();
     let info = &parse_chain(&server.cert_pem).unwrap()[0];
     assert_eq!(info.sans(), ["proxy.example.org", "10.1.2.3"]);
-    let client = ca.admin_client_certificate(now()).unwrap();
+    let client = ca.admin_client_certificate().unwrap();
     assert_eq!(
         parse_chain(&client.cert_pem).unwrap()[0].dns_names,
         ["kuma-cp"]

@@ -13,6 +13,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+/// An intermediate begins up to [`CLOCK_SKEW`] ahead, and then waits as long again. A longer wait
+/// means that the clock has stepped back.
+const LONGEST_WAIT: Duration = CLOCK_SKEW.saturating_mul(2);
+
 fn time_left(intermediate: &Intermediate, now: SystemTime) -> Duration {
     let end = intermediate.expires.system_time();
     end.duration_since(now).unwrap_or_default()
@@ -63,11 +67,12 @@ impl Link {
             }
             return Ok(None);
         };
-        if !leads || stored.as_ref().is_some_and(|one| one.renew_at() > now()) {
+        if !leads || stored.as_ref().is_some_and(|one| !one.is_due(now())) {
             *pending = None;
             return Ok(None);
         }
         pending.take_if(|(new, _)| !fits(&new.record) || new.record.expires <= now());
+        pending.take_if(|(_, begins)| *begins > SystemTime::now() + LONGEST_WAIT);
         let (new, begins) = match pending {
             Some(waiting) => waiting,
             None => {

@@ -21,7 +21,7 @@ use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
 use serde::Deserialize;
 use std::{
     sync::{Arc, LazyLock},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -207,7 +207,7 @@ impl LocalEnvoys {
         let ca = PemPair::from_bundle(&String::from_utf8_lossy(
             &secrets::data(secret).unwrap_or_default(),
         ))?;
-        let own = Ca::from_pair(&ca)?.admin_client_certificate(SystemTime::now())?;
+        let own = Ca::from_pair(&ca)?.admin_client_certificate()?;
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates_der(&ca.cert_pem)?);
         let config = ClientConfig::builder_with_provider(Arc::new(
