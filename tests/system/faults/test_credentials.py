@@ -89,19 +89,6 @@ def test_trusted_ca_expires(node, folder, fault):
     fault.wait_until_cleared()
 
 
-@row(f"ca-expiring {WARNING}", fix="Delete the secret and restart the leader")
-def test_envoy_admin_ca_expires(node, folder, fault):
-    stored = secret(
-        "envoy-admin-ca", certificate(folder, "ca", days_left=20, is_ca=True).text(), mesh=None
-    )
-    node.apply(stored)
-    fault.wait_until_reported()
-    node.delete(stored)
-    node.restart()
-    node.get("/global-secrets/envoy-admin-ca")
-    fault.wait_until_cleared()
-
-
 @row(
     f"server-certificate-expiring {CRITICAL}",
     fix="Replace the file in tlsCertFile and restart the node",

@@ -2,8 +2,11 @@
 
 use crate::{AdmissionError, Settings, create, mesh::create_mesh, mesh::default_policies};
 use ikada_ca::{ENVOY_ADMIN_CA, generate, version_key};
-use ikada_model::{Json, Key, Kind, Labels, Mode, Timestamp, access::ADMIN, labels};
-use ikada_pki::token::{KeyScope, SigningKey, UserClaims, generate_signing_key, issue};
+use ikada_model::{Json, Key, Kind, Labels, Mode, Resource, Timestamp, access::ADMIN, labels};
+use ikada_pki::{
+    ADMIN_CA_COMMON_NAME, DEFAULT_CA_EXPIRY, PemPair,
+    token::{KeyScope, SigningKey, UserClaims, generate_signing_key, issue},
+};
 use ikada_world::{Expect, Op, Put, World, secrets};
 use ikada_zone_state::CLUSTER_ID;
 use serde_json::{Value, json};
@@ -78,20 +81,10 @@ pub async fn ensure_defaults(
         );
     }
     if !o.skip_tenant_resources {
-        if zone && missing(Kind::GlobalSecret, ENVOY_ADMIN_CA) {
-            let pair = generate(move || ikada_pki::envoy_admin_ca(now.system_time())).await?;
-            add(
-                "Envoy admin CA",
-                vec![global_secret(ENVOY_ADMIN_CA, pair.bundle().as_bytes())],
-            );
-        }
-        if zone && world.get(&version_key::key()).is_none() {
-            add(
-                "key for the versions of certificates",
-                vec![version_key::create()?],
-            );
-        }
         if zone {
+            for ensure in ensure_internal_keys(world, now)? {
+                add(&ensure.what, ensure.ops);
+            }
             add("zone", ensure_zone(world, &s.zone));
         }
         if !federated && !o.skip_mesh_creation {
@@ -126,6 +119,54 @@ pub async fn ensure_defaults(
         );
     }
     Ok(all)
+}
+
+/// Creates or renews the keys that a zone needs to configure its proxies. Unlike the other
+/// defaults, these are of no use to delete, so the leader restores them at any time.
+///
+/// # Errors
+/// Keys cannot be made.
+pub fn ensure_internal_keys(world: &World, now: Timestamp) -> Result<Vec<Ensure>, AdmissionError> {
+    let mut all = Vec::new();
+    let admin_ca = match world.find(Kind::GlobalSecret, "", ENVOY_ADMIN_CA) {
+        Some(stored) => renew_admin_ca(stored, now),
+        None => {
+            let pair = ikada_pki::envoy_admin_ca(now.system_time())?;
+            Some(global_secret(ENVOY_ADMIN_CA, pair.bundle().as_bytes()))
+        }
+    };
+    all.extend(admin_ca.map(|op| Ensure {
+        what: "Envoy admin CA".to_owned(),
+        ops: vec![op],
+    }));
+
+    if world.get(&version_key::key()).is_none() {
+        all.push(Ensure {
+            what: "key for the versions of certificates".to_owned(),
+            ops: vec![version_key::create()?],
+        });
+    }
+    Ok(all)
+}
+
+/// Renews a CA that Ikada or Kuma has generated. Whatever else an operator has stored stays, and
+/// `ikadactl check` reports on it.
+fn renew_admin_ca(stored: &Resource, now: Timestamp) -> Option<Op> {
+    let pair = PemPair::from_bundle(&String::from_utf8(secrets::data(stored)?).ok()?).ok()?;
+    let chain = ikada_pki::parse_chain(&pair.cert_pem).ok()?;
+    let is_generated = matches!(&chain[..], [ca] if ca.subject.ends_with(ADMIN_CA_COMMON_NAME));
+    if !is_generated || stored.kubernetes_uid().is_some() {
+        return None;
+    }
+
+    let renewed = pair
+        .renewed_ca(DEFAULT_CA_EXPIRY, now.system_time())
+        .ok()??;
+    let spec = secrets::spec(renewed.bundle().as_bytes());
+    Some(Op::Put(Put {
+        expect: Expect::Version(stored.version),
+        ..Put::new(stored.key.clone(), stored.labels.clone(), spec)
+    }))
 }
 
 fn global_secret(name: &str, data: &[u8]) -> Op {

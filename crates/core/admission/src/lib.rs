@@ -37,7 +37,7 @@ mod writer;
 
 pub use certificates::SERVICES;
 pub use dataplane::MembershipError;
-pub use defaults::{DefaultsOptions, Ensure, ensure_defaults};
+pub use defaults::{DefaultsOptions, Ensure, ensure_defaults, ensure_internal_keys};
 pub use delete::{Deletion, admit_deletion};
 pub use mesh::{create_mesh, default_policies};
 pub use mesh_labels::installed_mesh_labels;

@@ -116,7 +116,7 @@ impl Credential {
             Purpose::EnvoyAdminCa => (
                 Cause::CaExpiring,
                 "the CA",
-                "Delete the secret and restart the leader, which creates a new one.",
+                "Delete the secret. The leader then creates a new one, and renews it by itself.",
             ),
             Purpose::Server(server) => {
                 of_server = format!("the certificate chain of {server}");
@@ -147,7 +147,7 @@ impl Credential {
             }
             Purpose::ZoneToken => {
                 let fix = "Run `ikadactl generate zone-token --zone ZONE --scope cp --valid-for \
-                           8760h` on the global, and give this zone the new token.";
+                           8760h --renewable` on the global, and give this zone the new token.";
                 (
                     Cause::ZoneTokenExpiring,
                     "the zone's token for the global",
@@ -156,7 +156,8 @@ impl Credential {
             }
             Purpose::ProxyToken => {
                 let fix = "Generate a new token, and restart the proxy with it. A proxy cannot \
-                           reconnect with an expired token.";
+                           reconnect with an expired token. If it was enrolled, its log says why \
+                           the token is not renewed.";
                 (
                     Cause::ProxyTokenExpiring,
                     "the token it connected with",

@@ -44,7 +44,7 @@ impl Validity {
                 format!("expired {} ago", span(left.saturating_neg())),
             ));
         }
-        if self.from.saturating_sub(now.seconds()) > 300 {
+        if self.is_early(now) {
             return Some((Severity::Critical, "is not valid yet".to_owned()));
         }
         let severity = if left < critical {
@@ -53,6 +53,16 @@ impl Validity {
             Severity::Warning
         };
         (left < warning).then(|| (severity, format!("expires in {}", span(left))))
+    }
+
+    /// The validity of a chain of both: that of the one which ends first, unless the other has yet
+    /// to begin.
+    pub fn chained(self, other: Validity, now: Timestamp) -> Validity {
+        std::cmp::min_by_key(self, other, |one| (!one.is_early(now), one.until))
+    }
+
+    fn is_early(self, now: Timestamp) -> bool {
+        self.from.saturating_sub(now.seconds()) > 300
     }
 
     /// The validity of a certificate.
@@ -68,5 +78,22 @@ impl Validity {
     pub fn of_token(token: &str) -> Option<Validity> {
         let (from, until) = ikada_pki::token::unverified_validity(token.trim())?;
         Some(Validity { from, until })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chain_is_not_valid_before_its_ca() {
+        let days = |from: i64, until: i64| Validity {
+            from: from * DAY,
+            until: until * DAY,
+        };
+        let chained = |ca| days(0, 90).chained(ca, Timestamp(0));
+
+        assert_eq!(chained(days(-1, 7000)).until, 90 * DAY);
+        assert!(chained(days(1, 7000)).is_early(Timestamp(0)));
     }
 }

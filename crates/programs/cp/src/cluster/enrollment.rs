@@ -119,7 +119,7 @@ impl Enrollments {
                 .iter()
                 .map(|url| url.trim_end_matches('/').to_owned())
                 .collect(),
-            certificate.anchor_pem.clone(),
+            certificate.pinned_pem.clone(),
         ))
     }
 

@@ -4,7 +4,7 @@
 
 use anyhow::{Context, Result, anyhow};
 use ikada_model::{Json, Key, Kind, Labels};
-use ikada_pki::PemPair;
+use ikada_pki::{CLUSTER_CA_EXPIRY, PemPair};
 use ikada_world::{Change, ChangeSet, Command, Expect, Op, ProposeError, Put, Replicator, World};
 use serde::{Deserialize, Serialize};
 use std::time::SystemTime;
@@ -20,12 +20,16 @@ struct Record {
     /// Nodes that have a certificate of a former version go over to this CA.
     #[serde(default)]
     adopted: bool,
+    /// The CA's first certificate, once it has been renewed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pinned: Option<String>,
 }
 
 /// The CA as one world has it.
 pub(super) struct Authority {
     pub pair: PemPair,
     pub adopted: bool,
+    pub pinned_pem: String,
 }
 
 fn key() -> Key {
@@ -44,6 +48,7 @@ fn record(world: &World) -> Result<Option<(Record, u64)>> {
 
 pub(super) fn read(world: &World) -> Result<Option<Authority>> {
     Ok(record(world)?.map(|(r, _)| Authority {
+        pinned_pem: r.pinned.unwrap_or_else(|| r.cert.clone()),
         pair: PemPair {
             cert_pem: r.cert,
             key_pem: r.key,
@@ -59,6 +64,52 @@ pub(super) fn changed(changes: &ChangeSet) -> bool {
         .iter()
         .filter_map(Change::key)
         .any(|k| *k == key())
+}
+
+async fn write(
+    store: &dyn Replicator,
+    record: &Record,
+    expect: Expect,
+) -> Result<(), ProposeError> {
+    let spec = Json::from_value(&serde_json::to_value(record).unwrap_or_default());
+    let ops = vec![Op::Put(Put {
+        expect,
+        ..Put::new(key(), Labels::new(), spec)
+    })];
+    let id = store.new_id();
+    store.propose(Command { id, ops }).await.map(drop)
+}
+
+/// Renews the CA if it is due and this node leads.
+pub(super) async fn renew(store: &dyn Replicator, now: SystemTime) -> Result<()> {
+    if !*store.leadership().borrow() || store.fitness().doubtful_clock.is_some() {
+        return Ok(());
+    }
+    let Some((stored, version)) = record(&store.world())? else {
+        return Ok(());
+    };
+    let pair = PemPair {
+        cert_pem: stored.cert,
+        key_pem: stored.key,
+    };
+    let Some(renewed) = pair.renewed_ca(CLUSTER_CA_EXPIRY, now)? else {
+        return Ok(());
+    };
+
+    let record = Record {
+        cert: renewed.cert_pem,
+        key: renewed.key_pem,
+        adopted: stored.adopted,
+        pinned: stored.pinned.or(Some(pair.cert_pem)),
+    };
+    write(store, &record, Expect::Version(version))
+        .await
+        .context("cannot renew the serving CA")?;
+    tracing::warn!(
+        "renewed the serving CA with the same key; replace the copies of kuma-cp.crt that you have \
+         made (docs/operate/clocks.md)"
+    );
+    Ok(())
 }
 
 /// Makes the CA if there is none, and has it adopted if that is wanted. Of several nodes that try
@@ -78,6 +129,9 @@ async fn settle(store: &dyn Replicator, adopt: bool) -> Result<Record, ProposeEr
                 Expect::Version(version),
             ),
             None => {
+                if let Some(reason) = store.fitness().doubtful_clock {
+                    return Err(ProposeError::Unavailable(reason));
+                }
                 let name = uuid::Uuid::new_v4().simple().to_string();
                 let pair =
                     ikada_pki::server_ca(&name, SystemTime::now()).map_err(|e| failed(e.into()))?;
@@ -86,24 +140,14 @@ async fn settle(store: &dyn Replicator, adopt: bool) -> Result<Record, ProposeEr
                         cert: pair.cert_pem,
                         key: pair.key_pem,
                         adopted: adopt,
+                        pinned: None,
                     },
                     Expect::Absent,
                 )
             }
         };
-        let spec = Json::from_value(&serde_json::to_value(&record).unwrap_or_default());
-        let put = Put {
-            expect,
-            ..Put::new(key(), Labels::new(), spec)
-        };
-        match store
-            .propose(Command {
-                id: store.new_id(),
-                ops: vec![Op::Put(put)],
-            })
-            .await
-        {
-            Ok(_) => {
+        match write(store, &record, expect).await {
+            Ok(()) => {
                 tracing::info!(adopted = adopt, "stored the serving CA");
                 return Ok(record);
             }

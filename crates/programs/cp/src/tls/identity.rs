@@ -18,6 +18,9 @@ pub struct Certificate {
     key: Arc<CertifiedKey>,
     /// What a proxy that brings no CA is told to trust (PEM).
     pub anchor_pem: String,
+    /// The anchor as it was before its renewals. Enrollment tokens have the hash of this text.
+    /// Enrolled proxies and zones read only its key and its subject, which a renewal keeps.
+    pub pinned_pem: String,
     /// What the server's own certificate says; `None` when only rustls can read it.
     pub info: Option<CertInfo>,
 }
@@ -62,6 +65,7 @@ impl Certificate {
             Arc::new(CertifiedKey::from_der(chain, key, &provider()).map_err(|e| anyhow!("{e}"))?);
         Ok(Certificate {
             key,
+            pinned_pem: anchor_pem.clone(),
             anchor_pem,
             info,
         })

@@ -4,8 +4,8 @@ use super::{
     Certificate, authority,
     directory::{Directory, Found},
 };
-use anyhow::{Context, Result};
-use ikada_pki::{Ca, PemPair};
+use anyhow::{Context, Result, bail};
+use ikada_pki::{Ca, PemPair, RENEWAL_CHECK_INTERVAL, Renewal};
 use ikada_world::Replicator;
 use parking_lot::Mutex;
 use std::{
@@ -23,8 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Life of a certificate. It is renewed when a third is left.
 const LIFE: Duration = Duration::from_secs(90 * 24 * 3600);
-/// How often the node checks this machine's addresses and the certificate's expiry. A failed
-/// renewal is retried after the same time.
+/// How often the node checks this machine's addresses and the CA's expiry.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -45,7 +44,7 @@ struct Issued {
     ca: String,
     names: BTreeSet<String>,
     addresses: BTreeSet<IpAddr>,
-    renew: SystemTime,
+    renewal: Renewal,
 }
 
 struct State {
@@ -173,22 +172,27 @@ impl Issuer {
             i.ca == authority.pair.cert_pem
                 && i.names == names
                 && i.addresses == addresses
-                && now < i.renew
+                && !i.renewal.is_due(now)
         };
         if !issued.as_ref().is_some_and(right) {
-            let certificate = issue(&authority.pair, earlier.as_ref(), &names, &addresses, now)
+            // A node without any certificate could not even be asked what is wrong with it.
+            if issued.is_some() && self.store.fitness().doubtful_clock.is_some() {
+                bail!("the serving certificate is not renewed while the clock is doubtful");
+            }
+            let mut certificate = issue(&authority.pair, earlier.as_ref(), &names, &addresses, now)
                 .context("cannot issue the serving certificate")?;
-            let end = certificate.info.as_ref().map_or(now, |i| i.not_after);
-            let renew = end
-                .checked_sub(end.duration_since(now).unwrap_or_default() / 3)
-                .unwrap_or(end);
+            certificate.pinned_pem.clone_from(&authority.pinned_pem);
+            let info = certificate.info.as_ref();
+            let renewal =
+                Renewal::of_internal(info.context("the serving certificate is unreadable")?, LIFE);
+
             self.shown.send_replace(Some(Arc::new(certificate)));
             tracing::debug!(?names, ?addresses, "switched to a new serving certificate");
             *issued = Some(Issued {
                 ca: authority.pair.cert_pem.clone(),
                 names,
                 addresses,
-                renew,
+                renewal,
             });
         }
         // In use already: a full disk must not keep proxies out.
@@ -222,21 +226,30 @@ impl Issuer {
         (names, addresses)
     }
 
-    /// Makes the CA once this node has caught up, follows changes of it, and renews the certificate
-    /// in time.
+    /// Waits until the certificate is due, which a step of the clock can cause at any time.
+    async fn due(&self) {
+        let renewal = self.state.lock().issued.as_ref().map(|i| i.renewal);
+        loop {
+            crate::ticks::next(RENEWAL_CHECK_INTERVAL).await;
+            if renewal.is_some_and(|renewal| renewal.is_due(SystemTime::now())) {
+                return;
+            }
+        }
+    }
+
+    /// Keeps the CA and the certificate present and renewed. The certificate needs no quorum.
     pub async fn run(self, mut ready: watch::Receiver<bool>, stop: CancellationToken) {
         let mut changes = self.store.subscribe();
-        let caught_up = stop
-            .run_until_cancelled(async { ready.wait_for(|ready| *ready).await.is_ok() })
-            .await;
-        if caught_up != Some(true) {
-            return;
-        }
         let mut said = String::new();
         loop {
+            let has_caught_up = *ready.borrow_and_update();
             let done = async {
-                authority::ensure(&*self.store).await?;
-                self.renew(SystemTime::now())
+                let mut of_ca = Ok(());
+                if has_caught_up {
+                    authority::ensure(&*self.store).await?;
+                    of_ca = authority::renew(&*self.store, SystemTime::now()).await;
+                }
+                self.renew(SystemTime::now()).and(of_ca)
             };
             let Some(done) = stop.run_until_cancelled(done).await else {
                 return;
@@ -254,6 +267,8 @@ impl Issuer {
             let next = async {
                 tokio::select! {
                     () = tokio::time::sleep(pause) => true,
+                    () = self.due() => true,
+                    changed = ready.changed() => changed.is_ok(),
                     goes_on = changed(&mut changes) => goes_on,
                 }
             };

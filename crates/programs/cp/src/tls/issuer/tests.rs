@@ -201,3 +201,50 @@ async fn a_certificate_of_the_operator_stays() {
     assert_eq!(file(&dir), leaf.cert_pem);
     store.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_certificate_from_the_future_is_replaced_when_the_clock_returns() {
+    let tmp = tempfile::tempdir().unwrap();
+    let dir = tmp.path().join("tls");
+    let store = RaftStore::open(Options::new(tmp.path().join("data")))
+        .await
+        .unwrap();
+    authority::ensure(&*store).await.unwrap();
+    let node = node(&store, &dir, &["cp-1"]);
+    node.renew_in(365);
+    assert!(!accepted(&file(&dir), &node.identity, "cp-1"));
+
+    tokio::time::timeout(CHECK_INTERVAL, node.issuer.due())
+        .await
+        .unwrap();
+    node.renew_in(0);
+
+    assert!(accepted(&file(&dir), &node.identity, "cp-1"));
+    store.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn renewals_of_the_ca_keep_its_copies_and_the_hash_in_tokens_valid() {
+    let tmp = tempfile::tempdir().unwrap();
+    let dir = tmp.path().join("tls");
+    let store = RaftStore::open(Options::new(tmp.path().join("data")))
+        .await
+        .unwrap();
+    store.leadership().wait_for(|leads| *leads).await.unwrap();
+    authority::ensure(&*store).await.unwrap();
+    let node = node(&store, &dir, &["cp-1"]);
+    let first = file(&dir);
+
+    for lives in 0..3 {
+        let before = file(&dir);
+        let now = SystemTime::now() + ikada_pki::CLUSTER_CA_EXPIRY * lives;
+        authority::renew(&*store, now).await.unwrap();
+        node.renew_in(0);
+
+        assert_eq!(file(&dir) == before, lives == 0);
+        assert!(accepted(&first, &node.identity, "cp-1"));
+        assert!(accepted(&file(&dir), &node.identity, "cp-1"));
+        assert_eq!(node.identity.current().unwrap().pinned_pem, first);
+    }
+    store.shutdown().await.unwrap();
+}
