@@ -21,7 +21,6 @@ use ikada_metrics::Component;
 use ikada_model::{
     Dataplane, DataplaneInsight, Json, Key, Kind, Labels, Mesh, MeshService, Resource, Timestamp,
     dataplane::Inbound,
-    kind::kds,
     kinds::mesh_identity::MeshIdentity,
     labels::{self, TAG_SERVICE},
     mesh::MeshServicesMode,
@@ -620,7 +619,9 @@ fn retire(
     if mesh.mesh_services.mode != MeshServicesMode::Disabled {
         let since = existing
             .label(labels::GRACE_PERIOD)
-            .and_then(|t| Timestamp::parse(t).ok());
+            .and_then(|t| Timestamp::parse(t).ok())
+            // A period that a wrong clock has begun in the future begins again.
+            .filter(|since| *since <= cx.now);
         let start = since.unwrap_or(cx.now);
         let grace = i64::try_from(cx.grace.as_nanos()).unwrap_or(i64::MAX);
         let end = Timestamp(start.0.saturating_add(grace));
@@ -857,17 +858,4 @@ pub fn is_input(kind: Kind) -> bool {
             | Kind::MeshTrust
             | Kind::Secret
     )
-}
-
-/// Addresses that MeshServices of all meshes have.
-pub fn stored_vips(world: &World) -> impl Iterator<Item = &str> {
-    world
-        .list(Kind::MeshService)
-        .filter(|r| r.kind().descriptor().has(kds::PROVIDED_BY_ZONE))
-        .filter_map(|r| {
-            r.status
-                .value()
-                .pointer("/vips/0/ip")
-                .and_then(Value::as_str)
-        })
 }

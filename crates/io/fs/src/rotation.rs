@@ -5,7 +5,8 @@ use std::{
     fs::{self, Metadata},
     io,
     path::{Path, PathBuf},
-    time::Duration,
+    sync::LazyLock,
+    time::{Duration, Instant, SystemTime},
 };
 use time::{
     OffsetDateTime, PrimitiveDateTime, format_description::BorrowedFormatItem,
@@ -94,7 +95,7 @@ fn identity(file: &Metadata) -> (u64, u64) {
 }
 
 #[cfg(not(unix))]
-fn identity(file: &Metadata) -> Option<std::time::SystemTime> {
+fn identity(file: &Metadata) -> Option<SystemTime> {
     file.created().ok()
 }
 
@@ -103,6 +104,17 @@ fn is_ordinary(path: &Path, open: &Metadata) -> bool {
         && !SPECIAL_PATHS
             .iter()
             .any(|special| path.starts_with(special))
+}
+
+/// Both clocks when the process first wrote to a file that is rotated.
+static FIRST_WRITE: LazyLock<(SystemTime, Instant)> =
+    LazyLock::new(|| (SystemTime::now(), Instant::now()));
+
+/// The time from which ages are measured. It does not follow a forward step of the clock, which
+/// would delete every rotated file.
+pub fn retention_time() -> SystemTime {
+    let (wall, monotonic) = *FIRST_WRITE;
+    SystemTime::now().min(wall + monotonic.elapsed())
 }
 
 /// Rotates the file at one path. The caller opens and writes the file.
@@ -117,6 +129,7 @@ impl Rotator {
     /// Whether the open file has to be rotated before `incoming` more bytes are written. An empty
     /// file, a pipe or a device never is.
     pub fn is_due(&self, open: &Metadata, incoming: usize) -> bool {
+        LazyLock::force(&FIRST_WRITE);
         open.len() > 0
             && open.len().saturating_add(incoming as u64) > self.rotation.max_bytes
             && is_ordinary(&self.path, open)
@@ -178,7 +191,7 @@ impl Rotator {
         let is_expired = |newer: usize, time: OffsetDateTime| {
             self.rotation
                 .max_age
-                .is_some_and(|age| OffsetDateTime::now_utc() - time > age)
+                .is_some_and(|age| OffsetDateTime::from(retention_time()) - time > age)
                 || self.rotation.max_files.is_some_and(|most| newer >= most)
         };
         rotated

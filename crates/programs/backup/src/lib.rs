@@ -23,6 +23,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The longest pause after a failure.
 const RETRY: Duration = Duration::from_secs(60);
+/// How often the time of the newest backup is compared with the clock, and how far it may be off.
+const CLOCK_CHECK: Duration = Duration::from_secs(30);
 /// How long a starting node waits for its cluster before it backs up its own state.
 const CATCH_UP: Duration = Duration::from_secs(30);
 
@@ -121,12 +123,15 @@ impl Backups {
         let schedule = async {
             let mut pause = self.resume().await;
             timeout(CATCH_UP, serving.cancelled()).await.ok();
+            let mut written = None;
             loop {
-                sleep(pause).await;
+                timeout(pause, self.follow_clock(written)).await.ok();
                 let error = self.take().await.err().map(|error| error.to_string());
                 pause = if error.is_none() {
+                    written = Some(Instant::now());
                     self.settings.interval
                 } else {
+                    written = None;
                     self.settings.interval.min(RETRY)
                 };
                 if let Some(error) = &error {
@@ -137,6 +142,21 @@ impl Backups {
             }
         };
         stop.run_until_cancelled(schedule).await;
+    }
+
+    /// Corrects the reported time of the newest backup after a step of the clock. Otherwise a wrong
+    /// one would raise or hide the alert until the next backup. It never returns.
+    async fn follow_clock(&self, written: Option<Instant>) {
+        let Some(written) = written else {
+            return std::future::pending().await;
+        };
+        loop {
+            sleep(CLOCK_CHECK).await;
+            let time = now().seconds() - written.elapsed().as_secs().cast_signed();
+            if time.abs_diff(self.metrics.last_success.get()) > CLOCK_CHECK.as_secs() {
+                self.metrics.last_success.set(time);
+            }
+        }
     }
 
     /// Finds the backup of an earlier run, so that a node that restarts often does not rotate its

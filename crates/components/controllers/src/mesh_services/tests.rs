@@ -292,6 +292,8 @@ fn generated_kept_retired_and_deleted() {
             .label(labels::GRACE_PERIOD)
             .is_none()
     );
+    let stepped_back = whole(&w, &cx(1_000_000), &mut vips);
+    assert_eq!(stepped_back.next, Some(Timestamp::from_millis(4_600_000)));
     let p = whole(&w, &cx(3_000_000 + 3_600_001), &mut vips);
     assert!(
         apply(&w, p.ops)

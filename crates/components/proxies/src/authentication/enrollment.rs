@@ -9,7 +9,7 @@ use super::{AuthError, zone_proxy_keys::ZoneProxyKey};
 use crate::{Proxies, secret_data};
 use ikada_access::lifetimes::Limit;
 use ikada_enroll::check_in::{RENEW_FOR, may_renew_as};
-use ikada_model::{Kind, ident::name_error};
+use ikada_model::{Kind, ProxyId, ProxyKind, ident::name_error};
 use ikada_pki::token::{Claims, KeyScope, SigningKey, issue_with_id, key_id, unverified_claims};
 use ikada_world::{ProposeError, World};
 use serde::{Deserialize, Serialize};
@@ -62,6 +62,8 @@ pub enum SigningError {
     NoMesh(String),
     #[error("there is no signing key for this token")]
     NoKey,
+    #[error("this node signs no token while its clock is doubtful: {0}")]
+    DoubtfulClock(String),
     #[error(transparent)]
     Pki(#[from] ikada_pki::Error),
     #[error(transparent)]
@@ -82,12 +84,23 @@ pub(crate) fn bound_name(token: &str) -> Option<String> {
         .map(str::to_owned)
 }
 
+/// The start and the end of a renewable token's life, in seconds since 1970.
+pub(crate) fn renewable_validity(token: &str) -> Option<(i64, i64)> {
+    let claims = unverified_claims(token).filter(|claims| claims[RENEW_FOR].is_u64())?;
+    claims["iat"].as_i64().zip(claims["exp"].as_i64())
+}
+
 impl Proxies {
     pub(super) fn signing_key(
         &self,
         world: &World,
         scope: &KeyScope,
     ) -> Result<SigningKey, SigningError> {
+        // The proxy would replace its token with one that the other nodes reject.
+        if let Some(reason) = self.store.fitness().doubtful_clock {
+            return Err(SigningError::DoubtfulClock(reason));
+        }
+
         let required = self.required();
         let key = match scope {
             KeyScope::Dataplane { mesh }
@@ -205,6 +218,27 @@ impl Proxies {
             "a token was renewed"
         };
         self.audit_issue(&scope, reason, &renewed, peer);
+        self.record_renewal(&scope, name, &renewed);
         Ok(renewed)
+    }
+
+    /// `ikada-dp` renews its token over the connection of its stream, so the node that has the
+    /// stream knows with which token it would reconnect.
+    fn record_renewal(&self, scope: &KeyScope, name: &str, renewed: &str) {
+        let (mesh, kinds): (&str, &[ProxyKind]) = match scope {
+            KeyScope::Dataplane { mesh } => (mesh.as_str(), &[ProxyKind::Dataplane]),
+            _ => ("", &[ProxyKind::Ingress, ProxyKind::Egress]),
+        };
+        for kind in kinds {
+            let id = ProxyId {
+                kind: *kind,
+                mesh: mesh.into(),
+                name: name.into(),
+            };
+            if let Some(proxy) = self.connected(&id) {
+                let mut validity = proxy.renewable_validity.lock();
+                *validity = validity.and(renewable_validity(renewed));
+            }
+        }
     }
 }

@@ -20,8 +20,8 @@ mod tokens;
 mod zone_proxy_keys;
 
 pub(crate) use audit::AUTHOR;
-pub(crate) use enrollment::bound_name;
 pub use enrollment::{EnrollmentError, RenewalRejection, SigningError};
+pub(crate) use enrollment::{bound_name, renewable_validity};
 pub use error::AuthError;
 pub(crate) use error::unauthenticated;
 pub(crate) use grant::Grant;

@@ -20,7 +20,7 @@ use ikada_pki::{Ca, PemPair};
 use ikada_world::World;
 use ikada_xds::{Encoded, content_hash, type_url};
 use prost::Message;
-use std::{sync::Arc, time::SystemTime};
+use std::sync::Arc;
 
 pub(super) fn is_admin_listener(resource: &ikada_xds::Resource) -> bool {
     resource.type_url == type_url::LISTENER
@@ -109,7 +109,7 @@ impl Certificates {
                 .cas
                 .admin(world)?
                 .0
-                .admin_server_certificate(&names, SystemTime::now())
+                .admin_server_certificate(&names)
                 .map_err(CertificateError::IssueAdmin)?;
             let body = with_certificate(&generated.body, &pair)
                 .ok_or(CertificateError::AdminWithoutTls)?;

@@ -4,13 +4,13 @@ use super::{
     CertificateError, Certificates, Holder, MtlsInsight, RENEWAL_RETRY,
     holder::{PendingTrust, Trust},
     obtain::{Need, Wait},
-    renew_at,
     version::{Subject, subject},
 };
 use ikada_ca::mesh_ca::lifetime;
 use ikada_envoy::{EGRESS_SERVICE, ProxySecrets};
 use ikada_issuers::LeafRequest;
 use ikada_model::{Kind, Mesh, labels::TAG_SERVICE, mesh::CaBackend};
+use ikada_pki::Renewal;
 use ikada_world::World;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +36,7 @@ struct Certificate {
     identity: (String, String),
     backend: String,
     subject: Subject,
-    renew_at: SystemTime,
+    renewal: Renewal,
     not_after: SystemTime,
 }
 
@@ -48,7 +48,7 @@ impl EgressCertificates {
             .filter_map(|of_mesh| {
                 of_mesh
                     .retry_at
-                    .or(of_mesh.certificate.as_ref().map(|c| c.renew_at))
+                    .or(of_mesh.certificate.as_ref().map(|c| c.renewal.due_at()))
             })
             .min()
     }
@@ -105,7 +105,7 @@ impl Certificates {
             if has_external(mesh) {
                 let mut of_mesh = before.0.remove(mesh).unwrap_or_default();
                 let result = self.egress_certificate(world, holder, mesh, backend, &mut of_mesh);
-                of_mesh.retry_at = result.is_err().then(|| SystemTime::now() + RENEWAL_RETRY);
+                of_mesh.retry_at = result.is_err().then(|| self.clock.now() + RENEWAL_RETRY);
                 is_current = result.is_ok();
                 match result {
                     Ok(()) => {}
@@ -189,7 +189,7 @@ impl Certificates {
         if own
             .certificate
             .as_ref()
-            .is_some_and(|c| c.subject == subject && c.renew_at > SystemTime::now())
+            .is_some_and(|c| c.subject == subject && !c.renewal.is_due(self.clock.now()))
         {
             own.wait = None;
             return Ok(());
@@ -212,13 +212,13 @@ impl Certificates {
             },
             &mut own.wait,
         )?;
-        let renew_at = renew_at(issued.at, issued.not_after);
+        let renewal = Renewal::of_workload(issued.at, issued.not_after);
         let not_after = issued.not_after;
         own.certificate = Some(Certificate {
             identity: (issued.chain_pem, issued.key_pem),
             backend: backend.name.clone(),
             subject,
-            renew_at,
+            renewal,
             not_after,
         });
         Ok(())

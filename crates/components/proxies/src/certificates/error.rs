@@ -63,6 +63,8 @@ pub(crate) enum CertificateError {
     /// time.
     #[error("the external CA has not issued its certificate{}", .0.as_ref().map(|why| format!(": {why}")).unwrap_or_default())]
     Awaited(Option<String>),
+    #[error("its node issues no certificate while its clock is doubtful, see `ikadactl check`")]
+    DoubtfulClock,
     #[error("cannot issue the admin listener's certificate: {0}")]
     IssueAdmin(ikada_pki::Error),
     #[error("the admin listener has no place for a certificate")]
@@ -70,6 +72,14 @@ pub(crate) enum CertificateError {
 }
 
 impl CertificateError {
+    /// Whether the certificate will come later, so that the proxy can go on with its own.
+    pub fn is_delay(&self) -> bool {
+        matches!(
+            self,
+            CertificateError::Awaited(_) | CertificateError::DoubtfulClock
+        )
+    }
+
     /// Whether the CA cannot be loaded or cannot sign.
     pub fn is_of_the_ca(&self) -> bool {
         !matches!(self, CertificateError::Ca(CaError::NoRoot))

@@ -99,7 +99,7 @@ pub(crate) struct Holder {
 pub(super) struct State {
     /// The certificate of a Dataplane.
     pub identity: Option<Identity>,
-    /// It waits for a certificate from an external CA.
+    /// It waits for a certificate from an external CA, or until the clock is no longer doubtful.
     pub wait: Option<Box<Wait>>,
     /// Most generations ask for the same certificate as the one before.
     pub known_subject: Option<KnownSubject>,
@@ -134,9 +134,7 @@ impl State {
         let Some(identity) = &self.identity else {
             return self.claim_until.or(self.egress.renew_at());
         };
-        let renewal = self.retry_at.map_or(identity.renew_at(), |retry_at| {
-            retry_at.max(identity.renew_at())
-        });
+        let renewal = self.retry_at.unwrap_or(identity.renewal().due_at());
         Some(
             identity
                 .rename_at()

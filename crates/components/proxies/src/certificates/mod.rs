@@ -6,6 +6,7 @@
 
 mod admin;
 mod authorities;
+mod clock;
 mod egress;
 mod error;
 mod holder;
@@ -22,15 +23,14 @@ pub use links::ExternalCaState;
 use ikada_envoy::ProxySecrets;
 use ikada_metrics::Metrics;
 use ikada_model::{ProxyId, ProxyKind, Resource};
-use ikada_world::World;
+use ikada_pki::Renewal;
+use ikada_world::{Replicator, World};
 use ikada_xds::Encoded;
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
-/// The shortest time between two certificates of a proxy, however short their life.
-const SHORTEST_ROTATION: Duration = Duration::from_secs(1);
 /// The pause after a failed renewal. It is the default of Kuma's
 /// `general.certGenerationBaseBackoff`.
 const RENEWAL_RETRY: Duration = Duration::from_secs(5);
@@ -38,18 +38,9 @@ const RENEWAL_RETRY: Duration = Duration::from_secs(5);
 /// else after this long.
 const AWAITED_RETRY: Duration = Duration::from_secs(300);
 
-/// A certificate is replaced after four fifths of its life.
-fn renew_at(issued_at: SystemTime, not_after: SystemTime) -> SystemTime {
-    issued_at
-        + not_after
-            .duration_since(issued_at)
-            .unwrap_or_default()
-            .mul_f64(0.8)
-            .max(SHORTEST_ROTATION)
-}
-
 /// The CAs and the renewal schedule of one node.
 pub(crate) struct Certificates {
+    pub clock: clock::IssuingClock,
     zone: String,
     metrics: Arc<Metrics>,
     cas: authorities::CaCache,
@@ -58,8 +49,9 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    pub fn new(zone: String, metrics: Arc<Metrics>) -> Certificates {
+    pub fn new(store: Arc<dyn Replicator>, zone: String, metrics: Arc<Metrics>) -> Certificates {
         Certificates {
+            clock: clock::IssuingClock::new(store),
             zone,
             metrics,
             cas: authorities::CaCache::default(),
@@ -161,18 +153,16 @@ impl Certificates {
     /// renewal is retried after a pause. Returns whether [`Holder::insight`] has changed.
     #[must_use]
     pub fn end_generation(&self, holder: &Arc<Holder>) -> bool {
-        let now = SystemTime::now();
+        let now = self.clock.now();
         let mut state = holder.state.lock();
-        let is_due = state
-            .identity
-            .as_ref()
-            .is_some_and(|identity| identity.renew_at() <= now);
+        let renewal = state.identity.as_ref().map(workload::Identity::renewal);
+        let is_due = renewal.is_some_and(|renewal| renewal.is_due(now));
         state.retry_at = match &state.wait {
             Some(wait) if state.identity.is_some() && !wait.is_new() => Some(now + AWAITED_RETRY),
             Some(_) => Some(now + obtain::MAX_WAIT),
             None => is_due.then(|| now + RENEWAL_RETRY),
         };
-        if let Some(at) = state.retry_at {
+        if let Some(at) = state.retry_at.or(renewal.map(Renewal::due_at)) {
             self.renewals.add(at, holder);
         }
         std::mem::take(&mut state.insight_changed)
@@ -181,8 +171,11 @@ impl Certificates {
     /// Returns the proxies that have to be regenerated for their certificates now, and the time at
     /// which to ask again.
     pub fn take_due(&self) -> (Vec<ProxyId>, Option<SystemTime>) {
-        let now = SystemTime::now();
+        let now = self.clock.now();
         let mut due = Vec::new();
+        if self.clock.take_recovery() {
+            due = self.renewals.proxies();
+        }
         while let Some(holder) = self.renewals.pop_due(now) {
             let deadline = holder.state.lock().next_deadline();
             match deadline {

@@ -47,15 +47,19 @@ pub(super) struct Issued {
 }
 
 impl Certificates {
-    /// Returns a new certificate, or [`CertificateError::Awaited`]. Then `wait` has to be kept for
-    /// the next call.
+    /// Returns a new certificate, or an error. After a [delay](CertificateError::is_delay), `wait`
+    /// has to be kept for the next call.
     pub(super) fn obtain(
         &self,
         ca: &MeshCa,
         need: Need<'_>,
         wait: &mut Option<Box<Wait>>,
     ) -> Result<Issued, CertificateError> {
-        let now = SystemTime::now();
+        let Some(now) = self.clock.time_of_issue() else {
+            waiting(wait, need.subject);
+            return Err(CertificateError::DoubtfulClock);
+        };
+
         let mesh = need.mesh;
         let LeafRequest { uris, lifetime, .. } = &need.request;
         let signed = |signed: ikada_pki::Result<WorkloadCertificate>| {

@@ -1,6 +1,7 @@
 //! The schedule of certificate deadlines. It has the earliest deadline of each stream.
 
 use super::Holder;
+use ikada_model::ProxyId;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -53,6 +54,13 @@ impl Renewals {
             }
         }
         None
+    }
+
+    /// All proxies that have a deadline.
+    pub fn proxies(&self) -> Vec<ProxyId> {
+        let holders: Vec<_> = self.0.lock().by_time.values().cloned().collect();
+        let connected = holders.iter().filter_map(Weak::upgrade);
+        connected.map(|holder| holder.id.clone()).collect()
     }
 
     pub fn next(&self) -> Option<SystemTime> {

@@ -6,7 +6,6 @@ use super::{
     error::IdentityError,
     holder::{PendingTrust, State, Trust},
     obtain::{Issued, Need},
-    renew_at,
     version::{self, Subject, subject},
 };
 use ikada_ca::{external::External, mesh_ca::lifetime};
@@ -17,6 +16,7 @@ use ikada_model::{
     kinds::mesh_identity::{MeshIdentity, ProviderType, Terms},
     mesh::CaBackend,
 };
+use ikada_pki::Renewal;
 use ikada_policy::identity::{Selected, has_identities, notices, selected_identity, trusts};
 use ikada_world::World;
 use ikada_xds::{Encoded, type_url};
@@ -81,8 +81,8 @@ struct IssuedCertificate {
 }
 
 impl Identity {
-    pub fn renew_at(&self) -> SystemTime {
-        renew_at(self.issued_at, self.not_after)
+    pub fn renewal(&self) -> Renewal {
+        Renewal::of_workload(self.issued_at, self.not_after)
     }
 
     /// When the certificate has to be replaced by one with another SPIFFE ID.
@@ -283,13 +283,17 @@ impl Certificates {
                 match self.ensure_certificate(world, holder, state, dataplane, &request) {
                     // Other changes go on with the certificate that the proxy has, unless the new
                     // configuration names another secret.
-                    Err(CertificateError::Awaited(_))
-                        if state
-                            .identity
-                            .as_ref()
-                            .is_some_and(|own| own.stands_in(&request, &trust.issuer)) => {}
-                    Err(CertificateError::Awaited(_))
-                        if state.identity.is_none() && state.has_claimed && had_same_secret() => {}
+                    Err(error)
+                        if error.is_delay()
+                            && state
+                                .identity
+                                .as_ref()
+                                .is_some_and(|own| own.stands_in(&request, &trust.issuer)) => {}
+                    Err(error)
+                        if error.is_delay()
+                            && state.identity.is_none()
+                            && state.has_claimed
+                            && had_same_secret() => {}
                     result => result?,
                 }
                 is_current = state
@@ -558,8 +562,10 @@ impl Certificates {
             identity.rename = None;
             return new;
         };
-        let now = SystemTime::now();
-        identity.rename.take_if(|rename| rename.spiffe_id != new);
+        let now = self.clock.now();
+        identity
+            .rename
+            .take_if(|rename| rename.spiffe_id != new || rename.unlisted_at > now);
         let rename = identity.rename.get_or_insert_with(|| PendingRename {
             spiffe_id: new.clone(),
             wanted_since: now,
@@ -585,13 +591,13 @@ impl Certificates {
         dataplane: &Resource,
         request: &CertificateRequest,
     ) -> Result<(), CertificateError> {
-        let now = SystemTime::now();
+        let now = self.clock.now();
         let id = &holder.id;
         let subject = request.subject;
         if state
             .identity
             .as_ref()
-            .is_some_and(|identity| identity.subject == subject && identity.renew_at() > now)
+            .is_some_and(|identity| identity.subject == subject && !identity.renewal().is_due(now))
         {
             state.wait = None;
             return Ok(());
@@ -610,8 +616,8 @@ impl Certificates {
         });
         let ((issued_at, not_after), secret) =
             match claimed.filter(|((at, end), _)| *at <= now && *end > now) {
-                Some((times, version)) if renew_at(times.0, times.1) > now => {
-                    (times, Secret::Claimed(version))
+                Some(((at, end), version)) if !Renewal::of_workload(at, end).is_due(now) => {
+                    ((at, end), Secret::Claimed(version))
                 }
                 None if state.claim_until.is_some_and(|until| until > now) => {
                     // The proxy keeps its certificate until its claim arrives.
@@ -657,7 +663,7 @@ impl Certificates {
                                 })),
                             )
                         }
-                        (Err(CertificateError::Awaited(_)), Some((times, version))) => {
+                        (Err(error), Some((times, version))) if error.is_delay() => {
                             (times, Secret::Claimed(version))
                         }
                         (Err(error), _) => return Err(error),
@@ -676,7 +682,7 @@ impl Certificates {
             .regenerations
             .saturating_add(u32::from(matches!(secret, Secret::Issued(_))));
         state.insight_changed = true;
-        let identity = state.identity.insert(Identity {
+        state.identity = Some(Identity {
             subject,
             issued_at,
             not_after,
@@ -684,7 +690,6 @@ impl Certificates {
             name: None,
             rename: None,
         });
-        self.renewals.add(identity.renew_at(), holder);
         Ok(())
     }
 }

@@ -57,7 +57,10 @@ impl Proxies {
     pub fn token_validities(&self) -> Vec<(ikada_model::Key, (i64, i64))> {
         self.all()
             .iter()
-            .filter_map(|proxy| Some((proxy.id.key(), proxy.token_validity?)))
+            .filter_map(|proxy| {
+                let validity = proxy.token_validity.or(*proxy.renewable_validity.lock());
+                Some((proxy.id.key(), validity?))
+            })
             .collect()
     }
 

@@ -393,3 +393,93 @@ async fn endpoints_that_are_made_alone_are_those_of_a_whole_generation() {
     }
     one.end().await;
 }
+
+const YEAR: Duration = Duration::from_secs(365 * 86_400);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quiet_mesh_gets_new_certificates_after_each_step_of_the_clock() {
+    let b = bench("1h").await;
+    let node = Node::start(&b, "one");
+    let session = b
+        .connect_as(&node.proxies, "web", &metadata("web"), false)
+        .await;
+    own(&session).await;
+    let proxy = node.proxies.connected(&b.id("web")).unwrap();
+    let clock = &node.proxies.certificates.clock;
+
+    for ahead in [YEAR, Duration::ZERO] {
+        clock.set_ahead(ahead);
+
+        eventually("a valid certificate", LIMIT, || {
+            let (issued, end) = proxy.certificates.validity().unwrap();
+            (issued..end).contains(&ikada_model::Timestamp::from(clock.now()).seconds())
+        })
+        .await;
+    }
+    assert_eq!(node.counts().0, 3);
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_doubtful_clock_withholds_certificates_but_no_changes() {
+    let b = bench("1h").await;
+    let node = Node::start(&b, "one");
+    let web = b
+        .connect_as(&node.proxies, "web", &metadata("web"), false)
+        .await;
+    let (identity, _) = own(&web).await;
+    let digest = || web.snapshots().borrow().clone().unwrap().digest();
+    let before = digest();
+
+    b.store.set_fitness(ikada_world::Fitness {
+        doubtful_clock: Some("a year ahead".to_owned()),
+        ..Default::default()
+    });
+    node.proxies.certificates.clock.set_ahead(YEAR);
+    let api = b
+        .connect_as(&node.proxies, "api", &metadata("api"), false)
+        .await;
+    let key = Key::new(Kind::MeshTrafficPermission, "default", "all");
+    let spec = json!({"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}]});
+    b.apply(vec![Op::Put(Put::new(
+        key,
+        Labels::new(),
+        Json::from_value(&spec),
+    ))])
+    .await;
+    let waiting = node.proxies.connected(&b.id("api")).unwrap();
+    eventually("the change", LIMIT, || digest() != before).await;
+    eventually("a wait", LIMIT, || waiting.certificates.is_retrying()).await;
+    assert_eq!(node.counts().0, 1);
+
+    node.proxies.certificates.clock.set_ahead(Duration::ZERO);
+    b.store.set_fitness(ikada_world::Fitness::default());
+    own(&api).await;
+    assert!(Arc::ptr_eq(&own(&web).await.0, &identity));
+    node.end().await;
+}
+
+#[tokio::test]
+async fn the_expiry_of_a_renewable_token_is_reported_and_follows_its_renewals() {
+    let b = bench("1h").await;
+    let (config, _) = ikada_config::Config::load(None, [], &Default::default()).unwrap();
+    b.proxies.require(&config);
+    let claims = json!({"Mesh": "default"});
+    let token = b.proxies.enroll(claims, YEAR / 365, YEAR).await.unwrap();
+    let open = StreamOpen {
+        credential: Some(token.clone()),
+        ..b.opening("web", &metadata("web"), false)
+    };
+    let _session = ProxySource(b.proxies.clone()).open(open).await.unwrap();
+    let days = || {
+        let (_, (issued, end)) = b.proxies.token_validities().remove(0);
+        (end - issued) / 86_400
+    };
+    assert_eq!(days(), 1);
+
+    b.proxies
+        .renew(&token, "web", Default::default(), None)
+        .unwrap();
+
+    assert_eq!(days(), 365);
+}

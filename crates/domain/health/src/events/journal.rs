@@ -83,7 +83,8 @@ impl Journal {
         };
         if let Some(known) = self.events.iter_mut().find(is_same) {
             known.count = known.count.saturating_add(1);
-            known.last_time = known.last_time.max(event.time);
+            known.time = known.time.min(event.time);
+            known.last_time = event.time;
             return false;
         }
         let now = event.time;

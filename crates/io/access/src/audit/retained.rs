@@ -5,8 +5,8 @@
 //! there only while holding as much as any other.
 
 use ikada_fs::portable::OpenOptionsExt;
-use ikada_fs::rotation::Rotator;
-use ikada_model::{Timestamp, now};
+use ikada_fs::rotation::{Rotator, retention_time};
+use ikada_model::Timestamp;
 use serde::Deserialize;
 use std::{
     collections::HashMap,
@@ -72,7 +72,7 @@ pub(super) fn update(rotator: &Rotator) -> io::Result<()> {
     let oldest = rotator
         .rotation
         .max_age
-        .and_then(|age| now().system_time().checked_sub(age));
+        .and_then(|age| retention_time().checked_sub(age));
     let mut remaining = HashMap::<String, u64>::new();
     read(&files, oldest, |user, text| {
         *remaining.entry(user).or_default() += text.len() as u64 + 1;
