@@ -37,7 +37,7 @@ ifneq ($(strip $(GOALS)),)
 ifneq ($(shell $(PYTHON) -c 'import sys; print(sys.version_info >= (3, 11))' 2>/dev/null),True)
 $(error $(PYTHON) is missing or older than 3.11. Install Python 3.11 or later, or name it, as in PYTHON=python3.11)
 endif
-ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' FULL='$(FULL)' PACKAGES='$(PACKAGES)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)'
+ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' FULL='$(FULL)' MESH='$(MESH)' PACKAGES='$(PACKAGES)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)'
 DRY_RUN := $(if $(findstring n,$(firstword -$(MAKEFLAGS))),--dry-run)
 ifneq ($(shell $(ASKED) $(PYTHON) -B -m tests.runner.targets $(DRY_RUN) $(GOALS) >&2 && echo met),met)
 $(error Nothing was built)
@@ -247,12 +247,14 @@ proto: ## Regenerate proto/generated from the .proto files.
 reproducible: $(NEEDED_PACKAGES) ## Run lintian and rpmlint on the packages, and compare them with those that another clone of the last commit builds.
 	packaging/reproduce.sh '$(PACKAGES_DIR)' $(TARGET)/reproducible ENVOY='$(abspath $(ENVOY))' BASE_IMAGE='$(abspath $(BASE_IMAGE))'
 
-TIME ?= 300
 NODES ?= 3
+HEARTBEAT ?= 500
 .PHONY: chaos
-chaos: ## Inject faults into real nodes for TIME=300 seconds and check the history. SEED= and NODES= repeat a run, ZONES=1 adds zones.
-	cargo build -p ikada-cp -p ikadactl -p ikada-jepsen -p ikada-workspace-hack --locked
-	@$(TARGET)/debug/ikada-chaos run --out $(TARGET)/chaos --time $(TIME) --nodes $(NODES) $(if $(SEED),--seed $(SEED)) $(if $(ZONES),--zones)
+chaos: $(if $(MESH),setup) ## Inject faults into real nodes for TIME=300 seconds and check the history. MESH=1 adds sidecars and needs root, ZONES=1 adds zones. FAULTS=kill,pause selects faults. SEED= and NODES= repeat a run.
+	@MESH='$(MESH)' $(PYTHON) -m tests.runner.targets --fetch $@
+	cargo build -p ikada-cp $(if $(MESH),-p ikada-dp) -p ikadactl -p ikada-jepsen -p ikada-workspace-hack --locked
+	@$(TARGET)/debug/ikada-chaos run --out $(TARGET)/chaos --nodes $(NODES) $(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(if $(ZONES),--zones) \
+		$(if $(MESH),--mesh $(if $(HEARTBEAT),--heartbeat $(HEARTBEAT))) $(if $(FAULTS),--faults '$(FAULTS)') $(ARGS)
 
 SEEDS ?= 2000
 .PHONY: sim

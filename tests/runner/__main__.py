@@ -358,6 +358,7 @@ class Run:
         todo = [
             *(replace(job, timeout=soak_plan.FULL_TIMEOUT_SECONDS) for job in slow),
             *self.system_jobs(tests),
+            *self.given(suites.MESH_CHAOS, [soak_plan.LONG_CHAOS]),
             *self.given((prerequisites.shared_folder("recorded"),), [soak_plan.RECORDED_REQUESTS]),
             *self.given(targets.table()["reproducible"].needs, [reproducible]),
             soak_plan.simulation(),

@@ -55,6 +55,8 @@ THREE_WAYS = "applications/test_three_ways.py"
 SYSTEM_TESTS = (
     ("chaos", suites.chaos(60, zones=False), 1),
     ("chaos", suites.chaos(60, zones=True), 1),
+    ("chaos", suites.mesh_chaos("one zone", seconds=420), 1),
+    ("chaos", suites.mesh_chaos("zones", "--zones", seconds=420), 1),
     (
         "applications",
         replace(suites.pytest(THREE_WAYS, "--seeds={count}", seconds=60), name=THREE_WAYS),
@@ -67,6 +69,8 @@ SYSTEM_TESTS = (
     ),
     ("openapi", suites.pytest("openapi", "-m", "short", seconds=60), 1),
 )
+# Its one lasting fault outlasts the nodes' real timeouts.
+LONG_CHAOS = suites.mesh_chaos("real timeouts", "--speedup=1", seconds=1300)
 RECORDED_REQUESTS = Job(
     "recorded requests",
     [sys.executable, "-m", "tests.conformance.recorded_requests"],
@@ -131,6 +135,7 @@ def budgeted(tests: list[rust.Test]) -> list[tuple[SoakTest, tuple[Need, ...]]]:
             others.append(test)
     for group in seeded_groups(others):
         rows.append((group_job(group), 1, needs_of_reason.get(group[0].reason or "", ())))
+    rows.append((LONG_CHAOS, 0, suites.MESH_CHAOS))
 
     plan = [
         (SoakTest(replace(job, timeout=BATCH_TIMEOUT_SECONDS), seeds), needs)

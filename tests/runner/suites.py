@@ -29,6 +29,7 @@ GUI = ROOT / "crates/rest/gui"
 API_SERVER = (AS_ROOT, *NAMESPACES, program("openssl"), tools.KUBERNETES)
 KUBELET = (*API_SERVER, *FIREWALL, READELF, tools.CONTAINERS)
 GATEWAY_API = (*KUBELET, program("go", "golang-go"))
+MESH_CHAOS = (*FIREWALL, *DISKS, FAKETIME, program("tc", "iproute2"), tools.PROMETHEUS)
 
 
 @dataclass(frozen=True)
@@ -66,6 +67,20 @@ def chaos(seconds: int, zones: bool) -> Job:
         timeout=seconds + 600,
         show_output=True,
         alone=zones,
+    )
+
+
+def mesh_chaos(name: str, *options: str, seconds: int, seed: str = "{seed}") -> Job:
+    """The faults take `seconds`. Raft is slowed down, because all nodes share one machine."""
+    command = ["{programs}/ikada-chaos", "run", "--mesh", "--heartbeat=500", f"--time={seconds}"]
+    return Job(
+        f"chaos of the mesh, {name}",
+        [*command, f"--seed={seed}", "--out={target}/chaos", *options],
+        ROOT,
+        estimate=(seconds + 120, seconds),
+        timeout=2 * seconds + 900,
+        show_output=True,
+        alone="--zones" in options,
     )
 
 
@@ -114,7 +129,7 @@ SUITES = {
         short=(browser("access", "journeys", "visit", seconds=240),),
     ),
     "systemd": Suite(
-        SYSTEMD_MACHINES,
+        (*SYSTEMD_MACHINES, tools.PROMETHEUS),
         full=(
             pytest(
                 "systemd",
@@ -157,10 +172,21 @@ SUITES = {
         full=(pytest("platforms/test_windows.py", seconds=600, alone=True),),
     ),
     "chaos": Suite(
-        (*DISKS, *NAMESPACES, FAKETIME),
-        full=(chaos(300, zones=False), chaos(300, zones=True)),
-        # `make test` also runs one cluster, but a power loss drops unsynced writes only for root.
-        short=(chaos(30, zones=False), chaos(30, zones=True)),
+        MESH_CHAOS,
+        full=(
+            chaos(300, zones=False),
+            chaos(300, zones=True),
+            mesh_chaos("one zone", seconds=1800),
+            mesh_chaos("zones", "--zones", seconds=1800),
+        ),
+        short=(
+            # With this seed all nodes lose their power, and a node with sidecars is cut off.
+            mesh_chaos(
+                "short", "--faults=none:3,power-loss:3,partition:90", seconds=90, seed="129"
+            ),
+            # A mesh with zones is too costly here, so this run checks sync and restores.
+            chaos(15, zones=True),
+        ),
     ),
     "vault": Suite(
         (tools.VAULT, *NAMESPACES, program("openssl")),

@@ -164,7 +164,9 @@ def table() -> dict[str, Target]:
             installs=True,
         ),
         "reproducible": Target(reproducible, installs=True),
-        "chaos": Target((*RUST, *NAMESPACES)),
+        "chaos": Target((*RUST, *VENV, *suites.MESH_CHAOS))
+        if os.environ.get("MESH")
+        else Target((*RUST, *NAMESPACES)),
     }
 
 
