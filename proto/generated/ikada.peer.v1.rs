@@ -272,6 +272,27 @@ pub struct PingResponse {
     /// The kinds, fields and operations that the node reads, if they were asked for. Earlier versions announce none.
     #[prost(string, repeated, tag = "1")]
     pub capabilities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Releases up to 0.4.0 send none.
+    #[prost(message, optional, tag = "2")]
+    pub report: ::core::option::Option<NodeReport>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeReport {
+    /// The wall clock, in nanoseconds since 1970.
+    #[prost(int64, tag = "1")]
+    pub clock: i64,
+    /// The node's verdict on itself.
+    #[prost(bool, tag = "2")]
+    pub fit: bool,
+    /// Its disk, clock and state are in order. It may still be stale through a fault of the leader.
+    #[prost(bool, tag = "3")]
+    pub can_lead: bool,
+    /// The other voters with which pings work in both directions.
+    #[prost(uint64, repeated, tag = "4")]
+    pub linked_voters: ::prost::alloc::vec::Vec<u64>,
+    /// The last entry that the node knows to be committed.
+    #[prost(message, optional, tag = "5")]
+    pub committed: ::core::option::Option<LogId>,
 }
 /// Generated client implementations.
 pub mod peer_client {

@@ -1,8 +1,7 @@
-//! On the leader: gives learners their votes, and hands over when the disk is full.
+//! On the leader: gives learners their votes.
 
 use crate::{
     admin::{caught_up, voters},
-    collect_status::{Answer, ask_all},
     context::{MAX_VOTERS, NodeContext},
     limit::LogLimit,
     records,
@@ -15,15 +14,12 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Consecutive looks at which a learner must have been up to date.
 const STABLE: u32 = 4;
 /// The autopilot checks the members every two heartbeats, within these bounds.
 const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// Time between two tries to hand over because of a full disk.
-const HAND_OVER_AGAIN: Duration = Duration::from_secs(10);
 
 /// Who votes next: as many of the learners that are ready as leave an odd number of voters, the
 /// longest members first.
@@ -40,21 +36,6 @@ pub(crate) fn next_voters(voters: &BTreeSet<u64>, ready: &[u64]) -> Option<BTree
             .chain(ready.iter().copied().take(take))
             .collect()
     })
-}
-
-/// Who can lead in the place of one whose disk is full: a voter that is up to date and has nothing
-/// to complain about.
-fn successor(status: &RaftStatus, answers: &BTreeMap<u64, Answer>, lease: Duration) -> Option<u64> {
-    let well = |id: &u64| {
-        answers
-            .get(id)
-            .is_some_and(|a| a.as_ref().is_ok_and(|(s, _)| s.alarms.is_empty()))
-    };
-    let others = status
-        .members
-        .iter()
-        .filter(|m| m.voter && m.member.id != status.node && caught_up(status, m, lease));
-    others.map(|m| m.member.id).find(well)
 }
 
 /// For how many looks each learner has been ready.
@@ -101,7 +82,6 @@ impl NodeContext {
             }
             self.clean_up().await;
             let mut stability = Stability::default();
-            let mut handed_over = None::<Instant>;
             let mut changes = self.store.watch_status();
             while *leads.borrow() {
                 tokio::select! {
@@ -111,7 +91,7 @@ impl NodeContext {
                 changes.mark_unchanged();
                 let status = self.store.status();
                 if status.members.len() == 1 {
-                    // There is nobody to promote or to hand over to until a node joins.
+                    // There is nobody to promote until a node joins.
                     tokio::select! {
                         () = stop.cancelled() => return,
                         changed = changes.changed() => if changed.is_err() { return },
@@ -124,14 +104,8 @@ impl NodeContext {
                 if status.role != Role::Leader || status.joint {
                     continue;
                 }
-                if self.store.full_disk().is_some()
-                    && handed_over.is_none_or(|at| at.elapsed() >= HAND_OVER_AGAIN)
-                {
-                    handed_over = Some(Instant::now());
-                    self.leave_full_disk(&status).await;
-                    continue;
-                }
-                let ready = stability.look(&status, self.settings.election.1);
+                let mut ready = stability.look(&status, self.settings.election.1);
+                ready.retain(|learner| !self.store.is_impaired(*learner));
                 let Some(next) = next_voters(&voters(&status), &ready) else {
                     continue;
                 };
@@ -153,27 +127,6 @@ impl NodeContext {
         }
     }
 
-    /// A leader without space stops the writes of all; a follower without space stops nobody's.
-    async fn leave_full_disk(self: &Arc<Self>, status: &RaftStatus) {
-        let Some(to) = successor(
-            status,
-            &ask_all(self, status, false).await,
-            self.settings.election.1,
-        ) else {
-            return;
-        };
-        // Somebody changes the members just now: look again later.
-        let Ok(_turn) = self.turn.try_lock() else {
-            return;
-        };
-        match self.store.transfer_leader(Some(to)).await {
-            Ok(leader) => tracing::warn!("the disk of this node is full: node {leader} leads now"),
-            Err(e) => tracing::warn!(
-                "the disk of this node is full, and node {to} did not take over yet: {e}"
-            ),
-        }
-    }
-
     /// What another cluster left behind from which this one was restored.
     async fn clean_up(&self) {
         let ops = records::garbage(&self.store.world(), self.cluster(), Timestamp(i64::MIN));
@@ -188,7 +141,6 @@ impl NodeContext {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::NodeStatus;
     use ikada_raft::{ClusterId, Member, MemberStatus, Progress};
 
     fn set(ids: &[u64]) -> BTreeSet<u64> {
@@ -235,53 +187,6 @@ mod tests {
                 "{voters:?} {ready:?}"
             );
         }
-    }
-
-    #[test]
-    fn who_leads_in_the_place_of_a_full_disk() {
-        let lease = Duration::from_millis(600);
-        let member = |id: u64, voter, matched: u64| MemberStatus {
-            member: Member {
-                id,
-                address: "a:1".into(),
-                name: String::new(),
-                wants_vote: voter,
-                format: 1,
-            },
-            voter,
-            progress: Some(Progress {
-                matched: Some(matched),
-                last_ack: Some(Duration::from_millis(10)),
-            }),
-        };
-        let mut status = status(vec![
-            member(1, true, 1000),
-            member(2, true, 800),
-            member(3, true, 1000),
-            member(4, false, 1000),
-            member(5, true, 990),
-        ]);
-        let answer = |alarm: Option<&str>| {
-            Ok((
-                NodeStatus {
-                    alarms: alarm.into_iter().map(str::to_owned).collect(),
-                    ..NodeStatus::default()
-                },
-                None,
-            ))
-        };
-        let mut answers: BTreeMap<u64, Answer> = (1..=5).map(|id| (id, answer(None))).collect();
-        assert_eq!(successor(&status, &answers, lease), Some(3), "2 lags");
-        answers.insert(3, answer(Some("no space left")));
-        assert_eq!(
-            successor(&status, &answers, lease),
-            Some(5),
-            "4 has no vote"
-        );
-        answers.insert(5, Err("no answer".to_owned()));
-        assert_eq!(successor(&status, &answers, lease), None);
-        status.members.truncate(1);
-        assert_eq!(successor(&status, &answers, lease), None);
     }
 
     #[test]

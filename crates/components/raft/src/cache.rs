@@ -6,6 +6,7 @@
 //! everything.
 
 use crate::{
+    fitness::disk::{DiskWatch, DiskWork},
     record::{self, RecordError, WorldBuilder},
     types::{LogId, Membership, Position, log_id},
 };
@@ -177,7 +178,10 @@ pub(crate) fn load(
     let build = || -> Result<Position, RecordError> {
         let (revision, status_revision, membership) = record::decode_meta(&meta)?;
         let mut builder = WorldBuilder::default();
-        values.values().try_for_each(|bytes| builder.push(bytes))?;
+        // Each record is freed at once, so that a start does not hold the state twice.
+        for bytes in values.into_values() {
+            builder.push(&bytes)?;
+        }
         let world = Arc::new(builder.build(mark.mark.index, revision, status_revision));
         Ok(Position {
             world,
@@ -200,6 +204,7 @@ pub(crate) struct CacheWriter {
     pub written: Option<Arc<World>>,
     /// [`BLOAT_BYTES`].
     pub bloat: u64,
+    pub disk_watch: Arc<DiskWatch>,
 }
 
 impl CacheWriter {
@@ -223,6 +228,8 @@ impl CacheWriter {
             }
             let begun = tokio::time::Instant::now();
             let flush = tokio::task::spawn_blocking(move || {
+                let disk_watch = self.disk_watch.clone();
+                let _pending = disk_watch.begin(DiskWork::StateCache);
                 let written = self.flush().map(|bytes| since_opened + bytes);
                 if last || written.as_ref().is_ok_and(|bytes| *bytes > BULK_BYTES) {
                     // Closing waits for the disk.
@@ -440,6 +447,7 @@ mod tests {
             pending: pending.clone(),
             written: None,
             bloat: 2 << 20,
+            disk_watch: Arc::default(),
         };
         let mut world = World::empty();
         let mut index = 0;

@@ -5,6 +5,7 @@
 //! when it connects, whoever accepts one hands its [`PeerIdentity`] to [`serve_connection`]. What
 //! is said is in `proto/ikada/peer/v1/peer.proto`.
 
+use crate::peer::transfer::{PROGRESS_PATH, ReceiveProgress};
 use async_trait::async_trait;
 use hyper::server::conn::http2;
 use hyper_util::{
@@ -75,6 +76,9 @@ pub(crate) const SEND_BUFFER: usize = 4 << 20;
 /// A silent connection is asked this often whether it lives, and given this long to answer.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(5);
 pub(crate) const KEEPALIVE_ANSWER: Duration = Duration::from_secs(5);
+/// Replaces [`KEEPALIVE_ANSWER`] where a ping or its answer may wait behind a large transfer. The
+/// progress of the transfer decides there.
+pub(crate) const QUEUED_PING_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// What runs on a connection may finish within this once it is told to stop.
 const STOP_GRACE: Duration = Duration::from_millis(500);
 
@@ -95,13 +99,21 @@ pub async fn serve_connection(
     };
     let intake = Intake::new(Load::default(), max_message).with_max_depth(MESSAGE_DEPTH);
     let routes = routes.prepare();
+    let (io, progress) = ReceiveProgress::count(io, KEEPALIVE + KEEPALIVE_ANSWER);
+    let shared = progress.clone();
     let service = tower::service_fn(move |mut request: http::Request<hyper::body::Incoming>| {
         if let Some(peer) = peer {
             request.extensions_mut().insert(peer);
         }
+        request.extensions_mut().insert(shared.clone());
+        let asks_for_progress = peer.is_some() && request.uri().path() == PROGRESS_PATH;
+        let reports = asks_for_progress.then(|| shared.response());
         let accepted = intake.accept(request);
         let routes = routes.clone();
         async move {
+            if let Some(reports) = reports {
+                return Ok(reports);
+            }
             match accepted {
                 Ok(request) => {
                     routes
@@ -125,11 +137,16 @@ pub async fn serve_connection(
         .max_send_buf_size(SEND_BUFFER)
         .max_header_list_size(16 << 10)
         .keep_alive_interval(KEEPALIVE)
-        .keep_alive_timeout(KEEPALIVE_ANSWER)
+        .keep_alive_timeout(QUEUED_PING_TIMEOUT)
         .serve_connection(TokioIo::new(io), TowerToHyperService::new(service));
     let mut connection = std::pin::pin!(connection);
     let done = tokio::select! {
+        biased;
         done = connection.as_mut() => done,
+        () = progress.silent() => {
+            tracing::debug!(?peer, "closing a silent connection");
+            Ok(())
+        }
         () = stop.cancelled() => {
             connection.as_mut().graceful_shutdown();
             match tokio::time::timeout(STOP_GRACE, connection).await {

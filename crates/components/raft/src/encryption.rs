@@ -2,6 +2,7 @@
 
 use crate::store::RaftStore;
 use ikada_store::{DataDir, FileLog, SnapshotStore, StoreError};
+use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};
 
 /// How the data of a node is encrypted.
@@ -24,9 +25,9 @@ pub(crate) struct Sealed {
     pub snapshots: Arc<SnapshotStore>,
     /// Ids of the configured keys.
     pub keys: Vec<String>,
-    /// Something was left under another key, or none, when the store was opened. What is written
-    /// later is under the first.
-    pub unfinished: bool,
+    /// Set while something that was there at the start is under another key, or none. What is
+    /// written later is under the first.
+    alarm: Mutex<Option<String>>,
 }
 
 impl Sealed {
@@ -35,21 +36,50 @@ impl Sealed {
         snapshots: Arc<SnapshotStore>,
         keys: Vec<String>,
     ) -> Result<Sealed, StoreError> {
-        let mut sealed = Sealed {
+        let sealed = Sealed {
             log,
             snapshots,
             keys,
-            unfinished: false,
+            alarm: Mutex::default(),
         };
-        let Encryption {
-            sealing,
-            in_use,
-            plain,
-            ..
-        } = sealed.state()?;
-        sealed.unfinished =
-            sealing.is_some_and(|first| plain || in_use.iter().any(|id| *id != first));
+        *sealed.alarm.lock() = sealed.read_alarm()?;
         Ok(sealed)
+    }
+
+    /// Does not touch the disk, which may hang.
+    pub(crate) fn alarm(&self) -> Option<String> {
+        self.alarm.lock().clone()
+    }
+
+    /// Reads the files again while there is an alarm.
+    pub(crate) fn refresh_alarm(&self) {
+        if self.alarm().is_some()
+            && let Ok(alarm) = self.read_alarm()
+        {
+            *self.alarm.lock() = alarm;
+        }
+    }
+
+    fn read_alarm(&self) -> Result<Option<String>, StoreError> {
+        let Encryption { in_use, plain, .. } = self.state()?;
+        let Some(first) = self.keys.first() else {
+            return Ok(None);
+        };
+        let mut needed: Vec<String> = in_use
+            .into_iter()
+            .filter(|id| id != first)
+            .map(|id| format!("encrypted with the key {id:?}"))
+            .collect();
+        if plain {
+            needed.push("not encrypted".to_owned());
+        }
+        let what = needed.join(", some is ");
+        Ok((!needed.is_empty()).then(|| {
+            format!(
+                "some data is {what}: make space on the disk and restart this node, keep all keys \
+                 until then"
+            )
+        }))
     }
 
     fn state(&self) -> Result<Encryption, StoreError> {
@@ -105,30 +135,5 @@ impl RaftStore {
     /// A snapshot cannot be read.
     pub fn encryption(&self) -> Result<Encryption, StoreError> {
         self.sealed.state()
-    }
-
-    /// Set while something is not under the first key, although it should be since the start. Looks
-    /// at files only then.
-    pub(crate) fn encryption_alarm(&self) -> Option<String> {
-        if !self.sealed.unfinished {
-            return None;
-        }
-        let first = self.sealed.keys.first()?;
-        let Encryption { in_use, plain, .. } = self.encryption().ok()?;
-        let mut needed: Vec<String> = in_use
-            .into_iter()
-            .filter(|id| id != first)
-            .map(|id| format!("encrypted with the key {id:?}"))
-            .collect();
-        if plain {
-            needed.push("not encrypted".to_owned());
-        }
-        let what = needed.join(", some is ");
-        (!needed.is_empty()).then(|| {
-            format!(
-                "some data is {what}: make space on the disk and restart this node, keep all keys \
-                 until then"
-            )
-        })
     }
 }

@@ -50,7 +50,7 @@ impl RaftStore {
             command,
             stamp: (self.format() >= HISTORY_FORMAT).then_some(Stamp {
                 author,
-                retention: self.retention,
+                retention: self.entry_retention(),
                 eviction,
             }),
         })

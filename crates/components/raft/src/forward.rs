@@ -276,7 +276,7 @@ impl RaftStore {
                     Some(id) if id == self.identity.node => {
                         let _write = self.announcements.begin_write().await;
                         self.write_here(self.stamped(
-                            self.clock.now(),
+                            self.entry_time(),
                             command.clone(),
                             author.clone(),
                         )?)
@@ -437,7 +437,7 @@ impl RaftStore {
             return vec![Written::Unavailable(why); commands.len()];
         }
         let _write = self.announcements.begin_write().await;
-        let time = self.clock.now();
+        let time = self.entry_time();
         let mut outcomes = Vec::with_capacity(commands.len());
         let mut proposals = Vec::with_capacity(commands.len());
         for bytes in commands {

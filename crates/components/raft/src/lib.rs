@@ -15,7 +15,8 @@
 //! A follower forwards writes (`forward`) and asks the leader for the index of a linearizable read
 //! (`reads`). Nodes talk over `peer` and [`net`], and openraft uses them through `network`.
 //! `membership` tracks the members and `capabilities` what they can read. `archive` has backups and
-//! recovery from a lost quorum, and `settings` derives the timeouts.
+//! recovery from a lost quorum, and `settings` derives the timeouts. `fitness` has the node's
+//! verdict on itself.
 
 mod archive;
 mod batch;
@@ -24,6 +25,7 @@ mod capabilities;
 pub mod connection;
 mod digests;
 mod encryption;
+mod fitness;
 mod format;
 mod forward;
 mod log;

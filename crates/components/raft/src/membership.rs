@@ -285,7 +285,13 @@ impl Members {
 impl RaftStore {
     /// How this node sees the cluster now. Never waits.
     pub fn status(&self) -> RaftStatus {
-        let metrics = self.raft.metrics().borrow_watched().clone();
+        let mut metrics = self.metrics_now();
+        if self.is_deposed() {
+            metrics.state = ServerState::Follower;
+            metrics.current_leader = None;
+            metrics.replication = None;
+        }
+
         let membership = &metrics.membership_config;
         let voters: Vec<u64> = membership.voter_ids().collect();
         let member = |(id, node): (&u64, &NodeRecord)| MemberStatus {
@@ -296,12 +302,13 @@ impl RaftStore {
         let mut alarms = Vec::new();
         alarms.extend(self.fatal.borrow().as_ref().map(Fatal::to_string));
         alarms.extend(self.full_disk());
+        alarms.extend(self.health.disk.alarm());
         alarms.extend(self.standstill.own_refusal());
         alarms.extend(self.standstill.alarm());
         let difference = self.published.digests.difference();
         let unwritable = alarms.first().cloned();
         alarms.extend(difference);
-        alarms.extend(self.encryption_alarm());
+        alarms.extend(self.sealed.alarm());
         RaftStatus {
             cluster: self.identity.cluster,
             node: self.identity.node,

@@ -7,6 +7,7 @@ use crate::{
         convert, proto,
         proto::peer_client::PeerClient,
         snapshot::{self, Records},
+        transfer::{ProgressReports, request_reports},
     },
     standstill::Standstill,
     types::{LogId, NodeRecord, SnapshotFile, TypeConfig, Vote},
@@ -158,12 +159,17 @@ impl Peer {
         &self,
         requests: impl Stream<Item = proto::AppendRequest> + Send + 'static,
         limit: Duration,
-    ) -> Result<(Streaming<proto::AppendResponse>, Conn), PeerError> {
+    ) -> Result<(Streaming<proto::AppendResponse>, Conn, ProgressReports), PeerError> {
         // Connecting has a limit of its own: a new connection must not be ended for the time that
         // it took.
         let (mut client, conn) = self.peers.client(self.node, Lane::Raft).await?;
+        let reports = if self.heartbeats {
+            futures::stream::pending().boxed()
+        } else {
+            request_reports(&conn)
+        };
         match tokio::time::timeout(limit, client.append(requests)).await {
-            Ok(answer) => Ok((answer?.into_inner(), conn)),
+            Ok(answer) => Ok((answer?.into_inner(), conn, reports)),
             Err(_) => {
                 conn.end();
                 Err(PeerError::Timeout(limit))
@@ -189,7 +195,7 @@ impl Peer {
                 let queue = futures::stream::unfold(queue, |mut queue| async move {
                     queue.recv().await.map(|next| (next, queue))
                 });
-                let (answers, _) = self
+                let (answers, ..) = self
                     .open(queue, limit)
                     .await
                     .map_err(|e| self.error(e, RPCTypes::AppendEntries))?;
@@ -230,6 +236,11 @@ impl Peer {
         pre: bool,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let request = convert::to_vote_request(&rpc, self.peers.target(self.node));
+        if let Err(why) = self.peers.reports.check_candidate(request.last_log) {
+            tracing::debug!(%why, "this node does not ask for a vote");
+            return Err(Unreachable::from_string(why).into());
+        }
+
         let call = |mut client: PeerClient<Conn>| async move {
             if pre {
                 client.pre_vote(request).await
@@ -279,7 +290,8 @@ struct Answers<'a> {
     patience: &'a Mutex<Patience>,
     /// Of one append.
     budget: Duration,
-    /// The last answer: a request that stood behind others is late only from then on.
+    reports: ProgressReports,
+    /// The last answer or report of progress. A request is late only from then on.
     heard: Instant,
     timer: std::pin::Pin<Box<tokio::time::Sleep>>,
     /// The requests end with the answers: openraft waits for them before it starts another stream.
@@ -304,6 +316,7 @@ impl Answers<'_> {
                         Err(e) => Err(PeerError::Broken(e.to_string())),
                     };
                 }
+                _ = self.reports.next() => self.heard = Instant::now(),
                 () = self.timer.as_mut() => {
                     let oldest = self.sent.lock().front().map(|s| s.at);
                     let now = Instant::now();
@@ -383,7 +396,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                     futures::future::ready(request.ok())
                 });
             let wait = self.patience.lock().limit(Instant::now(), limit);
-            let (stream, conn) = self.open(requests, wait).await.map_err(|e| {
+            let (stream, conn, reports) = self.open(requests, wait).await.map_err(|e| {
                 if matches!(e, PeerError::Timeout(_)) {
                     self.patience.lock().ran_out(self.node, wait);
                 }
@@ -398,6 +411,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 node: peer.node,
                 patience: &peer.patience,
                 budget: limit,
+                reports,
                 heard: Instant::now(),
                 timer,
                 _requests: guard,
@@ -464,7 +478,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         };
         // openraft comes again and again for a node that is away: no file is opened for it, and no
         // line logged.
-        self.peers
+        let (client, conn) = self
+            .peers
             .client(self.node, Lane::Snapshot)
             .await
             .map_err(|e| self.error(e, RPCTypes::InstallSnapshot))?;
@@ -488,10 +503,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let stop = CancellationToken::new();
         let _guard = stop.clone().drop_guard();
         let parts = parts.take_until(stop.cancelled_owned());
-        let call =
-            |mut client: PeerClient<Conn>| async move { client.install_snapshot(parts).await };
         let answer = tokio::select! {
-            answer = self.peers.call(self.node, Lane::Snapshot, option.soft_ttl(), call) => answer,
+            answer = snapshot::send(client, conn, parts, option.hard_ttl()) => answer,
             closed = cancel => return Err(closed.into()),
         };
         if let Some(e) = failed.lock().take() {
@@ -504,11 +517,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             return Err(network(&e).into());
         }
         let answer = answer.map_err(|e| {
-            tracing::warn!(
-                "node {} rejected the snapshot at {}: {e}",
-                self.node,
-                stored.mark
-            );
+            let node = self.node;
+            let at = stored.mark;
+            if let PeerError::Timeout(limit) = e {
+                tracing::warn!(node, %at, ?limit, "{}", snapshot::STALLED);
+            } else {
+                tracing::warn!(node, %at, error = %e, "the transfer of a snapshot has failed");
+            }
             self.error(e, RPCTypes::InstallSnapshot)
         })?;
         let vote = convert::from_ballot(answer.ballot).map_err(Self::malformed)?;

@@ -4,7 +4,7 @@
 use ikada_model::Timestamp;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The wall clock that a leader stamps into entries. Nothing else of the store reads it.
+/// The wall clock that a leader stamps into entries, and that members compare.
 pub trait Clock: Send + Sync + 'static {
     /// Now.
     fn now(&self) -> Timestamp;

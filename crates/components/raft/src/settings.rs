@@ -52,7 +52,7 @@ pub(crate) fn config(settings: &Settings) -> Result<Config, SettingsError> {
         // A restarted leader asks for votes like everybody else.
         enable_leader_restore: Some(false),
         // A member whose disk was rolled back gets everything anew; `network` says so. Otherwise it
-        // would count as up to date for ever.
+        // would count as up to date for ever. `PeerReports::check_candidate` guards its votes.
         allow_log_reversion: Some(true),
         backoff: Some(format!(
             "{first}ms {}ms ...{}ms",

@@ -4,6 +4,10 @@ use crate::{
     cache::{BLOAT_BYTES, CacheWriter, Pending},
     capabilities::Announcements,
     encryption::Sealed,
+    fitness::{
+        FitnessState,
+        disk::{DiskWatch, WatchedDisk},
+    },
     forward::{Forwarder, changed},
     log::RaftLog,
     machine::{Machine, Published, RaftNode},
@@ -16,7 +20,7 @@ use crate::{
     seam::{Clock, Randomness, uuid_v4},
     settings::Settings,
     standstill::Standstill,
-    timings::{self, Recorder},
+    timings::Recorder,
     types::{LogId, NodeRecord, TypeConfig},
 };
 use async_trait::async_trait;
@@ -25,8 +29,8 @@ use ikada_model::Timestamp;
 use ikada_send_sync::SendSync;
 use ikada_store::{ClusterId, DataDir, Identity, SnapshotStore};
 use ikada_world::{
-    Applied, Author, ChangeSet, Command, Contact, MemberCapabilities, ProposeError, Replicator,
-    World, versions::Retention,
+    Applied, Author, ChangeSet, Command, Contact, Fitness, MemberCapabilities, ProposeError,
+    Replicator, World, versions::Retention,
 };
 use openraft::{
     Instant, Raft, RaftMetrics, ServerState, alias::InstantOf, async_runtime::watch::WatchReceiver,
@@ -64,6 +68,8 @@ pub struct RaftStore {
     pub(crate) snapshots: Arc<SnapshotStore>,
     /// Whose turn it is to write a snapshot.
     pub(crate) snapshot_turn: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) inbound_snapshot: crate::peer::snapshot::LatestTransfer,
+    quota: ikada_world::Quota,
     /// Files are read and written off the runtime.
     pub(crate) blocking: bool,
     pub(crate) identity: Identity,
@@ -71,7 +77,9 @@ pub struct RaftStore {
     randomness: Arc<dyn Randomness>,
     pub(crate) deadline: Duration,
     pub(crate) retention: Retention,
-    leads: watch::Sender<bool>,
+    pub(crate) health: FitnessState,
+    pub(crate) disk: Arc<WatchedDisk>,
+    pub(crate) leads: watch::Sender<bool>,
     /// Who leads, as far as this node knows.
     leader: watch::Sender<Option<u64>>,
     ready: watch::Sender<bool>,
@@ -79,7 +87,7 @@ pub struct RaftStore {
     heard: watch::Sender<Option<InstantOf<TypeConfig>>>,
     lease: Duration,
     pub(crate) fatal: watch::Sender<Option<Fatal>>,
-    closing: watch::Sender<bool>,
+    pub(crate) closing: watch::Sender<bool>,
     /// Released by a shutdown; the log's writer holds it too, so that nobody opens the directory
     /// while it writes.
     dir: Arc<Mutex<Option<DataDir>>>,
@@ -104,7 +112,7 @@ impl RaftStore {
         Box::pin(Self::begin(options))
     }
 
-    async fn begin(options: Options) -> Result<Arc<RaftStore>, OpenError> {
+    async fn begin(mut options: Options) -> Result<Arc<RaftStore>, OpenError> {
         let settings = Settings::of(&options.profile);
         let config =
             crate::settings::config(&settings).map_err(|e| OpenError::Settings(e.to_string()))?;
@@ -117,6 +125,15 @@ impl RaftStore {
             .doubts()
             .iter()
             .for_each(|doubt| tracing::warn!("replication settings: {doubt}"));
+
+        let disk_watch = Arc::new(DiskWatch::default());
+        let disk = Arc::new(WatchedDisk::new(
+            options.disk.clone(),
+            &options.data_dir,
+            disk_watch.clone(),
+        ));
+        options.disk = disk.clone();
+
         let opened = if options.simulated {
             open_dir(&options, &settings)?
         } else {
@@ -164,6 +181,7 @@ impl RaftStore {
                     pending,
                     written,
                     bloat: BLOAT_BYTES,
+                    disk_watch: disk_watch.clone(),
                 };
                 Some(tokio::spawn(writer.run(closing.subscribe(), dir.clone())))
             }
@@ -229,12 +247,6 @@ impl RaftStore {
         .await
         .map_err(|e| start(&e))?;
         let leader = watch::channel(None).0;
-        tokio::spawn(timings::measure(
-            timings.clone(),
-            raft.clone(),
-            peers.clone(),
-            closing.subscribe(),
-        ));
         let store = Arc::new(RaftStore {
             members: Members::start(&raft, &closing),
             announcements: Announcements::new(options.capabilities),
@@ -249,8 +261,12 @@ impl RaftStore {
             peers,
             snapshots,
             snapshot_turn,
+            inbound_snapshot: Mutex::default(),
+            quota: ikada_world::Quota::unlimited(),
             blocking,
             identity,
+            health: FitnessState::new(&settings, &*options.clock, disk_watch),
+            disk,
             clock: options.clock,
             randomness: options.randomness,
             deadline: settings.proposal_deadline,
@@ -314,6 +330,7 @@ impl RaftStore {
             false
         };
         self.watch_raft();
+        self.watch_fitness(settings);
         self.watch_leader(settings.heartbeat);
         self.watch_readiness(settings.heartbeat);
         if !alone {
@@ -328,6 +345,7 @@ impl RaftStore {
             .await
         {
             Ok(_) => {
+                self.health.note_caught_up();
                 self.ready.send_replace(true);
                 Ok(())
             }
@@ -420,6 +438,10 @@ impl RaftStore {
                     let Some(store) = store.upgrade() else { return };
                     let serves =
                         known && (*store.ready.borrow() || store.linearizable().await.is_ok());
+                    if serves {
+                        store.compare_clock_once().await;
+                        store.health.note_caught_up();
+                    }
                     store
                         .ready
                         .send_if_modified(|now| std::mem::replace(now, serves) != serves);
@@ -661,6 +683,10 @@ impl Replicator for RaftStore {
         self.capabilities_in(&self.world())
     }
 
+    fn quota(&self) -> &ikada_world::Quota {
+        &self.quota
+    }
+
     fn world(&self) -> Arc<World> {
         self.published.world.load_full()
     }
@@ -669,7 +695,17 @@ impl Replicator for RaftStore {
         if let Some(refusal) = self.refusal() {
             return Err(refusal);
         }
-        self.reads.linearizable(self, &self.published).await
+        let world = self.reads.linearizable(self, &self.published).await?;
+        self.health.note_read();
+        Ok(world)
+    }
+
+    fn clock_steady_for(&self) -> Duration {
+        self.steady_clock_age()
+    }
+
+    fn fitness(&self) -> Fitness {
+        self.verdict()
     }
 
     fn subscribe(&self) -> broadcast::Receiver<Arc<ChangeSet>> {

@@ -41,7 +41,6 @@ use ikada_profiler::Tasks;
 use ikada_proxies::{Proxies, ProxiesOptions};
 use ikada_raft::RaftStore;
 use ikada_request_budget::Load;
-use ikada_world::Replicator;
 use outside::{Certificates, Listeners, Outside, StopSignals};
 use std::{
     net::SocketAddr,
@@ -332,7 +331,10 @@ impl Node {
             if *ready.borrow_and_update() {
                 return Ok(());
             }
-            let why = cluster::reason(&self.store.status(), self.store.contact());
+            let why = match self.store.snapshot_bytes_received() {
+                Some(bytes) => ikada_installer::SnapshotProgress::from_bytes(bytes).to_string(),
+                None => self.store.why_stale(),
+            };
             if why != said && !said.is_empty() {
                 tracing::info!("not ready: {why}");
             }
@@ -489,6 +491,7 @@ impl Node {
             )
             .await;
             self.defaults().await;
+            self.run_internal_keys(services.tasks());
             self.access_defaults(services.tasks()).await;
         }
         Ok(())
@@ -536,16 +539,16 @@ impl Node {
 
     /// Tells probes, the log and systemd that the node serves.
     fn become_ready(&self, diagnostics: &Diagnostics, mads: Option<SocketAddr>) {
-        let grace = self.config.raft.settings.derived().worst_failover;
         let readiness = cluster::watch(
             self.store.clone(),
             diagnostics.readiness.clone(),
-            grace,
             self.stop.clone(),
         );
         self.tracker
             .spawn(diagnostics.debug.tasks.named("readiness", readiness));
-        diagnostics.readiness.send_replace(Readiness::default());
+        diagnostics
+            .readiness
+            .send_replace(Readiness::current(&self.store));
         self.announce(mads);
         sd_notify::notify(&[
             sd_notify::NotifyState::Ready,

@@ -4,8 +4,8 @@
 use async_trait::async_trait;
 use ikada_model::{Resource, now};
 use ikada_world::{
-    Applied, Author, ChangeSet, Command, Contact, EntryMeta, MemberCapabilities, Op, ProposeError,
-    Put, Rejection, Replicator, Stamp, World, versions::Retention,
+    Applied, Author, ChangeSet, Command, Contact, EntryMeta, Fitness, MemberCapabilities, Op,
+    ProposeError, Put, Rejection, Replicator, Stamp, World, versions::Retention,
 };
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::{
@@ -60,8 +60,10 @@ impl Machine {
 
 /// A cluster of one node that always leads, without a disk or a network.
 pub struct FakeStore {
+    quota: ikada_world::Quota,
     machine: Arc<Machine>,
     conditions: Mutex<Conditions>,
+    fitness: Mutex<Fitness>,
     stall: Arc<RwLock<()>>,
     proposals: AtomicUsize,
     ids: AtomicU64,
@@ -86,12 +88,14 @@ impl FakeStore {
             members: MemberCapabilities::default(),
         };
         Arc::new(FakeStore {
+            quota: ikada_world::Quota::unlimited(),
             machine: Arc::new(Machine {
                 world: Mutex::new(Arc::new(World::empty())),
                 changes: broadcast::channel(change_sets).0,
                 observer: OnceLock::new(),
             }),
             conditions: Mutex::new(conditions),
+            fitness: Mutex::default(),
             stall: Arc::default(),
             proposals: AtomicUsize::new(0),
             ids: AtomicU64::new(1),
@@ -137,6 +141,11 @@ impl FakeStore {
     /// The conditions, locked.
     pub fn conditions(&self) -> MutexGuard<'_, Conditions> {
         self.conditions.lock()
+    }
+
+    /// Sets the node's verdict on itself. Reads and writes do not depend on it.
+    pub fn set_fitness(&self, fitness: Fitness) {
+        *self.fitness.lock() = fitness;
     }
 
     /// Keeps proposals from being applied until the guard is dropped.
@@ -232,6 +241,9 @@ impl Replicator for FakeStore {
     async fn propose_as(&self, command: Command, author: Author) -> Result<Applied, ProposeError> {
         self.write(command, Some(author)).await
     }
+    fn quota(&self) -> &ikada_world::Quota {
+        &self.quota
+    }
     fn world(&self) -> Arc<World> {
         self.machine.world.lock().clone()
     }
@@ -246,6 +258,9 @@ impl Replicator for FakeStore {
     }
     fn contact(&self) -> Contact {
         self.conditions().contact
+    }
+    fn fitness(&self) -> Fitness {
+        self.fitness.lock().clone()
     }
     fn subscribe(&self) -> broadcast::Receiver<Arc<ChangeSet>> {
         self.machine.changes.subscribe()

@@ -179,17 +179,19 @@ impl Writer {
     }
 
     fn set_full(&self, full: Option<FullDisk>) {
+        // The log may wait for the disk, and readers of the alarm must not.
+        let room = if full.is_some() {
+            0
+        } else {
+            self.shared.log.room()
+        };
         let mut now = self.shared.full.lock();
         match (&*now, &full) {
             (None, Some(f)) => tracing::error!("read-only: {}", f.message),
             (Some(_), None) => tracing::info!("there is space on the disk again, writes resume"),
             _ => {}
         }
-        self.shared.room.set(if full.is_some() {
-            0
-        } else {
-            self.shared.log.room()
-        });
+        self.shared.room.set(room);
         *now = full;
     }
 

@@ -92,7 +92,7 @@ pub(super) fn progress(metrics: &Metrics, id: u64) -> Option<Progress> {
 }
 
 impl RaftStore {
-    fn metrics_now(&self) -> Metrics {
+    pub(crate) fn metrics_now(&self) -> Metrics {
         self.raft.metrics().borrow_watched().clone()
     }
 
@@ -364,7 +364,8 @@ impl RaftStore {
     }
 
     /// Hands over to the one of `among` that is furthest, and waits until somebody else leads.
-    async fn hand_over(
+    /// An impaired voter is the last choice.
+    pub(crate) async fn hand_over(
         &self,
         metrics: &Metrics,
         among: &BTreeSet<u64>,
@@ -374,6 +375,7 @@ impl RaftStore {
         let ready = others().filter(|id| self.check_caught_up(metrics, *id).is_ok());
         let Some(to) = ready.max_by_key(|id| {
             (
+                !self.is_impaired(*id),
                 progress(metrics, *id).and_then(|p| p.matched),
                 std::cmp::Reverse(*id),
             )

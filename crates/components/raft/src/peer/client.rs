@@ -2,8 +2,10 @@
 
 use super::{MAX_MESSAGE, convert, proto, proto::peer_client::PeerClient};
 use crate::connection::{
-    CONNECTION_WINDOW, KEEPALIVE, KEEPALIVE_ANSWER, MAX_FRAME, Net, SEND_BUFFER, STREAM_WINDOW,
+    CONNECTION_WINDOW, KEEPALIVE, KEEPALIVE_ANSWER, MAX_FRAME, Net, QUEUED_PING_TIMEOUT,
+    SEND_BUFFER, STREAM_WINDOW,
 };
+use crate::fitness::reports::PeerReports;
 use http::{Request, Response, Uri};
 use hyper::{
     body::Incoming,
@@ -138,6 +140,7 @@ pub(crate) struct Peers {
     slots: Mutex<Slots>,
     /// The nodes to which the last attempt to connect has failed.
     unreachable: Mutex<BTreeSet<u64>>,
+    pub reports: PeerReports,
     stop: CancellationToken,
 }
 
@@ -152,6 +155,7 @@ impl Peers {
             found: Mutex::default(),
             slots: Mutex::default(),
             unreachable: Mutex::default(),
+            reports: PeerReports::default(),
             stop: CancellationToken::new(),
         })
     }
@@ -333,7 +337,11 @@ impl Peers {
                 .max_frame_size(MAX_FRAME)
                 .max_send_buf_size(SEND_BUFFER)
                 .keep_alive_interval(KEEPALIVE)
-                .keep_alive_timeout(KEEPALIVE_ANSWER)
+                .keep_alive_timeout(if lane == Lane::Snapshot {
+                    QUEUED_PING_TIMEOUT
+                } else {
+                    KEEPALIVE_ANSWER
+                })
                 .handshake::<_, Body>(TokioIo::new(io))
                 .await
                 .map_err(|e| failed(&e))
@@ -394,12 +402,12 @@ impl Peers {
         }
     }
 
-    /// Time of one round trip on the connection for commands.
+    /// Time of one round trip on the connection for commands, and the node's report.
     pub(crate) async fn ping(
         self: &Arc<Self>,
         node: u64,
         limit: Duration,
-    ) -> Result<Duration, PeerError> {
+    ) -> Result<(Duration, Option<proto::NodeReport>), PeerError> {
         // The first call may have to connect.
         self.client(node, Lane::Forward).await?;
         let start = Instant::now();
@@ -407,11 +415,12 @@ impl Peers {
             target: self.target(node),
             wants_capabilities: false,
         };
-        self.call(node, Lane::Forward, limit, |mut client| async move {
-            client.ping(request).await
-        })
-        .await?;
-        Ok(start.elapsed())
+        let response = self
+            .call(node, Lane::Forward, limit, |mut client| async move {
+                client.ping(request).await
+            })
+            .await?;
+        Ok((start.elapsed(), response.report))
     }
 
     /// What a node reads, or `None` if it announces nothing.

@@ -8,6 +8,7 @@ pub(crate) mod client;
 pub(crate) mod convert;
 pub(crate) mod service;
 pub(crate) mod snapshot;
+pub(crate) mod transfer;
 
 /// Messages, client and server, generated from `proto/ikada/peer/v1/peer.proto`.
 pub(crate) mod proto {

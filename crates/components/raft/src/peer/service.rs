@@ -4,7 +4,8 @@ use super::{
     MAX_MESSAGE,
     convert::{self, Malformed},
     proto::{self, peer_server, snapshot_part::Part},
-    snapshot::{self, Announced, Incoming},
+    snapshot::{self, Announced, InboundTransfer, Incoming},
+    transfer::ReceiveProgress,
 };
 use crate::{
     connection::PeerIdentity,
@@ -29,9 +30,7 @@ use std::{
 };
 use tonic::{Request, Response, Status, Streaming, service::Routes};
 
-/// A snapshot whose next part does not come within this is given up.
-const PART_DEADLINE: Duration = Duration::from_secs(20);
-/// Time for Raft to answer a vote, or to install what arrived.
+/// Time for Raft to answer a vote, or for the log to sync.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Pause before the log is asked again for entries that are on their way to it.
@@ -128,6 +127,11 @@ fn speaks_for_itself(peer: u64, claimed: u64) -> Result<(), Status> {
             "node {peer} speaks as node {claimed}"
         )))
     }
+}
+
+fn check_candidate(store: &RaftStore, request: &proto::VoteRequest) -> Result<(), Status> {
+    let checked = store.peers.reports.check_candidate(request.last_log);
+    checked.map_err(|why| Status::failed_precondition(why.to_string()))
 }
 
 async fn in_time<T, E: std::fmt::Display>(
@@ -283,6 +287,7 @@ impl peer_server::Peer for Service {
     ) -> Result<Response<proto::VoteResponse>, Status> {
         let (store, peer) = self.open(&request, request.get_ref().target.as_ref())?;
         speaks_for_itself(peer, request.get_ref().candidate)?;
+        check_candidate(&store, request.get_ref())?;
         let own_vote = store.raft.server_metrics().borrow_watched().vote;
         let rpc = convert::from_vote_request(request.into_inner(), own_vote).map_err(refused)?;
         Ok(Response::new(convert::to_vote_response(
@@ -296,6 +301,7 @@ impl peer_server::Peer for Service {
     ) -> Result<Response<proto::VoteResponse>, Status> {
         let (store, peer) = self.open(&request, request.get_ref().target.as_ref())?;
         speaks_for_itself(peer, request.get_ref().candidate)?;
+        check_candidate(&store, request.get_ref())?;
         let own_vote = store.raft.server_metrics().borrow_watched().vote;
         let rpc = convert::from_vote_request(request.into_inner(), own_vote).map_err(refused)?;
         Ok(Response::new(convert::to_vote_response(
@@ -309,7 +315,10 @@ impl peer_server::Peer for Service {
     ) -> Result<Response<proto::SnapshotResponse>, Status> {
         let store = self.store()?;
         let peer = peer(&request)?;
-        let vote = install(&store, peer, request.into_inner()).await?;
+        let progress = request.extensions().get::<Arc<ReceiveProgress>>().cloned();
+        let progress = progress.ok_or_else(|| Status::internal("the connection is not counted"))?;
+        let transfer = InboundTransfer::new(&store, progress);
+        let vote = install(&store, peer, &transfer, request.into_inner()).await?;
         Ok(Response::new(proto::SnapshotResponse {
             ballot: Some(vote),
         }))
@@ -376,13 +385,17 @@ impl peer_server::Peer for Service {
         &self,
         request: Request<proto::PingRequest>,
     ) -> Result<Response<proto::PingResponse>, Status> {
-        let (store, _) = self.open(&request, request.get_ref().target.as_ref())?;
+        let (store, peer) = self.open(&request, request.get_ref().target.as_ref())?;
+        store.peers.reports.note_call(peer);
         let capabilities = if request.get_ref().wants_capabilities {
             store.capabilities().names()
         } else {
             Vec::new()
         };
-        Ok(Response::new(proto::PingResponse { capabilities }))
+        Ok(Response::new(proto::PingResponse {
+            capabilities,
+            report: Some(store.own_report()),
+        }))
     }
 }
 
@@ -390,9 +403,10 @@ impl peer_server::Peer for Service {
 async fn install(
     store: &Arc<RaftStore>,
     peer: u64,
+    transfer: &Arc<InboundTransfer>,
     mut input: Streaming<proto::SnapshotPart>,
 ) -> Result<proto::Ballot, Status> {
-    let Some(Part::Header(header)) = next_part(&mut input).await? else {
+    let Some(Part::Header(header)) = transfer.next_part(&mut input).await? else {
         return Err(refused("a snapshot begins with its description".to_owned()));
     };
     convert::check_target(header.target.as_ref(), store.identity)
@@ -401,6 +415,12 @@ async fn install(
     let announced = snapshot::announced(header).map_err(refused)?;
     let vote = convert::leader_vote(announced.term, announced.leader).map_err(refused)?;
     let at = mark(&announced.last_log);
+    let (mine, _) = vote_and_committed(store);
+    if mine > vote {
+        return Ok(convert::to_ballot(&mine));
+    }
+    transfer.replace_earlier(&store.inbound_snapshot);
+
     // One at a time, and not beside one that this node makes: both would write the same file.
     let turn = store.snapshot_turn.lock().await;
     let (mine, committed) = vote_and_committed(store);
@@ -408,7 +428,7 @@ async fn install(
         return Ok(convert::to_ballot(&mine));
     }
     let mine = if is_needed(at, committed)? {
-        receive(store, &announced, input).await?
+        receive(store, &announced, transfer, input).await?
     } else {
         mine
     };
@@ -426,6 +446,7 @@ async fn install(
 async fn receive(
     store: &Arc<RaftStore>,
     announced: &Announced,
+    transfer: &InboundTransfer,
     mut input: Streaming<proto::SnapshotPart>,
 ) -> Result<Vote, Status> {
     let at = mark(&announced.last_log);
@@ -439,14 +460,15 @@ async fn receive(
     };
     let mut incoming = Incoming::start(store.snapshots.clone(), meta.clone(), store.blocking);
     let position = loop {
-        match next_part(&mut input).await? {
+        match transfer.next_part(&mut input).await? {
             Some(Part::Records(records)) => {
                 if incoming.push(records.records).await.is_err() {
                     return Err(unacceptable(incoming.failure().await));
                 }
             }
             Some(Part::End(end)) => {
-                break incoming.finish(end.records).await.map_err(unacceptable)?;
+                let written = transfer.install(incoming.finish(end.records)).await;
+                break written.map_err(unacceptable)?;
             }
             Some(Part::Header(_)) => {
                 return Err(refused("a second description within a snapshot".to_owned()));
@@ -468,15 +490,12 @@ async fn receive(
         return Ok(mine);
     }
     let vote = convert::leader_vote(announced.term, announced.leader).map_err(refused)?;
-    Ok(in_time(store.raft.install_full_snapshot(
-        vote,
-        Snapshot {
-            meta: described,
-            snapshot: content,
-        },
-    ))
-    .await?
-    .vote)
+    let snapshot = Snapshot {
+        meta: described,
+        snapshot: content,
+    };
+    let installed = store.raft.install_full_snapshot(vote, snapshot);
+    Ok(transfer.install(installed).await.map_err(stopped)?.vote)
 }
 
 fn vote_and_committed(store: &RaftStore) -> (Vote, Option<Mark>) {
@@ -533,13 +552,6 @@ async fn kept(store: &Arc<RaftStore>, at: Mark) -> Result<(), Status> {
 fn unacceptable(e: std::io::Error) -> Status {
     tracing::warn!("a snapshot that arrived is not used: {e}");
     stopped(e)
-}
-
-async fn next_part(input: &mut Streaming<proto::SnapshotPart>) -> Result<Option<Part>, Status> {
-    match tokio::time::timeout(PART_DEADLINE, input.message()).await {
-        Ok(message) => Ok(message?.and_then(|m| m.part)),
-        Err(_) => Err(Status::deadline_exceeded("the snapshot does not go on")),
-    }
 }
 
 #[cfg(test)]

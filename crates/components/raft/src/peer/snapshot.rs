@@ -3,24 +3,38 @@
 //! at a time.
 
 use super::{
+    client::{Conn, PeerError},
     convert::{self, Malformed},
-    proto::{self, snapshot_part::Part},
+    proto::{self, peer_client::PeerClient, snapshot_part::Part},
+    transfer::{ReceiveProgress, request_reports},
 };
 use crate::{
     record::{self, WorldBuilder},
+    store::RaftStore,
     types::{LogId, Position, log_id, mark},
 };
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt};
 use ikada_store::{Mark, SnapshotMeta, SnapshotReader, SnapshotStore, StoreError};
 use ikada_world::World;
-use std::{io, sync::Arc};
-use tokio::sync::mpsc;
+use std::{
+    io,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+use tokio::sync::{Notify, mpsc};
+use tokio_util::sync::CancellationToken;
+use tonic::{Status, Streaming};
 
 /// A batch is sent when it has this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
 /// Batches that wait for the disk.
 const QUEUE: usize = 2;
+/// The slowest pace at which a node is expected to sync and install what it has received.
+const INSTALLED_BYTES_PER_SECOND: u64 = 256 << 10;
+
+pub(crate) const STALLED: &str =
+    "the transfer of a snapshot has made no progress for raft.snapshotDeadline, and starts over";
 
 /// Reads one batch, and says whether it is the last.
 fn read_batch(reader: &mut SnapshotReader) -> Result<(Vec<Bytes>, bool), StoreError> {
@@ -136,6 +150,101 @@ pub(crate) fn parts(
             Some((proto::SnapshotPart { part: Some(part) }, next))
         }
     })
+}
+
+/// Sends a snapshot, and gives up when it makes no progress for `limit`.
+pub(crate) async fn send(
+    mut client: PeerClient<Conn>,
+    conn: Conn,
+    parts: impl Stream<Item = proto::SnapshotPart> + Send + 'static,
+    limit: Duration,
+) -> Result<proto::SnapshotResponse, PeerError> {
+    /// No ping ends this connection if it dies, so the next transfer must not find it.
+    struct EndOnDrop(Conn);
+    impl Drop for EndOnDrop {
+        fn drop(&mut self) {
+            self.0.end();
+        }
+    }
+    let conn = EndOnDrop(conn);
+
+    let mut reports = request_reports(&conn.0);
+    // Release 0.4.0 sends no reports. Its flow control shows its progress, in much larger steps.
+    let part_taken = Arc::new(Notify::new());
+    let notifier = part_taken.clone();
+    let parts = parts.inspect(move |_| notifier.notify_one());
+
+    let mut answer = std::pin::pin!(client.install_snapshot(parts));
+    loop {
+        tokio::select! {
+            biased;
+            answer = answer.as_mut() => return Ok(answer?.into_inner()),
+            _ = reports.next() => {}
+            () = part_taken.notified() => {}
+            () = tokio::time::sleep(limit) => return Err(PeerError::Timeout(limit)),
+        }
+    }
+}
+
+/// The receiving end of one transfer.
+pub(crate) struct InboundTransfer {
+    progress: Arc<ReceiveProgress>,
+    /// `raft.snapshotDeadline`.
+    limit: Duration,
+    replaced: CancellationToken,
+}
+
+/// The latest transfer to this node, while it runs.
+pub(crate) type LatestTransfer = parking_lot::Mutex<Weak<InboundTransfer>>;
+
+impl InboundTransfer {
+    pub(crate) fn new(store: &RaftStore, progress: Arc<ReceiveProgress>) -> Arc<InboundTransfer> {
+        let limit = Duration::from_millis(store.raft.config().install_snapshot_timeout);
+        // The transfer is to end before its connection does, because it logs the reason.
+        progress.allow_silence(limit.saturating_mul(2));
+        Arc::new(InboundTransfer {
+            progress,
+            limit,
+            replaced: CancellationToken::new(),
+        })
+    }
+
+    /// Ends an earlier transfer, whose sender has given up or no longer leads.
+    pub(crate) fn replace_earlier(self: &Arc<Self>, latest: &LatestTransfer) {
+        let earlier = std::mem::replace(&mut *latest.lock(), Arc::downgrade(self));
+        if let Some(earlier) = earlier.upgrade() {
+            earlier.replaced.cancel();
+        }
+    }
+
+    pub(crate) async fn next_part(
+        &self,
+        input: &mut Streaming<proto::SnapshotPart>,
+    ) -> Result<Option<Part>, Status> {
+        tokio::select! {
+            biased;
+            () = self.replaced.cancelled() => Err(Status::aborted("a later transfer has begun")),
+            message = input.message() => Ok(message?.and_then(|message| message.part)),
+            () = self.progress.stalled(self.limit) => {
+                tracing::warn!(limit = ?self.limit, "{STALLED}");
+                Err(Status::deadline_exceeded(STALLED))
+            }
+        }
+    }
+
+    /// Keeps the sender waiting for a step of the install, for longer the larger the snapshot is.
+    pub(crate) async fn install<T>(&self, step: impl Future<Output = T>) -> T {
+        let expected = Duration::from_secs(self.progress.bytes() / INSTALLED_BYTES_PER_SECOND);
+        self.progress.report_during(expected, step).await
+    }
+}
+
+impl RaftStore {
+    /// How much has arrived of the snapshot that this node is receiving.
+    pub fn snapshot_bytes_received(&self) -> Option<u64> {
+        let transfer = self.inbound_snapshot.lock().upgrade()?;
+        Some(transfer.progress.bytes())
+    }
 }
 
 /// What a snapshot on its way says of itself.

@@ -25,7 +25,7 @@ fn command(store: &RaftStore, put: Put) -> Command {
     }
 }
 
-async fn write(store: &RaftStore, name: &str, value: u64) -> Result<Applied, ProposeError> {
+pub async fn write(store: &RaftStore, name: &str, value: u64) -> Result<Applied, ProposeError> {
     store.propose(command(store, put(name, value))).await
 }
 

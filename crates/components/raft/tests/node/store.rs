@@ -77,7 +77,7 @@ struct TestClock(AtomicI64);
 
 impl Clock for TestClock {
     fn now(&self) -> Timestamp {
-        Timestamp(self.0.fetch_add(1, Ordering::Relaxed))
+        Timestamp(self.0.load(Ordering::Relaxed))
     }
 }
 

@@ -353,7 +353,11 @@ pub async fn propose(shared: &Rc<Shared>, host: &Rc<Host>, command: &Command) ->
                     judge.unknown(id);
                     false
                 }
-                Err(e @ (ProposeError::TooLarge { .. } | ProposeError::Unreadable(_))) => {
+                Err(
+                    e @ (ProposeError::TooLarge { .. }
+                    | ProposeError::Unreadable(_)
+                    | ProposeError::OverQuota(_)),
+                ) => {
                     s.trace.fail(e);
                     false
                 }

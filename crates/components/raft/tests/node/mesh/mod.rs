@@ -1,10 +1,12 @@
 //! Nodes in one process, on connections in memory that can be cut.
 
 use async_trait::async_trait;
+use ikada_model::Timestamp;
 use ikada_raft::{
-    Member, MembershipError, Options, Profile, RaftStore, Settings, Start,
+    Clock, Member, MembershipError, Options, Profile, RaftStore, Settings, Start,
     connection::{Io, Net, PeerIdentity, serve_connection},
 };
+use ikada_store::disk::ScriptedDisk;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +15,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
     task::{Context, Poll},
     time::Duration,
@@ -51,14 +53,14 @@ struct Node {
 pub struct Mesh {
     nodes: Mutex<BTreeMap<u64, Node>>,
     links: Mutex<Vec<Link>>,
-    /// Nodes between which nothing gets through.
+    /// The first node of each pair cannot call the second.
     cut: Mutex<BTreeSet<(u64, u64)>>,
     /// How long it takes to make a connection.
     pub handshake: Mutex<Duration>,
     /// The node whose new connections together carry so many bytes a second.
     pub narrow: Mutex<Option<(u64, u32)>>,
     /// Held by who sends to it.
-    wire: tokio::sync::Mutex<()>,
+    pub wire: tokio::sync::Mutex<()>,
 }
 
 /// The same stream, of which so many bytes a second can be read.
@@ -86,10 +88,6 @@ fn narrowed(mesh: Arc<Mesh>, io: DuplexStream, per_second: u32) -> DuplexStream 
     outer
 }
 
-fn pair(a: u64, b: u64) -> (u64, u64) {
-    (a.min(b), a.max(b))
-}
-
 impl Mesh {
     /// Nothing gets through between `node` and the others any more; connections do not break, they
     /// fall silent.
@@ -102,12 +100,15 @@ impl Mesh {
             .filter(|n| *n != node)
             .collect();
         for other in others {
-            self.cut.lock().insert(pair(node, other));
-            self.links
-                .lock()
-                .iter()
-                .filter(|l| l.ends == pair(node, other))
-                .for_each(|l| l.dead.store(true, Ordering::Relaxed));
+            self.block_calls(node, other);
+            self.block_calls(other, node);
+        }
+    }
+    /// The connections that `from` makes to `to` fall silent, the open ones too.
+    pub fn block_calls(&self, from: u64, to: u64) {
+        self.cut.lock().insert((from, to));
+        for link in self.links.lock().iter().filter(|l| l.ends == (from, to)) {
+            link.dead.store(true, Ordering::Relaxed);
         }
     }
     pub fn heal(&self) {
@@ -139,7 +140,7 @@ impl Net for NetOf {
     async fn connect(&self, address: &str, node: u64) -> io::Result<Io> {
         let me = *self.node.lock();
         assert_eq!(address, format!("node-{node}:5690"));
-        if self.mesh.cut.lock().contains(&pair(me, node)) {
+        if self.mesh.cut.lock().contains(&(me, node)) {
             std::future::pending::<()>().await;
         }
         let handshake = *self.mesh.handshake.lock();
@@ -161,7 +162,7 @@ impl Net for NetOf {
             None => return Err(io::ErrorKind::ConnectionRefused.into()),
         };
         self.mesh.links.lock().push(Link {
-            ends: pair(me, node),
+            ends: (me, node),
             dead: dead.clone(),
         });
         let theirs = Box::new(Cuttable {
@@ -229,10 +230,37 @@ impl AsyncWrite for Cuttable {
     }
 }
 
+/// A wall clock that follows tokio's time.
+pub struct SimulatedClock {
+    origin: tokio::time::Instant,
+    error_seconds: AtomicI64,
+}
+
+impl SimulatedClock {
+    pub fn set_error(&self, seconds: i64) {
+        self.error_seconds.store(seconds, Ordering::Relaxed);
+    }
+}
+
+impl Clock for SimulatedClock {
+    fn now(&self) -> Timestamp {
+        let seconds = 1_800_000_000 + self.error_seconds.load(Ordering::Relaxed);
+        Timestamp(seconds * 1_000_000_000 + self.origin.elapsed().as_nanos() as i64)
+    }
+}
+
+pub struct SimulatedMachine {
+    pub disk: ScriptedDisk,
+    pub clock: Arc<SimulatedClock>,
+}
+
 /// A cluster, its directories and its network.
 pub struct Cluster {
     pub mesh: Arc<Mesh>,
     pub settings: Settings,
+    pub machines: BTreeMap<u64, SimulatedMachine>,
+    /// `None` if the nodes use real disks and clocks.
+    simulated_since: Option<tokio::time::Instant>,
     dir: tempfile::TempDir,
     stores: BTreeMap<u64, Arc<RaftStore>>,
 }
@@ -248,6 +276,8 @@ impl Cluster {
         let mut cluster = Cluster {
             mesh: Arc::default(),
             settings,
+            machines: BTreeMap::new(),
+            simulated_since: None,
             dir: tempfile::tempdir().unwrap(),
             stores: BTreeMap::new(),
         };
@@ -273,6 +303,46 @@ impl Cluster {
         let second = cluster.add().await;
         let third = cluster.add().await;
         cluster.promote(BTreeSet::from([1, second, third])).await;
+        cluster
+    }
+
+    /// Voters on simulated machines, for a test with paused time.
+    pub async fn simulated(voters: usize) -> Cluster {
+        // Large files make a scripted disk slow.
+        let settings = Settings {
+            segment_bytes: 16 << 10,
+            ..settings()
+        };
+        Cluster::simulated_with(voters, settings).await
+    }
+
+    pub async fn simulated_with(voters: usize, settings: Settings) -> Cluster {
+        let mut cluster = Cluster {
+            mesh: Arc::default(),
+            settings,
+            machines: BTreeMap::new(),
+            simulated_since: Some(tokio::time::Instant::now()),
+            dir: tempfile::tempdir().unwrap(),
+            stores: BTreeMap::new(),
+        };
+        let start = Start::Create {
+            address: "node-1:5690".to_owned(),
+            name: "one".to_owned(),
+        };
+        cluster.open(1, start).await;
+        for _ in 1..voters {
+            cluster.add().await;
+        }
+        cluster.promote(cluster.ids().into_iter().collect()).await;
+
+        let leader = cluster.leader().await;
+        for known in leader.status().members {
+            let member = Member {
+                format: ikada_store::FORMAT_VERSION,
+                ..known.member
+            };
+            leader.update_member(member).await.unwrap();
+        }
         cluster
     }
 
@@ -323,11 +393,25 @@ impl Cluster {
             node: Arc::new(Mutex::new(id)),
         });
         let profile = Profile::Custom(self.settings.clone());
+        let mut options = Options::new(self.path(id));
+        if let Some(origin) = self.simulated_since {
+            let machine = self.machines.entry(id).or_insert_with(|| SimulatedMachine {
+                disk: ScriptedDisk::new(id),
+                clock: Arc::new(SimulatedClock {
+                    origin,
+                    error_seconds: AtomicI64::new(0),
+                }),
+            });
+            machine.disk.process_exit();
+            options.disk = Arc::new(machine.disk.clone());
+            options.clock = machine.clock.clone();
+            options.simulated = true;
+        }
         let store = RaftStore::open(Options {
             start,
             net,
             profile,
-            ..Options::new(self.path(id))
+            ..options
         })
         .await
         .unwrap();

@@ -1,0 +1,209 @@
+//! This node's verdict on itself, and what Raft does about it.
+//!
+//! `freshness`, `disk` and `clock` each decide one cause. Members tell each other their verdicts in
+//! the responses to pings (`reports`), from which `leadership` finds a better leader.
+//!
+//! Nothing here waits for the disk or for openraft's task while it computes the verdict, because
+//! either may hang. Timeouts count only the time in which this process ran, so that a starved node
+//! does not blame its disk or its peers.
+
+mod clock;
+pub(crate) mod disk;
+mod freshness;
+mod leadership;
+pub(crate) mod reports;
+
+use crate::{seam::Clock, settings::Settings, store::RaftStore};
+use clock::{ClockCheck, ClockDoubt, ClockReading};
+use disk::DiskWatch;
+use freshness::ReadFreshness;
+use ikada_model::Timestamp;
+use ikada_send_sync::SendSync;
+use ikada_world::{Fitness, Replicator, versions::Retention};
+use leadership::LeadershipCheck;
+use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+use tokio::{task::JoinSet, time::Instant};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// If more time passes between two checks, the process did not run, and the rest does not count.
+const LONGEST_INTERVAL: Duration = Duration::from_secs(2);
+/// A clock must have run without a step for this long before the history expires by it.
+const STEADY_BEFORE_EXPIRY: Duration = Duration::from_secs(3600);
+/// An age that no version reaches. A log entry has 63 bits for it.
+const UNLIMITED_AGE: Duration = Duration::from_secs(u64::MAX >> 1);
+
+/// What the verdict is computed from, besides the reports of peers.
+#[derive(SendSync)]
+pub(crate) struct FitnessState {
+    pub disk: Arc<DiskWatch>,
+    freshness: Mutex<ReadFreshness>,
+    clock: Mutex<ClockCheck>,
+}
+
+impl FitnessState {
+    pub(crate) fn new(settings: &Settings, clock: &dyn Clock, disk: Arc<DiskWatch>) -> Self {
+        FitnessState {
+            disk,
+            freshness: Mutex::new(ReadFreshness::new(settings.derived().worst_failover)),
+            clock: Mutex::new(ClockCheck::new(ClockReading::of(clock))),
+        }
+    }
+
+    pub(crate) fn note_read(&self) {
+        self.freshness.lock().note_read();
+    }
+
+    pub(crate) fn note_caught_up(&self) {
+        self.freshness.lock().note_caught_up();
+    }
+}
+
+impl RaftStore {
+    pub(crate) fn verdict(&self) -> Fitness {
+        let is_stale = self.health.freshness.lock().is_stale();
+        let stopped = self.refusal().map(|error| error.to_string());
+        Fitness {
+            stale: stopped.or_else(|| is_stale.then(|| self.why_stale())),
+            overdue_sync: self.health.disk.alarm(),
+            doubtful_clock: self.check_clock().1.map(|doubt| doubt.to_string()),
+        }
+    }
+
+    /// Why linearizable reads fail, as far as this node can tell. It assumes that they do.
+    pub fn why_stale(&self) -> String {
+        freshness::reason(&self.status(), self.contact())
+    }
+
+    fn voters(&self) -> BTreeSet<u64> {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.voter_ids().collect()
+    }
+
+    /// Reads the wall clock, and evaluates that very reading.
+    fn check_clock(&self) -> (Timestamp, Option<ClockDoubt>) {
+        let voters = self.voters();
+        let mut peers = self.peers.reports.clocks();
+        peers.retain(|node, _| voters.contains(node));
+        let peers: Vec<ClockReading> = peers.into_values().collect();
+
+        let mut check = self.health.clock.lock();
+        let now = ClockReading::of(&*self.clock);
+        let doubt = check.evaluate(now, &peers, voters.contains(&self.identity.node));
+        (now.wall, doubt)
+    }
+
+    /// For how long the clock has neither stepped nor been doubtful, at most since the start.
+    pub(crate) fn steady_clock_age(&self) -> Duration {
+        self.check_clock();
+        self.health.clock.lock().steady_for()
+    }
+
+    /// The time for a new entry. A leader whose clock is outvoted takes that of its peers.
+    pub(crate) fn entry_time(&self) -> Timestamp {
+        match self.check_clock() {
+            (own, Some(ClockDoubt::Outvoted { peers_ahead })) => {
+                Timestamp(own.0.saturating_add(peers_ahead))
+            }
+            (own, _) => own,
+        }
+    }
+
+    /// The history's limits for an entry whose time is from [`RaftStore::entry_time`]. Every node
+    /// deletes by that time, so the age is unlimited unless the clock has proved steady. That also
+    /// covers a node without peers, and clocks that all jump together.
+    pub(crate) fn entry_retention(&self) -> Retention {
+        let needed = self.retention.max_age.min(STEADY_BEFORE_EXPIRY);
+        if self.health.clock.lock().steady_for() >= needed {
+            return self.retention;
+        }
+        Retention {
+            max_age: UNLIMITED_AGE,
+            ..self.retention
+        }
+    }
+
+    /// Whether this node is the only member, and has applied its whole log.
+    fn is_alone_and_current(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.state.is_leader()
+            && metrics.membership_config.nodes().count() == 1
+            && metrics.last_applied.map(|at| at.index) >= metrics.last_log_index
+    }
+
+    /// Keeps the verdict current until the store closes.
+    pub(crate) fn watch_fitness(self: &Arc<Self>, settings: &Settings) {
+        let checks = run_checks(Arc::downgrade(self), settings.derived().worst_failover);
+        let pings =
+            reports::ping_members(self.raft.clone(), self.peers.clone(), self.timings.clone());
+        let mut closing = self.closing.subscribe();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = closing.wait_for(|closing| *closing) => {}
+                () = pings => {}
+                () = checks => {}
+            }
+        });
+    }
+}
+
+/// Runs at most one task at a time, and cancels it when dropped.
+#[derive(Default)]
+struct SingleTask(JoinSet<()>);
+
+impl SingleTask {
+    fn spawn_if_idle(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.try_join_next();
+        if self.0.is_empty() {
+            self.0.spawn(task);
+        }
+    }
+}
+
+async fn run_checks(store: Weak<RaftStore>, failover: Duration) {
+    let mut leadership = LeadershipCheck::new(failover);
+    let mut read = SingleTask::default();
+    let mut probe = SingleTask::default();
+    let mut probed = Instant::now();
+    let mut interval = CHECK_INTERVAL;
+    loop {
+        let began = Instant::now();
+        tokio::time::sleep(interval).await;
+        let Some(store) = store.upgrade() else { return };
+        let elapsed = began.elapsed();
+        let counted = elapsed.min(LONGEST_INTERVAL);
+
+        store.health.disk.advance(counted);
+        if probed.elapsed() >= disk::PROBE_INTERVAL {
+            probed = Instant::now();
+            probe.spawn_if_idle(store.clone().probe_disk());
+        }
+
+        if store.is_alone_and_current() {
+            // Waking up is most of what an idle node costs.
+            interval = LONGEST_INTERVAL;
+            store.health.note_read();
+        } else {
+            interval = CHECK_INTERVAL;
+        }
+        let needs_read = store.health.freshness.lock().advance(counted);
+        if needs_read {
+            let store = store.clone();
+            read.spawn_if_idle(async move {
+                if let Err(error) = store.linearizable().await {
+                    tracing::debug!(%error, "the periodic linearizable read failed");
+                }
+            });
+        }
+
+        leadership.run(&store, elapsed);
+    }
+}
