@@ -373,7 +373,7 @@ async fn health_checks_move_services_to_the_node_and_back() {
 }
 
 #[tokio::test]
-async fn a_catalogue_is_dropped_with_its_last_stream() {
+async fn a_catalogue_stays_current_for_some_minutes_after_its_last_stream() {
     let (b, _running) = Bench::with_services(NEVER).await;
     let replaced = b.sidecar("web", &["by-tag"]).await;
     let current = b.sidecar("web", &["by-tag"]).await;
@@ -382,10 +382,16 @@ async fn a_catalogue_is_dropped_with_its_last_stream() {
     eventually("the push", LIMIT, || knows(&current, "10.2.0.2")).await;
     assert!(b.proxies.observed().catalogue_bytes > 0);
     current.closed(&client_left());
-    eventually("no catalogue", LIMIT, || {
-        b.proxies.observed().catalogue_bytes == 0
-    })
-    .await;
+    b.move_instance("by-tag", "10.2.0.3").await;
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(200)).await;
+    assert!(b.proxies.observed().catalogue_bytes > 0);
+
+    let back = b.sidecar("web", &["by-tag"]).await;
+    assert!(knows(&back, "10.2.0.3"));
+    back.closed(&client_left());
+    tokio::time::sleep(Duration::from_secs(900)).await;
+    assert_eq!(b.proxies.observed().catalogue_bytes, 0);
 }
 
 /// The planner shares the test's only thread, so a builder on it would stall the test.

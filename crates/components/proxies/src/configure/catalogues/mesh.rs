@@ -18,6 +18,10 @@ use std::{
 
 /// The pause after a new builder has panicked.
 const RETRY: Duration = Duration::from_secs(5);
+/// How long a catalogue outlives its last member, so that returning proxies wait for no build.
+const KEEP_UNUSED: Duration = Duration::from_secs(300);
+/// The most catalogues without members in a mesh. Proxies choose their editions.
+const MAX_UNUSED: usize = 4;
 
 enum Build {
     Current(Box<Builder>),
@@ -76,6 +80,8 @@ pub(crate) struct MeshCatalogues {
     mesh: Arc<str>,
     /// Each member holds the key of its edition.
     editions: BTreeMap<Arc<Edition>, Build>,
+    /// When each edition without members is dropped.
+    unused: BTreeMap<Edition, tokio::time::Instant>,
     members: Members,
     /// The index of the world that the catalogues have followed last.
     index: u64,
@@ -93,6 +99,7 @@ impl MeshCatalogues {
             proxies,
             mesh,
             editions: BTreeMap::new(),
+            unused: BTreeMap::new(),
             members: Members::default(),
             index,
             settings: inputs.settings.clone(),
@@ -198,18 +205,34 @@ impl MeshCatalogues {
         self.members.remove(proxy.stream_id);
     }
 
-    /// Forgets these streams and the editions without members. Returns whether any is left.
+    /// When the next catalogue without members is dropped.
+    pub(super) fn expires_at(&self) -> Option<Instant> {
+        self.unused.values().min().map(|at| at.into_std())
+    }
+
+    /// Forgets these streams and the expired editions. Returns whether any edition is left.
     pub(super) fn prune(&mut self, closed: Vec<u64>) -> bool {
         closed
             .into_iter()
             .for_each(|stream| self.members.remove(stream));
-        let unused = self
-            .editions
-            .keys()
-            .filter(|edition| Arc::strong_count(edition) == 1);
-        let unused: Vec<_> = unused.cloned().collect();
-        for edition in &unused {
-            let build = self.editions.remove(edition);
+
+        let now = tokio::time::Instant::now();
+        let before = std::mem::take(&mut self.unused);
+        let mut unused = Vec::new();
+        for edition in self.editions.keys() {
+            if Arc::strong_count(edition) == 1 {
+                let expiry = before.get(&**edition).copied().unwrap_or(now + KEEP_UNUSED);
+                unused.push((expiry, Edition::clone(edition)));
+            }
+        }
+        unused.sort_unstable();
+
+        for (expiry, edition) in unused.into_iter().rev() {
+            if expiry > now && self.unused.len() < MAX_UNUSED {
+                self.unused.insert(edition, expiry);
+                continue;
+            }
+            let build = self.editions.remove(&edition);
             // Freeing a large catalogue takes too long for a thread that serves streams.
             tokio::task::spawn_blocking(move || drop(build));
             self.weigh();

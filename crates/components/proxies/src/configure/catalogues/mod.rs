@@ -71,7 +71,7 @@ impl Plan {
             .collect()
     }
 
-    /// Forgets closed streams, and drops the catalogues that have lost their last proxy.
+    /// Forgets closed streams, and drops the catalogues that have long been without a proxy.
     pub(super) fn prune_catalogues(&mut self) {
         self.catalogues.retain(|mesh, served| {
             if self.queue.is_busy(mesh) {
@@ -121,6 +121,7 @@ impl Plan {
             [
                 catalogues.push_due(now).map(|due| due.max(next_push)),
                 catalogues.retry_at(),
+                catalogues.expires_at(),
             ]
         });
         times.flatten().min()
