@@ -1,73 +1,276 @@
-//! Finds the proxies that died while their node was down. No node saw their streams close, so none
-//! has deregistered them.
+//! The leader deletes the offline proxies that their own nodes have not deregistered: those that
+//! left together, and those whose node has died or is cut off.
+//!
+//! Such a proxy may be healthy, so it stays until connected replicas can take its calls, or until
+//! the cleanup age. An age is the sum of the intervals at which a fit leader saw it offline. No
+//! wall clock is read, and an outage of the cluster does not count.
 
-use crate::{ProxyId, subscriptions};
-use ikada_model::{ProxyKind, Resource};
-use ikada_world::World;
+use super::replicas::{OnlineShare, Replicas, is_online};
+use crate::{Proxies, ProxyId, subscriptions};
+use ikada_model::{Json, ProxyKind, Resource};
+use ikada_world::{Command, Expect, Op, ProposeError, Put, World};
+use serde::Deserialize;
 use std::{
-    collections::HashMap,
-    time::{Duration, Instant},
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
 };
+use tokio_util::sync::CancellationToken;
 
-/// The field of an insight which says that `ikada-dp` has registered the proxy, and registers it
-/// again whenever it returns.
+/// The bounds of the interval at which the leader looks for offline proxies.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(15);
+/// How often the age is written into the insight, from where the next leader continues.
+const SAVE_INTERVAL: Duration = Duration::from_secs(3600);
+
 pub(crate) const SELF_REGISTERED: &str = "selfRegistered";
+pub(crate) const STOPPED: &str = "stopped";
+const OFFLINE_SECONDS: &str = "offlineSeconds";
 
-/// Since when the leader has seen each such proxy offline, with the version of its insight. The
-/// times in the insights are not used, because they also count an outage of the control plane.
+/// The fields of an insight that decide about deletion. Kuma lacks them.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct AbsenceFields {
+    /// The proxy has registered itself, and does so again whenever it returns.
+    self_registered: bool,
+    /// The proxy has said that it stops.
+    pub(super) stopped: bool,
+    offline_seconds: u64,
+}
+
+impl AbsenceFields {
+    pub(super) fn of(insight: &Resource) -> AbsenceFields {
+        serde_json::from_str(insight.spec.text()).unwrap_or_default()
+    }
+}
+
+/// An offline proxy.
+struct Absence {
+    insight: Arc<Resource>,
+    fields: AbsenceFields,
+    age: Duration,
+    /// How long its replicas have been able to take its calls.
+    replaced_for: Duration,
+}
+
+impl Absence {
+    fn new(insight: &Arc<Resource>) -> Absence {
+        let fields = AbsenceFields::of(insight);
+        Absence {
+            insight: insight.clone(),
+            age: Duration::from_secs(fields.offline_seconds),
+            replaced_for: Duration::ZERO,
+            fields,
+        }
+    }
+
+    /// The write that saves the age, if one is due.
+    fn save_age(&self) -> Option<Op> {
+        if self.age - Duration::from_secs(self.fields.offline_seconds) < SAVE_INTERVAL {
+            return None;
+        }
+
+        let insight = &self.insight;
+        let mut spec = insight.spec.parsed();
+        spec[OFFLINE_SECONDS] = self.age.as_secs().into();
+        Some(Op::Put(Put {
+            owner: insight.owner.clone(),
+            expect: Expect::Version(insight.version),
+            ..Put::new(
+                insight.key.clone(),
+                insight.labels.clone(),
+                Json::from(spec),
+            )
+        }))
+    }
+}
+
+/// What the leader has seen of the offline proxies.
 #[derive(Default)]
-pub(crate) struct Absences(HashMap<ProxyId, (u64, Instant)>);
+struct Absences {
+    all: HashMap<ProxyId, Absence>,
+    /// The number of connected proxies in the zone.
+    online: usize,
+}
 
 impl Absences {
-    /// Returns the proxies that have stayed away for `timeout` while most others were connected,
-    /// with the versions of their resources.
-    pub(crate) fn abandoned(
-        &mut self,
-        world: &World,
-        now: Instant,
-        timeout: Duration,
-    ) -> Vec<(ProxyId, u64)> {
-        let is_online = |insight: &Resource| {
-            subscriptions(insight)
-                .iter()
-                .any(|s| s.disconnect_time.is_none())
-        };
-        let (online, offline): (Vec<_>, Vec<_>) = ProxyKind::ALL
+    /// Adds `interval` to the age of each proxy that has stayed offline since the last call.
+    fn observe(&mut self, world: &World, interval: Duration) {
+        let mut before = std::mem::take(self).all;
+        for insight in ProxyKind::ALL
             .into_iter()
             .flat_map(|kind| world.list(kind.insight()))
-            .partition(|i| is_online(i));
-        let before = std::mem::take(&mut self.0);
-        let absent: Vec<_> = offline
-            .into_iter()
-            .filter(|insight| insight.spec.parsed()[SELF_REGISTERED] == true)
-            .collect();
-        // If most proxies are away, the network or the control plane may be at fault.
-        if absent.len() > online.len() {
-            return Vec::new();
-        }
-        for insight in absent {
+        {
+            if is_online(insight) {
+                self.online += 1;
+                continue;
+            }
             let Some(id) = ProxyId::of(&insight.key) else {
                 continue;
             };
-            let since = before
-                .get(&id)
-                .filter(|(version, _)| *version == insight.version)
-                .map_or(now, |(_, since)| *since);
-            self.0.insert(id, (insight.version, since));
+            if subscriptions(insight).is_empty() || deletion(world, &id).is_none() {
+                continue;
+            }
+
+            let absence = match before.remove(&id) {
+                Some(known) if known.insight.version == insight.version => Absence {
+                    age: known.age.saturating_add(interval),
+                    replaced_for: known.replaced_for + interval,
+                    ..known
+                },
+                // Only the age was saved.
+                Some(known) if AbsenceFields::of(insight).offline_seconds > 0 => Absence {
+                    replaced_for: known.replaced_for,
+                    ..Absence::new(insight)
+                },
+                _ => Absence::new(insight),
+            };
+            self.all.insert(id, absence);
         }
-        let late = self
-            .0
+    }
+}
+
+/// The operations that delete a proxy, unless it has connected since this world. `None` if it is
+/// gone, or belongs to Kubernetes.
+pub(super) fn deletion(world: &World, id: &ProxyId) -> Option<Vec<Op>> {
+    let proxy = world
+        .get(&id.key())
+        .filter(|r| r.kubernetes_uid().is_none())?;
+    let insight = world.get(&id.insight());
+    Some(vec![
+        Op::Require {
+            key: id.insight(),
+            expect: insight.map_or(Expect::Absent, |i| Expect::Version(i.version)),
+        },
+        Op::Delete {
+            key: id.key(),
+            expect: Expect::Version(proxy.version),
+        },
+    ])
+}
+
+impl Proxies {
+    /// Watches for faults of this node, and for departures from other nodes. On the leader, it also
+    /// deletes offline proxies.
+    pub async fn run_cleanup(self: Arc<Self>, stop: CancellationToken) {
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = self.liveness.beat(|| self.store.fitness().is_fit()) => {}
+            () = self.follow_departures() => {}
+            () = self.keep_deleting_offline() => {}
+        }
+    }
+
+    async fn keep_deleting_offline(&self) {
+        let delay = self.options.insights.deregistration_delay;
+        let interval = delay.clamp(MIN_INTERVAL, MAX_INTERVAL);
+        let leads = self.store.leadership();
+        let mut absences = Absences::default();
+        loop {
+            tokio::time::sleep(interval).await;
+            self.connect.departures.prune(self.departure_memory());
+
+            if *leads.borrow() && !self.had_fault_within(interval) {
+                let world = self.store.world();
+                absences.observe(&world, interval);
+                if let Err(error) = self.delete_offline(&world, &mut absences).await {
+                    tracing::warn!(%error, "cannot clean up offline proxies; retrying later");
+                }
+            } else {
+                for absence in absences.all.values_mut() {
+                    absence.replaced_for = Duration::ZERO;
+                }
+            }
+        }
+    }
+
+    async fn delete_offline(
+        &self,
+        world: &Arc<World>,
+        absences: &mut Absences,
+    ) -> Result<(), ProposeError> {
+        let registered: BTreeSet<_> = absences
+            .all
             .iter()
-            .filter(|(_, (_, since))| now.duration_since(*since) >= timeout);
-        late.filter_map(|(id, _)| {
-            Some((
-                id.clone(),
-                world
-                    .get(&id.key())
-                    .filter(|r| r.kubernetes_uid().is_none())?
-                    .version,
-            ))
-        })
-        .collect()
+            .filter(|(_, absence)| absence.fields.self_registered)
+            .map(|(id, _)| id.clone())
+            .collect();
+        let are_most_online = absences.online >= registered.len();
+        let replicas = if registered.is_empty() || absences.online == 0 {
+            None
+        } else {
+            Replicas::count(world.clone(), registered).await
+        };
+
+        for (id, absence) in &mut absences.all {
+            let share = replicas
+                .as_ref()
+                .map_or(OnlineShare::None, |all| all.share(id));
+            let timeout = self.replacement_timeout(share, are_most_online);
+            if timeout.is_none() {
+                absence.replaced_for = Duration::ZERO;
+            }
+
+            let reason = self.reason_to_delete(id, absence, timeout);
+            let ops = match reason {
+                Some(_) => deletion(world, id),
+                None => absence.save_age().map(|op| vec![op]),
+            };
+            let Some(ops) = ops else { continue };
+            if self.connected(id).is_some() {
+                continue;
+            }
+
+            let command = Command {
+                id: self.store.new_id(),
+                ops,
+            };
+            match (self.store.propose(command).await, reason) {
+                (Ok(_), Some(reason)) => tracing::info!(proxy = %id, reason, "deregistered"),
+                (Ok(_) | Err(ProposeError::Rejected(_)), _) => {}
+                (Err(error), _) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// How long a proxy stays while this share of its replicas is connected. `None` if they are too
+    /// few for its calls, as when the first proxies return after an outage.
+    fn replacement_timeout(&self, share: OnlineShare, are_most_online: bool) -> Option<Duration> {
+        let shortest = self.return_timeout();
+        match (share, are_most_online) {
+            (OnlineShare::None, _) | (OnlineShare::Some, false) => None,
+            (OnlineShare::AtLeastHalf, true) => Some(shortest),
+            _ => Some(shortest.max(self.options.insights.idle_timeout)),
+        }
+    }
+
+    fn reason_to_delete(
+        &self,
+        id: &ProxyId,
+        absence: &Absence,
+        replacement_timeout: Option<Duration>,
+    ) -> Option<&'static str> {
+        let (cleanup_age, too_old) = match id.kind {
+            ProxyKind::Dataplane => (
+                self.options.insights.cleanup_age,
+                "offline for longer than runtime.universal.dataplaneCleanupAge",
+            ),
+            ProxyKind::Ingress | ProxyKind::Egress => (
+                self.options.zone_proxies.cleanup_age,
+                "offline for longer than runtime.universal.zoneResourceCleanupAge",
+            ),
+        };
+
+        if absence.age > cleanup_age {
+            Some(too_old)
+        } else if !absence.fields.self_registered {
+            None
+        } else if absence.fields.stopped && absence.age > self.return_timeout() {
+            Some("it has stopped")
+        } else {
+            (absence.replaced_for >= replacement_timeout?.max(MIN_INTERVAL))
+                .then_some("it has not returned, and other instances take its calls")
+        }
     }
 }

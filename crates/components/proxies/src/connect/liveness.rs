@@ -1,5 +1,4 @@
-//! Tells a dead machine from a fault of this node, and decides how long the Dataplane of a proxy
-//! outlives its stream.
+//! Tells a dead machine from a fault of this node.
 //!
 //! Silence alone proves nothing, because this node may be the one that is cut off. A machine counts
 //! as dead only if it stays silent while another one is heard. In every other case its proxy gets
@@ -14,9 +13,6 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-/// The time in which a healthy proxy is back once it can reach a node. Envoy's backoff is at most
-/// 30 s.
-pub(crate) const GRACE: Duration = Duration::from_secs(45);
 /// How often the node notes that it runs.
 const PULSE: Duration = Duration::from_secs(4);
 /// Envoy closes its connection when a ping has no answer for 10 s. A longer gap than this between
@@ -26,12 +22,9 @@ const STALL: Duration = Duration::from_secs(8);
 const SAMPLING: u64 = 250;
 /// How long a silence is remembered.
 const MEMORY: Duration = Duration::from_secs(30);
-/// Within this time, all connections notice a fault of the network, and every proxy that works
-/// sends something.
-const SETTLING: Duration = Duration::from_secs(12);
-/// When more than one in this many proxies is silent, the network is a likelier cause than the
+/// When more than one in this many proxies has left, the network is a likelier cause than the
 /// machines.
-const CROWD: usize = 10;
+pub(super) const CROWD: usize = 10;
 /// One address with more connections than this stands for several machines.
 const CONNECTIONS_OF_MACHINE: usize = 4;
 
@@ -54,8 +47,8 @@ struct State {
     silent: HashMap<IpAddr, HashMap<u16, Silence>>,
     pruned: Option<Instant>,
     pulse: Option<Instant>,
-    /// When the last stall ended.
-    resumed: Option<Instant>,
+    /// When the node was last stalled or unfit.
+    fault: Option<Instant>,
 }
 
 #[derive(Clone, Copy)]
@@ -179,59 +172,33 @@ impl Liveness {
         }
     }
 
-    /// Waits until a proxy that has left would be back if it were healthy. `delay` is the time for
-    /// one that has closed its connection.
-    pub(crate) async fn outwait(&self, departure: Departure, delay: Duration) {
-        match departure {
-            Departure::Dead => {}
-            Departure::Closed => sleep(delay).await,
-            Departure::Lost => self.outwait_partition(delay).await,
-        }
-    }
-
-    async fn outwait_partition(&self, delay: Duration) {
-        // By then the other connections that the same fault has hit are known.
-        sleep(SETTLING).await;
-        // Nothing may ever vouch for a node that had a single machine, and its proxy has had a
-        // minute to move.
-        if self.is_alone() {
-            return sleep(delay.saturating_sub(SETTLING)).await;
-        }
-        // The grace begins when another machine reaches the node, and counts only if one still does
-        // at its end.
-        let mut since = Instant::now() - SETTLING;
-        loop {
-            let was_reached = self.is_heard(false, since);
-            sleep(if was_reached {
-                GRACE.max(delay) - SETTLING
-            } else {
-                SETTLING
-            })
-            .await;
-            if was_reached && self.is_heard(false, Instant::now() - SETTLING) {
-                return;
-            }
-            since = Instant::now() - SETTLING;
-        }
-    }
-
-    /// Notes for ever that the node runs.
-    pub(crate) async fn beat(&self) {
+    /// Notes for ever that the node runs, and whether it is fit.
+    pub(crate) async fn beat(&self, is_fit: impl Fn() -> bool) {
+        // A node that is still catching up after its start has had no proxy to lose.
+        let mut has_been_fit = false;
         loop {
             self.state.lock().note_pulse();
+            if is_fit() {
+                has_been_fit = true;
+            } else if has_been_fit {
+                self.note_fault();
+            }
             sleep(PULSE).await;
         }
     }
 
-    /// How long proxies may still need to come back after the node was paused or starved.
-    pub(crate) fn recovery(&self) -> Duration {
+    /// Notes that this node may be the reason why proxies leave.
+    pub(crate) fn note_fault(&self) {
+        self.state.lock().fault = Some(Instant::now());
+    }
+
+    /// Whether the node was paused, starved or unfit within this time.
+    pub(crate) fn had_fault_within(&self, time: Duration) -> bool {
         let mut state = self.state.lock();
         if state.pulse.is_some() {
             state.note_pulse();
         }
-        state
-            .resumed
-            .map_or(Duration::ZERO, |at| GRACE.saturating_sub(at.elapsed()))
+        state.fault.is_some_and(|at| at.elapsed() <= time)
     }
 }
 
@@ -246,10 +213,9 @@ impl State {
         {
             tracing::warn!(
                 seconds = gap.as_secs(),
-                "the node was stalled; it deregisters no proxy for {} s",
-                GRACE.as_secs()
+                "the node was stalled; the proxies that have left it stay registered"
             );
-            self.resumed = Some(now);
+            self.fault = Some(now);
         }
     }
 

@@ -3,19 +3,21 @@
 //! Each stream keeps its state in memory, and one command writes the insights of many proxies.
 
 use crate::{
-    CONFLICT_RETRIES, Proxies, Proxy, ProxyId, certificates::MtlsInsight, connect::name_conflict,
+    CONFLICT_RETRIES, Proxies, Proxy, ProxyId,
+    certificates::MtlsInsight,
+    connect::{abandoned, name_conflict},
     subscriptions,
 };
 use ikada_api_types::loaded::FirstUseInsight;
 use ikada_ca::rotation::EGRESS_RECEIPTS;
 use ikada_envoy::FirstUse;
-use ikada_model::{Json, JsonExt, Labels, ProxyKind, Timestamp, now, release::Release};
+use ikada_model::{Json, JsonExt, Labels, ProxyKind, Resource, Timestamp, now, release::Release};
 use ikada_world::{Change, Command, Expect, Op, ProposeError, Put, Reason, World};
 use ikada_xds::type_url;
 use serde_json::{Map, Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 use tokio_util::sync::CancellationToken;
@@ -84,6 +86,8 @@ pub struct Subscription {
     last_nack: Option<String>,
     /// The type and the description of a response without an answer.
     unanswered: Option<(String, String)>,
+    /// The proxy has said that it stops.
+    pub is_stopping: bool,
 }
 
 /// What happened to a response.
@@ -120,20 +124,37 @@ impl Subscription {
             version: version.to_string().into(),
             last_nack: None,
             unanswered: None,
+            is_stopping: false,
         }
     }
     /// When the stream began.
     pub fn connected(&self) -> Timestamp {
         self.connected
     }
+    /// Whether the proxy is an `ikada-dp`.
+    pub fn is_of_ikada_dp(&self) -> bool {
+        self.version.contains("ikada-dp-")
+    }
+    fn begin_after(&mut self, other: Option<Timestamp>, milliseconds: i64) {
+        if let Some(other) = other {
+            let later = Timestamp(other.0.saturating_add(milliseconds * 1_000_000));
+            self.connected = self.connected.max(later);
+        }
+    }
+    /// Sorts after the open subscriptions of an insight, also if their node's clock is ahead.
+    pub fn begin_after_open(&mut self, insight: &Resource) {
+        let open = subscriptions(insight)
+            .iter()
+            .filter(|s| s.disconnect_time.is_none());
+        let times = open.filter_map(|s| Timestamp::parse(s.connect_time.as_deref()?).ok());
+        // A millisecond later, the time differs also as text.
+        self.begin_after(times.max(), 1);
+    }
     /// Becomes the newest subscription of an insight, also if the clock that dated the `newest` one
     /// so far is ahead, and closes the others.
     pub fn succeed(&mut self, insight: &mut Value, newest: Option<Timestamp>) {
-        /// This much later, the time differs also as text.
-        const MILLISECOND: i64 = 1_000_000;
-        self.connected = self.connected.max(newest.map_or(Timestamp::ZERO, |newest| {
-            Timestamp(newest.0.saturating_add(MILLISECOND))
-        }));
+        // A stream that is not in the insight yet may have taken the next millisecond.
+        self.begin_after(newest, 2);
         close_subscriptions(insight, now(), |_| true);
         let mut list = insight["subscriptions"]
             .as_array()
@@ -344,6 +365,14 @@ impl Proxies {
                 });
             }
             if let Some(list) = spec.get_mut("subscriptions").and_then(Value::as_array_mut) {
+                if mine.disconnected.is_none() {
+                    // A clock that was ahead must not keep a closed subscription the newest one.
+                    let latest = Some(now().max(connected));
+                    list.retain(|s| {
+                        s.get("disconnectTime").is_none()
+                            || s.as_object().and_then(connect_time) <= latest
+                    });
+                }
                 insert_by_time(list, mine.to_json(), connected);
                 let surplus = list
                     .len()
@@ -368,10 +397,14 @@ impl Proxies {
             }
             return rest;
         }
-        // Kuma keeps the Dataplane of a stock proxy, which during a migration may still be
-        // connected to Kuma.
-        if last.registered && state.subscription.version.contains("ikada-dp-") {
-            spec[crate::connect::abandoned::SELF_REGISTERED] = true.into();
+        // A stock proxy whose node has stopped may be connected to Kuma, during a migration.
+        let has_left =
+            state.subscription.disconnected.is_some() && !self.stopping.load(Ordering::Relaxed);
+        if last.registered && (has_left || state.subscription.is_of_ikada_dp()) {
+            spec[abandoned::SELF_REGISTERED] = true.into();
+        }
+        if state.subscription.is_stopping {
+            spec[abandoned::STOPPED] = true.into();
         }
         let mut metadata = state.node_metadata.to_json();
         match &last.certificates.insight() {
@@ -776,7 +809,7 @@ impl Proxies {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(interval) => {}
             }
-            if *leads.borrow() {
+            if *leads.borrow() && self.store.fitness().is_fit() {
                 let world = self.store.world();
                 self.finalize(&world, &living(&world, interval), &stop)
                     .await;

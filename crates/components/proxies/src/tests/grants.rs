@@ -72,6 +72,7 @@ pub(super) async fn connect(
         resumes: false,
         returns: false,
         report: None,
+        revision: None,
         peer: None,
         handle: StreamHandle::default(),
     };

@@ -130,6 +130,7 @@ async fn the_insight_warns_while_a_policy_needs_a_newer_envoy() {
         resumes: false,
         returns: false,
         report: None,
+        revision: None,
         peer: None,
         handle,
     };

@@ -1,111 +1,297 @@
-//! A dead machine loses its Dataplane at once, and no fault of the node takes that of a healthy
-//! one.
+//! A stopped or dead proxy loses its Dataplane, and no fault of the control plane takes the last
+//! instances from a service.
 
 use super::*;
-use crate::connect::liveness::GRACE;
-use ikada_world::Contact;
+use ikada_world::Fitness;
 use std::net::SocketAddr;
-use tokio::time::{Instant, advance, sleep};
+use tokio::time::{advance, sleep};
 
 const DELAY: Duration = Duration::from_secs(10);
 const MOMENT: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+/// Longer than every timeout but the cleanup age.
+const OUTAGE: Duration = Duration::from_secs(1200);
+const CLEANUP_AGE: Duration = Duration::from_secs(5400);
+const IKADA: &str = "ikada-dp-1";
+const STOCK: &str = "2.14.0";
 
-fn address(machine: u8) -> SocketAddr {
-    SocketAddr::from(([192, 0, 2, machine], 4000))
+fn address(machine: usize) -> SocketAddr {
+    format!("192.0.2.{machine}:4000").parse().unwrap()
 }
 
-/// A node with the proxies `p0`, `p1` and so on, each on a machine of its own.
-async fn node(machines: u8) -> (Bench, Vec<session::ProxySession>) {
-    let b = Bench::new(DELAY).await;
-    let mut sessions = Vec::new();
-    b.mesh(json!({})).await;
-    for machine in 0..machines {
-        let name = format!("p{machine}");
-        let metadata = json!({
-            "dataplane.type": "dataplane",
-            "dataplane.resource": resource(&name).to_string(),
-        });
-        let open = StreamOpen {
-            peer: Some(address(machine)),
-            ..b.opening(&name, &metadata, false)
+/// Nodes over one store. The proxy `pN` runs on machine N, and the nodes get proxies in turn.
+struct Cluster {
+    bench: Bench,
+    nodes: Vec<Arc<Proxies>>,
+    services: Vec<&'static str>,
+    version: &'static str,
+    sessions: HashMap<usize, session::ProxySession>,
+    stop: CancellationToken,
+}
+
+impl Cluster {
+    async fn new(nodes: usize, version: &'static str, services: &'static str) -> Cluster {
+        let mut cluster = Cluster {
+            bench: Bench::new(DELAY).await,
+            nodes: Vec::new(),
+            services: services.split(' ').collect(),
+            version,
+            sessions: HashMap::new(),
+            stop: CancellationToken::new(),
         };
-        sessions.push(ProxySource(b.proxies.clone()).open(open).await.unwrap());
-    }
-    (b, sessions)
-}
-
-fn registered(b: &Bench) -> usize {
-    b.store.world().list(Kind::Dataplane).count()
-}
-
-/// Lets time pass, in which another machine, or only this one, is heard every second.
-async fn hear(b: &Bench, is_local: bool, time: Duration) {
-    for _ in 0..time.as_secs() {
+        let mesh = Key::new(Kind::Mesh, "", "default");
+        cluster.put(mesh, json!({})).await;
+        cluster.replace_nodes(nodes);
+        for machine in 0..cluster.services.len() {
+            cluster.connect(machine, address(machine)).await;
+        }
         sleep(MOMENT).await;
-        b.proxies.liveness().heard(is_local, Instant::now());
+        cluster
+    }
+
+    async fn put(&self, key: Key, spec: Value) {
+        let put = Put::new(key, Labels::new(), Json::from(spec));
+        self.bench.apply(vec![Op::Put(put)]).await;
+    }
+
+    /// The nodes so far vanish without closing their subscriptions.
+    fn replace_nodes(&mut self, count: usize) {
+        std::mem::take(&mut self.stop).cancel();
+        self.nodes.drain(..).for_each(|node| node.begin_stop());
+        for _ in 0..count {
+            let mut options = self.bench.proxies.options.clone();
+            options.instance_id = uuid::Uuid::new_v4().to_string();
+            options.insights.cleanup_age = CLEANUP_AGE;
+            options.zone_proxies.cleanup_age = CLEANUP_AGE;
+            let node = Proxies::new(self.bench.store.clone(), options, Arc::default());
+            tokio::spawn(node.clone().run_cleanup(self.stop.clone()));
+            self.nodes.push(node);
+        }
+    }
+
+    fn node(&self, machine: usize) -> &Arc<Proxies> {
+        &self.nodes[machine % self.nodes.len()]
+    }
+
+    async fn connect(&mut self, machine: usize, source: SocketAddr) {
+        let name = format!("p{machine}");
+        let (kind, mut sent) = match self.services[machine] {
+            "egress" => (
+                "egress",
+                json!({"type": "ZoneEgress", "networking": {"port": 10002}}),
+            ),
+            service => ("dataplane", resource(service)),
+        };
+        sent["name"] = json!(name);
+        sent["networking"]["address"] = json!(address(machine).ip());
+        let metadata = json!({
+            "dataplane.proxyType": kind,
+            "dataplane.resource": sent.to_string(),
+            "version": self.version,
+        });
+
+        let open = StreamOpen {
+            peer: Some(source),
+            ..self.bench.opening(&name, &metadata, false)
+        };
+        let session = ProxySource(self.node(machine).clone()).open(open).await;
+        self.sessions.insert(machine, session.unwrap());
+        self.node(machine).flush_insights().await;
+    }
+
+    async fn close(&self, machines: std::ops::Range<usize>) {
+        for machine in machines {
+            self.sessions[&machine].closed(&client_left());
+            self.node(machine).flush_insights().await;
+        }
+    }
+
+    fn silence(&self, machines: std::ops::Range<usize>, is_dead: bool) {
+        for machine in machines {
+            self.node(machine)
+                .liveness()
+                .silent(address(machine), is_dead);
+        }
+    }
+
+    async fn announce(&self, machine: usize) {
+        let id = self.bench.id(&format!("p{machine}"));
+        self.node(machine).announce_stop(&id, None).await.unwrap();
+    }
+
+    async fn registered_after(&self, time: Duration) -> usize {
+        sleep(time).await;
+        let world = self.bench.store.world();
+        world.list(Kind::Dataplane).count() + world.list(Kind::ZoneEgress).count()
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_dead_machine_is_removed_at_once_and_many_get_time_to_move() {
-    let (b, sessions) = node(4).await;
-    b.proxies.liveness().silent(address(0), true);
-    sessions[0].closed(&client_left());
-    sleep(MOMENT).await;
-    assert_eq!(registered(&b), 3);
+async fn proxies_that_leave_together_in_any_way_stay_until_the_last_is_back() {
+    for (nodes, version, leaving) in [(1, IKADA, 5), (1, STOCK, 2), (3, IKADA, 2), (3, STOCK, 3)] {
+        for silence in [None, Some(false), Some(true)] {
+            let mut cluster = Cluster::new(nodes, version, "a egress b c d").await;
+            if let Some(is_dead) = silence {
+                cluster.silence(0..leaving, is_dead);
+            }
+            for machine in 0..leaving {
+                cluster.close(machine..machine + 1).await;
+                sleep(3 * MOMENT).await;
+            }
 
-    [1, 2]
-        .into_iter()
-        .for_each(|machine| b.proxies.liveness().silent(address(machine), true));
-    sessions[1..3]
-        .iter()
-        .for_each(|session| session.closed(&client_left()));
-    hear(&b, false, GRACE - MOMENT).await;
-    assert_eq!(registered(&b), 3);
-    hear(&b, false, 3 * MOMENT).await;
-    assert_eq!(registered(&b), 1);
+            for machine in 0..leaving {
+                let registered = cluster.registered_after(7 * MINUTE).await;
+                assert_eq!(registered, 5, "{nodes} nodes, {version}, {silence:?}");
+                cluster.connect(machine, address(machine)).await;
+            }
+            cluster.stop.cancel();
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_cut_off_removes_nobody_until_it_is_reached_again() {
-    let (b, sessions) = node(2).await;
-    (0..2).for_each(|machine| b.proxies.liveness().silent(address(machine), false));
-    sessions
-        .iter()
-        .for_each(|session| session.closed(&client_left()));
-    hear(&b, true, Duration::from_secs(600)).await;
-    hear(&b, false, Duration::from_secs(31)).await;
-    assert_eq!(
-        registered(&b),
-        2,
-        "a sidecar on the node's own machine proves nothing, and Envoy's backoff is up to 30 s"
-    );
-    let _back = b.connect("p0").await;
-    hear(&b, false, GRACE).await;
-    assert!(b.dataplane("p0").is_some() && b.dataplane("p1").is_none());
+async fn announced_stops_take_the_delay_and_are_no_crowd() {
+    let cluster = Cluster::new(2, STOCK, "a b c d").await;
+    cluster.announce(0).await;
+    cluster.announce(1).await;
+    cluster.close(0..4).await;
+    cluster.announce(3).await;
+    cluster.announce(2).await;
+    assert_eq!(cluster.registered_after(DELAY - MOMENT).await, 4);
+    assert_eq!(cluster.registered_after(2 * MOMENT).await, 0);
+
+    let cluster = Cluster::new(2, STOCK, "a b").await;
+    cluster.close(0..1).await;
+    sleep(MOMENT).await;
+    cluster.announce(1).await;
+    cluster.close(1..2).await;
+    assert_eq!(cluster.registered_after(DELAY + MOMENT).await, 0);
+}
+
+#[tokio::test]
+async fn a_stop_cannot_be_announced_without_a_valid_token() {
+    let b = grants::bench().await;
+    for token in [None, Some("x")] {
+        let answer = b.proxies.announce_stop(&b.id("web"), token).await;
+        assert_eq!(answer.unwrap_err().code(), tonic::Code::Unauthenticated);
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_paused_or_had_no_leader_waits_for_its_proxies() {
-    let (b, sessions) = node(2).await;
-    let _cleanup = tokio::spawn(b.proxies.clone().run_cleanup(CancellationToken::new()));
-    sleep(MOMENT).await;
-    advance(Duration::from_secs(25)).await;
-    sessions[0].closed(&client_left());
-    sleep(GRACE - MOMENT).await;
-    assert_eq!(registered(&b), 2);
-    sleep(2 * MOMENT).await;
-    assert_eq!(registered(&b), 1);
+async fn a_proxy_that_leaves_alone_is_deleted() {
+    for (version, services, time) in [
+        (STOCK, "a b", DELAY),
+        (IKADA, "a a", DELAY),
+        (IKADA, "egress egress", DELAY),
+        (IKADA, "a b", MINUTE),
+    ] {
+        let cluster = Cluster::new(2, version, services).await;
+        cluster.close(0..1).await;
+        assert_eq!(cluster.registered_after(time - MOMENT).await, 2);
+        assert_eq!(cluster.registered_after(2 * MOMENT).await, 1);
+    }
+}
 
-    b.store.conditions().contact = Contact {
-        leader: None,
-        ..Contact::ALONE
-    };
-    sessions[1].closed(&client_left());
-    sleep(3 * DELAY).await;
-    b.store.conditions().contact = Contact::ALONE;
-    sleep(Duration::from_secs(31)).await;
-    assert_eq!(registered(&b), 1);
-    sleep(GRACE).await;
-    assert_eq!(registered(&b), 0);
+#[tokio::test(start_paused = true)]
+async fn the_only_proxy_behind_a_dead_balancer_stays() {
+    let mut cluster = Cluster::new(1, IKADA, "a b").await;
+    cluster.connect(0, address(200)).await;
+    cluster.close(0..1).await;
+    assert_eq!(cluster.registered_after(OUTAGE).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_dead_machine_is_removed_at_once_and_many_once_replicas_take_their_calls() {
+    let cluster = Cluster::new(1, STOCK, "a b b b b b b").await;
+    let by_name = json!({"selector": {"dataplaneRef": {"name": "p1"}}, "ports": [{"port": 8080}]});
+    cluster
+        .put(Key::new(Kind::MeshService, "default", "primary"), by_name)
+        .await;
+    cluster.silence(0..1, true);
+    cluster.close(0..1).await;
+    assert_eq!(cluster.registered_after(MOMENT).await, 6);
+
+    cluster.silence(1..4, true);
+    cluster.close(1..4).await;
+    assert_eq!(cluster.registered_after(MINUTE).await, 6);
+    assert_eq!(cluster.registered_after(2 * DELAY).await, 4);
+    assert!(cluster.bench.dataplane("p1").is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_instance_that_returns_does_not_get_the_calls_of_all() {
+    let mut cluster = Cluster::new(1, IKADA, "a a a a a").await;
+    cluster.close(0..5).await;
+    cluster.connect(0, address(0)).await;
+    assert_eq!(cluster.registered_after(OUTAGE).await, 5);
+
+    cluster.connect(1, address(1)).await;
+    assert_eq!(cluster.registered_after(4 * MINUTE).await, 5);
+    assert_eq!(cluster.registered_after(2 * MINUTE).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_instance_on_a_lost_node_stays_until_fit_leaders_have_seen_the_cleanup_age() {
+    let mut cluster = Cluster::new(1, IKADA, "a b b b").await;
+    cluster.replace_nodes(1);
+    for machine in 2..4 {
+        cluster.connect(machine, address(machine)).await;
+    }
+    let world = cluster.bench.store.world();
+    cluster.nodes[0]
+        .finalize(&world, &BTreeSet::new(), &cluster.stop)
+        .await;
+    assert_eq!(cluster.registered_after(61 * MINUTE).await, 3);
+
+    cluster.replace_nodes(1);
+    cluster.bench.store.set_fitness(Fitness {
+        doubtful_clock: Some("a year ahead".into()),
+        ..Fitness::default()
+    });
+    assert_eq!(cluster.registered_after(CLEANUP_AGE).await, 3);
+
+    cluster.bench.store.set_fitness(Fitness::default());
+    assert_eq!(cluster.registered_after(29 * MINUTE).await, 3);
+    assert_eq!(cluster.registered_after(2 * MINUTE).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_was_paused_or_unfit_keeps_a_proxy_that_left_alone() {
+    let cluster = Cluster::new(1, STOCK, "a b c").await;
+    advance(25 * MOMENT).await;
+    cluster.close(0..1).await;
+    assert_eq!(cluster.registered_after(OUTAGE).await, 3);
+
+    cluster.bench.store.set_fitness(Fitness {
+        stale: Some("no quorum".into()),
+        ..Fitness::default()
+    });
+    cluster.close(1..2).await;
+    cluster.bench.store.set_fitness(Fitness::default());
+    assert_eq!(cluster.registered_after(OUTAGE).await, 3);
+
+    cluster.close(2..3).await;
+    assert_eq!(cluster.registered_after(DELAY + MOMENT).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_times_of_a_node_with_a_wrong_clock_neither_age_a_proxy_nor_hide_its_move() {
+    const PAST: &str = "2001-01-01T00:00:00Z";
+    const FUTURE: &str = "2200-01-01T00:00:00Z";
+    for subscription in [
+        json!({"connectTime": PAST, "disconnectTime": PAST}),
+        json!({"connectTime": FUTURE, "disconnectTime": FUTURE}),
+        json!({"connectTime": FUTURE}),
+    ] {
+        let mut cluster = Cluster::new(1, IKADA, "a").await;
+        let id = cluster.bench.id("p0");
+        cluster.replace_nodes(1);
+        cluster
+            .put(id.insight(), json!({"subscriptions": [subscription]}))
+            .await;
+        assert_eq!(cluster.registered_after(2 * MINUTE).await, 1);
+
+        cluster.connect(0, address(0)).await;
+        assert!(!cluster.nodes[0].is_elsewhere(&cluster.bench.store.world(), &id));
+    }
 }

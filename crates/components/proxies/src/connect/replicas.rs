@@ -1,0 +1,209 @@
+//! Finds out whether connected proxies can take the calls of an absent one.
+//!
+//! If they can, deleting it by mistake fails no call. If they cannot, deleting it takes the last
+//! endpoints from a service that may be healthy.
+
+use crate::{ProxyId, subscriptions};
+use ikada_model::{
+    Dataplane, Kind, MeshService, ProxyKind, Resource, dataplane::State,
+    kinds::mesh_service::Selector,
+};
+use ikada_world::World;
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
+
+/// Routes commonly select a subset of a service by this tag.
+const VERSION_TAG: &str = "version";
+
+/// How many proxies of a group are connected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum OnlineShare {
+    None,
+    Some,
+    AtLeastQuarter,
+    AtLeastHalf,
+}
+
+impl OnlineShare {
+    fn new(online: usize, total: usize) -> OnlineShare {
+        match online {
+            0 => OnlineShare::None,
+            _ if online * 2 >= total => OnlineShare::AtLeastHalf,
+            _ if online * 4 >= total => OnlineShare::AtLeastQuarter,
+            _ => OnlineShare::Some,
+        }
+    }
+}
+
+/// Proxies that take the same calls.
+#[derive(PartialEq, Eq, Hash)]
+enum ReplicaGroup<'w> {
+    Service(String),
+    Version { service: &'w str, version: &'w str },
+    MeshService(&'w str),
+    ZoneListener(&'w str),
+    ZoneProxy(ProxyKind),
+}
+
+type Groups<'w> = HashMap<ReplicaGroup<'w>, BTreeSet<ProxyId>>;
+
+/// The connected share of the replicas of some absent proxies.
+pub(crate) struct Replicas(HashMap<ProxyId, OnlineShare>);
+
+impl Replicas {
+    /// Reads all proxies of their meshes, on a blocking thread. `None` if the runtime stops.
+    pub(crate) async fn count(world: Arc<World>, absent: BTreeSet<ProxyId>) -> Option<Replicas> {
+        tokio::task::spawn_blocking(move || Replicas::new(&world, &absent))
+            .await
+            .ok()
+    }
+
+    fn new(world: &World, absent: &BTreeSet<ProxyId>) -> Replicas {
+        let meshes: BTreeSet<&str> = absent.iter().map(|id| &*id.mesh).collect();
+        let groups = meshes.into_iter().flat_map(|mesh| match mesh {
+            "" => zone_proxy_groups(world).into_values(),
+            _ => dataplane_groups(world, mesh).into_values(),
+        });
+
+        let mut shares = HashMap::new();
+        for members in groups.filter(|members| !members.is_disjoint(absent)) {
+            let online = members
+                .difference(absent)
+                .filter_map(|id| world.get(&id.insight()))
+                .filter(|insight| is_online(insight));
+            let share = OnlineShare::new(online.count(), members.len());
+            for id in members.intersection(absent) {
+                let least = shares.entry(id.clone()).or_insert(share);
+                *least = share.min(*least);
+            }
+        }
+        Replicas(shares)
+    }
+
+    /// The least share among the groups of a proxy. One that takes no calls needs no replica.
+    pub(crate) fn share(&self, id: &ProxyId) -> OnlineShare {
+        self.0.get(id).copied().unwrap_or(OnlineShare::AtLeastHalf)
+    }
+}
+
+/// Whether the insight of a proxy of any type has an open subscription.
+pub(crate) fn is_online(insight: &Resource) -> bool {
+    subscriptions(insight)
+        .iter()
+        .any(|subscription| subscription.disconnect_time.is_none())
+}
+
+fn add<'w>(groups: &mut Groups<'w>, group: ReplicaGroup<'w>, proxy: &Resource) {
+    groups
+        .entry(group)
+        .or_default()
+        .extend(ProxyId::of(&proxy.key));
+}
+
+fn zone_proxy_groups(world: &World) -> Groups<'_> {
+    let mut groups = Groups::new();
+    for kind in [ProxyKind::Ingress, ProxyKind::Egress] {
+        for proxy in world.list(kind.resource()) {
+            // The ingresses of other zones have no insight here.
+            if world.find(kind.insight(), "", proxy.name()).is_some() {
+                add(&mut groups, ReplicaGroup::ZoneProxy(kind), proxy);
+            }
+        }
+    }
+    groups
+}
+
+fn dataplane_groups<'w>(world: &'w World, mesh: &str) -> Groups<'w> {
+    let mut groups = Groups::new();
+    let mut index = DataplaneIndex::default();
+    for proxy in world.list_in(Kind::Dataplane, mesh) {
+        if let Some(dataplane) = proxy.view::<Dataplane>() {
+            index.insert(proxy, dataplane);
+            for group in declared_groups(dataplane) {
+                add(&mut groups, group, proxy);
+            }
+        }
+    }
+
+    for service in world.list_in(Kind::MeshService, mesh) {
+        let Some(MeshService { selector, .. }) = service.view::<MeshService>() else {
+            continue;
+        };
+        let named = selector
+            .dataplane_ref
+            .as_ref()
+            .and_then(|named| world.find(Kind::Dataplane, mesh, &named.name));
+        let candidates = index.candidates(selector).iter().copied();
+        for proxy in candidates.chain(named.map(|proxy| &**proxy)) {
+            let inbounds = selector.inbounds(proxy).unwrap_or_default();
+            if inbounds.iter().any(|inbound| inbound.is_healthy()) {
+                add(
+                    &mut groups,
+                    ReplicaGroup::MeshService(service.name()),
+                    proxy,
+                );
+            }
+        }
+    }
+    groups
+}
+
+/// The groups that follow from a Dataplane alone.
+fn declared_groups(dataplane: &Dataplane) -> Vec<ReplicaGroup<'_>> {
+    let mut groups = Vec::new();
+    if dataplane.is_gateway() {
+        groups.extend(dataplane.services().into_iter().map(ReplicaGroup::Service));
+    }
+    for listener in &dataplane.networking.listeners {
+        if listener.state == State::Ready {
+            groups.push(ReplicaGroup::ZoneListener(&listener.kind));
+        }
+    }
+    for inbound in &dataplane.networking.inbound {
+        if let Some(service) = inbound.service()
+            && inbound.is_healthy()
+        {
+            groups.push(ReplicaGroup::Service(service.to_owned()));
+            if let Some(version) = inbound.tags.get(VERSION_TAG) {
+                groups.push(ReplicaGroup::Version { service, version });
+            }
+        }
+    }
+    groups
+}
+
+/// The Dataplanes of a mesh by each of their labels and tags.
+#[derive(Default)]
+struct DataplaneIndex<'w> {
+    all: Vec<&'w Resource>,
+    by_pair: HashMap<(&'w String, &'w String), Vec<&'w Resource>>,
+}
+
+impl<'w> DataplaneIndex<'w> {
+    fn insert(&mut self, proxy: &'w Resource, dataplane: &'w Dataplane) {
+        let inbounds = dataplane.networking.inbound.iter();
+        let tags = inbounds.flat_map(|inbound| &inbound.tags);
+        for pair in tags.chain(proxy.labels.iter()).collect::<BTreeSet<_>>() {
+            self.by_pair.entry(pair).or_default().push(proxy);
+        }
+        self.all.push(proxy);
+    }
+
+    /// Includes all Dataplanes that a selector takes by tags or labels.
+    fn candidates(&self, selector: &'w Selector) -> &[&'w Resource] {
+        let labels = selector
+            .dataplane_labels
+            .as_ref()
+            .map(|by| &by.match_labels);
+        let Some(wanted) = selector.dataplane_tags.as_ref().or(labels) else {
+            return &[];
+        };
+        wanted
+            .iter()
+            .map(|pair| self.by_pair.get(&pair).map_or(&[][..], Vec::as_slice))
+            .min_by_key(|found| found.len())
+            .unwrap_or(&self.all)
+    }
+}
