@@ -60,6 +60,15 @@ impl From<UnreadableFile> for LinkError {
     }
 }
 
+/// Tries the addresses of a name in a random order, because an unfit node still accepts TCP.
+async fn connect_to_any(host: &str, port: u16) -> io::Result<TcpStream> {
+    let mut addresses: Vec<_> = tokio::net::lookup_host((host, port)).await?.collect();
+    // The resolver's choice of a family stays, because the global may know the zone by its address.
+    let prefers_ipv4 = addresses.first().is_some_and(|first| first.is_ipv4());
+    addresses.sort_by_cached_key(|at| (at.is_ipv4() != prefers_ipv4, uuid::Uuid::new_v4()));
+    ikada_net::tcp::connect(addresses.as_slice()).await
+}
+
 async fn secure(
     tcp: Metered<TcpStream>,
     host: &str,
@@ -189,6 +198,7 @@ impl Connection {
         access: &GlobalAccess,
         end: &End,
         own: Option<Incarnation>,
+        activity: Activity,
     ) -> Result<Connection, LinkError> {
         let GlobalAddress {
             is_secure,
@@ -197,11 +207,10 @@ impl Connection {
         } = parse_address(address).map_err(|e| LinkError(e.to_string()))?;
         let failed = |e: &dyn fmt::Display| LinkError(format!("cannot connect: {e}"));
         let bare = host.trim_matches(['[', ']']);
-        let tcp = ikada_net::tcp::connect((bare, port))
+        let tcp = connect_to_any(bare, port)
             .await
             .map_err(|e| diagnosis::of_tcp(&e))?;
         tcp.set_nodelay(true).ok();
-        let activity = Activity::default();
         let tcp = Metered(tcp, activity.clone());
         let mut socket = Some(if is_secure {
             Either::Left(secure(tcp, bare, access).await?)

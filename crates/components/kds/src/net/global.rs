@@ -48,12 +48,12 @@ use tonic::{
 const MAX_ZONES: usize = 1000;
 /// Calls of one zone that are open on a node. A link has seven.
 const MAX_CALLS: usize = 48;
-/// A node that has not heard its leader for so many ticks sends its zones to the others: it would
-/// not learn of changes.
-const LONELY_TICKS: usize = 4;
+/// The ticks between two searches for subscriptions that nobody serves.
+const FINALIZER_TICKS: usize = 4;
 /// The answer to a health check: an `interval` of zero.
 const NO_INTERVAL: Bytes = Bytes::from_static(&[0x0a, 0]);
 const NO_QUORUM: &str = "this node of the global has no contact with a quorum of its cluster";
+const UNFIT: &str = "this node of the global is unfit: see `ikadactl cluster status` there";
 
 #[derive(Clone, Copy)]
 enum Method {
@@ -108,9 +108,13 @@ struct Call {
 /// Is told each renewed token, and the address that asked for it.
 pub type RenewalObserver = Box<dyn Fn(&str, IpAddr) + Send + Sync>;
 
+/// Whether another node of the cluster is known to be fit.
+pub type FitPeerCheck = Box<dyn Fn() -> bool + Send + Sync>;
+
 /// Takes zones.
 pub struct Global {
     node: Node,
+    has_fit_peer: FitPeerCheck,
     on_renewal: RenewalObserver,
     tokens: watch::Receiver<ZoneTokens>,
     rejections: Rejections,
@@ -145,11 +149,13 @@ impl Global {
         options: Options,
         tokens: watch::Receiver<ZoneTokens>,
         on_renewal: RenewalObserver,
+        has_fit_peer: FitPeerCheck,
         stop: CancellationToken,
     ) -> Arc<Global> {
         let node = Node::new(options, Direction::ToZone, "");
         Arc::new(Global {
             node,
+            has_fit_peer,
             on_renewal,
             tokens,
             rejections: Rejections::default(),
@@ -196,11 +202,11 @@ impl Global {
         // announced at once.
         let mut suspects = BTreeSet::new();
         loop {
-            for _ in 0..LONELY_TICKS {
+            for _ in 0..FINALIZER_TICKS {
                 ticks.tick().await;
             }
             let world = store.world();
-            let leads = *store.leadership().borrow();
+            let leads = *store.leadership().borrow() && store.fitness().is_fit();
             let living = living(&world);
             let orphan = |zone: &str| {
                 let open = insight::open_subscription(&world, zone)?;
@@ -259,6 +265,20 @@ impl Global {
         Ok(turn)
     }
 
+    /// Fails if zones are to use another node. A stale node can sync nothing, and cannot know
+    /// whether another is fit. Any other unfit node keeps its zones unless one is.
+    fn check_fitness(&self) -> Result<(), Status> {
+        let fitness = self.node.options.store.fitness();
+        if fitness.stale.is_some() {
+            return Err(Status::unavailable(NO_QUORUM));
+        }
+        if !fitness.is_fit() && (self.has_fit_peer)() {
+            // The caller may not be authenticated, so it gets no details.
+            return Err(Status::unavailable(UNFIT));
+        }
+        Ok(())
+    }
+
     fn let_in(&self, headers: &HeaderMap, address: IpAddr) -> Result<Call, Status> {
         let text = |name: &str| {
             headers
@@ -273,6 +293,7 @@ impl Global {
         let store = &self.node.options.store;
         let opened = SystemTime::now();
         let world = store.world();
+        self.check_fitness()?;
         if !store.contact().is_recent() || rules::deployment(&world).is_empty() {
             return Err(Status::unavailable(NO_QUORUM));
         }
@@ -389,6 +410,10 @@ impl Global {
     }
 
     fn renew_token(&self, call: &Call) -> Result<String, Status> {
+        if let Some(why) = self.node.options.store.fitness().doubtful_clock {
+            return Err(Status::unavailable(why));
+        }
+
         let deciding = tokens::deciding(&self.node.options.store.world());
         let token = call.token.as_deref().unwrap_or_default();
         let renewed = self
@@ -638,14 +663,17 @@ impl Global {
         }
     }
 
-    /// Until the token is revoked, or this node is cut off.
+    /// Until the token is revoked, or the zone is to use another node.
     async fn objection(&self, call: &Call) -> Status {
         let store = &self.node.options.store;
         let mut ticks = ticks();
         let mut checked = None;
-        let mut lonely = 0;
-        while lonely < LONELY_TICKS {
+        loop {
             ticks.tick().await;
+            if let Err(status) = self.check_fitness() {
+                return status;
+            }
+
             let deciding = (
                 self.tokens.borrow().clone(),
                 tokens::deciding(&store.world()),
@@ -661,12 +689,6 @@ impl Global {
                 return unauthenticated(&why);
             }
             checked = Some(deciding);
-            lonely = if store.contact().is_recent() {
-                0
-            } else {
-                lonely + 1
-            };
         }
-        Status::unavailable(NO_QUORUM)
     }
 }

@@ -11,11 +11,13 @@ mod receiving;
 mod rejections;
 mod sending;
 mod stream;
+#[cfg(test)]
+mod tests;
 mod tokens;
 mod traces;
 mod zone;
 
-pub use global::{Global, RenewalObserver};
+pub use global::{FitPeerCheck, Global, RenewalObserver};
 pub use history::keep_history;
 pub use node::{Observer, Options};
 pub use probe::probe;

@@ -2,6 +2,7 @@
 //! either side.
 
 use super::{
+    activity::Activity,
     diagnosis,
     dial::Connection,
     node::{Node, Options},
@@ -67,7 +68,7 @@ async fn test(
     end: &End,
     may_register: bool,
 ) -> Result<ProbeResult, LinkError> {
-    let connection = Connection::open(address, access, end, None).await?;
+    let connection = Connection::open(address, access, end, None, Activity::default()).await?;
     let status = match connection.clone().call(PROBE).await {
         Ok(answer) => {
             let id = answer

@@ -41,6 +41,8 @@ async fn settle(
         let room = node.room().await?;
         receiver.lock().set_room(room);
         let world = node.options.store.world();
+        let budget = node.options.store.quota().budget(&world);
+        receiver.lock().set_quota(budget);
         let received = incoming.take();
         // The message holds its share of the memory budget until the step is done.
         let step = blocking(receiver, move |r| {
@@ -200,8 +202,7 @@ pub(super) async fn receive(
 mod tests {
     use super::*;
     use crate::{
-        Options,
-        net::activity::Activity,
+        net::{activity::Activity, tests::options},
         proto::ikada::{FromReceiver, from_receiver::Said},
     };
     use ikada_fake_store::FakeStore;
@@ -215,23 +216,7 @@ mod tests {
         store.conditions().members = [("old".to_owned(), Capabilities::of_format(2))]
             .into_iter()
             .collect();
-        let options = Options {
-            store: store.clone(),
-            cluster: "cluster".to_owned(),
-            incarnation: Arc::new(|| None),
-            introduction: Default::default(),
-            max_message: 1 << 20,
-            max_stored: Arc::new(|| usize::MAX),
-            load: Default::default(),
-            patience: Duration::from_secs(60),
-            skip_prefixes: Vec::new(),
-            flush_interval: Duration::ZERO,
-            subscription_limit: 1,
-            observer: Arc::new(|_, _| ()),
-            tracer: Default::default(),
-            admin: None,
-        };
-        let node = Node::new(options, Direction::ToGlobal, "east");
+        let node = Node::new(options(&store), Direction::ToGlobal, "east");
         let (tx, mut sent) = mpsc::channel(4);
         // The global never answers. A wire of Kuma's protocol waits for that without heartbeats.
         let wire = Wire::new(

@@ -48,6 +48,8 @@ const INCOMING: usize = 2;
 /// long.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 const SILENCE: Duration = Duration::from_secs(7);
+/// The limit of silence while a call opens. The global first commits a write, without heartbeats.
+pub(super) const OPENING_SILENCE: Duration = Duration::from_secs(15);
 
 /// The streams by which the global asks the Envoys of a zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -200,20 +202,21 @@ async fn read(
     activity: &Activity,
     to: &mpsc::Sender<Incoming>,
 ) -> Result<(), LinkError> {
-    let silent = || {
+    let silent = |silence: Duration| {
         LinkError(format!(
             "the other side has sent nothing for {silence:?}: it is down, or the network drops \
              its packets"
         ))
     };
+    let opening = silence.max(OPENING_SILENCE);
     let mut messages = activity
-        .unless_silent(silence, opened)
+        .unless_silent(opening, opened)
         .await
-        .ok_or_else(silent)??;
+        .ok_or_else(|| silent(opening))??;
     while let Some(message) = activity
         .unless_silent(silence, messages.message())
         .await
-        .ok_or_else(silent)??
+        .ok_or_else(|| silent(silence))??
     {
         if !message.is_empty() && to.send(Ok(message)).await.is_err() {
             break;

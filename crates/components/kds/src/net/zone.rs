@@ -1,13 +1,14 @@
 //! The leader of a zone holds the link to the global.
 
 use super::{
+    activity::Activity,
     diagnosis,
     dial::{self, Connection},
     history::begin_history,
     node::{Node, Options, TICK, now, ticks},
     receiving::receive,
     sending::{Caller, Sending},
-    stream::{AdminRpc, Pipe, Wire},
+    stream::{AdminRpc, OPENING_SILENCE, Pipe, Wire},
     tokens,
 };
 use crate::{
@@ -36,8 +37,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-/// How long one address may take to answer: at first, and when none has for several rounds.
-const CONNECT: [Duration; 2] = [Duration::from_secs(3), Duration::from_secs(8)];
+/// How long one address may be silent: at first, and when none has answered for several rounds.
+const CONNECT: [Duration; 2] = [Duration::from_secs(3), OPENING_SILENCE];
+/// The limit for connecting to an address that keeps sending.
+const MAX_CONNECT: Duration = Duration::from_secs(60);
 /// The pause after a round over all addresses: it doubles from the first to the last.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
@@ -235,6 +238,7 @@ impl Zone<'_> {
         let mut reasons = Vec::new();
         let mut was_steady = false;
         loop {
+            self.wait_until_able_to_sync().await;
             let access = match self.access() {
                 Ok(access) if access.addresses.is_empty() => {
                     return ("multizone.zone.globalAddress is not set".to_owned(), false);
@@ -253,8 +257,11 @@ impl Zone<'_> {
             else {
                 return (reasons.join("; "), was_steady);
             };
-            let why = match timeout(limit, self.connect(address, &access)).await {
-                Ok(Ok((connection, health))) => {
+            let activity = Activity::default();
+            let connecting = self.connect(address, &access, activity.clone());
+            let connected = timeout(MAX_CONNECT, activity.unless_silent(limit, connecting)).await;
+            let why = match connected.ok().flatten() {
+                Some(Ok((connection, health))) => {
                     let began = Instant::now();
                     let why = self.link(address, &access, &connection, health).await;
                     if began.elapsed() > STEADY {
@@ -268,10 +275,21 @@ impl Zone<'_> {
                         Connection::hinted(address, why)
                     }
                 }
-                Ok(Err(why)) => Connection::hinted(address, why),
-                Err(_) => Connection::hinted(address, diagnosis::NO_ANSWER.into()),
+                Some(Err(why)) => Connection::hinted(address, why),
+                None => Connection::hinted(address, diagnosis::NO_ANSWER.into()),
             };
             reasons.push(format!("{address}: {why}"));
+        }
+    }
+
+    /// A leader that cannot commit may already have a successor, whose link it must not take over.
+    async fn wait_until_able_to_sync(&self) {
+        loop {
+            let fitness = self.node.options.store.fitness();
+            if fitness.stale.is_none() && fitness.overdue_sync.is_none() {
+                return;
+            }
+            sleep(TICK).await;
         }
     }
 
@@ -279,11 +297,12 @@ impl Zone<'_> {
         &self,
         address: &str,
         access: &GlobalAccess,
+        activity: Activity,
     ) -> Result<(Connection, (Protocol, Bytes)), LinkError> {
         begin_history(&*self.node.options.store, &self.node.options.cluster).await?;
         let end = self.node.end(Direction::ToGlobal, self.name);
         let own = (self.node.options.incarnation)();
-        let mut connection = Connection::open(address, access, &end, own).await?;
+        let mut connection = Connection::open(address, access, &end, own, activity).await?;
         let health = match connection.check_health().await {
             Ok(health) => health,
             Err(status) => return Err(connection.explain(status).await),

@@ -255,7 +255,14 @@ impl Node {
         let tokens = self.watched(zone_tokens(&self.config, server), |c| {
             Some(zone_tokens(c, c.multizone.server.as_ref()?))
         });
-        let global = Global::new(options, tokens, self.audit_renewals(), self.stop.clone());
+        let store = self.store.clone();
+        let global = Global::new(
+            options,
+            tokens,
+            self.audit_renewals(),
+            Box::new(move || store.has_fit_peer()),
+            self.stop.clone(),
+        );
         let instances = Instances(self.store.clone());
         self.tracker.spawn(
             tasks.named(

@@ -1,0 +1,182 @@
+//! Links of unfit and slow nodes.
+
+use super::{
+    Global, Options, ZoneTokens,
+    activity::Activity,
+    run_zone,
+    stream::{PROBE, RENEWED_TOKEN, Wire},
+};
+use crate::{protocol::Protocol, rules::Direction};
+use http_body_util::{BodyExt, StreamBody};
+use ikada_config_types::kds::Dialing;
+use ikada_fake_store::FakeStore;
+use ikada_model::{Json, Key, Kind, Labels};
+use ikada_world::{Command, Fitness, Op, Put, Replicator};
+use serde_json::json;
+use std::{net::Ipv4Addr, sync::Arc, time::Duration};
+use tokio::{
+    net::TcpListener,
+    sync::{mpsc, watch},
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+use tonic::{Code, Status, body::Body};
+
+const WAIT: Duration = Duration::from_secs(30);
+
+pub(super) fn options(store: &Arc<FakeStore>) -> Options {
+    Options {
+        store: store.clone(),
+        cluster: "cluster".to_owned(),
+        incarnation: Arc::new(|| None),
+        introduction: Default::default(),
+        max_message: 1 << 20,
+        max_stored: Arc::new(|| usize::MAX),
+        load: Default::default(),
+        patience: Duration::from_secs(60),
+        skip_prefixes: Vec::new(),
+        flush_interval: Duration::ZERO,
+        subscription_limit: 1,
+        observer: Arc::new(|_, _| ()),
+        tracer: Default::default(),
+        admin: None,
+    }
+}
+
+fn stale() -> Fitness {
+    Fitness {
+        stale: Some("no quorum".into()),
+        ..Fitness::default()
+    }
+}
+
+fn doubtful() -> Fitness {
+    Fitness {
+        doubtful_clock: Some("a year ahead".into()),
+        ..Fitness::default()
+    }
+}
+
+async fn global(store: &Arc<FakeStore>, has_fit_peer: bool) -> Arc<Global> {
+    let key = Key::new(Kind::Config, "", ikada_zone_state::CLUSTER_ID);
+    let put = Put::new(key, Labels::new(), Json::from(json!({"config": "global"})));
+    let command = Command {
+        id: store.new_id(),
+        ops: vec![Op::Put(put)],
+    };
+    store.propose(command).await.unwrap();
+
+    let tokens = ZoneTokens {
+        required: false,
+        exemptions: Vec::new(),
+        use_secrets: true,
+        public_keys: Vec::new(),
+        longest_renewal: None,
+    };
+    Global::new(
+        options(store),
+        watch::channel(tokens).1,
+        Box::new(|_, _| ()),
+        Box::new(move || has_fit_peer),
+        CancellationToken::new(),
+    )
+}
+
+/// Makes a call without messages, and returns the status with which the global ends it.
+async fn call(global: Arc<Global>, path: &str) -> Status {
+    let frames = futures::stream::pending::<Result<_, Status>>();
+    let request = http::Request::post(path)
+        .header("content-type", "application/grpc")
+        .header("client-id", "east")
+        .header(RENEWED_TOKEN, "wanted")
+        .body(Body::new(StreamBody::new(frames)));
+
+    let response = global
+        .handle(request.unwrap(), Ipv4Addr::LOCALHOST.into())
+        .await;
+    let (head, body) = response.into_parts();
+    let body = body.collect().await.unwrap();
+    Status::from_header_map(body.trailers().unwrap_or(&head.headers)).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unfit_node_of_the_global_sends_its_zones_away_unless_no_other_is_fit() {
+    let hung = Fitness {
+        overdue_sync: Some("10 s".into()),
+        ..Fitness::default()
+    };
+    let path = Protocol::Kuma.path(Direction::ToZone);
+    for (fitness, has_fit_peer, leaves) in [
+        (Fitness::default(), true, false),
+        (stale(), false, true),
+        (hung.clone(), true, true),
+        (hung, false, false),
+        (doubtful(), true, true),
+        (doubtful(), false, false),
+    ] {
+        let store = FakeStore::new();
+        let global = global(&store, has_fit_peer).await;
+        let open = tokio::spawn(call(global.clone(), path));
+        sleep(Duration::from_secs(1)).await;
+        assert!(!open.is_finished());
+
+        store.set_fitness(fitness.clone());
+        let new = tokio::spawn(call(global, path));
+        sleep(WAIT).await;
+        for stream in [open, new] {
+            assert_eq!(stream.is_finished(), leaves, "{fitness:?}");
+            if leaves {
+                assert_eq!(stream.await.unwrap().code(), Code::Unavailable);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_node_with_a_doubtful_clock_renews_no_token() {
+    let store = FakeStore::new();
+    let global = global(&store, false).await;
+    store.set_fitness(doubtful());
+    assert_eq!(call(global, PROBE).await.message(), "a year ahead");
+}
+
+#[tokio::test]
+async fn a_stale_leader_of_a_zone_does_not_dial() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let store = FakeStore::new();
+    store.set_fitness(stale());
+    let dialing = Dialing {
+        addresses: vec![format!("grpc://{}", listener.local_addr().unwrap())],
+        ..Dialing::default()
+    };
+    let dialing = watch::channel(dialing).1;
+    tokio::spawn(run_zone(
+        options(&store),
+        "east".into(),
+        dialing,
+        CancellationToken::new(),
+    ));
+    assert!(
+        timeout(Duration::from_millis(300), listener.accept())
+            .await
+            .is_err()
+    );
+
+    store.set_fitness(Fitness::default());
+    timeout(WAIT, listener.accept()).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_waits_for_a_global_that_commits_slowly() {
+    let opened = async {
+        sleep(Duration::from_secs(10)).await;
+        Err(Status::aborted("the answer"))
+    };
+    let mut wire = Wire::new(
+        Protocol::Ikada,
+        Activity::default(),
+        mpsc::channel(1).0,
+        opened,
+    );
+    assert_eq!(wire.message().await.unwrap_err().0, "the answer");
+}
