@@ -256,6 +256,9 @@ impl NodeContext {
         let status = self.leading()?;
         let world = self.store.linearizable().await?;
         let (id, read) = self.token_of(request, &world)?;
+        if let Some(reason) = self.store.fitness().doubtful_clock {
+            return Err(ClusterError::Unavailable(reason).into());
+        }
         let csr = CertificateRequest::parse(&request.certificate_request)
             .map_err(|e| ClusterError::Invalid(e.to_string()))?;
         let key: String = csr

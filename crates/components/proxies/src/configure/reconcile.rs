@@ -52,7 +52,7 @@ const SLOW_ROUND: Duration = Duration::from_millis(50);
 /// proxies of a round have to be generated a second time.
 const SLOW_STORM_ROUND: Duration = Duration::from_millis(250);
 /// The longest sleep between two checks of the certificates.
-const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
+const LONGEST_SLEEP: Duration = ikada_pki::RENEWAL_CHECK_INTERVAL;
 
 /// What all proxies of one round are generated from.
 #[derive(Clone)]

@@ -436,9 +436,6 @@ async fn a_doubtful_clock_withholds_certificates_but_no_changes() {
         ..Default::default()
     });
     node.proxies.certificates.clock.set_ahead(YEAR);
-    let api = b
-        .connect_as(&node.proxies, "api", &metadata("api"), false)
-        .await;
     let key = Key::new(Kind::MeshTrafficPermission, "default", "all");
     let spec = json!({"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}]});
     b.apply(vec![Op::Put(Put::new(
@@ -447,15 +444,14 @@ async fn a_doubtful_clock_withholds_certificates_but_no_changes() {
         Json::from_value(&spec),
     ))])
     .await;
-    let waiting = node.proxies.connected(&b.id("api")).unwrap();
+    let waiting = node.proxies.connected(&b.id("web")).unwrap();
     eventually("the change", LIMIT, || digest() != before).await;
     eventually("a wait", LIMIT, || waiting.certificates.is_retrying()).await;
     assert_eq!(node.counts().0, 1);
-
-    node.proxies.certificates.clock.set_ahead(Duration::ZERO);
-    b.store.set_fitness(ikada_world::Fitness::default());
-    own(&api).await;
     assert!(Arc::ptr_eq(&own(&web).await.0, &identity));
+
+    b.store.set_fitness(ikada_world::Fitness::default());
+    eventually("the renewal", LIMIT, || node.counts().0 == 2).await;
     node.end().await;
 }
 
