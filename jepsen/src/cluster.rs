@@ -14,6 +14,7 @@ use crate::{
     faults::{Evidence, Fault, Hit, Repair, Target},
     http::{Answer, Ask, Client, Reply},
     mesh::Mesh,
+    nemesis::LASTING,
     options::Options,
     run::{Row, Testbed},
     tools::Tools,
@@ -49,11 +50,17 @@ pub struct Cluster {
     pub(crate) runtime: Handle,
     pub(crate) mesh: Option<Mesh>,
     /// The faults that are in force, in the order of their injection.
-    injected: Vec<(Hit, Repair)>,
+    injected: Vec<InjectedFault>,
     effects: FaultEffects,
     cuts: BTreeSet<(usize, usize)>,
     /// Nodes that ended without having been told to.
     pub deaths: Vec<String>,
+}
+
+struct InjectedFault {
+    hit: Hit,
+    repair: Repair,
+    at: Instant,
 }
 
 /// How many faults were seen to take effect.
@@ -290,8 +297,13 @@ impl Cluster {
     }
     /// Ends the faults in force, and notes whether each has taken effect.
     fn repair(&mut self) -> Result<()> {
-        let is_alone = self.injected.len() == 1;
-        while let Some((hit, repair)) = self.injected.pop() {
+        // A node that is stopped at the end of a lasting fault cannot have hidden its effect.
+        let is_alone = self
+            .injected
+            .windows(2)
+            .next()
+            .is_none_or(|pair| pair[1].at - pair[0].at >= LASTING);
+        while let Some(InjectedFault { hit, repair, .. }) = self.injected.pop() {
             self.effects.injected += 1;
             let line = match repair(self)? {
                 Evidence::Seen(what) => {
@@ -359,7 +371,11 @@ impl Testbed for Cluster {
     }
     fn apply(&mut self, hit: &Hit) -> Result<()> {
         let repair = hit.fault.kind.inject(self, hit)?;
-        self.injected.push((hit.clone(), repair));
+        self.injected.push(InjectedFault {
+            hit: hit.clone(),
+            repair,
+            at: Instant::now(),
+        });
         Ok(())
     }
     fn heal(&mut self) -> Result<()> {

@@ -89,6 +89,14 @@ fn place(kind: &'static dyn FaultKind, rng: &mut Rng, topology: &Topology) -> (S
     )
 }
 
+/// Returns false for two kinds of which one would undo the other.
+fn can_combine(a: &dyn FaultKind, b: &dyn FaultKind) -> bool {
+    let needs = [a.needs(), b.needs()];
+    a.name() != b.name()
+        && !needs.iter().any(|needs| needs.contains(&Need::Alone))
+        && !needs.iter().all(|needs| needs.contains(&Need::FakeClock))
+}
+
 /// With a chance of so many percent, chooses a kind to go with `kind`.
 fn partner(
     kind: &dyn FaultKind,
@@ -100,7 +108,7 @@ fn partner(
         return None;
     }
     let mut others = kinds.clone();
-    others.retain(|other| other.name() != kind.name() && !other.needs().contains(&Need::Alone));
+    others.retain(|other| can_combine(kind, *other));
     others.get(rng.index(others.len())).copied()
 }
 
@@ -169,7 +177,9 @@ pub fn mesh_plan(
 ) -> Vec<Step> {
     let kinds = possible_kinds(topology, impossible);
     let mut brief = plan(rng.fork(1), topology, time, impossible).into_iter();
-    let mut steps = vec![step(&[], Duration::from_secs(10), &mut rng, topology, true)];
+    // In a long run, a false alert has the time to fire before the first fault.
+    let calm = (time / 12).clamp(Duration::from_secs(10), Duration::from_secs(180));
+    let mut steps = vec![step(&[], calm, &mut rng, topology, true)];
 
     // Every run needs a fault that the tools must report, so it begins with one.
     let mut bag = shuffled(&kinds, &mut rng, |kind| kind.needs().contains(&Need::Mesh));

@@ -70,7 +70,7 @@ SYSTEM_TESTS = (
     ("openapi", suites.pytest("openapi", "-m", "short", seconds=60), 1),
 )
 # Its one lasting fault outlasts the nodes' real timeouts.
-LONG_CHAOS = suites.mesh_chaos("real timeouts", "--speedup=1", seconds=1300)
+LONG_CHAOS = suites.mesh_chaos("real timeouts", "--speedup=1", seconds=1420)
 RECORDED_REQUESTS = Job(
     "recorded requests",
     [sys.executable, "-m", "tests.conformance.recorded_requests"],

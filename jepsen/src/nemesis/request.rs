@@ -1,6 +1,6 @@
 //! The steps that `--faults` names.
 
-use crate::faults::{self, FaultKind, Need};
+use crate::faults::{self, FaultKind};
 use anyhow::{Context, Error, Result, ensure};
 use std::{str::FromStr, time::Duration};
 
@@ -31,14 +31,13 @@ impl FromStr for StepRequest {
                 let all: Vec<&str> = faults::ALL.iter().map(|kind| kind.name()).collect();
                 format!("there is no fault {name:?}; choose from {}", all.join(", "))
             })?;
-            ensure!(
-                kinds.iter().all(|other| other.name() != name),
-                "{name} is named twice"
-            );
-            ensure!(
-                name == names || !kind.needs().contains(&Need::Alone),
-                "{name} must be alone"
-            );
+            for other in &kinds {
+                ensure!(
+                    super::can_combine(kind, *other),
+                    "{name} cannot be combined with {}",
+                    other.name()
+                );
+            }
             kinds.push(kind);
         }
         Ok(StepRequest { kinds, hold })
