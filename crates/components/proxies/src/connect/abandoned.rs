@@ -234,14 +234,16 @@ impl Proxies {
         Ok(())
     }
 
-    /// How long a proxy stays while this share of its replicas is connected. `None` if they are too
-    /// few for its calls, as when the first proxies return after an outage.
+    /// How long a proxy stays while this share of its replicas is connected. A few may be the
+    /// first to return after an outage, and could be overloaded. `None` if none is connected.
     fn replacement_timeout(&self, share: OnlineShare, are_most_online: bool) -> Option<Duration> {
         let shortest = self.return_timeout();
+        let longer = shortest.max(self.options.insights.idle_timeout);
         match (share, are_most_online) {
-            (OnlineShare::None, _) | (OnlineShare::Some, false) => None,
+            (OnlineShare::None, _) => None,
+            (OnlineShare::Some, false) => Some(3 * longer),
             (OnlineShare::AtLeastHalf, true) => Some(shortest),
-            _ => Some(shortest.max(self.options.insights.idle_timeout)),
+            _ => Some(longer),
         }
     }
 

@@ -219,15 +219,19 @@ async fn one_dead_machine_is_removed_at_once_and_many_once_replicas_take_their_c
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_instance_that_returns_does_not_get_the_calls_of_all() {
-    let mut cluster = Cluster::new(1, IKADA, "a a a a a").await;
-    cluster.close(0..5).await;
-    cluster.connect(0, address(0)).await;
-    assert_eq!(cluster.registered_after(OUTAGE).await, 5);
+async fn the_fewer_instances_return_the_longer_the_others_stay() {
+    for (returning, minutes) in [(1, 15), (2, 5), (3, 1)] {
+        let mut cluster = Cluster::new(1, IKADA, "a a a a a").await;
+        cluster.close(0..5).await;
+        assert_eq!(cluster.registered_after(OUTAGE).await, 5);
 
-    cluster.connect(1, address(1)).await;
-    assert_eq!(cluster.registered_after(4 * MINUTE).await, 5);
-    assert_eq!(cluster.registered_after(2 * MINUTE).await, 2);
+        for machine in 0..returning {
+            cluster.connect(machine, address(machine)).await;
+        }
+        assert_eq!(cluster.registered_after(minutes * MINUTE - DELAY).await, 5);
+        assert_eq!(cluster.registered_after(2 * DELAY).await, returning);
+        cluster.stop.cancel();
+    }
 }
 
 #[tokio::test(start_paused = true)]
