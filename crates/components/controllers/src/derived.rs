@@ -105,22 +105,16 @@ impl Derived {
     }
 
     /// Another node may have led meanwhile, or generators changed.
-    pub fn start_over(&mut self, world: &World) {
+    pub fn start_over(&mut self) {
         self.meshes.clear();
-        for (kind, path, vips) in [
-            (Kind::MeshExternalService, "/vip/ip", &mut self.external),
-            (
-                Kind::MeshMultiZoneService,
-                "/vips/0/ip",
-                &mut self.multi_zone,
-            ),
-        ] {
-            let stored: Vec<String> = world
-                .list(kind)
-                .filter_map(|r| Some(world.status_of(r).pointer(path)?.as_str()?.to_owned()))
-                .collect();
-            vips.start_over(stored.iter().map(String::as_str));
-        }
+    }
+
+    /// The allocators, each with the kind whose addresses it has.
+    pub fn allocators(&mut self) -> [(Kind, &mut Allocator); 2] {
+        [
+            (Kind::MeshExternalService, &mut self.external),
+            (Kind::MeshMultiZoneService, &mut self.multi_zone),
+        ]
     }
 
     /// What has to be written for one mesh.

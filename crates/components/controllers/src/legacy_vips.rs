@@ -106,14 +106,21 @@ impl LegacyVips {
         })
     }
 
+    /// [`Allocator::record`] for the addresses of a mesh.
+    pub fn record(&self, world: &World, mesh: &str) -> Option<ikada_world::Put> {
+        let allocator = &self.meshes.get(mesh)?.allocator;
+        let mut record = allocator.record(world, &range_name(mesh))?;
+        record.owner = Some(world.mesh(mesh)?.key.clone());
+        Some(record)
+    }
+
     /// Another node may have handed out addresses meanwhile.
     pub fn start_over(&mut self) {
         self.meshes.clear();
     }
 
     /// What has to be written so that everything that clients can reach has an address. What is
-    /// gone loses its address, which is not given to anything else while this node leads. The
-    /// result is `None` if no touched service has other claims.
+    /// gone loses its address. The result is `None` if no touched service has other claims.
     pub fn plan(
         &mut self,
         world: &World,
@@ -169,12 +176,15 @@ impl LegacyVips {
             None => {
                 let mut new = Allocator::new(&self.cidr).ok()?;
                 new.start_over(stored.entries.values().map(|entry| entry.address.as_str()));
+                new.resume(world, &range_name(name));
                 self.meshes.entry(name.into()).or_insert(Addresses {
                     allocator: new,
                     settled: None,
                 })
             }
         };
+        let in_use = stored.entries.values().map(|entry| &entry.address);
+        allocator.reclaim(in_use, std::time::Instant::now());
         let wanted = table.len() + of_others.len();
         let mut has_address = |key: &String, entry: &mut addresses::Entry| {
             let own = key
@@ -238,6 +248,10 @@ pub fn lack_of_vips(why: String) -> Problem {
         stops: false,
         lacks_vips: true,
     }
+}
+
+fn range_name(mesh: &str) -> String {
+    format!("legacy-{mesh}")
 }
 
 fn describe(key: &str) -> String {

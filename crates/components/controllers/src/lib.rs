@@ -50,6 +50,8 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 use vips::Allocator;
 
+/// How often a mesh whose services lack virtual IPs looks for addresses that have become free.
+const VIP_RETRY: Duration = Duration::from_secs(10);
 /// Changes within this time after a plan are worked on together. One that comes alone does not
 /// wait.
 const GATHER: Duration = Duration::from_millis(20);
@@ -67,7 +69,7 @@ const LONGEST_RETRY: Duration = Duration::from_secs(10);
 /// Longest wait before a mesh that exceeded its budget is planned again.
 const LONGEST_BACKOFF: Duration = Duration::from_secs(10);
 /// Longest sleep without changes.
-const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
+const LONGEST_SLEEP: Duration = Duration::from_secs(10);
 
 /// Settings of what is derived from services.
 #[derive(Clone, Debug)]
@@ -402,9 +404,29 @@ impl Memory {
     }
 
     fn start_over(&mut self, world: &World) {
-        self.vips.start_over(mesh_services::stored_vips(world));
+        for (kind, allocator) in self.allocators() {
+            allocator.start_over(vips::stored(world, kind));
+            allocator.resume(world, kind.name());
+        }
         self.legacy.iter_mut().for_each(LegacyVips::start_over);
-        self.derived.start_over(world);
+        self.derived.start_over();
+    }
+
+    fn allocators(&mut self) -> impl Iterator<Item = (Kind, &mut Allocator)> {
+        std::iter::once((Kind::MeshService, &mut self.vips)).chain(self.derived.allocators())
+    }
+
+    /// The writes that tell the next leader which addresses were handed out.
+    fn vip_records(&mut self, world: &World, mesh: &str) -> Vec<Op> {
+        let legacy = self
+            .legacy
+            .as_ref()
+            .and_then(|vips| vips.record(world, mesh));
+        self.allocators()
+            .filter_map(|(kind, allocator)| allocator.record(world, kind.name()))
+            .chain(legacy)
+            .map(Op::Put)
+            .collect()
     }
 
     fn is_stopped(&self, mesh: &str) -> bool {
@@ -531,6 +553,13 @@ pub async fn run_services(
     let mut faults = Vec::new();
     let mut memory = Memory::new(&options, &mut faults);
     faults.iter().for_each(|fault| tracing::error!("{fault}"));
+    // A grace period ends only if the clock has been steady for all of it.
+    let is_clock_steady = |grace| store.clock_steady_for() >= grace;
+    let mut was_clock_steady = false;
+    let without_deletions = Arc::new(ServiceOptions {
+        grace: Duration::MAX,
+        ..options.clone()
+    });
     let options = Arc::new(options);
     let mut gathered = tokio::time::Instant::now();
     let mut dirty = Dirty {
@@ -559,6 +588,10 @@ pub async fn run_services(
             bus = store.subscribe();
             dirty.all = true;
             continue;
+        }
+        if was_clock_steady != is_clock_steady(options.grace) {
+            was_clock_steady = !was_clock_steady;
+            deadlines.keys().for_each(|mesh| dirty.whole(mesh.clone()));
         }
         if dirty.is_empty() {
             let next = deadlines.values().min().map_or(LONGEST_SLEEP, |at| {
@@ -607,17 +640,28 @@ pub async fn run_services(
                 .list(Kind::Mesh)
                 .for_each(|mesh| dirty.whole(mesh.key.name.clone()));
         }
+        for (kind, allocator) in memory.allocators() {
+            allocator.reclaim(vips::stored(&world, kind), Instant::now());
+        }
         let mut failed = Dirty::default();
         let mut took = Duration::ZERO;
         for (mesh, part) in std::mem::take(&mut dirty.meshes) {
-            if let Some(until) = backoffs.remove(&mesh).filter(|until| *until > now()) {
+            if let Some(until) = backoffs
+                .remove(&mesh)
+                .filter(|until| (now()..=identities::later(now(), LONGEST_BACKOFF)).contains(until))
+            {
                 backoffs.insert(mesh.clone(), until);
                 deadlines.insert(mesh, until);
                 continue;
             }
             let began = Instant::now();
             let of = mesh.clone();
-            let given = options.clone();
+            was_clock_steady &= is_clock_steady(options.grace);
+            let given = if was_clock_steady {
+                options.clone()
+            } else {
+                without_deletions.clone()
+            };
             let planned_in = world.clone();
             let planned = tokio::task::spawn_blocking(move || {
                 (memory.plan(&planned_in, &of, &part, &given), memory)
@@ -644,6 +688,11 @@ pub async fn run_services(
             }
             plan.ops
                 .extend(stages::report(&world, "services", &mesh, &plan.problems));
+            plan.ops.extend(memory.vip_records(&store.world(), &mesh));
+            if plan.effort.exhaustions > 0 {
+                let retry = identities::later(now(), VIP_RETRY);
+                plan.next = Some(plan.next.map_or(retry, |at| at.min(retry)));
+            }
             plan.effort.report(&mesh, &metrics);
             metrics.derived(&mesh, memory.is_stopped(&mesh));
             let written = write(&*store, plan.ops, &mut plan.notes).await;
@@ -1111,5 +1160,20 @@ mod tests {
         );
         stop.cancel();
         controller.await.unwrap();
+
+        let key = Key::new(Kind::MeshService, "m", "web");
+        let expect = Expect::Exists;
+        let deleted = testing::apply(&store.world(), vec![Op::Delete { key, expect }]);
+        let mut restarted = Memory::new(&ServiceOptions::default(), &mut Vec::new());
+        restarted.vips = Allocator::new("242.0.0.0/8").unwrap();
+        restarted.start_over(&deleted);
+        assert_eq!(
+            restarted
+                .vips
+                .allocate(&Key::new(Kind::MeshService, "m", "db"))
+                .unwrap(),
+            "242.0.0.1",
+            "the next leader skips the address of a deleted service"
+        );
     }
 }

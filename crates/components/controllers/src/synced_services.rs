@@ -83,7 +83,7 @@ mod tests {
 
     fn planned(world: &World, zone: &str) -> Vec<Op> {
         let mut vips = Allocator::new("241.0.0.0/8").unwrap();
-        vips.start_over(mesh_services::stored_vips(world));
+        vips.start_over(crate::vips::stored(world, Kind::MeshService));
         mesh_services::plan(
             world,
             "m",

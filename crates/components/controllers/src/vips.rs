@@ -1,17 +1,30 @@
 //! Allocation of virtual IPs.
 
-use ikada_model::{Key, Kind};
+use ikada_model::{Json, Key, Kind, Labels};
+use ikada_world::{Put, World};
+use serde_json::json;
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     net::Ipv4Addr,
+    time::{Duration, Instant},
 };
 
 /// So many services that are gone get the same address when they come back.
 const MAX_DEPARTED: usize = 10_000;
 
-/// Hands out addresses of one CIDR upwards from its first one. An address that became free is not
-/// handed out again while the allocator lives, so that a proxy never reaches another service under
-/// an address it has cached.
+/// How long an address is unused before another service gets it. It is twice the TTL of the
+/// proxies' DNS answers.
+const REUSE_DELAY: Duration = Duration::from_secs(60);
+/// The most unused addresses that are tracked.
+const MAX_RELEASED: usize = 4096;
+/// The field of a range's record that has the highest address that was ever handed out.
+const HIGHEST: &str = "highest";
+
+/// Hands out addresses of one CIDR upwards from its first one. A record in the store lets the next
+/// leader go on from there.
+///
+/// A client may have cached the address of a deleted service. Such an address is therefore reused
+/// only when the range has no other, after [`REUSE_DELAY`], and the longest unused one first.
 #[derive(Debug)]
 pub struct Allocator {
     first: u32,
@@ -20,6 +33,10 @@ pub struct Allocator {
     used: BTreeSet<u32>,
     /// Who got which address: a service whose write failed gets the same one with the next attempt.
     given: HashMap<Key, u32>,
+    /// The unused addresses below `next`, and when this leader first found each of them unused.
+    released: BTreeMap<u32, Instant>,
+    /// Those of them that may be reused, with the longest unused one last.
+    reusable: Vec<u32>,
     /// The services that found the CIDR used up.
     exhaustions: u64,
 }
@@ -70,6 +87,31 @@ pub fn allocators<const N: usize>(
     })
 }
 
+/// The addresses that the services of a kind have.
+pub fn stored(world: &World, kind: Kind) -> impl Iterator<Item = &str> {
+    let path = match kind {
+        Kind::MeshExternalService => "/vip/ip",
+        _ => "/vips/0/ip",
+    };
+    world.list(kind).filter_map(move |service| {
+        let address = service.status.value().pointer(path);
+        let overlaid = || world.status_overlay(&service.key)?.value().pointer(path);
+        address.or_else(overlaid)?.as_str()
+    })
+}
+
+fn parse(address: &str) -> Option<u32> {
+    address.parse::<Ipv4Addr>().ok().map(u32::from)
+}
+
+fn record_key(range: &str) -> Key {
+    Key::new(
+        Kind::Config,
+        "",
+        &format!("ikada-ipam-{}", range.to_lowercase()),
+    )
+}
+
 impl Allocator {
     /// Without any address.
     fn empty() -> Self {
@@ -77,6 +119,8 @@ impl Allocator {
             first: 1,
             last: 0,
             next: 1,
+            released: BTreeMap::new(),
+            reusable: Vec::new(),
             used: BTreeSet::new(),
             given: HashMap::new(),
             exhaustions: 0,
@@ -100,6 +144,8 @@ impl Allocator {
             first,
             last: first | !mask,
             next: first,
+            released: BTreeMap::new(),
+            reusable: Vec::new(),
             used: BTreeSet::new(),
             given: HashMap::new(),
             exhaustions: 0,
@@ -107,7 +153,7 @@ impl Allocator {
     }
     /// Marks an address as taken. False when it lies outside of the CIDR.
     pub fn reserve(&mut self, address: &str) -> bool {
-        let Ok(a) = address.parse::<Ipv4Addr>().map(u32::from) else {
+        let Some(a) = parse(address) else {
             return false;
         };
         let inside = (self.first..=self.last).contains(&a);
@@ -120,20 +166,86 @@ impl Allocator {
     /// is not given again.
     pub fn start_over<'a>(&mut self, stored: impl Iterator<Item = &'a str>) {
         self.given.clear();
+        self.released.clear();
+        self.reusable.clear();
         for address in stored {
             self.reserve(address);
         }
+    }
+    /// Goes on above every address that is reserved, or that the record of this range knows of.
+    pub fn resume(&mut self, world: &World, range: &str) {
+        let highest = self.recorded(world, range).max(self.used.last().copied());
+        if let Some(highest) = highest {
+            self.next = self.next.max(highest.saturating_add(1));
+        }
+    }
+    fn recorded(&self, world: &World, range: &str) -> Option<u32> {
+        let record = world.get(&record_key(range))?;
+        let highest = parse(record.spec.value()[HIGHEST].as_str()?)?;
+        (self.first..=self.last)
+            .contains(&highest)
+            .then_some(highest)
+    }
+    /// The record of this range, if the stored one is behind.
+    pub fn record(&self, world: &World, range: &str) -> Option<Put> {
+        let highest = self.next.checked_sub(1)?;
+        if highest < self.first || self.recorded(world, range) >= Some(highest) {
+            return None;
+        }
+
+        let spec = Json::from_value(&json!({HIGHEST: Ipv4Addr::from(highest).to_string()}));
+        Some(Put::new(record_key(range), Labels::new(), spec))
+    }
+    /// Finds the addresses that no service has any more. `stored` must include the writes of all
+    /// earlier plans. It is not read while more than half of the range is new.
+    pub fn reclaim(&mut self, stored: impl Iterator<Item = impl AsRef<str>>, now: Instant) {
+        if self.is_empty() || self.next - self.first <= (self.last - self.first) / 2 {
+            return;
+        }
+
+        self.used.clear();
+        for address in stored {
+            self.reserve(address.as_ref());
+        }
+        self.released
+            .retain(|address, _| !self.used.contains(address));
+        for address in (self.first..self.next).filter(|address| !self.used.contains(address)) {
+            if self.released.len() >= MAX_RELEASED {
+                break;
+            }
+            self.released.entry(address).or_insert(now);
+        }
+
+        let due: BTreeSet<(Instant, u32)> = self
+            .released
+            .iter()
+            .filter(|(_, since)| now.duration_since(**since) >= REUSE_DELAY)
+            .map(|(address, since)| (*since, *address))
+            .collect();
+        self.reusable = due.into_iter().rev().map(|(_, address)| address).collect();
     }
     /// The address of a service that has none yet: the next free one, `None` when the CIDR is used
     /// up.
     pub fn allocate(&mut self, service: &Key) -> Option<String> {
         if let Some(a) = self.given.get(service) {
+            self.released.remove(a);
             return Some(Ipv4Addr::from(*a).to_string());
         }
         while self.next <= self.last {
             let candidate = self.next;
-            self.next = self.next.checked_add(1)?;
+            let Some(next) = candidate.checked_add(1) else {
+                break;
+            };
+            self.next = next;
             if self.used.insert(candidate) {
+                self.given.insert(service.clone(), candidate);
+                return Some(Ipv4Addr::from(candidate).to_string());
+            }
+        }
+        while let Some(candidate) = self.reusable.pop() {
+            // Its former service may have come back meanwhile.
+            if self.released.remove(&candidate).is_some() {
+                self.given.retain(|_, address| *address != candidate);
                 self.given.insert(service.clone(), candidate);
                 return Some(Ipv4Addr::from(candidate).to_string());
             }
@@ -210,6 +322,53 @@ mod tests {
             all("242.0.0.0/8", "242.1.0.0/16").0,
             ["241.0.0.0", "242.0.0.0", ""]
         );
+    }
+
+    /// A range whose four addresses were given to the services 0 to 3.
+    fn used_up() -> Allocator {
+        let mut range = Allocator::new("10.0.0.0/30").unwrap();
+        for n in 0..4 {
+            range.allocate(&service(n)).unwrap();
+        }
+        range
+    }
+
+    #[test]
+    fn the_longest_unused_address_is_reused_after_the_delay() {
+        let mut range = used_up();
+        let start = Instant::now();
+        let kept = ["10.0.0.1", "10.0.0.3"];
+        range.reclaim(kept.into_iter().chain(["10.0.0.0"]), start);
+        range.reclaim(kept.into_iter(), start + REUSE_DELAY / 2);
+        assert_eq!(range.allocate(&service(4)), None);
+
+        range.reclaim(kept.into_iter(), start + REUSE_DELAY * 2);
+
+        assert_eq!(range.allocate(&service(4)).unwrap(), "10.0.0.2");
+        assert_eq!(range.allocate(&service(0)).unwrap(), "10.0.0.0");
+        assert_eq!(range.allocate(&service(2)), None, "no address is shared");
+    }
+
+    #[test]
+    fn a_new_leader_does_not_reuse_an_address_at_once() {
+        let record = used_up().record(&World::empty(), "r").unwrap();
+        let world = crate::testing::apply(&World::empty(), vec![ikada_world::Op::Put(record)]);
+        let start = Instant::now();
+        let restarted = |cidr| {
+            let mut range = Allocator::new(cidr).unwrap();
+            range.resume(&world, "r");
+            range.reclaim(std::iter::empty::<&str>(), start);
+            range
+        };
+
+        let mut wide = restarted("10.0.0.0/8");
+        assert!(wide.record(&world, "r").is_none());
+        assert_eq!(wide.allocate(&service(4)).unwrap(), "10.0.0.4");
+
+        let mut narrow = restarted("10.0.0.0/30");
+        assert_eq!(narrow.allocate(&service(4)), None);
+        narrow.reclaim(std::iter::empty::<&str>(), start + REUSE_DELAY);
+        assert_eq!(narrow.allocate(&service(4)).unwrap(), "10.0.0.0");
     }
 
     #[test]
