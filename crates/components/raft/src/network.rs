@@ -291,7 +291,9 @@ struct Answers<'a> {
     /// Of one append.
     budget: Duration,
     reports: ProgressReports,
-    /// The last answer or report of progress. A request is late only from then on.
+    /// The last report. It restarts the wait, which keeps its length.
+    progressed: Instant,
+    /// The last answer: a request that stood behind others is late only from then on.
     heard: Instant,
     timer: std::pin::Pin<Box<tokio::time::Sleep>>,
     /// The requests end with the answers: openraft waits for them before it starts another stream.
@@ -316,13 +318,13 @@ impl Answers<'_> {
                         Err(e) => Err(PeerError::Broken(e.to_string())),
                     };
                 }
-                _ = self.reports.next() => self.heard = Instant::now(),
+                _ = self.reports.next() => self.progressed = Instant::now(),
                 () = self.timer.as_mut() => {
                     let oldest = self.sent.lock().front().map(|s| s.at);
                     let now = Instant::now();
                     let since = oldest.unwrap_or(now).max(self.heard);
                     let limit = self.patience.lock().limit(since, self.budget);
-                    let due = since + limit;
+                    let due = since.max(self.progressed) + limit;
                     if due <= now {
                         self.patience.lock().ran_out(self.node, limit);
                         self.conn.end();
@@ -412,6 +414,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 patience: &peer.patience,
                 budget: limit,
                 reports,
+                progressed: Instant::now(),
                 heard: Instant::now(),
                 timer,
                 _requests: guard,

@@ -43,7 +43,7 @@ pub struct Settings {
     pub election: (Duration, Duration),
     /// A proposal without an answer by then is unknown.
     pub proposal_deadline: Duration,
-    /// A snapshot that is sent to another node must have arrived by then.
+    /// The transfer of a snapshot starts over when it makes no progress for this long.
     pub snapshot_deadline: Duration,
     /// How long a leader collects writes before it appends them; zero: no longer than the sync
     /// before takes.
@@ -78,7 +78,7 @@ pub struct Derived {
     pub tick: Duration,
     /// Most that a vote may take.
     pub vote_budget: Duration,
-    /// Most that the transfer of a snapshot may take.
+    /// The longest stall in the transfer of a snapshot.
     pub snapshot_budget: Duration,
     /// A leader that a majority does not answer falls silent for so long, so that those which can
     /// reach each other elect.

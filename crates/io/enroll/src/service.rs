@@ -301,6 +301,8 @@ impl Machine {
             unit,
             start: Instant::now(),
             reported: String::new(),
+            progress: 0,
+            progressed: Instant::now(),
         }
     }
 }
@@ -311,9 +313,20 @@ pub struct Wait<'a> {
     unit: &'a str,
     start: Instant,
     reported: String,
+    /// The highest progress so far, and when it was reached.
+    progress: u64,
+    progressed: Instant,
 }
 
 impl Wait<'_> {
+    /// Restarts the timeout if the service has come further than ever before.
+    pub fn note_progress(&mut self, progress: u64) {
+        if progress > self.progress {
+            self.progress = progress;
+            self.progressed = Instant::now();
+        }
+    }
+
     /// Sleeps for a moment, and reports what is waited for. Fails, after showing the service's log,
     /// if it has exited or the time is over.
     pub fn pause(&mut self, reason: &str) -> Result<(), SetupError> {
@@ -329,7 +342,7 @@ impl Wait<'_> {
         if has_exited {
             return Err(machine.not_ready(unit, "has exited; its log is above"));
         }
-        if self.start.elapsed() > machine.timeout {
+        if self.progressed.elapsed() > machine.timeout {
             return Err(machine.not_ready(
                 unit,
                 &format!(

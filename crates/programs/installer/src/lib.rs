@@ -8,8 +8,10 @@ mod agree;
 mod args;
 mod file;
 mod local_api;
+mod snapshot_progress;
 
 pub use args::{Init, Join, Leave};
+pub use snapshot_progress::SnapshotProgress;
 
 use anyhow::{Context, Result, bail, ensure};
 use file::{ConfigFile, JOIN_ADDRESSES};
@@ -231,7 +233,11 @@ impl Node {
         )?;
         let mut wait = machine.wait(UNIT);
         while let Err(reason) = api.check_ready().await {
-            wait.pause(&reason.to_string())?;
+            let reason = reason.to_string();
+            if let Some(progress) = SnapshotProgress::find_in(&reason) {
+                wait.note_progress(progress.mebibytes);
+            }
+            wait.pause(&reason)?;
         }
         wait.until_active()?;
         Ok(api)

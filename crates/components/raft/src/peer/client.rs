@@ -337,10 +337,9 @@ impl Peers {
                 .max_frame_size(MAX_FRAME)
                 .max_send_buf_size(SEND_BUFFER)
                 .keep_alive_interval(KEEPALIVE)
-                .keep_alive_timeout(if lane == Lane::Snapshot {
-                    QUEUED_PING_TIMEOUT
-                } else {
-                    KEEPALIVE_ANSWER
+                .keep_alive_timeout(match lane {
+                    Lane::Raft | Lane::Snapshot => QUEUED_PING_TIMEOUT,
+                    Lane::Forward => KEEPALIVE_ANSWER,
                 })
                 .handshake::<_, Body>(TokioIo::new(io))
                 .await

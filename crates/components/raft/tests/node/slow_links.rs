@@ -32,8 +32,10 @@ async fn joining(needs_snapshot: bool) -> (Cluster, Arc<RaftStore>) {
         sleep(SECOND / 10).await;
     }
 
-    *cluster.mesh.narrow.lock() = Some((2, BYTES_PER_SECOND));
+    // The first connection must not be made before the link is narrow.
+    *cluster.mesh.handshake.lock() = SECOND / 2;
     let id = cluster.add().await;
+    *cluster.mesh.narrow.lock() = Some((id, BYTES_PER_SECOND));
     let learner = cluster.store(id);
     sleep(SECOND * 20).await;
     assert_eq!(learner.snapshot_bytes_received().is_some(), needs_snapshot);

@@ -70,7 +70,7 @@ fn narrowed(mesh: Arc<Mesh>, io: DuplexStream, per_second: u32) -> DuplexStream 
     let (mut answers, mut to) = tokio::io::split(inner);
     tokio::spawn(async move {
         let forth = async {
-            let mut part = vec![0; 1 << 15];
+            let mut part = vec![0; per_second as usize / 16];
             while let Ok(n @ 1..) = from.read(&mut part).await {
                 let turn = mesh.wire.lock().await;
                 tokio::time::sleep(Duration::from_secs(n as u64) / per_second).await;
