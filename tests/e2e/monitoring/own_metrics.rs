@@ -159,6 +159,8 @@ async fn metrics_count_what_happened_and_are_in_the_manual() -> Result<()> {
         ("grpc_server_msg_sent_total", "DeltaAggregatedResources"),
         ("ikada_cache_bytes", "cache=\"inbounds\""),
         ("ikada_data_dir_free_bytes", ""),
+        ("ikada_store_size_bytes", ""),
+        ("ikada_store_quota_bytes", ""),
         (
             "ikada_mesh_ca_expiration_timestamp_seconds",
             "mesh=\"default\"",

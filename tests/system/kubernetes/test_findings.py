@@ -9,6 +9,7 @@ import pytest
 
 from tests.system.harness import (
     Cluster,
+    Failure,
     Json,
     Kubernetes,
     Node,
@@ -103,6 +104,29 @@ class TestFindings:
         assert finding["subject"] == "MeshTimeout shop/slow"
         assert "negative" in finding["message"]
         api.delete(f"{timeouts}/slow")
+        wait_for_findings(nodes)
+
+    def test_the_smallest_quota_rejects_data_but_no_denial(self, kubernetes, api, nodes):
+        leader, learner = nodes
+        timeouts = f"{KUMA}/namespaces/shop/meshtimeouts"
+        permissions = f"{KUMA}/namespaces/shop/meshtrafficpermissions"
+        spec = {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1s"}}]}
+        timeout = custom("MeshTimeout", "late", spec)
+        denial = {"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}]}
+        learner.restart(STORE_QUOTA_BYTES="1")
+        wait_until(lambda: re.search(r"\nikada_store_quota_bytes\S* 1\n", leader.metrics()))
+
+        with pytest.raises(Failure, match="the store's quota"):
+            api.post(timeouts, timeout)
+        unvalidated_client(kubernetes).post(timeouts, timeout)
+        assert "store.quotaBytes" in wait_for_findings(nodes, "object-rejected")["message"]
+        api.post(permissions, custom("MeshTrafficPermission", "closed", denial))
+        wait_until(lambda: "closed" in leader.ctl("get", "meshtrafficpermissions"))
+
+        learner.restart(STORE_QUOTA_BYTES="0")
+        wait_until(lambda: "late" in leader.ctl("get", "meshtimeouts"))
+        api.delete(f"{timeouts}/late")
+        api.delete(f"{permissions}/closed")
         wait_for_findings(nodes)
 
     def test_a_gap_is_a_warning_and_a_condition_that_follows_the_proxy(self, api, node):

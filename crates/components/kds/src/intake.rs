@@ -16,7 +16,7 @@ use crate::{
 };
 use ikada_admission::{Context, Origin, WriteRequest, admit_blocking, revocations};
 use ikada_model::{Json, Key, Kind, Labels, Resource, kind::kds, labels};
-use ikada_world::{Expect, Op, Put, World};
+use ikada_world::{Expect, Op, Put, QuotaBudget, StoreGrowth, World};
 use ikada_zone_state::{
     history,
     zones::{self, Membership, Peer, may_cross},
@@ -67,6 +67,27 @@ fn weight(kind: Kind) -> usize {
     }
 }
 
+/// What a resource takes of the store's quota. Calls between zones need their services and zone
+/// proxies, and a known proxy must not keep an outdated state, so only the zone's limits bound
+/// those.
+fn growth(world: &World, item: &Item) -> StoreGrowth {
+    let kind = item.key.kind;
+    let is_exempt = match kind {
+        Kind::MeshService | Kind::MeshZoneAddress | Kind::ZoneIngress | Kind::ZoneEgress => true,
+        _ if kind == Kind::Dataplane || kind.descriptor().insight => world.get(&item.key).is_some(),
+        _ => false,
+    };
+    if is_exempt {
+        return StoreGrowth::NONE;
+    }
+
+    let put = Put {
+        status: item.status.clone(),
+        ..Put::new(item.key.clone(), item.labels.clone(), item.spec.clone())
+    };
+    StoreGrowth::of(world, &[Op::Put(put)])
+}
+
 /// What holds once the last proposal has taken effect.
 #[derive(Default)]
 struct Proposed {
@@ -75,6 +96,8 @@ struct Proposed {
     stored: usize,
     /// What is left of [`Intake::room`].
     room: usize,
+    /// What is left of [`Intake::quota`].
+    quota: QuotaBudget,
 }
 
 /// Why a resource from the peer is not stored.
@@ -111,6 +134,7 @@ pub(crate) struct Intake {
     unsynced: Unsynced,
     /// On a global: the bytes that all zones together may still add.
     pub room: usize,
+    pub quota: QuotaBudget,
     passed_over: BTreeSet<String>,
     /// Since the last answer.
     newly_refused: BTreeMap<Kind, Vec<String>>,
@@ -131,6 +155,7 @@ impl Intake {
             position: Tracker::default(),
             unsynced: Unsynced::default(),
             room: usize::MAX,
+            quota: QuotaBudget::default(),
             passed_over: BTreeSet::new(),
             newly_refused: BTreeMap::new(),
             events: Vec::new(),
@@ -406,17 +431,20 @@ impl Intake {
         next
     }
 
-    /// Takes the bytes for a resource of this size from the zone's limit and from that of all
-    /// zones. A write that adds nothing always fits.
+    /// Takes the bytes for a resource of this size from the zone's limit, from that of all zones,
+    /// and from the store's quota. A write that adds nothing always fits.
     fn reserve(
         &self,
         budget: &mut Proposed,
         size: usize,
+        growth: StoreGrowth,
         kind: Kind,
         stored: Option<&Resource>,
     ) -> Result<(), Obstacle> {
         let before = stored.map_or(0, |r| size_of(r, self.end.direction));
         let total = (budget.stored + size * weight(kind)).saturating_sub(before * weight(kind));
+        let mut quota = budget.quota;
+        quota.take(growth).map_err(|_| Obstacle::Quota)?;
         if self.sender().is_some() {
             if total > MAX_STORED.max(budget.stored) {
                 return Err(Obstacle::ZoneLimit);
@@ -427,6 +455,7 @@ impl Intake {
                 .ok_or(Obstacle::TotalLimit)?;
         }
         budget.stored = total;
+        budget.quota = quota;
         Ok(())
     }
 
@@ -436,6 +465,7 @@ impl Intake {
         let mut budget = Proposed {
             stored: self.stored_bytes.unwrap_or(0),
             room: self.room,
+            quota: self.quota,
             ..Proposed::default()
         };
         let free = self.unsynced.deferred().filter(|(key, deferred)| {
@@ -454,7 +484,13 @@ impl Intake {
             };
             (is_name_free || can_merge())
                 && self
-                    .reserve(&mut budget, deferred.size, key.kind, stored)
+                    .reserve(
+                        &mut budget,
+                        deferred.size,
+                        deferred.growth,
+                        key.kind,
+                        stored,
+                    )
                     .is_ok()
         });
         let free: Vec<(Key, bool)> = free
@@ -475,8 +511,8 @@ impl Intake {
         Ok(())
     }
 
-    fn defer(&mut self, item: &Item, obstacle: Obstacle) -> Option<Op> {
-        self.unsynced.defer(item, obstacle);
+    fn defer(&mut self, item: &Item, growth: StoreGrowth, obstacle: Obstacle) -> Option<Op> {
+        self.unsynced.defer(item, growth, obstacle);
         self.note_for_answer(&item.key, obstacle.describe(&item.key));
         None
     }
@@ -485,7 +521,7 @@ impl Intake {
         let key = &item.key;
         let stored = world.get(&item.key);
         if let Some(own) = stored.filter(|r| !self.may_replace(r, item)) {
-            self.defer(item, Obstacle::NameTaken);
+            self.defer(item, StoreGrowth::NONE, Obstacle::NameTaken);
             let spec = self.merged(world, item)?;
             return Some(Op::Put(Put {
                 expect: Expect::Version(own.version),
@@ -498,10 +534,17 @@ impl Intake {
             return None;
         }
         let mut proposed = std::mem::take(&mut self.proposed);
-        let reserved = self.reserve(&mut proposed, item.size(), key.kind, stored.map(|r| &**r));
+        let growth = growth(world, item);
+        let reserved = self.reserve(
+            &mut proposed,
+            item.size(),
+            growth,
+            key.kind,
+            stored.map(|r| &**r),
+        );
         self.proposed = proposed;
         if let Err(obstacle) = reserved {
-            return self.defer(item, obstacle);
+            return self.defer(item, growth, obstacle);
         }
         // Not the version: the zone writes the status of the same resource meanwhile.
         let expect = if stored.is_some() {
@@ -557,6 +600,7 @@ impl Intake {
             written: BTreeSet::new(),
             stored: *self.stored_bytes.get_or_insert_with(count),
             room: self.room,
+            quota: self.quota,
         };
         let queue = std::mem::take(&mut self.queue);
         let mut ops = Vec::new();
@@ -689,6 +733,7 @@ impl Intake {
         self.stored_bytes = Some(self.proposed.stored);
         self.queued_bytes = Default::default();
         self.room = self.proposed.room;
+        self.quota = self.proposed.quota;
         self.position.committed();
         self.hold.committed();
     }

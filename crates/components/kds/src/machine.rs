@@ -228,6 +228,8 @@ pub trait Receiver: Send {
     }
     /// On a global: the bytes that all zones together may still add.
     fn set_room(&mut self, bytes: usize);
+    /// What the quota of the receiving store still admits.
+    fn set_quota(&mut self, budget: ikada_world::QuotaBudget);
     /// In a zone: the release of the global, which decides what its meshes mean. Kuma names it only
     /// on the other stream. While it is `None`, no Mesh is stored.
     fn set_release(&mut self, _: Option<Release>) {}

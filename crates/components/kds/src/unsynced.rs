@@ -9,7 +9,7 @@ use crate::{
     machine::shortened,
 };
 use ikada_model::{Key, ident};
-use ikada_world::{Reason, Rejection};
+use ikada_world::{Reason, Rejection, StoreGrowth};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of invalid resources whose reasons are kept.
@@ -29,6 +29,8 @@ pub(crate) enum Obstacle {
     ZoneLimit,
     /// All zones together have reached the storage limit of the global.
     TotalLimit,
+    /// The receiving store is at its quota.
+    Quota,
 }
 
 impl Obstacle {
@@ -43,6 +45,10 @@ impl Obstacle {
                 "{key}: the zone has reached its storage limit on the global \
                  (docs/reference/limits.md)"
             ),
+            Obstacle::Quota => format!(
+                "{key}: the receiving store is at its quota; delete resources, or give its nodes \
+                 more memory or a higher store.quotaBytes"
+            ),
             Obstacle::TotalLimit => {
                 format!(
                     "{key}: all zones together have used up the room on the global; raise \
@@ -56,6 +62,7 @@ impl Obstacle {
 pub(crate) struct Deferred {
     pub obstacle: Obstacle,
     pub size: usize,
+    pub growth: StoreGrowth,
     /// `None` if it did not fit into [`MAX_KEPT_BYTES`].
     pub item: Option<Item>,
 }
@@ -102,7 +109,7 @@ impl Unsynced {
         }
     }
 
-    pub fn defer(&mut self, item: &Item, obstacle: Obstacle) {
+    pub fn defer(&mut self, item: &Item, growth: StoreGrowth, obstacle: Obstacle) {
         self.forget(&item.key);
         if self.deferred.len() >= MAX_COUNTED {
             self.has_dropped = true;
@@ -116,6 +123,7 @@ impl Unsynced {
             Deferred {
                 obstacle,
                 size,
+                growth,
                 item: kept,
             },
         );

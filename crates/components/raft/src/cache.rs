@@ -161,6 +161,8 @@ pub(crate) enum CacheError {
     Codec(#[from] ikada_store::codec::CodecError),
     #[error("it belongs to {owner}")]
     OtherOwner { owner: Identity },
+    #[error("the node has too little memory for it")]
+    NoMemory,
 }
 
 /// Reads the cache of this node. `None` when it is empty.
@@ -204,6 +206,8 @@ pub(crate) struct CacheWriter {
     pub written: Option<Arc<World>>,
     /// [`BLOAT_BYTES`].
     pub bloat: u64,
+    /// [`crate::Options::has_room_for_cache`].
+    pub has_room: fn(u64) -> bool,
     pub disk_watch: Arc<DiskWatch>,
 }
 
@@ -272,6 +276,12 @@ impl CacheWriter {
                 }
             }
         };
+        if !(self.has_room)(world.size()) {
+            self.store = None;
+            SledState::wipe(&self.dir)?;
+            return Err(CacheError::NoMemory);
+        }
+
         let open = || SledState::open(&self.dir, self.keyring.clone());
         let mut store = self.store.take().map_or_else(open, Ok)?;
         let (on_disk, live) = store.usage()?;
@@ -440,6 +450,7 @@ mod tests {
         let dir = tmp.path().join("state");
         let pending = Arc::new(Pending::for_cache());
         let mut writer = CacheWriter {
+            has_room: |_| true,
             store: None,
             dir: dir.clone(),
             keyring: None,

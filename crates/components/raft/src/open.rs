@@ -79,7 +79,8 @@ pub(crate) fn open_dir(options: &Options, settings: &Settings) -> Result<Opened,
     } else {
         Cache::On(None)
     };
-    if !options.simulated && !dir.created() {
+    // A cache for which there is no room is deleted by its writer.
+    if !options.simulated && !dir.created() && (options.has_room_for_cache)(0) {
         cache = match open_cache(&dir.state(), dir.identity(), keyring) {
             Some((store, found)) => {
                 found.as_ref().map_or(Ok(()), |position| {

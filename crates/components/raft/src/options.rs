@@ -63,6 +63,9 @@ pub struct Options {
     /// Everything runs on the runtime's threads, and the state cache is left out: for simulations
     /// on a scripted disk.
     pub simulated: bool,
+    /// Whether the node has memory for the state cache beside a world of this size. sled takes
+    /// several times as much as it reads or writes.
+    pub has_room_for_cache: fn(u64) -> bool,
 }
 
 impl Options {
@@ -85,6 +88,7 @@ impl Options {
             history: Retention::default(),
             capabilities: Capabilities::default(),
             simulated: false,
+            has_room_for_cache: |_| true,
         }
     }
 

@@ -181,6 +181,7 @@ impl RaftStore {
                     pending,
                     written,
                     bloat: BLOAT_BYTES,
+                    has_room: options.has_room_for_cache,
                     disk_watch: disk_watch.clone(),
                 };
                 Some(tokio::spawn(writer.run(closing.subscribe(), dir.clone())))

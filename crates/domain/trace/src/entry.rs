@@ -53,6 +53,7 @@ fn failure(error: &ProposeError) -> &'static str {
         ProposeError::Unknown => "the store did not answer before the deadline",
         ProposeError::TooLarge { .. } => "the write is too large",
         ProposeError::Unreadable(_) => "a member cannot read the write",
+        ProposeError::OverQuota(_) => "the store is at its quota",
     }
 }
 

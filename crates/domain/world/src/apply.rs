@@ -245,6 +245,7 @@ impl World {
             self.unindex(b);
         }
         self.digest.take_in(insight, &after);
+        self.size.add(&after);
         if after.kind().is_access_control() {
             self.access = Arc::default();
         }
@@ -270,6 +271,7 @@ impl World {
     }
 
     fn unindex(&mut self, r: &Arc<Resource>) {
+        self.size.remove(r);
         if r.kind().is_access_control() {
             self.access = Arc::default();
         }

@@ -6,6 +6,7 @@ use crate::{
     change::ChangeSet,
     command::{Applied, Command, Rejection},
     fitness::Fitness,
+    quota::{Quota, QuotaExceeded},
     world::World,
 };
 use async_trait::async_trait;
@@ -37,6 +38,9 @@ pub enum ProposeError {
     /// member is upgraded or removed.
     #[error(transparent)]
     Unreadable(Unreadable),
+    /// It adds data to a store that is at its quota, and was not proposed.
+    #[error(transparent)]
+    OverQuota(#[from] QuotaExceeded),
 }
 
 /// How well a node is in touch with the leader of its cluster.
@@ -103,6 +107,11 @@ pub trait Replicator: Send + Sync + 'static {
             .lacking(Capability::Kind(kind))
             .is_none()
     }
+    /// The quota. Whoever proposes users' data asks it first.
+    fn quota(&self) -> &Quota {
+        static UNLIMITED: Quota = Quota::unlimited();
+        &UNLIMITED
+    }
     /// The latest applied world of this node. Never blocks.
     fn world(&self) -> Arc<World>;
     /// A world that contains every write that was acknowledged before the call.
@@ -119,6 +128,14 @@ pub trait Replicator: Send + Sync + 'static {
     /// This node's verdict on itself. Never blocks.
     fn fitness(&self) -> Fitness {
         Fitness::default()
+    }
+    /// How long this node's clock has run without a step and without being doubtful. An age beyond
+    /// that may be an error of the clock.
+    fn clock_steady_for(&self) -> std::time::Duration {
+        match self.fitness().doubtful_clock {
+            Some(_) => std::time::Duration::ZERO,
+            None => std::time::Duration::MAX,
+        }
     }
     /// What this node has applied after the term `than`, if anything. It knows of every entry in a
     /// world that was read before the call.

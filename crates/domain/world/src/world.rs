@@ -5,6 +5,7 @@ use crate::{
     command::CommandId,
     digest::Digest,
     outcome::Remembered,
+    size::StoreSize,
     stripes::Stripes,
     versions::Versions,
 };
@@ -46,6 +47,7 @@ pub struct World {
     /// (index, id): oldest first, to forget in order.
     pub(crate) outcome_order: OrdSet<(u64, CommandId)>,
     pub(crate) digest: Digest,
+    pub(crate) size: StoreSize,
     /// See [`World::access_index`].
     pub(crate) access: Arc<OnceLock<Box<dyn Any + Send + Sync>>>,
     pub(crate) versions: Versions,

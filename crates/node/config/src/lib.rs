@@ -260,6 +260,8 @@ pub struct Config {
     pub external_ca: ExternalCa,
     /// The control plane's own metrics and traces.
     pub telemetry: Telemetry,
+    /// The store's quota in bytes. With `None`, it follows from the node's memory.
+    pub store_quota: Option<u64>,
     /// Skip delete checks.
     pub unsafe_delete: bool,
     /// Create no mesh at start.
@@ -488,6 +490,7 @@ impl Config {
                 max_age: v.duration("store.history.maxAge")?,
                 max_bytes: v.number("store.history.maxBytes")?,
             },
+            store_quota: Some(v.number::<u64>("store.quotaBytes")?).filter(|bytes| *bytes > 0),
             unsafe_delete: v.flag("store.unsafeDelete"),
             skip_mesh_creation: v.flag("defaults.skipMeshCreation"),
             skip_tenant_resources: v.flag("defaults.skipTenantResources"),

@@ -99,6 +99,15 @@ fn a_slow_answer_is_not_taken_for_a_wrong_clock() {
 }
 
 #[test]
+fn the_quota_is_reported_before_it_is_reached() {
+    let severity = |size| node::quota(size, Some(100)).map(|finding| finding.severity);
+
+    assert_eq!(severity(79), None);
+    assert_eq!(severity(80), Some(Severity::Warning));
+    assert_eq!([95, 300].map(severity), [Some(Severity::Critical); 2]);
+}
+
+#[test]
 fn a_disk_is_reported_before_it_is_full() {
     let severity = |free_mib: u64, total_mib: u64| {
         node::disk(Path::new("/d"), (free_mib << 20, total_mib << 20))

@@ -31,6 +31,14 @@ fn rank(kind: Kind) -> (u8, Kind) {
     (rank, kind)
 }
 
+/// Whether the store rejects what a batch contains, so that a part of the batch may be accepted.
+fn is_about_content(error: &ProposeError) -> bool {
+    matches!(
+        error,
+        ProposeError::TooLarge { .. } | ProposeError::Unreadable(_) | ProposeError::OverQuota(_)
+    )
+}
+
 /// The admitted operations for one key.
 struct Write {
     key: Key,
@@ -272,10 +280,7 @@ impl Follower {
             };
             match (result, batch) {
                 (Ok(()), _) => batch.iter().for_each(|write| self.written(write)),
-                (
-                    Err(error @ (ProposeError::TooLarge { .. } | ProposeError::Unreadable(_))),
-                    [only],
-                ) => {
+                (Err(error), [only]) if is_about_content(&error) => {
                     self.refuse(
                         &only.key,
                         only.object.clone(),
@@ -283,7 +288,7 @@ impl Follower {
                         &Refusal::Forbidden(error.to_string()),
                     );
                 }
-                (Err(ProposeError::TooLarge { .. } | ProposeError::Unreadable(_)), _) => {
+                (Err(error), _) if is_about_content(&error) => {
                     pending.extend(<[_; 2]>::from(batch.split_at(batch.len() / 2)))
                 }
                 (Err(error), _) => {
@@ -316,7 +321,11 @@ impl Follower {
                 .collect(),
         };
         match self.author.clone() {
-            Some(author) => store.propose_as(command, author).await.map(drop),
+            Some(author) => {
+                let _permit = store.quota().admit(&store.world(), &command.ops)?;
+                store.propose_as(command, author).await.map(drop)
+            }
+            // The quota does not apply to what is derived from Pods and Services.
             None => store.propose(command).await.map(drop),
         }
     }

@@ -18,6 +18,7 @@ use ikada_k8s_resources::{
     webhooks::{self, Request, Response},
 };
 use ikada_model::{Kind, Mesh};
+use ikada_world::{Op, Put, World};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Instant};
 
@@ -84,6 +85,22 @@ fn about_mirror(request: &Request<'_>) -> Option<Response> {
          of it has no effect"
     );
     Some(Response::deny(403, message))
+}
+
+/// The write of the store that follows if a request creates an object or changes its spec.
+fn write_of(zone: &Zone, world: &World, request: &Request<'_>) -> Option<Op> {
+    if request.new_json.is_null() || request.keeps_spec() || request.new.is_copy(zone) {
+        return None;
+    }
+
+    let key = request.new.key()?;
+    let after = webhooks::with_objects(zone, world, std::slice::from_ref(request.new_json));
+    let resource = after.get(&key)?;
+    Some(Op::Put(Put::new(
+        key,
+        resource.labels.clone(),
+        resource.spec.clone(),
+    )))
 }
 
 impl Runtime {
@@ -204,6 +221,11 @@ impl Runtime {
             _ => webhooks::validate(zone, cx, request).await,
         };
         if response.allowed {
+            if let Some(write) = write_of(zone, &world, request)
+                && let Err(error) = self.store.quota().check(&world, &[write])
+            {
+                return Ok(Response::deny(403, error.to_string()));
+            }
             let warnings = Box::pin(self.protection_warnings(zone, &world, request)).await;
             response.warnings.get_or_insert_default().extend(warnings);
         }

@@ -282,6 +282,10 @@ impl Receiver for BatchReceiver {
         }
     }
 
+    fn set_quota(&mut self, budget: ikada_world::QuotaBudget) {
+        self.intake.quota = budget;
+    }
+
     fn set_room(&mut self, bytes: usize) {
         self.intake.room = bytes;
     }

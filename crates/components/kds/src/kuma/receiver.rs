@@ -263,6 +263,10 @@ impl Receiver for DeltaReceiver {
         self.release = release;
     }
 
+    fn set_quota(&mut self, budget: ikada_world::QuotaBudget) {
+        self.intake.quota = budget;
+    }
+
     fn set_room(&mut self, bytes: usize) {
         self.intake.room = bytes;
     }

@@ -237,3 +237,34 @@ fn the_total_limit_defers_growth_until_another_zone_makes_room() {
         );
     }
 }
+
+#[test]
+fn a_zone_at_its_quota_defers_data_but_no_denial_or_deletion() {
+    let from = json!([{"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}]);
+    let denial = json!({"type": "MeshTrafficPermission", "name": "deny", "spec": {"from": from}});
+    for protocol in PROTOCOLS {
+        let mut global = Site::global();
+        let mut zone = Site::new("east");
+        global.put([policy("old", 1), policy("kept", 1)]);
+        let mut stream = Stream::open(protocol, &mut global, &mut zone);
+        let quota = ikada_world::Quota::unlimited();
+        quota.set_limit(Some(1));
+        stream.receiver.set_quota(quota.budget(&zone.world));
+
+        global.put([secret("new", 1), denial.clone()]);
+        global.delete(Kind::MeshTimeout, "old");
+        stream.settle(&mut global, &mut zone).unwrap();
+
+        assert!(zone.names(Kind::Secret).is_empty());
+        assert_eq!(zone.names(Kind::MeshTrafficPermission), ["deny"]);
+        assert_eq!(zone.names(Kind::MeshTimeout), ["kept"]);
+        assert!(stream.receiver.report().refused[0].contains("store.quotaBytes"));
+
+        quota.set_limit(Some(1 << 20));
+        stream.receiver.set_quota(quota.budget(&zone.world));
+        stream.settle(&mut global, &mut zone).unwrap();
+
+        assert_eq!(zone.names(Kind::Secret), ["new"]);
+        assert_eq!(stream.receiver.report().refused_count, 0);
+    }
+}

@@ -523,3 +523,26 @@ async fn snapshots_purge_the_log_and_damage_is_refused() {
     assert_eq!(names(&store.world()).len(), 40);
     store.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_node_without_memory_for_the_cache_deletes_it_and_keeps_its_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let roomy = Options::new(dir.path().join("data"));
+    let small = Options {
+        has_room_for_cache: |_| false,
+        ..roomy.clone()
+    };
+
+    let runs = [(&roomy, true), (&small, false), (&roomy, true)];
+    for (number, (options, has_cache)) in runs.into_iter().enumerate() {
+        let store = RaftStore::open(options.clone()).await.unwrap();
+        assert_eq!(store.world().list(Kind::Secret).count(), number);
+
+        let key = Key::new(Kind::Secret, "m", &format!("s{number}"));
+        let ops = vec![Op::Put(Put::new(key, Labels::new(), Json::default()))];
+        let id = store.new_id();
+        store.propose(Command { id, ops }).await.unwrap();
+        store.shutdown().await.unwrap();
+        assert_eq!(options.data_dir.join("state/db").exists(), has_cache);
+    }
+}

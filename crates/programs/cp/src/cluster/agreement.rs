@@ -49,6 +49,8 @@ struct State {
     /// What the current configuration was computed from.
     inputs: Option<(Vec<Member>, Identity, bool)>,
     differences: Vec<String>,
+    /// The quota that this node would have alone.
+    own_quota: Option<u64>,
     listeners: Vec<Listener>,
 }
 
@@ -166,6 +168,7 @@ impl Agreement {
             settings: own.shared_values(),
             global_access: GlobalAccess::default(),
             client_url,
+            store_quota: None,
         };
         Arc::new(Agreement {
             store,
@@ -249,6 +252,23 @@ impl Agreement {
             .is_some_and(|record| record.instance == self.record.instance)
     }
 
+    /// Every member holds the whole store, so the lowest quota applies.
+    fn apply_quota(&self, own: Option<u64>, members: &[Member]) {
+        let lowest = members
+            .iter()
+            .filter_map(|member| Some((member.record.as_ref()?.store_quota?, &*member.label)))
+            .chain(own.map(|bytes| (bytes, "this node")))
+            .min();
+
+        let quota = self.store.quota();
+        if let Some((bytes, set_by)) = lowest
+            && quota.limit() != Some(bytes)
+        {
+            tracing::info!(bytes, set_by, "the store has a new quota");
+        }
+        quota.set_limit(lowest.map(|(bytes, _)| bytes));
+    }
+
     /// Applies what the members have published by now.
     pub fn refresh(&self) {
         let mut state = self.state.lock();
@@ -259,6 +279,8 @@ impl Agreement {
             .iter_mut()
             .filter(|member| member.id == node)
             .for_each(|member| member.record = Some(self.record.clone()));
+        state.own_quota = self.own.store_quota.or_else(super::default_quota::current);
+        self.apply_quota(state.own_quota, &members);
         let is_joining = self.own.raft.join.is_some() && !instances::has_run(&world, node);
         let inputs = (
             members,
@@ -360,6 +382,7 @@ impl Agreement {
                         .addresses
                         .clone_from(&self.own.multizone.dialing.addresses),
                 }
+                record.store_quota = self.state.lock().own_quota;
                 let world = self.store.world();
                 if Record::read(&world, node).as_ref() != Some(&record) {
                     let ops = [record.write(node)]
@@ -406,6 +429,7 @@ mod tests {
             settings,
             global_access,
             client_url: None,
+            store_quota: None,
         }
     }
 

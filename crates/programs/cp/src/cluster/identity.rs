@@ -256,6 +256,7 @@ mod tests {
             settings: Default::default(),
             global_access: Default::default(),
             client_url: None,
+            store_quota: None,
         };
         (1..)
             .zip(identities)

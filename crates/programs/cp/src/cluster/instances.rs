@@ -32,6 +32,9 @@ pub struct Record {
     /// The URL at which proxies or zones reach it.
     #[serde(default)]
     pub client_url: Option<String>,
+    /// The largest store that it can hold, in bytes. Release 0.4.0 publishes none.
+    #[serde(default)]
+    pub store_quota: Option<u64>,
 }
 
 impl Record {

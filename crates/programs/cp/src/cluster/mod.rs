@@ -48,6 +48,7 @@ fn options(c: &Config, hostname: &str) -> Result<ikada_cluster::Options> {
     let mut raft = ikada_raft::Options::new(&c.data_dir);
     raft.profile = r.raft_profile();
     raft.history = c.history;
+    raft.has_room_for_cache = default_quota::has_room_for_cache;
     raft.encryption.clone_from(&c.encryption);
     let name = if r.name.is_empty() { hostname } else { &r.name };
     let mut o = ikada_cluster::Options::new(raft, &r.advertise, name);

@@ -49,6 +49,29 @@ pub struct List {
     pub next: Option<String>,
 }
 
+/// The same text as that of a [`List`] with at least one item. Each item is rendered when the
+/// client is ready for it, so the answer never is in memory as a whole.
+pub fn streamed_list(
+    total: usize,
+    items: impl Iterator<Item = Ordered> + Send + 'static,
+    next: Option<String>,
+) -> Response {
+    let head = format!("{{\n \"total\": {total},\n \"items\": [");
+    let tail = format!("\n ],\n \"next\": {}\n}}\n", Value::from(next));
+    let items = items.enumerate().map(|(index, item)| {
+        let text = pretty(&item)?;
+        let mut piece = String::from(if index == 0 { "" } else { "," });
+        for line in String::from_utf8_lossy(&text).lines() {
+            piece.extend(["\n  ", line]);
+        }
+        Ok::<_, serde_json::Error>(piece)
+    });
+
+    let pieces = std::iter::once(Ok(head)).chain(items).chain([Ok(tail)]);
+    let body = Body::from_stream(futures::stream::iter(pieces));
+    with_type(StatusCode::OK, "application/json", body)
+}
+
 /// Pretty JSON: one space of indent, trailing newline.
 pub fn pretty(value: &impl Serialize) -> Result<Vec<u8>, serde_json::Error> {
     let mut out = Vec::with_capacity(512);
@@ -116,6 +139,22 @@ pub fn with_type(
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[tokio::test]
+    async fn a_streamed_list_has_the_text_of_a_whole_one() {
+        let items = || (0..3).map(|n| Ordered(json!({"name": "a\nb", "spec": {"n": [n]}})));
+        for next in [None, Some("http://h/x?offset=3".to_owned())] {
+            let streamed = streamed_list(7, items(), next.clone()).into_body();
+            let whole = List {
+                total: 7,
+                items: items().collect(),
+                next,
+            };
+
+            let text = axum::body::to_bytes(streamed, usize::MAX).await.unwrap();
+            assert_eq!(text, pretty(&whole).unwrap());
+        }
+    }
 
     #[test]
     fn one_space_metadata_first_no_escaping() {

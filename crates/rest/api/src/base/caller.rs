@@ -357,6 +357,9 @@ impl Caller {
             !self.is_undecided(),
             "a handler writes without having asked for the permission"
         );
+        let store = &self.state.replicator;
+        let _permit = store.quota().admit(&store.world(), &ops)?;
+
         let own = ops.len();
         if let Some(rbac) = &self.state.options.rbac {
             // After `check_lock_out`, this fails only if another write came in between.

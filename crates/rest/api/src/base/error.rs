@@ -126,6 +126,9 @@ impl ApiError {
             ProposeError::Unreadable(_) => {
                 Self::invalid(title, vec![Parameter::new("spec", e.to_string())])
             }
+            ProposeError::OverQuota(_) => {
+                Self::new(StatusCode::INSUFFICIENT_STORAGE, title, e.to_string())
+            }
             ProposeError::TooLarge { .. } => {
                 Self::new(StatusCode::PAYLOAD_TOO_LARGE, title, e.to_string())
             }

@@ -14,6 +14,7 @@ mod observed;
 mod openapi;
 mod protection;
 mod proxy_lists;
+mod quota;
 mod rbac;
 mod releases;
 mod requests;

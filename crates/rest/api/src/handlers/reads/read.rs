@@ -27,6 +27,9 @@ use ikada_world::World;
 use serde_json::Value;
 use std::sync::Arc;
 
+/// A page with more bytes of specs is streamed. It may have most of a store that is at its quota.
+const STREAMED_PAGE_BYTES: usize = 2 << 20;
+
 /// The resource as this API shows it.
 pub fn render(world: &World, r: &Resource) -> Ordered {
     Ordered(rest::to_value(r, &world.status_of(r)))
@@ -240,9 +243,18 @@ fn page_of(
             None => page.of(matching),
         }
     };
-    let items = shown.into_iter().map(|r| show(world, r)).collect();
     let next = page
         .next(total)
         .map(|offset| call.query.link(&call.url(), offset));
+
+    let bytes: usize = shown.iter().map(|r| r.spec.text().len()).sum();
+    if bytes > STREAMED_PAGE_BYTES {
+        let world = world.clone();
+        let shown: Vec<Arc<Resource>> = shown.into_iter().cloned().collect();
+        let items = shown.into_iter().map(move |r| show(&world, &r));
+        return Ok(body::streamed_list(total, items, next));
+    }
+
+    let items = shown.into_iter().map(|r| show(world, r)).collect();
     Ok(body::json(StatusCode::OK, &List { total, items, next }))
 }

@@ -124,6 +124,10 @@ where
             after,
             mut result,
         } = checked(world.clone()).await?;
+        if dry_run {
+            let fits = call.state.replicator.quota().check(&world, &ops);
+            fits.map_err(|e| ApiError::from_store(title::PROCESS, &e.into()))?;
+        }
         let examination = Examination::start(call, &world, &ops);
         // A write that waits for the store keeps no world alive.
         drop((world, after));

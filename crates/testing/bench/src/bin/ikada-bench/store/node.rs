@@ -95,7 +95,7 @@ fn key(bytes: &[u8]) -> Result<Key, Status> {
 
 fn refused(e: &ProposeError) -> Status {
     match e {
-        ProposeError::Rejected(_) | ProposeError::Unreadable(_) => {
+        ProposeError::Rejected(_) | ProposeError::Unreadable(_) | ProposeError::OverQuota(_) => {
             Status::failed_precondition(e.to_string())
         }
         ProposeError::TooLarge { .. } => Status::invalid_argument(e.to_string()),
