@@ -79,8 +79,11 @@ async fn announce_stop(
     proxies: &Proxies,
     proxy: &check_in::ProxyName,
     token: Option<&str>,
+    peer: Option<std::net::SocketAddr>,
 ) -> Result<Reply, tonic::Status> {
-    proxies.announce_stop(&proxy_id(proxy)?, token).await?;
+    proxies
+        .announce_stop(&proxy_id(proxy)?, token, peer)
+        .await?;
     Ok(reply(StatusCode::OK, "application/json", "{}"))
 }
 
@@ -134,7 +137,7 @@ pub async fn answer(proxies: &Proxies, agreement: &Agreement, request: Request<I
     if let Ok(request) = &request
         && let Some(proxy) = &request.stopping
     {
-        let announced = announce_stop(proxies, proxy, token).await;
+        let announced = announce_stop(proxies, proxy, token, peer).await;
         return announced.unwrap_or_else(|status| rejection(&status));
     }
 

@@ -35,6 +35,8 @@ const LONGEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The next node is called after this long, so that one that is switched off does not look like an
 /// outage.
 const HEAD_START: Duration = Duration::from_secs(1);
+/// With retries there is time to spare a busy cluster the same request on every node.
+const HEAD_START_WITH_RETRIES: Duration = Duration::from_secs(3);
 /// Largest answer that is read, in bytes.
 const MAX_ANSWER: usize = 16 << 20;
 const CPUS: &str = "ikada.cpus";
@@ -355,6 +357,11 @@ pub async fn fetch(
     let mut backoff = Backoff::new(Duration::from_millis(250), longest_pause);
     let mut last_warning: Option<(String, Instant)> = None;
     let mut failures = 0;
+    let head_start = if args.retry_max_duration.is_zero() {
+        HEAD_START
+    } else {
+        HEAD_START_WITH_RETRIES
+    };
     let mut timeout = TIMEOUT;
     loop {
         let round_start = Instant::now();
@@ -375,7 +382,7 @@ pub async fn fetch(
                     .context("cannot create an HTTP client")?;
                 calls.push(async move { (url, call(&client, url, request).await) });
             }
-            let (url, outcome) = match tokio::time::timeout(HEAD_START, calls.next()).await {
+            let (url, outcome) = match tokio::time::timeout(head_start, calls.next()).await {
                 Ok(Some(ended)) => ended,
                 Ok(None) => break,
                 Err(_) => continue,

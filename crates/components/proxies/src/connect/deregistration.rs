@@ -85,19 +85,31 @@ fn is_drained(world: &World, id: &ProxyId) -> bool {
 
 impl Proxies {
     /// Records that a proxy stops. That applies to its stream on this node, which may have just
-    /// closed.
+    /// closed. A notice from another `peer`, such as a rejected clone, has no effect.
     ///
     /// # Errors
     /// The token could not open a stream of this proxy.
-    pub async fn announce_stop(&self, id: &ProxyId, token: Option<&str>) -> Result<(), Status> {
+    pub async fn announce_stop(
+        &self,
+        id: &ProxyId,
+        token: Option<&str>,
+        peer: Option<SocketAddr>,
+    ) -> Result<(), Status> {
         let principal = self.authenticate(id, token).await?;
         self.authorize(id, &principal, None)?;
 
         tracing::debug!(proxy = %id, "the proxy says that it stops");
         if let Some(proxy) = self.connected(id) {
+            let own = proxy.peer.map(|ip| SocketAddr::new(ip, proxy.peer_port));
+            if peer.is_some() && peer != own {
+                return Ok(());
+            }
             proxy.state.lock().subscription.is_stopping = true;
         }
         if let Some(pending) = self.connect.deregistrations.lock().get(id) {
+            if peer.is_some_and(|peer| pending.source != Some(peer.ip())) {
+                return Ok(());
+            }
             pending.is_certain.store(true, Relaxed);
         }
         self.connect.departures.forget(id);

@@ -29,6 +29,8 @@ const DIRECT_RETURN: Duration = Duration::from_secs(2);
 const MAX_ABSENCE: Duration = Duration::from_secs(30);
 /// A proxy that still calls after this many rejections has probably no better node.
 const REJECTIONS: u32 = 3;
+/// How often the health streams of proxies that this node does not serve are ended.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a stream waits for the read that proves this node's resources to be current.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -50,6 +52,7 @@ pub(crate) struct Evacuation {
     rejected: Vec<SocketAddr>,
     /// The most proxies that had to leave since this node became unfit.
     peak: usize,
+    health_ended: Option<Instant>,
 }
 
 /// A proxy that this node would rather not serve.
@@ -117,7 +120,7 @@ impl Proxies {
         let is_admitted = match visit.rejections {
             0 => visit.is_own && absence <= DIRECT_RETURN,
             REJECTIONS.. => visit.is_own || is_worth_serving,
-            _ => false,
+            _ => visit.is_own,
         };
         if is_admitted {
             visit.rejections = 0;
@@ -162,15 +165,25 @@ impl Proxies {
         Some(Timestamp(end.saturating_sub(end.saturating_sub(start) / 5)))
     }
 
+    /// With a name for several nodes, Envoy chooses one for each stream.
+    fn end_foreign_health_streams(&self) {
+        let last = self.connect.evacuation.lock().health_ended;
+        if last.is_none_or(|at| at.elapsed() >= HEALTH_INTERVAL) {
+            self.connect.evacuation.lock().health_ended = Some(Instant::now());
+            self.health
+                .end_streams_where(|id, _| self.connected(id).is_none().then(unfit));
+        }
+    }
+
     /// Returns the connections that the caller is to close. It calls this once a second.
     pub fn evacuate(&self, others: OtherNodes) -> Vec<SocketAddr> {
         let mut leaving = Vec::new();
-        if others == OtherNodes::MayBeFit && !self.store.fitness().is_fit() {
+        if !self.store.fitness().is_fit() {
             leaving = self.all();
             leaving.retain(|proxy| !proxy.moves_itself);
-            // With a name for several nodes, Envoy chooses one for each stream.
-            self.health
-                .end_streams_where(|id, _| self.connected(id).is_none().then(unfit));
+            if others == OtherNodes::MayBeFit {
+                self.end_foreign_health_streams();
+            }
         }
 
         let evacuation = &mut *self.connect.evacuation.lock();
@@ -189,7 +202,8 @@ impl Proxies {
             let visit = evacuation.visits.entry(proxy.id.clone()).or_default();
             visit.seen = Instant::now();
             visit.is_own = true;
-            if visit.release_at <= visit.seen
+            if others == OtherNodes::MayBeFit
+                && visit.release_at <= visit.seen
                 && proxy.can_return(SystemTime::now())
                 && let Some(ip) = proxy.peer
             {

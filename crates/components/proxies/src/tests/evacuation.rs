@@ -50,6 +50,24 @@ async fn only_an_unfit_node_releases_proxies_and_only_if_that_can_help() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stop_counts_only_from_the_connection_of_the_stream() {
+    let b = node().await;
+    let _session = arrive(&b, 1, Some(0)).await.unwrap();
+    let id = b.id("web-1");
+
+    for (port, counts) in [(2, false), (1, true)] {
+        b.proxies
+            .announce_stop(&id, None, Some(client(port)))
+            .await
+            .unwrap();
+        assert_eq!(
+            b.proxy("web-1").state.lock().subscription.is_stopping,
+            counts
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn proxies_are_released_in_steps() {
     let b = node().await;
     for port in 1..=25 {

@@ -116,7 +116,10 @@ impl Cluster {
 
     async fn announce(&self, machine: usize) {
         let id = self.bench.id(&format!("p{machine}"));
-        self.node(machine).announce_stop(&id, None).await.unwrap();
+        self.node(machine)
+            .announce_stop(&id, None, None)
+            .await
+            .unwrap();
     }
 
     async fn registered_after(&self, time: Duration) -> usize {
@@ -172,7 +175,7 @@ async fn announced_stops_take_the_delay_and_are_no_crowd() {
 async fn a_stop_cannot_be_announced_without_a_valid_token() {
     let b = grants::bench().await;
     for token in [None, Some("x")] {
-        let answer = b.proxies.announce_stop(&b.id("web"), token).await;
+        let answer = b.proxies.announce_stop(&b.id("web"), token, None).await;
         assert_eq!(answer.unwrap_err().code(), tonic::Code::Unauthenticated);
     }
 }

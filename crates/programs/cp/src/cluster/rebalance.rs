@@ -5,7 +5,7 @@
 //! proxies while it has more than its share. Nothing is written to the store.
 //! An unfit node has no share, and releases its proxies without asking.
 
-use super::Readiness;
+use super::{Agreement, Readiness};
 use crate::listen::ConnectionLimiter;
 use async_trait::async_trait;
 use ikada_cluster::{ClusterNode, Relay};
@@ -13,11 +13,20 @@ use ikada_proxies::{OtherNodes, Proxies};
 use ikada_raft::RaftStore;
 use ikada_world::Replicator;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
-use tokio::{sync::watch, time::sleep};
+use std::{collections::BTreeSet, io::ErrorKind, sync::Arc, time::Duration};
+use tokio::{
+    net::TcpStream,
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
 
 /// What a node asks the others. It is no valid protobuf, so the other users of the relay ignore it.
 const QUESTION: &[u8] = b"\0proxies";
+/// Only a node that is stale answers this.
+const STALE_QUESTION: &[u8] = b"\0stale";
+/// How often a stale node looks whether the others can have a quorum.
+const QUORUM_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a member may take to answer.
 const ANSWER: Duration = Duration::from_secs(2);
 /// A node with fewer proxies keeps them, and asks nobody.
@@ -148,10 +157,24 @@ impl Pace {
     }
 }
 
+/// How many of these addresses or URLs refuse a TCP connection.
+async fn count_refusals(addresses: Vec<String>) -> usize {
+    let mut dials = JoinSet::new();
+    for address in addresses {
+        let address = address.trim_start_matches("https://").to_owned();
+        dials.spawn(async move {
+            let outcome = timeout(ANSWER, TcpStream::connect(address)).await;
+            matches!(outcome, Ok(Err(e)) if e.kind() == ErrorKind::ConnectionRefused)
+        });
+    }
+    dials.join_all().await.into_iter().map(usize::from).sum()
+}
+
 /// One node's part in the rebalancing.
 pub struct Rebalancer {
     pub cluster: Arc<ClusterNode>,
     pub store: Arc<RaftStore>,
+    pub agreement: Arc<Agreement>,
     pub proxies: Arc<Proxies>,
     /// The connections of the DP server.
     pub connections: Arc<ConnectionLimiter>,
@@ -184,19 +207,47 @@ impl Rebalancer {
         tokio::join!(self.evacuate(), self.spread(interval));
     }
 
-    fn other_nodes(&self) -> OtherNodes {
-        if self.store.status().members.len() == 1 {
-            OtherNodes::Absent
-        } else if self.store.has_fit_peer() || self.store.fitness().stale.is_some() {
-            OtherNodes::MayBeFit
-        } else {
-            OtherNodes::Unfit
-        }
+    /// Returns false if too many other members are stale or stopped. A silent one may be fit, and
+    /// so may one that refuses only its peers.
+    async fn may_others_have_quorum(&self) -> bool {
+        let status = self.store.status();
+        let quorum = status.members.iter().filter(|m| m.voter).count() / 2 + 1;
+        let others = status.members.iter().filter(|m| m.member.id != status.node);
+        let addresses: Vec<String> = others.map(|m| m.member.address.clone()).collect();
+        let count = addresses.len();
+
+        let (stale, refusing_peers, refusing_proxies) = tokio::join!(
+            self.cluster.ask_each(STALE_QUESTION, ANSWER),
+            count_refusals(addresses),
+            count_refusals(self.agreement.client_urls()),
+        );
+        let stale = stale
+            .values()
+            .filter(|answer| answer.content == STALE_QUESTION)
+            .count();
+        count >= quorum + stale + refusing_peers.min(refusing_proxies)
     }
 
     async fn evacuate(&self) {
+        let mut others = OtherNodes::MayBeFit;
+        let mut looked = None::<Instant>;
         loop {
-            for client in self.proxies.evacuate(self.other_nodes()) {
+            if self.store.status().members.len() == 1 {
+                others = OtherNodes::Absent;
+            } else if self.store.has_fit_peer() {
+                others = OtherNodes::MayBeFit;
+            } else if self.store.fitness().stale.is_none() {
+                others = OtherNodes::Unfit;
+            } else if looked.is_none_or(|at| at.elapsed() >= QUORUM_INTERVAL) {
+                looked = Some(Instant::now());
+                others = if self.may_others_have_quorum().await {
+                    OtherNodes::MayBeFit
+                } else {
+                    OtherNodes::Unfit
+                };
+            }
+
+            for client in self.proxies.evacuate(others) {
                 tracing::debug!(%client, "closing a connection so that its proxy finds a fit node");
                 self.connections.close(client);
             }
@@ -246,6 +297,9 @@ impl Rebalancer {
 #[async_trait]
 impl Relay for Rebalancer {
     async fn answer(&self, question: &[u8]) -> Option<Vec<u8>> {
+        if question == STALE_QUESTION {
+            return self.store.fitness().stale.map(|_| STALE_QUESTION.to_vec());
+        }
         if question != QUESTION || !self.is_ready() {
             return None;
         }

@@ -100,6 +100,7 @@ impl Node {
         let rebalancer = Arc::new(Rebalancer {
             cluster,
             store: self.store.clone(),
+            agreement: self.agreement.clone(),
             proxies,
             connections,
             readiness: diagnostics.readiness.subscribe(),

@@ -12,7 +12,10 @@ use ikada_net::reconnect::{Dialer, Offer, Reconnect, poll_interval};
 use ikada_pki::tls::{Trust, client_config};
 use std::{
     convert::Infallible,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 use tokio::{
@@ -25,6 +28,10 @@ use tokio_rustls::TlsConnector;
 const REUSE_DELAY: Duration = Duration::from_secs(10);
 /// A connection that has lasted this long ends the backoff, even if it has brought nothing new.
 const STABLE_AFTER: Duration = Duration::from_secs(15);
+/// While no node is fit, every sidecar looks for one, and the nodes may be overloaded. So a search
+/// pauses for this long before each round after its first dials.
+const FIT_SEARCH_PAUSE: Duration = Duration::from_secs(20);
+const QUICK_FIT_DIALS: usize = 4;
 /// How long the proxy waits for its own node to recover after it has found a fit one.
 const RECOVERY_DELAY: Duration = Duration::from_secs(1);
 /// How long an unfit node may take to say that it has recovered, before the proxy leaves it.
@@ -207,7 +214,6 @@ impl Upstream {
         reconnect: &mut Reconnect,
     ) -> Arc<Connection> {
         let mut verdicts = is_fit.subscribe();
-        let search = Search::new(self, Goal::FitNode);
         loop {
             let _ = verdicts.wait_for(|is_fit| !is_fit).await;
             tracing::info!(
@@ -216,6 +222,7 @@ impl Upstream {
             );
             reconnect.reset();
 
+            let search = Search::new(self, Goal::FitNode);
             let recovers = async { verdicts.wait_for(|is_fit| *is_fit).await.is_ok() };
             let found = tokio::select! {
                 found = reconnect.search(&search) => found,
@@ -243,6 +250,7 @@ enum Goal {
 struct Search<'a> {
     upstream: &'a Upstream,
     goal: Goal,
+    dials: AtomicUsize,
     warning: ThrottledWarning,
 }
 
@@ -251,6 +259,7 @@ impl<'a> Search<'a> {
         Search {
             upstream,
             goal,
+            dials: AtomicUsize::new(0),
             warning: ThrottledWarning::default(),
         }
     }
@@ -261,11 +270,26 @@ impl Dialer for Search<'_> {
     type Connection = Arc<Connection>;
 
     async fn resolve(&self, turn: usize) -> anyhow::Result<Vec<NodeAddress>> {
-        self.upstream.nodes.resolve(turn).await
+        if self.goal == Goal::AnyNode {
+            return self.upstream.nodes.resolve(turn).await;
+        }
+        if self.dials.load(Ordering::Relaxed) >= QUICK_FIT_DIALS {
+            sleep(FIT_SEARCH_PAUSE).await;
+        }
+
+        // A single address may be a load balancer.
+        let mut addresses = self.upstream.nodes.resolve(turn).await?;
+        if addresses.len() > 1
+            && let Some(current) = self.upstream.current()
+        {
+            addresses.retain(|address| *address != current.address);
+        }
+        Ok(addresses)
     }
 
     async fn dial(&self, address: NodeAddress) -> anyhow::Result<Offer<Arc<Connection>>> {
         let upstream = self.upstream;
+        self.dials.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(%address, "dialling the control plane");
         let connection =
             Connection::open(address, &upstream.tls, &upstream.nodes.incarnations).await?;

@@ -112,7 +112,7 @@ async fn all_streams_stay_on_an_unfit_node_until_a_fit_one_has_caught_up() {
     cluster.lock().states[0].is_fit = false;
     relay.note_policies();
     let has_searched = async {
-        while cluster.lock().dials < 4 {
+        while cluster.lock().dials < 3 {
             sleep(Duration::from_millis(20)).await;
         }
     };
