@@ -155,7 +155,7 @@ def test_fourth_node_votes(cluster, folder, fault):
 @row(
     "other-cluster IkadaOtherCluster",
     fix="Stop that node and move its data directory away",
-    may_raise=f"{ELECTIONS} IkadaMemberUnreachable",
+    may_raise=f"{ELECTIONS} {UNFIT} IkadaMemberUnreachable",
 )
 def test_abandoned_nodes_come_back(cluster, fault):
     """The recovered node has another address. Old nodes that reach it stop by themselves."""

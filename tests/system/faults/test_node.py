@@ -155,7 +155,7 @@ def test_clock_of_the_client_is_wrong(node, monitor, fault):
     "IkadaClusterDegraded",
 )
 def test_clock_jumps_by_years(node, folder, fault):
-    """A node checks its certificates once a minute, so the restart delays their renewal."""
+    """A node renews no certificate while it doubts its clock, as it does after a step."""
     clock = folder / "clock"
     usual = dict(node.env)
     clock.write_text("+0")

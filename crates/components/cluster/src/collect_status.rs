@@ -194,7 +194,7 @@ pub(crate) async fn ask(
     measure: bool,
     within: Duration,
 ) -> Answer {
-    let call = async {
+    let call = || async move {
         let connected = shared.call(&member.address, member.id).await;
         let mut peer = connected.map_err(|error| match error.get_ref() {
             Some(cause) if cause.is::<tonic::transport::Error>() => closed_after_handshake(),
@@ -209,9 +209,16 @@ pub(crate) async fn ask(
         })?;
         let second = peer.status(measure, 2 * within).await;
         let (status, took) = second.map_err(|error| error.message().to_owned())?;
-        Ok((status, Some(took)))
+        Answer::Ok((status, Some(took)))
     };
-    timeout(within, call)
+    let confirmed = async {
+        match call().await {
+            // A node that was killed during the call has closed the connection too.
+            Err(error) if error == closed_after_handshake() => call().await,
+            answer => answer,
+        }
+    };
+    timeout(within, confirmed)
         .await
         .unwrap_or_else(|_| Err(format!("{TIMED_OUT} {} s", within.as_secs())))
 }

@@ -1,8 +1,8 @@
 //! Each node calls every other member every few seconds, on a new connection.
 //!
 //! Raft keeps its connections open, so a port that accepts no new ones would otherwise show only at
-//! the next restart. The answers also give the metrics a status without waiting. The results are
-//! only reported: no node acts on them.
+//! the next restart. The answers also give the metrics a status without waiting. Raft does not
+//! act on the results, but they can delay a removal or an eviction.
 
 use crate::{
     ClusterNode, ClusterStatus,
@@ -66,11 +66,11 @@ struct ProbedMember {
 }
 
 impl ProbedMember {
-    /// A link whose round trip exceeds `heartbeat` cannot carry a quorum.
+    /// A heartbeat times out after 3/4 of its interval, so a slower link cannot carry a quorum.
     fn record_answer(&mut self, answer: Answer, heartbeat: Duration) {
         self.link.record(match &answer {
-            Ok((_, Some(took))) if *took > heartbeat => Some(format!(
-                "a round trip takes {} ms, and raft.heartbeat is {} ms",
+            Ok((_, Some(took))) if *took > heartbeat * 3 / 4 => Some(format!(
+                "a round trip takes {} ms, too long for a raft.heartbeat of {} ms",
                 took.as_millis(),
                 heartbeat.as_millis()
             )),
@@ -237,7 +237,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_link_that_stays_slow_is_reported() {
-        assert!(is_broken(&[300, 300, 300], INTERVAL).await);
+        assert!(is_broken(&[300, 80, 300], INTERVAL).await);
         assert!(!is_broken(&[300, 300, 300, 1], INTERVAL).await);
         assert!(!is_broken(&[900, 900, 1, 900, 900], INTERVAL).await);
         assert!(!is_broken(&[300, 300, 300], RETRY_INTERVAL).await);

@@ -76,10 +76,12 @@ fn table(now: &Settings, next: &Settings) -> Vec<TunedSetting> {
     ]
 }
 
-/// How far apart the two ends of a link are. A starved node answers most calls late, but only
-/// distance delays all of them.
+/// The part of a link's round trip that is due to distance, at least. Distance delays every call
+/// alike. A starved node delays each differently, and even the fastest, so the spread is deducted.
 fn distance(link: &RoundTrip) -> Option<u64> {
-    link.fastest.or(counted(link.time).map(|time| time.p50))
+    let median = counted(link.time)?.p50;
+    let fastest = link.fastest.unwrap_or(median);
+    Some(fastest.saturating_sub(median.saturating_sub(fastest)))
 }
 
 /// The settings that fit the measurements, or why there are none. `missing` has the voters that
@@ -309,7 +311,7 @@ mod tests {
     #[test]
     fn starved_nodes_are_not_taken_for_separate_sites() {
         assert_eq!(
-            proposal_for(1, 80).unwrap().batch_linger,
+            proposal_for(12, 80).unwrap().batch_linger,
             Settings::lan().batch_linger
         );
         assert_eq!(
