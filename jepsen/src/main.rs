@@ -28,7 +28,7 @@ const EXAMPLES: &str = "Examples:
 const RUN_EXAMPLES: &str = "Examples:
   ikada-chaos run --time 60                     # only the store; needs no root
   ikada-chaos run --mesh --zones --time 1800
-  ikada-chaos run --mesh --faults hung-disk,broken-link+slow-disk:120";
+  ikada-chaos run --mesh --faults none:10,hung-disk,broken-link+slow-disk:120";
 const CHECK_EXAMPLES: &str = "Examples:
   ikada-chaos check history.edn
   ikada-chaos check history.edn --checker denials";

@@ -42,7 +42,8 @@ pub fn check(timeline: &Timeline) -> (Verdict, String) {
         );
     }
 
-    let missing = (newly_denied == 0).then_some("no call was made after a new denial was due");
+    let missing =
+        (under_faults == 0).then_some("no denial that was written under a fault came due");
     let looked_at = format!(
         "{denied} denied calls, {newly_denied} after a new denial, {under_faults} after one that \
          was written under faults"

@@ -22,10 +22,20 @@ pub fn check(timeline: &Timeline) -> (Verdict, String) {
     let alerts = check_alerts(timeline, &mut violations);
     let trials = check_trials(timeline, &mut violations);
 
+    // Only a remote run, which makes no calls, may do without Prometheus.
+    let needs_alerts = !timeline.alerts.is_empty() || !timeline.calls.is_empty();
+    let needs_trial = timeline
+        .readings
+        .iter()
+        .any(|reading| reading.tolerates > Some(0));
     let missing = if commands.reduced == 0 {
         Some("no tool was asked under a fault that had lasted long enough")
-    } else if alerts.reduced == 0 && !timeline.alerts.is_empty() {
+    } else if alerts.reduced == 0 && needs_alerts {
         Some("Prometheus did not answer under a fault that had lasted long enough")
+    } else if commands.quiet == 0 {
+        Some("no tool was asked without a fault; begin --faults with none:10")
+    } else if trials == 0 && needs_trial {
+        Some("no node was stopped on trial; begin --faults with none:10")
     } else {
         None
     };

@@ -7,7 +7,7 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// Violations with one subject under the same faults.
+/// Violations with one subject from the start of a step's faults until the next step.
 struct ViolationSeries {
     what: String,
     first: Seconds,
@@ -18,7 +18,7 @@ struct ViolationSeries {
 /// Collects violations, so that a thousand failed calls make one finding.
 pub struct Violations<'a> {
     timeline: &'a Timeline,
-    /// The key is the index of the period of faults, and the subject.
+    /// The key is the index of the step's first period, and the subject.
     series: BTreeMap<(usize, String), ViolationSeries>,
 }
 
@@ -32,13 +32,15 @@ impl<'a> Violations<'a> {
 
     /// Adds a violation. Of a series, only the first `what` is shown.
     pub fn add(&mut self, at: Seconds, subject: String, what: String) {
-        let period = self
+        let step = self
             .timeline
             .periods
-            .partition_point(|period| period.until <= at);
+            .windows(2)
+            .rposition(|pair| pair[0].is_quiet() && pair[1].from <= at)
+            .map_or(0, |quiet| quiet + 1);
         let series = self
             .series
-            .entry((period, subject))
+            .entry((step, subject))
             .or_insert(ViolationSeries {
                 what,
                 first: at,
@@ -51,7 +53,7 @@ impl<'a> Violations<'a> {
 
     /// `missing` says what the history lacks to show that the property holds.
     pub fn into_verdict(self, missing: Option<&str>) -> Verdict {
-        let findings = self.series.iter().map(|((period, subject), series)| {
+        let findings = self.series.iter().map(|((_, subject), series)| {
             let repeats = match series.count {
                 1 => String::new(),
                 count => format!(", {count} times until {:.1} s", series.last),
@@ -61,7 +63,7 @@ impl<'a> Violations<'a> {
                 series.what,
                 series.first,
                 self.time_of_day(series.first),
-                self.describe_faults(*period),
+                self.describe_faults(series.first),
                 self.describe_nodes(series.first),
             )
         });
@@ -83,14 +85,14 @@ impl<'a> Violations<'a> {
         )
     }
 
-    fn describe_faults(&self, index: usize) -> String {
-        let so_far = self.timeline.periods.iter().enumerate().take(index + 1);
-        let Some((found, period)) = so_far.rev().find(|(_, period)| !period.is_quiet()) else {
+    fn describe_faults(&self, at: Seconds) -> String {
+        let mut periods = self.timeline.periods.iter();
+        let Some(period) = periods.rfind(|period| period.from <= at && !period.is_quiet()) else {
             return "before any fault".to_owned();
         };
 
         let names = period.faults.names.join(" and ");
-        if found == index {
+        if at < period.until {
             format!("under {names} since {:.1} s", period.from)
         } else {
             format!("after {names}, which ended at {:.1} s", period.until)

@@ -2,10 +2,8 @@
 //!
 //! The types have only fields that every release has, because a run may mix versions.
 
-use crate::{
-    facts::{Level, Tool},
-    workload::{register, set, sync},
-};
+use super::STORE_MESHES;
+use crate::facts::{Level, Tool};
 use serde::Deserialize;
 use std::{collections::BTreeSet, process::Output};
 
@@ -35,9 +33,8 @@ impl CheckFinding {
         format!("{} ({})", self.id, self.subject)
     }
 
-    /// The store's clients write policies without proxies, and Dataplanes that never connect.
     fn is_about_store_clients(&self) -> bool {
-        [register::MESH, set::MESH, sync::MESH]
+        STORE_MESHES
             .iter()
             .any(|mesh| self.subject.contains(&format!("mesh {mesh:?}")))
     }

@@ -13,7 +13,7 @@ use crate::{
     http::{Ask, Client, Reply},
     timeline::{REACTION_SECONDS, RECOVERY_SECONDS, Timeline},
     topology::Site,
-    workload::Shared,
+    workload::{Shared, register, set, sync},
 };
 use anyhow::{Result, ensure};
 use commands::{CheckFinding, ToolAnswer};
@@ -39,6 +39,9 @@ use tokio::{
 
 /// How often each node is asked. The nodes take turns.
 const ASK_INTERVAL: Duration = Duration::from_secs(12);
+/// The store's clients fill these meshes with policies without proxies, and with Dataplanes that
+/// never connect. What the tools say about them must not pass for the report of a fault.
+const STORE_MESHES: [&str; 3] = [register::MESH, set::MESH, sync::MESH];
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

@@ -3,6 +3,7 @@
 //! It scrapes each node through a relay to that node's loopback interface. No fault of the network
 //! hides a node from it, so an alert must come from what the nodes report.
 
+use super::STORE_MESHES;
 use crate::{
     bed::net,
     facts::{ActiveAlerts, Alert, Seconds},
@@ -32,15 +33,17 @@ const API_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two scrapes, and between two evaluations.
 pub const SCRAPE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Looks in `IKADA_PROMETHEUS_DIR`, in `PATH`, and where the make targets of a clone put it.
+/// Looks in `IKADA_PROMETHEUS_DIR` and in `PATH`.
 pub fn find_prometheus() -> Result<PathBuf> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let in_clone = [".venv/prometheus", ".venv/prometheus/debian/usr/bin"].map(PathBuf::from);
-    env::var_os("IKADA_PROMETHEUS_DIR")
-        .map(PathBuf::from)
-        .into_iter()
-        .chain(env::split_paths(&path))
-        .chain(in_clone)
+    let mut folders = Vec::from_iter(env::var_os("IKADA_PROMETHEUS_DIR").map(PathBuf::from));
+    folders.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
+    // The make targets put it here. A packaged program runs nothing from its working directory.
+    if cfg!(debug_assertions) {
+        folders.extend([".venv/prometheus", ".venv/prometheus/debian/usr/bin"].map(PathBuf::from));
+    }
+
+    folders
+        .iter()
         .map(|folder| folder.join("prometheus"))
         .find(|program| program.is_file())
         .context("prometheus is missing: install it, or name its folder in IKADA_PROMETHEUS_DIR")
@@ -87,6 +90,8 @@ struct RuleAlert {
 #[derive(Deserialize)]
 struct AlertLabels {
     severity: String,
+    #[serde(default)]
+    mesh: String,
 }
 
 #[derive(Deserialize)]
@@ -166,12 +171,15 @@ impl Prometheus {
     pub async fn active_alerts(&self) -> Result<ActiveAlerts> {
         let RuleGroups { groups } = self.get("rules?type=alert").await?;
         let mut alerts = Vec::new();
-        for rule in groups.into_iter().flat_map(|group| group.rules) {
+        for mut rule in groups.into_iter().flat_map(|group| group.rules) {
             ensure!(
                 rule.health == "ok",
                 "Prometheus has not evaluated {}",
                 rule.name
             );
+
+            rule.alerts
+                .retain(|alert| !STORE_MESHES.contains(&alert.labels.mesh.as_str()));
             let range = longest_range(&rule.query);
             alerts.extend(rule.alerts.into_iter().map(|alert| Alert {
                 name: rule.name.clone(),

@@ -62,7 +62,14 @@ fn started() -> History {
 }
 
 fn good() -> History {
+    let trial = ToleranceTrial {
+        status: reading(10, Tool::Status, Level::Ok),
+        stopped: "n2".into(),
+        error: None,
+    };
     let history = started()
+        .says(10, Tool::Status, Level::Ok)
+        .with(11, Fact::Trial(trial))
         .with(100, Fact::Faults(cut_off()))
         .write(110, Some(false), WriteOutcome::Committed)
         .served(150, "web")
@@ -224,17 +231,20 @@ fn a_checker_without_evidence_does_not_pass() {
     good().without(230..=230).cannot_show(Checker::Calls);
     good().without(171..=171).cannot_show(Checker::Denials);
     good().without(180..=180).cannot_show(Checker::Verdicts);
+    good().without(10..=10).cannot_show(Checker::Verdicts);
+    good().without(11..=11).cannot_show(Checker::Verdicts);
+    good().without(100..=100).cannot_show(Checker::Denials);
     good().without(213..=213).cannot_show(Checker::Recovery);
 }
 
 #[test]
 fn failed_calls_make_one_finding_with_their_times_faults_and_the_last_status() {
-    let history = good().failed(181, "web").failed(190, "web");
+    let history = good().failed(181, "web").failed(205, "web");
 
     history.violates(Checker::Calls, "app -> web: the allowed call 181 failed");
     history.violates(
         Checker::Calls,
-        "2 times until 190.0 s, under n1 cut off since 100.0 s",
+        "2 times until 205.0 s, under n1 cut off since 100.0 s",
     );
     history.violates(Checker::Calls, "last status on n1: Critical");
 }
