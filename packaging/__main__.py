@@ -21,7 +21,7 @@ import gui
 import oci
 import payload
 import rpm
-from release import ARCHITECTURES, CHECKSUMS, PROGRAMS, PackagingError, Release
+from release import ARCHITECTURES, CHAOS, CHECKSUMS, PROGRAMS, PackagingError, Release
 
 FORMATS: dict[str, Callable[[Release, list[payload.Package]], list[Path]]] = {
     "deb": deb.write,
@@ -56,7 +56,7 @@ def main() -> None:
         type=Path,
         required=True,
         metavar="DIR",
-        help=f"the directory with {', '.join(PROGRAMS)}",
+        help=f"the directory with {', '.join(PROGRAMS)}, and optionally {CHAOS}",
     )
     parser.add_argument(
         "--out", type=Path, required=True, metavar="DIR", help="where the packages go"
@@ -111,6 +111,8 @@ def main() -> None:
         )
         if not options.any_glibc:
             release.require_old_glibc()
+        if CHAOS not in release.names and not release.is_fips:
+            print(f"{options.programs} has no {CHAOS}, so its package is left out.")
         gui.require_embedded(release)
         crates = dependencies.read(release)
         packages = payload.collect(release, crates)

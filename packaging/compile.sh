@@ -35,6 +35,7 @@ if [[ $triple == aarch64-* ]]; then
 fi
 
 programs=(--locked --profile dist -p ikada-cp -p ikada-dp -p ikadactl)
+packaged=(ikada-cp ikada-dp ikadactl)
 if [[ ${1:-} == fips ]]; then
   # The module's build rewrites the compiler's assembly, so it gets this machine's own C compiler. The programs then need this machine's glibc.
   cargo build "${programs[@]}" --target "$triple" --features ikada-cp/fips
@@ -46,11 +47,17 @@ else
   export PATH=$zig/bin:$PATH CARGO_ZIGBUILD_CACHE_DIR=$zig/wrappers ZIG_GLOBAL_CACHE_DIR=$zig/cache ZIG_LOCAL_CACHE_DIR=$zig/cache
   build=(cargo-zigbuild build "${programs[@]}" --target "$triple.$(<packaging/glibc-version)")
   "${build[@]}"
-  (($# == 0)) || "${build[@]}" -p ikada-bench -p ikada-loadgen "${@/#/--bin=}"
+  # These are built apart, so that the features of their dependencies stay out of the three programs.
+  if (($# == 0)); then
+    "${build[@]}" -p ikada-jepsen --bin=ikada-chaos
+    packaged+=(ikada-chaos)
+  else
+    "${build[@]}" -p ikada-bench -p ikada-loadgen "${@/#/--bin=}"
+  fi
 fi
 
 objcopy=objcopy
 [[ $triple == "$(uname -m)"-* ]] || objcopy=${triple/-unknown/}-objcopy
-for program in ikada-cp ikada-dp ikadactl; do
+for program in "${packaged[@]}"; do
   "$objcopy" --strip-debug "$target/$triple/dist/$program"
 done

@@ -14,11 +14,13 @@ from typing import Any
 from urllib.parse import quote
 
 import gui
-from release import PROGRAMS, ROOT, Release, output
+from release import CHAOS, PROGRAMS, ROOT, Release, output
 
 NOTICE = re.compile(r"(?i)(licen[cs]e|copying|notice|copyright).*")
 # How many directories deep a crate keeps the licences of the C code that it bundles.
 NOTICE_PATTERNS = ("*", "*/*")
+# The crate of each program.
+PROGRAM_CRATES = {name: name for name in PROGRAMS} | {CHAOS: "ikada-jepsen"}
 
 
 @dataclass
@@ -73,7 +75,7 @@ def read(release: Release) -> dict[str, Crate]:
         (package["name"], package["version"]): package.get("checksum") for package in locked
     }
     # Unlike `cargo metadata`, `cargo tree` resolves features as the build of these programs does.
-    selection = [f"--package={program}" for program in PROGRAMS] + features
+    selection = [f"--package={PROGRAM_CRATES[name]}" for name in release.names] + features
     # A FIPS build compiles the ordinary AWS-LC too, and does not link it.
     unlinked = "aws-lc-sys" if release.is_fips else ""
     tree = output(
@@ -110,7 +112,7 @@ def notices(crates: dict[str, Crate], program: str) -> str:
     appears once.
     """
     linked: set[str] = set()
-    todo = [crate.reference for crate in crates.values() if crate.name == program]
+    todo = [crate.reference for crate in crates.values() if crate.name == PROGRAM_CRATES[program]]
     while todo:
         linked.add(reference := todo.pop())
         todo += crates[reference].needs - linked
@@ -139,7 +141,7 @@ def notices(crates: dict[str, Crate], program: str) -> str:
 
 
 def component(crate: Crate) -> dict[str, Any]:
-    kind = "application" if crate.name in PROGRAMS else "library"
+    kind = "application" if crate.name in PROGRAM_CRATES.values() else "library"
     found: dict[str, Any] = {
         "type": kind,
         "bom-ref": crate.reference,
@@ -160,7 +162,9 @@ def component(crate: Crate) -> dict[str, Any]:
 
 def write_sbom(release: Release, crates: dict[str, Crate]) -> Path:
     """Writes a software bill of materials in CycloneDX 1.5."""
-    programs = [crate.reference for crate in crates.values() if crate.name in PROGRAMS]
+    programs = [
+        crate.reference for crate in crates.values() if crate.name in PROGRAM_CRATES.values()
+    ]
     content = {
         "metadata": {
             "timestamp": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(release.time)),

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import dependencies
 import man
-from release import ROOT, Release
+from release import CHAOS, ROOT, Release
 
 # The content of files by their paths, which have no leading slash. A Path is copied, and stays
 # executable if it is.
@@ -61,6 +61,10 @@ TEXTS = {
         "sidecar of the Ikada service mesh",
         "This package runs Envoy beside an application. Install Envoy separately.",
     ),
+    CHAOS: (
+        "fault injector for the Ikada service mesh",
+        "This package breaks a staging cluster on purpose, and checks how it reacts.",
+    ),
 }
 
 
@@ -68,26 +72,29 @@ def compressed(text: str) -> bytes:
     return gzip.compress(text.encode(), mtime=0)
 
 
+def completions(release: Release, name: str) -> Files:
+    paths = {
+        "bash": f"usr/share/bash-completion/completions/{name}",
+        "zsh": f"usr/share/zsh/site-functions/_{name}",
+        "fish": f"usr/share/fish/vendor_completions.d/{name}.fish",
+    }
+    return {path: release.run(name, "completion", shell).encode() for shell, path in paths.items()}
+
+
 def collect(release: Release, crates: dict[str, dependencies.Crate]) -> list[Package]:
     packages = []
-    for name, (summary, description) in TEXTS.items():
+    for name in release.names:
+        summary, description = TEXTS[name]
         files: Files = {
             f"usr/bin/{name}": release.programs / name,
             f"usr/share/man/man1/{name}.1.gz": compressed(man.page(release, name, summary)),
-            f"usr/share/bash-completion/completions/{name}": release.run(
-                name, "completion", "bash"
-            ).encode(),
-            f"usr/share/zsh/site-functions/_{name}": release.run(
-                name, "completion", "zsh"
-            ).encode(),
-            f"usr/share/fish/vendor_completions.d/{name}.fish": release.run(
-                name, "completion", "fish"
-            ).encode(),
             f"usr/share/doc/{name}/NOTICE": ROOT / "NOTICE",
             f"usr/share/doc/{name}/THIRD-PARTY-NOTICES.gz": compressed(
                 dependencies.notices(crates, name)
             ),
         }
+        if name != CHAOS:
+            files |= completions(release, name)
         for folder, destination in (
             ("systemd", UNITS),
             ("sysusers.d", "usr/lib/sysusers.d"),

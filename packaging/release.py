@@ -11,6 +11,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 PROGRAMS = ("ikadactl", "ikada-cp", "ikada-dp")
+# It breaks clusters, so it is in no image and not in the tarball, which are installed as a whole.
+CHAOS = "ikada-chaos"
 CHART = ROOT / "deploy/helm/ikada"
 CHECKSUMS = "SHA256SUMS"
 MAINTAINER = os.environ.get("MAINTAINER") or "Ikada maintainers <ikada@users.noreply.github.com>"
@@ -116,7 +118,7 @@ class Release:
             base_image,
             envoy,
         )
-        for file in [*(programs / name for name in PROGRAMS), *([envoy] if envoy else [])]:
+        for file in [*(programs / name for name in release.names), *([envoy] if envoy else [])]:
             with file.open("rb") as program:
                 header = program.read(20)
             if (
@@ -145,6 +147,12 @@ class Release:
                 f"{programs} has {found.strip()}, and this clone is version {release.version}."
             )
         return release
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The programs that get a package. ikada-chaos is optional, and has no FIPS build."""
+        has_chaos = (self.programs / CHAOS).is_file() and not self.is_fips
+        return (*PROGRAMS, CHAOS) if has_chaos else PROGRAMS
 
     @property
     def package_version(self) -> str:
@@ -198,7 +206,7 @@ class Release:
 
     def require_old_glibc(self) -> None:
         promised = (ROOT / "packaging/glibc-version").read_text().strip()
-        for name in PROGRAMS:
+        for name in self.names:
             if numbers(needed := self.glibc_version(name)) > numbers(promised):
                 raise PackagingError(
                     f"{name} needs glibc {needed}, and the packages must run on {promised}. Build "

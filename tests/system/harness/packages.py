@@ -11,6 +11,8 @@ from .programs import ROOT, run
 from .sandbox import require_sandbox
 
 PACKAGE_NAMES = ("ikadactl", "ikada-cp", "ikada-dp")
+# A mesh does not need this package, and the tarball does not have its program.
+CHAOS_PACKAGE = "ikada-chaos"
 
 
 def build_packages(programs: Path, out: Path, *options: object) -> None:

@@ -1,15 +1,19 @@
 """ikada-chaos injects faults over ssh into the nodes of the Install page."""
 
+import os
+import re
 import time
 from pathlib import Path
 
 import pytest
 
 from tests.system.harness import (
-    PROGRAMS,
+    ROOT,
     Process,
     attempt,
+    run,
 )
+from tests.system.harness.packages import CHAOS_PACKAGE
 
 from .mesh import (
     WEB,
@@ -18,6 +22,8 @@ from .mesh import (
 from .site import Site
 
 pytestmark = pytest.mark.sandbox
+
+PROMETHEUS_DIR = os.environ.get("IKADA_PROMETHEUS_DIR") or str(ROOT / ".venv/prometheus")
 
 
 @pytest.fixture(scope="module")
@@ -34,11 +40,14 @@ def command(site: Site, switch: Path) -> list[object]:
         file = f"{switch}/{{node}}.{state}"
         return f"touch {file}; while [ -e {file} ]; do sleep 0.1; done"
 
+    unpacked = site.network.home / "package"
+    [package] = site.network.files.glob(f"packages/{CHAOS_PACKAGE}_*.deb")
+    run("dpkg-deb", "--extract", package, unpacked)
     return [
-        PROGRAMS / "ikada-chaos",
+        unpacked / "usr/bin/ikada-chaos",
         "remote",
         f"--command=ssh -F {site.network.ssh_config} {{node}}",
-        "--time=60",
+        "--time=300",
         "--seed=1",
         f"--power-off={ask_for('off')}",
         f"--power-on={ask_for('on')}",
@@ -58,11 +67,18 @@ def test_it_breaks_nothing_without_yes(mesh: Mesh, command: list[object]) -> Non
     assert done.returncode == 2
 
 
+def test_a_short_run_says_what_it_leaves_out(mesh: Mesh, command: list[object]) -> None:
+    short = ["--time=60" if word == "--time=300" else word for word in command]
+    done = attempt(*short, *(node.address for node in mesh.nodes))
+    assert "the verdicts are NOT checked" in done.stdout
+
+
 def test_a_run_passes_and_leaves_nothing(
     site: Site, mesh: Mesh, command: list[object], switch: Path
 ) -> None:
     nodes = {node.address: node for node in mesh.nodes}
     chaos = Process(site.network.home, "ikada-chaos", *command, "--yes", *nodes)
+    chaos.env["IKADA_PROMETHEUS_DIR"] = PROMETHEUS_DIR
     with site.traffic(mesh.app, WEB):
         chaos.launch()
         while chaos.is_running():
@@ -73,6 +89,12 @@ def test_a_run_passes_and_leaves_nothing(
                     nodes[file.stem].power_on()
                 file.unlink()
             time.sleep(0.05)
-        assert chaos.child and chaos.child.returncode == 0
+        assert chaos.child and chaos.child.returncode == 0, chaos.log.read_text()
         left = mesh.nodes[0].run("ikadactl get meshes", "nft list tables", "systemctl list-timers")
         assert "chaos" not in left
+
+    report = chaos.log.read_text()
+    assert "no link between" in report
+    assert "closed to new connections" in report
+    assert re.search(r"^verdicts +valid .* evaluations of the alerts", report, re.MULTILINE)
+    assert re.search(r"^recovery +valid", report, re.MULTILINE)

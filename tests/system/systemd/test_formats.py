@@ -13,7 +13,7 @@ from tests.system.harness import (
     request,
     run,
 )
-from tests.system.harness.packages import PACKAGE_NAMES, UnpackedImage, skopeo
+from tests.system.harness.packages import CHAOS_PACKAGE, PACKAGE_NAMES, UnpackedImage, skopeo
 from tests.system.harness.systemd import (
     GATEWAY,
 )
@@ -23,7 +23,8 @@ from .workspace import Workspace
 pytestmark = [pytest.mark.short, pytest.mark.sandbox]
 
 
-for_each_package = pytest.mark.parametrize("name", PACKAGE_NAMES)
+for_each_package = pytest.mark.parametrize("name", [*PACKAGE_NAMES, CHAOS_PACKAGE])
+for_each_in_tarball = pytest.mark.parametrize("name", PACKAGE_NAMES)
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +60,7 @@ def test_every_file_has_its_checksum(packages: Path) -> None:
     assert len(listed) == len(list(packages.iterdir())) - 1
     # The image of the sidecar exists only if the packages were built with an Envoy.
     has_sidecar_image = any(packages.glob("ikada-dp-*.oci.tar"))
-    assert len(listed) == (11 if has_sidecar_image else 10)
+    assert len(listed) == (13 if has_sidecar_image else 12)
 
 
 def test_the_packaged_chart_is_that_of_the_source(packages: Path, folder: Path) -> None:
@@ -90,7 +91,7 @@ def test_the_deb_has_the_files_of_the_rpm(name: str, deb: Path, rpm: Path) -> No
     assert in_rpm - {Path(line.split()[-1]).name for line in listing} == {"LICENSE"}
 
 
-@for_each_package
+@for_each_in_tarball
 def test_the_man_page_renders_without_warnings(name: str, share: Path) -> None:
     file = f"man/man1/{name}.1.gz"
     page = run("man", "--warnings", "-E", "UTF-8", "-l", file, cwd=share, with_stderr=True)
@@ -98,7 +99,7 @@ def test_the_man_page_renders_without_warnings(name: str, share: Path) -> None:
     assert "troff:" not in page
 
 
-@for_each_package
+@for_each_in_tarball
 def test_bash_loads_the_completion(name: str, share: Path) -> None:
     script = f"source bash-completion/completions/{name}; complete -p {name}"
     assert name in run("bash", "-ec", script, cwd=share)
@@ -110,6 +111,16 @@ def test_the_deb_declares_the_glibc_that_rpmbuild_finds(name: str, deb: Path, rp
     requirements = run("rpm", "--query", "--requires", "--package", rpm)
     minors = re.findall(r"libc.so.6\(GLIBC_2\.(\d+)", requirements)
     assert declared == f"2.{max(map(int, minors))}"
+
+
+def test_chaos_is_only_in_its_own_package(packages: Path, share: Path, folder: Path) -> None:
+    run("dpkg-deb", "--extract", next(packages.glob(f"{CHAOS_PACKAGE}_*.deb")), folder / "chaos")
+    usr = folder / "chaos/usr"
+
+    assert "Examples:" in run(usr / "bin" / CHAOS_PACKAGE, "--help", cwd=folder)
+    assert "hyper" in run("zcat", usr / f"share/doc/{CHAOS_PACKAGE}/THIRD-PARTY-NOTICES.gz")
+    assert (usr / f"share/man/man1/{CHAOS_PACKAGE}.1.gz").is_file()
+    assert not list(share.rglob(f"{CHAOS_PACKAGE}*"))
 
 
 def test_the_dashboards_and_alerts_are_shipped(share: Path) -> None:

@@ -7,7 +7,7 @@ import pytest
 from tests.system.harness import (
     run,
 )
-from tests.system.harness.packages import PACKAGE_NAMES
+from tests.system.harness.packages import CHAOS_PACKAGE, PACKAGE_NAMES
 from tests.system.harness.systemd import (
     SystemdMachine,
 )
@@ -70,7 +70,7 @@ class TestRpm:
         assert rpm_host.run("pidof ikada-cp envoy") == before
 
     def test_a_removal_stops_everything_and_keeps_the_data(self, rpm_host: SystemdMachine) -> None:
-        run_rpm(rpm_host, "--erase", *PACKAGE_NAMES)
+        run_rpm(rpm_host, "--erase", *PACKAGE_NAMES, CHAOS_PACKAGE)
         assert not rpm_host.run(
             "nft list tables",
             "systemctl list-units --state active --type service --no-legend 'ikada*'",
