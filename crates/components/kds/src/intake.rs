@@ -69,8 +69,9 @@ fn weight(kind: Kind) -> usize {
 
 /// What a resource takes of the store's quota. Calls between zones need their services and zone
 /// proxies, and a known proxy must not keep an outdated state, so only the zone's limits bound
-/// those.
-fn growth(world: &World, item: &Item) -> StoreGrowth {
+/// those. What protects a zone is bounded by the global's quota: if it were deferred, a renamed
+/// denial would vanish.
+fn growth(world: &World, item: &Item, direction: Direction) -> StoreGrowth {
     let kind = item.key.kind;
     let is_exempt = match kind {
         Kind::MeshService | Kind::MeshZoneAddress | Kind::ZoneIngress | Kind::ZoneEgress => true,
@@ -85,7 +86,11 @@ fn growth(world: &World, item: &Item) -> StoreGrowth {
         status: item.status.clone(),
         ..Put::new(item.key.clone(), item.labels.clone(), item.spec.clone())
     };
-    StoreGrowth::of(world, &[Op::Put(put)])
+    let growth = StoreGrowth::of(world, &[Op::Put(put)]);
+    if direction == Direction::ToZone && growth.is_protective() {
+        return StoreGrowth::NONE;
+    }
+    growth
 }
 
 /// What holds once the last proposal has taken effect.
@@ -534,7 +539,7 @@ impl Intake {
             return None;
         }
         let mut proposed = std::mem::take(&mut self.proposed);
-        let growth = growth(world, item);
+        let growth = growth(world, item, self.end.direction);
         let reserved = self.reserve(
             &mut proposed,
             item.size(),

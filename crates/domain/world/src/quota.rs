@@ -22,6 +22,8 @@ const RESERVE_SHARE: u64 = 8;
 const MIN_RESERVE_BYTES: u64 = 4 << 20;
 /// Only a denial of at most this size may use the second half of the reserve.
 const SMALL_DENIAL_BYTES: u64 = 256 << 10;
+/// The most that a [`WriteClass::Renewal`] adds.
+const RENEWAL_BYTES: u64 = 8 << 10;
 
 /// A write does not fit. The text does not change with the store's size, because it is reported
 /// again whenever it changes.
@@ -41,9 +43,14 @@ pub struct QuotaExceeded {
 enum WriteClass {
     /// Nothing.
     Data,
+    /// Nothing, but the store may exceed its quota by half as much. A stored Secret or Dataplane
+    /// is replaced, as by a renewed certificate that is a little longer.
+    Renewal,
     /// Half of it. The write may close access, as a narrower permission or a new key does.
     Protection,
-    /// All of it.
+    /// Three quarters of it. A new permission only denies.
+    NewDenial,
+    /// All of it. Tokens are revoked, or a stored permission is replaced by one with a denial.
     Denial,
 }
 
@@ -71,13 +78,20 @@ pub(crate) fn is_protective(key: &Key) -> bool {
 impl WriteClass {
     fn of(put: &Put, exists: bool) -> WriteClass {
         // The text is canonical, and a quote within a string is escaped.
-        let denies = || {
-            let text = put.spec.text();
-            text.contains(r#""deny":[{"#) || text.contains(r#""action":"Deny""#)
-        };
+        let text = put.spec.text();
+        let denies = || text.contains(r#""deny":[{"#) || text.contains(r#""action":"Deny""#);
+        let allows = || text.contains(r#"{"allow"#) || text.contains(r#""action":"Allow"#);
+        let is_data = !is_protective(&put.key);
         match put.key.kind {
-            _ if !is_protective(&put.key) => WriteClass::Data,
-            Kind::MeshTrafficPermission if denies() => WriteClass::Denial,
+            Kind::Secret | Kind::GlobalSecret | Kind::Dataplane if is_data && exists => {
+                WriteClass::Renewal
+            }
+            _ if is_data => WriteClass::Data,
+            Kind::MeshTrafficPermission if denies() => match (exists, allows()) {
+                (true, _) => WriteClass::Denial,
+                (false, false) => WriteClass::NewDenial,
+                (false, true) => WriteClass::Protection,
+            },
             Kind::Secret | Kind::GlobalSecret if is_token_secret(&put.key, "revocations") => {
                 WriteClass::Denial
             }
@@ -105,6 +119,11 @@ impl StoreGrowth {
         bytes: 0,
         class: WriteClass::Data,
     };
+
+    /// Whether the write may close access.
+    pub fn is_protective(self) -> bool {
+        self.class >= WriteClass::Protection
+    }
 
     /// That of one command. What it deletes makes up for the data that it adds.
     pub fn of(world: &World, ops: &[Op]) -> StoreGrowth {
@@ -164,12 +183,19 @@ impl Default for QuotaBudget {
 impl QuotaBudget {
     /// Takes the bytes of a write, if it fits.
     pub fn take(&mut self, StoreGrowth { bytes, class }: StoreGrowth) -> Result<(), QuotaExceeded> {
-        if bytes > self.limit.saturating_sub(self.size) {
-            let reserve = (self.limit / RESERVE_SHARE).max(MIN_RESERVE_BYTES);
+        let reserve = (self.limit / RESERVE_SHARE).max(MIN_RESERVE_BYTES);
+        let ceiling = if class == WriteClass::Renewal && bytes <= RENEWAL_BYTES {
+            self.limit.saturating_add(reserve / 2)
+        } else {
+            self.limit
+        };
+
+        if bytes > ceiling.saturating_sub(self.size) {
             let usable = match class {
-                WriteClass::Data => 0,
+                WriteClass::Data | WriteClass::Renewal => 0,
+                WriteClass::NewDenial if bytes <= SMALL_DENIAL_BYTES => reserve / 4 * 3,
                 WriteClass::Denial if bytes <= SMALL_DENIAL_BYTES => reserve,
-                WriteClass::Denial | WriteClass::Protection => reserve / 2,
+                WriteClass::Denial | WriteClass::NewDenial | WriteClass::Protection => reserve / 2,
             };
             if self.reserve_used + bytes > usable {
                 return Err(QuotaExceeded { limit: self.limit });

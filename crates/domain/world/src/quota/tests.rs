@@ -92,11 +92,35 @@ fn the_reserve_is_bounded_and_large_writes_leave_half_of_it() {
     };
 
     assert_eq!(fill(500), 3);
-    assert!((10..30).contains(&fill(100)));
+    assert!((5..15).contains(&fill(100)));
 
     assert!(store.world.size.protective <= MIN_RESERVE_BYTES);
     assert!(store.write(vec![delete(&permission("d500-0", "deny", 0))]));
     assert!(store.write(vec![permission("next", "deny", 100)]));
+}
+
+#[test]
+fn a_flood_of_new_permissions_leaves_room_for_stricter_writes() {
+    let mut store = TestStore::with(vec![permission("p", "allow", 1)], 1);
+    let items = ["Deny", "Allow"].map(|action| json!({"default": {"action": action}}));
+    let spec = json!({"from": items});
+
+    let mut mixed = (0..2000).map(|n| put(Kind::MeshTrafficPermission, &format!("m{n}"), &spec));
+    assert!(mixed.any(|op| !store.write(vec![op])));
+    assert!(store.write(vec![permission("d", "deny", 9)]));
+
+    let mut denials = (0..2000).map(|n| permission(&format!("d{n}"), "deny", 1));
+    assert!(denials.any(|op| !store.write(vec![op])));
+    assert!(store.write(vec![permission("p", "deny", 9)]));
+    assert!(store.write(vec![secret("dataplane-token-revocations-m", 9000)]));
+}
+
+#[test]
+fn a_stored_secret_may_grow_a_little_at_the_quota() {
+    let mut store = TestStore::with(vec![secret("certificate", 2000)], 1);
+
+    assert!(store.write(vec![secret("certificate", 2100)]));
+    assert!(!store.write(vec![secret("certificate", 20_000)]));
 }
 
 #[test]
