@@ -1,10 +1,10 @@
 //! A node's wall clock steps forward or back, and returns.
 
 use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair};
-use crate::{bed, cluster::Cluster, cluster::READY, http::Ask, rng::Rng};
-use anyhow::{Context, Result};
-use ikada_harness::Wait;
-use std::{process::Command, time::UNIX_EPOCH};
+use crate::{bed, cluster::Cluster, rng::Rng};
+use anyhow::Result;
+use nix::unistd::Pid;
+use std::{fs, process::Command, time::UNIX_EPOCH};
 
 const HOUR: i64 = 3600;
 const YEAR: i64 = 366 * 24 * HOUR;
@@ -66,26 +66,30 @@ impl FaultKind for WrongClock {
 
         Ok(Box::new(move |cluster| {
             let node = &cluster.nodes[host];
-            let wait = Wait::new("the node shows the wrong time", READY);
-            let mut is_shown = false;
-            while !is_shown && node.wanted && !node.is_stopped() && wait.retry_blocking("").is_ok()
-            {
-                is_shown = shows_offset(cluster, host, offset).unwrap_or(false);
-            }
-
+            let is_wrong = node
+                .pid()
+                .is_some_and(|pid| has_offset(pid, offset).unwrap_or(false));
             node.set_clock(0)?;
-            Ok(Evidence::of(is_shown, "the API's Date header was as wrong"))
+            Ok(Evidence::of(
+                is_wrong,
+                "the node had libfaketime, and its settings gave the wrong time",
+            ))
         }))
     }
 }
 
-fn shows_offset(cluster: &Cluster, host: usize, offset: i64) -> Result<bool> {
-    let before = UNIX_EPOCH.elapsed()?.as_secs();
-    let answer = cluster.ask(host, &Ask::get("/"))?;
-    let after = UNIX_EPOCH.elapsed()?.as_secs();
+/// Runs `date` with the clock of a process. The API's `Date` header cannot show the offset, because
+/// it is cached and never goes back.
+fn has_offset(pid: Pid, offset: i64) -> Result<bool> {
+    let is_loaded = fs::read_to_string(format!("/proc/{pid}/maps"))?.contains("libfaketime");
+    let environment = fs::read(format!("/proc/{pid}/environ"))?;
+    let environment = String::from_utf8_lossy(&environment);
+    let variables = environment
+        .split('\0')
+        .filter_map(|variable| variable.split_once('='));
 
-    let date = answer.headers.get("date").context("no Date header")?;
-    let shown: i64 =
-        bed::output(Command::new("date").args(["+%s", "-d", date.to_str()?]))?.parse()?;
-    Ok((before..=after).contains(&u64::try_from(shown - offset)?))
+    let before = UNIX_EPOCH.elapsed()?.as_secs();
+    let shown: i64 = bed::output(Command::new("date").arg("+%s").envs(variables))?.parse()?;
+    let after = UNIX_EPOCH.elapsed()?.as_secs();
+    Ok(is_loaded && (before..=after).contains(&u64::try_from(shown - offset)?))
 }
