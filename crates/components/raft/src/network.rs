@@ -321,6 +321,10 @@ impl Answers<'_> {
                 _ = self.reports.next() => self.progressed = Instant::now(),
                 () = self.timer.as_mut() => {
                     let oldest = self.sent.lock().front().map(|s| s.at);
+                    // An idle stream has no timeout, and openraft opens no other until it ends.
+                    if oldest.is_none() && self.conn.has_ended() {
+                        return Err(PeerError::Broken("the connection was given up".to_owned()));
+                    }
                     let now = Instant::now();
                     let since = oldest.unwrap_or(now).max(self.heard);
                     let limit = self.patience.lock().limit(since, self.budget);

@@ -30,8 +30,6 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// For how long a ping proves a link, and its report is current.
 const REPORT_EXPIRY: Duration = Duration::from_secs(8);
-/// For how long the clock of a member that no longer responds still counts.
-const CLOCK_EXPIRY: Duration = Duration::from_secs(600);
 /// Far more than a cluster has voters.
 const MAX_LINKS: usize = 64;
 
@@ -55,10 +53,11 @@ impl PeerState {
         is_recent(self.responded) && is_recent(self.called)
     }
 
+    /// A reading never expires, or a node would trust its wrong clock once it is cut off.
     fn clock(&self) -> Option<ClockReading> {
         Some(ClockReading {
             wall: Timestamp(self.report.as_ref()?.clock),
-            at: self.responded.filter(|at| at.elapsed() < CLOCK_EXPIRY)?,
+            at: self.responded?,
         })
     }
 }

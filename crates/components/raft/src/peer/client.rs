@@ -442,6 +442,10 @@ impl Peers {
 }
 
 impl Conn {
+    pub(crate) fn has_ended(&self) -> bool {
+        self.end.is_cancelled()
+    }
+
     /// Ends it: the next user makes a new one. Streams that are open on it last until their owners
     /// drop them.
     pub(crate) fn end(&self) {

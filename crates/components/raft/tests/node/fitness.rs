@@ -7,7 +7,7 @@ use crate::{
 use ikada_raft::{Clock, Role};
 use ikada_world::Replicator;
 use std::time::Duration;
-use tokio::time::{advance, sleep, timeout};
+use tokio::time::{Instant, advance, sleep, timeout};
 
 const YEAR_SECONDS: i64 = 365 * 24 * 3600;
 
@@ -25,6 +25,16 @@ fn all_are_fit(cluster: &Cluster) -> bool {
         .ids()
         .into_iter()
         .all(|id| cluster.store(id).fitness().is_fit())
+}
+
+async fn until_all_are_fit(cluster: &Cluster) {
+    let deadline = Instant::now() + LONG;
+    while !all_are_fit(cluster) {
+        let stores = cluster.ids().into_iter().map(|id| cluster.store(id));
+        let states = stores.map(|store| (store.fitness(), store.status()));
+        assert!(Instant::now() < deadline, "{:?}", Vec::from_iter(states));
+        sleep(Duration::from_millis(250)).await;
+    }
 }
 
 /// Three fit voters and their ids. The first one leads.
@@ -57,7 +67,7 @@ async fn a_node_is_stale_while_it_is_cut_off() {
     assert!(!cluster.store(c).has_fit_peer());
 
     cluster.mesh.heal();
-    until("it recovers", || all_are_fit(&cluster)).await;
+    until_all_are_fit(&cluster).await;
     assert_eq!(cluster.leader().await.node_id(), a);
 }
 
@@ -92,7 +102,7 @@ async fn an_idle_leader_whose_disk_hangs_raises_an_alarm_and_hands_over() {
 
     cluster.machines[&a].disk.set_sync_delay(Duration::ZERO);
     sleep(Duration::from_secs(20)).await;
-    until("it recovers", || all_are_fit(&cluster)).await;
+    until_all_are_fit(&cluster).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -186,6 +196,10 @@ async fn a_node_that_starts_with_a_wrong_clock_knows_it_before_it_serves() {
 
     let doubt = cluster.store(c).fitness().doubtful_clock.unwrap();
     assert!(doubt.contains("120 minutes ahead"), "{doubt}");
+
+    cluster.mesh.isolate(c);
+    advance(Duration::from_secs(3600)).await;
+    assert!(cluster.store(c).fitness().doubtful_clock.is_some());
 }
 
 #[tokio::test(start_paused = true)]
@@ -225,6 +239,6 @@ async fn a_voter_that_returns_with_an_older_disk_elects_nobody_who_lacks_a_write
     assert!(!*cluster.store(c).leadership().borrow());
 
     cluster.mesh.heal();
-    until("all recover", || all_are_fit(&cluster)).await;
+    until_all_are_fit(&cluster).await;
     assert_eq!(cluster.store(b).world().versions().edits().len(), 1);
 }
