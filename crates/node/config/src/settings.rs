@@ -241,7 +241,7 @@ pub static SETTINGS: &[Setting] = &[
     shared("xdsServer.dataplaneDeregistrationDelay", "XDS_DATAPLANE_DEREGISTRATION_DELAY", Duration, "10s",
         "Time after a proxy disconnects before the Dataplane that it registered is deleted."),
     shared("xdsServer.dataplaneSilenceTimeout", "XDS_SERVER_DATAPLANE_SILENCE_TIMEOUT", Duration, "15s",
-        "Time without an answer from a proxy's machine before the Dataplane that it registered is deleted. With 0s it is 70 s, about as in Kuma."),
+        "Time without an answer from a proxy's machine before it counts as dead. With 0s it is 70 s, about as in Kuma."),
     local("dpServer.port", "DP_SERVER_PORT", Int, "5678",
         "Port for bootstrap requests and xDS. It always uses TLS."),
     shared_file("dpServer.tlsCertFile", "DP_SERVER_TLS_CERT_FILE", Text, "",
