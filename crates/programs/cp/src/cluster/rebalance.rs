@@ -234,13 +234,18 @@ impl Rebalancer {
         loop {
             if self.store.status().members.len() == 1 {
                 others = OtherNodes::Absent;
-            } else if self.store.has_fit_peer() {
-                others = OtherNodes::MayBeFit;
             } else if self.store.fitness().stale.is_none() {
-                others = OtherNodes::Unfit;
+                looked = None;
+                others = if self.store.has_fit_peer() {
+                    OtherNodes::MayBeFit
+                } else {
+                    OtherNodes::Unfit
+                };
             } else if looked.is_none_or(|at| at.elapsed() >= QUORUM_INTERVAL) {
+                // At the first look, a peer's last report can be from before the fault.
+                let has_fit_peer = looked.is_some() && self.store.has_fit_peer();
                 looked = Some(Instant::now());
-                others = if self.may_others_have_quorum().await {
+                others = if has_fit_peer || self.may_others_have_quorum().await {
                     OtherNodes::MayBeFit
                 } else {
                     OtherNodes::Unfit
