@@ -65,11 +65,15 @@ struct ProbedMember {
     open_client_address: Option<String>,
 }
 
+/// A heartbeat times out after 3/4 of its interval, so a slower link cannot carry a quorum.
+fn is_late(round_trip: Duration, heartbeat: Duration) -> bool {
+    round_trip > heartbeat * 3 / 4
+}
+
 impl ProbedMember {
-    /// A heartbeat times out after 3/4 of its interval, so a slower link cannot carry a quorum.
     fn record_answer(&mut self, answer: Answer, heartbeat: Duration) {
         self.link.record(match &answer {
-            Ok((_, Some(took))) if *took > heartbeat * 3 / 4 => Some(format!(
+            Ok((_, Some(took))) if is_late(*took, heartbeat) => Some(format!(
                 "a round trip takes {} ms, too long for a raft.heartbeat of {} ms",
                 took.as_millis(),
                 heartbeat.as_millis()
@@ -106,6 +110,12 @@ impl Probes {
     /// What a member answered to the latest probe.
     pub(crate) fn answer(&self, node: u64) -> Option<Answer> {
         self.members.lock().get(&node)?.answer.clone()
+    }
+
+    fn has_late_answer(&self, heartbeat: Duration) -> bool {
+        self.members.lock().values().any(
+            |member| matches!(member.answer, Some(Ok((_, Some(took)))) if is_late(took, heartbeat)),
+        )
     }
 
     pub(crate) fn closed_ports(&self) -> Vec<FailedProbe> {
@@ -158,6 +168,9 @@ impl NodeContext {
 
                 if others.is_empty() {
                     changes.changed().await.ok();
+                } else if self.probes.has_late_answer(self.settings.heartbeat) {
+                    // More TLS handshakes would slow a starved member down further.
+                    sleep(INTERVAL - RETRY_INTERVAL).await;
                 } else if latest_status(&self).health.healthy {
                     timeout(INTERVAL - RETRY_INTERVAL, changes.changed())
                         .await

@@ -38,6 +38,7 @@ async fn every_node_reports_that_one_follower_cannot_call_the_other() {
         learner: false,
     });
     let c = start(options).await.unwrap();
+    let followers = [b.shared.node(), c.shared.node()];
     let nodes = [a.clone(), b.clone(), c];
     status_is(&a, "three voters", |s| s.health.tolerates == 1).await;
 
@@ -45,7 +46,9 @@ async fn every_node_reports_that_one_follower_cannot_call_the_other() {
 
     let names_the_link = |status: &ClusterStatus| {
         let problems = &status.members[1].problems;
-        problems.iter().any(|problem| problem.peer == Some(3))
+        problems
+            .iter()
+            .any(|problem| problem.peer == Some(followers[1]))
     };
     for node in &nodes {
         let status = status_is(node, "a broken link", names_the_link).await;
@@ -56,7 +59,7 @@ async fn every_node_reports_that_one_follower_cannot_call_the_other() {
         names_the_link(&a.latest_status())
     })
     .await;
-    assert!(count_as_voters(&a.shared, &[2, 3].into()).await < 2);
+    assert!(count_as_voters(&a.shared, &followers.into()).await < 2);
 
     *firewall.0.lock() = None;
 
