@@ -92,6 +92,9 @@ pub(super) fn reason(s: &RaftStatus, contact: Contact) -> String {
             "catching up with node {leader}: entry {} of {}",
             s.applied, s.committed
         ),
+        Some(leader) if leader == s.node => {
+            "this node leads, and waits for a quorum to confirm reads".to_owned()
+        }
         Some(leader) if contact.is_recent() => {
             format!("waiting for node {leader}, the leader, to confirm reads: check its peer port")
         }
