@@ -23,7 +23,7 @@ const PLAIN_SEMAPHORES: [&str; 17] = [
     "components/k8s/src/authentication.rs",
     "components/proxies/src/authentication/mod.rs",
     "programs/cp/src/dp_server.rs",
-    "programs/cp/src/listen/mod.rs",
+    "programs/cp/src/listen/handshakes.rs",
     // The port has no users.
     "components/mads/src/server.rs",
     // Only administrators, members and nodes that join get here.
