@@ -1,9 +1,13 @@
 //! A node is removed from its cluster, gets an empty disk, and joins under another id.
 
 use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair};
-use crate::{cluster::Cluster, http::Ask};
+use crate::{
+    cluster::{Cluster, READY},
+    http::Ask,
+};
 use anyhow::{Context, Result};
 use http::Method;
+use ikada_harness::Wait;
 use serde_json::json;
 
 pub struct Replace;
@@ -54,8 +58,15 @@ fn remove(cluster: &Cluster, host: usize, other: usize) -> Result<u64> {
     );
 
     // Whatever the answer was, a node that is still a member must not lose its disk.
-    if cluster.member(host, other)?.is_some() {
-        anyhow::bail!(answer?.error());
+    let is_rejected = answer.as_ref().is_ok_and(|a| a.status.is_client_error());
+    let wait = Wait::new("the member is gone", READY);
+    loop {
+        match cluster.member(host, other) {
+            Ok(None) => return Ok(id),
+            Ok(Some(_)) if is_rejected => anyhow::bail!(answer?.error()),
+            // A removal that has timed out may still be committed.
+            Ok(Some(_)) => wait.retry_blocking("it is still a member")?,
+            Err(error) => wait.retry_blocking(&format!("{error:#}"))?,
+        }
     }
-    Ok(id)
 }
