@@ -80,7 +80,8 @@ def mesh_chaos(name: str, *options: str, seconds: int, seed: str = "{seed}") -> 
         estimate=(seconds + 120, seconds),
         timeout=2 * seconds + 900,
         show_output=True,
-        alone="--zones" in options,
+        # On a starved machine the tools rightly report a degraded cluster without a fault.
+        alone=True,
     )
 
 
