@@ -11,13 +11,13 @@ use crate::{
         node::{Join, Node},
     },
     check::Verdict,
-    faults::{Evidence, Fault, Hit, Repair, Target},
+    faults::{Fault, FaultEvidence, FaultRepair, PlacedFault, Target},
     http::{Answer, Ask, Client, Reply},
-    mesh::Mesh,
+    mesh::RunningMesh,
     nemesis::LASTING,
     options::Options,
-    run::{Row, Testbed},
-    tools::Tools,
+    run::{ReportRow, Testbed},
+    tools::OperatorTools,
     topology::{Site, Topology},
     workload::{Shared, put_mesh, register, set, sync},
 };
@@ -48,7 +48,7 @@ pub struct Cluster {
     pub(crate) net: Net,
     pub(crate) shared: Arc<Shared>,
     pub(crate) runtime: Handle,
-    pub(crate) mesh: Option<Mesh>,
+    pub(crate) mesh: Option<RunningMesh>,
     /// The faults that are in force, in the order of their injection.
     injected: Vec<InjectedFault>,
     effects: FaultEffects,
@@ -58,8 +58,8 @@ pub struct Cluster {
 }
 
 struct InjectedFault {
-    hit: Hit,
-    repair: Repair,
+    hit: PlacedFault,
+    repair: FaultRepair,
     at: Instant,
 }
 
@@ -306,12 +306,12 @@ impl Cluster {
         while let Some(InjectedFault { hit, repair, .. }) = self.injected.pop() {
             self.effects.injected += 1;
             let line = match repair(self)? {
-                Evidence::Seen(what) => {
+                FaultEvidence::Seen(what) => {
                     self.effects.seen += 1;
                     what
                 }
-                Evidence::Skipped(why) => format!("SKIPPED: {why}"),
-                Evidence::Missing(what) => {
+                FaultEvidence::Skipped(why) => format!("SKIPPED: {why}"),
+                FaultEvidence::Missing(what) => {
                     if is_alone {
                         self.effects
                             .missing
@@ -325,7 +325,7 @@ impl Cluster {
         Ok(())
     }
     /// The report's row about the faults themselves.
-    pub fn effects(&self) -> Row {
+    pub fn effects(&self) -> ReportRow {
         let FaultEffects {
             injected,
             seen,
@@ -369,7 +369,7 @@ impl Testbed for Cluster {
             _ => self.leader(site),
         })
     }
-    fn apply(&mut self, hit: &Hit) -> Result<()> {
+    fn apply(&mut self, hit: &PlacedFault) -> Result<()> {
         let repair = hit.fault.kind.inject(self, hit)?;
         self.injected.push(InjectedFault {
             hit: hit.clone(),
@@ -389,7 +389,7 @@ impl Testbed for Cluster {
         }
         Ok(())
     }
-    fn tools(&self) -> Option<&Tools> {
+    fn tools(&self) -> Option<&OperatorTools> {
         self.mesh.as_ref().map(|mesh| &mesh.tools)
     }
     fn begin_step(&self, is_lasting: bool) {

@@ -20,15 +20,15 @@ pub type Seconds = f64;
 /// One event of the process `:mesh`. The variant is its `:f`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "f", content = "value", rename_all = "kebab-case")]
-pub enum Fact {
+pub enum MeshEvent {
     /// The mesh is installed and works. Earlier facts are not checked.
-    Start(Layout),
-    Call(Call),
-    Arrival(Arrival),
+    Start(MeshLayout),
+    Call(ClientCall),
+    Arrival(CallArrival),
     Connection(HeldConnection),
-    Write(Write),
+    Write(ApiWrite),
     /// Replaces the previous faults. It is recorded before an injection and after a repair.
-    Faults(Faults),
+    Faults(ActiveFaults),
     Reading(ToolReading),
     Alerts(ActiveAlerts),
     Trial(ToleranceTrial),
@@ -36,7 +36,7 @@ pub enum Fact {
 
 /// The mesh at the start of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Layout {
+pub struct MeshLayout {
     /// The time of this event in seconds since 1970, which relates the history to the logs.
     pub unix_time: f64,
     pub nodes: Vec<NodePlace>,
@@ -51,14 +51,14 @@ pub struct NodePlace {
     pub cluster: String,
 }
 
-impl Layout {
+impl MeshLayout {
     /// Lists the nodes of `topology`.
-    pub fn new(topology: &Topology, allowed: Vec<CallPath>) -> Layout {
+    pub fn new(topology: &Topology, allowed: Vec<CallPath>) -> MeshLayout {
         let nodes = (0..topology.hosts()).map(|host| NodePlace {
             name: crate::bed::net::name(host),
             cluster: topology.site_of(host).name.to_owned(),
         });
-        Layout {
+        MeshLayout {
             unix_time: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(),
             nodes: nodes.collect(),
             allowed,
@@ -81,7 +81,7 @@ impl fmt::Display for CallPath {
 
 /// An HTTP request, or an exchange on a new TCP connection, as its client saw it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Call {
+pub struct ClientCall {
     /// Unique in the run. The call carries it to the application.
     pub id: u64,
     pub path: CallPath,
@@ -92,7 +92,7 @@ pub struct Call {
 
 /// A call as the application saw it, before it answered.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Arrival {
+pub struct CallArrival {
     pub id: u64,
     /// The application's Dataplane.
     pub instance: String,
@@ -112,12 +112,12 @@ pub struct HeldConnection {
 /// The permission of a path has one writer, who sends `If-Match`. A write with an unknown outcome
 /// therefore cannot take effect after a later one was committed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Write {
+pub struct ApiWrite {
     pub node: String,
     pub began: Seconds,
     pub outcome: WriteOutcome,
     /// It is `None` for a write that only shows whether the node accepts writes.
-    pub permission: Option<Permission>,
+    pub permission: Option<PathPermission>,
 }
 
 /// What the writer was told.
@@ -132,7 +132,7 @@ pub enum WriteOutcome {
 
 /// What a write decides about a path.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Permission {
+pub struct PathPermission {
     pub path: CallPath,
     pub allows: bool,
 }
@@ -141,7 +141,7 @@ pub struct Permission {
 /// what it did, and never from what the product reports. The default is a mesh without faults.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Faults {
+pub struct ActiveFaults {
     /// Each fault with the nodes that it hit.
     pub names: Vec<String>,
     /// The clusters that have certainly lost a voter or their quorum.
@@ -157,16 +157,16 @@ pub struct Faults {
 /// A command with which an operator asks whether all is well.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Tool {
+pub enum HealthCommand {
     Check,
     Status,
 }
 
-impl fmt::Display for Tool {
+impl fmt::Display for HealthCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Tool::Check => "`ikadactl check`",
-            Tool::Status => "`ikadactl cluster status --check`",
+            HealthCommand::Check => "`ikadactl check`",
+            HealthCommand::Status => "`ikadactl cluster status --check`",
         })
     }
 }
@@ -174,7 +174,7 @@ impl fmt::Display for Tool {
 /// What a tool's answer amounts to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Level {
+pub enum HealthLevel {
     Ok,
     Warning,
     Critical,
@@ -185,10 +185,10 @@ pub enum Level {
 /// What a tool said on one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ToolReading {
-    pub tool: Tool,
+    pub tool: HealthCommand,
     pub node: String,
     pub began: Seconds,
-    pub level: Level,
+    pub level: HealthLevel,
     /// How many more nodes may fail. Only the status says that.
     pub tolerates: Option<u64>,
     /// The summary, the findings or the error.
@@ -198,12 +198,12 @@ pub struct ToolReading {
 /// The shipped alerts whose conditions hold, as Prometheus evaluated them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ActiveAlerts {
-    pub alerts: Vec<Alert>,
+    pub alerts: Vec<ActiveAlert>,
 }
 
 /// An alert that is pending or firing.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Alert {
+pub struct ActiveAlert {
     pub name: String,
     pub summary: String,
     /// A critical alert pages when it fires.
@@ -224,7 +224,7 @@ pub struct ToleranceTrial {
     pub error: Option<String>,
 }
 
-impl Fact {
+impl MeshEvent {
     /// Returns the `:f` and the `:value` of its event.
     pub fn to_edn(&self) -> (String, Edn) {
         let tagged = json!(self);
@@ -233,7 +233,7 @@ impl Fact {
     }
 
     /// Returns `None` for an event of another process.
-    pub fn from_event(event: &Event) -> Result<Option<Fact>> {
+    pub fn from_event(event: &Event) -> Result<Option<MeshEvent>> {
         if event.process != Process::Mesh {
             return Ok(None);
         }

@@ -186,7 +186,7 @@ async fn handshake(
 }
 
 /// One connection to one node, from the node's own host, so that a cut network does not cut off the
-/// client. Made anew when it broke.
+/// client. It reconnects after a failure.
 pub struct Client {
     route: Arc<Route>,
     sender: Option<http1::SendRequest<Full<Bytes>>>,

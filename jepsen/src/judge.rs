@@ -9,7 +9,7 @@ use crate::{
     },
     edn::Edn,
     history::{self, Event, Op, Process},
-    timeline::Timeline,
+    timeline::MeshTimeline,
 };
 use anyhow::{Result, bail};
 
@@ -108,7 +108,12 @@ fn without_mesh() -> (Verdict, String) {
 
 /// Runs a checker over the operations of its workload. Operations without `:workload` belong to
 /// every one.
-fn judge(checker: Checker, ops: &[Op], mesh: Option<&Timeline>, bounds: Bounds) -> Result<Finding> {
+fn judge(
+    checker: Checker,
+    ops: &[Op],
+    mesh: Option<&MeshTimeline>,
+    bounds: Bounds,
+) -> Result<Finding> {
     let of = |name: &str, o: &Op| {
         o.invoke
             .extra("workload")
@@ -183,7 +188,7 @@ pub fn judge_all(events: &[Event], checkers: &[Checker], bounds: Bounds) -> Resu
     let has_mesh = events
         .iter()
         .any(|event| event.process == Process::Mesh && event.f == "start");
-    let mesh = has_mesh.then(|| Timeline::of(events)).transpose()?;
+    let mesh = has_mesh.then(|| MeshTimeline::of(events)).transpose()?;
 
     let has = |c: Checker| match c {
         Checker::Calls | Checker::Denials => mesh

@@ -72,7 +72,7 @@ struct RunArgs {
     /// How long things are broken, in seconds [default: 300, or one pass through --faults].
     #[arg(long)]
     time: Option<u64>,
-    /// Inject these faults in turn. Join names with + for faults at the same time, and write none
+    /// Inject these faults in order. Join names with + for faults at the same time, and write none
     /// for a step without a fault. An unknown name lists the known ones [default: as the seed
     /// chooses].
     #[arg(long, value_name = "NAME[+NAME][:SECONDS]", value_delimiter = ',')]
@@ -105,7 +105,7 @@ struct RunArgs {
     /// Where the directory of the run is made.
     #[arg(long, default_value = "target/chaos")]
     out: PathBuf,
-    /// The control plane. Repeat it to mix versions, which the nodes take in turn [default:
+    /// The control plane. Repeat it to mix versions, which alternate among the nodes [default:
     /// ikada-cp in --bin-dir].
     #[arg(long)]
     program: Vec<PathBuf>,

@@ -3,11 +3,11 @@
 mod carry_out;
 mod request;
 
-pub use carry_out::Nemesis;
+pub use carry_out::PlanExecutor;
 pub use request::StepRequest;
 
 use crate::{
-    faults::{self, Fault, FaultKind, Need, Target},
+    faults::{self, Fault, FaultKind, FaultRequirement, Target},
     rng::Rng,
     topology::{Site, Topology},
 };
@@ -51,11 +51,11 @@ impl fmt::Display for Step {
 
 /// The clusters that a kind of fault can hit.
 fn sites_for<'a>(kind: &dyn FaultKind, topology: &'a Topology) -> Vec<&'a Site> {
-    let is_met = |need: &Need, site: &Site| match *need {
-        Need::Nodes(count) => site.hosts.len() >= count,
-        Need::Zones => !topology.zones.is_empty(),
-        Need::Balancer => *site == topology.mesh_zones()[0],
-        Need::Mesh | Need::FakeClock | Need::Alone => true,
+    let is_met = |need: &FaultRequirement, site: &Site| match *need {
+        FaultRequirement::Nodes(count) => site.hosts.len() >= count,
+        FaultRequirement::Zones => !topology.zones.is_empty(),
+        FaultRequirement::Balancer => *site == topology.mesh_zones()[0],
+        FaultRequirement::Mesh | FaultRequirement::FakeClock | FaultRequirement::Alone => true,
     };
     topology
         .sites()
@@ -93,8 +93,12 @@ fn place(kind: &'static dyn FaultKind, rng: &mut Rng, topology: &Topology) -> (S
 fn can_combine(a: &dyn FaultKind, b: &dyn FaultKind) -> bool {
     let needs = [a.needs(), b.needs()];
     a.name() != b.name()
-        && !needs.iter().any(|needs| needs.contains(&Need::Alone))
-        && !needs.iter().all(|needs| needs.contains(&Need::FakeClock))
+        && !needs
+            .iter()
+            .any(|needs| needs.contains(&FaultRequirement::Alone))
+        && !needs
+            .iter()
+            .all(|needs| needs.contains(&FaultRequirement::FakeClock))
 }
 
 /// With a chance of so many percent, chooses a kind to go with `kind`.
@@ -104,7 +108,7 @@ fn partner(
     percent: u64,
     rng: &mut Rng,
 ) -> Option<&'static dyn FaultKind> {
-    if kind.needs().contains(&Need::Alone) || !rng.chance(percent) {
+    if kind.needs().contains(&FaultRequirement::Alone) || !rng.chance(percent) {
         return None;
     }
     let mut others = kinds.clone();
@@ -128,7 +132,7 @@ fn length(steps: &[Step]) -> Duration {
 /// Plans faults of a few seconds for the store, without the kinds in `impossible`.
 pub fn plan(mut rng: Rng, topology: &Topology, time: Duration, impossible: &[&str]) -> Vec<Step> {
     let mut kinds = possible_kinds(topology, impossible);
-    kinds.retain(|kind| !kind.needs().contains(&Need::Mesh));
+    kinds.retain(|kind| !kind.needs().contains(&FaultRequirement::Mesh));
     let is_short = time < Duration::from_secs(90);
     // In short plans steps are short, so that all of the first kinds fit.
     let longest_millis = if is_short { 3500 } else { 8000 };
@@ -152,7 +156,7 @@ pub fn plan(mut rng: Rng, topology: &Topology, time: Duration, impossible: &[&st
         let mut hold = Duration::from_millis(rng.between(1500, longest_millis));
         // A link outlives a short cut by TCP alone. In long plans the first cuts last until both
         // ends have given it up.
-        if is_first_round && !is_short && kind.needs().contains(&Need::Zones) {
+        if is_first_round && !is_short && kind.needs().contains(&FaultRequirement::Zones) {
             hold += Duration::from_secs(12);
         }
         let quiet = Duration::from_millis(rng.between(1500, longest_millis.min(5000)));
@@ -182,7 +186,9 @@ pub fn mesh_plan(
     let mut steps = vec![step(&[], calm, &mut rng, topology, true)];
 
     // Every run needs a fault that the tools must report, so it begins with one.
-    let mut bag = shuffled(&kinds, &mut rng, |kind| kind.needs().contains(&Need::Mesh));
+    let mut bag = shuffled(&kinds, &mut rng, |kind| {
+        kind.needs().contains(&FaultRequirement::Mesh)
+    });
     let mut certain = kinds.clone();
     certain.retain(|kind| ["partition", "hung-disk", "pause"].contains(&kind.name()));
     bag.extend(certain.get(rng.index(certain.len())));

@@ -14,7 +14,7 @@ pub struct Options {
     pub topology: Topology,
     /// Directory for runs.
     pub out: PathBuf,
-    /// One or more builds of `ikada-cp`, which the hosts take in turn.
+    /// One or more builds of `ikada-cp`, which alternate among the hosts.
     pub programs: Vec<PathBuf>,
     /// Library that is loaded into the nodes before all others.
     pub preload: Option<PathBuf>,

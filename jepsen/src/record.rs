@@ -2,7 +2,7 @@
 
 use crate::{
     edn::Edn,
-    facts::Fact,
+    facts::MeshEvent,
     history::{Event, Process, Type},
 };
 use anyhow::{Context, Result};
@@ -88,7 +88,7 @@ impl Recorder {
         inner.events.push(event);
     }
     /// Adds a fact of the mesh now.
-    pub fn note(&self, fact: Fact) {
+    pub fn note(&self, fact: MeshEvent) {
         let (f, value) = fact.to_edn();
         self.add(Process::Mesh, Type::Info, &f, value, Vec::new());
     }

@@ -8,16 +8,16 @@ use crate::{
         restores::{self, Restores},
     },
     edn::Edn,
-    faults::{self, Fault, Hit, Need},
+    faults::{self, Fault, FaultRequirement, PlacedFault},
     history::Type,
     http::Route,
     judge::judge_all,
-    mesh::{Mesh, layout, timeouts},
-    nemesis::{self, Nemesis, Step},
+    mesh::{RunningMesh, layout, timeouts},
+    nemesis::{self, PlanExecutor, Step},
     options::Options,
     record::Actor,
     rng::Rng,
-    tools::Tools,
+    tools::OperatorTools,
     topology::Site,
     workload::{Connections, Shared, display_name, number_of, register, set, sync, watch},
 };
@@ -42,14 +42,14 @@ const GROUPS: usize = 2;
 const PER_GROUP: usize = 5;
 
 /// What was checked, the verdict, and what the check looked at.
-pub type Row = (String, Verdict, String);
+pub type ReportRow = (String, Verdict, String);
 
 /// Nodes that a plan can be carried out on.
 pub trait Testbed {
     /// Returns the hosts that a fault would hit now.
     fn hosts(&self, site: &Site, fault: Fault) -> Vec<usize>;
     /// Injects a fault.
-    fn apply(&mut self, hit: &Hit) -> Result<()>;
+    fn apply(&mut self, hit: &PlacedFault) -> Result<()>;
     /// Ends all faults.
     fn heal(&mut self) -> Result<()>;
     /// Notes nodes that exited by themselves. It is called many times a second.
@@ -58,7 +58,7 @@ pub trait Testbed {
     /// took.
     fn recover(&mut self) -> Result<Duration>;
     /// The operator's tools, if their verdicts are checked.
-    fn tools(&self) -> Option<&Tools> {
+    fn tools(&self) -> Option<&OperatorTools> {
         None
     }
     /// Sets the pace of the store's clients for a step.
@@ -72,7 +72,7 @@ pub trait Testbed {
 /// Outcome of a run.
 pub struct Report {
     /// The results.
-    pub rows: Vec<Row>,
+    pub rows: Vec<ReportRow>,
     /// Directory of the run.
     pub dir: PathBuf,
     /// It was stopped before its end.
@@ -178,11 +178,11 @@ fn choose_plan(options: &Options, rng: Rng) -> Result<Vec<Step>> {
             let needs = fault.kind.needs();
             let name = fault.name();
             ensure!(
-                mesh.is_some() || !needs.contains(&Need::Mesh),
+                mesh.is_some() || !needs.contains(&FaultRequirement::Mesh),
                 "the fault {name} needs --mesh"
             );
             ensure!(
-                has_fake_clock || !needs.contains(&Need::FakeClock),
+                has_fake_clock || !needs.contains(&FaultRequirement::FakeClock),
                 "the fault {name} needs libfaketime"
             );
         }
@@ -194,7 +194,7 @@ fn choose_plan(options: &Options, rng: Rng) -> Result<Vec<Step>> {
         println!("SKIPPED: wrong clocks, which need libfaketime");
         let clocks = faults::ALL
             .iter()
-            .filter(|kind| kind.needs().contains(&Need::FakeClock));
+            .filter(|kind| kind.needs().contains(&FaultRequirement::FakeClock));
         impossible.extend(clocks.map(|kind| kind.name()));
     }
     Ok(match mesh {
@@ -222,7 +222,7 @@ fn form(cluster: &mut Cluster, options: &Options, dir: &Path) -> Result<()> {
         return cluster.form();
     };
     cluster.install(mesh)?;
-    cluster.mesh = Some(Mesh::start(cluster, mesh, dir)?);
+    cluster.mesh = Some(RunningMesh::start(cluster, mesh, dir)?);
     Ok(())
 }
 
@@ -353,7 +353,7 @@ pub(crate) fn announce(plan: &[Step], seed: u64, dir: &Path) -> String {
 /// Checks the history, and writes the summary.
 pub(crate) fn conclude(
     shared: &Shared,
-    mut rows: Vec<Row>,
+    mut rows: Vec<ReportRow>,
     dir: &Path,
     plan_text: &str,
     interrupted: bool,
@@ -407,14 +407,14 @@ pub(crate) fn broken(
     runtime: &Runtime,
     plan: &[Step],
     interrupted: &AtomicBool,
-    rows: &mut Vec<Row>,
+    rows: &mut Vec<ReportRow>,
 ) -> Result<()> {
     let nodes = shared.topology.main.hosts.len();
     cluster.begin_step(false);
     let clients = start_clients(shared, runtime, nodes);
     let (watchers, views) = start_watchers(shared, runtime, nodes);
 
-    let mut nemesis = Nemesis::new(cluster, shared, interrupted);
+    let mut nemesis = PlanExecutor::new(cluster, shared, interrupted);
     nemesis.wait(Duration::from_secs(2));
     for (n, step) in plan.iter().enumerate() {
         if interrupted.load(Ordering::Relaxed) {
@@ -504,7 +504,12 @@ pub(crate) fn broken(
 }
 
 /// Sets either side back, until one restore goes wrong.
-fn restored(cluster: &mut Cluster, dir: &Path, options: &Options, interrupted: &AtomicBool) -> Row {
+fn restored(
+    cluster: &mut Cluster,
+    dir: &Path,
+    options: &Options,
+    interrupted: &AtomicBool,
+) -> ReportRow {
     let mut restores = Restores::new(cluster, dir, &options.programs[0]);
     let mut count = 0;
     let mut rounds = restores::rounds(options.seed, options.time)
@@ -626,7 +631,7 @@ async fn last_lists(shared: &Shared, nodes: usize, views: &[watch::View]) -> Vec
 }
 
 /// Nobody writes any more: after a while every node by itself shows the same.
-async fn agreement(shared: &Shared) -> Row {
+async fn agreement(shared: &Shared) -> ReportRow {
     let nodes = shared.topology.hosts();
     // Names, labels and times are a cluster's own.
     let content = |item: &serde_json::Value| {

@@ -3,8 +3,8 @@
 
 use crate::{
     facts::{
-        ActiveAlerts, Arrival, Call, CallPath, Fact, Faults, HeldConnection, Layout, Seconds,
-        ToleranceTrial, ToolReading, Write, WriteOutcome,
+        ActiveAlerts, ActiveFaults, ApiWrite, CallArrival, CallPath, ClientCall, HeldConnection,
+        MeshEvent, MeshLayout, Seconds, ToleranceTrial, ToolReading, WriteOutcome,
     },
     history::Event,
 };
@@ -20,12 +20,12 @@ pub const REACTION_SECONDS: Seconds = 60.0;
 pub const RECOVERY_SECONDS: Seconds = 120.0;
 
 /// A fact, and when it was recorded.
-pub struct Timed<T> {
+pub struct TimedEvent<T> {
     pub at: Seconds,
     fact: T,
 }
 
-impl<T> Deref for Timed<T> {
+impl<T> Deref for TimedEvent<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -37,7 +37,7 @@ impl<T> Deref for Timed<T> {
 pub struct FaultPeriod {
     pub from: Seconds,
     pub until: Seconds,
-    pub faults: Faults,
+    pub faults: ActiveFaults,
 }
 
 impl FaultPeriod {
@@ -58,30 +58,30 @@ pub struct PermissionPeriod {
     pub until: Seconds,
 }
 
-/// The facts since [`Fact::Start`], each kind in the order of the history.
-pub struct Timeline {
-    pub layout: Timed<Layout>,
-    pub calls: Vec<Timed<Call>>,
+/// The facts since [`MeshEvent::Start`], each kind in the order of the history.
+pub struct MeshTimeline {
+    pub layout: TimedEvent<MeshLayout>,
+    pub calls: Vec<TimedEvent<ClientCall>>,
     /// The first arrival of each call, by its id.
-    pub arrivals: HashMap<u64, Timed<Arrival>>,
-    pub connections: Vec<Timed<HeldConnection>>,
-    pub writes: Vec<Timed<Write>>,
-    pub readings: Vec<Timed<ToolReading>>,
-    pub alerts: Vec<Timed<ActiveAlerts>>,
-    pub trials: Vec<Timed<ToleranceTrial>>,
+    pub arrivals: HashMap<u64, TimedEvent<CallArrival>>,
+    pub connections: Vec<TimedEvent<HeldConnection>>,
+    pub writes: Vec<TimedEvent<ApiWrite>>,
+    pub readings: Vec<TimedEvent<ToolReading>>,
+    pub alerts: Vec<TimedEvent<ActiveAlerts>>,
+    pub trials: Vec<TimedEvent<ToleranceTrial>>,
     pub periods: Vec<FaultPeriod>,
     pub permissions: BTreeMap<CallPath, Vec<PermissionPeriod>>,
 }
 
-impl Timeline {
+impl MeshTimeline {
     /// Fails if a fact is malformed, or if the history is not that of a mesh.
-    pub fn of(events: &[Event]) -> Result<Timeline> {
-        let mut timeline: Option<Timeline> = None;
+    pub fn of(events: &[Event]) -> Result<MeshTimeline> {
+        let mut timeline: Option<MeshTimeline> = None;
         for event in events {
             let at = event.time as f64 / 1e9;
-            match (Fact::from_event(event)?, &mut timeline) {
-                (Some(Fact::Start(fact)), None) => {
-                    timeline = Some(Timeline::starting(Timed { at, fact }));
+            match (MeshEvent::from_event(event)?, &mut timeline) {
+                (Some(MeshEvent::Start(fact)), None) => {
+                    timeline = Some(MeshTimeline::starting(TimedEvent { at, fact }));
                 }
                 (Some(fact), Some(timeline)) => timeline.add(at, fact),
                 _ => {}
@@ -101,8 +101,8 @@ impl Timeline {
         Ok(timeline)
     }
 
-    fn starting(layout: Timed<Layout>) -> Timeline {
-        Timeline {
+    fn starting(layout: TimedEvent<MeshLayout>) -> MeshTimeline {
+        MeshTimeline {
             layout,
             calls: Vec::new(),
             arrivals: HashMap::new(),
@@ -114,26 +114,28 @@ impl Timeline {
             periods: vec![FaultPeriod {
                 from: Seconds::NEG_INFINITY,
                 until: Seconds::INFINITY,
-                faults: Faults::default(),
+                faults: ActiveFaults::default(),
             }],
             permissions: BTreeMap::new(),
         }
     }
 
-    fn add(&mut self, at: Seconds, fact: Fact) {
+    fn add(&mut self, at: Seconds, fact: MeshEvent) {
         match fact {
-            Fact::Start(_) => {}
-            Fact::Call(fact) if fact.began < self.layout.at => {}
-            Fact::Call(fact) => self.calls.push(Timed { at, fact }),
-            Fact::Arrival(fact) => {
-                self.arrivals.entry(fact.id).or_insert(Timed { at, fact });
+            MeshEvent::Start(_) => {}
+            MeshEvent::Call(fact) if fact.began < self.layout.at => {}
+            MeshEvent::Call(fact) => self.calls.push(TimedEvent { at, fact }),
+            MeshEvent::Arrival(fact) => {
+                self.arrivals
+                    .entry(fact.id)
+                    .or_insert(TimedEvent { at, fact });
             }
-            Fact::Connection(fact) => self.connections.push(Timed { at, fact }),
-            Fact::Write(fact) => self.writes.push(Timed { at, fact }),
-            Fact::Reading(fact) => self.readings.push(Timed { at, fact }),
-            Fact::Alerts(fact) => self.alerts.push(Timed { at, fact }),
-            Fact::Trial(fact) => self.trials.push(Timed { at, fact }),
-            Fact::Faults(faults) => {
+            MeshEvent::Connection(fact) => self.connections.push(TimedEvent { at, fact }),
+            MeshEvent::Write(fact) => self.writes.push(TimedEvent { at, fact }),
+            MeshEvent::Reading(fact) => self.readings.push(TimedEvent { at, fact }),
+            MeshEvent::Alerts(fact) => self.alerts.push(TimedEvent { at, fact }),
+            MeshEvent::Trial(fact) => self.trials.push(TimedEvent { at, fact }),
+            MeshEvent::Faults(faults) => {
                 if let Some(last) = self.periods.last_mut()
                     && last.faults != faults
                 {
@@ -218,7 +220,12 @@ impl Timeline {
     }
 
     /// Returns true if the faults met the condition during all of this time.
-    pub fn throughout(&self, from: Seconds, to: Seconds, holds: impl Fn(&Faults) -> bool) -> bool {
+    pub fn throughout(
+        &self,
+        from: Seconds,
+        to: Seconds,
+        holds: impl Fn(&ActiveFaults) -> bool,
+    ) -> bool {
         self.periods
             .iter()
             .filter(|period| period.from <= to && from < period.until)

@@ -21,7 +21,7 @@ const EXT4_IOC_SHUTDOWN: libc::c_ulong = 0x8004_587d;
 const NO_LOG_FLUSH: u32 = 2;
 
 /// Cuts the power of a mounted ext4 file system: what was not synced is lost, everything else fails
-/// with EIO until it is mounted anew.
+/// with EIO until it is mounted again.
 pub fn shut_down_ext4(mount: &Path) -> Result<()> {
     let dir = File::open(mount).with_context(|| mount.display().to_string())?;
     // SAFETY: the request reads one u32 through the pointer, which is valid for the call; the

@@ -1,14 +1,14 @@
 //! A fault of the control plane alone fails no allowed call, and closes no connection.
 
-use super::{Verdict, violations::Violations};
+use super::{Verdict, violations::ViolationCollector};
 use crate::{
     facts::{CallPath, Seconds},
-    timeline::Timeline,
+    timeline::MeshTimeline,
 };
 
 /// Returns the verdict, and what it rests on.
-pub fn check(timeline: &Timeline) -> (Verdict, String) {
-    let mut violations = Violations::new(timeline);
+pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
+    let mut violations = ViolationCollector::new(timeline);
 
     let mut calls = 0;
     let mut under_faults = 0;
@@ -55,7 +55,7 @@ pub fn check(timeline: &Timeline) -> (Verdict, String) {
     (violations.into_verdict(missing), looked_at)
 }
 
-fn is_allowed(timeline: &Timeline, path: &CallPath, from: Seconds, to: Seconds) -> bool {
+fn is_allowed(timeline: &MeshTimeline, path: &CallPath, from: Seconds, to: Seconds) -> bool {
     timeline
         .binding(path, from, to)
         .is_some_and(|permission| permission.allows)

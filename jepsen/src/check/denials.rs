@@ -1,12 +1,12 @@
 //! A proxy that can reach a fit node enforces a committed denial within a minute. A call that was
 //! denied throughout never reaches the application.
 
-use super::{Verdict, violations::Violations};
-use crate::timeline::Timeline;
+use super::{Verdict, violations::ViolationCollector};
+use crate::timeline::MeshTimeline;
 
 /// Returns the verdict, and what it rests on.
-pub fn check(timeline: &Timeline) -> (Verdict, String) {
-    let mut violations = Violations::new(timeline);
+pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
+    let mut violations = ViolationCollector::new(timeline);
     let mut denied = 0;
     let mut newly_denied = 0;
     let mut under_faults = 0;

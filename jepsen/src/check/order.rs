@@ -13,7 +13,7 @@
 //!   claims to show.
 //! - A value is written once, however often the request was repeated: two versions of one value are
 //!   two effects.
-//! - A node that answered does not go back afterwards, until it starts anew; it shows what was
+//! - A node that answered does not go back afterwards, until it restarts; it shows what was
 //!   written through it.
 
 use super::Verdict;

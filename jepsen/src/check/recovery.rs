@@ -3,10 +3,10 @@
 //!
 //! A run may end sooner, once each of these has been seen to work.
 
-use super::{Verdict, violations::Violations};
+use super::{Verdict, violations::ViolationCollector};
 use crate::{
-    facts::{CallPath, Level, Seconds, Tool, WriteOutcome},
-    timeline::{PermissionPeriod, RECOVERY_SECONDS, Timeline},
+    facts::{CallPath, HealthCommand, HealthLevel, Seconds, WriteOutcome},
+    timeline::{MeshTimeline, PermissionPeriod, RECOVERY_SECONDS},
 };
 use std::collections::BTreeMap;
 
@@ -22,8 +22,8 @@ struct Observation {
 }
 
 /// Returns the verdict, and what it rests on.
-pub fn check(timeline: &Timeline) -> (Verdict, String) {
-    let mut violations = Violations::new(timeline);
+pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
+    let mut violations = ViolationCollector::new(timeline);
     let healed = last_repair(timeline);
     let mut since_repair = 0;
     let mut took: Seconds = 0.0;
@@ -63,13 +63,13 @@ pub fn check(timeline: &Timeline) -> (Verdict, String) {
 }
 
 /// Returns when the last fault ended, if there was one and it has ended.
-pub fn last_repair(timeline: &Timeline) -> Option<Seconds> {
+pub fn last_repair(timeline: &MeshTimeline) -> Option<Seconds> {
     let last = timeline.periods.last()?;
     (last.is_quiet() && last.from.is_finite()).then_some(last.from)
 }
 
 /// Lists what has not been seen to work since the last fault.
-pub fn awaited(timeline: &Timeline) -> Vec<String> {
+pub fn awaited(timeline: &MeshTimeline) -> Vec<String> {
     let Some(healed) = last_repair(timeline) else {
         return vec!["the end of a fault".to_owned()];
     };
@@ -77,7 +77,7 @@ pub fn awaited(timeline: &Timeline) -> Vec<String> {
     let mut works = BTreeMap::new();
     for node in &timeline.layout.nodes {
         works.insert(format!("writes on {}", node.name), false);
-        for tool in [Tool::Check, Tool::Status] {
+        for tool in [HealthCommand::Check, HealthCommand::Status] {
             works.insert(format!("{tool} on {}", node.name), false);
         }
     }
@@ -111,7 +111,7 @@ pub fn awaited(timeline: &Timeline) -> Vec<String> {
 }
 
 /// Returns true if the last calls under this permission followed it.
-fn was_enforced(timeline: &Timeline, path: &CallPath, period: &PermissionPeriod) -> bool {
+fn was_enforced(timeline: &MeshTimeline, path: &CallPath, period: &PermissionPeriod) -> bool {
     let calls = timeline.calls.iter().rev().filter(|call| {
         call.path == *path && Some(call.began) >= period.committed && call.at <= period.until
     });
@@ -122,7 +122,7 @@ fn was_enforced(timeline: &Timeline, path: &CallPath, period: &PermissionPeriod)
 }
 
 /// Lists the observations. Those of one subject are in the order of the history.
-fn observations(timeline: &Timeline) -> impl Iterator<Item = Observation> {
+fn observations(timeline: &MeshTimeline) -> impl Iterator<Item = Observation> {
     let calls = timeline.calls.iter().filter_map(|call| {
         let problem = if timeline.binding(&call.path, call.began, call.at)?.allows {
             call.error.clone()
@@ -153,7 +153,7 @@ fn observations(timeline: &Timeline) -> impl Iterator<Item = Observation> {
         subject: format!("{} on {}", reading.tool, reading.node),
         began: reading.began,
         at: reading.at,
-        problem: (reading.level != Level::Ok).then(|| reading.said.clone()),
+        problem: (reading.level != HealthLevel::Ok).then(|| reading.said.clone()),
     });
 
     // An alert over a range of time rightly outlasts its cause.

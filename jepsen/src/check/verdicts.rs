@@ -2,10 +2,10 @@
 //! "OK". If the status says that one more node may fail, stopping any one keeps writes working.
 //! Without a fault, nothing pages.
 
-use super::{Verdict, violations::Violations};
+use super::{Verdict, violations::ViolationCollector};
 use crate::{
-    facts::{Level, Seconds, Tool},
-    timeline::{REACTION_SECONDS, RECOVERY_SECONDS, Timeline},
+    facts::{HealthCommand, HealthLevel, Seconds},
+    timeline::{MeshTimeline, REACTION_SECONDS, RECOVERY_SECONDS},
 };
 
 /// How many answers had to report a loss, and how many had to be calm.
@@ -16,8 +16,8 @@ struct AnswerCounts {
 }
 
 /// Returns the verdict, and what it rests on.
-pub fn check(timeline: &Timeline) -> (Verdict, String) {
-    let mut violations = Violations::new(timeline);
+pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
+    let mut violations = ViolationCollector::new(timeline);
     let commands = check_commands(timeline, &mut violations);
     let alerts = check_alerts(timeline, &mut violations);
     let trials = check_trials(timeline, &mut violations);
@@ -57,19 +57,22 @@ pub fn check(timeline: &Timeline) -> (Verdict, String) {
 
 /// Returns true if the cluster had been without something that the tool covers for long enough.
 fn is_reduced(
-    timeline: &Timeline,
+    timeline: &MeshTimeline,
     cluster: &String,
-    tool: Tool,
+    tool: HealthCommand,
     from: Seconds,
     to: Seconds,
 ) -> bool {
     timeline.throughout(from - REACTION_SECONDS, to, |faults| {
         faults.degraded.contains(cluster)
-            || (tool == Tool::Check && faults.impaired.contains(cluster))
+            || (tool == HealthCommand::Check && faults.impaired.contains(cluster))
     })
 }
 
-fn check_commands(timeline: &Timeline, violations: &mut Violations<'_>) -> AnswerCounts {
+fn check_commands(
+    timeline: &MeshTimeline,
+    violations: &mut ViolationCollector<'_>,
+) -> AnswerCounts {
     let mut counts = AnswerCounts::default();
     for reading in &timeline.readings {
         let must_report = timeline.layout.nodes.iter().any(|node| {
@@ -87,8 +90,8 @@ fn check_commands(timeline: &Timeline, violations: &mut Violations<'_>) -> Answe
         counts.quiet += usize::from(is_quiet);
 
         let what = match reading.level {
-            Level::Ok if must_report => "it hides the fault",
-            Level::Critical if is_quiet => "it pages without a fault",
+            HealthLevel::Ok if must_report => "it hides the fault",
+            HealthLevel::Critical if is_quiet => "it pages without a fault",
             _ => continue,
         };
         let subject = format!("{} on {}", reading.tool, reading.node);
@@ -97,12 +100,12 @@ fn check_commands(timeline: &Timeline, violations: &mut Violations<'_>) -> Answe
     counts
 }
 
-fn check_alerts(timeline: &Timeline, violations: &mut Violations<'_>) -> AnswerCounts {
+fn check_alerts(timeline: &MeshTimeline, violations: &mut ViolationCollector<'_>) -> AnswerCounts {
     let mut counts = AnswerCounts::default();
     for active in &timeline.alerts {
         let at = active.at;
         let mut nodes = timeline.layout.nodes.iter();
-        if nodes.any(|node| is_reduced(timeline, &node.cluster, Tool::Check, at, at)) {
+        if nodes.any(|node| is_reduced(timeline, &node.cluster, HealthCommand::Check, at, at)) {
             counts.reduced += 1;
             // An alert over a range of time may be left from an earlier fault.
             let is_reported = active.alerts.iter().any(|alert| alert.range == 0.0);
@@ -124,7 +127,7 @@ fn check_alerts(timeline: &Timeline, violations: &mut Violations<'_>) -> AnswerC
     counts
 }
 
-fn check_trials(timeline: &Timeline, violations: &mut Violations<'_>) -> usize {
+fn check_trials(timeline: &MeshTimeline, violations: &mut ViolationCollector<'_>) -> usize {
     let mut count = 0;
     for trial in timeline
         .trials

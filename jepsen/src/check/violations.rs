@@ -2,8 +2,8 @@
 
 use super::Verdict;
 use crate::{
-    facts::{Seconds, Tool},
-    timeline::Timeline,
+    facts::{HealthCommand, Seconds},
+    timeline::MeshTimeline,
 };
 use std::collections::BTreeMap;
 
@@ -16,15 +16,15 @@ struct ViolationSeries {
 }
 
 /// Collects violations, so that a thousand failed calls make one finding.
-pub struct Violations<'a> {
-    timeline: &'a Timeline,
+pub struct ViolationCollector<'a> {
+    timeline: &'a MeshTimeline,
     /// The key is the index of the step's first period, and the subject.
     series: BTreeMap<(usize, String), ViolationSeries>,
 }
 
-impl<'a> Violations<'a> {
-    pub fn new(timeline: &'a Timeline) -> Self {
-        Violations {
+impl<'a> ViolationCollector<'a> {
+    pub fn new(timeline: &'a MeshTimeline) -> Self {
+        ViolationCollector {
             timeline,
             series: BTreeMap::new(),
         }
@@ -104,7 +104,9 @@ impl<'a> Violations<'a> {
         let mut nodes_by_status: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for node in &self.timeline.layout.nodes {
             let last = self.timeline.readings.iter().rfind(|reading| {
-                reading.tool == Tool::Status && reading.node == node.name && reading.began <= at
+                reading.tool == HealthCommand::Status
+                    && reading.node == node.name
+                    && reading.began <= at
             });
             if let Some(last) = last {
                 nodes_by_status

@@ -1,4 +1,4 @@
-//! Watches: who follows the changes misses nothing, or is told to read anew.
+//! Watches: who follows the changes misses nothing, or is told to read again.
 //!
 //! One operation `:watch` is one connection of a watcher: it began with the state of revision
 //! `:from`, and its end, also an indeterminate one

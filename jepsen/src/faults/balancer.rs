@@ -1,6 +1,8 @@
 //! The load balancer before a zone's nodes dies. The nodes and the proxies are healthy.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair, Target};
+use super::{
+    Fault, FaultEvidence, FaultKind, FaultRepair, FaultRequirement, NodeHarm, PlacedFault, Target,
+};
 use crate::{bed::net, cluster::Cluster, rng::Rng, topology::Site};
 use anyhow::{Context, Result};
 
@@ -15,8 +17,8 @@ impl FaultKind for DeadBalancer {
         "dead-balancer"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Mesh, Need::Balancer]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Mesh, FaultRequirement::Balancer]
     }
 
     fn variant(&self, rng: &mut Rng) -> usize {
@@ -36,11 +38,11 @@ impl FaultKind for DeadBalancer {
         format!("the load balancer's {part} dies")
     }
 
-    fn harm(&self, _hit: &Hit) -> Harm {
-        Harm::NoBalancer
+    fn harm(&self, _hit: &PlacedFault) -> NodeHarm {
+        NodeHarm::NoBalancer
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         let is_silent = hit.fault.variant == SILENT;
         if is_silent {
             net::add_filter(net::SWITCH, TABLE, "meta l4proto tcp drop")?;
@@ -59,7 +61,7 @@ impl FaultKind for DeadBalancer {
                 .context("there is no mesh")?
                 .balancer
                 .start()?;
-            Ok(Evidence::of(
+            Ok(FaultEvidence::of(
                 connections > 0,
                 format!("{connections} connections were lost"),
             ))

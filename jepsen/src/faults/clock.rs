@@ -1,6 +1,8 @@
 //! A node's wall clock steps forward or back, and returns.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair};
+use super::{
+    Fault, FaultEvidence, FaultKind, FaultRepair, FaultRequirement, NodeHarm, PlacedFault,
+};
 use crate::{bed, cluster::Cluster, rng::Rng};
 use anyhow::Result;
 use nix::unistd::Pid;
@@ -13,19 +15,23 @@ const UNFIT_OFFSET: i64 = 600;
 
 pub static OFFSET: WrongClock = WrongClock {
     name: "clock",
-    needs: &[Need::FakeClock],
+    needs: &[FaultRequirement::FakeClock],
     offsets: &[-HOUR, -60, -2, 2, 60, HOUR],
 };
 /// These steps exceed the lifetimes of certificates, and only peers can show that they are wrong.
 pub static JUMP: WrongClock = WrongClock {
     name: "clock-jump",
-    needs: &[Need::Mesh, Need::FakeClock, Need::Nodes(3)],
+    needs: &[
+        FaultRequirement::Mesh,
+        FaultRequirement::FakeClock,
+        FaultRequirement::Nodes(3),
+    ],
     offsets: &[-YEAR, -48 * HOUR, -2 * HOUR, 2 * HOUR, 48 * HOUR, YEAR],
 };
 
 pub struct WrongClock {
     name: &'static str,
-    needs: &'static [Need],
+    needs: &'static [FaultRequirement],
     /// The seconds of each variant.
     offsets: &'static [i64],
 }
@@ -35,7 +41,7 @@ impl FaultKind for WrongClock {
         self.name
     }
 
-    fn needs(&self) -> &'static [Need] {
+    fn needs(&self) -> &'static [FaultRequirement] {
         self.needs
     }
 
@@ -50,16 +56,16 @@ impl FaultKind for WrongClock {
         )
     }
 
-    fn harm(&self, hit: &Hit) -> Harm {
+    fn harm(&self, hit: &PlacedFault) -> NodeHarm {
         let is_far = self.offsets[hit.fault.variant].abs() >= UNFIT_OFFSET;
         if is_far && hit.site.hosts.len() >= 3 {
-            Harm::Unfit
+            NodeHarm::Unfit
         } else {
-            Harm::MaybeUnfit
+            NodeHarm::MaybeUnfit
         }
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         let host = hit.host();
         let offset = self.offsets[hit.fault.variant];
         cluster.nodes[host].set_clock(offset)?;
@@ -70,7 +76,7 @@ impl FaultKind for WrongClock {
                 .pid()
                 .is_some_and(|pid| has_offset(pid, offset).unwrap_or(false));
             node.set_clock(0)?;
-            Ok(Evidence::of(
+            Ok(FaultEvidence::of(
                 is_wrong,
                 "the node had libfaketime, and its settings gave the wrong time",
             ))

@@ -1,6 +1,8 @@
 //! A firewall drops new connections to one port of a node. The node can still call others.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair, Target};
+use super::{
+    Fault, FaultEvidence, FaultKind, FaultRepair, FaultRequirement, NodeHarm, PlacedFault, Target,
+};
 use crate::{bed::net, cluster::Cluster, rng::Rng, topology::PEER_PORT, topology::Site};
 use anyhow::Result;
 use std::time::Duration;
@@ -20,8 +22,8 @@ impl FaultKind for ClosedPort {
         "closed-port"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Mesh, Need::Nodes(3)]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Mesh, FaultRequirement::Nodes(3)]
     }
 
     fn variant(&self, rng: &mut Rng) -> usize {
@@ -36,23 +38,23 @@ impl FaultKind for ClosedPort {
     }
 
     fn describe(&self, fault: Fault) -> String {
-        let whom = match fault.variant {
+        let clients = match fault.variant {
             PEERS_STAY => "new connections of peers",
             PEERS_RESET => "peers",
             _ => "proxies and zones",
         };
-        format!("{} closed to {whom}", fault.target)
+        format!("{} closed to {clients}", fault.target)
     }
 
-    fn harm(&self, hit: &Hit) -> Harm {
+    fn harm(&self, hit: &PlacedFault) -> NodeHarm {
         match hit.fault.variant {
-            PEERS_STAY => Harm::MaybeUnfit,
-            PEERS_RESET => Harm::Unfit,
-            _ => Harm::Unreachable,
+            PEERS_STAY => NodeHarm::MaybeUnfit,
+            PEERS_RESET => NodeHarm::Unfit,
+            _ => NodeHarm::Unreachable,
         }
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         let host = hit.host();
         let port = match hit.fault.variant {
             CLIENTS_RESET => hit.site.serving_port(),
@@ -70,7 +72,7 @@ impl FaultKind for ClosedPort {
 
         Ok(Box::new(move |_| {
             net::delete_filter(&net::name(host), TABLE)?;
-            Ok(Evidence::of(
+            Ok(FaultEvidence::of(
                 handshake.is_none(),
                 format!("a connection to port {port} failed"),
             ))

@@ -1,6 +1,8 @@
 //! A node's disk hangs, or syncs slowly.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair};
+use super::{
+    Fault, FaultEvidence, FaultKind, FaultRepair, FaultRequirement, NodeHarm, PlacedFault,
+};
 use crate::{cluster::Cluster, rng::Rng};
 use anyhow::{Context, Result};
 
@@ -15,8 +17,8 @@ impl FaultKind for HungDisk {
         "hung-disk"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Mesh]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Mesh]
     }
 
     fn variant(&self, rng: &mut Rng) -> usize {
@@ -32,11 +34,11 @@ impl FaultKind for HungDisk {
         format!("disk of {} hangs in all {calls}", fault.target)
     }
 
-    fn harm(&self, _hit: &Hit) -> Harm {
-        Harm::Unfit
+    fn harm(&self, _hit: &PlacedFault) -> NodeHarm {
+        NodeHarm::Unfit
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         delay(
             cluster,
             hit.host(),
@@ -53,8 +55,8 @@ impl FaultKind for SlowDisk {
         "slow-disk"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Mesh]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Mesh]
     }
 
     fn variant(&self, rng: &mut Rng) -> usize {
@@ -68,11 +70,11 @@ impl FaultKind for SlowDisk {
         )
     }
 
-    fn harm(&self, _hit: &Hit) -> Harm {
-        Harm::MaybeUnfit
+    fn harm(&self, _hit: &PlacedFault) -> NodeHarm {
+        NodeHarm::MaybeUnfit
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         delay(
             cluster,
             hit.host(),
@@ -82,7 +84,12 @@ impl FaultKind for SlowDisk {
     }
 }
 
-fn delay(cluster: &Cluster, host: usize, millis: u32, includes_writes: bool) -> Result<Repair> {
+fn delay(
+    cluster: &Cluster,
+    host: usize,
+    millis: u32,
+    includes_writes: bool,
+) -> Result<FaultRepair> {
     let disk = cluster.nodes[host]
         .disk_delay
         .clone()
@@ -97,7 +104,7 @@ fn delay(cluster: &Cluster, host: usize, millis: u32, includes_writes: bool) -> 
     Ok(Box::new(move |_| {
         disk.set(0, false)?;
         let count = disk.read()?.delayed_calls - before.delayed_calls;
-        Ok(Evidence::of(
+        Ok(FaultEvidence::of(
             count > 0,
             format!("{count} calls of the node waited for its disk"),
         ))

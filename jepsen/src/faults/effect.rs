@@ -1,9 +1,9 @@
 //! Derives what faults take away from a mesh. It uses only what was injected, and never what the
 //! nodes report, because the checkers compare the two.
 
-use super::Hit;
+use super::PlacedFault;
 use crate::{
-    facts::Faults,
+    facts::ActiveFaults,
     mesh::layout,
     topology::{Site, Topology},
 };
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 /// What a fault does to a node that it hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Harm {
+pub enum NodeHarm {
     /// The node must keep working.
     None,
     /// It may rightly be called fit or unfit.
@@ -25,12 +25,12 @@ pub enum Harm {
 }
 
 struct CombinedFaults<'a> {
-    hits: &'a [Hit],
+    hits: &'a [PlacedFault],
     cuts: BTreeSet<(usize, usize)>,
 }
 
 impl<'a> CombinedFaults<'a> {
-    fn new(topology: &Topology, hits: &'a [Hit]) -> Self {
+    fn new(topology: &Topology, hits: &'a [PlacedFault]) -> Self {
         let cuts = hits
             .iter()
             .flat_map(|hit| hit.cuts(topology.hosts()))
@@ -38,14 +38,14 @@ impl<'a> CombinedFaults<'a> {
         CombinedFaults { hits, cuts }
     }
 
-    fn has(&self, host: usize, harm: Harm) -> bool {
+    fn has(&self, host: usize, harm: NodeHarm) -> bool {
         self.hits
             .iter()
             .any(|hit| hit.includes(host) && hit.fault.kind.harm(hit) == harm)
     }
 
     fn is_sound(&self, host: usize) -> bool {
-        !self.has(host, Harm::Unfit) && !self.has(host, Harm::MaybeUnfit)
+        !self.has(host, NodeHarm::Unfit) && !self.has(host, NodeHarm::MaybeUnfit)
     }
 
     fn is_linked(&self, a: usize, b: usize) -> bool {
@@ -72,13 +72,13 @@ impl<'a> CombinedFaults<'a> {
         let unreachable = site
             .hosts
             .clone()
-            .filter(|&host| self.has(host, Harm::Unreachable));
+            .filter(|&host| self.has(host, NodeHarm::Unreachable));
         !self.electable(site).is_empty() && unreachable.count() < site.quorum()
     }
 
     fn is_degraded(&self, site: &Site) -> bool {
         site.hosts.clone().any(|host| {
-            self.has(host, Harm::Unfit)
+            self.has(host, NodeHarm::Unfit)
                 || site.hosts.clone().any(|peer| !self.is_linked(host, peer))
         })
     }
@@ -100,19 +100,19 @@ impl<'a> CombinedFaults<'a> {
 }
 
 /// Returns what these faults take away together.
-pub fn in_force(topology: &Topology, hits: &[Hit]) -> Faults {
+pub fn in_force(topology: &Topology, hits: &[PlacedFault]) -> ActiveFaults {
     let combined = CombinedFaults::new(topology, hits);
     let main = &topology.main;
-    let mut faults = Faults {
-        names: hits.iter().map(Hit::to_string).collect(),
-        ..Faults::default()
+    let mut faults = ActiveFaults {
+        names: hits.iter().map(PlacedFault::to_string).collect(),
+        ..ActiveFaults::default()
     };
 
     for site in topology.sites() {
         if combined.is_degraded(site) {
             faults.degraded.push(site.name.to_owned());
         }
-        if combined.has(site.hosts.start, Harm::NoBalancer) {
+        if combined.has(site.hosts.start, NodeHarm::NoBalancer) {
             faults.impaired.push(site.name.to_owned());
         }
         if site != main && combined.cannot_sync(site, main) {
@@ -126,7 +126,7 @@ pub fn in_force(topology: &Topology, hits: &[Hit]) -> Faults {
         let zone = &topology.mesh_zones()[service.zone];
         let gets_changes = combined.has_reachable_fit_node(zone)
             && (zone == main || combined.certainly_syncs(zone, main))
-            && !(service.uses_balancer && combined.has(zone.hosts.start, Harm::NoBalancer));
+            && !(service.uses_balancer && combined.has(zone.hosts.start, NodeHarm::NoBalancer));
         if !gets_changes {
             faults.stranded.push(service.name.to_owned());
         }
@@ -136,7 +136,12 @@ pub fn in_force(topology: &Topology, hits: &[Hit]) -> Faults {
 
 /// Returns the node whose loss would hurt a cluster most under these faults. `turn` decides among
 /// equals.
-pub fn most_needed_node(topology: &Topology, hits: &[Hit], site: &Site, turn: usize) -> usize {
+pub fn most_needed_node(
+    topology: &Topology,
+    hits: &[PlacedFault],
+    site: &Site,
+    turn: usize,
+) -> usize {
     let combined = CombinedFaults::new(topology, hits);
     (0..site.hosts.len())
         .map(|place| site.after(site.hosts.start, place + turn))
@@ -149,8 +154,8 @@ mod tests {
     use super::*;
     use crate::faults::{Fault, Target, named};
 
-    fn hit(topology: &Topology, name: &str, hosts: &[usize]) -> Hit {
-        Hit {
+    fn hit(topology: &Topology, name: &str, hosts: &[usize]) -> PlacedFault {
+        PlacedFault {
             site: topology.site_of(hosts[0]).clone(),
             fault: Fault {
                 kind: named(name).unwrap(),

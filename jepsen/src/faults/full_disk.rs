@@ -1,6 +1,6 @@
 //! A node's disk has no space left.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Repair};
+use super::{Fault, FaultEvidence, FaultKind, FaultRepair, NodeHarm, PlacedFault};
 use crate::cluster::Cluster;
 use anyhow::Result;
 
@@ -15,22 +15,22 @@ impl FaultKind for FullDisk {
         format!("full disk of {}", fault.target)
     }
 
-    fn harm(&self, _hit: &Hit) -> Harm {
+    fn harm(&self, _hit: &PlacedFault) -> NodeHarm {
         // It works until the log file that it has reserved is full too.
-        Harm::MaybeUnfit
+        NodeHarm::MaybeUnfit
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         let host = hit.host();
         let disk = &cluster.nodes[host].disk;
         if !disk.accepts_writes() {
-            return Ok(Evidence::Skipped("the disk is off".to_owned()).without_repair());
+            return Ok(FaultEvidence::Skipped("the disk is off".to_owned()).without_repair());
         }
         disk.fill()?;
 
         Ok(Box::new(move |cluster| {
             cluster.nodes[host].disk.unfill()?;
-            Ok(Evidence::Seen(
+            Ok(FaultEvidence::Seen(
                 "a write failed for lack of space".to_owned(),
             ))
         }))

@@ -1,12 +1,12 @@
 //! SIGKILL of nodes.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Repair, Target};
+use super::{Fault, FaultEvidence, FaultKind, FaultRepair, NodeHarm, PlacedFault, Target};
 use crate::{cluster::Cluster, http::Ask, rng::Rng, topology::Site};
 use anyhow::Result;
 
-pub struct Kill;
+pub struct NodeKill;
 
-impl FaultKind for Kill {
+impl FaultKind for NodeKill {
     fn name(&self) -> &'static str {
         "kill"
     }
@@ -19,11 +19,11 @@ impl FaultKind for Kill {
         format!("kill -9 of {}", fault.target)
     }
 
-    fn harm(&self, _hit: &Hit) -> Harm {
-        Harm::Unfit
+    fn harm(&self, _hit: &PlacedFault) -> NodeHarm {
+        NodeHarm::Unfit
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         for &host in &hit.hosts {
             cluster.nodes[host].kill();
         }
@@ -32,6 +32,6 @@ impl FaultKind for Kill {
             .hosts
             .iter()
             .all(|&host| cluster.ask(host, &Ask::get("/")).is_err());
-        Ok(Evidence::of(is_gone, "the API does not answer").without_repair())
+        Ok(FaultEvidence::of(is_gone, "the API does not answer").without_repair())
     }
 }

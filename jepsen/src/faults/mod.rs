@@ -19,8 +19,8 @@ mod target;
 mod zone_link;
 
 pub use closed_port::PEERS_STAY;
-pub use effect::{Harm, in_force, most_needed_node};
-pub use kill::Kill;
+pub use effect::{NodeHarm, in_force, most_needed_node};
+pub use kill::NodeKill;
 pub use target::Target;
 
 use crate::{bed::net, cluster::Cluster, rng::Rng, topology::Site};
@@ -29,15 +29,15 @@ use std::fmt;
 
 /// Every kind. A new one goes to the end, because seeds choose by position.
 pub static ALL: &[&dyn FaultKind] = &[
-    &kill::Kill,
+    &kill::NodeKill,
     &power_loss::PowerLoss,
-    &partition::Partition,
-    &pause::Pause,
+    &partition::NodePartition,
+    &pause::NodePause,
     &zone_link::ZoneLink,
     &partition::OneWayPartition,
     &full_disk::FullDisk,
     &clock::OFFSET,
-    &replace::Replace,
+    &replace::NodeReplacement,
     &zone_link::OneWayZoneLink,
     &disk_delay::HungDisk,
     &disk_delay::SlowDisk,
@@ -53,7 +53,7 @@ pub static ALL: &[&dyn FaultKind] = &[
 
 /// What a kind of fault requires of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum FaultRequirement {
     /// A cluster of at least so many nodes.
     Nodes(usize),
     Zones,
@@ -67,7 +67,7 @@ pub enum Need {
 }
 
 /// Whether a fault was seen to take effect.
-pub enum Evidence {
+pub enum FaultEvidence {
     Seen(String),
     /// That fails the run, unless another fault of the step may have hidden the effect.
     Missing(String),
@@ -75,31 +75,31 @@ pub enum Evidence {
     Skipped(String),
 }
 
-impl Evidence {
+impl FaultEvidence {
     /// `what` states the expected effect.
-    pub fn of(is_seen: bool, what: impl Into<String>) -> Evidence {
+    pub fn of(is_seen: bool, what: impl Into<String>) -> FaultEvidence {
         if is_seen {
-            Evidence::Seen(what.into())
+            FaultEvidence::Seen(what.into())
         } else {
-            Evidence::Missing(what.into())
+            FaultEvidence::Missing(what.into())
         }
     }
 
     /// For a fault that leaves nothing to repair but cut links and stopped nodes.
-    fn without_repair(self) -> Repair {
+    fn without_repair(self) -> FaultRepair {
         Box::new(|_| Ok(self))
     }
 }
 
 /// Ends a fault. Afterwards the cluster restores all links, and starts the stopped nodes.
-pub type Repair = Box<dyn FnOnce(&mut Cluster) -> Result<Evidence>>;
+pub type FaultRepair = Box<dyn FnOnce(&mut Cluster) -> Result<FaultEvidence>>;
 
 /// One way to break a mesh.
 pub trait FaultKind: Sync {
     /// Its name in `--faults` and in the history.
     fn name(&self) -> &'static str;
 
-    fn needs(&self) -> &'static [Need] {
+    fn needs(&self) -> &'static [FaultRequirement] {
         &[]
     }
 
@@ -115,23 +115,23 @@ pub trait FaultKind: Sync {
     fn describe(&self, fault: Fault) -> String;
 
     /// What it does to the nodes that it hits, besides cutting links.
-    fn harm(&self, _hit: &Hit) -> Harm {
-        Harm::None
+    fn harm(&self, _hit: &PlacedFault) -> NodeHarm {
+        NodeHarm::None
     }
 
     /// Returns true if it drops the packets of one node to another.
-    fn cuts(&self, _hit: &Hit, _from: usize, _to: usize) -> bool {
+    fn cuts(&self, _hit: &PlacedFault, _from: usize, _to: usize) -> bool {
         false
     }
 
     /// By default it cuts the links of [`FaultKind::cuts`].
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         let links = hit.cuts(cluster.nodes.len());
         cluster.cut(|from, to| links.contains(&(from, to)))?;
 
         let is_silent = !links.is_empty() && !cluster.net.delivers_any(&links)?;
         let what = format!("no datagram passes in {} directions", links.len());
-        Ok(Evidence::of(is_silent, what).without_repair())
+        Ok(FaultEvidence::of(is_silent, what).without_repair())
     }
 }
 
@@ -180,13 +180,13 @@ impl Fault {
 
 /// A fault, and the hosts that it hits. There is at least one.
 #[derive(Clone)]
-pub struct Hit {
+pub struct PlacedFault {
     pub site: Site,
     pub fault: Fault,
     pub hosts: Vec<usize>,
 }
 
-impl Hit {
+impl PlacedFault {
     /// The host of a fault that hits only one.
     pub fn host(&self) -> usize {
         self.hosts[0]
@@ -205,7 +205,7 @@ impl Hit {
     }
 }
 
-impl fmt::Display for Hit {
+impl fmt::Display for PlacedFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<String> = self.hosts.iter().map(|&host| net::name(host)).collect();
         write!(f, "{} ({})", self.fault.at(&self.site), names.join(", "))

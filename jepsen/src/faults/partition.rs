@@ -1,6 +1,6 @@
 //! Cut links between the nodes of a cluster. Proxies still reach every node.
 
-use super::{Fault, FaultKind, Hit, Need, Target};
+use super::{Fault, FaultKind, FaultRequirement, PlacedFault, Target};
 use crate::{rng::Rng, topology::Site};
 
 /// The target loses its links to all other nodes, also to those of other clusters.
@@ -10,15 +10,15 @@ const HALVES: usize = 1;
 /// The target is heard, but hears nobody. In the other variant it is the reverse.
 const DEAF: usize = 1;
 
-pub struct Partition;
+pub struct NodePartition;
 
-impl FaultKind for Partition {
+impl FaultKind for NodePartition {
     fn name(&self) -> &'static str {
         "partition"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Nodes(2)]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Nodes(2)]
     }
 
     fn variant(&self, rng: &mut Rng) -> usize {
@@ -40,7 +40,7 @@ impl FaultKind for Partition {
         }
     }
 
-    fn cuts(&self, hit: &Hit, from: usize, to: usize) -> bool {
+    fn cuts(&self, hit: &PlacedFault, from: usize, to: usize) -> bool {
         let hosts = &hit.site.hosts;
         let is_inside = hosts.contains(&from) && hosts.contains(&to);
         let is_in_half = |host| (0..hosts.len() / 2).any(|i| hit.site.after(hit.host(), i) == host);
@@ -62,8 +62,8 @@ impl FaultKind for OneWayPartition {
         "one-way-partition"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Nodes(2)]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Nodes(2)]
     }
 
     fn variant(&self, rng: &mut Rng) -> usize {
@@ -79,7 +79,7 @@ impl FaultKind for OneWayPartition {
         format!("{} {way} (one-way cut)", fault.target)
     }
 
-    fn cuts(&self, hit: &Hit, from: usize, to: usize) -> bool {
+    fn cuts(&self, hit: &PlacedFault, from: usize, to: usize) -> bool {
         hit.includes(from) != hit.includes(to) && hit.includes(to) == (hit.fault.variant == DEAF)
     }
 }
@@ -91,15 +91,15 @@ impl FaultKind for BrokenLink {
         "broken-link"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Mesh, Need::Nodes(3)]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Mesh, FaultRequirement::Nodes(3)]
     }
 
     fn describe(&self, fault: Fault) -> String {
         format!("no link between {} and the next node", fault.target)
     }
 
-    fn cuts(&self, hit: &Hit, from: usize, to: usize) -> bool {
+    fn cuts(&self, hit: &PlacedFault, from: usize, to: usize) -> bool {
         let ends = [hit.host(), hit.site.after(hit.host(), 1)];
         ends.contains(&from) && ends.contains(&to)
     }

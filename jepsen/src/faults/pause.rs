@@ -1,12 +1,12 @@
 //! SIGSTOP of nodes. Their kernels still accept connections and acknowledge packets.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Repair, Target};
+use super::{Fault, FaultEvidence, FaultKind, FaultRepair, NodeHarm, PlacedFault, Target};
 use crate::{cluster::Cluster, rng::Rng, topology::Site};
 use anyhow::Result;
 
-pub struct Pause;
+pub struct NodePause;
 
-impl FaultKind for Pause {
+impl FaultKind for NodePause {
     fn name(&self) -> &'static str {
         "pause"
     }
@@ -19,11 +19,11 @@ impl FaultKind for Pause {
         format!("pause of {}", fault.target)
     }
 
-    fn harm(&self, _hit: &Hit) -> Harm {
-        Harm::Unfit
+    fn harm(&self, _hit: &PlacedFault) -> NodeHarm {
+        NodeHarm::Unfit
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         let hosts = hit.hosts.clone();
         for &host in &hosts {
             cluster.nodes[host].pause()?;
@@ -34,7 +34,7 @@ impl FaultKind for Pause {
             for host in hosts {
                 cluster.nodes[host].resume()?;
             }
-            Ok(Evidence::of(is_stopped, "the process was stopped"))
+            Ok(FaultEvidence::of(is_stopped, "the process was stopped"))
         }))
     }
 }

@@ -1,6 +1,8 @@
 //! A node is removed from its cluster, gets an empty disk, and joins under another id.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair};
+use super::{
+    Fault, FaultEvidence, FaultKind, FaultRepair, FaultRequirement, NodeHarm, PlacedFault,
+};
 use crate::{
     cluster::{Cluster, READY},
     http::Ask,
@@ -10,39 +12,41 @@ use http::Method;
 use ikada_harness::Wait;
 use serde_json::json;
 
-pub struct Replace;
+pub struct NodeReplacement;
 
-impl FaultKind for Replace {
+impl FaultKind for NodeReplacement {
     fn name(&self) -> &'static str {
         "replace"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Nodes(3), Need::Alone]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Nodes(3), FaultRequirement::Alone]
     }
 
     fn describe(&self, fault: Fault) -> String {
-        format!("{} removed, wiped and joined anew", fault.target)
+        format!("{} removed, wiped and joined again", fault.target)
     }
 
-    fn harm(&self, _hit: &Hit) -> Harm {
-        Harm::MaybeUnfit
+    fn harm(&self, _hit: &PlacedFault) -> NodeHarm {
+        NodeHarm::MaybeUnfit
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         let host = hit.host();
         let other = hit.site.after(host, 1);
         let id = match remove(cluster, host, other) {
             Ok(id) => id,
             Err(error) => {
-                return Ok(Evidence::Skipped(format!("not removed: {error:#}")).without_repair());
+                return Ok(
+                    FaultEvidence::Skipped(format!("not removed: {error:#}")).without_repair()
+                );
             }
         };
 
         cluster.nodes[host].kill();
         cluster.nodes[host].disk.wipe()?;
         cluster.join(host, other)?;
-        Ok(Evidence::Seen(format!("member {id} is gone")).without_repair())
+        Ok(FaultEvidence::Seen(format!("member {id} is gone")).without_repair())
     }
 }
 

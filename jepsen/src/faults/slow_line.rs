@@ -1,6 +1,8 @@
 //! What a node or a whole cluster sends to the other nodes is late, and has little bandwidth.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair, Target};
+use super::{
+    Fault, FaultEvidence, FaultKind, FaultRepair, FaultRequirement, NodeHarm, PlacedFault, Target,
+};
 use crate::{
     bed::{delay_line::DelayLine, net},
     cluster::Cluster,
@@ -37,8 +39,8 @@ impl FaultKind for SlowLine {
         "slow-line"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Mesh, Need::Nodes(2)]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Mesh, FaultRequirement::Nodes(2)]
     }
 
     fn variant(&self, rng: &mut Rng) -> usize {
@@ -62,14 +64,14 @@ impl FaultKind for SlowLine {
         )
     }
 
-    fn harm(&self, hit: &Hit) -> Harm {
+    fn harm(&self, hit: &PlacedFault) -> NodeHarm {
         match hit.fault.target {
-            Target::All => Harm::None,
-            _ => Harm::MaybeUnfit,
+            Target::All => NodeHarm::None,
+            _ => NodeHarm::MaybeUnfit,
         }
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         let speed = &SPEEDS[hit.fault.variant];
         let delay = Duration::from_millis(speed.delay_millis);
         let others: Vec<String> = (0..cluster.nodes.len())
@@ -89,7 +91,7 @@ impl FaultKind for SlowLine {
                 .into_iter()
                 .map(DelayLine::close)
                 .sum::<Result<u64>>()?;
-            Ok(Evidence::of(
+            Ok(FaultEvidence::of(
                 packets > 0,
                 format!("{packets} packets were late"),
             ))

@@ -1,6 +1,6 @@
 //! Nodes answer their proxies or zones late. Those lose their connections, and have to return.
 
-use super::{Evidence, Fault, FaultKind, Hit, Need, Repair, Target};
+use super::{Fault, FaultEvidence, FaultKind, FaultRepair, FaultRequirement, PlacedFault, Target};
 use crate::{
     bed::{delay_line::DelayLine, net},
     cluster::Cluster,
@@ -19,8 +19,8 @@ impl FaultKind for SlowNode {
         "slow-node"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Mesh]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Mesh]
     }
 
     fn variant(&self, rng: &mut Rng) -> usize {
@@ -42,7 +42,7 @@ impl FaultKind for SlowNode {
         )
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         let port = hit.site.serving_port();
         let delay = Duration::from_millis(DELAY_MILLIS[hit.fault.variant]);
         let answers = [format!("ipproto tcp sport {port}")];
@@ -65,7 +65,7 @@ impl FaultKind for SlowNode {
                 .into_iter()
                 .map(DelayLine::close)
                 .sum::<Result<u64>>()?;
-            Ok(Evidence::of(
+            Ok(FaultEvidence::of(
                 handshake >= Some(delay),
                 format!("a handshake was late, among {packets} packets"),
             ))

@@ -1,6 +1,8 @@
 //! A node returns from a snapshot of its VM's disk, and has forgotten entries that it acknowledged.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair};
+use super::{
+    Fault, FaultEvidence, FaultKind, FaultRepair, FaultRequirement, NodeHarm, PlacedFault,
+};
 use crate::{bed, cluster::Cluster};
 use anyhow::{Context, Result};
 use std::{fs, thread, time::Duration};
@@ -16,22 +18,22 @@ impl FaultKind for VmSnapshot {
         "vm-snapshot"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Mesh, Need::Nodes(3)]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Mesh, FaultRequirement::Nodes(3)]
     }
 
     fn describe(&self, fault: Fault) -> String {
         format!("{} returns from a snapshot of its disk", fault.target)
     }
 
-    fn harm(&self, _hit: &Hit) -> Harm {
-        Harm::MaybeUnfit
+    fn harm(&self, _hit: &PlacedFault) -> NodeHarm {
+        NodeHarm::MaybeUnfit
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         let host = hit.host();
         if let Err(error) = write(cluster, host) {
-            return Ok(Evidence::Skipped(format!("{error:#}")).without_repair());
+            return Ok(FaultEvidence::Skipped(format!("{error:#}")).without_repair());
         }
 
         let node = &cluster.nodes[host];
@@ -54,13 +56,13 @@ impl FaultKind for VmSnapshot {
                 node.disk.wipe()?;
                 bed::run("mv", [image, node.data()])?;
                 bed::run("sync", ["-f".into(), node.data()])?;
-                Evidence::Seen(format!(
+                FaultEvidence::Seen(format!(
                     "it had revision {revision}, which its disk has lost"
                 ))
             }
             Err(error) => {
                 fs::remove_dir_all(image)?;
-                Evidence::Skipped(format!("{error:#}"))
+                FaultEvidence::Skipped(format!("{error:#}"))
             }
         };
 

@@ -1,6 +1,8 @@
 //! A node runs only for a part of the time, as under a CPU limit or on an overbooked host.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair};
+use super::{
+    Fault, FaultEvidence, FaultKind, FaultRepair, FaultRequirement, NodeHarm, PlacedFault,
+};
 use crate::{bed, cluster::Cluster, rng::Rng};
 use anyhow::Result;
 use nix::sys::signal::{Signal, kill};
@@ -40,8 +42,8 @@ impl FaultKind for StarvedNode {
         "starved-node"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Mesh]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Mesh]
     }
 
     fn variant(&self, rng: &mut Rng) -> usize {
@@ -56,14 +58,14 @@ impl FaultKind for StarvedNode {
         )
     }
 
-    fn harm(&self, _hit: &Hit) -> Harm {
-        Harm::MaybeUnfit
+    fn harm(&self, _hit: &PlacedFault) -> NodeHarm {
+        NodeHarm::MaybeUnfit
     }
 
-    fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
+    fn inject(&self, cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         let node = &cluster.nodes[hit.host()];
         let Some(pid) = node.pid() else {
-            return Ok(Evidence::Skipped("the node is down".to_owned()).without_repair());
+            return Ok(FaultEvidence::Skipped("the node is down".to_owned()).without_repair());
         };
         let is_paused = node.is_paused.clone();
         let cycle = &CYCLES[hit.fault.variant];
@@ -86,7 +88,7 @@ impl FaultKind for StarvedNode {
         Ok(Box::new(move |_| {
             drop(end);
             let stops = throttle.join().unwrap_or(0);
-            Ok(Evidence::of(
+            Ok(FaultEvidence::of(
                 stops > 0,
                 format!("the process was stopped {stops} times"),
             ))

@@ -1,6 +1,6 @@
 //! A whole cluster loses its links to the other clusters. Proxies still reach the other zones.
 
-use super::{Fault, FaultKind, Hit, Need, Target};
+use super::{Fault, FaultKind, FaultRequirement, PlacedFault, Target};
 use crate::{faults::partition::OneWayPartition, rng::Rng, topology::Site};
 
 pub struct ZoneLink;
@@ -10,8 +10,8 @@ impl FaultKind for ZoneLink {
         "link"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Zones]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Zones]
     }
 
     fn target(&self, _variant: usize, _rng: &mut Rng, _site: &Site) -> Target {
@@ -22,7 +22,7 @@ impl FaultKind for ZoneLink {
         format!("{} cut off", fault.target)
     }
 
-    fn cuts(&self, hit: &Hit, from: usize, to: usize) -> bool {
+    fn cuts(&self, hit: &PlacedFault, from: usize, to: usize) -> bool {
         hit.includes(from) != hit.includes(to)
     }
 }
@@ -34,8 +34,8 @@ impl FaultKind for OneWayZoneLink {
         "one-way-link"
     }
 
-    fn needs(&self) -> &'static [Need] {
-        &[Need::Zones]
+    fn needs(&self) -> &'static [FaultRequirement] {
+        &[FaultRequirement::Zones]
     }
 
     fn variant(&self, rng: &mut Rng) -> usize {
@@ -50,7 +50,7 @@ impl FaultKind for OneWayZoneLink {
         OneWayPartition.describe(fault)
     }
 
-    fn cuts(&self, hit: &Hit, from: usize, to: usize) -> bool {
+    fn cuts(&self, hit: &PlacedFault, from: usize, to: usize) -> bool {
         OneWayPartition.cuts(hit, from, to)
     }
 }

@@ -1,9 +1,9 @@
 //! The applications. They echo the lines of a TCP connection, or the body of an HTTP request. A
 //! line or a path that is a number is the id of a call, which they record first.
 
-use super::layout::{Protocol, Service};
+use super::layout::{ServiceInstance, ServiceProtocol};
 use crate::{
-    facts::{Arrival, Fact},
+    facts::{CallArrival, MeshEvent},
     workload::Shared,
 };
 use anyhow::Result;
@@ -16,25 +16,29 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-pub async fn serve(shared: Arc<Shared>, service: Service, listener: TcpListener) {
+pub async fn serve(shared: Arc<Shared>, service: ServiceInstance, listener: TcpListener) {
     while let Ok((stream, _)) = listener.accept().await {
         match service.protocol {
-            Protocol::Http => tokio::spawn(echo_bodies(shared.clone(), service, stream)),
-            Protocol::Tcp => tokio::spawn(echo_lines(shared.clone(), service, stream)),
+            ServiceProtocol::Http => tokio::spawn(echo_bodies(shared.clone(), service, stream)),
+            ServiceProtocol::Tcp => tokio::spawn(echo_lines(shared.clone(), service, stream)),
         };
     }
 }
 
-fn record(shared: &Shared, service: Service, id: &str) {
+fn record(shared: &Shared, service: ServiceInstance, id: &str) {
     if let Ok(id) = id.parse() {
         let instance = service.name.to_owned();
         shared
             .recorder
-            .note(Fact::Arrival(Arrival { id, instance }));
+            .note(MeshEvent::Arrival(CallArrival { id, instance }));
     }
 }
 
-async fn echo_lines(shared: Arc<Shared>, service: Service, mut stream: TcpStream) -> Result<()> {
+async fn echo_lines(
+    shared: Arc<Shared>,
+    service: ServiceInstance,
+    mut stream: TcpStream,
+) -> Result<()> {
     let (reader, mut writer) = stream.split();
     let mut lines = BufReader::new(reader).lines();
     while let Some(line) = lines.next_line().await? {
@@ -44,7 +48,11 @@ async fn echo_lines(shared: Arc<Shared>, service: Service, mut stream: TcpStream
     Ok(())
 }
 
-async fn echo_bodies(shared: Arc<Shared>, service: Service, stream: TcpStream) -> Result<()> {
+async fn echo_bodies(
+    shared: Arc<Shared>,
+    service: ServiceInstance,
+    stream: TcpStream,
+) -> Result<()> {
     let echo = service_fn(|request: Request<Incoming>| {
         record(
             &shared,

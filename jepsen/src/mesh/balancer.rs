@@ -20,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// It runs on the switch.
-pub struct Balancer {
+pub struct LoadBalancer {
     switch: Arc<NetNs>,
     zone: Site,
     runtime: Handle,
@@ -33,9 +33,9 @@ struct Backend {
     is_ready: watch::Receiver<bool>,
 }
 
-impl Balancer {
-    pub fn new(switch: Arc<NetNs>, zone: Site, runtime: Handle) -> Balancer {
-        Balancer {
+impl LoadBalancer {
+    pub fn new(switch: Arc<NetNs>, zone: Site, runtime: Handle) -> LoadBalancer {
+        LoadBalancer {
             switch,
             zone,
             runtime,

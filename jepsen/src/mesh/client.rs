@@ -2,12 +2,12 @@
 //! the connections.
 
 use super::{
-    layout::{Access, Flow, PORT, Protocol},
+    layout::{AccessSchedule, CallFlow, PORT, ServiceProtocol},
     permissions::PermissionRounds,
 };
 use crate::{
     bed::{net, sys::NetNs},
-    facts::{Call, Fact, HeldConnection},
+    facts::{ClientCall, HeldConnection, MeshEvent},
     workload::Shared,
 };
 use anyhow::{Context, Result, ensure};
@@ -40,20 +40,20 @@ static NEXT_CALL_ID: AtomicU64 = AtomicU64::new(1);
 
 /// The client of one flow.
 #[derive(Clone)]
-pub struct Caller {
+pub struct FlowClient {
     shared: Arc<Shared>,
     network: Arc<NetNs>,
-    flow: Flow,
+    flow: CallFlow,
     host_name: String,
 }
 
-enum Connection {
+enum ClientConnection {
     Http(http1::SendRequest<Full<Bytes>>),
     Tcp(BufReader<TcpStream>),
 }
 
-impl Caller {
-    pub fn new(shared: Arc<Shared>, network: Arc<NetNs>, flow: Flow) -> Caller {
+impl FlowClient {
+    pub fn new(shared: Arc<Shared>, network: Arc<NetNs>, flow: CallFlow) -> FlowClient {
         let service = flow.service;
         let host_name = if service.zone == flow.client.zone {
             format!("{}.svc.mesh.local", service.name)
@@ -61,7 +61,7 @@ impl Caller {
             let zone = shared.topology.mesh_zones()[service.zone].name;
             format!("{}.svc.{zone}.mesh.local", service.name)
         };
-        Caller {
+        FlowClient {
             shared,
             network,
             flow,
@@ -77,7 +77,7 @@ impl Caller {
     /// Calls and records until the run stops.
     pub async fn keep_calling(self, rounds: Arc<PermissionRounds>) {
         let interval = match self.flow.access {
-            Access::Never => DENIED_CALL_INTERVAL,
+            AccessSchedule::Never => DENIED_CALL_INTERVAL,
             _ => CALL_INTERVAL,
         };
         while !self.shared.stopped() {
@@ -86,7 +86,7 @@ impl Caller {
             let result = self.call(&id.to_string()).await;
 
             rounds.note_call(self.flow.path(), result.is_ok());
-            self.shared.recorder.note(Fact::Call(Call {
+            self.shared.recorder.note(MeshEvent::Call(ClientCall {
                 id,
                 path: self.flow.path(),
                 began,
@@ -112,15 +112,17 @@ impl Caller {
                 result = in_time(self.exchange(&mut connection, "ping")).await;
             }
 
-            self.shared.recorder.note(Fact::Connection(HeldConnection {
-                path: self.flow.path(),
-                began,
-                error: result.err().map(|error| format!("{error:#}")),
-            }));
+            self.shared
+                .recorder
+                .note(MeshEvent::Connection(HeldConnection {
+                    path: self.flow.path(),
+                    began,
+                    error: result.err().map(|error| format!("{error:#}")),
+                }));
         }
     }
 
-    async fn open(&self, word: &str) -> Result<Connection> {
+    async fn open(&self, word: &str) -> Result<ClientConnection> {
         let address = self.resolve().await.context("lookup")?;
         let stream = self
             .network
@@ -128,11 +130,11 @@ impl Caller {
             .await
             .context("connect")?;
         let mut connection = match self.flow.service.protocol {
-            Protocol::Tcp => Connection::Tcp(BufReader::new(stream)),
-            Protocol::Http => {
+            ServiceProtocol::Tcp => ClientConnection::Tcp(BufReader::new(stream)),
+            ServiceProtocol::Http => {
                 let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
                 tokio::spawn(driver);
-                Connection::Http(sender)
+                ClientConnection::Http(sender)
             }
         };
 
@@ -140,14 +142,14 @@ impl Caller {
         Ok(connection)
     }
 
-    async fn exchange(&self, connection: &mut Connection, word: &str) -> Result<()> {
+    async fn exchange(&self, connection: &mut ClientConnection, word: &str) -> Result<()> {
         let mut answer = String::new();
         match connection {
-            Connection::Tcp(stream) => {
+            ClientConnection::Tcp(stream) => {
                 stream.write_all(format!("{word}\n").as_bytes()).await?;
                 ensure!(stream.read_line(&mut answer).await? > 0, "closed");
             }
-            Connection::Http(sender) => {
+            ClientConnection::Http(sender) => {
                 let request = Request::post(format!("/{word}"))
                     .header("host", format!("{}:{PORT}", self.host_name))
                     .body(Full::from(word.to_owned()))?;

@@ -1,4 +1,4 @@
-//! The services of the mesh, and who calls whom. Each service has one instance, so a Dataplane that
+//! The services of the mesh, and their clients. Each service has one instance, so a Dataplane that
 //! is wrongly deleted fails calls.
 
 use crate::{facts::CallPath, topology::Topology};
@@ -7,16 +7,16 @@ use crate::{facts::CallPath, topology::Topology};
 pub const PORT: u16 = 8080;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
+pub enum ServiceProtocol {
     Http,
     Tcp,
 }
 
 /// An application and its sidecar, on a host of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Service {
+pub struct ServiceInstance {
     pub name: &'static str,
-    pub protocol: Protocol,
+    pub protocol: ServiceProtocol,
     /// The index in [`Topology::mesh_zones`].
     pub zone: usize,
     /// Its sidecar knows only the load balancer, and not the nodes.
@@ -26,7 +26,7 @@ pub struct Service {
 
 /// When a client may call a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
+pub enum AccessSchedule {
     /// The client also holds a connection. No permission of such a service changes, because that
     /// may drain the connections of its other clients.
     Always,
@@ -35,13 +35,13 @@ pub enum Access {
     InOddRounds,
 }
 
-impl Access {
+impl AccessSchedule {
     pub fn allows(self, round: u64) -> bool {
         match self {
-            Access::Always => true,
-            Access::Never => false,
-            Access::InEvenRounds => round.is_multiple_of(2),
-            Access::InOddRounds => !round.is_multiple_of(2),
+            AccessSchedule::Always => true,
+            AccessSchedule::Never => false,
+            AccessSchedule::InEvenRounds => round.is_multiple_of(2),
+            AccessSchedule::InOddRounds => !round.is_multiple_of(2),
         }
     }
 
@@ -52,13 +52,13 @@ impl Access {
 
 /// The calls of one client to one service.
 #[derive(Clone, Copy, Debug)]
-pub struct Flow {
-    pub client: Service,
-    pub service: Service,
-    pub access: Access,
+pub struct CallFlow {
+    pub client: ServiceInstance,
+    pub service: ServiceInstance,
+    pub access: AccessSchedule,
 }
 
-impl Flow {
+impl CallFlow {
     pub fn path(&self) -> CallPath {
         CallPath {
             client: self.client.name.to_owned(),
@@ -68,47 +68,49 @@ impl Flow {
 }
 
 /// The name, protocol and zone of each service, and whether it uses the load balancer.
-const SERVICES: [(&str, Protocol, usize, bool); 5] = [
-    ("web", Protocol::Http, 0, false),
-    ("db", Protocol::Tcp, 0, false),
-    ("api", Protocol::Http, 0, true),
-    ("cache", Protocol::Tcp, 0, true),
-    ("shop", Protocol::Http, 1, false),
+const SERVICES: [(&str, ServiceProtocol, usize, bool); 5] = [
+    ("web", ServiceProtocol::Http, 0, false),
+    ("db", ServiceProtocol::Tcp, 0, false),
+    ("api", ServiceProtocol::Http, 0, true),
+    ("cache", ServiceProtocol::Tcp, 0, true),
+    ("shop", ServiceProtocol::Http, 1, false),
 ];
 
 /// In each round, every service with changing permissions gets one new denial.
-const FLOWS: [(&str, &str, Access); 12] = [
-    ("web", "api", Access::Always),
-    ("web", "cache", Access::Always),
-    ("db", "web", Access::InEvenRounds),
-    ("cache", "web", Access::InOddRounds),
-    ("api", "web", Access::Never),
-    ("web", "db", Access::InOddRounds),
-    ("api", "db", Access::InEvenRounds),
-    ("cache", "db", Access::Never),
-    ("shop", "api", Access::Always),
-    ("shop", "cache", Access::Always),
-    ("web", "shop", Access::InEvenRounds),
-    ("db", "shop", Access::InOddRounds),
+const FLOWS: [(&str, &str, AccessSchedule); 12] = [
+    ("web", "api", AccessSchedule::Always),
+    ("web", "cache", AccessSchedule::Always),
+    ("db", "web", AccessSchedule::InEvenRounds),
+    ("cache", "web", AccessSchedule::InOddRounds),
+    ("api", "web", AccessSchedule::Never),
+    ("web", "db", AccessSchedule::InOddRounds),
+    ("api", "db", AccessSchedule::InEvenRounds),
+    ("cache", "db", AccessSchedule::Never),
+    ("shop", "api", AccessSchedule::Always),
+    ("shop", "cache", AccessSchedule::Always),
+    ("web", "shop", AccessSchedule::InEvenRounds),
+    ("db", "shop", AccessSchedule::InOddRounds),
 ];
 
 /// Their hosts follow those of the nodes.
-pub fn services(topology: &Topology) -> Vec<Service> {
+pub fn services(topology: &Topology) -> Vec<ServiceInstance> {
     SERVICES
         .into_iter()
         .zip(topology.hosts()..)
-        .map(|((name, protocol, zone, uses_balancer), host)| Service {
-            name,
-            protocol,
-            zone,
-            uses_balancer,
-            host,
-        })
+        .map(
+            |((name, protocol, zone, uses_balancer), host)| ServiceInstance {
+                name,
+                protocol,
+                zone,
+                uses_balancer,
+                host,
+            },
+        )
         .filter(|service| service.zone < topology.mesh_zones().len())
         .collect()
 }
 
-pub fn flows(topology: &Topology) -> Vec<Flow> {
+pub fn flows(topology: &Topology) -> Vec<CallFlow> {
     let services = services(topology);
     let named = |name| {
         services
@@ -119,7 +121,7 @@ pub fn flows(topology: &Topology) -> Vec<Flow> {
     FLOWS
         .into_iter()
         .filter_map(|(client, service, access)| {
-            Some(Flow {
+            Some(CallFlow {
                 client: named(client)?,
                 service: named(service)?,
                 access,

@@ -12,41 +12,44 @@ pub mod timeouts;
 use crate::{
     bed::machine,
     cluster::{Cluster, READY},
-    facts::{Fact, Layout},
+    facts::{MeshEvent, MeshLayout},
     options::MeshOptions,
-    tools::{ToolOptions, Tools},
+    tools::{OperatorTools, ToolOptions},
     topology::DIAGNOSTICS_PORT,
 };
 use anyhow::Result;
-use balancer::Balancer;
-use client::Caller;
+use balancer::LoadBalancer;
+use client::FlowClient;
 use ikada_harness::{WAIT_LIMIT, Wait};
-use layout::{Access, Flow};
+use layout::{AccessSchedule, CallFlow};
 use permissions::PermissionRounds;
-use proxy::{Proxy, ProxyInstaller};
+use proxy::{ProxyInstaller, ProxyProcess};
 use std::{path::Path, sync::Arc};
 use tokio::{runtime::Handle, task::JoinSet};
 
 /// A mesh with traffic.
-pub struct Mesh {
-    pub(crate) balancer: Balancer,
-    pub(crate) tools: Tools,
-    proxies: Vec<Proxy>,
+pub struct RunningMesh {
+    pub(crate) balancer: LoadBalancer,
+    pub(crate) tools: OperatorTools,
+    proxies: Vec<ProxyProcess>,
     pub(crate) rounds: Arc<PermissionRounds>,
     /// They end when the run stops.
     clients: JoinSet<()>,
     _applications: JoinSet<()>,
 }
 
-impl Mesh {
+impl RunningMesh {
     /// Adds the proxies to installed clusters. Returns when the allowed calls work, the operator's
     /// tools report a healthy mesh, and the clients have begun.
-    pub fn start(cluster: &mut Cluster, options: &MeshOptions, dir: &Path) -> Result<Mesh> {
+    pub fn start(cluster: &mut Cluster, options: &MeshOptions, dir: &Path) -> Result<RunningMesh> {
         let shared = cluster.shared.clone();
         let runtime = cluster.runtime.clone();
         let topology = &shared.topology;
         let flows = layout::flows(topology);
-        for flow in flows.iter().filter(|flow| flow.access != Access::Never) {
+        for flow in flows
+            .iter()
+            .filter(|flow| flow.access != AccessSchedule::Never)
+        {
             let ask = permissions::put(flow, 0);
             cluster.until(topology.main.hosts.start, READY, &ask, |a| {
                 a.status.is_success()
@@ -54,12 +57,12 @@ impl Mesh {
         }
 
         let zone = topology.mesh_zones()[0].clone();
-        let mut balancer = Balancer::new(cluster.net.switch.clone(), zone, runtime.clone());
+        let mut balancer = LoadBalancer::new(cluster.net.switch.clone(), zone, runtime.clone());
         balancer.start()?;
         let applications = start_applications(cluster)?;
         let proxies = start_proxies(cluster, options, dir)?;
 
-        let allowed: Vec<&Flow> = flows.iter().filter(|flow| flow.access.allows(0)).collect();
+        let allowed: Vec<&CallFlow> = flows.iter().filter(|flow| flow.access.allows(0)).collect();
         for flow in &allowed {
             let caller = caller(cluster, flow)?;
             let wait = Wait::new(&format!("the first call {}", flow.path()), WAIT_LIMIT);
@@ -68,10 +71,10 @@ impl Mesh {
             }
         }
         let tools = start_tools(cluster, options, dir)?;
-        let allowed = allowed.into_iter().map(Flow::path).collect();
+        let allowed = allowed.into_iter().map(CallFlow::path).collect();
         shared
             .recorder
-            .note(Fact::Start(Layout::new(topology, allowed)));
+            .note(MeshEvent::Start(MeshLayout::new(topology, allowed)));
 
         let rounds = Arc::new(PermissionRounds::default());
         let mut clients = JoinSet::new();
@@ -80,13 +83,13 @@ impl Mesh {
                 caller(cluster, flow)?.keep_calling(rounds.clone()),
                 &runtime,
             );
-            if flow.access == Access::Always {
+            if flow.access == AccessSchedule::Always {
                 clients.spawn_on(caller(cluster, flow)?.keep_connected(), &runtime);
             }
         }
         clients.spawn_on(rounds.clone().keep_writing(shared.clone()), &runtime);
 
-        Ok(Mesh {
+        Ok(RunningMesh {
             balancer,
             tools,
             proxies,
@@ -101,13 +104,16 @@ impl Mesh {
     pub fn stop(self, runtime: &Handle) -> Vec<String> {
         drop(self.tools);
         runtime.block_on(self.clients.join_all());
-        self.proxies.iter().flat_map(Proxy::failures).collect()
+        self.proxies
+            .iter()
+            .flat_map(ProxyProcess::failures)
+            .collect()
     }
 }
 
-fn caller(cluster: &Cluster, flow: &Flow) -> Result<Caller> {
+fn caller(cluster: &Cluster, flow: &CallFlow) -> Result<FlowClient> {
     let network = cluster.net.host(flow.client.host)?.clone();
-    Ok(Caller::new(cluster.shared.clone(), network, *flow))
+    Ok(FlowClient::new(cluster.shared.clone(), network, *flow))
 }
 
 fn start_applications(cluster: &Cluster) -> Result<JoinSet<()>> {
@@ -124,7 +130,11 @@ fn start_applications(cluster: &Cluster) -> Result<JoinSet<()>> {
     Ok(tasks)
 }
 
-fn start_proxies(cluster: &Cluster, options: &MeshOptions, dir: &Path) -> Result<Vec<Proxy>> {
+fn start_proxies(
+    cluster: &Cluster,
+    options: &MeshOptions,
+    dir: &Path,
+) -> Result<Vec<ProxyProcess>> {
     let topology = &cluster.shared.topology;
     let mut proxies = Vec::new();
     for (zone, host) in topology.zones.iter().zip(layout::ingress_hosts(topology)) {
@@ -137,7 +147,7 @@ fn start_proxies(cluster: &Cluster, options: &MeshOptions, dir: &Path) -> Result
     Ok(proxies)
 }
 
-fn start_tools(cluster: &Cluster, options: &MeshOptions, dir: &Path) -> Result<Tools> {
+fn start_tools(cluster: &Cluster, options: &MeshOptions, dir: &Path) -> Result<OperatorTools> {
     let ikadactl = options.ikadactl.clone();
     let shared = cluster.shared.clone();
     let options = ToolOptions {
@@ -152,5 +162,5 @@ fn start_tools(cluster: &Cluster, options: &MeshOptions, dir: &Path) -> Result<T
 
         probe: Box::new(move |host| shared.probe(host)),
     };
-    Tools::start(&cluster.shared, &cluster.runtime, options)
+    OperatorTools::start(&cluster.shared, &cluster.runtime, options)
 }

@@ -1,10 +1,10 @@
 //! Writes one MeshTrafficPermission for each flow, and reverses the changing ones in each round.
 
-use super::layout::{self, Flow};
+use super::layout::{self, CallFlow};
 use crate::{
     bed::net,
     check::recovery::CONFIRMING_CALLS,
-    facts::{CallPath, Fact, Permission, Write, WriteOutcome},
+    facts::{ApiWrite, CallPath, MeshEvent, PathPermission, WriteOutcome},
     http::{Ask, Client, Reply},
     workload::{CLIENT_TIMEOUT, Shared},
 };
@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(300);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The write of a flow's permission in a round. The label makes each round a new version.
-pub fn put(flow: &Flow, round: u64) -> Ask {
+pub fn put(flow: &CallFlow, round: u64) -> Ask {
     let name = format!("{}-to-{}", flow.client.name, flow.service.name);
     let action = if flow.access.allows(round) {
         "allow"
@@ -108,7 +108,7 @@ impl PermissionRounds {
         }
     }
 
-    fn is_enforced(&self, flow: &Flow, round: u64) -> bool {
+    fn is_enforced(&self, flow: &CallFlow, round: u64) -> bool {
         self.streaks().get(&flow.path()).is_some_and(|streak| {
             streak.succeeded == flow.access.allows(round) && streak.length > CONFIRMING_CALLS
         })
@@ -120,7 +120,7 @@ impl PermissionRounds {
 }
 
 /// Returns true if the write was committed.
-async fn try_write(shared: &Shared, host: usize, flow: &Flow, round: u64) -> bool {
+async fn try_write(shared: &Shared, host: usize, flow: &CallFlow, round: u64) -> bool {
     let mut client = Client::new(shared.hosts[host].clone());
     let ask = put(flow, round);
     let Reply::Answer(current) = client.ask(&Ask::get(&ask.path), CLIENT_TIMEOUT).await else {
@@ -143,11 +143,11 @@ async fn try_write(shared: &Shared, host: usize, flow: &Flow, round: u64) -> boo
     };
 
     let is_committed = outcome == WriteOutcome::Committed;
-    shared.recorder.note(Fact::Write(Write {
+    shared.recorder.note(MeshEvent::Write(ApiWrite {
         node: net::name(host),
         began,
         outcome,
-        permission: Some(Permission {
+        permission: Some(PathPermission {
             path: flow.path(),
             allows: flow.access.allows(round),
         }),

@@ -3,7 +3,7 @@
 //! `join --transparent-proxy` needs systemd. So the runner installs the redirection as the manual
 //! does on a machine without it, and the sidecar gets that configuration in its environment.
 
-use super::layout::{PORT, Protocol, Service};
+use super::layout::{PORT, ServiceInstance, ServiceProtocol};
 use crate::{
     bed::{self, machine, net},
     options::MeshOptions,
@@ -39,7 +39,7 @@ exec setpriv --reuid "$PROXY_USER" --regid "$PROXY_USER" --clear-groups ./ikada-
 "#;
 
 /// A running proxy. Dropping it kills the proxy.
-pub struct Proxy {
+pub struct ProxyProcess {
     name: String,
     pid: Pid,
     log: PathBuf,
@@ -54,7 +54,7 @@ pub struct ProxyInstaller<'a> {
 }
 
 impl ProxyInstaller<'_> {
-    pub fn sidecar(&self, service: &Service) -> Result<Proxy> {
+    pub fn sidecar(&self, service: &ServiceInstance) -> Result<ProxyProcess> {
         let mut launch = self.launcher(service.host)?;
         let file = machine::root(service.host).join("redirect.yaml");
         let redirection = json!({
@@ -73,7 +73,7 @@ impl ProxyInstaller<'_> {
         let port = PORT.to_string();
         let balancer = format!("https://{}:{PROXY_PORT}", net::SWITCH_ADDRESS);
         let mut enrollment = vec![service.name, "--port", &port];
-        if service.protocol == Protocol::Tcp {
+        if service.protocol == ServiceProtocol::Tcp {
             enrollment.extend(["--protocol", "tcp"]);
         }
         if service.uses_balancer {
@@ -88,7 +88,7 @@ impl ProxyInstaller<'_> {
         )
     }
 
-    pub fn ingress(&self, host: usize) -> Result<Proxy> {
+    pub fn ingress(&self, host: usize) -> Result<ProxyProcess> {
         let name = format!("ingress-{}", self.zone.name);
         self.join(self.launcher(host)?, host, &name, "ingress", &["--ingress"])
     }
@@ -115,7 +115,7 @@ impl ProxyInstaller<'_> {
         name: &str,
         instance: &str,
         enrollment: &[&str],
-    ) -> Result<Proxy> {
+    ) -> Result<ProxyProcess> {
         let log = self.dir.join(format!("{name}.log"));
         File::create(&log)?;
         chown(&log, Some(USER), None)?;
@@ -129,7 +129,7 @@ impl ProxyInstaller<'_> {
             .arg(machine::root(host).join("envoy"));
         bed::output(&mut launch).with_context(|| format!("{name} cannot join"))?;
 
-        Ok(Proxy {
+        Ok(ProxyProcess {
             name: name.to_owned(),
             pid: machine::service_pid(host, &unit)?,
             log,
@@ -137,7 +137,7 @@ impl ProxyInstaller<'_> {
     }
 }
 
-impl Proxy {
+impl ProxyProcess {
     /// Lists its panics, and its exit if it has exited.
     pub fn failures(&self) -> Vec<String> {
         let mut failures = bed::panics(&self.name, &self.log);
@@ -152,7 +152,7 @@ impl Proxy {
     }
 }
 
-impl Drop for Proxy {
+impl Drop for ProxyProcess {
     fn drop(&mut self) {
         machine::kill_service(self.pid);
     }

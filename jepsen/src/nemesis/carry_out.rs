@@ -4,8 +4,8 @@ use super::{LASTING, Step};
 use crate::{
     bed::net,
     edn::Edn,
-    facts::{Fact, Faults},
-    faults::{self, Fault, Hit, Kill, Target},
+    facts::{ActiveFaults, MeshEvent},
+    faults::{self, Fault, NodeKill, PlacedFault, Target},
     history::{Process, Type},
     run::Testbed,
     topology::Site,
@@ -22,22 +22,22 @@ const PERMISSION_DELAY: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Breaks and heals one testbed.
-pub struct Nemesis<'a> {
+pub struct PlanExecutor<'a> {
     pub testbed: &'a mut dyn Testbed,
     shared: &'a Shared,
     interrupted: &'a AtomicBool,
-    hits: Vec<Hit>,
+    hits: Vec<PlacedFault>,
     trials: usize,
     last_line: Instant,
 }
 
-impl<'a> Nemesis<'a> {
+impl<'a> PlanExecutor<'a> {
     pub fn new(
         testbed: &'a mut dyn Testbed,
         shared: &'a Shared,
         interrupted: &'a AtomicBool,
     ) -> Self {
-        Nemesis {
+        PlanExecutor {
             testbed,
             shared,
             interrupted,
@@ -87,7 +87,7 @@ impl<'a> Nemesis<'a> {
     }
 
     fn inject(&mut self, site: &Site, fault: Fault) -> Result<()> {
-        let hit = Hit {
+        let hit = PlacedFault {
             site: site.clone(),
             fault,
             hosts: self.testbed.hosts(site, fault),
@@ -116,7 +116,7 @@ impl<'a> Nemesis<'a> {
         self.inject(
             site,
             Fault {
-                kind: &Kill,
+                kind: &NodeKill,
                 target: Target::One(host),
                 variant: 0,
             },
@@ -138,7 +138,7 @@ impl<'a> Nemesis<'a> {
         self.testbed.heal()?;
         self.hits.clear();
         self.note("heal", Edn::Nil);
-        self.note_faults(Faults::default());
+        self.note_faults(ActiveFaults::default());
         self.say("healed");
         Ok(())
     }
@@ -149,9 +149,9 @@ impl<'a> Nemesis<'a> {
             .add(Process::Nemesis, Type::Info, f, value, Vec::new());
     }
 
-    fn note_faults(&self, faults: Faults) {
+    fn note_faults(&self, faults: ActiveFaults) {
         if self.testbed.tools().is_some() {
-            self.shared.recorder.note(Fact::Faults(faults));
+            self.shared.recorder.note(MeshEvent::Faults(faults));
         }
     }
 

@@ -7,11 +7,11 @@ use super::{
 use crate::{
     bed::net,
     check::Verdict,
-    facts::{Fact, Layout},
-    faults::{Fault, Hit},
+    facts::{MeshEvent, MeshLayout},
+    faults::{Fault, PlacedFault},
     http::{Answer, Ask, Client, Reply, Route},
-    run::{Row, Testbed},
-    tools::{ToolOptions, Tools},
+    run::{ReportRow, Testbed},
+    tools::{OperatorTools, ToolOptions},
     topology::Site,
     workload::{Shared, put, put_mesh, register, set},
 };
@@ -77,7 +77,7 @@ pub struct Machines {
     shared: Arc<Shared>,
     runtime: Handle,
     pub voters: u64,
-    tools: Option<Tools>,
+    tools: Option<OperatorTools>,
     findings: Vec<String>,
     /// The packets that partitions have dropped, or `None` before the first partition.
     dropped: Option<u64>,
@@ -263,14 +263,14 @@ impl Machines {
             dir: dir.to_owned(),
             probe: Box::new(move |host| shared.probe(host)),
         };
-        self.tools = Some(Tools::start(&self.shared, &self.runtime, options)?);
+        self.tools = Some(OperatorTools::start(&self.shared, &self.runtime, options)?);
 
-        let layout = Layout::new(&self.shared.topology, Vec::new());
-        self.shared.recorder.note(Fact::Start(layout));
+        let layout = MeshLayout::new(&self.shared.topology, Vec::new());
+        self.shared.recorder.note(MeshEvent::Start(layout));
         Ok(())
     }
     /// Saves the nodes' logs, deletes the meshes, and returns what was seen on the machines.
-    pub fn finish(mut self, dir: &Path) -> Vec<Row> {
+    pub fn finish(mut self, dir: &Path) -> Vec<ReportRow> {
         self.tools = None;
         for host in 0..self.all.len() {
             if let Err(error) = self
@@ -481,7 +481,7 @@ impl Testbed for Machines {
     fn hosts(&self, site: &Site, fault: Fault) -> Vec<usize> {
         fault.hosts(site, || self.leader())
     }
-    fn apply(&mut self, hit: &Hit) -> Result<()> {
+    fn apply(&mut self, hit: &PlacedFault) -> Result<()> {
         let cuts = hit.cuts(self.all.len());
         if !cuts.is_empty() {
             for (from, to) in cuts {
@@ -512,7 +512,7 @@ impl Testbed for Machines {
         }
         results.into_iter().collect()
     }
-    fn tools(&self) -> Option<&Tools> {
+    fn tools(&self) -> Option<&OperatorTools> {
         self.tools.as_ref()
     }
     fn begin_step(&self, is_lasting: bool) {

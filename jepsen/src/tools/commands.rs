@@ -3,14 +3,14 @@
 //! The types have only fields that every release has, because a run may mix versions.
 
 use super::STORE_MESHES;
-use crate::facts::{Level, Tool};
+use crate::facts::{HealthCommand, HealthLevel};
 use serde::Deserialize;
 use std::{collections::BTreeSet, process::Output};
 
 /// What a tool printed, and what its exit code means.
 #[derive(Debug)]
 pub struct ToolAnswer {
-    pub level: Level,
+    pub level: HealthLevel,
     pub tolerates: Option<u64>,
     pub said: String,
     /// The findings of `check`, without the standing warnings.
@@ -22,7 +22,7 @@ pub struct CheckFinding {
     #[serde(default)]
     id: String,
     topic: String,
-    pub severity: Level,
+    pub severity: HealthLevel,
     subject: String,
     message: String,
 }
@@ -41,7 +41,8 @@ impl CheckFinding {
 
     /// Returns true if a mesh that has just started may still lose this finding.
     pub fn may_pass(&self) -> bool {
-        self.severity != Level::Warning || ["quorum", "zones", "proxies"].contains(&&*self.topic)
+        self.severity != HealthLevel::Warning
+            || ["quorum", "zones", "proxies"].contains(&&*self.topic)
     }
 }
 
@@ -68,10 +69,10 @@ struct ClusterHealth {
 }
 
 /// Returns the arguments of `ikadactl`.
-pub fn arguments(tool: Tool) -> &'static [&'static str] {
+pub fn arguments(tool: HealthCommand) -> &'static [&'static str] {
     match tool {
-        Tool::Check => &["check", "--output=json"],
-        Tool::Status => &["cluster", "status", "--check", "--output=json"],
+        HealthCommand::Check => &["check", "--output=json"],
+        HealthCommand::Status => &["cluster", "status", "--check", "--output=json"],
     }
 }
 
@@ -79,7 +80,7 @@ impl ToolAnswer {
     /// The answer of a tool that did not work.
     pub fn failed(said: String) -> ToolAnswer {
         ToolAnswer {
-            level: Level::NoAnswer,
+            level: HealthLevel::NoAnswer,
             tolerates: None,
             said,
             findings: Vec::new(),
@@ -88,10 +89,10 @@ impl ToolAnswer {
 
     /// `standing` has the keys of the warnings that preceded all faults. They are left out, because
     /// a warning about backups would otherwise pass for the report of every fault.
-    pub fn parse(tool: Tool, output: &Output, standing: &BTreeSet<String>) -> ToolAnswer {
+    pub fn parse(tool: HealthCommand, output: &Output, standing: &BTreeSet<String>) -> ToolAnswer {
         let parsed = match tool {
-            Tool::Check => parse_check(output, standing),
-            Tool::Status => parse_status(output),
+            HealthCommand::Check => parse_check(output, standing),
+            HealthCommand::Status => parse_status(output),
         };
         parsed.unwrap_or_else(|error| {
             let stderr = String::from_utf8_lossy(&output.stderr);
@@ -112,24 +113,24 @@ fn parse_check(output: &Output, standing: &BTreeSet<String>) -> serde_json::Resu
         .flat_map(|topic| topic.findings)
         .filter(|finding| !finding.is_about_store_clients())
         .filter(|finding| match finding.severity {
-            Level::Ok => false,
-            Level::Warning => !standing.contains(&finding.key()),
-            Level::Critical | Level::NoAnswer => true,
+            HealthLevel::Ok => false,
+            HealthLevel::Warning => !standing.contains(&finding.key()),
+            HealthLevel::Critical | HealthLevel::NoAnswer => true,
         })
         .collect();
 
     let level = match output.status.code() {
-        Some(0) => Level::Ok,
-        Some(1 | 2) if findings.is_empty() => Level::Ok,
+        Some(0) => HealthLevel::Ok,
+        Some(1 | 2) if findings.is_empty() => HealthLevel::Ok,
         Some(2)
             if findings
                 .iter()
-                .any(|found| found.severity == Level::Critical) =>
+                .any(|found| found.severity == HealthLevel::Critical) =>
         {
-            Level::Critical
+            HealthLevel::Critical
         }
-        Some(1 | 2) => Level::Warning,
-        _ => Level::NoAnswer,
+        Some(1 | 2) => HealthLevel::Warning,
+        _ => HealthLevel::NoAnswer,
     };
     let lines: Vec<String> = findings
         .iter()
@@ -152,9 +153,9 @@ fn parse_status(output: &Output) -> serde_json::Result<ToolAnswer> {
     let says_healthy = output.status.success() || health.summary.starts_with("healthy");
     Ok(ToolAnswer {
         level: if says_healthy {
-            Level::Ok
+            HealthLevel::Ok
         } else {
-            Level::Critical
+            HealthLevel::Critical
         },
         tolerates: Some(health.tolerates),
         said: match leader {
@@ -171,7 +172,7 @@ mod tests {
     use serde_json::{Value, json};
     use std::{os::unix::process::ExitStatusExt, process::ExitStatus};
 
-    fn level(tool: Tool, code: i32, printed: &Value) -> Level {
+    fn level(tool: HealthCommand, code: i32, printed: &Value) -> HealthLevel {
         let output = Output {
             status: ExitStatus::from_raw(code << 8),
             stdout: printed.to_string().into_bytes(),
@@ -192,14 +193,17 @@ mod tests {
 
     #[test]
     fn a_standing_warning_does_not_pass_for_the_report_of_a_fault() {
-        assert_eq!(level(Tool::Check, 1, &report("n1", "warning")), Level::Ok);
         assert_eq!(
-            level(Tool::Check, 1, &report("n2", "warning")),
-            Level::Warning
+            level(HealthCommand::Check, 1, &report("n1", "warning")),
+            HealthLevel::Ok
         );
         assert_eq!(
-            level(Tool::Check, 2, &report("n1", "critical")),
-            Level::Critical
+            level(HealthCommand::Check, 1, &report("n2", "warning")),
+            HealthLevel::Warning
+        );
+        assert_eq!(
+            level(HealthCommand::Check, 2, &report("n1", "critical")),
+            HealthLevel::Critical
         );
     }
 
@@ -207,9 +211,21 @@ mod tests {
     fn the_status_is_ok_if_its_exit_code_or_its_summary_says_so() {
         let status = |summary| json!({"health": {"tolerates": 0, "summary": summary}});
 
-        assert_eq!(level(Tool::Status, 0, &status("degraded")), Level::Ok);
-        assert_eq!(level(Tool::Status, 3, &status("healthy")), Level::Ok);
-        assert_eq!(level(Tool::Status, 3, &status("degraded")), Level::Critical);
-        assert_eq!(level(Tool::Status, 0, &json!("a banner")), Level::NoAnswer);
+        assert_eq!(
+            level(HealthCommand::Status, 0, &status("degraded")),
+            HealthLevel::Ok
+        );
+        assert_eq!(
+            level(HealthCommand::Status, 3, &status("healthy")),
+            HealthLevel::Ok
+        );
+        assert_eq!(
+            level(HealthCommand::Status, 3, &status("degraded")),
+            HealthLevel::Critical
+        );
+        assert_eq!(
+            level(HealthCommand::Status, 0, &json!("a banner")),
+            HealthLevel::NoAnswer
+        );
     }
 }

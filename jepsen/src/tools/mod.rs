@@ -9,9 +9,11 @@ pub use prometheus::find_prometheus;
 use crate::{
     bed::net,
     check::recovery,
-    facts::{Fact, Level, ToleranceTrial, Tool, ToolReading, Write, WriteOutcome},
+    facts::{
+        ApiWrite, HealthCommand, HealthLevel, MeshEvent, ToleranceTrial, ToolReading, WriteOutcome,
+    },
     http::{Ask, Client, Reply},
-    timeline::{REACTION_SECONDS, RECOVERY_SECONDS, Timeline},
+    timeline::{MeshTimeline, REACTION_SECONDS, RECOVERY_SECONDS},
     topology::Site,
     workload::{Shared, register, set, sync},
 };
@@ -19,7 +21,7 @@ use anyhow::{Result, ensure};
 use commands::{CheckFinding, ToolAnswer};
 use futures::future::{join_all, select_ok};
 use ikada_harness::{WAIT_LIMIT, Wait};
-use prometheus::{Prometheus, SCRAPE_INTERVAL};
+use prometheus::{PrometheusServer, SCRAPE_INTERVAL};
 use std::{
     collections::BTreeSet,
     path::PathBuf,
@@ -37,7 +39,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// How often each node is asked. The nodes take turns.
+/// How often each node is asked. The nodes are asked at different times.
 const ASK_INTERVAL: Duration = Duration::from_secs(12);
 /// The store's clients fill these meshes with policies without proxies, and with Dataplanes that
 /// never connect. What the tools say about them must not pass for the report of a fault.
@@ -62,7 +64,7 @@ pub struct ToolOptions {
 }
 
 /// Asks the tools until it is dropped. Its methods block.
-pub struct Tools {
+pub struct OperatorTools {
     observer: Arc<Observer>,
     runtime: Handle,
     _tasks: JoinSet<()>,
@@ -71,14 +73,18 @@ pub struct Tools {
 struct Observer {
     shared: Arc<Shared>,
     options: ToolOptions,
-    prometheus: Option<Prometheus>,
+    prometheus: Option<PrometheusServer>,
     /// The warnings that preceded all faults: keys of findings, and names of alerts.
     standing: BTreeSet<String>,
 }
 
-impl Tools {
+impl OperatorTools {
     /// Waits until the tools work and report a healthy mesh, and then keeps asking them.
-    pub fn start(shared: &Arc<Shared>, runtime: &Handle, options: ToolOptions) -> Result<Tools> {
+    pub fn start(
+        shared: &Arc<Shared>,
+        runtime: &Handle,
+        options: ToolOptions,
+    ) -> Result<OperatorTools> {
         let observer = Arc::new(runtime.block_on(Observer::start(shared.clone(), options))?);
         let hosts = shared.topology.hosts();
 
@@ -95,7 +101,7 @@ impl Tools {
         }
         tasks.spawn_on(observer.clone().watch_alerts(), runtime);
 
-        Ok(Tools {
+        Ok(OperatorTools {
             observer,
             runtime: runtime.clone(),
             _tasks: tasks,
@@ -130,7 +136,7 @@ impl Tools {
         self.observer
             .shared
             .recorder
-            .note(Fact::Trial(ToleranceTrial {
+            .note(MeshEvent::Trial(ToleranceTrial {
                 status,
                 stopped: net::name(stopped),
                 error,
@@ -146,7 +152,7 @@ impl Tools {
 
         while Instant::now() < deadline && !interrupted.load(Ordering::Relaxed) {
             let began = Instant::now();
-            let timeline = Timeline::of(&self.observer.shared.recorder.facts())?;
+            let timeline = MeshTimeline::of(&self.observer.shared.recorder.facts())?;
             if recovery::last_repair(&timeline).is_none() || recovery::awaited(&timeline).is_empty()
             {
                 break;
@@ -165,7 +171,7 @@ impl Observer {
         if let Some(program) = &options.prometheus {
             let routes = &shared.hosts[..hosts];
             let port = options.metrics_port;
-            prometheus = Some(Prometheus::start(program, &options.dir, routes, port).await?);
+            prometheus = Some(PrometheusServer::start(program, &options.dir, routes, port).await?);
         }
         let mut observer = Observer {
             shared,
@@ -203,14 +209,14 @@ impl Observer {
 
     /// Fails if a node is not healthy. Until `settled`, it also fails for a finding that may pass.
     async fn learn_standing_warnings(&mut self, host: usize, settled: Instant) -> Result<()> {
-        let status = self.run(Tool::Status, host).await;
-        ensure!(status.level == Level::Ok, "{}", status.said);
+        let status = self.run(HealthCommand::Status, host).await;
+        ensure!(status.level == HealthLevel::Ok, "{}", status.said);
 
-        let check = self.run(Tool::Check, host).await;
+        let check = self.run(HealthCommand::Check, host).await;
         let may_pass =
             Instant::now() < settled && check.findings.iter().any(CheckFinding::may_pass);
         ensure!(
-            check.level != Level::NoAnswer && !may_pass,
+            check.level != HealthLevel::NoAnswer && !may_pass,
             "{}",
             check.said
         );
@@ -218,12 +224,12 @@ impl Observer {
         let warnings = check
             .findings
             .iter()
-            .filter(|found| found.severity == Level::Warning);
+            .filter(|found| found.severity == HealthLevel::Warning);
         self.standing.extend(warnings.map(CheckFinding::key));
         Ok(())
     }
 
-    async fn run(&self, tool: Tool, host: usize) -> ToolAnswer {
+    async fn run(&self, tool: HealthCommand, host: usize) -> ToolAnswer {
         let mut command = (self.options.ikadactl)(host, commands::arguments(tool));
         command.stdin(Stdio::null()).kill_on_drop(true);
         match timeout(ANSWER_TIMEOUT, command.output()).await {
@@ -233,7 +239,7 @@ impl Observer {
         }
     }
 
-    async fn read(&self, tool: Tool, host: usize) -> ToolReading {
+    async fn read(&self, tool: HealthCommand, host: usize) -> ToolReading {
         let began = self.shared.recorder.seconds();
         let answer = self.run(tool, host).await;
         let reading = ToolReading {
@@ -244,13 +250,19 @@ impl Observer {
             tolerates: answer.tolerates,
             said: answer.said,
         };
-        self.shared.recorder.note(Fact::Reading(reading.clone()));
+        self.shared
+            .recorder
+            .note(MeshEvent::Reading(reading.clone()));
         reading
     }
 
     /// Records both tools' answers, and returns the status.
     async fn ask_tools(&self, host: usize) -> ToolReading {
-        tokio::join!(self.read(Tool::Status, host), self.read(Tool::Check, host)).0
+        tokio::join!(
+            self.read(HealthCommand::Status, host),
+            self.read(HealthCommand::Check, host)
+        )
+        .0
     }
 
     async fn ask_node(&self, host: usize) {
@@ -270,7 +282,7 @@ impl Observer {
             Reply::Lost(why) => WriteOutcome::Unknown(why),
         };
 
-        self.shared.recorder.note(Fact::Write(Write {
+        self.shared.recorder.note(MeshEvent::Write(ApiWrite {
             node: net::name(host),
             began,
             outcome: outcome.clone(),
@@ -309,7 +321,7 @@ impl Observer {
                 active
                     .alerts
                     .retain(|alert| !self.standing.contains(&alert.name));
-                self.shared.recorder.note(Fact::Alerts(active));
+                self.shared.recorder.note(MeshEvent::Alerts(active));
             }
             Err(error) => self
                 .shared

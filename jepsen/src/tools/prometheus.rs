@@ -6,7 +6,7 @@
 use super::STORE_MESHES;
 use crate::{
     bed::net,
-    facts::{ActiveAlerts, Alert, Seconds},
+    facts::{ActiveAlert, ActiveAlerts, Seconds},
     http::{Ask, Client, Reply, Route},
 };
 use anyhow::{Context, Result, bail, ensure};
@@ -50,7 +50,7 @@ pub fn find_prometheus() -> Result<PathBuf> {
 }
 
 /// The process and its relays, which end when this is dropped.
-pub struct Prometheus {
+pub struct PrometheusServer {
     api: Arc<Route>,
     _process: Child,
     _relays: JoinSet<()>,
@@ -104,14 +104,14 @@ struct QueryResult {
     result: Vec<serde::de::IgnoredAny>,
 }
 
-impl Prometheus {
+impl PrometheusServer {
     /// Starts it with its configuration and its log in `dir`.
     pub async fn start(
         program: &Path,
         dir: &Path,
         hosts: &[Arc<Route>],
         metrics_port: u16,
-    ) -> Result<Prometheus> {
+    ) -> Result<PrometheusServer> {
         let mut relays = JoinSet::new();
         let mut targets = Vec::new();
         for (host, route) in hosts.iter().enumerate() {
@@ -148,7 +148,7 @@ impl Prometheus {
             .spawn()
             .context("cannot start Prometheus with setpriv")?;
 
-        Ok(Prometheus {
+        Ok(PrometheusServer {
             api: Arc::new(Route::Local(address.port())),
             _process: process,
             _relays: relays,
@@ -181,7 +181,7 @@ impl Prometheus {
             rule.alerts
                 .retain(|alert| !STORE_MESHES.contains(&alert.labels.mesh.as_str()));
             let range = longest_range(&rule.query);
-            alerts.extend(rule.alerts.into_iter().map(|alert| Alert {
+            alerts.extend(rule.alerts.into_iter().map(|alert| ActiveAlert {
                 name: rule.name.clone(),
                 summary: alert.annotations.summary,
                 critical: alert.labels.severity == "critical",

@@ -108,7 +108,7 @@ pub async fn client(shared: &Shared, group: &Group, own: usize, mut rng: Rng) {
                 if kind == Type::Info {
                     group.unknown.fetch_add(1, Ordering::Relaxed);
                 }
-                // What was refused because it knew something old is better read anew.
+                // What was refused because it knew something old is better read again.
                 known = now.map(|now| (key, now));
                 kind == Type::Ok || condition.is_some()
             }

@@ -12,8 +12,8 @@ use std::time::Duration;
 /// Mesh that the slots are in.
 pub const MESH: &str = "sync";
 const SLOTS: u64 = 8;
-/// How long sync may take when all is healed. Less than the time after which a stalled link is made
-/// anew, so that a stall is found.
+/// How long sync may take when all is healed. Less than the time after which a stalled link
+/// reconnects, so that a stall is found.
 const CATCH_UP: Duration = Duration::from_secs(30);
 
 /// What the numbers are kept in.

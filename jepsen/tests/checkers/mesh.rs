@@ -18,7 +18,7 @@ const CHECKERS: [Checker; 4] = [
     Checker::Recovery,
 ];
 
-struct History(Vec<(u32, Fact)>);
+struct History(Vec<(u32, MeshEvent)>);
 
 fn path(service: &str) -> CallPath {
     CallPath {
@@ -27,27 +27,27 @@ fn path(service: &str) -> CallPath {
     }
 }
 
-fn cut_off() -> Faults {
-    Faults {
+fn cut_off() -> ActiveFaults {
+    ActiveFaults {
         names: vec!["n1 cut off".into()],
         degraded: vec![String::new()],
-        ..Faults::default()
+        ..ActiveFaults::default()
     }
 }
 
-fn reading(at: u32, tool: Tool, level: Level) -> ToolReading {
+fn reading(at: u32, tool: HealthCommand, level: HealthLevel) -> ToolReading {
     ToolReading {
         tool,
         node: "n1".into(),
         began: at.into(),
         level,
-        tolerates: Some((level == Level::Ok).into()),
+        tolerates: Some((level == HealthLevel::Ok).into()),
         said: format!("{level:?}"),
     }
 }
 
-fn page() -> Alert {
-    Alert {
+fn page() -> ActiveAlert {
+    ActiveAlert {
         name: "IkadaNoLeader".into(),
         summary: String::new(),
         critical: true,
@@ -57,31 +57,31 @@ fn page() -> Alert {
 }
 
 fn started() -> History {
-    let layout = Layout::new(&Topology::alone(1), vec![path("web"), path("db")]);
-    History(vec![(0, Fact::Start(layout))])
+    let layout = MeshLayout::new(&Topology::alone(1), vec![path("web"), path("db")]);
+    History(vec![(0, MeshEvent::Start(layout))])
 }
 
 fn good() -> History {
     let trial = ToleranceTrial {
-        status: reading(10, Tool::Status, Level::Ok),
+        status: reading(10, HealthCommand::Status, HealthLevel::Ok),
         stopped: "n2".into(),
         error: None,
     };
     let history = started()
-        .says(10, Tool::Status, Level::Ok)
-        .with(11, Fact::Trial(trial))
-        .with(100, Fact::Faults(cut_off()))
+        .says(10, HealthCommand::Status, HealthLevel::Ok)
+        .with(11, MeshEvent::Trial(trial))
+        .with(100, MeshEvent::Faults(cut_off()))
         .write(110, Some(false), WriteOutcome::Committed)
         .served(150, "web")
         .failed(171, "db")
-        .says(180, Tool::Status, Level::Critical)
+        .says(180, HealthCommand::Status, HealthLevel::Critical)
         .alerts(180, vec![page()])
-        .with(200, Fact::Faults(Faults::default()))
+        .with(200, MeshEvent::Faults(ActiveFaults::default()))
         .write(210, Some(true), WriteOutcome::Committed)
         .served(211, "web")
         .failed(212, "vault")
-        .says(213, Tool::Status, Level::Ok)
-        .says(213, Tool::Check, Level::Ok)
+        .says(213, HealthCommand::Status, HealthLevel::Ok)
+        .says(213, HealthCommand::Check, HealthLevel::Ok)
         .alerts(213, Vec::new())
         .held(230, "web", None);
     (220..230).fold(history, |history, at| {
@@ -90,7 +90,7 @@ fn good() -> History {
 }
 
 impl History {
-    fn with(mut self, at: u32, fact: Fact) -> Self {
+    fn with(mut self, at: u32, fact: MeshEvent) -> Self {
         self.0.push((at, fact));
         self.0.sort_by_key(|(at, _)| *at);
         self
@@ -105,7 +105,7 @@ impl History {
     fn call(self, at: u32, service: &str, error: Option<String>) -> Self {
         self.with(
             at,
-            Fact::Call(Call {
+            MeshEvent::Call(ClientCall {
                 id: at.into(),
                 path: path(service),
                 began: at.into(),
@@ -117,7 +117,7 @@ impl History {
     fn arrives(self, at: u32, id: u32) -> Self {
         self.with(
             at,
-            Fact::Arrival(Arrival {
+            MeshEvent::Arrival(CallArrival {
                 id: id.into(),
                 instance: "vm-1".into(),
             }),
@@ -136,7 +136,7 @@ impl History {
         let error = error.map(str::to_owned);
         self.with(
             at,
-            Fact::Connection(HeldConnection {
+            MeshEvent::Connection(HeldConnection {
                 path: path(service),
                 began: 1.0,
                 error,
@@ -145,13 +145,13 @@ impl History {
     }
 
     fn write(self, at: u32, allows_db: Option<bool>, outcome: WriteOutcome) -> Self {
-        let permission = allows_db.map(|allows| Permission {
+        let permission = allows_db.map(|allows| PathPermission {
             path: path("db"),
             allows,
         });
         self.with(
             at,
-            Fact::Write(Write {
+            MeshEvent::Write(ApiWrite {
                 node: "n1".into(),
                 began: at.into(),
                 outcome,
@@ -160,12 +160,12 @@ impl History {
         )
     }
 
-    fn says(self, at: u32, tool: Tool, level: Level) -> Self {
-        self.with(at, Fact::Reading(reading(at, tool, level)))
+    fn says(self, at: u32, tool: HealthCommand, level: HealthLevel) -> Self {
+        self.with(at, MeshEvent::Reading(reading(at, tool, level)))
     }
 
-    fn alerts(self, at: u32, alerts: Vec<Alert>) -> Self {
-        self.with(at, Fact::Alerts(ActiveAlerts { alerts }))
+    fn alerts(self, at: u32, alerts: Vec<ActiveAlert>) -> Self {
+        self.with(at, MeshEvent::Alerts(ActiveAlerts { alerts }))
     }
 
     /// Goes through the text of a history, as `ikada-chaos check` does.
@@ -307,13 +307,13 @@ fn a_write_lifts_a_denial_unless_it_was_rejected() {
 #[test]
 fn a_stranded_proxy_may_miss_a_new_denial_but_must_keep_an_old_one() {
     let stranded_at = |at| {
-        let faults = Faults {
+        let faults = ActiveFaults {
             stranded: vec!["db".into()],
             ..cut_off()
         };
         good()
             .without(210..=229)
-            .with(at, Fact::Faults(faults))
+            .with(at, MeshEvent::Faults(faults))
             .failed(400, "db")
     };
 
@@ -328,38 +328,40 @@ fn a_stranded_proxy_may_miss_a_new_denial_but_must_keep_an_old_one() {
 
 #[test]
 fn no_tool_may_say_ok_after_a_minute_of_a_fault() {
-    for tool in [Tool::Check, Tool::Status] {
-        good().says(159, tool, Level::Ok).passes(Checker::Verdicts);
+    for tool in [HealthCommand::Check, HealthCommand::Status] {
         good()
-            .says(161, tool, Level::Ok)
+            .says(159, tool, HealthLevel::Ok)
+            .passes(Checker::Verdicts);
+        good()
+            .says(161, tool, HealthLevel::Ok)
             .violates(Checker::Verdicts, "hides the fault");
     }
 }
 
 #[test]
 fn only_check_must_report_a_loss_outside_raft() {
-    let faults = Faults {
+    let faults = ActiveFaults {
         degraded: Vec::new(),
         impaired: vec![String::new()],
         ..cut_off()
     };
-    let impaired = || good().with(400, Fact::Faults(faults.clone()));
+    let impaired = || good().with(400, MeshEvent::Faults(faults.clone()));
 
     impaired()
-        .says(470, Tool::Status, Level::Ok)
+        .says(470, HealthCommand::Status, HealthLevel::Ok)
         .passes(Checker::Verdicts);
     impaired()
-        .says(470, Tool::Check, Level::Ok)
+        .says(470, HealthCommand::Check, HealthLevel::Ok)
         .violates(Checker::Verdicts, "hides");
 }
 
 #[test]
 fn a_lasting_fault_needs_an_alert_about_the_present() {
-    let pending = Alert {
+    let pending = ActiveAlert {
         firing: false,
         ..page()
     };
-    let about_the_past = Alert {
+    let about_the_past = ActiveAlert {
         range: 900.0,
         ..page()
     };
@@ -378,7 +380,7 @@ fn nothing_may_page_without_a_fault() {
             .alerts(at, vec![page()])
             .violates(Checker::Verdicts, "pages");
         good()
-            .says(at, Tool::Check, Level::Critical)
+            .says(at, HealthCommand::Check, HealthLevel::Critical)
             .violates(Checker::Verdicts, "pages");
     }
 }
@@ -386,10 +388,10 @@ fn nothing_may_page_without_a_fault() {
 #[test]
 fn a_promise_that_a_node_may_fail_must_hold() {
     let tried = |error| {
-        let status = reading(120, Tool::Status, Level::Ok);
+        let status = reading(120, HealthCommand::Status, HealthLevel::Ok);
         good().with(
             190,
-            Fact::Trial(ToleranceTrial {
+            MeshEvent::Trial(ToleranceTrial {
                 status,
                 stopped: "n2".into(),
                 error,
@@ -419,7 +421,7 @@ fn everything_must_work_two_minutes_after_the_last_fault() {
         .write(321, None, rejected)
         .violates(Checker::Recovery, "writes on n1");
     good()
-        .says(321, Tool::Check, Level::Warning)
+        .says(321, HealthCommand::Check, HealthLevel::Warning)
         .violates(Checker::Recovery, "check");
     good()
         .alerts(321, vec![page()])
@@ -431,7 +433,7 @@ fn a_run_that_ends_early_must_have_seen_everything_work() {
     good().failed(240, "web").cannot_show(Checker::Recovery);
     good().failed(240, "db").cannot_show(Checker::Recovery);
     good()
-        .with(240, Fact::Faults(cut_off()))
+        .with(240, MeshEvent::Faults(cut_off()))
         .cannot_show(Checker::Recovery);
 }
 
