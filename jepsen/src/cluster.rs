@@ -13,7 +13,7 @@ use crate::{
     check::Verdict,
     faults::{Fault, FaultEvidence, FaultRepair, PlacedFault, Target},
     http::{Answer, Ask, Client, Reply},
-    mesh::RunningMesh,
+    mesh::{ProxyProcess, RunningMesh},
     nemesis::LASTING,
     options::Options,
     run::{ReportRow, Testbed},
@@ -107,6 +107,14 @@ impl Cluster {
         }
         Ok(())
     }
+    pub(crate) fn running_mesh(&self) -> Result<&RunningMesh> {
+        self.mesh.as_ref().context("there is no mesh")
+    }
+    pub(crate) fn proxy_on(&mut self, host: usize) -> Result<&mut ProxyProcess> {
+        let mesh = self.mesh.as_mut().context("there is no mesh")?;
+        let proxy = mesh.proxies.iter_mut().find(|proxy| proxy.host == host);
+        proxy.context("the host has no proxy")
+    }
     pub(crate) fn ask(&self, host: usize, ask: &Ask) -> Result<Answer> {
         let net = self.shared.hosts.get(host).context("no such host")?.clone();
         match self
@@ -153,7 +161,7 @@ impl Cluster {
     }
     /// Starts all nodes. Returns when all vote, and zones have the meshes of their global.
     pub fn form(&mut self) -> Result<()> {
-        let Topology { main, zones } = self.shared.topology.clone();
+        let Topology { main, zones, .. } = self.shared.topology.clone();
         let meshes = self.store_meshes();
         let mut settings = Vec::new();
         if !zones.is_empty() {
@@ -364,6 +372,9 @@ impl Cluster {
 
 impl Testbed for Cluster {
     fn hosts(&self, site: &Site, fault: Fault) -> Vec<usize> {
+        if let Some(fault) = fault.kind.as_traffic_fault() {
+            return fault.hosts(&self.shared.topology);
+        }
         fault.hosts(site, || match fault.target {
             Target::Serving => self.serving(site),
             _ => self.leader(site),
@@ -406,6 +417,9 @@ impl Testbed for Cluster {
         if let Some(mesh) = &self.mesh {
             mesh.rounds.request_next();
         }
+    }
+    fn unusual_traffic(&self) -> Option<String> {
+        self.mesh.as_ref()?.unusual_traffic(&self.shared.topology)
     }
     fn stop_mesh(&mut self) {
         if let Some(mesh) = self.mesh.take() {

@@ -42,6 +42,19 @@ pub struct MeshLayout {
     pub nodes: Vec<NodePlace>,
     /// The paths that are allowed at the start. All others are denied.
     pub allowed: Vec<CallPath>,
+    /// Only a run with `--failover` has it.
+    pub failover: Option<FailoverPaths>,
+}
+
+/// The paths to MeshMultiZoneServices. Under every fault, each can reach a healthy instance.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct FailoverPaths {
+    /// Its client is in the zone that the faults hit.
+    pub local: CallPath,
+    /// Its client reaches that zone through the ingresses.
+    pub remote: CallPath,
+    /// Their calls must stay with the local instance, which has the name of its service.
+    pub slow: Vec<CallPath>,
 }
 
 /// A node and its cluster.
@@ -62,6 +75,7 @@ impl MeshLayout {
             unix_time: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(),
             nodes: nodes.collect(),
             allowed,
+            failover: None,
         }
     }
 }
@@ -96,6 +110,9 @@ pub struct CallArrival {
     pub id: u64,
     /// The application's Dataplane.
     pub instance: String,
+    /// Proxies may repeat a GET.
+    #[serde(default)]
+    pub is_get: bool,
 }
 
 /// The end of a connection that was established, and that its client kept using.
@@ -152,6 +169,10 @@ pub struct ActiveFaults {
     /// The clients and services that changes may not reach: a proxy of theirs may have no fit node
     /// within reach, or their zone may have no link to the global.
     pub stranded: Vec<String>,
+    /// The name of the fault on the path of calls, until its repair begins.
+    pub traffic_fault: Option<String>,
+    /// The paths with calls through an application, a proxy or a link that is broken.
+    pub disturbed: Vec<CallPath>,
 }
 
 /// A command with which an operator asks whether all is well.

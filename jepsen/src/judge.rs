@@ -2,7 +2,7 @@
 
 use crate::{
     check::{
-        Verdict, calls, denials,
+        Verdict, calls, denials, duplicates, failover,
         linear::Bounds,
         order, recovery, register, set, sync, verdicts,
         watch::{self, Written},
@@ -34,15 +34,21 @@ pub enum Checker {
     Verdicts,
     /// [`recovery`]
     Recovery,
+    /// [`failover`]
+    Failover,
+    /// [`duplicates`]
+    Duplicates,
 }
 
 impl Checker {
     /// All, in the order of the report.
-    pub const ALL: [Checker; 9] = [
+    pub const ALL: [Checker; 11] = [
         Checker::Calls,
         Checker::Denials,
         Checker::Verdicts,
         Checker::Recovery,
+        Checker::Failover,
+        Checker::Duplicates,
         Checker::Register,
         Checker::Set,
         Checker::Watch,
@@ -61,6 +67,8 @@ impl Checker {
             Checker::Denials => "denials",
             Checker::Verdicts => "verdicts",
             Checker::Recovery => "recovery",
+            Checker::Failover => "failover",
+            Checker::Duplicates => "duplicates",
         }
     }
     /// By name.
@@ -125,6 +133,8 @@ fn judge(
         Checker::Denials => mesh.map_or_else(without_mesh, denials::check),
         Checker::Verdicts => mesh.map_or_else(without_mesh, verdicts::check),
         Checker::Recovery => mesh.map_or_else(without_mesh, recovery::check),
+        Checker::Failover => mesh.map_or_else(without_mesh, failover::check),
+        Checker::Duplicates => mesh.map_or_else(without_mesh, duplicates::check),
         Checker::Register => {
             let linearizable = ops
                 .iter()
@@ -182,19 +192,27 @@ fn judge(
     })
 }
 
+/// Returns true if a mesh was started in this history.
+pub fn has_mesh(events: &[Event]) -> bool {
+    events
+        .iter()
+        .any(|event| event.process == Process::Mesh && event.f == "start")
+}
+
 /// Runs the given checkers over a history; all that have something to look at when none is given.
 pub fn judge_all(events: &[Event], checkers: &[Checker], bounds: Bounds) -> Result<Vec<Finding>> {
     let ops = history::operations(events)?;
-    let has_mesh = events
-        .iter()
-        .any(|event| event.process == Process::Mesh && event.f == "start");
+    let has_mesh = has_mesh(events);
     let mesh = has_mesh.then(|| MeshTimeline::of(events)).transpose()?;
 
     let has = |c: Checker| match c {
-        Checker::Calls | Checker::Denials => mesh
+        Checker::Calls | Checker::Denials | Checker::Duplicates => mesh
             .as_ref()
             .is_some_and(|mesh| !mesh.permissions.is_empty()),
         Checker::Verdicts | Checker::Recovery => has_mesh,
+        Checker::Failover => mesh
+            .as_ref()
+            .is_some_and(|mesh| mesh.layout.failover.is_some()),
         Checker::Register => ops.iter().any(|o| matches!(o.f(), "write" | "cas")),
         Checker::Set => ops.iter().any(|o| o.f() == "add"),
         Checker::Sync => ops.iter().any(|o| o.f() == "step"),

@@ -6,6 +6,7 @@ pub mod check;
 pub mod cluster;
 pub mod edn;
 pub mod facts;
+pub mod failover_table;
 pub mod faults;
 pub mod history;
 pub mod http;

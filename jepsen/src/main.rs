@@ -6,12 +6,14 @@ use ikada_harness::Program;
 use ikada_jepsen::{
     bed,
     check::{Verdict, linear::Bounds},
+    failover_table::FailoverTable,
     history,
     judge::{Checker, judge_all},
     nemesis::StepRequest,
     options::{MeshOptions, Options},
     remote::{self, RemoteArgs},
     run::{self, Report},
+    timeline::MeshTimeline,
     tools::find_prometheus,
     topology::Topology,
 };
@@ -28,10 +30,13 @@ const EXAMPLES: &str = "Examples:
 const RUN_EXAMPLES: &str = "Examples:
   ikada-chaos run --time 60                     # only the store; needs no root
   ikada-chaos run --mesh --zones --time 1800
+  ikada-chaos run --mesh --failover
   ikada-chaos run --mesh --faults none:10,hung-disk,broken-link+slow-disk:120";
 const CHECK_EXAMPLES: &str = "Examples:
   ikada-chaos check history.edn
   ikada-chaos check history.edn --checker denials";
+const TABLE_EXAMPLES: &str = "Examples:
+  ikada-chaos table seed-1-0/history.edn seed-2-0/history.edn";
 
 /// Injects faults into a real mesh or cluster, and checks what its clients saw.
 #[derive(Parser)]
@@ -57,9 +62,17 @@ enum Command {
         /// File in Jepsen's form.
         history: PathBuf,
         /// Only these checkers: register, set, watch, order, sync, calls, denials, verdicts,
-        /// recovery.
+        /// recovery, failover, duplicates.
         #[arg(long)]
         checker: Vec<String>,
+    },
+    /// Print the seconds until calls worked and the calls lost, for each fault of runs with
+    /// --failover. A fault that occurred several times gets its worst figures.
+    #[command(after_help = TABLE_EXAMPLES)]
+    Table {
+        /// The histories of those runs.
+        #[arg(required = true)]
+        histories: Vec<PathBuf>,
     },
 }
 
@@ -69,7 +82,12 @@ struct RunArgs {
     /// needs root, Envoy and Prometheus.
     #[arg(long)]
     mesh: bool,
-    /// How long things are broken, in seconds [default: 300, or one pass through --faults].
+    /// Break applications, machines, sidecars, ingresses and links instead of nodes, and check that
+    /// calls fail over. The mesh has a global and three zones, and the store is not checked.
+    #[arg(long, requires = "mesh", conflicts_with_all = ["zones", "stale_reads"])]
+    failover: bool,
+    /// How long things are broken, in seconds [default: 300, or one pass through --faults or the
+    /// faults of --failover].
     #[arg(long)]
     time: Option<u64>,
     /// Inject these faults in order. Join names with + for faults at the same time, and write none
@@ -78,7 +96,9 @@ struct RunArgs {
     #[arg(long, value_name = "NAME[+NAME][:SECONDS]", value_delimiter = ',')]
     faults: Vec<StepRequest>,
     /// Divide the nodes' timeouts of minutes by this factor. The checkers' bounds stay the same.
+    /// With --failover, the default is 1.
     #[arg(long, default_value_t = 10, requires = "mesh")]
+    #[arg(default_value_if("failover", "true", "1"))]
     #[arg(value_name = "FACTOR", value_parser = clap::value_parser!(u32).range(1..=20))]
     speedup: u32,
     /// Set Raft's heartbeat, and scale the election timeouts with it. A small machine needs about
@@ -96,8 +116,9 @@ struct RunArgs {
     /// What is broken when follows from it [default: another one each time].
     #[arg(long)]
     seed: Option<u64>,
-    /// How many nodes.
+    /// How many nodes. With --failover, the default is 1.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
+    #[arg(default_value_if("failover", "true", "1"))]
     nodes: u8,
     /// A global and a zone of that many nodes each, and a zone of one node.
     #[arg(long)]
@@ -158,6 +179,7 @@ fn main() -> ExitCode {
             remote::run(&args, args.seed.unwrap_or_else(new_seed)).map(|report| show(&report))
         }
         Command::Check { history, checker } => check(&history, &checker),
+        Command::Table { histories } => print_table(&histories),
     };
     match result {
         Ok(code) => code,
@@ -190,13 +212,19 @@ fn start(args: RunArgs) -> Result<ExitCode> {
 
     std::fs::create_dir_all(&args.out)?;
     let out = std::fs::canonicalize(&args.out)?;
-    let usual_time = if args.faults.is_empty() { 300 } else { 0 };
+    let usual_time = if args.faults.is_empty() && !args.failover {
+        300
+    } else {
+        0
+    };
     let time = Duration::from_secs(args.time.unwrap_or(usual_time));
     let preload = args
         .preload
         .map(|p| std::fs::canonicalize(&p).with_context(|| p.display().to_string()))
         .transpose()?;
-    let topology = if args.zones {
+    let topology = if args.failover {
+        Topology::for_failover(args.nodes.into())
+    } else if args.zones {
         Topology::with_zones(args.nodes.into())
     } else {
         Topology::alone(args.nodes.into())
@@ -238,6 +266,19 @@ fn show(report: &Report) -> ExitCode {
         report.dir.display()
     );
     ExitCode::FAILURE
+}
+
+fn print_table(files: &[PathBuf]) -> Result<ExitCode> {
+    let mut table = FailoverTable::default();
+    for file in files {
+        let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
+        let timeline = MeshTimeline::of(&history::parse(&text)?)?;
+        table
+            .add_run(&timeline)
+            .with_context(|| file.display().to_string())?;
+    }
+    print!("{table}");
+    Ok(ExitCode::SUCCESS)
 }
 
 fn check(file: &PathBuf, names: &[String]) -> Result<ExitCode> {

@@ -1,13 +1,16 @@
 //! Plans what is broken when. A plan follows from the seed.
 
 mod carry_out;
+mod failover;
 mod request;
 
 pub use carry_out::PlanExecutor;
+pub use failover::failover_plan;
 pub use request::StepRequest;
 
 use crate::{
     faults::{self, Fault, FaultKind, FaultRequirement, Target},
+    mesh::layout::PRIMARY_ZONE,
     rng::Rng,
     topology::{Site, Topology},
 };
@@ -54,7 +57,10 @@ fn sites_for<'a>(kind: &dyn FaultKind, topology: &'a Topology) -> Vec<&'a Site> 
     let is_met = |need: &FaultRequirement, site: &Site| match *need {
         FaultRequirement::Nodes(count) => site.hosts.len() >= count,
         FaultRequirement::Zones => !topology.zones.is_empty(),
-        FaultRequirement::Balancer => *site == topology.mesh_zones()[0],
+        FaultRequirement::Balancer => !topology.tests_failover && *site == topology.mesh_zones()[0],
+        FaultRequirement::Failover => {
+            topology.tests_failover && *site == topology.zones[PRIMARY_ZONE]
+        }
         FaultRequirement::Mesh | FaultRequirement::FakeClock | FaultRequirement::Alone => true,
     };
     topology
@@ -93,6 +99,7 @@ fn place(kind: &'static dyn FaultKind, rng: &mut Rng, topology: &Topology) -> (S
 fn can_combine(a: &dyn FaultKind, b: &dyn FaultKind) -> bool {
     let needs = [a.needs(), b.needs()];
     a.name() != b.name()
+        && (a.as_traffic_fault().is_none() || b.as_traffic_fault().is_none())
         && !needs
             .iter()
             .any(|needs| needs.contains(&FaultRequirement::Alone))
@@ -228,14 +235,23 @@ pub fn listed(
     is_mesh: bool,
 ) -> Result<Vec<Step>> {
     for kind in requests.iter().flat_map(|request| &request.kinds) {
+        let remedy = if kind.needs().contains(&FaultRequirement::Failover) {
+            "--mesh --failover"
+        } else if kind.needs().contains(&FaultRequirement::Balancer) {
+            "a run without --failover"
+        } else {
+            "more nodes, or --zones"
+        };
         ensure!(
             !sites_for(*kind, topology).is_empty(),
-            "the fault {} needs more nodes, or --zones",
+            "the fault {} needs {remedy}",
             kind.name()
         );
     }
 
-    let usual = if is_mesh {
+    let usual = if topology.tests_failover {
+        failover::USUAL_HOLD
+    } else if is_mesh {
         LASTING
     } else {
         Duration::from_secs(5)
@@ -302,7 +318,7 @@ mod tests {
         )
     }
 
-    fn names(steps: &[Step]) -> BTreeSet<&'static str> {
+    pub(super) fn names(steps: &[Step]) -> BTreeSet<&'static str> {
         steps
             .iter()
             .flat_map(|step| &step.faults)
@@ -375,7 +391,14 @@ mod tests {
 
     #[test]
     fn an_invalid_request_is_rejected() {
-        for text in ["", "flood", "kill:soon", "kill+kill", "kill+replace"] {
+        for text in [
+            "",
+            "flood",
+            "kill:soon",
+            "kill+kill",
+            "kill+replace",
+            "hung-sidecar+silent-machine",
+        ] {
             assert!(text.parse::<StepRequest>().is_err(), "{text}");
         }
 

@@ -96,10 +96,11 @@ impl Recorder {
     pub fn counts(&self) -> [u64; 4] {
         self.counts.each_ref().map(|c| c.load(Ordering::Relaxed))
     }
-    /// Returns the events of the mesh so far. Clients can record while they are copied.
-    pub fn facts(&self) -> Vec<Event> {
+    /// Returns the events of the mesh from the index `next` on, and advances it. Clients can record
+    /// while they are copied.
+    pub fn facts_from(&self, next: &mut usize) -> Vec<Event> {
         let count = self.inner().events.len();
-        (0..count)
+        (std::mem::replace(next, count)..count)
             .filter_map(|index| {
                 let event = &self.inner().events[index];
                 (event.process == Process::Mesh).then(|| event.clone())

@@ -11,7 +11,7 @@ use crate::{
     faults::{self, Fault, FaultRequirement, PlacedFault},
     history::Type,
     http::Route,
-    judge::judge_all,
+    judge::{has_mesh, judge_all},
     mesh::{RunningMesh, layout, timeouts},
     nemesis::{self, PlanExecutor, Step},
     options::Options,
@@ -65,6 +65,10 @@ pub trait Testbed {
     fn begin_step(&self, _is_lasting: bool) {}
     /// If there is a mesh, reverses its changing permissions in the background.
     fn change_permissions(&self) {}
+    /// In a failover run, says how calls still differ from those of a mesh without faults.
+    fn unusual_traffic(&self) -> Option<String> {
+        None
+    }
     /// If there is a mesh, ends its traffic and its proxies. The run must have been stopped.
     fn stop_mesh(&mut self) {}
 }
@@ -189,6 +193,10 @@ fn choose_plan(options: &Options, rng: Rng) -> Result<Vec<Step>> {
         return Ok(plan);
     }
 
+    if topology.tests_failover {
+        return Ok(nemesis::failover_plan(options.seed, topology, *time));
+    }
+
     let mut impossible = Vec::new();
     if !has_fake_clock {
         println!("SKIPPED: wrong clocks, which need libfaketime");
@@ -214,7 +222,7 @@ fn build_network(options: &Options) -> Result<Net> {
         return Net::build(options.topology.hosts());
     }
     bed::machine::mount_roots()?;
-    Net::build(layout::ingress_hosts(&options.topology).end)
+    Net::build(layout::host_count(&options.topology))
 }
 
 fn form(cluster: &mut Cluster, options: &Options, dir: &Path) -> Result<()> {
@@ -272,14 +280,20 @@ pub fn run(options: &Options) -> Result<Report> {
             begun.elapsed().as_secs_f64(),
             nodes
         );
-        if let Err(e) = broken(
-            &mut cluster,
-            &shared,
-            &runtime,
-            &plan,
-            &interrupted,
-            &mut rows,
-        ) {
+        let tests_store = !options.topology.tests_failover;
+        let outcome = if tests_store {
+            broken(
+                &mut cluster,
+                &shared,
+                &runtime,
+                &plan,
+                &interrupted,
+                &mut rows,
+            )
+        } else {
+            carry_out_failover(&mut cluster, &shared, &plan, &interrupted)
+        };
+        if let Err(e) = outcome {
             rows.push((
                 "runner".to_owned(),
                 Verdict::Invalid(vec![format!("{e:#}")]),
@@ -291,7 +305,8 @@ pub fn run(options: &Options) -> Result<Report> {
         cluster.stop_mesh();
         rows.push(cluster.effects());
 
-        if !options.topology.zones.is_empty()
+        if tests_store
+            && !options.topology.zones.is_empty()
             && rows
                 .iter()
                 .all(|(_, verdict, _)| *verdict == Verdict::Valid)
@@ -302,7 +317,7 @@ pub fn run(options: &Options) -> Result<Report> {
             .iter()
             .all(|(_, verdict, _)| *verdict == Verdict::Valid)
             && !interrupted.load(Ordering::Relaxed);
-        if options.topology.main.hosts.len() >= 3 && is_sound {
+        if tests_store && options.topology.main.hosts.len() >= 3 && is_sound {
             rows.push(
                 match cluster.outlive_majority(options.seed, &options.programs[0]) {
                     Ok(looked_at) => (
@@ -365,8 +380,8 @@ pub(crate) fn conclude(
         Verdict::of(odd),
         format!("{begun_ops} operations: {ok} ok, {fail} failed, {info} indeterminate"),
     ));
-    if begun_ops > 0 {
-        let events = shared.recorder.events()?;
+    let events = shared.recorder.events()?;
+    if begun_ops > 0 || has_mesh(&events) {
         println!(
             "{:6.1} s  checking {} events",
             shared.recorder.seconds(),
@@ -397,6 +412,24 @@ pub(crate) fn conclude(
         format!("{plan_text}\n{}", report.table()),
     )?;
     Ok(report)
+}
+
+/// Carries out a plan without the store's clients, which would take the CPU from the calls.
+fn carry_out_failover(
+    cluster: &mut dyn Testbed,
+    shared: &Shared,
+    plan: &[Step],
+    interrupted: &AtomicBool,
+) -> Result<()> {
+    let mut nemesis = PlanExecutor::new(cluster, shared, interrupted);
+    nemesis.await_usual_traffic();
+    for step in plan {
+        if interrupted.load(Ordering::Relaxed) {
+            break;
+        }
+        nemesis.carry_out(step)?;
+    }
+    nemesis.await_recovery()
 }
 
 /// Clients work while the plan is carried out; then everything is healed, and the last reads are

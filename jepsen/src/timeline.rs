@@ -8,7 +8,7 @@ use crate::{
     },
     history::Event,
 };
-use anyhow::{Context, Result};
+use anyhow::{Result, bail};
 use std::{
     collections::{BTreeMap, HashMap},
     ops::Deref,
@@ -18,6 +18,8 @@ use std::{
 pub const REACTION_SECONDS: Seconds = 60.0;
 /// Everything works this long after the last fault.
 pub const RECOVERY_SECONDS: Seconds = 120.0;
+/// Calls avoid a broken application, proxy or link within this time.
+pub const FAILOVER_SECONDS: Seconds = 30.0;
 
 /// A fact, and when it was recorded.
 pub struct TimedEvent<T> {
@@ -47,6 +49,27 @@ impl FaultPeriod {
     }
 }
 
+/// The time of one fault on the path of calls.
+pub struct TrafficFaultPeriod<'a> {
+    pub name: &'a str,
+    pub from: Seconds,
+    /// When its repair began.
+    pub until: Seconds,
+    /// When its repair ended.
+    pub repaired: Seconds,
+    /// When the next such fault began.
+    pub next_fault: Seconds,
+    /// The control plane had no fault meanwhile.
+    pub is_alone: bool,
+}
+
+impl TrafficFaultPeriod<'_> {
+    /// Returns true if it lasted for long enough after [`FAILOVER_SECONDS`] for a call to time out.
+    pub fn outlasts_bound(&self) -> bool {
+        self.until - self.from >= FAILOVER_SECONDS + 10.0
+    }
+}
+
 /// A time in which the stored permission of a path is certain.
 pub struct PermissionPeriod {
     pub allows: bool,
@@ -64,6 +87,7 @@ pub struct MeshTimeline {
     pub calls: Vec<TimedEvent<ClientCall>>,
     /// The first arrival of each call, by its id.
     pub arrivals: HashMap<u64, TimedEvent<CallArrival>>,
+    pub repeated_arrivals: Vec<TimedEvent<CallArrival>>,
     pub connections: Vec<TimedEvent<HeldConnection>>,
     pub writes: Vec<TimedEvent<ApiWrite>>,
     pub readings: Vec<TimedEvent<ToolReading>>,
@@ -76,29 +100,35 @@ pub struct MeshTimeline {
 impl MeshTimeline {
     /// Fails if a fact is malformed, or if the history is not that of a mesh.
     pub fn of(events: &[Event]) -> Result<MeshTimeline> {
-        let mut timeline: Option<MeshTimeline> = None;
-        for event in events {
-            let at = event.time as f64 / 1e9;
-            match (MeshEvent::from_event(event)?, &mut timeline) {
-                (Some(MeshEvent::Start(fact)), None) => {
-                    timeline = Some(MeshTimeline::starting(TimedEvent { at, fact }));
-                }
-                (Some(fact), Some(timeline)) => timeline.add(at, fact),
-                _ => {}
+        for (index, event) in events.iter().enumerate() {
+            if let Some(MeshEvent::Start(fact)) = MeshEvent::from_event(event)? {
+                let at = event.time as f64 / 1e9;
+                let mut timeline = MeshTimeline::starting(TimedEvent { at, fact });
+                timeline.append(&events[index + 1..])?;
+                return Ok(timeline);
             }
         }
-        let mut timeline = timeline.context("the history has no :start of a mesh")?;
+        bail!("the history has no :start of a mesh")
+    }
 
-        let called = timeline.calls.iter().map(|call| &call.path);
-        let held = timeline.connections.iter().map(|held| &held.path);
-        let mut permissions = BTreeMap::new();
-        for path in called.chain(held).chain(&timeline.layout.allowed) {
-            if !permissions.contains_key(path) {
-                permissions.insert(path.clone(), timeline.permission_periods(path));
+    /// Adds the next events of the history.
+    pub fn append(&mut self, events: &[Event]) -> Result<()> {
+        for event in events {
+            if let Some(fact) = MeshEvent::from_event(event)? {
+                self.add(event.time as f64 / 1e9, fact);
             }
         }
-        timeline.permissions = permissions;
-        Ok(timeline)
+
+        let called = self.calls.iter().map(|call| &call.path);
+        let held = self.connections.iter().map(|held| &held.path);
+        let mut permissions = BTreeMap::new();
+        for path in called.chain(held).chain(&self.layout.allowed) {
+            if !permissions.contains_key(path) {
+                permissions.insert(path.clone(), self.permission_periods(path));
+            }
+        }
+        self.permissions = permissions;
+        Ok(())
     }
 
     fn starting(layout: TimedEvent<MeshLayout>) -> MeshTimeline {
@@ -106,6 +136,7 @@ impl MeshTimeline {
             layout,
             calls: Vec::new(),
             arrivals: HashMap::new(),
+            repeated_arrivals: Vec::new(),
             connections: Vec::new(),
             writes: Vec::new(),
             readings: Vec::new(),
@@ -125,10 +156,11 @@ impl MeshTimeline {
             MeshEvent::Start(_) => {}
             MeshEvent::Call(fact) if fact.began < self.layout.at => {}
             MeshEvent::Call(fact) => self.calls.push(TimedEvent { at, fact }),
+            MeshEvent::Arrival(fact) if self.arrivals.contains_key(&fact.id) => {
+                self.repeated_arrivals.push(TimedEvent { at, fact });
+            }
             MeshEvent::Arrival(fact) => {
-                self.arrivals
-                    .entry(fact.id)
-                    .or_insert(TimedEvent { at, fact });
+                self.arrivals.insert(fact.id, TimedEvent { at, fact });
             }
             MeshEvent::Connection(fact) => self.connections.push(TimedEvent { at, fact }),
             MeshEvent::Write(fact) => self.writes.push(TimedEvent { at, fact }),
@@ -230,6 +262,40 @@ impl MeshTimeline {
             .iter()
             .filter(|period| period.from <= to && from < period.until)
             .all(|period| holds(&period.faults))
+    }
+
+    /// Returns true if something on this path was broken during this time, or just before it.
+    pub fn is_disturbed(&self, path: &CallPath, from: Seconds, to: Seconds) -> bool {
+        !self.throughout(from - FAILOVER_SECONDS, to, |faults| {
+            !faults.disturbed.contains(path)
+        })
+    }
+
+    /// Lists the faults on the path of calls. A step has at most one.
+    pub fn traffic_faults(&self) -> Vec<TrafficFaultPeriod<'_>> {
+        let mut faults: Vec<TrafficFaultPeriod<'_>> = Vec::new();
+        for step in self.periods.split(FaultPeriod::is_quiet) {
+            let mut active = step
+                .iter()
+                .filter_map(|period| Some((period.faults.traffic_fault.as_deref()?, period)));
+            let Some((name, first)) = active.next() else {
+                continue;
+            };
+            let last = active.next_back().map_or(first, |(_, period)| period);
+
+            if let Some(previous) = faults.last_mut() {
+                previous.next_fault = first.from;
+            }
+            faults.push(TrafficFaultPeriod {
+                name,
+                from: first.from,
+                until: last.until,
+                repaired: step.last().unwrap_or(last).until,
+                next_fault: Seconds::INFINITY,
+                is_alone: step.iter().all(|period| period.faults.names.len() == 1),
+            });
+        }
+        faults
     }
 
     /// Returns true if no fault was in force during this time.

@@ -6,6 +6,7 @@ pub const PROXY_PORT: u16 = 5678;
 pub const DIAGNOSTICS_PORT: u16 = 5680;
 pub const KDS_PORT: u16 = 5685;
 pub const PEER_PORT: u16 = 5690;
+pub const INGRESS_PORT: u16 = 10001;
 
 /// The hosts of one Raft cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +42,8 @@ pub struct Topology {
     pub main: Site,
     /// Its zones.
     pub zones: Vec<Site>,
+    /// The mesh has the replicated services that faults on the path of calls need.
+    pub tests_failover: bool,
 }
 
 impl Topology {
@@ -52,6 +55,7 @@ impl Topology {
                 hosts: 0..nodes,
             },
             zones: Vec::new(),
+            tests_failover: false,
         }
     }
     /// A global and a zone of so many nodes each, and a zone of one.
@@ -72,7 +76,19 @@ impl Topology {
                 hosts: 0..nodes,
             },
             zones,
+            tests_failover: false,
         }
+    }
+    /// Adds a third zone of one node. Its client has no local instance, so it uses both others.
+    pub fn for_failover(nodes: usize) -> Topology {
+        let mut topology = Topology::with_zones(nodes);
+        let host = topology.hosts();
+        topology.zones.push(Site {
+            name: "north",
+            hosts: host..host + 1,
+        });
+        topology.tests_failover = true;
+        topology
     }
     /// All clusters, the main one first.
     pub fn sites(&self) -> impl Iterator<Item = &Site> {

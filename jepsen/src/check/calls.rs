@@ -1,4 +1,5 @@
-//! A fault of the control plane alone fails no allowed call, and closes no connection.
+//! A fault of the control plane alone fails no allowed call, and closes no connection. Neither does
+//! a fault of an application, a proxy or a link that the call does not use.
 
 use super::{Verdict, violations::ViolationCollector};
 use crate::{
@@ -21,6 +22,7 @@ pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
 
         let what = match (&call.error, timeline.arrivals.get(&call.id)) {
             (None, Some(_)) => continue,
+            (Some(_), _) if timeline.is_disturbed(&call.path, call.began, call.at) => continue,
             (None, None) => "was answered, but by no application".to_owned(),
             (Some(error), None) => format!("failed before the application: {error}"),
             (Some(error), Some(arrival)) => {
@@ -38,7 +40,9 @@ pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
         }
         connections += 1;
 
-        if let Some(error) = &held.error {
+        if let Some(error) = &held.error
+            && !timeline.is_disturbed(&held.path, held.at, held.at)
+        {
             let what = format!("it broke after {:.1} s: {error}", held.at - held.began);
             violations.add(held.at, format!("a connection {}", held.path), what);
         }

@@ -8,6 +8,7 @@ use crate::timeline::MeshTimeline;
 pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
     let mut violations = ViolationCollector::new(timeline);
     let mut denied = 0;
+    let mut was_denied_under_fault = false;
     let mut newly_denied = 0;
     let mut under_faults = 0;
 
@@ -21,6 +22,7 @@ pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
         };
 
         denied += 1;
+        was_denied_under_fault |= !timeline.is_quiet(call.began, at);
         if let Some(committed) = denial.committed {
             newly_denied += 1;
             under_faults += usize::from(!timeline.is_quiet(committed, committed));
@@ -42,8 +44,12 @@ pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
         );
     }
 
-    let missing =
-        (under_faults == 0).then_some("no denial that was written under a fault came due");
+    // The permissions of a failover run do not change.
+    let missing = if timeline.layout.failover.is_some() {
+        (!was_denied_under_fault).then_some("no denied call was made under a fault")
+    } else {
+        (under_faults == 0).then_some("no denial that was written under a fault came due")
+    };
     let looked_at = format!(
         "{denied} denied calls, {newly_denied} after a new denial, {under_faults} after one that \
          was written under faults"

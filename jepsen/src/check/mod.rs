@@ -2,6 +2,8 @@
 
 pub mod calls;
 pub mod denials;
+pub mod duplicates;
+pub mod failover;
 pub mod linear;
 pub mod order;
 pub mod recovery;

@@ -28,9 +28,11 @@ pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
         .readings
         .iter()
         .any(|reading| reading.tolerates > Some(0));
-    let missing = if commands.reduced == 0 {
+    // The faults of a failover run need not take anything from the control plane.
+    let needs_loss = timeline.layout.failover.is_none();
+    let missing = if commands.reduced == 0 && needs_loss {
         Some("no tool was asked under a fault that had lasted long enough")
-    } else if alerts.reduced == 0 && needs_alerts {
+    } else if alerts.reduced == 0 && needs_alerts && commands.reduced > 0 {
         Some("Prometheus did not answer under a fault that had lasted long enough")
     } else if commands.quiet == 0 {
         Some("no tool was asked without a fault; begin --faults with none:10")

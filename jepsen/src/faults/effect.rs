@@ -131,6 +131,15 @@ pub fn in_force(topology: &Topology, hits: &[PlacedFault]) -> ActiveFaults {
             faults.stranded.push(service.name.to_owned());
         }
     }
+
+    for hit in hits {
+        if let Some(fault) = hit.fault.kind.as_traffic_fault() {
+            let mut flows = layout::flows(topology);
+            flows.retain(|flow| fault.disturbs(flow));
+            faults.disturbed = flows.iter().map(layout::CallFlow::path).collect();
+            faults.traffic_fault = Some(hit.fault.name().to_owned());
+        }
+    }
     faults
 }
 

@@ -1,4 +1,5 @@
-//! The kinds of fault. Each is one module with a [`FaultKind`], and one entry in [`ALL`].
+//! The kinds of fault. Each is one module with a [`FaultKind`], and one entry in [`ALL`]. Those
+//! on the path of calls are in [`traffic`].
 
 mod balancer;
 mod clock;
@@ -16,6 +17,7 @@ mod slow_node;
 mod snapshot;
 mod starved_node;
 mod target;
+pub mod traffic;
 mod zone_link;
 
 pub use closed_port::PEERS_STAY;
@@ -27,7 +29,7 @@ use crate::{bed::net, cluster::Cluster, rng::Rng, topology::Site};
 use anyhow::Result;
 use std::fmt;
 
-/// Every kind. A new one goes to the end, because seeds choose by position.
+/// The faults of the control plane. A new one goes to the end, because seeds choose by position.
 pub static ALL: &[&dyn FaultKind] = &[
     &kill::NodeKill,
     &power_loss::PowerLoss,
@@ -62,6 +64,8 @@ pub enum FaultRequirement {
     /// The cluster that has the load balancer.
     Balancer,
     FakeClock,
+    /// The primary zone of a failover run.
+    Failover,
     /// No other fault at the same time.
     Alone,
 }
@@ -101,6 +105,11 @@ pub trait FaultKind: Sync {
 
     fn needs(&self) -> &'static [FaultRequirement] {
         &[]
+    }
+
+    /// Returns `None` for a fault of the control plane.
+    fn as_traffic_fault(&self) -> Option<&traffic::TrafficFault> {
+        None
     }
 
     /// Chooses a variant, whose meaning is the kind's own.
@@ -212,7 +221,13 @@ impl fmt::Display for PlacedFault {
     }
 }
 
+/// Lists the faults of the control plane, and then those on the path of calls.
+pub fn kinds() -> impl Iterator<Item = &'static dyn FaultKind> {
+    let on_path = traffic::all().map(|fault| fault as &dyn FaultKind);
+    ALL.iter().copied().chain(on_path)
+}
+
 /// Finds a kind by its name.
 pub fn named(name: &str) -> Option<&'static dyn FaultKind> {
-    ALL.iter().copied().find(|kind| kind.name() == name)
+    kinds().find(|kind| kind.name() == name)
 }

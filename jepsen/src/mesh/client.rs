@@ -1,18 +1,21 @@
 //! The clients. They call services by name from their hosts, so their sidecars get the lookups and
 //! the connections.
 
+mod concurrent;
+
 use super::{
+    application::{CLIENT_HEADER, DELAY_HEADER},
     layout::{AccessSchedule, CallFlow, PORT, ServiceProtocol},
     permissions::PermissionRounds,
 };
 use crate::{
     bed::{net, sys::NetNs},
-    facts::{ClientCall, HeldConnection, MeshEvent},
+    facts::{ClientCall, HeldConnection, MeshEvent, Seconds},
     workload::Shared,
 };
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use http::Request;
+use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -47,6 +50,13 @@ pub struct FlowClient {
     host_name: String,
 }
 
+/// The default is a POST that is answered at once.
+#[derive(Clone, Copy, Default)]
+struct CallOptions {
+    is_get: bool,
+    delay: Option<Duration>,
+}
+
 enum ClientConnection {
     Http(http1::SendRequest<Full<Bytes>>),
     Tcp(BufReader<TcpStream>),
@@ -55,7 +65,9 @@ enum ClientConnection {
 impl FlowClient {
     pub fn new(shared: Arc<Shared>, network: Arc<NetNs>, flow: CallFlow) -> FlowClient {
         let service = flow.service;
-        let host_name = if service.zone == flow.client.zone {
+        let host_name = if flow.load.is_some() {
+            format!("{}.mzsvc.mesh.local", service.name)
+        } else if service.zone == flow.client.zone {
             format!("{}.svc.mesh.local", service.name)
         } else {
             let zone = shared.topology.mesh_zones()[service.zone].name;
@@ -81,17 +93,12 @@ impl FlowClient {
             _ => CALL_INTERVAL,
         };
         while !self.shared.stopped() {
-            let id = NEXT_CALL_ID.fetch_add(1, Ordering::Relaxed);
+            let id = next_call_id();
             let began = self.shared.recorder.seconds();
             let result = self.call(&id.to_string()).await;
 
             rounds.note_call(self.flow.path(), result.is_ok());
-            self.shared.recorder.note(MeshEvent::Call(ClientCall {
-                id,
-                path: self.flow.path(),
-                began,
-                error: result.err().map(|error| format!("{error:#}")),
-            }));
+            self.record_call(id, began, result);
             sleep(interval).await;
         }
     }
@@ -109,7 +116,8 @@ impl FlowClient {
             let mut result = Ok(());
             while result.is_ok() && !self.shared.stopped() {
                 sleep(PING_INTERVAL).await;
-                result = in_time(self.exchange(&mut connection, "ping")).await;
+                let ping = self.exchange(&mut connection, "ping", CallOptions::default());
+                result = in_time(ping).await;
             }
 
             self.shared
@@ -122,27 +130,45 @@ impl FlowClient {
         }
     }
 
+    fn record_call(&self, id: u64, began: Seconds, result: Result<()>) {
+        self.shared.recorder.note(MeshEvent::Call(ClientCall {
+            id,
+            path: self.flow.path(),
+            began,
+            error: result.err().map(|error| format!("{error:#}")),
+        }));
+    }
+
     async fn open(&self, word: &str) -> Result<ClientConnection> {
+        let mut connection = self.connect().await?;
+        self.exchange(&mut connection, word, CallOptions::default())
+            .await?;
+        Ok(connection)
+    }
+
+    async fn connect(&self) -> Result<ClientConnection> {
         let address = self.resolve().await.context("lookup")?;
         let stream = self
             .network
             .connect(address, PORT)
             .await
             .context("connect")?;
-        let mut connection = match self.flow.service.protocol {
+        Ok(match self.flow.service.protocol {
             ServiceProtocol::Tcp => ClientConnection::Tcp(BufReader::new(stream)),
             ServiceProtocol::Http => {
                 let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
                 tokio::spawn(driver);
                 ClientConnection::Http(sender)
             }
-        };
-
-        self.exchange(&mut connection, word).await?;
-        Ok(connection)
+        })
     }
 
-    async fn exchange(&self, connection: &mut ClientConnection, word: &str) -> Result<()> {
+    async fn exchange(
+        &self,
+        connection: &mut ClientConnection,
+        word: &str,
+        options: CallOptions,
+    ) -> Result<()> {
         let mut answer = String::new();
         match connection {
             ClientConnection::Tcp(stream) => {
@@ -150,9 +176,7 @@ impl FlowClient {
                 ensure!(stream.read_line(&mut answer).await? > 0, "closed");
             }
             ClientConnection::Http(sender) => {
-                let request = Request::post(format!("/{word}"))
-                    .header("host", format!("{}:{PORT}", self.host_name))
-                    .body(Full::from(word.to_owned()))?;
+                let request = self.request(word, options)?;
                 sender.ready().await?;
                 let (head, body) = sender.send_request(request).await?.into_parts();
                 answer.push_str(&String::from_utf8_lossy(&body.collect().await?.to_bytes()));
@@ -165,6 +189,25 @@ impl FlowClient {
         }
         ensure!(answer.trim_end() == word, "the answer is {answer:?}");
         Ok(())
+    }
+
+    fn request(&self, word: &str, options: CallOptions) -> Result<Request<Full<Bytes>>> {
+        let mut request = Request::builder()
+            .uri(format!("/{word}"))
+            .header("host", format!("{}:{PORT}", self.host_name));
+        if let Some(delay) = options.delay {
+            request = request
+                .header(CLIENT_HEADER, self.flow.client.name)
+                .header(DELAY_HEADER, delay.as_millis().to_string());
+        }
+
+        Ok(if options.is_get {
+            request.body(Full::default())?
+        } else {
+            request
+                .method(Method::POST)
+                .body(Full::from(word.to_owned()))?
+        })
     }
 
     /// Asks for the service's A record.
@@ -190,6 +233,10 @@ impl FlowClient {
         let last_record = answer[..size].last_chunk::<4>().context("a short answer")?;
         Ok(Ipv4Addr::from(*last_record))
     }
+}
+
+fn next_call_id() -> u64 {
+    NEXT_CALL_ID.fetch_add(1, Ordering::Relaxed)
 }
 
 async fn in_time<T>(attempt: impl Future<Output = Result<T>>) -> Result<T> {

@@ -1,10 +1,28 @@
-//! The services of the mesh, and their clients. Each service has one instance, so a Dataplane that
-//! is wrongly deleted fails calls.
+//! The services of the mesh, and their clients. Under faults of the control plane each service has
+//! one instance, so a Dataplane that is wrongly deleted fails calls. A failover run has other
+//! services, with instances in two zones.
 
-use crate::{facts::CallPath, topology::Topology};
+use crate::{
+    facts::{CallPath, FailoverPaths},
+    topology::Topology,
+};
 
 /// The port of every service and application.
 pub const PORT: u16 = 8080;
+
+/// The zone that the faults of a failover run hit.
+pub const PRIMARY_ZONE: usize = 0;
+/// The zone that calls fail over to.
+pub const STANDBY_ZONE: usize = 1;
+/// The zone that has only a client.
+const CLIENT_ZONE: usize = 2;
+
+/// The service whose instances die.
+pub const FAILOVER_SERVICE: &str = "orders";
+/// Its busy client in the primary zone.
+pub const LOCAL_CLIENT: &str = "reports";
+/// Its busy client in a zone without an instance.
+pub const REMOTE_CLIENT: &str = "shop";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceProtocol {
@@ -15,13 +33,33 @@ pub enum ServiceProtocol {
 /// An application and its sidecar, on a host of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServiceInstance {
+    /// The name of its service.
     pub name: &'static str,
+    pub dataplane: &'static str,
     pub protocol: ServiceProtocol,
     /// The index in [`Topology::mesh_zones`].
     pub zone: usize,
     /// Its sidecar knows only the load balancer, and not the nodes.
     pub uses_balancer: bool,
     pub host: usize,
+}
+
+/// An ingress on a host of its own.
+pub struct IngressInstance {
+    pub name: &'static str,
+    /// The index in [`Topology::zones`].
+    pub zone: usize,
+    pub host: usize,
+}
+
+/// Which calls a client keeps open to a MeshMultiZoneService.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConcurrentLoad {
+    /// Many calls of a second each.
+    Busy,
+    Slow,
+    /// The client cancels most polls before there is an answer.
+    LongPoll,
 }
 
 /// When a client may call a service.
@@ -56,6 +94,8 @@ pub struct CallFlow {
     pub client: ServiceInstance,
     pub service: ServiceInstance,
     pub access: AccessSchedule,
+    /// Without it, the client makes one call at a time to the MeshService of that instance.
+    pub load: Option<ConcurrentLoad>,
 }
 
 impl CallFlow {
@@ -92,14 +132,61 @@ const FLOWS: [(&str, &str, AccessSchedule); 12] = [
     ("db", "shop", AccessSchedule::InOddRounds),
 ];
 
+/// The Dataplane, service and zone of each instance of a failover run.
+const FAILOVER_INSTANCES: [(&str, &str, usize); 6] = [
+    ("orders-1", FAILOVER_SERVICE, PRIMARY_ZONE),
+    ("orders-2", FAILOVER_SERVICE, PRIMARY_ZONE),
+    ("orders-3", FAILOVER_SERVICE, STANDBY_ZONE),
+    (LOCAL_CLIENT, LOCAL_CLIENT, PRIMARY_ZONE),
+    ("events", "events", PRIMARY_ZONE),
+    (REMOTE_CLIENT, REMOTE_CLIENT, CLIENT_ZONE),
+];
+
+/// The flows to MeshMultiZoneServices, each with an instance in the primary zone.
+const FAILOVER_LOADS: [(&str, &str, ConcurrentLoad); 4] = [
+    (LOCAL_CLIENT, "orders-1", ConcurrentLoad::Busy),
+    (REMOTE_CLIENT, "orders-1", ConcurrentLoad::Busy),
+    ("events", LOCAL_CLIENT, ConcurrentLoad::Slow),
+    (LOCAL_CLIENT, "events", ConcurrentLoad::LongPoll),
+];
+
+/// The primary zone's own calls to another zone, and calls that no failover may let through.
+const FAILOVER_FLOWS: [(&str, &str, AccessSchedule); 2] = [
+    ("events", "orders-3", AccessSchedule::Always),
+    ("orders-3", "orders-1", AccessSchedule::Never),
+];
+
+/// Only a failover run has the last one.
+const INGRESSES: [(&str, usize); 3] = [
+    ("ingress-east", PRIMARY_ZONE),
+    ("ingress-west", STANDBY_ZONE),
+    ("ingress-east-2", PRIMARY_ZONE),
+];
+
 /// Their hosts follow those of the nodes.
 pub fn services(topology: &Topology) -> Vec<ServiceInstance> {
+    if topology.tests_failover {
+        return FAILOVER_INSTANCES
+            .into_iter()
+            .zip(topology.hosts()..)
+            .map(|((dataplane, name, zone), host)| ServiceInstance {
+                name,
+                dataplane,
+                protocol: ServiceProtocol::Http,
+                zone,
+                uses_balancer: false,
+                host,
+            })
+            .collect();
+    }
+
     SERVICES
         .into_iter()
         .zip(topology.hosts()..)
         .map(
             |((name, protocol, zone, uses_balancer), host)| ServiceInstance {
                 name,
+                dataplane: name,
                 protocol,
                 zone,
                 uses_balancer,
@@ -110,28 +197,67 @@ pub fn services(topology: &Topology) -> Vec<ServiceInstance> {
         .collect()
 }
 
+/// Lists the flows whose two ends exist in this topology.
 pub fn flows(topology: &Topology) -> Vec<CallFlow> {
     let services = services(topology);
     let named = |name| {
         services
             .iter()
             .copied()
-            .find(|service| service.name == name)
+            .find(|service| service.dataplane == name)
     };
-    FLOWS
+
+    let concurrent = FAILOVER_LOADS
         .into_iter()
-        .filter_map(|(client, service, access)| {
+        .map(|(client, service, load)| (client, service, AccessSchedule::Always, Some(load)));
+    let sequential = FLOWS
+        .into_iter()
+        .chain(FAILOVER_FLOWS)
+        .map(|(client, service, access)| (client, service, access, None));
+    concurrent
+        .chain(sequential)
+        .filter_map(|(client, service, access, load)| {
             Some(CallFlow {
                 client: named(client)?,
                 service: named(service)?,
                 access,
+                load,
             })
         })
         .collect()
 }
 
-/// The hosts of the zones' ingresses, which are the last of all hosts.
-pub fn ingress_hosts(topology: &Topology) -> std::ops::Range<usize> {
-    let first = topology.hosts() + services(topology).len();
-    first..first + topology.zones.len()
+/// Returns `None` unless the topology is that of a failover run.
+pub fn failover_paths(topology: &Topology) -> Option<FailoverPaths> {
+    let (busy, slow): (Vec<CallFlow>, Vec<CallFlow>) = flows(topology)
+        .into_iter()
+        .filter(|flow| flow.load.is_some())
+        .partition(|flow| flow.load == Some(ConcurrentLoad::Busy));
+    let busy_flow = |client| busy.iter().find(|flow| flow.client.name == client);
+
+    Some(FailoverPaths {
+        local: busy_flow(LOCAL_CLIENT)?.path(),
+        remote: busy_flow(REMOTE_CLIENT)?.path(),
+        slow: slow.iter().map(CallFlow::path).collect(),
+    })
+}
+
+/// Their hosts follow those of the services.
+pub fn ingresses(topology: &Topology) -> Vec<IngressInstance> {
+    let count = if topology.tests_failover {
+        INGRESSES.len()
+    } else {
+        topology.zones.len()
+    };
+    INGRESSES
+        .into_iter()
+        .take(count)
+        .zip(topology.hosts() + services(topology).len()..)
+        .map(|((name, zone), host)| IngressInstance { name, zone, host })
+        .collect()
+}
+
+/// Counts the hosts of nodes, services and ingresses.
+pub fn host_count(topology: &Topology) -> usize {
+    topology.hosts() + services(topology).len() + ingresses(topology).len()
 }

@@ -5,25 +5,31 @@ mod application;
 mod balancer;
 mod client;
 pub mod layout;
+mod multi_zone;
 mod permissions;
 mod proxy;
 pub mod timeouts;
 
+pub use application::{ApplicationState, EchoApplication};
+pub use proxy::ProxyProcess;
+
 use crate::{
-    bed::machine,
+    bed::{machine, net},
     cluster::{Cluster, READY},
     facts::{MeshEvent, MeshLayout},
     options::MeshOptions,
     tools::{OperatorTools, ToolOptions},
-    topology::DIAGNOSTICS_PORT,
+    topology::{DIAGNOSTICS_PORT, INGRESS_PORT, Topology},
 };
 use anyhow::Result;
 use balancer::LoadBalancer;
 use client::FlowClient;
 use ikada_harness::{WAIT_LIMIT, Wait};
-use layout::{AccessSchedule, CallFlow};
+use layout::{
+    AccessSchedule, CallFlow, FAILOVER_SERVICE, LOCAL_CLIENT, PRIMARY_ZONE, REMOTE_CLIENT,
+};
 use permissions::PermissionRounds;
-use proxy::{ProxyInstaller, ProxyProcess};
+use proxy::ProxyInstaller;
 use std::{path::Path, sync::Arc};
 use tokio::{runtime::Handle, task::JoinSet};
 
@@ -31,11 +37,12 @@ use tokio::{runtime::Handle, task::JoinSet};
 pub struct RunningMesh {
     pub(crate) balancer: LoadBalancer,
     pub(crate) tools: OperatorTools,
-    proxies: Vec<ProxyProcess>,
+    pub(crate) proxies: Vec<ProxyProcess>,
     pub(crate) rounds: Arc<PermissionRounds>,
     /// They end when the run stops.
     clients: JoinSet<()>,
-    _applications: JoinSet<()>,
+    applications: Vec<Arc<EchoApplication>>,
+    _listeners: JoinSet<()>,
 }
 
 impl RunningMesh {
@@ -56,36 +63,41 @@ impl RunningMesh {
             })?;
         }
 
+        multi_zone::write_services(cluster)?;
+
         let zone = topology.mesh_zones()[0].clone();
         let mut balancer = LoadBalancer::new(cluster.net.switch.clone(), zone, runtime.clone());
         balancer.start()?;
-        let applications = start_applications(cluster)?;
+        let mut listeners = JoinSet::new();
+        let applications = start_applications(cluster, &mut listeners)?;
         let proxies = start_proxies(cluster, options, dir)?;
 
         let allowed: Vec<&CallFlow> = flows.iter().filter(|flow| flow.access.allows(0)).collect();
         for flow in &allowed {
-            let caller = caller(cluster, flow)?;
-            let wait = Wait::new(&format!("the first call {}", flow.path()), WAIT_LIMIT);
-            while let Err(error) = runtime.block_on(caller.call("hello")) {
-                wait.retry_blocking(&format!("{error:#}"))?;
+            for member in multi_zone::member_flows(flow) {
+                await_first_call(cluster, &member)?;
             }
+            await_first_call(cluster, flow)?;
         }
         let tools = start_tools(cluster, options, dir)?;
         let allowed = allowed.into_iter().map(CallFlow::path).collect();
-        shared
-            .recorder
-            .note(MeshEvent::Start(MeshLayout::new(topology, allowed)));
+        shared.recorder.note(MeshEvent::Start(MeshLayout {
+            failover: layout::failover_paths(topology),
+            ..MeshLayout::new(topology, allowed)
+        }));
 
         let rounds = Arc::new(PermissionRounds::default());
         let mut clients = JoinSet::new();
         for flow in &flows {
-            clients.spawn_on(
-                caller(cluster, flow)?.keep_calling(rounds.clone()),
-                &runtime,
-            );
-            if flow.access == AccessSchedule::Always {
-                clients.spawn_on(caller(cluster, flow)?.keep_connected(), &runtime);
+            let client = flow_client(cluster, flow)?;
+            if let Some(load) = flow.load {
+                clients.spawn_on(client.keep_calling_concurrently(load), &runtime);
+                continue;
             }
+            if flow.access == AccessSchedule::Always {
+                clients.spawn_on(client.clone().keep_connected(), &runtime);
+            }
+            clients.spawn_on(client.keep_calling(rounds.clone()), &runtime);
         }
         clients.spawn_on(rounds.clone().keep_writing(shared.clone()), &runtime);
 
@@ -95,8 +107,48 @@ impl RunningMesh {
             proxies,
             rounds,
             clients,
-            _applications: applications,
+            applications,
+            _listeners: listeners,
         })
+    }
+
+    pub fn applications_on(&self, hosts: &[usize]) -> Vec<Arc<EchoApplication>> {
+        let mut applications = self.applications.clone();
+        applications.retain(|application| hosts.contains(&application.instance.host));
+        applications
+    }
+
+    /// Returns true if an application on these hosts has just answered this client.
+    pub fn is_serving(&self, hosts: &[usize], client: &str) -> bool {
+        self.applications_on(hosts)
+            .iter()
+            .any(|application| application.is_serving(client))
+    }
+
+    /// In a failover run, names an instance or an ingress that a busy client avoids.
+    pub fn unusual_traffic(&self, topology: &Topology) -> Option<String> {
+        if !topology.tests_failover {
+            return None;
+        }
+
+        for application in &self.applications {
+            let instance = application.instance;
+            if instance.name != FAILOVER_SERVICE || instance.zone != PRIMARY_ZONE {
+                continue;
+            }
+            for client in [LOCAL_CLIENT, REMOTE_CLIENT] {
+                if !application.is_serving(client) {
+                    return Some(format!("{} gets no calls of {client}", instance.dataplane));
+                }
+            }
+        }
+
+        let unused = layout::ingresses(topology).into_iter().find(|ingress| {
+            net::accepted_connections(ingress.host, INGRESS_PORT)
+                .unwrap_or_default()
+                .is_empty()
+        })?;
+        Some(format!("{} has no connection", unused.name))
     }
 
     /// Waits for the clients of a run that has stopped, and kills the proxies. Returns their exits
@@ -111,23 +163,32 @@ impl RunningMesh {
     }
 }
 
-fn caller(cluster: &Cluster, flow: &CallFlow) -> Result<FlowClient> {
+fn flow_client(cluster: &Cluster, flow: &CallFlow) -> Result<FlowClient> {
     let network = cluster.net.host(flow.client.host)?.clone();
     Ok(FlowClient::new(cluster.shared.clone(), network, *flow))
 }
 
-fn start_applications(cluster: &Cluster) -> Result<JoinSet<()>> {
-    let _context = cluster.runtime.enter();
-    let mut tasks = JoinSet::new();
-    for service in layout::services(&cluster.shared.topology) {
-        let listener = cluster.net.host(service.host)?.listen(layout::PORT)?;
-        tasks.spawn(application::serve(
-            cluster.shared.clone(),
-            service,
-            listener,
-        ));
+fn await_first_call(cluster: &Cluster, flow: &CallFlow) -> Result<()> {
+    let client = flow_client(cluster, flow)?;
+    let wait = Wait::new(&format!("the first call {}", flow.path()), WAIT_LIMIT);
+    while let Err(error) = cluster.runtime.block_on(client.call("hello")) {
+        wait.retry_blocking(&format!("{error:#}"))?;
     }
-    Ok(tasks)
+    Ok(())
+}
+
+fn start_applications(
+    cluster: &Cluster,
+    listeners: &mut JoinSet<()>,
+) -> Result<Vec<Arc<EchoApplication>>> {
+    let mut applications = Vec::new();
+    for instance in layout::services(&cluster.shared.topology) {
+        let network = cluster.net.host(instance.host)?.clone();
+        let application = EchoApplication::new(cluster.shared.clone(), instance);
+        listeners.spawn_on(application.clone().serve(network), &cluster.runtime);
+        applications.push(application);
+    }
+    Ok(applications)
 }
 
 fn start_proxies(
@@ -137,8 +198,9 @@ fn start_proxies(
 ) -> Result<Vec<ProxyProcess>> {
     let topology = &cluster.shared.topology;
     let mut proxies = Vec::new();
-    for (zone, host) in topology.zones.iter().zip(layout::ingress_hosts(topology)) {
-        proxies.push(ProxyInstaller { options, dir, zone }.ingress(host)?);
+    for ingress in layout::ingresses(topology) {
+        let zone = &topology.zones[ingress.zone];
+        proxies.push(ProxyInstaller { options, dir, zone }.ingress(&ingress)?);
     }
     for service in layout::services(topology) {
         let zone = &topology.mesh_zones()[service.zone];

@@ -3,13 +3,13 @@
 //! `join --transparent-proxy` needs systemd. So the runner installs the redirection as the manual
 //! does on a machine without it, and the sidecar gets that configuration in its environment.
 
-use super::layout::{PORT, ServiceInstance, ServiceProtocol};
+use super::layout::{IngressInstance, PORT, ServiceInstance, ServiceProtocol};
 use crate::{
     bed::{self, machine, net},
     options::MeshOptions,
     topology::{PROXY_PORT, Site},
 };
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use nix::unistd::Pid;
 use serde_json::json;
 use std::{
@@ -40,8 +40,13 @@ exec setpriv --reuid "$PROXY_USER" --regid "$PROXY_USER" --clear-groups ./ikada-
 
 /// A running proxy. Dropping it kills the proxy.
 pub struct ProxyProcess {
+    pub host: usize,
     name: String,
-    pid: Pid,
+    unit: String,
+    /// The `ikada-dp join` that starts it.
+    launch: Command,
+    /// That of `ikada-dp`, unless a fault has killed it.
+    pid: Option<Pid>,
     log: PathBuf,
 }
 
@@ -82,15 +87,21 @@ impl ProxyInstaller<'_> {
         self.join(
             launch,
             service.host,
-            service.name,
+            service.dataplane,
             service.name,
             &enrollment,
         )
     }
 
-    pub fn ingress(&self, host: usize) -> Result<ProxyProcess> {
-        let name = format!("ingress-{}", self.zone.name);
-        self.join(self.launcher(host)?, host, &name, "ingress", &["--ingress"])
+    pub fn ingress(&self, ingress: &IngressInstance) -> Result<ProxyProcess> {
+        let launch = self.launcher(ingress.host)?;
+        self.join(
+            launch,
+            ingress.host,
+            ingress.name,
+            "ingress",
+            &["--ingress"],
+        )
     }
 
     fn launcher(&self, host: usize) -> Result<Command> {
@@ -127,21 +138,55 @@ impl ProxyInstaller<'_> {
             .env("UNIT_LOG", format!("var/log/{unit}.service.log"))
             .args(["join", &token, "--name", name, "--binary-path"])
             .arg(machine::root(host).join("envoy"));
-        bed::output(&mut launch).with_context(|| format!("{name} cannot join"))?;
 
-        Ok(ProxyProcess {
+        let mut proxy = ProxyProcess {
+            host,
             name: name.to_owned(),
-            pid: machine::service_pid(host, &unit)?,
+            unit,
+            launch,
+            pid: None,
             log,
-        })
+        };
+        proxy.restart()?;
+        Ok(proxy)
     }
 }
 
 impl ProxyProcess {
+    /// Kills `ikada-dp`, with which Envoy dies.
+    pub fn kill(&mut self) {
+        if let Some(pid) = self.pid.take() {
+            machine::kill_service(pid);
+        }
+    }
+
+    /// Returns when the proxy is ready. A repeated `join` keeps the stored token.
+    pub fn restart(&mut self) -> Result<()> {
+        self.kill();
+        bed::output(&mut self.launch).with_context(|| format!("{} cannot join", self.name))?;
+        self.pid = Some(machine::service_pid(self.host, &self.unit)?);
+        Ok(())
+    }
+
+    /// Finds Envoy among the children of `ikada-dp`.
+    pub fn envoy(&self) -> Result<Pid> {
+        let pid = self.pid.context("the proxy was killed")?;
+        for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+            let children = fs::read_to_string(thread?.path().join("children")).unwrap_or_default();
+            for child in children.split_whitespace() {
+                let program = fs::read_to_string(format!("/proc/{child}/comm")).unwrap_or_default();
+                if program.trim_end() == "envoy" {
+                    return Ok(Pid::from_raw(child.parse()?));
+                }
+            }
+        }
+        bail!("{} runs no Envoy", self.name)
+    }
+
     /// Lists its panics, and its exit if it has exited.
     pub fn failures(&self) -> Vec<String> {
         let mut failures = bed::panics(&self.name, &self.log);
-        if matches!(bed::process_state(self.pid), None | Some('Z')) {
+        if matches!(self.pid.and_then(bed::process_state), None | Some('Z')) {
             failures.push(format!(
                 "{} has exited: see {}",
                 self.name,
@@ -154,6 +199,6 @@ impl ProxyProcess {
 
 impl Drop for ProxyProcess {
     fn drop(&mut self) {
-        machine::kill_service(self.pid);
+        self.kill();
     }
 }

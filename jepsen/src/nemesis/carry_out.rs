@@ -8,6 +8,7 @@ use crate::{
     faults::{self, Fault, NodeKill, PlacedFault, Target},
     history::{Process, Type},
     run::Testbed,
+    timeline::RECOVERY_SECONDS,
     topology::Site,
     workload::Shared,
 };
@@ -74,7 +75,24 @@ impl<'a> PlanExecutor<'a> {
 
         self.heal()?;
         self.wait(step.quiet);
+        self.await_usual_traffic();
         Ok(())
+    }
+
+    /// The next fault would prove nothing if calls still avoided what the last one broke.
+    pub fn await_usual_traffic(&mut self) {
+        let began = Instant::now();
+        while !self.interrupted.load(Ordering::Relaxed)
+            && let Some(problem) = self.testbed.unusual_traffic()
+        {
+            if began.elapsed().as_secs_f64() > RECOVERY_SECONDS {
+                let at = self.shared.recorder.seconds();
+                let what = format!("at {at:.1} s, {RECOVERY_SECONDS} s after a repair, {problem}");
+                self.shared.odd_answer(what);
+                return;
+            }
+            self.wait(Duration::from_secs(1));
+        }
     }
 
     /// After the last step, waits until a change reaches every proxy and the tools are content.
@@ -133,6 +151,7 @@ impl<'a> PlanExecutor<'a> {
         let mut ending = faults::in_force(&self.shared.topology, &self.hits);
         ending.degraded.clear();
         ending.impaired.clear();
+        ending.traffic_fault = None;
         self.note_faults(ending);
 
         self.testbed.heal()?;
@@ -170,7 +189,11 @@ impl<'a> PlanExecutor<'a> {
     pub fn say(&mut self, what: &str) {
         let [_, ok, fail, info] = self.shared.recorder.counts();
         let seconds = self.shared.recorder.seconds();
-        println!("{seconds:6.1} s  {ok:>6} ok {fail:>5} failed {info:>4} unknown  {what}");
+        if self.shared.topology.tests_failover {
+            println!("{seconds:6.1} s  {what}");
+        } else {
+            println!("{seconds:6.1} s  {ok:>6} ok {fail:>5} failed {info:>4} unknown  {what}");
+        }
         self.last_line = Instant::now();
     }
 }

@@ -28,7 +28,7 @@ impl FromStr for StepRequest {
         let mut kinds: Vec<&dyn FaultKind> = Vec::new();
         for name in names.split('+').filter(|name| *name != "none") {
             let kind = faults::named(name).with_context(|| {
-                let all: Vec<&str> = faults::ALL.iter().map(|kind| kind.name()).collect();
+                let all: Vec<&str> = faults::kinds().map(|kind| kind.name()).collect();
                 format!("there is no fault {name:?}; choose from {}", all.join(", "))
             })?;
             for other in &kinds {

@@ -149,10 +149,13 @@ impl OperatorTools {
         // A permission that is written when the bound ends may take its own time to be enforced.
         let limit = Duration::from_secs_f64(RECOVERY_SECONDS + REACTION_SECONDS) + ANSWER_TIMEOUT;
         let deadline = Instant::now() + limit;
+        let recorder = &self.observer.shared.recorder;
+        let mut next_event = 0;
+        let mut timeline = MeshTimeline::of(&recorder.facts_from(&mut next_event))?;
 
         while Instant::now() < deadline && !interrupted.load(Ordering::Relaxed) {
             let began = Instant::now();
-            let timeline = MeshTimeline::of(&self.observer.shared.recorder.facts())?;
+            timeline.append(&recorder.facts_from(&mut next_event))?;
             if recovery::last_repair(&timeline).is_none() || recovery::awaited(&timeline).is_empty()
             {
                 break;

@@ -3,6 +3,8 @@
 //! In that history n1 is cut off from 100 s to 200 s. `web` is always allowed and `vault` never.
 //! `db` is denied at 110 s, and allowed again at 210 s.
 
+mod failover;
+
 use ikada_jepsen::{
     check::{Verdict, linear::Bounds},
     facts::*,
@@ -11,11 +13,12 @@ use ikada_jepsen::{
     topology::Topology,
 };
 
-const CHECKERS: [Checker; 4] = [
+const CHECKERS: [Checker; 5] = [
     Checker::Calls,
     Checker::Denials,
     Checker::Verdicts,
     Checker::Recovery,
+    Checker::Duplicates,
 ];
 
 struct History(Vec<(u32, MeshEvent)>);
@@ -120,6 +123,7 @@ impl History {
             MeshEvent::Arrival(CallArrival {
                 id: id.into(),
                 instance: "vm-1".into(),
+                is_get: false,
             }),
         )
     }
@@ -169,7 +173,7 @@ impl History {
     }
 
     /// Goes through the text of a history, as `ikada-chaos check` does.
-    fn verdict(&self, checker: Checker) -> Verdict {
+    fn events(&self) -> Vec<Event> {
         let mut text = String::new();
         for (index, (at, fact)) in (0..).zip(&self.0) {
             let (f, value) = fact.to_edn();
@@ -186,8 +190,11 @@ impl History {
             text += &event.to_edn().to_string();
         }
 
-        let events = history::parse(&text).unwrap();
-        judge_all(&events, &[checker], Bounds::default())
+        history::parse(&text).unwrap()
+    }
+
+    fn verdict(&self, checker: Checker) -> Verdict {
+        judge_all(&self.events(), &[checker], Bounds::default())
             .unwrap()
             .remove(0)
             .verdict
