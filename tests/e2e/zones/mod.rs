@@ -5,6 +5,7 @@ mod examples;
 mod faults;
 mod membership;
 mod recovery;
+mod retries;
 pub mod sync;
 pub mod traffic;
 mod trust;

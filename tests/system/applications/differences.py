@@ -129,7 +129,7 @@ def framing(expected: Seen, situation: Situation) -> Seen:
 
 
 def retry(expected: Seen, situation: Situation) -> Seen:
-    return {"calls": "6", "status": "503"} if situation.direct.step is Step.CRASH else expected
+    return {"calls": "1", "status": "503"} if situation.direct.step is Step.CRASH else expected
 
 
 def http_reset(expected: Seen, situation: Situation) -> Seen:

@@ -15,7 +15,7 @@ use crate::{
     memo::{ByPtr, Remembered, weight},
     parts::resilience::{self, Resilience},
     policies::{
-        self,
+        self, circuit_breaker,
         legacy::outbound::LegacyCluster,
         outbound_rules::{Effective, OutboundPolicies},
     },
@@ -139,6 +139,8 @@ fn cluster(
             None => policies::edit_cluster(mesh_view, &mut item, destination, &effective, &client),
         }
         resilience::yield_to_health_checks(&mut item);
+        let fails_over = said.client.resilience.is_asked_for() && traits.paths() == Paths::Several;
+        circuit_breaker::budget_retries(mesh_view, &mut item, effective.chosen_limits, fails_over);
         // Kuma takes the protocol of a MeshMultiZoneService from its local endpoints, and sets no
         // HTTP timeouts without one.
         if traits.is_only_in_other_zones {
@@ -150,6 +152,7 @@ fn cluster(
         if traits.renews_connections {
             renew_connections(&mut item);
         }
+        crate::parts::limits::raise_cluster(mesh_view, &mut item);
         let cluster = encoded(type_urls::CLUSTER, &destination.cluster, &item.finish());
         Ok(EncodedCluster {
             destination: destination.clone(),

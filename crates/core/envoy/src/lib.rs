@@ -20,6 +20,7 @@
 //!   people.
 //! - `first_use`: marks what a sidecar can load at its first use.
 //! - `catalogue`: lets a sidecar generate its outbounds itself, from rows that all proxies share.
+//! - `last_known`: what a sidecar needs to call earlier instances during an outage.
 //! - `extensions`: fits finished resources to the extensions that an Envoy has.
 //! - `scrape`: the addresses at which Prometheus finds the metrics of proxies.
 //! - `native`: validates Envoy resources that users write.
@@ -41,6 +42,7 @@ mod generate;
 pub mod host_names;
 mod ingress;
 mod inspect;
+pub mod last_known;
 mod memo;
 pub mod native;
 mod parts;
@@ -61,6 +63,7 @@ pub use context::{
     TransparentProxyMetadata, type_urls,
 };
 pub use destination::external::credentials::{CredentialsFlaw, credentials_flaw};
+pub use destination::last_resorts::LAST_RESORT_METADATA;
 pub use destination::{assignments::Assignments, security::EGRESS_SERVICE};
 pub use extensions::{MISSING_EXTENSIONS_KEY, MissingExtensions};
 pub use first_use::FirstUse;
@@ -83,12 +86,14 @@ pub use memo::{
 pub use parts::{
     admin::{SEND_CLUSTER, SEND_FEATURE, SEND_PATH},
     http10::{HTTP10_ENABLED, HTTP10_LABEL},
-    resilience::RESILIENCE_FEATURE,
+    resilience::{DRAIN_AFTER_FAILURE, RESILIENCE_FEATURE},
 };
 pub use policies::{
     OPA_CLUSTER, POLICIES, Policy, ROUTE_LOG_SCRIPT,
     legacy::kinds as legacy_kinds,
-    proxy_patch::{ChangeError, JsonPatchError, PatchError, apply_modifications},
+    proxy_patch::{
+        ChangeError, JsonPatchError, PatchError, apply_modifications, is_copy_for_methods,
+    },
 };
 pub use versions::version_warnings;
 pub use wire::{encode, json};

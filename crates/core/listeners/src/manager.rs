@@ -36,6 +36,7 @@ use envoy_types::pb::{
     },
     google::protobuf::{Any, Duration},
 };
+use ikada_envoy::DRAIN_AFTER_FAILURE;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +50,7 @@ const PATH_SETTINGS: [u32; 3] = [
     33, // merge_slashes
     45, // path_with_escaped_slashes_action
 ];
-const HARMLESS: [u32; 9] = [
+const HARMLESS: [u32; 10] = [
     2,  // stat_prefix
     7,  // tracing
     8,  // http_protocol_options
@@ -58,6 +59,7 @@ const HARMLESS: [u32; 9] = [
     24, // stream_idle_timeout
     28, // request_timeout
     35, // common_http_protocol_options
+    38, // local_reply_config
     41, // request_headers_timeout
 ];
 
@@ -78,6 +80,8 @@ const KEEP_ALIVE_SLOT: &str = "ikada.end_keep_alive";
 const END_KEEP_ALIVE: &str = "\
 function envoy_on_request(handle) handle:streamInfo():drainConnectionUponCompletion() end
 function envoy_on_response(handle) end";
+/// See [`DRAIN_AFTER_FAILURE`].
+const DRAIN_SCRIPT: &str = include_str!("drain_after_failure.lua");
 
 /// The per-route configurations of filters, by their names.
 pub type FilterConfigs = BTreeMap<String, Any>;
@@ -121,6 +125,11 @@ impl Manager {
             ..Default::default()
         };
         slots.add_disabled(KEEP_ALIVE_SLOT, pack(&script_runner));
+        if let Some(metadata) = &routes.metadata
+            && metadata.filter_metadata.contains_key(DRAIN_AFTER_FAILURE)
+        {
+            set_script(&mut slots.configs, DRAIN_SCRIPT);
+        }
         let denies_by_route = is_inbound && !forwards_everything(&routes);
         // Slots work only for a request that has a route, and keeps it.
         let is_plain = filters.iter().all(|filter| filter.kind != Kind::Unknown);
@@ -243,8 +252,12 @@ impl Manager {
 
 /// Makes the next request of each connection its last. Streams that run are not affected.
 pub fn end_keep_alive(configs: &mut FilterConfigs) {
+    set_script(configs, END_KEEP_ALIVE);
+}
+
+fn set_script(configs: &mut FilterConfigs, source: &str) {
     let script = DataSource {
-        specifier: Some(Specifier::InlineString(END_KEEP_ALIVE.to_owned())),
+        specifier: Some(Specifier::InlineString(source.to_owned())),
         ..Default::default()
     };
     let config = LuaPerRoute {

@@ -48,6 +48,7 @@ pub(crate) fn terminate(
             vec![prefix_route("/", action)],
         );
         crate::parts::web_sockets::accept(proxy, &mut hcm);
+        crate::parts::delivery::mark_undelivered(proxy, &mut hcm);
         http(hcm)
     } else {
         let mut tcp = tcp_proxy(names.service, names.cluster);

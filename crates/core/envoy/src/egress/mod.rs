@@ -14,6 +14,7 @@ use crate::{
         failover::Paths,
         gates,
         resource::{is_called_here, ports, resource_form},
+        zone_shares,
     },
     memo::ByPtr,
     policies::egress as policies,
@@ -100,6 +101,7 @@ fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
     let offers = gates::offers(proxy, service);
     let mut localities = Localities::new();
     let mut cluster = eds_cluster(&name);
+    let weights = zone_shares::ingress_weights(proxy, &offers);
     for (gate, offer) in &offers {
         let tags = offer
             .tags
@@ -107,7 +109,8 @@ fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
             .into_iter()
             .chain(mesh_tag(proxy))
             .collect();
-        endpoints::add_gate(&mut localities, proxy, *gate, &tags, offer.instances);
+        let share = weights.get(gate).copied().unwrap_or(offer.instances);
+        endpoints::add_offer(&mut localities, proxy, (*gate, *offer), &tags, share);
     }
     let has_several = offers.windows(2).any(|pair| pair[0].0 != pair[1].0);
     let paths = if has_several {
@@ -124,7 +127,7 @@ fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
     );
     let chains = subsets::divide(proxy, service, &mut cluster, &endpoints)
         .into_iter()
-        .map(|(sni, subset)| pass(sni, &name, &subset))
+        .map(|(sni, subset)| pass(proxy, sni, &name, &subset))
         .collect();
     Passage::new(chains, cluster, Some(endpoints))
 }

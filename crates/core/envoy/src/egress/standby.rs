@@ -7,27 +7,16 @@
 
 use crate::{
     destination::failover::{self, FAILURES},
+    parts::resilience,
     wire::{
-        encode::pack,
         proto::u32v,
         resources::{Chain, ClusterItem},
     },
 };
 use envoy_types::pb::{
-    envoy::{
-        config::{
-            cluster::v3::{
-                CircuitBreakers,
-                circuit_breakers::{Thresholds, thresholds::RetryBudget},
-            },
-            core::v3::BackoffStrategy,
-            route::v3::{
-                RetryPolicy,
-                retry_policy::{RetryPriority, retry_priority},
-                route,
-            },
-        },
-        extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig,
+    envoy::config::{
+        core::v3::BackoffStrategy,
+        route::v3::{RetryPolicy, route},
     },
     google::protobuf::Duration,
 };
@@ -73,21 +62,7 @@ impl Standby {
     /// one.
     pub(crate) fn edit_cluster(item: &mut ClusterItem) {
         failover::eject_unreachable(item);
-        // All requests that wait for a dead endpoint fail at once, and `maxRetries` would let three
-        // of them retry. A budget overrides that limit. The limits of requests still hold, and the
-        // egress retries nothing else.
-        let retry_budget = Some(RetryBudget {
-            min_retry_concurrency: u32v(u32::MAX),
-            ..Default::default()
-        });
-        let thresholds = vec![Thresholds {
-            retry_budget,
-            ..Default::default()
-        }];
-        item.cluster.circuit_breakers = Some(CircuitBreakers {
-            thresholds,
-            ..Default::default()
-        });
+        item.thresholds().retry_budget = Some(resilience::failover_budget());
     }
 
     /// Retries only connection attempts, so a server never sees a request twice.
@@ -115,18 +90,13 @@ impl Standby {
     }
 
     fn retry_policy(self) -> RetryPolicy {
-        let priorities = PreviousPrioritiesConfig {
-            update_frequency: i32::try_from(self.widest).unwrap_or(1),
-        };
+        let attempts = i32::try_from(self.widest).unwrap_or(1);
         RetryPolicy {
             retry_on: "connect-failure".to_owned(),
             num_retries: u32v(self.skipped),
             retry_host_predicate: vec![failover::omit_previous_hosts()],
             host_selection_retry_max_attempts: self.widest.into(),
-            retry_priority: Some(RetryPriority {
-                name: "envoy.retry_priorities.previous_priorities".to_owned(),
-                config_type: Some(retry_priority::ConfigType::TypedConfig(pack(&priorities))),
-            }),
+            retry_priority: Some(resilience::omit_previous_priorities(attempts)),
             ..Default::default()
         }
     }

@@ -17,7 +17,7 @@ use crate::{
         spread::Spread,
     },
     memo::{ByPtr, Remembered, inputs::Trace},
-    parts::web_sockets,
+    parts::{resilience, web_sockets},
     policies::{self, gateway::BackendPolicies},
     view::{ProxyView, Refusal},
     wire::{
@@ -32,6 +32,7 @@ use envoy_types::pb::envoy::extensions::upstreams::http::v3::http_protocol_optio
 use ikada_model::{
     BackendRef, Kind, Resource, Tags,
     labels::{TAG_PROTOCOL, TAG_SERVICE},
+    mesh::MeshDefaults,
     policy::target_ref::UNRESOLVED_BACKEND,
 };
 use ikada_policy::{
@@ -159,7 +160,8 @@ impl<'a> Backends<'a> {
         let (tags, port) = if let Some(direct) = &direct {
             (Arc::new(direct.tags()), None)
         } else if reference.is_real() {
-            let Some(destination) = Destination::of_backend_ref(proxy, route, reference)? else {
+            let Some(destination) = Destination::of_backend_ref(proxy, route, reference, None)?
+            else {
                 return Ok(None);
             };
             let Target::Resource { resource, port } = &destination.target else {
@@ -171,7 +173,7 @@ impl<'a> Backends<'a> {
             )
         } else {
             let Some(ikada_policy::Backend::Legacy(tags)) =
-                proxy.world.resolve_backend_ref(route, reference)
+                proxy.world.resolve_backend_ref(route, reference, None)
             else {
                 return Ok(None);
             };
@@ -418,18 +420,15 @@ impl Backend {
             policies.edit(&mut item, protocol);
         }
         item.track();
-        said.edit_cluster(
-            proxy.mesh_name,
-            &mut item,
-            destination,
-            &sender(proxy.dataplane),
-        );
+        said.edit_cluster(proxy, &mut item, destination, &sender(proxy.dataplane));
+        resilience::yield_to_health_checks(&mut item);
         if protocol.is_http() && !is_direct {
             web_sockets::carry(proxy, &mut item);
             if renewal::is_needed(proxy, destination) {
                 renewal::renew_connections(&mut item);
             }
         }
+        crate::parts::limits::raise_cluster(proxy, &mut item);
         let uses_mesh_secrets = !is_direct && item.cluster.transport_socket.is_some();
         let listed = self
             .direct()
@@ -454,6 +453,12 @@ fn in_mesh(
     let mut item = clusters::eds(&destination.cluster);
     speak_from_edge(&mut item, protocol);
     destination.paths(proxy).protect(&mut item);
+    if proxy.defaults() >= MeshDefaults::V0_5
+        && item.cluster.outlier_detection.is_none()
+        && !destination.is_external(proxy)
+    {
+        resilience::eject_instances(&mut item);
+    }
     if proxy.mtls().is_some() && destination.other_mesh(proxy).is_none()
         || destination.uses_tls(proxy)
     {

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     context::{Generated, type_urls},
+    parts::{delivery, resilience},
     policies::{self, global_rate_limit::gateway::PortLimits, route_options},
     view::{ProxyView, Refusal},
     wire::{
@@ -24,7 +25,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
 use foldhash::HashMap;
-use ikada_model::{Kind, kinds::mesh_http_route::Match};
+use ikada_model::{Kind, kinds::mesh_http_route::Match, mesh::MeshDefaults};
 use ikada_policy::{
     Matched, budget,
     gateway::{Entry, Listener, Port, Rule, ordered},
@@ -374,8 +375,13 @@ impl Encoder<'_> {
                 route_options::override_policies(route, options);
                 if options.gateway_api.is_some() {
                     routes::compact(route);
+                } else if proxy.defaults() >= MeshDefaults::V0_5
+                    && let Some(policy) = resilience::retries_of(route)
+                {
+                    resilience::select_other_hosts(policy, false);
                 }
             }
+            delivery::split_by_method(&mut routes);
         });
         Piece::new(encode(&VirtualHost {
             routes,

@@ -87,6 +87,7 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
                 Goal::Port(ByPtr(destination.clone())),
                 move |proxy| {
                     let chain = pass(
+                        proxy,
                         resource_form(proxy, resource, number, true),
                         &destination.cluster,
                         &Tags::new(),
@@ -120,7 +121,7 @@ fn to_service(proxy: &ProxyView<'_>, service: &str) -> Passage {
     let endpoints = endpoints::assignment(&name, localities);
     let chains = subsets::divide(proxy, service, &mut cluster, &endpoints)
         .into_iter()
-        .map(|(sni, subset)| pass(sni, &name, &subset))
+        .map(|(sni, subset)| pass(proxy, sni, &name, &subset))
         .collect();
     Passage::new(chains, cluster, Some(endpoints))
 }

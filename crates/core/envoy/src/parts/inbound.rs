@@ -178,7 +178,7 @@ fn add_cluster(
     if is_limiter {
         // Envoy's default would let a burst of requests pass uncounted.
         let limits = item.thresholds();
-        let most = crate::wire::proto::u32v(65_536);
+        let most = crate::wire::proto::u32v(super::limits::MAX_CONCURRENT);
         limits.max_requests = most;
         limits.max_pending_requests = most;
     }
@@ -254,6 +254,8 @@ fn filters(proxy: &ProxyView<'_>, i: &Inb<'_>) -> Vec<NetworkFilter> {
     );
     super::web_sockets::accept(proxy, &mut hcm);
     super::http10::accept(proxy, &mut hcm);
+    super::delivery::mark_undelivered(proxy, &mut hcm);
+    super::resilience::drain_after_failure(proxy, &mut hcm);
     hcm.routes.request_headers_to_remove = vec![SENDER.to_owned()];
     let m = &mut hcm.manager;
     m.common_http_protocol_options = Some(HttpProtocolOptions {
@@ -269,6 +271,7 @@ fn filters(proxy: &ProxyView<'_>, i: &Inb<'_>) -> Vec<NetworkFilter> {
     if i.protocol == Protocol::Grpc {
         m.http_filters.insert(0, grpc_stats());
     }
+    super::limits::raise_inbound(proxy, &mut hcm);
     vec![http(hcm)]
 }
 

@@ -3,11 +3,14 @@
 
 pub(crate) mod admin;
 pub(crate) mod api_server;
+pub(crate) mod delivery;
 pub(crate) mod direct_access;
 pub(crate) mod dynamic_config;
 pub(crate) mod http10;
 pub(crate) mod identity;
 pub(crate) mod inbound;
+pub(crate) mod limits;
+mod loop_guard;
 pub(crate) mod outbound;
 pub(crate) mod permitted;
 pub(crate) mod probes;

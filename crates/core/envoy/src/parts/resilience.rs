@@ -2,33 +2,49 @@
 //! outgoing connections while it drains, and gets past instances that no longer exist.
 //!
 //! Envoy drains a listener that changes. So a proxy asks for this when it starts, and the upgrade
-//! of a node closes no connection of an older sidecar.
+//! of a node closes no connection of an older sidecar. In a mesh with the defaults of 0.5.0, every
+//! proxy gets past failed instances.
 
 use super::transparent::Transparent;
 use crate::{
     destination::failover,
     view::ProxyView,
     wire::{
+        encode::pack,
         keepalive,
         proto::u32v,
-        resources::{Chain, ClusterItem},
+        resources::{Chain, ClusterItem, Hcm},
     },
 };
-use envoy_types::pb::envoy::config::{
-    cluster::v3::OutlierDetection,
-    core::v3::TcpKeepalive,
-    listener::v3::listener::DrainType,
-    route::v3::{RetryPolicy, Route, route},
+use envoy_types::pb::envoy::{
+    config::{
+        cluster::v3::{OutlierDetection, circuit_breakers::thresholds::RetryBudget},
+        core::v3::TcpKeepalive,
+        listener::v3::listener::DrainType,
+        route::v3::{
+            RetryPolicy, Route,
+            retry_policy::{RetryPriority, retry_priority},
+            route,
+        },
+    },
+    extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig,
 };
+use ikada_model::{labels, mesh::MeshDefaults};
 use serde::{Deserialize, Serialize};
 
 /// The feature with which `ikada-dp` asks for listeners that differ from Kuma's.
 pub const RESILIENCE_FEATURE: &str = "feature-resilient-connections";
 
+/// With this key in the metadata of an inbound's routes, `ikada-dp` drains the connection of a
+/// failed request from another zone. Other proxies ignore it.
+pub const DRAIN_AFTER_FAILURE: &str = "io.ikada.drain_after_failure";
+
 /// The most instances that one request or connection tries.
 pub(crate) const ATTEMPTS: u32 = 5;
 /// How often a retry asks the load balancer for an instance that it has not tried.
 const SELECTIONS: i64 = 10;
+/// With this many, the default retries reach the own zone, the other zones and the last resorts.
+const ATTEMPTS_PER_PRIORITY: i32 = 2;
 
 /// What the feature changes in the outbounds of a proxy.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -45,8 +61,14 @@ impl Resilience {
         let is_asked_for = proxy.context.metadata.has_feature(RESILIENCE_FEATURE);
         Resilience {
             drains_only_inbounds: is_asked_for,
-            skips_instances: is_asked_for && matches!(Transparent::of(proxy), Ok(Some(_))),
+            skips_instances: proxy.defaults() >= MeshDefaults::V0_5
+                || (is_asked_for && matches!(Transparent::of(proxy), Ok(Some(_)))),
         }
+    }
+
+    /// Whether the proxy has [`RESILIENCE_FEATURE`].
+    pub(crate) fn is_asked_for(self) -> bool {
+        self.drains_only_inbounds
     }
 
     /// The `drain_type` of an outbound listener. A hot restart drains either type.
@@ -68,6 +90,34 @@ pub(crate) fn client_probes(proxy: &ProxyView<'_>) -> Option<TcpKeepalive> {
         .then(keepalive::probes)
 }
 
+/// Sets [`DRAIN_AFTER_FAILURE`] if the inbound can have clients behind an ingress.
+pub(crate) fn drain_after_failure(proxy: &ProxyView<'_>, hcm: &mut Hcm) {
+    let mesh = proxy.world.mesh(proxy.mesh_name);
+    let has_zones = mesh.and_then(|mesh| mesh.label(labels::ORIGIN)) == Some("global");
+    if has_zones && proxy.inbound_tls().is_some() && proxy.defaults() >= MeshDefaults::V0_5 {
+        let entries = &mut hcm.routes.metadata.get_or_insert_default().filter_metadata;
+        entries.insert(DRAIN_AFTER_FAILURE.to_owned(), Default::default());
+    }
+}
+
+/// Lets every waiting request be retried. All requests to a dead endpoint fail at once, so they
+/// overflow `maxRetries` as well as any share of the requests that are still active.
+pub(crate) fn failover_budget() -> RetryBudget {
+    RetryBudget {
+        min_retry_concurrency: u32v(u32::MAX),
+        ..Default::default()
+    }
+}
+
+/// Makes a request move on to the next priority after this many attempts.
+pub(crate) fn omit_previous_priorities(update_frequency: i32) -> RetryPriority {
+    let config = PreviousPrioritiesConfig { update_frequency };
+    RetryPriority {
+        name: "envoy.retry_priorities.previous_priorities".to_owned(),
+        config_type: Some(retry_priority::ConfigType::TypedConfig(pack(&config))),
+    }
+}
+
 /// Only a failed connection is retried, so no server sees a request twice.
 pub(crate) fn connect_retries() -> RetryPolicy {
     RetryPolicy {
@@ -75,6 +125,7 @@ pub(crate) fn connect_retries() -> RetryPolicy {
         num_retries: u32v(ATTEMPTS - 1),
         retry_host_predicate: vec![failover::omit_previous_hosts()],
         host_selection_retry_max_attempts: SELECTIONS,
+        retry_priority: Some(omit_previous_priorities(ATTEMPTS_PER_PRIORITY)),
         ..Default::default()
     }
 }
@@ -97,28 +148,40 @@ pub(crate) fn retry_connections(chain: &mut Chain) {
     }
 }
 
-/// Makes the retries of policies go to another instance too, unless they have a `hostSelection`.
-pub(crate) fn retry_elsewhere(chain: &mut Chain) {
+/// Applies [`select_other_hosts`] to all retries of an outbound.
+pub(crate) fn retry_elsewhere(chain: &mut Chain, is_external: bool) {
     for host in chain
         .hcms_mut()
         .flat_map(|hcm| &mut hcm.routes.virtual_hosts)
     {
-        let of_routes = host
-            .routes
-            .iter_mut()
-            .filter_map(|route| match &mut route.action {
-                Some(route::Action::Route(action)) => action.retry_policy.as_mut(),
-                _ => None,
-            });
+        let of_routes = host.routes.iter_mut().filter_map(retries_of);
         for policy in of_routes.chain(&mut host.retry_policy) {
-            let selects_hosts = !policy.retry_host_predicate.is_empty()
-                || policy.retry_priority.is_some()
-                || policy.host_selection_retry_max_attempts != 0;
-            if !selects_hosts {
-                policy.retry_host_predicate = vec![failover::omit_previous_hosts()];
-                policy.host_selection_retry_max_attempts = SELECTIONS;
-            }
+            select_other_hosts(policy, is_external);
         }
+    }
+}
+
+pub(crate) fn retries_of(route: &mut Route) -> Option<&mut RetryPolicy> {
+    match &mut route.action {
+        Some(route::Action::Route(action)) => action.retry_policy.as_mut(),
+        _ => None,
+    }
+}
+
+/// Makes the retries of a policy go to another instance, and then to the next priority, unless it
+/// has a `hostSelection`. An error of an external service is no reason to call its standby.
+pub(crate) fn select_other_hosts(policy: &mut RetryPolicy, is_external: bool) {
+    let selects_hosts = !policy.retry_host_predicate.is_empty()
+        || policy.retry_priority.is_some()
+        || policy.host_selection_retry_max_attempts != 0;
+    if selects_hosts {
+        return;
+    }
+
+    policy.retry_host_predicate = vec![failover::omit_previous_hosts()];
+    policy.host_selection_retry_max_attempts = SELECTIONS;
+    if !is_external {
+        policy.retry_priority = Some(omit_previous_priorities(ATTEMPTS_PER_PRIORITY));
     }
 }
 

@@ -5,9 +5,10 @@ use super::{
     conf::{self, decimal, duration, wrapped},
 };
 use crate::{
-    destination::failover,
+    destination::{Destination, failover},
+    parts::resilience,
     policies::outbound_rules::Lookup,
-    view::ProxyView,
+    view::{MeshView, ProxyView},
     wire::{
         proto::u32v,
         resources::{ClusterItem, ProxyPart, ResourceSet},
@@ -17,8 +18,14 @@ use envoy_types::pb::envoy::{
     config::cluster::v3::{OutlierDetection, circuit_breakers::thresholds::RetryBudget},
     r#type::v3::Percent,
 };
-use ikada_model::kinds::mesh_circuit_breaker::{self, Conf, Consecutive};
-use ikada_policy::TypedMatch;
+use ikada_model::{
+    Tags,
+    kinds::mesh_circuit_breaker::{self, Conf, ConnectionLimits, Consecutive},
+    labels::TAG_SERVICE,
+    mesh::MeshDefaults,
+};
+use ikada_policy::{ToRules, TypedMatch, no_effect::is_default_policy, provenance::Source};
+use serde::Deserialize;
 
 pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
     found: Lookup::Compute,
@@ -28,6 +35,85 @@ pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
 
 /// The `maxRetries` of Envoy and of a mesh's default policy.
 const DEFAULT_MAX_RETRIES: u32 = 3;
+/// The other limits of Envoy and of a mesh's default policy.
+const DEFAULT_LIMIT: u32 = 1024;
+
+/// The limits that a mesh's default policy sets, each with its initial value.
+fn preset_fields(limits: &mut ConnectionLimits) -> [(&mut Option<u32>, u32); 4] {
+    [
+        (&mut limits.max_retries, DEFAULT_MAX_RETRIES),
+        (&mut limits.max_connections, DEFAULT_LIMIT),
+        (&mut limits.max_pending_requests, DEFAULT_LIMIT),
+        (&mut limits.max_requests, DEFAULT_LIMIT),
+    ]
+}
+
+/// The values that users have written for the [`preset_fields`] of a destination. A merged conf
+/// does not tell them from the initial values of the default policy.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(crate) struct ChosenLimits([Option<u32>; 4]);
+
+impl ChosenLimits {
+    /// It is `None` unless the default policy applies to the destination.
+    pub(super) fn of(rules: &ToRules, destination: &Destination) -> Option<ChosenLimits> {
+        let layers = match &destination.section_kri {
+            Some(kri) => rules.compute(kri)?.layers(),
+            None => {
+                let service = destination.label();
+                let tags = Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]);
+                rules.for_service(service)?.layers_to(&tags)
+            }
+        };
+
+        ikada_policy::budget::steps(layers.len());
+        let mut chosen = ChosenLimits::default();
+        let mut has_default_policy = false;
+        for layer in layers {
+            let is_default =
+                matches!(&layer.source, Source::Resource(policy) if is_default_policy(policy));
+            has_default_policy |= is_default;
+
+            let written = layer.conf.get("connectionLimits");
+            let Some(Ok(mut limits)) = written.map(ConnectionLimits::deserialize) else {
+                continue;
+            };
+            for (slot, (value, initial)) in chosen.0.iter_mut().zip(preset_fields(&mut limits)) {
+                if !is_default || *value != Some(initial) {
+                    *slot = value.or(*slot);
+                }
+            }
+        }
+        has_default_policy.then_some(chosen)
+    }
+
+    fn replace_initial_values(self, limits: &mut ConnectionLimits) {
+        for (chosen, (value, initial)) in self.0.into_iter().zip(preset_fields(limits)) {
+            if *value == Some(initial) {
+                *value = chosen;
+            }
+        }
+    }
+}
+
+/// Gives a client's cluster the [`resilience::failover_budget`], unless a user limits its retries.
+/// In a mesh with older defaults, only a cluster that `fails_over` through zone proxies gets it.
+pub(crate) fn budget_retries(
+    mesh_view: &MeshView<'_>,
+    item: &mut ClusterItem,
+    chosen: Option<ChosenLimits>,
+    fails_over: bool,
+) {
+    if !fails_over && mesh_view.defaults() < MeshDefaults::V0_5 {
+        return;
+    }
+
+    let limits = item.thresholds();
+    let is_initial = limits.max_retries == u32v(DEFAULT_MAX_RETRIES)
+        && chosen.is_some_and(|ChosenLimits([max_retries, ..])| max_retries.is_none());
+    if limits.retry_budget.is_none() && (limits.max_retries.is_none() || is_initial) {
+        limits.retry_budget = Some(resilience::failover_budget());
+    }
+}
 
 /// Every cluster counts what is left of its limits; those of inbounds get what policies say.
 pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMatch) {
@@ -47,9 +133,17 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
 /// The cluster of a destination.
 fn outbound_cluster(item: &mut ClusterItem, outbound: &Outgoing<'_>) {
     item.track();
-    if let Some(conf) = outbound.conf() {
-        configure(item, &conf);
+    let Some(mut conf) = outbound.conf::<Conf>() else {
+        return;
+    };
+
+    if outbound.defaults >= MeshDefaults::V0_5
+        && let Some(chosen) = outbound.rules.chosen_limits
+        && let Some(limits) = &mut conf.connection_limits
+    {
+        chosen.replace_initial_values(limits);
     }
+    configure(item, &conf);
 }
 
 pub(super) fn configure(item: &mut ClusterItem, conf: &Conf) {
@@ -70,7 +164,7 @@ pub(super) fn configure(item: &mut ClusterItem, conf: &Conf) {
         {
             // The unlimited budget of an egress with standby endpoints would override the limit.
             t.retry_budget
-                .take_if(|budget| budget.min_retry_concurrency == u32v(u32::MAX));
+                .take_if(|budget| *budget == resilience::failover_budget());
         }
         if let Some(budget) = &limits.retry_budget {
             let budget_percent = budget.percent.map(|percent| Percent {

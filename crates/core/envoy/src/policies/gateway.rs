@@ -2,7 +2,9 @@
 //! what a listener forwards.
 
 use super::{
-    OnOutbounds, Outgoing, POLICIES, Policy, conf,
+    OnOutbounds, Outgoing, POLICIES, Policy,
+    circuit_breaker::{self, ChosenLimits},
+    conf,
     outbound_rules::Effective,
     sections::{Condition, Section},
 };
@@ -248,6 +250,9 @@ impl BackendPolicies {
         BackendPolicies(Effective {
             confs: array::from_fn(conf),
             routes: None,
+            chosen_limits: Policy::of(Kind::MeshCircuitBreaker)
+                .and_then(|policy| rules_of_backend(policy, matched, listener, destination))
+                .and_then(|rules| ChosenLimits::of(rules, destination)),
         })
     }
 
@@ -255,7 +260,7 @@ impl BackendPolicies {
     /// nothing. `client`: the gateway's tags, as a header.
     pub(crate) fn edit_cluster(
         &self,
-        mesh: &str,
+        proxy: &ProxyView<'_>,
         item: &mut ClusterItem,
         destination: &Destination,
         client: &str,
@@ -293,13 +298,15 @@ impl BackendPolicies {
                         kind,
                         destination,
                         rules: &self.0,
-                        mesh,
+                        mesh: proxy.mesh_name,
+                        defaults: proxy.defaults(),
                         client,
                         reporter: None,
                     },
                 )
             });
         }
+        circuit_breaker::budget_retries(proxy, item, self.0.chosen_limits, false);
     }
 
     /// How the gateway groups the endpoints; `None` where no policy says anything about it.

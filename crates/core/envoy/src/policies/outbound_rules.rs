@@ -10,7 +10,9 @@ use crate::{
     memo::{ByPtr, Memo, Remembered},
     parts::resilience::Resilience,
     policies::{
-        POLICIES, Reporter, conf,
+        POLICIES, Reporter,
+        circuit_breaker::ChosenLimits,
+        conf,
         http_route::service_of,
         legacy::{self, outbound::LegacyClient},
         routed::RouteRules,
@@ -124,6 +126,7 @@ pub(crate) struct Effective {
     pub(crate) confs: [Option<Arc<Value>>; POLICIES.len()],
     /// Where routes speak about the destination: they have confs of their own.
     pub(crate) routes: Option<Arc<RouteRules>>,
+    pub(crate) chosen_limits: Option<ChosenLimits>,
 }
 
 /// What is said about one destination, by what depends on it: a policy that edits the one leaves
@@ -147,6 +150,7 @@ impl Effective {
         let chain = Effective {
             confs: array::from_fn(of_chain),
             routes: self.routes.clone(),
+            chosen_limits: None,
         };
         let cluster = Effective {
             confs: array::from_fn(|i| {
@@ -155,6 +159,7 @@ impl Effective {
                     .filter(|_| POLICIES[i].shapes_clusters())
             }),
             routes: None,
+            chosen_limits: self.chosen_limits,
         };
         let [chain, cluster] =
             [chain, cluster].map(|part| memo.intern(part.clone(), || Arc::new(part)));
@@ -503,6 +508,10 @@ impl Lists {
                     conf.inspect(|conf| budget::read(conf))
                 })
             }),
+            chosen_limits: POLICIES
+                .iter()
+                .position(|policy| policy.kind == Kind::MeshCircuitBreaker)
+                .and_then(|kind| ChosenLimits::of(self.at(kind), destination)),
             routes: POLICIES
                 .iter()
                 .zip(&self.0)

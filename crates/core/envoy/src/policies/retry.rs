@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     destination::failover,
-    parts::resilience,
+    parts::{delivery, resilience},
     policies::outbound_rules::Lookup,
     wire::{
         encode::pack,
@@ -23,16 +23,13 @@ use envoy_types::pb::envoy::{
             HeaderMatcher, RetryPolicy, Route,
             header_matcher::HeaderMatchSpecifier,
             retry_policy::{
-                self, RateLimitedRetryBackOff, RetryBackOff, RetryHostPredicate, RetryPriority,
-                retry_host_predicate, retry_priority,
+                self, RateLimitedRetryBackOff, RetryBackOff, RetryHostPredicate,
+                retry_host_predicate,
             },
             route,
         },
     },
-    extensions::retry::{
-        host::omit_host_metadata::v3::OmitHostMetadataConfig,
-        priority::previous_priorities::v3::PreviousPrioritiesConfig,
-    },
+    extensions::retry::host::omit_host_metadata::v3::OmitHostMetadataConfig,
 };
 use ikada_model::{
     GoDuration,
@@ -41,6 +38,7 @@ use ikada_model::{
         ResetHeaderFormat,
     },
     labels::TAG_SERVICE,
+    mesh::MeshDefaults,
 };
 
 pub(super) const OUTBOUND: OnOutbounds = OnOutbounds::Edits {
@@ -78,16 +76,17 @@ fn outbound_chain(chain: &mut Chain, outbound: &Outgoing<'_>) {
             let of_route: Option<Conf> = outbound.conf_of_route(&r.name);
             // A route of a real destination keeps that one's retries where its own conf has none.
             if of_route.is_none() || destination.section_kri.is_some() {
-                edit_route(r, destination.protocol, &conf);
+                edit_route(r, outbound, &conf);
             }
             if let Some(conf) = of_route {
-                edit_route(r, destination.protocol, &conf);
+                edit_route(r, outbound, &conf);
             }
         }
     }
 }
 
-fn edit_route(route: &mut Route, protocol: Protocol, conf: &Conf) {
+fn edit_route(route: &mut Route, outbound: &Outgoing<'_>, conf: &Conf) {
+    let protocol = outbound.destination.protocol;
     let retries = match protocol {
         Protocol::Grpc => conf.grpc.as_ref().and_then(|grpc| grpc.num_retries),
         _ => conf.http.as_ref().and_then(|http| http.num_retries),
@@ -95,7 +94,21 @@ fn edit_route(route: &mut Route, protocol: Protocol, conf: &Conf) {
     if retries == Some(0) {
         resilience::stop_retrying(route);
     }
-    set_policy(route, policy(protocol, conf));
+    set_policy(route, policy_in_mesh(outbound.defaults, protocol, conf));
+}
+
+/// An HTTP conf that does not say what to retry gets the conditions of the mesh's defaults.
+fn policy_in_mesh(defaults: MeshDefaults, protocol: Protocol, conf: &Conf) -> Option<RetryPolicy> {
+    let mut retries = policy(protocol, conf)?;
+
+    let retry_on = conf.http.as_ref().and_then(|http| http.retry_on.as_ref());
+    let has_conditions = retry_on.is_some_and(|conditions| !conditions.is_empty())
+        || !retries.retriable_headers.is_empty()
+        || !retries.retriable_request_headers.is_empty();
+    if defaults >= MeshDefaults::V0_5 && protocol != Protocol::Grpc && !has_conditions {
+        delivery::set_default_conditions(&mut retries);
+    }
+    Some(retries)
 }
 
 fn set_policy(r: &mut Route, policy: Option<RetryPolicy>) {
@@ -278,21 +291,17 @@ fn host_selection(out: &mut RetryPolicy, conf: &Predicate) {
             ));
         }
         PredicateType::OmitPreviousPriorities => {
-            let config = PreviousPrioritiesConfig {
-                update_frequency: conf.update_frequency.filter(|n| *n >= 0).unwrap_or(2),
-            };
-            out.retry_priority = Some(RetryPriority {
-                name: "envoy.retry_priorities.previous_priorities".to_owned(),
-                config_type: Some(retry_priority::ConfigType::TypedConfig(pack(&config))),
-            });
+            let attempts = conf.update_frequency.filter(|n| *n >= 0).unwrap_or(2);
+            out.retry_priority = Some(resilience::omit_previous_priorities(attempts));
         }
     }
 }
 
 /// The routes of a gateway.
 pub(super) fn gateway_routes(routes: &mut Vec<Route>, port: &Listening<'_>) {
+    let defaults = port.proxy.defaults();
     port.edit_routes(routes, |r, conf: &Conf| {
-        set_policy(r, policy(Protocol::Http, conf))
+        set_policy(r, policy_in_mesh(defaults, Protocol::Http, conf))
     });
 }
 

@@ -108,6 +108,7 @@ fn retry_policy(retry: &Retry) -> Option<RetryPolicy> {
             base_interval: duration(Some(backoff(retry))),
             max_interval: None,
         }),
+        retry_priority: None,
         ..resilience::connect_retries()
     })
 }

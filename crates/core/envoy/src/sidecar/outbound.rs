@@ -6,7 +6,7 @@ use crate::{
     destination::{Destination, assignments::Made, kubernetes},
     memo::{ByPtr, Overrun, Remembered, measure, weight},
     parts::{
-        http10,
+        delivery, http10, limits,
         outbound::{Outbound, listener},
         resilience::{self, Resilience},
     },
@@ -243,6 +243,7 @@ fn make_way(
         rules.is_some_and(|rules| rules.for_service(destination.label()).is_some())
     };
     let applies = |kind| legacy.is_none_or(|legacy| legacy.gives_way_to(kind)) || has_route(kind);
+    destination.note_members(mesh_view);
     if applies(Kind::MeshHTTPRoute) {
         chain = budget::for_kind(Kind::MeshHTTPRoute, || {
             http_route::make(mesh_view, effective, destination, &mut needed, &mut options)
@@ -269,6 +270,7 @@ fn make_way(
     let chains = chain.map(|mut chain| {
         for hcm in chain.hcms_mut() {
             http10::accept(mesh_view, hcm);
+            limits::raise_outbound(mesh_view, hcm);
         }
         if said.client.resilience.skips_instances {
             resilience::retry_connections(&mut chain);
@@ -287,7 +289,9 @@ fn make_way(
             route_options::override_policies(route, options);
         }
         if said.client.resilience.skips_instances {
-            resilience::retry_elsewhere(&mut chain);
+            let mut backends = needed.iter().filter_map(|backend| backend.kri.as_ref());
+            let is_external = backends.any(|kri| kri.kind == Kind::MeshExternalService);
+            resilience::retry_elsewhere(&mut chain, is_external);
         }
         if needed.iter().any(|backend| backend.has_session_affinity()) {
             kubernetes::hash_client_address(&mut chain);
@@ -297,6 +301,11 @@ fn make_way(
             chain
                 .hcms_mut()
                 .for_each(|hcm| hcm.routes.request_headers_to_add.extend(header.clone()));
+        }
+        for hcm in chain.hcms_mut() {
+            for host in &mut hcm.routes.virtual_hosts {
+                delivery::split_by_method(&mut host.routes);
+            }
         }
         encode(&Listener {
             filter_chains: vec![chain.finish()],

@@ -31,6 +31,7 @@ impl Remembered for InstancesKey {
 fn instances(mesh_view: &MeshView<'_>, way: &ServedPort<'_>) -> [Generated; 2] {
     let mut cluster = eds_cluster(&way.cluster);
     cluster.track();
+    crate::parts::limits::raise_cluster(mesh_view, &mut cluster);
     let endpoints = ClusterLoadAssignment {
         cluster_name: way.cluster.clone(),
         ..way.destination.local_endpoints(mesh_view)
@@ -76,7 +77,7 @@ fn chain(proxy: &ProxyView<'_>, set: &mut ResourceSet, way: &ServedPort<'_>) -> 
         .ok()?;
     set.put_ready_cluster(cluster);
     set.add_endpoints(endpoints);
-    let mut chain = pass(way.sni.clone(), &way.cluster, &Tags::new());
+    let mut chain = pass(proxy, way.sni.clone(), &way.cluster, &Tags::new());
     let conditions = chain.filter_chain_match.as_mut()?;
     conditions.server_names.extend(way.sni_by_number.clone());
     Some(chain)

@@ -10,11 +10,12 @@ use crate::{
     context::{Generated, type_urls},
     destination::Destination,
     memo::{ByPtr, Remembered, measure},
+    parts::resilience,
     shares::{Payer, Survey},
     view::ProxyView,
     wire::{
         hcm::tcp_proxy,
-        proto::string_struct,
+        proto::{string_struct, u32v},
         resources::{Chain, ClusterItem, NetworkFilter, encoded},
         tls::Membership,
     },
@@ -24,7 +25,7 @@ use envoy_types::pb::envoy::config::{
     endpoint::v3::ClusterLoadAssignment,
     listener::v3::{FilterChain, FilterChainMatch},
 };
-use ikada_model::{Kind, Tags};
+use ikada_model::{Kind, Tags, mesh::MeshDefaults};
 use ikada_policy::{budget, writer::Writer};
 use prost::Message;
 use std::sync::Arc;
@@ -183,9 +184,12 @@ pub(crate) fn by_sni(sni: String) -> Option<FilterChainMatch> {
 
 /// Hands connections with this SNI, unread, to the endpoints of a cluster that have the tags of
 /// `subset`.
-pub(crate) fn pass(sni: String, cluster: &str, subset: &Tags) -> Chain {
+pub(crate) fn pass(zone_proxy: &ProxyView<'_>, sni: String, cluster: &str, subset: &Tags) -> Chain {
     let mut proxy = tcp_proxy(cluster, cluster);
     proxy.metadata_match = subset_match(subset);
+    if zone_proxy.defaults() >= MeshDefaults::V0_5 {
+        proxy.max_connect_attempts = u32v(resilience::ATTEMPTS);
+    }
     Chain {
         filter_chain_match: by_sni(sni),
         filters: vec![NetworkFilter::TcpProxy(Box::new(proxy))],

@@ -22,7 +22,7 @@ use std::{
 
 pub const ZONE: &str = "east";
 
-fn input(name: &str) -> PathBuf {
+pub fn input(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/golden")
         .join(name)

@@ -87,6 +87,11 @@ fn samples_of(hir: &Hir) -> Vec<String> {
 
 /// Texts that a `HeaderMatcher` or a `QueryParameterMatcher` accepts.
 pub(super) fn values(matcher: &Value) -> Option<Vec<String>> {
+    // The default retries have a route for all methods that are not idempotent.
+    if matcher["name"] == ":method" && matcher["invertMatch"] == true {
+        return Some(vec!["POST".to_owned()]);
+    }
+
     let texts = [
         &matcher["exactMatch"],
         &matcher["prefixMatch"],

@@ -54,6 +54,7 @@ fn matches<'t>(tables: &'t [Value], request: &Request) -> Vec<&'t Value> {
         .filter_map(|table| crate::route::virtual_host(table, request));
     let host = hosts.min_by_key(|host| host["domains"][0].text().contains('*'));
     let routes = host.into_iter().flat_map(|host| host["routes"].items());
+    let routes = routes.filter(|route| !ikada_envoy::is_copy_for_methods(route));
     routes.map(|route| &route["match"]).collect()
 }
 

@@ -442,6 +442,19 @@ impl<'c> Passage<'c> {
         {
             return Err(Stop::unknown(&format!("The header {name}")));
         }
+        let ignored = manager["httpProtocolOptions"]["ignoreHttp11Upgrade"].items();
+        let is_ignored = |offer: &str| {
+            let mut matchers = ignored.iter();
+            matchers.any(|matcher| string(matcher, offer.trim()) == Some(true))
+        };
+        if request
+            .upgrade()
+            .is_some_and(|offers| offers.split(',').all(is_ignored))
+        {
+            request
+                .headers
+                .retain(|(name, _)| !name.eq_ignore_ascii_case("upgrade"));
+        }
         let on_underscores = &manager["commonHttpProtocolOptions"]["headersWithUnderscoresAction"];
         if on_underscores == "REJECT_REQUEST"
             && request.headers.iter().any(|(name, _)| name.contains('_'))
@@ -518,10 +531,12 @@ impl<'c> Passage<'c> {
                 .all(|branch| branch.route["route"].is_null())
             {
                 self.route = Some(route::describe(manager, host, candidate, &request));
+                let earlier = host["routes"].items().iter().take(at);
+                let copies = earlier.filter(|route| ikada_envoy::is_copy_for_methods(route));
                 self.place = (
                     text(&candidate["name"]).unwrap_or_default(),
                     text(&host["name"]).unwrap_or_default(),
-                    at,
+                    at - copies.count(),
                 );
             }
             branches.push(Branch {

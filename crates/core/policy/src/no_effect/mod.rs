@@ -10,6 +10,7 @@ mod destinations;
 mod displaced;
 mod fields;
 mod gateways;
+mod multi_zone;
 mod proxies;
 mod routes;
 mod semantics;
@@ -17,6 +18,8 @@ mod services;
 #[cfg(test)]
 mod tests;
 mod undone;
+
+pub use undone::is_default_policy;
 mod zones;
 
 pub use fields::PATCH_ORIGINS;
@@ -93,6 +96,7 @@ pub fn warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<Finding> 
         check.apart(|| gateways::policy(&check, spec));
         check.apart(|| gateways::listener_tags(&check, spec));
         check.apart(|| zones::failover(&check, spec));
+        check.apart(|| multi_zone::policy(&check, spec));
         check.apart(|| undone::check(&check, spec, true));
     }
     check.apart(|| semantics::check(&check));
@@ -108,6 +112,10 @@ pub fn conflicts(before: &World, world: &World, mode: Mode, resource: &Resource)
     };
     if let Some(spec) = resource.view::<PolicySpec>() {
         undone::check(&check, spec, false);
+        check.apart(|| zones::hash_affinity(&check, spec));
+    }
+    if resource.kind() == Kind::MeshMultiZoneService {
+        multi_zone::service(&check);
     }
     check.apart(|| displaced::check(&check, before));
     check.warnings.into_inner()

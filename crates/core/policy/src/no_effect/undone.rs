@@ -35,7 +35,7 @@ const STREAM_IDLE: &str = "/http/streamIdleTimeout";
 const PER_TRY: [&str; 2] = ["/http/perTryTimeout", "/grpc/perTryTimeout"];
 
 /// Whether the control plane created this policy with its mesh.
-fn is_default_policy(policy: &Resource) -> bool {
+pub fn is_default_policy(policy: &Resource) -> bool {
     let stem = policy
         .display_name()
         .strip_suffix(policy.mesh())

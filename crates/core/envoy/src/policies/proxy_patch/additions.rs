@@ -10,7 +10,7 @@ use super::ChangeError;
 use crate::{
     context::type_urls,
     destination::{failover, renewal},
-    parts::resilience,
+    parts::{delivery, resilience},
     wire::{
         json,
         resources::{ClusterItem, HttpVersion, ProxyPart, encoded},
@@ -19,7 +19,6 @@ use crate::{
 use envoy_types::pb::envoy::config::cluster::v3::cluster::DiscoveryType;
 use ikada_model::JsonExt;
 use ikada_policy::budget;
-use prost::Message;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
@@ -155,10 +154,9 @@ const ADDITIONS: &[Addition] = &[
         type_url: VIRTUAL_HOST,
         fields: &[&["routes", EACH, "route", "retryPolicy"]],
         is_own: |_, retries| {
-            let is_of_egress = retries["retryOn"] == "connect-failure"
+            retries["retryOn"] == "connect-failure"
                 && retries["retryPriority"].is_object()
-                && retries["retryBackOff"].is_null();
-            is_of_egress || *retries == *CONNECT_RETRIES
+                && retries["retryBackOff"].is_null()
         },
         rivals: &[&["retryPolicy"], &["routes", EACH, "route", "retryPolicy"]],
         ..OF_CLUSTER
@@ -191,14 +189,6 @@ static SAMPLES: LazyLock<[Value; 2]> = LazyLock::new(|| {
         ]
     };
     budget::run(budget::Limits::POLICY, both).unwrap_or_default()
-});
-
-static CONNECT_RETRIES: LazyLock<Value> = LazyLock::new(|| {
-    let as_json = || {
-        let bytes = resilience::connect_retries().encode_to_vec();
-        json::to_value("envoy.config.route.v3.RetryPolicy", &bytes).unwrap_or_default()
-    };
-    budget::run(budget::Limits::POLICY, as_json).unwrap_or_default()
 });
 
 fn is_in_sample(path: Path, value: &Value) -> bool {
@@ -336,6 +326,29 @@ pub(super) fn drop_second_upgrade(manager: &mut Value) {
         .position(|upgrade| *upgrade == json!({"upgradeType": "websocket"}));
     if let Some(at) = own.filter(|_| upgrades.iter().filter(is_web_socket).count() > 1) {
         upgrades.remove(at);
+    }
+}
+
+/// Envoy applies only the first mapper that matches a local reply, and a merge appends its own.
+pub(super) fn move_own_mapper_last(manager: &mut Value) {
+    let mappers = manager.pointer_mut("/localReplyConfig/mappers");
+    if let Some(mappers) = mappers.and_then(Value::as_array_mut) {
+        mappers.sort_by_key(|one| one["headersToAdd"][0]["header"]["key"] == delivery::UNDELIVERED);
+    }
+}
+
+/// Stops ignoring offers of upgrades if a patch accepts another protocol than WebSocket.
+pub(super) fn keep_patched_upgrades(manager: &mut Value) {
+    let routes: Path = &["routeConfig", "virtualHosts", EACH, "routes", EACH, "route"];
+    let is_patched = select(manager, routes)
+        .into_iter()
+        .chain([&*manager])
+        .flat_map(|owner| select(owner, &["upgradeConfigs", EACH, "upgradeType"]))
+        .any(|protocol| !protocol.text().eq_ignore_ascii_case("websocket"));
+
+    let ignored = manager.pointer_mut("/httpProtocolOptions/ignoreHttp11Upgrade");
+    if is_patched && let Some(Value::Array(matchers)) = ignored {
+        matchers.retain(|it| it["safeRegex"]["regex"] != crate::parts::limits::IGNORED_UPGRADES);
     }
 }
 

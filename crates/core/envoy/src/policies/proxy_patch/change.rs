@@ -145,7 +145,7 @@ fn named(value: &Value, name: &str) -> bool {
         == name
 }
 
-fn list<'v>(value: &'v mut Value, field: &str) -> impl Iterator<Item = &'v mut Value> {
+pub(super) fn list<'v>(value: &'v mut Value, field: &str) -> impl Iterator<Item = &'v mut Value> {
     value
         .get_mut(field)
         .and_then(Value::as_array_mut)
@@ -154,7 +154,7 @@ fn list<'v>(value: &'v mut Value, field: &str) -> impl Iterator<Item = &'v mut V
 }
 
 /// HTTP connection managers of a listener.
-fn managers(listener: &mut Value) -> impl Iterator<Item = &mut Value> {
+pub(super) fn managers(listener: &mut Value) -> impl Iterator<Item = &mut Value> {
     let filters = list(listener, "filterChains")
         .flat_map(|chain| list(chain, "filters"))
         .inspect(|_| budget::steps(2));

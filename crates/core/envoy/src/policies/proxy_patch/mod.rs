@@ -8,11 +8,13 @@ mod additions;
 mod change;
 mod error;
 pub(crate) mod json_patch;
+mod method_routes;
 mod origin;
 mod settle;
 pub(super) mod template;
 
 pub use error::{ChangeError, JsonPatchError, PatchError};
+pub use method_routes::is_copy_for_methods;
 
 use crate::{
     context::{GenerateError, Generated, type_urls},
@@ -352,7 +354,9 @@ impl Item {
             (Some(value), _) => value,
             (None, Some(generated)) => {
                 budget::bytes(JSON_BYTES * generated.bytes.len());
-                json::to_value(self.type_url, &generated.bytes)?
+                let mut value = json::to_value(self.type_url, &generated.bytes)?;
+                method_routes::remove_copies(&mut value);
+                value
             }
             (None, None) => Value::Null,
         };
@@ -362,7 +366,8 @@ impl Item {
         match (self.generated, self.value) {
             (Some(generated), _) if !self.changed => Ok(generated),
             (_, value) => {
-                let value = value.unwrap_or_default();
+                let mut value = value.unwrap_or_default();
+                method_routes::restore_copies(&mut value);
                 let bytes = merge::encode(json::read(self.type_url, &value)?);
                 Ok(Generated {
                     name: name_of(&value),

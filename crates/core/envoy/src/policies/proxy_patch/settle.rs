@@ -1,6 +1,6 @@
 //! The last step for a patched resource: puts what the modifications appended where Envoy obeys it.
 
-use super::additions::drop_second_upgrade;
+use super::additions::{drop_second_upgrade, move_own_mapper_last};
 use crate::wire::resources::{HCM, ROUTER, TCP_PROXY};
 use ikada_policy::merge;
 use serde_json::Value;
@@ -28,10 +28,10 @@ pub(super) fn settle(resource: &mut Value) {
             continue;
         };
         terminal_last(filters, &[HCM, TCP_PROXY]);
-        filters
-            .iter_mut()
-            .filter_map(|filter| filter.get_mut("typedConfig"))
-            .for_each(drop_second_upgrade);
+        for config in filters.iter_mut().filter_map(|f| f.get_mut("typedConfig")) {
+            drop_second_upgrade(config);
+            move_own_mapper_last(config);
+        }
         for http_filters in filters.iter_mut().filter_map(|filter| {
             filter
                 .pointer_mut("/typedConfig/httpFilters")?
