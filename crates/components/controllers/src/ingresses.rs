@@ -10,7 +10,7 @@ use ikada_model::{
     Dataplane, Json, Kind, Mesh, Resource, Tags,
     kinds::{
         external_service::ExternalService,
-        zone_ingress::{AvailableService, ZoneIngress},
+        zone_ingress::{AvailableService, LAST_RESORT_SUFFIX, ZoneIngress},
     },
     labels::{self, TAG_SERVICE},
     mesh::MeshServicesMode,
@@ -43,8 +43,15 @@ struct Offers {
     zone: String,
     tag_filters: Vec<String>,
     counted: World,
-    /// By whether they are outside of the mesh, by mesh, and by tags.
-    instances: BTreeMap<(bool, Arc<str>, Tags), u32>,
+    instances: BTreeMap<OfferKey, u32>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct OfferKey {
+    is_external: bool,
+    mesh: Arc<str>,
+    tags: Tags,
+    is_last_resort: bool,
 }
 
 /// What has to be written.
@@ -71,7 +78,7 @@ impl Offers {
             .view::<Dataplane>()
             .into_iter()
             .flat_map(|dp| &dp.networking.inbound)
-            .filter(|i| i.is_healthy());
+            .filter(|i| i.is_endpoint(&resource.labels));
         let external = resource
             .view::<ExternalService>()
             .filter(|s| s.tags.get(labels::ZONE) == Some(&self.zone));
@@ -80,17 +87,22 @@ impl Offers {
                 || [TAG_SERVICE, labels::ZONE, labels::TAG_PROTOCOL].contains(&key)
                 || self.tag_filters.iter().any(|f| key.starts_with(f))
         };
-        for tags in inbounds
-            .map(|i| &i.tags)
-            .chain(external.map(|s| &s.tags))
-            .filter(|tags| tags.contains_key(TAG_SERVICE))
+        for (tags, is_last_resort) in inbounds
+            .map(|i| (&i.tags, !i.is_healthy()))
+            .chain(external.map(|s| (&s.tags, false)))
+            .filter(|(tags, _)| tags.contains_key(TAG_SERVICE))
         {
             let told = tags
                 .iter()
                 .filter(|(key, _)| is_told(key))
                 .map(|(k, v)| (k.clone(), v.clone()))
                 .collect();
-            let key = (external.is_some(), resource.key.mesh.clone(), told);
+            let key = OfferKey {
+                is_external: external.is_some(),
+                mesh: resource.key.mesh.clone(),
+                tags: told,
+                is_last_resort,
+            };
             let instances = self
                 .instances
                 .remove(&key)
@@ -114,17 +126,18 @@ impl Offers {
         let legacy: BTreeMap<&str, &Mesh> = meshes
             .filter(|(_, mesh)| mesh.mesh_services.mode != MeshServicesMode::Exclusive)
             .collect();
-        let offered = self.instances.iter().filter(|((external, mesh, _), _)| {
+        let offered = self.instances.iter().filter(|(key, _)| {
             legacy
-                .get(&**mesh)
-                .is_some_and(|m| !external || m.routing.zone_egress)
+                .get(&*key.mesh)
+                .is_some_and(|m| !key.is_external || m.routing.zone_egress)
         });
         offered
-            .map(|((external, mesh, tags), n)| AvailableService {
-                tags: tags.clone(),
+            .map(|(key, n)| AvailableService {
+                tags: key.tags.clone(),
                 instances: *n,
-                mesh: mesh.to_string(),
-                external_service: *external,
+                mesh: key.mesh.to_string(),
+                external_service: key.is_external,
+                is_last_resort: key.is_last_resort,
             })
             .collect()
     }
@@ -160,7 +173,7 @@ impl Offers {
             .filter(|(_, spec)| spec.available_services != wanted)
         {
             let [before, after] = [&spec.available_services, &wanted]
-                .map(|all| all.iter().map(|s| (&s.mesh, &s.tags)));
+                .map(|all| all.iter().map(|s| (&s.mesh, &s.tags, s.is_last_resort)));
             update.is_urgent |= before.ne(after);
             update.ops.push(with_services(resource, &wanted));
         }
@@ -211,6 +224,7 @@ fn cross_mesh_listeners(
                 instances,
                 mesh: mesh.to_owned(),
                 external_service: false,
+                is_last_resort: false,
             })
             .collect()
     };
@@ -235,6 +249,9 @@ fn cross_mesh_listeners(
 fn item(service: &AvailableService) -> Value {
     let mut item =
         json!({"tags": service.tags, "instances": service.instances, "mesh": service.mesh});
+    if service.is_last_resort {
+        item["mesh"] = format!("{}{LAST_RESORT_SUFFIX}", service.mesh).into();
+    }
     if service.external_service {
         item["externalService"] = true.into();
     }
@@ -506,6 +523,26 @@ mod tests {
             Vec::from_iter(offers.plan(world).problems.into_keys()),
             ["big"]
         );
+    }
+
+    #[test]
+    fn a_last_resort_is_offered_in_a_form_that_older_zones_ignore() {
+        let inbound = json!({"port": 1, "state": "NotReady", "tags": {TAG_SERVICE: "web"}});
+        let stopped = Put::new(
+            ikada_model::Key::new(Kind::Dataplane, "m", "a"),
+            Tags::from([(labels::NOT_READY.to_owned(), labels::BY_WATCH.to_owned())]),
+            Json::from_value(&json!({"networking": {"inbound": [inbound]}})),
+        );
+        let ops = vec![
+            put(Kind::Mesh, "", "m", json!({})),
+            put(Kind::ZoneIngress, "", "own", json!({})),
+            Op::Put(stopped),
+        ];
+
+        let (offered, _) = after(&mut Offers::new("east", &[]), &mut World::empty(), ops);
+
+        let web = json!({"tags": {TAG_SERVICE: "web"}, "instances": 1, "mesh": "m:last-resort"});
+        assert_eq!(offered, json!([web]));
     }
 
     #[test]

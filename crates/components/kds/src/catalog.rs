@@ -13,7 +13,7 @@ use ikada_model::{Key, Kind, Resource, kind::kds, labels};
 use ikada_world::World;
 use ikada_zone_state::{
     history,
-    sync::withheld::Withheld,
+    sync::{instances, withheld::Withheld},
     zones::{DataOwner, Peer},
 };
 use imbl::{OrdMap, ordmap::DiffItem};
@@ -195,6 +195,7 @@ impl Catalog {
                 let total = self.snapshot.zone_bytes + zone_bytes(change.after.as_deref());
                 self.snapshot.zone_bytes =
                     total.saturating_sub(zone_bytes(change.before.as_deref()));
+                touched.extend(instances::relabelled_by(world, change));
             }
             let Some(key) = change.key() else { continue };
             if key.kind == Kind::Zone {

@@ -5,7 +5,11 @@ use crate::{
     index::{About, Fact},
 };
 use ikada_envoy::Read;
-use ikada_model::{Dataplane, Key, Resource, dataplane::Tags, labels::Labels};
+use ikada_model::{
+    Dataplane, Key, Resource,
+    dataplane::{InboundAvailability, Tags},
+    labels::Labels,
+};
 use ikada_world::Change;
 use std::{
     collections::BTreeSet,
@@ -19,7 +23,7 @@ struct Inbound<'a> {
     address: &'a str,
     port: u32,
     tags: &'a Tags,
-    healthy: bool,
+    availability: InboundAvailability,
 }
 
 /// What others see of a Dataplane.
@@ -48,7 +52,7 @@ impl<'a> Offer<'a> {
             address: networking.advertised(i),
             port: i.port,
             tags: &i.tags,
-            healthy: i.is_healthy(),
+            availability: i.availability(&resource.labels),
         });
         Offer {
             labels: &resource.labels,

@@ -21,8 +21,12 @@ pub const MESH: &str = "kuma.io/mesh";
 pub const ORIGIN: &str = "kuma.io/origin";
 /// Of a MeshTrust that the global has copied: the zone that it is of.
 pub const TRUST_OF_ZONE: &str = "ikada.io/trust-of-zone";
+/// On a Zone, any value but `false` withdraws the CAs of that zone from all others.
+pub const UNTRUSTED: &str = "ikada.io/untrusted";
 /// With the value `v3`, this label gives a Mesh the meanings of Kuma 3.0.
 pub const SEMANTICS: &str = "ikada.io/semantics";
+/// This label of a Mesh names the release of Ikada whose defaults it has.
+pub const DEFAULTS: &str = "ikada.io/defaults";
 /// `kuma.io/zone`
 pub const ZONE: &str = "kuma.io/zone";
 /// `kuma.io/env`
@@ -46,10 +50,17 @@ pub const KUBERNETES_CONTROLLER: &str = "k8s-controller";
 /// services. The value has the ClusterIPs, separated by `_` and with a `-` for each `:`, or is
 /// `None`.
 pub const CLUSTER_IP_PREFIX: &str = "cluster-ip.ikada.io/";
+/// With the name of a Service, this label is `true` on the Dataplane of each Pod that joins or
+/// leaves it while its selector switches. The Service's clients accept those Pods' identities.
+pub const SWITCHING_PREFIX: &str = "switching.ikada.io/";
 /// A ZoneEgress has this label while its Pod is not ready. The value is `true` or [`TERMINATING`].
 pub const NOT_READY: &str = "ikada.io/not-ready";
 /// This value of [`NOT_READY`] says that the Pod is ending. Its proxy answers while it drains.
 pub const TERMINATING: &str = "terminating";
+/// A Dataplane has this value of [`NOT_READY`] while only Ikada's own watch makes it `NotReady`.
+pub const BY_WATCH: &str = "watch";
+/// The global adds this label to a MeshService that it sends to other zones, such as `1-of-2`.
+pub const INSTANCES: &str = "ikada.io/instances";
 /// A MeshService has this label if its Service has `sessionAffinity: ClientIP`.
 pub const SESSION_AFFINITY: &str = "ikada.io/session-affinity";
 /// This label of a MeshService says which Pods its Service prefers: `Local` for the client's node

@@ -46,6 +46,34 @@ fn copies(world: &World) -> BTreeMap<Key, (Labels, Value)> {
 }
 
 #[test]
+fn zones_learn_the_instances_behind_a_multi_zone_service() {
+    for protocol in PROTOCOLS {
+        let mut global = Site::global();
+        let [mut east, mut west] = ["east", "west"].map(Site::new);
+        let mut counts_in_east = |global: &mut Site, healthy: u32| {
+            let mut web = labelled(service("web", 80), json!({"app": "web"}));
+            web["status"] = json!({"dataplaneProxies": {"healthy": healthy, "total": 2}});
+            west.put([web]);
+            Stream::open(protocol, &mut west, global);
+            Stream::open(protocol, global, &mut east);
+            let copy = east.world.list(Kind::MeshService).next().unwrap();
+            copy.label("ikada.io/instances").map(str::to_owned)
+        };
+        assert_eq!(counts_in_east(&mut global, 0), None);
+
+        let selector = json!({"meshService": {"matchLabels": {"app": "web"}}});
+        let spec = json!({"selector": selector, "ports": [{"port": 80}]});
+        global.put([json!({"type": "MeshMultiZoneService", "name": "all", "spec": spec})]);
+        assert_eq!(counts_in_east(&mut global, 0).as_deref(), Some("0-of-2"));
+        assert_eq!(counts_in_east(&mut global, 1), None);
+
+        let mesh = json!({"type": "Mesh", "name": "default"});
+        global.put([labelled(mesh, json!({"ikada.io/defaults": "0.5.0"}))]);
+        assert_eq!(counts_in_east(&mut global, 1).as_deref(), Some("1-of-2"));
+    }
+}
+
+#[test]
 fn the_view_has_what_the_sync_delivers() {
     for protocol in PROTOCOLS {
         let mut global = Site::global();

@@ -5,7 +5,7 @@
 
 use crate::{
     context::{Generated, Settings, type_urls},
-    destination::{Destination, spread::Spread},
+    destination::{Destination, spread::Spread, zone_shares},
     memo::{
         ByPtr, Memo, Overrun, Remembered,
         inputs::{Instances, Trace, Tracked},
@@ -300,12 +300,15 @@ pub(crate) fn endpoints(
 ) -> Result<(Generated, Arc<Trace>), Refusal> {
     let key = EndpointsKey(ByPtr(destination.clone()), spread.clone());
     let make = |mesh_view: &MeshView<'_>| {
-        let all = destination.endpoints(mesh_view);
+        let mut all = destination.endpoints(mesh_view);
         let arranged = match &spread {
             Some(spread) => {
                 budget::for_kind(Kind::MeshLoadBalancingStrategy, || spread.arrange(all))
             }
-            None => all,
+            None => {
+                zone_shares::take_counts(&mut all);
+                all
+            }
         };
         Ok(encoded(
             type_urls::ENDPOINT,

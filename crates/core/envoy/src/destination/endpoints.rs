@@ -5,8 +5,9 @@ use crate::{
     destination::{
         Destination, Target, cross_mesh,
         gates::{self, Gate},
-        kubernetes,
+        kubernetes, last_resorts,
         resource::{is_called_here, is_remote, members},
+        zone_shares::{self, CountsByZone, INSTANCE_WEIGHT},
     },
     view::MeshView,
     wire::{
@@ -23,9 +24,10 @@ use envoy_types::pb::envoy::config::{
 };
 use ikada_model::{
     Dataplane, Kind, MeshService, Resource,
-    dataplane::{Inbound, Tags},
+    dataplane::{Inbound, InboundAvailability, Tags},
+    kinds::zone_ingress::AvailableService,
     labels::{self, TAG_SERVICE},
-    mesh_service::{Port, TargetPort},
+    mesh_service::{InstanceCounts, Port, TargetPort},
 };
 use ikada_policy::budget;
 use std::{
@@ -45,7 +47,7 @@ pub(crate) type Localities = BTreeMap<(String, u32), Vec<LbEndpoint>>;
 
 impl Destination {
     /// Its endpoints in all zones, under the name of its cluster. Those whose address cannot be
-    /// resolved are left out.
+    /// resolved are left out. Envoy gets the result after [`zone_shares::take_counts`].
     pub(crate) fn endpoints(&self, mesh_view: &MeshView<'_>) -> ClusterLoadAssignment {
         if let Some(excerpt) = mesh_view.excerpt {
             return excerpt
@@ -55,6 +57,8 @@ impl Destination {
                 .unwrap_or_default();
         }
         let mut out = Localities::new();
+        let mut counts = CountsByZone::new();
+        let mut local = InstanceCounts::default();
         match &self.target {
             Target::Resource { resource, .. } if !is_called_here(mesh_view, resource) => {
                 let ingresses = gates::zone_ingresses(mesh_view, resource.zone())
@@ -71,15 +75,24 @@ impl Destination {
                 }
             }
             Target::Resource { resource, port } => {
-                add_local_members(&mut out, mesh_view, resource, port);
-                add_remote_members(&mut out, mesh_view, resource, port);
+                let share = if weighs_zones(mesh_view, resource) {
+                    INSTANCE_WEIGHT
+                } else {
+                    1
+                };
+                local = add_local_members(&mut out, mesh_view, resource, port, share);
+                counts = add_remote_members(&mut out, mesh_view, resource, port);
             }
             Target::Legacy { tags } => match self.named_mesh() {
                 Some(mesh) => add_of_named_mesh(&mut out, mesh_view, mesh, self.label(), tags),
-                None => add_legacy(&mut out, mesh_view, self.label(), tags),
+                None => local = add_legacy(&mut out, mesh_view, self.label(), tags),
             },
         }
-        assignment(&self.cluster, out)
+
+        counts.insert(mesh_view.world.settings().zone.clone(), local);
+        let mut all = assignment(&self.cluster, out);
+        zone_shares::attach_counts(&mut all, &counts);
+        all
     }
 
     /// Whether it is a MeshMultiZoneService that selects no MeshService of this zone.
@@ -102,12 +115,18 @@ impl Destination {
                 add_egresses(&mut out, mesh_view, &resource.labels)
             }
             Target::Resource { resource, port } => {
-                add_local_members(&mut out, mesh_view, resource, port)
+                add_local_members(&mut out, mesh_view, resource, port, 1);
             }
-            Target::Legacy { tags } => add_inbounds(&mut out, mesh_view, tags, 1),
+            Target::Legacy { tags } => {
+                add_inbounds(&mut out, mesh_view, tags, 1);
+            }
         }
         assignment(&self.cluster, out)
     }
+}
+
+fn weighs_zones(mesh_view: &MeshView<'_>, resource: &Resource) -> bool {
+    resource.kind() == Kind::MeshMultiZoneService && zone_shares::counts_instances(mesh_view)
 }
 
 /// A port of a MeshMultiZoneService leads to the port with the same number.
@@ -116,7 +135,9 @@ fn add_local_members(
     mesh_view: &MeshView<'_>,
     resource: &Arc<Resource>,
     port: &Port,
-) {
+    share: u32,
+) -> InstanceCounts {
+    let mut counts = InstanceCounts::default();
     for (service, spec) in members(mesh_view, resource)
         .into_iter()
         .filter(|(r, _)| !is_remote(r))
@@ -126,56 +147,97 @@ fn add_local_members(
         } else {
             spec.ports.iter().find(|p| p.port == port.port)
         };
-        port.into_iter()
-            .for_each(|port| add_instances(out, mesh_view, service, spec, port));
+        if let Some(port) = port {
+            counts += add_instances(out, mesh_view, service, spec, port, share);
+        }
     }
+    counts
 }
 
-/// The ingresses of other zones come after the own instances. A MeshMultiZoneService leaves out
-/// zones without a healthy instance.
+/// What the members of a destination have in another zone.
+#[derive(Default)]
+struct RemoteZone {
+    is_available: bool,
+    /// They are zero if the global has not sent them.
+    counts: InstanceCounts,
+}
+
+/// The ingresses of other zones come after the own instances. For a MeshMultiZoneService, a zone
+/// with only unready instances is a last resort. Its ingress knows which of them may get calls.
 fn add_remote_members(
     out: &mut Localities,
     mesh_view: &MeshView<'_>,
     resource: &Arc<Resource>,
     port: &Port,
-) {
-    let serves = |spec: &MeshService| {
-        resource.kind() == Kind::MeshService
-            || spec.state == "Available" && spec.ports.iter().any(|p| p.port == port.port)
-    };
-    let zones: BTreeSet<&str> = members(mesh_view, resource)
-        .into_iter()
-        .filter(|(r, spec)| is_remote(r) && serves(spec))
-        .map(|(r, _)| r.zone())
-        .collect();
-    for zone in zones {
-        let tags = Tags::from([(labels::ZONE.to_owned(), zone.to_owned())]);
-        for gate in gates::ingresses(mesh_view, zone) {
-            out.entry((zone.to_owned(), 1))
-                .or_default()
-                .push(lb_endpoint(gate, &tags, &Tags::new(), 1));
+) -> CountsByZone {
+    let is_one_service = resource.kind() == Kind::MeshService;
+    let mut zones: BTreeMap<&str, RemoteZone> = BTreeMap::new();
+    for (member, spec) in members(mesh_view, resource) {
+        if is_remote(member) && spec.ports.iter().any(|p| p.port == port.port) {
+            let zone = zones.entry(member.zone()).or_default();
+            zone.is_available |= is_one_service || spec.state == "Available";
+            zone.counts += InstanceCounts::of_synced(member).unwrap_or_default();
         }
     }
+    zones.retain(|_, zone| zone.is_available || zone.counts.total > 0);
+
+    let mut counts = CountsByZone::new();
+    for (name, zone) in zones {
+        let tags = Tags::from([(labels::ZONE.to_owned(), name.to_owned())]);
+        let ingresses = gates::ingresses(mesh_view, name);
+        let share = match zone.counts.ready {
+            _ if !weighs_zones(mesh_view, resource) => 1,
+            0 => INSTANCE_WEIGHT,
+            ready => zone_shares::gate_weight(ready, ingresses.len()),
+        };
+        for gate in ingresses {
+            let mut endpoint = lb_endpoint(gate, &tags, &Tags::new(), share);
+            if !zone.is_available {
+                last_resorts::mark(&mut endpoint);
+            }
+            out.entry((name.to_owned(), 1)).or_default().push(endpoint);
+        }
+        counts.insert(name.to_owned(), zone.counts);
+    }
+    counts
 }
 
-/// Healthy instances of one port of a local MeshService.
+/// The ready instances and last resorts of one port of a local MeshService.
 fn add_instances(
     out: &mut Localities,
     mesh_view: &MeshView<'_>,
     service: &Resource,
     spec: &MeshService,
     port: &Port,
-) {
+    share: u32,
+) -> InstanceCounts {
     let leads_here = |inbound: &Inbound| match &port.target_port {
         Some(TargetPort::Number(n)) => inbound.port == *n,
         Some(TargetPort::Name(name)) => inbound.name == *name,
         None => inbound.port == 0,
     };
     let is_of_one_pod = spec.selector.dataplane_ref.is_some();
+    let mut counts = InstanceCounts::default();
     for (r, dp, inbound) in inbounds(mesh_view, service, spec) {
-        if leads_here(inbound) && kubernetes::is_endpoint(service, is_of_one_pod, inbound) {
-            push(out, mesh_view, r, dp, inbound, 1);
+        if leads_here(inbound) {
+            let availability = kubernetes::availability(service, is_of_one_pod, r, inbound);
+            counts += count(mesh_view, availability);
+            push(out, mesh_view, r, dp, inbound, availability, share);
         }
+    }
+    counts
+}
+
+/// What one inbound adds to the counts of its zone.
+fn count(mesh_view: &MeshView<'_>, availability: InboundAvailability) -> InstanceCounts {
+    let is_expected = match availability {
+        InboundAvailability::Ready | InboundAvailability::LastResort => true,
+        InboundAvailability::TakenOut => zone_shares::counts_instances(mesh_view),
+        InboundAvailability::Ignored => false,
+    };
+    InstanceCounts {
+        ready: u32::from(availability == InboundAvailability::Ready),
+        total: u32::from(is_expected),
     }
 }
 
@@ -251,14 +313,21 @@ fn has_tags(tags: &Tags, wanted: &Tags) -> bool {
         .all(|(k, v)| tags.get(k).is_some_and(|has| v == "*" || has == v))
 }
 
-/// Everything of a legacy service that has these tags.
-fn add_legacy(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wanted: &Tags) {
-    if gates::is_external(mesh_view, service) {
+/// Everything of a legacy service that has these tags. Returns the counts of this zone.
+fn add_legacy(
+    out: &mut Localities,
+    mesh_view: &MeshView<'_>,
+    service: &str,
+    wanted: &Tags,
+) -> InstanceCounts {
+    let counts = if gates::is_external(mesh_view, service) {
         add_external_services(out, mesh_view, service, wanted);
+        InstanceCounts::default()
     } else {
-        add_inbounds(out, mesh_view, wanted, local_share(mesh_view));
-    }
+        add_inbounds(out, mesh_view, wanted, local_share(mesh_view))
+    };
     add_offers(out, mesh_view, service, wanted);
+    counts
 }
 
 /// The cross-mesh listeners of a mesh in all zones. In the client's own mesh, the service need not
@@ -284,8 +353,8 @@ fn add_of_named_mesh(
     });
 }
 
-/// Every ingress weighs as much as all instances behind it, so each local instance counts once per
-/// ingress.
+/// The weight of a local instance. In Kuma every ingress weighs as much as all instances behind it,
+/// so each local instance counts once per ingress.
 fn local_share(mesh_view: &MeshView<'_>) -> u32 {
     let ingresses: BTreeSet<Gate<'_>> = mesh_view
         .mtls()
@@ -293,21 +362,49 @@ fn local_share(mesh_view: &MeshView<'_>) -> u32 {
         .flat_map(|_| gates::remote_ingresses(mesh_view))
         .map(|(gate, _)| gate)
         .collect();
+    if !ingresses.is_empty() && zone_shares::counts_instances(mesh_view) {
+        return INSTANCE_WEIGHT;
+    }
     u32::try_from(ingresses.len()).unwrap_or(MAX_WEIGHT)
 }
 
 /// The ways to what other zones have of a legacy service with these tags.
 fn add_offers(out: &mut Localities, mesh_view: &MeshView<'_>, service: &str, wanted: &Tags) {
-    for (gate, offer) in gates::offers(mesh_view, service)
-        .into_iter()
-        .filter(|(_, offer)| has_tags(&offer.tags, wanted))
-    {
+    let mut offers = gates::offers(mesh_view, service);
+    offers.retain(|(_, offer)| has_tags(&offer.tags, wanted));
+    let weights = zone_shares::ingress_weights(mesh_view, &offers);
+    let of_all_zones = weights.values().copied().fold(0, u32::saturating_add);
+
+    for (gate, offer) in offers {
         if gates::by_egress(mesh_view) {
-            add_egresses(out, mesh_view, &offer.tags);
+            let egresses = gates::serving_egresses(mesh_view);
+            let share = zone_shares::gate_weight(of_all_zones / INSTANCE_WEIGHT, egresses.len());
+            for egress in egresses {
+                add_offer(out, mesh_view, (egress, offer), &offer.tags, share);
+            }
         } else {
-            add_gate(out, mesh_view, gate, &offer.tags, offer.instances);
+            let share = weights.get(&gate).copied().unwrap_or(offer.instances);
+            add_offer(out, mesh_view, (gate, offer), &offer.tags, share);
         }
     }
+}
+
+/// A zone proxy that leads to what another zone offers.
+pub(crate) fn add_offer(
+    out: &mut Localities,
+    mesh_view: &MeshView<'_>,
+    (gate, offer): (Gate<'_>, &AvailableService),
+    tags: &Tags,
+    share: u32,
+) {
+    let mut endpoint = lb_endpoint(gate, tags, &Tags::new(), share);
+    if offer.is_last_resort {
+        last_resorts::mark(&mut endpoint);
+    }
+    let zone = tags.get(labels::ZONE).map_or("", String::as_str);
+    out.entry(place(mesh_view, zone))
+        .or_default()
+        .push(endpoint);
 }
 
 /// The egresses, for the ExternalServices with these tags that they call.
@@ -345,15 +442,16 @@ pub(crate) fn add_gate(
         .push(lb_endpoint(gate, tags, &Tags::new(), share));
 }
 
-/// Local healthy inbounds that have all these tags.
+/// The local ready inbounds and last resorts that have all these tags.
 pub(crate) fn add_inbounds(
     out: &mut Localities,
     mesh_view: &MeshView<'_>,
     tags: &Tags,
     share: u32,
-) {
+) -> InstanceCounts {
+    let mut counts = InstanceCounts::default();
     let Some(service) = tags.get(TAG_SERVICE) else {
-        return;
+        return counts;
     };
     for r in mesh_view
         .world
@@ -366,11 +464,14 @@ pub(crate) fn add_inbounds(
             .networking
             .inbound
             .iter()
-            .filter(|i| has_tags(&i.tags, tags) && i.is_healthy())
+            .filter(|i| has_tags(&i.tags, tags))
         {
-            push(out, mesh_view, r, dp, inbound, share);
+            let availability = inbound.availability(&r.labels);
+            counts += count(mesh_view, availability);
+            push(out, mesh_view, r, dp, inbound, availability, share);
         }
     }
+    counts
 }
 
 fn push(
@@ -379,8 +480,14 @@ fn push(
     r: &Resource,
     dp: &Dataplane,
     inbound: &Inbound,
+    availability: InboundAvailability,
     share: u32,
 ) {
+    let is_last_resort = match availability {
+        InboundAvailability::Ready => false,
+        InboundAvailability::LastResort => true,
+        InboundAvailability::TakenOut | InboundAvailability::Ignored => return,
+    };
     if inbound.port == PLACEHOLDER_PORT {
         return;
     }
@@ -391,14 +498,14 @@ fn push(
         .tags
         .get(labels::ZONE)
         .map_or_else(|| r.zone(), String::as_str);
+
+    let mut endpoint = lb_endpoint((address, inbound.port), &inbound.tags, &r.labels, share);
+    if is_last_resort {
+        last_resorts::mark(&mut endpoint);
+    }
     out.entry(place(mesh_view, zone))
         .or_default()
-        .push(lb_endpoint(
-            (address, inbound.port),
-            &inbound.tags,
-            &r.labels,
-            share,
-        ));
+        .push(endpoint);
 }
 
 /// The locality and priority of the endpoints in a zone.
@@ -454,7 +561,7 @@ pub(crate) fn assignment(cluster: &str, localities: Localities) -> ClusterLoadAs
             ..Default::default()
         })
     };
-    ClusterLoadAssignment {
+    let mut assignment = ClusterLoadAssignment {
         cluster_name: cluster.to_owned(),
         endpoints: localities
             .into_iter()
@@ -466,5 +573,7 @@ pub(crate) fn assignment(cluster: &str, localities: Localities) -> ClusterLoadAs
             })
             .collect(),
         ..Default::default()
-    }
+    };
+    last_resorts::move_to_lowest_priority(&mut assignment);
+    assignment
 }

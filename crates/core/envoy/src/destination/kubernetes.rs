@@ -26,7 +26,7 @@ use envoy_types::pb::envoy::{
 };
 use ikada_model::{
     Kind, Resource, Tags,
-    dataplane::Inbound,
+    dataplane::{Inbound, InboundAvailability},
     labels::{self, NODE_HOSTNAME, NODE_ZONE},
 };
 use ikada_policy::budget;
@@ -49,20 +49,31 @@ impl Destination {
     }
 }
 
-/// Whether a MeshService sends calls to an inbound that it selects.
+/// Which calls a MeshService sends to an inbound that it selects.
 ///
 /// A Pod has an inbound for each Service, and they disagree on its readiness if only one Service
 /// has `publishNotReadyAddresses`. The client of a headless Service has chosen the Pod itself, and
 /// reaches it in any state.
-pub(super) fn is_endpoint(service: &Resource, is_of_one_pod: bool, inbound: &Inbound) -> bool {
+pub(super) fn availability(
+    service: &Resource,
+    is_of_one_pod: bool,
+    dataplane: &Resource,
+    inbound: &Inbound,
+) -> InboundAvailability {
     if !service.is_derived_from_kubernetes() {
-        return inbound.is_healthy();
+        return inbound.availability(&dataplane.labels);
     }
     let is_own = inbound
         .tags
         .get(labels::SERVICE_NAME)
         .is_none_or(|name| service.label(labels::SERVICE_NAME) == Some(name));
-    is_own && (is_of_one_pod || inbound.is_healthy())
+    if !is_own {
+        InboundAvailability::Ignored
+    } else if is_of_one_pod {
+        InboundAvailability::Ready
+    } else {
+        inbound.availability(&dataplane.labels)
+    }
 }
 
 /// Makes a cluster give each hash the same endpoint. A MeshLoadBalancingStrategy comes later, and

@@ -8,6 +8,7 @@ pub(crate) mod external;
 pub(crate) mod failover;
 pub(crate) mod gates;
 pub(crate) mod kubernetes;
+pub(crate) mod last_resorts;
 pub(crate) mod mesh_gates;
 pub(crate) mod renewal;
 pub(crate) mod resource;
@@ -15,6 +16,7 @@ pub(crate) mod security;
 pub(crate) mod spread;
 pub(crate) mod traits;
 pub(crate) mod virtual_services;
+pub(crate) mod zone_shares;
 
 use crate::{
     context::GenerateError,
@@ -26,11 +28,16 @@ use crate::{
 use ikada_model::{
     BackendRef, Dataplane, Kind, Kri, Resource,
     dataplane::{OutboundBackendRef, Tags},
-    kinds::external_service::ExternalService,
+    kinds::{external_service::ExternalService, mesh_multi_zone_service::MeshMultiZoneService},
     labels::{TAG_PROTOCOL, TAG_SERVICE},
+    mesh::MeshDefaults,
     mesh_service::Port,
 };
-use ikada_policy::{Backend, cluster_of_tags, resolve_port};
+use ikada_policy::{
+    Backend,
+    backend::{CallSite, nearest_with_labels},
+    cluster_of_tags, resolve_port,
+};
 use std::sync::Arc;
 
 /// What an outbound or backend reference leads to.
@@ -294,7 +301,7 @@ impl Destination {
         r: &OutboundBackendRef,
     ) -> Result<Option<Arc<Destination>>, Refusal> {
         mesh_view.world.reader.destination(kind, &r.name, &r.labels);
-        let Some(resource) = find(mesh_view, kind, &r.name, &r.labels) else {
+        let Some(resource) = find(mesh_view, kind, r) else {
             return Ok(None);
         };
         mesh_view.world.reader.found(resource);
@@ -320,12 +327,68 @@ impl Destination {
 
     /// What a backend reference in a conf of this policy leads to. `None` if the resource or its
     /// port does not exist, or cannot be read: one route must not stop all its clients.
+    /// `called` is the destination that the route is for.
     pub(crate) fn of_backend_ref(
         mesh_view: &MeshView<'_>,
         origin: &Resource,
         r: &BackendRef,
+        called: Option<&Destination>,
     ) -> Result<Option<Arc<Destination>>, Refusal> {
-        Ok(match mesh_view.world.resolve_backend_ref(origin, r) {
+        let site = Some(CallSite {
+            zone: &mesh_view.world.settings().zone,
+            called: called.and_then(Destination::service_resource),
+        });
+        if r.target_ref.labels.is_empty() || mesh_view.defaults() >= MeshDefaults::V0_5 {
+            return Destination::of_backend_ref_at(mesh_view, origin, r, site);
+        }
+
+        // An older mesh keeps the oldest service, unless no call can get there.
+        match Destination::of_backend_ref_at(mesh_view, origin, r, None)? {
+            Some(oldest) if oldest.is_in_unreachable_zone(mesh_view) => {
+                Destination::of_backend_ref_at(mesh_view, origin, r, site)
+            }
+            oldest => Ok(oldest),
+        }
+    }
+
+    fn service_resource(&self) -> Option<&Resource> {
+        match &self.target {
+            Target::Resource { resource, .. } => Some(resource),
+            Target::Legacy { .. } => None,
+        }
+    }
+
+    /// Whether it is a MeshService of another zone, and no ingress leads there.
+    fn is_in_unreachable_zone(&self, mesh_view: &MeshView<'_>) -> bool {
+        let is_remote = self
+            .service_resource()
+            .is_some_and(|it| it.kind() == Kind::MeshService && resource::is_remote(it));
+        if !is_remote {
+            return false;
+        }
+        let localities = self.endpoints(mesh_view).endpoints;
+        localities.iter().all(|it| it.lb_endpoints.is_empty())
+    }
+
+    /// Tells the planner that a MeshMultiZoneService depends on its members and their policies. Its
+    /// cluster does so too, but an inherited route may leave it without one.
+    pub(crate) fn note_members(&self, mesh_view: &MeshView<'_>) {
+        if let Some(service) = self.service_resource()
+            && let Some(spec) = service.view::<MeshMultiZoneService>()
+        {
+            let labels = spec.selector.mesh_service.match_labels.clone();
+            let read = crate::Read::Labelled(Kind::MeshService, labels);
+            mesh_view.world.reader.read(read);
+        }
+    }
+
+    fn of_backend_ref_at(
+        mesh_view: &MeshView<'_>,
+        origin: &Resource,
+        r: &BackendRef,
+        site: Option<CallSite<'_>>,
+    ) -> Result<Option<Arc<Destination>>, Refusal> {
+        Ok(match mesh_view.world.resolve_backend_ref(origin, r, site) {
             Some(Backend::Real(kri)) => match mesh_view
                 .world
                 .find_by_kri(&kri)
@@ -396,14 +459,15 @@ pub(crate) fn service_kind(name: &str) -> Option<Kind> {
     Kind::by_name(name).filter(|k| k.descriptor().is_destination())
 }
 
-/// By display name in the proxy's zone and mesh, or the oldest one with these labels. In a v3 mesh,
-/// a name also finds the MeshService of another zone.
+/// By display name in the proxy's zone and mesh, or by labels. In a v3 mesh, a name also finds the
+/// MeshService of another zone.
 fn find<'a>(
     mesh_view: &MeshView<'a>,
     kind: Kind,
-    name: &str,
-    wanted: &Tags,
+    reference: &OutboundBackendRef,
 ) -> Option<&'a Arc<Resource>> {
+    let name = reference.name.as_str();
+    let wanted = &reference.labels;
     if wanted.is_empty() {
         let own = mesh_view
             .world
@@ -419,9 +483,11 @@ fn find<'a>(
         }
         return own.or_else(|| of_global(mesh_view, kind, name));
     }
-    ikada_policy::backend::oldest_with_labels(
+    nearest_with_labels(
         mesh_view.world.list_in(kind, mesh_view.mesh_name),
         wanted,
+        &reference.port.to_string(),
+        CallSite::of_outbound(mesh_view.defaults(), &mesh_view.world.settings().zone),
     )
 }
 
@@ -497,9 +563,10 @@ fn common_protocol(mesh_view: &MeshView<'_>, service: &str) -> Protocol {
     let dataplanes = mesh_view
         .world
         .dataplanes_of_service(mesh_view.mesh_name, service)
-        .filter_map(|r| r.view::<Dataplane>());
-    let inbounds = dataplanes
-        .flat_map(|dp| &dp.networking.inbound)
-        .filter(|i| i.service() == Some(service) && i.is_healthy());
+        .filter_map(|r| Some((r, r.view::<Dataplane>()?)));
+    let inbounds = dataplanes.flat_map(|(r, dp)| {
+        let all = dp.networking.inbound.iter();
+        all.filter(move |i| i.service() == Some(service) && i.is_endpoint(&r.labels))
+    });
     Protocol::common(inbounds.map(|i| i.tags.get(TAG_PROTOCOL)).chain(remote))
 }

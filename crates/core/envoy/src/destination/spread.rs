@@ -1,7 +1,7 @@
 //! Which endpoints of a destination a client prefers for where they are.
 
 use crate::{
-    destination::{Destination, gates, kubernetes::Nearby},
+    destination::{Destination, gates, kubernetes::Nearby, last_resorts, zone_shares},
     view::{MeshView, ProxyView},
     wire::{proto::u32v, resources::MAX_PRIORITY},
 };
@@ -10,8 +10,7 @@ use envoy_types::pb::{
     envoy::config::{
         core::v3::{Locality, Metadata},
         endpoint::v3::{
-            ClusterLoadAssignment, LbEndpoint, LocalityLbEndpoints,
-            cluster_load_assignment::Policy, lb_endpoint::HostIdentifier,
+            ClusterLoadAssignment, LbEndpoint, LocalityLbEndpoints, cluster_load_assignment::Policy,
         },
     },
     google::protobuf::{Struct, value::Kind},
@@ -26,11 +25,10 @@ use ikada_model::{
 };
 use ikada_pki::sha256;
 use ikada_policy::{PolicySpec, TypedMatch, budget};
-use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const TAGS: &str = "envoy.lb";
-pub(super) const LABELS: &str = "io.kuma.labels";
+pub(crate) const LABELS: &str = "io.kuma.labels";
 /// Percent: the next priority takes over some traffic when fewer than half of the endpoints are
 /// healthy.
 const OVERPROVISIONING: u32 = 200;
@@ -56,7 +54,10 @@ struct Groups {
     keys: BTreeSet<String>,
     /// Priority and zones.
     failover: Vec<(u32, ZoneSet)>,
+    /// Envoy applies this factor to the endpoints that it ejects.
     overprovisioning: u32,
+    /// This one applies to the instances that are not ready.
+    exact_overprovisioning: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -133,14 +134,18 @@ impl Spread {
                 .as_ref()
                 .and_then(|l| l.affinity_tags.as_deref())
                 .unwrap_or_default();
+            let cross_zone = conf.cross_zone.as_ref();
+            let exact = cross_zone.map_or(OVERPROVISIONING, exact_overprovisioning);
             Groups {
                 affinity: affinity(client, wanted),
                 keys: wanted.iter().map(|t| t.key.clone()).collect(),
-                failover: failover(&zone, conf.cross_zone.as_ref()),
-                overprovisioning: conf
-                    .cross_zone
-                    .as_ref()
-                    .map_or(OVERPROVISIONING, overprovisioning),
+                failover: failover(&zone, cross_zone),
+                overprovisioning: if zone_shares::counts_instances(mesh_view) {
+                    exact
+                } else {
+                    cross_zone.map_or(OVERPROVISIONING, overprovisioning)
+                },
+                exact_overprovisioning: exact,
             }
         });
         Spread {
@@ -172,6 +177,21 @@ impl Spread {
 
     /// Groups the endpoints.
     pub(crate) fn arrange(&self, mut assignment: ClusterLoadAssignment) -> ClusterLoadAssignment {
+        let counts = zone_shares::take_counts(&mut assignment);
+        // The factor that came with last resorts was for the earlier priorities.
+        assignment.policy = None;
+        let mut assignment = self.group(assignment);
+
+        let marked = last_resorts::take(&mut assignment);
+        if let Some(groups) = &self.groups {
+            let factor = groups.exact_overprovisioning;
+            zone_shares::apply_threshold(&mut assignment.endpoints, &counts, factor);
+        }
+        last_resorts::append(&mut assignment, marked);
+        assignment
+    }
+
+    fn group(&self, mut assignment: ClusterLoadAssignment) -> ClusterLoadAssignment {
         if let Some(nearby) = &self.nearby {
             nearby.narrow(&mut assignment);
         }
@@ -227,14 +247,7 @@ impl Spread {
         for group in &mut assignment.endpoints {
             group
                 .lb_endpoints
-                .sort_by_cached_key(|e| match &e.host_identifier {
-                    Some(HostIdentifier::Endpoint(endpoint)) => endpoint
-                        .address
-                        .as_ref()
-                        .map(Message::encode_to_vec)
-                        .unwrap_or_default(),
-                    _ => Vec::new(),
-                });
+                .sort_by_cached_key(last_resorts::address_of);
         }
         assignment.policy = Some(Policy {
             overprovisioning_factor: u32v(groups.overprovisioning),
@@ -371,6 +384,15 @@ fn failover(zone: &str, conf: Option<&CrossZone>) -> Vec<(u32, ZoneSet)> {
 
 /// Whole hundreds, as upstream.
 fn overprovisioning(conf: &CrossZone) -> u32 {
+    threshold_percent(conf).map_or(OVERPROVISIONING, |p| (100.0 / p).trunc() as u32 * 100)
+}
+
+/// It is rounded up, so that a zone at its threshold keeps all calls.
+fn exact_overprovisioning(conf: &CrossZone) -> u32 {
+    threshold_percent(conf).map_or(OVERPROVISIONING, |p| (10_000.0 / p).ceil() as u32)
+}
+
+fn threshold_percent(conf: &CrossZone) -> Option<f64> {
     let percentage = conf
         .failover_threshold
         .as_ref()
@@ -378,10 +400,7 @@ fn overprovisioning(conf: &CrossZone) -> u32 {
             IntOrString::Text(text) => text.parse().ok(),
             n @ IntOrString::Int(_) => n.as_f64(),
         });
-    match percentage.filter(|p| (1.0..=100.0).contains(p)) {
-        Some(p) => (100.0 / p).trunc() as u32 * 100,
-        None => OVERPROVISIONING,
-    }
+    percentage.filter(|p| (1.0..=100.0).contains(p))
 }
 
 #[cfg(test)]
@@ -391,7 +410,7 @@ mod tests {
         destination::endpoints::assignment,
         wire::proto::{socket, string_struct},
     };
-    use envoy_types::pb::envoy::config::endpoint::v3::Endpoint;
+    use envoy_types::pb::envoy::config::endpoint::v3::{Endpoint, lb_endpoint::HostIdentifier};
     use ikada_model::kinds::mesh_load_balancing_strategy::FailoverThreshold;
 
     fn endpoint(n: u32, zone: &str, more: (&str, &str), labels: &[(&str, &str)]) -> LbEndpoint {
@@ -465,6 +484,7 @@ mod tests {
                 (2, ZoneSet::Only(set(&[]))),
             ],
             overprovisioning: 200,
+            exact_overprovisioning: 200,
         };
         let spread = Spread {
             zone: text("east"),

@@ -103,6 +103,10 @@ fn endpoints(assignment: &Value) -> Vec<Endpoint<'_>> {
     all
 }
 
+fn is_last_resort((_, metadata): &Endpoint<'_>) -> bool {
+    metadata[ikada_envoy::LAST_RESORT_METADATA].is_object()
+}
+
 /// The endpoints that can get calls, the preferred ones first: those of the subset, unless it is
 /// empty.
 fn in_use<'a, 'e>(all: &'a [Endpoint<'e>], subset: &Value) -> Vec<&'a Endpoint<'e>> {
@@ -353,6 +357,9 @@ impl Hop<'_> {
             let reason = missing
                 .as_deref()
                 .unwrap_or("The destination has no healthy endpoint");
+            combine(decisions, fails(503, reason));
+        } else if all.iter().all(is_last_resort) {
+            let reason = "The destination has no healthy endpoint, only last resorts";
             combine(decisions, fails(503, reason));
         } else if direct.is_object() {
             for (endpoint, _) in &all {

@@ -78,7 +78,14 @@ pub struct AvailableService {
     /// Whether it is an ExternalService that is reached through the zone's egress.
     #[proto(4)]
     pub external_service: bool,
+    /// Whether the instances are last resorts. It is stored as [`LAST_RESORT_SUFFIX`].
+    #[serde(skip)]
+    pub is_last_resort: bool,
 }
+
+/// The stored `mesh` of an offer of last resorts ends in this. No mesh has such a name, so Kuma and
+/// Ikada 0.4.0 ignore the offer. They would call the instances if a tag or a count marked it.
+pub const LAST_RESORT_SUFFIX: &str = ":last-resort";
 
 /// What is known of the kind.
 pub static KIND: KindSpec = KindSpec {
@@ -90,7 +97,14 @@ impl View for ZoneIngress {
     const KIND: Kind = Kind::ZoneIngress;
 
     fn parse(resource: &Resource) -> Option<Self> {
-        resource.parse_spec()
+        let mut ingress: ZoneIngress = resource.parse_spec()?;
+        for offer in &mut ingress.available_services {
+            if let Some(length) = offer.mesh.strip_suffix(LAST_RESORT_SUFFIX).map(str::len) {
+                offer.mesh.truncate(length);
+                offer.is_last_resort = true;
+            }
+        }
+        Some(ingress)
     }
 }
 

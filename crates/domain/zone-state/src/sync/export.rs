@@ -2,6 +2,7 @@
 
 use super::{
     canonical::canonical,
+    instances,
     item::Item,
     rules::{Direction, has_flags, hashed_name},
     withheld::Withheld,
@@ -233,6 +234,11 @@ impl Exporter {
         if self.direction == Direction::ToGlobal {
             all.insert(labels::ZONE.to_owned(), self.zone.clone());
             all.remove(labels::GRACE_PERIOD);
+        } else if r.kind() == Kind::MeshService {
+            all.remove(labels::INSTANCES);
+            if let Some(counts) = instances::counts(world, r) {
+                all.insert(labels::INSTANCES.to_owned(), counts.to_string());
+            }
         }
         all
     }

@@ -7,6 +7,7 @@ pub mod adapt;
 pub mod canonical;
 pub mod export;
 pub mod forms;
+pub mod instances;
 pub mod item;
 pub mod preview;
 pub mod reader;

@@ -8,7 +8,7 @@ use super::{Limited, gateway::PortLimits};
 use crate::{
     clusters,
     context::type_urls,
-    destination::Destination,
+    destination::{Destination, last_resorts},
     policies::{collector::Target, conf::duration, tls},
     view::ProxyView,
     wire::{
@@ -124,6 +124,7 @@ fn in_mesh(
         .endpoints
         .into_iter()
         .flat_map(|group| group.lb_endpoints)
+        .filter(|instance| !last_resorts::is_marked(instance))
         .collect();
     instances
         .iter_mut()

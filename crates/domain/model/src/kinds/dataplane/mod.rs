@@ -8,7 +8,7 @@ use super::KindSpec;
 use crate::{
     duration::GoDuration,
     kind::Kind,
-    labels::{Labels, TAG_PROTOCOL, TAG_SERVICE, WORKLOAD},
+    labels::{BY_WATCH, Labels, NOT_READY, TAG_PROTOCOL, TAG_SERVICE, WORKLOAD},
     mesh::MeshServicesMode,
     protobuf::{Proto, Unread},
     protocol,
@@ -444,6 +444,19 @@ impl View for Dataplane {
     }
 }
 
+/// Which calls an inbound gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InboundAvailability {
+    /// It gets its share.
+    Ready,
+    /// Only Ikada's own watch has made it `NotReady`, so it gets what no other instance answers.
+    LastResort,
+    /// Its owner, its probe or Kubernetes has made it `NotReady`. It gets nothing.
+    TakenOut,
+    /// It is no instance of its service.
+    Ignored,
+}
+
 impl Inbound {
     /// Section name: the inbound's name, else the port as text.
     pub fn section(&self) -> String {
@@ -469,6 +482,27 @@ impl Inbound {
     /// State Ready and not reported unhealthy.
     pub fn is_healthy(&self) -> bool {
         self.state == State::Ready && self.health.as_ref().is_none_or(|h| h.ready)
+    }
+    /// Which calls it gets, if its Dataplane has these labels.
+    pub fn availability(&self, labels: &Labels) -> InboundAvailability {
+        match self.state {
+            _ if self.is_healthy() => InboundAvailability::Ready,
+            State::Ignored => InboundAvailability::Ignored,
+            State::NotReady
+                if self.service_probe.is_none()
+                    && labels.get(NOT_READY).is_some_and(|by| by == BY_WATCH) =>
+            {
+                InboundAvailability::LastResort
+            }
+            _ => InboundAvailability::TakenOut,
+        }
+    }
+    /// Whether it is ready or a last resort, if its Dataplane has these labels.
+    pub fn is_endpoint(&self, labels: &Labels) -> bool {
+        matches!(
+            self.availability(labels),
+            InboundAvailability::Ready | InboundAvailability::LastResort
+        )
     }
     /// Port of the application.
     pub fn workload_port(&self) -> u32 {

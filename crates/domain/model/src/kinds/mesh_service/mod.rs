@@ -1,8 +1,10 @@
 //! MeshService: what is known of it, and the typed view of its canonical spec and status.
 
+mod instances;
 mod rules;
 
 pub use super::label_selector::LabelSelector;
+pub use instances::InstanceCounts;
 
 use super::KindSpec;
 use crate::{
