@@ -23,6 +23,7 @@ mod catalogue_stream;
 mod expansions;
 mod generator;
 mod held;
+mod last_known;
 mod merge;
 mod question;
 mod resources;
@@ -48,6 +49,7 @@ use generator::NewGenerator;
 use held::{Held, Name};
 use ikada_envoy::catalogue::GENERATOR;
 use ikada_first_use::{REPORT_TYPE, Report, catalogue::TYPE_URL as CATALOGUE};
+use last_known::LastKnown;
 use merge::Outdated;
 use question::Questions;
 use resources::{Outcome, Resources};
@@ -110,6 +112,7 @@ pub struct Machine {
     node: Bytes,
     upstream: Option<Upstream>,
     standing: Standing,
+    last_known: LastKnown,
     /// Counts the changes that may affect the [`Report`].
     revision: u64,
     address_revision: u64,
@@ -139,6 +142,7 @@ impl Machine {
             node: Bytes::new(),
             upstream: None,
             standing: Standing::default(),
+            last_known: LastKnown::default(),
             revision: 0,
             address_revision: 0,
         };
@@ -151,6 +155,7 @@ impl Machine {
         self.drop_catalogue();
         self.standing.is_stale = saved.is_stale;
         self.secrets.reports_missing = saved.is_stale;
+        self.last_known.restore(saved.last_known);
         for mut response in saved.responses {
             // A newer trust bundle must not be rolled back.
             if response.type_url == SECRET {
@@ -197,6 +202,7 @@ impl Machine {
             catalogue: self.catalogue.save(),
             earlier_manifests: Some(self.expansions.earlier.clone()),
             expansions: self.expansions.save(),
+            last_known: self.save_last_known(),
             ..Saved::default()
         }
     }
@@ -264,6 +270,7 @@ impl Machine {
 
     pub fn on_request(&mut self, request: Request) {
         self.note_request(&request);
+        self.last_known.on_request(&request);
         if self.node.is_empty() {
             self.node = request.node.clone();
         }
@@ -397,9 +404,8 @@ impl Machine {
         }
         let mut to_envoy = Vec::new();
         self.send_clusters(&mut to_envoy);
-        for resources in [&mut self.endpoints, &mut self.secrets] {
-            resources.send(resources.due(|_| true), &mut to_envoy);
-        }
+        self.send_endpoints(&mut to_envoy);
+        self.secrets.send(self.secrets.due(|_| true), &mut to_envoy);
         self.send_listeners(&mut to_envoy);
         for resources in &mut self.others {
             resources.send(resources.due(|_| true), &mut to_envoy);

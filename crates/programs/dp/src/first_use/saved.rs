@@ -7,7 +7,7 @@ use ikada_first_use::catalogue::Manifest;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use prost::Message;
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::{self, Read, Seek, Write},
     net::IpAddr,
@@ -23,6 +23,8 @@ const DESCRIPTOR: &str = "services";
 #[derive(Default)]
 pub struct InUse {
     pub addresses: BTreeSet<IpAddr>,
+    /// Those that are in the file.
+    recorded: BTreeSet<IpAddr>,
     file: PathBuf,
     /// A crash may have cut the last line.
     lacks_line_break: bool,
@@ -35,26 +37,37 @@ impl InUse {
         let file = dir.join(IN_USE_FILE);
         let bytes = fs::read(&file).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
-        let lines = text.lines().chain(
-            saved
-                .into_iter()
-                .flat_map(|saved| &saved.in_use)
-                .map(String::as_str),
-        );
-        let addresses = lines.filter_map(|line| line.trim().parse().ok()).collect();
+        let parse = |line: &str| line.trim().parse::<IpAddr>().ok();
+        let recorded: BTreeSet<IpAddr> = text.lines().filter_map(parse).collect();
+        let inherited = saved.into_iter().flat_map(|saved| &saved.in_use);
+        let mut addresses = recorded.clone();
+        addresses.extend(inherited.map(String::as_str).filter_map(parse));
         InUse {
             addresses,
+            recorded,
             file,
             lacks_line_break: bytes.last().is_some_and(|last| *last != b'\n'),
             warning: ThrottledWarning::default(),
         }
     }
 
+    /// Leaves to the next start only the addresses that are used from now on.
+    pub fn clear_file(&mut self) {
+        if fs::remove_file(&self.file).is_ok() {
+            self.recorded.clear();
+            self.lacks_line_break = false;
+        }
+    }
+
     /// Returns whether the address is new.
     pub fn insert(&mut self, ip: IpAddr) -> bool {
-        if !self.addresses.insert(ip) {
-            return false;
+        if self.recorded.insert(ip) {
+            self.append(ip);
         }
+        self.addresses.insert(ip)
+    }
+
+    fn append(&mut self, ip: IpAddr) {
         let line = format!("{}{ip}\n", if self.lacks_line_break { "\n" } else { "" });
         let written = fs::OpenOptions::new()
             .append(true)
@@ -69,7 +82,6 @@ impl InUse {
                 self.file.display()
             ));
         }
-        true
     }
 }
 
@@ -101,6 +113,20 @@ pub struct Saved {
     pub(super) earlier_manifests: Option<EarlierManifests>,
     #[prost(message, repeated, tag = "6")]
     pub(super) expansions: Vec<SavedExpansion>,
+    /// The key is the name of an assignment.
+    #[prost(btree_map = "string, message", tag = "40")]
+    pub(super) last_known: BTreeMap<String, KnownInstances>,
+}
+
+/// The instances that an assignment has, or has had last.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct KnownInstances {
+    /// Each is an encoded `Address` of Envoy.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub addresses: Vec<Vec<u8>>,
+    /// The assignment is empty now.
+    #[prost(bool, tag = "2")]
+    pub has_lost_all: bool,
 }
 
 /// What a first use falls back to if the current manifest fails.
@@ -132,7 +158,11 @@ impl Saved {
     /// Passes it on to the next program in memory, because it has private keys.
     pub fn pass_on(mut self, epoch: u32) -> io::Result<()> {
         self.epoch = epoch;
-        let mut memory = fs::File::from(memfd_create(DESCRIPTOR, MFdFlags::MFD_CLOEXEC)?);
+        let mut memory = match memfd_create(DESCRIPTOR, MFdFlags::MFD_CLOEXEC) {
+            Ok(memory) => fs::File::from(memory),
+            // A security policy may forbid that call. Envoy's hot restart needs this directory too.
+            Err(_) => tempfile::tempfile_in("/dev/shm")?,
+        };
         memory.write_all(&self.encode_to_vec())?;
         memory.rewind()?;
         handover::keep(DESCRIPTOR, memory.into());
@@ -158,6 +188,27 @@ impl Saved {
 mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn a_start_loads_only_what_the_previous_run_has_used() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = || {
+            let mut in_use = InUse::read(dir.path(), None);
+            in_use.clear_file();
+            in_use
+        };
+        let once = IpAddr::from([241, 0, 0, 1]);
+        let always = IpAddr::from([241, 0, 0, 2]);
+
+        let mut first = start();
+        first.insert(once);
+        first.insert(always);
+        let mut second = start();
+        assert!(!second.insert(always));
+
+        assert_eq!(second.addresses, [once, always].into());
+        assert_eq!(start().addresses, [always].into());
+    }
 
     #[test]
     fn the_addresses_in_use_survive_a_restart_and_a_damaged_file() {

@@ -36,6 +36,8 @@ const STREAM_PAUSE: Duration = Duration::from_millis(100);
 const LOGIN_INTERVAL: Duration = Duration::from_secs(2);
 /// During an outage, its reason is read again at this interval.
 const OUTAGE_INTERVAL: Duration = Duration::from_secs(10);
+/// After this long without a control plane, Envoy gets the last known instances of empty services.
+const LAST_KNOWN_DELAY: Duration = Duration::from_secs(10);
 /// The shortest time between two reports of what is loaded.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// After a response with this many resources and removals, freed memory is given back.
@@ -156,6 +158,7 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
         grpc::Server::default().serve(listener, handler),
         relay.keep_connected(),
         follow,
+        session.follow_outages(),
         session.generate()
     );
 }
@@ -234,6 +237,11 @@ impl Session {
         self.changed.send_replace(());
     }
 
+    pub(super) fn has_deleted_list(&self) -> bool {
+        let state = self.state.lock();
+        state.lists.as_ref().is_some_and(Lists::has_deleted_file)
+    }
+
     /// Changes how Envoy holds connections, and sends what follows from that.
     pub(super) fn with_lists(&self, change: impl FnOnce(&mut Option<Lists>, &mut Machine)) {
         {
@@ -255,6 +263,24 @@ impl Session {
                 return;
             }
         }
+    }
+
+    /// Tells the machine when an outage of the control plane begins and ends, until dropped.
+    async fn follow_outages(&self) {
+        loop {
+            self.until_connected_is(false).await;
+            let reconnection = timeout(LAST_KNOWN_DELAY, self.until_connected_is(true));
+            if reconnection.await.is_err() {
+                self.step(|machine| machine.set_outage(true));
+                self.until_connected_is(true).await;
+                self.step(|machine| machine.set_outage(false));
+            }
+        }
+    }
+
+    async fn until_connected_is(&self, wanted: bool) {
+        let mut changes = self.changed.subscribe();
+        while self.is_connected() != wanted && changes.changed().await.is_ok() {}
     }
 
     pub(super) fn ask_for_catalogue(&self, asks: bool) {

@@ -30,7 +30,7 @@ pub struct Standing {
     pub is_confirmed: bool,
     /// Envoy was started from an earlier configuration, which no node has confirmed.
     pub is_stale: bool,
-    is_rejected: bool,
+    pub is_rejected: bool,
     unsaved: Unsaved,
 }
 

@@ -4,6 +4,7 @@
 mod catalogue;
 mod catalogue_model;
 mod last_good;
+mod last_known;
 mod waits;
 
 use super::*;
