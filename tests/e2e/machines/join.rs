@@ -413,6 +413,40 @@ async fn a_token_is_renewed_for_one_name_until_its_id_is_revoked() -> Result<()>
 }
 
 #[tokio::test]
+async fn an_unused_mesh_neither_opens_the_first_zone_nor_replaces_its_ca() -> Result<()> {
+    const GET_CA: &str = "ikadactl get secret default.ca-builtin-cert-ca-1 -o json";
+    init();
+    let dir = tempfile::tempdir()?;
+    let global = Host::new(dir.path(), "global-1")?;
+    let zone = Host::new(dir.path(), "cp-1")?;
+    global.run("ikada-cp init --global").await?;
+    zone.run("ikada-cp init --deny-by-default").await?;
+    let ca: serde_json::Value = serde_json::from_str(&zone.run(GET_CA).await?.stdout)?;
+    let ca = ca["data"].as_str().context("the Secret has no data")?;
+    let token = global
+        .run("ikadactl generate user-token --name join --group mesh-system:admin --valid-for 1h")
+        .await?;
+    fs::write(zone.root.join("admin.token"), token.stdout)?;
+    let certificate = global.read("var/lib/ikada-cp/tls/kuma-cp.crt");
+    fs::write(zone.root.join("global.crt"), certificate)?;
+
+    // Without `--yes`, the join fails if any policy or key of the global would reach the zone.
+    zone.run(&format!(
+        "ikadactl zone join --global https://127.0.0.1:{} --global-ca-cert-file global.crt \
+         --global-token-file admin.token",
+        global.variables["KUMA_API_SERVER_HTTPS_PORT"]
+    ))
+    .await?;
+
+    for host in [&global, &zone] {
+        let permissions = host.run("ikadactl get meshtrafficpermissions").await?;
+        assert!(!permissions.stdout.contains("allow-mesh"));
+        assert!(host.run(GET_CA).await?.stdout.contains(ca));
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_zone_enrolls_its_own_zone_proxies_and_a_name_needs_the_certificate() -> Result<()> {
     init();
     let dir = tempfile::tempdir()?;

@@ -39,6 +39,9 @@ class ReleasedZones:
         }
         site.install(nodes, proxies, packages="released")
         in_parallel(start_application, [self.east_web, self.west.app])
+        # Up to 0.4.0, the global's unused mesh does not give way to that of the first zone.
+        site.command(self.global_cp, "ikada-cp init --global --tls-name global-1.example.org")
+        site.command(self.global_cp, "ikadactl delete mesh default")
         # The page of 0.3.0 leaves the first zone with its own signing key, which `check` reports.
         site.follow(INSTALL, "Add a global and a second zone")
         self.start_west_zone_proxies()

@@ -16,6 +16,7 @@ pub use snapshot_progress::SnapshotProgress;
 use anyhow::{Context, Result, bail, ensure};
 use file::{ConfigFile, JOIN_ADDRESSES};
 use http::Method;
+use ikada_admission::installed;
 use ikada_config::{Config, Flags};
 use ikada_enroll::{
     API_SOCKET, ClusterSettings, Environment, Invitation, Machine, MachineArgs, ZoneInvitation,
@@ -244,15 +245,10 @@ impl Node {
     }
 
     async fn create_mesh(&self, api: &LocalApi, allows_all: bool) -> Result<()> {
-        let mtls =
-            json!({"enabledBackend": "ca-1", "backends": [{"name": "ca-1", "type": "builtin"}]});
-        let mesh = json!({
-            "type": "Mesh",
-            "name": "default",
-            "labels": ikada_admission::installed_mesh_labels(),
-            "meshServices": {"mode": "Exclusive"},
-            "mtls": mtls,
-        });
+        let mut mesh = installed::mesh_spec();
+        mesh["type"] = json!("Mesh");
+        mesh["name"] = json!(installed::MESH);
+        mesh["labels"] = json!(ikada_admission::installed_mesh_labels());
         if !api
             .get("/meshes/default")
             .await
@@ -263,16 +259,11 @@ impl Node {
             self.machine.changed("Created the mesh default, with mTLS");
         }
         if allows_all {
-            let rule = json!({
-                "default": {
-                    "allow": [{"spiffeID": {"type": "Prefix", "value": "spiffe://default"}}],
-                },
-            });
             let permission = json!({
                 "type": "MeshTrafficPermission",
-                "mesh": "default",
-                "name": "allow-mesh",
-                "spec": {"rules": [rule]},
+                "mesh": installed::MESH,
+                "name": installed::PERMISSION,
+                "spec": installed::permission_spec(),
             });
             api.call(
                 Method::PUT,

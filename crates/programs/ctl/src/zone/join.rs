@@ -4,7 +4,7 @@ use super::{
     args::{GlobalApi, Join},
     own_policies::OwnPolicies,
     plan::{Item, Plan},
-    probe,
+    probe, unused_mesh,
 };
 use crate::{
     base::{
@@ -149,6 +149,7 @@ async fn compare(
     own: &[Item],
     without_keys: &[Item],
     global: &Client,
+    has_other_zones: bool,
 ) -> Result<(Plan, OwnPolicies)> {
     let mut theirs = Vec::new();
     let mut in_use = BTreeSet::new();
@@ -186,10 +187,17 @@ async fn compare(
             in_use.insert(mesh.name.clone());
         }
     }
-    Ok((
-        Plan::of(own, &theirs, &in_use),
-        OwnPolicies::of(own, &theirs),
-    ))
+
+    let deletions = if has_other_zones {
+        Vec::new()
+    } else {
+        unused_mesh::take(own, &mut theirs, &in_use)
+    };
+    let plan = Plan {
+        deletions,
+        ..Plan::of(own, &theirs, &in_use)
+    };
+    Ok((plan, OwnPolicies::of(own, &theirs)))
 }
 
 /// What else a zone that is no member yet has to agree to.
@@ -262,7 +270,9 @@ fn print(plan: &Plan, policies: &OwnPolicies, args: &Join) -> Result<()> {
              no effect; --move-policies moves them there:"
         }
     };
+    let deletions: Vec<String> = plan.deletions.iter().map(ToString::to_string).collect();
     for (title, lines) in [
+        ("Deleted from the global's unused mesh:", &deletions),
         ("Moves to the global:", &plan.moves),
         (of_policies, &policies.lines),
         ("Good to know:", &plan.notes),
@@ -365,12 +375,12 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
         .await
         .with_context(unchanged)?;
 
-    let (mut plan, policies) = compare(&own, &without_keys, global).await?;
-    plan.notes.extend(notes.iter().cloned().chain(tested.notes));
     let has_other_zones = list::<ResourceMeta>(global, "/zones")
         .await?
         .iter()
         .any(|other| other.name != name);
+    let (mut plan, policies) = compare(&own, &without_keys, global, has_other_zones).await?;
+    plan.notes.extend(notes.iter().cloned().chain(tested.notes));
     let reach = if has_other_zones {
         "They then apply to the other zones too."
     } else {
@@ -419,6 +429,13 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
             .with_context(unchanged)?;
     }
 
+    for unused in &plan.deletions {
+        let path = item(unused.kind, &unused.mesh, &unused.stored_name);
+        let answer = global.call(Method::DELETE, &path, None).await?;
+        answer
+            .ok()
+            .with_context(|| format!("the global keeps {unused}; the zone is unchanged"))?;
+    }
     for write in &plan.writes {
         let answer = global
             .call(
@@ -431,7 +448,7 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
             .ok()
             .with_context(|| format!("the global does not take {write}; the zone is unchanged"))?;
     }
-    let (now, _) = compare(&own, &without_keys, global).await?;
+    let (now, _) = compare(&own, &without_keys, global, has_other_zones).await?;
     let keys_as_planned =
         now.overwritten.is_empty() && now.replaced_secrets == plan.replaced_secrets;
     ensure!(

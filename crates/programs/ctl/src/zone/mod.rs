@@ -8,6 +8,7 @@ mod own_policies;
 mod plan;
 mod probe;
 mod recover;
+mod unused_mesh;
 
 pub use args::Zone;
 

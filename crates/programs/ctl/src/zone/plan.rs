@@ -22,9 +22,9 @@ pub struct Item {
     pub name: String,
     /// Its name where it was read.
     pub stored_name: String,
-    labels: Labels,
+    pub labels: Labels,
     /// Its REST form without metadata and status.
-    content: Map<String, Value>,
+    pub content: Map<String, Value>,
 }
 
 impl Item {
@@ -150,7 +150,8 @@ impl Item {
             .to_string()
             .contains(&format!("\"secret\":{}", json!(secret.name)))
     }
-    fn is_ca_of(&self, mesh: &Item) -> bool {
+    /// Whether this Secret is part of a CA of the mesh.
+    pub fn is_ca_of(&self, mesh: &Item) -> bool {
         ["builtin", "external"]
             .iter()
             .any(|kind| self.name.starts_with(&format!("{}.ca-{kind}-", mesh.name)))
@@ -175,6 +176,8 @@ type GlobalItems<'a> = BTreeMap<(Kind, &'a str, &'a str), &'a Item>;
 /// What joining takes.
 #[derive(Debug, Default)]
 pub struct Plan {
+    /// To be deleted on the global before the writes, so that an interrupted join finds the rest.
+    pub deletions: Vec<Item>,
     /// To be written on the global, in this order.
     pub writes: Vec<Item>,
     /// Mesh and name of the zone's Secrets that give way to the global's.

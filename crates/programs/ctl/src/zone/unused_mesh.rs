@@ -1,0 +1,118 @@
+//! Lets the mesh of `ikada-cp init --global` give way to that of the first zone. Otherwise its CA
+//! would replace the zone's, and its permission would open a zone that denies by default.
+
+use super::plan::Item;
+use ikada_admission::{default_policies, installed, installed_mesh_labels};
+use ikada_model::Kind;
+use std::collections::BTreeSet;
+
+/// If the global's mesh is as `init` has created it and has no proxies, removes it from `global`,
+/// so that the zone's moves there. Also removes its unedited policies, and returns those. The
+/// global must have no other zone.
+pub fn take(zone: &[Item], global: &mut Vec<Item>, in_use: &BTreeSet<String>) -> Vec<Item> {
+    let key = (Kind::Mesh, installed::MESH, installed::MESH);
+    let Some(mesh) = global.iter().find(|item| item.key() == key) else {
+        return Vec::new();
+    };
+    // An earlier release has set only some of the labels.
+    let is_installed = installed_mesh_labels()
+        .keys()
+        .any(|label| mesh.labels.contains_key(label))
+        && installed::mesh_spec().as_object() == Some(&mesh.content);
+    // With the zone's CA, it is the zone's own mesh after an earlier join or a restore.
+    let has_same_ca = global
+        .iter()
+        .filter(|item| item.kind == Kind::Secret && item.is_ca_of(mesh))
+        .any(|theirs| {
+            zone.iter()
+                .any(|own| own.key() == theirs.key() && own.content == theirs.content)
+        });
+    let is_unused = mesh.is_sent() && !has_same_ca && !in_use.contains(installed::MESH);
+    if !is_installed || !is_unused || zone.iter().all(|own| own.key() != key) {
+        return Vec::new();
+    }
+
+    let mut created = default_policies(installed::MESH, &mesh.labels, false);
+    created.push((
+        Kind::MeshTrafficPermission,
+        installed::PERMISSION.to_owned(),
+        installed::permission_spec(),
+    ));
+    let (unedited, rest): (Vec<Item>, Vec<Item>) = std::mem::take(global)
+        .into_iter()
+        .filter(|item| item.key() != key)
+        .partition(|item| {
+            item.is_sent()
+                && created.iter().any(|(kind, name, spec)| {
+                    item.key() == (*kind, installed::MESH, name.as_str()) && item.spec() == spec
+                })
+        });
+    *global = rest;
+    unedited
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::zone::plan::Plan;
+    use serde_json::{Value, json};
+
+    const CA_KEY: &str = "default.ca-builtin-key-ca-1";
+
+    fn item(kind: Kind, name: &str, mut fields: Value) -> Item {
+        fields["type"] = json!(kind.name());
+        fields["mesh"] = json!("default");
+        fields["name"] = json!(name);
+        Item::of(fields).unwrap()
+    }
+
+    /// The mesh, its CA and its permission.
+    fn after_init(ca: &str) -> Vec<Item> {
+        let mut mesh = installed::mesh_spec();
+        mesh["labels"] = json!(installed_mesh_labels());
+        let permission = json!({"spec": installed::permission_spec()});
+        vec![
+            item(Kind::Mesh, "default", mesh),
+            item(Kind::Secret, CA_KEY, json!({"data": ca})),
+            item(Kind::MeshTrafficPermission, "allow-mesh", permission),
+        ]
+    }
+
+    fn names(items: &[Item]) -> Vec<&str> {
+        items.iter().map(|item| item.name.as_str()).collect()
+    }
+
+    #[test]
+    fn the_mesh_of_init_gives_way_and_an_edited_policy_stays() {
+        let zone = &after_init("zone")[..2];
+        let mut global = after_init("global");
+        let edited = json!({"spec": {"to": []}});
+        global.push(item(Kind::MeshRetry, "mesh-retry-all-default", edited));
+
+        let deleted = take(zone, &mut global, &BTreeSet::new());
+        let plan = Plan::of(zone, &global, &BTreeSet::new());
+
+        assert_eq!(names(&deleted), ["allow-mesh"]);
+        assert_eq!(names(&plan.writes), ["default", CA_KEY, "default"]);
+        assert!(plan.replaced_secrets.is_empty());
+        assert_eq!(plan.risks.len(), 1);
+        assert!(plan.risks[0].contains("mesh-retry-all-default"));
+    }
+
+    #[test]
+    fn a_mesh_stays_if_it_is_edited_or_used_or_has_no_successor() {
+        let mut edited = after_init("global");
+        edited[0].content.remove("meshServices");
+        let used = Some("default".to_owned());
+
+        for (zone, mut global, in_use) in [
+            (after_init("zone"), edited, None),
+            (after_init("zone"), after_init("global"), used),
+            (after_init("zone"), after_init("zone"), None),
+            (Vec::new(), after_init("global"), None),
+        ] {
+            assert!(take(&zone, &mut global, &BTreeSet::from_iter(in_use)).is_empty());
+            assert_eq!(global.len(), 3);
+        }
+    }
+}
