@@ -143,6 +143,8 @@ class TestUpgradeOfZones:
                 f"ikadactl delete meshcircuitbreaker {name}" for name in writer.acknowledged
             ]
             writer.nodes[0].run(*deletions)
+        # So is a route that the MeshMultiZoneServices of this older mesh do not inherit.
+        zones.global_cp.run("ikadactl delete meshhttproute stage")
         for node in zones.nodes:
             # No release schedules backups by default.
             node.wait_for("ikadactl check --ignore backups")

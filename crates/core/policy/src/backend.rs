@@ -4,6 +4,7 @@ use crate::select::{kri_of_ref, labels_match};
 use ikada_model::{
     BackendRef, Kind, Kri, Resource, Tags, TargetRefKind,
     labels::{ORIGIN, TAG_SERVICE},
+    mesh::MeshDefaults,
 };
 use ikada_world::World;
 use sha2::{Digest, Sha256};
@@ -19,9 +20,66 @@ pub enum Backend {
     Legacy(Tags),
 }
 
+/// Where a reference by labels is used. It decides among the services that have them.
+#[derive(Clone, Copy)]
+pub struct CallSite<'a> {
+    /// The client's zone.
+    pub zone: &'a str,
+    /// The service whose route has the reference.
+    pub called: Option<&'a Resource>,
+}
+
+/// How far a service is from a [`CallSite`], nearest first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub enum ServiceDistance {
+    Called,
+    CalledZone,
+    OwnZone,
+    Elsewhere,
+}
+
+impl<'a> CallSite<'a> {
+    /// The site of an outbound. It is `None` in a mesh where labels mean the oldest service.
+    pub fn of_outbound(defaults: MeshDefaults, zone: &'a str) -> Option<Self> {
+        (defaults >= MeshDefaults::V0_5).then_some(CallSite { zone, called: None })
+    }
+
+    /// A service without the port is never preferred, or its arrival would fail the calls.
+    pub fn distance(self, service: &Resource, section: &str) -> ServiceDistance {
+        let is_in = |zone: &str| service.kind() == Kind::MeshService && service.zone() == zone;
+        match self.called {
+            _ if resolve_port(service, section).is_none() => ServiceDistance::Elsewhere,
+            Some(called) if called.key == service.key => ServiceDistance::Called,
+            Some(called) if called.kind() == Kind::MeshService && is_in(called.zone()) => {
+                ServiceDistance::CalledZone
+            }
+            _ if is_in(self.zone) => ServiceDistance::OwnZone,
+            _ => ServiceDistance::Elsewhere,
+        }
+    }
+}
+
+/// The `sectionName` of a reference, or else its port as text.
+pub fn section_of_ref(r: &BackendRef) -> String {
+    match r.port {
+        Some(port) if r.target_ref.section_name.is_empty() => port.to_string(),
+        _ => r.target_ref.section_name.clone(),
+    }
+}
+
 /// Resolves a reference in a conf that `origin` contributed. `None`: nothing has the labels, or the
 /// kind is no destination.
 pub fn resolve_backend_ref(world: &World, origin: &Resource, r: &BackendRef) -> Option<Backend> {
+    resolve_backend_ref_at(world, origin, r, None)
+}
+
+/// The same, with labels meaning [`nearest_with_labels`].
+pub fn resolve_backend_ref_at(
+    world: &World,
+    origin: &Resource,
+    r: &BackendRef,
+    site: Option<CallSite<'_>>,
+) -> Option<Backend> {
     let t = &r.target_ref;
     if !r.is_real() {
         let mut tags = t.tags.clone();
@@ -33,30 +91,37 @@ pub fn resolve_backend_ref(world: &World, origin: &Resource, r: &BackendRef) -> 
         .then_some(Backend::Legacy(tags));
     }
     let kind = t.kind.resource()?;
-    let section = match r.port {
-        _ if !t.section_name.is_empty() => t.section_name.clone(),
-        Some(port) => port.to_string(),
-        None => String::new(),
-    };
+    let section = section_of_ref(r);
     let kri = if t.labels.is_empty() {
         kri_of_ref(origin, kind, &t.name, &t.namespace)
     } else {
-        Kri::of(oldest_with_labels(
-            world.list_in(kind, origin.mesh()),
-            &t.labels,
-        )?)
+        let all = world.list_in(kind, origin.mesh());
+        Kri::of(nearest_with_labels(all, &t.labels, &section, site)?)
     };
     Some(Backend::Real(kri.with_section(section)))
 }
 
-/// What a reference by labels means: the oldest that has them all, then the first name. Without
-/// labels, nothing.
+/// What a reference by labels to a port means: the called service, one of its zone, or one of the
+/// client's zone. Among equals and without a site, it is the oldest, and then the first name.
+pub fn nearest_with_labels<'w>(
+    all: impl Iterator<Item = &'w Arc<Resource>>,
+    wanted: &Tags,
+    section: &str,
+    site: Option<CallSite<'_>>,
+) -> Option<&'w Arc<Resource>> {
+    all.filter(|r| !wanted.is_empty() && labels_match(wanted, &r.labels))
+        .min_by_key(|&r| {
+            let distance = site.map(|site| site.distance(r, section));
+            (distance, r.creation_time, r.name())
+        })
+}
+
+/// The oldest resource that has all the labels, then the first name. Without labels, nothing.
 pub fn oldest_with_labels<'w>(
     all: impl Iterator<Item = &'w Arc<Resource>>,
     wanted: &Tags,
 ) -> Option<&'w Arc<Resource>> {
-    all.filter(|r| !wanted.is_empty() && labels_match(wanted, &r.labels))
-        .min_by_key(|r| (r.creation_time, &r.key.name))
+    nearest_with_labels(all, wanted, "", None)
 }
 
 /// The MeshExternalService or MeshMultiZoneService of the global that has this name there. A zone

@@ -14,6 +14,7 @@ pub mod http_route;
 pub mod identity;
 pub mod inbound;
 pub mod index;
+pub mod inheritance;
 pub mod legacy;
 pub mod matching;
 pub mod merge;

@@ -4,6 +4,7 @@ use crate::{
     budget,
     http_route::conf_list,
     http_route::{hashes, item_conf},
+    inheritance::{self, MemberIndex, MemberItem},
     order,
     rules::{ResourceRule, RuleOrigin},
     select::{kri_of_ref, labels_match},
@@ -110,6 +111,60 @@ enum PortFilter {
     Number(u32),
 }
 
+impl PortFilter {
+    /// The section that it means in a resource. It is `None` if there is no such port.
+    fn section_in(&self, r: &Resource) -> Option<String> {
+        match self {
+            PortFilter::None => Some(String::new()),
+            PortFilter::Name(n) => ports(r).into_iter().map(|(_, s)| s).find(|s| s == n),
+            PortFilter::Number(n) => ports(r).into_iter().find(|(p, _)| p == n).map(|(_, s)| s),
+        }
+    }
+}
+
+/// The labels and the port that a `to` reference asks for. Without labels, it goes by its name.
+fn labels_and_port(kind: Kind, target: &TargetRef) -> (Tags, PortFilter) {
+    if target.labels.is_empty()
+        && kind == Kind::MeshService
+        && target.section_name.is_empty()
+        && let Some((labels, number)) = legacy_service_name(&target.name)
+    {
+        return (labels, number.map_or(PortFilter::None, PortFilter::Number));
+    }
+    let port = if target.section_name.is_empty() || kind == Kind::MeshHTTPRoute {
+        PortFilter::None
+    } else {
+        PortFilter::Name(target.section_name.clone())
+    };
+    (target.labels.clone(), port)
+}
+
+/// The section with which [`resolve_target_ref`] returns a service, which need not be stored yet.
+pub(crate) fn section_meant(
+    policy: &Resource,
+    target: &TargetRef,
+    service: &Resource,
+) -> Option<String> {
+    let kind = service.kind();
+    if target.kind.resource() != Some(kind)
+        || producer_zone(policy).is_some_and(|zone| zone != service.zone())
+    {
+        return None;
+    }
+
+    let (wanted, port) = labels_and_port(kind, target);
+    let is_meant = if wanted.is_empty() {
+        service.display_name() == target.name
+            && Kri::of(service) == kri_of_ref(policy, kind, &target.name, &target.namespace)
+    } else {
+        labels_match(&wanted, &service.labels)
+    };
+    if !is_meant {
+        return None;
+    }
+    port.section_in(service)
+}
+
 /// Resources that a `to` reference means.
 pub fn resolve_target_ref(
     world: &World,
@@ -137,20 +192,7 @@ fn resolve_in_any_zone(world: &World, policy: &Resource, target: &TargetRef) -> 
             .into_iter()
             .collect();
     }
-    let mut wanted = target.labels.clone();
-    let mut port = if target.section_name.is_empty() || kind == Kind::MeshHTTPRoute {
-        PortFilter::None
-    } else {
-        PortFilter::Name(target.section_name.clone())
-    };
-    if wanted.is_empty()
-        && kind == Kind::MeshService
-        && target.section_name.is_empty()
-        && let Some((labels, number)) = legacy_service_name(&target.name)
-    {
-        wanted = labels;
-        port = number.map_or(PortFilter::None, PortFilter::Number);
-    }
+    let (wanted, port) = labels_and_port(kind, target);
     let resources: Vec<&Arc<Resource>> = if wanted.is_empty() {
         find_by_kri(
             world,
@@ -163,15 +205,10 @@ fn resolve_in_any_zone(world: &World, policy: &Resource, target: &TargetRef) -> 
             .filter(|r| labels_match(&wanted, &r.labels))
             .collect()
     };
-    let section_of = |r: &Resource| match &port {
-        PortFilter::None => Some(String::new()),
-        PortFilter::Name(n) => ports(r).into_iter().map(|(_, s)| s).find(|s| s == n),
-        PortFilter::Number(n) => ports(r).into_iter().find(|(p, _)| p == n).map(|(_, s)| s),
-    };
     resources
         .into_iter()
         .filter_map(|r| {
-            section_of(r).map(|section| ResolvedRef {
+            port.section_in(r).map(|section| ResolvedRef {
                 resource: r.clone(),
                 section,
             })
@@ -244,7 +281,70 @@ pub fn sorted_to_entries<'a>(
     })
 }
 
-/// Rules of matched policies by resource: one for each resource, or port, that some item means.
+/// The confs of a MeshMultiZoneService's inherited routes, by the indices of their entries.
+type InheritedRoutes = HashMap<usize, Arc<Value>>;
+
+/// Gives each MeshMultiZoneService the entries that it inherits.
+fn add_inherited(
+    world: &World,
+    entries: &[ToEntry<'_>],
+    by_resource: &mut HashMap<Kri, Vec<(usize, String)>>,
+    keys: &mut BTreeMap<Kri, ResolvedRef>,
+) -> HashMap<Kri, InheritedRoutes> {
+    let mut routes: HashMap<Kri, InheritedRoutes> = HashMap::new();
+    let Some(mesh) = entries
+        .iter()
+        .find(|entry| entry.target.kind == TargetRefKind::MeshService)
+        .map(|entry| entry.policy.mesh())
+        .filter(|mesh| inheritance::is_enabled(world, mesh))
+    else {
+        return routes;
+    };
+
+    let index = MemberIndex::new(world);
+    for service in world.list_in(Kind::MeshMultiZoneService, mesh) {
+        let Some(set) = index.members_of(service) else {
+            continue;
+        };
+        let mut items = Vec::new();
+        for (member, resource) in set.members.iter().enumerate() {
+            let about = by_resource.get(&Kri::of(resource)).into_iter().flatten();
+            items.extend(about.map(|(id, section)| MemberItem {
+                id: *id,
+                policy: entries[*id].policy,
+                conf: &entries[*id].conf,
+                member,
+                section: section.clone(),
+            }));
+        }
+        budget::steps(4 * (set.members.len() + items.len()));
+        if items.is_empty() {
+            continue;
+        }
+
+        let whole = Kri::of(service);
+        for (id, outcome) in set.evaluate(&items) {
+            if !outcome.sections.is_empty()
+                && let Some(conf) = set.inherited_route(&entries[id])
+            {
+                routes.entry(whole.clone()).or_default().insert(id, conf);
+            }
+            for section in outcome.sections {
+                let about = by_resource.entry(whole.clone()).or_default();
+                about.push((id, section.clone()));
+                let resolved = ResolvedRef {
+                    resource: service.clone(),
+                    section,
+                };
+                keys.insert(resolved.kri(), resolved);
+            }
+        }
+    }
+    routes
+}
+
+/// Rules of matched policies by resource: one for each resource, or port, that some item means or
+/// that [inherits](inheritance) an item.
 pub fn resource_rules<'a>(
     world: &World,
     policies: impl IntoIterator<Item = &'a Arc<Resource>>,
@@ -269,6 +369,8 @@ pub fn resource_rules<'a>(
             keys.insert(whole.with_section(resolved.section.clone()), resolved);
         }
     }
+    let inherited_routes = add_inherited(world, &entries, &mut by_resource, &mut keys);
+
     // A selector by labels gives many resources the same items: they share the merged conf.
     let mut merged: HashMap<Vec<usize>, Vec<Arc<Value>>> = HashMap::new();
     let mut rules = BTreeMap::new();
@@ -281,10 +383,8 @@ pub fn resource_rules<'a>(
         let mut relevant: BTreeSet<usize> =
             by_mesh.get(mesh).into_iter().flatten().copied().collect();
         let by_port = matches!(key.kind, Kind::MeshService | Kind::MeshMultiZoneService);
-        let about = by_resource
-            .get(&key.without_section())
-            .into_iter()
-            .flatten();
+        let whole = key.without_section();
+        let about = by_resource.get(&whole).into_iter().flatten();
         relevant.extend(
             about
                 .filter(|(_, s)| !by_port || s.is_empty() || *s == key.section)
@@ -296,15 +396,21 @@ pub fn resource_rules<'a>(
         let Some(kind) = items.first().map(|e| e.policy.kind()) else {
             continue;
         };
-        let conf = merged
-            .entry(relevant)
-            .or_insert_with(|| {
-                conf_list(
-                    kind,
-                    &items.iter().map(|e| e.conf.clone()).collect::<Vec<_>>(),
-                )
-            })
-            .clone();
+        let conf = match inherited_routes.get(&whole) {
+            Some(routes) => {
+                let confs = relevant
+                    .iter()
+                    .map(|i| routes.get(i).unwrap_or(&entries[*i].conf).clone());
+                conf_list(kind, &Vec::from_iter(confs))
+            }
+            None => {
+                let confs = items.iter().map(|e| e.conf.clone());
+                merged
+                    .entry(relevant)
+                    .or_insert_with(|| conf_list(kind, &Vec::from_iter(confs)))
+                    .clone()
+            }
+        };
         let mut seen = BTreeSet::new();
         let origin = |e: &ToEntry| RuleOrigin {
             policy: e.policy.clone(),

@@ -22,7 +22,10 @@ use ikada_model::{
     labels::{DISPLAY_NAME, ORIGIN, TAG_SERVICE, WORKLOAD},
     mesh_service::{Port, TargetPort},
 };
-use ikada_policy::resource::ports;
+use ikada_policy::{
+    backend::{CallSite, of_any_zone},
+    resource::ports,
+};
 use ikada_world::World;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -662,15 +665,17 @@ impl Directory {
                 .filter(|r| r.kind().name() == wanted.kind);
             let found = if wanted.labels.is_empty() {
                 let is_own = |r: &'w Resource| place.zone_of(r) == zone;
-                let elsewhere = ikada_policy::backend::of_any_zone(of_kind.clone(), &wanted.name);
+                let elsewhere = of_any_zone(of_kind.clone(), &wanted.name);
                 of_kind
                     .filter(|r| is_own(r) || r.kind() != Kind::MeshService)
                     .min_by_key(|r| !is_own(r))
                     .or(elsewhere.filter(|_| world.is_v3(mesh)))?
             } else {
+                let site = CallSite::of_outbound(world.mesh_defaults(mesh), zone);
+                let port = wanted.port.to_string();
                 of_kind
                     .filter(|r| has_labels(r, &wanted.labels))
-                    .min_by_key(|r| r.creation_time)?
+                    .min_by_key(|r| (site.map(|site| site.distance(r, &port)), r.creation_time))?
             };
             let port = if wanted.port == 0 {
                 ports(found).first()?.0

@@ -1,7 +1,7 @@
 //! Audiences: the sets of proxies that policies select. A proxy gets the policies of its own
 //! audiences only, and each audience can reserve services to the node.
 
-use super::units::{Notes, Unit};
+use super::units::{Notes, PolicyNotes, Unit};
 use crate::encode::version;
 use ikada_first_use::catalogue::EVERY_SERVICE;
 use ikada_model::{Key, Resource, TargetRefKind, labels};
@@ -12,6 +12,7 @@ use ikada_policy::{
 };
 use ikada_world::World;
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet, HashMap},
     iter::successors,
     sync::Arc,
@@ -54,6 +55,20 @@ fn selects(world: &World, policy: &Resource, proxy: &Proxy<'_>) -> bool {
         .view()
         .and_then(|spec| proxy.select(world, policy, spec).ok());
     selection.is_some_and(|selection| !selection.is_empty())
+}
+
+/// Adds the MeshMultiZoneServices that may inherit a policy to its targets.
+fn with_inheriting<'n>(
+    notes: &'n PolicyNotes,
+    by_member: &HashMap<&str, Vec<&str>>,
+) -> Cow<'n, PolicyNotes> {
+    let mut extended = Cow::Borrowed(notes);
+    for target in &notes.targets {
+        for service in by_member.get(target.as_str()).into_iter().flatten() {
+            extended.to_mut().targets.insert((*service).to_owned());
+        }
+    }
+    extended
 }
 
 pub(super) struct Audience {
@@ -127,7 +142,13 @@ impl Audiences {
             Unit::Policy(key) => Some((world.get(key)?, notes.policy.as_deref()?)),
             _ => None,
         });
-        let policies: Vec<_> = policies.collect();
+        let mut by_member = HashMap::<&str, Vec<&str>>::new();
+        for (member, service) in units.iter().flat_map(|(_, notes)| &notes.members) {
+            by_member.entry(member).or_default().push(service);
+        }
+        let policies: Vec<_> = policies
+            .map(|(policy, notes)| (policy, with_inheriting(notes, &by_member)))
+            .collect();
         // Each backend, with the services whose routes lead to it.
         let mut sources = HashMap::<&String, Vec<&BTreeSet<String>>>::new();
         for (_, notes) in &policies {
@@ -136,7 +157,8 @@ impl Audiences {
             }
         }
         let mut samples = BTreeMap::<&str, Vec<&Arc<Resource>>>::new();
-        for (policy, notes) in policies {
+        for (policy, notes) in &policies {
+            let policy = *policy;
             let audience = all.by_id.entry(notes.audience).or_insert_with(|| {
                 all.id_of_sample.insert(policy.key.clone(), notes.audience);
                 samples

@@ -23,7 +23,7 @@ use crate::{
 };
 use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use ikada_first_use::catalogue::{Addresses, EVERY_SERVICE, Manifest, PageError, Replica, Table};
-use ikada_model::{Key, Kind, Labels, Mesh, Resource, Tags, Timestamp};
+use ikada_model::{Key, Kind, Labels, Mesh, Resource, Tags, Timestamp, labels::DEFAULTS};
 use ikada_policy::{
     MatchOptions, Matched, PolicySpec, TypedMatch,
     budget::{self, Limit},
@@ -290,6 +290,16 @@ fn in_any_namespace(services: &BTreeSet<String>) -> impl Iterator<Item = String>
     plain.map(names::in_any_namespace)
 }
 
+/// Adds the services from which the MeshMultiZoneServices among these inherit.
+fn add_members(replica: &Replica, services: &mut BTreeSet<String>) -> Result<(), PageError> {
+    for service in services.clone() {
+        for (_, row) in replica.rows::<DestinationRow>(Table::Destinations, &service)? {
+            services.extend(row.members);
+        }
+    }
+    Ok(())
+}
+
 impl Slice {
     /// Reads the rows of the services at an address. Adds those that they lead to, to `services`.
     fn read(
@@ -303,7 +313,7 @@ impl Slice {
                 .ok_or(ExpandError::Unreadable("a resource"))
         };
         let mut slice = Slice::default();
-        let mut labels = Labels::new();
+        let mut labels = Labels::from([(DEFAULTS.to_owned(), profile.defaults.clone())]);
         if profile.accepts_http10 {
             labels.insert(HTTP10_LABEL.to_owned(), HTTP10_ENABLED.to_owned());
         }
@@ -321,6 +331,7 @@ impl Slice {
             }
             Ok::<_, PageError>(rows.into_values())
         };
+        add_members(replica, services)?;
         let mut destinations = services.clone();
         services.extend(in_any_namespace(&destinations));
         let mut own = services.clone();
@@ -348,6 +359,7 @@ impl Slice {
             let qualify = |name: &String| names::qualified(Kind::MeshService, name, namespace);
             destinations.extend(relative_backends.iter().map(qualify));
         }
+        add_members(replica, &mut destinations)?;
         // These policies are about the routes, and about the clusters of their backends.
         services.extend(destinations.iter().cloned());
         services.extend(in_any_namespace(&destinations));

@@ -35,6 +35,11 @@ impl Stub {
         }
     }
 
+    /// A MeshMultiZoneService that inherits from its members. Without its selector, it does not.
+    pub(super) fn with_selector(resource: &Resource) -> Stub {
+        Stub::of(resource, &["ports", "selector"])
+    }
+
     pub(super) fn of_policy(resource: &Resource) -> Stub {
         Stub::of(resource, &["targetRef", "to"])
     }
@@ -68,6 +73,9 @@ pub(super) struct DestinationRow {
     /// It lacks the clusters that are reserved to the node.
     #[prost(message, repeated, tag = "3")]
     pub(super) clusters: Vec<ClusterRow>,
+    /// The services from which a MeshMultiZoneService inherits.
+    #[prost(string, repeated, tag = "20")]
+    pub(super) members: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -90,8 +98,8 @@ pub(super) struct PolicyRow {
     /// The services that its `backendRefs` lead to.
     #[prost(string, repeated, tag = "3")]
     pub(super) backends: Vec<String>,
-    /// A reference by labels means the oldest service that has them. These are the creation times
-    /// of such services, by the ids of their rows.
+    /// Among equally near services, a reference by labels means the oldest. These are the creation
+    /// times of those that it can mean, by the ids of their rows.
     #[prost(btree_map = "string, int64", tag = "4")]
     pub(super) creation_times: BTreeMap<String, i64>,
     /// The MeshServices that it names without a namespace. Where rules are merged, they are looked

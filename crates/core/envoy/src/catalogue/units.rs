@@ -15,14 +15,19 @@ use crate::{
 use ikada_first_use::catalogue::{Addresses, EVERY_SERVICE, Outbound, Row, Table};
 use ikada_model::{
     BackendRef, Key, Kind, Resource, Tags, TargetRef, TargetRefKind,
-    kinds::{mesh::MeshServicesMode, mesh_external_service::MeshExternalService},
+    kinds::{
+        mesh::{MeshDefaults, MeshServicesMode},
+        mesh_external_service::MeshExternalService,
+        mesh_multi_zone_service::MeshMultiZoneService,
+    },
     labels::{DISPLAY_NAME, NAMESPACE, TAG_SERVICE},
 };
 use ikada_policy::{
     Backend, PolicySpec,
-    backend::oldest_with_labels,
+    backend::{CallSite, nearest_with_labels, oldest_with_labels, section_of_ref},
     budget,
     http_route::item_conf,
+    inheritance::can_inherit,
     resolve_backend_ref,
     select::route_by_display_name,
     spec::{Role, is_shadow, role},
@@ -69,10 +74,12 @@ pub(super) struct Notes {
     pub(super) clusters: Vec<(String, String)>,
     /// The service that sidecars cannot generate.
     pub(super) reserved: Option<String>,
+    /// Each member from which a MeshMultiZoneService inherits, with that service.
+    pub(super) members: Vec<(String, String)>,
     pub(super) policy: Option<Box<PolicyNotes>>,
 }
 
-#[derive(Default, PartialEq)]
+#[derive(Clone, Default, PartialEq)]
 pub(super) struct PolicyNotes {
     pub(super) audience: u64,
     /// The services that it applies to.
@@ -148,6 +155,45 @@ fn has_public_servers(mesh_view: &MeshView<'_>, service: &Resource) -> bool {
         })
 }
 
+/// The services from which a MeshMultiZoneService inherits.
+fn member_names<'a>(mesh_view: &MeshView<'a>, service: &'a Arc<Resource>) -> BTreeSet<String> {
+    if let Some(spec) = service.view::<MeshMultiZoneService>()
+        && mesh_view.defaults() >= MeshDefaults::V0_5
+    {
+        let members = resource::members(mesh_view, service);
+        if can_inherit(spec, members.len()) {
+            return members.iter().map(|(one, _)| names::of(one)).collect();
+        }
+    }
+    BTreeSet::new()
+}
+
+/// The services that a reference by labels can mean, apart from the called one: the oldest, and one
+/// of each zone.
+fn candidates<'a>(mesh_view: &MeshView<'a>, reference: &BackendRef) -> Vec<&'a Arc<Resource>> {
+    let wanted = &reference.target_ref.labels;
+    let Some(kind) = reference.target_ref.kind.resource() else {
+        return Vec::new();
+    };
+    let mut all = resource::with_labels(mesh_view, kind, wanted);
+    let mut found = Vec::from_iter(oldest_with_labels(all.iter().copied(), wanted));
+    if kind != Kind::MeshService {
+        return found;
+    }
+
+    let section = section_of_ref(reference);
+    all.sort_by_key(|&service| service.zone());
+    for of_zone in all.chunk_by(|a, b| a.zone() == b.zone()) {
+        let site = Some(CallSite {
+            zone: of_zone[0].zone(),
+            called: None,
+        });
+        let services = of_zone.iter().copied();
+        found.extend(nearest_with_labels(services, wanted, &section, site));
+    }
+    found
+}
+
 impl Output {
     fn add_row(&mut self, table: Table, service: &str, id: &str, value: &impl Message) {
         let row = Row {
@@ -215,6 +261,16 @@ impl Output {
         if !resource.is_derived_from_kubernetes() || resource::has_cluster_ip(resource) {
             self.notes.waiting = self.notes.addresses.len();
         }
+
+        let members = member_names(mesh_view, resource);
+        let noted = members.iter().map(|one| (one.clone(), service.clone()));
+        self.notes.members.extend(noted);
+        let stub = if members.is_empty() {
+            Stub::of_service(resource, has_public_servers(mesh_view, resource))
+        } else {
+            Stub::with_selector(resource)
+        };
+
         let clusters = ports.iter().filter_map(|port| {
             let destination = Destination::of_port(mesh_view, resource, port);
             self.notes
@@ -223,10 +279,8 @@ impl Output {
             self.cluster(mesh_view, service, &destination)
         });
         let row = DestinationRow {
-            resource: Some(Stub::of_service(
-                resource,
-                has_public_servers(mesh_view, resource),
-            )),
+            resource: Some(stub),
+            members: members.into_iter().collect(),
             protocol: String::new(),
             clusters: clusters.collect(),
         };
@@ -269,6 +323,7 @@ impl Output {
         let destination = Destination::legacy(mesh_view, tags.clone());
         let row = DestinationRow {
             resource: None,
+            members: Vec::new(),
             protocol: format!("{:?}", destination.protocol).to_lowercase(),
             clusters: Vec::from_iter(self.cluster(mesh_view, service, &destination)),
         };
@@ -308,8 +363,8 @@ impl Output {
                 .extend(targets(mesh_view, policy, &item.target_ref, is_exact));
             if is_route {
                 each_backend_ref(&item_conf(policy.kind(), item), &mut |reference| {
-                    let backend = self.backend(mesh_view, policy, reference, &mut row);
-                    notes.backends.extend(backend);
+                    let backends = self.backends(mesh_view, policy, reference, &mut row);
+                    notes.backends.extend(backends);
                 });
             }
         }
@@ -328,34 +383,36 @@ impl Output {
         self.notes.policy = Some(Box::new(notes));
     }
 
-    /// Returns the service that a reference leads to, and notes what a sidecar needs to resolve it.
-    fn backend(
+    /// Returns where a reference may lead, and notes what a sidecar needs to resolve it.
+    fn backends(
         &mut self,
         mesh_view: &MeshView<'_>,
         policy: &Resource,
         reference: &BackendRef,
         row: &mut PolicyRow,
-    ) -> Option<String> {
-        let world = &mesh_view.world;
+    ) -> Vec<String> {
         let target = &reference.target_ref;
         if reference.is_real() && !target.labels.is_empty() {
-            let all = resource::with_labels(mesh_view, target.kind.resource()?, &target.labels);
-            let oldest = oldest_with_labels(all.into_iter(), &target.labels)?;
-            row.creation_times
-                .insert(id_of_service(oldest), oldest.creation_time.0);
-            return Some(names::of(oldest));
+            let all = candidates(mesh_view, reference);
+            let times = all.iter().map(|it| (id_of_service(it), it.creation_time.0));
+            row.creation_times.extend(times);
+            return all.iter().map(|service| names::of(service)).collect();
         }
-        match resolve_backend_ref(world.unrecorded(), policy, reference)? {
-            _ if target.name.is_empty() => None,
-            Backend::Legacy(tags) => {
+        if target.name.is_empty() {
+            return Vec::new();
+        }
+
+        match resolve_backend_ref(mesh_view.world.unrecorded(), policy, reference) {
+            None => Vec::new(),
+            Some(Backend::Legacy(tags)) => {
                 self.legacy.insert(Arc::new(tags));
-                Some(target.name.clone())
+                vec![target.name.clone()]
             }
-            Backend::Real(kri) => {
+            Some(Backend::Real(kri)) => {
                 if kri.kind == Kind::MeshService && target.namespace.is_empty() {
                     row.relative_backends.push(target.name.clone());
                 }
-                Some(names::qualified(kri.kind, &kri.name, &kri.namespace))
+                vec![names::qualified(kri.kind, &kri.name, &kri.namespace)]
             }
         }
     }

@@ -8,7 +8,11 @@ use crate::{
 use ikada_model::{
     BackendRef, Dataplane, Key, Kind, Kri, Resource, dataplane::Tags, labels::TAG_SERVICE,
 };
-use ikada_policy::{Backend, find_by_kri, resolve_backend_ref};
+use ikada_policy::{
+    Backend,
+    backend::{CallSite, resolve_backend_ref_at},
+    find_by_kri,
+};
 use ikada_world::{Change, NamespacedTag, World};
 use serde_json::Value;
 use std::{
@@ -451,7 +455,12 @@ impl<'a> Tracked<'a> {
         found
     }
     /// What a reference in a policy's conf means. The planner is told what it looks for.
-    pub(crate) fn resolve_backend_ref(&self, origin: &Resource, r: &BackendRef) -> Option<Backend> {
+    pub(crate) fn resolve_backend_ref(
+        &self,
+        origin: &Resource,
+        r: &BackendRef,
+        site: Option<CallSite<'_>>,
+    ) -> Option<Backend> {
         let target = &r.target_ref;
         if let Some(kind) = target.kind.resource().filter(|_| r.is_real()) {
             self.reader.destination(kind, &target.name, &target.labels);
@@ -461,7 +470,7 @@ impl<'a> Tracked<'a> {
                 ikada_policy::resource::scan(self.world, kind, origin.mesh()).for_each(drop);
             }
         }
-        let backend = resolve_backend_ref(self.world, origin, r);
+        let backend = resolve_backend_ref_at(self.world, origin, r, site);
         if let Some(Backend::Legacy(tags)) = &backend {
             tags.get(TAG_SERVICE)
                 .filter(|s| !s.is_empty())

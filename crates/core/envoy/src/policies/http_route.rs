@@ -366,7 +366,7 @@ fn entry_routes(
             ..Default::default()
         };
         for filter in &entry.filters {
-            apply_filter(mesh_view, entry, filter, form, &mut r, needed)?;
+            apply_filter(mesh_view, entry, own, filter, form, &mut r, needed)?;
         }
         out.push(r);
     }
@@ -394,7 +394,7 @@ fn action(
     // A sidecar sends HTTP/2, which a TCP port hands to its application.
     let takes_tcp = entry.options.has_http2();
     let split = match (entry.backends.as_slice(), entry.origin) {
-        (refs @ [_, ..], Some(origin)) => Split::of(mesh_view, origin, refs, |destination| {
+        (refs @ [_, ..], Some(origin)) => Split::of(mesh_view, origin, refs, own, |destination| {
             destination.protocol.is_http() || takes_tcp
         })?,
         _ if own.protocol.is_http() => Split::all_to(own),
@@ -585,6 +585,7 @@ fn rewrite(path: Option<&PathRewrite>, form: Form) -> Rewrite {
 fn apply_filter(
     mesh_view: &MeshView<'_>,
     entry: &Entry<'_>,
+    own: &Destination,
     filter: &Filter,
     form: Form,
     r: &mut Route,
@@ -641,7 +642,8 @@ fn apply_filter(
             let (Some(origin), Some(conf)) = (entry.origin, &filter.request_mirror) else {
                 return Ok(());
             };
-            let mirror = Destination::of_backend_ref(mesh_view, origin, &conf.backend_ref)?;
+            let mirror =
+                Destination::of_backend_ref(mesh_view, origin, &conf.backend_ref, Some(own))?;
             if let (Some(route::Action::Route(action)), Some(d)) = (&mut r.action, mirror) {
                 action.request_mirror_policies.push(RequestMirrorPolicy {
                     cluster: d.cluster.clone(),

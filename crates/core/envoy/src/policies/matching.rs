@@ -6,7 +6,7 @@ use crate::{
     shares::Suspended,
     view::MeshView,
 };
-use ikada_model::{Kind, Resource, TargetRefKind, labels};
+use ikada_model::{Kind, Resource, TargetRefKind, labels, mesh::MeshDefaults};
 use ikada_policy::{
     Build, Built, ClientRules, InboundKey, InboundRule, MatchOptions, Matched, Outgoing,
     PolicyIndex, PolicySpec, Proxy, RuleSource, ToRules, TypedMatch, budget, match_with,
@@ -402,9 +402,27 @@ impl RuleSource for Source<'_, '_> {
             .mesh_view
             .remembered(ToRulesKey(key, what), |mesh_view| {
                 policies.iter().for_each(|p| note_references(mesh_view, p));
+                note_inheritance(mesh_view, &policies);
                 Ok(self.build().to(&policies, what))
             });
         made.unwrap_or_default()
+    }
+}
+
+/// What decides whether MeshMultiZoneServices inherit the `to` items of these policies.
+fn note_inheritance(mesh_view: &MeshView<'_>, policies: &[&Arc<Resource>]) {
+    let world = &mesh_view.world;
+    let mesh = mesh_view.mesh_name;
+    let specs = policies.iter().filter_map(|one| one.view::<PolicySpec>());
+    let mut items = specs.flat_map(|spec| &spec.to);
+    if items.any(|item| item.target_ref.kind == TargetRefKind::MeshService)
+        && mesh_view.defaults() >= MeshDefaults::V0_5
+        && world
+            .list_in(Kind::MeshMultiZoneService, mesh)
+            .next()
+            .is_some()
+    {
+        world.note(Input::All(Kind::MeshService, mesh.into()));
     }
 }
 

@@ -34,11 +34,12 @@ impl Split {
         mesh_view: &MeshView<'_>,
         origin: &Resource,
         refs: &[BackendRef],
+        called: &Destination,
         usable: impl Fn(&Destination) -> bool,
     ) -> Result<Split, Refusal> {
         let mut split = Split::default();
         for r in refs.iter().filter(|r| r.weight() > 0) {
-            match Destination::of_backend_ref(mesh_view, origin, r)?
+            match Destination::of_backend_ref(mesh_view, origin, r, Some(called))?
                 .filter(|destination| usable(destination))
             {
                 Some(destination) => split.found.push((destination, r.weight())),

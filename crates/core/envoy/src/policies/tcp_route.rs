@@ -72,7 +72,7 @@ pub(crate) fn make(
     let split = match &conf {
         Some((conf, Some(origin))) => {
             let refs = conf.default.backend_refs.as_deref().unwrap_or_default();
-            let split = Split::of(mesh_view, origin, refs, |_| true)?;
+            let split = Split::of(mesh_view, origin, refs, own, |_| true)?;
             if split.found.is_empty() && is_implied(origin, refs) {
                 Split::all_to(own)
             } else {

@@ -9,7 +9,7 @@ use ikada_model::{
     labels::{DISPLAY_NAME, TAG_SERVICE},
     mesh::MeshServicesMode,
 };
-use ikada_policy::{PolicySpec, legacy};
+use ikada_policy::{PolicySpec, inheritance, legacy};
 use ikada_world::World;
 use ikada_xds_planner::{Outcome, Planner, targeted_names};
 use serde_json::Value;
@@ -284,6 +284,8 @@ impl<'w> Routes<'w> {
                     .map(|to| (to.kind.as_str(), to.name.as_str(), &to.labels)),
             );
         }
+        let multi_zone = Kind::MeshMultiZoneService;
+        let calls_multi_zone = called.iter().any(|(kind, ..)| *kind == multi_zone.name());
         for (kind, name, labels) in called {
             if !labels.is_empty() || targeted.contains(name) {
                 add_destination(&mut reads, kind, name, labels.clone());
@@ -305,6 +307,15 @@ impl<'w> Routes<'w> {
                     .flatten()
                     .cloned(),
             );
+        }
+
+        // A MeshMultiZoneService may inherit the policy of any MeshService.
+        let routes_to_multi_zone = reads.iter().any(|read| match read {
+            Read::Destination(kind, _) | Read::Labelled(kind, _) => *kind == multi_zone,
+            _ => false,
+        });
+        if (calls_multi_zone || routes_to_multi_zone) && inheritance::is_enabled(world, mesh) {
+            reads.insert(Read::EveryMeshService);
         }
         Some(reads)
     }

@@ -1,15 +1,16 @@
 //! Finds the references that a global cannot resolve as a zone does.
 //!
-//! A reference by labels means the oldest MeshService that has them. Each zone has its own creation
-//! times, and the sync does not carry them.
+//! Unless the mesh prefers a near one, a reference by labels means the oldest MeshService that has
+//! them. Each zone has its own creation times, and the sync does not carry them.
 
 use super::journey::Hop;
 use ikada_api_types::explain::CallBackend;
-use ikada_model::{JsonExt, Kind, Resource};
+use ikada_model::{JsonExt, Kind, Resource, mesh::MeshDefaults};
+use ikada_policy::resolve_port;
 use ikada_traffic::Directory;
 use serde_json::Value;
 
-/// Collects the labels of each reference to a MeshService in a `backendRef` or in `backendRefs`.
+/// Collects each reference to a MeshService in a `backendRef` or in `backendRefs`.
 fn references<'v>(value: &'v Value, found: &mut Vec<&'v Value>) {
     for item in value.items() {
         references(item, found);
@@ -23,8 +24,7 @@ fn references<'v>(value: &'v Value, found: &mut Vec<&'v Value>) {
                 continue;
             }
         };
-        let of_services = backends.iter().filter(|it| it["kind"] == "MeshService");
-        found.extend(of_services.map(|backend| &backend["labels"]));
+        found.extend(backends.iter().filter(|it| it["kind"] == "MeshService"));
     }
 }
 
@@ -33,6 +33,12 @@ fn has_labels(service: &Resource, wanted: &Value) -> bool {
         let is_set = |(key, value): (&String, &Value)| service.label(key) == value.as_str();
         !wanted.is_empty() && wanted.iter().all(is_set)
     })
+}
+
+fn has_port(service: &Resource, reference: &Value) -> bool {
+    let number = reference["port"].to_string();
+    let section = reference["sectionName"].as_str().unwrap_or(&number);
+    resolve_port(service, section).is_some()
 }
 
 impl Hop<'_> {
@@ -51,12 +57,19 @@ impl Hop<'_> {
             let mut found = Vec::new();
             references(source.spec.value(), &mut found);
             // A reference that names a zone has the services of one zone, in that zone's order.
-            found
-                .retain(|labels| labels.is_object() && labels[ikada_model::labels::ZONE].is_null());
-            for labels in found {
+            found.retain(|reference| {
+                let labels = &reference["labels"];
+                labels.is_object() && labels[ikada_model::labels::ZONE].is_null()
+            });
+            for reference in found {
+                let labels = &reference["labels"];
                 let services = zone.world.list_in(Kind::MeshService, mesh);
                 let fitting: Vec<_> = services.filter(|it| has_labels(it, labels)).collect();
-                if fitting.iter().all(|it| it.zone() == fitting[0].zone()) {
+                let is_near = zone.world.mesh_defaults(mesh) >= MeshDefaults::V0_5
+                    && fitting
+                        .iter()
+                        .any(|it| it.zone() == zone.name() && has_port(it, reference));
+                if is_near || fitting.iter().all(|it| it.zone() == fitting[0].zone()) {
                     continue;
                 }
                 let read = || Directory::of(&zone.world, mesh, Some(zone.name()));

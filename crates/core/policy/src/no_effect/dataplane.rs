@@ -1,8 +1,8 @@
 //! Checks the services that a Dataplane names: its outbounds, and the lists of a transparent proxy.
 
-use super::{Check, destinations::service_tag, no_port, not_found};
+use super::{Check, destinations::service_tag, no_port, not_found, zones};
 use crate::{
-    backend::{of_any_zone, of_global, oldest_with_labels},
+    backend::{CallSite, nearest_with_labels, of_any_zone, of_global},
     resource::ports,
 };
 use ikada_model::{
@@ -47,6 +47,10 @@ pub(super) fn check(check: &Check<'_>) {
                     &format!("networking.outbound[{i}].backendRef"),
                     &format!("{why}. The proxy does not listen on port {}", outbound.port),
                 );
+            } else if let Some(why) =
+                zones::ambiguous_labels(check, &reference.kind, &reference.labels)
+            {
+                check.warn(&format!("networking.outbound[{i}].backendRef"), &why);
             }
         } else if let Some(found) = check.cross_mesh(&outbound.tags) {
             found.unwrap_or_else(|why| check.warn(&format!("networking.outbound[{i}].tags"), &why));
@@ -120,7 +124,9 @@ fn resolve(check: &Check<'_>, r: &OutboundBackendRef) -> Result<(), String> {
             .filter(|service| service.display_name() == r.name);
         own.or_else(|| of_global(check.all(kind), &r.name))
     } else {
-        oldest_with_labels(check.all(kind), &r.labels)
+        let defaults = check.world.mesh_defaults(check.mesh_name);
+        let site = CallSite::of_outbound(defaults, check.resource.zone());
+        nearest_with_labels(check.all(kind), &r.labels, &r.port.to_string(), site)
     };
     let target = || ikada_model::TargetRef {
         name: r.name.clone(),

@@ -7,8 +7,12 @@ use super::{
     no_port, pairs, zones,
 };
 use crate::{
-    Backend, PolicySpec, backend::of_global, find_by_kri, gateway::direct_backend,
-    resolve_backend_ref, resolve_port, select::labels_match,
+    Backend, PolicySpec,
+    backend::{CallSite, of_global, resolve_backend_ref_at},
+    find_by_kri,
+    gateway::direct_backend,
+    resolve_port,
+    select::labels_match,
 };
 use ikada_model::{
     BackendRef, Kind, Resource, TargetRef, TargetRefKind, ident,
@@ -196,7 +200,9 @@ fn backends(check: &Check<'_>, path: &str, refs: &[BackendRef], needs_http: bool
                 ""
             };
             check.warn(&format!("{path}[{i}]"), &format!("{why}{effect}"));
-        } else if let Some(why) = zones::unknown_subset(check, r) {
+        } else if let Some(why) = zones::unknown_subset(check, r).or_else(|| {
+            zones::ambiguous_labels(check, r.target_ref.kind.as_str(), &r.target_ref.labels)
+        }) {
             check.warn(&format!("{path}[{i}]"), &why);
         }
     }
@@ -225,7 +231,8 @@ fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), St
     if is_direct_backend(check, r) || r.is_real() && !check.pay_for_lookup(kind, target) {
         return Ok(());
     }
-    let protocols: Vec<&str> = match resolve_backend_ref(world, policy, r) {
+    let site = CallSite::of_outbound(world.mesh_defaults(check.mesh_name), policy.zone());
+    let protocols: Vec<&str> = match resolve_backend_ref_at(world, policy, r, site) {
         None => return Err(check.why_not_found(kind, target)),
         Some(Backend::Real(kri)) => {
             let found = find_by_kri(world, &kri).or_else(|| of_global(check.all(kind), &kri.name));

@@ -1,12 +1,15 @@
 //! Checks settings that need other zones, and what other zones need.
 
 use super::{Check, destinations::field, pairs};
-use crate::{Backend, PolicySpec, resolve_backend_ref, resolve_target_ref, select::tags_match};
+use crate::{
+    Backend, PolicySpec, resolve_backend_ref, resolve_target_ref,
+    select::{labels_match, tags_match},
+};
 use ikada_model::{
-    BackendRef, Kind, Mode, Resource, TargetRef, TargetRefKind,
+    BackendRef, Kind, Mode, Resource, Tags, TargetRef, TargetRefKind,
     kinds::{mesh_multi_zone_service::MeshMultiZoneService, zone_ingress::ZoneIngress},
-    labels::{ORIGIN, POLICY_ROLE},
-    mesh::MeshServicesMode,
+    labels::{DEFAULTS, ORIGIN, POLICY_ROLE, ZONE},
+    mesh::{MeshDefaults, MeshServicesMode},
 };
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -78,6 +81,29 @@ pub(super) fn unknown_subset(check: &Check<'_>, backend: &BackendRef) -> Option<
     ))
 }
 
+/// The warning about a reference whose labels mean the oldest service of several zones.
+pub(super) fn ambiguous_labels(check: &Check<'_>, kind: &str, wanted: &Tags) -> Option<String> {
+    if kind != Kind::MeshService.name()
+        || wanted.is_empty()
+        || wanted.contains_key(ZONE)
+        || check.world.mesh_defaults(check.mesh_name) >= MeshDefaults::V0_5
+    {
+        return None;
+    }
+
+    let mut zones = check
+        .all(Kind::MeshService)
+        .filter(|service| labels_match(wanted, &service.labels))
+        .map(|service| service.zone());
+    let first = zones.next()?;
+    let second = zones.find(|zone| *zone != first)?;
+    Some(format!(
+        "the labels fit MeshServices of the zones {first:?} and {second:?}, and mean the oldest, \
+         so calls may cross zones. Add the label {ZONE}, or give the Mesh the label {DEFAULTS}: {}",
+        MeshDefaults::V0_5
+    ))
+}
+
 /// Checks the `crossZone` settings of a MeshLoadBalancingStrategy.
 pub(super) fn failover(check: &Check<'_>, spec: &PolicySpec) {
     for (i, item) in spec
@@ -92,6 +118,53 @@ pub(super) fn failover(check: &Check<'_>, spec: &PolicySpec) {
                 &format!("{why}, so traffic cannot fail over to another zone"),
             );
         }
+    }
+}
+
+/// Warns of a hashing load balancer whose calls may pass a zone ingress. The policy still works
+/// within a zone, so only its write is warned.
+pub(super) fn hash_affinity(check: &Check<'_>, spec: &PolicySpec) {
+    for (i, item) in spec.to.iter().enumerate() {
+        let balancer = field(&item.conf, "loadBalancer.type").and_then(Value::as_str);
+        if matches!(balancer, Some("RingHash" | "Maglev"))
+            && may_cross_zones(check, &item.target_ref)
+        {
+            check.tell(
+                &format!("spec.to[{i}].default.loadBalancer"),
+                "hash affinity holds only within the client's zone. For a call to another zone, \
+                 the hash chooses an ingress, which then chooses any instance",
+            );
+        }
+    }
+}
+
+fn may_cross_zones(check: &Check<'_>, target: &TargetRef) -> bool {
+    let has_other_zones = match check.mode {
+        Mode::Global => check.world.list(Kind::Zone).nth(1).is_some(),
+        Mode::Zone { federated } => federated,
+    };
+    if !has_other_zones {
+        return false;
+    }
+
+    // A policy of the global has no zone, so each service is remote for some of its clients.
+    let own_zone = check.resource.zone();
+    let is_remote = |service: &Resource| !service.zone().is_empty() && service.zone() != own_zone;
+    let mut ingresses = check
+        .bounded(check.world.list(Kind::ZoneIngress))
+        .filter_map(|ingress| ingress.view::<ZoneIngress>())
+        .filter(|ingress| ingress.is_remote(own_zone));
+    match target.kind {
+        TargetRefKind::MeshMultiZoneService => true,
+        TargetRefKind::Mesh => {
+            ingresses.next().is_some() || check.all(Kind::MeshService).any(|it| is_remote(it))
+        }
+        TargetRefKind::MeshService if check.pay_for_lookup(Kind::MeshService, target) => {
+            let resolved = resolve_target_ref(check.world, check.resource, target);
+            resolved.iter().any(|found| is_remote(&found.resource))
+                || ingresses.any(|it| it.offers(check.mesh_name, &target.name).next().is_some())
+        }
+        _ => false,
     }
 }
 

@@ -91,7 +91,8 @@ impl Random<'_> {
             });
         }
         self.add_backends(&mut spec);
-        labelled(Kind::Mesh, "", name, &[], spec)
+        let defaults = [("ikada.io/defaults", self.one(&["0.4.0", "0.5.0"]))];
+        labelled(Kind::Mesh, "", name, &defaults, spec)
     }
 
     pub fn tags(&mut self) -> Map<String, Value> {

@@ -29,7 +29,7 @@ fn instance(service: &str, number: u8) -> Op {
     )
 }
 
-fn with_address(operation: Op, number: u8) -> Op {
+pub(super) fn with_address(operation: Op, number: u8) -> Op {
     let Op::Put(put) = operation else {
         unreachable!()
     };
@@ -55,7 +55,7 @@ fn timeout(name: &str, proxies: Value, destination: Value) -> Op {
     )
 }
 
-fn bed() -> Bed {
+pub(super) fn bed() -> Bed {
     let backend = json!({"name": "ca", "type": "builtin", "conf": {"token": "hidden"}});
     let mesh = json!({
         "meshServices": {"mode": "Exclusive"},
@@ -134,7 +134,10 @@ fn a_producers_health_check_waits_for_the_first_use_and_writes_no_file() {
 #[test]
 fn a_sidecar_follows_the_labels_of_its_mesh_and_the_extensions_of_its_envoy() {
     let mut bed = bed();
-    let labels = [(ikada_envoy::HTTP10_LABEL, ikada_envoy::HTTP10_ENABLED)];
+    let labels = [
+        (ikada_envoy::HTTP10_LABEL, ikada_envoy::HTTP10_ENABLED),
+        (ikada_model::labels::DEFAULTS, "0.5.0"),
+    ];
     let mesh = bed.node.world.mesh(MESH).unwrap().spec.parsed();
     let broker = json!({"ports": [{"port": 9092, "appProtocol": "kafka"}]});
     bed.node.apply(vec![

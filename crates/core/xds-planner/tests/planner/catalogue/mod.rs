@@ -4,6 +4,7 @@
 mod cases;
 mod changes;
 mod kubernetes;
+mod multi_zone;
 mod sidecar;
 
 use crate::{

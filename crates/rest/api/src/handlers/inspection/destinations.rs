@@ -26,7 +26,7 @@ use ikada_model::{
     protocol::canonical,
 };
 use ikada_policy::{
-    backend::{of_any_zone, oldest_with_labels},
+    backend::{CallSite, nearest_with_labels, of_any_zone},
     identity::{Selected, selected_identity},
     resource::ports,
 };
@@ -91,7 +91,9 @@ fn referred<'w>(
             .find(|d| d.zone().is_empty() || d.zone() == dataplane.zone())
             .or_else(|| of_any_zone(named(), &r.name).filter(|_| world.is_v3(mesh)));
     }
-    oldest_with_labels(world.list_in(kind, mesh), &r.labels)
+    let site = CallSite::of_outbound(world.mesh_defaults(mesh), dataplane.zone());
+    let port = r.port.to_string();
+    nearest_with_labels(world.list_in(kind, mesh), &r.labels, &port, site)
 }
 
 /// Whether the proxy can reach a port: what its outbounds refer to (`named`), and without such
