@@ -13,6 +13,7 @@ use ikada_model::{
 };
 use ikada_policy::identity::add_pem;
 use ikada_world::{ChangeSet, Command, Expect, Op, Put, Replicator, World};
+use ikada_zone_state::trust::ZoneTrust;
 use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -42,12 +43,6 @@ struct Published<'w> {
 
 fn is_of_zone(resource: &Resource) -> bool {
     resource.label(ORIGIN) == Some("zone")
-}
-
-fn is_enabled(world: &World, zone: &str) -> bool {
-    world
-        .find(Kind::Zone, "", zone)
-        .is_some_and(|z| z.spec.value()["enabled"] != false)
 }
 
 /// The certificates of a text in the form that `MeshTrust::authorities` has.
@@ -159,16 +154,21 @@ fn published(world: &World) -> (BTreeMap<Key, Published<'_>>, BTreeSet<String>) 
     };
     for resource in world
         .list(Kind::MeshTrust)
-        .filter(|r| is_of_zone(r) && world.mesh(r.mesh()).is_some() && is_enabled(world, r.zone()))
+        .filter(|r| is_of_zone(r) && world.mesh(r.mesh()).is_some())
     {
         let Some(trust) = resource.view::<MeshTrust>() else {
             continue;
         };
         let mesh = resource.mesh();
         let zone = resource.zone();
+        let zone_trust = ZoneTrust::of(world, mesh, zone);
+        if zone_trust == ZoneTrust::Withdrawn {
+            continue;
+        }
+
         let domain = trust.trust_domain.as_str();
         let key = copy_key(mesh, zone, domain);
-        let allowed = match right(world, mesh, zone, domain) {
+        let mut allowed = match right(world, mesh, zone, domain) {
             Some(Right::Any) => trust.authorities().to_owned(),
             // The CA before the present one stays for as long as the zone publishes it.
             Some(Right::Only(given)) => each(trust.authorities())
@@ -185,6 +185,12 @@ fn published(world: &World) -> (BTreeMap<Key, Published<'_>>, BTreeSet<String>) 
                  MeshTrust on the global",
             );
         }
+        if zone_trust == ZoneTrust::Distributed {
+            allowed = each(&allowed)
+                .filter(|ca| copied(&key).contains(ca))
+                .collect();
+        }
+
         add_pem(
             &mut all
                 .entry(key)
@@ -267,7 +273,9 @@ fn plan(
             domain: &trust.trust_domain,
             certificates: String::new(),
         });
-        if !is_enabled(world, zone) || next.domain != trust.trust_domain {
+        if ZoneTrust::of(world, copy.mesh(), zone) == ZoneTrust::Withdrawn
+            || next.domain != trust.trust_domain
+        {
             continue;
         }
         let leaving: Vec<&str> = each(trust.authorities())
@@ -357,7 +365,8 @@ pub async fn run(store: Arc<dyn Replicator>, stop: CancellationToken) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{apply, put};
+    use crate::testing::{apply, labelled, put};
+    use ikada_model::labels::{DEFAULTS, UNTRUSTED};
 
     fn of_east(op: Op) -> Op {
         let Op::Put(put) = op else {
@@ -525,6 +534,50 @@ mod tests {
                 "provider": {"type": "Bundled", "bundled": bundled},
             }),
         )
+    }
+
+    const EAST_DOMAIN: &str = "m.east.mesh.local";
+
+    fn east(is_enabled: bool) -> Op {
+        put(Kind::Zone, "", "east", json!({"enabled": is_enabled}))
+    }
+
+    fn mesh_with_new_defaults() -> Op {
+        labelled(put(Kind::Mesh, "", "m", json!({})), &[(DEFAULTS, "0.5.0")])
+    }
+
+    #[test]
+    fn a_drained_zone_stays_trusted_until_it_is_labelled_untrusted() {
+        let mut global = Global::with(vec![mesh_with_new_defaults()]);
+        let own = ca();
+        global.publish(EAST_DOMAIN, &own);
+
+        global.world = apply(&global.world, vec![east(false)]);
+        for _ in 0..2 {
+            assert_eq!(global.publish(EAST_DOMAIN, &own).0, own);
+            global.now += GRACE;
+        }
+
+        for is_enabled in [false, true] {
+            let untrusted = labelled(east(is_enabled), &[(UNTRUSTED, "true")]);
+            global.world = apply(&global.world, vec![untrusted]);
+            assert_eq!(global.publish(EAST_DOMAIN, &own).0, "");
+        }
+    }
+
+    #[test]
+    fn adopting_the_defaults_does_not_restore_the_trust_in_a_disabled_zone() {
+        let mut global = Global::with(Vec::new());
+        let own = ca();
+        global.publish(EAST_DOMAIN, &own);
+
+        for write in [east(false), mesh_with_new_defaults()] {
+            global.world = apply(&global.world, vec![write]);
+            assert_eq!(global.publish(EAST_DOMAIN, &own).0, "");
+        }
+
+        global.world = apply(&global.world, vec![east(true)]);
+        assert_eq!(global.publish(EAST_DOMAIN, &own).0, own);
     }
 
     #[test]

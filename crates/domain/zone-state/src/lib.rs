@@ -7,6 +7,7 @@ pub mod holds;
 pub mod kuma;
 pub mod rename;
 pub mod sync;
+pub mod trust;
 pub mod zones;
 
 use ikada_model::Kind;

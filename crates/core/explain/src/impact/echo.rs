@@ -11,19 +11,14 @@ use ikada_model::{
     mesh::MeshServicesMode,
 };
 use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
-use ikada_zone_state::sync::{
-    export::{Exporter, is_disabled},
-    rules::Direction,
+use ikada_zone_state::{
+    sync::{export::Exporter, rules::Direction},
+    trust::ZoneTrust,
 };
 
 fn delete(key: Key) -> Op {
     let expect = Expect::Any;
     Op::Delete { key, expect }
-}
-
-fn is_zone_disabled(global: &World, zone: &str) -> bool {
-    let zone = global.find(Kind::Zone, "", zone);
-    zone.is_some_and(|zone| is_disabled(zone))
 }
 
 /// The resources that `zone` has derived or was given itself, and that `other` has differently.
@@ -64,7 +59,10 @@ fn of_zone(global: &World, [before, after]: &[Zone; 2]) -> Vec<Op> {
     // Only a MeshIdentity of the global makes a zone derive a MeshTrust here, and that gives the
     // zone the right to have it distributed.
     let trusts = differing(after, before, Kind::MeshTrust).filter_map(|it| sent(after, it));
-    for item in trusts.filter(|_| !is_zone_disabled(global, after.name())) {
+    for item in trusts {
+        if ZoneTrust::of(global, &item.key.mesh, after.name()) != ZoneTrust::Published {
+            continue;
+        }
         let name = format!("copy-of-{}", item.key.name);
         let key = Key::new(Kind::MeshTrust, &item.key.mesh, &name);
         ops.push(Op::Put(Put::new(key, Labels::new(), item.spec)));
@@ -77,7 +75,7 @@ fn of_zone(global: &World, [before, after]: &[Zone; 2]) -> Vec<Op> {
 pub(super) fn answered(global: &World, zones: &[[Zone; 2]]) -> Option<World> {
     let is_withdrawn = |copy: &Resource| {
         let zone = copy.label(TRUST_OF_ZONE);
-        zone.is_some_and(|zone| is_zone_disabled(global, zone))
+        zone.is_some_and(|zone| ZoneTrust::of(global, copy.mesh(), zone) == ZoneTrust::Withdrawn)
     };
     let withdrawn = global.list(Kind::MeshTrust).filter(|it| is_withdrawn(it));
     let mut ops: Vec<Op> = withdrawn.map(|copy| delete(copy.key.clone())).collect();

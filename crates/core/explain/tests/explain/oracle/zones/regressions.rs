@@ -116,6 +116,32 @@ fn the_clients_in_a_disabled_zone_lose_the_trust_of_other_zones() {
 }
 
 #[test]
+fn with_the_new_defaults_only_an_untrusted_zone_loses_its_own_calls() {
+    for (untrusted, expected) in [("false", &[EAST][..]), ("true", &[EAST, WEST][..])] {
+        let mut deployment = deploy("Exclusive");
+        let mut mesh = deployment
+            .global
+            .world
+            .mesh("default")
+            .unwrap()
+            .spec
+            .parsed();
+        mesh["type"] = "Mesh".into();
+        mesh["name"] = "default".into();
+        mesh["labels"] = json!({"ikada.io/defaults": "0.5.0"});
+        write(&mut deployment, GLOBAL, mesh);
+        write(&mut deployment, GLOBAL, identity());
+
+        let labels = json!({"ikada.io/untrusted": untrusted});
+        let disabled = json!({"type": "Zone", "name": WEST, "labels": labels, "enabled": false});
+        let found = unreachable_after(deployment, &disabled);
+
+        let zones = Vec::from_iter(found.calls.iter().map(|call| call.zone.as_str()));
+        assert_eq!(zones, expected, "{found:?}");
+    }
+}
+
+#[test]
 fn diff_says_that_it_does_not_follow_new_offers_of_an_ingress() {
     let external = json!({
         "type": "ExternalService",
