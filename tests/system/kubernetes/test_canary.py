@@ -42,6 +42,7 @@ from .gateways import (
 )
 from .objects import (
     ALLOW_ALL,
+    CORE,
     INJECTED,
     SYSTEM,
     add_namespace,
@@ -145,6 +146,30 @@ def test_edits_of_weights_and_matches_fail_no_request_and_close_no_connection(ap
         print(traffic.answers)
         assert not traffic.failures
         assert traffic.answers.keys() == {"stable", "next"}
+
+
+def test_a_switch_of_a_selector_fails_no_request(api, node, gateway):
+    def is_switching() -> bool:
+        return "switching.ikada.io" in node.fetch("/meshes/default/dataplanes")
+
+    # The Pod `green` keeps its own Service, and the Pod `blue` is left without any.
+    for app in ("blue", "green"):
+        add_backend(api, "shop", app)
+    sidecar = caller_in_client(api, "shop", "blue")
+    rule = {"backendRefs": [{"name": "blue", "port": 80}]}
+    api.post(routes_in("shop"), http_route("shop", "switched", [{"name": "edge"}], rule))
+    wait_until_equal(gateway.backend, "blue")
+
+    with EchoTraffic(gateway) as outside, EchoTraffic(sidecar) as inside:
+        for app in ("green", "blue") * 3:
+            api.patch(f"{CORE}/namespaces/shop/services/blue", {"spec": {"selector": {"app": app}}})
+            wait_until_equal(gateway.backend, app)
+            wait_until_equal(sidecar.backend, app)
+            wait_until_equal(is_switching, False)
+
+    api.delete(f"{routes_in('shop')}/switched")
+    assert not outside.failures
+    assert not inside.failures
 
 
 def example() -> list[Json]:

@@ -6,6 +6,7 @@ use ikada_model::{
     dataplane::Inbound,
     kinds::status::{Address, AddressOrigin},
     labels,
+    mesh_service::LabelSelector,
 };
 use ikada_world::{NamespacedTag, World};
 use std::net::IpAddr;
@@ -32,15 +33,34 @@ pub fn address(service: &Resource, spec: &MeshService) -> Option<Address> {
     })
 }
 
-/// The names of the MeshServices of Services that select a Dataplane.
+/// A MeshService of the Pods that join or leave a Service while its selector switches.
+pub fn switching_pods(service: &Resource) -> Option<MeshService> {
+    let name = service.label(labels::SERVICE_NAME)?;
+    let match_labels = [
+        (labels::NAMESPACE.to_owned(), service.namespace().to_owned()),
+        (
+            format!("{}{name}", labels::SWITCHING_PREFIX),
+            "true".to_owned(),
+        ),
+    ]
+    .into();
+
+    let mut spec = MeshService::default();
+    spec.selector.dataplane_labels = Some(LabelSelector { match_labels });
+    Some(spec)
+}
+
+/// The names of the MeshServices of Services that select a Dataplane, or that it joins or leaves.
 pub fn selecting(world: &World, dataplane: &Resource) -> Vec<String> {
     if NamespacedTag::of(dataplane).is_empty() {
         return Vec::new();
     }
+    let mut names = dataplane.labels.keys();
+    let is_switching = names.any(|name| name.starts_with(labels::SWITCHING_PREFIX));
+    let takes = |spec: &MeshService| spec.selector.inbounds(dataplane).is_some();
     let selects = |service: &Resource| {
-        service
-            .view::<MeshService>()
-            .is_some_and(|spec| spec.selector.inbounds(dataplane).is_some())
+        service.view::<MeshService>().is_some_and(takes)
+            || is_switching && switching_pods(service).as_ref().is_some_and(takes)
     };
     let all = world.list_in(Kind::MeshService, dataplane.mesh());
     all.filter(|service| selects(service) && service.is_derived_from_kubernetes())
@@ -143,6 +163,34 @@ mod tests {
         let plan = memory.plan(world, "m", work, &ServiceOptions::default());
         assert_eq!(plan.notes, Vec::<String>::new());
         apply(world, plan.ops)
+    }
+
+    #[test]
+    fn clients_accept_a_pod_while_it_joins_or_leaves_their_service() {
+        let selector = json!({"dataplaneTags": {"app": "blue", labels::NAMESPACE: "shop"}});
+        let spec = json!({"selector": selector, "ports": [{"port": 80, "targetPort": 8080}]});
+        let mode = json!({"meshServices": {"mode": "Exclusive"}});
+        let label = format!("{}active", labels::SWITCHING_PREFIX);
+        let green = || pod("green-1", "green", "", "Ready");
+        let all = vec![
+            put(Kind::Mesh, "", "m", mode),
+            derived(Kind::MeshService, "active", spec, json!({})),
+            pod("blue-1", "blue", "", "Ready"),
+            labelled(green(), &[OWNED[0], OWNED[1], (&label, "true")]),
+        ];
+        let accepts_green = |world: &World| {
+            let active = world.find(Kind::MeshService, "m", "active.shop").unwrap();
+            active.spec.text().contains("green_shop_svc_80")
+        };
+        let mut memory = Memory::new(&ServiceOptions::default(), &mut Vec::new());
+
+        let world = planned(&apply(&World::empty(), all), &mut memory, &Work::WHOLE);
+        assert!(accepts_green(&world));
+        let switching = world.find(Kind::Dataplane, "m", "green-1.shop").unwrap();
+        assert_eq!(super::selecting(&world, switching), ["active.shop"]);
+
+        let world = planned(&apply(&world, vec![green()]), &mut memory, &Work::WHOLE);
+        assert!(!accepts_green(&world));
     }
 
     #[test]

@@ -707,13 +707,14 @@ fn write(
     }
     for mut w in wanted {
         let members = budget::for_kind(Kind::MeshService, || {
-            members(
-                world,
-                zone,
-                (mesh_resource.name(), mesh),
-                &w.spec,
-                dataplanes,
-            )
+            let of_mesh = (mesh_resource.name(), mesh);
+            let mut selected = members(world, zone, of_mesh, &w.spec, dataplanes);
+            if let Some(pods) = w.derived().and_then(kubernetes::switching_pods) {
+                let switching = members(world, zone, of_mesh, &pods, &[]);
+                selected.identities.extend(switching.identities);
+                selected.spiffe_ids.extend(switching.spiffe_ids);
+            }
+            selected
         });
         // Nobody is accepted for a service without identities. While it has no instances it keeps
         // those it had: the next ones most likely are the same, and clients see them before this is

@@ -23,5 +23,5 @@ mod webhooks;
 
 pub use api::{Api, ApiError, Collection};
 pub use protection::{GapFinder, KnownGaps};
-pub use runtime::{Anchor, Options, Runtime, StartError};
+pub use runtime::{Anchor, Options, RolloutReader, Runtime, StartError};
 pub use webhooks::Webhook;

@@ -5,7 +5,8 @@ use crate::{
     leader::{self, Leader},
     webhooks::eviction::Census,
 };
-use ikada_api_types::kubernetes::KubernetesFacts;
+use futures::future::BoxFuture;
+use ikada_api_types::{batch::Rollout, kubernetes::KubernetesFacts};
 use ikada_cluster::ClusterNode;
 use ikada_config::Config;
 use ikada_k8s_inject::{Injector, SettingsError};
@@ -26,6 +27,9 @@ const RESTART: Duration = Duration::from_secs(1);
 /// Returns what the clients of a server must trust, as PEM, once the server has a certificate.
 pub type Anchor = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
+/// Asks all nodes how far a revision that has changed these meshes has reached their proxies.
+pub type RolloutReader = Box<dyn Fn(u64, Vec<String>) -> BoxFuture<'static, Rollout> + Send + Sync>;
+
 /// What a node gives to its [`Runtime`].
 pub struct Options {
     pub api: Api,
@@ -34,6 +38,7 @@ pub struct Options {
     pub settings: ikada_config::Kubernetes,
     pub admission: ikada_admission::Settings,
     pub gaps: Box<dyn GapFinder>,
+    pub rollouts: RolloutReader,
     /// The CA of the webhook server.
     pub webhook_ca: Anchor,
     /// The CA of the DP server.
@@ -51,6 +56,7 @@ pub struct Runtime {
     pub(crate) settings: ikada_config::Kubernetes,
     pub(crate) creates_default_mesh: bool,
     pub(crate) gaps: Box<dyn GapFinder>,
+    pub(crate) rollouts: RolloutReader,
     pub(crate) webhook_ca: Anchor,
     pub(crate) proxy_ca: Anchor,
     pub(crate) leader: Mutex<Weak<Leader>>,
@@ -79,6 +85,7 @@ impl Runtime {
             settings,
             admission,
             gaps,
+            rollouts,
             webhook_ca,
             mut proxy_ca,
         }: Options,
@@ -100,6 +107,7 @@ impl Runtime {
             cluster,
             settings,
             gaps,
+            rollouts,
             webhook_ca,
             proxy_ca,
             admission,

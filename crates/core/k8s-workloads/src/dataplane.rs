@@ -3,6 +3,7 @@
 use crate::{
     ConversionError, Draft, Event, Settings,
     annotated::{self, TransparentProxying},
+    cache::SwitchedService,
     inbounds::{self, Inbound},
     objects::{Owner, Pod, Service},
 };
@@ -16,6 +17,8 @@ pub(crate) struct Subject<'a> {
     pub settings: &'a Settings,
     pub pod: &'a Pod,
     pub services: Vec<&'a Service>,
+    /// Those of them that it joins or leaves.
+    pub switched: Vec<SwitchedService<'a>>,
     /// The names of the Services whose calls pass through.
     pub bypassed: &'a BTreeSet<String>,
     /// What stands for the Pod if it has no Service.
@@ -91,6 +94,10 @@ impl Subject<'_> {
                             &service.cluster_ips.join("_").replace(':', "-"),
                         );
                     }
+                }
+                for switched in &self.switched {
+                    let name = &switched.service.meta.name;
+                    set(&format!("{}{name}", labels::SWITCHING_PREFIX), "true");
                 }
                 self.sidecar(events)?
             }

@@ -150,6 +150,16 @@ impl Subject<'_> {
         of_services.collect()
     }
 
+    /// Whether the Pod listens for the Service without getting its calls.
+    fn is_ignored(&self, service: &Service) -> bool {
+        let mut switched = self.switched.iter();
+        if let Some(switched) = switched.find(|it| it.service.meta.name == service.meta.name) {
+            return switched.is_ignored;
+        }
+        !service.matches(self.pod, &[])
+            && service.matches(self.pod, &self.settings.ignored_service_selector_labels)
+    }
+
     fn inbound(
         &self,
         service: &Service,
@@ -157,8 +167,7 @@ impl Subject<'_> {
         protocols: &BTreeMap<u32, String>,
     ) -> Option<Inbound> {
         let (number, name, state) = target(self.pod, service, port)?;
-        let is_ignored = !service.matches(self.pod, &[])
-            && service.matches(self.pod, &self.settings.ignored_service_selector_labels);
+        let is_ignored = self.is_ignored(service);
         let protocol = declared_protocol(service, port)
             .or_else(|| protocols.get(&number).cloned())
             .unwrap_or_else(|| "tcp".to_owned());

@@ -21,7 +21,7 @@ mod services;
 mod tests;
 mod zone_proxies;
 
-pub use cache::{Cache, Changes, Target};
+pub use cache::{Cache, Changes, StoredStep, Target};
 pub use decode::{DecodeError, Object, ObjectKind, decode, decode_metadata};
 pub use draft::{Draft, Event, ObjectRef, Present, failure_reason, is_derived};
 pub use error::ConversionError;

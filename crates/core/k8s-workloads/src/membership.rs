@@ -117,6 +117,10 @@ impl<'a> Members<'a> {
         !pod.address.is_empty() && ports.any(|port| inbounds::is_ready(pod, self.service, port))
     }
 
+    pub fn has_ready_sidecar(&self) -> bool {
+        self.with_sidecar.iter().any(|pod| self.is_serving(pod))
+    }
+
     fn serves_without_sidecar(&self) -> bool {
         self.has_other_endpoints || self.without_sidecar.iter().any(|pod| self.is_serving(pod))
     }
@@ -140,11 +144,10 @@ impl<'a> Members<'a> {
             };
         }
         let avoids_passthrough = mesh.is_strict || mesh.blocks_passthrough || self.names_its_mesh();
-        let has_ready_sidecar = || self.with_sidecar.iter().any(|pod| self.is_serving(pod));
         // Each Pod of a headless Service has a MeshService of its own.
         if self.service.is_headless()
             || !self.serves_without_sidecar()
-            || avoids_passthrough && has_ready_sidecar()
+            || avoids_passthrough && self.has_ready_sidecar()
         {
             Standing::Inside
         } else {

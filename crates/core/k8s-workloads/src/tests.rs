@@ -2,6 +2,7 @@
 
 mod adoption;
 mod service_fields;
+mod switches;
 
 use super::*;
 use ikada_k8s_annotations::ZONE_PROXY_TYPE;
@@ -652,7 +653,11 @@ proptest! {
                     cluster.insert(place, object);
                 }
             }
-            for key in cache.take_changes(current).keys {
+            let mut keys = cache.take_changes(current).keys;
+            while switches::next_step(&mut cache) {
+                keys.extend(cache.take_changes(current).keys);
+            }
+            for key in keys {
                 match cache.get(&key, current) {
                     Target::Absent => stored.remove(&key),
                     target => stored.insert(key, format!("{target:?}")),

@@ -7,6 +7,7 @@
 pub mod custom;
 pub mod pods;
 mod round;
+mod switches;
 mod trials;
 
 use crate::{
@@ -15,6 +16,7 @@ use crate::{
     object::{ObjectId, Reference},
     watch::Update,
 };
+use futures::future::BoxFuture;
 use ikada_k8s_resources::{Metadata, Refusal, Wanted};
 use ikada_model::{Json, Key, Kind, Resource};
 use ikada_world::{Author, ChangeSet, World};
@@ -68,6 +70,12 @@ pub trait Source: Send {
     /// Whether this source wrote the stored resource.
     fn owns(&self, stored: &Resource) -> bool;
     fn target(&self, key: &Key, world: &World) -> Target;
+    /// Called when every affected key was written or refused.
+    fn on_stored(&mut self) {}
+    /// Returns when targets may have changed without a change of an object. It can be cancelled.
+    fn next_step(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
 }
 
 struct Follower {
@@ -127,7 +135,11 @@ impl Follower {
                 let guard = guard.borrow_and_update();
                 guard.is_open() && (guard.has_policies || self.source.has_policies())
             };
-            if may_write && self.round().await && self.source.has_policies() {
+            let is_stored = may_write && self.round().await;
+            if is_stored {
+                self.source.on_stored();
+            }
+            if is_stored && self.source.has_policies() {
                 self.leader
                     .guard
                     .send_if_modified(|guard| !std::mem::replace(&mut guard.has_policies, true));
@@ -140,6 +152,7 @@ impl Follower {
                     Err(RecvError::Closed) => return,
                 },
                 _ = guard.changed() => {}
+                () = self.source.next_step(), if may_write => {}
                 () = sleep_until(self.retry_at.unwrap_or_else(Instant::now)),
                     if self.retry_at.is_some() => self.retry_refused(),
                 () = std::future::ready(()), if may_write && !self.dirty.is_empty() => {}

@@ -1,6 +1,6 @@
 //! The source of Pods and Services, and of what their conversion reads.
 
-use super::{Present, Source, Target};
+use super::{Present, Source, Target, switches};
 use crate::{
     Runtime,
     api::{CONFIG_MAPS, ENDPOINT_SLICES, JOBS, NAMESPACES, NODES, PODS, REPLICA_SETS, SERVICES},
@@ -9,11 +9,12 @@ use crate::{
     object::{CONTAINER_PATCHES, ObjectId, Reference},
     watch::Watch,
 };
+use futures::future::BoxFuture;
 use ikada_k8s_annotations::{
     IGNORE, INJECTION, SERVICE_UPSTREAM, StringMap, gateway_kind, values::GatewayKind,
 };
 use ikada_k8s_workloads::{
-    self as workloads, Cache, DecodeError, Object, ObjectKind, ObjectRef, decode,
+    self as workloads, Cache, DecodeError, Object, ObjectKind, ObjectRef, StoredStep, decode,
 };
 use ikada_model::{Key, Labels, Resource};
 use ikada_world::World;
@@ -23,6 +24,10 @@ use std::{
     collections::{BTreeSet, HashSet},
     sync::Arc,
 };
+use tokio::task::JoinSet;
+
+/// So many tasks poll the nodes for the steps of switching Services. Later steps share the next.
+const MAX_STEP_WAITS: usize = 8;
 
 pub fn watches(runtime: &Runtime) -> Vec<Watch> {
     let in_system = |collection| Watch {
@@ -56,6 +61,7 @@ pub struct Pods {
     /// The Services that get [`SERVICE_UPSTREAM`] when their namespace is injected, or one of their
     /// Pods has a sidecar.
     unannotated: BTreeSet<ObjectId>,
+    step_waits: JoinSet<Vec<StoredStep>>,
 }
 
 /// A value that the user has set stays.
@@ -112,6 +118,7 @@ impl Pods {
             cache,
             injected_namespaces: HashSet::new(),
             unannotated: BTreeSet::new(),
+            step_waits: JoinSet::new(),
         }
     }
 
@@ -221,6 +228,37 @@ impl Source for Pods {
             });
         }
         changes.keys
+    }
+
+    fn on_stored(&mut self) {
+        if self.step_waits.len() >= MAX_STEP_WAITS {
+            return;
+        }
+        let steps = self.cache.take_stored_steps();
+        if steps.is_empty() {
+            return;
+        }
+
+        let runtime = self.leader.runtime.clone();
+        self.step_waits.spawn(async move {
+            switches::wait_for_proxies(&*runtime.store, &runtime.rollouts, &steps).await;
+            steps
+        });
+    }
+
+    fn next_step(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.cache.has_changes() {
+                return;
+            }
+            let Some(steps) = self.step_waits.join_next().await else {
+                return std::future::pending().await;
+            };
+            for step in steps.unwrap_or_default() {
+                tracing::debug!(service = %step.mesh_service.name, "a selector's switch goes on");
+                self.cache.finish_step(&step);
+            }
+        })
     }
 
     fn keys(&self) -> Vec<Key> {

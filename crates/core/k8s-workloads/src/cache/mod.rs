@@ -1,7 +1,11 @@
 //! Holds the objects of a cluster and what is derived from them. A change marks the Pods and
 //! Services that it affects.
 
+mod switches;
 mod updates;
+
+pub use switches::StoredStep;
+pub(crate) use switches::SwitchedService;
 
 use crate::{
     ConversionError, Draft, Event, Present, Settings, dataplane, failure_reason,
@@ -188,6 +192,9 @@ pub struct Cache {
     meshes: BTreeMap<Arc<str>, MeshSummary>,
     /// The Services of the mesh that have a Pod with a sidecar.
     with_sidecars: BTreeSet<Name>,
+    /// The Services that are between two selectors.
+    switches: BTreeMap<Name, switches::SelectorSwitch>,
+    last_step_id: u64,
     shared: SharedMaps,
     dirty: BTreeSet<Source>,
     outcomes: BTreeMap<Source, Outcome>,
@@ -244,6 +251,7 @@ impl Cache {
             // the same draft.
             keys.extend(self.keys().cloned());
         }
+        self.end_needless_switches();
         let services = self.follow_standings();
         while let Some(source) = self.dirty.pop_first() {
             let mut outcome = Outcome::default();
@@ -369,17 +377,18 @@ impl Cache {
                 else {
                     return BTreeMap::new();
                 };
-                let services = namespace
-                    .services
-                    .values()
-                    .filter(|service| namespace.selects(service, pod, &self.settings));
-                let subject = self.pod_subject(
-                    namespace,
-                    pod,
-                    services
-                        .filter(|service| !self.is_misplaced(service))
-                        .collect(),
-                );
+                let mut subject = self.pod_subject(namespace, pod, Vec::new());
+                for service in namespace.services.values() {
+                    let published = self.published(service);
+                    if let Some(switched) = self.switched(service, pod) {
+                        subject.services.push(switched.service);
+                        subject.switched.push(switched);
+                    } else if namespace.selects(published, pod, &self.settings)
+                        && !self.is_misplaced(published)
+                    {
+                        subject.services.push(published);
+                    }
+                }
                 match subject.convert(kind, events) {
                     Ok(draft) => vec![draft],
                     Err(error) => {
@@ -409,7 +418,9 @@ impl Cache {
                     });
                     Vec::new()
                 }
-                Some(service) => self.service_subject(namespace, service).convert(events),
+                Some(service) => self
+                    .service_subject(namespace, self.published(service))
+                    .convert(events),
                 None => Vec::new(),
             },
             Source::Workload(workload) => {
@@ -446,6 +457,7 @@ impl Cache {
             settings: &self.settings,
             pod,
             services,
+            switched: Vec::new(),
             bypassed: &namespace.bypassed,
             owner: namespace.owner_of(pod),
             node_labels: self.nodes.get(&pod.node).map(|node| &node.labels),

@@ -110,6 +110,9 @@ impl Cache {
             self.dirty
                 .extend(namespace.pods_of(service, &self.settings));
         }
+        if let Some(before) = before {
+            self.follow_selector((within.to_owned(), name.to_owned()), before);
+        }
     }
 
     fn set_slice(&mut self, within: &str, name: &str, slice: Option<EndpointSlice>) {

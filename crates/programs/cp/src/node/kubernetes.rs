@@ -218,6 +218,7 @@ impl Node {
         let api = Api::connect(settings.kubeconfig.as_deref()).await?;
         let own = outside.certificates.of(None)?;
         let identity = own.with_takeover(settings.takeover.as_ref())?;
+        let rollouts = services.envoys.rollouts();
         let options = Options {
             api: api.clone(),
             store: self.store.clone(),
@@ -227,6 +228,10 @@ impl Node {
             gaps: Box::new(Gaps {
                 protections: services.reporter.protections.clone(),
                 examiner: WriteExaminer::default(),
+            }),
+            rollouts: Box::new(move |revision, meshes| {
+                let rollouts = rollouts.clone();
+                Box::pin(async move { rollouts.rollout(revision, meshes).await })
             }),
             webhook_ca: anchor(identity.clone()),
             proxy_ca: anchor(
