@@ -226,6 +226,24 @@ def test_token_of_a_proxy_expires(mesh, fault):
     fault.wait_until_cleared()
 
 
+@row("first-use-off", fix="--load-services all", may_raise="IkadaProxyDisconnected")
+def test_proxy_cannot_load_services_on_first_use(mesh, fault):
+    proxy = new_sidecar(mesh.node, "client-2", "127.0.0.4", "client")
+    ports = {"redirectPortInbound": free_port(), "redirectPortOutbound": free_port()}
+    proxy.dataplane["networking"]["transparentProxying"] = ports
+    proxy.env["KUMA_DATAPLANE_RUNTIME_ENVOY_XDS_TRANSPORT_PROTOCOL_VARIANT"] = "GRPC"
+    proxy.env["IKADA_DP_LOAD_SERVICES"] = "on-first-use"
+    proxy.start()
+    fault.wait_until_reported()
+    assert "it does not use delta xDS" in fault.findings[0]["message"]
+
+    proxy.env["IKADA_DP_LOAD_SERVICES"] = "all"
+    proxy.restart()
+    fault.wait_until_cleared()
+    proxy.kill()
+    mesh.node.delete(proxy.dataplane)
+
+
 @row(
     "proxy-duplicate-name IkadaProxyMisregistered",
     fix="Give one of the machines a name of its own",

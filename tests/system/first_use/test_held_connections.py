@@ -272,6 +272,17 @@ def test_a_first_use_works_with_a_full_work_directory(node: Node, lazy: Machine)
         filler.unlink()
 
 
+def test_deleted_lists_are_written_again(node: Node, lazy: Machine) -> None:
+    address = unused_service(node, lazy)
+    known = max(lazy.work_dir.glob("hold-*.known"))
+
+    known.unlink()
+
+    wait_until(known.exists, "ikada-dp writes the list")
+    with lazy.connect(address, PORT) as stream:
+        assert stream.recv(100) == GREETING
+
+
 def test_an_envoy_without_the_library_loads_all(node: Node, lazy: Machine) -> None:
     address = unused_service(node, lazy)
     plain = Machine(node, "plain")
@@ -282,7 +293,9 @@ def test_an_envoy_without_the_library_loads_all(node: Node, lazy: Machine) -> No
     plain.load_services(LOAD_ON_FIRST_USE)
     plain.start()
     assert counts(plain)["mode"] == "all"
-    assert "does not load ikada-dp's library" in plain.log.read_text()
+    reason = "it has accepted a connection without the library"
+    assert reason in plain.log.read_text()
+    wait_until(lambda: reason in node.fetch("/_check"), "check has the reason")
     assert (address, PORT) in plain.listeners()
     with plain.connect(address, PORT) as stream:
         assert stream.recv(100) == GREETING

@@ -79,7 +79,7 @@ def assert_does_not_start(proxy: HubSidecar, reason: str, *flags: str) -> None:
     proxy.command = command
     wait_until(lambda: not proxy.is_running(), f"the proxy exits because of {reason!r}")
     assert reason in proxy.log.read_text()
-    assert "starts from its saved configuration" not in proxy.log.read_text()
+    assert "reusing the bootstrap configuration" not in proxy.log.read_text()
 
 
 def use_stored_dataplane(proxy: HubSidecar) -> None:
@@ -241,6 +241,31 @@ def test_a_denial_is_saved_while_envoy_rejects_a_listener(mesh: Mesh) -> None:
     wait_until_equal(lambda: mesh.call("web"), "200")
 
 
+def newer_envoy(folder: Path, otherwise: str) -> Path:
+    """Writes a script that reports another build, and runs this command for all else."""
+    envoy = folder / "other-envoy"
+    version = "envoy  version: abc/1.39.0/Clean/RELEASE/BoringSSL"
+    envoy.write_text(f'#!/bin/sh\n[ "$1" != --version ] || exec echo "{version}"\n{otherwise}\n')
+    envoy.chmod(0o755)
+    return envoy
+
+
+def test_another_envoy_and_other_flags_start_from_the_file(
+    mesh: Mesh, spare: HubSidecar, folder: Path
+) -> None:
+    spare.command.append("--hot-restart")
+    run_until_saved(spare)
+    envoy = newer_envoy(folder, f'exec {folder}/envoy "$@"')
+    spare.command += [f"--binary-path={envoy}", "--strict-inbound-ports=false"]
+
+    with mesh.outage():
+        spare.start()
+        assert status(spare)["stale"]
+
+    overview = "/meshes/default/dataplanes/spare/_overview"
+    wait_until(lambda: "abc/1.39.0" in mesh.cp.fetch(overview), "the proxy reloads by itself")
+
+
 def test_a_file_that_does_not_fit_is_not_used(mesh: Mesh, spare: HubSidecar, folder: Path) -> None:
     # The saved configuration must also fit the next temporary work directory.
     spare.command.remove(f"--work-dir={spare.work_dir}")
@@ -248,14 +273,13 @@ def test_a_file_that_does_not_fit_is_not_used(mesh: Mesh, spare: HubSidecar, fol
     spare.renew_token()
     claims = {"mesh": "default", "name": "other", "validFor": "1h"}
     (spare.home / "other").write_text(mesh.cp.fetch("/tokens/dataplane", "POST", claims))
-    envoy = folder / "other-envoy"
-    envoy.write_text("#!/bin/sh\necho 'envoy  version: abc/1.39.0/Clean/RELEASE/BoringSSL'\n")
-    envoy.chmod(0o755)
+    envoy = newer_envoy(folder, "echo 'unknown field' >&2; exit 1")
     file = saved_file(spare)
     with mesh.outage():
         assert_does_not_start(spare, "another token identity", "--dataplane-token-file=other")
-        assert_does_not_start(spare, "another Envoy", f"--binary-path={envoy}")
-        assert_does_not_start(spare, "other flags", "--strict-inbound-ports=false")
+        assert_does_not_start(spare, "another work directory", f"--work-dir={spare.work_dir}")
+        assert_does_not_start(spare, "another control plane", f"--cp-address=https://{HUB}:1")
+        assert_does_not_start(spare, "rejects the bootstrap", f"--binary-path={envoy}")
         own = spare.dataplane
         spare.dataplane = own | {"labels": {"team": "other"}}
         assert_does_not_start(spare, "another Dataplane")

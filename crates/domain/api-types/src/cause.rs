@@ -110,6 +110,7 @@ causes! {
         ProxyAddressStale = "proxy-address-stale",
         ProxyDuplicateName = "proxy-duplicate-name",
         ProxyNotReady = "proxy-not-ready",
+        FirstUseOff = "first-use-off",
         ProxiesUnknown = "proxies-unknown",
         ServiceDown = "service-down",
         RateLimitUnreachable = "rate-limit-unreachable",

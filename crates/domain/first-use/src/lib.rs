@@ -22,6 +22,10 @@ use std::time::Duration;
 
 /// The feature with which a proxy asks for marks and for the filter chain.
 pub const FEATURE: &str = "feature-services-on-first-use";
+/// The key of a proxy's `dynamicMetadata` that says why it cannot load services on first use.
+pub const OBSTACLE_KEY: &str = "ikada.firstUseObstacle";
+/// The obstacle of a proxy that has only the outbounds that it lists.
+pub const NOT_TRANSPARENT: &str = "the proxy is not transparent";
 /// The response header of a delta ADS stream whose server knows the feature, and takes a
 /// [`Report`].
 pub const HEADER: &str = "ikada-first-use";

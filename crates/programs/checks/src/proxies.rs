@@ -11,9 +11,12 @@ use ikada_api_types::{
         Severity::{Critical, Warning},
     },
     health::{HealthState, ServiceHealth},
+    loaded::FirstUseInsight,
 };
 use ikada_health::{ProxyHealth, Survey, UnknownReason, ZoneProxies};
-use ikada_model::{JsonExt, Key, Kind, ProxyId, ProxyKind, Timestamp, release::Release};
+use ikada_model::{
+    Dataplane, JsonExt, Key, Kind, ProxyId, ProxyKind, Resource, Timestamp, release::Release,
+};
 use ikada_policy::writer::Omission;
 use ikada_world::World;
 use serde::Deserialize;
@@ -50,6 +53,7 @@ pub(super) fn findings(world: &World, survey: &Survey, now: Timestamp) -> Vec<Fi
         {
             let insight: Insight = serde_json::from_str(insight.spec.text()).unwrap_or_default();
             all.extend(of_insight(&proxy.key, &insight, now));
+            all.extend(of_first_use(proxy, &insight));
             for Omission { resource, message } in insight.omissions {
                 let (_, proxies) = left_out.entry(resource).or_insert((message, 0));
                 *proxies += 1;
@@ -192,12 +196,31 @@ struct Insight {
     subscriptions: Option<Vec<Stream>>,
     #[serde(rename = "mTLS")]
     mtls: Value,
+    #[serde(rename = "firstUse")]
+    first_use: Option<FirstUseInsight>,
 }
 
 #[derive(Deserialize)]
 struct Stream {
     #[serde(default)]
     version: Value,
+}
+
+/// A builtin gateway and a proxy that is not transparent have only the services that they name.
+fn of_first_use(proxy: &Resource, insight: &Insight) -> Option<Finding> {
+    let reason = insight.first_use.as_ref()?.reason.as_deref()?;
+    if reason == ikada_first_use::NOT_TRANSPARENT || proxy.view::<Dataplane>()?.is_builtin_gateway()
+    {
+        return None;
+    }
+
+    Some(Cause::FirstUseOff.finding(
+        Warning,
+        &proxy.key,
+        format!("it loads all services although first use was asked for, because {reason}"),
+        "Remove that cause, and restart the proxy if the cause was on its machine. To accept the \
+         memory that all services take, run it with --load-services all.",
+    ))
 }
 
 /// What will fail later on a connected proxy.

@@ -22,7 +22,6 @@ pub extern "C" fn epoll_ctl(
     fd: c_int,
     event: Option<&EpollEvent>,
 ) -> c_int {
-    exit_if_probed();
     if operation == EPOLL_CTL_DEL
         && let Some(queue) = listeners::remove(fd)
     {
@@ -43,16 +42,6 @@ pub extern "C" fn epoll_ctl(
         sys::log("ikada-dp: a listener cannot hold connections: check the limit of open files\n");
     }
     0
-}
-
-fn exit_if_probed() {
-    static IS_CHECKED: AtomicBool = AtomicBool::new(false);
-    if !IS_CHECKED.load(Relaxed) {
-        if sys::variable(protocol::PROBE).is_some() {
-            sys::exit(protocol::PROBE_STATUS);
-        }
-        IS_CHECKED.store(true, Relaxed);
-    }
 }
 
 /// Registers the queue with the event of a passthrough listener. Returns `None` if that fails.
@@ -114,7 +103,7 @@ fn next_connection(
         None => accept()?,
     };
     // If a list cannot be read, `ikada-dp` decides.
-    if let Some(destination) = connection.original_destination()
+    if let Some(destination) = destination_of(&connection)
         && loaded.contains(destination) != Some(true)
         && Snapshot::of(List::Known).contains(destination) != Some(false)
     {
@@ -122,6 +111,13 @@ fn next_connection(
         return Err(Errno::EAGAIN);
     }
     Ok(connection)
+}
+
+fn destination_of(connection: &Fd) -> Option<SocketAddr> {
+    connection.original_destination().or_else(|| {
+        sys::variable(protocol::TRIAL)?;
+        sys::local_address(connection.0)
+    })
 }
 
 /// Passes a connection to `ikada-dp`, or else closes it. A series of failures is logged once.

@@ -10,9 +10,9 @@ use core::{
 /// The variable with the path of `ikada-dp`'s stream socket. For each held connection the library
 /// connects once, and sends the [`Record`] of the destination with the connection's descriptor.
 pub const SOCKET: &CStr = c"IKADA_HOLD_SOCKET";
-/// If this variable is set, Envoy exits with [`PROBE_STATUS`] at its first call of the library.
-pub const PROBE: &CStr = c"IKADA_HOLD_PROBE";
-pub const PROBE_STATUS: i32 = 77;
+/// If this variable is set, a connection that no firewall has redirected has its local address as
+/// its destination.
+pub const TRIAL: &CStr = c"IKADA_HOLD_TRIAL";
 
 /// Each address family has a passthrough listener, and a queue of released connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -35,6 +35,7 @@ pub const EPOLLET: u32 = 1 << 31;
 
 unsafe extern "C" {
     safe fn __errno_location() -> *mut c_int;
+    #[cfg(preload)]
     #[link_name = "_exit"]
     pub safe fn exit(status: c_int) -> !;
     safe fn socket(domain: c_int, kind: c_int, protocol: c_int) -> c_int;

@@ -181,7 +181,14 @@ impl Request {
         }
     }
 
-    /// Drops what may change without making an earlier configuration unusable.
+    /// Tells the control plane why the proxy loads all services.
+    pub fn with_first_use_obstacle(mut self, reason: Option<String>) -> Request {
+        self.dynamic_metadata
+            .extend(reason.map(|reason| (ikada_first_use::OBSTACLE_KEY, reason)));
+        self
+    }
+
+    /// Drops what may change without making an earlier configuration outdated.
     pub fn lasting_part(mut self) -> Request {
         self.version.kuma_dp.git_tag = "";
         self.dynamic_metadata.remove(CPUS);

@@ -1,6 +1,10 @@
 //! Finds, starts and stops the Envoy process.
 
-use crate::{envoy_output, first_use::Library, handover};
+use crate::{
+    envoy_output,
+    first_use::{Library, check_library},
+    handover,
+};
 use anyhow::{Context, anyhow, bail};
 use nix::{
     sys::{
@@ -27,7 +31,7 @@ use std::{
 use tokio::{
     process::Command,
     signal::unix::{SignalKind, signal},
-    sync::oneshot,
+    sync::{OnceCell, oneshot},
 };
 
 /// After SIGTERM Envoy may take this long.
@@ -71,6 +75,36 @@ impl EnvoyVersion {
                 self.version
             )
         })
+    }
+}
+
+/// An Envoy on disk. Each question about it needs a run of it, so the answers are cached.
+pub struct EnvoyBinary<'a> {
+    pub path: &'a Path,
+    version: OnceCell<EnvoyVersion>,
+    library_error: OnceCell<Option<String>>,
+}
+
+impl<'a> EnvoyBinary<'a> {
+    pub fn new(path: &'a Path) -> Self {
+        EnvoyBinary {
+            path,
+            version: OnceCell::new(),
+            library_error: OnceCell::new(),
+        }
+    }
+
+    pub async fn version(&self) -> anyhow::Result<&EnvoyVersion> {
+        self.version.get_or_try_init(|| version(self.path)).await
+    }
+
+    /// Says why the library cannot hold connections in this Envoy.
+    pub async fn library_error(&self, work_dir: &Path) -> Option<&str> {
+        let trial = || async {
+            let outcome = check_library(self.path, work_dir).await;
+            outcome.err().map(|error| format!("{error:#}"))
+        };
+        self.library_error.get_or_init(trial).await.as_deref()
     }
 }
 
@@ -463,6 +497,9 @@ impl Envoy {
     }
     pub fn pid(&self) -> Pid {
         self.group
+    }
+    pub fn has_exited(&self) -> bool {
+        self.status.is_some()
     }
     /// Whether it has exited, and not because it was asked to.
     pub fn has_crashed(&self) -> bool {

@@ -19,6 +19,7 @@ pub enum Change {
     HostName(String),
     Ipv6,
     NameTaken(String),
+    Settings,
 }
 
 impl std::fmt::Display for Change {
@@ -26,6 +27,7 @@ impl std::fmt::Display for Change {
         match self {
             Change::Address { old, new } => write!(f, "it has the address {new} instead of {old}"),
             Change::HostName(name) => write!(f, "it has the host name {name}"),
+            Change::Settings => write!(f, "it got another Envoy or other flags in an outage"),
             Change::Ipv6 => write!(f, "IPv6 was turned on or off"),
             Change::NameTaken(holder) => write!(f, "the proxy at {holder} has taken its name"),
         }
@@ -77,6 +79,13 @@ fn other_change(args: &Run, plan: &Plan) -> Option<Change> {
     })
 }
 
+/// An outdated plan can be replaced once the control plane is back.
+fn new_settings(prepared: &Prepared) -> Option<Change> {
+    let loader = &prepared.services.loader;
+    (prepared.plan.is_outdated && !loader.is_stale() && loader.is_connected() == Some(true))
+        .then_some(Change::Settings)
+}
+
 async fn name_taken(
     args: &Run,
     Prepared {
@@ -125,9 +134,11 @@ pub async fn change(
     let local = async {
         loop {
             sleep(INTERVAL).await;
-            if let Some(change) = new_address(args, plan)
-                .await
-                .or_else(|| other_change(args, plan).filter(|_| !only_outages))
+            if let Some(change) = new_address(args, plan).await {
+                return change;
+            }
+            if !only_outages
+                && let Some(change) = other_change(args, plan).or_else(|| new_settings(prepared))
             {
                 return change;
             }

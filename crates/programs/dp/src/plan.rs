@@ -6,7 +6,7 @@ use crate::{
     cli::Run,
     clone,
     control_plane::Nodes,
-    envoy,
+    envoy::EnvoyBinary,
     first_use::{self, LoadServices},
     login::Login,
     outage::{Inputs, Reuse},
@@ -22,7 +22,6 @@ use serde::{Deserialize, Serialize};
 use std::{
     net::{IpAddr, TcpListener},
     os::unix::fs::DirBuilderExt,
-    path::Path,
     time::Duration,
 };
 
@@ -44,6 +43,9 @@ pub struct Plan {
     /// Envoy is started with the library that holds connections.
     #[serde(default)]
     pub has_library: bool,
+    /// It was made for another Envoy or other flags, and is replaced when the outage ends.
+    #[serde(default)]
+    pub is_outdated: bool,
     origin: Origin,
     #[serde(default)]
     token_id: Option<String>,
@@ -65,7 +67,7 @@ impl Plan {
     pub async fn make(
         args: &Run,
         mut proxy: Proxy,
-        binary: &Path,
+        binary: &EnvoyBinary<'_>,
         dir: &WorkDir,
         serving: Option<&Plan>,
     ) -> anyhow::Result<Plan> {
@@ -92,7 +94,7 @@ impl Plan {
         }
         let token = Token::load(args, dir)?;
         let serving = serving.map(|plan| &plan.identity);
-        let version = envoy::version(binary).await?;
+        let version = binary.version().await?.clone();
         if let Some(warning) = version.warning() {
             tracing::warn!("{warning}");
         }
@@ -112,8 +114,12 @@ impl Plan {
         proxy.identity.may_be_copy =
             clone::settle(args, &mut proxy.identity, token.as_ref(), serving).await?;
         let has_ipv6 = host::has_ipv6();
-        let has_library =
-            first_use::is_asked_for(args, &proxy) && first_use::can_hold(binary).await;
+        let obstacle = first_use::obstacle(args, &proxy, binary, dir.path()).await;
+        if let Some(reason) = &obstacle {
+            tracing::warn!("all services are loaded at once: {reason}");
+        }
+        let has_library = first_use::is_asked_for(args, &proxy)
+            && binary.library_error(dir.path()).await.is_none();
         let load_services = if has_library {
             LoadServices::OnFirstUse
         } else {
@@ -130,7 +136,8 @@ impl Plan {
             version,
             trust.ca_pem.as_deref(),
             dir.path(),
-        );
+        )
+        .with_first_use_obstacle(obstacle);
         let bootstrap = bootstrap::fetch(args, &Nodes::new(args), &trust, &request).await?;
         let token_id = token.as_ref().and_then(|token| token::id(&token.current()));
         Ok(Plan {
@@ -139,6 +146,7 @@ impl Plan {
             inputs: Some(inputs.with_token(token.as_ref())),
             reuse: Reuse::Never,
             has_library,
+            is_outdated: false,
             origin: bootstrap.origin,
             token_id,
         })
@@ -147,7 +155,7 @@ impl Plan {
     /// Reads the files and the machine again, beside a proxy that is serving.
     pub async fn make_next(
         args: &Run,
-        binary: &Path,
+        binary: &EnvoyBinary<'_>,
         dir: &WorkDir,
         serving: Option<&Plan>,
     ) -> anyhow::Result<Plan> {
@@ -199,7 +207,8 @@ impl Plan {
 
     /// Lets this new plan fall back to the configuration of an `earlier` one, if that fits.
     pub fn succeeding(mut self, earlier: &Plan) -> Plan {
-        if self.inputs == earlier.inputs
+        if let Some(inputs) = &self.inputs
+            && inputs.difference(earlier).is_none()
             && self.identity == earlier.identity
             && self.has_library == earlier.has_library
         {
@@ -209,9 +218,10 @@ impl Plan {
     }
 
     /// This plan for another Envoy, for which the control plane has made none.
-    pub fn reused(&self) -> Plan {
+    pub fn reused(&self, inputs: &Inputs) -> Plan {
         Plan {
             reuse: Reuse::AtOnce,
+            is_outdated: inputs.has_other_settings(self),
             ..self.clone()
         }
     }

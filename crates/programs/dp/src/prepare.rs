@@ -4,7 +4,7 @@ use crate::{
     bootstrap::Bootstrap,
     cli::Run,
     control_plane::{self, Nodes, ReceivedRevision, Relay, check_in},
-    envoy,
+    envoy::{self, EnvoyBinary},
     first_use::{self, Fallback, Holder, Library, LoadServices, Saved},
     handover,
     login::Login,
@@ -20,7 +20,7 @@ use crate::{
     token::{Lifetime, Token},
     workdir::WorkDir,
 };
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use ikada_dp_common::{admin::AdminAddress, input::read_file, net::listen_at};
 use ikada_enroll::check_in::ProxyName;
 use ikada_model::{ProxyKind, kinds::mesh_opa};
@@ -91,13 +91,13 @@ pub async fn check_reload(
     dir: &WorkDir,
     state: &handover::State,
 ) -> anyhow::Result<()> {
+    let installed = EnvoyBinary::new(binary);
     // An Envoy that loads a large mesh beside the running one could exhaust the memory.
     if let Some(serving) = state.serving()
         && first_use::applies_to(&serving.bootstrap()?.yaml)
+        && let Some(error) = installed.library_error(dir.path()).await
     {
-        first_use::check_library(binary)
-            .await
-            .context("the new Envoy would load all services: restart the proxy to accept that")?;
+        bail!("the new Envoy would load all services: restart the proxy to accept that: {error}");
     }
     let running = &state.hot_restart_version;
     let new = envoy::hot_restart_version(binary).await?;
@@ -106,7 +106,7 @@ pub async fn check_reload(
         "the running Envoy has the hot restart version {running:?}, and the new one {new:?}: \
          restart the proxy instead"
     );
-    let plan = outage::reload_plan(args, binary, dir, state.serving().as_ref()).await?;
+    let plan = outage::reload_plan(args, &installed, dir, state.serving().as_ref()).await?;
     validate(&plan, binary, dir).await?;
     if first_use::applies_to(&plan.bootstrap()?.yaml) {
         dir.write_secret(handover::READS_CATALOGUE, &[])?;
@@ -263,6 +263,8 @@ fn start_holder(dir: &WorkDir, epoch: u32, services: &mut Services) -> anyhow::R
     let holder = Holder::new(listen_for_questions(dir, LIBRARY_SOCKET)?)?;
     let library = Library::new(&holder, &dir.socket(LIBRARY_SOCKET), dir.path(), epoch)?;
     services.tasks.spawn(holder.run(services.loader.clone()));
+    let loader = services.loader.clone();
+    services.tasks.spawn(loader.restore_deleted_lists());
     Ok(library)
 }
 
@@ -287,7 +289,7 @@ pub async fn prepare(
     let start = Instant::now();
     let (plan, fallback) = match plan {
         Some(plan) => (plan, Some(Fallback::Predecessor)),
-        None => outage::first_plan(args, &proxy, binary, dir, last)
+        None => outage::first_plan(args, &proxy, &EnvoyBinary::new(binary), dir, last)
             .await
             .inspect_err(|_| give_hint())?,
     };

@@ -3,7 +3,7 @@
 use crate::{
     application,
     cli::Run,
-    envoy::{self, Envoy},
+    envoy::{self, Envoy, EnvoyBinary},
     handover::Handover,
     machine::{self, Change},
     plan::Plan,
@@ -100,8 +100,9 @@ impl Supervision<'_> {
             is_outage,
             "Envoy is not ready, so it cannot hand over its listeners"
         );
+        let installed = EnvoyBinary::new(self.binary);
         let plan =
-            Plan::make_next(self.args, self.binary, self.dir, Some(&self.prepared.plan)).await?;
+            Plan::make_next(self.args, &installed, self.dir, Some(&self.prepared.plan)).await?;
         prepare::validate(&plan, self.binary, self.dir).await?;
         Ok(plan)
     }

@@ -473,6 +473,16 @@ impl Proxies {
                 reason: obstacle.clone()
             });
         }
+        let reported = &state.node_metadata.shared().metadata.dynamic;
+        if let Some(reason) = reported[ikada_first_use::OBSTACLE_KEY].as_str()
+            && id.kind == ProxyKind::Dataplane
+        {
+            const MAX_REASON_CHARS: usize = 400;
+            spec["firstUse"] = json!(FirstUseInsight {
+                reason: Some(reason.chars().take(MAX_REASON_CHARS).collect()),
+                ..FirstUseInsight::default()
+            });
+        }
         spec
     }
 

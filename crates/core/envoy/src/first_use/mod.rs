@@ -14,7 +14,7 @@ pub(crate) use marks::Surroundings;
 
 use crate::{
     context::{GenerateError, Generated, type_urls},
-    parts::outbound::Outbound,
+    parts::{outbound::Outbound, transparent::Transparent},
     policies::proxy_patch,
     view::ProxyView,
     wire::resources::{ResourceSet, SharedResources, find, merge},
@@ -57,7 +57,9 @@ pub(crate) fn finish(
     };
     let changed = changed(&shared.clusters, &generated.clusters)
         .chain(changed(&shared.listeners, &generated.listeners));
-    let obstacle = if is_patched {
+    let obstacle = if matches!(Transparent::of(proxy), Ok(None)) {
+        Some(ikada_first_use::NOT_TRANSPARENT.to_owned())
+    } else if is_patched {
         patches::obstacle(proxy.memo, own.iter().chain(changed))
     } else {
         None

@@ -1,6 +1,7 @@
 //! The way in which `ikada-dp` 0.3.0 holds a connection. The old Envoy of a reload from or to that
 //! release uses it, and its connections may come back through the new one. So does an Envoy whose
-//! library's lists cannot be written.
+//! library's lists cannot be written, and one that starts from a saved configuration although it
+//! cannot take the library.
 //!
 //! Envoy holds a connection in a rate limit filter, which asks [`serve_detour`]. Then Envoy
 //! connects to a socket of its own, names the original addresses in a PROXY protocol header, and

@@ -19,13 +19,13 @@ mod warming;
 pub mod wire;
 
 pub use detour::{add_detour, serve_detour};
-pub use hold::{Holder, Library, can_hold, check_library};
+pub use hold::{Holder, Library, check_library};
 pub use last_good::Fallback;
 pub use machine::Unsaved;
 pub use saved::Saved;
 pub use session::{Session, serve};
 
-use crate::{cli::Run, listeners::Stage, proxy::Proxy};
+use crate::{cli::Run, envoy::EnvoyBinary, listeners::Stage, proxy::Proxy};
 use ikada_model::ProxyKind;
 use machine::{Machine, Progress};
 use names::FormerNames;
@@ -52,6 +52,8 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 /// During a hot restart either Envoy may get a held connection. It waits this long for the slower
 /// one.
 const OTHER_ENVOY_TIMEOUT: Duration = Duration::from_secs(5);
+/// It waits this much longer if the slower one's listener waits for a cluster to warm.
+const OTHER_ENVOY_WARMING_TIMEOUT: Duration = Duration::from_secs(12);
 /// A first use waits this long for the control plane's newest changes, and for the services that
 /// were first used before it.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
@@ -69,16 +71,40 @@ pub enum LoadServices {
 pub fn is_asked_for(args: &Run, proxy: &Proxy) -> bool {
     let is_asked =
         args.load_services == LoadServices::OnFirstUse && args.proxy_type == ProxyKind::Dataplane;
-    // Only the control plane knows a stored Dataplane. It sends all if that is not transparent.
-    let may_be_transparent = proxy.is_transparent() || proxy.identity.resource.is_none();
-    if is_asked && !may_be_transparent {
-        say_all_is_loaded("the proxy is not transparent");
-    } else if is_asked && args.xds_variant != "DELTA_GRPC" {
-        say_all_is_loaded("the proxy does not use delta xDS");
-    } else {
-        return is_asked;
+    if is_asked && !may_be_transparent(proxy) {
+        say_all_is_loaded(ikada_first_use::NOT_TRANSPARENT);
+        return false;
     }
-    false
+    is_asked && args.xds_variant == "DELTA_GRPC"
+}
+
+/// Says why a proxy that should load services on first use loads all of them. One that is not
+/// transparent has only the outbounds that it lists, which needs no report.
+pub async fn obstacle(
+    args: &Run,
+    proxy: &Proxy,
+    envoy: &EnvoyBinary<'_>,
+    work_dir: &Path,
+) -> Option<String> {
+    if args.load_services == LoadServices::All || args.proxy_type != ProxyKind::Dataplane {
+        return None;
+    }
+
+    let reason = if args.bind_outbounds {
+        "it runs with --bind-outbounds"
+    } else if is_asked_for(args, proxy) {
+        envoy.library_error(work_dir).await?
+    } else if may_be_transparent(proxy) {
+        "it does not use delta xDS"
+    } else {
+        return None;
+    };
+    Some(reason.to_owned())
+}
+
+/// Only the control plane knows a stored Dataplane. It sends all if that is not transparent.
+fn may_be_transparent(proxy: &Proxy) -> bool {
+    proxy.is_transparent() || proxy.identity.resource.is_none()
 }
 
 /// Whether the Envoy of this bootstrap configuration uses delta xDS, and so gets a [`Session`].
@@ -169,6 +195,9 @@ impl Loader {
     ) -> (Arc<Session>, Option<Arc<Session>>) {
         let mut in_use = self.in_use.lock();
         *in_use = InUse::read(dir, saved);
+        if epoch == 0 && saved.is_none() {
+            in_use.clear_file();
+        }
         let of = |epoch: u32| saved.filter(|saved| saved.epoch == epoch).cloned();
         let session = |mut saved: Saved| {
             let stage = Stage::new(saved.listeners.take().unwrap_or_default());
@@ -243,6 +272,11 @@ impl Loader {
             .collect()
     }
 
+    fn is_postponed(&self, ip: IpAddr) -> bool {
+        self.sessions()
+            .any(|session| session.read(|machine| machine.is_postponed(ip)))
+    }
+
     fn is_queued(&self, ip: IpAddr) -> bool {
         self.queued.lock().contains(&ip)
     }
@@ -306,11 +340,8 @@ impl Loader {
         }
         let is_done = |ip: &IpAddr| {
             let progress = self.progress(*ip, None);
-            let is_slow = self
-                .sessions()
-                .any(|session| session.read(|machine| machine.is_postponed(*ip)));
             !self.is_queued(*ip)
-                && (is_slow
+                && (self.is_postponed(*ip)
                     || progress.contains(&Progress::Loaded)
                     || !progress.contains(&Progress::Pending))
         };
@@ -335,6 +366,9 @@ impl Loader {
         self.until(|| !self.is_queued(ip) && (is_loaded() || is_settled()))
             .await;
         let _ = timeout(OTHER_ENVOY_TIMEOUT, self.until(is_settled)).await;
+        if self.is_postponed(ip) {
+            let _ = timeout(OTHER_ENVOY_WARMING_TIMEOUT, self.until(is_settled)).await;
+        }
         is_loaded()
     }
 

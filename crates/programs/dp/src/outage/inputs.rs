@@ -4,7 +4,7 @@ use crate::{
     bootstrap::Request,
     cli::Run,
     clone,
-    envoy::{self, EnvoyVersion},
+    envoy::{EnvoyBinary, EnvoyVersion},
     plan::{self, Plan},
     proxy::Proxy,
     token::Token,
@@ -14,7 +14,6 @@ use ikada_dp_common::host;
 use ikada_enroll::{check_in::RENEW_FOR, fingerprint};
 use ikada_pki::token::unverified_claims;
 use serde::{Deserialize, Serialize};
-use std::path::Path;
 
 /// Two tokens of the same identity differ in these claims.
 const PASSING_CLAIMS: [&str; 5] = ["jti", "iat", "nbf", "exp", RENEW_FOR];
@@ -30,6 +29,10 @@ pub struct Inputs {
     /// The flags of a login by cloud identity, whose token does not outlast a reboot.
     login: Option<String>,
     token: Option<String>,
+    /// Its CA, or its address if no CA is given. 0.4.0 has this and `work_dir` only in `settings`.
+    control_plane: Option<String>,
+    work_dir: Option<String>,
+    /// Only 0.4.0 compares it.
     envoy: String,
     settings: String,
 }
@@ -49,10 +52,11 @@ pub enum Difference {
     Definition,
     #[error("it is for another token identity")]
     Credential,
-    #[error("it is for another Envoy")]
-    Envoy,
-    #[error("it is for another control plane, or for other flags or features of ikada-dp")]
-    Settings,
+    #[error("it is from another control plane")]
+    ControlPlane,
+    /// Envoy would open its sockets there, where another proxy may have its own.
+    #[error("it is for another work directory")]
+    WorkDir,
 }
 
 fn identity_of(token: &str) -> String {
@@ -83,6 +87,8 @@ impl Inputs {
             definition: fingerprint(&serde_json::to_string(&proxy.identity)?),
             login: login.as_deref().map(fingerprint),
             token: None,
+            control_plane: Some(fingerprint(ca_pem.unwrap_or(&args.cp_address))),
+            work_dir: Some(fingerprint(&dir.path().to_string_lossy())),
             envoy: fingerprint(&envoy.build),
             settings: fingerprint(&serde_json::to_string(&settings)?),
         })
@@ -99,19 +105,30 @@ impl Inputs {
     pub(super) async fn read(
         args: &Run,
         proxy: &Proxy,
-        binary: &Path,
+        binary: &EnvoyBinary<'_>,
         dir: &WorkDir,
     ) -> anyhow::Result<Inputs> {
-        let version = envoy::version(binary).await?;
+        let version = binary.version().await?;
         let ca_pem = plan::trust(args)?.ca_pem;
-        let inputs = Inputs::new(args, proxy, &version, ca_pem.as_deref(), dir)?;
+        let inputs = Inputs::new(args, proxy, version, ca_pem.as_deref(), dir)?;
         Ok(inputs.with_token(Token::load(args, dir)?.as_ref()))
     }
 
-    pub(super) fn difference(&self, earlier: &Plan) -> Option<Difference> {
+    /// Whether the control plane would now be asked for another bootstrap configuration.
+    pub fn has_other_settings(&self, earlier: &Plan) -> bool {
+        let earlier = earlier.inputs.as_ref();
+        earlier.is_none_or(|earlier| earlier.settings != self.settings)
+    }
+
+    /// Compares only who the proxy is. Envoy decides whether the rest of a configuration fits.
+    pub fn difference(&self, earlier: &Plan) -> Option<Difference> {
         let Some(earlier) = &earlier.inputs else {
             return Some(Difference::Release);
         };
+        let has_other_issuer =
+            earlier.control_plane.is_some() && self.control_plane != earlier.control_plane;
+        let has_moved = earlier.work_dir.is_some() && self.work_dir != earlier.work_dir;
+
         let all = [
             (self.machine != earlier.machine, Difference::Machine),
             (self.host_name != earlier.host_name, Difference::HostName),
@@ -122,8 +139,8 @@ impl Inputs {
             ),
             (self.login != earlier.login, Difference::Credential),
             (self.token != earlier.token, Difference::Credential),
-            (self.envoy != earlier.envoy, Difference::Envoy),
-            (self.settings != earlier.settings, Difference::Settings),
+            (has_other_issuer, Difference::ControlPlane),
+            (has_moved, Difference::WorkDir),
         ];
         all.into_iter()
             .find_map(|(differs, difference)| differs.then_some(difference))

@@ -1,7 +1,7 @@
 //! Starts an Envoy from the last good configuration while the control plane is down or hangs.
 //!
 //! The `writer` keeps that configuration in a `file` of the state directory. It is used only if the
-//! `inputs` of the proxy are unchanged, and only after the control plane has failed to answer. A
+//! `inputs` show the same identity, and only after the control plane has failed to answer. A
 //! control plane that rejects the proxy has answered, and the file is then removed.
 
 mod file;
@@ -16,9 +16,11 @@ use crate::{
     bootstrap::{self, NoBootstrap},
     cli::Run,
     control_plane::call,
+    envoy::EnvoyBinary,
     first_use::{self, Fallback, Loader},
     login,
     plan::Plan,
+    prepare,
     proxy::Proxy,
     workdir::WorkDir,
 };
@@ -27,7 +29,7 @@ use ikada_dp_common::{host, net::within, systemd::notify};
 use inputs::Difference;
 use sd_notify::NotifyState;
 use serde::{Deserialize, Serialize};
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 /// A proxy that has a saved configuration waits this long for its login and its bootstrap.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,7 +78,7 @@ pub fn read(args: &Run) -> Option<LastGood> {
 pub async fn first_plan(
     args: &Run,
     proxy: &Proxy,
-    binary: &Path,
+    binary: &EnvoyBinary<'_>,
     dir: &WorkDir,
     last: Option<LastGood>,
 ) -> anyhow::Result<(Plan, Option<Fallback>)> {
@@ -96,6 +98,12 @@ pub async fn first_plan(
         }
         return wait_for_control_plane().await;
     }
+
+    // On a busy machine, the trial could use up the time that the control plane has to answer.
+    if first_use::is_asked_for(args, proxy) {
+        binary.library_error(dir.path()).await;
+    }
+
     if let Some(ip) = last.own_address.filter(|ip| !host::has_address(*ip)) {
         tracing::info!(%file, "the saved configuration is not used while the machine lacks {ip}");
         // A machine that boots may still get it.
@@ -109,13 +117,13 @@ pub async fn first_plan(
             () = address_appears => {}
         }
     }
-    let Some(plan) = ask_once(args, proxy, binary, dir, &last).await else {
+
+    let Some(mut plan) = ask_once(args, proxy, binary, dir, &last, &inputs).await else {
         file.remove(REJECTED);
         return wait_for_control_plane().await;
     };
     if plan.reuse == Reuse::AtOnce
-        && plan.has_library
-        && let Err(e) = crate::first_use::check_library(binary).await
+        && let Err(e) = adapt_to_envoy(&mut plan, binary, dir).await
     {
         tracing::warn!(%file, "the saved configuration cannot be used after all: {e:#}");
         return wait_for_control_plane().await;
@@ -123,13 +131,39 @@ pub async fn first_plan(
     Ok((plan, Some(Fallback::File(last.configuration))))
 }
 
+/// Prepares a saved plan for the installed Envoy. Fails if that rejects its bootstrap.
+async fn adapt_to_envoy(
+    plan: &mut Plan,
+    binary: &EnvoyBinary<'_>,
+    dir: &WorkDir,
+) -> anyhow::Result<()> {
+    if plan.is_outdated {
+        prepare::validate(plan, binary.path, dir).await?;
+        tracing::warn!(
+            "the saved configuration is for another Envoy or other flags, which take full effect \
+             at the first reload or restart after the outage"
+        );
+    }
+
+    if first_use::applies_to(&plan.bootstrap()?.yaml)
+        && let Some(error) = binary.library_error(dir.path()).await
+    {
+        tracing::warn!("connections to new services pass Envoy twice until a restart: {error}");
+        plan.has_library = false;
+        // A reload to this Envoy would be rejected.
+        plan.is_outdated = false;
+    }
+    Ok(())
+}
+
 /// Returns a new plan, the `last` one during an outage, or `None` after a rejection.
 async fn ask_once(
     args: &Run,
     proxy: &Proxy,
-    binary: &Path,
+    binary: &EnvoyBinary<'_>,
     dir: &WorkDir,
     last: &LastGood,
+    inputs: &Inputs,
 ) -> Option<Plan> {
     let without_retries = Run {
         retry_max_duration: Duration::ZERO,
@@ -150,13 +184,13 @@ async fn ask_once(
         "the control plane is not available, so the proxy starts from its saved configuration: \
          {reason}"
     );
-    Some(last.plan.reused())
+    Some(last.plan.reused(inputs))
 }
 
 /// Makes the plan of a hot restart. During an outage that is the one that is `serving`.
 pub async fn reload_plan(
     args: &Run,
-    binary: &Path,
+    binary: &EnvoyBinary<'_>,
     dir: &WorkDir,
     serving: Option<&Plan>,
 ) -> anyhow::Result<Plan> {
@@ -175,9 +209,12 @@ pub async fn reload_plan(
         let proxy = Proxy::read_again(args, Some(serving)).await?;
         Inputs::read(args, &proxy, binary, dir).await
     };
-    match read.await.map(|inputs| inputs.difference(serving)) {
-        Ok(None) => Ok(serving.reused()),
-        Ok(Some(difference)) if error.is::<NoBootstrap>() => Err(error.context(format!(
+    let Ok(inputs) = read.await else {
+        return Err(error);
+    };
+    match inputs.difference(serving) {
+        None => Ok(serving.reused(&inputs)),
+        Some(difference) if error.is::<NoBootstrap>() => Err(error.context(format!(
             "the present configuration cannot be kept, because {difference}"
         ))),
         _ => Err(error),

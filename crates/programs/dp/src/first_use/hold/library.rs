@@ -1,9 +1,7 @@
 //! Starts Envoy with [`ikada_dp_hold`]. The library is a sealed file in memory, because the work
 //! directory may be mounted `noexec` and all others read-only.
 
-use super::{Holder, Lists};
-use anyhow::{Context, ensure};
-use ikada_dp_common::net::within;
+use super::{Holder, Lists, Queue};
 use ikada_dp_hold::protocol::{self, Family, List};
 use nix::{
     fcntl::{FcntlArg, FdFlag, SealFlag, fcntl},
@@ -18,12 +16,9 @@ use std::{
         unix::{ffi::OsStrExt, process::CommandExt},
     },
     path::Path,
-    process::{Command, Stdio},
+    process::Command,
     sync::Arc,
-    time::Duration,
 };
-
-const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What an Envoy inherits so that it has the library.
 #[derive(Debug)]
@@ -35,17 +30,34 @@ pub struct Library {
 impl Library {
     /// `socket` is the path of the holder's listener.
     pub fn new(holder: &Holder, socket: &Path, work_dir: &Path, epoch: u32) -> io::Result<Library> {
+        let mut library = Library::without_queues(socket, work_dir, epoch)?;
+        for family in [Family::Ipv4, Family::Ipv6] {
+            library.add_queue(family, holder.queue(family))?;
+        }
+        Ok(library)
+    }
+
+    pub(super) fn for_trial(queue: &Queue, socket: &Path, dir: &Path) -> io::Result<Library> {
+        let mut library = Library::without_queues(socket, dir, 0)?;
+        library.add_queue(Family::Ipv4, queue)?;
+        library.set(protocol::TRIAL, "1");
+        Ok(library)
+    }
+
+    fn without_queues(socket: &Path, work_dir: &Path, epoch: u32) -> io::Result<Library> {
         let mut library = Library::unconfigured()?;
         library.set(protocol::SOCKET, socket);
         for list in List::ALL {
             library.set(list.variable(), Lists::path(work_dir, epoch, list));
         }
-        for family in [Family::Ipv4, Family::Ipv6] {
-            let queue = holder.queue(family).receiver.try_clone()?;
-            library.set(family.queue_variable(), queue.as_raw_fd().to_string());
-            library.descriptors.push(Arc::new(queue));
-        }
         Ok(library)
+    }
+
+    fn add_queue(&mut self, family: Family, queue: &Queue) -> io::Result<()> {
+        let receiver = queue.receiver.try_clone()?;
+        self.set(family.queue_variable(), receiver.as_raw_fd().to_string());
+        self.descriptors.push(Arc::new(receiver));
+        Ok(())
     }
 
     fn unconfigured() -> io::Result<Library> {
@@ -84,42 +96,4 @@ impl Library {
             command.pre_exec(inherit);
         }
     }
-}
-
-/// Whether this Envoy calls the library. If it does not, this logs that all services are loaded.
-pub async fn can_hold(envoy: &Path) -> bool {
-    check_library(envoy)
-        .await
-        .inspect_err(|e| tracing::warn!("all services are loaded at once: {e:#}"))
-        .is_ok()
-}
-
-/// Fails unless this Envoy calls the library.
-pub async fn check_library(envoy: &Path) -> anyhow::Result<()> {
-    within(PROBE_TIMEOUT, probe(envoy)).await.with_context(|| {
-        format!(
-            "{} does not load ikada-dp's library from LD_PRELOAD (docs/operate/first-use.md)",
-            envoy.display()
-        )
-    })
-}
-
-async fn probe(envoy: &Path) -> anyhow::Result<()> {
-    let mut library = Library::unconfigured()?;
-    library.set(protocol::PROBE, "1");
-    let mut command = tokio::process::Command::new(envoy);
-    command
-        .args(["--mode", "validate", "--log-level", "error"])
-        .args(["--config-yaml", "{}"])
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
-    library.add_to(command.as_std_mut());
-    let output = command.output().await?;
-    ensure!(
-        output.status.code() == Some(protocol::PROBE_STATUS),
-        "a trial has ended with {} and the errors {:?}",
-        output.status,
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
-    Ok(())
 }

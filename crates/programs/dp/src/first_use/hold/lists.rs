@@ -121,12 +121,22 @@ impl Lists {
         }
     }
 
-    fn update(&mut self, machine: &Machine) -> io::Result<()> {
-        // A cleaner of temporary files may have deleted one.
+    pub fn has_deleted_file(&self) -> bool {
         let exists = |list: &List| Lists::path(&self.work_dir, self.epoch, *list).exists();
-        if self.revision != Some(machine.revision()) && !List::ALL.iter().all(exists) {
-            self.written.clear();
-            self.address_revision = None;
+        self.holding != Holding::Detour && !self.written.keys().all(exists)
+    }
+
+    /// Makes the next step write all files.
+    pub(super) fn forget_written(&mut self) {
+        self.written.clear();
+        self.revision = None;
+        self.address_revision = None;
+    }
+
+    fn update(&mut self, machine: &Machine) -> io::Result<()> {
+        // A new passthrough listener cannot wait for the periodic check.
+        if self.revision != Some(machine.revision()) && self.has_deleted_file() {
+            self.forget_written();
         }
         // A list that cannot be written must not keep the other one out of date.
         let known = self.update_known(machine);
@@ -147,7 +157,11 @@ impl Lists {
     }
 
     /// The file is not synced, because no Envoy outlasts the machine.
-    fn write(&mut self, list: List, addresses: impl Iterator<Item = SocketAddr>) -> io::Result<()> {
+    pub(super) fn write(
+        &mut self,
+        list: List,
+        addresses: impl Iterator<Item = SocketAddr>,
+    ) -> io::Result<()> {
         let mut records: Vec<Record> = addresses.map(encode).collect();
         records.sort_unstable();
         records.dedup();

@@ -7,9 +7,11 @@
 pub(super) mod chains;
 mod library;
 mod lists;
+mod trial;
 
-pub use library::{Library, can_hold, check_library};
+pub use library::Library;
 pub(super) use lists::Lists;
+pub use trial::check_library;
 
 use super::{Loader, Session, machine::Machine};
 use crate::{handover, listeners::Stage};
@@ -49,6 +51,8 @@ const DESCRIPTORS_PER_HELD: u64 = 4;
 const KEPT_PREFIX: &str = "held-connection-";
 /// The pause after `accept` has failed, which it does for lack of descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// A list that somebody has deleted is written again within this time.
+const LIST_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The released connections of one address family. All Envoys of a proxy share the queue, so a
 /// connection that the old Envoy of a hot restart has passed on can go to the new one.
@@ -235,6 +239,17 @@ impl Loader {
             Lists::remove(work_dir, drained);
         }
         Ok(())
+    }
+
+    /// Writes the lists again after a cleaner of temporary files has deleted one, until dropped.
+    pub async fn restore_deleted_lists(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(LIST_CHECK_INTERVAL).await;
+            for session in self.sessions().filter(|session| session.has_deleted_list()) {
+                tracing::warn!("a file in the work directory was deleted, and is written again");
+                session.with_lists(|lists, _| lists.iter_mut().for_each(Lists::forget_written));
+            }
+        }
     }
 
     /// Has Envoy hold connections in the detour, for a next program that does not know the library.
