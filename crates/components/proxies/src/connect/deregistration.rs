@@ -76,7 +76,10 @@ fn is_direct(world: &World, id: &ProxyId, source: Option<IpAddr>) -> bool {
 
 /// Whether the proxy had reported that it takes no calls, as a stock one does when it drains.
 fn is_drained(world: &World, id: &ProxyId) -> bool {
-    let dataplane = world.get(&id.key()).and_then(|r| r.view::<Dataplane>());
+    let dataplane = world
+        .get(&id.key())
+        .filter(|r| !crate::health::is_last_resort(r))
+        .and_then(|r| r.view::<Dataplane>());
     dataplane.is_some_and(|dataplane| {
         let inbounds = &dataplane.networking.inbound;
         !inbounds.is_empty() && inbounds.iter().all(|inbound| !inbound.is_healthy())
@@ -127,7 +130,7 @@ impl Proxies {
         2 * (self.return_timeout() + SETTLING)
     }
 
-    pub(super) fn had_fault_within(&self, time: Duration) -> bool {
+    pub(crate) fn had_fault_within(&self, time: Duration) -> bool {
         !self.store.fitness().is_fit() || self.liveness.had_fault_within(time)
     }
 

@@ -290,13 +290,16 @@ impl Proxies {
             world,
             now: now(),
         };
-        let put = admit(
+        let mut put = admit(
             cx,
             WriteRequest::new(Origin::Proxy, &key, &sent.labels, spec),
         )
         .await
         .map_err(|e| invalid(e.to_string()))?
         .put;
+        if stored.is_some_and(|stored| health::is_last_resort(stored)) {
+            health::keep_last_resort(&mut put);
+        }
         Ok(Some(put)
             .filter(|put| stored.is_none_or(|r| r.spec != put.spec || r.labels != put.labels)))
     }

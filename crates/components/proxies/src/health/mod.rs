@@ -2,6 +2,7 @@
 //!
 //! - [`specifier`]: what shall be probed, made from the stored Dataplane.
 //! - [`report`]: what was found, and the states of inbounds that follow.
+//! - [`silence`]: when missing reports mean that a proxy hangs.
 //! - [`stream`]: one stream of one proxy.
 //!
 //! Streams look at their Dataplane when it changed, never by a timer. States are written in
@@ -9,10 +10,11 @@
 //! application that flaps does not flood the store.
 
 mod report;
+mod silence;
 mod specifier;
 mod stream;
 
-pub(super) use report::keep_states;
+pub(super) use report::{is_last_resort, keep_last_resort, keep_states};
 
 use crate::{CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, ProxyId, authentication::Grant};
 use async_trait::async_trait;
@@ -20,8 +22,8 @@ use envoy_types::pb::envoy::service::health::v3::{
     HealthCheckRequestOrEndpointHealthResponse, HealthCheckSpecifier,
     health_discovery_service_server::{HealthDiscoveryService, HealthDiscoveryServiceServer},
 };
-use ikada_model::{Dataplane, Json, Kind};
-use ikada_world::{ChangeSet, Command, Expect, Op, ProposeError, Put, World};
+use ikada_model::Kind;
+use ikada_world::{ChangeSet, Command, Op, ProposeError, Put, World};
 use parking_lot::Mutex;
 use report::Report;
 use std::{
@@ -96,6 +98,8 @@ impl State {
 struct Entry {
     id: u64,
     grant: Grant,
+    /// When the last report arrived, or the stream opened.
+    reported: Mutex<tokio::time::Instant>,
     /// What the specifier is made of may have changed.
     changed: Notify,
     /// Ends the stream with a status.
@@ -210,8 +214,7 @@ impl Proxies {
             .store
             .world()
             .get(&id.key())
-            .and_then(|r| r.view::<Dataplane>())
-            .is_some_and(|d| report.changes(d));
+            .is_some_and(|stored| report.differs_from(stored));
         let mut found = self.health.found.lock();
         if differs {
             found.insert(id.clone(), report);
@@ -290,13 +293,5 @@ fn state_put(world: &World, id: &ProxyId, report: &Report) -> Option<Put> {
     let stored = world
         .get(&id.key())
         .filter(|stored| stored.kubernetes_uid().is_none())?;
-    let spec = report.apply(stored.view::<Dataplane>()?, &stored.spec.parsed())?;
-    Some(Put {
-        expect: Expect::Version(stored.version),
-        ..Put::new(
-            stored.key.clone(),
-            stored.labels.clone(),
-            Json::from_value(&spec),
-        )
-    })
+    report.put(stored)
 }

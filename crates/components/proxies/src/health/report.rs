@@ -1,10 +1,15 @@
 //! Reads Envoy's health reports, and derives the states of inbounds from them.
 
-use super::specifier::{ADMIN, WORKLOAD};
+use super::specifier::{ADMIN, SIDECAR, WORKLOAD};
 use envoy_types::pb::envoy::{
     config::core::v3::HealthStatus, service::health::v3::EndpointHealthResponse,
 };
-use ikada_model::{Dataplane, dataplane::State};
+use ikada_model::{
+    Dataplane, Json, Resource,
+    dataplane::State,
+    labels::{BY_WATCH, NOT_READY},
+};
+use ikada_world::{Expect, Put};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -13,11 +18,22 @@ use std::collections::BTreeMap;
 pub(super) struct Report {
     /// Whether Envoy is ready. It is `None` if that was not checked.
     envoy: Option<bool>,
+    /// Whether `ikada-dp` confirms that its owner does not drain it. That of 0.4.0 never does.
+    sidecar: Option<bool>,
     /// Whether the application answers, by workload port.
     ports: BTreeMap<u16, bool>,
 }
 
 impl Report {
+    /// Stands for the report that a hung proxy cannot send.
+    pub(super) fn last_resort() -> Report {
+        Report {
+            envoy: Some(false),
+            sidecar: Some(true),
+            ports: BTreeMap::new(),
+        }
+    }
+
     /// Clusters that were not asked for are ignored.
     pub(super) fn read(response: &EndpointHealthResponse) -> Report {
         let mut report = Report::default();
@@ -26,7 +42,7 @@ impl Report {
                 .locality_endpoints_health
                 .iter()
                 .flat_map(|l| &l.endpoints_health);
-            let healthy = endpoints.all(|e| {
+            let healthy = endpoints.clone().all(|e| {
                 matches!(
                     HealthStatus::try_from(e.health_status),
                     Ok(HealthStatus::Healthy | HealthStatus::Unknown)
@@ -34,6 +50,9 @@ impl Report {
             });
             if ADMIN.contains(&cluster.cluster_name.as_str()) {
                 report.envoy = Some(report.envoy.unwrap_or(true) && healthy);
+            } else if SIDECAR.contains(&cluster.cluster_name.as_str()) {
+                let is_slow = endpoints.any(|e| e.health_status == HealthStatus::Timeout as i32);
+                report.sidecar = Some(healthy || is_slow);
             } else if let Some(port) = cluster
                 .cluster_name
                 .strip_prefix(WORKLOAD)
@@ -47,6 +66,54 @@ impl Report {
 
     pub(super) fn envoy_is_unready(&self) -> bool {
         self.envoy == Some(false)
+    }
+
+    pub(super) fn envoy_is_ready(&self) -> bool {
+        self.envoy == Some(true)
+    }
+
+    pub(super) fn is_drained_by_owner(&self) -> bool {
+        self.sidecar == Some(false)
+    }
+
+    /// Whether the inbounds are out, but neither by a drain nor by a `serviceProbe`.
+    fn leaves_last_resort(&self, dataplane: &Dataplane) -> bool {
+        self.envoy_is_unready()
+            && self.sidecar == Some(true)
+            && self.ports.values().all(|is_healthy| *is_healthy)
+            && !dataplane.networking.inbound.is_empty()
+    }
+
+    pub(super) fn differs_from(&self, stored: &Resource) -> bool {
+        stored.view::<Dataplane>().is_some_and(|dataplane| {
+            self.changes(dataplane) || self.leaves_last_resort(dataplane) != is_last_resort(stored)
+        })
+    }
+
+    /// The write that makes a stored Dataplane agree with this report, if it needs one.
+    pub(super) fn put(&self, stored: &Resource) -> Option<Put> {
+        if !self.differs_from(stored) {
+            return None;
+        }
+        let mut put = Put::new(
+            stored.key.clone(),
+            stored.labels.clone(),
+            stored.spec.clone(),
+        );
+        put.expect = Expect::Version(stored.version);
+        self.edit(stored.view::<Dataplane>()?, &mut put);
+        Some(put)
+    }
+
+    fn edit(&self, dataplane: &Dataplane, put: &mut Put) {
+        if let Some(spec) = self.apply(dataplane, &put.spec.parsed()) {
+            put.spec = Json::from_value(&spec);
+        }
+        if self.leaves_last_resort(dataplane) {
+            put.labels.insert(NOT_READY.to_owned(), BY_WATCH.to_owned());
+        } else {
+            put.labels.remove(NOT_READY);
+        }
     }
 
     /// The state that an inbound should have. It is `None` if the report does not cover the
@@ -65,7 +132,7 @@ impl Report {
     }
 
     /// Whether [`apply`](Self::apply) would change the dataplane.
-    pub(super) fn changes(&self, dataplane: &Dataplane) -> bool {
+    fn changes(&self, dataplane: &Dataplane) -> bool {
         dataplane.networking.inbound.iter().any(|i| {
             let healthy = self.healthy(i.workload_port(), i.service_probe.is_some());
             matches!(
@@ -77,7 +144,7 @@ impl Report {
 
     /// The canonical spec with the states of its inbounds; `None` when that changes nothing.
     /// Inbounds in state `Ignored` are left alone.
-    pub(super) fn apply(&self, dataplane: &Dataplane, spec: &Value) -> Option<Value> {
+    fn apply(&self, dataplane: &Dataplane, spec: &Value) -> Option<Value> {
         if !self.changes(dataplane) {
             return None;
         }
@@ -97,6 +164,18 @@ impl Report {
             }
         }
         Some(spec)
+    }
+}
+
+pub(crate) fn is_last_resort(dataplane: &Resource) -> bool {
+    dataplane.label(NOT_READY) == Some(BY_WATCH)
+}
+
+/// Keeps a proxy that registers again a last resort until it reports. It may only have moved to
+/// another node.
+pub(crate) fn keep_last_resort(registration: &mut Put) {
+    if let Ok(dataplane) = serde_json::from_value::<Dataplane>(registration.spec.parsed()) {
+        Report::last_resort().edit(&dataplane, registration);
     }
 }
 

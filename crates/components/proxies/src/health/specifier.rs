@@ -16,8 +16,11 @@ use envoy_types::pb::{
     google::protobuf::{self, UInt32Value},
 };
 use ikada_config::Health;
-use ikada_envoy::ProxyMetadata;
-use ikada_model::{Dataplane, GoDuration, dataplane::State};
+use ikada_envoy::{ProxyMetadata, RESILIENCE_FEATURE};
+use ikada_model::{
+    Dataplane, GoDuration,
+    dataplane::{LAST_RESORT_PATH, State},
+};
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,6 +30,8 @@ use std::{
 
 /// The legacy name and the unified name of the cluster for Envoy's admin API.
 pub(super) const ADMIN: [&str; 2] = ["kuma:envoy:admin", "system_envoy_admin"];
+/// The same for the readiness port of `ikada-dp`.
+pub(super) const SIDECAR: [&str; 2] = ["kuma:readiness", "system_probe_readiness"];
 /// The prefix of an application's cluster name, also with unified names. The workload's port
 /// follows it.
 pub(super) const WORKLOAD: &str = "localhost:";
@@ -50,6 +55,7 @@ pub(super) fn specifier(subject: &Subject<'_>, health: &Health) -> HealthCheckSp
     let mut clusters = probes(subject, health);
     if let Some(admin) = admin(subject, health) {
         clusters.insert(0, admin);
+        clusters.extend(sidecar(subject, health));
     }
     // An application that has only restarted must not stay out for a whole interval.
     let mut inbounds = subject.dataplane.networking.inbound.iter();
@@ -190,11 +196,54 @@ fn admin(subject: &Subject<'_>, health: &Health) -> Option<ClusterHealthCheck> {
             mode: 0,
         })
     };
+    Some(own_check(subject, health, ADMIN, address, "/ready"))
+}
+
+/// Envoy is unready both when its owner drains it and when `ikada-dp` finds a fault in the
+/// application. This check tells them apart.
+fn sidecar(subject: &Subject<'_>, health: &Health) -> Option<ClusterHealthCheck> {
+    let meta = subject.metadata;
+    let networking = &subject.dataplane.networking;
+    if !meta.has_feature(RESILIENCE_FEATURE)
+        || !(1..=65_535).contains(&meta.readiness_port)
+        || networking.inbound.is_empty()
+    {
+        return None;
+    }
+
+    let family_of = if meta.admin_socket_path.is_empty() {
+        &meta.admin_address
+    } else {
+        &networking.address
+    };
+    let ip = if family_of.contains(':') {
+        "::1"
+    } else {
+        "127.0.0.1"
+    };
+    let address = address::Address::SocketAddress(socket(ip.to_owned(), meta.readiness_port));
+    Some(own_check(
+        subject,
+        health,
+        SIDECAR,
+        address,
+        LAST_RESORT_PATH,
+    ))
+}
+
+/// An HTTP check of a part of the proxy itself.
+fn own_check(
+    subject: &Subject<'_>,
+    health: &Health,
+    [legacy, new]: [&str; 2],
+    address: address::Address,
+    path: &str,
+) -> ClusterHealthCheck {
+    let meta = subject.metadata;
     let unified = subject.exclusive && meta.has_feature("feature-unified-resource-naming");
-    let [legacy, new] = ADMIN;
     let http = HttpHealthCheck {
         host: "localhost".into(),
-        path: "/ready".into(),
+        path: path.into(),
         ..Default::default()
     };
     let mut cluster = ClusterHealthCheck {
@@ -208,7 +257,7 @@ fn admin(subject: &Subject<'_>, health: &Health) -> Option<ClusterHealthCheck> {
             address: Some(address),
         },
     );
-    Some(cluster)
+    cluster
 }
 
 fn add_endpoint(cluster: &mut ClusterHealthCheck, address: Address) {
@@ -324,6 +373,24 @@ mod tests {
             false,
         );
         assert_eq!(s.interval.unwrap().seconds, 1);
+    }
+
+    #[test]
+    fn ikada_dp_is_asked_whether_it_stays_a_last_resort() {
+        let s = of(
+            json!({"address": "fd00::1", "inbound": [{"port": 80}]}),
+            json!({
+                "dataplane.admin.socketPath": "/w/admin.sock",
+                "dataplane.readinessReporter.port": "9902",
+                "features": [RESILIENCE_FEATURE],
+            }),
+            false,
+        );
+        assert_eq!(names(&s), ["kuma:envoy:admin", "kuma:readiness"]);
+        assert_eq!(
+            addresses(&s.cluster_health_checks[1]),
+            ["::1:PortValue(9902)"]
+        );
     }
 
     #[test]

@@ -20,14 +20,17 @@ use envoy_types::pb::envoy::{
 };
 use ikada_envoy::ProxyMetadata;
 use ikada_model::{Dataplane, Mesh, mesh::MeshServicesMode};
+use ikada_xds::PeerAddr;
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::{
+    net::SocketAddr,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 use tokio::{
     sync::{Notify, mpsc, watch},
-    time::timeout,
+    time::{Instant, sleep_until, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
@@ -39,6 +42,10 @@ const FIRST_REQUEST: Duration = Duration::from_secs(30);
 const REGISTRATION: Duration = Duration::from_secs(30);
 /// How long a specifier may wait for the transport to take it.
 const WRITE: Duration = Duration::from_secs(30);
+/// An Envoy that has not been ready on its stream counts as starting for this long.
+const STARTUP: Duration = Duration::from_secs(9);
+/// How often a proxy whose report is overdue is evaluated again.
+const OVERDUE_PAUSE: Duration = Duration::from_secs(2);
 
 type Requests = Streaming<HealthCheckRequestOrEndpointHealthResponse>;
 type Answers = mpsc::Sender<Result<HealthCheckSpecifier, Status>>;
@@ -52,11 +59,12 @@ pub(super) fn start(
     proxies.metrics.grpc.health.started();
     let (answers, rx) = mpsc::channel(1);
     let credential = credential(&request);
+    let peer = request.extensions().get::<PeerAddr>().map(|peer| peer.0);
     let requests = request.into_inner();
     tokio::spawn(async move {
         let result = tokio::select! {
             () = answers.closed() => Ok(()),
-            result = run(proxies, id, credential, requests, &answers) => result,
+            result = run(proxies, id, peer, credential, requests, &answers) => result,
         };
         if let Err(status) = result {
             tracing::debug!(
@@ -89,6 +97,7 @@ fn credential<T>(request: &Request<T>) -> Result<Option<String>, Status> {
 async fn run(
     proxies: Arc<Proxies>,
     id: u64,
+    peer: Option<SocketAddr>,
     credential: Result<Option<String>, Status>,
     mut requests: Requests,
     answers: &Answers,
@@ -108,7 +117,7 @@ async fn run(
         ));
     };
     let mut session = Session::open(proxies, id, &node, credential.as_deref()).await?;
-    session.serve(&node.id, &mut requests, answers).await
+    session.serve(&node.id, peer, &mut requests, answers).await
 }
 
 /// A stream whose proxy is known.
@@ -118,6 +127,11 @@ struct Session {
     metadata: ProxyMetadata,
     entry: Arc<Entry>,
     sent: Option<HealthCheckSpecifier>,
+    opened: Instant,
+    has_reported: bool,
+    has_been_ready: bool,
+    /// When the proxy may count as hung, unless it reports before.
+    overdue_at: Option<Instant>,
 }
 
 impl Session {
@@ -156,6 +170,7 @@ impl Session {
         let entry = Arc::new(Entry {
             id: stream,
             grant: principal.grant,
+            reported: Mutex::new(Instant::now()),
             changed: Notify::new(),
             end: watch::channel(None).0,
         });
@@ -182,32 +197,35 @@ impl Session {
             metadata,
             entry,
             sent: None,
+            opened: Instant::now(),
+            has_reported: false,
+            has_been_ready: false,
+            overdue_at: None,
         })
     }
 
     async fn serve(
         &mut self,
         node_id: &str,
+        peer: Option<SocketAddr>,
         requests: &mut Requests,
         answers: &Answers,
     ) -> Result<(), Status> {
         let mut end = self.entry.end.subscribe();
-        let mut is_first = true;
         self.send(answers).await?;
         loop {
+            let overdue_at = self.overdue_at;
             tokio::select! {
                 biased;
                 status = ended(&mut end) => return Err(status),
-                () = self.entry.changed.notified() => self.send(answers).await?,
+                () = self.entry.changed.notified() => {
+                    self.expect_report_only_in_service();
+                    self.send(answers).await?;
+                }
                 request = requests.message() => match request?.inspect(|_| self.proxies.metrics.grpc.health.received()).map(|r| r.request_type) {
                     None => return Ok(()),
                     Some(Some(RequestType::EndpointHealthResponse(response))) => {
-                        let report = Report::read(&response);
-                        // The first report can be from a check while Envoy was starting, so the
-                        // next one decides.
-                        if !(std::mem::take(&mut is_first) && report.envoy_is_unready()) {
-                            self.proxies.found(&self.id, report);
-                        }
+                        self.receive(Report::read(&response));
                     }
                     Some(Some(RequestType::HealthCheckRequest(HealthCheckRequest { node: Some(node), .. }))) if node.id != node_id => {
                         return Err(Status::invalid_argument(format!(
@@ -217,7 +235,47 @@ impl Session {
                     }
                     Some(_) => {}
                 },
+                () = sleep_until(overdue_at.unwrap_or(self.opened)), if overdue_at.is_some() => {
+                    self.miss_report(peer);
+                }
             }
+        }
+    }
+
+    fn receive(&mut self, report: Report) {
+        let now = Instant::now();
+        *self.entry.reported.lock() = now;
+        self.has_been_ready |= report.envoy_is_ready();
+        // Only a report on Envoy itself could bring the inbounds back.
+        if report.envoy_is_ready() || report.envoy_is_unready() {
+            let limit = self.proxies.report_timeout();
+            self.overdue_at = limit.and_then(|limit| now.checked_add(limit));
+        }
+
+        // A check from Envoy's start would take the proxy out just after it has become ready.
+        let is_first = !std::mem::replace(&mut self.has_reported, true);
+        let is_starting =
+            !self.has_been_ready && now - self.opened < STARTUP && !report.is_drained_by_owner();
+        if report.envoy_is_unready() && (is_first || is_starting) {
+            return;
+        }
+        self.proxies.found(&self.id, report);
+    }
+
+    /// Silence must not make a drained proxy a last resort. It also counts only once, because the
+    /// proxy may report to another node by now.
+    fn expect_report_only_in_service(&mut self) {
+        if self.proxies.has_unready_inbound(&self.id) {
+            self.overdue_at = None;
+        }
+    }
+
+    fn miss_report(&mut self, peer: Option<SocketAddr>) {
+        self.overdue_at = Some(Instant::now() + OVERDUE_PAUSE);
+        self.expect_report_only_in_service();
+        if self.overdue_at.is_some() && self.proxies.is_hung(&self.id, peer) {
+            tracing::debug!(proxy = %self.id, "a connected proxy sends no health reports");
+            self.proxies.found(&self.id, Report::last_resort());
         }
     }
 

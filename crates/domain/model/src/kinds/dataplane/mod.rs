@@ -20,6 +20,9 @@ use std::{
     sync::Arc,
 };
 
+/// The readiness port of `ikada-dp` answers this path with 200 unless its owner drains the proxy.
+pub const LAST_RESORT_PATH: &str = "/last-resort";
+
 /// Tags of an inbound, outbound or gateway.
 pub type Tags = BTreeMap<String, String>;
 
@@ -488,10 +491,7 @@ impl Inbound {
         match self.state {
             _ if self.is_healthy() => InboundAvailability::Ready,
             State::Ignored => InboundAvailability::Ignored,
-            State::NotReady
-                if self.service_probe.is_none()
-                    && labels.get(NOT_READY).is_some_and(|by| by == BY_WATCH) =>
-            {
+            State::NotReady if labels.get(NOT_READY).is_some_and(|by| by == BY_WATCH) => {
                 InboundAvailability::LastResort
             }
             _ => InboundAvailability::TakenOut,

@@ -1,0 +1,53 @@
+//! Notices a hung sidecar: its machine answers and its stream is open, but no report arrives.
+//!
+//! Clients cannot always notice that themselves. The kernel still accepts their connections, so an
+//! ingress or a TCP client without mTLS sees no failure.
+
+use crate::{Proxies, ProxyId, connect::liveness::Departure};
+use ikada_model::{Dataplane, dataplane::State};
+use std::{net::SocketAddr, time::Duration};
+
+const MISSED_REPORTS: u32 = 3;
+/// Shorter settings must not make a busy Envoy count as hung.
+const MIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// This many other streams show whether reports reach the node.
+const SAMPLED_STREAMS: usize = 64;
+
+impl Proxies {
+    /// How long a proxy may send no report. It is `None` if silence is not to count.
+    pub(super) fn report_timeout(&self) -> Option<Duration> {
+        let of_machines = self.liveness.timeout();
+        let of_reports = self.options.health.interval.saturating_mul(MISSED_REPORTS);
+        (!of_machines.is_zero()).then(|| of_reports.max(of_machines).max(MIN_TIMEOUT))
+    }
+
+    /// Whether the proxy is why its reports are missing, and neither this node nor the network.
+    pub(super) fn is_hung(&self, id: &ProxyId, peer: Option<SocketAddr>) -> bool {
+        let Some(timeout) = self.report_timeout() else {
+            return false;
+        };
+        let is_machine_silent = self.liveness.departure(peer, 0) != Departure::Closed;
+        if is_machine_silent || self.had_fault_within(timeout) {
+            return false;
+        }
+
+        let table = self.health.table.lock();
+        let ages: Vec<_> = table
+            .iter()
+            .filter(|(other, _)| *other != id)
+            .take(SAMPLED_STREAMS)
+            .map(|(_, entry)| entry.reported.lock().elapsed())
+            .collect();
+        let overdue = ages.iter().filter(|age| **age > timeout / 2).count();
+        overdue * 2 <= ages.len()
+    }
+
+    pub(super) fn has_unready_inbound(&self, id: &ProxyId) -> bool {
+        let world = self.store.world();
+        let dataplane = world.get(&id.key()).and_then(|r| r.view::<Dataplane>());
+        dataplane.is_some_and(|dataplane| {
+            let mut inbounds = dataplane.networking.inbound.iter();
+            inbounds.any(|inbound| inbound.state != State::Ignored && !inbound.is_healthy())
+        })
+    }
+}
