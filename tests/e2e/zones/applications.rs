@@ -1,4 +1,4 @@
-//! Calls between zones while an application without a probe has stopped.
+//! Calls between zones while an application without a probe has stopped, or fails.
 
 use super::traffic::{in_mesh, port};
 use ikada_harness::{
@@ -42,11 +42,9 @@ async fn calls_avoid_an_application_that_has_stopped() {
     let global = Global::start(dir.path(), &[]).await.unwrap();
     global.cp.api.apply(&mesh).await.unwrap();
     global.cp.api.apply(&permission("Allow")).await.unwrap();
-    // West keeps the default interval. A node ignores only the first report that Envoy is not
-    // ready, so quick reports would briefly take `steady` out after a start of over a second.
     let (east, west) = tokio::try_join!(
         global.zone(dir.path(), "east", &QUICK_REPORTS),
-        global.zone(dir.path(), "west", &[]),
+        global.zone(dir.path(), "west", &QUICK_REPORTS),
     )
     .unwrap();
     let ports @ [web, db] = [port(), port()];
@@ -108,6 +106,14 @@ async fn calls_avoid_an_application_that_has_stopped() {
     both_reach("near").await;
     stop(near, &near_sidecar).await;
     both_reach("steady").await;
-    let _near = App::start_on("near", near_port).await.unwrap();
+    let near = App::start_on("near", near_port).await.unwrap();
+    both_reach("near").await;
+
+    // No retry follows a 500, so only the sidecar's verdict moves the calls.
+    near.answer_with(500);
+    answers(to_any_web, 10, |a| a.app == "steady")
+        .await
+        .unwrap();
+    near.answer_with(200);
     both_reach("near").await;
 }

@@ -258,7 +258,7 @@ pub struct Run {
     /// disables the check
     #[arg(long, env = "IKADA_DATAPLANE_ENVOY_HANG_TIMEOUT", default_value = "2m", value_parser = ikada_cli::duration, value_name = "DURATION")]
     pub envoy_hang_timeout: Duration,
-    /// Take the proxy out of its service while the application has stopped listening
+    /// Take the proxy out of its service while the application has stopped listening or answering
     #[arg(long, env = "IKADA_DATAPLANE_WATCH_APPLICATION", switch = true)]
     pub watch_application: bool,
     /// Run as a transparent proxy on the default ports; install the rules first with

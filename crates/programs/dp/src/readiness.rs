@@ -15,6 +15,8 @@ use ikada_dp_common::{
     net::{accept_all, serve_http},
 };
 use ikada_dp_opa::Authorizer;
+use ikada_model::dataplane::LAST_RESORT_PATH;
+use parking_lot::Mutex;
 use std::{
     net::SocketAddr,
     sync::{
@@ -29,6 +31,9 @@ use tokio::net::TcpListener;
 const ENVOY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Once Envoy is ready, the names of the mesh are waited for this long.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Envoy asks for [`LAST_RESORT_PATH`] every second, until a node of 0.4.0 replaces its checks.
+const LAST_RESORT_CHECK_EXPIRY: Duration = Duration::from_secs(30);
 
 /// Envoy's counts of the listener updates that it has applied and rejected.
 const LISTENER_UPDATES: &str =
@@ -69,6 +74,8 @@ pub struct Readiness {
     /// Envoy drains because the application has stopped. The proxy stays ready, because the
     /// application's next start may wait for that.
     is_application_stopped: AtomicBool,
+    /// When Envoy last asked for [`LAST_RESORT_PATH`].
+    last_resort_check: Mutex<Option<Instant>>,
 }
 
 impl Readiness {
@@ -86,6 +93,7 @@ impl Readiness {
             is_inherited: AtomicBool::new(false),
             is_admin_lost: AtomicBool::new(false),
             is_application_stopped: AtomicBool::new(false),
+            last_resort_check: Mutex::new(None),
         })
     }
     /// From now on the answer is 503 `TERMINATING`.
@@ -103,6 +111,35 @@ impl Readiness {
     pub fn set_application_stopped(&self, is_stopped: bool) {
         self.is_application_stopped
             .store(is_stopped, Ordering::Relaxed);
+    }
+    /// Whether the proxy stays a last resort when the watch of its application takes it out.
+    pub fn node_keeps_last_resorts(&self) -> bool {
+        let checked = *self.last_resort_check.lock();
+        checked.is_some_and(|at| at.elapsed() < LAST_RESORT_CHECK_EXPIRY)
+    }
+    /// Whether the owner has stopped the proxy, or has drained it through Envoy's admin API.
+    async fn is_drained_by_owner(&self) -> bool {
+        if self.terminating.load(Ordering::Relaxed) {
+            return true;
+        }
+        let is_drained_by_watch = || self.is_application_stopped.load(Ordering::Relaxed);
+        let Some(admin) = &self.admin else {
+            return false;
+        };
+        if is_drained_by_watch() {
+            return false;
+        }
+
+        let answer = admin::fetch(admin, http::Request::get("/ready"), ENVOY_TIMEOUT).await;
+        answer.as_ref().is_ok_and(is_draining) && !is_drained_by_watch()
+    }
+    async fn answer_last_resort_check(&self) -> (StatusCode, &'static str) {
+        *self.last_resort_check.lock() = Some(Instant::now());
+        if self.is_drained_by_owner().await {
+            (StatusCode::SERVICE_UNAVAILABLE, "DRAINING")
+        } else {
+            (StatusCode::OK, "OK")
+        }
     }
     /// A new proxy is not ready before this has compiled its OPA policy.
     pub fn wait_for(&self, authorizer: Arc<Authorizer>) {
@@ -219,8 +256,8 @@ pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
         })
 }
 
-/// Serves until dropped. The port may be reachable from outside, so it has only `/ready`, and the
-/// counts of `/services`.
+/// Serves until dropped. The port may be reachable from outside, so it has only `/ready`,
+/// [`LAST_RESORT_PATH`] and the counts of `/services`.
 pub async fn serve(listener: TcpListener, readiness: Arc<Readiness>, loader: Arc<Loader>) {
     let serve = |stream| {
         let readiness = readiness.clone();
@@ -248,6 +285,7 @@ async fn answer(
     }
     let (status, text) = match uri.path() {
         "/ready" => readiness.state().await,
+        LAST_RESORT_PATH => readiness.answer_last_resort_check().await,
         _ => (StatusCode::NOT_FOUND, "404 page not found\n"),
     };
     let mut response = Response::new(Full::from(text));
@@ -289,12 +327,16 @@ mod tests {
         tokio::spawn(serve(listener, readiness.clone(), Arc::default()));
         assert_eq!(get(port, "/ready").await, StatusCode::OK);
         assert_eq!(get(port, "/config_dump").await, StatusCode::NOT_FOUND);
+        assert!(!readiness.node_keeps_last_resorts());
+        assert_eq!(get(port, LAST_RESORT_PATH).await, StatusCode::OK);
+        assert!(readiness.node_keeps_last_resorts());
         envoy.terminate();
         assert_eq!(
             readiness.state().await,
             (StatusCode::SERVICE_UNAVAILABLE, "NOT_READY")
         );
         readiness.terminate();
+        assert!(get(port, LAST_RESORT_PATH).await.is_server_error());
         assert_eq!(readiness.state().await.1, "TERMINATING");
         assert!(
             bind(([127, 0, 0, 1], port).into())

@@ -10,17 +10,22 @@ use std::{
     os::fd::AsRawFd,
     time::Duration,
 };
-use tokio::{net::TcpSocket, time::timeout};
+use tokio::{
+    net::{TcpSocket, TcpStream},
+    time::timeout,
+};
 
 /// The kernel of this machine refuses a connection at once.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Asks the kernel which socket would get a connection to `address`, as sock_diag(7) describes. It
 /// looks up one socket, whereas `/proc/net/tcp` would list every connection of the machine.
-fn look_up(address: SocketAddr) -> nix::Result<bool> {
+fn look_up(address: SocketAddr) -> nix::Result<Option<u32>> {
     const SOCK_DIAG_BY_FAMILY: u16 = 20;
     const NLM_F_REQUEST: u16 = 1;
     const REQUEST_BYTES: u32 = 72;
+    // The offset of `idiag_rqueue` in the answer.
+    const QUEUE_OFFSET: usize = 72;
     let (family, ip) = match address.ip() {
         IpAddr::V4(ip) => (AddressFamily::Inet, [&ip.octets()[..], &[0; 12]].concat()),
         IpAddr::V6(ip) => (AddressFamily::Inet6, ip.octets().to_vec()),
@@ -54,29 +59,37 @@ fn look_up(address: SocketAddr) -> nix::Result<bool> {
     send(netlink.as_raw_fd(), &request, MsgFlags::empty())?;
     let mut answer = [0; 1024];
     recv(netlink.as_raw_fd(), &mut answer, MsgFlags::MSG_DONTWAIT)?;
-    Ok(answer[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes())
+    let queue = u32::from_ne_bytes(std::array::from_fn(|i| answer[QUEUE_OFFSET + i]));
+    Ok((answer[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes()).then_some(queue))
+}
+
+/// How many connections the listener on `address` has yet to accept, if this machine has one.
+pub fn accept_queue(address: SocketAddr) -> Option<u32> {
+    look_up(address).ok().flatten()
 }
 
 /// Whether a socket of this machine listens on `address`. It is false if the kernel does not say.
 pub fn is_open(address: SocketAddr) -> bool {
-    look_up(address).unwrap_or(false)
+    accept_queue(address).is_some()
+}
+
+/// Connects to the application, and not through Envoy.
+pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    let (socket, source) = match address {
+        SocketAddr::V4(_) => (TcpSocket::new_v4()?, IpAddr::from(SOURCE_V4)),
+        SocketAddr::V6(_) => (TcpSocket::new_v6()?, IpAddr::from(SOURCE_V6)),
+    };
+    if !address.ip().is_loopback() {
+        // The firewall of a transparent proxy would redirect any other source to Envoy. A machine
+        // without that firewall may lack the address.
+        socket.bind(SocketAddr::new(source, 0)).ok();
+    }
+    socket.connect(address).await
 }
 
 /// Whether a connection to `address` is refused. Without a listener here, NAT or another machine
 /// may still take it.
 pub async fn is_refused(address: SocketAddr) -> bool {
-    let connect = async {
-        let (socket, source) = match address {
-            SocketAddr::V4(_) => (TcpSocket::new_v4()?, IpAddr::from(SOURCE_V4)),
-            SocketAddr::V6(_) => (TcpSocket::new_v6()?, IpAddr::from(SOURCE_V6)),
-        };
-        if !address.ip().is_loopback() {
-            // The firewall of a transparent proxy would redirect any other source to Envoy. A
-            // machine without that firewall may lack the address.
-            socket.bind(SocketAddr::new(source, 0)).ok();
-        }
-        socket.connect(address).await
-    };
-    let outcome = timeout(CONNECT_TIMEOUT, connect).await;
+    let outcome = timeout(CONNECT_TIMEOUT, connect(address)).await;
     matches!(outcome, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
 }

@@ -1,23 +1,28 @@
-//! Takes the proxy out of its service while its application has stopped listening.
+//! Takes the proxy out of its service while its application has stopped listening or answering.
 //!
 //! A zone ingress picks an instance per connection, so all retries of a remote client reach the
 //! same sidecar. Only that sidecar can tell the client to go elsewhere. After `/healthcheck/fail`,
 //! Envoy closes each inbound HTTP connection with its next response, and its health report makes
 //! the inbounds `NotReady`.
 //!
-//! This is no probe. A running application gets no connection, because some log or block a client
-//! that sends nothing. An application that has never listened is not waited for, because a client
-//! may have an inbound only for its identity.
+//! An application whose calls succeed gets no connection from here, because some log or block an
+//! unknown client. An application that has never listened is not waited for, because a client may
+//! have an inbound only for its identity.
 
+mod answers;
+mod counters;
 mod listener;
+mod port;
+mod probe;
+mod verdict;
 
 use crate::{readiness::Readiness, resource::Identity, workdir::WorkDir};
+use answers::AnswerWatch;
 use ikada_dp_common::{
     admin::{self, AdminAddress},
     logging::ThrottledWarning,
 };
-use ikada_model::Dataplane;
-use serde::Deserialize;
+use port::ApplicationPort;
 use std::{fs, net::SocketAddr, time::Duration};
 
 /// The default MeshRetry spreads its attempts over about 400 ms, so most calls outlast this.
@@ -25,18 +30,6 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// This file exists while Envoy may be out of service, so that a reload does not forget it.
 const MARKER: &str = "application-stopped";
-
-/// The addresses to which the inbounds forward. There are none if one of them is a name.
-fn addresses(identity: &Identity) -> Option<Vec<SocketAddr>> {
-    let dataplane = Dataplane::deserialize(identity.resource.as_ref()?).ok()?;
-    let networking = &dataplane.networking;
-    let addresses = networking.inbound.iter().map(|inbound| {
-        let ip = networking.workload_address(inbound).parse().ok()?;
-        let port = inbound.workload_port().try_into().ok()?;
-        Some(SocketAddr::new(ip, port))
-    });
-    addresses.collect()
-}
 
 struct Application {
     addresses: Vec<SocketAddr>,
@@ -76,20 +69,31 @@ pub async fn watch(
     readiness: &Readiness,
     dir: &WorkDir,
 ) {
-    let Some(addresses) = addresses(identity).filter(|all| !all.is_empty()) else {
+    let Some(ports) = ApplicationPort::all(identity).filter(|all| !all.is_empty()) else {
         return;
     };
     let marker = dir.path().join(MARKER);
     let was_stopped = marker.exists();
     let mut application = Application {
-        addresses,
+        addresses: ports.iter().map(|port| port.address).collect(),
         has_listened: was_stopped,
     };
+    let mut answers = AnswerWatch::new(ports);
     // It is `None` while Envoy's state is unknown.
     let mut applied = (!was_stopped).then_some(false);
     let warning = ThrottledWarning::default();
     loop {
-        let is_stopped = application.is_stopped().await;
+        let is_closed = application.is_stopped().await;
+        // A verdict on answers can be wrong, so it must not be able to empty a service.
+        let may_guess = readiness.node_keeps_last_resorts();
+        if may_guess {
+            answers.advance(admin);
+        }
+        if is_closed || !may_guess {
+            answers.forget_failures();
+        }
+
+        let is_stopped = is_closed || answers.is_failing();
         if applied != Some(is_stopped) {
             readiness.set_application_stopped(true);
             if let Err(error) = dir.write_secret(MARKER, &[]) {
@@ -98,8 +102,12 @@ pub async fn watch(
                 ));
             }
             applied = match set_stopped(admin, is_stopped).await {
-                Ok(()) if is_stopped => {
+                Ok(()) if is_closed => {
                     tracing::warn!("the application has stopped listening, so it gets no traffic");
+                    Some(true)
+                }
+                Ok(()) if is_stopped => {
+                    tracing::warn!("the application hangs or fails every call, so calls avoid it");
                     Some(true)
                 }
                 Ok(()) => {
@@ -123,7 +131,6 @@ pub async fn watch(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
     use std::net::TcpListener;
 
     fn listen(ip: &str) -> (TcpListener, SocketAddr) {
@@ -174,21 +181,5 @@ mod tests {
         assert!(!application.is_stopped().await);
         application.has_listened = true;
         assert!(application.is_stopped().await);
-    }
-
-    #[test]
-    fn inbounds_say_where_the_application_listens() {
-        let of = |inbounds| {
-            let networking = json!({"address": "192.0.2.1", "inbound": inbounds});
-            addresses(&Identity {
-                resource: Some(json!({"type": "Dataplane", "networking": networking})),
-                ..Identity::default()
-            })
-        };
-        let forwarded = json!({"port": 81, "servicePort": 8081, "serviceAddress": "::1"});
-        let expected = ["192.0.2.1:80", "[::1]:8081"].map(|text| text.parse().unwrap());
-        assert_eq!(of(json!([{"port": 80}, forwarded])), Some(expected.into()));
-        let named = json!({"port": 81, "serviceAddress": "app.example"});
-        assert_eq!(of(json!([{"port": 80}, named])), None);
     }
 }
