@@ -26,11 +26,15 @@ use envoy_types::pb::envoy::{
     },
     r#type::v3::Percent,
 };
-
+use ikada_model::mesh::MeshDefaults;
 use std::collections::BTreeSet;
 
 /// Seconds between two probes of an open connection, and the time for the answer.
 const PROBE: u32 = 5;
+/// The same for pings between instances, which have many more connections than zone proxies.
+const INSTANCE_PING_SECONDS: i64 = 10;
+/// An ingress must try another instance before its client's connect timeout of 5 s ends.
+const INGRESS_CONNECT_SECONDS: i64 = 2;
 /// Failures in a row, without any answer, after which an endpoint is left.
 pub(crate) const FAILURES: u32 = 3;
 /// Seconds for which it is left the first time. Short, since a new instance is called a moment
@@ -58,8 +62,9 @@ impl Paths {
     }
 
     /// Has a cluster notice dead connections, and leave a zone proxy if it has another path.
-    pub(crate) fn protect(self, item: &mut ClusterItem) {
+    pub(crate) fn protect(self, mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
         match self {
+            Paths::Direct if mesh_view.defaults() >= MeshDefaults::V0_5 => ping_instances(item),
             Paths::Direct => {}
             Paths::Single => probe(item),
             Paths::Several => watch(item),
@@ -163,6 +168,19 @@ pub(crate) fn watch(item: &mut ClusterItem) {
     probe(item);
 }
 
+/// Has the cluster of an ingress leave instances that it cannot reach.
+pub(crate) fn protect_ingress(mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
+    if mesh_view.defaults() >= MeshDefaults::V0_5 {
+        item.cluster.connect_timeout = seconds(INGRESS_CONNECT_SECONDS);
+        eject_unreachable(item);
+    }
+}
+
+/// TCP keepalive notices neither a hung sidecar nor a dead connection that has a request in flight.
+pub(crate) fn ping_instances(item: &mut ClusterItem) {
+    ping(item, INSTANCE_PING_SECONDS);
+}
+
 /// Has a cluster close its dead connections within seconds.
 fn probe(item: &mut ClusterItem) {
     let tcp_keepalive = Some(TcpKeepalive {
@@ -174,6 +192,10 @@ fn probe(item: &mut ClusterItem) {
         tcp_keepalive,
         ..Default::default()
     });
+    ping(item, PROBE.into());
+}
+
+fn ping(item: &mut ClusterItem, period_seconds: i64) {
     if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(config)) = item
         .http
         .as_mut()
@@ -181,8 +203,8 @@ fn probe(item: &mut ClusterItem) {
         && let Some(ProtocolConfig::Http2ProtocolOptions(options)) = &mut config.protocol_config
     {
         options.connection_keepalive = Some(KeepaliveSettings {
-            interval: seconds(PROBE.into()),
-            timeout: seconds(PROBE.into()),
+            interval: seconds(period_seconds),
+            timeout: seconds(period_seconds),
             ..Default::default()
         });
     }

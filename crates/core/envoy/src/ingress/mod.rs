@@ -7,14 +7,14 @@ use crate::{
     destination::{
         Destination, cross_mesh,
         endpoints::{self, Localities},
-        gates,
+        failover, gates,
         resource::{bound_zone, is_remote, ports, resource_form},
     },
     memo::ByPtr,
     view::ProxyView,
     wire::{
         proto::inline,
-        resources::{Chain, NetworkFilter, network_filter},
+        resources::{Chain, ClusterItem, NetworkFilter, network_filter},
     },
     zone_proxy::{
         Goal, Passage, Planned, eds_cluster, generate::Role, generate_all, pass, subsets,
@@ -94,7 +94,7 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
                     );
                     Passage::new(
                         vec![chain],
-                        eds_cluster(&destination.cluster),
+                        cluster_of(proxy, &destination.cluster),
                         Some(destination.local_endpoints(proxy)),
                     )
                 },
@@ -104,6 +104,12 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
     let mut all = generate_all(proxy, all);
     all.sort_by(|a, b| a.name().cmp(b.name()));
     all
+}
+
+fn cluster_of(proxy: &ProxyView<'_>, name: &str) -> ClusterItem {
+    let mut cluster = eds_cluster(name);
+    failover::protect_ingress(proxy, &mut cluster);
+    cluster
 }
 
 /// To the instances of a legacy service, or to the egress that calls it.
@@ -117,7 +123,7 @@ fn to_service(proxy: &ProxyView<'_>, service: &str) -> Passage {
         endpoints::add_inbounds(&mut localities, proxy, &tags, 1);
         cross_mesh::add_listeners(&mut localities, proxy, &tags, 1);
     }
-    let mut cluster = eds_cluster(&name);
+    let mut cluster = cluster_of(proxy, &name);
     let endpoints = endpoints::assignment(&name, localities);
     let chains = subsets::divide(proxy, service, &mut cluster, &endpoints)
         .into_iter()

@@ -4,7 +4,7 @@ use super::{ServedPort, ways};
 use crate::{
     budget::{copy_chain, deliver},
     context::{Generated, type_urls},
-    destination::{Destination, resource::is_remote},
+    destination::{Destination, failover, resource::is_remote},
     memo::{ByPtr, Remembered, weight},
     shares::{Payer, Survey},
     view::{MeshView, ProxyView},
@@ -31,6 +31,7 @@ impl Remembered for InstancesKey {
 fn instances(mesh_view: &MeshView<'_>, way: &ServedPort<'_>) -> [Generated; 2] {
     let mut cluster = eds_cluster(&way.cluster);
     cluster.track();
+    failover::protect_ingress(mesh_view, &mut cluster);
     crate::parts::limits::raise_cluster(mesh_view, &mut cluster);
     let endpoints = ClusterLoadAssignment {
         cluster_name: way.cluster.clone(),

@@ -1,8 +1,8 @@
 //! Keepalive, retries of connections, draining and HTTP/1.0.
 
 use crate::{
-    common::Filler,
-    golden::{ZONE, add_policies, zone},
+    common::{Filler, yaml},
+    golden::{ZONE, add_policies, input, zone},
     live_zones::configuration,
     real_envoy::validate,
 };
@@ -72,6 +72,27 @@ fn every_cluster_that_leaves_the_machine_is_probed() {
             let probes = &cluster["upstreamConnectionOptions"]["tcpKeepalive"];
             assert_eq!(probes.is_null(), is_local, "{proxy}: {name}");
         }
+    }
+}
+
+#[test]
+fn the_new_defaults_ping_instances_and_let_an_ingress_eject_them() {
+    let older = zone();
+    let mut newer = zone();
+    let mut mesh = yaml(&input("mesh.yaml")).remove(0);
+    mesh["labels"][ikada_model::labels::DEFAULTS] = "0.5.0".into();
+    newer.put_in_zone(&mesh, ZONE);
+
+    for (proxy, field) in [
+        ("shop", "connectionKeepalive"),
+        ("ingress", "outlierDetection"),
+        ("mesh-ingress", "outlierDetection"),
+    ] {
+        let [before, after] = [&older, &newer].map(|zone| {
+            let clusters = of(zone, proxy, &[])[CLUSTER].to_string();
+            clusters.matches(field).count()
+        });
+        assert!(after > before, "{proxy}");
     }
 }
 

@@ -185,7 +185,10 @@ static SAMPLES: LazyLock<[Value; 2]> = LazyLock::new(|| {
     let both = || {
         [
             cluster(to_other_zones),
-            cluster(resilience::eject_instances),
+            cluster(|item| {
+                resilience::eject_instances(item);
+                failover::ping_instances(item);
+            }),
         ]
     };
     budget::run(budget::Limits::POLICY, both).unwrap_or_default()
