@@ -3,7 +3,7 @@ apiVersion: kuma.io/v1alpha1
 kind: Mesh
 metadata:
   name: default
-  labels: {ikada.io/http10: enabled, ikada.io/initial-policies: streaming}
+  labels: {ikada.io/defaults: 0.5.0, ikada.io/http10: enabled, ikada.io/initial-policies: streaming}
 spec:
   meshServices: {mode: Exclusive}
   mtls:

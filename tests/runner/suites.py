@@ -234,6 +234,7 @@ SUITES = {
         short=(pytest("applications", "-m", "short", "--sandboxes=2", seconds=45),),
         full=(
             pytest("applications/test_three_ways.py", "--seeds=500", "--sandboxes=2", seconds=900),
+            pytest("applications/test_limits.py", seconds=30),
             pytest("applications/test_open_connections.py", "-m", "not short", seconds=60),
         ),
     ),

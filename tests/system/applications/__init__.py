@@ -3,6 +3,7 @@
     mesh           A mesh from `ikada-cp init`, with client and server machines
     policies       The policies that both tests change
     peers          The TCP, gRPC and WebSocket applications of `test_open_connections.py`
+    messages       The unusual HTTP messages of `test_limits.py`
 
 `test_three_ways.py` has these parts:
 

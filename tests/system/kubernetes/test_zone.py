@@ -256,6 +256,7 @@ class TestResources:
         wait_until_equal(lambda: node.names(f"{MESH}/meshretries"), {f"{retry}.{SYSTEM}"})
         wait_until(lambda: "k8s.kuma.io/mesh-defaults-generated" in str(api.get(mesh)["metadata"]))
         assert node.get(MESH)["labels"]["ikada.io/http10"] == "enabled"
+        assert node.get(MESH)["labels"]["ikada.io/defaults"] == "0.5.0"
         assert "perTryTimeout" not in str(api.get(f"{RETRIES}/{retry}")["spec"])
         wait_until(lambda: api.delete(f"{RETRIES}/{retry}"), "the webhooks answer")
         api.patch(mesh, {"spec": mtls_spec()})

@@ -1,7 +1,8 @@
 //! The labels of a Mesh that are settings. Without them, a mesh behaves as in Kuma.
 
+use crate::pipeline::Draft;
 use ikada_envoy::{HTTP10_ENABLED, HTTP10_LABEL};
-use ikada_model::Labels;
+use ikada_model::{Kind, Labels, Violations, labels::DEFAULTS, mesh::MeshDefaults};
 
 /// This label chooses the default policies, so it counts only when the mesh is created.
 const INITIAL_POLICIES: &str = "ikada.io/initial-policies";
@@ -15,9 +16,41 @@ const SETTINGS: [[&str; 3]; 2] = [
 
 /// The labels of the mesh that `ikada-cp init` or an installation on Kubernetes creates.
 pub fn installed_mesh_labels() -> Labels {
-    SETTINGS
-        .map(|[label, on, _]| (label.to_owned(), on.to_owned()))
-        .into()
+    let mut labels = Labels::from(SETTINGS.map(|[label, on, _]| (label.to_owned(), on.to_owned())));
+    labels.insert(DEFAULTS.to_owned(), MeshDefaults::LATEST.to_string());
+    labels
+}
+
+/// Rejects a misspelled release, because the mesh would silently have the oldest defaults.
+pub(crate) fn check_defaults(draft: &Draft<'_>, out: &mut Violations) {
+    if draft.key.kind == Kind::Mesh
+        && let Some(value) = draft.labels.get(DEFAULTS)
+        && MeshDefaults::parse(value).is_none()
+    {
+        out.add(
+            format!("labels[{DEFAULTS:?}]"),
+            format!("must be a release, such as {}", MeshDefaults::LATEST),
+        );
+    }
+}
+
+fn change_of_defaults(labels: &Labels, stored: &Labels) -> Option<String> {
+    let release = MeshDefaults::V0_5;
+    let had_them = MeshDefaults::of(stored) >= release;
+    let has_them = MeshDefaults::of(labels) >= release;
+    let effect = match (had_them, has_them) {
+        (false, true) => format!(
+            "the mesh adopts the defaults of {release}. A POST or PATCH that may have been \
+             delivered is no longer retried, multi-zone services inherit the policies of their \
+             members, and Envoy's limits rise"
+        ),
+        (true, false) => format!(
+            "the mesh loses the defaults of {release}, so retries can repeat a POST. To keep them, \
+             set the label to {release}"
+        ),
+        _ => return None,
+    };
+    Some(format!("labels[{DEFAULTS:?}]: {effect}"))
 }
 
 /// Whether the default policies let a request last for any time.
@@ -57,13 +90,29 @@ pub(crate) fn warnings(labels: &Labels, stored: Option<&Labels>) -> Vec<String> 
             "labels[{HTTP10_LABEL:?}]: this write removes the label, so sidecars reject HTTP/1.0"
         ));
     }
+    warnings.extend(change_of_defaults(labels, stored));
     warnings
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::default_policies;
+    use crate::{Context, Origin, WriteRequest, admit, default_policies};
+    use ikada_model::{Json, Key};
+
+    #[tokio::test]
+    async fn a_malformed_release_is_rejected_and_a_later_one_is_accepted() {
+        let key = Key::new(Kind::Mesh, "", "m");
+        let spec = Json::from(serde_json::json!({}));
+        for (value, is_valid) in [("0.5", false), ("latest", false), ("7.0.1", true)] {
+            let labels = Labels::from([(DEFAULTS.to_owned(), value.to_owned())]);
+            let request = WriteRequest::new(Origin::Rest, &key, &labels, &spec);
+
+            let result = admit(Context::offline(), request).await;
+
+            assert_eq!(result.is_ok(), is_valid, "{value}");
+        }
+    }
 
     #[test]
     fn only_a_streaming_mesh_has_no_limit_on_requests_or_attempts() {
@@ -81,9 +130,11 @@ mod tests {
         let http10 = |value: &str| Labels::from([(HTTP10_LABEL.to_owned(), value.to_owned())]);
         assert!(warnings(&installed, None).is_empty());
         assert!(warnings(&installed, Some(&installed)).is_empty());
-        assert!(warnings(&http10("disabled"), Some(&installed)).is_empty());
+        assert!(warnings(&http10("disabled"), Some(&http10("enabled"))).is_empty());
         assert!(warnings(&http10("true"), None)[0].contains("use \"enabled\""));
         assert!(warnings(&installed, Some(&none))[0].contains("an existing mesh"));
         assert!(warnings(&none, Some(&installed))[0].contains("reject HTTP/1.0"));
+        assert!(warnings(&installed, Some(&none))[1].contains("adopts the defaults"));
+        assert!(warnings(&none, Some(&installed))[1].contains("loses the defaults"));
     }
 }

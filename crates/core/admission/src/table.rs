@@ -6,7 +6,7 @@
 //! them.
 
 use crate::{
-    AdmissionError, delete,
+    AdmissionError, delete, mesh_labels,
     origin::{Origin, Origins},
     pipeline::Draft,
     rules, semantics, shares,
@@ -123,6 +123,7 @@ pub(crate) static CONTENT: &[Rule] = &[
     Collect(COPY | DECODED, rules::schema_of_writes),
     Collect(COPY | LEFT_TO_SERVER, rules::new_mesh_name),
     Collect(COPY | LEFT_TO_SERVER, semantics::check_setting),
+    Collect(COPY | LEFT_TO_SERVER, mesh_labels::check_defaults),
     Collect(LEFT_TO_SERVER, rules::client_subsets),
     Stop(AdmissionError::Invalid),
     // Generation leaves such a value of a copy out, and applies the rest of the policy.

@@ -11,7 +11,10 @@ use crate::{
     shares::{Shares, Suspended},
     wire::{naming::Naming, tls::Membership},
 };
-use ikada_model::{Dataplane, Mesh, Resource, mesh::TlsMode};
+use ikada_model::{
+    Dataplane, Mesh, Resource,
+    mesh::{MeshDefaults, TlsMode},
+};
 use ikada_policy::budget;
 use ikada_world::World;
 use std::{ops::Deref, sync::Arc};
@@ -258,6 +261,12 @@ impl<'a> MeshView<'a> {
             .filter(|c| self.ipv6 || !c.contains(':'))
             .map(str::to_owned)
             .collect()
+    }
+    /// The release whose defaults the mesh has.
+    pub(crate) fn defaults(&self) -> MeshDefaults {
+        let mesh = self.world.mesh(self.mesh_name);
+        mesh.map(|mesh| MeshDefaults::of(&mesh.labels))
+            .unwrap_or_default()
     }
     /// Mode of the enabled mTLS backend.
     pub(crate) fn mtls(&self) -> Option<TlsMode> {

@@ -133,6 +133,9 @@ pub struct CheckReport {
     /// to 1,000 paths.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub zone_paths: Vec<ZonePath>,
+    /// Advice that does not affect the status, such as how a mesh adopts newer defaults.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
 }
 
 impl CheckReport {
@@ -147,6 +150,7 @@ impl CheckReport {
             stale,
             checks: Vec::new(),
             zone_paths: Vec::new(),
+            notes: Vec::new(),
         }
     }
 

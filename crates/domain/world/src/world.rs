@@ -12,7 +12,7 @@ use crate::{
 use ikada_model::{
     Dataplane, Json, Key, Kind, Labels, Resource,
     labels::{DISPLAY_NAME, WORKLOAD},
-    mesh::{asks_for_v3, lacks_display_name},
+    mesh::{MeshDefaults, asks_for_v3, lacks_display_name},
 };
 use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 use serde_json::Value;
@@ -108,6 +108,12 @@ impl World {
     pub fn is_v3(&self, mesh: &str) -> bool {
         self.mesh(mesh)
             .is_some_and(|mesh| asks_for_v3(&mesh.labels))
+    }
+    /// The release whose defaults this mesh has.
+    pub fn mesh_defaults(&self, mesh: &str) -> MeshDefaults {
+        self.mesh(mesh)
+            .map(|mesh| MeshDefaults::of(&mesh.labels))
+            .unwrap_or_default()
     }
     /// Adds the display name to the labels of a resource, if its mesh computes display names.
     pub fn add_display_name(&self, key: &Key, labels: &mut Labels) {

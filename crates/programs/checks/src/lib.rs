@@ -10,6 +10,7 @@ mod credentials;
 mod derived;
 mod kubernetes;
 mod members;
+mod mesh_defaults;
 mod node;
 mod policies;
 mod protections;
@@ -27,6 +28,7 @@ pub use cluster::{ClusterFacts, MemberReport, of_cluster};
 pub use credentials::{Credential, Purpose, of_chain, stored_credentials};
 pub use derived::of_controllers;
 pub use kubernetes::{KubernetesReport, of_kubernetes, unknown_kubernetes};
+pub use mesh_defaults::notes_on_defaults;
 pub use node::{BackupFacts, FailingCa, NodeFacts, NodeReport, OpenPort, of_rejections};
 pub use rate_limits::{
     RateLimitCalls, limited_proxies, of_rate_limit_stats, of_unread_rate_limits,

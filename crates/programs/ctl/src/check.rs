@@ -227,6 +227,9 @@ pub fn text(report: &CheckReport) -> String {
         }
     }
     out.push_str(&paths_table(&report.zone_paths));
+    for note in &report.notes {
+        writeln!(out, "\nNote: {}", escape(note)).ok();
+    }
     if report.stale {
         out.push_str(
             "\nThis node has no quorum, so it checked zones, proxies and policies as it last knew \

@@ -46,6 +46,9 @@ pub(super) struct Profile {
     pub(super) modifications: Vec<Modification>,
     #[serde(default)]
     pub(super) accepts_http10: bool,
+    /// The value of the Mesh's label `ikada.io/defaults`.
+    #[serde(default)]
+    pub(super) defaults: String,
     #[serde(default)]
     pub(super) missing_extensions: Vec<String>,
 }
@@ -77,6 +80,7 @@ pub(crate) fn of(
         client: said.client.for_any_policy(proxy, matched),
         modifications: patches::for_sidecar(modifications.unwrap_or_default(), resources)?,
         accepts_http10: http10::is_enabled(proxy),
+        defaults: proxy.defaults().to_string(),
         missing_extensions: proxy.context.metadata.missing_extensions.names(),
     };
     let text = |(ip, port)| Some(SocketAddr::new(ip, u16::try_from(port).ok()?).to_string());

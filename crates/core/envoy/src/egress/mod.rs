@@ -129,7 +129,7 @@ fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
         .into_iter()
         .map(|(sni, subset)| pass(proxy, sni, &name, &subset))
         .collect();
-    Passage::new(chains, cluster, Some(endpoints))
+    Passage::new(proxy, chains, cluster, Some(endpoints))
 }
 
 fn to_external_service(proxy: &ProxyView<'_>, service: &str) -> Passage {
@@ -170,7 +170,7 @@ fn to_external_service(proxy: &ProxyView<'_>, service: &str) -> Passage {
             .for_each(|chain| access::close(chain, service));
         chains = policies::edit_chains(proxy, last, protocol, chains);
     }
-    Passage::new(chains, cluster, None)
+    Passage::new(proxy, chains, cluster, None)
 }
 
 fn to_mesh_external_service(
@@ -200,5 +200,5 @@ fn to_mesh_external_service(
         .for_each(|standby| standby.edit_chain(&mut chain));
     access::by_mesh(proxy, &mut chain);
     policies::edit_destination(proxy, destination, &mut chain, &mut cluster);
-    Passage::new(vec![chain], cluster, None)
+    Passage::new(proxy, vec![chain], cluster, None)
 }

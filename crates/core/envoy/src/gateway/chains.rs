@@ -244,6 +244,7 @@ impl Builder<'_, '_> {
         );
         edge::face_the_internet(&mut hcm.manager, first.spec);
         crate::parts::web_sockets::accept(self.proxy, &mut hcm);
+        crate::parts::limits::raise_gateway(self.proxy, &mut hcm);
         hcm.routes.virtual_hosts.clear();
         if has_cors {
             cors::add_filter(&mut hcm);

@@ -93,6 +93,7 @@ fn passages(proxy: &ProxyView<'_>) -> Vec<Arc<Passage>> {
                         &Tags::new(),
                     );
                     Passage::new(
+                        proxy,
                         vec![chain],
                         cluster_of(proxy, &destination.cluster),
                         Some(destination.local_endpoints(proxy)),
@@ -129,5 +130,5 @@ fn to_service(proxy: &ProxyView<'_>, service: &str) -> Passage {
         .into_iter()
         .map(|(sni, subset)| pass(proxy, sni, &name, &subset))
         .collect();
-    Passage::new(chains, cluster, Some(endpoints))
+    Passage::new(proxy, chains, cluster, Some(endpoints))
 }

@@ -165,6 +165,7 @@ impl Transparent {
             ClusterItem::new(NO_DESTINATION, DiscoveryType::Static, ProxyPart::System);
         nowhere.cluster.alt_stat_name = NO_DESTINATION.to_owned();
         set.add_cluster(nowhere);
+        super::loop_guard::add(proxy, set, self.outbound_port, self.ipv6);
     }
 }
 

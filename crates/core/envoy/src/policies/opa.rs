@@ -132,9 +132,11 @@ fn guard<'i>(
     let Some(Applied { combined, .. }) = managers.peek().and_then(|_| applied(proxy, rules)) else {
         return;
     };
-    let Some(filter) = filter(proxy, &combined).map(|filter| http_filter(FILTER, &filter)) else {
+    let Some(filter) = filter(proxy, &combined) else {
         return;
     };
+    let reads_body = filter.with_request_body.is_some();
+    let filter = http_filter(FILTER, &filter);
     for manager in managers {
         let at = manager
             .http_filters
@@ -142,6 +144,10 @@ fn guard<'i>(
             .position(|filter| filter.name == ROUTER)
             .unwrap_or(manager.http_filters.len());
         manager.http_filters.insert(at, filter.clone());
+        // A client that expects 100 holds back the body for which the filter waits.
+        if reads_body {
+            manager.proxy_100_continue = false;
+        }
         // Otherwise `/public/../admin` would pass a rule about the first segment.
         if combined.enforces() {
             manager.normalize_path = boolv(true);

@@ -80,7 +80,7 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
                 }
                 set.clusters.remove(name);
                 allowed
-                    .clusters(Resolver { ipv6: proxy.ipv6 })
+                    .clusters(proxy)
                     .for_each(|item| set.add_cluster(item));
             }
         }
@@ -163,7 +163,9 @@ impl Allowed {
         self.connections.is_empty() && self.addresses.is_empty() && self.names.is_empty()
     }
 
-    fn clusters(&self, resolver: Resolver) -> impl Iterator<Item = ClusterItem> {
+    fn clusters(&self, proxy: &ProxyView<'_>) -> impl Iterator<Item = ClusterItem> {
+        let resolver = Resolver { ipv6: proxy.ipv6 };
+        let needs_http1_options = crate::parts::limits::are_raised(proxy);
         let connections = self
             .connections
             .iter()
@@ -189,6 +191,8 @@ impl Allowed {
                 };
                 if matches!(protocol, Protocol::Http2 | Protocol::Grpc) {
                     item.speak(HttpVersion::Two);
+                } else if protocol == Protocol::Http && needs_http1_options {
+                    item.speak(HttpVersion::One);
                 }
                 item
             })
@@ -227,6 +231,9 @@ impl Allowed {
             let mut hcm = manager(&name, &proxy.known_internal(), &name, "", Vec::new());
             hcm.routes.virtual_hosts = hosts;
             crate::parts::http10::accept(proxy, &mut hcm);
+            if crate::parts::limits::are_raised(proxy) {
+                crate::parts::web_sockets::accept(proxy, &mut hcm);
+            }
             chain(name, matcher, http(hcm))
         };
         for ((port, compared), (place, protocol)) in &self.addresses {

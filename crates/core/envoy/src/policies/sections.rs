@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     destination::Destination,
+    parts::limits,
     ports::{Place, Port, Role},
     view::ProxyView,
     wire::resources::Protocol,
@@ -20,6 +21,7 @@ use ikada_policy::{
     InboundKey, InboundRule, Matched, ToRules, budget,
     http_route::{RULE_MATCHES_HASH_TAG, matches_hash, merge_confs},
     legacy::{all_for_inbound, best_for_inbound, for_proxy},
+    no_effect::is_default_policy,
     provenance::{Layer, Source},
 };
 use serde_json::{Map, Value, json};
@@ -297,7 +299,45 @@ impl Sections<'_, '_> {
         };
         all.into_iter()
             .filter(|section| !section.layers.is_empty())
+            .map(|section| self.with_raised_limits(section, port))
             .collect()
+    }
+
+    /// Shows the limits that generation uses in place of Envoy's and the default policy's.
+    fn with_raised_limits(&self, mut section: Section, port: &Port) -> Section {
+        if section.kind != Kind::MeshCircuitBreaker {
+            return section;
+        }
+
+        let raised = json!({
+            "maxConnections": limits::MAX_CONCURRENT,
+            "maxPendingRequests": limits::MAX_CONCURRENT,
+            "maxRequests": limits::MAX_CONCURRENT,
+        });
+        let is_initial = |layer: &Layer| match &layer.source {
+            Source::Resource(policy) => is_default_policy(policy),
+            Source::Default => true,
+        };
+        let has_policy = section.layers.iter().any(|layer| {
+            let mut written = layer.conf["connectionLimits"].entries();
+            !is_initial(layer) && written.any(|(field, _)| raised.get(field).is_some())
+        });
+        let is_own = matches!(port.role, Role::Inbound) && !has_policy;
+        let is_raised = limits::are_raised(self.proxy)
+            || (is_own && limits::are_raised_for_own_clusters(self.proxy));
+        if !is_raised {
+            return section;
+        }
+
+        let initial = connection_limits();
+        for layer in section.layers.iter_mut().filter(|layer| is_initial(layer)) {
+            budget::copy(&layer.conf);
+            let written = Arc::make_mut(&mut layer.conf).get_mut("connectionLimits");
+            if let Some(Value::Object(fields)) = written {
+                fields.retain(|field, value| initial["connectionLimits"][field] != *value);
+            }
+        }
+        section.above([Layer::defaults(json!({"connectionLimits": raised}))])
     }
 
     /// The settings of the Mesh, and the policies that have no `to`, `from` or `rules`.

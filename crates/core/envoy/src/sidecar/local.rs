@@ -4,7 +4,7 @@
 use crate::{
     context::{GenerateError, Generated},
     memo::{ByPtr, Remembered, weight},
-    parts::{admin, inbound, probes},
+    parts::{admin, inbound, limits, probes},
     policies::{self, POLICIES},
     view::{ProxyView, Refusal},
     wire::{resources::ResourceSet, tls::Membership},
@@ -153,6 +153,7 @@ fn make(
     admin::generate(proxy, &mut set, true)?;
     generate(proxy, &mut set, transparent)?;
     policies::edit_own(proxy, &mut set, matched);
+    limits::raise_own(proxy, &mut set);
     let uses_mesh_secrets = set.uses_mesh_secrets;
     let (clusters, listeners) = set
         .finish()?

@@ -13,7 +13,7 @@ use crate::{
     parts::{
         admin, api_server, direct_access,
         dynamic_config::DynamicConfig,
-        identity,
+        identity, limits,
         outbound::Outbound,
         transparent::{Transparent, limit_wait_of_handoffs},
     },
@@ -74,6 +74,7 @@ pub(crate) fn generate(
     }
     legacy::trace::add_cluster(proxy, &mut set);
     policies::edit_own(proxy, &mut set, &matched);
+    limits::raise_own(proxy, &mut set);
     limit_wait_of_handoffs(proxy, &mut set, &outbounds.all);
     local::add(proxy, &mut set, transparent, &matched)?;
     let said = OutboundPolicies::of(proxy, &matched).with_legacy(proxy, &matched);

@@ -94,5 +94,6 @@ fn cluster(
             .locality_config_specifier
             .take_if(|c| matches!(c, LocalityConfigSpecifier::LocalityWeightedLbConfig(_)));
     }
+    crate::parts::limits::raise_cluster(proxy, &mut item);
     Some(item)
 }

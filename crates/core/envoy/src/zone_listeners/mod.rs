@@ -118,6 +118,7 @@ fn listen(
         part: ProxyPart::System,
     };
     item.inspect_tls();
+    crate::parts::limits::raise_forwarding(proxy, &mut item.chains);
     policies::zone_listener::edit(
         proxy,
         &mut item,

@@ -10,7 +10,7 @@ use crate::{
     context::{Generated, type_urls},
     destination::Destination,
     memo::{ByPtr, Remembered, measure},
-    parts::resilience,
+    parts::{limits, resilience},
     shares::{Payer, Survey},
     view::ProxyView,
     wire::{
@@ -41,10 +41,14 @@ pub(crate) struct Passage {
 
 impl Passage {
     pub(crate) fn new(
-        chains: Vec<Chain>,
-        cluster: ClusterItem,
+        proxy: &ProxyView<'_>,
+        mut chains: Vec<Chain>,
+        mut cluster: ClusterItem,
         endpoints: Option<ClusterLoadAssignment>,
     ) -> Passage {
+        limits::raise_forwarding(proxy, &mut chains);
+        limits::raise_cluster(proxy, &mut cluster);
+
         let cluster = cluster.finish();
         Passage {
             chains: chains.into_iter().map(Chain::finish).collect(),

@@ -12,6 +12,7 @@ mod forwarding;
 mod gateways;
 mod golden;
 mod instances;
+mod limits;
 mod live;
 mod live_zones;
 mod naming;

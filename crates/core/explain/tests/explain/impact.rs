@@ -88,6 +88,21 @@ fn only_the_pairs_whose_permission_changes_are_listed() {
 }
 
 #[test]
+fn adopting_newer_defaults_changes_every_proxy_and_no_permission() {
+    let before = with(&shop(true), [permission("backend", &[("web", "Allow")])]);
+    let mut adopted = mesh(true);
+    adopted["labels"] = json!({"ikada.io/defaults": "0.5.0"});
+
+    let impact = Explainer::default().impact(&before, &with(&before, [adopted]), &ALL);
+
+    assert_eq!(impact.proxies.len(), impact.checked);
+    assert_eq!(impact.permissions_outcome, PermissionsOutcome::Unchanged);
+    let changes = impact.changes.iter();
+    let mut fields = changes.flat_map(|change| change.fields.iter().flatten());
+    assert!(fields.any(|field| field.path.ends_with("/maxConnections")));
+}
+
+#[test]
 fn enabling_mtls_without_permissions_denies_every_pair() {
     let before = shop(false);
     let impact = Explainer::default().impact(&before, &with(&before, [mesh(true)]), &ALL);

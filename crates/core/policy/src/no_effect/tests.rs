@@ -105,6 +105,34 @@ fn to(target: Value, conf: Value) -> Value {
     json!({"to": [{"targetRef": target, "default": conf}]})
 }
 
+#[test]
+fn the_write_of_a_hash_is_warned_if_calls_may_pass_an_ingress() {
+    let mut all: Vec<Resource> = vec![resource(Kind::Mesh, "m", json!({}), json!({}))];
+    for zone in ["east", "west"] {
+        let labels = json!({"kuma.io/origin": "zone", "kuma.io/zone": zone});
+        let spec = json!({"ports": [{"port": 80, "appProtocol": "http"}]});
+        all.push(resource(Kind::MeshService, zone, labels, spec));
+    }
+    let world = crate::testing::world(all);
+    let of_zone = |zone: &str| json!({"kind": "MeshService", "labels": {"kuma.io/zone": zone}});
+
+    for (mode, target, balancer, is_warned) in [
+        (FEDERATED, of_zone("west"), "RingHash", true),
+        (FEDERATED, json!({"kind": "Mesh"}), "Maglev", true),
+        (FEDERATED, of_zone("west"), "Random", false),
+        (FEDERATED, of_zone("east"), "RingHash", false),
+        (STANDALONE, json!({"kind": "Mesh"}), "RingHash", false),
+    ] {
+        let spec = to(target, json!({"loadBalancer": {"type": balancer}}));
+        let policy = of_east(Kind::MeshLoadBalancingStrategy, "new", spec);
+
+        let found = super::conflicts(&world, &world, mode, &policy);
+
+        let has_warning = found.iter().any(|it| it.text.contains("hash affinity"));
+        assert_eq!(has_warning, is_warned, "{}", policy.spec.text());
+    }
+}
+
 fn route(conf: Value) -> Value {
     json!({"to": [{"targetRef": service("web"), "rules": [{"matches": [{}], "default": conf}]}]})
 }

@@ -438,6 +438,7 @@ impl ikada_api::Checker for Reporter {
                 rate_limits::findings(envoys, &mut readings, limited.unwrap_or_default()).await,
             );
         }
+        let notes = ikada_checks::notes_on_defaults(&world, zones::mode(config.mode, &world));
         let protections = self.protections.clone();
         let of_state = move || {
             survey.map(|survey| {
@@ -469,6 +470,7 @@ impl ikada_api::Checker for Reporter {
         );
         CheckReport {
             zone_paths: paths.paths,
+            notes,
             ..ikada_checks::report(&findings, is_stale, self.kubernetes.get().is_some(), now())
         }
     }

@@ -1,6 +1,6 @@
 //! The last step for a patched resource: puts what the modifications appended where Envoy obeys it.
 
-use super::additions::{drop_second_upgrade, move_own_mapper_last};
+use super::additions::{drop_second_upgrade, keep_patched_upgrades, move_own_mapper_last};
 use crate::wire::resources::{HCM, ROUTER, TCP_PROXY};
 use ikada_policy::merge;
 use serde_json::Value;
@@ -30,6 +30,7 @@ pub(super) fn settle(resource: &mut Value) {
         terminal_last(filters, &[HCM, TCP_PROXY]);
         for config in filters.iter_mut().filter_map(|f| f.get_mut("typedConfig")) {
             drop_second_upgrade(config);
+            keep_patched_upgrades(config);
             move_own_mapper_last(config);
         }
         for http_filters in filters.iter_mut().filter_map(|filter| {

@@ -1,11 +1,13 @@
 //! Mesh: what is known of it, and the typed view of its canonical spec.
 
 pub(crate) mod ca;
+mod defaults;
 pub mod external_ca;
 pub(crate) mod metrics;
 pub(crate) mod rules;
 mod semantics;
 
+pub use defaults::MeshDefaults;
 pub use metrics::prometheus_conf;
 pub use semantics::{
     SELECTED_BY_LABELS, V2, V3, V3_SETTING, adopt_v3, asks_for_v3, lacks_display_name,

@@ -1,0 +1,171 @@
+//! Replaces the limits and HTTP options of Envoy that an application would not meet without a mesh.
+//! `docs/mesh/proxy-limits.md` lists those that stay, each with its reason.
+//!
+//! The size of headers stays: nghttp2 answers a field of more than 64 KiB by closing the
+//! connection, which between sidecars carries other calls too.
+
+use super::resilience::RESILIENCE_FEATURE;
+use crate::{
+    view::{MeshView, ProxyView},
+    wire::{
+        proto::{seconds, u32v},
+        resources::{Chain, ClusterItem, Hcm, ProxyPart, ResourceSet},
+    },
+};
+use envoy_types::pb::envoy::{
+    config::{cluster::v3::cluster::LbPolicy, core::v3::TrafficDirection},
+    extensions::upstreams::http::v3::http_protocol_options::{
+        UpstreamProtocolOptions, explicit_http_config::ProtocolConfig,
+    },
+    r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
+};
+use ikada_model::mesh::MeshDefaults;
+
+/// The connections, requests and waiting requests of one cluster. This is more than the ports from
+/// which a machine can connect to one server, and still bounds the queue of a hung application.
+pub(crate) const MAX_CONCURRENT: u32 = 65_536;
+const MAX_HEADERS: u32 = 1000;
+/// As on an inbound, this is twice the default of a client's MeshTimeout.
+const STREAM_IDLE_SECONDS: i64 = 3600;
+
+/// The upgrades that are ignored instead of rejected. RE2 cannot express "all but `websocket`".
+pub(crate) const IGNORED_UPGRADES: &str = "[^Ww].*";
+/// A patch may allow any upgrade in a gateway's routes, which its listener does not contain.
+const IGNORED_UPGRADES_OF_GATEWAYS: &str = "TLS/.*";
+
+pub(crate) fn are_raised(mesh_view: &MeshView<'_>) -> bool {
+    mesh_view.defaults() >= MeshDefaults::V0_5
+}
+
+/// Whether inbounds and outbound passthrough take [`MAX_CONCURRENT`] connections. No default policy
+/// has ever named their limit, so `ikada-dp` gets this in every mesh.
+pub(crate) fn are_raised_for_own_clusters(proxy: &ProxyView<'_>) -> bool {
+    are_raised(proxy) || proxy.context.metadata.has_feature(RESILIENCE_FEATURE)
+}
+
+/// Edits inbound clusters and outbound passthrough, after the policies.
+pub(crate) fn raise_own(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
+    if !are_raised_for_own_clusters(proxy) {
+        return;
+    }
+
+    for item in set.clusters.values_mut() {
+        if !matches!(item.part, ProxyPart::Inbound(..)) && !leads_outside(item) {
+            continue;
+        }
+        let limits = item.thresholds();
+        let has_policy = limits.max_connections.is_some()
+            || limits.max_pending_requests.is_some()
+            || limits.max_requests.is_some();
+        // In an older mesh, a policy may rely on Envoy's values for the fields that it leaves out.
+        if !has_policy {
+            fill_thresholds(item);
+        }
+        raise_cluster(proxy, item);
+    }
+
+    for item in set.listeners.values_mut() {
+        if item.listener.traffic_direction == TrafficDirection::Outbound as i32 {
+            raise_forwarding(proxy, &mut item.chains);
+        }
+    }
+}
+
+/// Inbound passthrough, which binds its source, keeps Envoy's limit. Only that ends the loop that a
+/// connection to a redirect port starts, on whichever address of the machine.
+fn leads_outside(item: &ClusterItem) -> bool {
+    let cluster = &item.cluster;
+    let is_passthrough = cluster.lb_policy == LbPolicy::ClusterProvided as i32
+        || cluster.name.starts_with("meshpassthrough_");
+    is_passthrough && cluster.upstream_bind_config.is_none()
+}
+
+fn fill_thresholds(item: &mut ClusterItem) {
+    let limits = item.thresholds();
+    for limit in [
+        &mut limits.max_connections,
+        &mut limits.max_pending_requests,
+        &mut limits.max_requests,
+    ] {
+        *limit = limit.or(u32v(MAX_CONCURRENT));
+    }
+}
+
+/// Edits a cluster that carries the calls of applications, after the policies.
+pub(crate) fn raise_cluster(mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
+    if !are_raised(mesh_view) {
+        return;
+    }
+    fill_thresholds(item);
+
+    let Some(http) = &mut item.http else {
+        return;
+    };
+    let common = http.common_http_protocol_options.get_or_insert_default();
+    common.max_headers_count = u32v(MAX_HEADERS);
+    if let Some(UpstreamProtocolOptions::ExplicitHttpConfig(explicit)) =
+        &mut http.upstream_protocol_options
+        && let Some(ProtocolConfig::HttpProtocolOptions(http1)) = &mut explicit.protocol_config
+    {
+        http1.enable_trailers = true;
+    }
+}
+
+/// Edits the chains of passthrough or of a zone proxy. Envoy's idle timeouts would cut calls there
+/// that both ends allow. TCP keepalive still ends the connections to dead machines.
+pub(crate) fn raise_forwarding(mesh_view: &MeshView<'_>, chains: &mut [Chain]) {
+    if !are_raised(mesh_view) {
+        return;
+    }
+    for chain in chains {
+        for tcp in chain.tcp_proxies_mut() {
+            tcp.idle_timeout = tcp.idle_timeout.or(seconds(0));
+        }
+        for hcm in chain.hcms_mut() {
+            raise_outbound(mesh_view, hcm);
+            let timeout = &mut hcm.manager.stream_idle_timeout;
+            *timeout = timeout.or(seconds(STREAM_IDLE_SECONDS));
+        }
+    }
+}
+
+pub(crate) fn raise_inbound(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
+    if are_raised(mesh_view) {
+        pass_http_features(hcm, IGNORED_UPGRADES);
+        let common = &mut hcm.manager.common_http_protocol_options;
+        common.get_or_insert_default().max_headers_count = u32v(MAX_HEADERS);
+    }
+}
+
+/// Unlike Envoy, an application may not open another connection when it runs out of streams.
+pub(crate) fn raise_outbound(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
+    if are_raised(mesh_view) {
+        raise_inbound(mesh_view, hcm);
+        let http2 = hcm.manager.http2_protocol_options.get_or_insert_default();
+        http2.max_concurrent_streams = u32v(MAX_CONCURRENT);
+    }
+}
+
+/// A gateway keeps its limits on requests, because nobody has authenticated its clients.
+pub(crate) fn raise_gateway(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
+    if are_raised(mesh_view) {
+        pass_http_features(hcm, IGNORED_UPGRADES_OF_GATEWAYS);
+    }
+}
+
+/// Any method and trailers always passed in HTTP/2, so permissions meet nothing new.
+fn pass_http_features(hcm: &mut Hcm, ignored_upgrades: &str) {
+    // Without this, Envoy also drops 102 and 103.
+    hcm.manager.proxy_100_continue = true;
+
+    let http1 = hcm.manager.http_protocol_options.get_or_insert_default();
+    http1.allow_custom_methods = true;
+    http1.enable_trailers = true;
+    http1.ignore_http_11_upgrade = vec![StringMatcher {
+        match_pattern: Some(MatchPattern::SafeRegex(RegexMatcher {
+            regex: ignored_upgrades.to_owned(),
+            ..Default::default()
+        })),
+        ..Default::default()
+    }];
+}
