@@ -31,6 +31,9 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A failure is reported once so many probes in a row have failed, over at least so long.
 const MIN_FAILURES: u32 = 3;
 const MIN_FAILING_TIME: Duration = Duration::from_secs(10);
+/// A starved member answers in time now and then, so a slow link stays reported until so many
+/// answers in a row have come in time.
+const MIN_TIMELY_ANSWERS: u32 = 3;
 
 /// The probes of one port that have failed since the last success.
 #[derive(Default)]
@@ -60,6 +63,8 @@ impl FailureStreak {
 struct ProbedMember {
     answer: Option<Answer>,
     link: FailureStreak,
+    /// How many timely answers must still come before the report of a slow link ends.
+    missing_timely_answers: u32,
     client_port: FailureStreak,
     /// Where its port for proxies or zones has last accepted a connection.
     open_client_address: Option<String>,
@@ -72,15 +77,25 @@ fn is_late(round_trip: Duration, heartbeat: Duration) -> bool {
 
 impl ProbedMember {
     fn record_answer(&mut self, answer: Answer, heartbeat: Duration) {
-        self.link.record(match &answer {
-            Ok((_, Some(took))) if is_late(*took, heartbeat) => Some(format!(
-                "a round trip takes {} ms, too long for a raft.heartbeat of {} ms",
-                took.as_millis(),
-                heartbeat.as_millis()
-            )),
-            Ok(_) => None,
-            Err(error) => Some(error.clone()),
-        });
+        match &answer {
+            Ok((_, Some(took))) if is_late(*took, heartbeat) => {
+                self.link.record(Some(format!(
+                    "a round trip takes {} ms, too long for a raft.heartbeat of {} ms",
+                    took.as_millis(),
+                    heartbeat.as_millis()
+                )));
+                if self.link.reported.is_some() {
+                    self.missing_timely_answers = MIN_TIMELY_ANSWERS;
+                }
+            }
+            Ok(_) => {
+                self.missing_timely_answers = self.missing_timely_answers.saturating_sub(1);
+                if self.missing_timely_answers == 0 {
+                    self.link.record(None);
+                }
+            }
+            Err(error) => self.link.record(Some(error.clone())),
+        }
         self.answer = Some(answer);
     }
 
@@ -251,7 +266,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_link_that_stays_slow_is_reported() {
         assert!(is_broken(&[300, 80, 300], INTERVAL).await);
-        assert!(!is_broken(&[300, 300, 300, 1], INTERVAL).await);
+        assert!(is_broken(&[300, 300, 300, 1, 1, 300, 1], INTERVAL).await);
+        assert!(!is_broken(&[300, 300, 300, 1, 1, 1], INTERVAL).await);
         assert!(!is_broken(&[900, 900, 1, 900, 900], INTERVAL).await);
         assert!(!is_broken(&[300, 300, 300], RETRY_INTERVAL).await);
         assert!(!is_broken(&[900, 900], 20 * INTERVAL).await);
