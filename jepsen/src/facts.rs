@@ -147,8 +147,10 @@ pub struct Faults {
     /// The clusters that have certainly lost a voter or their quorum.
     pub degraded: Vec<String>,
     /// The clusters that have certainly lost something outside Raft, such as all proxies or the
-    /// link between a zone and the global. `cluster status` does not cover that.
+    /// link between a zone and the global. `check` and the alerts must report that.
     pub impaired: Vec<String>,
+    /// The clusters that have certainly seen many proxies leave. Their status must report it too.
+    pub without_proxies: Vec<String>,
     /// The clients and services that changes may not reach: a proxy of theirs may have no fit node
     /// within reach, or their zone may have no link to the global.
     pub stranded: Vec<String>,

@@ -65,6 +65,7 @@ fn is_reduced(
 ) -> bool {
     timeline.throughout(from - REACTION_SECONDS, to, |faults| {
         faults.degraded.contains(cluster)
+            || faults.without_proxies.contains(cluster)
             || (tool == Tool::Check && faults.impaired.contains(cluster))
     })
 }
@@ -82,12 +83,21 @@ fn check_commands(timeline: &Timeline, violations: &mut Violations<'_>) -> Answe
                     reading.at,
                 )
         });
+        // A status that succeeds and says "unknown" reports absent proxies, but no lost voter.
+        let must_fail = reading.tool == Tool::Status
+            && timeline.layout.nodes.iter().any(|node| {
+                node.name == reading.node
+                    && timeline.throughout(reading.began - REACTION_SECONDS, reading.at, |faults| {
+                        faults.degraded.contains(&node.cluster)
+                    })
+            });
         let is_quiet = timeline.is_quiet(reading.began - RECOVERY_SECONDS, reading.at);
         counts.reduced += usize::from(must_report);
         counts.quiet += usize::from(is_quiet);
 
         let what = match reading.level {
             Level::Ok if must_report => "it hides the fault",
+            Level::Warning if must_fail => "it succeeds despite the fault",
             Level::Critical if is_quiet => "it pages without a fault",
             _ => continue,
         };

@@ -114,6 +114,10 @@ pub fn in_force(topology: &Topology, hits: &[Hit]) -> Faults {
         }
         if combined.has(site.hosts.start, Harm::NoBalancer) {
             faults.impaired.push(site.name.to_owned());
+            // Another fault can keep a node from recording when its proxies left.
+            if hits.len() == 1 {
+                faults.without_proxies.push(site.name.to_owned());
+            }
         }
         if site != main && combined.cannot_sync(site, main) {
             faults

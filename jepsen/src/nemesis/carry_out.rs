@@ -133,6 +133,7 @@ impl<'a> Nemesis<'a> {
         let mut ending = faults::in_force(&self.shared.topology, &self.hits);
         ending.degraded.clear();
         ending.impaired.clear();
+        ending.without_proxies.clear();
         self.note_faults(ending);
 
         self.testbed.heal()?;

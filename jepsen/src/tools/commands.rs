@@ -151,7 +151,9 @@ fn parse_status(output: &Output) -> serde_json::Result<ToolAnswer> {
     let ClusterStatus { health, leader } = serde_json::from_slice(&output.stdout)?;
     let says_healthy = output.status.success() || health.summary.starts_with("healthy");
     Ok(ToolAnswer {
-        level: if says_healthy {
+        level: if health.summary.starts_with("unknown") && output.status.success() {
+            Level::Warning
+        } else if says_healthy {
             Level::Ok
         } else {
             Level::Critical
@@ -209,6 +211,7 @@ mod tests {
 
         assert_eq!(level(Tool::Status, 0, &status("degraded")), Level::Ok);
         assert_eq!(level(Tool::Status, 3, &status("healthy")), Level::Ok);
+        assert_eq!(level(Tool::Status, 0, &status("unknown")), Level::Warning);
         assert_eq!(level(Tool::Status, 3, &status("degraded")), Level::Critical);
         assert_eq!(level(Tool::Status, 0, &json!("a banner")), Level::NoAnswer);
     }

@@ -337,7 +337,25 @@ fn no_tool_may_say_ok_after_a_minute_of_a_fault() {
 }
 
 #[test]
-fn only_check_must_report_a_loss_outside_raft() {
+fn the_status_must_report_a_dead_balancer() {
+    let faults = Faults {
+        degraded: Vec::new(),
+        without_proxies: vec![String::new()],
+        ..cut_off()
+    };
+    let says = |faults: Faults, level: Level| {
+        good()
+            .with(400, Fact::Faults(faults))
+            .says(470, Tool::Status, level)
+    };
+
+    says(faults.clone(), Level::Ok).violates(Checker::Verdicts, "hides");
+    says(faults, Level::Warning).passes(Checker::Verdicts);
+    says(cut_off(), Level::Warning).violates(Checker::Verdicts, "succeeds");
+}
+
+#[test]
+fn only_check_must_report_a_lost_link_to_the_global() {
     let faults = Faults {
         degraded: Vec::new(),
         impaired: vec![String::new()],

@@ -76,7 +76,7 @@ def test_sidecar_is_killed(mesh, fault):
 
 
 @row(
-    "proxies-offline IkadaProxiesOffline IkadaProxyDisconnected",
+    "proxies-offline proxies-unknown IkadaProxiesOffline IkadaProxyDisconnected",
     fix="a closed port",
     may_raise=f"proxy-offline {DEAD}",
 )
@@ -276,7 +276,7 @@ def test_machine_gets_another_address(mesh, fault):
 @row(
     "certificate-rejected IkadaNodeCertificateRejected",
     fix="a certificate that the proxies trust",
-    may_raise="proxies-offline proxy-offline IkadaProxiesOffline "
+    may_raise="proxies-offline proxies-unknown proxy-offline IkadaProxiesOffline "
     f"IkadaProxyDisconnected IkadaProxyDown {DEAD}",
 )
 def test_proxies_do_not_trust_the_node(mesh, folder, fault):

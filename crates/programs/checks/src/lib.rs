@@ -28,6 +28,7 @@ pub use credentials::{Credential, Purpose, of_chain, stored_credentials};
 pub use derived::of_controllers;
 pub use kubernetes::{KubernetesReport, of_kubernetes, unknown_kubernetes};
 pub use node::{BackupFacts, FailingCa, NodeFacts, NodeReport, OpenPort, of_rejections};
+pub use proxies::are_many_absent;
 pub use rate_limits::{
     RateLimitCalls, limited_proxies, of_rate_limit_stats, of_unread_rate_limits,
 };

@@ -67,6 +67,11 @@ pub(super) fn findings(world: &World, survey: &Survey, now: Timestamp) -> Vec<Fi
     all
 }
 
+/// Whether so many of a zone's proxies are absent that their path to the nodes may be at fault.
+pub fn are_many_absent(absent: usize, connected: usize) -> bool {
+    absent >= 2 && absent * 4 >= absent + connected
+}
+
 fn of_zone(zone: &str, proxies: &ZoneProxies) -> Option<Finding> {
     let subject = format!("zone {zone:?}");
     let fix = match proxies.unknown_reason {
@@ -121,11 +126,33 @@ fn of_service(mesh: &str, service: &ServiceHealth, survey: &Survey) -> Option<Fi
     } else {
         Warning
     };
+
+    // A proxy without a control plane keeps serving.
+    let reason = &service.health.reason;
+    let is_offline = reason.ends_with("proxies are connected");
+    let zone = survey.zones.get(&service.zone);
+    let may_be_cut_off = zone.is_some_and(|zone| are_many_absent(zone.lost, zone.connected));
+
     match service.health.state {
+        HealthState::Failing if is_offline && may_be_cut_off => {
+            Some(Cause::ProxiesUnknown.finding(
+                severity,
+                subject(),
+                format!("it is unknown whether it answers: {reason}"),
+                "Many proxies are offline. Start them, or repair their path to the nodes, such as \
+                 a load balancer or a closed port.",
+            ))
+        }
+        HealthState::Failing if is_offline => Some(Cause::ServiceDown.finding(
+            severity,
+            subject(),
+            format!("it is down, unless it has only lost the control plane: {reason}"),
+            fix,
+        )),
         HealthState::Failing => Some(Cause::ServiceDown.finding(
             severity,
             subject(),
-            format!("it is down: {}", service.health.reason),
+            format!("it is down: {reason}"),
             fix,
         )),
         HealthState::Unknown
@@ -138,7 +165,7 @@ fn of_service(mesh: &str, service: &ServiceHealth, survey: &Survey) -> Option<Fi
             Some(Cause::ProxiesUnknown.finding(
                 Warning,
                 subject(),
-                &service.health.reason,
+                reason,
                 "Narrow the selectors of the mesh's MeshServices.",
             ))
         }

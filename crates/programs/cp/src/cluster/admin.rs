@@ -1,6 +1,6 @@
 //! The cluster behind the REST API's `/cluster…`.
 
-use super::{Agreement, Monitor};
+use super::{Agreement, Monitor, absent_proxies::AbsentProxies};
 use async_trait::async_trait;
 use bytes::Bytes;
 use ikada_api::cluster::{ClusterAdmin, ClusterError, Snapshot};
@@ -39,10 +39,15 @@ impl ClusterAdmin for Admin {
         self.1.refresh();
         let mut warnings = self.1.differences();
         let monitor = self.2.clone();
-        let offline = tokio::task::spawn_blocking(move || monitor.offline_warning()).await;
-        warnings.extend(offline.ok().flatten());
+        let absent = tokio::task::spawn_blocking(move || monitor.absent_proxies()).await;
+        let absent = absent.ok().flatten();
+        warnings.extend(absent.as_ref().map(AbsentProxies::warning));
 
-        self.0.status_with(warnings).await.map_err(error)
+        let mut status = self.0.status_with(warnings).await.map_err(error)?;
+        if let Some(absent) = absent {
+            absent.amend(&mut status.health);
+        }
+        Ok(status)
     }
     async fn create_join_token(
         &self,

@@ -1,6 +1,7 @@
 //! The node's part in its cluster: how it is started, when it serves, what operators see and may
 //! do.
 
+mod absent_proxies;
 mod admin;
 mod agreement;
 mod default_quota;

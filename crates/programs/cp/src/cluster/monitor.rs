@@ -4,6 +4,7 @@
 //! Only a request causes work, so an idle node does none.
 
 use super::{
+    absent_proxies::AbsentProxies,
     agreement::Agreement,
     disk_space::{DiskSpace, DiskSpaceReader},
     instances,
@@ -216,16 +217,10 @@ impl Monitor {
             .read(move || ikada_backup::disk_space(&path).ok())
     }
 
-    /// The warning of the cluster's status if no proxy reaches the nodes. It blocks.
-    pub(super) fn offline_warning(&self) -> Option<String> {
+    /// The proxies that the cluster's status warns of. It blocks.
+    pub(super) fn absent_proxies(&self) -> Option<AbsentProxies> {
         let survey = self.survey();
-        let proxies = survey.zones.get(survey.visibility.zone.as_ref()?)?;
-        (proxies.connected == 0 && proxies.lost > 0).then(|| {
-            format!(
-                "none of the {} proxies is connected: run `ikadactl check`",
-                proxies.total
-            )
-        })
+        AbsentProxies::find(&self.cluster.store().world(), &survey, now())
     }
 
     /// Sets the metrics. It blocks.
