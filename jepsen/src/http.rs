@@ -202,7 +202,7 @@ impl Client {
     }
     async fn connect(&mut self) -> Result<http1::SendRequest<Full<Bytes>>> {
         if let Some(mut sender) = self.sender.take()
-            && sender.ready().await.is_ok()
+            && matches!(timeout(CONNECT, sender.ready()).await, Ok(Ok(())))
         {
             return Ok(sender);
         }

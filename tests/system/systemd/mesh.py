@@ -13,6 +13,7 @@ from tests.system.harness.systemd import (
     SystemdMachine,
     in_parallel,
 )
+from tests.system.harness.waiting import TIMEOUT
 
 from .load import start_application
 from .site import Site
@@ -77,9 +78,13 @@ def registered(node: SystemdMachine) -> dict[str, str]:
     return {item["name"]: item["networking"]["address"] for item in items}
 
 
-def wait_until_registered(node: SystemdMachine, addresses: dict[str, str]) -> None:
+def wait_until_registered(
+    node: SystemdMachine, addresses: dict[str, str], timeout: float = TIMEOUT
+) -> None:
     what = "exactly these Dataplanes exist"
-    wait_until_equal(lambda: registered(node), addresses, what, interval=POLL_INTERVAL)
+    wait_until_equal(
+        lambda: registered(node), addresses, what, timeout=timeout, interval=POLL_INTERVAL
+    )
 
 
 def wait_until_online(node: SystemdMachine, proxies: int) -> None:

@@ -16,6 +16,7 @@ from tests.system.harness.systemd import (
     SystemdMachine,
     in_parallel,
 )
+from tests.system.harness.waiting import TIMEOUT
 
 from . import manual
 from .load import no_plain_answers, start_application
@@ -32,6 +33,8 @@ pytestmark = pytest.mark.sandbox
 PAGE = "docs/operate/autoscaling.md"
 MACHINES = 50
 AT_A_TIME = 5
+# When most instances of a service die together, their Dataplanes stay for this long.
+IDLE_TIMEOUT = 300
 SEED = "var/lib/cloud/seed/nocloud"
 # cloud-init needs more CPU than all the rest of a machine's life. So the first machines run all of
 # it, and the others only what the page uses.
@@ -89,9 +92,9 @@ class Group:
             calls = f"(curl -s --max-time 2 '{WEB}/[1-12]' || true)"
             self.app.wait_for(f"{calls} | grep -x 'hello from {machine.name}'")
 
-    def wait_for_members(self, machines: list[SystemdMachine]) -> None:
+    def wait_for_members(self, machines: list[SystemdMachine], timeout: float = TIMEOUT) -> None:
         members = {f"web-{machine.name}": machine.address for machine in machines}
-        wait_until_registered(self.node, members | {"app-1": self.app.address})
+        wait_until_registered(self.node, members | {"app-1": self.app.address}, timeout)
 
 
 @pytest.fixture(scope="module")
@@ -138,7 +141,7 @@ class TestAutoscaling:
     def test_machines_that_lose_power_are_removed(self, site: Site, group: Group) -> None:
         with site.traffic(group.app, WEB, may_fail=True):
             in_parallel(SystemdMachine.cut_power, group.leaving)
-            group.wait_for_members(group.steady + group.warm_pool)
+            group.wait_for_members(group.steady + group.warm_pool, IDLE_TIMEOUT + TIMEOUT)
 
     def test_the_node_restarts_with_a_short_idle_timeout(self, site: Site, group: Group) -> None:
         with site.traffic(group.app, WEB):

@@ -24,6 +24,9 @@ from .site import Site
 pytestmark = pytest.mark.sandbox
 
 PROMETHEUS_DIR = os.environ.get("IKADA_PROMETHEUS_DIR") or str(ROOT / ".venv/prometheus")
+# The plan takes 5 minutes, without its logins and boots. The tools may take 3 to settle before it
+# and 3 to recover after it, and then the history is checked.
+RUN_TIMEOUT = 25 * 60
 
 
 @pytest.fixture(scope="module")
@@ -81,7 +84,11 @@ def test_a_run_passes_and_leaves_nothing(
     chaos.env["IKADA_PROMETHEUS_DIR"] = PROMETHEUS_DIR
     with site.traffic(mesh.app, WEB):
         chaos.launch()
+        deadline = time.monotonic() + RUN_TIMEOUT
         while chaos.is_running():
+            if time.monotonic() > deadline:
+                chaos.kill()
+                pytest.fail(f"the run has not ended:\n{chaos.log.read_text()}")
             for file in switch.iterdir():
                 if file.suffix == ".off":
                     nodes[file.stem].cut_power()
