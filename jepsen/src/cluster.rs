@@ -11,7 +11,7 @@ use crate::{
         node::{Join, Node},
     },
     check::Verdict,
-    faults::{Evidence, Fault, Hit, Repair, Target},
+    faults::{Fault, FaultEvidence, Hit, Repair, Target},
     http::{Answer, Ask, Client, Reply},
     mesh::Mesh,
     nemesis::LASTING,
@@ -306,12 +306,12 @@ impl Cluster {
         while let Some(InjectedFault { hit, repair, .. }) = self.injected.pop() {
             self.effects.injected += 1;
             let line = match repair(self)? {
-                Evidence::Seen(what) => {
+                FaultEvidence::Seen(what) => {
                     self.effects.seen += 1;
                     what
                 }
-                Evidence::Skipped(why) => format!("SKIPPED: {why}"),
-                Evidence::Missing(what) => {
+                FaultEvidence::Skipped(why) => format!("SKIPPED: {why}"),
+                FaultEvidence::Missing(what) => {
                     if is_alone {
                         self.effects
                             .missing

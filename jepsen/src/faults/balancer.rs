@@ -1,6 +1,6 @@
 //! The load balancer before a zone's nodes dies. The nodes and the proxies are healthy.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair, Target};
+use super::{Fault, FaultEvidence, FaultKind, Harm, Hit, Need, Repair, Target};
 use crate::{bed::net, cluster::Cluster, rng::Rng, topology::Site};
 use anyhow::{Context, Result};
 
@@ -59,7 +59,7 @@ impl FaultKind for DeadBalancer {
                 .context("there is no mesh")?
                 .balancer
                 .start()?;
-            Ok(Evidence::of(
+            Ok(FaultEvidence::of(
                 connections > 0,
                 format!("{connections} connections were lost"),
             ))

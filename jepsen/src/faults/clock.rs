@@ -1,6 +1,6 @@
 //! A node's wall clock steps forward or back, and returns.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair};
+use super::{Fault, FaultEvidence, FaultKind, Harm, Hit, Need, Repair};
 use crate::{bed, cluster::Cluster, rng::Rng};
 use anyhow::Result;
 use nix::unistd::Pid;
@@ -70,7 +70,7 @@ impl FaultKind for WrongClock {
                 .pid()
                 .is_some_and(|pid| has_offset(pid, offset).unwrap_or(false));
             node.set_clock(0)?;
-            Ok(Evidence::of(
+            Ok(FaultEvidence::of(
                 is_wrong,
                 "the node had libfaketime, and its settings gave the wrong time",
             ))

@@ -1,6 +1,6 @@
 //! A firewall drops new connections to one port of a node. The node can still call others.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair, Target};
+use super::{Fault, FaultEvidence, FaultKind, Harm, Hit, Need, Repair, Target};
 use crate::{bed::net, cluster::Cluster, rng::Rng, topology::PEER_PORT, topology::Site};
 use anyhow::Result;
 use std::time::Duration;
@@ -70,7 +70,7 @@ impl FaultKind for ClosedPort {
 
         Ok(Box::new(move |_| {
             net::delete_filter(&net::name(host), TABLE)?;
-            Ok(Evidence::of(
+            Ok(FaultEvidence::of(
                 handshake.is_none(),
                 format!("a connection to port {port} failed"),
             ))

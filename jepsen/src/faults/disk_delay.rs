@@ -1,6 +1,6 @@
 //! A node's disk hangs, or syncs slowly.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair};
+use super::{Fault, FaultEvidence, FaultKind, Harm, Hit, Need, Repair};
 use crate::{cluster::Cluster, rng::Rng};
 use anyhow::{Context, Result};
 
@@ -97,7 +97,7 @@ fn delay(cluster: &Cluster, host: usize, millis: u32, includes_writes: bool) -> 
     Ok(Box::new(move |_| {
         disk.set(0, false)?;
         let count = disk.read()?.delayed_calls - before.delayed_calls;
-        Ok(Evidence::of(
+        Ok(FaultEvidence::of(
             count > 0,
             format!("{count} calls of the node waited for its disk"),
         ))

@@ -1,6 +1,6 @@
 //! A node's disk has no space left.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Repair};
+use super::{Fault, FaultEvidence, FaultKind, Harm, Hit, Repair};
 use crate::cluster::Cluster;
 use anyhow::Result;
 
@@ -24,13 +24,13 @@ impl FaultKind for FullDisk {
         let host = hit.host();
         let disk = &cluster.nodes[host].disk;
         if !disk.accepts_writes() {
-            return Ok(Evidence::Skipped("the disk is off".to_owned()).without_repair());
+            return Ok(FaultEvidence::Skipped("the disk is off".to_owned()).without_repair());
         }
         disk.fill()?;
 
         Ok(Box::new(move |cluster| {
             cluster.nodes[host].disk.unfill()?;
-            Ok(Evidence::Seen(
+            Ok(FaultEvidence::Seen(
                 "a write failed for lack of space".to_owned(),
             ))
         }))

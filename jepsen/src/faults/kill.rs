@@ -1,6 +1,6 @@
 //! SIGKILL of nodes.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Repair, Target};
+use super::{Fault, FaultEvidence, FaultKind, Harm, Hit, Repair, Target};
 use crate::{cluster::Cluster, http::Ask, rng::Rng, topology::Site};
 use anyhow::Result;
 
@@ -32,6 +32,6 @@ impl FaultKind for Kill {
             .hosts
             .iter()
             .all(|&host| cluster.ask(host, &Ask::get("/")).is_err());
-        Ok(Evidence::of(is_gone, "the API does not answer").without_repair())
+        Ok(FaultEvidence::of(is_gone, "the API does not answer").without_repair())
     }
 }

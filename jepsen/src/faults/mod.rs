@@ -67,7 +67,7 @@ pub enum Need {
 }
 
 /// Whether a fault was seen to take effect.
-pub enum Evidence {
+pub enum FaultEvidence {
     Seen(String),
     /// That fails the run, unless another fault of the step may have hidden the effect.
     Missing(String),
@@ -75,13 +75,13 @@ pub enum Evidence {
     Skipped(String),
 }
 
-impl Evidence {
+impl FaultEvidence {
     /// `what` states the expected effect.
-    pub fn of(is_seen: bool, what: impl Into<String>) -> Evidence {
+    pub fn of(is_seen: bool, what: impl Into<String>) -> FaultEvidence {
         if is_seen {
-            Evidence::Seen(what.into())
+            FaultEvidence::Seen(what.into())
         } else {
-            Evidence::Missing(what.into())
+            FaultEvidence::Missing(what.into())
         }
     }
 
@@ -92,7 +92,7 @@ impl Evidence {
 }
 
 /// Ends a fault. Afterwards the cluster restores all links, and starts the stopped nodes.
-pub type Repair = Box<dyn FnOnce(&mut Cluster) -> Result<Evidence>>;
+pub type Repair = Box<dyn FnOnce(&mut Cluster) -> Result<FaultEvidence>>;
 
 /// One way to break a mesh.
 pub trait FaultKind: Sync {
@@ -131,7 +131,7 @@ pub trait FaultKind: Sync {
 
         let is_silent = !links.is_empty() && !cluster.net.delivers_any(&links)?;
         let what = format!("no datagram passes in {} directions", links.len());
-        Ok(Evidence::of(is_silent, what).without_repair())
+        Ok(FaultEvidence::of(is_silent, what).without_repair())
     }
 }
 

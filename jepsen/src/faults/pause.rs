@@ -1,6 +1,6 @@
 //! SIGSTOP of nodes. Their kernels still accept connections and acknowledge packets.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Repair, Target};
+use super::{Fault, FaultEvidence, FaultKind, Harm, Hit, Repair, Target};
 use crate::{cluster::Cluster, rng::Rng, topology::Site};
 use anyhow::Result;
 
@@ -34,7 +34,7 @@ impl FaultKind for Pause {
             for host in hosts {
                 cluster.nodes[host].resume()?;
             }
-            Ok(Evidence::of(is_stopped, "the process was stopped"))
+            Ok(FaultEvidence::of(is_stopped, "the process was stopped"))
         }))
     }
 }

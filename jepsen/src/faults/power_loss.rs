@@ -1,6 +1,6 @@
 //! Nodes die, and their disks lose what was not synced.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Repair, Target};
+use super::{Fault, FaultEvidence, FaultKind, Harm, Hit, Repair, Target};
 use crate::{bed::disk::Disk, cluster::Cluster, rng::Rng, topology::Site};
 use anyhow::Result;
 use nix::sys::signal::Signal;
@@ -36,9 +36,9 @@ impl FaultKind for PowerLoss {
 
         let mut disks = hosts.iter().map(|&host| &cluster.nodes[host].disk);
         let evidence = if disks.clone().any(Disk::is_in_memory) {
-            Evidence::Skipped("the disk is in memory, so the node was only killed".to_owned())
+            FaultEvidence::Skipped("the disk is in memory, so the node was only killed".to_owned())
         } else {
-            Evidence::of(!disks.any(Disk::accepts_writes), "the disk was off")
+            FaultEvidence::of(!disks.any(Disk::accepts_writes), "the disk was off")
         };
 
         Ok(Box::new(move |cluster| {

@@ -1,6 +1,6 @@
 //! A node is removed from its cluster, gets an empty disk, and joins under another id.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair};
+use super::{Fault, FaultEvidence, FaultKind, Harm, Hit, Need, Repair};
 use crate::{
     cluster::{Cluster, READY},
     http::Ask,
@@ -35,14 +35,16 @@ impl FaultKind for Replace {
         let id = match remove(cluster, host, other) {
             Ok(id) => id,
             Err(error) => {
-                return Ok(Evidence::Skipped(format!("not removed: {error:#}")).without_repair());
+                return Ok(
+                    FaultEvidence::Skipped(format!("not removed: {error:#}")).without_repair()
+                );
             }
         };
 
         cluster.nodes[host].kill();
         cluster.nodes[host].disk.wipe()?;
         cluster.join(host, other)?;
-        Ok(Evidence::Seen(format!("member {id} is gone")).without_repair())
+        Ok(FaultEvidence::Seen(format!("member {id} is gone")).without_repair())
     }
 }
 

@@ -1,6 +1,6 @@
 //! What a node or a whole cluster sends to the other nodes is late, and has little bandwidth.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair, Target};
+use super::{Fault, FaultEvidence, FaultKind, Harm, Hit, Need, Repair, Target};
 use crate::{
     bed::{delay_line::DelayLine, net},
     cluster::Cluster,
@@ -89,7 +89,7 @@ impl FaultKind for SlowLine {
                 .into_iter()
                 .map(DelayLine::close)
                 .sum::<Result<u64>>()?;
-            Ok(Evidence::of(
+            Ok(FaultEvidence::of(
                 packets > 0,
                 format!("{packets} packets were late"),
             ))

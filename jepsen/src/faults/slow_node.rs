@@ -1,6 +1,6 @@
 //! Nodes answer their proxies or zones late. Those lose their connections, and have to return.
 
-use super::{Evidence, Fault, FaultKind, Hit, Need, Repair, Target};
+use super::{Fault, FaultEvidence, FaultKind, Hit, Need, Repair, Target};
 use crate::{
     bed::{delay_line::DelayLine, net},
     cluster::Cluster,
@@ -65,7 +65,7 @@ impl FaultKind for SlowNode {
                 .into_iter()
                 .map(DelayLine::close)
                 .sum::<Result<u64>>()?;
-            Ok(Evidence::of(
+            Ok(FaultEvidence::of(
                 handshake >= Some(delay),
                 format!("a handshake was late, among {packets} packets"),
             ))

@@ -1,6 +1,6 @@
 //! A node returns from a snapshot of its VM's disk, and has forgotten entries that it acknowledged.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair};
+use super::{Fault, FaultEvidence, FaultKind, Harm, Hit, Need, Repair};
 use crate::{bed, cluster::Cluster};
 use anyhow::{Context, Result};
 use std::{fs, thread, time::Duration};
@@ -31,7 +31,7 @@ impl FaultKind for VmSnapshot {
     fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
         let host = hit.host();
         if let Err(error) = write(cluster, host) {
-            return Ok(Evidence::Skipped(format!("{error:#}")).without_repair());
+            return Ok(FaultEvidence::Skipped(format!("{error:#}")).without_repair());
         }
 
         let node = &cluster.nodes[host];
@@ -54,13 +54,13 @@ impl FaultKind for VmSnapshot {
                 node.disk.wipe()?;
                 bed::run("mv", [image, node.data()])?;
                 bed::run("sync", ["-f".into(), node.data()])?;
-                Evidence::Seen(format!(
+                FaultEvidence::Seen(format!(
                     "it had revision {revision}, which its disk has lost"
                 ))
             }
             Err(error) => {
                 fs::remove_dir_all(image)?;
-                Evidence::Skipped(format!("{error:#}"))
+                FaultEvidence::Skipped(format!("{error:#}"))
             }
         };
 

@@ -1,6 +1,6 @@
 //! A node runs only for a part of the time, as under a CPU limit or on an overbooked host.
 
-use super::{Evidence, Fault, FaultKind, Harm, Hit, Need, Repair};
+use super::{Fault, FaultEvidence, FaultKind, Harm, Hit, Need, Repair};
 use crate::{bed, cluster::Cluster, rng::Rng};
 use anyhow::Result;
 use nix::sys::signal::{Signal, kill};
@@ -63,7 +63,7 @@ impl FaultKind for StarvedNode {
     fn inject(&self, cluster: &mut Cluster, hit: &Hit) -> Result<Repair> {
         let node = &cluster.nodes[hit.host()];
         let Some(pid) = node.pid() else {
-            return Ok(Evidence::Skipped("the node is down".to_owned()).without_repair());
+            return Ok(FaultEvidence::Skipped("the node is down".to_owned()).without_repair());
         };
         let is_paused = node.is_paused.clone();
         let cycle = &CYCLES[hit.fault.variant];
@@ -86,7 +86,7 @@ impl FaultKind for StarvedNode {
         Ok(Box::new(move |_| {
             drop(end);
             let stops = throttle.join().unwrap_or(0);
-            Ok(Evidence::of(
+            Ok(FaultEvidence::of(
                 stops > 0,
                 format!("the process was stopped {stops} times"),
             ))

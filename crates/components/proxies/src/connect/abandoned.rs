@@ -5,7 +5,7 @@
 //! the cleanup age. An age is the sum of the intervals at which a fit leader saw it offline. No
 //! wall clock is read, and an outage of the cluster does not count.
 
-use super::replicas::{OnlineShare, Replicas, is_online};
+use super::replicas::{OnlineShare, ReplicaShares, is_online};
 use crate::{Proxies, ProxyId, subscriptions};
 use ikada_model::{Json, ProxyKind, Resource};
 use ikada_world::{Command, Expect, Op, ProposeError, Put, World};
@@ -199,7 +199,7 @@ impl Proxies {
         let replicas = if registered.is_empty() || absences.online == 0 {
             None
         } else {
-            Replicas::count(world.clone(), registered).await
+            ReplicaShares::count(world.clone(), registered).await
         };
 
         for (id, absence) in &mut absences.all {

@@ -6,7 +6,7 @@
 use super::{
     abandoned::deletion,
     liveness::{CROWD, Departure},
-    replicas::{OnlineShare, Replicas, is_online},
+    replicas::{OnlineShare, ReplicaShares, is_online},
 };
 use crate::{CONFLICT_PAUSE, Proxies, Proxy, ProxyId, subscriptions};
 use ikada_model::{Dataplane, ProxyKind};
@@ -32,7 +32,7 @@ const SETTLING: Duration = Duration::from_secs(12);
 const MAX_COMPANIONS: usize = 32;
 
 /// A proxy that has left this node, and whose resource is not deleted yet.
-pub(crate) struct Deregistration {
+pub(crate) struct PendingDeregistration {
     id: ProxyId,
     left: Instant,
     departure: Departure,
@@ -43,10 +43,10 @@ pub(crate) struct Deregistration {
     is_certain: AtomicBool,
 }
 
-impl Deregistration {
+impl PendingDeregistration {
     /// Undoes a first registration whose stream has never opened.
-    pub(super) fn of_unopened(id: ProxyId) -> Deregistration {
-        Deregistration {
+    pub(super) fn of_unopened(id: ProxyId) -> PendingDeregistration {
+        PendingDeregistration {
             id,
             left: Instant::now(),
             departure: Departure::Closed,
@@ -163,7 +163,7 @@ impl Proxies {
             Departure::Dead | Departure::Lost => delay.max(SETTLING),
         };
 
-        let pending = Deregistration {
+        let pending = PendingDeregistration {
             id,
             left: Instant::now(),
             departure,
@@ -184,7 +184,7 @@ impl Proxies {
     }
 
     /// Decides about a proxy after `delay`. It replaces any earlier deregistration of that proxy.
-    pub(super) fn deregister(self: Arc<Self>, pending: Deregistration, delay: Duration) {
+    pub(super) fn deregister(self: Arc<Self>, pending: PendingDeregistration, delay: Duration) {
         // Streams also end when the runtime does.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
             return;
@@ -224,7 +224,7 @@ impl Proxies {
         });
     }
 
-    fn is_pending(&self, pending: &Arc<Deregistration>) -> bool {
+    fn is_pending(&self, pending: &Arc<PendingDeregistration>) -> bool {
         let latest = self
             .connect
             .deregistrations
@@ -239,7 +239,7 @@ impl Proxies {
     /// Returns the time until the next attempt, if there is to be one.
     async fn try_deregister(
         &self,
-        pending: &Arc<Deregistration>,
+        pending: &Arc<PendingDeregistration>,
     ) -> Result<Option<Duration>, ProposeError> {
         let id = &pending.id;
         let world = self.store.world();
@@ -282,7 +282,7 @@ impl Proxies {
         Ok(None)
     }
 
-    async fn decide(&self, world: &Arc<World>, pending: &Deregistration) -> Decision {
+    async fn decide(&self, world: &Arc<World>, pending: &PendingDeregistration) -> Decision {
         let id = &pending.id;
         if pending.is_certain.load(Relaxed) {
             return Decision::Delete;
@@ -312,7 +312,7 @@ impl Proxies {
             return Decision::Keep("many proxies have left together");
         }
 
-        let replicas = Replicas::count(world.clone(), [id.clone()].into()).await;
+        let replicas = ReplicaShares::count(world.clone(), [id.clone()].into()).await;
         let is_last = replicas.is_none_or(|all| all.share(id) == OnlineShare::None);
         let needs_evidence = is_last && pending.announces_stops;
         if (is_last && absent > 0) || (needs_evidence && was_in_crowd) {
@@ -334,7 +334,7 @@ impl Proxies {
     fn companions(
         &self,
         world: &World,
-        pending: &Deregistration,
+        pending: &PendingDeregistration,
         window: Duration,
     ) -> Vec<ProxyId> {
         let mut others = self
@@ -358,7 +358,7 @@ impl Proxies {
 
     /// Whether the proxy's own machine has ended the connection, as far as this node can tell. A
     /// load balancer works if other proxies are still connected through it.
-    fn has_working_path(&self, world: &World, pending: &Deregistration) -> bool {
+    fn has_working_path(&self, world: &World, pending: &PendingDeregistration) -> bool {
         pending.departure != Departure::Lost
             && (is_direct(world, &pending.id, pending.source)
                 || self.all().iter().any(|proxy| proxy.peer == pending.source))

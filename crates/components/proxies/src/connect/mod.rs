@@ -31,7 +31,7 @@ pub(crate) struct Connect {
     pub(super) disconnected: Mutex<HashMap<ProxyId, Arc<Proxy>>>,
     /// The latest pending deregistration of each proxy. Earlier ones find that they are not here,
     /// and do nothing.
-    pub(super) deregistrations: Mutex<HashMap<ProxyId, Arc<deregistration::Deregistration>>>,
+    pub(super) deregistrations: Mutex<HashMap<ProxyId, Arc<deregistration::PendingDeregistration>>>,
     departures: departures::RecentDepartures,
     pub(super) evacuation: Mutex<evacuation::Evacuation>,
     pub(super) releases: Mutex<rebalance::Releases>,

@@ -8,7 +8,7 @@ use crate::{
     certificates::Holder,
     configure::catalogues::Usage,
     connect::{
-        deregistration::Deregistration, disconnect::deregistered, name_conflict,
+        deregistration::PendingDeregistration, disconnect::deregistered, name_conflict,
         session::ProxySession,
     },
     health,
@@ -54,7 +54,7 @@ impl Drop for Abandoned {
                 .insights
                 .deregistration_delay
                 .max(ABANDONED_DELAY);
-            proxies.deregister(Deregistration::of_unopened(id), delay);
+            proxies.deregister(PendingDeregistration::of_unopened(id), delay);
         }
     }
 }

@@ -50,17 +50,20 @@ enum ReplicaGroup<'w> {
 type Groups<'w> = HashMap<ReplicaGroup<'w>, BTreeSet<ProxyId>>;
 
 /// The connected share of the replicas of some absent proxies.
-pub(crate) struct Replicas(HashMap<ProxyId, OnlineShare>);
+pub(crate) struct ReplicaShares(HashMap<ProxyId, OnlineShare>);
 
-impl Replicas {
+impl ReplicaShares {
     /// Reads all proxies of their meshes, on a blocking thread. `None` if the runtime stops.
-    pub(crate) async fn count(world: Arc<World>, absent: BTreeSet<ProxyId>) -> Option<Replicas> {
-        tokio::task::spawn_blocking(move || Replicas::new(&world, &absent))
+    pub(crate) async fn count(
+        world: Arc<World>,
+        absent: BTreeSet<ProxyId>,
+    ) -> Option<ReplicaShares> {
+        tokio::task::spawn_blocking(move || ReplicaShares::new(&world, &absent))
             .await
             .ok()
     }
 
-    fn new(world: &World, absent: &BTreeSet<ProxyId>) -> Replicas {
+    fn new(world: &World, absent: &BTreeSet<ProxyId>) -> ReplicaShares {
         let meshes: BTreeSet<&str> = absent.iter().map(|id| &*id.mesh).collect();
         let groups = meshes.into_iter().flat_map(|mesh| match mesh {
             "" => zone_proxy_groups(world).into_values(),
@@ -79,7 +82,7 @@ impl Replicas {
                 *least = share.min(*least);
             }
         }
-        Replicas(shares)
+        ReplicaShares(shares)
     }
 
     /// The least share among the groups of a proxy. One that takes no calls needs no replica.

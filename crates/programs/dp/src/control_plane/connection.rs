@@ -22,7 +22,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-pub struct Connection {
+pub struct NodeConnection {
     pub address: NodeAddress,
     /// The id of the node's cluster. It is empty for Kuma.
     pub cluster: String,
@@ -45,13 +45,13 @@ fn state_in(headers: &HeaderMap) -> Option<NodeState> {
     NodeState::from_header(headers.get(STATE_HEADER)?.as_bytes())
 }
 
-impl Connection {
+impl NodeConnection {
     /// Connects, and fails unless the node is ready and its cluster was not replaced.
     pub async fn open(
         address: NodeAddress,
         tls: &TlsConnector,
         incarnations: &Incarnations,
-    ) -> anyhow::Result<Arc<Connection>> {
+    ) -> anyhow::Result<Arc<NodeConnection>> {
         // The kernel of a slow node answers at once.
         let tcp = within(PING, async {
             Ok(TcpStream::connect(address.socket).await?)
@@ -73,7 +73,7 @@ impl Connection {
             let _running = running;
             driver.await
         });
-        let mut connection = Connection {
+        let mut connection = NodeConnection {
             address,
             cluster: String::new(),
             first_state: None,
@@ -138,7 +138,7 @@ impl Connection {
     }
 }
 
-impl Drop for Connection {
+impl Drop for NodeConnection {
     fn drop(&mut self) {
         self.close();
     }

@@ -1,7 +1,7 @@
 //! Forwards Envoy's gRPC streams to one node of the control plane at a time. It does not read the
 //! messages.
 
-use super::{Nodes, ReceivedRevision, upstream::Upstream};
+use super::{Nodes, ReceivedRevision, upstream::ControlPlaneLink};
 use crate::token::Token;
 use anyhow::ensure;
 use bytes::Bytes;
@@ -27,7 +27,7 @@ pub fn body(bytes: Vec<u8>) -> Body {
 }
 
 pub struct Relay {
-    pub(super) upstream: Upstream,
+    pub(super) upstream: ControlPlaneLink,
     /// Each open xDS stream holds a receiver.
     xds_streams: watch::Sender<()>,
     /// The relay of the next Envoy, and the end of its head start.
@@ -57,7 +57,7 @@ impl Relay {
         ca_pem: &str,
     ) -> anyhow::Result<Relay> {
         Ok(Relay {
-            upstream: Upstream::new(nodes, token, revision, ca_pem)?,
+            upstream: ControlPlaneLink::new(nodes, token, revision, ca_pem)?,
             xds_streams: watch::channel(()).0,
             successor: None,
             warning: ThrottledWarning::default(),

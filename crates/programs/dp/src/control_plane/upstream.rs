@@ -1,9 +1,9 @@
 //! Keeps one connection to the control plane, to a fit node if there is one.
 //!
-//! Only [`Upstream::run`] dials, so all streams share its backoff, and a caller that gives up ends
-//! no handshake. A connection that works is closed only when the next one does.
+//! Only [`ControlPlaneLink::run`] dials, so all streams share its backoff, and a caller that
+//! gives up ends no handshake. A connection that works is closed only when the next one does.
 
-use super::{Nodes, ReceivedRevision, check_in, connection::Connection, nodes::NodeAddress};
+use super::{Nodes, ReceivedRevision, check_in, connection::NodeConnection, nodes::NodeAddress};
 use crate::token::Token;
 use anyhow::{Context, bail, ensure};
 use http::StatusCode;
@@ -49,13 +49,13 @@ enum XdsUse {
 
 #[derive(Default)]
 struct State {
-    connection: Option<Arc<Connection>>,
+    connection: Option<Arc<NodeConnection>>,
     xds: XdsUse,
     /// Why the current search has found no node so far.
     failure: Option<String>,
 }
 
-pub struct Upstream {
+pub struct ControlPlaneLink {
     pub nodes: Nodes,
     pub token: Option<Token>,
     pub revision: Arc<ReceivedRevision>,
@@ -67,17 +67,17 @@ pub struct Upstream {
     tls: TlsConnector,
 }
 
-impl Upstream {
+impl ControlPlaneLink {
     pub fn new(
         nodes: Nodes,
         token: Option<Token>,
         revision: Arc<ReceivedRevision>,
         ca_pem: &str,
-    ) -> anyhow::Result<Upstream> {
+    ) -> anyhow::Result<ControlPlaneLink> {
         let mut tls = client_config(Trust::Bundle(ca_pem))
             .context("the control plane's CA cannot be used")?;
         tls.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Upstream {
+        Ok(ControlPlaneLink {
             nodes,
             token,
             revision,
@@ -88,12 +88,12 @@ impl Upstream {
         })
     }
 
-    pub fn current(&self) -> Option<Arc<Connection>> {
+    pub fn current(&self) -> Option<Arc<NodeConnection>> {
         self.state.borrow().connection.clone()
     }
 
     /// Waits for a connection. During an outage it fails at once, with the reason.
-    pub async fn connection(&self, is_for_xds: bool) -> anyhow::Result<Arc<Connection>> {
+    pub async fn connection(&self, is_for_xds: bool) -> anyhow::Result<Arc<NodeConnection>> {
         self.needed.notify_one();
         let mut changes = self.state.subscribe();
         loop {
@@ -156,7 +156,7 @@ impl Upstream {
         }
     }
 
-    fn switch_to(&self, next: &Arc<Connection>) {
+    fn switch_to(&self, next: &Arc<NodeConnection>) {
         let previous = self.state.send_replace(State {
             connection: Some(next.clone()),
             ..State::default()
@@ -171,7 +171,11 @@ impl Upstream {
     }
 
     /// Returns a new connection, or the `old` one if only that works.
-    async fn replace(&self, old: Arc<Connection>, reconnect: &mut Reconnect) -> Arc<Connection> {
+    async fn replace(
+        &self,
+        old: Arc<NodeConnection>,
+        reconnect: &mut Reconnect,
+    ) -> Arc<NodeConnection> {
         let stays_open = async {
             if timeout(REUSE_DELAY, old.closed()).await.is_ok() {
                 old.close();
@@ -186,7 +190,11 @@ impl Upstream {
     }
 
     /// Follows the node's verdict and its revision.
-    async fn poll_node(&self, connection: &Connection, is_fit: &watch::Sender<bool>) -> Infallible {
+    async fn poll_node(
+        &self,
+        connection: &NodeConnection,
+        is_fit: &watch::Sender<bool>,
+    ) -> Infallible {
         loop {
             let received = timeout(poll_interval(), connection.policies_received.notified()).await;
             let has_served = connection.has_served.load(Ordering::Relaxed);
@@ -209,10 +217,10 @@ impl Upstream {
     /// Returns a connection to a fit node, once the `current` one is unfit and there is one.
     async fn leave_when_unfit(
         &self,
-        current: &Connection,
+        current: &NodeConnection,
         is_fit: &watch::Sender<bool>,
         reconnect: &mut Reconnect,
-    ) -> Arc<Connection> {
+    ) -> Arc<NodeConnection> {
         let mut verdicts = is_fit.subscribe();
         loop {
             let _ = verdicts.wait_for(|is_fit| !is_fit).await;
@@ -248,14 +256,14 @@ enum Goal {
 }
 
 struct Search<'a> {
-    upstream: &'a Upstream,
+    upstream: &'a ControlPlaneLink,
     goal: Goal,
     dials: AtomicUsize,
     warning: ThrottledWarning,
 }
 
 impl<'a> Search<'a> {
-    fn new(upstream: &'a Upstream, goal: Goal) -> Self {
+    fn new(upstream: &'a ControlPlaneLink, goal: Goal) -> Self {
         Search {
             upstream,
             goal,
@@ -267,7 +275,7 @@ impl<'a> Search<'a> {
 
 impl Dialer for Search<'_> {
     type Address = NodeAddress;
-    type Connection = Arc<Connection>;
+    type Connection = Arc<NodeConnection>;
 
     async fn resolve(&self, turn: usize) -> anyhow::Result<Vec<NodeAddress>> {
         if self.goal == Goal::AnyNode {
@@ -287,12 +295,12 @@ impl Dialer for Search<'_> {
         Ok(addresses)
     }
 
-    async fn dial(&self, address: NodeAddress) -> anyhow::Result<Offer<Arc<Connection>>> {
+    async fn dial(&self, address: NodeAddress) -> anyhow::Result<Offer<Arc<NodeConnection>>> {
         let upstream = self.upstream;
         self.dials.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(%address, "dialling the control plane");
         let connection =
-            Connection::open(address, &upstream.tls, &upstream.nodes.incarnations).await?;
+            NodeConnection::open(address, &upstream.tls, &upstream.nodes.incarnations).await?;
 
         if let Some(state) = connection.first_state
             && (!state.is_fit || state.revision < upstream.revision.of(&connection.cluster))
