@@ -6,7 +6,7 @@ use crate::{
     identity::{NodeName, PeerDir},
     limit::LogLimit,
     moved::Moved,
-    probes::Probes,
+    probes::ProbeResults,
     proto::{AdminRequest, AdminResponse},
     succession::Succession,
     tls::{Tls, TlsNet, system_time},
@@ -71,7 +71,7 @@ pub(crate) struct NodeContext {
     /// Members that are elsewhere than the membership says.
     pub moved: Moved,
     /// The results of its periodic calls to the other members.
-    pub probes: Probes,
+    pub probes: ProbeResults,
     /// What it has observed of its quorum and its predecessors.
     pub succession: Succession,
     /// One change of the cluster at a time on this node.

@@ -11,7 +11,7 @@ use crate::{
     listen::Listener,
     moved::Moved,
     options::{address_fault, name_fault},
-    probes::Probes,
+    probes::ProbeResults,
     proto::{
         AdminRequest, CreateToken, ListTokens, Promote, Remove, RevokeToken, Token, TransferLeader,
         admin_request::Call,
@@ -179,7 +179,7 @@ pub async fn start(mut o: Options) -> Result<Arc<ClusterNode>, StartError> {
         started,
         told: o.join.map(|join| join.addresses).unwrap_or_default(),
         moved: Moved::default(),
-        probes: Probes::default(),
+        probes: ProbeResults::default(),
         succession: Succession::default(),
         turn: Mutex::new(()),
         joins: Semaphore::new(MAX_JOINS),

@@ -115,13 +115,13 @@ impl ProbedMember {
 
 /// What this node's probes have found.
 #[derive(Default)]
-pub(crate) struct Probes {
+pub(crate) struct ProbeResults {
     members: Mutex<BTreeMap<u64, ProbedMember>>,
     /// This node's own port for proxies or zones.
     pub client_port: OnceLock<u16>,
 }
 
-impl Probes {
+impl ProbeResults {
     /// What a member answered to the latest probe.
     pub(crate) fn answer(&self, node: u64) -> Option<Answer> {
         self.members.lock().get(&node)?.answer.clone()

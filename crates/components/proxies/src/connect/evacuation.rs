@@ -45,7 +45,7 @@ pub enum OtherNodes {
 }
 
 #[derive(Default)]
-pub(crate) struct Evacuation {
+pub(crate) struct EvacuationState {
     others: OtherNodes,
     visits: HashMap<ProxyId, Visit>,
     /// The connections of rejected streams. Envoy would use them for its next stream.

@@ -33,6 +33,6 @@ pub(crate) struct Connect {
     /// and do nothing.
     pub(super) deregistrations: Mutex<HashMap<ProxyId, Arc<deregistration::PendingDeregistration>>>,
     departures: departures::RecentDepartures,
-    pub(super) evacuation: Mutex<evacuation::Evacuation>,
+    pub(super) evacuation: Mutex<evacuation::EvacuationState>,
     pub(super) releases: Mutex<rebalance::Releases>,
 }
