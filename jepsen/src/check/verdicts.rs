@@ -67,6 +67,7 @@ fn is_reduced(
 ) -> bool {
     timeline.throughout(from - REACTION_SECONDS, to, |faults| {
         faults.degraded.contains(cluster)
+            || faults.without_proxies.contains(cluster)
             || (tool == HealthCommand::Check && faults.impaired.contains(cluster))
     })
 }
@@ -87,12 +88,21 @@ fn check_commands(
                     reading.at,
                 )
         });
+        // A status that succeeds and says "unknown" reports absent proxies, but no lost voter.
+        let must_fail = reading.tool == HealthCommand::Status
+            && timeline.layout.nodes.iter().any(|node| {
+                node.name == reading.node
+                    && timeline.throughout(reading.began - REACTION_SECONDS, reading.at, |faults| {
+                        faults.degraded.contains(&node.cluster)
+                    })
+            });
         let is_quiet = timeline.is_quiet(reading.began - RECOVERY_SECONDS, reading.at);
         counts.reduced += usize::from(must_report);
         counts.quiet += usize::from(is_quiet);
 
         let what = match reading.level {
             HealthLevel::Ok if must_report => "it hides the fault",
+            HealthLevel::Warning if must_fail => "it succeeds despite the fault",
             HealthLevel::Critical if is_quiet => "it pages without a fault",
             _ => continue,
         };

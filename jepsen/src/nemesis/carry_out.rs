@@ -152,6 +152,7 @@ impl<'a> PlanExecutor<'a> {
         ending.degraded.clear();
         ending.impaired.clear();
         ending.traffic_fault = None;
+        ending.without_proxies.clear();
         self.note_faults(ending);
 
         self.testbed.heal()?;

@@ -152,7 +152,9 @@ fn parse_status(output: &Output) -> serde_json::Result<ToolAnswer> {
     let ClusterStatus { health, leader } = serde_json::from_slice(&output.stdout)?;
     let says_healthy = output.status.success() || health.summary.starts_with("healthy");
     Ok(ToolAnswer {
-        level: if says_healthy {
+        level: if health.summary.starts_with("unknown") && output.status.success() {
+            HealthLevel::Warning
+        } else if says_healthy {
             HealthLevel::Ok
         } else {
             HealthLevel::Critical
@@ -218,6 +220,10 @@ mod tests {
         assert_eq!(
             level(HealthCommand::Status, 3, &status("healthy")),
             HealthLevel::Ok
+        );
+        assert_eq!(
+            level(HealthCommand::Status, 0, &status("unknown")),
+            HealthLevel::Warning
         );
         assert_eq!(
             level(HealthCommand::Status, 3, &status("degraded")),

@@ -346,7 +346,25 @@ fn no_tool_may_say_ok_after_a_minute_of_a_fault() {
 }
 
 #[test]
-fn only_check_must_report_a_loss_outside_raft() {
+fn the_status_must_report_a_dead_balancer() {
+    let faults = ActiveFaults {
+        degraded: Vec::new(),
+        without_proxies: vec![String::new()],
+        ..cut_off()
+    };
+    let says = |faults: ActiveFaults, level: HealthLevel| {
+        good()
+            .with(400, MeshEvent::Faults(faults))
+            .says(470, HealthCommand::Status, level)
+    };
+
+    says(faults.clone(), HealthLevel::Ok).violates(Checker::Verdicts, "hides");
+    says(faults, HealthLevel::Warning).passes(Checker::Verdicts);
+    says(cut_off(), HealthLevel::Warning).violates(Checker::Verdicts, "succeeds");
+}
+
+#[test]
+fn only_check_must_report_a_lost_link_to_the_global() {
     let faults = ActiveFaults {
         degraded: Vec::new(),
         impaired: vec![String::new()],

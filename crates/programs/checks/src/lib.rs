@@ -30,6 +30,7 @@ pub use derived::of_controllers;
 pub use kubernetes::{KubernetesReport, of_kubernetes, unknown_kubernetes};
 pub use mesh_defaults::notes_on_defaults;
 pub use node::{BackupFacts, FailingCa, NodeFacts, NodeReport, OpenPort, of_rejections};
+pub use proxies::are_many_absent;
 pub use rate_limits::{
     RateLimitCalls, limited_proxies, of_rate_limit_stats, of_unread_rate_limits,
 };
