@@ -57,8 +57,10 @@ pub const SWITCHING_PREFIX: &str = "switching.ikada.io/";
 pub const NOT_READY: &str = "ikada.io/not-ready";
 /// This value of [`NOT_READY`] says that the Pod is ending. Its proxy answers while it drains.
 pub const TERMINATING: &str = "terminating";
-/// A Dataplane has this value of [`NOT_READY`] while only Ikada's own watch makes it `NotReady`.
+/// A Dataplane has this value of [`NOT_READY`] while Ikada's watch finds its application stopped.
 pub const BY_WATCH: &str = "watch";
+/// It has this value while the watch finds that its application or proxy hangs, or fails its calls.
+pub const FAILING: &str = "failing";
 /// The global adds this label to a MeshService that it sends to other zones, such as `1-of-2`.
 pub const INSTANCES: &str = "ikada.io/instances";
 /// A MeshService has this label if its Service has `sessionAffinity: ClientIP`.

@@ -5,7 +5,7 @@
 
 use crate::{
     context::{Generated, Settings, type_urls},
-    destination::{Destination, spread::Spread, zone_shares},
+    destination::{Destination, last_resorts, spread::Spread, zone_shares},
     memo::{
         ByPtr, Memo, Overrun, Remembered,
         inputs::{Instances, Trace, Tracked},
@@ -307,6 +307,9 @@ pub(crate) fn endpoints(
             }
             None => {
                 zone_shares::take_counts(&mut all);
+                all.policy = None;
+                let marked = last_resorts::take(&mut all);
+                last_resorts::append_for_client(&mut all, marked);
                 all
             }
         };

@@ -5,7 +5,8 @@ use crate::{
     destination::{
         Destination, Target, cross_mesh,
         gates::{self, Gate},
-        kubernetes, last_resorts,
+        kubernetes,
+        last_resorts::{self, LastResortUse},
         resource::{is_called_here, is_remote, members},
         zone_shares::{self, CountsByZone, INSTANCE_WEIGHT},
     },
@@ -193,7 +194,7 @@ fn add_remote_members(
         for gate in ingresses {
             let mut endpoint = lb_endpoint(gate, &tags, &Tags::new(), share);
             if !zone.is_available {
-                last_resorts::mark(&mut endpoint);
+                last_resorts::mark(&mut endpoint, LastResortUse::IfNoneIsReady);
             }
             out.entry((name.to_owned(), 1)).or_default().push(endpoint);
         }
@@ -399,7 +400,7 @@ pub(crate) fn add_offer(
 ) {
     let mut endpoint = lb_endpoint(gate, tags, &Tags::new(), share);
     if offer.is_last_resort {
-        last_resorts::mark(&mut endpoint);
+        last_resorts::mark(&mut endpoint, LastResortUse::IfNoneIsReady);
     }
     let zone = tags.get(labels::ZONE).map_or("", String::as_str);
     out.entry(place(mesh_view, zone))
@@ -501,7 +502,11 @@ fn push(
 
     let mut endpoint = lb_endpoint((address, inbound.port), &inbound.tags, &r.labels, share);
     if is_last_resort {
-        last_resorts::mark(&mut endpoint);
+        let usage = match r.label(labels::NOT_READY) {
+            Some(labels::BY_WATCH) => LastResortUse::ForRetries,
+            _ => LastResortUse::IfNoneIsReady,
+        };
+        last_resorts::mark(&mut endpoint, usage);
     }
     out.entry(place(mesh_view, zone))
         .or_default()

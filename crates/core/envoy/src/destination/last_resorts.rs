@@ -19,19 +19,32 @@ use std::collections::BTreeSet;
 
 /// An endpoint has metadata of this name if it is a last resort.
 pub const LAST_RESORT_METADATA: &str = "io.ikada.last_resort";
-const ENABLED: &str = "enabled";
+const IS_RETRIED: &str = "retried";
 /// With this factor, a priority keeps all calls while one of 1,000 endpoints is healthy.
 const NO_SPILLOVER: u32 = 100_000;
 
+/// When a client has a last resort among its endpoints.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LastResortUse {
+    /// Always. A stopped application fails a retry at once, unless it has returned.
+    ForRetries,
+    /// Only without a ready endpoint, because a retry could wait there without end.
+    IfNoneIsReady,
+}
+
 /// Makes an endpoint a last resort, which [`move_to_lowest_priority`] then finds.
-pub(crate) fn mark(endpoint: &mut LbEndpoint) {
-    let fields = string_struct(&Tags::from([(ENABLED.to_owned(), "true".to_owned())]));
+pub(crate) fn mark(endpoint: &mut LbEndpoint, usage: LastResortUse) {
+    let is_retried = usage == LastResortUse::ForRetries;
+    let fields = string_struct(&Tags::from([(
+        IS_RETRIED.to_owned(),
+        is_retried.to_string(),
+    )]));
     let metadata = &mut endpoint.metadata.get_or_insert_default().filter_metadata;
     metadata.insert(LAST_RESORT_METADATA.to_owned(), fields);
 }
 
 pub(crate) fn is_marked(endpoint: &LbEndpoint) -> bool {
-    tag(endpoint, LAST_RESORT_METADATA, ENABLED).is_some()
+    tag(endpoint, LAST_RESORT_METADATA, IS_RETRIED).is_some()
 }
 
 /// The encoded `Address` of an endpoint.
@@ -63,8 +76,23 @@ pub(crate) fn take(assignment: &mut ClusterLoadAssignment) -> Vec<LocalityLbEndp
     taken
 }
 
+/// Adds those of the last resorts from [`take`] that a client should have.
+pub(crate) fn append_for_client(
+    assignment: &mut ClusterLoadAssignment,
+    mut taken: Vec<LocalityLbEndpoints>,
+) {
+    if !assignment.endpoints.is_empty() {
+        for group in &mut taken {
+            group.lb_endpoints.retain(|endpoint| {
+                tag(endpoint, LAST_RESORT_METADATA, IS_RETRIED).is_some_and(|it| it == "true")
+            });
+        }
+    }
+    append(assignment, taken);
+}
+
 /// Adds what [`take`] has returned, after all other endpoints.
-pub(crate) fn append(assignment: &mut ClusterLoadAssignment, mut taken: Vec<LocalityLbEndpoints>) {
+fn append(assignment: &mut ClusterLoadAssignment, mut taken: Vec<LocalityLbEndpoints>) {
     if taken.is_empty() {
         return;
     }

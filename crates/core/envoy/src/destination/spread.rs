@@ -56,8 +56,8 @@ struct Groups {
     failover: Vec<(u32, ZoneSet)>,
     /// Envoy applies this factor to the endpoints that it ejects.
     overprovisioning: u32,
-    /// This one applies to the instances that are not ready.
-    exact_overprovisioning: u32,
+    /// This one applies to the instances that are not ready, if those count.
+    exact_overprovisioning: Option<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -135,17 +135,19 @@ impl Spread {
                 .and_then(|l| l.affinity_tags.as_deref())
                 .unwrap_or_default();
             let cross_zone = conf.cross_zone.as_ref();
+            let counts_instances = zone_shares::counts_instances(mesh_view);
+            let has_threshold = cross_zone.and_then(threshold_percent).is_some();
             let exact = cross_zone.map_or(OVERPROVISIONING, exact_overprovisioning);
             Groups {
                 affinity: affinity(client, wanted),
                 keys: wanted.iter().map(|t| t.key.clone()).collect(),
                 failover: failover(&zone, cross_zone),
-                overprovisioning: if zone_shares::counts_instances(mesh_view) {
+                overprovisioning: if counts_instances {
                     exact
                 } else {
                     cross_zone.map_or(OVERPROVISIONING, overprovisioning)
                 },
-                exact_overprovisioning: exact,
+                exact_overprovisioning: (counts_instances || has_threshold).then_some(exact),
             }
         });
         Spread {
@@ -183,11 +185,12 @@ impl Spread {
         let mut assignment = self.group(assignment);
 
         let marked = last_resorts::take(&mut assignment);
-        if let Some(groups) = &self.groups {
-            let factor = groups.exact_overprovisioning;
+        if let Some(groups) = &self.groups
+            && let Some(factor) = groups.exact_overprovisioning
+        {
             zone_shares::apply_threshold(&mut assignment.endpoints, &counts, factor);
         }
-        last_resorts::append(&mut assignment, marked);
+        last_resorts::append_for_client(&mut assignment, marked);
         assignment
     }
 
@@ -484,7 +487,7 @@ mod tests {
                 (2, ZoneSet::Only(set(&[]))),
             ],
             overprovisioning: 200,
-            exact_overprovisioning: 200,
+            exact_overprovisioning: None,
         };
         let spread = Spread {
             zone: text("east"),

@@ -18,6 +18,7 @@ const MULTI_ZONE: &str = "_mzsvc_80";
 enum InstanceState {
     Ready,
     Stopped,
+    Hung,
     TakenOut,
 }
 
@@ -73,6 +74,8 @@ impl EastZone {
         let mut body = json!({"networking": {"address": address, "inbound": [inbound]}});
         if state == InstanceState::Stopped {
             body["labels"] = json!({labels::NOT_READY: labels::BY_WATCH});
+        } else if state == InstanceState::Hung {
+            body["labels"] = json!({labels::NOT_READY: labels::FAILING});
         }
         self.put("Dataplane", address, body);
     }
@@ -179,11 +182,23 @@ fn a_zone_without_ready_instances_is_a_last_resort_unless_a_strategy_excludes_it
     zone.put_west(0);
 
     zone.put_strategy(json!({"disabled": true}));
-    zone.assert_endpoints("shop", MULTI_ZONE, &[(ONE, 0, 1), (WEST, 1, 1)]);
-    zone.assert_endpoints("shop", "web", &[(ONE, 0, 1), (WEST, 1, 4)]);
+    zone.assert_both_names(&[(ONE, 0, 1)]);
+
+    zone.put_instance(ONE, InstanceState::TakenOut);
+    zone.assert_endpoints("shop", MULTI_ZONE, &[(WEST, 1, 1)]);
+    zone.assert_endpoints("shop", "web", &[(WEST, 1, 4)]);
 
     zone.put_strategy(json!({"crossZone": {"failover": [{"to": {"type": "None"}}]}}));
+    zone.assert_both_names(&[]);
+}
+
+#[test]
+fn a_hung_instance_is_an_endpoint_only_while_none_is_ready() {
+    let mut zone = EastZone::new(false, InstanceState::Hung);
     zone.assert_both_names(&[(ONE, 0, 1)]);
+
+    zone.put_instance(ONE, InstanceState::TakenOut);
+    zone.assert_both_names(&[(TWO, 1, 1)]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use super::KindSpec;
 use crate::{
     duration::GoDuration,
     kind::Kind,
-    labels::{BY_WATCH, Labels, NOT_READY, TAG_PROTOCOL, TAG_SERVICE, WORKLOAD},
+    labels::{BY_WATCH, FAILING, Labels, NOT_READY, TAG_PROTOCOL, TAG_SERVICE, WORKLOAD},
     mesh::MeshServicesMode,
     protobuf::{Proto, Unread},
     protocol,
@@ -491,7 +491,11 @@ impl Inbound {
         match self.state {
             _ if self.is_healthy() => InboundAvailability::Ready,
             State::Ignored => InboundAvailability::Ignored,
-            State::NotReady if labels.get(NOT_READY).is_some_and(|by| by == BY_WATCH) => {
+            State::NotReady
+                if labels
+                    .get(NOT_READY)
+                    .is_some_and(|by| by == BY_WATCH || by == FAILING) =>
+            {
                 InboundAvailability::LastResort
             }
             _ => InboundAvailability::TakenOut,
