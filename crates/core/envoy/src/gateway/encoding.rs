@@ -240,12 +240,14 @@ impl Encoder<'_> {
             name: name.to_owned(),
             ..Default::default()
         }));
-        let tail = Piece::new(encode(&RouteConfiguration {
+        let mut settings = RouteConfiguration {
             validate_clusters: boolv(false),
             ignore_port_in_host_matching: true,
             request_headers_to_remove: vec![SENDER.to_owned()],
             ..Default::default()
-        }));
+        };
+        delivery::remove_mark(proxy, &mut settings);
+        let tail = Piece::new(encode(&settings));
         let routed = encoded.iter().map(|(_, host)| &host.value.piece);
         let pieces = [&head].into_iter().chain(routed).chain(&unrouted);
         let Piece { bytes, hash } = Piece::join(None, pieces.chain([&tail]));
@@ -378,7 +380,7 @@ impl Encoder<'_> {
                 } else if proxy.defaults() >= MeshDefaults::V0_5
                     && let Some(policy) = resilience::retries_of(route)
                 {
-                    resilience::select_other_hosts(policy, false);
+                    resilience::select_other_hosts(policy, true);
                 }
             }
             delivery::split_by_method(&mut routes);

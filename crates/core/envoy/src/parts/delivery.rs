@@ -14,7 +14,10 @@ use crate::{
 use envoy_types::pb::envoy::{
     config::{
         accesslog::v3::{AccessLogFilter, ResponseFlagFilter, access_log_filter::FilterSpecifier},
-        route::v3::{HeaderMatcher, RetryPolicy, Route, header_matcher::HeaderMatchSpecifier},
+        route::v3::{
+            HeaderMatcher, RetryPolicy, Route, RouteConfiguration,
+            header_matcher::HeaderMatchSpecifier,
+        },
     },
     extensions::filters::network::http_connection_manager::v3::ResponseMapper,
     r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
@@ -31,7 +34,7 @@ pub(crate) const RETRY_ON_FAILURE: &str =
     "retriable-headers,connect-failure,refused-stream,gateway-error";
 /// The default conditions for all but the [`IDEMPOTENT_METHODS`].
 pub(crate) const RETRY_ON_UNDELIVERED: &str = "retriable-headers,connect-failure,refused-stream";
-pub(crate) const IDEMPOTENT_METHODS: &str = "GET|HEAD|PUT|DELETE|OPTIONS|TRACE";
+pub(crate) const IDEMPOTENT_METHODS: &str = "GET|HEAD|PUT|DELETE|OPTIONS|TRACE|QUERY";
 /// A route with this filter has its own token bucket, so a copy would double the limit. All its
 /// requests get [`RETRY_ON_UNDELIVERED`] instead.
 pub(crate) const LOCAL_RATE_LIMIT: &str = "envoy.filters.http.local_ratelimit";
@@ -55,8 +58,16 @@ pub(crate) fn mark_undelivered(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
     });
 
     // Envoy removes headers before it runs the mappers.
-    let removed = &mut hcm.routes.response_headers_to_remove;
-    removed.push(UNDELIVERED.to_owned());
+    remove_mark(mesh_view, &mut hcm.routes);
+}
+
+/// Removes the mark from the replies that a proxy forwards. A client's proxy does so after its
+/// retries, so that no application can pass the mark on.
+pub(crate) fn remove_mark(mesh_view: &MeshView<'_>, routes: &mut RouteConfiguration) {
+    if mesh_view.defaults() >= MeshDefaults::V0_5 {
+        let removed = &mut routes.response_headers_to_remove;
+        removed.push(UNDELIVERED.to_owned());
+    }
 }
 
 /// Sets the conditions that [`split_by_method`] later narrows.
@@ -72,10 +83,6 @@ pub(crate) fn set_default_conditions(policy: &mut RetryPolicy) {
 pub(crate) fn split_by_method(routes: &mut Vec<Route>) {
     for mut route in std::mem::take(routes) {
         if default_retries(&mut route).is_some() {
-            // The client's application must not pass the mark on in a reply of its own.
-            let removed = &mut route.response_headers_to_remove;
-            removed.push(UNDELIVERED.to_owned());
-
             if route.typed_per_filter_config.contains_key(LOCAL_RATE_LIMIT) {
                 retry_only_undelivered(&mut route);
             } else {

@@ -7,8 +7,8 @@
 
 use super::transparent::Transparent;
 use crate::{
-    destination::failover,
-    view::ProxyView,
+    destination::{Destination, failover},
+    view::{MeshView, ProxyView},
     wire::{
         encode::pack,
         keepalive,
@@ -29,8 +29,9 @@ use envoy_types::pb::envoy::{
     },
     extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig,
 };
-use ikada_model::{labels, mesh::MeshDefaults};
+use ikada_model::{Kind, labels, mesh::MeshDefaults};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The feature with which `ikada-dp` asks for listeners that differ from Kuma's.
 pub const RESILIENCE_FEATURE: &str = "feature-resilient-connections";
@@ -148,15 +149,29 @@ pub(crate) fn retry_connections(chain: &mut Chain) {
     }
 }
 
+/// Whether a sidecar's retry after an error may go to the next priority of these backends.
+pub(crate) fn may_change_priority(mesh_view: &MeshView<'_>, backends: &[Arc<Destination>]) -> bool {
+    let mut kinds = backends
+        .iter()
+        .map(|backend| backend.kri.as_ref().map(|kri| kri.kind));
+    if mesh_view.defaults() >= MeshDefaults::V0_5 {
+        // An error of an external service is no reason to call its standby.
+        kinds.all(|kind| kind != Some(Kind::MeshExternalService))
+    } else {
+        // A repeated POST must stay in its zone, and only a MeshService never leads to two.
+        !backends.is_empty() && kinds.all(|kind| kind == Some(Kind::MeshService))
+    }
+}
+
 /// Applies [`select_other_hosts`] to all retries of an outbound.
-pub(crate) fn retry_elsewhere(chain: &mut Chain, is_external: bool) {
+pub(crate) fn retry_elsewhere(chain: &mut Chain, changes_priority: bool) {
     for host in chain
         .hcms_mut()
         .flat_map(|hcm| &mut hcm.routes.virtual_hosts)
     {
         let of_routes = host.routes.iter_mut().filter_map(retries_of);
         for policy in of_routes.chain(&mut host.retry_policy) {
-            select_other_hosts(policy, is_external);
+            select_other_hosts(policy, changes_priority);
         }
     }
 }
@@ -168,9 +183,8 @@ pub(crate) fn retries_of(route: &mut Route) -> Option<&mut RetryPolicy> {
     }
 }
 
-/// Makes the retries of a policy go to another instance, and then to the next priority, unless it
-/// has a `hostSelection`. An error of an external service is no reason to call its standby.
-pub(crate) fn select_other_hosts(policy: &mut RetryPolicy, is_external: bool) {
+/// Makes the retries of a policy go to another instance, unless it has a `hostSelection`.
+pub(crate) fn select_other_hosts(policy: &mut RetryPolicy, changes_priority: bool) {
     let selects_hosts = !policy.retry_host_predicate.is_empty()
         || policy.retry_priority.is_some()
         || policy.host_selection_retry_max_attempts != 0;
@@ -180,7 +194,7 @@ pub(crate) fn select_other_hosts(policy: &mut RetryPolicy, is_external: bool) {
 
     policy.retry_host_predicate = vec![failover::omit_previous_hosts()];
     policy.host_selection_retry_max_attempts = SELECTIONS;
-    if !is_external {
+    if changes_priority {
         policy.retry_priority = Some(omit_previous_priorities(ATTEMPTS_PER_PRIORITY));
     }
 }

@@ -289,9 +289,8 @@ fn make_way(
             route_options::override_policies(route, options);
         }
         if said.client.resilience.skips_instances {
-            let mut backends = needed.iter().filter_map(|backend| backend.kri.as_ref());
-            let is_external = backends.any(|kri| kri.kind == Kind::MeshExternalService);
-            resilience::retry_elsewhere(&mut chain, is_external);
+            let changes_priority = resilience::may_change_priority(mesh_view, &needed);
+            resilience::retry_elsewhere(&mut chain, changes_priority);
         }
         if needed.iter().any(|backend| backend.has_session_affinity()) {
             kubernetes::hash_client_address(&mut chain);
@@ -303,6 +302,7 @@ fn make_way(
                 .for_each(|hcm| hcm.routes.request_headers_to_add.extend(header.clone()));
         }
         for hcm in chain.hcms_mut() {
+            delivery::remove_mark(mesh_view, &mut hcm.routes);
             for host in &mut hcm.routes.virtual_hosts {
                 delivery::split_by_method(&mut host.routes);
             }

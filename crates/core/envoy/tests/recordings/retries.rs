@@ -88,7 +88,9 @@ fn a_post_is_retried_only_on_a_mark_that_the_application_cannot_set() {
 
     let inbound = manager(&xds, "inbound:192.0.2.1:8000");
     assert!(inbound["localReplyConfig"].to_string().contains(MARK));
-    assert_eq!(inbound["routeConfig"]["responseHeadersToRemove"][0], MARK);
+    for side in [inbound, manager(&xds, "outbound:127.0.0.1:7001")] {
+        assert_eq!(side["routeConfig"]["responseHeadersToRemove"][0], MARK);
+    }
 }
 
 #[test]
