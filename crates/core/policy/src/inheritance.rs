@@ -1,8 +1,8 @@
 //! What a MeshMultiZoneService inherits from its members, the MeshServices that it selects.
 //!
 //! A `to` item is inherited on a port if every member with that port has the item, or an equal one
-//! of the same role. So the owner of one member cannot change the calls to the others. An inherited
-//! item keeps its precedence. Generation and the warnings both ask [`MemberSet::evaluate`].
+//! of the same role. So the owner of one member cannot change the calls to the others.
+//! Generation and the warnings both ask [`MemberSet::evaluate`].
 
 use crate::{
     backend::{resolve_port, section_of_ref},
@@ -79,7 +79,7 @@ impl<'w> MemberIndex<'w> {
                 rarest.flatten().cloned().unwrap_or_default()
             }
         };
-        budget::steps(1 + wanted.len() + candidates.len());
+        budget::steps(1 + wanted.len() + candidates.len() / 4);
 
         let members = candidates
             .into_iter()

@@ -303,7 +303,10 @@ fn add_inherited(
 
     let index = MemberIndex::new(world);
     for service in world.list_in(Kind::MeshMultiZoneService, mesh) {
-        let Some(set) = index.members_of(service) else {
+        let Some(set) = index
+            .members_of(service)
+            .filter(|set| inheritance::can_inherit(set.spec, set.members.len()))
+        else {
             continue;
         };
         let mut items = Vec::new();
@@ -341,6 +344,18 @@ fn add_inherited(
         }
     }
     routes
+}
+
+/// Lets the items for a MeshMultiZoneService itself win over inherited ones, whatever their origin.
+/// Lowering the inherited ones instead would let an item for the whole mesh undo them.
+fn rank_own_above_inherited(entries: &[ToEntry<'_>], relevant: &mut [usize]) {
+    let strongest_inherited = relevant
+        .iter()
+        .rposition(|i| entries[*i].target.kind == TargetRefKind::MeshService);
+    if let Some(last) = strongest_inherited {
+        relevant[..=last]
+            .sort_by_key(|i| entries[*i].target.kind == TargetRefKind::MeshMultiZoneService);
+    }
 }
 
 /// Rules of matched policies by resource: one for each resource, or port, that some item means or
@@ -390,7 +405,10 @@ pub fn resource_rules<'a>(
                 .filter(|(_, s)| !by_port || s.is_empty() || *s == key.section)
                 .map(|(i, _)| *i),
         );
-        let relevant: Vec<usize> = relevant.into_iter().collect();
+        let mut relevant: Vec<usize> = relevant.into_iter().collect();
+        if key.kind == Kind::MeshMultiZoneService {
+            rank_own_above_inherited(&entries, &mut relevant);
+        }
         budget::bytes(size_of::<ResourceRule>() + 2 * size_of::<Kri>() + 32 * relevant.len());
         let items: Vec<&ToEntry> = relevant.iter().filter_map(|i| entries.get(*i)).collect();
         let Some(kind) = items.first().map(|e| e.policy.kind()) else {

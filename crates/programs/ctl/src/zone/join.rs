@@ -193,10 +193,15 @@ async fn compare(
     } else {
         unused_mesh::take(own, &mut theirs, &in_use)
     };
-    let plan = Plan {
-        deletions,
-        ..Plan::of(own, &theirs, &in_use)
-    };
+    let mut plan = Plan::of(own, &theirs, &in_use);
+    if !deletions.is_empty() {
+        plan.notes.push(
+            "the zone's mesh replaces the global's unused one, so later zones get its mTLS \
+             settings and its defaults"
+                .to_owned(),
+        );
+    }
+    plan.deletions = deletions;
     Ok((plan, OwnPolicies::of(own, &theirs)))
 }
 

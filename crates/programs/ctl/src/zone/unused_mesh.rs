@@ -3,7 +3,7 @@
 
 use super::plan::Item;
 use ikada_admission::{default_policies, installed, installed_mesh_labels};
-use ikada_model::Kind;
+use ikada_model::{Kind, mesh::asks_for_v3};
 use std::collections::BTreeSet;
 
 /// If the global's mesh is as `init` has created it and has no proxies, removes it from `global`,
@@ -18,6 +18,7 @@ pub fn take(zone: &[Item], global: &mut Vec<Item>, in_use: &BTreeSet<String>) ->
     let is_installed = installed_mesh_labels()
         .keys()
         .any(|label| mesh.labels.contains_key(label))
+        && !asks_for_v3(&mesh.labels)
         && installed::mesh_spec().as_object() == Some(&mesh.content);
     // With the zone's CA, it is the zone's own mesh after an earlier join or a restore.
     let has_same_ca = global

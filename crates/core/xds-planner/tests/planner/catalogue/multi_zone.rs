@@ -223,7 +223,8 @@ fn an_item_for_the_multi_zone_service_wins_and_ends_the_warning() {
     let mut bed = two_zones();
     let target = json!({"kind": "MeshMultiZoneService", "name": "all"});
     let own = retry("own", &[], target, 3);
-    change(&mut bed, vec![own, retry("api", &[], by_labels("api"), 1)]);
+    let of_zone = retry("api", &[origin(OWN_ZONE)], by_labels("api"), 1);
+    change(&mut bed, vec![own, of_zone]);
     assert!(!warnings(&bed, Kind::MeshRetry, "api").contains("does not apply"));
 
     adopt_defaults(&mut bed);
