@@ -179,7 +179,7 @@ SUITES = {
             chaos(300, zones=True),
             mesh_chaos("one zone", seconds=1800),
             mesh_chaos("zones", "--zones", seconds=1800),
-            mesh_chaos("failover", "--failover", seconds=1200),
+            mesh_chaos("failover", "--failover", seconds=2400),
         ),
         short=(
             # With this seed all nodes lose their power, and a node with sidecars is cut off.

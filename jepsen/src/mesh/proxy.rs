@@ -168,9 +168,13 @@ impl ProxyProcess {
         Ok(())
     }
 
+    pub fn ikada_dp(&self) -> Result<Pid> {
+        self.pid.context("the proxy was killed")
+    }
+
     /// Finds Envoy among the children of `ikada-dp`.
     pub fn envoy(&self) -> Result<Pid> {
-        let pid = self.pid.context("the proxy was killed")?;
+        let pid = self.ikada_dp()?;
         for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
             let children = fs::read_to_string(thread?.path().join("children")).unwrap_or_default();
             for child in children.split_whitespace() {

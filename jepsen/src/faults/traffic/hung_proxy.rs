@@ -1,5 +1,5 @@
-//! SIGSTOP of Envoy. Its kernel still accepts connections, and `ikada-dp` stays connected to the
-//! control plane.
+//! SIGSTOP of a proxy, whose kernel still accepts connections. If only Envoy is stopped, `ikada-dp`
+//! stays connected to the control plane.
 
 use super::{
     FaultScope::{AllIngresses, AllInstances, OneIngress, OneInstance},
@@ -13,29 +13,41 @@ use crate::{
 use anyhow::Result;
 use nix::sys::signal::{Signal, kill};
 
+const PROCESSES: &[&str] = &["only Envoy", "Envoy and ikada-dp"];
+const BOTH_PROCESSES: usize = 1;
+
 pub static SIDECARS: [TrafficFault; 2] = [
-    TrafficFault::new("hung-sidecar", "One sidecar hangs", OneInstance, stop),
-    TrafficFault::new("hung-sidecars", "All sidecars hang", AllInstances, stop),
+    TrafficFault::new("hung-sidecar", "One sidecar hangs", OneInstance, stop)
+        .with_variants(PROCESSES),
+    TrafficFault::new("hung-sidecars", "All sidecars hang", AllInstances, stop)
+        .with_variants(PROCESSES),
 ];
 
 pub static INGRESSES: [TrafficFault; 2] = [
-    TrafficFault::new("hung-ingress", "One ingress hangs", OneIngress, stop),
-    TrafficFault::new("hung-ingresses", "All ingresses hang", AllIngresses, stop),
+    TrafficFault::new("hung-ingress", "One ingress hangs", OneIngress, stop)
+        .with_variants(PROCESSES),
+    TrafficFault::new("hung-ingresses", "All ingresses hang", AllIngresses, stop)
+        .with_variants(PROCESSES),
 ];
 
 fn stop(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
-    let mut envoys = Vec::new();
+    let mut stopped = Vec::new();
     for &host in &hit.hosts {
-        let envoy = cluster.proxy_on(host)?.envoy()?;
-        kill(envoy, Signal::SIGSTOP)?;
-        envoys.push((host, envoy));
+        let proxy = cluster.proxy_on(host)?;
+        stopped.push((host, proxy.envoy()?));
+        if hit.fault.variant == BOTH_PROCESSES {
+            stopped.push((host, proxy.ikada_dp()?));
+        }
+    }
+    for &(_, pid) in &stopped {
+        kill(pid, Signal::SIGSTOP)?;
     }
 
     Ok(Box::new(move |cluster| {
         let mut is_running = false;
-        for (host, envoy) in envoys {
-            match bed::process_state(envoy) {
-                Some('T') => kill(envoy, Signal::SIGCONT)?,
+        for (host, pid) in stopped {
+            match bed::process_state(pid) {
+                Some('T') => kill(pid, Signal::SIGCONT)?,
                 // `ikada-dp` kills an Envoy that hangs for long, and leaves the restart to systemd.
                 None | Some('Z') => cluster.proxy_on(host)?.restart()?,
                 Some(_) => is_running = true,

@@ -28,6 +28,15 @@ impl ConcurrentLoad {
         }
     }
 
+    /// The time between the first calls of two connections. Slow calls come in bursts, so that
+    /// their service answers nothing for most of the time.
+    fn spacing(self) -> Duration {
+        match self {
+            ConcurrentLoad::Slow => Duration::from_millis(200),
+            ConcurrentLoad::Busy | ConcurrentLoad::LongPoll => self.interval() / self.connections(),
+        }
+    }
+
     fn timeout(self) -> Duration {
         match self {
             ConcurrentLoad::Busy => Duration::from_secs(10),
@@ -56,7 +65,7 @@ impl FlowClient {
                 self.clone()
                     .keep_one_call_open(load, number.is_multiple_of(2)),
             );
-            sleep(load.interval() / load.connections()).await;
+            sleep(load.spacing()).await;
         }
         tasks.join_all().await;
     }
