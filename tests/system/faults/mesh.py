@@ -17,7 +17,9 @@ def new_sidecar(
     served = inbound(service, 80, servicePort=APP_PORT, serviceAddress="127.0.0.1")
     if service == "web":
         served["serviceProbe"] = {"tcp": {}}
-    return Sidecar(node, dataplane(name, address, [served]), name=folder_name)
+    # An application that answers errors must stay ready, so that it raises only their alert.
+    unwatched = "--watch-application=false"
+    return Sidecar(node, dataplane(name, address, [served]), unwatched, name=folder_name)
 
 
 class App(Server):

@@ -77,7 +77,8 @@ def mesh(**fields: object) -> Json:
 
 def sidecar(node: Node, name: str, address: str, inbounds: list[Json], **more: object) -> Sidecar:
     definition = dataplane(name, address, inbounds, admin={"port": free_port()}, **more)
-    return Sidecar(node, definition, "--dns-enabled=false")
+    # A bad instance must keep its calls until a command has named it.
+    return Sidecar(node, definition, "--dns-enabled=false", "--watch-application=false")
 
 
 def send(node: Node, *arguments: str) -> Json:

@@ -15,7 +15,7 @@ use ikada_dp_common::{
     net::{accept_all, serve_http},
 };
 use ikada_dp_opa::Authorizer;
-use ikada_model::dataplane::LAST_RESORT_PATH;
+use ikada_model::dataplane::{ANSWERS_PATH, LAST_RESORT_PATH, NEW_DEFAULTS_QUERY};
 use parking_lot::Mutex;
 use std::{
     net::SocketAddr,
@@ -76,6 +76,9 @@ pub struct Readiness {
     is_application_stopped: AtomicBool,
     /// When Envoy last asked for [`LAST_RESORT_PATH`].
     last_resort_check: Mutex<Option<Instant>>,
+    /// Whether that check had [`NEW_DEFAULTS_QUERY`].
+    has_new_defaults: AtomicBool,
+    is_application_failing: AtomicBool,
 }
 
 impl Readiness {
@@ -94,6 +97,8 @@ impl Readiness {
             is_admin_lost: AtomicBool::new(false),
             is_application_stopped: AtomicBool::new(false),
             last_resort_check: Mutex::new(None),
+            has_new_defaults: AtomicBool::new(false),
+            is_application_failing: AtomicBool::new(false),
         })
     }
     /// From now on the answer is 503 `TERMINATING`.
@@ -117,6 +122,13 @@ impl Readiness {
         let checked = *self.last_resort_check.lock();
         checked.is_some_and(|at| at.elapsed() < LAST_RESORT_CHECK_EXPIRY)
     }
+    pub fn set_application_failing(&self, is_failing: bool) {
+        self.is_application_failing
+            .store(is_failing, Ordering::Relaxed);
+    }
+    pub fn mesh_has_new_defaults(&self) -> bool {
+        self.has_new_defaults.load(Ordering::Relaxed)
+    }
     /// Whether the owner has stopped the proxy, or has drained it through Envoy's admin API.
     async fn is_drained_by_owner(&self) -> bool {
         if self.terminating.load(Ordering::Relaxed) {
@@ -133,7 +145,9 @@ impl Readiness {
         let answer = admin::fetch(admin, http::Request::get("/ready"), ENVOY_TIMEOUT).await;
         answer.as_ref().is_ok_and(is_draining) && !is_drained_by_watch()
     }
-    async fn answer_last_resort_check(&self) -> (StatusCode, &'static str) {
+    async fn answer_last_resort_check(&self, query: Option<&str>) -> (StatusCode, &'static str) {
+        self.has_new_defaults
+            .store(query == Some(NEW_DEFAULTS_QUERY), Ordering::Relaxed);
         *self.last_resort_check.lock() = Some(Instant::now());
         if self.is_drained_by_owner().await {
             (StatusCode::SERVICE_UNAVAILABLE, "DRAINING")
@@ -257,7 +271,7 @@ pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
 }
 
 /// Serves until dropped. The port may be reachable from outside, so it has only `/ready`,
-/// [`LAST_RESORT_PATH`] and the counts of `/services`.
+/// [`LAST_RESORT_PATH`], [`ANSWERS_PATH`] and the counts of `/services`.
 pub async fn serve(listener: TcpListener, readiness: Arc<Readiness>, loader: Arc<Loader>) {
     let serve = |stream| {
         let readiness = readiness.clone();
@@ -285,7 +299,11 @@ async fn answer(
     }
     let (status, text) = match uri.path() {
         "/ready" => readiness.state().await,
-        LAST_RESORT_PATH => readiness.answer_last_resort_check().await,
+        ANSWERS_PATH if readiness.is_application_failing.load(Ordering::Relaxed) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "FAILING")
+        }
+        ANSWERS_PATH => (StatusCode::OK, "OK"),
+        LAST_RESORT_PATH => readiness.answer_last_resort_check(uri.query()).await,
         _ => (StatusCode::NOT_FOUND, "404 page not found\n"),
     };
     let mut response = Response::new(Full::from(text));

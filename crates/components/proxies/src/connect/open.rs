@@ -151,7 +151,7 @@ impl Source for ProxySource {
         }
         if let Some((resource, text)) = sent.as_ref().zip(metadata.dataplane_resource.as_deref()) {
             self.0
-                .register(&id, resource, text, &mut subscription)
+                .register(&id, resource, text, open.returns, &mut subscription)
                 .await
                 .inspect_err(refused)?;
             self.0.audit_registration(&id, credential, peer);
@@ -255,6 +255,7 @@ impl Proxies {
         world: &World,
         id: &ProxyId,
         sent: &Resource,
+        returns: bool,
     ) -> Result<Option<Put>, Status> {
         let invalid = |t: String| {
             Status::failed_precondition(format!(
@@ -297,8 +298,8 @@ impl Proxies {
         .await
         .map_err(|e| invalid(e.to_string()))?
         .put;
-        if stored.is_some_and(|stored| health::is_last_resort(stored)) {
-            health::keep_last_resort(&mut put);
+        if returns && let Some(stored) = stored {
+            health::keep_last_resort(stored, &mut put);
         }
         Ok(Some(put)
             .filter(|put| stored.is_none_or(|r| r.spec != put.spec || r.labels != put.labels)))
@@ -310,11 +311,12 @@ impl Proxies {
         id: &ProxyId,
         sent: &Resource,
         text: &str,
+        returns: bool,
         subscription: &mut Subscription,
     ) -> Result<(), Status> {
         for attempt in 0..CONFLICT_RETRIES {
             let world = self.store.world();
-            let Some(put) = self.registration(&world, id, sent).await? else {
+            let Some(put) = self.registration(&world, id, sent, returns).await? else {
                 return Ok(());
             };
             let is_first = world.get(&id.key()).is_none();

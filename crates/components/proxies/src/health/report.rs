@@ -1,13 +1,13 @@
 //! Reads Envoy's health reports, and derives the states of inbounds from them.
 
-use super::specifier::{ADMIN, SIDECAR, WORKLOAD};
+use super::specifier::{ADMIN, ANSWERS, SIDECAR, WORKLOAD};
 use envoy_types::pb::envoy::{
     config::core::v3::HealthStatus, service::health::v3::EndpointHealthResponse,
 };
 use ikada_model::{
     Dataplane, Json, Resource,
     dataplane::State,
-    labels::{BY_WATCH, NOT_READY},
+    labels::{BY_WATCH, FAILING, NOT_READY},
 };
 use ikada_world::{Expect, Put};
 use serde_json::{Map, Value, json};
@@ -20,6 +20,8 @@ pub(super) struct Report {
     envoy: Option<bool>,
     /// Whether `ikada-dp` confirms that its owner does not drain it. That of 0.4.0 never does.
     sidecar: Option<bool>,
+    /// Whether calls hang or get errors, and are not merely refused.
+    is_failing: bool,
     /// Whether the application answers, by workload port.
     ports: BTreeMap<u16, bool>,
 }
@@ -30,6 +32,7 @@ impl Report {
         Report {
             envoy: Some(false),
             sidecar: Some(true),
+            is_failing: true,
             ports: BTreeMap::new(),
         }
     }
@@ -50,6 +53,8 @@ impl Report {
             });
             if ADMIN.contains(&cluster.cluster_name.as_str()) {
                 report.envoy = Some(report.envoy.unwrap_or(true) && healthy);
+            } else if cluster.cluster_name == ANSWERS {
+                report.is_failing = !healthy;
             } else if SIDECAR.contains(&cluster.cluster_name.as_str()) {
                 let is_slow = endpoints.any(|e| e.health_status == HealthStatus::Timeout as i32);
                 report.sidecar = Some(healthy || is_slow);
@@ -84,9 +89,15 @@ impl Report {
             && !dataplane.networking.inbound.is_empty()
     }
 
+    /// The value that the label [`NOT_READY`] should have.
+    fn label(&self, dataplane: &Dataplane) -> Option<&'static str> {
+        let value = if self.is_failing { FAILING } else { BY_WATCH };
+        self.leaves_last_resort(dataplane).then_some(value)
+    }
+
     pub(super) fn differs_from(&self, stored: &Resource) -> bool {
         stored.view::<Dataplane>().is_some_and(|dataplane| {
-            self.changes(dataplane) || self.leaves_last_resort(dataplane) != is_last_resort(stored)
+            self.changes(dataplane) || self.label(dataplane) != stored.label(NOT_READY)
         })
     }
 
@@ -109,8 +120,8 @@ impl Report {
         if let Some(spec) = self.apply(dataplane, &put.spec.parsed()) {
             put.spec = Json::from_value(&spec);
         }
-        if self.leaves_last_resort(dataplane) {
-            put.labels.insert(NOT_READY.to_owned(), BY_WATCH.to_owned());
+        if let Some(value) = self.label(dataplane) {
+            put.labels.insert(NOT_READY.to_owned(), value.to_owned());
         } else {
             put.labels.remove(NOT_READY);
         }
@@ -168,14 +179,19 @@ impl Report {
 }
 
 pub(crate) fn is_last_resort(dataplane: &Resource) -> bool {
-    dataplane.label(NOT_READY) == Some(BY_WATCH)
+    matches!(dataplane.label(NOT_READY), Some(BY_WATCH | FAILING))
 }
 
-/// Keeps a proxy that registers again a last resort until it reports. It may only have moved to
-/// another node.
-pub(crate) fn keep_last_resort(registration: &mut Put) {
-    if let Ok(dataplane) = serde_json::from_value::<Dataplane>(registration.spec.parsed()) {
-        Report::last_resort().edit(&dataplane, registration);
+/// Keeps a running proxy that reconnects a last resort until it reports.
+pub(crate) fn keep_last_resort(stored: &Resource, registration: &mut Put) {
+    if is_last_resort(stored)
+        && let Ok(dataplane) = serde_json::from_value::<Dataplane>(registration.spec.parsed())
+    {
+        let report = Report {
+            is_failing: stored.label(NOT_READY) == Some(FAILING),
+            ..Report::last_resort()
+        };
+        report.edit(&dataplane, registration);
     }
 }
 

@@ -19,7 +19,8 @@ use ikada_config::Health;
 use ikada_envoy::{ProxyMetadata, RESILIENCE_FEATURE};
 use ikada_model::{
     Dataplane, GoDuration,
-    dataplane::{LAST_RESORT_PATH, State},
+    dataplane::{ANSWERS_PATH, LAST_RESORT_PATH, NEW_DEFAULTS_QUERY, State},
+    mesh::MeshDefaults,
 };
 use serde_json::Value;
 use std::{
@@ -32,6 +33,8 @@ use std::{
 pub(super) const ADMIN: [&str; 2] = ["kuma:envoy:admin", "system_envoy_admin"];
 /// The same for the readiness port of `ikada-dp`.
 pub(super) const SIDECAR: [&str; 2] = ["kuma:readiness", "system_probe_readiness"];
+/// The cluster that tells a failing application from one that has stopped.
+pub(super) const ANSWERS: &str = "system_probe_answers";
 /// The prefix of an application's cluster name, also with unified names. The workload's port
 /// follows it.
 pub(super) const WORKLOAD: &str = "localhost:";
@@ -45,6 +48,7 @@ pub(super) struct Subject<'a> {
     /// The mesh's names are unified when the proxy understands that
     /// (`meshServices.mode: Exclusive`).
     pub(super) exclusive: bool,
+    pub(super) defaults: MeshDefaults,
     /// The IP address of each resolved DNS name.
     pub(super) hosts: &'a BTreeMap<String, String>,
 }
@@ -200,15 +204,15 @@ fn admin(subject: &Subject<'_>, health: &Health) -> Option<ClusterHealthCheck> {
 }
 
 /// Envoy is unready both when its owner drains it and when `ikada-dp` finds a fault in the
-/// application. This check tells them apart.
-fn sidecar(subject: &Subject<'_>, health: &Health) -> Option<ClusterHealthCheck> {
+/// application. These checks tell them apart.
+fn sidecar(subject: &Subject<'_>, health: &Health) -> Vec<ClusterHealthCheck> {
     let meta = subject.metadata;
     let networking = &subject.dataplane.networking;
     if !meta.has_feature(RESILIENCE_FEATURE)
         || !(1..=65_535).contains(&meta.readiness_port)
         || networking.inbound.is_empty()
     {
-        return None;
+        return Vec::new();
     }
 
     let family_of = if meta.admin_socket_path.is_empty() {
@@ -222,13 +226,27 @@ fn sidecar(subject: &Subject<'_>, health: &Health) -> Option<ClusterHealthCheck>
         "127.0.0.1"
     };
     let address = address::Address::SocketAddress(socket(ip.to_owned(), meta.readiness_port));
-    Some(own_check(
-        subject,
-        health,
-        SIDECAR,
-        address,
-        LAST_RESORT_PATH,
-    ))
+    let path = if subject.defaults >= MeshDefaults::V0_5 {
+        format!("{LAST_RESORT_PATH}?{NEW_DEFAULTS_QUERY}")
+    } else {
+        LAST_RESORT_PATH.to_owned()
+    };
+
+    let mut checks = vec![own_check(subject, health, SIDECAR, address.clone(), &path)];
+    if networking
+        .inbound
+        .iter()
+        .any(|inbound| inbound.state == State::NotReady)
+    {
+        checks.push(own_check(
+            subject,
+            health,
+            [ANSWERS; 2],
+            address,
+            ANSWERS_PATH,
+        ));
+    }
+    checks
 }
 
 /// An HTTP check of a part of the proxy itself.
@@ -339,6 +357,7 @@ mod tests {
                 dataplane: &dataplane,
                 metadata: &metadata,
                 exclusive,
+                defaults: MeshDefaults::default(),
                 hosts: &hosts,
             },
             &config.health,

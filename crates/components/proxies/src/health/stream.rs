@@ -311,6 +311,7 @@ impl Session {
             dataplane,
             metadata: &self.metadata,
             exclusive: mesh.is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive),
+            defaults: world.mesh_defaults(&self.id.mesh),
             hosts: &settings.hosts,
         };
         Some(specifier::specifier(&subject, &self.proxies.options.health))

@@ -13,6 +13,7 @@ use envoy_types::pb::envoy::{
 use ikada_model::{
     Dataplane,
     dataplane::InboundAvailability::{self, LastResort, Ready, TakenOut},
+    labels::{FAILING, NOT_READY},
 };
 use tokio::{sync::mpsc, time::sleep};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
@@ -22,6 +23,7 @@ const READY: CheckResult = ("kuma:envoy:admin", HealthStatus::Healthy);
 const UNREADY: CheckResult = ("kuma:envoy:admin", HealthStatus::Unhealthy);
 const WATCHING: CheckResult = ("kuma:readiness", HealthStatus::Healthy);
 const DRAINING: CheckResult = ("kuma:readiness", HealthStatus::Unhealthy);
+const CALLS_FAIL: CheckResult = ("system_probe_answers", HealthStatus::Unhealthy);
 const PROBE_FAILS: CheckResult = ("localhost:80", HealthStatus::Unhealthy);
 
 fn cluster_health(&(cluster, status): &CheckResult) -> ClusterEndpointsHealth {
@@ -131,14 +133,27 @@ async fn only_the_watch_leaves_a_last_resort() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_last_resort_that_registers_again_stays_one() {
+async fn a_last_resort_stays_one_until_its_proxy_restarts() {
     let (bench, web) = start().await;
-    web.report(12, &[UNREADY, WATCHING]).await;
+    web.report(12, &[UNREADY, WATCHING, CALLS_FAIL]).await;
 
     drop(web);
-    let _session = bench.connect("web").await;
-
+    let metadata = json!({
+        "dataplane.type": "dataplane",
+        "dataplane.resource": resource("web").to_string(),
+    });
+    let session = bench
+        .connect_as(&bench.proxies, "web", &metadata, true)
+        .await;
     assert_eq!(availability(&bench, "web"), LastResort);
+    assert_eq!(
+        bench.dataplane("web").unwrap().label(NOT_READY),
+        Some(FAILING)
+    );
+
+    drop(session);
+    let _session = bench.connect("web").await;
+    assert_eq!(availability(&bench, "web"), Ready);
 }
 
 #[tokio::test(start_paused = true)]

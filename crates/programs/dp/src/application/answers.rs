@@ -74,13 +74,14 @@ impl AnswerWatch {
     }
 
     /// Evaluates a reading that has arrived, and starts the next one when it is due.
-    pub fn advance(&mut self, admin: &AdminAddress) {
+    pub fn advance(&mut self, admin: &AdminAddress, has_new_defaults: bool) {
         let now = Instant::now();
         if let Some(Ok((reading, duration))) = self.reading.try_join_next() {
             self.next_reading += (duration * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
             match reading {
                 Ok(counters) => {
                     for port in &mut self.ports {
+                        port.verdict.has_new_defaults = has_new_defaults;
                         port.update(&self.counters, &counters, now);
                     }
                     self.counters = counters;

@@ -87,13 +87,15 @@ pub async fn watch(
         // A verdict on answers can be wrong, so it must not be able to empty a service.
         let may_guess = readiness.node_keeps_last_resorts();
         if may_guess {
-            answers.advance(admin);
+            answers.advance(admin, readiness.mesh_has_new_defaults());
         }
         if is_closed || !may_guess {
             answers.forget_failures();
         }
 
-        let is_stopped = is_closed || answers.is_failing();
+        let is_failing = answers.is_failing();
+        readiness.set_application_failing(is_failing);
+        let is_stopped = is_closed || is_failing;
         if applied != Some(is_stopped) {
             readiness.set_application_stopped(true);
             if let Err(error) = dir.write_secret(MARKER, &[]) {

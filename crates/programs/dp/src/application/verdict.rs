@@ -3,6 +3,9 @@
 //! One successful call clears every suspicion. Without one, the counters cannot tell a hang from a
 //! long poll, or a broken application from bad requests, so a probe decides. Probes also bring the
 //! port back, because a trial with real calls would lose them.
+//!
+//! In a mesh without the defaults of 0.5.0, only calls that fail cause a probe, and only a probe
+//! that fails on every path takes the port out.
 
 use super::{
     counters::CallCounts,
@@ -20,6 +23,10 @@ const MIN_CALLS: u64 = 3;
 const ERROR_TIME: Duration = Duration::from_secs(5);
 /// How long calls must wait before a probe, if none of them fails.
 const WAIT_TIME: Duration = Duration::from_secs(11);
+/// A call that is abandoned later than this may be a long poll. Kuma's request timeout is 15 s.
+const EARLY_ABANDON_TIME: Duration = Duration::from_secs(18);
+/// After this long without a success, calls that were abandoned late count too.
+const LONG_POLL_LIMIT: Duration = Duration::from_secs(300);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest time between two probes of a port that is in service.
 const PROBE_PAUSE: Duration = Duration::from_secs(10);
@@ -42,10 +49,16 @@ const LATER_TRIAL: Duration = Duration::from_secs(1800);
 struct UnsuccessfulCalls {
     since: Instant,
     counts: CallCounts,
+    /// Whether the first abandoned call ended within [`EARLY_ABANDON_TIME`].
+    is_abandoned_early: bool,
     probe: Option<(Instant, ProbeResult)>,
 }
 
 impl UnsuccessfulCalls {
+    fn has_early_timeouts(&self) -> bool {
+        self.is_abandoned_early && self.counts.abandoned >= MIN_CALLS
+    }
+
     fn failures(&self) -> u64 {
         self.counts.errors + self.counts.abandoned
     }
@@ -59,6 +72,8 @@ struct PortFailure {
 }
 
 pub struct PortVerdict {
+    /// Whether the mesh has the defaults of 0.5.0.
+    pub has_new_defaults: bool,
     protocol: PortProtocol,
     /// Whether it can fail before its first success. A TCP application may never send anything, and
     /// one port of several may be unused.
@@ -66,7 +81,7 @@ pub struct PortVerdict {
     last_reading: Instant,
     last_success: Option<Instant>,
     steady_readings: u32,
-    /// The longest time for which all calls have waited, and then none has failed.
+    /// The longest time for which all calls have waited, and then one has succeeded.
     longest_wait: Duration,
     /// Whether a probe has timed out during such a wait.
     is_slow_to_probe: bool,
@@ -79,6 +94,7 @@ pub struct PortVerdict {
 impl PortVerdict {
     pub fn new(protocol: PortProtocol, is_only_port: bool, now: Instant) -> PortVerdict {
         PortVerdict {
+            has_new_defaults: false,
             protocol,
             must_answer: is_only_port && protocol != PortProtocol::Tcp,
             last_reading: now,
@@ -134,8 +150,17 @@ impl PortVerdict {
         let all = self.unsuccessful.get_or_insert(UnsuccessfulCalls {
             since: previous,
             counts: CallCounts::default(),
+            is_abandoned_early: false,
             probe: None,
         });
+        if calls.abandoned > 0 && all.counts.abandoned == 0 {
+            // If no call has begun since the last success, these may have waited since then.
+            let began = match self.last_success {
+                Some(at) if all.counts.begun == 0 && now - at < LONG_POLL_LIMIT => at,
+                _ => all.since,
+            };
+            all.is_abandoned_early = now - began <= EARLY_ABANDON_TIME;
+        }
         all.counts.begun += calls.begun;
         all.counts.errors += calls.errors;
         all.counts.abandoned += calls.abandoned;
@@ -147,7 +172,7 @@ impl PortVerdict {
 
     fn note_success(&mut self, previous: Instant, now: Instant) {
         if let Some(waited) = &self.unsuccessful
-            && waited.failures() == 0
+            && waited.counts.errors == 0
             && self.failure.is_none()
         {
             self.longest_wait = (now - waited.since).clamp(self.longest_wait, MAX_WAIT);
@@ -180,14 +205,27 @@ impl PortVerdict {
         }
     }
 
+    /// Whether these calls directly follow steady traffic.
+    fn has_stalled(&self, calls: &UnsuccessfulCalls) -> bool {
+        self.steady_readings >= STEADY_READINGS
+            && self
+                .last_success
+                .is_some_and(|at| calls.since - at < WAIT_TIME)
+    }
+
     fn needs_probe(&self, now: Instant) -> bool {
         let Some(calls) = &self.unsuccessful else {
             return false;
         };
         let age = now - calls.since;
-        let is_suspect = calls.counts.abandoned >= MIN_CALLS
+        // Health checks and idle pools open silent connections to a working TCP application.
+        if self.protocol == PortProtocol::Tcp && (!self.has_stalled(calls) || age > MAX_WAIT) {
+            return false;
+        }
+
+        let is_suspect = calls.has_early_timeouts()
             || (calls.counts.errors >= MIN_CALLS && age >= ERROR_TIME)
-            || (calls.counts.begun >= MIN_CALLS && age >= WAIT_TIME);
+            || (self.has_new_defaults && calls.counts.begun >= MIN_CALLS && age >= WAIT_TIME);
 
         is_suspect
             && (self.must_answer || self.last_success.is_some())
@@ -200,7 +238,7 @@ impl PortVerdict {
 
         let pause = if probed_at == now && self.is_confirmed(calls, probe, now) {
             LATER_TRIAL
-        } else if self.has_lost_steady_traffic(calls, now) {
+        } else if self.has_lost_steady_traffic(calls, probe, now) {
             self.trial.map_or(FIRST_TRIAL, |_| LATER_TRIAL)
         } else {
             return None;
@@ -213,6 +251,11 @@ impl PortVerdict {
 
     /// Whether a probe has fared as the calls do.
     fn is_confirmed(&self, calls: &UnsuccessfulCalls, probe: ProbeResult, now: Instant) -> bool {
+        // `/` itself may be a long poll, or broken in an application that otherwise works.
+        if probe.unknown_path == ProbeOutcome::Answered {
+            return false;
+        }
+
         match probe.handler {
             ProbeOutcome::Answered => false,
             // Envoy does not count the errors of a TCP application.
@@ -220,21 +263,33 @@ impl PortVerdict {
                 calls.counts.errors >= MIN_CALLS || self.protocol == PortProtocol::Tcp
             }
             ProbeOutcome::TimedOut => {
-                let is_usual = self.is_slow_to_probe && now - calls.since < self.longest_wait * 2;
-                let has_changed = calls.failures() >= MIN_CALLS || self.last_success.is_some();
-                // `/` itself may be a long poll.
-                probe.unknown_path == ProbeOutcome::TimedOut && has_changed && !is_usual
+                let age = now - calls.since;
+                let is_usual = self.is_slow_to_probe && age < self.longest_wait * 2;
+                let has_failures = calls.has_early_timeouts() || calls.counts.errors >= MIN_CALLS;
+                let is_overdue = self.has_stalled(calls) || age >= LONG_POLL_LIMIT;
+                !is_usual && (has_failures || (self.has_new_defaults && is_overdue))
             }
         }
     }
 
     /// A probe does not reach the handlers that need a database, for example. Bad requests do not
     /// look like this, because they do not end the successes of other clients.
-    fn has_lost_steady_traffic(&self, calls: &UnsuccessfulCalls, now: Instant) -> bool {
+    fn has_lost_steady_traffic(
+        &self,
+        calls: &UnsuccessfulCalls,
+        probe: ProbeResult,
+        now: Instant,
+    ) -> bool {
+        // While a handler answers, abandoned calls are only slow.
+        let failures = match probe.handler {
+            ProbeOutcome::TimedOut => calls.failures(),
+            _ => calls.counts.errors,
+        };
         let start = self.trial.or(self.last_success);
-        self.steady_readings >= STEADY_READINGS
+        self.has_new_defaults
+            && self.steady_readings >= STEADY_READINGS
             && start.is_some_and(|start| UNCONFIRMED_TIME.contains(&(now - start)))
-            && calls.failures() >= UNCONFIRMED_FAILURES
+            && failures >= UNCONFIRMED_FAILURES
     }
 }
 
@@ -278,12 +333,21 @@ mod tests {
         fn new(protocol: PortProtocol) -> SimulatedPort {
             let now = Instant::now();
             SimulatedPort {
-                verdict: PortVerdict::new(protocol, true, now),
+                verdict: PortVerdict {
+                    has_new_defaults: true,
+                    ..PortVerdict::new(protocol, true, now)
+                },
                 now,
                 probe: None,
                 probes: 0,
                 has_failed: false,
             }
+        }
+
+        fn with_defaults(has_new_defaults: bool) -> SimulatedPort {
+            let mut port = SimulatedPort::new(PortProtocol::Http);
+            port.verdict.has_new_defaults = has_new_defaults;
+            port
         }
 
         /// Has these calls every two seconds. Returns whether the port fails in the end.
@@ -315,7 +379,7 @@ mod tests {
         ] {
             let mut port = SimulatedPort::new(protocol);
             for _ in 0..2 {
-                port.run(2, WORKING, ANSWERS);
+                port.run(12, WORKING, ANSWERS);
                 assert!(port.run(18, calls, result), "{calls:?} {result:?}");
                 assert!(port.run(900, IDLE, result));
                 assert!(!port.run(10, IDLE, ANSWERS));
@@ -353,13 +417,51 @@ mod tests {
     }
 
     #[test]
-    fn an_application_that_is_slow_on_every_path_does_not_hang() {
-        let mut port = SimulatedPort::new(PortProtocol::Http);
-        for _ in 0..5 {
-            port.run(40, WAITING, HANGS);
-            port.run(2, WORKING, HANGS);
+    fn a_single_worker_with_slow_requests_does_not_hang() {
+        for has_new_defaults in [false, true] {
+            let mut port = SimulatedPort::with_defaults(has_new_defaults);
+            for seconds in [30, 30, 120] {
+                port.run(4, WORKING, HANGS);
+                port.run(seconds, WAITING, HANGS);
+            }
+            assert!(!port.has_failed);
         }
-        assert!(!port.has_failed);
+    }
+
+    #[test]
+    fn abandoned_long_polls_on_every_path_are_no_hang() {
+        for has_new_defaults in [false, true] {
+            let mut port = SimulatedPort::with_defaults(has_new_defaults);
+            for meanwhile in [IDLE, WAITING] {
+                port.run(2, WORKING, HANGS);
+                port.run(18, meanwhile, HANGS);
+                port.run(200, ABANDONED, HANGS);
+            }
+            assert!(!port.has_failed);
+        }
+    }
+
+    #[test]
+    fn an_older_mesh_leaves_a_port_only_if_calls_and_both_probes_fail() {
+        let broken_root = ProbeResult {
+            handler: Failed,
+            ..ANSWERS
+        };
+        for (calls, result, fails) in [
+            (ABANDONED, HANGS, true),
+            (ERRORS, FAILS, true),
+            (WAITING, HANGS, false),
+            (ABANDONED, ANSWERS, false),
+            (ERRORS, ANSWERS, false),
+            (ERRORS, broken_root, false),
+        ] {
+            let mut port = SimulatedPort::with_defaults(false);
+            port.run(60, WORKING, ANSWERS);
+            port.run(900, calls, result);
+
+            assert_eq!(port.has_failed, fails, "{calls:?} {result:?}");
+            assert_eq!(port.probes == 0, calls == WAITING);
+        }
     }
 
     #[test]
@@ -380,18 +482,24 @@ mod tests {
     }
 
     #[test]
+    fn an_application_that_becomes_too_slow_for_its_clients_does_not_hang() {
+        let mut port = SimulatedPort::new(PortProtocol::Http);
+        port.run(60, WORKING, ANSWERS);
+        port.run(600, ABANDONED, ANSWERS);
+        assert!(!port.has_failed);
+    }
+
+    #[test]
     fn a_fault_that_no_probe_shows_is_tried_with_real_calls() {
-        for calls in [ERRORS, ABANDONED] {
-            let mut port = SimulatedPort::new(PortProtocol::Http);
-            port.run(20, WORKING, ANSWERS);
+        let mut port = SimulatedPort::new(PortProtocol::Http);
+        port.run(20, WORKING, ANSWERS);
 
-            assert!(port.run(12, calls, ANSWERS));
-            assert!(port.run(298, IDLE, ANSWERS));
-            assert!(!port.run(2, IDLE, ANSWERS));
+        assert!(port.run(12, ERRORS, ANSWERS));
+        assert!(port.run(298, IDLE, ANSWERS));
+        assert!(!port.run(2, IDLE, ANSWERS));
 
-            assert!(port.run(12, calls, ANSWERS));
-            assert!(port.run(900, IDLE, ANSWERS));
-            assert!(!port.run(2, WORKING, ANSWERS));
-        }
+        assert!(port.run(12, ERRORS, ANSWERS));
+        assert!(port.run(900, IDLE, ANSWERS));
+        assert!(!port.run(2, WORKING, ANSWERS));
     }
 }
