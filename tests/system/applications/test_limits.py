@@ -9,7 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.harness import HUB, inbound
+from tests.system.gateway import edge
+from tests.system.harness import (
+    HUB,
+    Sidecar,
+    dataplane,
+    inbound,
+    mesh_gateway,
+    resource,
+    wait_until_equal,
+)
 
 from .differences import quoted, tolerate
 from .mesh import Mesh, concurrently
@@ -23,6 +32,8 @@ TCP_PORT = 7001
 OUTBOUND_REDIRECT_PORT = 15001
 # Envoy's own limit is 1,024.
 CALLS = 1100
+THROUGH_GATEWAYS = ["LIST", "BAN", "QUERY", "trailers", "hints", "continue", "offer-of-tls"]
+REJECTED_BY_GATEWAYS = {"many-headers": "431", "underscore": "400", "offer-of-spdy": "403"}
 
 Dial = Callable[[], socket.socket]
 
@@ -69,6 +80,27 @@ def keep_calls_open(dial: Dial) -> None:
             assert stream.recv(1000).startswith(b"HTTP/1.1 200"), f"call {number} of {dial}"
 
 
+def try_gateway(mesh: Mesh) -> None:
+    port = edge.listener("HTTP")
+    route = edge.route(edge.rule("/", backend=edge.WEB | {"port": HTTP_PORT}))
+    mesh.node.apply(
+        mesh_gateway("edge", port), resource("MeshHTTPRoute", "edge", route), *edge.long_timeouts()
+    )
+    builtin = {"type": "BUILTIN", "tags": {"kuma.io/service": "edge"}}
+    gateway = Sidecar(mesh.node, dataplane("edge", "127.0.0.1", [], gateway=builtin))
+    gateway.start()
+    dial = partial(gateway.connect, "127.0.0.1", port["port"])
+
+    def send(name: str) -> str:
+        with dial() as stream:
+            return outcome(stream, name)
+
+    wait_until_equal(partial(send, "LIST"), INTACT, "the gateway reaches web")
+    expected = dict.fromkeys(THROUGH_GATEWAYS, INTACT) | REJECTED_BY_GATEWAYS
+    assert {name: send(name) for name in expected} == expected
+    keep_calls_open(dial)
+
+
 @pytest.mark.sandbox(each=True)
 def test_applications_meet_only_the_listed_limits(hub: None, folder: Path):
     mesh = Mesh(folder, "blue")
@@ -93,7 +125,8 @@ def test_applications_meet_only_the_listed_limits(hub: None, folder: Path):
         for address, port in [(web, HTTP_PORT), (cache, TCP_PORT), (HUB, TCP_PORT)]:
             keep_calls_open(partial(client.connect, address, port))
 
-        with client.connect("127.0.0.1", OUTBOUND_REDIRECT_PORT) as stream:
-            assert stream.recv(1) == b""
-        closed = client.admin("/stats?filter=listener.system_loop_guard.downstream_cx_total")
-        assert int(closed.split()[-1]) > 0
+        # This connection would loop until passthrough is full.
+        with pytest.raises(ConnectionRefusedError):
+            client.connect("127.0.0.1", OUTBOUND_REDIRECT_PORT)
+
+    try_gateway(mesh)

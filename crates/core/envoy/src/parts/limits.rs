@@ -37,22 +37,26 @@ pub(crate) fn are_raised(mesh_view: &MeshView<'_>) -> bool {
     mesh_view.defaults() >= MeshDefaults::V0_5
 }
 
-/// Whether inbounds and outbound passthrough take [`MAX_CONCURRENT`] connections. No default policy
-/// has ever named their limit, so `ikada-dp` gets this in every mesh.
-pub(crate) fn are_raised_for_own_clusters(proxy: &ProxyView<'_>) -> bool {
+/// No default policy has ever named the limits of inbounds, so `ikada-dp` gets this in every mesh.
+pub(crate) fn are_raised_for_inbounds(proxy: &ProxyView<'_>) -> bool {
     are_raised(proxy) || proxy.context.metadata.has_feature(RESILIENCE_FEATURE)
 }
 
-/// Edits inbound clusters and outbound passthrough, after the policies.
+/// Edits inbound clusters and passthrough, after the policies.
 pub(crate) fn raise_own(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
-    if !are_raised_for_own_clusters(proxy) {
-        return;
-    }
+    // Passthrough sends a connection to a redirect port back to that port. The firewall rules of
+    // `ikada-dp` reject it. With other rules, only Envoy's limit ends that loop.
+    let rejects_loops = proxy.context.metadata.has_feature(RESILIENCE_FEATURE);
 
     for item in set.clusters.values_mut() {
-        if !matches!(item.part, ProxyPart::Inbound(..)) && !leads_outside(item) {
+        let is_raised = match item.part {
+            ProxyPart::Inbound(..) => are_raised_for_inbounds(proxy),
+            ProxyPart::System => rejects_loops && is_passthrough(item),
+        };
+        if !is_raised {
             continue;
         }
+
         let limits = item.thresholds();
         let has_policy = limits.max_connections.is_some()
             || limits.max_pending_requests.is_some()
@@ -71,13 +75,9 @@ pub(crate) fn raise_own(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     }
 }
 
-/// Inbound passthrough, which binds its source, keeps Envoy's limit. Only that ends the loop that a
-/// connection to a redirect port starts, on whichever address of the machine.
-fn leads_outside(item: &ClusterItem) -> bool {
-    let cluster = &item.cluster;
-    let is_passthrough = cluster.lb_policy == LbPolicy::ClusterProvided as i32
-        || cluster.name.starts_with("meshpassthrough_");
-    is_passthrough && cluster.upstream_bind_config.is_none()
+fn is_passthrough(item: &ClusterItem) -> bool {
+    item.cluster.lb_policy == LbPolicy::ClusterProvided as i32
+        || item.cluster.name.starts_with("meshpassthrough_")
 }
 
 fn fill_thresholds(item: &mut ClusterItem) {
@@ -153,7 +153,7 @@ pub(crate) fn raise_gateway(mesh_view: &MeshView<'_>, hcm: &mut Hcm) {
     }
 }
 
-/// Any method and trailers always passed in HTTP/2, so permissions meet nothing new.
+/// This also passes methods in small letters, which denials of methods and Rego reject.
 fn pass_http_features(hcm: &mut Hcm, ignored_upgrades: &str) {
     // Without this, Envoy also drops 102 and 103.
     hcm.manager.proxy_100_continue = true;

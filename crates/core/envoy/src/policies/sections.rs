@@ -324,7 +324,7 @@ impl Sections<'_, '_> {
         });
         let is_own = matches!(port.role, Role::Inbound) && !has_policy;
         let is_raised = limits::are_raised(self.proxy)
-            || (is_own && limits::are_raised_for_own_clusters(self.proxy));
+            || (is_own && limits::are_raised_for_inbounds(self.proxy));
         if !is_raised {
             return section;
         }

@@ -55,12 +55,10 @@ fn in_an_older_mesh_only_our_sidecar_takes_more_than_1024_connections() {
     let ours = generate(&zone(), "shop", &[TRANSPARENT, RESILIENCE_FEATURE]);
     let stock = generate(&zone(), "shop", &[TRANSPARENT]);
 
-    for cluster in [APPLICATION, OUTSIDE] {
+    for cluster in [APPLICATION, OUTSIDE, "inbound:passthrough:ipv4"] {
         assert_eq!(limits(&ours, cluster), RAISED);
         assert_eq!(limits(&stock, cluster), [None; 3]);
     }
-    assert_eq!(limits(&ours, "inbound:passthrough:ipv4"), [None; 3]);
-    assert!(ours[LISTENER]["system_loop_guard"].is_object());
     assert!(inbound(&ours)["httpProtocolOptions"].is_null());
 }
 
@@ -68,20 +66,23 @@ fn in_an_older_mesh_only_our_sidecar_takes_more_than_1024_connections() {
 fn the_label_raises_every_cluster_of_applications() {
     let mut zone = adopted();
     add_policies(&mut zone, "MeshPassthrough");
-    let kept = [
-        "admin",
-        "readiness",
-        "inbound:passthrough",
-        "no_destination",
-    ];
+    let kept = ["admin", "readiness", "no_destination"];
 
     for proxy in ["shop", "transparent", "ingress", "egress", "mesh-ingress"] {
-        let xds = generate(&zone, proxy, &[]);
+        let xds = generate(&zone, proxy, &[RESILIENCE_FEATURE]);
         for (name, _) in xds[CLUSTER].entries() {
             let is_kept = kept.iter().any(|word| name.contains(word));
             assert_eq!(limits(&xds, name) != RAISED, is_kept, "{proxy}: {name}");
         }
     }
+}
+
+#[test]
+fn a_stock_sidecar_keeps_the_limit_that_ends_a_passthrough_loop() {
+    let xds = generate(&adopted(), "shop", &[TRANSPARENT]);
+
+    assert_eq!(limits(&xds, APPLICATION), RAISED);
+    assert_eq!(limits(&xds, OUTSIDE), [None; 3]);
 }
 
 #[test]

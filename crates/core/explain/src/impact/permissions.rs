@@ -631,6 +631,10 @@ fn example(formulas: &[Formula; 2], paths: &[String], deadline: Instant) -> Opti
             )
         });
     }
+    // A denial also has a regular expression for methods with small letters.
+    methods.retain(|method| !method.contains('['));
+    methods.push("post".to_owned());
+
     paths
         .iter()
         .take_while(|_| Instant::now() < deadline)

@@ -76,6 +76,35 @@ fn the_deciding_permission_is_named_in_both_forms() {
 }
 
 #[test]
+fn a_denied_method_is_also_denied_in_small_letters() {
+    let everyone = json!({"type": "Prefix", "value": "spiffe://default"});
+    let conf = json!({
+        "allow": [{"spiffeID": everyone}],
+        "deny": [{"spiffeID": everyone, "method": "POST"}],
+    });
+    let spec = json!({"rules": [{"default": conf}]});
+    let mut adopted = mesh(true);
+    adopted["labels"] = json!({"ikada.io/defaults": "0.5.0"});
+    let world = with(
+        &shop(true),
+        [adopted, policy("MeshTrafficPermission", "reads", spec)],
+    );
+
+    for (method, verdict) in [
+        ("POST", Verdict::Denied),
+        ("post", Verdict::Denied),
+        ("POSt", Verdict::Denied),
+        ("GET", Verdict::Allowed),
+        ("LIST", Verdict::Allowed),
+    ] {
+        let mut asked = question("web", "backend");
+        asked.request.method = method.to_owned();
+
+        assert_eq!(call(&world, &asked).verdict, verdict, "{method}");
+    }
+}
+
+#[test]
 fn a_path_is_judged_in_every_spelling() {
     let item = |kind, value| {
         json!({

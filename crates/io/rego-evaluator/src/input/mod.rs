@@ -18,6 +18,8 @@ const ESCAPED_IN_PATHS: &AsciiSet = &CONTROLS.add(b' ').add(b'#').add(b'%').add(
 /// Why a request gets 400 without a decision. A module could miss what a lenient server reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
+    #[error("The method has a small letter.")]
+    Method,
     #[error("The path, the query or the form has an invalid percent escape.")]
     Escape,
     #[error("The query or the form has a semicolon that is not escaped.")]
@@ -54,6 +56,10 @@ struct Parsed {
 
 impl Parsed {
     fn of(request: &Request) -> Result<Parsed, Malformed> {
+        if request.method.bytes().any(|byte| byte.is_ascii_lowercase()) {
+            return Err(Malformed::Method);
+        }
+
         let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
         let is_truncated = request.is_truncated();
         Ok(Parsed {

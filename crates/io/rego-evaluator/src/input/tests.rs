@@ -180,6 +180,16 @@ fn a_bad_escape_or_a_hidden_parent_is_rejected() {
 }
 
 #[test]
+fn a_method_with_a_small_letter_is_rejected() {
+    for (method, reason) in [("POSt", Some(Malformed::Method)), ("M-SEARCH", None)] {
+        let mut request = post(&[], "");
+        request.method = method.to_owned();
+
+        assert_eq!(Input::from(request).malformed(), reason, "{method}");
+    }
+}
+
+#[test]
 fn an_ambiguous_path_has_a_second_reading() {
     for path in [
         "//admin",

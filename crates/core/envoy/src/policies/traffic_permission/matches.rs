@@ -24,7 +24,9 @@ use envoy_types::pb::{
         },
     },
 };
-use ikada_model::{Kri, Match, ValueMatch, kinds::mesh_traffic_permission::AmbiguousSlashes};
+use ikada_model::{
+    Kri, Match, ValueMatch, kinds::mesh_traffic_permission::AmbiguousSlashes, mesh::MeshDefaults,
+};
 use ikada_policy::{InboundRule, budget};
 use serde_json::Value;
 
@@ -56,7 +58,12 @@ impl<'a> Conf<'a> {
 /// Deny goes before allow across all policies, so their order does not matter.
 /// A connection that is not HTTP has no path or method, so an item with such conditions denies its
 /// whole client there, or allows nobody.
-pub(super) fn by_matches(mesh: &str, rules: &[InboundRule], is_http: bool) -> Access {
+pub(super) fn by_matches(
+    mesh: &str,
+    rules: &[InboundRule],
+    is_http: bool,
+    defaults: MeshDefaults,
+) -> Access {
     let entries = |fields: &[&str], action: Action| -> Vec<FieldMatcher> {
         rules
             .iter()
@@ -67,7 +74,7 @@ pub(super) fn by_matches(mesh: &str, rules: &[InboundRule], is_http: bool) -> Ac
                 Some(FieldMatcher {
                     predicate: Some(or(matches
                         .iter()
-                        .filter_map(|m| of_item(mesh, *m, fields == ["deny"], is_http))
+                        .filter_map(|m| of_item(mesh, *m, fields == ["deny"], is_http, defaults))
                         .collect())?),
                     on_match: Some(on_match(&Kri::of(&r.origin.policy).to_string(), action)),
                 })
@@ -162,9 +169,15 @@ pub(super) fn or(mut all: Vec<Predicate>) -> Option<Predicate> {
 
 /// The client of an item together with its conditions on requests. It is `None` if the item matches
 /// nothing.
-fn of_item(mesh: &str, m: Conf<'_>, denies: bool, is_http: bool) -> Option<Predicate> {
+fn of_item(
+    mesh: &str,
+    m: Conf<'_>,
+    denies: bool,
+    is_http: bool,
+    defaults: MeshDefaults,
+) -> Option<Predicate> {
     let client = all_of(mesh, m)?;
-    match requests::predicates(m.0, denies) {
+    match requests::predicates(m.0, denies, defaults) {
         Some(none) if none.is_empty() => Some(client),
         Some(more) if is_http => Some(Predicate {
             match_type: Some(MatchType::AndMatcher(PredicateList {
@@ -281,7 +294,7 @@ mod tests {
             Key::new(Kind::MeshTrafficPermission, "m", "p"),
             spec,
         ));
-        match by_matches("m", &inbound_rules([&policy]), true)
+        match by_matches("m", &inbound_rules([&policy]), true, MeshDefaults::LATEST)
             .matcher
             .unwrap()
             .matcher_type

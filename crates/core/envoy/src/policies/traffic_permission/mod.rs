@@ -131,7 +131,7 @@ fn access(
     };
     Access {
         denied,
-        ..matches::by_matches(mesh, rules, is_http)
+        ..matches::by_matches(mesh, rules, is_http, proxy.defaults())
     }
 }
 

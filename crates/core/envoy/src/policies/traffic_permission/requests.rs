@@ -19,6 +19,7 @@ use envoy_types::pb::{
 };
 use ikada_model::{
     kinds::mesh_traffic_permission::{AmbiguousSlashes, PathMatch, PathMatchType, RequestMatch},
+    mesh::MeshDefaults,
     request_path::{self, Part},
 };
 use serde::Deserialize;
@@ -34,9 +35,15 @@ const BELOW: &str = r"(?:[/?]\C*)?";
 /// The paths whose segments depend on the server: they have an escaped slash, an empty segment, or
 /// a dot segment with parameters.
 const AMBIGUOUS: &str = r"[^?]*(?:%2[Ff]|%5[Cc]|//|/(?:;|%3[Bb])[^/?]*/|/\.\.?(?:;|%3[Bb]))\C*";
+/// The methods with a small letter. Some servers take `post` for `POST`.
+const AMBIGUOUS_METHOD: &str = ".*[a-z].*";
 
 /// The predicates that a request must all meet. It is `None` if the conditions cannot be read.
-pub(super) fn predicates(item: &Value, denies: bool) -> Option<Vec<Predicate>> {
+pub(super) fn predicates(
+    item: &Value,
+    denies: bool,
+    defaults: MeshDefaults,
+) -> Option<Vec<Predicate>> {
     if ["path", "method", "methods"]
         .iter()
         .all(|field| item[field].is_null())
@@ -57,10 +64,14 @@ pub(super) fn predicates(item: &Value, denies: bool) -> Option<Vec<Predicate>> {
         }
         methods.sort();
         methods.dedup();
-        all.push(or(methods
-            .into_iter()
-            .map(|method| header(":method", MatchPattern::Exact(method)))
-            .collect())?);
+
+        let mut patterns: Vec<_> = methods.into_iter().map(MatchPattern::Exact).collect();
+        // A wider denial drains the inbound, which an upgrade alone must not do.
+        if denies && !patterns.is_empty() && defaults >= MeshDefaults::V0_5 {
+            patterns.push(regex_pattern(AMBIGUOUS_METHOD.to_owned()));
+        }
+        let any = patterns.into_iter().map(|one| header(":method", one));
+        all.push(or(any.collect())?);
     }
     match path {
         Some(path) if denies => all.push(path_matches(format!(
@@ -93,13 +104,14 @@ fn header(name: &str, pattern: MatchPattern) -> Predicate {
 }
 
 fn path_matches(regex: String) -> Predicate {
-    header(
-        ":path",
-        MatchPattern::SafeRegex(RegexMatcher {
-            regex,
-            engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
-        }),
-    )
+    header(":path", regex_pattern(regex))
+}
+
+fn regex_pattern(regex: String) -> MatchPattern {
+    MatchPattern::SafeRegex(RegexMatcher {
+        regex,
+        engine_type: Some(EngineType::GoogleRe2(GoogleRe2 {})),
+    })
 }
 
 /// The regular expression for a path. That of a denial also covers a trailing slash, and parameters
