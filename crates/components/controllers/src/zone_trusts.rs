@@ -161,7 +161,7 @@ fn published(world: &World) -> (BTreeMap<Key, Published<'_>>, BTreeSet<String>) 
         };
         let mesh = resource.mesh();
         let zone = resource.zone();
-        let zone_trust = ZoneTrust::of(world, mesh, zone);
+        let zone_trust = ZoneTrust::of(world, zone);
         if zone_trust == ZoneTrust::Withdrawn {
             continue;
         }
@@ -273,9 +273,7 @@ fn plan(
             domain: &trust.trust_domain,
             certificates: String::new(),
         });
-        if ZoneTrust::of(world, copy.mesh(), zone) == ZoneTrust::Withdrawn
-            || next.domain != trust.trust_domain
-        {
+        if ZoneTrust::of(world, zone) == ZoneTrust::Withdrawn || next.domain != trust.trust_domain {
             continue;
         }
         let leaving: Vec<&str> = each(trust.authorities())
@@ -366,7 +364,8 @@ pub async fn run(store: Arc<dyn Replicator>, stop: CancellationToken) {
 mod tests {
     use super::*;
     use crate::testing::{apply, labelled, put};
-    use ikada_model::labels::{DEFAULTS, UNTRUSTED};
+    use ikada_model::labels::UNTRUSTED;
+    use ikada_zone_state::trust::drain_warning;
 
     fn of_east(op: Op) -> Op {
         let Op::Put(put) = op else {
@@ -405,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_is_trusted_for_its_own_domains_while_it_is_enabled() {
+    fn a_zone_is_trusted_for_its_own_domains_until_that_is_withdrawn() {
         let mut orphans = HashMap::new();
         let began = Instant::now();
         let mut world = apply(
@@ -462,13 +461,7 @@ mod tests {
             2
         );
         assert_eq!(copies_after(Vec::new(), GRACE), ["m.east.mesh.local"]);
-        assert!(
-            copies_after(
-                vec![put(Kind::Zone, "", "east", json!({"enabled": false}))],
-                GRACE
-            )
-            .is_empty()
-        );
+        assert!(copies_after(vec![labelled(east(true), &[(UNTRUSTED, "true")])], GRACE).is_empty());
     }
 
     /// A global with the zone `east`.
@@ -542,17 +535,19 @@ mod tests {
         put(Kind::Zone, "", "east", json!({"enabled": is_enabled}))
     }
 
-    fn mesh_with_new_defaults() -> Op {
-        labelled(put(Kind::Mesh, "", "m", json!({})), &[(DEFAULTS, "0.5.0")])
+    fn has_drain_warning(world: &World) -> bool {
+        drain_warning(world, world.find(Kind::Zone, "", "east").unwrap()).is_some()
     }
 
     #[test]
     fn a_drained_zone_stays_trusted_until_it_is_labelled_untrusted() {
-        let mut global = Global::with(vec![mesh_with_new_defaults()]);
+        let mut global = Global::with(Vec::new());
         let own = ca();
         global.publish(EAST_DOMAIN, &own);
+        assert!(!has_drain_warning(&global.world));
 
         global.world = apply(&global.world, vec![east(false)]);
+        assert!(has_drain_warning(&global.world));
         for _ in 0..2 {
             assert_eq!(global.publish(EAST_DOMAIN, &own).0, own);
             global.now += GRACE;
@@ -561,20 +556,18 @@ mod tests {
         for is_enabled in [false, true] {
             let untrusted = labelled(east(is_enabled), &[(UNTRUSTED, "true")]);
             global.world = apply(&global.world, vec![untrusted]);
+            assert!(!has_drain_warning(&global.world));
             assert_eq!(global.publish(EAST_DOMAIN, &own).0, "");
         }
     }
 
     #[test]
-    fn adopting_the_defaults_does_not_restore_the_trust_in_a_disabled_zone() {
-        let mut global = Global::with(Vec::new());
+    fn a_disabled_zone_regains_no_trust_until_it_is_enabled() {
+        let mut global = Global::with(vec![east(false)]);
         let own = ca();
-        global.publish(EAST_DOMAIN, &own);
 
-        for write in [east(false), mesh_with_new_defaults()] {
-            global.world = apply(&global.world, vec![write]);
-            assert_eq!(global.publish(EAST_DOMAIN, &own).0, "");
-        }
+        assert_eq!(global.publish(EAST_DOMAIN, &own).0, "");
+        assert!(!has_drain_warning(&global.world));
 
         global.world = apply(&global.world, vec![east(true)]);
         assert_eq!(global.publish(EAST_DOMAIN, &own).0, own);

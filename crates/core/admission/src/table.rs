@@ -190,6 +190,7 @@ pub(crate) static WARNINGS: &[(Origins, Advice)] = &[
     (NOT_WRITING | LEFT_TO_SERVER, warnings::revocation_list),
     (NOT_WRITING | LEFT_TO_SERVER, warnings::signing_key),
     (NOT_WRITING | OFFLINE, warnings::frozen_zones),
+    (NOT_WRITING | OFFLINE, warnings::trusted_zone),
     (NOT_WRITING | OFFLINE, warnings::ignored_by_zones),
     (NOT_WRITING | OFFLINE, warnings::unenforced_denial),
     (NOT_WRITING | OFFLINE, warnings::mixed_permissions),

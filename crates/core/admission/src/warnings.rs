@@ -23,6 +23,7 @@ use ikada_zone_state::{
         export::{Exporter, is_kept_local},
         view,
     },
+    trust,
 };
 use serde_json::Value;
 use std::borrow::Cow;
@@ -42,6 +43,8 @@ pub enum WarningKind {
     SecretInUse,
     /// Frozen zones will not get the change.
     FrozenZones,
+    /// A Zone that is disabled stays trusted.
+    TrustedZone,
     /// Zones that run Kuma or an older Ikada ignore a part of the resource.
     IgnoredByZones,
     /// Zones that run Kuma may not enforce a denial.
@@ -80,7 +83,7 @@ impl WarningKind {
     pub fn is_in_body(&self) -> bool {
         use WarningKind::{
             Deprecated, FrozenZones, IgnoredByZones, IgnoredField, MixedPermissions,
-            RevocationList, SecretInUse, UnenforcedDenial,
+            RevocationList, SecretInUse, TrustedZone, UnenforcedDenial,
         };
         matches!(
             self,
@@ -91,6 +94,7 @@ impl WarningKind {
                 | IgnoredByZones
                 | MixedPermissions
                 | SecretInUse
+                | TrustedZone
                 | UnenforcedDenial
         )
     }
@@ -340,6 +344,10 @@ pub(crate) fn signing_key(s: &Subject<'_>) -> Vec<Warning> {
         &s.resource.key,
         s.spec(),
     ))
+}
+
+pub(crate) fn trusted_zone(s: &Subject<'_>) -> Vec<Warning> {
+    WarningKind::TrustedZone.of(trust::drain_warning(s.world(), s.resource))
 }
 
 pub(crate) fn frozen_zones(s: &Subject<'_>) -> Vec<Warning> {

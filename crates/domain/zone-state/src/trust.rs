@@ -1,35 +1,53 @@
 //! Decides whether the global distributes the CAs of a zone to the other zones.
 
 use crate::sync::export::is_disabled;
-use ikada_model::{Kind, labels::UNTRUSTED, mesh::MeshDefaults};
+use ikada_model::{
+    Kind, Resource,
+    labels::{TRUST_OF_ZONE, UNTRUSTED},
+};
 use ikada_world::World;
 
-/// Which CAs of a zone the other zones trust in one mesh.
+/// Which CAs of a zone the other zones trust.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ZoneTrust {
     /// Those that it publishes.
     Published,
-    /// Those of them that are distributed already. A disabled zone gains no trust, because it may
-    /// have been disabled to withdraw that, before the mesh adopted newer defaults.
+    /// Those of them that are distributed already. A disabled zone gains no trust, because up to
+    /// 0.4.0 disabling withdrew it, and an upgrade must not undo that.
     Distributed,
     Withdrawn,
 }
 
 impl ZoneTrust {
-    pub fn of(global: &World, mesh: &str, zone: &str) -> ZoneTrust {
+    pub fn of(global: &World, zone: &str) -> ZoneTrust {
         let Some(zone) = global.find(Kind::Zone, "", zone) else {
             return ZoneTrust::Withdrawn;
         };
 
         if zone.label(UNTRUSTED).is_some_and(|value| value != "false") {
             ZoneTrust::Withdrawn
-        } else if !is_disabled(zone) {
-            ZoneTrust::Published
-        } else if global.mesh_defaults(mesh) >= MeshDefaults::V0_5 {
+        } else if is_disabled(zone) {
             ZoneTrust::Distributed
         } else {
-            // 0.4.0 documents disabling as the way to withdraw trust.
-            ZoneTrust::Withdrawn
+            ZoneTrust::Published
         }
     }
+}
+
+/// The warning for a write that disables a Zone whose CAs are distributed, unless its label says
+/// what becomes of them.
+pub fn drain_warning(global: &World, written: &Resource) -> Option<String> {
+    if written.kind() != Kind::Zone || !is_disabled(written) || written.label(UNTRUSTED).is_some() {
+        return None;
+    }
+
+    let zone = written.name();
+    let mut trusts = global.list(Kind::MeshTrust);
+    let is_trusted = trusts.any(|copy| copy.label(TRUST_OF_ZONE) == Some(zone));
+    is_trusted.then(|| {
+        format!(
+            "the other zones still trust the CAs of zone {zone:?}, so it can still call them. To \
+             withdraw that trust, give the Zone the label {UNTRUSTED}: \"true\""
+        )
+    })
 }

@@ -60,7 +60,7 @@ fn of_zone(global: &World, [before, after]: &[Zone; 2]) -> Vec<Op> {
     // zone the right to have it distributed.
     let trusts = differing(after, before, Kind::MeshTrust).filter_map(|it| sent(after, it));
     for item in trusts {
-        if ZoneTrust::of(global, &item.key.mesh, after.name()) != ZoneTrust::Published {
+        if ZoneTrust::of(global, after.name()) != ZoneTrust::Published {
             continue;
         }
         let name = format!("copy-of-{}", item.key.name);
@@ -75,7 +75,7 @@ fn of_zone(global: &World, [before, after]: &[Zone; 2]) -> Vec<Op> {
 pub(super) fn answered(global: &World, zones: &[[Zone; 2]]) -> Option<World> {
     let is_withdrawn = |copy: &Resource| {
         let zone = copy.label(TRUST_OF_ZONE);
-        zone.is_some_and(|zone| ZoneTrust::of(global, copy.mesh(), zone) == ZoneTrust::Withdrawn)
+        zone.is_some_and(|zone| ZoneTrust::of(global, zone) == ZoneTrust::Withdrawn)
     };
     let withdrawn = global.list(Kind::MeshTrust).filter(|it| is_withdrawn(it));
     let mut ops: Vec<Op> = withdrawn.map(|copy| delete(copy.key.clone())).collect();

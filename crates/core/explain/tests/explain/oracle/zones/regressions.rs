@@ -106,30 +106,9 @@ fn a_new_identity_cuts_off_no_call_between_zones() {
 }
 
 #[test]
-fn the_clients_in_a_disabled_zone_lose_the_trust_of_other_zones() {
-    let mut deployment = deploy("Exclusive");
-    write(&mut deployment, GLOBAL, identity());
-    let disabled = json!({"type": "Zone", "name": WEST, "enabled": false});
-    let found = unreachable_after(deployment, &disabled);
-    let zones = Vec::from_iter(found.calls.iter().map(|call| call.zone.as_str()));
-    assert_eq!(zones, [EAST, WEST], "{found:?}");
-}
-
-#[test]
-fn with_the_new_defaults_only_an_untrusted_zone_loses_its_own_calls() {
+fn only_an_untrusted_zone_loses_its_own_calls() {
     for (untrusted, expected) in [("false", &[EAST][..]), ("true", &[EAST, WEST][..])] {
         let mut deployment = deploy("Exclusive");
-        let mut mesh = deployment
-            .global
-            .world
-            .mesh("default")
-            .unwrap()
-            .spec
-            .parsed();
-        mesh["type"] = "Mesh".into();
-        mesh["name"] = "default".into();
-        mesh["labels"] = json!({"ikada.io/defaults": "0.5.0"});
-        write(&mut deployment, GLOBAL, mesh);
         write(&mut deployment, GLOBAL, identity());
 
         let labels = json!({"ikada.io/untrusted": untrusted});
