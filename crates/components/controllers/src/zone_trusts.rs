@@ -365,7 +365,7 @@ mod tests {
     use super::*;
     use crate::testing::{apply, labelled, put};
     use ikada_model::labels::UNTRUSTED;
-    use ikada_zone_state::trust::drain_warning;
+    use ikada_zone_state::trust::{drain_warning, dropped_label_warning};
 
     fn of_east(op: Op) -> Op {
         let Op::Put(put) = op else {
@@ -559,6 +559,16 @@ mod tests {
             assert!(!has_drain_warning(&global.world));
             assert_eq!(global.publish(EAST_DOMAIN, &own).0, "");
         }
+    }
+
+    #[test]
+    fn a_write_that_drops_the_label_of_an_untrusted_zone_gets_a_warning() {
+        let before = Global::with(vec![labelled(east(false), &[(UNTRUSTED, "true")])]).world;
+        let after = apply(&before, vec![east(true)]);
+        let written = after.find(Kind::Zone, "", "east").unwrap();
+
+        assert!(dropped_label_warning(&before, written).is_some());
+        assert!(dropped_label_warning(&after, written).is_none());
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub enum WarningKind {
     SecretInUse,
     /// Frozen zones will not get the change.
     FrozenZones,
-    /// A Zone that is disabled stays trusted.
+    /// A Zone that is disabled stays trusted, or an untrusted one loses its label.
     TrustedZone,
     /// Zones that run Kuma or an older Ikada ignore a part of the resource.
     IgnoredByZones,
@@ -347,7 +347,8 @@ pub(crate) fn signing_key(s: &Subject<'_>) -> Vec<Warning> {
 }
 
 pub(crate) fn trusted_zone(s: &Subject<'_>) -> Vec<Warning> {
-    WarningKind::TrustedZone.of(trust::drain_warning(s.world(), s.resource))
+    let dropped = trust::dropped_label_warning(s.cx.world, s.resource);
+    WarningKind::TrustedZone.of(dropped.or_else(|| trust::drain_warning(s.world(), s.resource)))
 }
 
 pub(crate) fn frozen_zones(s: &Subject<'_>) -> Vec<Warning> {

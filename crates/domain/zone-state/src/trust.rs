@@ -18,13 +18,17 @@ pub enum ZoneTrust {
     Withdrawn,
 }
 
+fn is_untrusted(zone: &Resource) -> bool {
+    zone.label(UNTRUSTED).is_some_and(|value| value != "false")
+}
+
 impl ZoneTrust {
     pub fn of(global: &World, zone: &str) -> ZoneTrust {
         let Some(zone) = global.find(Kind::Zone, "", zone) else {
             return ZoneTrust::Withdrawn;
         };
 
-        if zone.label(UNTRUSTED).is_some_and(|value| value != "false") {
+        if is_untrusted(zone) {
             ZoneTrust::Withdrawn
         } else if is_disabled(zone) {
             ZoneTrust::Distributed
@@ -48,6 +52,21 @@ pub fn drain_warning(global: &World, written: &Resource) -> Option<String> {
         format!(
             "the other zones still trust the CAs of zone {zone:?}, so it can still call them. To \
              withdraw that trust, give the Zone the label {UNTRUSTED}: \"true\""
+        )
+    })
+}
+
+/// The warning for a write of an untrusted Zone that leaves out the label.
+pub fn dropped_label_warning(before: &World, written: &Resource) -> Option<String> {
+    if written.kind() != Kind::Zone || written.label(UNTRUSTED).is_some() {
+        return None;
+    }
+
+    is_untrusted(before.get(&written.key)?).then(|| {
+        format!(
+            "this removes the label {UNTRUSTED}, so the other zones trust the CAs of zone {:?} \
+             again once it is enabled",
+            written.name()
         )
     })
 }

@@ -2,7 +2,8 @@
 //!
 //! A selector decides the MeshService, the Pods' inbounds and the names in their certificates.
 //! These are separate writes, and reach each proxy at another moment. So each [`SwitchStep`] works
-//! with the one before it, and begins only when that one is in force.
+//! with the one before it, and begins only when that one is stored. Proxies must also have
+//! acknowledged the first step and the last.
 
 use super::{Cache, Name, Namespace, Source};
 use crate::{
@@ -100,13 +101,28 @@ impl Cache {
             return;
         }
 
+        // The Pods to which a rollback returns still listen.
+        let is_rollback =
+            self.switches
+                .get(&name)
+                .zip(current)
+                .is_some_and(|(switch, (_, current))| {
+                    switch.previous.selector == current.selector
+                        && switch.previous.ports == current.ports
+                });
+        let step = if is_rollback {
+            SwitchStep::Open
+        } else {
+            SwitchStep::Prepare
+        };
+
         let previous = match self.switches.remove(&name) {
             Some(switch) if switch.step < SwitchStep::Select => switch.previous,
             _ => before,
         };
         let switch = SelectorSwitch {
             previous,
-            step: SwitchStep::Prepare,
+            step,
             awaited: None,
         };
         self.switches.insert(name, switch);

@@ -105,6 +105,21 @@ fn a_step_of_an_undone_switch_does_not_advance_the_next_switch() {
 }
 
 #[test]
+fn a_rollback_to_pods_that_still_listen_waits_for_no_proxy() {
+    let mut mesh = BlueGreen::new();
+    mesh.select("green");
+    while mesh.state() != "green blue*=Ignored green*=Ready" {
+        assert!(next_step(&mut mesh.cache));
+    }
+
+    mesh.select("blue");
+
+    assert_eq!(mesh.state(), "green blue*=Ready green*=Ready");
+    assert!(mesh.cache.take_stored_steps().is_empty());
+    assert_eq!(mesh.state(), "blue blue*=Ready green*=Ready");
+}
+
+#[test]
 fn a_selector_without_a_ready_pod_applies_at_once() {
     let mut mesh = BlueGreen::new();
 

@@ -21,6 +21,8 @@ use tokio::{
 };
 
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The kernel answers on loopback however busy Envoy is, unless a firewall drops the packets.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Kills Envoy also if the trial is cancelled.
@@ -112,7 +114,8 @@ async fn hold_and_release(
     queue: &Queue,
 ) -> anyhow::Result<()> {
     let mut client = loop {
-        match TcpStream::connect(address).await {
+        let attempt = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address));
+        match attempt.await.context("cannot connect on loopback")? {
             Err(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
                 tokio::time::sleep(CONNECT_INTERVAL).await;
             }
