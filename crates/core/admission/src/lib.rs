@@ -41,7 +41,7 @@ pub use dataplane::MembershipError;
 pub use defaults::{DefaultsOptions, Ensure, ensure_defaults, ensure_internal_keys};
 pub use delete::{Deletion, admit_deletion};
 pub use mesh::{create_mesh, default_policies};
-pub use mesh_labels::{initial_circuit_breaker, installed_mesh_labels};
+pub use mesh_labels::installed_mesh_labels;
 pub use origin::Origin;
 pub use permissions::unproven_tags;
 pub use pipeline::{Admitted, Candidate, Context, WriteRequest, admit, admit_blocking, warnings};
