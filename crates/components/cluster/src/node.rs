@@ -33,6 +33,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// How long connections and tasks may take to end.
 const STOP_GRACE: Duration = Duration::from_secs(3);
+/// How often a node asks the others whether it was removed, after the answer was lost.
+const REMOVAL_CONFIRMATIONS: u32 = 5;
 
 /// A node that takes part in a cluster: its store, its peer listener, and what keeps it a member.
 /// All calls work on any node; those that change the cluster are carried out by the leader.
@@ -380,9 +382,20 @@ impl ClusterNode {
     /// # Errors
     /// No such member, or the cluster would be worse off; no leader.
     pub async fn remove(&self, id: u64, force: bool) -> Result<(), ClusterError> {
-        self.call(Call::Remove(Remove { node: id, force }))
-            .await
-            .map(|_| ())
+        let before = self.shared.store.status();
+        let result = self.call(Call::Remove(Remove { node: id, force })).await;
+
+        // The leader closes the connections of a removed node, which can cut off its own answer.
+        if id == self.shared.node() && matches!(result, Err(ClusterError::Unknown(_))) {
+            for _ in 0..REMOVAL_CONFIRMATIONS {
+                if self.shared.ask_standing(&before).await.is_some() {
+                    return Ok(());
+                }
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        }
+
+        result.map(|_| ())
     }
 
     /// Hands leadership to a voter, or to the most suitable one; returns the new leader.

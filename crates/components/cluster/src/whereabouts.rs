@@ -166,7 +166,7 @@ impl NodeContext {
     }
 
     /// Why this node is not a member any more, if another one knows.
-    async fn ask_standing(&self, status: &RaftStatus) -> Option<String> {
+    pub(crate) async fn ask_standing(&self, status: &RaftStatus) -> Option<String> {
         for m in status
             .members
             .iter()
