@@ -4,9 +4,8 @@ use super::port::{ApplicationPort, PortProtocol};
 use ikada_dp_common::admin::{self, AdminAddress};
 use std::collections::HashMap;
 
-/// The counters of the inbounds' clusters, under their legacy and their unified names.
-const PATH: &str =
-    "/stats?usedonly&type=Counters&filter=%5Ecluster%5C.(localhost_%7Cself_inbound_dp_)";
+/// The statistics of the inbounds' clusters, under their legacy and their unified names.
+const PATH: &str = "/stats?usedonly&filter=%5Ecluster%5C.(localhost_%7Cself_inbound_dp_)";
 /// The gRPC statuses that blame the server: UNKNOWN, INTERNAL, UNAVAILABLE and DATA_LOSS.
 pub const GRPC_ERRORS: [&str; 4] = ["2", "13", "14", "15"];
 
@@ -18,6 +17,8 @@ pub struct CallCounts {
     pub errors: u64,
     /// Calls that their client or a timeout ended.
     pub abandoned: u64,
+    /// Whether those are more than were open before this time, so that some also began in it.
+    pub is_abandoned_at_once: bool,
     /// Whether the application has sent any answer that is no server error.
     pub has_success: bool,
 }
@@ -70,12 +71,16 @@ impl InboundCounters {
         // Envoy ends an HTTP/2 request by a reset, and an HTTP/1 request by closing its connection.
         let reset =
             added("upstream_rq_tx_reset").max(added("upstream_cx_destroy_local_with_active_rq"));
+        let abandoned = reset + added("upstream_rq_cancelled");
+        let open = earlier.sum(port, "upstream_rq_active")
+            + earlier.sum(port, "upstream_rq_pending_active");
 
         CallCounts {
             // A request stays pending while the application's accept queue is full.
             begun: added("upstream_rq_total").max(added("upstream_rq_pending_total")),
             errors: failed.min(completed).saturating_sub(answered_by_envoy),
-            abandoned: reset + added("upstream_rq_cancelled"),
+            abandoned,
+            is_abandoned_at_once: abandoned > open,
             has_success: completed > failed || added("grpc.success") > 0,
         }
     }
@@ -113,6 +118,13 @@ mod tests {
             assert_eq!(calls.errors, errors, "{all:?}");
             assert_eq!(calls.has_success, has_success, "{all:?}");
         }
+    }
+
+    #[test]
+    fn calls_that_were_open_before_are_not_abandoned_at_once() {
+        let counters = ["upstream_rq_tx_reset", "upstream_rq_active"];
+        assert!(calls(PortProtocol::Http2, &counters[..1]).is_abandoned_at_once);
+        assert!(!calls(PortProtocol::Http2, &counters).is_abandoned_at_once);
     }
 
     #[test]

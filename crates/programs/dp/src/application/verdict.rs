@@ -49,7 +49,7 @@ const LATER_TRIAL: Duration = Duration::from_secs(1800);
 struct UnsuccessfulCalls {
     since: Instant,
     counts: CallCounts,
-    /// Whether the first abandoned call ended within [`EARLY_ABANDON_TIME`].
+    /// Whether the first abandoned call ended within [`EARLY_ABANDON_TIME`], or any at once.
     is_abandoned_early: bool,
     probe: Option<(Instant, ProbeResult)>,
 }
@@ -156,11 +156,12 @@ impl PortVerdict {
         if calls.abandoned > 0 && all.counts.abandoned == 0 {
             // If no call has begun since the last success, these may have waited since then.
             let began = match self.last_success {
-                Some(at) if all.counts.begun == 0 && now - at < LONG_POLL_LIMIT => at,
+                Some(at) if all.counts.begun == 0 => at,
                 _ => all.since,
             };
             all.is_abandoned_early = now - began <= EARLY_ABANDON_TIME;
         }
+        all.is_abandoned_early |= calls.is_abandoned_at_once;
         all.counts.begun += calls.begun;
         all.counts.errors += calls.errors;
         all.counts.abandoned += calls.abandoned;
@@ -301,6 +302,7 @@ mod tests {
         begun: 0,
         errors: 0,
         abandoned: 0,
+        is_abandoned_at_once: false,
         has_success: false,
     };
     const WAITING: CallCounts = CallCounts { begun: 10, ..IDLE };
@@ -413,6 +415,22 @@ mod tests {
             port.run(18, WAITING, result);
             port.run(600, ABANDONED, result);
             assert!(!port.has_failed);
+        }
+    }
+
+    #[test]
+    fn a_hang_after_a_quiet_time_is_noticed() {
+        let impatient = CallCounts {
+            is_abandoned_at_once: true,
+            ..ABANDONED
+        };
+        for first in [impatient, WAITING] {
+            let mut port = SimulatedPort::with_defaults(false);
+            port.run(2, WORKING, ANSWERS);
+            port.run(100, IDLE, HANGS);
+
+            port.run(2, first, HANGS);
+            assert!(port.run(10, ABANDONED, HANGS), "{first:?}");
         }
     }
 
