@@ -12,7 +12,7 @@ use ikada_model::{
     kinds::{
         zone_egress::ZoneEgress, zone_ingress::ZoneIngress, zone_proxy_insight::ZoneProxyInsight,
     },
-    labels::ORIGIN,
+    labels::{FAILING, NOT_READY, ORIGIN},
 };
 use ikada_world::World;
 use serde_json::Value;
@@ -78,6 +78,8 @@ pub enum ProxyHealth {
     NotReady {
         ready: usize,
         total: usize,
+        /// The watch has taken it out for a hang or for errors.
+        is_failing: bool,
     },
 }
 
@@ -130,7 +132,10 @@ impl ProxyHealth {
             ProxyHealth::Rejects { error, .. } => {
                 format!("it lacks its current configuration: {error}")
             }
-            ProxyHealth::NotReady { ready, total } => {
+            ProxyHealth::NotReady {
+                is_failing: true, ..
+            } => "its application hangs or fails its calls, or its sidecar hangs".to_owned(),
+            ProxyHealth::NotReady { ready, total, .. } => {
                 format!("{ready} of its {total} ports are ready")
             }
         })
@@ -203,7 +208,11 @@ fn readiness(proxy: &Resource) -> Option<ProxyHealth> {
     let (ready, total) = ports.fold((0, 0), |(ready, total), is_ready| {
         (ready + usize::from(is_ready), total + 1)
     });
-    (ready < total).then_some(ProxyHealth::NotReady { ready, total })
+    (ready < total).then_some(ProxyHealth::NotReady {
+        ready,
+        total,
+        is_failing: proxy.label(NOT_READY) == Some(FAILING),
+    })
 }
 
 impl Visibility {

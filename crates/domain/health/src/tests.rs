@@ -1,6 +1,6 @@
 use crate::{ProxyHealth, Survey, UnknownReason, Visibility, policy::Rollout};
 use ikada_api_types::health::HealthState::{self, Degraded, Failing, Healthy, Unknown};
-use ikada_model::{Json, Key, Kind, kri::synced_name, now};
+use ikada_model::{Json, Key, Kind, kri::synced_name, labels, now};
 use ikada_world::{Command, EntryMeta, Op, Put, World};
 use serde_json::{Value, json};
 
@@ -96,6 +96,23 @@ fn assert_services(world: &World, visibility: Visibility, expected: &[(&str, Hea
 }
 
 #[test]
+fn a_proxy_that_the_watch_found_failing_says_so() {
+    let [mut dataplane, insight] = sidecar("web-1", "NotReady", stream("cp-1"));
+    if let Op::Put(write) = &mut dataplane {
+        write
+            .labels
+            .insert(labels::NOT_READY.into(), labels::FAILING.into());
+    }
+    let world = world([dataplane, insight]);
+
+    let proxy = world.find(Kind::Dataplane, "m", "web-1").unwrap();
+    let status = east().proxy(&world, proxy).status();
+
+    assert_eq!(status.state, Failing);
+    assert!(status.reason.contains("hangs or fails"));
+}
+
+#[test]
 fn a_proxy_and_its_service_follow_the_connection_and_the_recorded_faults() {
     let open = || stream("cp-1");
     let rejects = ProxyHealth::Rejects {
@@ -143,7 +160,11 @@ fn a_proxy_and_its_service_follow_the_connection_and_the_recorded_faults() {
         (
             "NotReady",
             open(),
-            ProxyHealth::NotReady { ready: 0, total: 1 },
+            ProxyHealth::NotReady {
+                ready: 0,
+                total: 1,
+                is_failing: false,
+            },
             Failing,
         ),
     ];

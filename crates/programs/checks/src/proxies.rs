@@ -200,6 +200,13 @@ fn of_health(proxy: &Key, health: &ProxyHealth) -> Option<Finding> {
             "Correct the resource or free the port that the error names. The proxy keeps its \
              earlier configuration until then.",
         ),
+        ProxyHealth::NotReady {
+            is_failing: true, ..
+        } => (
+            Warning,
+            "Read the logs of the application and of its sidecar, and repair or restart the one \
+             that fails. The proxy then gets calls again.",
+        ),
         ProxyHealth::NotReady { .. } => (
             Warning,
             "Start the application, or correct the inbound's servicePort, serviceProbe or state.",
