@@ -22,7 +22,7 @@ use envoy_types::pb::envoy::{
 use ikada_model::mesh::MeshDefaults;
 
 /// The connections, requests and waiting requests of one cluster. This is more than the ports from
-/// which a machine can connect to one server, and still bounds the queue of a hung application.
+/// which a machine can connect to one server.
 pub(crate) const MAX_CONCURRENT: u32 = 65_536;
 const MAX_HEADERS: u32 = 1000;
 /// As on an inbound, this is twice the default of a client's MeshTimeout.
@@ -32,6 +32,30 @@ const STREAM_IDLE_SECONDS: i64 = 3600;
 pub(crate) const IGNORED_UPGRADES: &str = "[^Ww].*";
 /// A patch may allow any upgrade in a gateway's routes, which its listener does not contain.
 const IGNORED_UPGRADES_OF_GATEWAYS: &str = "TLS/.*";
+
+/// The requests that a cluster allows unless a policy limits them.
+pub(crate) struct RequestLimits {
+    pub(crate) active: u32,
+    pub(crate) pending: u32,
+}
+
+impl RequestLimits {
+    /// The requests of all clients pile up at the inbound of a hung application. At 32 KiB each,
+    /// they must fit into the 512 MiB of a Pod's sidecar.
+    pub(crate) fn of(is_http_inbound: bool) -> RequestLimits {
+        if is_http_inbound {
+            RequestLimits {
+                active: 8192,
+                pending: 1024,
+            }
+        } else {
+            RequestLimits {
+                active: MAX_CONCURRENT,
+                pending: MAX_CONCURRENT,
+            }
+        }
+    }
+}
 
 pub(crate) fn are_raised(mesh_view: &MeshView<'_>) -> bool {
     mesh_view.defaults() >= MeshDefaults::V0_5
@@ -81,14 +105,13 @@ fn is_passthrough(item: &ClusterItem) -> bool {
 }
 
 fn fill_thresholds(item: &mut ClusterItem) {
+    let is_http_inbound = matches!(item.part, ProxyPart::Inbound(_, it) if it.is_http());
+    let requests = RequestLimits::of(is_http_inbound);
+
     let limits = item.thresholds();
-    for limit in [
-        &mut limits.max_connections,
-        &mut limits.max_pending_requests,
-        &mut limits.max_requests,
-    ] {
-        *limit = limit.or(u32v(MAX_CONCURRENT));
-    }
+    limits.max_connections = limits.max_connections.or(u32v(MAX_CONCURRENT));
+    limits.max_requests = limits.max_requests.or(u32v(requests.active));
+    limits.max_pending_requests = limits.max_pending_requests.or(u32v(requests.pending));
 }
 
 /// Edits a cluster that carries the calls of applications, after the policies.

@@ -309,10 +309,12 @@ impl Sections<'_, '_> {
             return section;
         }
 
+        let is_inbound = matches!(port.role, Role::Inbound);
+        let requests = limits::RequestLimits::of(is_inbound && port.protocol.is_http());
         let raised = json!({
             "maxConnections": limits::MAX_CONCURRENT,
-            "maxPendingRequests": limits::MAX_CONCURRENT,
-            "maxRequests": limits::MAX_CONCURRENT,
+            "maxPendingRequests": requests.pending,
+            "maxRequests": requests.active,
         });
         let is_initial = |layer: &Layer| match &layer.source {
             Source::Resource(policy) => is_default_policy(policy),
@@ -322,7 +324,7 @@ impl Sections<'_, '_> {
             let mut written = layer.conf["connectionLimits"].entries();
             !is_initial(layer) && written.any(|(field, _)| raised.get(field).is_some())
         });
-        let is_own = matches!(port.role, Role::Inbound) && !has_policy;
+        let is_own = is_inbound && !has_policy;
         let is_raised = limits::are_raised(self.proxy)
             || (is_own && limits::are_raised_for_inbounds(self.proxy));
         if !is_raised {

@@ -14,6 +14,7 @@ use ikada_model::{JsonExt, labels::DEFAULTS};
 use serde_json::{Value, json};
 
 const RAISED: [Option<u64>; 3] = [Some(65_536); 3];
+const HTTP_INBOUND: [Option<u64>; 3] = [Some(65_536), Some(1024), Some(8192)];
 const TRANSPARENT: &str = "feature-transparent-proxy-in-dataplane-metadata";
 const APPLICATION: &str = "localhost:8001";
 const OUTSIDE: &str = "outbound:passthrough:ipv4";
@@ -55,7 +56,9 @@ fn in_an_older_mesh_only_our_sidecar_takes_more_than_1024_connections() {
     let ours = generate(&zone(), "shop", &[TRANSPARENT, RESILIENCE_FEATURE]);
     let stock = generate(&zone(), "shop", &[TRANSPARENT]);
 
-    for cluster in [APPLICATION, OUTSIDE, "inbound:passthrough:ipv4"] {
+    assert_eq!(limits(&ours, APPLICATION), HTTP_INBOUND);
+    assert_eq!(limits(&stock, APPLICATION), [None; 3]);
+    for cluster in [OUTSIDE, "inbound:passthrough:ipv4"] {
         assert_eq!(limits(&ours, cluster), RAISED);
         assert_eq!(limits(&stock, cluster), [None; 3]);
     }
@@ -72,7 +75,11 @@ fn the_label_raises_every_cluster_of_applications() {
         let xds = generate(&zone, proxy, &[RESILIENCE_FEATURE]);
         for (name, _) in xds[CLUSTER].entries() {
             let is_kept = kept.iter().any(|word| name.contains(word));
-            assert_eq!(limits(&xds, name) != RAISED, is_kept, "{proxy}: {name}");
+            assert_eq!(
+                limits(&xds, name)[0] != RAISED[0],
+                is_kept,
+                "{proxy}: {name}"
+            );
         }
     }
 }
@@ -81,7 +88,7 @@ fn the_label_raises_every_cluster_of_applications() {
 fn a_stock_sidecar_keeps_the_limit_that_ends_a_passthrough_loop() {
     let xds = generate(&adopted(), "shop", &[TRANSPARENT]);
 
-    assert_eq!(limits(&xds, APPLICATION), RAISED);
+    assert_eq!(limits(&xds, APPLICATION), HTTP_INBOUND);
     assert_eq!(limits(&xds, OUTSIDE), [None; 3]);
 }
 
@@ -105,7 +112,10 @@ fn a_policy_keeps_its_limit() {
     let newer = with_policy(adopted(), "MeshCircuitBreaker", &spec);
 
     assert_eq!(limits(&older, APPLICATION), [Some(7), None, None]);
-    assert_eq!(limits(&newer, APPLICATION), [Some(7), RAISED[1], RAISED[2]]);
+    assert_eq!(
+        limits(&newer, APPLICATION),
+        [Some(7), Some(1024), Some(8192)]
+    );
 }
 
 #[test]
