@@ -86,7 +86,7 @@ pub use memo::{
 pub use parts::{
     admin::{SEND_CLUSTER, SEND_FEATURE, SEND_PATH},
     http10::{HTTP10_ENABLED, HTTP10_LABEL},
-    resilience::{DRAIN_AFTER_FAILURE, RESILIENCE_FEATURE},
+    resilience::{DRAIN_AFTER_FAILURE, RESILIENCE_FEATURE, RETRY_PRIORITY_FEATURE},
 };
 pub use policies::{
     OPA_CLUSTER, POLICIES, Policy, ROUTE_LOG_SCRIPT,

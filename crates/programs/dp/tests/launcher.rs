@@ -314,6 +314,7 @@ fn waits_starts_and_stops() {
             "feature-strict-inbound-ports",
             "feature-reuse-port",
             "feature-resilient-connections",
+            "feature-retry-priorities",
             "feature-send-via-ikada-dp",
             "feature-otel-via-ikada-dp",
             "feature-embedded-dns",

@@ -72,6 +72,7 @@ fn metadata(launcher: Launcher) -> Value {
         features.extend([
             "feature-strict-inbound-addresses",
             ikada_envoy::RESILIENCE_FEATURE,
+            ikada_envoy::RETRY_PRIORITY_FEATURE,
             "feature-otel-via-ikada-dp",
             "feature-transparent-proxy-in-dataplane-metadata",
             ikada_model::kinds::mesh_opa::FEATURE,

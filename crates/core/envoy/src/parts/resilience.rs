@@ -35,6 +35,8 @@ use std::sync::Arc;
 
 /// The feature with which `ikada-dp` asks for listeners that differ from Kuma's.
 pub const RESILIENCE_FEATURE: &str = "feature-resilient-connections";
+/// The feature with which `ikada-dp` asks for retries that reach last resorts, since 0.5.0.
+pub const RETRY_PRIORITY_FEATURE: &str = "feature-retry-priorities";
 
 /// With this key in the metadata of an inbound's routes, `ikada-dp` drains the connection of a
 /// failed request from another zone. Other proxies ignore it.
@@ -55,6 +57,9 @@ pub(crate) struct Resilience {
     /// Whether calls get past unreachable instances without a policy. A first use needs that,
     /// because its endpoints can be one batch old. Both ways of loading get the same resources.
     pub(crate) skips_instances: bool,
+    /// Whether the proxy has [`RETRY_PRIORITY_FEATURE`].
+    #[serde(default)]
+    asks_for_priorities: bool,
 }
 
 impl Resilience {
@@ -64,6 +69,7 @@ impl Resilience {
             drains_only_inbounds: is_asked_for,
             skips_instances: proxy.defaults() >= MeshDefaults::V0_5
                 || (is_asked_for && matches!(Transparent::of(proxy), Ok(Some(_)))),
+            asks_for_priorities: proxy.context.metadata.has_feature(RETRY_PRIORITY_FEATURE),
         }
     }
 
@@ -126,7 +132,6 @@ pub(crate) fn connect_retries() -> RetryPolicy {
         num_retries: u32v(ATTEMPTS - 1),
         retry_host_predicate: vec![failover::omit_previous_hosts()],
         host_selection_retry_max_attempts: SELECTIONS,
-        retry_priority: Some(omit_previous_priorities(ATTEMPTS_PER_PRIORITY)),
         ..Default::default()
     }
 }
@@ -149,8 +154,12 @@ pub(crate) fn retry_connections(chain: &mut Chain) {
     }
 }
 
-/// Whether a sidecar's retry after an error may go to the next priority of these backends.
-pub(crate) fn may_change_priority(mesh_view: &MeshView<'_>, backends: &[Arc<Destination>]) -> bool {
+/// Whether a sidecar's retry may go to the next priority of these backends.
+pub(crate) fn may_change_priority(
+    mesh_view: &MeshView<'_>,
+    client: Resilience,
+    backends: &[Arc<Destination>],
+) -> bool {
     let mut kinds = backends
         .iter()
         .map(|backend| backend.kri.as_ref().map(|kri| kri.kind));
@@ -159,7 +168,9 @@ pub(crate) fn may_change_priority(mesh_view: &MeshView<'_>, backends: &[Arc<Dest
         kinds.all(|kind| kind != Some(Kind::MeshExternalService))
     } else {
         // A repeated POST must stay in its zone, and only a MeshService never leads to two.
-        !backends.is_empty() && kinds.all(|kind| kind == Some(Kind::MeshService))
+        client.asks_for_priorities
+            && !backends.is_empty()
+            && kinds.all(|kind| kind == Some(Kind::MeshService))
     }
 }
 
@@ -188,7 +199,7 @@ pub(crate) fn select_other_hosts(policy: &mut RetryPolicy, changes_priority: boo
     let selects_hosts = !policy.retry_host_predicate.is_empty()
         || policy.retry_priority.is_some()
         || policy.host_selection_retry_max_attempts != 0;
-    if selects_hosts {
+    if selects_hosts && *policy != connect_retries() {
         return;
     }
 

@@ -108,7 +108,6 @@ fn retry_policy(retry: &Retry) -> Option<RetryPolicy> {
             base_interval: duration(Some(backoff(retry))),
             max_interval: None,
         }),
-        retry_priority: None,
         ..resilience::connect_retries()
     })
 }

@@ -289,7 +289,8 @@ fn make_way(
             route_options::override_policies(route, options);
         }
         if said.client.resilience.skips_instances {
-            let changes_priority = resilience::may_change_priority(mesh_view, &needed);
+            let changes_priority =
+                resilience::may_change_priority(mesh_view, said.client.resilience, &needed);
             resilience::retry_elsewhere(&mut chain, changes_priority);
         }
         if needed.iter().any(|backend| backend.has_session_affinity()) {

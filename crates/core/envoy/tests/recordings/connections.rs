@@ -7,7 +7,7 @@ use crate::{
     real_envoy::validate,
 };
 use ikada_envoy::{
-    HTTP10_LABEL, ProxyMetadata, RESILIENCE_FEATURE,
+    HTTP10_LABEL, ProxyMetadata, RESILIENCE_FEATURE, RETRY_PRIORITY_FEATURE,
     type_urls::{CLUSTER, LISTENER},
 };
 use ikada_model::JsonExt;
@@ -147,6 +147,21 @@ fn an_installed_sidecar_skips_unreachable_instances_unless_a_policy_decides() {
             ledger(&with_conf(kind, conf))["outlierDetection"].is_null(),
             "{kind}"
         );
+    }
+}
+
+#[test]
+fn in_an_older_mesh_only_a_sidecar_that_asks_retries_in_other_priorities() {
+    let mut with_retry = zone();
+    let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"http": {"numRetries": 5}}}]);
+    let policy = json!({"type": "MeshRetry", "mesh": "default", "name": "p", "spec": {"to": to}});
+    with_retry.put_in_zone(&policy, ZONE);
+    let mut asking = INSTALLED.to_vec();
+    asking.push(RETRY_PRIORITY_FEATURE);
+
+    for zone in [zone(), with_retry] {
+        assert!(retries(&of(&zone, "shop", INSTALLED))["retryPriority"].is_null());
+        assert!(retries(&of(&zone, "shop", &asking))["retryPriority"].is_object());
     }
 }
 

@@ -19,6 +19,7 @@ use crate::{
 use envoy_types::pb::envoy::config::cluster::v3::cluster::DiscoveryType;
 use ikada_model::JsonExt;
 use ikada_policy::budget;
+use prost::Message;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
@@ -154,9 +155,10 @@ const ADDITIONS: &[Addition] = &[
         type_url: VIRTUAL_HOST,
         fields: &[&["routes", EACH, "route", "retryPolicy"]],
         is_own: |_, retries| {
-            retries["retryOn"] == "connect-failure"
+            let has_priorities = retries["retryOn"] == "connect-failure"
                 && retries["retryPriority"].is_object()
-                && retries["retryBackOff"].is_null()
+                && retries["retryBackOff"].is_null();
+            has_priorities || *retries == *CONNECT_RETRIES
         },
         rivals: &[&["retryPolicy"], &["routes", EACH, "route", "retryPolicy"]],
         ..OF_CLUSTER
@@ -192,6 +194,14 @@ static SAMPLES: LazyLock<[Value; 2]> = LazyLock::new(|| {
         ]
     };
     budget::run(budget::Limits::POLICY, both).unwrap_or_default()
+});
+
+static CONNECT_RETRIES: LazyLock<Value> = LazyLock::new(|| {
+    let as_json = || {
+        let bytes = resilience::connect_retries().encode_to_vec();
+        json::to_value("envoy.config.route.v3.RetryPolicy", &bytes).unwrap_or_default()
+    };
+    budget::run(budget::Limits::POLICY, as_json).unwrap_or_default()
 });
 
 fn is_in_sample(path: Path, value: &Value) -> bool {
