@@ -12,6 +12,7 @@
 mod answers;
 mod counters;
 mod listener;
+mod overload;
 mod port;
 mod probe;
 mod verdict;
@@ -23,10 +24,16 @@ use ikada_dp_common::{
     logging::ThrottledWarning,
 };
 use port::ApplicationPort;
-use std::{fs, net::SocketAddr, time::Duration};
+use std::{
+    fs,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 
 /// The default MeshRetry spreads its attempts over about 400 ms, so most calls outlast this.
 const INTERVAL: Duration = Duration::from_millis(200);
+/// Retries reach a stopped application for this long, in case that it only restarts.
+const RESTART_TIME: Duration = Duration::from_secs(30);
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// This file exists while Envoy may be out of service, so that a reload does not forget it.
 const MARKER: &str = "application-stopped";
@@ -81,6 +88,7 @@ pub async fn watch(
     let mut answers = AnswerWatch::new(ports);
     // It is `None` while Envoy's state is unknown.
     let mut applied = (!was_stopped).then_some(false);
+    let mut last_open = Instant::now();
     let warning = ThrottledWarning::default();
     loop {
         let is_closed = application.is_stopped().await;
@@ -93,10 +101,16 @@ pub async fn watch(
             answers.forget_failures();
         }
 
-        let is_failing = answers.is_failing();
+        if !is_closed {
+            last_open = Instant::now();
+        }
+        let is_failing = answers.is_failing() || (is_closed && last_open.elapsed() >= RESTART_TIME);
         readiness.set_application_failing(is_failing);
         let is_stopped = is_closed || is_failing;
-        if applied != Some(is_stopped) {
+        // The watch must neither take over its owner's drain nor end it.
+        if applied != Some(is_stopped)
+            && (applied != Some(false) || !readiness.is_drained_by_owner().await)
+        {
             readiness.set_application_stopped(true);
             if let Err(error) = dir.write_secret(MARKER, &[]) {
                 warning.log(format_args!(

@@ -9,6 +9,7 @@
 
 use super::{
     counters::CallCounts,
+    overload::OverloadDetector,
     port::PortProtocol,
     probe::{ProbeOutcome, ProbeResult},
 };
@@ -89,6 +90,7 @@ pub struct PortVerdict {
     failure: Option<PortFailure>,
     /// When real calls began to try the port again, until one succeeds.
     trial: Option<Instant>,
+    overload: OverloadDetector,
 }
 
 impl PortVerdict {
@@ -105,6 +107,7 @@ impl PortVerdict {
             unsuccessful: None,
             failure: None,
             trial: None,
+            overload: OverloadDetector::default(),
         }
     }
 
@@ -166,8 +169,15 @@ impl PortVerdict {
         all.counts.errors += calls.errors;
         all.counts.abandoned += calls.abandoned;
         all.probe = probe.map(|result| (now, result)).or(all.probe);
+        let began = all.since;
 
         self.failure = self.find_failure(now);
+        if let Some(failure) = self.failure
+            && failure.probe.handler == ProbeOutcome::TimedOut
+            && !self.overload.note_stall(began, now)
+        {
+            self.failure = None;
+        }
         (has_calls && self.needs_probe(now)).then_some(PROBE_TIMEOUT)
     }
 
@@ -189,6 +199,7 @@ impl PortVerdict {
         };
         self.last_success = Some(now);
         self.trial = None;
+        self.overload.note_answer(now);
         self.forget_failures();
     }
 
@@ -199,6 +210,7 @@ impl PortVerdict {
         now: Instant,
     ) {
         if probe.is_some_and(|result| result.is_better_than(failure.probe)) {
+            self.overload.note_answer(now);
             self.forget_failures();
         } else if now >= failure.trial_at {
             self.trial = Some(now);
@@ -386,6 +398,30 @@ mod tests {
                 assert!(port.run(900, IDLE, result));
                 assert!(!port.run(10, IDLE, ANSWERS));
             }
+        }
+    }
+
+    #[test]
+    fn a_port_that_answers_only_without_load_stays_for_a_limited_time() {
+        let mut port = SimulatedPort::with_defaults(false);
+        port.run(12, WORKING, ANSWERS);
+        for _ in 0..2 {
+            assert!(port.run(18, ABANDONED, HANGS));
+            assert!(!port.run(10, IDLE, ANSWERS));
+            port.run(2, WORKING, ANSWERS);
+        }
+
+        assert!(!port.run(500, ABANDONED, HANGS));
+        assert!(port.run(200, ABANDONED, HANGS));
+    }
+
+    #[test]
+    fn hangs_with_working_times_between_them_are_no_overload() {
+        let mut port = SimulatedPort::with_defaults(false);
+        for _ in 0..5 {
+            port.run(20, WORKING, ANSWERS);
+            assert!(port.run(18, ABANDONED, HANGS));
+            assert!(!port.run(10, IDLE, ANSWERS));
         }
     }
 
