@@ -121,12 +121,21 @@ pub struct Saved {
 /// The instances that an assignment has, or has had last.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct KnownInstances {
-    /// Each is an encoded `Address` of Envoy.
-    #[prost(bytes = "vec", repeated, tag = "1")]
-    pub addresses: Vec<Vec<u8>>,
+    #[prost(message, repeated, tag = "3")]
+    pub addresses: Vec<KnownAddress>,
     /// The assignment is empty now.
     #[prost(bool, tag = "2")]
     pub has_lost_all: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct KnownAddress {
+    /// It is an `Address` of Envoy.
+    #[prost(bytes = "vec", tag = "1")]
+    pub encoded: Vec<u8>,
+    /// When it left the assignment, in Unix seconds.
+    #[prost(uint64, optional, tag = "2")]
+    pub left_at: Option<u64>,
 }
 
 /// What a first use falls back to if the current manifest fails.

@@ -20,7 +20,7 @@ use ikada_first_use::{HEADER, REPORT_TYPE, catalogue};
 use parking_lot::Mutex;
 use std::{
     sync::{Arc, OnceLock},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 use tokio::{
     net::UnixListener,
@@ -216,6 +216,7 @@ impl Session {
     /// Tells the machine of an event, and sends what follows from it.
     pub(super) fn step(&self, event: impl FnOnce(&mut Machine)) {
         let state = &mut *self.state.lock();
+        state.machine.set_time(SystemTime::now());
         event(&mut state.machine);
         let mut output = state.machine.poll();
         if let Some(lists) = &mut state.lists {

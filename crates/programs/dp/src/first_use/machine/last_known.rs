@@ -5,14 +5,45 @@
 
 use super::Machine;
 use crate::first_use::{
-    saved::KnownInstances,
+    saved::{KnownAddress, KnownInstances},
     wire::{ENDPOINTS, Request, Resource, Response},
 };
-use ikada_envoy::last_known::{self, AssignedEndpoints};
-use std::collections::{BTreeMap, BTreeSet};
+use ikada_envoy::last_known::{self, AssignedEndpoints, EncodedAddress};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 /// The most addresses that are kept for one assignment.
 const MAX_INSTANCES: usize = 16;
+/// An instance that left more than this long before the last endpoint is not among the last ones.
+const SHUTDOWN_SECONDS: u64 = 600;
+
+/// Instances leave one by one, so those that have left are kept a while, unless a new one arrives.
+fn follow_instances(known: &mut Vec<KnownAddress>, all: &[EncodedAddress], now: u64) {
+    let current = &all[..all.len().min(MAX_INSTANCES)];
+    let is_known = |address: &EncodedAddress| known.iter().any(|it| it.encoded == *address);
+    if !current.iter().all(is_known) {
+        *known = current
+            .iter()
+            .map(|address| KnownAddress {
+                encoded: address.clone(),
+                left_at: None,
+            })
+            .collect();
+    }
+
+    known.retain_mut(|address| {
+        address.left_at = if current.contains(&address.encoded) {
+            None
+        } else {
+            address.left_at.or(Some(now))
+        };
+        address
+            .left_at
+            .is_none_or(|at| now.abs_diff(at) <= SHUTDOWN_SECONDS)
+    });
+}
 
 #[derive(Default)]
 pub struct LastKnown {
@@ -20,6 +51,7 @@ pub struct LastKnown {
     /// The control plane has been absent for longer than a move to another node takes.
     is_outage: bool,
     is_in_use: bool,
+    unix_seconds: u64,
 }
 
 impl LastKnown {
@@ -46,14 +78,16 @@ impl LastKnown {
             .by_assignment
             .entry(assignment.name.clone())
             .or_default();
-        known.has_lost_all = endpoints == AssignedEndpoints::Empty && !known.addresses.is_empty();
-        // Instances leave one by one, so those that have left are kept until a new one arrives.
-        if let AssignedEndpoints::Instances(all) = &endpoints {
-            let current = &all[..all.len().min(MAX_INSTANCES)];
-            if !current.iter().all(|it| known.addresses.contains(it)) {
-                known.addresses = current.to_vec();
+        match &endpoints {
+            AssignedEndpoints::Empty if known.has_lost_all => {}
+            AssignedEndpoints::Empty => {
+                follow_instances(&mut known.addresses, &[], self.unix_seconds);
+            }
+            AssignedEndpoints::Instances(all) => {
+                follow_instances(&mut known.addresses, all, self.unix_seconds);
             }
         }
+        known.has_lost_all = endpoints == AssignedEndpoints::Empty && !known.addresses.is_empty();
         known.has_lost_all
     }
 
@@ -67,13 +101,22 @@ impl LastKnown {
                 instances = known.addresses.len(),
                 "no control plane answers, so calls go to the last known instances"
             );
-            body.value = last_known::assignment(&assignment.name, &known.addresses).into();
+            let addresses: Vec<_> = known
+                .addresses
+                .iter()
+                .map(|it| it.encoded.clone())
+                .collect();
+            body.value = last_known::assignment(&assignment.name, &addresses).into();
             assignment.version.push_str("-last-known");
         }
     }
 }
 
 impl Machine {
+    pub fn set_time(&mut self, now: SystemTime) {
+        self.last_known.unix_seconds = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    }
+
     pub fn set_outage(&mut self, is_outage: bool) {
         self.last_known.is_outage = is_outage;
     }

@@ -4,6 +4,7 @@ use super::*;
 use ikada_envoy::json::{from_value, to_value};
 use ikada_model::JsonExt;
 use serde_json::{Value, json};
+use std::time::{Duration, UNIX_EPOCH};
 
 const TLS_CONTEXT: &str =
     "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext";
@@ -77,6 +78,20 @@ fn the_last_instances_are_endpoints_only_during_an_outage() {
 
     machine.set_outage(false);
     assert_eq!(sent_ports(&mut machine), Some(Vec::new()));
+}
+
+#[test]
+fn an_instance_that_left_long_before_the_last_one_is_not_called() {
+    let hour = Duration::from_secs(3600);
+    let mut machine = after_instances("exact", &[&[1, 2], &[1]]);
+    machine.set_time(UNIX_EPOCH + hour);
+    respond(&mut machine, ENDPOINTS, &json!({}));
+    assert_eq!(sent_ports(&mut machine), Some(Vec::new()));
+
+    machine.set_time(UNIX_EPOCH + hour * 2);
+    machine.set_outage(true);
+
+    assert_eq!(sent_ports(&mut machine), Some(vec![1]));
 }
 
 #[test]
