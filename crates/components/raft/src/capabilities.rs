@@ -242,7 +242,7 @@ impl RaftStore {
             .missing()
             .iter()
             .copied()
-            .filter(|missing| *missing != Capability::Projection)
+            .filter(|missing| !matches!(missing, Capability::Projection | Capability::LastResorts))
             .collect();
         if missing.is_empty() {
             return Ok(joining);

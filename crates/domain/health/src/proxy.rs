@@ -78,7 +78,7 @@ pub enum ProxyHealth {
     NotReady {
         ready: usize,
         total: usize,
-        /// The watch has taken it out for a hang or for errors.
+        /// The watch has taken it out for a hang, for errors or for a lasting stop.
         is_failing: bool,
     },
 }
@@ -134,7 +134,9 @@ impl ProxyHealth {
             }
             ProxyHealth::NotReady {
                 is_failing: true, ..
-            } => "its application hangs or fails its calls, or its sidecar hangs".to_owned(),
+            } => {
+                "its application is down, hangs or fails its calls, or its sidecar hangs".to_owned()
+            }
             ProxyHealth::NotReady { ready, total, .. } => {
                 format!("{ready} of its {total} ports are ready")
             }

@@ -110,6 +110,8 @@ pub enum Capability {
     EvictionByWriter,
     /// The node knows the label by which a Mesh asks for the meanings of Kuma 3.0.
     V3Semantics,
+    /// The node keeps an instance that only the watch has taken out among the endpoints.
+    LastResorts,
 }
 
 impl Capability {
@@ -125,6 +127,7 @@ impl Capability {
                 Capability::Projection,
                 Capability::EvictionByWriter,
                 Capability::V3Semantics,
+                Capability::LastResorts,
             ])
     }
 
@@ -137,6 +140,7 @@ impl Capability {
             Capability::Projection => "kds:Projection".to_owned(),
             Capability::EvictionByWriter => "history:EvictionByWriter".to_owned(),
             Capability::V3Semantics => "Mesh.v3Semantics".to_owned(),
+            Capability::LastResorts => "xds:LastResorts".to_owned(),
         }
     }
 
@@ -146,9 +150,10 @@ impl Capability {
             Capability::Kind(kind) => Some(kind),
             Capability::Field(field) => Some(field.kind),
             Capability::V3Semantics => Some(Kind::Mesh),
-            Capability::Operation(_) | Capability::Projection | Capability::EvictionByWriter => {
-                None
-            }
+            Capability::Operation(_)
+            | Capability::Projection
+            | Capability::EvictionByWriter
+            | Capability::LastResorts => None,
         }
     }
 
@@ -161,6 +166,7 @@ impl Capability {
             }
             Capability::Operation(operation) => Operation::of(op).contains(&operation),
             Capability::Field(_)
+            | Capability::LastResorts
             | Capability::Projection
             | Capability::EvictionByWriter
             | Capability::V3Semantics => false,
@@ -173,6 +179,7 @@ impl Capability {
             Capability::Kind(needed) => needed == kind,
             Capability::Field(field) => field.kind == kind && field.is_set(&spec.parsed()),
             Capability::Operation(_)
+            | Capability::LastResorts
             | Capability::Projection
             | Capability::EvictionByWriter
             | Capability::V3Semantics => false,
@@ -213,6 +220,7 @@ impl fmt::Display for Capability {
             Capability::Projection => f.write_str("the capabilities of zones"),
             Capability::EvictionByWriter => f.write_str("a history that drops revisions by writer"),
             Capability::V3Semantics => f.write_str("the label ikada.io/semantics of a Mesh"),
+            Capability::LastResorts => f.write_str("instances that are last resorts"),
         }
     }
 }

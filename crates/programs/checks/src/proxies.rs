@@ -204,8 +204,8 @@ fn of_health(proxy: &Key, health: &ProxyHealth) -> Option<Finding> {
             is_failing: true, ..
         } => (
             Warning,
-            "Read the logs of the application and of its sidecar, and repair or restart the one \
-             that fails. The proxy then gets calls again.",
+            "Start the application if it is down. Otherwise read its log and that of its sidecar, \
+             and repair or restart the one that fails.",
         ),
         ProxyHealth::NotReady { .. } => (
             Warning,

@@ -130,7 +130,7 @@ impl Readiness {
         self.has_new_defaults.load(Ordering::Relaxed)
     }
     /// Whether the owner has stopped the proxy, or has drained it through Envoy's admin API.
-    async fn is_drained_by_owner(&self) -> bool {
+    pub async fn is_drained_by_owner(&self) -> bool {
         if self.terminating.load(Ordering::Relaxed) {
             return true;
         }
@@ -327,6 +327,24 @@ mod tests {
         admin::call(&at, http::Method::GET, path, Duration::from_secs(2))
             .await
             .unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_drain_is_the_owners_unless_the_watch_began_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(serve_http(stream, |_| async {
+                    Response::new(Full::from("DRAINING\n"))
+                }));
+            }
+        });
+        let readiness = Readiness::new(Some(AdminAddress::Tcp(address.ip(), address.port())), None);
+
+        assert!(readiness.is_drained_by_owner().await);
+        readiness.set_application_stopped(true);
+        assert!(!readiness.is_drained_by_owner().await);
     }
 
     #[tokio::test]

@@ -70,7 +70,7 @@ fn registered_address(world: &World, id: &ProxyId) -> Option<IpAddr> {
 }
 
 /// Whether no load balancer or NAT gateway was between the proxy and the node.
-fn is_direct(world: &World, id: &ProxyId, source: Option<IpAddr>) -> bool {
+pub(crate) fn is_direct(world: &World, id: &ProxyId, source: Option<IpAddr>) -> bool {
     source.is_none_or(|ip| ip.is_loopback() || registered_address(world, id) == Some(ip))
 }
 

@@ -2,7 +2,7 @@
 
 pub(crate) mod abandoned;
 mod departures;
-mod deregistration;
+pub(crate) mod deregistration;
 pub(crate) mod disconnect;
 pub(crate) mod evacuation;
 pub(crate) mod first_generation;

@@ -3,7 +3,11 @@
 //! Clients cannot always notice that themselves. The kernel still accepts their connections, so an
 //! ingress or a TCP client without mTLS sees no failure.
 
-use crate::{Proxies, ProxyId, connect::liveness::Departure};
+use crate::{
+    Proxies, ProxyId,
+    connect::{deregistration::is_direct, liveness::Departure},
+    subscriptions,
+};
 use ikada_model::{Dataplane, dataplane::State};
 use std::{net::SocketAddr, time::Duration};
 
@@ -27,19 +31,31 @@ impl Proxies {
             return false;
         };
         let is_machine_silent = self.liveness.departure(peer, 0) != Departure::Closed;
-        if is_machine_silent || self.had_fault_within(timeout) {
+        if is_machine_silent || self.had_fault_within(timeout) || !self.keeps_last_resorts() {
             return false;
         }
 
+        let world = self.store.world();
+        let newest = world
+            .get(&id.insight())
+            .and_then(|insight| subscriptions(insight).last());
+        if newest.is_some_and(|it| *it.control_plane_instance_id != *self.options.instance_id) {
+            return false;
+        }
+        let source = peer.map(|peer| peer.ip());
+        let has_direct_path = is_direct(&world, id, source);
+
+        // The kernel of a frozen load balancer answers too, so only reports through it clear it.
         let table = self.health.table.lock();
         let ages: Vec<_> = table
             .iter()
             .filter(|(other, _)| *other != id)
+            .filter(|(_, entry)| has_direct_path || entry.peer.map(|peer| peer.ip()) == source)
             .take(SAMPLED_STREAMS)
             .map(|(_, entry)| entry.reported.lock().elapsed())
             .collect();
         let overdue = ages.iter().filter(|age| **age > timeout / 2).count();
-        overdue * 2 <= ages.len()
+        overdue * 2 <= ages.len() && (has_direct_path || !ages.is_empty())
     }
 
     pub(super) fn has_unready_inbound(&self, id: &ProxyId) -> bool {

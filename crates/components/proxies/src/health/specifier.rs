@@ -49,6 +49,8 @@ pub(super) struct Subject<'a> {
     /// (`meshServices.mode: Exclusive`).
     pub(super) exclusive: bool,
     pub(super) defaults: MeshDefaults,
+    /// Whether all nodes of the cluster know last resorts.
+    pub(super) keeps_last_resorts: bool,
     /// The IP address of each resolved DNS name.
     pub(super) hosts: &'a BTreeMap<String, String>,
 }
@@ -208,7 +210,8 @@ fn admin(subject: &Subject<'_>, health: &Health) -> Option<ClusterHealthCheck> {
 fn sidecar(subject: &Subject<'_>, health: &Health) -> Vec<ClusterHealthCheck> {
     let meta = subject.metadata;
     let networking = &subject.dataplane.networking;
-    if !meta.has_feature(RESILIENCE_FEATURE)
+    if !subject.keeps_last_resorts
+        || !meta.has_feature(RESILIENCE_FEATURE)
         || !(1..=65_535).contains(&meta.readiness_port)
         || networking.inbound.is_empty()
     {
@@ -358,6 +361,7 @@ mod tests {
                 metadata: &metadata,
                 exclusive,
                 defaults: MeshDefaults::default(),
+                keeps_last_resorts: true,
                 hosts: &hosts,
             },
             &config.health,

@@ -116,8 +116,8 @@ async fn run(
             "the first request must be a health check request with a node",
         ));
     };
-    let mut session = Session::open(proxies, id, &node, credential.as_deref()).await?;
-    session.serve(&node.id, peer, &mut requests, answers).await
+    let mut session = Session::open(proxies, id, peer, &node, credential.as_deref()).await?;
+    session.serve(&node.id, &mut requests, answers).await
 }
 
 /// A stream whose proxy is known.
@@ -127,6 +127,7 @@ struct Session {
     metadata: ProxyMetadata,
     entry: Arc<Entry>,
     sent: Option<HealthCheckSpecifier>,
+    keeps_last_resorts: bool,
     opened: Instant,
     has_reported: bool,
     has_been_ready: bool,
@@ -138,6 +139,7 @@ impl Session {
     async fn open(
         proxies: Arc<Proxies>,
         stream: u64,
+        peer: Option<SocketAddr>,
         node: &Node,
         credential: Option<&str>,
     ) -> Result<Session, Status> {
@@ -170,6 +172,7 @@ impl Session {
         let entry = Arc::new(Entry {
             id: stream,
             grant: principal.grant,
+            peer,
             reported: Mutex::new(Instant::now()),
             changed: Notify::new(),
             end: watch::channel(None).0,
@@ -192,6 +195,7 @@ impl Session {
             proxies.health.end_streams();
         }
         Ok(Session {
+            keeps_last_resorts: proxies.keeps_last_resorts(),
             proxies,
             id,
             metadata,
@@ -207,7 +211,6 @@ impl Session {
     async fn serve(
         &mut self,
         node_id: &str,
-        peer: Option<SocketAddr>,
         requests: &mut Requests,
         answers: &Answers,
     ) -> Result<(), Status> {
@@ -236,13 +239,18 @@ impl Session {
                     Some(_) => {}
                 },
                 () = sleep_until(overdue_at.unwrap_or(self.opened)), if overdue_at.is_some() => {
-                    self.miss_report(peer);
+                    self.miss_report();
                 }
             }
         }
     }
 
     fn receive(&mut self, report: Report) {
+        if self.keeps_last_resorts != self.proxies.keeps_last_resorts() {
+            self.keeps_last_resorts = !self.keeps_last_resorts;
+            self.entry.changed.notify_one();
+        }
+
         let now = Instant::now();
         *self.entry.reported.lock() = now;
         self.has_been_ready |= report.envoy_is_ready();
@@ -270,10 +278,10 @@ impl Session {
         }
     }
 
-    fn miss_report(&mut self, peer: Option<SocketAddr>) {
+    fn miss_report(&mut self) {
         self.overdue_at = Some(Instant::now() + OVERDUE_PAUSE);
         self.expect_report_only_in_service();
-        if self.overdue_at.is_some() && self.proxies.is_hung(&self.id, peer) {
+        if self.overdue_at.is_some() && self.proxies.is_hung(&self.id, self.entry.peer) {
             tracing::debug!(proxy = %self.id, "a connected proxy sends no health reports");
             self.proxies.found(&self.id, Report::last_resort());
         }
@@ -312,6 +320,7 @@ impl Session {
             metadata: &self.metadata,
             exclusive: mesh.is_some_and(|m| m.mesh_services.mode == MeshServicesMode::Exclusive),
             defaults: world.mesh_defaults(&self.id.mesh),
+            keeps_last_resorts: self.keeps_last_resorts,
             hosts: &settings.hosts,
         };
         Some(specifier::specifier(&subject, &self.proxies.options.health))

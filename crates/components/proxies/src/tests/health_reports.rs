@@ -15,6 +15,8 @@ use ikada_model::{
     dataplane::InboundAvailability::{self, LastResort, Ready, TakenOut},
     labels::{FAILING, NOT_READY},
 };
+use ikada_world::{Capabilities, Capability};
+use ikada_xds::PeerAddr;
 use tokio::{sync::mpsc, time::sleep};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 
@@ -47,6 +49,10 @@ struct ReportingProxy {
 
 impl ReportingProxy {
     async fn connect(bench: &Bench, name: &str) -> ReportingProxy {
+        Self::connect_from(bench, name, "127.0.0.1:4000").await
+    }
+
+    async fn connect_from(bench: &Bench, name: &str, peer: &str) -> ReportingProxy {
         let session = bench.connect(name).await;
         let (requests, receiver) = mpsc::channel(8);
         let first = RequestType::HealthCheckRequest(HealthCheckRequest {
@@ -63,10 +69,14 @@ impl ReportingProxy {
                 request_type: Some(request),
             }
         });
+        let mut request = tonic::Request::new(stream);
+        request
+            .extensions_mut()
+            .insert(PeerAddr(peer.parse().unwrap()));
         let service = crate::health::service(bench.proxies.clone());
         let mut client = HealthDiscoveryServiceClient::new(service);
         let mut answers = client
-            .stream_health_check(stream)
+            .stream_health_check(request)
             .await
             .unwrap()
             .into_inner();
@@ -154,6 +164,35 @@ async fn a_last_resort_stays_one_until_its_proxy_restarts() {
     drop(session);
     let _session = bench.connect("web").await;
     assert_eq!(availability(&bench, "web"), Ready);
+}
+
+#[tokio::test(start_paused = true)]
+async fn silence_behind_a_load_balancer_counts_only_while_it_passes_other_reports() {
+    let (bench, web) = start().await;
+    let far = ReportingProxy::connect_from(&bench, "far", "192.0.2.9:1").await;
+    far.report(1, &[READY]).await;
+
+    web.report(60, &[READY]).await;
+    assert_eq!(availability(&bench, "far"), Ready);
+
+    let other = ReportingProxy::connect_from(&bench, "other", "192.0.2.9:2").await;
+    other.report(5, &[READY]).await;
+    assert_eq!(availability(&bench, "far"), LastResort);
+}
+
+#[tokio::test(start_paused = true)]
+async fn silence_counts_only_once_all_members_know_last_resorts() {
+    let (bench, web) = start().await;
+    let older = Capabilities::default().without([Capability::LastResorts]);
+    bench.store.conditions().members = [("old".to_owned(), older)].into_iter().collect();
+    web.report(1, &[READY]).await;
+
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(availability(&bench, "web"), Ready);
+
+    bench.store.conditions().members = Default::default();
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(availability(&bench, "web"), LastResort);
 }
 
 #[tokio::test(start_paused = true)]
