@@ -1,8 +1,9 @@
 //! Notices an operation of the disk while it hangs.
 //!
-//! Each call is timed by itself, so a slow disk is fit however many calls a write takes. A periodic
-//! probe finds the hung disk of an idle node, and ends the alarm.
+//! Each call is timed by itself, however many calls a write takes. A periodic probe finds the hung
+//! disk of an idle node, and ends the alarm. It also finds a disk that is too slow for writes.
 
+use super::CHECK_INTERVAL;
 use crate::store::RaftStore;
 use ikada_store::disk::{Disk, DiskFile, DiskLock, OpenMode};
 use parking_lot::Mutex;
@@ -17,6 +18,13 @@ use std::{
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 /// In the directory of snapshots, where a start removes every temporary file.
 const PROBE_FILE: &str = "probe.tmp";
+/// So many probes in a row begin or end the alarm of a slow disk.
+const CONFIRMING_PROBES: u32 = 3;
+
+/// A write waits for the running sync and then for its own, and both must end within its deadline.
+fn slow_sync_limit(write_deadline: Duration) -> Duration {
+    (write_deadline * 2 / 5).max(2 * CHECK_INTERVAL)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DiskWork {
@@ -55,9 +63,27 @@ struct WatchState {
     next_id: u64,
     pending: BTreeMap<u64, PendingWork>,
     overdue: Option<DiskWork>,
+    /// The limit that the syncs of a slow disk exceed.
+    slower_than: Option<Duration>,
+    /// How many probes in a row have contradicted `slower_than`.
+    contrary_probes: u32,
 }
 
 impl WatchState {
+    fn record_probe_time(&mut self, took: Duration, limit: Duration) {
+        let found = (took >= limit).then_some(limit);
+        if found == self.slower_than {
+            self.contrary_probes = 0;
+            return;
+        }
+
+        self.contrary_probes += 1;
+        if self.contrary_probes >= CONFIRMING_PROBES {
+            self.slower_than = found;
+            self.contrary_probes = 0;
+        }
+    }
+
     fn find_overdue(&self) -> Option<DiskWork> {
         let overdue = self.pending.values().find(|work| work.is_overdue());
         overdue.map(|work| work.kind)
@@ -107,15 +133,28 @@ impl DiskWatch {
     }
 
     /// Ends the alarm, unless the probe or anything else is overdue.
-    fn finish_probe(&self, probe: WorkGuard<'_>) {
+    fn finish_probe(&self, probe: WorkGuard<'_>, write_deadline: Duration) {
         let mut state = self.0.lock();
         state.overdue = state.find_overdue();
+
+        // A probe begins right after a check, and its time is counted from the next one.
+        let waited = state.pending.get(&probe.id).and_then(|work| work.waited);
+        let took = waited.map_or(Duration::ZERO, |waited| waited + CHECK_INTERVAL);
+        state.record_probe_time(took, slow_sync_limit(write_deadline));
+
         drop(state);
         drop(probe);
     }
 
     pub(crate) fn alarm(&self) -> Option<String> {
-        let kind = self.0.lock().overdue?;
+        let state = self.0.lock();
+        let Some(kind) = state.overdue else {
+            return Some(format!(
+                "the disk of this node is too slow for writes: each sync takes over {} s",
+                state.slower_than?.as_secs()
+            ));
+        };
+
         let what = match kind {
             DiskWork::Small => "a write or sync",
             DiskWork::Snapshot => "a write or sync of a snapshot",
@@ -179,7 +218,7 @@ impl RaftStore {
             // Nothing blocks in a simulation, whose disk only says how long a sync takes.
             let probe = self.health.disk.begin(DiskWork::Small);
             tokio::time::sleep(self.disk.sync_delay()).await;
-            self.health.disk.finish_probe(probe);
+            self.health.disk.finish_probe(probe, self.deadline);
             return;
         }
 
@@ -189,7 +228,7 @@ impl RaftStore {
             if let Err(error) = self.disk.write_probe() {
                 tracing::debug!(%error, "the probe of the disk failed");
             }
-            self.health.disk.finish_probe(probe);
+            self.health.disk.finish_probe(probe, self.deadline);
             self.sealed.refresh_alarm();
         });
         probed.await.ok();
@@ -281,6 +320,8 @@ mod tests {
     use super::*;
     use ikada_store::disk::RealDisk;
 
+    const DEADLINE: Duration = Duration::from_secs(5);
+
     fn pass(watch: &DiskWatch, seconds: u32) {
         (0..seconds).for_each(|_| watch.advance(Duration::from_secs(1)));
     }
@@ -301,17 +342,36 @@ mod tests {
         let watch = DiskWatch::default();
         let hung = watch.begin(DiskWork::Small);
         pass(&watch, 11);
-        watch.finish_probe(watch.begin(DiskWork::Small));
+        watch.finish_probe(watch.begin(DiskWork::Small), DEADLINE);
         assert!(watch.alarm().is_some());
 
         drop(hung);
         let late = watch.begin(DiskWork::Small);
         pass(&watch, 11);
-        watch.finish_probe(late);
+        watch.finish_probe(late, DEADLINE);
         assert!(watch.alarm().is_some());
 
-        watch.finish_probe(watch.begin(DiskWork::Small));
+        watch.finish_probe(watch.begin(DiskWork::Small), DEADLINE);
         assert_eq!(watch.alarm(), None);
+    }
+
+    #[test]
+    fn only_a_disk_that_stays_too_slow_for_writes_raises_the_alarm() {
+        let has_alarm = |probe_seconds: &[u32], deadline| {
+            let watch = DiskWatch::default();
+            for seconds in probe_seconds {
+                let probe = watch.begin(DiskWork::Small);
+                pass(&watch, *seconds);
+                watch.finish_probe(probe, deadline);
+            }
+            watch.alarm().is_some()
+        };
+
+        assert!(has_alarm(&[4, 2, 4], DEADLINE));
+        assert!(has_alarm(&[4, 4, 4, 0, 0, 4, 0], DEADLINE));
+        assert!(!has_alarm(&[4, 4, 4, 0, 0, 0], DEADLINE));
+        assert!(!has_alarm(&[9, 9, 1, 9, 9], DEADLINE));
+        assert!(!has_alarm(&[4, 4, 4], 4 * DEADLINE));
     }
 
     #[test]

@@ -106,6 +106,23 @@ async fn an_idle_leader_whose_disk_hangs_raises_an_alarm_and_hands_over() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_whose_disk_is_too_slow_for_writes_hands_over() {
+    let (cluster, [a, b, _]) = three().await;
+    let slow = cluster.store(a);
+
+    cluster.machines[&a]
+        .disk
+        .set_sync_delay(Duration::from_millis(3500));
+    until("it steps down", || !*slow.leadership().borrow()).await;
+
+    assert!(slow.fitness().overdue_sync.unwrap().contains("too slow"));
+    write(&cluster.store(b), "t", 1).await.unwrap();
+
+    cluster.machines[&a].disk.set_sync_delay(Duration::ZERO);
+    until_all_are_fit(&cluster).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_cannot_be_called_hands_over() {
     let (cluster, [a, b, c]) = three().await;
 
@@ -141,7 +158,7 @@ async fn a_slow_disk_and_stalls_of_the_process_make_no_node_unfit() {
     let (cluster, [a, ..]) = three().await;
     cluster.machines[&a]
         .disk
-        .set_sync_delay(Duration::from_secs(6));
+        .set_sync_delay(Duration::from_millis(1500));
     assert_stays_fit_without_an_election(&cluster).await;
     cluster.machines[&a].disk.set_sync_delay(Duration::ZERO);
 
