@@ -207,7 +207,7 @@ fn in_mesh(
         kubernetes::balance_by_hash(&mut item);
     }
     let paths = traits.paths();
-    paths.protect(mesh_view, &mut item);
+    destination.protect(mesh_view, paths, &mut item);
     if paths != Paths::Several && said.client.resilience.skips_instances && !traits.is_external {
         resilience::eject_instances(&mut item);
     }

@@ -62,9 +62,8 @@ impl Paths {
     }
 
     /// Has a cluster notice dead connections, and leave a zone proxy if it has another path.
-    pub(crate) fn protect(self, mesh_view: &MeshView<'_>, item: &mut ClusterItem) {
+    pub(crate) fn protect(self, item: &mut ClusterItem) {
         match self {
-            Paths::Direct if mesh_view.defaults() >= MeshDefaults::V0_5 => ping_instances(item),
             Paths::Direct => {}
             Paths::Single => probe(item),
             Paths::Several => watch(item),
@@ -73,6 +72,16 @@ impl Paths {
 }
 
 impl Destination {
+    /// Applies [`Paths::protect`] to its cluster, or pings its instances.
+    pub(crate) fn protect(&self, mesh_view: &MeshView<'_>, paths: Paths, item: &mut ClusterItem) {
+        // A TCP port hands a ping to its application, and gRPC servers hang up on frequent ones.
+        let may_ping = self.protocol.is_http() && mesh_view.defaults() >= MeshDefaults::V0_5;
+        if paths == Paths::Direct && may_ping {
+            ping_instances(item);
+        }
+        paths.protect(item);
+    }
+
     pub(crate) fn paths(&self, mesh_view: &MeshView<'_>) -> Paths {
         if let Some(zone) = self.bound_elsewhere(mesh_view) {
             return Paths::of(gates::zone_ingresses(mesh_view, zone).len(), false);

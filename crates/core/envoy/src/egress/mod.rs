@@ -118,7 +118,7 @@ fn to_other_zones(proxy: &ProxyView<'_>, service: &str) -> Passage {
     } else {
         Paths::Single
     };
-    paths.protect(proxy, &mut cluster);
+    paths.protect(&mut cluster);
     let endpoints = policies::edit_service(
         proxy,
         service,

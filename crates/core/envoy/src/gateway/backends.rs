@@ -452,7 +452,7 @@ fn in_mesh(
 ) -> ClusterItem {
     let mut item = clusters::eds(&destination.cluster);
     speak_from_edge(&mut item, protocol);
-    destination.paths(proxy).protect(proxy, &mut item);
+    destination.protect(proxy, destination.paths(proxy), &mut item);
     if proxy.defaults() >= MeshDefaults::V0_5
         && item.cluster.outlier_detection.is_none()
         && !destination.is_external(proxy)

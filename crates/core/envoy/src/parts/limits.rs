@@ -69,8 +69,11 @@ pub(crate) fn are_raised_for_inbounds(proxy: &ProxyView<'_>) -> bool {
 /// Edits inbound clusters and passthrough, after the policies.
 pub(crate) fn raise_own(proxy: &ProxyView<'_>, set: &mut ResourceSet) {
     // Passthrough sends a connection to a redirect port back to that port. The firewall rules of
-    // `ikada-dp` reject it. With other rules, only Envoy's limit ends that loop.
-    let rejects_loops = proxy.context.metadata.has_feature(RESILIENCE_FEATURE);
+    // `ikada-dp` reject it. With other rules, only Envoy's limit ends that loop. After a
+    // takeover, Kuma's CNI plugin may still write the rules of Pods.
+    let is_pod = proxy.context.dataplane.kubernetes_uid().is_some();
+    let rejects_loops =
+        proxy.context.metadata.has_feature(RESILIENCE_FEATURE) && (!is_pod || are_raised(proxy));
 
     for item in set.clusters.values_mut() {
         let is_raised = match item.part {
