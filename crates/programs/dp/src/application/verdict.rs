@@ -218,11 +218,12 @@ impl PortVerdict {
         }
     }
 
-    /// Whether these calls directly follow steady traffic.
+    /// Whether these calls directly follow steady traffic, or the start of a trial after it.
     fn has_stalled(&self, calls: &UnsuccessfulCalls) -> bool {
         self.steady_readings >= STEADY_READINGS
             && self
-                .last_success
+                .trial
+                .or(self.last_success)
                 .is_some_and(|at| calls.since - at < WAIT_TIME)
     }
 
@@ -398,6 +399,18 @@ mod tests {
                 assert!(port.run(900, IDLE, result));
                 assert!(!port.run(10, IDLE, ANSWERS));
             }
+        }
+    }
+
+    #[test]
+    fn a_port_that_still_hangs_fails_its_trial() {
+        for protocol in [PortProtocol::Http, PortProtocol::Tcp] {
+            let mut port = SimulatedPort::new(protocol);
+            port.run(12, WORKING, ANSWERS);
+            assert!(port.run(18, WAITING, HANGS));
+            while port.run(2, IDLE, HANGS) {}
+
+            assert!(port.run(30, WAITING, HANGS), "{protocol:?}");
         }
     }
 
