@@ -7,8 +7,8 @@ use ikada_model::{Kind, mesh::asks_for_v3};
 use std::collections::BTreeSet;
 
 /// If the global's mesh is as `init` has created it and has no proxies, removes it from `global`,
-/// so that the zone's moves there. Also removes its unedited policies, and returns those. The
-/// global must have no other zone.
+/// so that the zone's moves there. Also removes its unedited policies, and returns those. A default
+/// policy that the zone has too stays for later zones. The global must have no other zone.
 pub fn take(zone: &[Item], global: &mut Vec<Item>, in_use: &BTreeSet<String>) -> Vec<Item> {
     let key = (Kind::Mesh, installed::MESH, installed::MESH);
     let Some(mesh) = global.iter().find(|item| item.key() == key) else {
@@ -34,6 +34,12 @@ pub fn take(zone: &[Item], global: &mut Vec<Item>, in_use: &BTreeSet<String>) ->
     }
 
     let mut created = default_policies(installed::MESH, &mesh.labels, false);
+    created.retain(|(kind, name, spec)| {
+        let key = (*kind, installed::MESH, name.as_str());
+        !zone
+            .iter()
+            .any(|own| own.key() == key && own.spec() == spec)
+    });
     created.push((
         Kind::MeshTrafficPermission,
         installed::PERMISSION.to_owned(),
@@ -98,6 +104,23 @@ mod tests {
         assert!(plan.replaced_secrets.is_empty());
         assert_eq!(plan.risks.len(), 1);
         assert!(plan.risks[0].contains("mesh-retry-all-default"));
+    }
+
+    #[test]
+    fn a_default_policy_stays_only_if_the_zone_has_it_too() {
+        let mut zone = after_init("zone");
+        let mut global = after_init("global");
+        for (kind, name, spec) in default_policies("default", &installed_mesh_labels(), false) {
+            let policy = item(kind, &name, json!({"spec": spec}));
+            if kind != Kind::MeshRetry {
+                zone.push(policy.clone());
+            }
+            global.push(policy);
+        }
+
+        let deleted = take(&zone, &mut global, &BTreeSet::new());
+
+        assert_eq!(names(&deleted), ["allow-mesh", "mesh-retry-all-default"]);
     }
 
     #[test]
