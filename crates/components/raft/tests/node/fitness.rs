@@ -110,9 +110,10 @@ async fn a_leader_whose_disk_is_too_slow_for_writes_hands_over() {
     let (cluster, [a, b, _]) = three().await;
     let slow = cluster.store(a);
 
+    // This is half of these nodes' deadline for a write.
     cluster.machines[&a]
         .disk
-        .set_sync_delay(Duration::from_millis(3500));
+        .set_sync_delay(Duration::from_millis(7500));
     until("it steps down", || !*slow.leadership().borrow()).await;
 
     assert!(slow.fitness().overdue_sync.unwrap().contains("too slow"));
@@ -158,7 +159,7 @@ async fn a_slow_disk_and_stalls_of_the_process_make_no_node_unfit() {
     let (cluster, [a, ..]) = three().await;
     cluster.machines[&a]
         .disk
-        .set_sync_delay(Duration::from_millis(1500));
+        .set_sync_delay(Duration::from_millis(4500));
     assert_stays_fit_without_an_election(&cluster).await;
     cluster.machines[&a].disk.set_sync_delay(Duration::ZERO);
 
