@@ -55,7 +55,9 @@ def install_node(folder: Path) -> Node:
     pid = int(pid_file.read_text().split()[0])
     os.kill(pid, signal.SIGTERM)
     wait_until(lambda: not Path(f"/proc/{pid}").exists(), "the node of `init` has exited")
-    node.set(DATA_DIR=root / "var/lib/ikada-cp", RAFT_LISTEN="", RAFT_NAME="", RAFT_NEW_CLUSTER="")
+    node.data = root / "var/lib/ikada-cp"
+    node.ca = node.data / "tls/kuma-cp.crt"
+    node.set(DATA_DIR=node.data, RAFT_LISTEN="", RAFT_NAME="", RAFT_NEW_CLUSTER="")
     node.set(RAFT_ADVERTISE="127.0.0.1")
     node.start()
     mesh = node.get("/meshes/default")
