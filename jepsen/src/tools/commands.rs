@@ -34,9 +34,14 @@ impl CheckFinding {
     }
 
     fn is_about_store_clients(&self) -> bool {
+        // Their many policies can use up the time of this search. Its message says where.
+        let place = match &*self.id {
+            "policies-unknown" => &self.message,
+            _ => &self.subject,
+        };
         STORE_MESHES
             .iter()
-            .any(|mesh| self.subject.contains(&format!("mesh {mesh:?}")))
+            .any(|mesh| place.contains(&format!("mesh {mesh:?}")))
     }
 
     /// Returns true if a mesh that has just started may still lose this finding.
@@ -207,6 +212,20 @@ mod tests {
             level(HealthCommand::Check, 2, &report("n1", "critical")),
             HealthLevel::Critical
         );
+    }
+
+    #[test]
+    fn a_search_that_ends_among_the_runs_own_policies_is_no_finding() {
+        let stopped_in = |mesh: &str| {
+            let mut report = report("cluster", "warning");
+            let finding = &mut report["checks"][0]["findings"][0];
+            finding["id"] = json!("policies-unknown");
+            finding["message"] = json!(format!("the search stopped in mesh {mesh:?}"));
+            level(HealthCommand::Check, 1, &report)
+        };
+
+        assert_eq!(stopped_in("chaos-set"), HealthLevel::Ok);
+        assert_eq!(stopped_in("default"), HealthLevel::Warning);
     }
 
     #[test]
