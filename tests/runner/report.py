@@ -16,6 +16,9 @@ BUDGETS = Path(__file__).with_name("budgets.toml")
 SLOWEST = 10
 # Of a failed job, only the end of the output is printed.
 LAST_LINES = 150
+CAUSE = re.compile(r"panicked at|^Error: |^E   ")
+CAUSE_LINES = 5
+CAUSE_CHARACTERS = 600
 
 
 def cpu_seconds() -> float:
@@ -25,18 +28,22 @@ def cpu_seconds() -> float:
     )
 
 
+def causes(lines: list[str]) -> list[str]:
+    """Returns the lines with which a test's panics, errors and failed assertions begin."""
+    return [
+        line[:2000]
+        for at, first in enumerate(lines)
+        if CAUSE.search(first)
+        for line in lines[at : at + CAUSE_LINES]
+    ]
+
+
 def show(job: Job, verdict: str) -> None:
     if job.failure or job.show_output:
         lines = job.output.splitlines()
         # A test prints the logs of its programs after its panic, which would push the cause out of
         # view.
-        causes = [
-            line[:2000]
-            for at, first in enumerate(lines[:-LAST_LINES])
-            if "panicked at" in first
-            for line in lines[at : at + 5]
-        ]
-        print("\n".join(causes[:20] + lines[-LAST_LINES:]))
+        print("\n".join(causes(lines[:-LAST_LINES])[:20] + lines[-LAST_LINES:]))
     print(f"{verdict:6} {job.wall:6.1f} s {job.cpu:6.1f} CPU s  {job.name}", flush=True)
 
 
@@ -116,6 +123,10 @@ class Report:
         if not self.skipped:
             yield "Nothing was skipped."
         yield from (f"RETRIED {name}" for name in self.retried)
+        # A log that is cut to its end must still say why a test failed.
+        for job in self.jobs:
+            if job.failure and (lines := causes(job.output.splitlines())):
+                yield f"CAUSE {job.name}: {' '.join(lines[:CAUSE_LINES])[:CAUSE_CHARACTERS]}"
         yield from (f"FAILED {failure}" for failure in self.failures())
         passed = sum(not job.failure for job in self.jobs)
         skipped = sum(map(len, self.skipped.values()))

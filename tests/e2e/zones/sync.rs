@@ -267,6 +267,9 @@ async fn a_kuma_gets_its_zone_back_with_an_exemption_and_a_confirmation() -> Res
     let (address, _relay) = as_kuma(&global).await?;
     let mut kuma = Zone::start(&dir.path().join("kuma"), "west", &[(ADDRESS, &address)]).await?;
     follows(&global.cp, &kuma.cp, "Allow").await?;
+    let ca_key = "/meshes/default/secrets/default.ca-builtin-key-ca-1";
+    shows(&kuma.cp, ca_key, |secret| secret["data"].is_string()).await?;
+
     let mut ikada = Zone::start(dir.path(), "west", &[]).await?;
     let kuma_api = api_url(&kuma.cp);
     let global_api = api_url(&global.cp);
@@ -292,6 +295,10 @@ async fn a_kuma_gets_its_zone_back_with_an_exemption_and_a_confirmation() -> Res
     )
     .await?;
     follows(&global.cp, &ikada.cp, "Deny").await?;
+    // The name belongs to the cluster only once the stream towards the global has stored something.
+    let web = dataplane("web", 80, 8080, &[])?;
+    ikada.cp.api.apply(&web).await?;
+    has(&global.cp, "/dataplanes", 1).await?;
 
     ikada.cp.process.kill();
     kuma.cp.restart().await?;
