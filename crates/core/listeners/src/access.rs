@@ -1,12 +1,15 @@
-//! Proves that new permissions allow all that the old ones did.
+//! Proves that new permissions allow all that the old ones did, and evaluates `permissions`.
 //!
 //! Each guard becomes a `formula` over `fact`s about a call. What is not understood becomes a fact
 //! of its own, which only an equal one can prove.
 
+mod cel;
 mod fact;
 mod formula;
+mod permissions;
 
 pub use formula::Budget;
+pub use permissions::Permissions;
 
 use crate::{fields::decode_known, filter::Kind};
 use bytes::Bytes;
@@ -69,15 +72,25 @@ pub fn denies_nobody(old: &[Guard<'_>], new: &[Guard<'_>], budget: &mut Budget) 
         return false;
     }
     let mut formula = Formula::default();
-    let [old, new] = [old, new].map(|guards| {
-        let mut terms = Vec::new();
-        for guard in guards {
-            let formula = &mut formula;
-            terms.push(Reader { guard, formula }.allows());
-        }
-        formula.all(terms)
-    });
+    let old = read(old, &mut formula);
+    let new = read(new, &mut formula);
     formula.implies(old, new, budget)
+}
+
+/// Conditions on a request are evaluated only if it `is_logged_as_received`.
+pub fn permissions(guards: &[Guard<'_>], is_logged_as_received: bool) -> Permissions {
+    let mut formula = Formula::default();
+    let allows = read(guards, &mut formula);
+    Permissions::new(formula, allows, is_logged_as_received)
+}
+
+/// Returns the term that holds if all guards allow a call.
+fn read(guards: &[Guard<'_>], formula: &mut Formula) -> Term {
+    let mut terms = Vec::new();
+    for guard in guards {
+        terms.push(Reader { guard, formula }.allows());
+    }
+    formula.all(terms)
 }
 
 /// Reads one guard. Decoding has limited the depth of its messages.

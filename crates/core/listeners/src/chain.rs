@@ -1,21 +1,28 @@
 //! A filter chain as the control plane has sent it, and whether its connections may outlive it.
 
+mod permissions;
+
 use crate::{
-    DrainReason,
-    access::{self, Budget, Guard},
-    fields::{Fields, decode_known, pack, put},
+    DrainReason, Support,
+    access::{Budget, Guard},
+    fields::{Fields, decode_known, pack, pack_as, put},
     filter::{self, Filter, Kind},
     listener::Role,
     manager::{FilterConfigs, Manager},
+    reports, tcp,
 };
 use bytes::Bytes;
 use envoy_types::pb::{
     envoy::{
         config::listener::v3::FilterChainMatch,
-        extensions::filters::network::connection_limit::v3::ConnectionLimit,
+        extensions::filters::network::{
+            connection_limit::v3::ConnectionLimit,
+            http_connection_manager::v3::HttpConnectionManager, tcp_proxy::v3::TcpProxy,
+        },
     },
     google::protobuf::UInt64Value,
 };
+use permissions::Abilities;
 use prost::Message;
 use std::collections::HashSet;
 
@@ -46,6 +53,8 @@ pub struct Names {
     pub routes: String,
     /// The `stat_prefix` of the gauge of its connections.
     pub gauge: String,
+    /// See [`Chain::report_key`].
+    pub reports: String,
 }
 
 pub struct Chain {
@@ -56,10 +65,11 @@ pub struct Chain {
     pub conditions: Option<FilterChainMatch>,
     filters: Vec<Filter>,
     pub manager: Option<Manager>,
+    abilities: Abilities,
 }
 
 impl Chain {
-    pub fn parse(encoded: &Bytes, role: Role) -> Option<Chain> {
+    pub fn parse(encoded: &Bytes, role: Role, support: &Support) -> Option<Chain> {
         let fields = Fields::parse(encoded)?;
         let conditions = fields.all(FILTER_CHAIN_MATCH).flatten().copied();
         let conditions: Option<FilterChainMatch> = decode_known(&Vec::from_iter(conditions));
@@ -72,14 +82,17 @@ impl Chain {
                 _ => filter.kind = Kind::Unknown,
             }
         }
-        Some(Chain {
+        let mut chain = Chain {
             encoded: encoded.clone(),
             fields,
             role,
             conditions,
             filters,
             manager,
-        })
+            abilities: Abilities::default(),
+        };
+        chain.abilities = chain.abilities_with(support);
+        Some(chain)
     }
 
     /// A chain succeeds the one that has the same key.
@@ -121,7 +134,7 @@ impl Chain {
         upgrades.chain(hosts).map(|grant| &grant[..]).collect()
     }
 
-    fn guards(&self) -> Vec<Guard<'_>> {
+    pub fn guards(&self) -> Vec<Guard<'_>> {
         let paths = self.manager.as_ref().map(Manager::path_settings);
         let mut unknown_before = 0;
         let mut guards = Vec::new();
@@ -147,7 +160,7 @@ impl Chain {
             Some(DrainReason::Tls)
         } else if self.fixed_parts() != next.fixed_parts() {
             Some(DrainReason::Filters)
-        } else if !access::denies_nobody(&self.guards(), &next.guards(), budget) {
+        } else if self.misses_denial(next, budget) {
             Some(DrainReason::Denial)
         } else {
             None
@@ -189,16 +202,47 @@ impl Chain {
             let counter = filter::encode("ikada.count_connections", &pack(&counter));
             put(&mut chain, FILTERS, counter);
         }
+        let slots = tcp::Slots {
+            routes_name: &names.routes,
+        };
+        if self.abilities.decides_before_connecting {
+            put(&mut chain, FILTERS, slots.render_decision());
+        }
+
+        let mut rbac_slots = 0;
         for filter in &self.filters {
-            match &self.manager {
-                Some(manager) if filter.kind == Kind::Manager => {
-                    let config = manager.render(&names.routes);
-                    put(&mut chain, FILTERS, filter::encode(&filter.name, &config));
-                }
-                _ => put(&mut chain, FILTERS, &filter.encoded),
+            if filter.kind == Kind::NetworkRbac && self.abilities.has_tcp_slots {
+                put(&mut chain, FILTERS, slots.render_rbac(rbac_slots));
+                rbac_slots += 1;
+            } else {
+                put(&mut chain, FILTERS, self.render_filter(filter, names));
             }
         }
         chain.into_boxed_slice().into()
+    }
+
+    fn render_filter(&self, filter: &Filter, names: &Names) -> Bytes {
+        let with_reports = |fields: &reports::LogFields, config: Bytes| {
+            let file = self.abilities.stream_reports.as_ref();
+            file.and_then(|file| fields.add_reports(&config, &names.reports, file))
+                .unwrap_or_else(|| config.into())
+        };
+        let is_changed = self.abilities.has_tcp_slots || self.abilities.stream_reports.is_some();
+        let config = match (filter.kind, &self.manager) {
+            (Kind::Manager, Some(manager)) => {
+                let config = manager.render(&names.routes, self.abilities.has_successor_slots);
+                pack_as::<HttpConnectionManager>(with_reports(&reports::OF_MANAGER, config))
+            }
+            (Kind::TcpProxy, None) if is_changed => {
+                let mut config = with_reports(&reports::OF_TCP_PROXY, filter.config.clone());
+                if self.abilities.has_tcp_slots {
+                    config.extend(tcp::connect_after_handshake());
+                }
+                pack_as::<TcpProxy>(config)
+            }
+            _ => return filter.encoded.clone(),
+        };
+        filter::encode(&filter.name, &config)
     }
 
     /// Encodes a chain that no connection reaches, and that has the routes inline. If those are

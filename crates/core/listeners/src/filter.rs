@@ -44,6 +44,10 @@ impl Kind {
     pub fn is_guard(self) -> bool {
         matches!(self, Kind::NetworkRbac | Kind::HttpRbac | Kind::ExtAuthz)
     }
+
+    pub fn is_rbac(self) -> bool {
+        matches!(self, Kind::NetworkRbac | Kind::HttpRbac)
+    }
 }
 
 pub struct Filter {

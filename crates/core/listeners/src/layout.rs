@@ -1,14 +1,19 @@
 //! The chains and routes that Envoy has for one listener, and how a change alters them.
 
+mod following;
+
+pub use following::with_permissions_of;
+
 use crate::{
-    DrainReason, GAUGE_PREFIX, ROUTES_PREFIX,
+    DrainReason, GAUGE_PREFIX, ROUTES_PREFIX, Support,
     access::Budget,
     chain::{Chain, Names},
     listener::{Listener, Role},
-    manager, selection,
+    manager::{self, Manager},
+    selection,
 };
 use bytes::Bytes;
-use ikada_envoy::encode::version;
+use ikada_envoy::{encode::version, type_urls};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,12 +35,25 @@ impl Ids {
     }
 }
 
-/// An encoded `RouteConfiguration` that a listener refers to.
+/// An encoded resource that a listener refers to: a `RouteConfiguration`, or the configuration of a
+/// TCP inbound's filter.
 #[derive(Debug, PartialEq)]
 pub struct Routes {
+    pub type_url: &'static str,
     pub name: String,
     pub version: String,
     pub body: Bytes,
+}
+
+impl Routes {
+    pub(crate) fn new(type_url: &'static str, name: String, body: Bytes) -> Routes {
+        Routes {
+            type_url,
+            name,
+            version: format!("{:x}", version(&body)),
+            body,
+        }
+    }
 }
 
 /// A chain that is kept only for its open connections.
@@ -61,9 +79,12 @@ pub struct Layout {
     /// See [`Chain::render_trial`].
     #[prost(bytes = "bytes", repeated, tag = "4")]
     trials: Vec<Bytes>,
+    #[prost(message, required, tag = "5")]
+    support: Support,
 }
 
-/// The versions of one chain. The current one allows all that a retired one has ever allowed.
+/// The versions of one chain. A retired one serves no call that the current one denies, unless
+/// `ikada-dp` is about to close it.
 #[derive(Clone, PartialEq, Message)]
 struct History {
     #[prost(message, required, tag = "1")]
@@ -98,9 +119,64 @@ struct Version {
     followed: Bytes,
 }
 
+impl History {
+    fn versions(&self) -> impl Iterator<Item = &Version> {
+        [&self.current].into_iter().chain(&self.retired)
+    }
+
+    /// `chain` is the current version, and has this `manager`.
+    fn http_routes(
+        &self,
+        chain: &Chain,
+        manager: &Manager,
+        newest: Option<&Chain>,
+        parse: impl Fn(&Bytes) -> Option<Chain>,
+    ) -> Vec<Routes> {
+        let routes = |own: &Chain, version: &Version, mut configs| {
+            if let Some(newest) = newest {
+                own.follow(newest, &mut configs);
+            }
+            let body = manager.render_routes(&version.routes_name, configs);
+            Routes::new(type_urls::ROUTE, version.routes_name.clone(), body)
+        };
+        let retired = self.retired.iter().filter_map(|retired| {
+            let own = parse(&retired.source)?;
+            let mut configs = own.configs_like(chain).or_else(|| {
+                let mut configs = own.configs_like(&parse(&retired.followed)?)?;
+                own.restrict(chain, &mut configs);
+                Some(configs)
+            })?;
+            manager.replace_faults_in(&mut configs);
+            if retired.ends_keep_alive {
+                manager::end_keep_alive(&mut configs);
+            }
+            Some(routes(&own, retired, configs))
+        });
+        let current = routes(chain, &self.current, manager.configs());
+        [current].into_iter().chain(retired).collect()
+    }
+
+    /// A retired TCP chain gets no new connection, so it keeps its permissions.
+    fn tcp_configs(
+        &self,
+        chain: &Chain,
+        newest: Option<&Chain>,
+        parse: impl Fn(&Bytes) -> Option<Chain>,
+    ) -> Vec<Routes> {
+        let mut all = chain.tcp_configs(&self.current.routes_name, newest.unwrap_or(chain));
+        for retired in &self.retired {
+            if let Some(own) = parse(&retired.source) {
+                all.extend(own.tcp_configs(&retired.routes_name, &own));
+            }
+        }
+        all
+    }
+}
+
 impl Version {
-    fn names(&self) -> Names {
+    fn names(&self, reports: String) -> Names {
         Names {
+            reports,
             chain: self.name.clone(),
             routes: self.routes_name.clone(),
             gauge: self.gauge.clone(),
@@ -111,7 +187,9 @@ impl Version {
 /// The state of one change of a listener.
 struct Update<'a> {
     ids: &'a mut Ids,
+    listener: &'a str,
     role: Role,
+    support: &'a Support,
     budget: Budget,
     /// Envoy keeps a statistic for as long as the listener, so the names of gauges are reused.
     free_gauges: &'a mut dyn Iterator<Item = String>,
@@ -130,7 +208,7 @@ impl Update<'_> {
             // A slice would keep the whole previous listener in memory.
             let source = Bytes::copy_from_slice(&old.encoded);
             for version in versions.iter_mut().filter(|_| old.manager.is_some()) {
-                let retired = Chain::parse(&version.source, self.role);
+                let retired = Chain::parse(&version.source, self.role, self.support);
                 if retired.is_some_and(|retired| retired.configs_like(old).is_some()) {
                     version.followed = source.clone();
                 }
@@ -149,7 +227,7 @@ impl Update<'_> {
         // had its own.
         versions.retain(|version| {
             old.manager.is_none()
-                && Chain::parse(&version.source, self.role)
+                && Chain::parse(&version.source, self.role, self.support)
                     .is_some_and(|retired| retired.drain_reason(new, &mut self.budget).is_none())
         });
         versions
@@ -163,8 +241,9 @@ impl Update<'_> {
             gauge: self.free_gauges.next().unwrap_or_default(),
             ..Version::default()
         };
-        version.rendered = chain.render(&version.names());
-        self.trials.extend(chain.render_trial(&version.names()));
+        let names = version.names(chain.report_key(self.listener));
+        version.rendered = chain.render(&names);
+        self.trials.extend(chain.render_trial(&names));
         version
     }
 
@@ -184,7 +263,8 @@ impl Update<'_> {
 
     /// Makes one of the `versions` current if it fits the chain, and retires the others.
     fn succeed(&mut self, mut versions: Vec<Version>, chain: &Chain) -> History {
-        let fits = |version: &Version| chain.render(&version.names()) == version.rendered;
+        let reports = chain.report_key(self.listener);
+        let fits = |it: &Version| chain.render(&it.names(reports.clone())) == it.rendered;
         let current = match versions.iter().rposition(fits) {
             Some(at) => versions.remove(at),
             None => self.new_version(chain),
@@ -213,15 +293,21 @@ impl Layout {
     }
 
     /// The layout of a listener that Envoy does not have yet.
-    pub fn first(source: &Bytes, ids: &mut Ids) -> Layout {
+    pub fn first(source: &Bytes, support: &Support, ids: &mut Ids) -> Layout {
         Layout {
             trials: Vec::new(),
-            ..Layout::default().update(source, ids).0
+            ..Layout::default().update(source, support, ids).0
         }
     }
 
-    /// The layout after a change, and why that change drains connections.
-    pub fn update(&self, source: &Bytes, ids: &mut Ids) -> (Layout, Option<DrainReason>) {
+    /// The layout after a change, and why that change drains connections. The `support` counts only
+    /// if no chain of this layout can stay.
+    pub fn update(
+        &self,
+        source: &Bytes,
+        support: &Support,
+        ids: &mut Ids,
+    ) -> (Layout, Option<DrainReason>) {
         if self.source == *source {
             return (self.clone(), None);
         }
@@ -232,7 +318,9 @@ impl Layout {
         };
         let has_same_settings = old.settings() == new.settings();
         let kept = if has_same_settings { self } else { &unchanged };
-        let (layout, reason) = match kept.rewrite(source, &new, ids) {
+        let has_chains = !kept.histories.is_empty();
+        let support = if has_chains { &kept.support } else { support };
+        let (layout, reason) = match kept.rewrite(source, &new, support, ids) {
             Some((layout, _)) if self.histories.is_empty() => (layout, Some(DrainReason::Filters)),
             Some(rewritten) => rewritten,
             None => {
@@ -249,14 +337,17 @@ impl Layout {
         &self,
         source: &Bytes,
         listener: &Listener,
+        support: &Support,
         ids: &mut Ids,
     ) -> Option<(Layout, Option<DrainReason>)> {
         let role = listener.role()?;
-        let chains = listener.chains().map(|chain| Chain::parse(chain, role));
+        let chains = listener
+            .chains()
+            .map(|chain| Chain::parse(chain, role, support));
         let chains: Vec<Chain> = chains.collect::<Option<_>>()?;
         let mut previous = BTreeMap::new();
         for history in &self.histories {
-            let chain = Chain::parse(&history.current.source, role)?;
+            let chain = Chain::parse(&history.current.source, role, support)?;
             previous.insert(chain.key(), (history, chain));
         }
         let taken: BTreeSet<&String> = self.versions().map(|version| &version.gauge).collect();
@@ -264,7 +355,9 @@ impl Layout {
         let gauges = (0..u64::MAX).map(|number| format!("{GAUGE_PREFIX}_{hash:x}_{number}"));
         let mut update = Update {
             ids,
+            listener: listener.name(),
             role,
+            support,
             budget: Budget::default(),
             free_gauges: &mut gauges.filter(|gauge| !taken.contains(gauge)),
             trials: Vec::new(),
@@ -291,13 +384,13 @@ impl Layout {
             histories,
             matcher,
             trials: update.trials,
+            support: support.clone(),
         };
         Some((layout, update.drains.pop_first()))
     }
 
     fn versions(&self) -> impl Iterator<Item = &Version> {
-        let histories = self.histories.iter();
-        histories.flat_map(|history| [&history.current].into_iter().chain(&history.retired))
+        self.histories.iter().flat_map(History::versions)
     }
 
     pub fn source(&self) -> &Bytes {
@@ -317,34 +410,23 @@ impl Layout {
     /// The routes for Envoy. A retired chain gets those of its successor, because the clusters of
     /// its own may go.
     pub fn routes(&self) -> Vec<Routes> {
+        self.routes_with(|_| None)
+    }
+
+    /// `newest` returns the chain whose permissions a current one is to follow, if there is one.
+    fn routes_with<'a>(&self, newest: impl Fn(&Chain) -> Option<&'a Chain>) -> Vec<Routes> {
         let role = Listener::parse(&self.source).and_then(|listener| listener.role());
-        let parse = |source: &Bytes| Chain::parse(source, role?);
+        let parse = |source: &Bytes| Chain::parse(source, role?, &self.support);
         let mut all = Vec::new();
         for history in &self.histories {
             let Some(chain) = parse(&history.current.source) else {
                 continue;
             };
-            let Some(manager) = &chain.manager else {
-                continue;
-            };
-            let retired = history.retired.iter().filter_map(|retired| {
-                let own = parse(&retired.source)?;
-                let earlier = || own.configs_like(&parse(&retired.followed)?);
-                let mut configs = own.configs_like(&chain).or_else(earlier)?;
-                manager.replace_faults_in(&mut configs);
-                if retired.ends_keep_alive {
-                    manager::end_keep_alive(&mut configs);
+            match &chain.manager {
+                Some(manager) => {
+                    all.extend(history.http_routes(&chain, manager, newest(&chain), parse));
                 }
-                Some((retired, configs))
-            });
-            let current = (&history.current, manager.configs());
-            for (Version { routes_name, .. }, configs) in [current].into_iter().chain(retired) {
-                let body = manager.render_routes(routes_name, configs);
-                all.push(Routes {
-                    name: routes_name.clone(),
-                    version: format!("{:x}", version(&body)),
-                    body,
-                });
+                None => all.extend(history.tcp_configs(&chain, newest(&chain), parse)),
             }
         }
         all

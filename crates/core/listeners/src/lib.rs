@@ -11,6 +11,13 @@
 //! A change is harmless if `chain` knows all that it touches, and `access` proves that it denies
 //! nobody. Otherwise the previous chain is dropped, and Envoy drains it with its old routes.
 //!
+//! With the [`Support`] of a sidecar, a denial by permissions is harmless too:
+//!
+//! - They reach each new request by RDS, and each new `tcp` connection by ECDS, also on a chain
+//!   that drains or that Envoy no longer updates.
+//! - Envoy `reports` each stream that stays open, and `ikada-dp` closes its connection if the
+//!   newest [`Permissions`] deny it.
+//!
 //! Messages are edited in their encoded form, so fields of a newer Envoy survive.
 
 mod access;
@@ -20,11 +27,19 @@ mod filter;
 mod layout;
 mod listener;
 mod manager;
+mod reports;
 mod selection;
+mod support;
+mod tcp;
 #[cfg(test)]
 mod tests;
 
-pub use layout::{Ids, Layout, RetiredChain, Routes};
+pub use access::Permissions;
+pub use ikada_model::kinds::mesh_traffic_permission::{DECIDES_BEFORE_CONNECTING, DENIAL_FEATURE};
+pub use layout::{Ids, Layout, RetiredChain, Routes, with_permissions_of};
+pub use reports::{Call, REPORT_INTERVAL, StreamReport};
+pub use support::Support;
+pub use tcp::FILTER_CONFIG;
 
 use bytes::Bytes;
 use listener::Listener;
@@ -32,7 +47,9 @@ use std::fmt;
 
 /// A proxy with this feature in its metadata rewrites its listeners.
 pub const FEATURE: &str = "feature-stable-listeners";
-/// The names of the route configurations of a [`Layout`] begin with this.
+/// A denied TCP connection leads to this cluster in place of the application.
+pub const DENIED_CLUSTER: &str = "ikada_denied";
+/// The names of the [`Routes`] of a [`Layout`] begin with this.
 pub const ROUTES_PREFIX: &str = "ikada_routes";
 /// The gauges of open connections have a `stat_prefix` that begins with this.
 pub const GAUGE_PREFIX: &str = "ikada_chain";
@@ -76,15 +93,20 @@ impl fmt::Display for DrainReason {
 }
 
 /// Says why the change of an encoded listener drains connections of applications, if it does.
-/// `has_feature` is whether the proxy has [`FEATURE`].
-pub fn drain_reason(old: &Bytes, new: Option<&Bytes>, has_feature: bool) -> Option<DrainReason> {
+/// `support` is `None` if the proxy lacks [`FEATURE`].
+pub fn drain_reason(
+    old: &Bytes,
+    new: Option<&Bytes>,
+    support: Option<&Support>,
+) -> Option<DrainReason> {
     let before = Listener::parse(old).filter(Listener::serves_applications)?;
     let Some(new) = new else {
         return Some(DrainReason::ListenerRemoved);
     };
-    if has_feature {
+    if let Some(support) = support {
         let mut ids = Ids::starting_at(0);
-        Layout::first(old, &mut ids).update(new, &mut ids).1
+        let layout = Layout::first(old, support, &mut ids);
+        layout.update(new, support, &mut ids).1
     } else {
         let after = Listener::parse(new)?;
         before.loses_chain(&after).then_some(DrainReason::Program)

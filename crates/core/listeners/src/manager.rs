@@ -8,6 +8,7 @@ use crate::{
     ROUTES_PREFIX,
     fields::{Fields, decode_known, pack, pack_as, put},
     filter::{self, Filter, Kind},
+    reports,
 };
 use bytes::Bytes;
 use envoy_types::pb::{
@@ -69,9 +70,15 @@ const VIRTUAL_HOSTS: u32 = 2;
 
 /// These fields of `RBAC` also work in a route: the rules, the matcher and their shadows.
 const RBAC_ENGINES: [u32; 4] = [1, 2, 4, 5];
+/// These are the same without the shadows.
+const ENFORCING_RBAC_ENGINES: [u32; 2] = [1, 4];
 /// This is the only field of `RBACPerRoute`.
 const PER_ROUTE_RBAC: u32 = 2;
 
+const RBAC_SLOT_PREFIX: &str = "ikada.rbac.";
+/// Policies give an inbound at most this many RBAC filters.
+pub const SUCCESSOR_SLOTS: usize = 2;
+const SUCCESSOR_SLOT_PREFIX: &str = "ikada.successor_rbac.";
 const FAULT_SLOTS: usize = 4;
 const FAULT_SLOT_PREFIX: &str = "ikada.fault.";
 const LIMIT_SLOT: &str = "envoy.filters.http.local_ratelimit";
@@ -94,6 +101,8 @@ pub struct Manager {
     slots: Slots,
     /// It is an inbound's, and a patch has made its routes turn some requests away.
     denies_by_route: bool,
+    /// No filter and no route changes the method or the path of a request.
+    pub keeps_requests: bool,
 }
 
 #[derive(Default)]
@@ -141,6 +150,7 @@ impl Manager {
             }
         }
         Some(Manager {
+            keeps_requests: is_plain && !rewrites_paths(&routes),
             routes: Fields::parse(encoded)?,
             fields,
             filters,
@@ -215,22 +225,35 @@ impl Manager {
     }
 
     /// Encodes the manager with slots, and with a reference in place of its routes.
-    pub fn render(&self, routes_name: &str) -> Any {
-        let source = ConfigSource {
-            config_source_specifier: Some(ConfigSourceSpecifier::Ads(Default::default())),
-            resource_api_version: ApiVersion::V3 as i32,
-            // The chain must never serve without its routes.
-            initial_fetch_timeout: Some(Duration::default()),
-            ..Default::default()
-        };
+    pub fn render(&self, routes_name: &str, has_successor_slots: bool) -> Bytes {
         let rds = Rds {
-            config_source: Some(source),
+            config_source: Some(over_ads()),
             route_config_name: routes_name.to_owned(),
         };
         let mut manager = self.fields.without(&[ROUTE_CONFIG, HTTP_FILTERS]);
         put(&mut manager, RDS, rds.encode_to_vec());
+        if has_successor_slots {
+            for number in 0..SUCCESSOR_SLOTS {
+                let name = format!("{SUCCESSOR_SLOT_PREFIX}{number}");
+                let slot = disabled_filter(&name, pack(&Rbac::default()));
+                put(&mut manager, HTTP_FILTERS, slot);
+            }
+        }
         for filter in &self.slots.rendered {
             put(&mut manager, HTTP_FILTERS, filter);
+        }
+        manager.into()
+    }
+
+    pub fn can_report(&self) -> bool {
+        reports::OF_MANAGER.can_report(&self.fields)
+    }
+
+    /// Encodes the manager in Kuma's form, with these filters before its own.
+    pub fn with_first_filters<'a>(&'a self, first: impl Iterator<Item = &'a Filter>) -> Any {
+        let mut manager = self.fields.without(&[HTTP_FILTERS]);
+        for filter in first.chain(&self.filters) {
+            put(&mut manager, HTTP_FILTERS, &filter.encoded);
         }
         pack_as::<HttpConnectionManager>(manager)
     }
@@ -248,6 +271,49 @@ impl Manager {
         }
         routes.into()
     }
+}
+
+/// A chain waits for such a resource without a timeout, because it must never serve without it.
+pub fn over_ads() -> ConfigSource {
+    ConfigSource {
+        config_source_specifier: Some(ConfigSourceSpecifier::Ads(Default::default())),
+        resource_api_version: ApiVersion::V3 as i32,
+        initial_fetch_timeout: Some(Duration::default()),
+        ..Default::default()
+    }
+}
+
+/// Replaces the permissions in `configs` by those in `newer`.
+pub fn replace_permissions(configs: &mut FilterConfigs, mut newer: FilterConfigs) {
+    configs.retain(|name, _| !name.starts_with(SUCCESSOR_SLOT_PREFIX));
+    newer.retain(|name, _| name.starts_with(RBAC_SLOT_PREFIX));
+    configs.extend(newer);
+}
+
+/// Puts the RBAC filters of a successor into the slots for those.
+pub fn add_successor<'a>(configs: &mut FilterConfigs, filters: impl Iterator<Item = &'a Filter>) {
+    configs.retain(|name, _| !name.starts_with(SUCCESSOR_SLOT_PREFIX));
+    for (number, filter) in filters.take(SUCCESSOR_SLOTS).enumerate() {
+        let engines = Fields::parse(&filter.config).unwrap_or_default();
+        let config = per_route_rbac(&engines.only(&ENFORCING_RBAC_ENGINES));
+        configs.insert(format!("{SUCCESSOR_SLOT_PREFIX}{number}"), config);
+    }
+}
+
+fn per_route_rbac(config: &[u8]) -> Any {
+    let mut per_route = Vec::new();
+    put(&mut per_route, PER_ROUTE_RBAC, config);
+    pack_as::<RbacPerRoute>(per_route)
+}
+
+fn disabled_filter(name: &str, config: Any) -> Bytes {
+    let filter = HttpFilter {
+        name: name.to_owned(),
+        disabled: true,
+        config_type: Some(ConfigType::TypedConfig(config)),
+        ..Default::default()
+    };
+    filter.encode_to_vec().into()
 }
 
 /// Makes the next request of each connection its last. Streams that run are not affected.
@@ -329,27 +395,18 @@ impl Slots {
     }
 
     fn add_disabled(&mut self, name: &str, config: Any) {
-        let slot = HttpFilter {
-            name: name.to_owned(),
-            disabled: true,
-            config_type: Some(ConfigType::TypedConfig(config)),
-            ..Default::default()
-        };
-        self.rendered.push(slot.encode_to_vec().into());
+        self.rendered.push(disabled_filter(name, config));
     }
 
     fn add_rbac(&mut self, filter: &Filter) {
-        let name = format!("ikada.rbac.{}", self.rbac_slots);
+        let name = format!("{RBAC_SLOT_PREFIX}{}", self.rbac_slots);
         self.rbac_slots += 1;
         let deny_all = Rbac {
             rules: Some(Default::default()),
             ..Default::default()
         };
         self.rendered.push(filter::encode(&name, &pack(&deny_all)));
-        let mut per_route = Vec::new();
-        put(&mut per_route, PER_ROUTE_RBAC, &filter.config);
-        self.configs
-            .insert(name, pack_as::<RbacPerRoute>(per_route));
+        self.configs.insert(name, per_route_rbac(&filter.config));
     }
 }
 
@@ -369,6 +426,19 @@ fn configured_filters(routes: &RouteConfiguration) -> BTreeSet<&String> {
         }
     }
     names
+}
+
+fn rewrites_paths(routes: &RouteConfiguration) -> bool {
+    let mut all = routes.virtual_hosts.iter().flat_map(|host| &host.routes);
+    all.any(|route| match &route.action {
+        Some(Action::Route(action)) => {
+            !action.prefix_rewrite.is_empty()
+                || !action.path_rewrite.is_empty()
+                || action.regex_rewrite.is_some()
+                || action.path_rewrite_policy.is_some()
+        }
+        _ => false,
+    })
 }
 
 fn forwards_everything(routes: &RouteConfiguration) -> bool {

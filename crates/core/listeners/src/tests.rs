@@ -1,6 +1,8 @@
 //! The tests of `ikada-explain` try the listeners that real policies give.
 
-use crate::{DrainReason, Ids, Layout, drain_reason, fields::put};
+mod denials;
+
+use crate::{DrainReason, Ids, Layout, Support, drain_reason, fields::put};
 use bytes::Bytes;
 use ikada_envoy::{json, type_urls};
 use proptest::prelude::*;
@@ -64,13 +66,19 @@ struct Proxy {
 
 impl Proxy {
     fn with(listener: &Bytes) -> Proxy {
+        Proxy::with_support(listener, &Support::default())
+    }
+
+    fn with_support(listener: &Bytes, support: &Support) -> Proxy {
         let mut ids = Ids::starting_at(0);
-        let layout = Layout::first(listener, &mut ids);
+        let layout = Layout::first(listener, support, &mut ids);
         Proxy { layout, ids }
     }
 
     fn update(&mut self, listener: &Bytes) -> Option<DrainReason> {
-        let (layout, reason) = self.layout.update(listener, &mut self.ids);
+        let (layout, reason) = self
+            .layout
+            .update(listener, &Support::default(), &mut self.ids);
         self.layout = layout;
         reason
     }
@@ -210,9 +218,12 @@ fn retired_chains_are_limited_and_swept() {
 fn one_client_among_thousands_is_told_apart() {
     let fewer = tcp(0..3000);
     let more = tcp(0..3001);
-    assert_eq!(drain_reason(&fewer, Some(&more), true), None);
     assert_eq!(
-        drain_reason(&more, Some(&fewer), true),
+        drain_reason(&fewer, Some(&more), Some(&Support::default())),
+        None
+    );
+    assert_eq!(
+        drain_reason(&more, Some(&fewer), Some(&Support::default())),
         Some(DrainReason::Denial)
     );
 }
@@ -241,7 +252,7 @@ fn what_is_not_understood_drains() {
         (by_source("a"), by_source("b")),
     ] {
         assert_eq!(
-            drain_reason(&old, Some(&new), true),
+            drain_reason(&old, Some(&new), Some(&Support::default())),
             Some(DrainReason::Filters)
         );
     }

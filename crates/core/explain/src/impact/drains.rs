@@ -4,7 +4,7 @@ use super::Pair;
 use crate::zone::Zone;
 use ikada_api_types::explain::Drain;
 use ikada_envoy::type_urls;
-use ikada_listeners::{DrainReason, FEATURE, drain_reason};
+use ikada_listeners::{DrainReason, Support, drain_reason};
 use ikada_model::Resource;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -14,7 +14,7 @@ use std::{
 #[derive(PartialEq, Eq, Hash)]
 struct Question {
     versions: [Option<u64>; 2],
-    has_feature: bool,
+    support: Option<Support>,
 }
 
 /// The answers so far. Many proxies have the same outbound listeners.
@@ -30,7 +30,9 @@ impl Drains {
         changed: &[Pair<'_>],
         deadline: Instant,
     ) -> Option<Vec<Drain>> {
-        let has_feature = zone.with_context(proxy, |it, _| it.metadata.has_feature(FEATURE));
+        let support = zone.with_context(proxy, |context, _| {
+            Support::of_features(|feature| context.metadata.has_feature(feature))
+        });
         let mut drains: BTreeMap<DrainReason, Drain> = BTreeMap::new();
         for pair in changed
             .iter()
@@ -44,9 +46,9 @@ impl Drains {
             }
             let question = Question {
                 versions: pair.sides.map(|side| side.map(|listener| listener.version)),
-                has_feature,
+                support: support.clone(),
             };
-            let answer = || drain_reason(&old.bytes, new.map(|new| &new.bytes), has_feature);
+            let answer = || drain_reason(&old.bytes, new.map(|new| &new.bytes), support.as_ref());
             if let Some(reason) = *self.0.entry(question).or_insert_with(answer) {
                 let entry = drains.entry(reason).and_modify(|drain| drain.others += 1);
                 entry.or_insert_with(|| Drain {

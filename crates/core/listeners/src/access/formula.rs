@@ -29,8 +29,8 @@ impl Budget {
 /// A node or its negation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term {
-    node: usize,
-    holds: bool,
+    pub node: usize,
+    pub holds: bool,
 }
 
 impl Not for Term {
@@ -45,7 +45,7 @@ impl Not for Term {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
-enum Node {
+pub enum Node {
     Fact(Fact),
     /// Its terms are sorted.
     All(Vec<Term>),
@@ -58,6 +58,11 @@ pub struct Formula {
 }
 
 impl Formula {
+    /// A node comes after those that it refers to.
+    pub fn nodes(&self) -> &[Node] {
+        &self.nodes
+    }
+
     fn term(&mut self, node: Node) -> Term {
         let node = *self.indexes.entry(node).or_insert_with_key(|node| {
             self.nodes.push(node.clone());

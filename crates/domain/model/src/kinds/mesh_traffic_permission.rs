@@ -17,6 +17,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::sync::LazyLock;
 
+/// A proxy with this feature closes the connections of a denied client, and no others.
+pub const DENIAL_FEATURE: &str = "feature-close-denied-connections";
+/// From this minor version on, Envoy 1 can keep a denied TCP client from the application.
+pub const DECIDES_BEFORE_CONNECTING: u32 = 40;
+
 /// What happens to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
 #[allow(missing_docs)]

@@ -1,0 +1,103 @@
+//! Gives the newest permissions to chains that can no longer change: those that drain, those of a
+//! listener whose successor Envoy has rejected, and those of the old Envoy of a reload.
+
+use super::{History, Layout, Routes};
+use crate::{
+    access::{Budget, Permissions},
+    chain::Chain,
+    listener::{Listener, Role},
+};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+impl Layout {
+    /// Whether the listener is an inbound in a form that can follow another.
+    pub fn is_inbound(&self) -> bool {
+        Listener::parse(&self.source).is_some_and(|it| it.role() == Some(Role::Inbound))
+    }
+
+    /// The permissions of each chain, by the key that its reports have.
+    pub fn permissions(&self) -> Vec<(String, Permissions)> {
+        let listener = Listener::parse(&self.source).unwrap_or_default();
+        let chains = self.inbound_chains(&self.source).into_values();
+        chains
+            .filter(Chain::has_permissions)
+            .map(|chain| (chain.report_key(listener.name()), chain.permissions()))
+            .collect()
+    }
+
+    /// Whether a `newer` listener has other chains, or other filters that decide who may call.
+    pub fn has_other_guards(&self, newer: &Bytes) -> bool {
+        let old = self.inbound_chains(&self.source);
+        let new = self.inbound_chains(newer);
+        let mut pairs = old.values().zip(new.values());
+        !old.keys().eq(new.keys()) || pairs.any(|(old, new)| old.guards() != new.guards())
+    }
+
+    /// The routes of this layout, with the permissions of a `newer` listener.
+    pub fn routes_following(&self, newer: &Bytes) -> Vec<Routes> {
+        let newer = self.inbound_chains(newer);
+        self.routes_with(|chain| {
+            let newest = newer.get(&chain.key());
+            newest.filter(|newest| newest.guards() != chain.guards())
+        })
+    }
+
+    /// Whether a `newer` listener may deny a call that this layout would serve even if it follows.
+    pub fn cannot_follow(&self, newer: &Bytes) -> bool {
+        let newer = self.inbound_chains(newer);
+        let chains = self.inbound_chains(&self.source);
+        let mut chains = chains.iter().filter(|(_, it)| it.takes_connections());
+        let mut budget = Budget::default();
+        chains.any(|(key, chain)| match newer.get(key) {
+            Some(next) => !next.takes_connections() || chain.misses_denial(next, &mut budget),
+            None => !chain.matches_server_name(),
+        })
+    }
+
+    /// The HTTP chains with permissions that the `next` layout drains. They can still get requests.
+    pub fn drained_by(&self, next: &Layout) -> Option<Layout> {
+        let is_drained = |history: &&History| {
+            let chain = || Chain::parse(&history.current.source, Role::Inbound, &self.support);
+            next.versions().all(|it| it.name != history.current.name)
+                && self.is_inbound()
+                && chain().is_some_and(|it| it.manager.is_some() && it.has_permissions())
+        };
+        let histories = Vec::from_iter(self.histories.iter().filter(is_drained).cloned());
+        (!histories.is_empty()).then(|| Layout {
+            source: self.source.clone(),
+            histories,
+            support: self.support.clone(),
+            ..Layout::default()
+        })
+    }
+
+    /// The chains of a listener by their keys. There are none unless it is an inbound.
+    fn inbound_chains(&self, listener: &Bytes) -> BTreeMap<Vec<u8>, Chain> {
+        let listener = Listener::parse(listener).filter(|it| it.role() == Some(Role::Inbound));
+        let chains = listener.iter().flat_map(Listener::chains);
+        let chains = chains.filter_map(|chain| Chain::parse(chain, Role::Inbound, &self.support));
+        chains.map(|chain| (chain.key(), chain)).collect()
+    }
+}
+
+/// Returns the `old` listener with the permissions of a `newer` one in addition to its own. It is
+/// `None` if those deny nobody else.
+pub fn with_permissions_of(old: &Bytes, newer: &Bytes) -> Option<Bytes> {
+    let layout = Layout::default();
+    let listener = Listener::parse(old).filter(|it| it.role() == Some(Role::Inbound))?;
+    let newer = layout.inbound_chains(newer);
+
+    let mut is_changed = false;
+    let mut chains = Vec::new();
+    for encoded in listener.chains() {
+        let chain = Chain::parse(encoded, Role::Inbound, &layout.support)?;
+        let newest = newer.get(&chain.key());
+        let restricted = newest
+            .filter(|newest| chain.misses_denial(newest, &mut Budget::default()))
+            .and_then(|newest| chain.with_permissions_of(newest));
+        is_changed |= restricted.is_some();
+        chains.push(restricted.unwrap_or_else(|| encoded.clone()));
+    }
+    is_changed.then(|| listener.with_chains(chains.iter(), None))
+}

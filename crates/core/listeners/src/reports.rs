@@ -1,0 +1,173 @@
+//! Makes Envoy report each TCP connection and HTTP stream that stays open, so that `ikada-dp` can
+//! close those of a denied client.
+//!
+//! A report is a periodic access log entry. It repeats, so a lost one only delays the end.
+
+use crate::fields::{Fields, pack_as, put};
+use bytes::Bytes;
+use envoy_types::pb::{
+    envoy::{
+        config::accesslog::v3::{
+            AccessLogFilter, LogTypeFilter, access_log_filter::FilterSpecifier,
+        },
+        data::accesslog::v3::AccessLogType,
+        extensions::access_loggers::file::v3::FileAccessLog,
+    },
+    google::protobuf::{self, Struct, Value, value::Kind},
+};
+use prost::Message;
+use serde::Deserialize;
+use std::{net::SocketAddr, time::Duration};
+
+/// A stream is first reported at this age, and then at this interval.
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Envoy cuts a path to this length.
+pub(crate) const MAX_PATH_BYTES: usize = 4096;
+
+// These are fields of `AccessLog`.
+const NAME: u32 = 1;
+const FILTER: u32 = 2;
+const TYPED_CONFIG: u32 = 4;
+// These are `AccessLogFilter.and_filter`, and its only field.
+const AND_FILTER: u32 = 6;
+const AND_FILTERS: u32 = 1;
+// These are fields of `FileAccessLog`, and `SubstitutionFormatString.json_format`.
+const PATH: u32 = 1;
+const LOG_FORMAT: u32 = 5;
+const JSON_FORMAT: u32 = 2;
+/// This is the first field of the access log options of both filters.
+const FLUSH_INTERVAL: u32 = 1;
+
+/// One line of JSON.
+#[derive(Debug, Deserialize)]
+pub struct StreamReport {
+    /// The key of the chain's [`crate::Permissions`].
+    pub chain: String,
+    pub peer: SocketAddr,
+    /// The socket's own address, which a firewall may have changed from the one that was dialled.
+    pub local: SocketAddr,
+    #[serde(flatten)]
+    pub call: Call,
+}
+
+/// What permissions can ask about.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Deserialize)]
+pub struct Call {
+    /// The URIs in the client's certificate, with commas between them. It is `None` before the
+    /// handshake.
+    pub names: Option<String>,
+    pub sni: Option<String>,
+    pub method: Option<String>,
+    pub path: Option<String>,
+}
+
+/// Where a filter has its access logs.
+pub struct LogFields {
+    logs: u32,
+    options: u32,
+    deprecated_options: [u32; 2],
+    is_http: bool,
+}
+
+pub const OF_MANAGER: LogFields = LogFields {
+    logs: 13,
+    options: 56,
+    deprecated_options: [54, 55],
+    is_http: true,
+};
+
+pub const OF_TCP_PROXY: LogFields = LogFields {
+    logs: 5,
+    options: 17,
+    deprecated_options: [15, 16],
+    is_http: false,
+};
+
+impl LogFields {
+    /// It is false if a patch has chosen when the filter logs.
+    pub fn can_report(&self, config: &Fields) -> bool {
+        !config.has_any(&[self.options]) && !config.has_any(&self.deprecated_options)
+    }
+
+    /// Returns the filter's configuration with reports. Its other logs get no periodic entries.
+    pub fn add_reports(&self, config: &Bytes, chain: &str, file: &str) -> Option<Vec<u8>> {
+        let fields = Fields::parse(config)?;
+        let mut config = fields.without(&[self.logs]);
+        for log in fields.all(self.logs) {
+            put(&mut config, self.logs, without_periodic_entries(log)?);
+        }
+        put(&mut config, self.logs, self.report_log(chain, file));
+
+        let interval = protobuf::Duration {
+            seconds: REPORT_INTERVAL.as_secs().cast_signed(),
+            nanos: 0,
+        };
+        let mut options = Vec::new();
+        put(&mut options, FLUSH_INTERVAL, interval.encode_to_vec());
+        put(&mut config, self.options, options);
+        Some(config)
+    }
+
+    fn report_log(&self, chain: &str, file: &str) -> Vec<u8> {
+        let path = format!("%REQ(:PATH):{MAX_PATH_BYTES}%");
+        let mut entries = vec![
+            ("chain", chain),
+            ("peer", "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS%"),
+            ("local", "%DOWNSTREAM_DIRECT_LOCAL_ADDRESS%"),
+            ("names", "%DOWNSTREAM_PEER_URI_SAN%"),
+            ("sni", "%REQUESTED_SERVER_NAME%"),
+        ];
+        if self.is_http {
+            entries.extend([("method", "%REQ(:METHOD):64%"), ("path", &*path)]);
+        }
+
+        // A map with several entries would be encoded in a random order.
+        let mut json = Vec::new();
+        for (key, text) in entries {
+            let kind = Some(Kind::StringValue(text.to_owned()));
+            let fields = [(key.to_owned(), Value { kind })].into();
+            json.extend(Struct { fields }.encode_to_vec());
+        }
+        let mut format = Vec::new();
+        put(&mut format, JSON_FORMAT, json);
+        let mut logger = Vec::new();
+        put(&mut logger, PATH, file);
+        put(&mut logger, LOG_FORMAT, format);
+
+        let mut log = Vec::new();
+        put(&mut log, NAME, "ikada.report_streams");
+        put(&mut log, FILTER, periodic_filter(false));
+        let logger = pack_as::<FileAccessLog>(logger);
+        put(&mut log, TYPED_CONFIG, logger.encode_to_vec());
+        log
+    }
+}
+
+fn periodic_filter(exclude: bool) -> Vec<u8> {
+    let types = [
+        AccessLogType::TcpPeriodic,
+        AccessLogType::DownstreamPeriodic,
+    ];
+    let types = types.map(i32::from).into();
+    let filter = FilterSpecifier::LogTypeFilter(LogTypeFilter { types, exclude });
+    AccessLogFilter {
+        filter_specifier: Some(filter),
+    }
+    .encode_to_vec()
+}
+
+fn without_periodic_entries(log: &Bytes) -> Option<Vec<u8>> {
+    let fields = Fields::parse(log)?;
+    let mut filter = periodic_filter(true);
+    if fields.has_any(&[FILTER]) {
+        let own = Vec::from_iter(fields.all(FILTER).flatten().copied());
+        let mut both = Vec::new();
+        put(&mut both, AND_FILTERS, std::mem::take(&mut filter));
+        put(&mut both, AND_FILTERS, own);
+        put(&mut filter, AND_FILTER, both);
+    }
+
+    let mut log = fields.without(&[FILTER]);
+    put(&mut log, FILTER, filter);
+    Some(log)
+}
