@@ -2,7 +2,7 @@
 //! the shared library.
 
 use crate::{
-    listeners,
+    closing, listeners,
     protocol::{self, Family, List},
     snapshot::Snapshot,
     sys::{self, EPOLL_CTL_ADD, EPOLL_CTL_DEL, EPOLLET, EpollEvent, Errno, Fd},
@@ -22,6 +22,9 @@ pub extern "C" fn epoll_ctl(
     fd: c_int,
     event: Option<&EpollEvent>,
 ) -> c_int {
+    // Envoy calls this before it asks for listeners, and a script that starts Envoy never does.
+    closing::install();
+
     if operation == EPOLL_CTL_DEL
         && let Some(queue) = listeners::remove(fd)
     {
@@ -77,7 +80,9 @@ pub unsafe extern "C" fn accept4(
         Some(queue) => next_connection(listener, || Fd::receive(queue).filter(has_peer), accept),
         None => accept(),
     };
-    connection.map_or_else(Errno::report, Fd::into_raw)
+    connection
+        .inspect(closing::note_accepted)
+        .map_or_else(Errno::report, Fd::into_raw)
 }
 
 /// `EAGAIN` ends the worker's turn. A listener is level-triggered, so the worker comes back for the

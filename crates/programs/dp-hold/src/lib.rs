@@ -11,6 +11,8 @@
 //! turn of its event loop. So a worker relies on a list of loaded services only if it has seen that
 //! list in an earlier turn.
 //!
+//! It also lets `ikada-dp` end single connections, which `closing` describes.
+//!
 //! The library has no thread, lock or heap, and never waits for `ikada-dp`.
 //!
 //! A listener filter in a dynamic module cannot do this. Envoy drops a client that half-closes
@@ -18,6 +20,7 @@
 //! does not deliver the events that would wake it.
 #![cfg_attr(not(test), no_std)]
 
+mod closing;
 #[allow(unsafe_code)]
 pub mod hooks;
 mod listeners;

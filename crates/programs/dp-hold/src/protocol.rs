@@ -3,7 +3,7 @@
 
 use core::{
     cmp::Ordering,
-    ffi::CStr,
+    ffi::{CStr, c_int},
     net::{IpAddr, SocketAddr},
 };
 
@@ -13,6 +13,14 @@ pub const SOCKET: &CStr = c"IKADA_HOLD_SOCKET";
 /// If this variable is set, a connection that no firewall has redirected has its local address as
 /// its destination.
 pub const TRIAL: &CStr = c"IKADA_HOLD_TRIAL";
+
+/// The variable with the path of an existing file. The library locks it once it can close
+/// connections.
+pub const CLOSER_LOCK: &CStr = c"IKADA_CLOSER_LOCK";
+/// The variable with the path of a file of sorted [`Connection`]s, which the library is to close.
+pub const CLOSE_LIST: &CStr = c"IKADA_CLOSE_LIST";
+/// This is `SIGWINCH`. A process without the library ignores it.
+pub const CLOSE_SIGNAL: c_int = 28;
 
 /// Each address family has a passthrough listener, and a queue of released connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +77,9 @@ pub type Stamp = [u8; 8];
 /// An IPv6 or IPv4-mapped address and a port, in network byte order.
 pub type Record = [u8; 18];
 
+/// The peer's address, and the socket's own.
+pub type Connection = [Record; 2];
+
 pub fn encode(address: SocketAddr) -> Record {
     let mut record = Record::default();
     let [ip @ .., high, low] = &mut record;
@@ -86,17 +97,16 @@ pub fn decode(record: Record) -> SocketAddr {
     SocketAddr::new(IpAddr::from(ip).to_canonical(), port)
 }
 
-/// Searches a list of `count` records, of which `read` returns one by its index.
-pub(crate) fn contains<E>(
+/// Searches a sorted list of `count` items, of which `read` returns one by its index.
+pub(crate) fn contains<T: Ord, E>(
     count: usize,
-    read: impl Fn(usize) -> Result<Record, E>,
-    address: SocketAddr,
+    read: impl Fn(usize) -> Result<T, E>,
+    wanted: &T,
 ) -> Result<bool, E> {
-    let wanted = encode(address);
     let mut range = 0..count;
     while !range.is_empty() {
         let middle = range.start.midpoint(range.end);
-        match read(middle)?.cmp(&wanted) {
+        match read(middle)?.cmp(wanted) {
             Ordering::Less => range.start = middle + 1,
             Ordering::Equal => return Ok(true),
             Ordering::Greater => range.end = middle,
@@ -124,7 +134,8 @@ mod tests {
             let mut list: Vec<Record> = all[..count].iter().copied().map(encode).collect();
             list.sort_unstable();
             for (index, address) in all.into_iter().enumerate() {
-                let found = contains(count, |at| list.get(at).copied().ok_or(at), address);
+                let read = |at| list.get(at).copied().ok_or(at);
+                let found = contains(count, read, &encode(address));
                 assert_eq!(found, Ok(index < count), "{address} among {count}");
                 assert_eq!(decode(encode(address)), address);
             }

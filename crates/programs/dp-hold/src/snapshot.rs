@@ -32,7 +32,8 @@ impl Snapshot {
             Snapshot::Missing => Some(false),
             Snapshot::Unreadable => None,
             Snapshot::Open { file, records } => {
-                protocol::contains(*records, |at| file.read_after(at), address).ok()
+                let wanted = protocol::encode(address);
+                protocol::contains(*records, |at| file.read_after(at), &wanted).ok()
             }
         }
     }

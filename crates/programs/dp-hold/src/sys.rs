@@ -16,9 +16,13 @@ const AF_UNIX: u16 = 1;
 const AF_INET: u16 = 2;
 const AF_INET6: u16 = 10;
 const SOCK_STREAM: c_int = 1;
+const O_RDWR: c_int = 2;
 const O_NONBLOCK: c_int = 0o4000;
 const O_CLOEXEC: c_int = 0o200_0000;
 const F_DUPFD_CLOEXEC: c_int = 1030;
+const F_TLOCK: c_int = 2;
+const SHUT_RDWR: c_int = 2;
+const SIG_ERR: usize = usize::MAX;
 const SEEK_END: c_int = 2;
 const SOL_IP: c_int = 0;
 const SOL_SOCKET: c_int = 1;
@@ -40,6 +44,9 @@ unsafe extern "C" {
     pub safe fn exit(status: c_int) -> !;
     safe fn socket(domain: c_int, kind: c_int, protocol: c_int) -> c_int;
     safe fn lseek(fd: c_int, offset: c_long, whence: c_int) -> c_long;
+    safe fn lockf(fd: c_int, command: c_int, length: c_long) -> c_int;
+    safe fn shutdown(fd: c_int, how: c_int) -> c_int;
+    fn signal(number: c_int, handler: extern "C" fn(c_int)) -> usize;
     fn syscall(number: c_long, ...) -> c_long;
     fn getenv(name: *const c_char) -> *const c_char;
     fn open(path: *const c_char, flags: c_int, ...) -> c_int;
@@ -64,6 +71,11 @@ impl Errno {
     pub const EAGAIN: Errno = Errno(11);
     pub const ENAMETOOLONG: Errno = Errno(36);
 
+    pub fn last() -> Errno {
+        // SAFETY: each thread has a valid `errno`.
+        Errno(unsafe { *__errno_location() })
+    }
+
     /// Fails as a C function does.
     pub fn report(self) -> c_int {
         // SAFETY: each thread has a valid `errno`.
@@ -74,8 +86,7 @@ impl Errno {
 
 fn checked<T: PartialOrd + Default>(result: T) -> Result<T, Errno> {
     if result < T::default() {
-        // SAFETY: each thread has a valid `errno`.
-        return Err(Errno(unsafe { *__errno_location() }));
+        return Err(Errno::last());
     }
     Ok(result)
 }
@@ -195,6 +206,28 @@ impl Fd {
         checked(unsafe { open(path.as_ptr(), O_CLOEXEC) }).map(Fd)
     }
 
+    /// Opens a file with a lock that names this process.
+    pub fn lock(path: &CStr) -> Result<Fd, Errno> {
+        // SAFETY: the path ends with a zero.
+        let file = checked(unsafe { open(path.as_ptr(), O_RDWR | O_CLOEXEC) }).map(Fd)?;
+        checked(lockf(file.0, F_TLOCK, 0))?;
+        Ok(file)
+    }
+
+    /// Ends a TCP connection for all its descriptors. What it has received is discarded.
+    pub fn reset(&self) {
+        let unspecified = UnixAddress {
+            family: 0,
+            path: [0; _],
+        };
+        // SAFETY: the address has this length.
+        let result = unsafe { connect(self.0, &unspecified, size_of::<UnixAddress>() as u32) };
+        // Not every kernel can disconnect a socket in that way.
+        if result != 0 {
+            shutdown(self.0, SHUT_RDWR);
+        }
+    }
+
     pub fn record_count(&self) -> Result<usize, Errno> {
         Ok(checked(lseek(self.0, 0, SEEK_END))? as usize / size_of::<Record>())
     }
@@ -266,6 +299,17 @@ impl Fd {
 pub fn local_address(fd: c_int) -> Option<SocketAddr> {
     // SAFETY: the buffer has this length.
     IpAddress::from_call(|address, length| unsafe { getsockname(fd, address, length) })
+}
+
+pub fn peer_address(fd: c_int) -> Option<SocketAddr> {
+    // SAFETY: the buffer has this length.
+    IpAddress::from_call(|address, length| unsafe { getpeername(fd, address.cast(), length) })
+}
+
+/// Returns whether the handler is installed. The system calls that it interrupts are restarted.
+pub fn handle_signal(number: c_int, handler: extern "C" fn(c_int)) -> bool {
+    // SAFETY: the only handler of this library makes system calls, and restores `errno`.
+    unsafe { signal(number, handler) != SIG_ERR }
 }
 
 pub fn is_listening(fd: c_int) -> bool {

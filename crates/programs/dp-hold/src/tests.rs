@@ -1,11 +1,13 @@
 use crate::{
+    closing,
     hooks::accept4,
     listeners,
     protocol::{List, encode},
     sys::Fd,
 };
 use std::{
-    env, fs, io,
+    env, fs,
+    io::{self, Read, Write},
     net::{TcpListener, TcpStream},
     os::{
         fd::{AsRawFd, IntoRawFd},
@@ -36,5 +38,26 @@ fn a_worker_ends_its_turn_once_for_each_new_list_of_loaded_services() {
         assert!(accept().is_ok());
         assert!(accept().is_ok());
     }
+    fs::remove_file(path).unwrap();
+}
+
+#[test]
+fn only_the_listed_connection_is_reset() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let [mut denied, mut allowed] = [address; 2].map(|it| TcpStream::connect(it).unwrap());
+    // SAFETY: there is no buffer for the peer.
+    let accept = |()| Fd(unsafe { accept4(listener.as_raw_fd(), null_mut(), null_mut(), 0) });
+    let _accepted = [(); 2].map(accept);
+    let path = env::temp_dir().join(format!("ikada-close-{}", process::id()));
+    let connection = [denied.local_addr().unwrap(), address].map(encode);
+    fs::write(&path, connection.as_flattened()).unwrap();
+
+    closing::close_listed(&Fd(fs::File::open(&path).unwrap().into_raw_fd()));
+
+    let error = denied.read(&mut [0]).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
+    allowed.write_all(b"open").unwrap();
+    assert!(allowed.take_error().unwrap().is_none());
     fs::remove_file(path).unwrap();
 }

@@ -3,9 +3,11 @@
 
 use anyhow::Context;
 use ikada_dp_common::{logging::ThrottledWarning, net::within};
+use nix::sys::stat::Mode;
 use serde::Deserialize;
 use std::{
     collections::HashMap,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -107,30 +109,32 @@ fn parse(line: &str) -> Option<(String, String)> {
     Some((address.to_owned(), format!("{text}\n")))
 }
 
+/// Makes a FIFO and opens it, or takes the one that the previous program had open.
+pub fn open_fifo(path: &Path, mode: u32) -> std::io::Result<pipe::Receiver> {
+    let create = || {
+        // The pipe of an earlier Envoy may still be there.
+        let _ = std::fs::remove_file(path);
+        nix::unistd::mkfifo(path, Mode::from_bits_truncate(mode))?;
+        // The umask may have taken bits.
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
+        // Open for writing too: the pipe does not end when Envoy closes it.
+        std::fs::OpenOptions::new()
+            .read(true)
+            .write(true)
+            .open(path)
+    };
+    let file = crate::handover::descriptor(&path.to_string_lossy(), create)?;
+    pipe::Receiver::from_file(file)
+}
+
 impl Streamer {
     /// Makes the FIFO (mode 0666: Envoy may run as another user).
     ///
     /// # Errors
     /// It cannot be made.
     pub fn create(path: &Path) -> anyhow::Result<Streamer> {
-        use nix::sys::stat::Mode;
-        use std::os::unix::fs::PermissionsExt;
-        let failed = || format!("cannot create the access log pipe {}", path.display());
-        let create = || {
-            // The pipe of an earlier Envoy may still be there.
-            let _ = std::fs::remove_file(path);
-            nix::unistd::mkfifo(path, Mode::from_bits_truncate(0o666))?;
-            // The umask may have taken bits.
-            std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))?;
-            // Open for writing too: the pipe does not end when Envoy closes it.
-            std::fs::OpenOptions::new()
-                .read(true)
-                .write(true)
-                .open(path)
-        };
-        let file =
-            crate::handover::descriptor(&path.to_string_lossy(), create).with_context(failed)?;
-        let receiver = pipe::Receiver::from_file(file).with_context(failed)?;
+        let receiver = open_fifo(path, 0o666)
+            .with_context(|| format!("cannot create the access log pipe {}", path.display()))?;
         Ok(Streamer {
             path: path.to_owned(),
             receiver,

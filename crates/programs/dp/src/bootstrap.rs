@@ -203,6 +203,10 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
         (args.xds_variant == "DELTA_GRPC", "feature-delta-grpc"),
         (args.xds_variant == "DELTA_GRPC", ikada_listeners::FEATURE),
         (
+            args.xds_variant == "DELTA_GRPC" && args.proxy_type == ProxyKind::Dataplane,
+            ikada_listeners::DENIAL_FEATURE,
+        ),
+        (
             args.proxy_type == ProxyKind::Dataplane,
             "feature-tcp-accesslog-via-named-pipe",
         ),

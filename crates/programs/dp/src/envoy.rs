@@ -55,6 +55,12 @@ pub struct EnvoyVersion {
 }
 
 impl EnvoyVersion {
+    /// It is 0 if the version has another form than `1.40.0`.
+    pub fn minor(&self) -> u32 {
+        let minor = self.version.split('.').nth(1);
+        minor.and_then(|it| it.parse().ok()).unwrap_or_default()
+    }
+
     pub fn is_too_old(&self) -> bool {
         let numbers: Vec<u32> = self
             .version
@@ -362,7 +368,7 @@ pub struct Launch<'a> {
     pub log_level: &'a str,
     /// `--component-log-level`.
     pub component_log_level: Option<&'a str>,
-    /// The library that holds connections until their services are loaded.
+    /// The library that holds and closes connections.
     pub library: Option<&'a Library>,
 }
 
@@ -375,6 +381,9 @@ impl Launch<'_> {
             self.drain_time.as_secs().to_string(),
             "--drain-strategy".to_owned(),
             "immediate".to_owned(),
+            // The reports of open streams would otherwise wait for 10 s.
+            "--file-flush-interval-msec".to_owned(),
+            "1000".to_owned(),
         ];
         args.extend(hot_restart.map_or_else(
             || vec!["--disable-hot-restart".to_owned()],
@@ -607,7 +616,8 @@ mod tests {
         };
         let config = Path::new("/w/bootstrap.yaml");
         let common = "--config-path /w/bootstrap.yaml --drain-time-s 30 --drain-strategy \
-                      immediate --disable-hot-restart --log-format-escaped --log-level info";
+                      immediate --file-flush-interval-msec 1000 --disable-hot-restart \
+                      --log-format-escaped --log-level info";
         assert_eq!(
             launch.arguments(config, None).join(" "),
             format!("{common} --cpuset-threads")

@@ -390,6 +390,14 @@ pub async fn reap(mut predecessors: Vec<i32>) {
     }
 }
 
+/// Returns when [`reap`] has collected all these Envoys.
+pub async fn until_exited(envoys: Vec<i32>) {
+    let exists = |pid: &i32| kill(Pid::from_raw(*pid), None).is_ok();
+    while envoys.iter().any(exists) {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
 /// `ikada-dp reload`.
 pub async fn request(args: &Reload) -> anyhow::Result<()> {
     let dir = &args.work_dir;

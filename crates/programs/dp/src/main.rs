@@ -13,6 +13,7 @@ mod bootstrap;
 mod cli;
 mod clone;
 mod control_plane;
+mod denials;
 mod dns;
 mod envoy;
 mod envoy_output;

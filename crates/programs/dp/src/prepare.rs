@@ -4,6 +4,7 @@ use crate::{
     bootstrap::Bootstrap,
     cli::Run,
     control_plane::{self, Nodes, ReceivedRevision, Relay, check_in},
+    denials::{self, Closer},
     envoy::{self, EnvoyBinary},
     first_use::{self, Fallback, Holder, Library, LoadServices, Saved},
     handover,
@@ -48,8 +49,9 @@ pub struct Prepared {
     /// The bootstrap configuration that Envoy starts with.
     pub config: String,
     pub library: Option<Library>,
-    /// The previous Envoy can reach the control plane until this is taken.
-    pub predecessor: Option<oneshot::Sender<()>>,
+    /// The previous Envoy can reach the control plane until this is taken. It is sent the process
+    /// ids of the earlier Envoys.
+    pub predecessor: Option<oneshot::Sender<Vec<i32>>>,
 }
 
 impl Prepared {
@@ -167,7 +169,7 @@ fn start_relays(
     (name, token): (&str, Option<Token>),
     bootstrap: &Bootstrap,
     (dir, epoch): (&WorkDir, u32),
-    replaced: oneshot::Receiver<()>,
+    replaced: oneshot::Receiver<Vec<i32>>,
     (saved, revision): (Option<&Saved>, Arc<ReceivedRevision>),
     services: &mut Services,
 ) -> anyhow::Result<String> {
@@ -208,6 +210,11 @@ fn start_relays(
             epoch,
             saved,
         );
+        if args.proxy_type == ProxyKind::Dataplane {
+            let sessions = (own.clone(), previous.clone());
+            let confirmer = denials::start(sessions, dir.path(), epoch, &mut services.tasks);
+            services.confirmer = Some(confirmer.context("cannot write to the work directory")?);
+        }
         session = Some(own);
         previous_session = previous;
     }
@@ -236,12 +243,23 @@ fn start_relays(
     if let Some(socket) = earlier(1) {
         let listener = listen_privately(&socket)?;
         let previous = Arc::new(new_relay()?.yielding_to(relay.clone()));
+        let loader = services.loader.clone();
+        let confirmer = services.confirmer.clone();
         services.tasks.spawn(async move {
-            tokio::select! {
+            let earlier_envoys = tokio::select! {
                 biased;
-                _ = replaced => {}
-                () = first_use::serve(&listener, previous, previous_session) => {}
+                pids = replaced => pids.unwrap_or_default(),
+                () = first_use::serve(&listener, previous, previous_session.clone()) => Vec::new(),
+            };
+            if let Some((confirmer, session)) = confirmer.zip(loader.lingering(previous_session)) {
+                confirmer.set_predecessor(Some(session.clone()));
+                tokio::select! {
+                    () = handover::until_exited(earlier_envoys) => {}
+                    () = first_use::serve_lingering(&listener, session) => {}
+                }
+                confirmer.set_predecessor(None);
             }
+            loader.forget_lingering();
             control_plane::park(listener).await;
         });
     }
@@ -287,9 +305,10 @@ pub async fn prepare(
     give_hint();
     let mut services = Services::start(args, &proxy, dir);
     let start = Instant::now();
+    let installed = EnvoyBinary::new(binary);
     let (plan, fallback) = match plan {
         Some(plan) => (plan, Some(Fallback::Predecessor)),
-        None => outage::first_plan(args, &proxy, &EnvoyBinary::new(binary), dir, last)
+        None => outage::first_plan(args, &proxy, &installed, dir, last)
             .await
             .inspect_err(|_| give_hint())?,
     };
@@ -354,10 +373,21 @@ pub async fn prepare(
         .loader
         .keep_lists(dir.path(), epoch, has_library)
         .context("cannot write to the work directory")?;
-    let library = has_library
+    let mut library = has_library
         .then(|| start_holder(dir, epoch, &mut services))
         .transpose()
         .context("cannot hold connections until their services are loaded")?;
+    if services.confirmer.is_some() {
+        let minor_version = installed.version().await?.minor();
+        config = denials::add_sink(config, &dir.socket(denials::SINK_SOCKET), minor_version)?;
+        let sink = listen_for_questions(dir, denials::SINK_SOCKET)?;
+        services.tasks.spawn(denials::serve_sink(sink));
+
+        // The library has failed its trial if a proxy that asks for first use lacks it.
+        if plan.has_library || !first_use::is_asked_for(args, &proxy) {
+            library = Closer::new(dir.path(), epoch).add_to(library);
+        }
+    }
     let address = bootstrap
         .address
         .parse()

@@ -171,7 +171,12 @@ impl Runner<'_> {
         {
             self.saved = None;
             envoy.keep_output();
-            drop(prepared.predecessor.take());
+            if let Some(replaced) = prepared.predecessor.take() {
+                let handover = self.handover.as_ref();
+                let earlier_envoys = handover.map(|it| it.state.predecessors.clone());
+                // Nobody listens if this is the first Envoy.
+                let _ = replaced.send(earlier_envoys.unwrap_or_default());
+            }
             prepared
                 .services
                 .tasks
@@ -181,6 +186,8 @@ impl Runner<'_> {
             while_serving.spawn(outage::report_staleness(prepared.services.loader.clone()));
             if let Some(writer) = &writer {
                 while_serving.spawn(writer.clone().run());
+                let confirmer = prepared.services.confirmer.iter();
+                confirmer.for_each(|confirmer| confirmer.set_writer(writer));
             }
             if let Some(session) = prepared.services.loader.session() {
                 while_serving.spawn(listeners::sweep(session.clone(), prepared.admin.clone()));

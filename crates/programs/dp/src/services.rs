@@ -5,6 +5,7 @@ use crate::{
     bootstrap::Bootstrap,
     cli::Run,
     control_plane::Relay,
+    denials::Confirmer,
     dns::{self, Records, Upstream},
     first_use::Loader,
     metrics::{self, Metrics, Scraper},
@@ -38,6 +39,8 @@ pub struct Services {
     pub loader: Arc<Loader>,
     /// It is `None` if Envoy connects to the control plane itself.
     pub relay: Option<Arc<Relay>>,
+    /// Only a sidecar with delta xDS has one.
+    pub confirmer: Option<Arc<Confirmer>>,
     source: Source,
     dns_counters: Arc<dns::Counters>,
 }
@@ -55,6 +58,7 @@ impl Services {
             needed_records: None,
             loader: Arc::default(),
             relay: None,
+            confirmer: None,
             source,
             dns_counters: Arc::default(),
         };

@@ -72,7 +72,7 @@ fn hide_statistics(config: &mut Value, hidden: impl IntoIterator<Item = Value>) 
 pub fn add_static(
     config: &mut Value,
     clusters: Vec<Value>,
-    listener: Value,
+    listeners: Vec<Value>,
     hidden: impl IntoIterator<Item = String>,
 ) -> anyhow::Result<()> {
     hide_statistics(
@@ -83,7 +83,7 @@ pub fn add_static(
         .get_mut("staticResources")
         .and_then(Value::as_object_mut)
         .context("the bootstrap configuration has no clusters")?;
-    for (list, added) in [("clusters", clusters), ("listeners", vec![listener])] {
+    for (list, added) in [("clusters", clusters), ("listeners", listeners)] {
         let items = resources
             .entry(list)
             .or_insert_with(|| json!([]))
@@ -159,7 +159,8 @@ pub fn reroute(yaml: &str, socket: &Path) -> anyhow::Result<Rerouted> {
         }
     }
     // The routes that this program serves would add a dozen statistics to each listener.
-    let of_routes = ["rds", "lua"].map(|kind| format!(".{kind}.{ROUTES_PREFIX}"));
+    let kinds = ["rds", "lua", "network_filter"];
+    let of_routes = kinds.map(|kind| format!(".{kind}.{ROUTES_PREFIX}"));
     hide_statistics(&mut config, of_routes.map(|part| json!({"contains": part})));
     Ok(Rerouted {
         config: config.to_string(),

@@ -103,7 +103,7 @@ pub fn add_detour(config: &str, hold: &Path, back: &Path) -> anyhow::Result<Stri
     add_static(
         &mut config,
         vec![asking, returning],
-        listener,
+        vec![listener],
         of_filters.into_iter().chain(of_clusters),
     )?;
     Ok(config.to_string())

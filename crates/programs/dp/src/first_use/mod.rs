@@ -23,9 +23,14 @@ pub use hold::{Holder, Library, check_library};
 pub use last_good::Fallback;
 pub use machine::Unsaved;
 pub use saved::Saved;
-pub use session::{Session, serve};
+pub use session::{Session, serve, serve_lingering};
 
-use crate::{cli::Run, envoy::EnvoyBinary, listeners::Stage, proxy::Proxy};
+use crate::{
+    cli::Run,
+    envoy::EnvoyBinary,
+    listeners::{SavedListeners, Stage},
+    proxy::Proxy,
+};
 use ikada_model::ProxyKind;
 use machine::{Machine, Progress};
 use names::FormerNames;
@@ -153,6 +158,8 @@ pub struct Loader {
     own: OnceLock<Arc<Session>>,
     /// The previous Envoy of a hot restart accepts connections until it is replaced.
     predecessor: Mutex<Weak<Session>>,
+    /// The listeners of the Envoy before the one that serves. A failed reload needs them again.
+    lingering_listeners: Mutex<Option<SavedListeners>>,
     in_use: Mutex<InUse>,
     former_names: Arc<FormerNames>,
     /// These are in use, and their batch is not over.
@@ -198,6 +205,8 @@ impl Loader {
         if epoch == 0 && saved.is_none() {
             in_use.clear_file();
         }
+        *self.lingering_listeners.lock() = saved.and_then(|it| it.lingering_listeners.clone());
+
         let of = |epoch: u32| saved.filter(|saved| saved.epoch == epoch).cloned();
         let session = |mut saved: Saved| {
             let stage = Stage::new(saved.listeners.take().unwrap_or_default());
@@ -216,6 +225,21 @@ impl Loader {
             .get_or_init(|| session(of(epoch).unwrap_or_default()));
         own.step(last_good::drop_expired_certificates);
         (own.clone(), predecessor)
+    }
+
+    /// Returns the session of the Envoy before the one that serves, if its listeners are known. It
+    /// has those of the `predecessor` that has just been replaced, or else the saved ones.
+    pub fn lingering(&self, predecessor: Option<Arc<Session>>) -> Option<Arc<Session>> {
+        let mut listeners = self.lingering_listeners.lock();
+        if let Some(predecessor) = predecessor {
+            *listeners = Some(predecessor.read_stage(Stage::save_inbounds));
+        }
+        listeners.clone().map(Session::lingering)
+    }
+
+    /// The Envoy before the one that serves has exited.
+    pub fn forget_lingering(&self) {
+        *self.lingering_listeners.lock() = None;
     }
 
     /// Passes the addresses that are first used on to the sessions, until dropped. Those that come
@@ -397,6 +421,7 @@ impl Loader {
                 .map(IpAddr::to_string)
                 .collect(),
             listeners: Some(session.read_stage(Stage::save)),
+            lingering_listeners: self.lingering_listeners.lock().clone(),
             ..saved
         })
     }

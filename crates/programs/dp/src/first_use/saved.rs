@@ -100,6 +100,9 @@ pub struct Saved {
     /// The form in which Envoy has its listeners.
     #[prost(message, optional, tag = "20")]
     pub(super) listeners: Option<SavedListeners>,
+    /// The same for the Envoy before it, while that lingers.
+    #[prost(message, optional, tag = "21")]
+    pub(super) lingering_listeners: Option<SavedListeners>,
     /// The versions that Envoy keeps, because it has not accepted those in the responses.
     #[prost(message, repeated, tag = "30")]
     pub(super) superseded: Vec<Resource>,

@@ -2,10 +2,14 @@
 //! stream stays open while the other is down.
 
 use super::{
-    LoadServices, hold::Lists, last_good, machine::Machine, modules::Gate, names::FormerNames,
-    say_all_is_loaded, wire,
+    LoadServices, Saved, hold::Lists, last_good, machine::Machine, modules::Gate,
+    names::FormerNames, say_all_is_loaded, wire,
 };
-use crate::{control_plane::Relay, listeners::Stage};
+use crate::{
+    control_plane::Relay,
+    denials::Closer,
+    listeners::{SavedListeners, Stage},
+};
 use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc};
 use http::{Request, header::CONTENT_TYPE};
@@ -19,6 +23,7 @@ use ikada_dp_opa::Authorizer;
 use ikada_first_use::{HEADER, REPORT_TYPE, catalogue};
 use parking_lot::Mutex;
 use std::{
+    collections::BTreeSet,
     sync::{Arc, OnceLock},
     time::{Duration, SystemTime},
 };
@@ -77,6 +82,8 @@ pub struct Session {
     changed: watch::Sender<()>,
     former_names: Arc<FormerNames>,
     authorizer: OnceLock<Arc<Authorizer>>,
+    /// Only a sidecar has one.
+    closer: OnceLock<Closer>,
     /// A change opens a new stream to the control plane.
     asks_for_catalogue: watch::Sender<bool>,
 }
@@ -135,7 +142,7 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
     let follow = async {
         let mut next = streams.next().await;
         while let Some((requests, outbox)) = next {
-            session.state.lock().envoy = Some(outbox);
+            session.on_envoy_connected(outbox);
             // Envoy has one stream at a time, so a new one replaces the old one.
             let newer = tokio::select! {
                 newer = streams.next() => newer,
@@ -163,6 +170,34 @@ pub async fn serve(listener: &UnixListener, relay: Arc<Relay>, session: Option<A
     );
 }
 
+/// Serves the permissions of an Envoy whose successor has taken over, until dropped. Its other
+/// requests get no answer. Without a stream it would log each retry for as long as it lingers.
+pub async fn serve_lingering(listener: &UnixListener, session: Arc<Session>) {
+    let (opened, mut streams) = mpsc::unbounded();
+    let handler = move |request: grpc::Request| {
+        let opened = opened.clone();
+        async move {
+            if request.uri().path() != PATH {
+                return std::future::pending().await;
+            }
+            let (outbox, body) = Outbox::new();
+            let _ = opened.unbounded_send((request.into_body(), outbox));
+            grpc::streaming(body)
+        }
+    };
+    let follow = async {
+        while let Some((requests, outbox)) = streams.next().await {
+            session.state.lock().envoy = Some(outbox);
+            let mut requests = Messages::new(requests);
+            while let Ok(request) = requests.next().await {
+                session.step_stage(|stage| drop(stage.on_request(request)));
+            }
+            session.close_streams();
+        }
+    };
+    tokio::join!(grpc::Server::default().serve(listener, handler), follow);
+}
+
 impl Session {
     pub(super) fn new(
         mode: LoadServices,
@@ -187,8 +222,53 @@ impl Session {
             changed,
             former_names,
             authorizer: OnceLock::new(),
+            closer: OnceLock::new(),
             asks_for_catalogue: watch::Sender::new(mode == LoadServices::OnFirstUse),
         })
+    }
+
+    /// Returns a session for [`serve_lingering`], which has only these listeners.
+    pub(super) fn lingering(listeners: SavedListeners) -> Arc<Session> {
+        let mut stage = Stage::new(listeners);
+        stage.on_taken_over();
+        let machine = Machine::new(BTreeSet::new(), Saved::default());
+        let changed = watch::Sender::default();
+        Session::new(LoadServices::All, machine, changed, Arc::default(), stage)
+    }
+
+    /// Makes this the session of a sidecar, whose Envoy has the files of this `closer`.
+    pub fn close_connections_with(&self, closer: Closer) {
+        self.closer.get_or_init(|| closer);
+    }
+
+    fn on_envoy_connected(&self, outbox: Outbox) {
+        let mut state = self.state.lock();
+        state.envoy = Some(outbox);
+        let Some(closer) = self.closer.get() else {
+            return;
+        };
+
+        if closer.envoy().is_some() {
+            let reports = closer.reports().to_string_lossy().into_owned();
+            state.stage.set_sidecar(reports);
+        } else {
+            tracing::warn!("Envoy lacks the library of ikada-dp, so a denial drains its inbound");
+            state.stage.set_sidecar(String::new());
+        }
+    }
+
+    /// Passes on the ACKs that wait for the permissions of this revision.
+    pub fn confirm_permissions(&self, revision: u64, error: Option<String>) {
+        let mut state = self.state.lock();
+        let answers = state.stage.on_confirmed(revision, error.as_deref());
+        drop(state);
+        self.pass_on(answers);
+    }
+
+    /// Gives the machine the requests that have passed the stage.
+    fn pass_on(&self, mut requests: Vec<wire::Request>) {
+        self.state.lock().gate.hold_back(&mut requests);
+        self.step(|machine| requests.into_iter().for_each(|it| machine.on_request(it)));
     }
 
     pub(super) fn is_on_first_use(&self) -> bool {
@@ -337,9 +417,8 @@ impl Session {
         loop {
             let request: wire::Request = requests.next().await?;
             last_good::check_subscription(&mut self.state.lock().machine, &request);
-            let mut passed_on = self.state.lock().stage.on_request(request);
-            self.state.lock().gate.hold_back(&mut passed_on);
-            self.step(|machine| passed_on.into_iter().for_each(|it| machine.on_request(it)));
+            let passed_on = self.state.lock().stage.on_request(request);
+            self.pass_on(passed_on);
         }
     }
 

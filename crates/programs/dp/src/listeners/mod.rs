@@ -2,8 +2,10 @@
 //! open.
 //!
 //! The `stage` is the last step before Envoy's delta stream, and serves the `routes` of that form.
-//! `sweep` finds the retired filter chains whose connections have ended.
+//! `following` takes new permissions to the chains that can no longer change. `sweep` finds the retired filter chains whose connections have ended.
 
+mod build;
+mod following;
 mod routes;
 mod stage;
 mod sweep;

@@ -1,15 +1,22 @@
-//! Serves the route configurations of layouts by delta RDS. Each has a response of its own, so a
-//! NACK is about one listener.
+//! Serves the route configurations of layouts by delta RDS, and the filters of TCP inbounds by ECDS.
+//! Each has a response of its own, so a NACK is about one listener.
 
-use crate::first_use::wire::{Any, ROUTES, Request, Resource, Response, Status};
+use crate::first_use::wire::{Any, Request, Resource, Response, Status};
 use ikada_listeners::{ROUTES_PREFIX, Routes};
 use std::collections::{BTreeMap, BTreeSet};
 
 struct Served {
     routes: Routes,
     listener: String,
-    /// Envoy has ACKed a listener that refers to it.
-    is_required: bool,
+    user: User,
+}
+
+/// What refers to some routes.
+#[derive(Clone, Copy, PartialEq)]
+enum User {
+    AcceptedListener,
+    UnansweredListener,
+    DrainingChain,
 }
 
 /// Each field is a version.
@@ -36,7 +43,6 @@ pub struct Rejection {
 pub struct RouteServer {
     served: BTreeMap<String, Served>,
     by_listener: BTreeMap<String, Vec<String>>,
-    /// A draining chain is still subscribed, but no longer served.
     subscriptions: BTreeMap<String, Subscription>,
     /// These may have to be sent.
     touched: BTreeSet<String>,
@@ -52,22 +58,34 @@ impl RouteServer {
         for name in self.by_listener.remove(listener).unwrap_or_default() {
             self.served.remove(&name);
         }
-        self.add(listener, all, true);
+        self.add(listener, all, User::AcceptedListener);
+    }
+
+    /// Also serves the chains that Envoy drains, for as long as it is subscribed to their routes.
+    pub fn update(&mut self, listener: &str, all: Vec<Routes>) {
+        self.add(listener, all, User::DrainingChain);
+    }
+
+    pub fn is_subscribed(&self, routes: &Routes) -> bool {
+        self.subscriptions.contains_key(&routes.name)
     }
 
     /// Also serves the new chains of a layout that Envoy has not ACKed.
     pub fn offer(&mut self, listener: &str, mut all: Vec<Routes>) {
         if let Some(names) = self.by_listener.get_mut(listener) {
-            let is_offer = |name: &mut String| self.served.get(name).is_none_or(|s| !s.is_required);
+            let is_offer = |name: &mut String| {
+                let served = self.served.get(name);
+                served.is_none_or(|it| it.user == User::UnansweredListener)
+            };
             for name in Vec::from_iter(names.extract_if(.., is_offer)) {
                 self.served.remove(&name);
             }
         }
         all.retain(|routes| !self.served.contains_key(&routes.name));
-        self.add(listener, all, false);
+        self.add(listener, all, User::UnansweredListener);
     }
 
-    fn add(&mut self, listener: &str, all: Vec<Routes>, is_required: bool) {
+    fn add(&mut self, listener: &str, all: Vec<Routes>, user: User) {
         for routes in all {
             let name = routes.name.clone();
             if let Some(subscription) = self.subscriptions.get_mut(&name) {
@@ -79,7 +97,7 @@ impl RouteServer {
             let served = Served {
                 routes,
                 listener: listener.to_owned(),
-                is_required,
+                user,
             };
             self.served.insert(name, served);
         }
@@ -88,8 +106,14 @@ impl RouteServer {
     fn required(&self, listener: &str) -> impl Iterator<Item = (&Routes, Option<&Subscription>)> {
         let names = self.by_listener.get(listener).into_iter().flatten();
         names.filter_map(|name| {
-            let served = self.served.get(name).filter(|served| served.is_required)?;
-            Some((&served.routes, self.subscriptions.get(name)))
+            let served = self.served.get(name)?;
+            let subscription = self.subscriptions.get(name);
+            let is_required = match served.user {
+                User::AcceptedListener => true,
+                User::UnansweredListener => false,
+                User::DrainingChain => subscription.is_some(),
+            };
+            is_required.then_some((&served.routes, subscription))
         })
     }
 
@@ -106,7 +130,8 @@ impl RouteServer {
         subscriptions.any(|it| it.rejected.is_some() && it.accepted.is_none())
     }
 
-    /// Takes from a request what concerns these routes. The rest is about those of a gateway.
+    /// Takes from a request what concerns these routes. The rest is about those of a gateway or
+    /// a patch.
     pub fn on_request(&mut self, request: &mut Request) -> Option<Rejection> {
         let rejection = self.on_answer(request);
         for name in request.unsubscribe.extract_if(.., |name| is_own(name)) {
@@ -137,7 +162,8 @@ impl RouteServer {
         };
         subscription.rejected = Some(answered);
         let served = self.served.get(name)?;
-        (served.is_required && served.routes.version == version).then(|| Rejection {
+        let is_required = served.user == User::AcceptedListener;
+        (is_required && served.routes.version == version).then(|| Rejection {
             listener: served.listener.clone(),
             error,
         })
@@ -157,13 +183,13 @@ impl RouteServer {
             }
             subscription.unanswered = Some(routes.version.clone());
             to_envoy.push(Response {
-                type_url: ROUTES.to_owned(),
+                type_url: routes.type_url.to_owned(),
                 nonce: format!("{name}/{}", routes.version),
                 resources: vec![Resource {
                     name,
                     version: routes.version.clone(),
                     resource: Some(Any {
-                        type_url: ROUTES.to_owned(),
+                        type_url: routes.type_url.to_owned(),
                         value: routes.body.clone(),
                     }),
                 }],

@@ -5,7 +5,8 @@
 //! - Envoy has at most one unanswered update of listeners.
 //! - A layout follows from the last one that Envoy has ACKed. Envoy may have applied a part of what
 //!   it has rejected, so a repetition of that is sent with the same layout.
-//! - The routes of an existing chain change only after Envoy has ACKed the listener.
+//! - The routes of an existing chain change only after Envoy has ACKed the listener. Its
+//!   permissions also change after a NACK.
 //! - An ACK is passed on when Envoy has also ACKed the routes. If it rejects those, it gets the
 //!   listener in Kuma's form, and its answer to that counts.
 //! - On a new stream, Envoy also claims a listener that still waits for its first routes. The
@@ -13,12 +14,16 @@
 //! - A listener keeps the control plane's version, so that a program without this stage can serve
 //!   the same Envoy.
 
-use super::routes::{Rejection, RouteServer};
+use super::{
+    build::Build,
+    following::{Confirmations, Successor},
+    routes::{Rejection, RouteServer},
+};
 use crate::first_use::wire::{
     Any, LISTENER, ROUTES, Request, Resource, Response, Status, UNKNOWN_VERSION, WARMING_VERSION,
 };
 use bytes::Bytes;
-use ikada_listeners::{DrainReason, EXTENSIONS, Ids, Layout, RetiredChain};
+use ikada_listeners::{DrainReason, FILTER_CONFIG, Ids, Layout, RetiredChain, Support};
 use prost::Message;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -29,6 +34,8 @@ use std::{
 /// One response ends the keep-alive connections of this many retired chains at once. That costs
 /// Envoy memory, so the others wait until a sweep has found that they have connections.
 const MAX_ENDED_AT_ONCE: usize = 32;
+/// This many draining versions of a listener get new permissions.
+const MAX_DRAINING: usize = 32;
 
 /// One program passes them to the next across a reload, so fields may only be added.
 #[derive(Clone, PartialEq, Message)]
@@ -38,39 +45,30 @@ pub struct SavedListeners {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Entry {
+pub(super) struct Entry {
     #[prost(message, optional, tag = "1")]
-    accepted: Option<Form>,
+    pub accepted: Option<Form>,
     /// Envoy has not answered this, or has rejected its response.
     #[prost(message, optional, tag = "2")]
-    sent: Option<Form>,
+    pub sent: Option<Form>,
     /// No version of the listener has been ACKed together with its routes.
     #[prost(bool, tag = "3")]
     is_warming: bool,
+    /// The earlier chains that may still get requests.
+    #[prost(message, repeated, tag = "4")]
+    pub draining: Vec<Layout>,
+    /// Envoy has rejected a response with this listener, and has ACKed none since.
+    #[prost(bool, tag = "5")]
+    pub is_rejected: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Form {
+pub(super) struct Form {
     #[prost(string, tag = "1")]
     version: String,
     /// Its source is empty if Envoy has got the listener without this stage.
     #[prost(message, required, tag = "2")]
-    layout: Layout,
-}
-
-/// The field of a `Node` that lists what Envoy was built with.
-#[derive(Message)]
-pub(super) struct Node {
-    #[prost(message, repeated, tag = "9")]
-    pub extensions: Vec<Extension>,
-}
-
-#[derive(Message)]
-pub(super) struct Extension {
-    #[prost(string, tag = "1")]
-    pub name: String,
-    #[prost(bool, tag = "5")]
-    pub disabled: bool,
+    pub layout: Layout,
 }
 
 /// How far Envoy is with its first listeners. Its own statistics count one as accepted before it
@@ -96,27 +94,32 @@ struct Unanswered {
     nonce: String,
     purpose: Purpose,
     names: BTreeSet<String>,
+    /// The revision of the permissions, if this update has changed them.
+    revision: Option<u64>,
 }
 
 /// An answer to the machine that waits for the routes of these listeners.
-struct Pending {
+pub(super) struct Pending {
     nonce: String,
     names: BTreeSet<String>,
-    error: Option<Status>,
+    pub error: Option<Status>,
+    /// It also waits for the confirmation of the permissions with this revision.
+    pub revision: Option<u64>,
 }
 
 /// What ends with Envoy's stream.
 #[derive(Default)]
-struct Stream {
+pub(super) struct Stream {
     has_subscribed: bool,
     /// Envoy's `Node`, until a request has been passed on with it.
     node: Bytes,
-    lacks_extension: Option<bool>,
+    /// It is `None` until Envoy has sent its `Node`.
+    build: Option<Build>,
     /// The machine's last response without its resources.
     template: Response,
     queue: VecDeque<Response>,
     unanswered: Option<Unanswered>,
-    pending: Vec<Pending>,
+    pub pending: Vec<Pending>,
     /// Envoy has rejected routes of these listeners.
     failed: BTreeSet<String>,
     /// The open connections by retirement, for the next sweep.
@@ -124,10 +127,14 @@ struct Stream {
 }
 
 pub struct Stage {
-    entries: BTreeMap<String, Entry>,
-    routes: RouteServer,
+    pub(super) entries: BTreeMap<String, Entry>,
+    pub(super) routes: RouteServer,
     ids: Ids,
-    stream: Stream,
+    pub(super) stream: Stream,
+    pub(super) confirmations: Confirmations,
+    pub(super) successor: Successor,
+    /// See [`Stage::set_sidecar`].
+    stream_reports: Option<String>,
     /// Counts the changes that have left something to sweep.
     revision: u64,
     start: Start,
@@ -148,15 +155,30 @@ impl Stage {
             routes: RouteServer::default(),
             ids,
             stream: Stream::default(),
+            confirmations: Confirmations::default(),
+            successor: Successor::default(),
+            stream_reports: None,
             revision: 0,
             start: Start::NothingSent,
         }
+    }
+
+    /// Says that Envoy is a sidecar. `stream_reports` is empty if its connections cannot be closed.
+    pub fn set_sidecar(&mut self, stream_reports: String) {
+        self.stream_reports = Some(stream_reports);
     }
 
     pub fn save(&self) -> SavedListeners {
         SavedListeners {
             by_name: self.entries.clone(),
         }
+    }
+
+    pub fn save_inbounds(&self) -> SavedListeners {
+        let mut saved = self.save();
+        let is_inbound = |entry: &Entry| entry.newest().is_some_and(Layout::is_inbound);
+        saved.by_name.retain(|_, entry| is_inbound(entry));
+        saved
     }
 
     /// Whether Envoy has answered every update of listeners, and has their routes.
@@ -172,16 +194,18 @@ impl Stage {
 
     /// Takes a request of Envoy, and returns those for the machine.
     pub fn on_request(&mut self, mut request: Request) -> Vec<Request> {
-        if !request.node.is_empty() && self.stream.lacks_extension.is_none() {
-            self.stream.lacks_extension = Some(lacks_extension(&request.node));
+        if !request.node.is_empty() && self.stream.build.is_none() {
+            self.stream.build = Some(Build::of(&request.node));
             self.stream.node = request.node.clone();
         }
         let is_passed_on = match &*request.type_url {
             LISTENER => self.on_listeners(&mut request),
-            ROUTES => {
+            ROUTES | FILTER_CONFIG => {
                 if let Some(Rejection { listener, error }) = self.routes.on_request(&mut request) {
                     tracing::debug!(listener, "Envoy has rejected routes: {}", error.message);
-                    self.stream.failed.insert(listener);
+                    if !self.is_following(&listener) {
+                        self.stream.failed.insert(listener);
+                    }
                 }
                 !(request.subscribe.is_empty()
                     && request.unsubscribe.is_empty()
@@ -227,16 +251,15 @@ impl Stage {
                 }),
                 ..Entry::default()
             });
-            if let Some(accepted) = &entry.accepted {
-                self.routes.require(name, accepted.layout.routes());
-            }
             if entry.is_warming {
                 WARMING_VERSION.clone_into(version);
             } else if entry.sent.is_some() {
                 UNKNOWN_VERSION.clone_into(version);
             }
             self.entries.insert(name.clone(), entry);
+            self.serve_routes(name);
         }
+        self.note_other_permissions();
         // The answer may have been lost with the stream, and the machine has nothing to repeat.
         let is_certain = |entry: &Entry| entry.sent.is_none() && !entry.is_warming;
         if self.start == Start::Pending
@@ -248,18 +271,52 @@ impl Stage {
         self.revision += 1;
     }
 
-    fn on_answer(&mut self, Unanswered { purpose, names, .. }: Unanswered, error: Option<Status>) {
-        for name in names.iter().filter(|_| error.is_none()) {
-            if let Some(entry) = self.entries.get_mut(name)
-                && let Some(form) = entry.sent.take()
-            {
-                self.routes.require(name, form.layout.routes());
-                self.stream.failed.remove(name);
-                let is_sweep = matches!(purpose, Purpose::Sweep);
-                self.revision += u64::from(!is_sweep && form.layout.has_leftovers());
-                entry.accepted = Some(form);
+    fn on_accepted(&mut self, name: &str, is_sweep: bool) {
+        let Some(entry) = self.entries.get_mut(name) else {
+            return;
+        };
+        let Some(form) = entry.sent.take() else {
+            return;
+        };
+
+        let is_draining = |it: &Layout| it.routes().iter().any(|it| self.routes.is_subscribed(it));
+        entry.draining.retain(is_draining);
+        let accepted = entry.accepted.iter();
+        let drained = accepted.filter_map(|old| old.layout.drained_by(&form.layout));
+        entry.draining.extend(drained);
+        let surplus = entry.draining.len().saturating_sub(MAX_DRAINING);
+        entry.draining.drain(..surplus);
+
+        self.revision += u64::from(!is_sweep && form.layout.has_leftovers());
+        entry.accepted = Some(form);
+        entry.is_rejected = false;
+        self.stream.failed.remove(name);
+        self.serve_routes(name);
+    }
+
+    fn on_rejected(&mut self, name: &str) {
+        if let Some(entry) = self.entries.get_mut(name)
+            && entry.newest().is_some_and(Layout::is_inbound)
+        {
+            entry.is_rejected = true;
+            self.serve_routes(name);
+        }
+    }
+
+    fn on_answer(&mut self, answered: Unanswered, error: Option<Status>) {
+        let Unanswered {
+            purpose,
+            names,
+            revision,
+            ..
+        } = answered;
+        for name in &names {
+            match error {
+                None => self.on_accepted(name, matches!(purpose, Purpose::Sweep)),
+                Some(_) => self.on_rejected(name),
             }
         }
+
         match (purpose, error) {
             (Purpose::Forward(nonce), error) => {
                 let names = names.into_iter().filter(|_| error.is_none()).collect();
@@ -267,6 +324,7 @@ impl Stage {
                     nonce,
                     names,
                     error,
+                    revision,
                 });
             }
             (Purpose::Fallback, Some(Status { code, message })) => {
@@ -291,7 +349,7 @@ impl Stage {
         !falls_back && !self.stream.failed.contains(name) && self.routes.is_answered(name)
     }
 
-    fn answer(&mut self, requests: &mut Vec<Request>) {
+    pub(super) fn answer(&mut self, requests: &mut Vec<Request>) {
         for mut pending in take(&mut self.stream.pending) {
             while pending.names.first().is_some_and(|it| self.is_settled(it)) {
                 if let Some(name) = pending.names.pop_first()
@@ -300,7 +358,9 @@ impl Stage {
                     entry.is_warming = entry.accepted.is_none();
                 }
             }
-            if !pending.names.is_empty() {
+            let confirmed = self.confirmations.confirmed;
+            let is_confirmed = confirmed.is_none() || pending.revision <= confirmed;
+            if !pending.names.is_empty() || !is_confirmed {
                 self.stream.pending.push(pending);
                 continue;
             }
@@ -325,6 +385,14 @@ impl Stage {
         while self.stream.has_subscribed && self.stream.unanswered.is_none() {
             if let Some(name) = self.stream.failed.pop_first() {
                 self.fall_back(name, &mut responses);
+            } else if let Some(name) = self.successor.removals.pop_first() {
+                tracing::info!(name, "a denial drains a listener of the previous Envoy");
+                self.successor.removed.insert(name.clone());
+                self.serve_routes(&name);
+                responses.push(Response {
+                    removed: vec![name],
+                    ..self.empty_response()
+                });
             } else if let Some(response) = self.stream.queue.pop_front() {
                 responses.push(self.rewrite(response));
             } else {
@@ -342,6 +410,7 @@ impl Stage {
         let mut forms = BTreeMap::new();
         let mut drained: BTreeMap<DrainReason, Vec<String>> = BTreeMap::new();
         let mut may_end = 0..MAX_ENDED_AT_ONCE;
+        let revision = self.permissions_revision();
         for Resource {
             name,
             version,
@@ -350,6 +419,9 @@ impl Stage {
         {
             let source = resource.unwrap_or_default().value;
             let (mut layout, reason) = self.layout(&name, &version, source);
+            if layout.is_inbound() {
+                self.note_inbound(&name, &layout);
+            }
             layout.end_keep_alive(|_| may_end.next().is_some());
             if let Some(reason) = reason {
                 drained.entry(reason).or_default().push(name.clone());
@@ -362,9 +434,24 @@ impl Stage {
         }
         let purpose = Purpose::Forward(take(&mut response.nonce));
         self.stream.template = response;
+        let response = self.send(forms, purpose);
+        if let Some(unanswered) = &mut self.stream.unanswered {
+            unanswered.revision = Some(self.confirmations.revision).filter(|it| *it != revision);
+        }
         Response {
             removed,
-            ..self.send(forms, purpose)
+            ..response
+        }
+    }
+
+    /// Notes an inbound that Envoy is about to be sent.
+    fn note_inbound(&mut self, name: &str, layout: &Layout) {
+        self.successor.inbounds.remove(name);
+        let known = self.entries.get(name).and_then(Entry::newest);
+        // A repetition must wait for a confirmation again, which may have failed.
+        let is_repeated = known.is_some_and(|known| known.source() == layout.source());
+        if is_repeated || known.is_none_or(|known| known.has_other_guards(layout.source())) {
+            self.note_other_permissions();
         }
     }
 
@@ -378,15 +465,22 @@ impl Stage {
         let accepted = entry.and_then(|entry| entry.accepted.as_ref());
         let sent = entry.and_then(|entry| entry.sent.as_ref());
         let is_inherited = |form: &Form| form.version == version && form.layout.source().is_empty();
-        if self.stream.lacks_extension == Some(true) || accepted.is_some_and(is_inherited) {
+        let build = self.stream.build.unwrap_or_default();
+        if build.lacks_extension || accepted.is_some_and(is_inherited) {
             return (Layout::unchanged(source), None);
         }
+
+        let support = match &self.stream_reports {
+            Some(reports) => build.support(reports),
+            None => Support::default(),
+        };
+        let ids = &mut self.ids;
         match (accepted, sent) {
             (_, Some(sent)) if *sent.layout.source() == source => (sent.layout.clone(), None),
-            (Some(accepted), _) => accepted.layout.update(&source, &mut self.ids),
+            (Some(accepted), _) => accepted.layout.update(&source, &support, ids),
             // Envoy may serve what was sent, so the new routes need their trial.
-            (None, Some(_)) => (Layout::default().update(&source, &mut self.ids).0, None),
-            (None, None) => (Layout::first(&source, &mut self.ids), None),
+            (None, Some(_)) => (Layout::default().update(&source, &support, ids).0, None),
+            (None, None) => (Layout::first(&source, &support, ids), None),
         }
     }
 
@@ -443,6 +537,7 @@ impl Stage {
             nonce: response.nonce.clone(),
             purpose,
             names: forms.keys().cloned().collect(),
+            revision: None,
         });
         for (name, form) in forms {
             self.routes.offer(&name, form.layout.routes());
@@ -494,20 +589,4 @@ impl Stage {
     pub fn start(&self) -> Start {
         self.start
     }
-}
-
-/// An Envoy that lists no extensions is taken to have all.
-fn lacks_extension(node: &[u8]) -> bool {
-    let listed = Node::decode(node).unwrap_or_default().extensions;
-    let has = |name: &str| listed.iter().any(|it| it.name == name && !it.disabled);
-    let missing = EXTENSIONS
-        .iter()
-        .find(|name| !listed.is_empty() && !has(name));
-    if let Some(extension) = missing {
-        tracing::warn!(
-            extension,
-            "Envoy lacks an extension, so each change drains its listener"
-        );
-    }
-    missing.is_some()
 }

@@ -1,6 +1,6 @@
 use super::{
     SavedListeners, Stage, Start,
-    stage::{Extension, Node},
+    build::{Extension, Node},
 };
 use crate::first_use::wire::{
     Any, LISTENER, ROUTES, Request, Resource, Response, Status, UNKNOWN_VERSION, WARMING_VERSION,
@@ -218,7 +218,12 @@ fn the_routes_of_a_gateway_pass() {
 fn an_inherited_listener_and_an_envoy_without_the_extensions_keep_kumas_form() {
     let extensions = vec![Extension::default()];
     let minimal = Request {
-        node: Node { extensions }.encode_to_vec().into(),
+        node: Node {
+            extensions,
+            version: None,
+        }
+        .encode_to_vec()
+        .into(),
         ..request(LISTENER, &[])
     };
     for first in [claim("1"), minimal] {

@@ -48,7 +48,7 @@ pub fn add_to_bootstrap(config: &str, dir: &WorkDir) -> Result<String> {
     if let Some(root) = config.as_object_mut() {
         root.entry("staticResources").or_insert_with(|| json!({}));
     }
-    add_static(&mut config, vec![cluster], listener, hidden)?;
+    add_static(&mut config, vec![cluster], vec![listener], hidden)?;
     Ok(config.to_string())
 }
 

@@ -108,7 +108,7 @@ impl Gate {
         add_static(
             &mut config,
             vec![pipe_cluster(NAME, &self.server, false)],
-            listener,
+            vec![listener],
             hidden,
         )?;
         Ok(config.to_string())

@@ -60,7 +60,8 @@ impl Library {
         Ok(())
     }
 
-    fn unconfigured() -> io::Result<Library> {
+    /// It holds no connection.
+    pub fn unconfigured() -> io::Result<Library> {
         let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
         let mut file = File::from(memfd_create("libikada_hold.so", flags)?);
         file.write_all(ikada_dp_hold::LIBRARY)?;
@@ -75,7 +76,7 @@ impl Library {
         })
     }
 
-    fn set(&mut self, name: &'static CStr, value: impl Into<OsString>) {
+    pub fn set(&mut self, name: &'static CStr, value: impl Into<OsString>) {
         self.variables.push((name, value.into()));
     }
 

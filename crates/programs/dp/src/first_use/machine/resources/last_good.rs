@@ -1,7 +1,8 @@
 //! The versions that Envoy goes on using while it has not accepted their successors.
 
 use super::{Held, Name, Resources};
-use crate::first_use::wire::{Resource, Response};
+use crate::first_use::wire::{LISTENER, Resource, Response, UNKNOWN_VERSION};
+use bytes::Bytes;
 
 impl Resources {
     /// Keeps the `previous` version of a resource if that is the one that Envoy has.
@@ -69,8 +70,27 @@ impl Resources {
             is_wanted(name) && !self.superseded.contains_key(*name) && !self.is_rejected(name)
         });
         let current = current.map(|(name, held)| held.marked(&self.type_url, name));
-        let resources = current.chain(self.save_superseded());
+        let superseded = self.superseded.iter();
+        let resources = current.chain(superseded.map(|(name, old)| self.restricted(name, old)));
         self.is_complete.then(|| self.response(resources.collect()))
+    }
+
+    /// An `old` inbound must not allow again whom its successor denies.
+    fn restricted(&self, name: &str, old: &Held) -> Resource {
+        let newer = self.held.get(name).filter(|_| &*self.type_url == LISTENER);
+        let body = newer.and_then(|newer| {
+            let [old, newer] = [old, newer].map(|held| Bytes::copy_from_slice(&held.body));
+            ikada_listeners::with_permissions_of(&old, &newer)
+        });
+        match body {
+            Some(body) => Held {
+                version: UNKNOWN_VERSION.into(),
+                body: body.to_vec().into(),
+                ..old.clone()
+            }
+            .marked(&self.type_url, name),
+            None => old.marked(&self.type_url, name),
+        }
     }
 
     /// Drops the resources whose body is unusable, and returns their names.

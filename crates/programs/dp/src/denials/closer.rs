@@ -1,0 +1,92 @@
+//! Has the library in one Envoy close single connections.
+
+use crate::first_use::Library;
+use ikada_dp_hold::protocol::{self, Connection};
+use nix::{
+    fcntl::{FcntlArg, fcntl},
+    libc,
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+use std::{
+    collections::BTreeSet,
+    fs::{File, OpenOptions},
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
+
+/// At most three Envoys run at a time, so they use three sets of files in turn.
+const FILE_SETS: u32 = 3;
+
+/// The files of the Envoy with one restart epoch.
+#[derive(Clone)]
+pub struct Closer {
+    work_dir: PathBuf,
+    file_set: u32,
+}
+
+impl Closer {
+    pub fn new(work_dir: &Path, epoch: u32) -> Closer {
+        Closer {
+            work_dir: work_dir.to_owned(),
+            file_set: epoch % FILE_SETS,
+        }
+    }
+
+    fn path(&self, extension: &str) -> PathBuf {
+        let name = format!("streams-{}.{extension}", self.file_set);
+        self.work_dir.join(name)
+    }
+
+    /// The FIFO to which Envoy reports its streams.
+    pub fn reports(&self) -> PathBuf {
+        self.path("reports")
+    }
+
+    /// Returns the library that closes connections too. Without a `library` it does nothing else.
+    pub fn add_to(&self, library: Option<Library>) -> Option<Library> {
+        if ikada_dp_hold::LIBRARY.is_empty() {
+            return library;
+        }
+
+        let warn = |error: &io::Error| tracing::warn!(%error, "cannot close single connections");
+        let mut library = library.or_else(|| Library::unconfigured().inspect_err(warn).ok())?;
+        let mut options = OpenOptions::new();
+        options.create(true).append(true).mode(0o600);
+        if options.open(self.path("lock")).inspect_err(warn).is_ok() {
+            library.set(protocol::CLOSER_LOCK, self.path("lock"));
+            library.set(protocol::CLOSE_LIST, self.path("close"));
+        }
+        Some(library)
+    }
+
+    /// Returns the Envoy if it runs, and has loaded the library.
+    pub fn envoy(&self) -> Option<Pid> {
+        let mut lock = libc::flock {
+            l_type: libc::F_WRLCK.try_into().ok()?,
+            l_whence: 0,
+            l_start: 0,
+            l_len: 0,
+            l_pid: 0,
+        };
+        let file = File::open(self.path("lock")).ok()?;
+        fcntl(&file, FcntlArg::F_GETLK(&mut lock)).ok()?;
+        let is_locked = i32::from(lock.l_type) != libc::F_UNLCK && lock.l_pid > 0;
+        is_locked.then(|| Pid::from_raw(lock.l_pid))
+    }
+
+    /// An Envoy that has exited has no connections.
+    pub fn close(&self, connections: &BTreeSet<Connection>) -> io::Result<()> {
+        let Some(envoy) = self.envoy() else {
+            return Ok(());
+        };
+
+        let bytes = Vec::from_iter(connections.iter().flatten().flatten().copied());
+        let mut list = tempfile::NamedTempFile::new_in(&self.work_dir)?;
+        list.write_all(&bytes)?;
+        list.persist(self.path("close"))?;
+
+        Ok(kill(envoy, Signal::try_from(protocol::CLOSE_SIGNAL)?)?)
+    }
+}
