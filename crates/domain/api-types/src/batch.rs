@@ -248,6 +248,10 @@ pub struct Rollout {
     /// On a global, the zones that the revision is sent to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub zones: Vec<ZoneRollout>,
+    /// Once the rollout is complete, they name the selected proxies that are not connected, or that
+    /// cannot keep the promise of a denial.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl Rollout {

@@ -6,6 +6,7 @@
 //! [`Survey`] has the result for all proxies and services.
 
 pub mod cluster;
+pub mod denials;
 pub mod events;
 pub mod policy;
 mod proxy;

@@ -7,6 +7,7 @@
 mod certificates;
 mod cluster;
 mod credentials;
+mod denials;
 mod derived;
 mod kubernetes;
 mod members;
@@ -26,6 +27,7 @@ mod zones;
 
 pub use cluster::{ClusterFacts, MemberReport, of_cluster};
 pub use credentials::{Credential, Purpose, of_chain, stored_credentials};
+pub use denials::notes_on_denials;
 pub use derived::of_controllers;
 pub use kubernetes::{KubernetesReport, of_kubernetes, unknown_kubernetes};
 pub use mesh_defaults::notes_on_defaults;

@@ -438,7 +438,12 @@ impl ikada_api::Checker for Reporter {
                 rate_limits::findings(envoys, &mut readings, limited.unwrap_or_default()).await,
             );
         }
-        let notes = ikada_checks::notes_on_defaults(&world, zones::mode(config.mode, &world));
+        let mut notes = ikada_checks::notes_on_defaults(&world, zones::mode(config.mode, &world));
+        let of_denials = {
+            let world = world.clone();
+            tokio::task::spawn_blocking(move || ikada_checks::notes_on_denials(&world))
+        };
+        notes.extend(of_denials.await.unwrap_or_default());
         let protections = self.protections.clone();
         let of_state = move || {
             survey.map(|survey| {

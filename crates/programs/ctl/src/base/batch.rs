@@ -273,8 +273,14 @@ async fn wait(client: &Client, result: &BatchResult, timeout: Duration) -> anyho
                         after_colon(zone.reason.as_deref())
                     ));
                 }
+                rollout.warnings.iter().for_each(|text| warn(text));
+                let exception = match rollout.warnings.is_empty() {
+                    true => "",
+                    false => " The warnings name the exceptions.",
+                };
                 return output::line(&format!(
-                    "All affected proxies have revision {revision} ({} acknowledged a change).",
+                    "All affected proxies have revision {revision} ({} acknowledged a \
+                     change).{exception}",
                     rollout.acknowledged
                 ));
             }

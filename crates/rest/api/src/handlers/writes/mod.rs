@@ -7,5 +7,6 @@ pub mod import;
 pub mod protection;
 pub mod rollback;
 pub mod rollout;
+mod unconfirmed;
 pub mod watched;
 pub mod write;
