@@ -269,7 +269,8 @@ pub(crate) fn compile(trials: Vec<Trial>) -> Result<Vec<String>, Violation> {
         lacking.extend(
             ikada_rego::compile(modules, others)
                 .map_err(|why| Violation::new(at(None), why))?
-                .map_err(|e| Violation::new(at(e.module), e.message))?,
+                .map_err(|e| Violation::new(at(e.module), e.message))?
+                .lacking_allow,
         );
     }
     Ok(lacking)
@@ -437,43 +438,66 @@ pub(crate) fn of_proxies(world: &World, policy: &Resource, conf: &Conf) -> Vec<S
         &displaced,
         "a MeshOPA switches off the OPAPolicy of at least these proxies",
     ));
-    warnings.extend(
-        combinations
-            .iter()
-            .take(MAX_TRIALS)
-            .find_map(|beside| conflict(world, policy, conf, beside.iter().map(|at| &others[*at]))),
-    );
+    if combinations.is_empty() {
+        // A MeshOPA that selects no proxy yet may get any of the others beside it.
+        let all = (0..others.len()).filter(|_| !is_legacy);
+        let all = Vec::from_iter(all.map(|at| &others[at]));
+        if let Some(Problem::UndefinedReference(text)) = problem(world, policy, conf, &all) {
+            warnings.push(text);
+        }
+    }
+    warnings.extend(combinations.iter().take(MAX_TRIALS).find_map(|beside| {
+        let beside = Vec::from_iter(beside.iter().map(|at| &others[*at]));
+        let (Problem::DoesNotCompile(text) | Problem::UndefinedReference(text)) =
+            problem(world, policy, conf, &beside)?;
+        Some(text)
+    }));
     warnings
 }
 
-/// Why the modules of a policy do not compile with those of the others that a proxy has.
-fn conflict<'a>(
+/// What is wrong with the modules of a policy beside those of others.
+enum Problem {
+    DoesNotCompile(String),
+    UndefinedReference(String),
+}
+
+fn problem(
     world: &World,
     policy: &Resource,
     conf: &Conf,
-    beside: impl Iterator<Item = &'a (&'a Resource, Conf)> + Clone,
-) -> Option<String> {
-    let mesh = policy.mesh();
-    let mut all = Vec::from_iter(beside.clone().cloned());
-    all.push((policy, conf.clone()));
-    let document = Policies::new(all, None).document(|name| secret(world, mesh, name));
-    let is_reported = conf
-        .secrets()
-        .any(|name| secret(world, mesh, name).is_none());
-    let why = [false, true]
-        .into_iter()
-        .find_map(|shadow| ikada_rego::check(&document, shadow).err());
-    let names: Vec<String> = beside
-        .map(|(other, _)| format!("{:?}", other.name()))
-        .collect();
-    let with = if names.is_empty() {
-        String::new()
+    beside: &[&(&Resource, Conf)],
+) -> Option<Problem> {
+    let find = |name: &str| secret(world, policy.mesh(), name);
+    // A missing Secret has a warning of its own.
+    if conf.secrets().any(|name| find(name).is_none()) {
+        return None;
+    }
+    let document = if policy.kind() == Kind::OPAPolicy {
+        Document::of(policy.kind(), conf, find)
     } else {
-        format!(" together with the MeshOPA {}", listed(&names))
+        let mut all = Vec::from_iter(beside.iter().copied().cloned());
+        all.push((policy, conf.clone()));
+        Policies::new(all, None).document(find)
     };
-    why.filter(|_| !is_reported).map(|why| {
-        format!("some proxies cannot compile it{with}, so they keep their last policy: {why}")
-    })
+
+    let checked = [false, true].map(|shadow| ikada_rego::check(&document, shadow));
+    if let Some(why) = checked.iter().find_map(|it| it.as_ref().err()) {
+        let names = Vec::from_iter(beside.iter().map(|(it, _)| format!("{:?}", it.name())));
+        let with = if names.is_empty() {
+            String::new()
+        } else {
+            format!(" together with the MeshOPA {}", listed(&names))
+        };
+        return Some(Problem::DoesNotCompile(format!(
+            "some proxies cannot compile it{with}, so they keep their last policy: {why}"
+        )));
+    }
+
+    let reference = checked.into_iter().flatten().flatten().next()?;
+    Some(Problem::UndefinedReference(format!(
+        "{reference}, which is always undefined, so a rule that needs it never holds. A module \
+         sees only the packages of its own policy and of wider ones, and no stored data"
+    )))
 }
 
 #[cfg(test)]

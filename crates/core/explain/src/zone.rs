@@ -252,6 +252,7 @@ impl Zone {
             let features = [
                 ikada_model::kinds::mesh_opa::FEATURE,
                 ikada_listeners::FEATURE,
+                ikada_listeners::DENIAL_FEATURE,
             ];
             metadata.features.extend(features.map(str::to_owned));
         }

@@ -32,6 +32,38 @@ pub struct CompileError {
     pub message: String,
 }
 
+/// What is suspicious about modules that compile.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompileWarnings {
+    /// The deciding packages that deny every request, because they have no rule `allow`.
+    pub lacking_allow: Vec<String>,
+    pub undefined: Vec<UndefinedReference>,
+}
+
+/// A reference into `data` that a decision depends on, and that no module of its program defines.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct UndefinedReference {
+    /// The position of the module.
+    pub module: usize,
+    pub line: u32,
+    /// It is written as in Rego, such as `data.lists.closed`.
+    pub path: String,
+}
+
+impl UndefinedReference {
+    /// Says where it is. The path is left out for a module in a Secret.
+    pub fn describe(&self, modules: &[Module]) -> String {
+        let Some(module) = modules.get(self.module) else {
+            return self.path.clone();
+        };
+        let path = match module.secret {
+            Some(_) => "a document in data",
+            None => &self.path,
+        };
+        format!("{}, line {}, refers to {path}", name_of(module), self.line)
+    }
+}
+
 impl CompileError {
     /// The error of every compilation in a program that has no evaluator.
     pub fn no_evaluator() -> CompileError {

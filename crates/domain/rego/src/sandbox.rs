@@ -1,8 +1,8 @@
 //! Compiles and evaluates once, for the control plane and `ikadactl`. Each call blocks its thread.
 
 use crate::{
-    CompileError, Decision, DocumentError, EvaluationError, OtherPackages, Request, WorkerError,
-    modules_of,
+    CompileError, CompileWarnings, Decision, DocumentError, EvaluationError, OtherPackages,
+    Request, WorkerError, modules_of,
 };
 use ikada_model::kinds::mesh_opa::{Document, Module};
 use std::sync::OnceLock;
@@ -14,14 +14,14 @@ pub trait RegoSandbox: Sync {
         &self,
         modules: Vec<Module>,
         others: OtherPackages,
-    ) -> Result<Result<Vec<String>, CompileError>, WorkerError>;
+    ) -> Result<Result<CompileWarnings, CompileError>, WorkerError>;
 
-    /// Implements [`decide`], or [`check`] if there is no request.
+    /// Implements [`decide`].
     fn evaluate(
         &self,
         document: &Document,
         shadow: bool,
-        request: Option<Request>,
+        request: Request,
     ) -> Result<Option<Result<Decision, EvaluationError>>, DocumentError>;
 }
 
@@ -52,7 +52,7 @@ impl RegoSandbox for NoEvaluator {
         &self,
         _modules: Vec<Module>,
         _others: OtherPackages,
-    ) -> Result<Result<Vec<String>, CompileError>, WorkerError> {
+    ) -> Result<Result<CompileWarnings, CompileError>, WorkerError> {
         Ok(Err(CompileError::no_evaluator()))
     }
 
@@ -60,7 +60,7 @@ impl RegoSandbox for NoEvaluator {
         &self,
         document: &Document,
         shadow: bool,
-        _request: Option<Request>,
+        _request: Request,
     ) -> Result<Option<Result<Decision, EvaluationError>>, DocumentError> {
         let groups = document.groups_of(shadow);
         let Some(group) = groups.first() else {
@@ -70,25 +70,32 @@ impl RegoSandbox for NoEvaluator {
     }
 }
 
-/// Compiles the modules of one program. It returns the deciding packages that deny every request,
-/// because they have no rule `allow`.
+/// Compiles the modules of one program.
 ///
 /// # Errors
 /// The outer error says nothing about the modules.
 pub fn compile(
     modules: Vec<Module>,
     others: OtherPackages,
-) -> Result<Result<Vec<String>, CompileError>, WorkerError> {
+) -> Result<Result<CompileWarnings, CompileError>, WorkerError> {
     sandbox().compile(modules, others)
 }
 
-/// Compiles the modules that a proxy enforces, or those in shadow mode with the libraries.
+/// Compiles the modules that a proxy enforces, or those in shadow mode with the libraries. It
+/// describes each reference that is always undefined.
 ///
 /// # Errors
 /// The control plane could not provide the modules, one of them does not compile, or no worker has
 /// answered.
-pub fn check(document: &Document, shadow: bool) -> Result<(), DocumentError> {
-    sandbox().evaluate(document, shadow, None).map(drop)
+pub fn check(document: &Document, shadow: bool) -> Result<Vec<String>, DocumentError> {
+    let mut all = Vec::new();
+    for group in document.groups_of(shadow) {
+        let modules = modules_of(document, &group)?;
+        let warnings = compile(modules.clone(), OtherPackages::Missing)?;
+        let warnings = warnings.map_err(|error| error.locate(&modules))?;
+        all.extend(warnings.undefined.iter().map(|it| it.describe(&modules)));
+    }
+    Ok(all)
 }
 
 /// Decides as a proxy with this document does. It is `None` if there is nothing to ask.
@@ -100,5 +107,5 @@ pub fn decide(
     shadow: bool,
     request: Request,
 ) -> Result<Option<Result<Decision, EvaluationError>>, DocumentError> {
-    sandbox().evaluate(document, shadow, Some(request))
+    sandbox().evaluate(document, shadow, request)
 }

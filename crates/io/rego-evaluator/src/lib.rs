@@ -13,7 +13,7 @@ pub use evaluator::{Fault, Program, Rules};
 pub use input::{Input, Malformed};
 
 use ikada_model::kinds::mesh_opa::Module;
-use ikada_rego::{CompileError, Decision, EvaluationError, OtherPackages};
+use ikada_rego::{CompileError, CompileWarnings, Decision, EvaluationError, OtherPackages};
 
 /// The loader calls this before `main`, so every program and every test that links this crate can
 /// be its own worker. The number makes LLD, which links the packages, put it after the constructors
@@ -44,8 +44,8 @@ impl ikada_rego_workers::RegoEvaluator for Program {
         Program::new(modules, others)
     }
 
-    fn lacking_allow(&self) -> Vec<&str> {
-        Program::lacking_allow(self)
+    fn warnings(&self) -> CompileWarnings {
+        Program::warnings(self)
     }
 
     fn decide(&mut self, input: &Input) -> Result<Decision, EvaluationError> {

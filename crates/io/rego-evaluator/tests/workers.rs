@@ -142,7 +142,7 @@ async fn a_proxy_and_a_node_end_an_evaluation_at_the_same_limits() {
         let on_node = ikada_rego::decide(&document(&[&text]), false, get("/much"));
         assert_eq!(on_node.unwrap().unwrap().map(|it| it.allowed), expected);
         let next = ikada_rego::compile(vec![module(ALLOWS)], OtherPackages::Missing);
-        assert_eq!(next, Ok(Ok(Vec::new())));
+        assert_eq!(next, Ok(Ok(Default::default())));
     }
 }
 

@@ -9,8 +9,8 @@ use crate::{
 };
 use ikada_model::kinds::mesh_opa::{Document, Module};
 use ikada_rego::{
-    CompileError, Decision, DocumentError, EvaluationError, MAX_WAIT, OtherPackages, RegoSandbox,
-    Request, WorkerError, modules_of,
+    CompileError, CompileWarnings, Decision, DocumentError, EvaluationError, MAX_WAIT,
+    OtherPackages, RegoSandbox, Request, WorkerError, modules_of,
 };
 use ikada_shares::{Holder, Pool};
 use parking_lot::Mutex;
@@ -77,13 +77,13 @@ impl RegoSandbox for WorkerSandbox {
         &self,
         modules: Vec<Module>,
         others: OtherPackages,
-    ) -> Result<Result<Vec<String>, CompileError>, WorkerError> {
+    ) -> Result<Result<CompileWarnings, CompileError>, WorkerError> {
         run(async move {
             let mut worker = borrow_worker().await?;
             let compiled = worker.compile(&modules, others, Limits::FULL).await;
             return_worker(worker);
             match compiled {
-                Ok(lacking_allow) => Ok(Ok(lacking_allow)),
+                Ok(warnings) => Ok(Ok(warnings)),
                 Err(CompileFailure::Modules(error)) => Ok(Err(error)),
                 Err(CompileFailure::Worker(error)) => Err(error),
             }
@@ -94,9 +94,9 @@ impl RegoSandbox for WorkerSandbox {
         &self,
         document: &Document,
         shadow: bool,
-        request: Option<Request>,
+        request: Request,
     ) -> Result<Option<Result<Decision, EvaluationError>>, DocumentError> {
-        let outcomes = ask(document, shadow, request.map(Question::from))?;
+        let outcomes = ask(document, shadow, Some(Question::from(request)))?;
         Ok((!outcomes.is_empty()).then(|| combine(outcomes)))
     }
 }

@@ -62,6 +62,8 @@ pub(super) enum Flaw {
     SharedPackage,
     #[error("its modules are missing or do not compile together, so a proxy cannot use them")]
     UnusableModules,
+    #[error("{reference}, which is always undefined, so a rule that needs it never holds")]
+    UndefinedReference { reference: String },
     #[error("another resource takes its place")]
     Overridden,
     #[error("a selected proxy keeps its last configuration, because no new one can be generated")]
@@ -85,9 +87,10 @@ impl Flaw {
             Flaw::NotHttp => GapCause::NotHttp,
             Flaw::OnGateway | Flaw::WrongList | Flaw::NotTransparent => GapCause::WrongProxyType,
             Flaw::NoFilter => GapCause::NoFilter,
-            Flaw::NoClient { .. } | Flaw::ClientHasIdentity { .. } | Flaw::OddHeaderValue => {
-                GapCause::MatchesNothing
-            }
+            Flaw::NoClient { .. }
+            | Flaw::ClientHasIdentity { .. }
+            | Flaw::OddHeaderValue
+            | Flaw::UndefinedReference { .. } => GapCause::MatchesNothing,
             Flaw::DenialOverridden { .. } | Flaw::SharedPackage | Flaw::Overridden => {
                 GapCause::Overridden
             }
@@ -138,6 +141,10 @@ impl Flaw {
             Flaw::OnlyLibraries => "Remove ignoreDecision, or add a module that uses it.",
             Flaw::SharedPackage => "Give each MeshOPA its own package.",
             Flaw::UnusableModules => "Apply it with --dry-run, which names the module.",
+            Flaw::UndefinedReference { .. } => {
+                "Define that package in this policy or in a wider one. A module does not see the \
+                 packages of a narrower policy."
+            }
             Flaw::Overridden => "Compare the resources that select the proxy, and delete one.",
             Flaw::NotGenerated => "Read the proxy's error in `ikadactl inspect dataplanes`.",
         }

@@ -14,6 +14,7 @@ use ikada_model::{
     Kind, Resource,
     kinds::mesh_opa::{Document, Module, package_of, replaces},
 };
+use ikada_rego::name_of;
 use std::{
     collections::BTreeMap,
     hash::BuildHasher,
@@ -91,10 +92,10 @@ fn flaw_of_modules(
     };
     let own = Document::of(policy.kind(), &conf, find).modules;
     let is_shared = modules.iter().any(|module| adds_to_allow(module, &own));
-    Ok(if compiles(modules)? {
-        is_shared.then_some(Flaw::SharedPackage)
-    } else {
-        Some(Flaw::UnusableModules)
+    Ok(match flaw_of_program(modules)? {
+        Some(Flaw::UnusableModules) => Some(Flaw::UnusableModules),
+        _ if is_shared => Some(Flaw::SharedPackage),
+        flaw => flaw,
     })
 }
 
@@ -110,13 +111,15 @@ fn adds_to_allow(module: &Module, own: &[Module]) -> bool {
         && source.split(['\n', ';']).any(defines_allow)
 }
 
-fn compiles(modules: Vec<Module>) -> Result<bool, Obstacle> {
-    static RESULTS: Mutex<BTreeMap<u64, bool>> = Mutex::new(BTreeMap::new());
+fn flaw_of_program(modules: Vec<Module>) -> Result<Option<Flaw>, Obstacle> {
+    static RESULTS: Mutex<BTreeMap<u64, Option<Flaw>>> = Mutex::new(BTreeMap::new());
     let results = || RESULTS.lock().unwrap_or_else(PoisonError::into_inner);
-    let content = modules.iter().map(|it| (it.source(), it.decides));
+    let content = modules
+        .iter()
+        .map(|it| (it.source(), it.decides, it.ignores_deny, name_of(it)));
     let hash = HASH_KEY.hash_one(Vec::from_iter(content));
     if let Some(known) = results().get(&hash) {
-        return Ok(*known);
+        return Ok(known.clone());
     }
     if !ikada_rego::has_evaluator() {
         return Err(Obstacle::NotCompiled);
@@ -125,14 +128,18 @@ fn compiles(modules: Vec<Module>) -> Result<bool, Obstacle> {
         modules,
         ..Document::default()
     };
-    let compiles = match ikada_rego::check(&document, false) {
+    let flaw = match ikada_rego::check(&document, false) {
         Err(ikada_rego::DocumentError::Worker(_)) => return Err(Obstacle::NotCompiled),
-        checked => checked.is_ok(),
+        Err(_) => Some(Flaw::UnusableModules),
+        Ok(undefined) => {
+            let first = undefined.into_iter().next();
+            first.map(|reference| Flaw::UndefinedReference { reference })
+        }
     };
     let mut results = results();
     if results.len() >= MAX_PROGRAMS {
         results.pop_first();
     }
-    results.insert(hash, compiles);
-    Ok(compiles)
+    results.insert(hash, flaw.clone());
+    Ok(flaw)
 }

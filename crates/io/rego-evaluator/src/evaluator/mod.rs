@@ -11,7 +11,9 @@ pub(crate) use value::Value;
 
 use crate::Input;
 use ikada_model::kinds::mesh_opa::Module;
-use ikada_rego::{CompileError, Decision, EvaluationError, OtherPackages, ResultError, name_of};
+use ikada_rego::{
+    CompileError, CompileWarnings, Decision, EvaluationError, OtherPackages, ResultError, name_of,
+};
 use language::Query;
 use std::sync::Arc;
 
@@ -73,11 +75,22 @@ impl Program {
         })
     }
 
-    /// The deciding packages that deny every request, because they have no rule `allow`.
-    pub fn lacking_allow(&self) -> Vec<&str> {
-        let packages = self.shared.packages.iter();
-        let lacking = packages.filter(|package| !package.has_allow);
-        lacking.map(|package| package.name.as_str()).collect()
+    pub fn warnings(&self) -> CompileWarnings {
+        let Shared {
+            rules, packages, ..
+        } = &*self.shared;
+        let mut decisions = Vec::new();
+        for package in packages {
+            let path = rules.package(package.module);
+            decisions.push([&path[..], &["allow"]].concat());
+            decisions.extend(package.has_deny.then(|| [&path[..], &["deny"]].concat()));
+        }
+
+        let lacking = packages.iter().filter(|package| !package.has_allow);
+        CompileWarnings {
+            lacking_allow: lacking.map(|package| package.name.clone()).collect(),
+            undefined: rules.undefined_references(&decisions),
+        }
     }
 
     /// Asks each deciding package. A request passes if there is one, and all allow it.

@@ -10,7 +10,9 @@ use crate::{
     trial::WorkerSandbox,
 };
 use ikada_model::kinds::mesh_opa::Module;
-use ikada_rego::{CompileError, Decision, EvaluationError, OtherPackages, Request, STACK_BYTES};
+use ikada_rego::{
+    CompileError, CompileWarnings, Decision, EvaluationError, OtherPackages, Request, STACK_BYTES,
+};
 use serde::Serialize;
 use std::{
     io::{self, BufRead, Read, Write},
@@ -26,8 +28,7 @@ pub trait RegoEvaluator: Sized + 'static {
 
     fn compile(modules: &[Module], others: OtherPackages) -> Result<Self, CompileError>;
 
-    /// The deciding packages that have no rule `allow`.
-    fn lacking_allow(&self) -> Vec<&str>;
+    fn warnings(&self) -> CompileWarnings;
 
     fn decide(&mut self, input: &Self::Input) -> Result<Decision, EvaluationError>;
 
@@ -126,10 +127,8 @@ impl<E: RegoEvaluator> Child<E> {
     ) -> io::Result<Compiled> {
         self.program = None;
         self.confinement.begin(self.empty_size, Limits::COMPILE)?;
-        let compiled = E::compile(modules, others).map(|program| {
-            let lacking = self.program.insert(program).lacking_allow();
-            lacking.into_iter().map(str::to_owned).collect()
-        });
+        let compiled =
+            E::compile(modules, others).map(|program| self.program.insert(program).warnings());
         self.limits = limits;
         self.loaded_size = self.confinement.size()?;
         Ok(compiled)

@@ -99,14 +99,13 @@ impl Worker {
         self.process.is_running()
     }
 
-    /// Replaces the program, whose evaluations get these `limits`. It returns the deciding packages
-    /// that have no rule `allow`.
+    /// Replaces the program, whose evaluations get these `limits`.
     pub async fn compile(
         &mut self,
         modules: &[Module],
         others: OtherPackages,
         limits: Limits,
-    ) -> Result<Vec<String>, CompileFailure> {
+    ) -> Result<ikada_rego::CompileWarnings, CompileFailure> {
         let order = line(&Order::Compile {
             modules: modules.into(),
             others,

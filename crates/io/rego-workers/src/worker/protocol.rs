@@ -3,7 +3,9 @@
 
 use crate::limits::Limits;
 use ikada_model::kinds::mesh_opa::Module;
-use ikada_rego::{CompileError, Decision, EvaluationError, OtherPackages, Request};
+use ikada_rego::{
+    CompileError, CompileWarnings, Decision, EvaluationError, OtherPackages, Request,
+};
 use serde::{Deserialize, Serialize};
 use std::{borrow::Cow, sync::Arc};
 
@@ -32,8 +34,7 @@ pub(super) struct Reply<T> {
     pub size: usize,
 }
 
-/// The deciding packages that have no rule `allow`.
-pub(super) type Compiled = Result<Vec<String>, CompileError>;
+pub(super) type Compiled = Result<CompileWarnings, CompileError>;
 /// It comes before [`Decided`] unless the request is small.
 pub(super) type Parsed = ();
 pub(super) type Decided = Result<Decision, EvaluationError>;

@@ -19,6 +19,7 @@ mod net;
 mod numbers;
 mod objects;
 mod paths;
+mod patterns;
 mod regex;
 mod sprintf;
 mod strings;
@@ -28,6 +29,7 @@ mod unicode;
 mod units;
 mod uri;
 
+pub(crate) use patterns::{ConstantPatterns, pattern_arguments};
 pub(crate) use sprintf::to_rego;
 
 use crate::evaluator::value::Value;

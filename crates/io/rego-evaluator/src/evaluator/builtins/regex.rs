@@ -1,25 +1,14 @@
 //! The functions `regex.*`, with the syntax and the meaning of Go's `regexp`.
 
-use super::args::{Args, Defined, Outcome, Stop, array, require, succeeds};
+use super::{
+    args::{Args, Defined, Outcome, Stop, array, require, succeeds},
+    patterns::{self, SEARCH_BYTES},
+};
 use ikada_go_compat::regex::{SIZE_LIMIT, translate_with_size};
 use regex::{Captures, Regex, RegexBuilder};
-use std::{cell::RefCell, collections::HashMap, rc::Rc};
+use std::rc::Rc;
 
 const TOO_LARGE: Stop = Stop::Unsupported("has a pattern that is too large or too deep");
-/// The cache is emptied when the estimated sizes of its patterns exceed this.
-const CACHE_BYTES: usize = 8 << 20;
-/// The most memory that one pattern uses to speed up its searches.
-const SEARCH_BYTES: usize = 64 << 10;
-
-#[derive(Default)]
-struct Cache {
-    compiled: HashMap<String, Rc<Regex>>,
-    bytes: usize,
-}
-
-thread_local! {
-    static CACHE: RefCell<Cache> = RefCell::default();
-}
 
 pub(super) fn translate(pattern: &str) -> Outcome<(String, usize)> {
     translate_with_size(pattern).map_err(|error| match error.exceeds_limit() {
@@ -29,25 +18,14 @@ pub(super) fn translate(pattern: &str) -> Outcome<(String, usize)> {
 }
 
 pub(super) fn compile(pattern: &str) -> Outcome<Rc<Regex>> {
-    if let Some(cached) = CACHE.with_borrow(|cache| cache.compiled.get(pattern).cloned()) {
-        return Ok(cached);
-    }
-    let (translation, program_bytes) = translate(pattern)?;
-    let compiled = RegexBuilder::new(&translation)
-        .size_limit(SIZE_LIMIT)
-        .dfa_size_limit(SEARCH_BYTES)
-        .build()
-        .map(Rc::new)
-        .map_err(|_| TOO_LARGE)?;
-    let bytes = pattern.len() + program_bytes + SEARCH_BYTES / 2;
-    CACHE.with_borrow_mut(|cache| {
-        if cache.bytes + bytes > CACHE_BYTES {
-            *cache = Cache::default();
-        }
-        cache.bytes += bytes;
-        cache.compiled.insert(pattern.to_owned(), compiled.clone());
-    });
-    Ok(compiled)
+    patterns::get(pattern, || {
+        let (translation, program_bytes) = translate(pattern)?;
+        let compiled = RegexBuilder::new(&translation)
+            .size_limit(SIZE_LIMIT)
+            .dfa_size_limit(SEARCH_BYTES)
+            .build();
+        Ok((compiled.map_err(|_| TOO_LARGE)?, program_bytes))
+    })
 }
 
 /// In OPA, each call with an invalid pattern is undefined. No author wants that of a literal.

@@ -10,12 +10,14 @@
 //! | Check the types | [`types`] | No statement that can never hold |
 //! | Evaluate | [`run`] | A value, no value, or a [`Fault`] |
 
+mod constants;
 mod functions;
 mod guards;
 mod lower;
 mod order;
 mod parser;
 mod plan;
+mod references;
 mod run;
 mod scanner;
 mod syntax;
@@ -23,10 +25,17 @@ mod tree;
 mod types;
 mod values;
 
-use crate::evaluator::value::Value;
-use ikada_rego::OtherPackages;
+use crate::evaluator::{
+    builtins::{ConstantPatterns, pattern_arguments},
+    value::Value,
+};
+pub(crate) use constants::ConstantCall;
+use ikada_rego::{OtherPackages, UndefinedReference};
 use serde_json::Value as Json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use tree::Tree;
 pub(crate) use values::to_json;
 
@@ -59,6 +68,7 @@ impl Fault {
 pub struct Rules {
     tree: Tree,
     packages: Vec<Vec<String>>,
+    patterns: Arc<ConstantPatterns>,
 }
 
 fn check_imports(module: &syntax::Module) -> Result<(), Fault> {
@@ -114,7 +124,19 @@ impl Rules {
         tree.check_overlaps()?;
         types::check(&tree, &tree.order()?)?;
         let packages = modules.into_iter().map(|module| module.package).collect();
-        Ok(Rules { tree, packages })
+        let patterns = ConstantPatterns::of(constants::calls(&tree, pattern_arguments));
+        Ok(Rules {
+            tree,
+            packages,
+            patterns,
+        })
+    }
+
+    /// The references that are always undefined in the rules at these paths, and in all that those
+    /// use.
+    pub(crate) fn undefined_references(&self, paths: &[Vec<&str>]) -> Vec<UndefinedReference> {
+        let roots = paths.iter().filter_map(|path| self.tree.find(&keys(path)));
+        references::undefined(&references::reachable(&self.tree, roots.collect()))
     }
 
     /// The path of the package of the module at this position.
@@ -137,6 +159,7 @@ impl Rules {
     /// Begins an evaluation. `data` is an object with the documents that no rule defines.
     pub(crate) fn query(&self, input: Option<Value>, data: Value) -> Query<'_> {
         super::builtins::start_decision();
+        self.patterns.install();
         Query(run::Evaluation::new(&self.tree, input, data))
     }
 

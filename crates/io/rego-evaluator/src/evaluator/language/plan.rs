@@ -106,6 +106,10 @@ pub(super) struct Branch {
     pub guards: Vec<Guard>,
     /// The places in `data` that it uses, each with the line.
     pub needs: Vec<(NodeId, u32)>,
+    /// The paths in `data` that it reads and that lead to no rule, each with the line.
+    pub undefined_data: Vec<(Vec<Value>, u32)>,
+    /// The paths in `data` that its `with` replaces.
+    pub replaced_data: Vec<Vec<Value>>,
 }
 
 impl Term {

@@ -8,6 +8,7 @@ mod terms;
 use super::{
     Fault, guards, order,
     plan::{Action, Body, Branch, Root, Rule, Slot, Step, Term},
+    references::constant_start,
     syntax::{self, Iteration, Kind, Operand, Statement},
     tree::{NodeId, Tree, constant_keys},
 };
@@ -33,6 +34,8 @@ struct Lowering<'a> {
     /// The variables that are used without a declaration.
     implicit: BTreeMap<String, Slot>,
     needs: Vec<(NodeId, u32)>,
+    undefined_data: Vec<(Vec<Value>, u32)>,
+    replaced_data: Vec<Vec<Value>>,
     /// The steps of the innermost body so far.
     steps: Vec<Step>,
     line: u32,
@@ -46,6 +49,8 @@ pub(super) fn lower(rule: &syntax::Rule, around: &Surroundings<'_>) -> Result<Ru
             scopes: Vec::new(),
             implicit: BTreeMap::new(),
             needs: Vec::new(),
+            undefined_data: Vec::new(),
+            replaced_data: Vec::new(),
             steps: Vec::new(),
             line: branch.line,
         };
@@ -120,6 +125,8 @@ impl Lowering<'_> {
             },
             guards: Vec::new(),
             needs: self.needs,
+            undefined_data: self.undefined_data,
+            replaced_data: self.replaced_data,
         })
     }
 
@@ -317,7 +324,11 @@ impl Lowering<'_> {
         match root {
             Root::Variable(slot) if path.is_empty() => return Term::Variable(slot),
             Root::Data => {
-                let reached = self.around.tree.reached_by(&path).into_iter();
+                let reached = self.around.tree.reached_by(&path);
+                if reached.is_empty() {
+                    self.undefined_data.push((constant_start(&path), self.line));
+                }
+                let reached = reached.into_iter();
                 self.needs.extend(reached.map(|node| (node, self.line)));
             }
             _ => {}

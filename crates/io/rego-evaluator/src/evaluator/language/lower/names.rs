@@ -241,6 +241,7 @@ impl Lowering<'_> {
             return Err(self.fault("`with` cannot replace a part of a rule's value"));
         }
         drop(above);
+        self.replaced_data.push(keys.clone());
         Ok(Replacement::Data(keys, self.plain(value)?))
     }
 }
