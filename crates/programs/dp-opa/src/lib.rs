@@ -19,14 +19,16 @@ use ikada_dp_common::{
     logging::ThrottledWarning,
     net::collect,
 };
-use ikada_model::kinds::mesh_opa::{Document, MAX_BODY_BYTES, MAX_BODY_HEADER, PATH};
+use ikada_model::kinds::mesh_opa::{
+    Document, MAX_BODY_BYTES, MAX_BODY_HEADER, PATH, VERIFIED_HEADER,
+};
 use ikada_rego::{Decision, Request};
 use ikada_rego_workers::Question;
 use policy::Policy;
 use prost::Message;
 use std::{
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -46,6 +48,8 @@ const MAX_STREAMS: u32 = 1024;
 /// Envoy may start an inbound's listener a moment before the one that serves the modules.
 const ATTEMPTS: usize = 50;
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// Envoy may also drop the modules a moment before the filter, so they decide for this long more.
+const REMOVAL_GRACE: Duration = Duration::from_secs(5);
 /// The most bytes of the requests that wait for the modules in shadow mode.
 const MAX_OBSERVED_BYTES: usize = 4 << 20;
 /// A smaller request counts as this, because its task takes memory too.
@@ -68,6 +72,8 @@ pub struct Authorizer {
     policy: watch::Sender<Option<Arc<Policy>>>,
     /// The JSON of the document that was handed over. Envoy may still serve an older one.
     given: parking_lot::Mutex<Option<Bytes>>,
+    /// The policy that was removed a moment ago.
+    removed: parking_lot::Mutex<Weak<Policy>>,
     fetched: Mutex<Fetched>,
     observed_bytes: AtomicUsize,
     warning: ThrottledWarning,
@@ -85,6 +91,7 @@ impl Authorizer {
             source,
             policy: watch::Sender::default(),
             given: Default::default(),
+            removed: Default::default(),
             fetched: Mutex::default(),
             observed_bytes: AtomicUsize::new(0),
             warning: Default::default(),
@@ -155,9 +162,16 @@ impl Authorizer {
         }
         let Some(document) = newest else {
             tracing::info!(target: LOG_TARGET, "the proxy no longer has an OPA policy");
-            self.policy.send_replace(None);
+            if let Some(removed) = self.policy.send_replace(None) {
+                *self.removed.lock() = Arc::downgrade(&removed);
+                tokio::spawn(async move {
+                    tokio::time::sleep(REMOVAL_GRACE).await;
+                    drop(removed);
+                });
+            }
             return;
         };
+        *self.removed.lock() = Weak::new();
         let enforced = Arc::new(Policy::compile_enforced(&document, previous.as_deref()).await);
         self.policy.send_replace(Some(enforced.clone()));
         let whole = enforced.compile_shadow(&document).await;
@@ -197,6 +211,9 @@ impl Authorizer {
             }
             if let Some(policy) = self.update().await? {
                 return Ok(policy);
+            }
+            if let Some(removed) = self.removed.lock().upgrade() {
+                return Ok(removed);
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -250,14 +267,21 @@ impl Authorizer {
 async fn read(request: grpc::Request) -> anyhow::Result<Question> {
     let max_body = request.headers().get(MAX_BODY_HEADER);
     let max_body = max_body.and_then(|value| value.to_str().ok()?.parse().ok());
+    let verified = request.headers().get(VERIFIED_HEADER);
+    let is_unverified = verified.is_some_and(|value| value != "is-true");
+
     let frame = collect(request.into_body(), MAX_REQUEST).await?.to_bytes();
     let check = frame
         .get(5..)
         .filter(|_| frame[0] == 0)
         .and_then(|bytes| CheckRequest::decode(bytes).ok())
         .context("Envoy's question cannot be read")?;
-    Ok(Question::from(Request {
+    let mut request = Request {
         max_body,
         ..check.into()
-    }))
+    };
+    if is_unverified {
+        request.source.principal.clear();
+    }
+    Ok(Question::from(request))
 }

@@ -204,7 +204,7 @@ fn identity(mesh: &str, id: &ValueMatch) -> StringMatcher {
 }
 
 /// Has a chain keep these values of the TLS handshake, beside those that other policies need.
-fn remember(chain: &mut Chain, values: &[FilterStateValue]) {
+pub(super) fn remember(chain: &mut Chain, values: &[FilterStateValue]) {
     let known = chain.filters.iter_mut().find_map(|f| match f {
         NetworkFilter::Other(f) if f.name == SET_FILTER_STATE => Some(f),
         _ => None,

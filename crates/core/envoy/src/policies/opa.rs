@@ -4,6 +4,7 @@
 //! The filter depends only on `authConfig`. The modules travel in the dynamic configuration, so
 //! that a change of them drains no connection.
 
+use super::by_client::{remember, state_value};
 use super::{Added, conf, gateway::Listening, legacy::Legacy};
 use crate::{
     memo::{ByPtr, Remembered, reach::Read},
@@ -12,28 +13,37 @@ use crate::{
     wire::{
         hcm::static_cluster,
         naming::socket_path,
-        proto::{boolv, duration, pipe},
-        resources::{HttpVersion, ListenerItem, ProxyPart, ROUTER, ResourceSet, http_filter},
+        proto::{boolv, duration, pipe, transport_socket},
+        resources::{
+            Chain, HttpVersion, ListenerItem, ProxyPart, ROUTER, ResourceSet, TLS, http_filter,
+        },
     },
 };
 use envoy_types::pb::envoy::{
     config::core::v3::{
         ApiVersion, GrpcService, HeaderValue,
         grpc_service::{EnvoyGrpc, TargetSpecifier},
+        transport_socket::ConfigType,
     },
     extensions::filters::http::ext_authz::v3::{BufferSettings, ExtAuthz, ext_authz::Services},
+    extensions::transport_sockets::tls::v3::{
+        DownstreamTlsContext, downstream_tls_context::SessionTicketKeysType,
+    },
     r#type::v3::HttpStatus,
 };
 use ikada_model::{
     Kind, Resource, hidden,
     kinds::mesh_opa::{
         Conf, DEFAULT_TIMEOUT, FEATURE, MAX_BODY_BYTES, MAX_BODY_HEADER, PATH, Policies, SOCKET,
-        is_known_status,
+        VERIFIED_HEADER, is_known_status,
     },
 };
 use ikada_policy::{PolicySpec, TypedMatch, budget, legacy::for_proxy};
+use prost::Message;
 use std::sync::Arc;
 
+/// The filter state that says whether the client's certificate is verified.
+const VERIFIED_KEY: &str = "ikada.peer_certificate_valid";
 /// The cluster that leads to the evaluator.
 pub const CLUSTER: &str = "ikada_opa";
 const FILTER: &str = "envoy.filters.http.ext_authz";
@@ -118,32 +128,82 @@ fn filter(proxy: &ProxyView<'_>, combined: &Policies) -> Option<ExtAuthz> {
     })
 }
 
+/// Returns the metadata that says whether a client's certificate is verified, if the chain accepts
+/// one that is not. Envoy passes the name in any certificate as the principal.
+fn report_verification(chain: &mut Chain) -> Option<HeaderValue> {
+    let ConfigType::TypedConfig(config) = chain.transport_socket.as_ref()?.config_type.as_ref()?;
+    let mut tls = DownstreamTlsContext::decode(&config.value[..]).ok()?;
+    let asks_for_certificate = tls
+        .common_tls_context
+        .as_ref()?
+        .validation_context_type
+        .is_some();
+    if !asks_for_certificate || tls.require_client_certificate.is_some_and(|it| it.value) {
+        return None;
+    }
+
+    // Envoy does not know whether the certificate of a resumed session was verified.
+    tls.disable_stateful_session_resumption = true;
+    tls.session_ticket_keys_type = Some(SessionTicketKeysType::DisableStatelessSessionResumption(
+        true,
+    ));
+    chain.transport_socket = Some(transport_socket(TLS, &tls));
+
+    // CEL in the metadata itself aborts Envoy, which parses that on a worker thread.
+    let is_verified = "%CEL(connection.peer_certificate_valid)%";
+    remember(chain, &[state_value(VERIFIED_KEY, is_verified)]);
+    Some(HeaderValue {
+        key: VERIFIED_HEADER.to_owned(),
+        // The prefix keeps Envoy from leaving out an empty value.
+        value: format!("is-%FILTER_STATE({VERIFIED_KEY}:PLAIN)%"),
+        ..Default::default()
+    })
+}
+
+fn with_metadata(mut filter: ExtAuthz, header: HeaderValue) -> ExtAuthz {
+    if let Some(Services::GrpcService(service)) = &mut filter.services {
+        service.initial_metadata.push(header);
+    }
+    filter
+}
+
 /// The filter comes last, so that permissions and rate limits protect the evaluator.
 fn guard<'i>(
     proxy: &ProxyView<'_>,
     rules: &TypedMatch,
     items: impl Iterator<Item = &'i mut ListenerItem>,
 ) {
-    let mut managers = items
+    let mut chains = items
         .flat_map(|item| &mut item.chains)
-        .flat_map(|chain| chain.hcms_mut())
-        .map(|hcm| &mut hcm.manager)
+        .filter_map(|chain| {
+            let is_http = chain.hcms_mut().next().is_some();
+            is_http.then_some(chain)
+        })
         .peekable();
-    let Some(Applied { combined, .. }) = managers.peek().and_then(|_| applied(proxy, rules)) else {
+    let Some(Applied { combined, .. }) = chains.peek().and_then(|_| applied(proxy, rules)) else {
         return;
     };
     let Some(filter) = filter(proxy, &combined) else {
         return;
     };
     let reads_body = filter.with_request_body.is_some();
-    let filter = http_filter(FILTER, &filter);
-    for manager in managers {
+    let usual = http_filter(FILTER, &filter);
+    let managers = chains.flat_map(|chain| {
+        let filter = match report_verification(chain) {
+            Some(header) => http_filter(FILTER, &with_metadata(filter.clone(), header)),
+            None => usual.clone(),
+        };
+        chain
+            .hcms_mut()
+            .map(move |hcm| (&mut hcm.manager, filter.clone()))
+    });
+    for (manager, filter) in managers {
         let at = manager
             .http_filters
             .iter()
             .position(|filter| filter.name == ROUTER)
             .unwrap_or(manager.http_filters.len());
-        manager.http_filters.insert(at, filter.clone());
+        manager.http_filters.insert(at, filter);
         // A client that expects 100 holds back the body for which the filter waits.
         if reads_body {
             manager.proxy_100_continue = false;

@@ -8,7 +8,9 @@ mod references;
 mod scope;
 
 pub use agent_config::{AgentConfig, AgentConfigError};
-pub use document::{Document, FEATURE, Group, MAX_BODY_HEADER, Module, PATH, SOCKET, Text};
+pub use document::{
+    Document, FEATURE, Group, MAX_BODY_HEADER, Module, PATH, SOCKET, Text, VERIFIED_HEADER,
+};
 pub use policies::{Policies, replaces};
 pub use scope::Scope;
 

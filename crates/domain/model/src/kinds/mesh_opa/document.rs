@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 pub const FEATURE: &str = "feature-opa-via-ikada-dp";
 /// The gRPC metadata in which Envoy tells the evaluator the most bytes of a body that it sends.
 pub const MAX_BODY_HEADER: &str = "x-ikada-max-body";
+/// The gRPC metadata in which Envoy tells the evaluator whether it has verified the client's
+/// certificate. Only a listener that accepts unverified ones sends it.
+pub const VERIFIED_HEADER: &str = "x-ikada-client-verified";
 /// The path of the document in the proxy's dynamic configuration.
 pub const PATH: &str = "/opa";
 /// The evaluator's socket in the proxy's work directory.
