@@ -44,6 +44,20 @@ pub enum BundleFlaw {
     /// The certificate forbids signing.
     #[error("the key usage of its certificate lacks digitalSignature")]
     KeyUsage,
+    /// Envoy needs an OCSP response for such a certificate, and gets none.
+    #[error("its certificate requires OCSP stapling (Must-Staple), which a gateway cannot do")]
+    MustStaple,
+}
+
+/// Whether a certificate has the extension "TLS Feature" with `status_request`.
+fn must_staple(certificate: &X509Certificate<'_>) -> bool {
+    const TLS_FEATURE: &str = "1.3.6.1.5.5.7.1.24";
+    const STATUS_REQUEST: [u8; 3] = [2, 1, 5];
+    let mut extensions = certificate.extensions().iter();
+    extensions.any(|extension| {
+        extension.oid.to_id_string() == TLS_FEATURE
+            && extension.value.windows(3).any(|it| it == STATUS_REQUEST)
+    })
 }
 
 /// Splits a PEM text with a private key and a certificate chain, of which the server's own
@@ -77,6 +91,8 @@ pub fn server_bundle(pem: &str) -> Result<(ServerKey, PemPair), BundleFlaw> {
     }
     if forbids_handshakes(&pair.cert_pem) {
         Err(BundleFlaw::KeyUsage)
+    } else if must_staple(&leaf) {
+        Err(BundleFlaw::MustStaple)
     } else {
         Ok((key, pair))
     }

@@ -25,7 +25,7 @@ use ikada_model::{
     JsonExt, Kind, Resource,
     kinds::mesh_gateway::{DataSource, FrontendValidationMode, MeshGateway, Protocol},
 };
-use ikada_pki::{PemPair, ServerKey, server_bundle};
+use ikada_pki::{BundleFlaw, PemPair, ServerKey, server_bundle};
 use ikada_policy::{budget, gateway::Listener, identity::add_pem};
 use ikada_world::World;
 use std::{collections::BTreeMap, sync::Arc};
@@ -49,7 +49,7 @@ pub(super) enum CertificateError {
     #[error("files of the control plane are not read; use secret, inline or inlineString")]
     File,
     #[error(transparent)]
-    Bundle(#[from] ikada_pki::BundleFlaw),
+    Bundle(#[from] BundleFlaw),
     #[error(transparent)]
     Pki(#[from] ikada_pki::Error),
 }
@@ -187,6 +187,20 @@ impl Certificates {
     pub(super) fn into_secrets(self) -> impl Iterator<Item = Generated> {
         self.secrets.into_values()
     }
+}
+
+/// Whether a listener has a certificate with Must-Staple. 0.4.0 has sent those, so a stored gateway
+/// with one must go on serving its other hosts.
+pub(super) fn needs_stapling(proxy: &ProxyView<'_>, listener: &Listener<'_>) -> bool {
+    let find_secret = |name: &str| proxy.world.find(Kind::Secret, proxy.mesh_name, name);
+    let mut sources = listener.spec.tls.iter().flat_map(|tls| &tls.certificates);
+    sources.any(|source| {
+        let error = load(source, find_secret).err();
+        matches!(
+            error,
+            Some(CertificateError::Bundle(BundleFlaw::MustStaple))
+        )
+    })
 }
 
 pub(super) fn load<'w>(

@@ -1,7 +1,7 @@
 //! The Envoy listener of one port of a gateway.
 
 use super::{
-    certificates::Certificates,
+    certificates::{Certificates, needs_stapling},
     cors,
     edge::{self, BUFFER_BYTES},
     legacy,
@@ -161,7 +161,11 @@ impl Builder<'_, '_> {
             let mut chain = match self.secure(gateway, port, first) {
                 // Its listeners may belong to several teams, so one Secret must not stop all.
                 // A chain without filters closes its connections, which keeps them from a wildcard.
-                Err(_) if port.has_server_names() && gateway.label(GATEWAY_API_OWNER).is_some() => {
+                Err(_)
+                    if port.has_server_names()
+                        && (gateway.label(GATEWAY_API_OWNER).is_some()
+                            || needs_stapling(self.proxy, first)) =>
+                {
                     chains.push(Chain {
                         filter_chain_match: Some(by_server_name(first)),
                         ..Chain::default()
