@@ -24,7 +24,7 @@ const MAX_CHAIN: usize = 16;
 const MAX_CHANGED: usize = 16;
 
 /// The only namespace whose proxies a policy can select.
-fn scope(policy: &Resource) -> Option<&str> {
+pub(super) fn scope(policy: &Resource) -> Option<&str> {
     matches!(role(policy), Role::Consumer | Role::WorkloadOwner).then(|| policy.namespace())
 }
 

@@ -4,6 +4,7 @@
 use super::{
     Catalogue, Edition,
     audiences::{Audiences, Changes},
+    shares::{Charge, Shares},
     units::{Notes, Output, Unit},
 };
 use crate::{
@@ -59,6 +60,7 @@ pub struct Builder {
     legacy_users: HashMap<Arc<Tags>, usize>,
     /// The pages that could not be written. No proxy uses the catalogue while there is one.
     broken_pages: BTreeSet<String>,
+    shares: Shares,
     catalogue: Arc<Catalogue>,
 }
 
@@ -72,6 +74,7 @@ impl Builder {
             hasher: RandomState::new(),
             legacy_users: HashMap::new(),
             broken_pages: BTreeSet::new(),
+            shares: Shares::default(),
             catalogue: Arc::default(),
         }
     }
@@ -202,11 +205,23 @@ impl Builder {
             Unit::LegacyAddresses => true,
             Unit::LegacyService(tags) => self.legacy_users.contains_key(tags),
         };
-        let output = if exists {
+        let mut output = if exists {
             unit.output(mesh_view)
         } else {
             Output::default()
         };
+        if let Unit::Policy(key) = &*unit {
+            let budget = mesh_view.world.settings().budget;
+            let policy = mesh_view.world.unrecorded().get(key);
+            let charge = policy.map(|policy| Charge::of(policy, &output));
+            step.outdated.extend(
+                self.shares
+                    .charge(&unit, charge.unwrap_or_default(), budget),
+            );
+            if let Some(policy) = policy.filter(|_| self.shares.is_exceeded(&unit, budget)) {
+                output.leave_to_node(mesh_view, policy);
+            }
+        }
         step.has_other_notes |= output.notes != before.notes;
         self.count_legacy_users(&before.legacy, &output.legacy, step);
         if !step.gaining.contains(&unit) {

@@ -8,7 +8,8 @@
 //! `World`, and runs the ordinary generator on it.
 //!
 //! The node still generates the services that are *reserved* to it: ExternalServices, those whose
-//! clusters need a key or another CA, those with a health check, and those with a route to any.
+//! clusters need a key or another CA, those with a health check, those whose policies exceed their
+//! `shares`, and those with a route to any.
 
 mod audiences;
 mod builder;
@@ -18,6 +19,7 @@ pub(crate) mod manifest;
 pub(crate) mod names;
 mod patches;
 mod rows;
+mod shares;
 mod units;
 
 pub use audiences::{Changes, Effect};

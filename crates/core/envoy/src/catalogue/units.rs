@@ -383,6 +383,33 @@ impl Output {
         self.notes.policy = Some(Box::new(notes));
     }
 
+    /// Drops the rows of a policy, and reserves the services that it applies to.
+    pub(super) fn leave_to_node(&mut self, mesh_view: &MeshView<'_>, policy: &Resource) {
+        let Some((notes, spec)) = self.notes.policy.as_mut().zip(policy.view::<PolicySpec>())
+        else {
+            return;
+        };
+        self.rows.clear();
+        notes.is_reserving = true;
+
+        let everything = || BTreeSet::from([EVERY_SERVICE.to_owned()]);
+        let mut references = spec
+            .to
+            .iter()
+            .map(|item| &item.target_ref)
+            .chain([&spec.target_ref]);
+        if references.any(|it| it.kind == TargetRefKind::MeshHTTPRoute) {
+            notes.targets = everything();
+            return;
+        }
+        let exact = budget::run(mesh_view.world.settings().budget, || {
+            let items = spec.to.iter();
+            let all = items.flat_map(|item| targets(mesh_view, policy, &item.target_ref, true));
+            all.collect()
+        });
+        notes.targets = exact.unwrap_or_else(|_| everything());
+    }
+
     /// Returns where a reference may lead, and notes what a sidecar needs to resolve it.
     fn backends(
         &mut self,
