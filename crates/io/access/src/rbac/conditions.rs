@@ -6,7 +6,8 @@
 
 use ikada_model::{
     JsonExt, Kind, Resource,
-    kinds::access::{Peer, Qualifier, Selector, Target},
+    kinds::access::{Peer, Qualifier, Selector, Target, TokenTag},
+    labels::TAG_SERVICE,
 };
 use ikada_pki::token::DataplaneClaims;
 use serde_json::{Value, json};
@@ -90,6 +91,57 @@ pub fn accept_resource(conditions: &[&Qualifier], resource: &Resource) -> bool {
                 .iter()
                 .any(|q| q.selectors.is_some() && accepts_selector(&q.selectors, item))
         })
+}
+
+/// Whether a condition is about this proxy: its `selectors`, `destinations`, `dpToken` or
+/// `targetRef` fits each inbound.
+pub fn accepts_proxy(condition: &Qualifier, proxy: &Resource) -> bool {
+    let spec = proxy.spec.parsed();
+    let networking = &spec["networking"];
+    let mut inbounds = tags(networking, "inbound", "tags");
+    inbounds.extend(networking.get("gateway").map(|gateway| &gateway["tags"]));
+    let each_inbound = |fits: &dyn Fn(&Value) -> bool| {
+        !inbounds.is_empty() && inbounds.iter().all(|tags| fits(tags))
+    };
+    let is_like =
+        |wanted: &str, found: Option<&str>| found.is_some_and(|it| wanted == "*" || wanted == it);
+    let has_tag =
+        |name: &str, wanted: &str| each_inbound(&|tags| is_like(wanted, tags[name].as_str()));
+
+    let by_selector = [&condition.selectors, &condition.destinations]
+        .into_iter()
+        .any(|it| it.is_some() && each_inbound(&|tags| accepts_selector(it, tags)));
+    let by_token = condition.dp_token.as_ref().is_some_and(|token| {
+        token.tags.iter().all(|TokenTag { name, .. }| {
+            let allowed = || token.tags.iter().filter(|tag| tag.name == *name);
+            each_inbound(&|tags| {
+                let found = tags[name].as_str().or(proxy.label(name));
+                allowed().any(|tag| is_like(&tag.value, found))
+            })
+        })
+    });
+    let by_target = condition.target_ref.as_ref().is_some_and(|target| {
+        let has_name = match target.kind.as_str() {
+            "Mesh" | "MeshSubset" => true,
+            "Dataplane" => target.name.is_empty() || target.name == proxy.display_name(),
+            "MeshService" | "MeshServiceSubset" => {
+                target.labels.is_empty()
+                    && (target.name.is_empty() || has_tag(TAG_SERVICE, &target.name))
+            }
+            _ => false,
+        };
+        has_name
+            && target.tags.iter().all(|(name, value)| has_tag(name, value))
+            && target
+                .labels
+                .iter()
+                .all(|(name, value)| is_like(value, proxy.label(name)))
+    });
+
+    // A zone ingress or egress serves all services, whatever its inbounds are.
+    proxy.kind() == Kind::Dataplane
+        && networking["listeners"].items().is_empty()
+        && (by_selector || by_token || by_target)
 }
 
 /// Whether a condition accepts a dataplane token with these claims.

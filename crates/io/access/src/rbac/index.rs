@@ -3,7 +3,9 @@
 use crate::users::{ANONYMOUS, UNAUTHENTICATED};
 use ikada_model::{
     Key, Kind, Resource,
-    kinds::access::{Access, AccessRole, AccessRoleBinding, Qualifier, Rule, belongs_to_a_mesh},
+    kinds::access::{
+        Access, AccessRole, AccessRoleBinding, PROXY_TYPES, Qualifier, Rule, belongs_to_a_mesh,
+    },
 };
 use ikada_world::World;
 use std::{
@@ -38,8 +40,8 @@ pub(super) fn kinds_where(is_wanted: impl Fn(Kind) -> bool) -> Kinds {
 
 /// A compiled rule.
 pub(super) struct Grant {
-    /// The kinds for each value of [`Access`]. An access that is not for resources has all kinds or
-    /// none.
+    /// The kinds for each value of [`Access`]. An access that `types` does not limit has all kinds
+    /// or none.
     kinds: [Kinds; Access::ALL.len()],
     pub names: BTreeSet<String>,
     pub mesh: Option<String>,
@@ -67,6 +69,7 @@ impl Grant {
             } else {
                 named
             };
+        let proxies = PROXY_TYPES.into_iter().fold(0, |all, kind| all | bit(kind));
         let mut kinds = [0; Access::ALL.len()];
         for &access in &rule.access {
             match access {
@@ -77,6 +80,9 @@ impl Grant {
                 _ if access.is_for_resources() => {
                     kinds[access as usize] |= types;
                     kinds[Access::Read as usize] |= types;
+                }
+                _ if access.is_view_of_proxy() && named & proxies != 0 => {
+                    kinds[access as usize] = named & proxies;
                 }
                 _ => kinds[access as usize] = Kinds::MAX,
             }
@@ -92,6 +98,11 @@ impl Grant {
 
     pub fn kinds(&self, access: Access) -> Kinds {
         self.kinds[access as usize]
+    }
+
+    /// Whether its `names` allow this one. An empty name stands for all.
+    pub fn allows_name(&self, name: &str) -> bool {
+        self.names.is_empty() || self.names.contains(name)
     }
 
     /// Whether it applies to every resource of its kinds in this mesh, or in all meshes.

@@ -280,8 +280,51 @@ impl<'w> Rights<'w> {
         !self.restrict_reads || needed & !readable == 0
     }
 
-    /// Checks an access that is not for resources. `mesh` is that of the proxy or the token, if
-    /// there is one.
+    /// Checks an access to one proxy, or to all of a kind in a mesh if the `name` is empty.
+    ///
+    /// # Errors
+    /// No role allows it.
+    pub fn check_proxy(
+        &self,
+        access: Access,
+        kind: Kind,
+        mesh: &str,
+        name: &str,
+    ) -> Result<(), Denial> {
+        let meets = |conditions: &[Qualifier]| {
+            let proxy = self.world.find(kind, mesh, name);
+            proxy.is_some_and(|proxy| {
+                conditions
+                    .iter()
+                    .any(|it| conditions::accepts_proxy(it, proxy))
+            })
+        };
+        let is_allowed = self.grants(access).any(|grant| {
+            grant.kinds(access) & bit(kind) != 0
+                && grant.mesh.as_deref().is_none_or(|allowed| allowed == mesh)
+                && grant.allows_name(name)
+                && (grant.when.is_empty() || meets(&grant.when))
+        });
+        if is_allowed || access == Access::SendRequest && self.is_administrator() {
+            Ok(())
+        } else {
+            Err(Denial::NoRule(access))
+        }
+    }
+
+    /// Checks the generation of a token for one zone, or for all if the `zone` is empty.
+    ///
+    /// # Errors
+    /// No role allows it.
+    pub fn check_zone_token(&self, access: Access, zone: &str) -> Result<(), Denial> {
+        match self.grants(access).any(|grant| grant.allows_name(zone)) {
+            true => Ok(()),
+            false => Err(Denial::NoRule(access)),
+        }
+    }
+
+    /// Checks that some use of an access that is not for resources is allowed. `mesh` is that of
+    /// the proxy or the token, if there is one.
     ///
     /// # Errors
     /// No role allows it.
@@ -596,6 +639,7 @@ impl<'w> Rights<'w> {
         let grants = || {
             self.grants(Access::GenerateDataplaneToken)
                 .filter(|grant| grant.mesh.as_deref().is_none_or(|allowed| allowed == mesh))
+                .filter(|grant| grant.allows_name(&claims.name))
         };
         if grants().any(|grant| grant.when.is_empty()) {
             return Ok(());
@@ -617,7 +661,7 @@ impl<'w> Rights<'w> {
     /// some services.
     pub fn check_proxy_type(&self, mesh: &str, proxy_type: &str) -> Result<(), Denial> {
         let is_allowed = matches!(proxy_type, "" | "dataplane" | "sidecar" | "gateway")
-            || self.check(Access::GenerateZoneToken, None).is_ok()
+            || self.check_zone_token(Access::GenerateZoneToken, "").is_ok()
             || self
                 .check_dataplane_token(&DataplaneClaims {
                     mesh: mesh.to_owned(),

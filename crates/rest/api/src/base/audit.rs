@@ -71,7 +71,7 @@ pub fn describe<'a>(world: &World, action: &Action<'a>, result: Outcome) -> Reco
             mesh: mesh.unwrap_or_default(),
             ..plain(Access::Read)
         },
-        Action::Send { mesh } => Record {
+        Action::Send { mesh, .. } => Record {
             mesh,
             ..plain(Access::SendRequest)
         },

@@ -92,6 +92,8 @@ pub enum Action<'a> {
     Send {
         /// The mesh of the sidecar.
         mesh: &'a str,
+        /// Its name, which is empty for all of the mesh. It is `None` until it is known.
+        client: Option<&'a str>,
     },
     /// Reading the description of the API: its kinds, their schemas and its endpoints.
     Catalog,

@@ -5,7 +5,10 @@ use crate::base::{
     backends::EnvoyPage,
 };
 use ikada_access::rbac::{Denial, Rights, Scope};
-use ikada_model::{Key, Resource, kinds::access::Access};
+use ikada_model::{
+    Key, Kind, Resource,
+    kinds::access::{Access, PROXY_TYPES},
+};
 use ikada_world::World;
 use ikada_zone_state::sync::{export::Exporter, preview::previews};
 
@@ -114,8 +117,8 @@ pub fn decide(rights: &Rights<'_>, world: &World, action: &Action<'_>) -> Result
             rights.check_dataplane_token(claims)?;
             rights.check_proxy_type(&claims.mesh, &claims.proxy_type)
         }
-        Action::ZoneToken { scope, .. } => {
-            zone_token_access(scope).try_for_each(|access| rights.check(access, None))
+        Action::ZoneToken { zone, scope } => {
+            zone_token_access(scope).try_for_each(|access| rights.check_zone_token(access, zone))
         }
         Action::UserToken => rights.check(Access::GenerateUserToken, None),
         Action::UserTokenFor(claims) => rights.check_user_token(&claims.name, &claims.groups),
@@ -127,9 +130,27 @@ pub fn decide(rights: &Rights<'_>, world: &World, action: &Action<'_>) -> Result
                     .check(Access::GenerateDataplaneToken, None)
                     .or(Err(denial))
             }),
-        Action::ConfigDump { mesh, .. } => rights.check(Access::ViewConfigDump, Some(mesh)),
-        Action::Envoy { page, mesh, .. } => rights.check(page_access(page), Some(mesh)),
-        Action::Send { mesh } => rights.check(Access::SendRequest, Some(mesh)),
+        Action::ConfigDump { mesh, name } => {
+            // The zone proxies have no mesh.
+            let kinds = if mesh.is_empty() {
+                &PROXY_TYPES[1..]
+            } else {
+                &PROXY_TYPES[..1]
+            };
+            let mut kinds = kinds.iter();
+            kinds.try_for_each(|kind| rights.check_proxy(Access::ViewConfigDump, *kind, mesh, name))
+        }
+        Action::Envoy {
+            page,
+            kind,
+            mesh,
+            name,
+        } => rights.check_proxy(page_access(page), kind, mesh, name),
+        Action::Send { mesh, client: None } => rights.check(Access::SendRequest, Some(mesh)),
+        Action::Send {
+            mesh,
+            client: Some(name),
+        } => rights.check_proxy(Access::SendRequest, Kind::Dataplane, mesh, name),
         Action::Catalog => Ok(()),
         Action::Cluster if rights.is_administrator() => Ok(()),
         Action::Cluster => Err(Denial::AdministratorsOnly),

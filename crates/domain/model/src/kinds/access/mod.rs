@@ -72,6 +72,18 @@ pub enum Access {
     SendRequest,
 }
 
+/// A field of a rule that limits what its actions allow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RuleLimit {
+    Mesh,
+    Types,
+    Names,
+    When,
+}
+
+/// The types of proxies. `types` limits a view of their Envoys only if it has one of these.
+pub const PROXY_TYPES: [Kind; 3] = [Kind::Dataplane, Kind::ZoneIngress, Kind::ZoneEgress];
+
 impl Access {
     /// All values.
     pub const ALL: [Access; 13] = [
@@ -109,6 +121,31 @@ impl Access {
         }
     }
 
+    /// The fields of a rule that limit it.
+    pub fn honours(self) -> &'static [RuleLimit] {
+        use RuleLimit::{Mesh, Names, Types, When};
+        match self {
+            Access::Create
+            | Access::Update
+            | Access::Delete
+            | Access::Read
+            | Access::ViewConfigDump
+            | Access::ViewStats
+            | Access::ViewClusters => &[Mesh, Types, Names, When],
+            Access::SendRequest | Access::GenerateDataplaneToken => &[Mesh, Names, When],
+            Access::GenerateZoneCpToken | Access::GenerateZoneToken => &[Names],
+            Access::GenerateUserToken | Access::ViewControlPlaneMetadata => &[],
+        }
+    }
+
+    /// Whether it shows a page of a proxy's Envoy.
+    pub fn is_view_of_proxy(self) -> bool {
+        matches!(
+            self,
+            Access::ViewConfigDump | Access::ViewStats | Access::ViewClusters
+        )
+    }
+
     /// Whether it applies to resources, so that `types` and `names` narrow it.
     pub fn is_for_resources(self) -> bool {
         matches!(
@@ -144,6 +181,38 @@ fn items<'a>(
         .enumerate()
         .map(|(i, item)| (at.index(i), item))
         .collect()
+}
+
+/// Warns of each limit of a role's rule that one of its actions ignores.
+fn ignored_limits(spec: &Value) -> Vec<String> {
+    let role = AccessRole::deserialize(spec).unwrap_or_default();
+    let mut found = Vec::new();
+    for (i, rule) in role.rules.iter().enumerate() {
+        let has_proxy_type = PROXY_TYPES
+            .iter()
+            .any(|kind| rule.types.iter().any(|it| it == kind.name()));
+        let limits = [
+            (RuleLimit::Mesh, "mesh", !matches!(&*rule.mesh, "" | "*")),
+            (RuleLimit::Types, "types", !rule.types.is_empty()),
+            (RuleLimit::Names, "names", !rule.names.is_empty()),
+            (RuleLimit::When, "when", !rule.when.is_empty()),
+        ];
+        for (limit, field, _) in limits.into_iter().filter(|(.., is_set)| *is_set) {
+            let ignores = |access: &&Access| {
+                !access.honours().contains(&limit)
+                    || limit == RuleLimit::Types && access.is_view_of_proxy() && !has_proxy_type
+            };
+            let actions = Vec::from_iter(rule.access.iter().filter(ignores).map(|it| it.as_str()));
+            if !actions.is_empty() {
+                found.push(format!(
+                    "rules[{i}].{field}: it does not limit {}; put that into a rule of its own",
+                    actions.join(", ")
+                ));
+            }
+        }
+    }
+    found.truncate(10);
+    found
 }
 
 /// Warns of the names in `rules[].types` that can never match.

@@ -1,6 +1,6 @@
 //! AccessRole: a named set of permissions.
 
-use super::{Access, items, unused_types};
+use super::{Access, ignored_limits, items, unused_types};
 use crate::{
     JsonExt,
     kind::Kind,
@@ -155,7 +155,7 @@ impl View for AccessRole {
 
 pub static KIND: KindSpec = KindSpec {
     validate: |_, spec, out| validate(spec, out),
-    unused: unused_types,
+    unused: |spec| [unused_types(spec), ignored_limits(spec)].concat(),
     ..KindSpec::message::<AccessRole>(Kind::AccessRole)
 };
 

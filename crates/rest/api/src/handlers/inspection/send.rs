@@ -45,7 +45,10 @@ const ALL_READS_TIMEOUT: Duration = Duration::from_secs(8);
 /// The answer includes the prediction, which is derived from the whole mesh.
 pub fn permission(target: &Target) -> Vec<Action<'_>> {
     let mesh = target.mesh();
-    vec![Action::Send { mesh }, Action::Inspect { mesh: Some(mesh) }]
+    vec![
+        Action::Send { mesh, client: None },
+        Action::Inspect { mesh: Some(mesh) },
+    ]
 }
 
 fn invalid(what: impl std::fmt::Display) -> ApiError {
@@ -212,6 +215,7 @@ fn readable(way: &mut Way, is_global: bool) -> Vec<usize> {
 fn record(call: &Call, client: &Resource, destination: &str, order: &Order) {
     let action = Action::Send {
         mesh: client.mesh(),
+        client: Some(client.name()),
     };
     let path = order.path.split('?').next().unwrap_or_default();
     let reason = format!("to {destination}: {} {path}", order.method);
@@ -240,6 +244,14 @@ pub async fn answer(
     let mut prediction = explain::predict(&call, question(mesh, &asked, &order)).await?;
     let client = find_client(&world, mesh, &prediction, is_global)
         .ok_or_else(|| not_sent("the client's Dataplane is gone"))?;
+    let send = Action::Send {
+        mesh,
+        client: Some(client.name()),
+    };
+    // An allowed call gets its record below.
+    if !call.caller.may(send) {
+        call.caller.require(send)?;
+    }
     if client.view().is_some_and(Dataplane::is_builtin_gateway) {
         return Err(not_sent(
             "the client is a gateway, so send a request to its listener",

@@ -153,13 +153,16 @@ impl Asker<'_> {
                 in_some_mesh(access),
             )
         };
-        let zone_token = |scope: &str| {
+        let zone_token = |access, scope: &str| {
             verdict(
                 issues(Action::ZoneToken {
                     zone: "",
                     scope: &[scope.to_owned()],
                 }),
-                false,
+                self.may_send_writes()
+                    && rights
+                        .as_ref()
+                        .is_some_and(|it| it.check(access, None).is_ok()),
             )
         };
         Some(
@@ -200,15 +203,18 @@ impl Asker<'_> {
                         is_allowed,
                     )
                 }
-                Some(Access::GenerateZoneCpToken) => zone_token("cp"),
-                Some(Access::GenerateZoneToken) => zone_token("ingress"),
+                Some(access @ Access::GenerateZoneCpToken) => zone_token(access, "cp"),
+                Some(access @ Access::GenerateZoneToken) => zone_token(access, "ingress"),
                 Some(access @ Access::ViewConfigDump) => view(access, EnvoyPage::ConfigDump),
                 Some(access @ Access::ViewStats) => view(access, EnvoyPage::Stats),
                 Some(access @ Access::ViewClusters) => view(access, EnvoyPage::Clusters),
                 Some(access @ Access::SendRequest) => {
                     let mesh = mesh.unwrap_or_default();
                     verdict(
-                        issues(Action::Send { mesh }),
+                        issues(Action::Send {
+                            mesh,
+                            client: Some(""),
+                        }),
                         self.may_send_writes() && in_some_mesh(access),
                     )
                 }
