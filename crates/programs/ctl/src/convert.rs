@@ -3,6 +3,7 @@
 
 mod folder;
 mod planning;
+mod rights;
 mod stepping;
 
 use crate::{

@@ -1,7 +1,10 @@
 //! Compares what the policies of a kind say, with the matching and merging that proxies get.
 
 use super::planner::proxies;
-use ikada_model::{Key, Kind, Match, Resource};
+use ikada_model::{
+    Key, Kind, Match, Resource,
+    kinds::mesh_opa::{Conf, Document, Policies},
+};
 use ikada_policy::{InboundRule, MatchOptions, PolicySpec, Proxy, ToRules, TypedMatch, match_kind};
 use ikada_world::World;
 use serde_json::Value;
@@ -55,6 +58,14 @@ fn of_inbounds(matched: &TypedMatch) -> Vec<(u32, Option<&Match>, Arc<Value>)> {
     all
 }
 
+/// The Rego programs of a proxy. The targets of its policies decide which modules share one.
+fn programs(kind: Kind, matched: &TypedMatch) -> Option<Document> {
+    let with_confs = matched.policies.iter().filter(|_| kind == Kind::MeshOPA);
+    let with_confs = with_confs.map(|it| Some((&**it, Conf::of(kind, it.spec.value())?)));
+    let policies = Policies::new(with_confs.collect::<Option<_>>()?, None);
+    Some(policies.document(|_| None))
+}
+
 /// Whether every proxy gets the same from a kind in both worlds.
 pub(super) fn are_equal(kind: Kind, worlds: [&World; 2]) -> bool {
     let specs = worlds[0]
@@ -80,7 +91,7 @@ pub(super) fn are_equal(kind: Kind, worlds: [&World; 2]) -> bool {
                 Vec::from_iter(by_resource),
             )
         });
-        (old != new).then_some(())
+        (old != new || programs(kind, before) != programs(kind, after)).then_some(())
     };
     first_failure(kind, worlds, compare).is_none()
 }

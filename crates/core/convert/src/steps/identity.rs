@@ -47,6 +47,15 @@ fn provider(backend: &CaBackend) -> Value {
     json!({"type": "Bundled", "bundled": bundled})
 }
 
+/// Whether [`provider`] can refer to the CA of a backend.
+fn is_referable(backend: &CaBackend) -> bool {
+    let is_secret = |part: &str| {
+        let conf = backend.conf.as_ref();
+        conf.is_some_and(|conf| conf[part]["secret"].is_string())
+    };
+    backend.kind != "provided" || (is_secret("cert") && is_secret("key"))
+}
+
 /// Why the Mesh must keep its CA beside the identity.
 fn need_of_mtls(planner: &Planner<'_>) -> Option<&'static str> {
     let has = |kind: Kind| planner.world.list(kind).next().is_some();
@@ -75,6 +84,12 @@ pub(super) fn replace_mtls(planner: &mut Planner<'_>) {
             &mesh,
             "it has no proxy, so the IDs of its clients are unknown",
         );
+    }
+    if !is_referable(&backend) {
+        let reason = "its provided CA is not in Secrets, which a MeshIdentity needs. Put the \
+                      certificate and the key into two Secrets, and name them in `conf.cert.secret` \
+                      and `conf.key.secret`";
+        return planner.obstacle(&mesh, reason);
     }
     planner.replace_tokens("Bind the proxies' tokens to their workloads");
     let clients = Clients::of(planner);

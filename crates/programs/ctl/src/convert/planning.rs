@@ -4,13 +4,14 @@ use super::{
     Convert, compare,
     folder::{Folder, Move, SavedPlan},
     read_all, read_mesh,
+    rights::Roles,
     stepping::{place_of, unfit_zones},
 };
 use crate::base::{client::Client, output, server_config::ServerConfig};
 use anyhow::{Context, Result, ensure};
 use ikada_convert::{
     Kept,
-    steps::{self, Options, Step, Writer},
+    steps::{self, Options, Step, Steps, Writer},
 };
 use ikada_model::Mesh;
 use std::collections::BTreeMap;
@@ -45,7 +46,10 @@ fn print_step(folder: &Folder<'_>, number: usize, step: &Step) -> Result<()> {
         format!("  Changes: {} in {}", step.changes.len(), files.display()),
     ];
     lines.extend(instruction(step.writer).map(|text| format!("  First:   {text}")));
-    let command = format!("ikadactl convert --steps {}", folder.0.display());
+    let command = format!(
+        "ikadactl convert --steps {}",
+        shell_word(&folder.0.to_string_lossy())
+    );
     let more = step
         .awaits
         .iter()
@@ -93,6 +97,43 @@ fn grouped(all: &[Kept], is_full: bool) -> Vec<String> {
     lines
 }
 
+/// A step that hands a resource to another writer is an obstacle, unless the flags accept it.
+async fn add_changed_rights(
+    client: &Client,
+    args: &Convert,
+    options: &Options,
+    planned: &mut Steps,
+) {
+    let changed = match Roles::read(client).await {
+        Ok(roles) => roles.changes(&planned.steps, &options.home),
+        Err(error) => {
+            let note = format!("It is unknown who may write the changed resources: {error:#}");
+            planned.notes.insert(note);
+            return;
+        }
+    };
+
+    planned.notes.extend(changed.notes);
+    for Kept { id, reason } in changed.handed_over {
+        if args.accept_permission_changes {
+            planned.notes.insert(format!("{id}: {reason}."));
+        } else {
+            let reason = format!("{reason}. To go on anyway, add --accept-permission-changes");
+            planned.obstacles.push(Kept { id, reason });
+            planned.steps.clear();
+        }
+    }
+}
+
+/// Quotes a folder's name for a shell, if it needs that.
+fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "/._-+=:,@".contains(c);
+    match text.chars().all(is_plain) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
 pub async fn run(client: &Client, args: &Convert, folder: &Folder<'_>) -> Result<()> {
     folder.ensure_empty()?;
     let config: ServerConfig = client.get("/config").await?.ok()?.decode_leniently()?;
@@ -120,7 +161,8 @@ pub async fn run(client: &Client, args: &Convert, folder: &Folder<'_>) -> Result
             .try_into()?,
         accepts_changes: args.accept_traffic_changes,
     };
-    let planned = steps::plan(&mesh, &all, &legacy, &options);
+    let mut planned = steps::plan(&mesh, &all, &legacy, &options);
+    add_changed_rights(client, args, &options, &mut planned).await;
     super::write_report(args, &planned)?;
     print_section(
         "These stand in the way:",

@@ -1,7 +1,7 @@
 //! `convert --step` and `--undo`: makes one move of a plan, and waits until the next one is safe.
 
 use super::{
-    Convert,
+    Convert, PreviewRequest,
     folder::{Folder, Move, Progress},
     read_all,
 };
@@ -191,6 +191,32 @@ impl Runner<'_> {
         Ok(batch)
     }
 
+    /// Names each call whose permission the write would change, as `diff` finds it.
+    async fn warn_of_permissions(&self, request: &BatchRequest) {
+        let request = PreviewRequest {
+            batch: Some(request.clone()),
+            ..PreviewRequest::default()
+        };
+        let impact = match super::preview(self.client, &request).await {
+            Ok(preview) => preview.impact,
+            Err(error) => return output::warn(&format!("the step has no preview: {error:#}")),
+        };
+
+        let changes = impact.permissions.iter().map(|it| {
+            format!(
+                "{} to {}: {:?}, and then {:?}",
+                it.client, it.service, it.before, it.after
+            )
+        });
+        let changes = listed(&Vec::from_iter(changes));
+        if !changes.is_empty() {
+            output::warn(&format!("this step changes who may call:{changes}"));
+        }
+        if !impact.incomplete.is_empty() {
+            output::warn("the preview is incomplete, so this step may change further permissions");
+        }
+    }
+
     /// Polls until `lacking` returns an empty text.
     async fn wait(&self, what: &str, lacking: impl AsyncFn() -> Result<String>) -> Result<()> {
         let started = Instant::now();
@@ -331,6 +357,9 @@ pub async fn run(client: &Client, args: &Convert, folder: &Folder<'_>, next: Mov
         runner.wait(&what, unchanged).await?;
     } else {
         let request = runner.batch().await?;
+        if !request.preconditions.is_empty() {
+            runner.warn_of_permissions(&request).await;
+        }
         folder.record(Progress::Begun(number))?;
         if !request.preconditions.is_empty() {
             let body = serde_json::to_value(&request)?;
