@@ -24,6 +24,7 @@ NOT_CAUSED = {
     "kubernetes-held": "It needs Kubernetes.",
     "kubernetes-unknown": "It needs Kubernetes.",
     "object-rejected": "It needs Kubernetes.",
+    "service-plain-text": "It needs Kubernetes.",
     "sidecar-missing": "It needs Kubernetes.",
     "sidecar-outdated": "It needs Kubernetes.",
     "takeover-blocked": "It needs Kubernetes.",

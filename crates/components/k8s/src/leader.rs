@@ -43,6 +43,7 @@ pub struct Leader {
     pub refused_changed: tokio::sync::Notify,
     pub gateways: Mutex<gateway::Facts>,
     pub sidecars: Mutex<Sidecars>,
+    pub plain_text: Mutex<Vec<facts::PlainTextService>>,
     pub takeover: tokio::sync::watch::Sender<takeover::State>,
 }
 
@@ -104,6 +105,7 @@ impl Leader {
             refused,
             gateway_api: gateways.problems(),
             pods,
+            plain_text: self.plain_text.lock().clone(),
             takeover,
         }
     }
@@ -141,6 +143,7 @@ pub async fn lead(runtime: &Arc<Runtime>) {
         refused_changed: tokio::sync::Notify::new(),
         gateways: Mutex::default(),
         sidecars: Mutex::default(),
+        plain_text: Mutex::default(),
         takeover: tokio::sync::watch::Sender::new(takeover::State::initial(
             runtime.settings.takeover.as_ref(),
         )),

@@ -2,7 +2,11 @@
 
 use crate::pipeline::Draft;
 use ikada_envoy::{HTTP10_ENABLED, HTTP10_LABEL};
-use ikada_model::{Kind, Labels, Violations, labels::DEFAULTS, mesh::MeshDefaults};
+use ikada_model::{
+    Kind, Labels, Violations,
+    labels::{DEFAULTS, FORBIDDEN, PLAIN_TEXT},
+    mesh::MeshDefaults,
+};
 
 /// This label chooses the default policies, so it counts only when the mesh is created.
 const INITIAL_POLICIES: &str = "ikada.io/initial-policies";
@@ -63,7 +67,10 @@ pub(crate) fn is_streaming(labels: &Labels) -> bool {
 /// `stored` has the labels of the mesh before the write, if it exists.
 pub(crate) fn warnings(labels: &Labels, stored: Option<&Labels>) -> Vec<String> {
     let mut warnings = Vec::new();
-    for [label, on, off] in SETTINGS {
+    for [label, on, off] in SETTINGS
+        .into_iter()
+        .chain([[PLAIN_TEXT, FORBIDDEN, "allowed"]])
+    {
         if labels
             .get(label)
             .is_some_and(|value| value != on && value != off)
@@ -88,6 +95,13 @@ pub(crate) fn warnings(labels: &Labels, stored: Option<&Labels>) -> Vec<String> 
     if was_enabled && !labels.contains_key(HTTP10_LABEL) {
         warnings.push(format!(
             "labels[{HTTP10_LABEL:?}]: this write removes the label, so sidecars reject HTTP/1.0"
+        ));
+    }
+    if stored.get(PLAIN_TEXT).is_some_and(|it| it == FORBIDDEN) && !labels.contains_key(PLAIN_TEXT)
+    {
+        warnings.push(format!(
+            "labels[{PLAIN_TEXT:?}]: this write removes the label, so Pods without a sidecar are \
+             called in plain text"
         ));
     }
     warnings.extend(change_of_defaults(labels, stored));

@@ -2,7 +2,8 @@
 //!
 //! A sidecar can send a call only to another sidecar. While some Pods have none, it leaves the
 //! calls to kube-proxy if every Pod accepts them that way. Otherwise only the Pods with a sidecar
-//! get them, from the moment that one is ready.
+//! get them, from the moment that one is ready. With strict mTLS that stays so while the Service
+//! has a Pod with a sidecar, even if none is ready.
 
 use crate::{
     inbounds,
@@ -37,6 +38,10 @@ pub(crate) struct Members<'a> {
     has_other_endpoints: bool,
     /// All its Pods are gateways, which have no inbounds.
     is_of_gateway: bool,
+    /// Sidecars have taken its calls until now.
+    pub was_inside: bool,
+    /// It is in the namespace of the control plane, whose own Pods have no sidecar.
+    pub is_of_system: bool,
 }
 
 impl Pod {
@@ -96,6 +101,8 @@ impl<'a> Members<'a> {
             without_sidecar,
             has_other_endpoints: !has_selector && endpoints.any(|endpoint| endpoint.pod.is_none()),
             is_of_gateway,
+            was_inside: false,
+            is_of_system: false,
         }
     }
 
@@ -127,10 +134,12 @@ impl<'a> Members<'a> {
 
     pub fn standing(&self, mesh: MeshSummary) -> Standing {
         let has_sidecars = !self.with_sidecar.is_empty();
-        if self.is_exempt() || self.has_other_endpoints && !has_sidecars {
+        let is_forbidden = mesh.is_strict && mesh.forbids_plain_text && self.could_have_sidecars();
+        if self.is_exempt() || self.has_other_endpoints && !has_sidecars && !is_forbidden {
             return Standing::Outside;
         }
-        if self.names_its_mesh() && mesh.is_strict {
+        let stays_inside = has_sidecars && self.was_inside;
+        if mesh.is_strict && (self.names_its_mesh() || is_forbidden || stays_inside) {
             return Standing::Inside;
         }
         if !has_sidecars {
@@ -155,6 +164,24 @@ impl<'a> Members<'a> {
         }
     }
 
+    /// Only a namespace with the label can have sidecars. Kuma's chart turns it off for its own.
+    fn could_have_sidecars(&self) -> bool {
+        let is_labelled = self.namespace.is_some_and(|it| match self.is_of_system {
+            true => INJECTION.is_on(&it.labels),
+            false => INJECTION.is_set(&it.labels),
+        });
+        !self.with_sidecar.is_empty() || self.names_its_mesh() || is_labelled
+    }
+
+    /// Whether the clients of a strict mesh call some of its Pods in plain text.
+    pub fn gets_plain_text(&self, mesh: MeshSummary) -> bool {
+        mesh.is_strict
+            && self.lacking().is_some()
+            && !self.is_exempt()
+            && self.could_have_sidecars()
+            && (self.standing(mesh) != Standing::Inside || self.service.is_headless())
+    }
+
     /// Names what lacks a sidecar. A Pod's owner stands for it, so that a rollout gives one Event.
     fn lacking(&self) -> Option<String> {
         let serving = self.without_sidecar.iter().find(|pod| self.is_serving(pod));
@@ -172,15 +199,9 @@ impl<'a> Members<'a> {
     pub fn warning(&self, mesh: MeshSummary) -> Option<String> {
         let lacking = self.lacking().filter(|_| !self.is_exempt())?;
         let name = self.mesh;
-        // Only a namespace with the label can have sidecars.
-        let could_have_sidecars = !self.with_sidecar.is_empty()
-            || self.names_its_mesh()
-            || self
-                .namespace
-                .is_some_and(|it| INJECTION.is_set(&it.labels));
         let standing = self.standing(mesh);
         let passes = standing != Standing::Inside || self.service.is_headless();
-        let consequence = if !could_have_sidecars {
+        let consequence = if !self.could_have_sidecars() {
             return None;
         } else if !passes && (self.serves_without_sidecar() || self.with_sidecar.is_empty()) {
             format!("it gets no calls from mesh {name:?}. Recreate it with a sidecar")

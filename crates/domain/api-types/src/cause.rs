@@ -134,6 +134,7 @@ causes! {
         KubernetesUnknown = "kubernetes-unknown",
         ObjectRejected = "object-rejected",
         GatewayApiProblem = "gateway-api-problem",
+        ServicePlainText = "service-plain-text",
         SidecarMissing = "sidecar-missing",
         SidecarOutdated = "sidecar-outdated",
         TakeoverBlocked = "takeover-blocked",

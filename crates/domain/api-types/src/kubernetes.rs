@@ -20,8 +20,24 @@ pub struct SourceFacts {
     /// The objects of Gateway API whose status reports a problem.
     pub gateway_api: Vec<Refused>,
     pub pods: Vec<PodProblem>,
+    pub plain_text: Vec<PlainTextService>,
     /// `None` unless the control plane replaces a Kuma.
     pub takeover: Option<TakeoverFacts>,
+}
+
+/// A Service whose Pods without a sidecar a strict mesh calls in plain text.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PlainTextService {
+    pub namespace: String,
+    pub name: String,
+    pub mesh: String,
+}
+
+impl PlainTextService {
+    /// The subject of the finding about a Service.
+    pub fn subject(namespace: &str, name: &str) -> String {
+        format!("service/{name} in {namespace}")
+    }
 }
 
 /// How far the replacement of a Kuma control plane has come.

@@ -27,6 +27,11 @@ pub const UNTRUSTED: &str = "ikada.io/untrusted";
 pub const SEMANTICS: &str = "ikada.io/semantics";
 /// This label of a Mesh names the release of Ikada whose defaults it has.
 pub const DEFAULTS: &str = "ikada.io/defaults";
+/// With the value [`FORBIDDEN`], this label of a Mesh makes the calls fail that would reach a
+/// Service's Pods without a sidecar in plain text.
+pub const PLAIN_TEXT: &str = "ikada.io/plain-text";
+/// The value that turns [`PLAIN_TEXT`] on.
+pub const FORBIDDEN: &str = "forbidden";
 /// `kuma.io/zone`
 pub const ZONE: &str = "kuma.io/zone";
 /// `kuma.io/env`

@@ -7,7 +7,10 @@ use ikada_api_types::{
         CheckReport, Finding,
         Severity::{Critical, Warning},
     },
-    kubernetes::{KubernetesFacts, PodProblem, Refused, SourceFacts, TakeoverFacts, TakeoverStage},
+    kubernetes::{
+        KubernetesFacts, PlainTextService, PodProblem, Refused, SourceFacts, TakeoverFacts,
+        TakeoverStage,
+    },
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -75,6 +78,7 @@ fn of_source(source: &SourceFacts) -> Vec<Finding> {
     all.extend(source.takeover.as_ref().map(of_takeover));
     all.extend(source.refused.iter().take(MOST).map(rejection));
     all.extend(source.gateway_api.iter().take(MOST).map(of_gateway_api));
+    all.extend(source.plain_text.iter().take(MOST).map(of_plain_text));
     for is_missing in [true, false] {
         let mut workloads = BTreeMap::<_, Vec<_>>::new();
         for pod in source
@@ -95,6 +99,26 @@ fn of_source(source: &SourceFacts) -> Vec<Finding> {
         );
     }
     all
+}
+
+fn of_plain_text(
+    PlainTextService {
+        namespace,
+        name,
+        mesh,
+    }: &PlainTextService,
+) -> Finding {
+    let message = format!(
+        "calls to its Pods without a sidecar pass through in plain text, and no permission \
+         applies to them, although mesh {mesh:?} has strict mTLS"
+    );
+    let fix = format!(
+        "Recreate those Pods with a sidecar, or accept it with `kubectl -n {namespace} annotate \
+         service {name} kuma.io/ignore=true`. The label `ikada.io/plain-text: forbidden` of the \
+         Mesh makes such calls fail."
+    );
+    let subject = PlainTextService::subject(namespace, name);
+    Cause::ServicePlainText.finding(Warning, subject, message, fix)
 }
 
 /// The first workloads, and the number of the others.

@@ -11,6 +11,7 @@ use ikada_api_types::{
     batch::ResourceId,
     explain::{CallEnd, CallPath, CallRoute, Verdict, Why as Answer},
 };
+use ikada_api_types::{cause::Cause, check::CheckReport, kubernetes::PlainTextService};
 use std::{fmt::Write, process::ExitCode};
 
 /// `why`.
@@ -117,7 +118,13 @@ pub async fn run(root: &Root, args: &Why) -> anyhow::Result<ExitCode> {
             query.join("&")
         ))
         .await?;
-    let body = names::in_mesh(&client, &args.mesh, answer.ok()).await?.body;
+    let body = match names::in_mesh(&client, &args.mesh, answer.ok()).await {
+        Ok(answer) => answer.body,
+        Err(error) if error.to_string().contains("has no service named") => {
+            return Err(plain_text_reason(&client, service).await.unwrap_or(error));
+        }
+        Err(error) => return Err(error),
+    };
     let answer: Answer =
         serde_json::from_str(&body).context("the control plane's answer cannot be read")?;
     let text = match args.output {
@@ -325,4 +332,22 @@ fn route_rows(route: &CallRoute) -> Vec<(&'static str, String)> {
     rows.into_iter()
         .filter_map(|(label, text)| Some((label, text?)))
         .collect()
+}
+
+/// Says that the mesh lacks a Service because its Pods have no sidecar. Only the leader's check
+/// knows that.
+async fn plain_text_reason(client: &Client, service: &str) -> Option<anyhow::Error> {
+    let mut parts = service.split(['.', '_']);
+    let (name, namespace) = parts.next().zip(parts.next())?;
+    let subject = PlainTextService::subject(namespace, name);
+
+    let report: CheckReport = client.get("/_check").await.ok()?.ok().ok()?.decode().ok()?;
+    let mut findings = report.checks.into_iter().flat_map(|check| check.findings);
+    let finding =
+        findings.find(|it| it.id == Cause::ServicePlainText.id() && it.subject == subject)?;
+    Some(anyhow::anyhow!(
+        "{subject} is not in the mesh: {}. {}",
+        finding.message,
+        finding.fix
+    ))
 }

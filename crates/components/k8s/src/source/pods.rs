@@ -10,6 +10,7 @@ use crate::{
     watch::Watch,
 };
 use futures::future::BoxFuture;
+use ikada_api_types::kubernetes::PlainTextService;
 use ikada_k8s_annotations::{
     IGNORE, INJECTION, SERVICE_UPSTREAM, StringMap, gateway_kind, values::GatewayKind,
 };
@@ -215,6 +216,14 @@ impl Source for Pods {
 
     fn take_affected(&mut self, world: &World) -> Vec<Key> {
         let changes = self.cache.take_changes(world);
+        let plain_text = self.cache.plain_text_services();
+        let plain_text = plain_text.map(|(namespace, name, mesh)| PlainTextService {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            mesh: mesh.to_owned(),
+        });
+        *self.leader.plain_text.lock() = plain_text.collect();
+
         for event in changes.events {
             self.leader
                 .events

@@ -10,7 +10,7 @@ pub(crate) use switches::SwitchedService;
 use crate::{
     ConversionError, Draft, Event, Present, Settings, dataplane, failure_reason,
     membership::{self, Members, Standing},
-    meshes::MeshSummary,
+    meshes::MeshSummaries,
     objects::{EndpointSlice, Meta, Node, Owner, Pod, Service},
     services,
 };
@@ -74,6 +74,8 @@ struct Namespace {
     owners: BTreeMap<Owner, Owner>,
     /// The names of the Services that are [`Standing::Bypassed`].
     bypassed: BTreeSet<String>,
+    /// Whether each Service was [`Standing::Inside`] with a sidecar at its last conversion.
+    is_inside: BTreeMap<String, bool>,
 }
 
 impl Namespace {
@@ -189,7 +191,9 @@ pub struct Cache {
     settings: Settings,
     namespaces: BTreeMap<String, Namespace>,
     nodes: BTreeMap<String, Node>,
-    meshes: BTreeMap<Arc<str>, MeshSummary>,
+    meshes: BTreeMap<Arc<str>, MeshSummaries>,
+    /// The Services that a strict mesh calls in plain text, each with that mesh.
+    plain_text: BTreeMap<Name, String>,
     /// The Services of the mesh that have a Pod with a sidecar.
     with_sidecars: BTreeSet<Name>,
     /// The Services that are between two selectors.
@@ -203,6 +207,12 @@ pub struct Cache {
     drafts: BTreeMap<(Key, Source), Option<Box<Draft>>>,
     /// The number of each workload's Dataplanes in each mesh.
     workloads: BTreeMap<Name, BTreeMap<Arc<str>, usize>>,
+}
+
+/// Whether sidecars take the calls to a Service's ClusterIP, by its stored MeshService.
+fn has_stored_address(world: &World, mesh: &str, (namespace, name): &Name) -> bool {
+    let stored = world.find(Kind::MeshService, mesh, &join(name, namespace));
+    stored.is_some_and(|service| service.status.parsed()["vips"][0].is_object())
 }
 
 fn pod_source(pod: &Pod) -> Source {
@@ -239,7 +249,7 @@ impl Cache {
     pub fn take_changes(&mut self, world: &World) -> Changes {
         let meshes = world
             .list(Kind::Mesh)
-            .filter_map(|mesh| Some((mesh.key.name.clone(), MeshSummary::of(world, mesh)?)))
+            .filter_map(|mesh| Some((mesh.key.name.clone(), MeshSummaries::of(world, mesh)?)))
             .collect();
         let mut keys = BTreeSet::new();
         let mut events = Vec::new();
@@ -252,7 +262,7 @@ impl Cache {
             keys.extend(self.keys().cloned());
         }
         self.end_needless_switches();
-        let services = self.follow_standings();
+        let services = self.follow_standings(world);
         while let Some(source) = self.dirty.pop_first() {
             let mut outcome = Outcome::default();
             let mut drafts = self.convert(&source, &mut outcome.events);
@@ -300,7 +310,7 @@ impl Cache {
 
     /// Records the standing of each changed Service, which the conversion of its Pods reads.
     /// Returns those that have got their first sidecar, or lost their last.
-    fn follow_standings(&mut self) -> Vec<Name> {
+    fn follow_standings(&mut self, world: &World) -> Vec<Name> {
         let changed = self.dirty.iter().filter_map(|source| match source {
             Source::Service(name) => Some(name.clone()),
             _ => None,
@@ -310,13 +320,28 @@ impl Cache {
             let (within, name) = full;
             let mut standing = Standing::Outside;
             let mut has_sidecars = false;
+            let mut is_inside = None;
+            let mut plain_text = None;
             if let Some(namespace) = self.namespaces.get(within)
                 && let Some(service) = namespace.services.get(name)
             {
-                let subject = self.service_subject(namespace, service);
+                let mut subject = self.service_subject(namespace, service);
+                let members = &mut subject.members;
+                // A new leader learns it from the store.
+                members.was_inside |= !namespace.is_inside.contains_key(name)
+                    && has_stored_address(world, members.mesh, full);
                 standing = subject.standing();
+                let members = &subject.members;
+                is_inside = Some(standing == Standing::Inside && !members.with_sidecar.is_empty());
+                let gets_plain_text = subject.mesh.is_some_and(|it| members.gets_plain_text(it))
+                    && service.zone_proxy_type().is_none();
+                plain_text = gets_plain_text.then(|| members.mesh.to_owned());
                 has_sidecars =
                     standing != Standing::Outside && !subject.members.with_sidecar.is_empty();
+            }
+            update(&mut self.plain_text, full, plain_text);
+            if let Some(namespace) = self.namespaces.get_mut(within) {
+                update(&mut namespace.is_inside, name, is_inside);
             }
             if let Some(namespace) = self.namespaces.get_mut(within)
                 && set_member(
@@ -332,6 +357,12 @@ impl Cache {
             set_member(&mut self.with_sidecars, full, has_sidecars)
         });
         changed
+    }
+
+    /// The namespace, the name and the mesh of each Service that a strict mesh calls in plain text.
+    pub fn plain_text_services(&self) -> impl Iterator<Item = (&str, &str, &str)> {
+        let all = self.plain_text.iter();
+        all.map(|((namespace, name), mesh)| (namespace.as_str(), name.as_str(), mesh.as_str()))
     }
 
     /// Whether a Service is in the mesh and has a Pod with a sidecar, as of the last
@@ -463,7 +494,7 @@ impl Cache {
             node_labels: self.nodes.get(&pod.node).map(|node| &node.labels),
             node_address: self.node_address(),
             mesh,
-            mode: self.meshes.get(mesh).map(|mesh| mesh.mode),
+            mode: self.meshes.get(mesh).map(|mesh| mesh.general.mode),
         }
     }
 
@@ -474,13 +505,19 @@ impl Cache {
     ) -> services::Subject<'a> {
         let mut slices = Vec::from_iter(namespace.slices_of(service));
         slices.sort_by_key(|slice| slice.is_ipv6);
-        let members = Members::of(service, &slices, namespace.meta.as_ref(), &namespace.pods);
+        let mut members = Members::of(service, &slices, namespace.meta.as_ref(), &namespace.pods);
+        let meta = &service.meta;
+        members.was_inside = namespace.is_inside.get(&meta.name) == Some(&true);
+        members.is_of_system = meta.namespace == self.settings.zone.system_namespace;
         services::Subject {
             settings: &self.settings,
             service,
             slices,
             node_address: self.node_address(),
-            mesh: self.meshes.get(members.mesh).copied(),
+            mesh: self
+                .meshes
+                .get(members.mesh)
+                .map(|it| it.in_namespace(&meta.namespace)),
             members,
         }
     }
