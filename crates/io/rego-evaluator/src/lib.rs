@@ -9,7 +9,7 @@ mod input;
 #[cfg(test)]
 mod tests;
 
-pub use evaluator::{Fault, Program, Rules};
+pub use evaluator::{Fault, Program, Rules, pattern_compilations};
 pub use input::{Input, Malformed};
 
 use ikada_model::kinds::mesh_opa::Module;

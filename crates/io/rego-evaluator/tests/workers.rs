@@ -203,6 +203,31 @@ async fn a_body_that_takes_too_much_memory_is_denied() {
 }
 
 #[tokio::test]
+async fn a_table_of_large_patterns_stays_within_its_share_of_memory() {
+    let _alone = ALONE.lock().await;
+    drop(ikada_rego_workers::suspend_workers());
+    wait_until(|| children().is_empty()).await;
+    let patterns = Vec::from_iter((0..300).map(|n| format!("^/{n}/[^/]{{1,255}}$")));
+    let text = format!(
+        "package p\nallow if {{ some pattern in {patterns:?}; \
+         regex.match(pattern, input.attributes.request.http.path) }}"
+    );
+
+    let programs = compile(&[&text], None).await;
+
+    assert_eq!(allows(&programs, "/9/a").await, Ok(true));
+    let status = fs::read_to_string(format!("/proc/{}/status", children()[0])).unwrap();
+    let resident = status.lines().find_map(|it| it.strip_prefix("RssAnon:"));
+    let kib: usize = resident
+        .unwrap()
+        .trim_end_matches("kB")
+        .trim()
+        .parse()
+        .unwrap();
+    assert!(kib < 64 << 10, "{kib} KiB");
+}
+
+#[tokio::test]
 async fn workers_are_reused_replaced_and_collected() {
     let _alone = ALONE.lock().await;
     drop(ikada_rego_workers::suspend_workers());

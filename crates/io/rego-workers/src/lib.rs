@@ -11,4 +11,6 @@ mod trial;
 mod worker;
 
 pub use programs::Programs;
-pub use worker::{Question, RegoEvaluator, Suspension, serve_or_install, suspend_workers};
+pub use worker::{
+    Question, RegoEvaluator, Suspension, serve_or_install, suspend_workers, thread_time,
+};

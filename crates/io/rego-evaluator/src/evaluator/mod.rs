@@ -6,6 +6,7 @@ mod number;
 mod value;
 
 pub(crate) use builtins::parse_json;
+pub use builtins::pattern_compilations;
 pub use language::{Fault, Rules};
 pub(crate) use value::Value;
 

@@ -73,9 +73,11 @@ pub fn are_equal(left: &Value, right: &Value) -> bool {
     }
 }
 
-/// Finds a part of OPA in the folder where the suite has put it.
+/// Finds a part of OPA in `IKADA_OPA_DIR`, or else in the folder where the suite has put it.
 pub fn installed(name: &str) -> PathBuf {
-    let path = ikada_testkit::workspace().join(".venv/opa").join(name);
+    let folder = std::env::var_os("IKADA_OPA_DIR").map(PathBuf::from);
+    let folder = folder.unwrap_or_else(|| ikada_testkit::workspace().join(".venv/opa"));
+    let path = folder.join(name);
     let fix = "run `make test-system SUITES=rego`";
     assert!(path.exists(), "{} is missing: {fix}", path.display());
     path
@@ -132,11 +134,7 @@ impl Server {
         let folder = TempDir::new().unwrap();
         let socket = folder.path().join("socket");
         let process = opa("run", version)
-            .args([
-                "--server",
-                "--skip-version-check",
-                "--log-level-request=debug",
-            ])
+            .args(["--server", "--skip-version-check", "--log-level=error"])
             .arg(format!("--addr=unix://{}", socket.display()))
             .env("GOGC", "400")
             .stdin(Stdio::null())
@@ -172,6 +170,23 @@ impl Server {
             "line {}: {}",
             error["location"]["row"], error["message"]
         ))
+    }
+
+    /// Adds a module that stays beside the one of [`Server::load`].
+    pub fn add_library(&self, module: &str) {
+        let response = self.request("PUT", "/v1/policies/library", module);
+        assert_eq!(response, json!({}));
+    }
+
+    /// The CPU time that all its threads have used.
+    #[cfg(target_os = "linux")]
+    pub fn cpu_time(&self) -> Duration {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.process.id())).unwrap();
+        let times = threads.map(|thread| {
+            let text = std::fs::read_to_string(thread.unwrap().path().join("schedstat")).unwrap();
+            Duration::from_nanos(text.split(' ').next().unwrap().parse().unwrap())
+        });
+        times.sum()
     }
 
     /// The value at a path such as `p/allow`.

@@ -4,11 +4,16 @@
 
 mod builtins;
 mod cases;
+#[cfg(target_os = "linux")]
+mod cpu_time;
+mod decisions;
 mod examples;
 mod generated;
 mod generator;
 mod inputs;
 mod judge;
+mod patterns;
+mod references;
 
 /// Runs a test with the stack that an evaluation has.
 fn with_stack(test: impl FnOnce() + Send + 'static) {

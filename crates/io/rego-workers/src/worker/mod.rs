@@ -14,6 +14,7 @@ mod protocol;
 
 pub use child::{RegoEvaluator, serve_or_install};
 pub(crate) use idle::Idle;
+pub use os::thread_time;
 pub(crate) use parent::{CompileFailure, Worker};
 pub use process::{Suspension, suspend_workers};
 pub use protocol::Question;

@@ -9,8 +9,9 @@ use nix::{
     libc,
     sys::{
         prctl,
-        resource::{Resource, getrlimit, setrlimit},
+        resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit},
         signal::{SigHandler, SigSet, Signal, signal},
+        time::TimeValLike,
     },
 };
 use std::{
@@ -66,6 +67,12 @@ pub(super) fn watch_parent<T>(_work: JoinHandle<T>) {
     };
     // SAFETY: the pointer is to one entry, which outlives the call.
     while Errno::result(unsafe { libc::poll(&raw mut orders, 1, -1) }) == Err(Errno::EINTR) {}
+}
+
+/// The CPU time that this thread has used.
+pub fn thread_time() -> Duration {
+    let time = getrusage(UsageWho::RUSAGE_THREAD).map(|it| it.user_time() + it.system_time());
+    Duration::from_micros(time.map_or(0, |it| it.num_microseconds().unsigned_abs()))
 }
 
 /// The limits of this process.

@@ -6,7 +6,9 @@ use crate::limits::Limits;
 use std::{
     io,
     process::{Command, ExitStatus},
+    sync::LazyLock,
     thread::JoinHandle,
+    time::{Duration, Instant},
 };
 
 pub(super) fn command() -> io::Result<Command> {
@@ -24,6 +26,12 @@ pub(super) fn cause_of(status: ExitStatus) -> Stop {
 /// The `work` notices that the parent is gone when it reads the next order.
 pub(super) fn watch_parent<T>(work: JoinHandle<T>) {
     drop(work.join());
+}
+
+/// The time since the first call stands in for this thread's CPU time.
+pub fn thread_time() -> Duration {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START.elapsed()
 }
 
 pub(super) struct Confinement;

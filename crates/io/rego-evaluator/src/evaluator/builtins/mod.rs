@@ -29,6 +29,7 @@ mod unicode;
 mod units;
 mod uri;
 
+pub use patterns::pattern_compilations;
 pub(crate) use patterns::{ConstantPatterns, pattern_arguments};
 pub(crate) use sprintf::to_rego;
 

@@ -6,17 +6,18 @@
 
 use super::{Builtin, args::Outcome};
 use crate::evaluator::{language::ConstantCall, value::Value};
+use ikada_rego_workers::thread_time;
 use regex::Regex;
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::HashMap,
     rc::Rc,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-/// The most estimated bytes of a program's constant patterns, and the time to compile them. Both
-/// are half of what a compilation may take. Further ones are treated like computed ones.
+/// The most estimated bytes of a program's constant patterns, and the CPU time to compile them.
+/// Both are half of what a compilation may take. Further ones are treated like computed ones.
 const CONSTANT_BYTES: usize = 64 << 20;
 const CONSTANT_TIME: Duration = Duration::from_millis(2500);
 /// The most estimated bytes of a thread's copies.
@@ -51,6 +52,12 @@ struct Cache {
 
 thread_local! {
     static CACHE: RefCell<Cache> = RefCell::default();
+    static COMPILATIONS: Cell<usize> = const { Cell::new(0) };
+}
+
+/// How many patterns this thread has compiled.
+pub fn pattern_compilations() -> usize {
+    COMPILATIONS.get()
 }
 
 /// The arguments of a built-in that make up its pattern.
@@ -75,10 +82,10 @@ impl ConstantPatterns {
             collected: Some(ConstantPatterns::default()),
             ..Cache::default()
         });
-        let deadline = Instant::now() + CONSTANT_TIME;
+        let deadline = thread_time() + CONSTANT_TIME;
         let has_room = || {
             let bytes = CACHE.with_borrow(|cache| cache.collected.as_ref().map(|it| it.bytes));
-            bytes < Some(CONSTANT_BYTES) && Instant::now() < deadline
+            bytes < Some(CONSTANT_BYTES) && thread_time() < deadline
         };
 
         for ConstantCall { builtin, arguments } in calls {
@@ -119,6 +126,10 @@ pub(super) fn get(
     pattern: &str,
     compile: impl FnOnce() -> Outcome<(Regex, usize)>,
 ) -> Outcome<Rc<Regex>> {
+    let compile = || {
+        COMPILATIONS.set(COMPILATIONS.get() + 1);
+        compile()
+    };
     CACHE.with_borrow_mut(|cache| {
         if let Some(copy) = cache.copies.get(pattern) {
             return Ok(copy.regex.clone());
