@@ -28,7 +28,7 @@ use policy::Policy;
 use prost::Message;
 use std::{
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -48,8 +48,9 @@ const MAX_STREAMS: u32 = 1024;
 /// Envoy may start an inbound's listener a moment before the one that serves the modules.
 const ATTEMPTS: usize = 50;
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// Envoy may also drop the modules a moment before the filter, so they decide for this long more.
-const REMOVAL_GRACE: Duration = Duration::from_secs(5);
+/// A connection keeps the filter of a deleted policy until it has drained, so the modules decide
+/// for this long more. It is Envoy's default drain time, which is longer than that of `ikada-dp`.
+const REMOVAL_GRACE: Duration = Duration::from_secs(600);
 /// The most bytes of the requests that wait for the modules in shadow mode.
 const MAX_OBSERVED_BYTES: usize = 4 << 20;
 /// A smaller request counts as this, because its task takes memory too.
@@ -72,8 +73,8 @@ pub struct Authorizer {
     policy: watch::Sender<Option<Arc<Policy>>>,
     /// The JSON of the document that was handed over. Envoy may still serve an older one.
     given: parking_lot::Mutex<Option<Bytes>>,
-    /// The policy that was removed a moment ago.
-    removed: parking_lot::Mutex<Weak<Policy>>,
+    /// The last policy, during [`REMOVAL_GRACE`] after its removal.
+    removed: Arc<parking_lot::Mutex<Option<Arc<Policy>>>>,
     fetched: Mutex<Fetched>,
     observed_bytes: AtomicUsize,
     warning: ThrottledWarning,
@@ -163,19 +164,27 @@ impl Authorizer {
         let Some(document) = newest else {
             tracing::info!(target: LOG_TARGET, "the proxy no longer has an OPA policy");
             if let Some(removed) = self.policy.send_replace(None) {
-                *self.removed.lock() = Arc::downgrade(&removed);
-                tokio::spawn(async move {
-                    tokio::time::sleep(REMOVAL_GRACE).await;
-                    drop(removed);
-                });
+                self.keep_for_draining(removed);
             }
             return;
         };
-        *self.removed.lock() = Weak::new();
+        *self.removed.lock() = None;
         let enforced = Arc::new(Policy::compile_enforced(&document, previous.as_deref()).await);
         self.policy.send_replace(Some(enforced.clone()));
         let whole = enforced.compile_shadow(&document).await;
         self.policy.send_replace(Some(Arc::new(whole)));
+    }
+
+    fn keep_for_draining(&self, policy: Arc<Policy>) {
+        let kept = Arc::downgrade(&policy);
+        let removed = self.removed.clone();
+        *removed.lock() = Some(policy);
+        tokio::spawn(async move {
+            tokio::time::sleep(REMOVAL_GRACE).await;
+            removed
+                .lock()
+                .take_if(|it| Arc::as_ptr(it) == kept.as_ptr());
+        });
     }
 
     /// Whether the proxy has no modules, or has compiled them. Envoy must have its listeners.
@@ -205,14 +214,17 @@ impl Authorizer {
     }
 
     async fn policy(self: &Arc<Self>) -> anyhow::Result<Arc<Policy>> {
-        for _ in 0..ATTEMPTS {
+        for attempt in 0..ATTEMPTS {
             if let Some(policy) = self.policy.borrow().clone() {
                 return Ok(policy);
             }
             if let Some(policy) = self.update().await? {
                 return Ok(policy);
             }
-            if let Some(removed) = self.removed.lock().upgrade() {
+            // The request may instead be the first of a new policy, whose modules follow.
+            if attempt > 0
+                && let Some(removed) = self.removed.lock().clone()
+            {
                 return Ok(removed);
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
