@@ -15,6 +15,7 @@ use ikada_world::{Op, Put, World, secrets};
 pub const SERVICES: [Kind; 2] = [Kind::MeshExternalService, Kind::ExternalService];
 /// Warnings about one write.
 const MOST: usize = 5;
+const CLOSES_HOST: &str = "close the connections to one host";
 
 /// About a resource of one of [`SERVICES`].
 pub(crate) fn of_service(world: &World, service: &Resource) -> Option<String> {
@@ -26,7 +27,7 @@ type FindFlaw = fn(&World, &Resource) -> Option<CredentialsFlaw>;
 /// The checks of a MeshGateway's certificates, each with what its gateways do if it fails.
 fn gateway_flaws(gateway: &Resource) -> [(FindFlaw, &'static str); 3] {
     let without_certificate = match gateway.label(ikada_policy::writer::GATEWAY_API_OWNER) {
-        Some(_) => "close the connections to one host",
+        Some(_) => CLOSES_HOST,
         None => "keep their last configuration",
     };
     [
@@ -171,6 +172,11 @@ pub(crate) fn of_write(
     let of_gateway = |r: &Resource| {
         gateway_flaws(r).iter().find_map(|(flaw, effect)| {
             let flaw = flaw(&after, r).filter(|flaw| !is_left_to_zones(flaw))?;
+            let effect = if flaw.needs_stapling {
+                CLOSES_HOST
+            } else {
+                *effect
+            };
             Some(format!("the gateways of {} {effect}: {}", r.key, flaw.why))
         })
     };

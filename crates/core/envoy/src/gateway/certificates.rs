@@ -54,6 +54,12 @@ pub(super) enum CertificateError {
     Pki(#[from] ikada_pki::Error),
 }
 
+impl CertificateError {
+    fn is_must_staple(&self) -> bool {
+        matches!(self, CertificateError::Bundle(BundleFlaw::MustStaple))
+    }
+}
+
 /// The certificates that the listeners of a gateway present.
 #[derive(Default)]
 pub(super) struct Certificates {
@@ -194,13 +200,7 @@ impl Certificates {
 pub(super) fn needs_stapling(proxy: &ProxyView<'_>, listener: &Listener<'_>) -> bool {
     let find_secret = |name: &str| proxy.world.find(Kind::Secret, proxy.mesh_name, name);
     let mut sources = listener.spec.tls.iter().flat_map(|tls| &tls.certificates);
-    sources.any(|source| {
-        let error = load(source, find_secret).err();
-        matches!(
-            error,
-            Some(CertificateError::Bundle(BundleFlaw::MustStaple))
-        )
-    })
+    sources.any(|source| load(source, find_secret).is_err_and(|error| error.is_must_staple()))
 }
 
 pub(super) fn load<'w>(
@@ -261,7 +261,9 @@ pub fn listener_flaw(world: &World, gateway: &Resource) -> Option<CredentialsFla
             .flat_map(|tls| &tls.certificates)
             .enumerate()
             .find_map(|(i, source)| {
-                let why = match load(source, find_secret) {
+                let loaded = load(source, find_secret);
+                let needs_stapling = loaded.as_ref().is_err_and(CertificateError::is_must_staple);
+                let why = match loaded {
                     Ok((key, _)) if keys.contains(&key) => SAME_KEY_TYPE.to_owned(),
                     Ok((key, _)) => {
                         keys.push(key);
@@ -276,6 +278,7 @@ pub fn listener_flaw(world: &World, gateway: &Resource) -> Option<CredentialsFla
                 Some(CredentialsFlaw {
                     why: format!("conf.listeners[{at}].tls.certificates[{i}]: {why}"),
                     lacks_secret,
+                    needs_stapling,
                 })
             })
     })

@@ -101,6 +101,7 @@ pub fn client_ca_flaw(world: &World, gateway: &Resource) -> Option<CredentialsFl
                 "conf.listeners[{at}].tls.frontendValidation.caCertificateRefs[{i}]: {why}"
             ),
             lacks_secret,
+            needs_stapling: false,
         })
     })
 }

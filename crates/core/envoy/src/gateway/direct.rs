@@ -245,6 +245,7 @@ pub fn backend_tls_flaw(world: &World, gateway: &Resource) -> Option<Credentials
     let flaw = |field: &str, error: CertificateError| CredentialsFlaw {
         why: format!("conf.{field}: {error}"),
         lacks_secret: matches!(error, CertificateError::MissingSecret { .. }),
+        needs_stapling: false,
     };
     if let Some(source) = spec.backend_client_certificate()
         && let Err(error) = certificates::load(source, find_secret)

@@ -380,6 +380,30 @@ fn rego_modules_must_compile_and_keep_their_package() {
 }
 
 #[test]
+fn a_denial_needs_the_list_that_it_refers_to() {
+    let gate = opa(
+        "gate",
+        "package gate\nallow := true\ndeny if data.lists.closed[input.x]",
+    );
+    let mut lists = opa("lists", "package lists\nclosed := {\"/admin\"}");
+    lists["spec"]["default"]["appendPolicies"][0]["ignoreDecision"] = true.into();
+    let world = open();
+
+    expect(&world, &[gate.clone(), lists.clone()], &[]);
+    expect(&world, &[on_backend(gate.clone()), lists.clone()], &[]);
+    expect(
+        &world,
+        &[gate.clone(), on_backend(lists)],
+        &[("gate", MatchesNothing)],
+    );
+    let gaps = gaps_for(&Explainer::default(), &with(&world, [gate]));
+    assert!(
+        format!("{gaps:?}").contains("line 3, refers to data.lists.closed"),
+        "{gaps:#?}"
+    );
+}
+
+#[test]
 fn a_global_limit_needs_a_rate_and_a_service_that_answers() {
     let global =
         |http: Value| on_backend(rule("MeshGlobalRateLimit", "limit", json!({"http": http})));

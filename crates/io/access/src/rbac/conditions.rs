@@ -93,8 +93,8 @@ pub fn accept_resource(conditions: &[&Qualifier], resource: &Resource) -> bool {
         })
 }
 
-/// Whether a condition is about this proxy: its `selectors`, `destinations`, `dpToken` or
-/// `targetRef` fits each inbound.
+/// Whether a condition is about this proxy: each of its parts fits each inbound. So a part for
+/// the whole mesh does not widen one for a service.
 pub fn accepts_proxy(condition: &Qualifier, proxy: &Resource) -> bool {
     let spec = proxy.spec.parsed();
     let networking = &spec["networking"];
@@ -108,10 +108,15 @@ pub fn accepts_proxy(condition: &Qualifier, proxy: &Resource) -> bool {
     let has_tag =
         |name: &str, wanted: &str| each_inbound(&|tags| is_like(wanted, tags[name].as_str()));
 
-    let by_selector = [&condition.selectors, &condition.destinations]
+    let selectors = [
+        &condition.selectors,
+        &condition.sources,
+        &condition.destinations,
+    ];
+    let by_selectors = selectors
         .into_iter()
-        .any(|it| it.is_some() && each_inbound(&|tags| accepts_selector(it, tags)));
-    let by_token = condition.dp_token.as_ref().is_some_and(|token| {
+        .all(|it| it.is_none() || each_inbound(&|tags| accepts_selector(it, tags)));
+    let by_token = condition.dp_token.as_ref().is_none_or(|token| {
         token.tags.iter().all(|TokenTag { name, .. }| {
             let allowed = || token.tags.iter().filter(|tag| tag.name == *name);
             each_inbound(&|tags| {
@@ -120,7 +125,11 @@ pub fn accepts_proxy(condition: &Qualifier, proxy: &Resource) -> bool {
             })
         })
     });
-    let by_target = condition.target_ref.as_ref().is_some_and(|target| {
+    let peers = condition.from.iter().chain(&condition.to);
+    let mut targets = peers
+        .flat_map(|peer| &peer.target_ref)
+        .chain(&condition.target_ref);
+    let by_targets = targets.all(|target| {
         let has_name = match target.kind.as_str() {
             "Mesh" | "MeshSubset" => true,
             "Dataplane" => target.name.is_empty() || target.name == proxy.display_name(),
@@ -141,7 +150,10 @@ pub fn accepts_proxy(condition: &Qualifier, proxy: &Resource) -> bool {
     // A zone ingress or egress serves all services, whatever its inbounds are.
     proxy.kind() == Kind::Dataplane
         && networking["listeners"].items().is_empty()
-        && (by_selector || by_token || by_target)
+        && *condition != Qualifier::default()
+        && by_selectors
+        && by_token
+        && by_targets
 }
 
 /// Whether a condition accepts a dataplane token with these claims.

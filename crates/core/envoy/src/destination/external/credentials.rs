@@ -138,6 +138,8 @@ pub struct CredentialsFlaw {
     pub why: String,
     /// A Secret is not there; what comes after it has not been looked at.
     pub lacks_secret: bool,
+    /// A listener's certificate has Must-Staple, so a gateway closes only that host.
+    pub needs_stapling: bool,
 }
 
 /// What is wrong with the certificates of a MeshExternalService or ExternalService.
@@ -159,5 +161,6 @@ pub fn credentials_flaw(world: &World, service: &Resource) -> Option<Credentials
     Some(CredentialsFlaw {
         why: why.to_string(),
         lacks_secret: lacks_secret.get(),
+        needs_stapling: false,
     })
 }
