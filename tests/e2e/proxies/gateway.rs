@@ -5,14 +5,17 @@ use crate::zones::traffic::{in_mesh, port};
 use anyhow::Result;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_harness::{
-    Global, WAIT_LIMIT, answers,
+    Api, Global, WAIT_LIMIT, answers,
     apps::App,
     envoy,
     resources::{ADDRESS, dataplane, mesh, permission},
     shows, wait_until,
 };
 use ikada_pki::{Ca, PemPair};
-use rustls::pki_types::{CertificateDer, pem::PemObject};
+use rustls::{
+    ClientConfig,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+};
 use serde_json::{Value, json};
 use std::{
     sync::Arc,
@@ -24,6 +27,7 @@ use tokio::{
 };
 
 const HOST: &str = "shop.example.test";
+const PARTNER: &str = "spiffe://partners/bank";
 
 /// A new CA, and its certificate for the gateway.
 fn certificate() -> (String, PemPair) {
@@ -36,6 +40,17 @@ fn certificate() -> (String, PemPair) {
     (ca.cert_pem, own)
 }
 
+/// A self-signed certificate with the partner's name.
+fn partner_certificate() -> PemPair {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::default();
+    params.subject_alt_names = vec![rcgen::SanType::URI(PARTNER.try_into().unwrap())];
+    PemPair {
+        cert_pem: params.self_signed(&key).unwrap().pem(),
+        key_pem: key.serialize_pem(),
+    }
+}
+
 fn secret(pair: &PemPair) -> Value {
     json!({
         "type": "Secret",
@@ -45,14 +60,23 @@ fn secret(pair: &PemPair) -> Value {
     })
 }
 
-/// The whole response to a request over TLS, from a client that trusts only this CA.
-async fn https(port: u16, ca: &str, path: &str) -> Result<String> {
+/// A client that trusts only this CA. It resumes its sessions if the server lets it.
+fn client(ca: &str, own: Option<&PemPair>) -> Result<Arc<ClientConfig>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.as_bytes())?)?;
-    let config = rustls::ClientConfig::builder()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let mut stream = tokio_rustls::TlsConnector::from(Arc::new(config))
+    let builder = ClientConfig::builder().with_root_certificates(roots);
+    Ok(Arc::new(match own {
+        Some(own) => builder.with_client_auth_cert(
+            vec![CertificateDer::from_pem_slice(own.cert_pem.as_bytes())?],
+            PrivateKeyDer::from_pem_slice(own.key_pem.as_bytes())?,
+        )?,
+        None => builder.with_no_client_auth(),
+    }))
+}
+
+/// The whole response to a request on a new connection.
+async fn https(port: u16, client: &Arc<ClientConfig>, path: &str) -> Result<String> {
+    let mut stream = tokio_rustls::TlsConnector::from(client.clone())
         .connect(HOST.try_into()?, TcpStream::connect((ADDRESS, port)).await?)
         .await?;
     stream
@@ -67,8 +91,9 @@ async fn https(port: u16, ca: &str, path: &str) -> Result<String> {
 }
 
 async fn responds(port: u16, ca: &str, path: &str, wanted: &[&str]) {
+    let client = &client(ca, None).unwrap();
     let seen = || async {
-        https(port, ca, path)
+        https(port, client, path)
             .await
             .is_ok_and(|response| wanted.iter().all(|text| response.contains(text)))
     };
@@ -76,8 +101,53 @@ async fn responds(port: u16, ca: &str, path: &str, wanted: &[&str]) {
     assert!(
         waited.is_ok(),
         "{path} lacks {wanted:?}: {:?}",
-        https(port, ca, path).await
+        https(port, client, path).await
     );
+}
+
+/// A policy of the gateway that allows only the partner. A denial shows the principals in `input`.
+fn partners_only() -> Value {
+    let module = format!(
+        r#"package partners
+own := object.get(input, "source_principal", "nobody")
+envoys := object.get(input, ["attributes", "source", "principal"], "nobody")
+allow := {{"allowed": own == "{PARTNER}", "body": concat(" ", [own, envoys])}}"#
+    );
+    let spec = json!({
+        "targetRef": {"kind": "MeshGateway", "name": "edge"},
+        "default": {"appendPolicies": [{"rego": {"inlineString": module}}]},
+    });
+    let mut policy = in_mesh("MeshOPA", "partners", spec);
+    policy["labels"] = json!({"kuma.io/origin": "zone"});
+    policy
+}
+
+/// The listener on `port` accepts any certificate, and verifies only that of the `partner`.
+async fn only_a_verified_certificate_gives_a_principal(
+    api: &Api,
+    port: u16,
+    ca: &str,
+    partner: &PemPair,
+) {
+    api.apply(&partners_only()).await.unwrap();
+    responds(port, ca, "/", &["403 Forbidden", "nobody nobody"]).await;
+
+    let partner = client(ca, Some(partner)).unwrap();
+    let impostor = client(ca, Some(&partner_certificate())).unwrap();
+    // The later connections would resume the session of the first.
+    for connection in 1..=3 {
+        let response = https(port, &partner, "/").await.unwrap();
+        assert!(response.contains("200 OK"), "{connection}: {response}");
+        let response = https(port, &impostor, "/").await.unwrap();
+        assert!(
+            response.ends_with("nobody nobody"),
+            "{connection}: {response}"
+        );
+    }
+
+    let path = "/meshes/default/meshopas/partners";
+    assert_eq!(api.request("DELETE", path, None).await.unwrap().status, 200);
+    responds(port, ca, "/", &["200 OK"]).await;
 }
 
 #[tokio::test]
@@ -88,6 +158,8 @@ async fn a_gateway_terminates_tls_for_another_zone_and_serves_another_mesh() {
     let (ca, own) = certificate();
     let outside = port();
     let across = port();
+    let for_partners = port();
+    let partner = partner_certificate();
     let mut guest = mesh();
     let tags = json!({"kuma.io/service": "edge"});
     guest["name"] = "guest".into();
@@ -98,6 +170,19 @@ async fn a_gateway_terminates_tls_for_another_zone_and_serves_another_mesh() {
             "protocol": "HTTPS",
             "hostname": HOST,
             "tls": {"mode": "TERMINATE", "certificates": [{"secret": "shop-tls"}]},
+        },
+        {
+            "port": for_partners,
+            "protocol": "HTTPS",
+            "hostname": HOST,
+            "tls": {
+                "mode": "TERMINATE",
+                "certificates": [{"secret": "shop-tls"}],
+                "frontendValidation": {
+                    "caCertificateRefs": [{"inlineString": partner.cert_pem}],
+                    "mode": "ALLOW_INSECURE_FALLBACK",
+                },
+            },
         },
         {"port": across, "protocol": "HTTP", "crossMesh": true},
     ]);
@@ -186,6 +271,9 @@ async fn a_gateway_terminates_tls_for_another_zone_and_serves_another_mesh() {
     let (new_ca, renewed) = certificate();
     global.cp.api.apply(&secret(&renewed)).await.unwrap();
     responds(outside, &new_ca, "/", &["200 OK"]).await;
+
+    let api = &east.cp.api;
+    only_a_verified_certificate_gives_a_principal(api, for_partners, &new_ca, &partner).await;
 
     // A client of another mesh in the west reaches the gateway through the ingress of the east.
     let _to_east = east.ingress(&global, &envoy, "in").await.unwrap();

@@ -319,6 +319,51 @@ fn a_certificate_is_checked_and_its_key_is_never_shown() {
     }
 }
 
+/// A key and a certificate whose extension "TLS Feature" has `status_request`.
+fn must_staple_bundle() -> String {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new(["a.test".to_owned()]).unwrap();
+    params.custom_extensions = vec![rcgen::CustomExtension::from_oid_content(
+        &[1, 3, 6, 1, 5, 5, 7, 1, 24],
+        vec![0x30, 3, 2, 1, 5],
+    )];
+    params.self_signed(&key).unwrap().pem() + &key.serialize_pem()
+}
+
+#[test]
+fn a_stored_certificate_with_must_staple_closes_only_its_host() {
+    let listener = |hostname: &str, secret: &str| {
+        let tls = json!({"mode": "TERMINATE", "certificates": [{"secret": secret}]});
+        json!({"port": 443, "protocol": "HTTPS", "hostname": hostname, "tls": tls})
+    };
+    let mut w = mesh(json!([
+        listener("a.test", "stapled"),
+        listener("*.test", "plain")
+    ]));
+    w.put(&policy(
+        "MeshHTTPRoute",
+        "all",
+        json!({}),
+        rules("/", "web"),
+    ));
+    w.put(&secret("stapled", &must_staple_bundle()));
+    w.put(&secret("plain", &certificate().bundle()));
+
+    let xds = configured(&w).unwrap();
+
+    let chains = xds[type_urls::LISTENER]["edge:HTTPS:443"]["filterChains"].items();
+    let has_filters = |host: &str| {
+        let mut all = chains.iter();
+        let chain = all.find(|it| it["filterChainMatch"]["serverNames"][0] == host);
+        !chain.unwrap()["filters"].items().is_empty()
+    };
+    assert!(!has_filters("a.test"));
+    assert!(has_filters("*.test"));
+    let secrets = xds[type_urls::SECRET].as_object().unwrap();
+    assert!(secrets.contains_key("cert.ecdsa:secret:plain"));
+    assert!(!secrets.contains_key("cert.ecdsa:secret:stapled"));
+}
+
 #[test]
 fn two_ports_keep_their_own_certificates_for_one_host() {
     let listener = |port: u32| {

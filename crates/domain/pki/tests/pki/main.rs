@@ -1,4 +1,5 @@
 //! Tests of certificates and tokens through the public interface.
 
 mod certificates;
+mod listeners;
 mod tokens;
