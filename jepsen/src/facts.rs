@@ -12,7 +12,7 @@ use crate::{
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::{fmt, time::UNIX_EPOCH};
+use std::{collections::BTreeMap, fmt, time::UNIX_EPOCH};
 
 /// A time since the start of the run, or a duration.
 pub type Seconds = f64;
@@ -26,7 +26,11 @@ pub enum MeshEvent {
     Call(ClientCall),
     Arrival(CallArrival),
     Connection(HeldConnection),
+    StreamEnd(StreamEnd),
+    BareConnection(BareConnection),
     Write(ApiWrite),
+    Rollout(DenialRollout),
+    Interruption(ProxyInterruption),
     /// Replaces the previous faults. It is recorded before an injection and after a repair.
     Faults(ActiveFaults),
     Reading(ToolReading),
@@ -42,8 +46,29 @@ pub struct MeshLayout {
     pub nodes: Vec<NodePlace>,
     /// The paths that are allowed at the start. All others are denied.
     pub allowed: Vec<CallPath>,
+    /// The protocol of each service whose permissions change.
+    #[serde(default)]
+    pub protocols: BTreeMap<String, ServiceProtocol>,
     /// Only a run with `--failover` has it.
     pub failover: Option<FailoverPaths>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ServiceProtocol {
+    Http,
+    Grpc,
+    Tcp,
+}
+
+impl fmt::Display for ServiceProtocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ServiceProtocol::Http => "HTTP",
+            ServiceProtocol::Grpc => "gRPC",
+            ServiceProtocol::Tcp => "TCP",
+        })
+    }
 }
 
 /// The paths to MeshMultiZoneServices. Under every fault, each can reach a healthy instance.
@@ -75,6 +100,7 @@ impl MeshLayout {
             unix_time: UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(),
             nodes: nodes.collect(),
             allowed,
+            protocols: BTreeMap::new(),
             failover: None,
         }
     }
@@ -93,7 +119,7 @@ impl fmt::Display for CallPath {
     }
 }
 
-/// An HTTP request, or an exchange on a new TCP connection, as its client saw it.
+/// An HTTP or gRPC request, or an exchange on a new TCP connection, as its client saw it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClientCall {
     /// Unique in the run. The call carries it to the application.
@@ -120,8 +146,66 @@ pub struct CallArrival {
 pub struct HeldConnection {
     pub path: CallPath,
     pub began: Seconds,
+    /// The id of the call that opened it, if it is a TCP connection or one endless response. It is
+    /// `None` for an HTTP connection with many requests, which ends at the client's own sidecar.
+    pub stream: Option<u64>,
     /// How it broke. It is `None` if the client closed it.
     pub error: Option<String>,
+}
+
+/// The end of a TCP connection or of an endless response, as the application saw it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct StreamEnd {
+    /// The id of the call that opened it.
+    pub id: u64,
+}
+
+/// A TCP connection that an application accepted, and that ended without a line. The application
+/// cannot tell whose it was.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BareConnection {
+    pub service: String,
+    pub accepted: Seconds,
+}
+
+/// The answer of `/_rollout` with which `ikadactl apply --wait` would have ended.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DenialRollout {
+    pub path: CallPath,
+    /// When the wait began, which is after the commit of the denial.
+    pub began: Seconds,
+    pub outcome: RolloutOutcome,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RolloutOutcome {
+    /// It is complete, and has no warning.
+    Confirmed,
+    /// It is complete, with these warnings.
+    Warned(Vec<String>),
+    /// These proxies cannot use their configuration.
+    Rejected(Vec<String>),
+}
+
+/// A reload or a restart of a sidecar. It is recorded when the sidecar serves again.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ProxyInterruption {
+    pub service: String,
+    pub began: Seconds,
+    pub loss: TrafficLoss,
+}
+
+/// What an interruption may end. Each includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TrafficLoss {
+    /// A reload moves HTTP connections to the new Envoy between two requests.
+    KeepAlive,
+    /// A further reload stops the old Envoy of the previous one.
+    Streams,
+    /// A restart fails new calls too.
+    Calls,
 }
 
 /// A write through the API of one node.

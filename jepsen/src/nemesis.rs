@@ -57,7 +57,9 @@ fn sites_for<'a>(kind: &dyn FaultKind, topology: &'a Topology) -> Vec<&'a Site> 
     let is_met = |need: &FaultRequirement, site: &Site| match *need {
         FaultRequirement::Nodes(count) => site.hosts.len() >= count,
         FaultRequirement::Zones => !topology.zones.is_empty(),
-        FaultRequirement::Balancer => !topology.tests_failover && *site == topology.mesh_zones()[0],
+        FaultRequirement::Balancer | FaultRequirement::ChangingPermissions => {
+            !topology.tests_failover && *site == topology.mesh_zones()[0]
+        }
         FaultRequirement::Failover => {
             topology.tests_failover && *site == topology.zones[PRIMARY_ZONE]
         }
@@ -237,7 +239,11 @@ pub fn listed(
     for kind in requests.iter().flat_map(|request| &request.kinds) {
         let remedy = if kind.needs().contains(&FaultRequirement::Failover) {
             "--mesh --failover"
-        } else if kind.needs().contains(&FaultRequirement::Balancer) {
+        } else if kind.needs().contains(&FaultRequirement::Balancer)
+            || kind
+                .needs()
+                .contains(&FaultRequirement::ChangingPermissions)
+        {
             "a run without --failover"
         } else {
             "more nodes, or --zones"

@@ -3,8 +3,9 @@
 
 use crate::{
     facts::{
-        ActiveAlerts, ActiveFaults, ApiWrite, CallArrival, CallPath, ClientCall, HeldConnection,
-        MeshEvent, MeshLayout, Seconds, ToleranceTrial, ToolReading, WriteOutcome,
+        ActiveAlerts, ActiveFaults, ApiWrite, BareConnection, CallArrival, CallPath, ClientCall,
+        DenialRollout, HeldConnection, MeshEvent, MeshLayout, ProxyInterruption, RolloutOutcome,
+        Seconds, ToleranceTrial, ToolReading, TrafficLoss, WriteOutcome,
     },
     history::Event,
 };
@@ -20,6 +21,9 @@ pub const REACTION_SECONDS: Seconds = 60.0;
 pub const RECOVERY_SECONDS: Seconds = 120.0;
 /// Calls avoid a broken application, proxy or link within this time.
 pub const FAILOVER_SECONDS: Seconds = 30.0;
+/// A sidecar reports a rejected listener without waiting until the last accepted one has the new
+/// permissions. That follows within this time.
+const REJECTION_SECONDS: Seconds = 5.0;
 
 /// A fact, and when it was recorded.
 pub struct TimedEvent<T> {
@@ -75,6 +79,8 @@ pub struct PermissionPeriod {
     pub allows: bool,
     /// It is `None` for the permission that the run began with.
     pub committed: Option<Seconds>,
+    /// When its rollout was reported as complete, without a warning. Only a denial has it.
+    pub confirmed: Option<Seconds>,
     /// When the proxies must enforce it.
     pub due: Seconds,
     /// When a write began that may have reversed it.
@@ -89,7 +95,12 @@ pub struct MeshTimeline {
     pub arrivals: HashMap<u64, TimedEvent<CallArrival>>,
     pub repeated_arrivals: Vec<TimedEvent<CallArrival>>,
     pub connections: Vec<TimedEvent<HeldConnection>>,
+    /// When the application saw each stream end, by the id of its call.
+    pub stream_ends: HashMap<u64, Seconds>,
+    pub bare_connections: Vec<BareConnection>,
     pub writes: Vec<TimedEvent<ApiWrite>>,
+    pub rollouts: Vec<TimedEvent<DenialRollout>>,
+    pub interruptions: Vec<TimedEvent<ProxyInterruption>>,
     pub readings: Vec<TimedEvent<ToolReading>>,
     pub alerts: Vec<TimedEvent<ActiveAlerts>>,
     pub trials: Vec<TimedEvent<ToleranceTrial>>,
@@ -138,7 +149,11 @@ impl MeshTimeline {
             arrivals: HashMap::new(),
             repeated_arrivals: Vec::new(),
             connections: Vec::new(),
+            stream_ends: HashMap::new(),
+            bare_connections: Vec::new(),
             writes: Vec::new(),
+            rollouts: Vec::new(),
+            interruptions: Vec::new(),
             readings: Vec::new(),
             alerts: Vec::new(),
             trials: Vec::new(),
@@ -163,6 +178,13 @@ impl MeshTimeline {
                 self.arrivals.insert(fact.id, TimedEvent { at, fact });
             }
             MeshEvent::Connection(fact) => self.connections.push(TimedEvent { at, fact }),
+            MeshEvent::StreamEnd(fact) => {
+                self.stream_ends.insert(fact.id, at);
+            }
+            MeshEvent::BareConnection(fact) if fact.accepted < self.layout.at => {}
+            MeshEvent::BareConnection(fact) => self.bare_connections.push(fact),
+            MeshEvent::Rollout(fact) => self.rollouts.push(TimedEvent { at, fact }),
+            MeshEvent::Interruption(fact) => self.interruptions.push(TimedEvent { at, fact }),
             MeshEvent::Write(fact) => self.writes.push(TimedEvent { at, fact }),
             MeshEvent::Reading(fact) => self.readings.push(TimedEvent { at, fact }),
             MeshEvent::Alerts(fact) => self.alerts.push(TimedEvent { at, fact }),
@@ -187,6 +209,7 @@ impl MeshTimeline {
         let mut current = Some(PermissionPeriod {
             allows: self.layout.allowed.contains(path),
             committed: None,
+            confirmed: None,
             due: Seconds::NEG_INFINITY,
             until: Seconds::INFINITY,
         });
@@ -207,6 +230,7 @@ impl MeshTimeline {
                 current = Some(PermissionPeriod {
                     allows: permission.allows,
                     committed: Some(write.at),
+                    confirmed: None,
                     due: self.due(path, write.at),
                     until: Seconds::INFINITY,
                 });
@@ -214,11 +238,38 @@ impl MeshTimeline {
         }
 
         periods.extend(current);
+        for denial in periods.iter_mut().filter(|period| !period.allows) {
+            self.apply_rollout(path, denial);
+        }
         periods
     }
 
-    /// Returns when a change must be enforced. The nemesis cannot know when the nodes of a stranded
-    /// proxy are fit again, so the bound of recovery applies to that proxy.
+    /// Makes a denial due earlier if its rollout has shown that the service's sidecar has it.
+    fn apply_rollout(&self, path: &CallPath, denial: &mut PermissionPeriod) {
+        let Some(rollout) = self.rollouts.iter().find(|rollout| {
+            rollout.path == *path
+                && denial
+                    .committed
+                    .is_some_and(|committed| committed <= rollout.began)
+                && rollout.at <= denial.until
+        }) else {
+            return;
+        };
+
+        match &rollout.outcome {
+            RolloutOutcome::Confirmed => {
+                denial.confirmed = Some(rollout.at);
+                denial.due = denial.due.min(rollout.at);
+            }
+            RolloutOutcome::Rejected(proxies) if proxies.contains(&path.service) => {
+                denial.due = denial.due.min(rollout.at + REJECTION_SECONDS);
+            }
+            RolloutOutcome::Rejected(_) | RolloutOutcome::Warned(_) => {}
+        }
+    }
+
+    /// Returns when a change must be enforced without a confirmation. The nemesis cannot know when
+    /// the nodes of a stranded proxy are fit again, so the bound of recovery applies to that proxy.
     fn due(&self, path: &CallPath, committed: Seconds) -> Seconds {
         let mut due = committed + REACTION_SECONDS;
         for period in &self.periods {
@@ -266,8 +317,36 @@ impl MeshTimeline {
 
     /// Returns true if something on this path was broken during this time, or just before it.
     pub fn is_disturbed(&self, path: &CallPath, from: Seconds, to: Seconds) -> bool {
-        !self.throughout(from - FAILOVER_SECONDS, to, |faults| {
+        let is_broken = !self.throughout(from - FAILOVER_SECONDS, to, |faults| {
             !faults.disturbed.contains(path)
+        });
+        is_broken || self.is_interrupted(path, TrafficLoss::Calls, from, to)
+    }
+
+    /// Returns true if a fault may have ended this connection.
+    pub fn explains_end(&self, held: &TimedEvent<HeldConnection>) -> bool {
+        let loss = match held.stream {
+            Some(_) => TrafficLoss::Streams,
+            None => TrafficLoss::KeepAlive,
+        };
+        self.is_disturbed(&held.path, held.at, held.at)
+            || self.is_interrupted(&held.path, loss, held.at, held.at)
+    }
+
+    /// Returns true if a sidecar of this path may have caused such a loss during this time, or just
+    /// before it.
+    fn is_interrupted(
+        &self,
+        path: &CallPath,
+        loss: TrafficLoss,
+        from: Seconds,
+        to: Seconds,
+    ) -> bool {
+        self.interruptions.iter().any(|interruption| {
+            interruption.loss >= loss
+                && [&path.client, &path.service].contains(&&interruption.service)
+                && interruption.began <= to
+                && from - FAILOVER_SECONDS < interruption.at
         })
     }
 

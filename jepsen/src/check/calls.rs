@@ -1,5 +1,6 @@
 //! A fault of the control plane alone fails no allowed call, and closes no connection. Neither does
-//! a fault of an application, a proxy or a link that the call does not use.
+//! a fault of an application, a proxy or a link that the call does not use, or a change of another
+//! client's permission.
 
 use super::{Verdict, violations::ViolationCollector};
 use crate::{
@@ -41,7 +42,7 @@ pub fn check(timeline: &MeshTimeline) -> (Verdict, String) {
         connections += 1;
 
         if let Some(error) = &held.error
-            && !timeline.is_disturbed(&held.path, held.at, held.at)
+            && !timeline.explains_end(held)
         {
             let what = format!("it broke after {:.1} s: {error}", held.at - held.began);
             violations.add(held.at, format!("a connection {}", held.path), what);

@@ -22,6 +22,8 @@ pub enum NodeHarm {
     Unreachable,
     /// Proxies that use the load balancer cannot connect to it.
     NoBalancer,
+    /// The sidecars of [`layout::restarted_services`] cannot connect to it.
+    NoRestartedSidecars,
 }
 
 struct CombinedFaults<'a> {
@@ -126,9 +128,13 @@ pub fn in_force(topology: &Topology, hits: &[PlacedFault]) -> ActiveFaults {
         }
     }
 
+    let restarted = layout::restarted_services(topology);
     for service in layout::services(topology) {
         let zone = &topology.mesh_zones()[service.zone];
+        let is_cut_off = restarted.contains(&service)
+            && combined.has(zone.hosts.start, NodeHarm::NoRestartedSidecars);
         let gets_changes = combined.has_reachable_fit_node(zone)
+            && !is_cut_off
             && (zone == main || combined.certainly_syncs(zone, main))
             && !(service.uses_balancer && combined.has(zone.hosts.start, NodeHarm::NoBalancer));
         if !gets_changes {
@@ -208,8 +214,16 @@ mod tests {
 
         assert_eq!(
             in_force(&topology, &hits).stranded,
-            ["web", "db", "api", "cache"]
+            ["web", "db", "api", "cache", "ledger"]
         );
+    }
+
+    #[test]
+    fn a_restart_from_the_saved_configuration_strands_only_the_restarted_sidecars() {
+        let topology = Topology::with_zones(3);
+        let faults = in_force(&topology, &[hit(&topology, "saved-restart", &[3, 4, 5])]);
+
+        assert_eq!(faults.stranded, ["web", "db", "ledger"]);
     }
 
     #[test]

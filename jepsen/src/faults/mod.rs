@@ -11,7 +11,10 @@ mod kill;
 mod partition;
 mod pause;
 mod power_loss;
+mod rejected_listener;
+mod reload;
 mod replace;
+mod saved_restart;
 mod slow_line;
 mod slow_node;
 mod snapshot;
@@ -29,7 +32,8 @@ use crate::{bed::net, cluster::Cluster, rng::Rng, topology::Site};
 use anyhow::Result;
 use std::fmt;
 
-/// The faults of the control plane. A new one goes to the end, because seeds choose by position.
+/// The faults of the control plane, and of how sidecars get their configuration. A new one goes to
+/// the end, because seeds choose by position.
 pub static ALL: &[&dyn FaultKind] = &[
     &kill::NodeKill,
     &power_loss::PowerLoss,
@@ -51,6 +55,9 @@ pub static ALL: &[&dyn FaultKind] = &[
     &balancer::DeadBalancer,
     &clock::JUMP,
     &snapshot::VmSnapshot,
+    &reload::SidecarReload,
+    &rejected_listener::RejectedListener,
+    &saved_restart::SavedRestart,
 ];
 
 /// What a kind of fault requires of a run.
@@ -63,6 +70,8 @@ pub enum FaultRequirement {
     Mesh,
     /// The cluster that has the load balancer.
     Balancer,
+    /// The cluster of [`crate::mesh::layout::restarted_services`].
+    ChangingPermissions,
     FakeClock,
     /// The primary zone of a failover run.
     Failover,
@@ -86,6 +95,15 @@ impl FaultEvidence {
             FaultEvidence::Seen(what.into())
         } else {
             FaultEvidence::Missing(what.into())
+        }
+    }
+
+    /// The effect `what` was seen, unless there are problems.
+    fn unless(what: String, problems: &[String]) -> FaultEvidence {
+        if problems.is_empty() {
+            FaultEvidence::Seen(what)
+        } else {
+            FaultEvidence::Missing(format!("{what}: {}", problems.join("; ")))
         }
     }
 

@@ -1,20 +1,30 @@
-//! The applications. They echo the lines of a TCP connection, or the body of a POST, or the path of
-//! a GET. A line or a path that is a number is the id of a call, which they record first.
+//! The applications. They echo the lines of a TCP connection, or the body of a POST or a gRPC call,
+//! or the path of a GET. A line or a path that is a number is the id of a call, which they record
+//! first. They also record the end of each stream, and TCP connections that bring no line.
 
-use super::layout::{PORT, ServiceInstance, ServiceProtocol};
+use super::{
+    grpc,
+    layout::{PORT, ServiceInstance, ServiceProtocol},
+};
 use crate::{
     bed::sys::NetNs,
-    facts::{CallArrival, MeshEvent},
+    facts::{BareConnection, CallArrival, MeshEvent, StreamEnd},
     workload::Shared,
 };
 use anyhow::{Result, bail};
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full};
-use hyper::{body::Incoming, server::conn::http1, service::service_fn};
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
+use hyper::{
+    body::{Frame, Incoming},
+    server::conn::{http1, http2},
+    service::service_fn,
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::{
     collections::BTreeMap,
+    convert::Infallible,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -30,8 +40,27 @@ use tokio::{
 pub const CLIENT_HEADER: &str = "x-client";
 /// How many milliseconds the application takes for a call.
 pub const DELAY_HEADER: &str = "x-delay-millis";
+/// The application repeats its answer to such a request for as long as it can.
+pub const STREAM_HEADER: &str = "x-stream";
+const STREAM_INTERVAL: Duration = Duration::from_secs(1);
 /// An application serves a client if it has answered that client within this time.
 const SERVING_WINDOW: Duration = Duration::from_secs(5);
+
+type AnswerBody = UnsyncBoxBody<Bytes, Infallible>;
+
+/// Records the end of a stream when it is dropped.
+struct OpenStream {
+    shared: Arc<Shared>,
+    id: u64,
+}
+
+impl Drop for OpenStream {
+    fn drop(&mut self) {
+        self.shared
+            .recorder
+            .note(MeshEvent::StreamEnd(StreamEnd { id: self.id }));
+    }
+}
 
 /// How an HTTP application treats all requests, including probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,18 +140,40 @@ impl EchoApplication {
     fn spawn_connection(self: Arc<Self>, stream: TcpStream) {
         match self.instance.protocol {
             ServiceProtocol::Http => tokio::spawn(self.serve_http(stream)),
+            ServiceProtocol::Grpc => tokio::spawn(self.serve_grpc(stream)),
             ServiceProtocol::Tcp => tokio::spawn(self.echo_lines(stream)),
         };
     }
 
     async fn echo_lines(self: Arc<Self>, mut stream: TcpStream) -> Result<()> {
+        let accepted = self.shared.recorder.seconds();
         let (reader, mut writer) = stream.split();
         let mut lines = BufReader::new(reader).lines();
-        while let Some(line) = lines.next_line().await? {
+        let Ok(Some(first)) = lines.next_line().await else {
+            let service = self.instance.name.to_owned();
+            self.shared
+                .recorder
+                .note(MeshEvent::BareConnection(BareConnection {
+                    service,
+                    accepted,
+                }));
+            return Ok(());
+        };
+
+        let _open = self.open_stream(&first);
+        let mut next = Some(first);
+        while let Some(line) = next {
             self.record(&line, false);
             writer.write_all(format!("{line}\n").as_bytes()).await?;
+            next = lines.next_line().await?;
         }
         Ok(())
+    }
+
+    async fn serve_grpc(self: Arc<Self>, stream: TcpStream) -> Result<()> {
+        let echo = service_fn(move |request| self.clone().answer(request));
+        let server = http2::Builder::new(TokioExecutor::new());
+        Ok(server.serve_connection(TokioIo::new(stream), echo).await?)
     }
 
     async fn serve_http(self: Arc<Self>, stream: TcpStream) -> Result<()> {
@@ -147,9 +198,15 @@ impl EchoApplication {
     }
 
     /// An error closes the connection.
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Full<Bytes>>> {
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<AnswerBody>> {
         let (head, body) = request.into_parts();
-        let word = head.uri.path().trim_start_matches('/').to_owned();
+        let word = head
+            .uri
+            .path()
+            .rsplit('/')
+            .next()
+            .unwrap_or_default()
+            .to_owned();
         let is_get = head.method == Method::GET;
         self.record(&word, is_get);
         let body = body.collect().await?.to_bytes();
@@ -161,7 +218,9 @@ impl EchoApplication {
         match state {
             ApplicationState::ClosingAfterRequest => bail!("closed by a fault"),
             ApplicationState::Failing(status) => {
-                return Ok(Response::builder().status(status).body(Full::default())?);
+                return Ok(Response::builder()
+                    .status(status)
+                    .body(AnswerBody::default())?);
             }
             _ => {}
         }
@@ -174,8 +233,34 @@ impl EchoApplication {
             self.last_answers()
                 .insert(client.to_owned(), Instant::now());
         }
-        let echo = if is_get { Bytes::from(word) } else { body };
-        Ok(Response::new(Full::new(echo)))
+
+        let echo = if is_get {
+            Bytes::from(word.clone())
+        } else {
+            body
+        };
+        let is_grpc = self.instance.protocol == ServiceProtocol::Grpc;
+        let body = if head.headers.contains_key(STREAM_HEADER) {
+            endless_body(echo, self.open_stream(&word))
+        } else if is_grpc {
+            let frames = [Frame::data(echo), Frame::trailers(grpc::ok_trailers())];
+            StreamBody::new(stream::iter(frames).map(Ok)).boxed_unsync()
+        } else {
+            Full::new(echo).boxed_unsync()
+        };
+
+        let mut response = Response::builder();
+        if is_grpc {
+            response = response.header("content-type", grpc::CONTENT_TYPE);
+        }
+        Ok(response.body(body)?)
+    }
+
+    fn open_stream(&self, word: &str) -> Option<OpenStream> {
+        Some(OpenStream {
+            id: word.parse().ok()?,
+            shared: self.shared.clone(),
+        })
     }
 
     fn record(&self, word: &str, is_get: bool) {
@@ -194,6 +279,16 @@ impl EchoApplication {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Repeats `echo` until the server drops the body.
+fn endless_body(echo: Bytes, open: Option<OpenStream>) -> AnswerBody {
+    let first = stream::iter([echo.clone()]);
+    let repetitions = stream::unfold((echo, open), |(echo, open)| async {
+        sleep(STREAM_INTERVAL).await;
+        Some((echo.clone(), (echo, open)))
+    });
+    StreamBody::new(first.chain(repetitions).map(Frame::data).map(Ok)).boxed_unsync()
 }
 
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {

@@ -4,7 +4,8 @@
 mod concurrent;
 
 use super::{
-    application::{CLIENT_HEADER, DELAY_HEADER},
+    application::{CLIENT_HEADER, DELAY_HEADER, STREAM_HEADER},
+    grpc,
     layout::{AccessSchedule, CallFlow, PORT, ServiceProtocol},
     permissions::PermissionRounds,
 };
@@ -13,12 +14,15 @@ use crate::{
     facts::{ClientCall, HeldConnection, MeshEvent, Seconds},
     workload::Shared,
 };
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use http::{Method, Request};
+use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use hyper::{
+    body::Incoming,
+    client::conn::{http1, http2},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::{
     net::Ipv4Addr,
     sync::{
@@ -54,12 +58,21 @@ pub struct FlowClient {
 #[derive(Clone, Copy, Default)]
 struct CallOptions {
     is_get: bool,
+    /// The response never ends.
+    is_stream: bool,
     delay: Option<Duration>,
 }
 
 enum ClientConnection {
     Http(http1::SendRequest<Full<Bytes>>),
+    Grpc(http2::SendRequest<Full<Bytes>>),
     Tcp(BufReader<TcpStream>),
+}
+
+/// A TCP connection, or an endless response with its connection.
+struct ClientStream {
+    connection: ClientConnection,
+    response: Option<Incoming>,
 }
 
 impl FlowClient {
@@ -103,7 +116,7 @@ impl FlowClient {
         }
     }
 
-    /// Uses one connection until it breaks or the run stops, and records its end.
+    /// Sends requests on one HTTP connection until it breaks or the run stops, and records its end.
     pub async fn keep_connected(self) {
         while !self.shared.stopped() {
             let began = self.shared.recorder.seconds();
@@ -120,14 +133,82 @@ impl FlowClient {
                 result = in_time(ping).await;
             }
 
-            self.shared
-                .recorder
-                .note(MeshEvent::Connection(HeldConnection {
-                    path: self.flow.path(),
-                    began,
-                    error: result.err().map(|error| format!("{error:#}")),
-                }));
+            self.record_end(None, began, result);
         }
+    }
+
+    /// Keeps a stream open whenever it may, until the run stops. Each attempt is a call.
+    pub async fn keep_streaming(self) {
+        while !self.shared.stopped() {
+            let id = next_call_id();
+            let began = self.shared.recorder.seconds();
+            let mut stream = match in_time(self.open_stream(&id.to_string())).await {
+                Ok(stream) => stream,
+                Err(error) => {
+                    self.record_call(id, began, Err(error));
+                    sleep(DENIED_CALL_INTERVAL).await;
+                    continue;
+                }
+            };
+            self.record_call(id, began, Ok(()));
+
+            let mut result = Ok(());
+            while result.is_ok() && !self.shared.stopped() {
+                result = in_time(self.await_data(&mut stream)).await;
+            }
+            self.record_end(Some(id), began, result);
+        }
+    }
+
+    async fn open_stream(&self, word: &str) -> Result<ClientStream> {
+        if self.flow.service.protocol == ServiceProtocol::Tcp {
+            return Ok(ClientStream {
+                connection: self.open(word).await?,
+                response: None,
+            });
+        }
+
+        let options = CallOptions {
+            is_stream: true,
+            ..CallOptions::default()
+        };
+        let mut connection = self.connect().await?;
+        let response = connection.send(self.request(word, options)?).await?;
+        ensure!(
+            response.status().is_success(),
+            "{}",
+            response.status().as_u16()
+        );
+        grpc::ensure_no_error(response.headers())?;
+        Ok(ClientStream {
+            connection,
+            response: Some(response.into_body()),
+        })
+    }
+
+    /// Returns when the application has sent more on the stream.
+    async fn await_data(&self, stream: &mut ClientStream) -> Result<()> {
+        let Some(response) = &mut stream.response else {
+            sleep(CALL_INTERVAL).await;
+            return self
+                .exchange(&mut stream.connection, "ping", CallOptions::default())
+                .await;
+        };
+
+        let frame = response.frame().await.context("closed")??;
+        ensure!(frame.is_data(), "it ended with {:?}", frame.trailers_ref());
+        Ok(())
+    }
+
+    fn record_end(&self, stream: Option<u64>, began: Seconds, result: Result<()>) {
+        self.shared
+            .recorder
+            .note(MeshEvent::Connection(HeldConnection {
+                path: self.flow.path(),
+                began,
+                stream,
+                error: result.err().map(|error| format!("{error:#}")),
+            }));
     }
 
     fn record_call(&self, id: u64, began: Seconds, result: Result<()>) {
@@ -160,6 +241,12 @@ impl FlowClient {
                 tokio::spawn(driver);
                 ClientConnection::Http(sender)
             }
+            ServiceProtocol::Grpc => {
+                let (sender, driver) =
+                    http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+                tokio::spawn(driver);
+                ClientConnection::Grpc(sender)
+            }
         })
     }
 
@@ -175,10 +262,13 @@ impl FlowClient {
                 stream.write_all(format!("{word}\n").as_bytes()).await?;
                 ensure!(stream.read_line(&mut answer).await? > 0, "closed");
             }
-            ClientConnection::Http(sender) => {
+            ClientConnection::Grpc(_) => {
+                let response = connection.send(self.request(word, options)?).await?;
+                answer = grpc::read_answer(response).await?;
+            }
+            ClientConnection::Http(_) => {
                 let request = self.request(word, options)?;
-                sender.ready().await?;
-                let (head, body) = sender.send_request(request).await?.into_parts();
+                let (head, body) = connection.send(request).await?.into_parts();
                 answer.push_str(&String::from_utf8_lossy(&body.collect().await?.to_bytes()));
                 ensure!(
                     head.status.is_success(),
@@ -192,9 +282,16 @@ impl FlowClient {
     }
 
     fn request(&self, word: &str, options: CallOptions) -> Result<Request<Full<Bytes>>> {
-        let mut request = Request::builder()
-            .uri(format!("/{word}"))
-            .header("host", format!("{}:{PORT}", self.host_name));
+        let authority = format!("{}:{PORT}", self.host_name);
+        let mut request = Request::builder();
+        if options.is_stream {
+            request = request.header(STREAM_HEADER, "true");
+        }
+        if self.flow.service.protocol == ServiceProtocol::Grpc {
+            return grpc::request(request, &authority, word);
+        }
+
+        request = request.uri(format!("/{word}")).header("host", authority);
         if let Some(delay) = options.delay {
             request = request
                 .header(CLIENT_HEADER, self.flow.client.name)
@@ -232,6 +329,22 @@ impl FlowClient {
         );
         let last_record = answer[..size].last_chunk::<4>().context("a short answer")?;
         Ok(Ipv4Addr::from(*last_record))
+    }
+}
+
+impl ClientConnection {
+    async fn send(&mut self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>> {
+        match self {
+            ClientConnection::Http(sender) => {
+                sender.ready().await?;
+                Ok(sender.send_request(request).await?)
+            }
+            ClientConnection::Grpc(sender) => {
+                sender.ready().await?;
+                Ok(sender.send_request(request).await?)
+            }
+            ClientConnection::Tcp(_) => bail!("a TCP connection takes no requests"),
+        }
     }
 }
 

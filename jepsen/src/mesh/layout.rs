@@ -2,6 +2,8 @@
 //! one instance, so a Dataplane that is wrongly deleted fails calls. A failover run has other
 //! services, with instances in two zones.
 
+pub use crate::facts::ServiceProtocol;
+
 use crate::{
     facts::{CallPath, FailoverPaths},
     topology::Topology,
@@ -23,12 +25,6 @@ pub const FAILOVER_SERVICE: &str = "orders";
 pub const LOCAL_CLIENT: &str = "reports";
 /// Its busy client in a zone without an instance.
 pub const REMOTE_CLIENT: &str = "shop";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServiceProtocol {
-    Http,
-    Tcp,
-}
 
 /// An application and its sidecar, on a host of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,8 +61,6 @@ pub enum ConcurrentLoad {
 /// When a client may call a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessSchedule {
-    /// The client also holds a connection. No permission of such a service changes, because that
-    /// may drain the connections of its other clients.
     Always,
     Never,
     InEvenRounds,
@@ -108,28 +102,37 @@ impl CallFlow {
 }
 
 /// The name, protocol and zone of each service, and whether it uses the load balancer.
-const SERVICES: [(&str, ServiceProtocol, usize, bool); 5] = [
+const SERVICES: [(&str, ServiceProtocol, usize, bool); 6] = [
     ("web", ServiceProtocol::Http, 0, false),
     ("db", ServiceProtocol::Tcp, 0, false),
     ("api", ServiceProtocol::Http, 0, true),
     ("cache", ServiceProtocol::Tcp, 0, true),
+    ("ledger", ServiceProtocol::Grpc, 0, false),
     ("shop", ServiceProtocol::Http, 1, false),
 ];
 
-/// In each round, every service with changing permissions gets one new denial.
-const FLOWS: [(&str, &str, AccessSchedule); 12] = [
+/// In each round, every service with changing permissions gets one new denial. It also has a client
+/// that is always allowed, whose streams must stay open.
+const FLOWS: [(&str, &str, AccessSchedule); 19] = [
     ("web", "api", AccessSchedule::Always),
     ("web", "cache", AccessSchedule::Always),
     ("db", "web", AccessSchedule::InEvenRounds),
     ("cache", "web", AccessSchedule::InOddRounds),
     ("api", "web", AccessSchedule::Never),
+    ("ledger", "web", AccessSchedule::Always),
     ("web", "db", AccessSchedule::InOddRounds),
     ("api", "db", AccessSchedule::InEvenRounds),
     ("cache", "db", AccessSchedule::Never),
+    ("ledger", "db", AccessSchedule::Always),
+    ("api", "ledger", AccessSchedule::InOddRounds),
+    ("db", "ledger", AccessSchedule::InEvenRounds),
+    ("web", "ledger", AccessSchedule::Never),
+    ("cache", "ledger", AccessSchedule::Always),
     ("shop", "api", AccessSchedule::Always),
     ("shop", "cache", AccessSchedule::Always),
     ("web", "shop", AccessSchedule::InEvenRounds),
     ("db", "shop", AccessSchedule::InOddRounds),
+    ("api", "shop", AccessSchedule::Always),
 ];
 
 /// The Dataplane, service and zone of each instance of a failover run.
@@ -225,6 +228,25 @@ pub fn flows(topology: &Topology) -> Vec<CallFlow> {
             })
         })
         .collect()
+}
+
+/// Lists the services whose permissions change.
+pub fn changing_services(topology: &Topology) -> Vec<ServiceInstance> {
+    let flows = flows(topology);
+    let mut services = services(topology);
+    services.retain(|service| {
+        flows
+            .iter()
+            .any(|flow| flow.service == *service && flow.access.changes())
+    });
+    services
+}
+
+/// Lists the services whose sidecars are reloaded and restarted: one of each protocol.
+pub fn restarted_services(topology: &Topology) -> Vec<ServiceInstance> {
+    let mut services = changing_services(topology);
+    services.retain(|service| service.zone == 0);
+    services
 }
 
 /// Returns `None` unless the topology is that of a failover run.

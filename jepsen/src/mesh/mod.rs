@@ -4,10 +4,12 @@
 mod application;
 mod balancer;
 mod client;
+mod grpc;
 pub mod layout;
 mod multi_zone;
 mod permissions;
 mod proxy;
+pub mod rollout;
 pub mod timeouts;
 
 pub use application::{ApplicationState, EchoApplication};
@@ -27,6 +29,7 @@ use client::FlowClient;
 use ikada_harness::{WAIT_LIMIT, Wait};
 use layout::{
     AccessSchedule, CallFlow, FAILOVER_SERVICE, LOCAL_CLIENT, PRIMARY_ZONE, REMOTE_CLIENT,
+    ServiceProtocol,
 };
 use permissions::PermissionRounds;
 use proxy::ProxyInstaller;
@@ -64,6 +67,13 @@ impl RunningMesh {
         }
 
         multi_zone::write_services(cluster)?;
+        if !topology.tests_failover {
+            for ask in timeouts::allow_endless_responses() {
+                cluster.until(topology.main.hosts.start, READY, &ask, |a| {
+                    a.status.is_success()
+                })?;
+            }
+        }
 
         let zone = topology.mesh_zones()[0].clone();
         let mut balancer = LoadBalancer::new(cluster.net.switch.clone(), zone, runtime.clone());
@@ -82,6 +92,10 @@ impl RunningMesh {
         let tools = start_tools(cluster, options, dir)?;
         let allowed = allowed.into_iter().map(CallFlow::path).collect();
         shared.recorder.note(MeshEvent::Start(MeshLayout {
+            protocols: layout::changing_services(topology)
+                .iter()
+                .map(|service| (service.name.to_owned(), service.protocol))
+                .collect(),
             failover: layout::failover_paths(topology),
             ..MeshLayout::new(topology, allowed)
         }));
@@ -94,8 +108,13 @@ impl RunningMesh {
                 clients.spawn_on(client.keep_calling_concurrently(load), &runtime);
                 continue;
             }
-            if flow.access == AccessSchedule::Always {
+            if flow.access == AccessSchedule::Always
+                && flow.service.protocol == ServiceProtocol::Http
+            {
                 clients.spawn_on(client.clone().keep_connected(), &runtime);
+            }
+            if flow.access != AccessSchedule::Never && !topology.tests_failover {
+                clients.spawn_on(client.clone().keep_streaming(), &runtime);
             }
             clients.spawn_on(client.keep_calling(rounds.clone()), &runtime);
         }

@@ -9,24 +9,31 @@ use crate::{
     options::MeshOptions,
     topology::{PROXY_PORT, Site},
 };
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use nix::unistd::Pid;
 use serde_json::json;
 use std::{
+    ffi::{OsStr, OsString},
     fs::{self, File},
-    os::unix::fs::chown,
+    os::unix::{ffi::OsStrExt, fs::chown},
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
 };
 
 /// The proxies' user, whose traffic is not redirected.
 const USER: u32 = 5678;
 
+/// The old Envoy of a reload outlasts the run, so that its exit ends no stream.
+const LINGER: &str = "168h";
+const RELOAD_TIMEOUT: &str = "90s";
+/// What `ikada-dp` logs when it starts without the control plane.
+const SAVED_START_LINE: &str = "the proxy starts from its saved configuration";
+
 /// Runs `ikada-dp` as that user, in a mount namespace. The user may be unable to enter the
 /// directories of the programs and the log. Copies of the nodes' mounts would keep their disks from
 /// losing power, and Envoys must not share memory.
 const LAUNCH: &str = r#"set -e
-for disk in "$RUN_DIR"/n*/; do umount --lazy "$disk"; done
+for disk in "$RUN_DIR"/n*/; do ! mountpoint -q "$disk" || umount --lazy "$disk"; done
 cd "$IKADA_ROOT"
 mkdir -p var/log
 touch ikada-dp envoy "$UNIT_LOG"
@@ -45,8 +52,11 @@ pub struct ProxyProcess {
     unit: String,
     /// The `ikada-dp join` that starts it.
     launch: Command,
+    /// The `ikada-dp run` that `join` has started, which needs no control plane.
+    run: Option<Command>,
     /// That of `ikada-dp`, unless a fault has killed it.
     pid: Option<Pid>,
+    program: PathBuf,
     log: PathBuf,
 }
 
@@ -78,8 +88,10 @@ impl ProxyInstaller<'_> {
         let port = PORT.to_string();
         let balancer = format!("https://{}:{PROXY_PORT}", net::SWITCH_ADDRESS);
         let mut enrollment = vec![service.name, "--port", &port];
-        if service.protocol == ServiceProtocol::Tcp {
-            enrollment.extend(["--protocol", "tcp"]);
+        match service.protocol {
+            ServiceProtocol::Http => {}
+            ServiceProtocol::Grpc => enrollment.extend(["--protocol", "grpc"]),
+            ServiceProtocol::Tcp => enrollment.extend(["--protocol", "tcp"]),
         }
         if service.uses_balancer {
             enrollment.extend(["--cp-address", &balancer]);
@@ -106,14 +118,14 @@ impl ProxyInstaller<'_> {
 
     fn launcher(&self, host: usize) -> Result<Command> {
         fs::create_dir_all(machine::root(host))?;
-        let mut command = machine::command(host, "unshare");
+        let mut command = launch_script(host);
         command
-            .args(["--mount", "sh", "-c", LAUNCH, "launch"])
             .env("RUN_DIR", self.dir)
             .env("PROXY_USER", USER.to_string())
             .env("DP", &self.options.ikada_dp)
             .env("ENVOY", &self.options.envoy)
             .env("KUMA_DATAPLANE_RUNTIME_CONCURRENCY", "1")
+            .env("IKADA_DATAPLANE_HOT_RESTART_LINGER", LINGER)
             .env("IKADA_DNS_UPSTREAM", net::SWITCH_ADDRESS);
         Ok(command)
     }
@@ -144,7 +156,9 @@ impl ProxyInstaller<'_> {
             name: name.to_owned(),
             unit,
             launch,
+            run: None,
             pid: None,
+            program: self.options.ikada_dp.clone(),
             log,
         };
         proxy.restart()?;
@@ -164,27 +178,83 @@ impl ProxyProcess {
     pub fn restart(&mut self) -> Result<()> {
         self.kill();
         bed::output(&mut self.launch).with_context(|| format!("{} cannot join", self.name))?;
-        self.pid = Some(machine::service_pid(self.host, &self.unit)?);
+        let pid = machine::service_pid(self.host, &self.unit)?;
+        self.pid = Some(pid);
+        self.run = Some(self.command_of(pid)?);
         Ok(())
+    }
+
+    /// Starts a killed proxy as systemd would, and does not wait for it.
+    pub fn start_without_join(&mut self) -> Result<()> {
+        let run = self.run.as_mut().context("the proxy has never joined")?;
+        let child = run
+            .spawn()
+            .with_context(|| format!("{} cannot start", self.name))?;
+        self.pid = Some(Pid::from_raw(child.id().try_into()?));
+        Ok(())
+    }
+
+    /// Returns a command with the arguments and the environment of a running `ikada-dp`.
+    fn command_of(&self, pid: Pid) -> Result<Command> {
+        let mut command = launch_script(self.host);
+        command.args(process_strings(pid, "cmdline")?.iter().skip(1));
+        for variable in process_strings(pid, "environ")? {
+            if let Some((name, value)) = variable.to_string_lossy().split_once('=') {
+                command.env(name, value);
+            }
+        }
+
+        let log = File::options().append(true).open(&self.log)?;
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
+        Ok(command)
+    }
+
+    /// Counts the starts from the saved configuration, by the proxy's log.
+    pub fn saved_starts(&self) -> Result<usize> {
+        let log = fs::read(&self.log)?;
+        Ok(String::from_utf8_lossy(&log)
+            .matches(SAVED_START_LINE)
+            .count())
+    }
+
+    /// Returns when the new Envoy has taken over.
+    pub fn reload(&self) -> Result<()> {
+        let work_dir = machine::root(self.host)
+            .join("run")
+            .join(self.unit.replace('@', "-"));
+        let mut reload = machine::command(self.host, &self.program);
+        reload
+            .args(["reload", "--timeout", RELOAD_TIMEOUT, "--work-dir"])
+            .arg(work_dir);
+        bed::output(&mut reload).map(drop)
     }
 
     pub fn ikada_dp(&self) -> Result<Pid> {
         self.pid.context("the proxy was killed")
     }
 
-    /// Finds Envoy among the children of `ikada-dp`.
     pub fn envoy(&self) -> Result<Pid> {
+        let envoy = self.envoys()?.first().copied();
+        envoy.with_context(|| format!("{} runs no Envoy", self.name))
+    }
+
+    /// Lists the Envoys among the children of `ikada-dp`. After a reload there are two.
+    pub fn envoys(&self) -> Result<Vec<Pid>> {
         let pid = self.ikada_dp()?;
+        let mut envoys = Vec::new();
         for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
             let children = fs::read_to_string(thread?.path().join("children")).unwrap_or_default();
             for child in children.split_whitespace() {
                 let program = fs::read_to_string(format!("/proc/{child}/comm")).unwrap_or_default();
                 if program.trim_end() == "envoy" {
-                    return Ok(Pid::from_raw(child.parse()?));
+                    envoys.push(Pid::from_raw(child.parse()?));
                 }
             }
         }
-        bail!("{} runs no Envoy", self.name)
+        Ok(envoys)
     }
 
     /// Lists its panics, and its exit if it has exited.
@@ -199,6 +269,24 @@ impl ProxyProcess {
         }
         failures
     }
+}
+
+fn launch_script(host: usize) -> Command {
+    let mut command = machine::command(host, "unshare");
+    command.args(["--mount", "sh", "-c", LAUNCH, "launch"]);
+    command
+}
+
+/// Reads a file of `/proc` in which each string ends with a zero.
+fn process_strings(pid: Pid, file: &str) -> Result<Vec<OsString>> {
+    let bytes = fs::read(format!("/proc/{pid}/{file}"))?;
+    let strings = bytes
+        .strip_suffix(&[0])
+        .unwrap_or(&bytes)
+        .split(|byte| *byte == 0);
+    Ok(strings
+        .map(|string| OsStr::from_bytes(string).to_owned())
+        .collect())
 }
 
 impl Drop for ProxyProcess {

@@ -1,7 +1,10 @@
 //! The nodes' timeouts. `--speedup` shortens those of minutes. Those of seconds keep their real
-//! values, and so do the checkers' bounds.
+//! values, and so do the checkers' bounds. Proxies have no request timeout, except in a failover
+//! run.
 
-use crate::options::MeshOptions;
+use crate::{http::Ask, options::MeshOptions};
+use http::Method;
+use serde_json::json;
 use std::time::Duration;
 
 /// The default of `metrics.dataplane.idleTimeout`.
@@ -28,6 +31,29 @@ pub fn settings(options: &MeshOptions) -> Vec<(&'static str, String)> {
         ]);
     }
     settings
+}
+
+/// The writes that remove the request timeout of outbounds and inbounds, so that only a denial ends
+/// an HTTP stream.
+pub fn allow_endless_responses() -> [Ask; 2] {
+    let endless = json!({"http": {"requestTimeout": "0s"}});
+    let outbounds = json!({"targetRef": {"kind": "Mesh"}, "default": endless});
+    let inbounds = json!({"default": endless});
+
+    [("to", outbounds), ("rules", inbounds)].map(|(field, item)| {
+        let name = format!("endless-{field}");
+        let policy = json!({
+            "type": "MeshTimeout",
+            "mesh": "default",
+            "name": name,
+            "spec": {"targetRef": {"kind": "Dataplane"}, field: [item]},
+        });
+        Ask::send(
+            Method::PUT,
+            format!("/meshes/default/meshtimeouts/{name}"),
+            &policy,
+        )
+    })
 }
 
 /// How long a fault must last until a leader has given up the proxies that it cannot see. That

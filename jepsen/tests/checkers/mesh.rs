@@ -3,6 +3,7 @@
 //! In that history n1 is cut off from 100 s to 200 s. `web` is always allowed and `vault` never.
 //! `db` is denied at 110 s, and allowed again at 210 s.
 
+mod denials;
 mod failover;
 
 use ikada_jepsen::{
@@ -143,6 +144,7 @@ impl History {
             MeshEvent::Connection(HeldConnection {
                 path: path(service),
                 began: 1.0,
+                stream: None,
                 error,
             }),
         )

@@ -78,6 +78,7 @@ impl FlowClient {
             let began = self.shared.recorder.seconds();
             let options = CallOptions {
                 is_get,
+                is_stream: false,
                 delay: Some(load.delay(began)),
             };
 
