@@ -142,8 +142,9 @@ impl History {
         let retired = self.retired.iter().filter_map(|retired| {
             let own = parse(&retired.source)?;
             let mut configs = own.configs_like(chain).or_else(|| {
-                let mut configs = own.configs_like(&parse(&retired.followed)?)?;
-                own.restrict(chain, &mut configs);
+                let followed = parse(&retired.followed)?;
+                let mut configs = own.configs_like(&followed)?;
+                own.restrict(&followed, chain, &mut configs);
                 Some(configs)
             })?;
             manager.replace_faults_in(&mut configs);

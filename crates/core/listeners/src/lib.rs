@@ -27,6 +27,7 @@ mod filter;
 mod layout;
 mod listener;
 mod manager;
+mod paths;
 mod reports;
 mod selection;
 mod support;

@@ -8,7 +8,7 @@ use crate::{
     ROUTES_PREFIX,
     fields::{Fields, decode_known, pack, pack_as, put},
     filter::{self, Filter, Kind},
-    reports,
+    paths, reports,
 };
 use bytes::Bytes;
 use envoy_types::pb::{
@@ -72,6 +72,9 @@ const VIRTUAL_HOSTS: u32 = 2;
 const RBAC_ENGINES: [u32; 4] = [1, 2, 4, 5];
 /// These are the same without the shadows.
 const ENFORCING_RBAC_ENGINES: [u32; 2] = [1, 4];
+/// The network filter has its rules in the same field, and its matcher in this one.
+const RULES: u32 = 1;
+const NETWORK_MATCHER: u32 = 6;
 /// This is the only field of `RBACPerRoute`.
 const PER_ROUTE_RBAC: u32 = 2;
 
@@ -79,6 +82,8 @@ const RBAC_SLOT_PREFIX: &str = "ikada.rbac.";
 /// Policies give an inbound at most this many RBAC filters.
 pub const SUCCESSOR_SLOTS: usize = 2;
 const SUCCESSOR_SLOT_PREFIX: &str = "ikada.successor_rbac.";
+/// This slot denies the paths that a successor would normalize.
+const SUCCESSOR_PATHS_SLOT: &str = "ikada.successor_rbac.paths";
 const FAULT_SLOTS: usize = 4;
 const FAULT_SLOT_PREFIX: &str = "ikada.fault.";
 const LIMIT_SLOT: &str = "envoy.filters.http.local_ratelimit";
@@ -175,6 +180,12 @@ impl Manager {
         self.fields.only(&PATH_SETTINGS)
     }
 
+    /// Whether the `successor`'s rules about paths mean the same here.
+    pub fn sees_paths_of(&self, successor: &Manager) -> bool {
+        let paths = successor.path_settings();
+        paths.is_empty() || paths == self.path_settings()
+    }
+
     pub fn upgrades(&self) -> impl Iterator<Item = &Bytes> {
         self.fields.all(UPGRADE_CONFIGS)
     }
@@ -195,9 +206,7 @@ impl Manager {
     /// The configurations that make this manager act like its `successor`, as far as they can. It
     /// is `None` if the successor's permissions would not mean the same here.
     pub fn configs_like(&self, successor: &Manager) -> Option<FilterConfigs> {
-        let paths = successor.path_settings();
-        let sees_same_paths = paths.is_empty() || paths == self.path_settings();
-        if !sees_same_paths || self.slots.rbac_slots != successor.slots.rbac_slots {
+        if !self.sees_paths_of(successor) || self.slots.rbac_slots != successor.slots.rbac_slots {
             return None;
         }
         let kept: BTreeSet<&str> = successor.inline_filters().map(|f| &*f.name).collect();
@@ -233,8 +242,8 @@ impl Manager {
         let mut manager = self.fields.without(&[ROUTE_CONFIG, HTTP_FILTERS]);
         put(&mut manager, RDS, rds.encode_to_vec());
         if has_successor_slots {
-            for number in 0..SUCCESSOR_SLOTS {
-                let name = format!("{SUCCESSOR_SLOT_PREFIX}{number}");
+            let names = (0..SUCCESSOR_SLOTS).map(|it| format!("{SUCCESSOR_SLOT_PREFIX}{it}"));
+            for name in names.chain([SUCCESSOR_PATHS_SLOT.to_owned()]) {
                 let slot = disabled_filter(&name, pack(&Rbac::default()));
                 put(&mut manager, HTTP_FILTERS, slot);
             }
@@ -249,9 +258,15 @@ impl Manager {
         reports::OF_MANAGER.can_report(&self.fields)
     }
 
-    /// Encodes the manager in Kuma's form, with these filters before its own.
-    pub fn with_first_filters<'a>(&'a self, first: impl Iterator<Item = &'a Filter>) -> Any {
+    /// Encodes the manager in Kuma's form, with the RBAC filters of a `successor` before its own.
+    pub fn with_permissions_of(&self, successor: &Manager) -> Any {
         let mut manager = self.fields.without(&[HTTP_FILTERS]);
+        if !self.sees_paths_of(successor) {
+            manager.extend(successor.path_settings());
+        }
+
+        let first = successor.filters.iter();
+        let first = first.filter(|filter| filter.kind == Kind::HttpRbac);
         for filter in first.chain(&self.filters) {
             put(&mut manager, HTTP_FILTERS, &filter.encoded);
         }
@@ -290,12 +305,32 @@ pub fn replace_permissions(configs: &mut FilterConfigs, mut newer: FilterConfigs
     configs.extend(newer);
 }
 
+/// The fields with which an HTTP filter enforces what this RBAC filter does.
+pub fn as_http_rbac(filter: &Filter) -> Option<Vec<u8>> {
+    let fields = Fields::parse(&filter.config)?;
+    match filter.kind {
+        Kind::HttpRbac => Some(fields.only(&ENFORCING_RBAC_ENGINES)),
+        Kind::NetworkRbac if !fields.has_any(&[NETWORK_MATCHER]) => Some(fields.only(&[RULES])),
+        _ => None,
+    }
+}
+
+/// Makes a chain deny the paths that its successor's permissions would see in another form.
+pub fn deny_paths_that_are_not_normal(configs: &mut FilterConfigs) {
+    let config = Rbac {
+        rules: Some(paths::deny_not_normal()),
+        ..Rbac::default()
+    };
+    let config = per_route_rbac(&config.encode_to_vec());
+    configs.insert(SUCCESSOR_PATHS_SLOT.to_owned(), config);
+}
+
 /// Puts the RBAC filters of a successor into the slots for those.
 pub fn add_successor<'a>(configs: &mut FilterConfigs, filters: impl Iterator<Item = &'a Filter>) {
     configs.retain(|name, _| !name.starts_with(SUCCESSOR_SLOT_PREFIX));
-    for (number, filter) in filters.take(SUCCESSOR_SLOTS).enumerate() {
-        let engines = Fields::parse(&filter.config).unwrap_or_default();
-        let config = per_route_rbac(&engines.only(&ENFORCING_RBAC_ENGINES));
+    let engines = filters.filter_map(as_http_rbac).take(SUCCESSOR_SLOTS);
+    for (number, engines) in engines.enumerate() {
+        let config = per_route_rbac(&engines);
         configs.insert(format!("{SUCCESSOR_SLOT_PREFIX}{number}"), config);
     }
 }

@@ -144,6 +144,11 @@ fn of_condition(condition: &Condition) -> Option<Expression> {
             Comparison::Contains,
             format!(",{uri},"),
         ),
+        Condition::HasNamePrefix(start) => (
+            state(ENCLOSED_NAMES),
+            Comparison::Contains,
+            format!(",{start}"),
+        ),
         Condition::Text(Subject::CertificateNames, comparison, text) => {
             (state(NAMES), *comparison, text.clone())
         }

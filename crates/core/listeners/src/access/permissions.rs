@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     fields::decode_known,
+    paths,
     reports::{Call, MAX_PATH_BYTES},
 };
 use envoy_types::pb::{
@@ -30,6 +31,8 @@ pub enum Condition {
     Text(Subject, Comparison, String),
     /// One of the certificate's URIs is this one.
     HasName(String),
+    /// One of them begins with this.
+    HasNamePrefix(String),
     Method(Regex),
     Path(Regex),
 }
@@ -63,8 +66,26 @@ impl Permissions {
         nodes.all(|(node, condition)| matches!(node, Node::All(_)) || condition.is_some())
     }
 
-    /// It is true only if Envoy would deny the call, whatever is unknown about it.
+    /// It is true if Envoy would deny the call, whatever is unknown about it. A chain that is older
+    /// than the first rule about paths reports them as they came, so it is also true if the decision
+    /// depends on a path that is not normal.
     pub fn deny(&self, call: &Call) -> bool {
+        let reads_path = |condition: &Condition| matches!(condition, Condition::Path(_));
+        if call.path.as_deref().is_some_and(paths::is_not_normal)
+            && self.conditions.iter().flatten().any(reads_path)
+            && self.are_understood()
+        {
+            let without_path = Call {
+                path: None,
+                ..call.clone()
+            };
+            return self.allow(&without_path) != Some(true);
+        }
+        self.allow(call) == Some(false)
+    }
+
+    /// It is `None` if the answer depends on something unknown.
+    fn allow(&self, call: &Call) -> Option<bool> {
         let mut values: Vec<Option<bool>> = Vec::with_capacity(self.conditions.len());
         let value_of = |values: &[Option<bool>], term: &Term| {
             values[term.node].map(|value| value == term.holds)
@@ -82,7 +103,7 @@ impl Permissions {
                 }
             });
         }
-        value_of(&values, &self.allows) == Some(false)
+        value_of(&values, &self.allows)
     }
 }
 
@@ -95,11 +116,14 @@ impl Condition {
             Fact::Authenticated(encoded) => {
                 let name = decode_known::<Authenticated>(encoded)?.principal_name?;
                 // Envoy also compares the DNS names and the subject, which are never a URI.
+                let is_uri =
+                    |it: &str| it.contains("://") && !it.contains(',') && !name.ignore_case;
                 match name.match_pattern? {
-                    string_matcher::MatchPattern::Exact(uri)
-                        if uri.contains("://") && !uri.contains(',') && !name.ignore_case =>
-                    {
+                    string_matcher::MatchPattern::Exact(uri) if is_uri(&uri) => {
                         Some(Condition::HasName(uri))
+                    }
+                    string_matcher::MatchPattern::Prefix(start) if is_uri(&start) => {
+                        Some(Condition::HasNamePrefix(start))
                     }
                     _ => None,
                 }
@@ -155,6 +179,10 @@ impl Condition {
                 }
             }
             Condition::HasName(uri) => call.names.as_ref()?.split(',').any(|name| name == uri),
+            Condition::HasNamePrefix(start) => {
+                let mut names = call.names.as_ref()?.split(',');
+                names.any(|name| name.starts_with(start))
+            }
             Condition::Method(regex) => regex.is_match(call.method.as_ref()?),
             Condition::Path(regex) => {
                 // A report cuts a long path, and escapes bytes that are not UTF-8.

@@ -64,9 +64,17 @@ impl Chain {
         conditions.is_some_and(|it| !it.server_names.is_empty())
     }
 
-    /// All versions of a chain report their streams under this key.
+    /// Chains with the same value serve the same clients, also after a change of the mTLS mode.
+    pub fn clients(&self) -> Vec<u8> {
+        match self.matches_server_name() {
+            true => self.key(),
+            false => vec![self.fields.has_any(&[TRANSPORT_SOCKET]).into()],
+        }
+    }
+
+    /// All chains of a listener for the same clients report their streams under this key.
     pub fn report_key(&self, listener: &str) -> String {
-        let both = [listener.as_bytes(), &self.key()].concat();
+        let both = [listener.as_bytes(), &self.clients()].concat();
         format!("{:x}", version(&both))
     }
 
@@ -102,7 +110,9 @@ impl Chain {
 
     fn fits_successor_slots(&self) -> bool {
         self.rbac_filters().count() <= manager::SUCCESSOR_SLOTS
-            && self.rbac_filters().all(|it| it.kind == Kind::HttpRbac)
+            && self
+                .rbac_filters()
+                .all(|it| manager::as_http_rbac(it).is_some())
     }
 
     /// Changes the `configs` of this HTTP chain so that it denies whom `newest` denies. If the
@@ -111,16 +121,28 @@ impl Chain {
         let has_same_tls = self.fields.one(TRANSPORT_SOCKET) == newest.fields.one(TRANSPORT_SOCKET);
         match self.configs_like(newest).filter(|_| has_same_tls) {
             Some(theirs) => manager::replace_permissions(configs, theirs),
-            None => self.restrict(newest, configs),
+            None => self.restrict(self, newest, configs),
         }
     }
 
-    /// Changes the `configs` of this HTTP chain so that a request needs the permission of the
-    /// `successor` too. That never allows what one of them denies.
-    pub fn restrict(&self, successor: &Chain, configs: &mut FilterConfigs) {
-        if self.abilities.has_successor_slots {
-            let filters = successor.rbac_filters();
-            manager::add_successor(configs, filters.filter(|it| it.kind == Kind::HttpRbac));
+    /// Changes the `configs` of this HTTP chain, which have the permissions of `enforced`, so that a
+    /// request needs that of the `successor` too. That never allows what one of them denies.
+    pub fn restrict(&self, enforced: &Chain, successor: &Chain, configs: &mut FilterConfigs) {
+        if !self.abilities.has_successor_slots {
+            return;
+        }
+        manager::add_successor(configs, successor.rbac_filters());
+
+        let managers = self.manager.as_ref().zip(successor.manager.as_ref());
+        let denies_more = || {
+            !access::denies_nobody(
+                &enforced.guards(),
+                &successor.guards(),
+                &mut Budget::default(),
+            )
+        };
+        if managers.is_some_and(|(own, newer)| !own.sees_paths_of(newer)) && denies_more() {
+            manager::deny_paths_that_are_not_normal(configs);
         }
     }
 
@@ -146,15 +168,14 @@ impl Chain {
 
     /// Encodes this chain in Kuma's form, with the RBAC filters of `newest` before its own.
     pub fn with_permissions_of(&self, newest: &Chain) -> Option<Bytes> {
-        let of_kind = |kind| newest.rbac_filters().filter(move |it| it.kind == kind);
         let mut chain = self.fields.without(&[FILTERS]);
-        for filter in of_kind(Kind::NetworkRbac) {
+        for filter in newest.filters.iter().filter(|it| it.kind.is_rbac()) {
             put(&mut chain, FILTERS, &filter.encoded);
         }
         for filter in &self.filters {
-            match &self.manager {
-                Some(manager) if filter.kind == Kind::Manager => {
-                    let config = manager.with_first_filters(of_kind(Kind::HttpRbac));
+            match self.manager.as_ref().zip(newest.manager.as_ref()) {
+                Some((manager, newer)) if filter.kind == Kind::Manager => {
+                    let config = manager.with_permissions_of(newer);
                     put(&mut chain, FILTERS, filter::encode(&filter.name, &config));
                 }
                 _ => put(&mut chain, FILTERS, &filter.encoded),

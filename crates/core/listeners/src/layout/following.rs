@@ -38,7 +38,7 @@ impl Layout {
     pub fn routes_following(&self, newer: &Bytes) -> Vec<Routes> {
         let newer = self.inbound_chains(newer);
         self.routes_with(|chain| {
-            let newest = newer.get(&chain.key());
+            let newest = counterpart(&newer, chain);
             newest.filter(|newest| newest.guards() != chain.guards())
         })
     }
@@ -81,6 +81,13 @@ impl Layout {
     }
 }
 
+/// The chain of a `newer` listener that has the permissions for the clients of an older `chain`.
+fn counterpart<'a>(newer: &'a BTreeMap<Vec<u8>, Chain>, chain: &Chain) -> Option<&'a Chain> {
+    let serves_them = |it: &&Chain| it.has_permissions() && it.clients() == chain.clients();
+    let same = newer.get(&chain.key());
+    same.or_else(|| newer.values().find(serves_them))
+}
+
 /// Returns the `old` listener with the permissions of a `newer` one in addition to its own. It is
 /// `None` if those deny nobody else.
 pub fn with_permissions_of(old: &Bytes, newer: &Bytes) -> Option<Bytes> {
@@ -92,8 +99,7 @@ pub fn with_permissions_of(old: &Bytes, newer: &Bytes) -> Option<Bytes> {
     let mut chains = Vec::new();
     for encoded in listener.chains() {
         let chain = Chain::parse(encoded, Role::Inbound, &layout.support)?;
-        let newest = newer.get(&chain.key());
-        let restricted = newest
+        let restricted = counterpart(&newer, &chain)
             .filter(|newest| chain.misses_denial(newest, &mut Budget::default()))
             .and_then(|newest| chain.with_permissions_of(newest));
         is_changed |= restricted.is_some();

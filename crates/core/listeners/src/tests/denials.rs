@@ -104,6 +104,8 @@ fn a_path_is_denied_only_if_the_report_has_all_of_it() {
 
     assert!(denies("/admin/events?all"));
     assert!(!denies("/administration"));
+    assert!(denies("/x/../admin") && denies("/%61dmin"));
+    assert!(!denies("/a.b/..c/%20?back=/../%61"));
     assert!(!denies(&format!("/admin/{}", "x".repeat(4089))));
 }
 
@@ -117,6 +119,65 @@ fn a_retired_chain_that_sees_other_paths_needs_both_permissions() {
     let retired = &proxy.layout.routes()[1].body;
     assert!(has(retired, "client-2"));
     assert!(has(retired, "ikada.successor_rbac.0") && has(retired, "client-3"));
+}
+
+#[test]
+fn a_chain_that_does_not_normalize_denies_such_paths_only_after_a_denial() {
+    let retired_after = |clients: &[usize]| {
+        let mut proxy = sidecar(&web([1, 2], json!({})));
+        proxy.update(&web(clients.to_vec(), json!({"normalizePath": true})));
+        proxy.layout.routes()[1].body.clone()
+    };
+
+    assert!(has(&retired_after(&[1]), "path_is_not_normal"));
+    assert!(!has(&retired_after(&[1, 2, 3]), "path_is_not_normal"));
+}
+
+#[test]
+fn a_prefix_of_names_is_understood() {
+    let by_prefix = json!({"authenticated": {"principalName": {"prefix": "spiffe://m/client-1"}}});
+    let mut rbac = clients("network", [1]);
+    rbac["typedConfig"]["rules"]["policies"]["p"]["principals"] = json!([by_prefix]);
+    let mut proxy = sidecar(&tcp([1, 2]));
+
+    assert_eq!(proxy.update(&with_tls(&[rbac, tcp_proxy("db")])), None);
+
+    let (_, permissions) = proxy.layout.permissions().remove(0);
+    assert!(permissions.deny(&call_of(2)) && !permissions.deny(&call_of(12)));
+    let decision = proxy.layout.routes().pop().unwrap();
+    assert!(has(&decision.body, "contains(',spiffe://m/client-1')"));
+}
+
+#[test]
+fn a_permission_for_connections_reaches_the_requests_of_an_older_http_chain() {
+    let legacy = |numbers: &[usize]| {
+        with_tls(&[
+            clients("network", numbers.to_vec()),
+            manager(&[], json!({})),
+        ])
+    };
+    let mut proxy = sidecar(&legacy(&[1, 2]));
+
+    assert_eq!(proxy.update(&legacy(&[1])), None);
+
+    let retired = &proxy.layout.routes()[1].body;
+    assert!(has(retired, "ikada.successor_rbac.0") && has(retired, "client-1"));
+    assert!(!has(retired, "client-2"));
+}
+
+#[test]
+fn a_chain_follows_after_a_change_of_the_mtls_mode() {
+    let mut permissive = inbound(&[manager(&[clients("http", [1, 2])], json!({}))]);
+    permissive["filterChains"][0]["transportSocket"] = json!({"name": "tls"});
+    permissive["filterChains"][0]["filterChainMatch"] = json!({"transportProtocol": "tls"});
+    let old = sidecar(&encode(&permissive)).layout;
+    let strict = web([1], json!({}));
+
+    let routes = old.routes_following(&strict);
+
+    assert!(!has(&routes[0].body, "client-2"));
+    let (key, _) = sidecar(&strict).layout.permissions().remove(0);
+    assert!(has(&old.listener(), &key));
 }
 
 #[test]

@@ -1,0 +1,52 @@
+//! The paths that Envoy's normalization changes. A rule about paths says nothing about one of them
+//! on a chain that does not normalize.
+
+use envoy_types::pb::envoy::{
+    config::rbac::v3::{
+        Permission, Policy, Principal, Rbac, permission, principal::Identifier, rbac::Action,
+    },
+    r#type::matcher::v3::{
+        PathMatcher, RegexMatcher, StringMatcher, path_matcher, string_matcher::MatchPattern,
+    },
+};
+use regex::Regex;
+use std::sync::LazyLock;
+
+/// A segment of dots, a backslash, or an escape of a character that needs none.
+const NOT_NORMAL: &str =
+    r"/\.\.?(?:/|$)|\\|%(?:2[DEde]|3[0-9]|[46][1-9A-Fa-f]|[57][0-9Aa]|5[Ff]|7[Ee])";
+
+pub fn is_not_normal(path_and_query: &str) -> bool {
+    static PATTERN: LazyLock<Option<Regex>> = LazyLock::new(|| Regex::new(NOT_NORMAL).ok());
+
+    let path = path_and_query.split('?').next().unwrap_or_default();
+    PATTERN.as_ref().is_some_and(|it| it.is_match(path))
+}
+
+/// The rules that deny such a path to every client.
+pub fn deny_not_normal() -> Rbac {
+    let pattern = MatchPattern::SafeRegex(RegexMatcher {
+        regex: format!(r"\C*(?:{NOT_NORMAL})\C*"),
+        ..RegexMatcher::default()
+    });
+    let path = PathMatcher {
+        rule: Some(path_matcher::Rule::Path(StringMatcher {
+            match_pattern: Some(pattern),
+            ignore_case: false,
+        })),
+    };
+    let policy = Policy {
+        permissions: vec![Permission {
+            rule: Some(permission::Rule::UrlPath(path)),
+        }],
+        principals: vec![Principal {
+            identifier: Some(Identifier::Any(true)),
+        }],
+        ..Policy::default()
+    };
+    Rbac {
+        action: Action::Deny.into(),
+        policies: [("path_is_not_normal".to_owned(), policy)].into(),
+        ..Rbac::default()
+    }
+}
