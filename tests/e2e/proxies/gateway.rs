@@ -144,10 +144,31 @@ async fn only_a_verified_certificate_gives_a_principal(
             "{connection}: {response}"
         );
     }
+}
 
-    let path = "/meshes/default/meshopas/partners";
-    assert_eq!(api.request("DELETE", path, None).await.unwrap().status, 200);
-    responds(port, ca, "/", &["200 OK"]).await;
+async fn deleting_the_policy_denies_no_allowed_request(
+    api: &Api,
+    port: u16,
+    ca: &str,
+    partner: &PemPair,
+) {
+    let partner = client(ca, Some(partner)).unwrap();
+    let calls = async {
+        loop {
+            // A drained connection may end without a response.
+            let response = https(port, &partner, "/").await.unwrap_or_default();
+            assert!(!response.contains("403 Forbidden"), "{response}");
+        }
+    };
+    let deletion = async {
+        let path = "/meshes/default/meshopas/partners";
+        assert_eq!(api.request("DELETE", path, None).await.unwrap().status, 200);
+        responds(port, ca, "/", &["200 OK"]).await;
+    };
+    tokio::select! {
+        () = calls => {}
+        () = deletion => {}
+    }
 }
 
 #[tokio::test]
@@ -274,6 +295,7 @@ async fn a_gateway_terminates_tls_for_another_zone_and_serves_another_mesh() {
 
     let api = &east.cp.api;
     only_a_verified_certificate_gives_a_principal(api, for_partners, &new_ca, &partner).await;
+    deleting_the_policy_denies_no_allowed_request(api, for_partners, &new_ca, &partner).await;
 
     // A client of another mesh in the west reaches the gateway through the ingress of the east.
     let _to_east = east.ingress(&global, &envoy, "in").await.unwrap();

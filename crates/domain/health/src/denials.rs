@@ -11,7 +11,7 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DenialLimit {
     NotConnected,
-    /// It runs `kuma-dp`, an older `ikada-dp`, or one without delta xDS.
+    /// It runs `kuma-dp`, an older `ikada-dp`, or one without delta xDS or its library in Envoy.
     OlderProgram,
     /// It has a TCP inbound, and an Envoy that decides only at the client's first byte.
     OlderEnvoy,
@@ -49,9 +49,9 @@ impl fmt::Display for DenialLimit {
                 "are not connected, so one that still runs keeps its earlier policies until it is",
             ),
             DenialLimit::OlderProgram => f.write_str(
-                "run kuma-dp, or an ikada-dp that is older or has no delta xDS. There a denial \
-                 drains all connections of an inbound, and a denied TCP client still reaches the \
-                 application until it sends a byte",
+                "run kuma-dp, or an ikada-dp that is older or lacks delta xDS or its library in \
+                 Envoy. There a denial drains all connections of an inbound, and a denied TCP \
+                 client may reach the application until it sends a byte",
             ),
             DenialLimit::OlderEnvoy => write!(
                 f,

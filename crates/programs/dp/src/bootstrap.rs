@@ -188,6 +188,16 @@ impl Request {
         self
     }
 
+    pub fn promises_denials(&self) -> bool {
+        self.features.contains(&ikada_listeners::DENIAL_FEATURE)
+    }
+
+    /// Tells the control plane that the proxy cannot close single connections.
+    pub fn withdraw_denials(&mut self) {
+        self.features
+            .retain(|feature| *feature != ikada_listeners::DENIAL_FEATURE);
+    }
+
     /// Drops what may change without making an earlier configuration outdated.
     pub fn lasting_part(mut self) -> Request {
         self.version.kuma_dp.git_tag = "";

@@ -43,6 +43,9 @@ pub struct Plan {
     /// Envoy is started with the library that holds connections.
     #[serde(default)]
     pub has_library: bool,
+    /// The library has passed its trial, so it can close the connections of a denied client.
+    #[serde(default)]
+    pub closes_connections: bool,
     /// It was made for another Envoy or other flags, and is replaced when the outage ends.
     #[serde(default)]
     pub is_outdated: bool,
@@ -129,7 +132,7 @@ impl Plan {
             load_services,
             ..args.clone()
         };
-        let request = Request::new(
+        let mut request = Request::new(
             args,
             &proxy,
             token.as_ref(),
@@ -138,6 +141,12 @@ impl Plan {
             dir.path(),
         )
         .with_first_use_obstacle(obstacle);
+        if request.promises_denials()
+            && let Some(error) = binary.library_error(dir.path()).await
+        {
+            tracing::warn!("a denial closes the connections of all clients: {error}");
+            request.withdraw_denials();
+        }
         let bootstrap = bootstrap::fetch(args, &Nodes::new(args), &trust, &request).await?;
         let token_id = token.as_ref().and_then(|token| token::id(&token.current()));
         Ok(Plan {
@@ -146,6 +155,7 @@ impl Plan {
             inputs: Some(inputs.with_token(token.as_ref())),
             reuse: Reuse::Never,
             has_library,
+            closes_connections: request.promises_denials(),
             is_outdated: false,
             origin: bootstrap.origin,
             token_id,

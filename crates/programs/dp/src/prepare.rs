@@ -383,9 +383,8 @@ pub async fn prepare(
         let sink = listen_for_questions(dir, denials::SINK_SOCKET)?;
         services.tasks.spawn(denials::serve_sink(sink));
 
-        // The library has failed its trial if a proxy that asks for first use lacks it.
-        if plan.has_library || !first_use::is_asked_for(args, &proxy) {
-            library = Closer::new(dir.path(), epoch).add_to(library);
+        if plan.has_library || plan.closes_connections {
+            library = Closer::open(dir.path(), epoch)?.add_to(library);
         }
     }
     let address = bootstrap

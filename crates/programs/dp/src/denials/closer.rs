@@ -1,6 +1,6 @@
 //! Has the library in one Envoy close single connections.
 
-use crate::first_use::Library;
+use crate::{first_use::Library, handover};
 use ikada_dp_hold::protocol::{self, Connection};
 use nix::{
     fcntl::{FcntlArg, fcntl},
@@ -14,6 +14,7 @@ use std::{
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 /// At most three Envoys run at a time, so they use three sets of files in turn.
@@ -23,20 +24,38 @@ const FILE_SETS: u32 = 3;
 #[derive(Clone)]
 pub struct Closer {
     work_dir: PathBuf,
-    file_set: u32,
+    epoch: u32,
+    /// The library in Envoy locks it. It stays open, because a cleaner of temporary files may
+    /// delete it.
+    lock: Arc<File>,
+}
+
+fn path(work_dir: &Path, epoch: u32, extension: &str) -> PathBuf {
+    work_dir.join(format!("streams-{}.{extension}", epoch % FILE_SETS))
 }
 
 impl Closer {
-    pub fn new(work_dir: &Path, epoch: u32) -> Closer {
-        Closer {
+    pub fn open(work_dir: &Path, epoch: u32) -> io::Result<Closer> {
+        let lock = path(work_dir, epoch, "lock");
+        let mut options = OpenOptions::new();
+        options.create(true).read(true).append(true).mode(0o600);
+        let lock = handover::descriptor(&lock.to_string_lossy(), || options.open(&lock))?;
+        Ok(Closer {
             work_dir: work_dir.to_owned(),
-            file_set: epoch % FILE_SETS,
+            epoch,
+            lock: Arc::new(lock),
+        })
+    }
+
+    /// Makes the next Envoy get new files, because those of its set may have been deleted.
+    pub fn release_next_files(&self) {
+        for extension in ["lock", "reports"] {
+            handover::release(&path(&self.work_dir, self.epoch + 1, extension).to_string_lossy());
         }
     }
 
     fn path(&self, extension: &str) -> PathBuf {
-        let name = format!("streams-{}.{extension}", self.file_set);
-        self.work_dir.join(name)
+        path(&self.work_dir, self.epoch, extension)
     }
 
     /// The FIFO to which Envoy reports its streams.
@@ -52,12 +71,8 @@ impl Closer {
 
         let warn = |error: &io::Error| tracing::warn!(%error, "cannot close single connections");
         let mut library = library.or_else(|| Library::unconfigured().inspect_err(warn).ok())?;
-        let mut options = OpenOptions::new();
-        options.create(true).append(true).mode(0o600);
-        if options.open(self.path("lock")).inspect_err(warn).is_ok() {
-            library.set(protocol::CLOSER_LOCK, self.path("lock"));
-            library.set(protocol::CLOSE_LIST, self.path("close"));
-        }
+        library.set(protocol::CLOSER_LOCK, self.path("lock"));
+        library.set(protocol::CLOSE_LIST, self.path("close"));
         Some(library)
     }
 
@@ -70,8 +85,7 @@ impl Closer {
             l_len: 0,
             l_pid: 0,
         };
-        let file = File::open(self.path("lock")).ok()?;
-        fcntl(&file, FcntlArg::F_GETLK(&mut lock)).ok()?;
+        fcntl(&*self.lock, FcntlArg::F_GETLK(&mut lock)).ok()?;
         let is_locked = i32::from(lock.l_type) != libc::F_UNLCK && lock.l_pid > 0;
         is_locked.then(|| Pid::from_raw(lock.l_pid))
     }

@@ -67,14 +67,24 @@ impl Confirmer {
         predecessor.step_stage(|stage| stage.follow(inbounds));
     }
 
-    /// Returns why the previous Envoy lacks the permissions, if it does.
+    /// Returns what lacks the permissions, if anything does.
     async fn deliver(&self) -> Option<String> {
-        let writer = self.writer.lock().upgrade();
-        if let Some(writer) = writer {
-            // A write that has begun must finish, so it gets a task of its own.
-            let _ = tokio::spawn(async move { writer.flush().await }).await;
-        }
+        let (unsaved, unfollowed) = tokio::join!(self.save(), self.deliver_to_predecessor());
+        unfollowed.or(unsaved)
+    }
 
+    async fn save(&self) -> Option<String> {
+        let writer = self.writer.lock().upgrade()?;
+        // A write that has begun must finish, so it gets a task of its own.
+        let is_saved = tokio::spawn(async move { writer.flush().await }).await;
+        matches!(is_saved, Ok(false)).then(|| {
+            "Envoy has the permissions, but the disk has not taken them in time, so a start \
+             without a control plane may bring back the earlier ones"
+                .to_owned()
+        })
+    }
+
+    async fn deliver_to_predecessor(&self) -> Option<String> {
         let predecessor = self.predecessor.lock().clone()?;
         self.give_permissions_to(&predecessor);
         let followed = predecessor.until_stage(Stage::has_followed);

@@ -31,14 +31,17 @@ pub fn start(
     epoch: u32,
     tasks: &mut TaskSet,
 ) -> io::Result<Arc<Confirmer>> {
-    for epoch in epoch.saturating_sub(1)..=epoch {
-        let reports = Reports::open(Closer::new(work_dir, epoch))?;
-        tasks.spawn(reports.run(own.clone()));
-    }
+    let closer = Closer::open(work_dir, epoch)?;
+    closer.release_next_files();
+    tasks.spawn(Reports::open(closer.clone())?.run(own.clone()));
+    own.close_connections_with(closer);
 
-    own.close_connections_with(Closer::new(work_dir, epoch));
-    if let Some(predecessor) = &predecessor {
-        predecessor.close_connections_with(Closer::new(work_dir, epoch.saturating_sub(1)));
+    if let Some(earlier) = epoch.checked_sub(1) {
+        let closer = Closer::open(work_dir, earlier)?;
+        tasks.spawn(Reports::open(closer.clone())?.run(own.clone()));
+        if let Some(predecessor) = &predecessor {
+            predecessor.close_connections_with(closer);
+        }
     }
 
     let confirmer = Confirmer::new(own, predecessor);

@@ -133,6 +133,14 @@ impl Stage {
 
     /// Gives this Envoy the permissions that its successor's `inbounds` have.
     pub fn follow(&mut self, inbounds: BTreeMap<String, Bytes>) {
+        // No later denial would reach an inbound that the successor lacks.
+        if self.successor.has_taken_over {
+            let own = self.newest_inbounds().into_keys();
+            let gone = own.filter(|it| !inbounds.contains_key(it));
+            let gone = gone.filter(|it| !self.successor.removed.contains(it));
+            self.successor.removals.extend(gone);
+        }
+
         for (name, newest) in inbounds {
             let Some(accepted) = self.entries.get(&name).and_then(|it| it.accepted.as_ref()) else {
                 continue;
@@ -155,7 +163,15 @@ impl Stage {
 
     /// Whether Envoy has all that [`Stage::follow`] has given it.
     pub fn has_followed(&self) -> bool {
-        let mut names = self.successor.inbounds.keys();
-        self.successor.removals.is_empty() && names.all(|name| self.routes.is_answered(name))
+        let Successor {
+            inbounds,
+            removals,
+            removed,
+            ..
+        } = &self.successor;
+        let was_given_nothing = inbounds.is_empty() && removed.is_empty();
+        removals.is_empty()
+            && (was_given_nothing || self.stream.is_answered())
+            && inbounds.keys().all(|name| self.routes.is_answered(name))
     }
 }

@@ -20,9 +20,11 @@ use super::{
     routes::{Rejection, RouteServer},
 };
 use crate::first_use::wire::{
-    Any, LISTENER, ROUTES, Request, Resource, Response, Status, UNKNOWN_VERSION, WARMING_VERSION,
+    Any, CLUSTER, LISTENER, ROUTES, Request, Resource, Response, Status, UNKNOWN_VERSION,
+    WARMING_VERSION,
 };
 use bytes::Bytes;
+use ikada_envoy::OPA_CLUSTER;
 use ikada_listeners::{DrainReason, FILTER_CONFIG, Ids, Layout, RetiredChain, Support};
 use prost::Message;
 use std::{
@@ -124,6 +126,13 @@ pub(super) struct Stream {
     failed: BTreeSet<String>,
     /// The open connections by retirement, for the next sweep.
     connections: Option<BTreeMap<u64, u64>>,
+}
+
+impl Stream {
+    /// Whether Envoy is connected, and has answered the last listeners.
+    pub fn is_answered(&self) -> bool {
+        self.has_subscribed && self.unanswered.is_none()
+    }
 }
 
 pub struct Stage {
@@ -381,8 +390,14 @@ impl Stage {
     pub fn forward(&mut self, mut responses: Vec<Response>) -> Vec<Response> {
         let listeners = responses.extract_if(.., |response| response.type_url == LISTENER);
         self.stream.queue.extend(listeners);
+
+        // A draining chain still asks the evaluator, and would deny each request without it.
+        for clusters in responses.iter_mut().filter(|it| it.type_url == CLUSTER) {
+            clusters.removed.retain(|name| name != OPA_CLUSTER);
+        }
+
         self.routes.send(&mut responses);
-        while self.stream.has_subscribed && self.stream.unanswered.is_none() {
+        while self.stream.is_answered() {
             if let Some(name) = self.stream.failed.pop_first() {
                 self.fall_back(name, &mut responses);
             } else if let Some(name) = self.successor.removals.pop_first() {

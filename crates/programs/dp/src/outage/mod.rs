@@ -100,7 +100,7 @@ pub async fn first_plan(
     }
 
     // On a busy machine, the trial could use up the time that the control plane has to answer.
-    if first_use::is_asked_for(args, proxy) {
+    if first_use::is_asked_for(args, proxy) || last.plan.closes_connections {
         binary.library_error(dir.path()).await;
     }
 
@@ -145,6 +145,9 @@ async fn adapt_to_envoy(
         );
     }
 
+    if plan.closes_connections {
+        plan.closes_connections = binary.library_error(dir.path()).await.is_none();
+    }
     if first_use::applies_to(&plan.bootstrap()?.yaml)
         && let Some(error) = binary.library_error(dir.path()).await
     {

@@ -82,9 +82,9 @@ impl Writer {
         }
     }
 
-    /// Writes what has not been written, before a stop.
-    pub async fn flush(&self) {
-        let _ = timeout(FLUSH_TIMEOUT, self.save()).await;
+    /// Writes what has not been written. Returns false if the disk takes too long.
+    pub async fn flush(&self) -> bool {
+        timeout(FLUSH_TIMEOUT, self.save()).await.is_ok()
     }
 
     /// Returns the pause before the next write.
