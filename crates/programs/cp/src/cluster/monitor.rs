@@ -163,7 +163,7 @@ impl Monitor {
         *asked = Some(Instant::now());
     }
 
-    fn visibility(&self, world: &World) -> Visibility {
+    pub fn visibility(&self, world: &World) -> Visibility {
         let config = self.agreement.current();
         let view = self.leader_view();
         let zone = (config.mode != Mode::Global).then(|| config.zone.clone());

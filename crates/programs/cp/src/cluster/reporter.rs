@@ -21,7 +21,7 @@ use ikada_checks::{
     OpenPort, PathReport, Purpose, Validity,
 };
 use ikada_cluster::{ClusterNode, Relay, RelayedAnswer};
-use ikada_health::Survey;
+use ikada_health::{Survey, Visibility};
 use ikada_metrics::{CaState, Expiry};
 use ikada_model::{Key, Mode, now};
 use ikada_pki::token::unverified_claims;
@@ -486,6 +486,11 @@ impl ikada_api::Checker for Reporter {
         tokio::task::spawn_blocking(move || monitor.survey())
             .await
             .ok()
+    }
+
+    async fn visibility(&self) -> Visibility {
+        self.monitor.ask_leader().await;
+        self.monitor.visibility(&self.cluster.store().world())
     }
 
     async fn storage(&self) -> Vec<NodeStorage> {

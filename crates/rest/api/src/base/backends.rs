@@ -10,7 +10,7 @@ use ikada_api_types::{
     storage::NodeStorage,
     zone::{GlobalAccess, ProbeResult},
 };
-use ikada_health::Survey;
+use ikada_health::{Survey, Visibility};
 use ikada_model::Resource;
 use ikada_pki::token::{DataplaneClaims, ZoneClaims};
 use ikada_traffic::send::{Observation, Order};
@@ -138,6 +138,8 @@ pub trait Checker: Send + Sync + 'static {
     /// The health of all proxies and services. It is shared between callers, and in a large mesh it
     /// may be a few seconds old.
     async fn survey(&self) -> Option<Arc<Survey>>;
+    /// What this node can know about proxies, and which members' processes run.
+    async fn visibility(&self) -> Visibility;
     /// The disks and backups of the members that answer.
     async fn storage(&self) -> Vec<NodeStorage>;
 }

@@ -105,6 +105,13 @@ impl ApiState {
             ))),
         }
     }
+    /// It also shows the proxies of a member that has stopped as disconnected.
+    pub(crate) async fn visibility(&self) -> Visibility {
+        match &self.checker {
+            Some(checker) => checker.visibility().await,
+            None => self.own_visibility(),
+        }
+    }
     /// What the store alone says. It knows nothing about the other members' processes.
     pub(crate) fn own_visibility(&self) -> Visibility {
         let zone = (self.options.mode != Mode::Global).then(|| self.options.zone.clone());

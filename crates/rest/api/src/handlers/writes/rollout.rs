@@ -49,7 +49,8 @@ pub async fn get(call: Call) -> Result<Json<Rollout>, ApiError> {
     hide_unreadable(&call.caller, &mut rollout);
 
     if rollout.is_complete() {
-        let find = move || super::unconfirmed::warnings(&call, &call.world(), revision);
+        let visibility = call.state.visibility().await;
+        let find = move || super::unconfirmed::warnings(&call, &visibility, revision);
         let warnings = ikada_shares::spawn_blocking(find).await;
         rollout.warnings = warnings.map_err(|error| ApiError::internal(title::GET, error))?;
     }

@@ -2,7 +2,7 @@
 //! not connected, and those that cannot keep the promise of a denial.
 
 use crate::base::call::Call;
-use ikada_health::{ProxyHealth, denials::DenialLimit};
+use ikada_health::{ProxyHealth, Visibility, denials::DenialLimit};
 use ikada_model::{Dataplane, Kind, Resource};
 use ikada_policy::{legacy, selection};
 use ikada_world::World;
@@ -36,7 +36,8 @@ fn selects(world: &World, policy: &Resource, proxy: &Resource) -> bool {
 }
 
 /// Returns one warning for each reason.
-pub(super) fn warnings(call: &Call, world: &World, revision: u64) -> Vec<String> {
+pub(super) fn warnings(call: &Call, visibility: &Visibility, revision: u64) -> Vec<String> {
+    let world = &*call.world();
     let policies = changed_policies(world, revision);
     let is_permission = |policy: &&Arc<Resource>| {
         matches!(
@@ -51,7 +52,6 @@ pub(super) fn warnings(call: &Call, world: &World, revision: u64) -> Vec<String>
         first.any(|policy| selects(world, policy, proxy)) || of_mesh.next().is_some()
     };
 
-    let visibility = call.state.own_visibility();
     let mut limited = BTreeMap::<DenialLimit, Vec<&Resource>>::new();
     for proxy in world.list(Kind::Dataplane) {
         if !is_selected(&policies, proxy) {
