@@ -245,8 +245,12 @@ SUITES = {
     ),
     "changes": Suite(
         (AS_ROOT, *NAMESPACES, *FIREWALL),
-        full=(pytest("changes", seconds=60),),
-        short=(pytest("changes", "-m", "short", seconds=15),),
+        full=(pytest("changes", "-k", "not mariadb", seconds=90),),
+        short=(pytest("changes", "-m", "short", seconds=45),),
+    ),
+    "mariadb": Suite(
+        (AS_ROOT, *NAMESPACES, program("mariadbd", "mariadb-server")),
+        full=(pytest("changes/test_mariadb.py", seconds=30),),
     ),
     "conversion": Suite(
         (AS_ROOT, *NAMESPACES, *FIREWALL, program("iptables")),

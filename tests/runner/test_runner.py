@@ -89,6 +89,11 @@ class Queue(unittest.TestCase):
         ]
         self.assertEqual(list(report.summary())[-3:], expected)
 
+    def test_the_summary_says_why_a_test_failed(self) -> None:
+        script = "echo 'thread panicked at sync.rs:7:'; echo 'no zone'; seq 500; exit 1"
+        report = self.run_jobs(Job("sync", ["sh", "-c", script], ROOT))
+        self.assertIn("CAUSE sync: thread panicked at sync.rs:7: no zone 1 2 3", report.summary())
+
     def test_a_timeout_kills_the_other_process_groups_of_a_job(self) -> None:
         script = "set -m; sleep 600 & echo $!; wait"
         job = Job("hangs", ["bash", "-c", script], ROOT, timeout=3)

@@ -32,7 +32,6 @@ ROWS = dict(re.findall(r"^\| \*\*(.+?)\*\* \|(.+)$", (ROOT / PAGE).read_text(), 
 class Difference(StrEnum):
     SOURCE = "Source address"
     POLICIES = "Policies"
-    DENIED_TCP = "Denied TCP client"
     EXTERNAL = "External services"
     HEADERS = "Added headers"
     HEADER_CASE = "Header names"

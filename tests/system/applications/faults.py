@@ -144,8 +144,6 @@ def reloaded_clients(group: Group) -> Iterator[None]:
 @contextmanager
 def reloaded_servers(group: Group) -> Iterator[None]:
     concurrently(Machine.reload, group.mesh.servers)
-    for _, way in group.open_ways():
-        way.is_on_old_server = True
     for service in (seed.http for seed in group.seeds if seed.http.is_used):
         service.inbound_before_reload = service.inbound
     yield

@@ -132,7 +132,6 @@ class Way:
     conversation: Conversation
     # If a reload has left it with the client's old Envoy, this is what that Envoy knows.
     old_outbound: Outbound | None = None
-    is_on_old_server: bool = False
 
 
 class Call:
@@ -181,6 +180,8 @@ class Call:
         former = service.inbound_before_reload
         if not differences or not former:
             return differences
+        # The old Envoy still gets new permissions.
+        former = replace(former, is_denied=service.inbound.is_denied)
         situations = [replace(situation, inbound=former)]
         if self.direct.step is Step.CRASH and former != service.inbound:
             # The first attempts can pass one Envoy, and a retry can then be rejected by the other.
@@ -211,11 +212,7 @@ class Call:
 
     def expect_denial(self) -> None:
         for way in self.ways():
-            if self.service.inbound_before_reload:
-                self.abandon(way, Difference.RELOAD)
-            elif way.is_on_old_server:
-                tolerate(Difference.RELOAD)
-            elif way.conversation.arrival:
+            if way.conversation.arrival:
                 self.expect_closed(way, Difference.DENIAL)
 
 
@@ -283,7 +280,7 @@ class Seed:
         self.calls.append(call)
 
     def _call_in_vain(self, by_name: bool) -> None:
-        """The server may accept a denied client's connection, but must get none of its bytes."""
+        """The server must get no connection of a denied client."""
         service = self.tcp
         service.is_used = True
         self.history.append(f"the denied clients call {service.name}")
@@ -294,10 +291,8 @@ class Seed:
         # Each instance accepts in order, so a direct connection marks the end of its queue.
         for server in service.mesh.servers:
             with server.connect(server.address, service.port):
-                while (arrival := service.application.arrivals.get()).source != server.address:
-                    tolerate(Difference.DENIED_TCP)
-                    with contextlib.closing(arrival.end), contextlib.suppress(ConnectionError):
-                        assert not arrival.end.reader.read(1), f"{service.name} gets denied data"
+                arrival = service.application.arrivals.get()
+                assert arrival.source == server.address, f"{service.name} gets a denied client"
                 arrival.end.close()
 
     def finish(self) -> None:

@@ -10,9 +10,8 @@ from random import Random
 
 import pytest
 
-from tests.system.harness import HUB, Json, Machine, Process, dataplane, inbound
+from tests.system.harness import HUB, Json, Machine, Process, dataplane, inbound, wait_until_equal
 
-from .differences import Difference, tolerate
 from .mesh import FIRST_SEED, Mesh, external_service
 from .policies import Policies, passthrough
 
@@ -47,6 +46,25 @@ class Peer(Process):
         return self.read()
 
 
+def start_peers(folder: Path, connections: int) -> tuple[Mesh, dict[str, int], dict[str, Peer]]:
+    """Returns the mesh, the ports of its services, and the clients with their open connections."""
+    mesh = Mesh(folder, "server")
+    (server,) = mesh.servers
+    # Each service is named after its protocol.
+    ports = Peer(server).read()
+    for name, port in ports.items():
+        mesh.add_inbound(inbound(name, port, name, name=name))
+    mesh.write([server.dataplane])
+
+    # The first connections use cached addresses, so that they wait for a first use.
+    targets = [f"{name}={mesh.virtual_ip('meshservices', name)}" for name in ports]
+    targets = list(itertools.islice(itertools.cycle(targets), connections // 2))
+    clients = {client.name: Peer(client, *targets) for client in mesh.clients}
+    mesh.start()
+    assert not any(peer.closed() for peer in clients.values()), "connections did not open"
+    return mesh, ports, clients
+
+
 def harmless_resources(random: Random, services: list[Policies]) -> Iterator[Json]:
     """Yields each resource once in a random order, and then again with other values."""
     while True:
@@ -69,23 +87,11 @@ def test_connections_outlast_all_changes_until_a_denial(
 ):
     print(f"To repeat: IKADA_SEED={FIRST_SEED} .venv/bin/pytest '{request.node.nodeid}'")
     random = Random(FIRST_SEED)
-    mesh = Mesh(folder, "server")
-    (server,) = mesh.servers
-    # Each service is named after its protocol.
-    ports = Peer(server).read()
-    for name, port in ports.items():
-        mesh.add_inbound(inbound(name, port, name, name=name))
-    mesh.write([server.dataplane])
-    # The first connections use cached addresses, so that they wait for a first use.
-    targets = [f"{name}={mesh.virtual_ip('meshservices', name)}" for name in ports]
-    targets = list(itertools.islice(itertools.cycle(targets), connections // 2))
-    clients = {client.name: Peer(client, *targets) for client in mesh.clients}
-    mesh.start()
+    mesh, ports, clients = start_peers(folder, connections)
 
     def closed(count: int = 0) -> dict[str, dict[str, int]]:
         return {name: lost for name, peer in clients.items() if (lost := peer.closed(count))}
 
-    assert not closed(), "these connections did not open"
     services = [Policies(name, is_http=name != "tcp") for name in ports]
     stored: set[str] = set()
     losses = []
@@ -108,9 +114,36 @@ def test_connections_outlast_all_changes_until_a_denial(
 
     denied, allowed = random.sample(list(clients), 2)
     mesh.change([service.denial(denied) for service in services])
-    assert clients[denied].closed() == clients[denied].connections
-    assert sum(clients[denied].closed(SAMPLE).values()) == SAMPLE, "it has connected again"
-    # A denial drains the inbound for all clients, but the others can connect again.
-    if clients[allowed].closed():
-        tolerate(Difference.DRAIN)
-    assert not clients[allowed].closed(SAMPLE)
+    wait_until_equal(clients[denied].closed, clients[denied].connections, "it has no connection")
+    assert not clients[allowed].closed()
+
+
+@pytest.mark.sandbox(each=True)
+@pytest.mark.parametrize(
+    ("connections", "changes"), [pytest.param(30, 12, marks=pytest.mark.short), (1000, 100)]
+)
+def test_permissions_of_others_close_nothing_and_leave_nothing_behind(
+    hub: None, folder: Path, connections: int, changes: int
+):
+    mesh, ports, clients = start_peers(folder, connections)
+    (server,) = mesh.servers
+    services = [Policies(name, is_http=name != "tcp") for name in ports]
+
+    def footprint() -> tuple[int, int]:
+        """An edit costs more only if it replaces listeners, or if they gain chains."""
+        replaced = server.admin("/stats?filter=^listener_manager.listener_modified$")
+        listeners = server.admin("/config_dump?resource=dynamic_listeners")
+        return int(replaced.split()[1]), listeners.count("ikada.count_connections")
+
+    footprints = []
+    for number in range(changes):
+        # Each change denies one client, and allows the one before it again.
+        mesh.change([service.denial(f"stranger-{number:03}") for service in services])
+        footprints.append(footprint())
+        assert not any(peer.closed(SAMPLE) for peer in clients.values()), f"after change {number}"
+
+    assert not any(peer.closed() for peer in clients.values())
+    (replaced_first, chains_first), (replaced_last, chains_last) = footprints[0], footprints[-1]
+    # The sidecar may still remove what the start and the first change have left in each listener.
+    assert replaced_last - replaced_first < changes
+    assert 0 < chains_last <= chains_first

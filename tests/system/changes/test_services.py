@@ -1,44 +1,15 @@
-"""A change closes connections between services only if it may deny a client."""
+"""Changes of policies close no connection between services."""
 
-import socket
 from pathlib import Path
 
 import pytest
 
-from tests.system.harness import (
-    HUB,
-    Failure,
-    HubSidecar,
-    Json,
-    apps,
-    dataplane,
-    inbound,
-    resource,
-    wait_until,
-    wait_until_equal,
-)
-from tests.system.harness.hub import start_mtls_node
+from tests.system.harness import HUB, Failure, Json, apps, resource, wait_until, wait_until_equal
 
-from .streams import answer_or_echo, http_stream, is_open, statistic, tcp_stream, wait_for_drains
+from .mesh import PORTS, SERVER, Mesh, at_server, permission
+from .streams import is_open, statistic, tcp_stream, wait_for_drains
 
 pytestmark = pytest.mark.sandbox
-
-PORTS = {"web": 8000, "canary": 8001, "db": 8002, "replica": 8003}
-OUTBOUNDS = {"web": 10000, "db": 10002}
-SERVER = {"kind": "Dataplane", "name": "server"}
-
-
-def identity(client: str) -> Json:
-    return {"spiffeID": {"type": "Exact", "value": f"spiffe://default/{client}"}}
-
-
-def at_server(kind: str, name: str, conf: Json, **rule: object) -> Json:
-    return resource(kind, name, {"targetRef": SERVER, "rules": [{"default": conf} | rule]})
-
-
-def permission(action: str, client: str, **request: object) -> Json:
-    conf = {action: [identity(client) | request]}
-    return at_server("MeshTrafficPermission", f"{action}-{client}", conf)
 
 
 def service(name: str) -> Json:
@@ -62,86 +33,28 @@ def invalid_routes() -> Json:
     return resource("MeshProxyPatch", "invalid", {"targetRef": SERVER, "default": conf})
 
 
-class Mesh:
-    """mTLS is permissive, so each inbound has three filter chains."""
-
-    def __init__(self, folder: Path) -> None:
-        backend = {"name": "ca", "type": "builtin", "mode": "PERMISSIVE"}
-        mtls = {"enabledBackend": "ca", "backends": [backend]}
-        self.node = start_mtls_node(folder, "Disabled", mtls=mtls)
-        handlers = [answer_or_echo, answer_or_echo, apps.greet_and_echo, apps.greet_and_echo]
-        inbounds = list(map(apps.served_inbound, PORTS, PORTS.values(), handlers))
-        self.server = HubSidecar(self.node, dataplane("server", HUB, inbounds), "--hot-restart")
-        outbounds = [{"port": at, "tags": {"kuma.io/service": to}} for to, at in OUTBOUNDS.items()]
-        shop = [inbound("shop", 8010)]
-        client = dataplane("client", HUB, shop, outbound=outbounds, admin={"port": 9911})
-        self.client = HubSidecar(self.node, client)
-        self.node.apply_batch(self.server.dataplane, client, permission("allow", "shop"))
-        self.server.launch()
-        self.client.start()
-        self.server.wait_until_ready()
-        wait_until_equal(self.call, "200 web")
-
-    def connect(self, name: str) -> socket.socket:
-        return self.client.connect("127.0.0.1", OUTBOUNDS[name])
-
-    def call(self) -> str:
-        with self.connect("web") as stream:
-            return apps.call(stream)
-
-    def streams(self) -> list[socket.socket]:
-        return [http_stream(self.connect("web")), tcp_stream(self.connect("db"))]
-
-    def apply(self, *resources: Json) -> str:
-        output = self.node.apply_and_wait(*resources)
-        wait_for_drains(self.server, self.client)
-        return output
-
-    def delete(self, *resources: Json) -> None:
-        self.node.ctl("delete", "-f", self.node.write_resources(*resources), "--wait")
-        wait_for_drains(self.server, self.client)
-
-
 @pytest.fixture(scope="module")
 def mesh(hub: None, folder: Path) -> Mesh:
-    return Mesh(folder)
+    return Mesh(folder, "PERMISSIVE")
 
 
 @pytest.mark.short
 def test_allowing_other_clients_closes_nothing(mesh: Mesh) -> None:
-    streams = mesh.streams()
+    streams = mesh.client.streams()
     by_path = permission("allow", "cron", path={"type": "PathPrefix", "value": "/jobs"})
     for change in (permission("allow", "reports"), by_path):
         assert "drains" not in mesh.apply(change)
         assert all(map(is_open, streams))
-        streams += mesh.streams()
+        streams += mesh.client.streams()
     # A client without mTLS still finds its own chain.
     tcp_stream(mesh.client.connect(HUB, PORTS["db"]))
     assert statistic(mesh.server, r"^http\.localhost_.*\.rbac\.allowed$") >= 3
 
 
 @pytest.mark.short
-def test_a_denied_client_loses_its_connections_of_every_age(mesh: Mesh) -> None:
-    streams = mesh.streams()
-    slower = {"idleTimeout": "2h", "http": {"requestHeadersTimeout": "1m", "requestTimeout": "1m"}}
-    mesh.apply(at_server("MeshTimeout", "slower", slower))
-    streams += mesh.streams() + mesh.streams()
-    denial = permission("deny", "shop")
-    preview = mesh.node.ctl("diff", "-f", mesh.node.write_resources(denial), check=False)
-    assert "would drain connections, and then close them:\n  server (inbound:" in preview
-    output = mesh.apply(denial)
-    # On a busy machine the write does not wait for the answer.
-    assert "closes connections of server" in output or "it is unknown whether" in output
-    assert not any(map(is_open, streams))
-    assert mesh.call().startswith("403")
-    mesh.delete(denial)
-    assert mesh.call() == "200 web"
-
-
-@pytest.mark.short
 def test_routes_reach_open_connections_and_cut_no_stream(mesh: Mesh) -> None:
-    streams = mesh.streams()
-    kept_alive = mesh.connect("web")
+    streams = mesh.client.streams()
+    kept_alive = mesh.client.dial("web")
     assert apps.call(kept_alive, "/beta") == "200 web"
     beta = [{"path": {"type": "PathPrefix", "value": "/beta"}}]
     mesh.apply(route("MeshHTTPRoute", "web", "canary", matches=beta))
@@ -152,7 +65,7 @@ def test_routes_reach_open_connections_and_cut_no_stream(mesh: Mesh) -> None:
         route("MeshTCPRoute", "db", "replica"),
     ]
     mesh.apply(*moves)
-    streams += mesh.streams()
+    streams += mesh.client.streams()
     assert statistic(mesh.client, "^cluster.replica.upstream_cx_active$") == 1
     mesh.delete(*moves)
     wait_until(lambda: not {"canary", "replica"} & mesh.client.clusters(), "the clusters are gone")
@@ -161,7 +74,7 @@ def test_routes_reach_open_connections_and_cut_no_stream(mesh: Mesh) -> None:
 
 
 def test_a_first_fault_and_a_first_limit_apply_to_the_next_request(mesh: Mesh) -> None:
-    streams = mesh.streams()
+    streams = mesh.client.streams()
     kept_alive = mesh.client.connect(HUB, PORTS["web"])
     assert apps.call(kept_alive) == "200 web"
     abort = {"http": [{"abort": {"httpStatus": 418, "percentage": 100}}]}
@@ -179,13 +92,13 @@ def test_a_first_fault_and_a_first_limit_apply_to_the_next_request(mesh: Mesh) -
 
 
 def test_an_access_log_reaches_pooled_connections_and_the_old_chains_go(mesh: Mesh) -> None:
-    streams = mesh.streams()
+    streams = mesh.client.streams()
     file = mesh.server.home / "access.log"
     log = {"backends": [{"type": "File", "file": {"path": str(file)}}]}
     mesh.apply(at_server("MeshAccessLog", "file", log))
 
     def is_logged() -> bool:
-        assert mesh.call() == "200 web"
+        assert mesh.client.call() == "200 web"
         return "GET /" in file.read_text()
 
     def listeners_with_old_chains() -> int:
@@ -201,20 +114,20 @@ def test_an_access_log_reaches_pooled_connections_and_the_old_chains_go(mesh: Me
 
 
 def test_rejected_routes_are_reported_and_leave_the_listener_as_it_was(mesh: Mesh) -> None:
-    streams = mesh.streams()
+    streams = mesh.client.streams()
     log = {"backends": [{"type": "File", "file": {"path": "/dev/null"}}]}
     new_chain = at_server("MeshAccessLog", "discard", log)
     for change in ([invalid_routes()], [invalid_routes(), new_chain]):
         file = mesh.node.write_resources(*change)
         output = mesh.node.ctl("apply", "-f", file, "--wait", check=False, with_stderr=True)
         assert "cluster specifier plugin name: absent-plugin" in output
-        assert mesh.call() == "200 web"
+        assert mesh.client.call() == "200 web"
         mesh.delete(*change)
         assert all(map(is_open, streams))
 
 
 def test_after_a_failed_reload_changes_still_close_nothing(mesh: Mesh) -> None:
-    streams = mesh.streams()
+    streams = mesh.client.streams()
     mesh.node.apply_batch(invalid_routes())
     with pytest.raises(Failure, match="has rejected listeners that the old one serves"):
         mesh.server.reload()
@@ -234,4 +147,4 @@ def test_a_new_proxy_with_rejected_routes_is_not_ready(mesh: Mesh) -> None:
     assert (HUB, PORTS["web"]) not in mesh.server.listeners()
     mesh.node.delete_batch(invalid_routes())
     mesh.server.wait_until_ready()
-    wait_until_equal(mesh.call, "200 web")
+    wait_until_equal(mesh.client.call, "200 web")

@@ -90,8 +90,10 @@ def serve(service: str, handler: Handler = describe_request) -> int:
     return int(listener.getsockname()[1])
 
 
-def served_inbound(service: str, port: int, handler: Handler = describe_request) -> Json:
-    protocol = "tcp" if handler is greet_and_echo else "http"
+def served_inbound(
+    service: str, port: int, handler: Handler = describe_request, protocol: str = ""
+) -> Json:
+    protocol = protocol or ("tcp" if handler is greet_and_echo else "http")
     return inbound(service, port, protocol) | {
         "serviceAddress": "127.0.0.1",
         "servicePort": serve(service, handler),

@@ -108,9 +108,6 @@ class Mesh:
         for number, definition in enumerate(definitions):
             definition["networking"]["admin"] = {"port": 9910 + number}
             self.proxies[definition["name"]] = HubSidecar(self.cp, definition)
-        # A change of permissions drains the server's connections. Without a drain time, Envoy would
-        # close them in the middle of a call.
-        self.proxies["api"].command.append("--drain-time=4s")
         gateway = mesh_gateway("edge", {"port": EDGE, "protocol": "HTTP"})
         rule = {
             "matches": [{"path": {"type": "PathPrefix", "value": "/"}}],
