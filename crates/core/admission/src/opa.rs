@@ -480,7 +480,8 @@ fn problem(
         Policies::new(all, None).document(find)
     };
 
-    let checked = [false, true].map(|shadow| ikada_rego::check(&document, shadow));
+    let own = Document::of(policy.kind(), conf, find).modules;
+    let checked = [false, true].map(|shadow| ikada_rego::check_for(&document, shadow, &own));
     if let Some(why) = checked.iter().find_map(|it| it.as_ref().err()) {
         let names = Vec::from_iter(beside.iter().map(|(it, _)| format!("{:?}", it.name())));
         let with = if names.is_empty() {

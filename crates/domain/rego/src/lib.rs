@@ -14,7 +14,7 @@ pub use decision::Decision;
 pub use error::{DocumentError, EvaluationError, ResultError, WorkerError};
 pub use limits::{MAX_MEMORY, MAX_TIME, MAX_WAIT, STACK_BYTES};
 pub use request::{Peer, Request};
-pub use sandbox::{RegoSandbox, check, compile, decide, has_evaluator, install};
+pub use sandbox::{RegoSandbox, check, check_for, compile, decide, has_evaluator, install};
 
 use ikada_model::kinds::mesh_opa::{Document, Group, Module, package_of};
 use serde::{Deserialize, Serialize};

@@ -88,12 +88,27 @@ pub fn compile(
 /// The control plane could not provide the modules, one of them does not compile, or no worker has
 /// answered.
 pub fn check(document: &Document, shadow: bool) -> Result<Vec<String>, DocumentError> {
+    check_for(document, shadow, &document.modules)
+}
+
+/// Like [`check`], but it describes only the references in the `own` modules.
+///
+/// # Errors
+/// As for [`check`].
+pub fn check_for(
+    document: &Document,
+    shadow: bool,
+    own: &[Module],
+) -> Result<Vec<String>, DocumentError> {
+    let is_own = |module: &Module| own.iter().any(|it| it.source() == module.source());
     let mut all = Vec::new();
     for group in document.groups_of(shadow) {
         let modules = modules_of(document, &group)?;
         let warnings = compile(modules.clone(), OtherPackages::Missing)?;
         let warnings = warnings.map_err(|error| error.locate(&modules))?;
-        all.extend(warnings.undefined.iter().map(|it| it.describe(&modules)));
+        let undefined = warnings.undefined.iter();
+        let undefined = undefined.filter(|it| modules.get(it.module).is_some_and(is_own));
+        all.extend(undefined.map(|it| it.describe(&modules)));
     }
     Ok(all)
 }
