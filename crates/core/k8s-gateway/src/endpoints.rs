@@ -3,7 +3,11 @@
 use crate::{Id, Input, Type, backends::Port};
 use ikada_k8s_annotations::INJECTION;
 use ikada_k8s_resources::{Metadata, join, lenient};
-use ikada_model::{Kind, kinds::mesh_gateway::MAX_ENDPOINTS, labels::MESH};
+use ikada_model::{
+    Kind, Resource,
+    kinds::mesh_gateway::MAX_ENDPOINTS,
+    labels::{FORBIDDEN, MESH, PLAIN_TEXT},
+};
 use k8s_openapi::api::discovery::v1 as discovery;
 use serde::Deserialize;
 use serde_json::Value;
@@ -77,6 +81,11 @@ impl Slice {
     }
 }
 
+/// Whether a MeshService has a virtual IP. The plan depends on it.
+pub fn has_address(service: &Resource) -> bool {
+    service.status.parsed()["vips"][0].is_object()
+}
+
 impl Port<'_> {
     /// Whether a gateway of this mesh reaches the Service through sidecars.
     pub(crate) fn is_in_mesh(&self, input: Input<'_>, mesh: &str) -> bool {
@@ -90,6 +99,16 @@ impl Port<'_> {
         };
         let slices = input.objects.slices(&self.service);
         let mut all = slices.iter().flat_map(|slice| &slice.endpoints);
+        let forbids_plain_text = || {
+            let label = input.world.mesh(mesh).and_then(|it| it.label(PLAIN_TEXT));
+            label == Some(FORBIDDEN)
+        };
+        if self.is_called_through_sidecars(input, mesh)
+            && (forbids_plain_text() || all.clone().any(has_sidecar))
+        {
+            return true;
+        }
+
         let mut ready = all.clone().filter(|endpoint| endpoint.is_ready).peekable();
         if ready.peek().is_some() {
             return ready.any(has_sidecar);
@@ -98,6 +117,13 @@ impl Port<'_> {
         let namespace = input.objects.namespace(&self.service.namespace);
         let injection = namespace.and_then(|namespace| namespace.label(INJECTION.key));
         matches!(injection, Some("enabled" | "true")) || all.any(has_sidecar)
+    }
+
+    /// Whether its MeshService has an address, so that sidecars never call it in plain text.
+    fn is_called_through_sidecars(&self, input: Input<'_>, mesh: &str) -> bool {
+        let name = join(&self.service.name, &self.service.namespace);
+        let stored = input.world.find(Kind::MeshService, mesh, &name);
+        stored.is_some_and(|service| has_address(service))
     }
 
     /// Returns the ready endpoints of one address family, or the ClusterIP if they are too many.

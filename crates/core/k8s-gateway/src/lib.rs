@@ -29,6 +29,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
+pub use endpoints::has_address;
 pub use id::{Id, Type};
 pub use object::Object;
 pub use objects::Objects;

@@ -65,6 +65,11 @@ fn affects_plan(set: &ChangeSet) -> bool {
         .any(|change| match change.key().map(|key| key.kind) {
             Some(Kind::Mesh | Kind::MeshGateway) => true,
             Some(Kind::Dataplane) => change.before.is_none(),
+            Some(Kind::MeshService) => {
+                let [before, after] = [&change.before, &change.after]
+                    .map(|it| it.as_deref().is_some_and(ikada_k8s_gateway::has_address));
+                before != after
+            }
             _ => false,
         })
 }

@@ -76,6 +76,32 @@ fn a_backend_with_a_sidecar_or_the_label_of_a_mesh_gets_no_plain_text() {
 }
 
 #[test]
+fn a_gateway_gets_no_plain_text_where_sidecars_get_none() {
+    let resource =
+        |kind, mesh, name| Resource::new(Key::new(kind, mesh, name), Json::from_value(&json!({})));
+    let mut service = resource(Kind::MeshService, "default", "web.shop");
+    service.status = Json::from_value(&json!({"vips": [{"ip": "10.96.0.7"}]}));
+    let unready_sidecar = resource(Kind::Dataplane, "default", "web-b.shop");
+    let label = ("ikada.io/plain-text".to_owned(), "forbidden".to_owned());
+    let forbidding = resource(Kind::Mesh, "", "default").with_labels([label].into());
+    let gets_plain_text = |stored: &[&Resource]| {
+        let mut cluster = Cluster::example();
+        for resource in stored {
+            cluster.world = cluster.world.clone().with_resource((*resource).clone());
+        }
+        cluster.edit(&id(Type::EndpointSlice, "shop/web-1"), |slice| {
+            slice["endpoints"][1]["targetRef"] = json!({"kind": "Pod", "name": "web-b"});
+        });
+        !cluster.conf()["directBackends"][1].is_null()
+    };
+
+    assert!(!gets_plain_text(&[&service, &unready_sidecar]));
+    assert!(!gets_plain_text(&[&service, &forbidding]));
+    // The first sidecar of a rollout is not ready yet, so the Service is still outside the mesh.
+    assert!(gets_plain_text(&[&unready_sidecar]));
+}
+
+#[test]
 fn a_missing_ca_closes_what_it_protects() {
     let mut cluster = Cluster::example();
     cluster.delete(&id(Type::ConfigMap, "shop/ca"));

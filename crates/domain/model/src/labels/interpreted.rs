@@ -66,6 +66,7 @@ const TABLE: &[(&str, Setter)] = &[
     // These count only on a Mesh, and only for that mesh.
     (labels::SEMANTICS, Setter::Writer),
     (labels::DEFAULTS, Setter::Writer),
+    (labels::PLAIN_TEXT, Setter::Writer),
     ("ikada.io/http10", Setter::Writer),
     ("ikada.io/initial-policies", Setter::Writer),
     ("cross-mesh.ikada.io/", Setter::Writer),
