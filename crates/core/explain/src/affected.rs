@@ -6,8 +6,8 @@ use crate::{
     zone::{Zone, service_name},
 };
 use ikada_api_types::explain::{AffectedProxy, Impact, Verdict};
-use ikada_model::Key;
-use ikada_traffic::{Affected, Destination, Directory, Loss};
+use ikada_model::{Key, Kind};
+use ikada_traffic::{Affected, Destination, Directory, Loss, Unexamined};
 use ikada_world::World;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -103,6 +103,21 @@ fn losses<'i>(
     all
 }
 
+fn unexamined([before, after]: [&World; 2], impact: &Impact) -> Option<Unexamined> {
+    if impact.incomplete.is_empty() {
+        return None;
+    }
+
+    let changes = after.changes_since(before).policy;
+    let mut kinds = changes.iter().filter_map(|change| Some(change.key()?.kind));
+    let is_permission =
+        |kind| matches!(kind, Kind::MeshTrafficPermission | Kind::TrafficPermission);
+    Some(match kinds.any(is_permission) {
+        true => Unexamined::MayBeDenied,
+        false => Unexamined::MayFail,
+    })
+}
+
 impl Explainer {
     /// The calls of one mesh that the change between two worlds affects. `directory` has the mesh
     /// after the change, and the destinations before it.
@@ -132,6 +147,7 @@ impl Explainer {
                 .iter()
                 .map(|proxy| service_name(&proxy.resource))
                 .collect(),
+            unexamined: unexamined([before, after], impact),
             ..Affected::default()
         };
         let changed: HashMap<(&str, &str), &AffectedProxy> = impact

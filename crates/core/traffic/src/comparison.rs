@@ -43,12 +43,22 @@ pub struct Affected {
     pub losses: HashMap<usize, BTreeMap<Destination, Loss>>,
     /// The name that the preview has for each proxy's service.
     pub names: Vec<String>,
+    /// It is `None` if the preview has examined everything.
+    pub unexamined: Option<Unexamined>,
+}
+
+/// What a change may do to the calls that its preview has not examined. They all count as affected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unexamined {
+    MayFail,
+    /// The change has a permission, so a new denial may be what its author wants.
+    MayBeDenied,
 }
 
 impl Affected {
-    /// Whether a server or a zone proxy changes, so that the calls of any client may be affected.
+    /// Whether a server or a zone proxy may change, so that any client's calls may be affected.
     pub fn reaches_any_client(&self) -> bool {
-        !self.servers.is_empty() || self.zone_proxies
+        !self.servers.is_empty() || self.zone_proxies || self.unexamined.is_some()
     }
 
     fn changes_outbound(&self, client: usize, destination: &Destination) -> bool {
@@ -57,6 +67,11 @@ impl Affected {
                 .as_ref()
                 .is_none_or(|wanted| wanted.contains(destination))
         })
+    }
+
+    fn changes_server(&self, target: &Target) -> bool {
+        let mut inbounds = target.inbounds.iter();
+        inbounds.any(|(server, _)| self.servers.contains(server))
     }
 
     fn loss(&self, client: usize, destination: &Destination) -> Option<Loss> {
@@ -72,12 +87,10 @@ impl Affected {
     ) -> bool {
         let from = &directory.nodes[directory.proxies[client].node];
         let to = &directory.nodes[target.node];
-        self.changes_outbound(client, destination)
+        self.unexamined.is_some()
+            || self.changes_outbound(client, destination)
             || self.loss(client, destination).is_some()
-            || target
-                .inbounds
-                .iter()
-                .any(|(server, _)| self.servers.contains(server))
+            || self.changes_server(target)
             || (self.zone_proxies && (to.kind == NodeKind::External || to.zone != from.zone))
     }
 
@@ -101,6 +114,10 @@ impl Affected {
             })
             .min()
             .copied()
+            .or_else(|| {
+                let may_be_meant = self.unexamined == Some(Unexamined::MayBeDenied);
+                (may_be_meant && !self.changes_server(target)).then_some(Verdict::Unknown)
+            })
     }
 }
 

@@ -25,7 +25,7 @@ pub mod top;
 mod vanishing;
 mod zone_proxies;
 
-pub use comparison::{Affected, Comparison, MIN_CALLS};
+pub use comparison::{Affected, Comparison, MIN_CALLS, Unexamined};
 pub use destinations::{Destination, Destinations, stat_name};
 pub use directory::{Directory, Proxy, Target};
 pub use endpoints::{Endpoint, EndpointChange, Endpoints};

@@ -5,7 +5,7 @@ use ikada_api_types::unreachable::UnreachableCalls;
 use ikada_controllers::{ServiceOptions, settle};
 use ikada_explain::{Explainer, Scope};
 use ikada_model::{Key, Kind, Timestamp};
-use ikada_traffic::{Directory, Loss};
+use ikada_traffic::{Directory, Loss, Unexamined};
 use ikada_world::{Command, EntryMeta, Expect, Op, World};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
@@ -187,6 +187,35 @@ fn a_watch_knows_the_calls_to_a_deleted_service() {
             .map(move |(to, loss)| (client, to.name(), *loss))
     });
     assert_eq!(losses.collect::<Vec<_>>(), [("web", "a", Loss::All)]);
+}
+
+#[test]
+fn what_a_preview_has_not_examined_counts_as_affected() {
+    let before = allowed(&shop(true));
+    let directory = Directory::of(&before, "default", Some("default"));
+    let unexamined = |time_limit, change: &Value| {
+        let after = with(&before, [change.clone()]);
+        let explainer = Explainer {
+            time_limit,
+            ..Explainer::default()
+        };
+        let impact = explainer.impact(&before, &after, &ALL);
+        let affected = explainer.affected([&before, &after], &impact, "default", &directory);
+        affected.unexamined
+    };
+    let to_all = json!({"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "7s"}});
+    let timeout = policy("MeshTimeout", "short", json!({"to": [to_all]}));
+    let denial = permission("a-denial", &[("web", "Deny")]);
+
+    assert_eq!(unexamined(Duration::from_secs(600), &timeout), None);
+    assert_eq!(
+        unexamined(Duration::ZERO, &timeout),
+        Some(Unexamined::MayFail)
+    );
+    assert_eq!(
+        unexamined(Duration::ZERO, &denial),
+        Some(Unexamined::MayBeDenied)
+    );
 }
 
 #[test]

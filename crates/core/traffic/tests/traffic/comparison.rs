@@ -1,6 +1,6 @@
 use crate::world;
 use ikada_api_types::{explain::Verdict, watched_write::CallVerdict};
-use ikada_traffic::{Affected, Comparison, Directory, Loss, ProxyStats};
+use ikada_traffic::{Affected, Comparison, Directory, Loss, ProxyStats, Unexamined};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -78,6 +78,31 @@ fn verdict_of(mut comparison: Comparison, periods: [Counts; 3]) -> CallVerdict {
         ["api"]
     );
     calls[0].verdict
+}
+
+#[test]
+fn a_call_that_was_not_examined_is_judged_unless_its_denial_may_be_meant() {
+    let judge = |unexamined, after: Counts| {
+        let inbound = |name| json!([{"port": 80, "tags": {"kuma.io/service": name}}]);
+        let sidecars = ["api", "shop", "web"].map(|name| {
+            let networking = json!({"address": "10.0.0.1", "inbound": inbound(name)});
+            json!({"type": "Dataplane", "name": name, "networking": networking})
+        });
+        let affected = Affected {
+            unexamined: Some(unexamined),
+            names: ["api", "shop", "web"].map(str::to_owned).into(),
+            ..Affected::default()
+        };
+        let directory = Directory::of(&world(sidecars), "default", Some("east"));
+        let periods = [[1000, 0, 0], [100, 0, 0], after];
+        verdict_of(Comparison::new(directory, affected), periods) == CallVerdict::Worse
+    };
+
+    assert!(judge(Unexamined::MayFail, [100, 100, 0]));
+    assert!(judge(Unexamined::MayFail, [100, 0, 100]));
+    assert!(!judge(Unexamined::MayFail, [100, 0, 0]));
+    assert!(judge(Unexamined::MayBeDenied, [100, 100, 0]));
+    assert!(!judge(Unexamined::MayBeDenied, [100, 0, 100]));
 }
 
 #[test]

@@ -85,9 +85,9 @@ impl Calls {
                 .map(|proxy| proxy.id.mesh.as_str())
                 .chain(lost.map(|call| call.mesh.as_str()))
                 .collect();
-            if names.remove("") {
+            if names.remove("") || !impact.incomplete.is_empty() {
                 // An ingress or an egress serves every mesh, but a policy changes only what it does
-                // for the policy's mesh.
+                // for the policy's mesh. A proxy that was not compared may change too.
                 let is_written = |mesh: &&str| written.contains("") || written.contains(*mesh);
                 names.extend(
                     after
@@ -227,7 +227,8 @@ impl Calls {
                 .any(|mesh| mesh.comparison.affected().reaches_any_client());
         if !self.is_preview_complete {
             Some(
-                "Its preview is incomplete, so calls may be missing. `ikadactl diff` says why."
+                "Its preview is incomplete, so calls that vanish or are denied may be missing. \
+                 `ikadactl diff` says why."
                     .to_owned(),
             )
         } else if compared < sampled {
