@@ -13,6 +13,7 @@ use crate::{
 use ikada_k8s_annotations::{
     EGRESS, GATEWAY, IGNORE, INGRESS, INJECTED, INJECTION, MESH, gateway_kind,
 };
+use ikada_model::mesh::MeshServicesMode;
 use std::collections::BTreeMap;
 
 /// How the clients in the mesh reach a Service.
@@ -179,7 +180,19 @@ impl<'a> Members<'a> {
             && self.lacking().is_some()
             && !self.is_exempt()
             && self.could_have_sidecars()
-            && (self.standing(mesh) != Standing::Inside || self.service.is_headless())
+            && self.passes_through(mesh)
+    }
+
+    /// Whether calls can reach its Pods without a sidecar. If it has no Pod with one, only a
+    /// MeshService that all clients get can stop them.
+    fn passes_through(&self, mesh: MeshSummary) -> bool {
+        let lacks_mesh_service = matches!(
+            mesh.mode,
+            MeshServicesMode::Disabled | MeshServicesMode::ReachableBackends
+        );
+        self.standing(mesh) != Standing::Inside
+            || self.service.is_headless()
+            || lacks_mesh_service && self.with_sidecar.is_empty()
     }
 
     /// Names what lacks a sidecar. A Pod's owner stands for it, so that a rollout gives one Event.
@@ -200,7 +213,7 @@ impl<'a> Members<'a> {
         let lacking = self.lacking().filter(|_| !self.is_exempt())?;
         let name = self.mesh;
         let standing = self.standing(mesh);
-        let passes = standing != Standing::Inside || self.service.is_headless();
+        let passes = self.passes_through(mesh);
         let consequence = if !self.could_have_sidecars() {
             return None;
         } else if !passes && (self.serves_without_sidecar() || self.with_sidecar.is_empty()) {

@@ -1,6 +1,7 @@
 //! The choice of Services, the rules that differ from Kuma's, and that the cache never goes stale.
 
 mod adoption;
+mod plain_text;
 mod service_fields;
 mod switches;
 

@@ -115,7 +115,8 @@ fn of_plain_text(
     let fix = format!(
         "Recreate those Pods with a sidecar, or accept it with `kubectl -n {namespace} annotate \
          service {name} kuma.io/ignore=true`. The label `ikada.io/plain-text: forbidden` of the \
-         Mesh makes such calls fail."
+         Mesh makes such calls fail, if the Service has a ClusterIP and the mesh has \
+         `meshServices.mode: Exclusive`."
     );
     let subject = PlainTextService::subject(namespace, name);
     Cause::ServicePlainText.finding(Warning, subject, message, fix)

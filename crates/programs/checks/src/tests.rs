@@ -519,3 +519,30 @@ fn a_denial_that_a_kuma_zone_ignores_is_a_protection_gap() {
     assert!(gaps("kuma", "Prefix").is_empty());
     assert!(gaps("ikada", "Exact").is_empty());
 }
+
+#[test]
+fn a_service_that_is_called_in_plain_text_is_a_warning() {
+    use ikada_api_types::kubernetes::{KubernetesFacts, PlainTextService, SourceFacts};
+    let source = SourceFacts {
+        plain_text: vec![PlainTextService {
+            namespace: "shop".to_owned(),
+            name: "bare".to_owned(),
+            mesh: "default".to_owned(),
+        }],
+        ..SourceFacts::default()
+    };
+
+    let report = of_kubernetes(KubernetesFacts {
+        unreachable: None,
+        source: Some(source),
+    });
+
+    let [finding] = &report.findings[..] else {
+        panic!("{:?}", report.findings)
+    };
+    assert_eq!(finding.id, "service-plain-text");
+    assert_eq!(finding.severity, ikada_api_types::check::Severity::Warning);
+    assert_eq!(finding.subject, "service/bare in shop");
+    let remedy = "kubectl -n shop annotate service bare kuma.io/ignore=true";
+    assert!(finding.fix.contains(remedy), "{}", finding.fix);
+}

@@ -209,10 +209,18 @@ pub struct Cache {
     workloads: BTreeMap<Name, BTreeMap<Arc<str>, usize>>,
 }
 
-/// Whether sidecars take the calls to a Service's ClusterIP, by its stored MeshService.
-fn has_stored_address(world: &World, mesh: &str, (namespace, name): &Name) -> bool {
-    let stored = world.find(Kind::MeshService, mesh, &join(name, namespace));
-    stored.is_some_and(|service| service.status.parsed()["vips"][0].is_object())
+/// Whether sidecars take the calls to a Service's ClusterIP, by its stored MeshService. A mesh
+/// without MeshServices has the address in a label of the Service's Dataplanes.
+fn has_stored_address(world: &World, members: &Members<'_>, (namespace, name): &Name) -> bool {
+    let stored = |kind, name: &str| world.find(kind, members.mesh, &join(name, namespace));
+    if let Some(service) = stored(Kind::MeshService, name) {
+        return service.status.parsed()["vips"][0].is_object();
+    }
+
+    let label = format!("{}{name}", labels::CLUSTER_IP_PREFIX);
+    let pods = members.with_sidecar.iter();
+    pods.filter_map(|pod| stored(Kind::Dataplane, &pod.meta.name))
+        .any(|dataplane| dataplane.label(&label).is_some())
 }
 
 fn pod_source(pod: &Pod) -> Source {
@@ -329,7 +337,7 @@ impl Cache {
                 let members = &mut subject.members;
                 // A new leader learns it from the store.
                 members.was_inside |= !namespace.is_inside.contains_key(name)
-                    && has_stored_address(world, members.mesh, full);
+                    && has_stored_address(world, members, full);
                 standing = subject.standing();
                 let members = &subject.members;
                 is_inside = Some(standing == Standing::Inside && !members.with_sidecar.is_empty());

@@ -23,7 +23,7 @@ fn with_tls(world: World, target: Value, mode: &str) -> World {
     ))
 }
 
-fn namespace(injection: &str) -> Value {
+pub(super) fn namespace(injection: &str) -> Value {
     let labels = json!({"kuma.io/sidecar-injection": injection});
     object(
         "Namespace",
@@ -40,7 +40,7 @@ pub(super) fn web() -> Value {
 }
 
 /// A Pod of `web` for each letter: `m` with a sidecar and `p` without, in capitals if it is ready.
-fn pods(letters: &str) -> Vec<Value> {
+pub(super) fn pods(letters: &str) -> Vec<Value> {
     let of_letter = |(index, letter): (usize, char)| {
         let mut pod = pod(&format!("web-{index}"), json!({"app": "web"}));
         let ready = if letter.is_uppercase() {
@@ -57,23 +57,33 @@ fn pods(letters: &str) -> Vec<Value> {
     letters.chars().enumerate().map(of_letter).collect()
 }
 
-/// Who takes the calls to the ClusterIP of `web`, and the texts of the Events.
-fn outcome(world: &World, others: &[Value], letters: &str) -> (&'static str, String) {
-    let (cache, changes) = loaded(others.iter().chain(&pods(letters)), world);
-    let route = match cache.get(
-        &Key::new(Kind::MeshService, "default", "web.kuma-system"),
-        world,
-    ) {
+/// Moves objects from the system namespace into another.
+pub(super) fn within(namespace: &str, objects: &[Value]) -> Vec<Value> {
+    let text = json!(objects).to_string().replace("kuma-system", namespace);
+    serde_json::from_str(&text).unwrap()
+}
+
+/// Who takes the calls to the ClusterIP of `web`. The world must not have its MeshService.
+pub(super) fn route(cache: &Cache, world: &World, namespace: &str) -> &'static str {
+    let key = Key::new(Kind::MeshService, "default", &format!("web.{namespace}"));
+    match cache.get(&key, world) {
         Target::Present(present) if present.status.is_some() => "sidecars",
         Target::Present(_) => "kube-proxy, beside a MeshService",
         _ => "kube-proxy",
-    };
+    }
+}
+
+/// The [`route`] in an ordinary namespace, and the texts of the Events.
+fn outcome(world: &World, others: &[Value], letters: &str) -> (&'static str, String) {
+    let objects = within("shop", &[others, &pods(letters)].concat());
+    let (cache, changes) = loaded(&objects, world);
+    let route = route(&cache, world, "shop");
     let texts = changes.events.into_iter().map(|event| event.message);
     (route, texts.collect())
 }
 
 #[track_caller]
-fn assert_outcomes(world: &World, others: &[Value], rows: &[(&str, &str, &str)]) {
+pub(super) fn assert_outcomes(world: &World, others: &[Value], rows: &[(&str, &str, &str)]) {
     for (letters, route, warning) in rows {
         let (found, events) = outcome(world, others, letters);
         assert_eq!(found, *route, "{letters}");
