@@ -1,7 +1,9 @@
 //! `ikadactl` as a process against the real API over a store in memory: the corpus' `kumactl-get`
 //! and `kumactl-apply` cases, and a tour through the other commands.
 
+mod conversion;
 mod kubernetes;
+mod plain_text;
 mod support;
 
 use ikada_api::ApiOptions;

@@ -196,8 +196,8 @@ pub(super) fn list(planner: &mut Planner<'_>) {
         Kind::OPAPolicy,
     ] {
         for policy in world.list(kind) {
-            let what = "it is not rewritten, and it may name clusters or SPIFFE IDs that change. \
-                        Make it cover the old and the new ones";
+            let what = "its code is not rewritten, and it may name clusters or SPIFFE IDs that \
+                        change. Make it cover the old and the new ones";
             planner.traffic_change(&policy.key, what);
         }
     }

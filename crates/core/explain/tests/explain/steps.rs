@@ -16,6 +16,10 @@ fn read(bodies: &[Value]) -> Vec<Resource> {
 }
 
 fn plan_of(mesh: Value, bodies: &[Value]) -> Steps {
+    plan_with(mesh, bodies, false)
+}
+
+fn plan_with(mesh: Value, bodies: &[Value], accepts_changes: bool) -> Steps {
     let mesh = read(&[mesh]).remove(0);
     let all = read(bodies);
     let legacy = Plan::of(mesh.view::<Mesh>().unwrap(), &steps::legacy_input(&all));
@@ -23,7 +27,7 @@ fn plan_of(mesh: Value, bodies: &[Value]) -> Steps {
         home: Place::Zone("east".to_owned()),
         dns_domain: "mesh".to_owned(),
         service_port: 80,
-        accepts_changes: false,
+        accepts_changes,
     };
     steps::plan(&mesh, &all, &legacy, &options)
 }
@@ -254,4 +258,48 @@ fn a_successor_has_no_subset_where_labels_say_the_same() {
     );
     all.push(sidecar("backend-2", "backend", 4));
     assert_eq!(successor(&all)["targetRef"]["kind"], "MeshSubset");
+}
+
+#[test]
+fn a_provided_ca_outside_secrets_is_an_obstacle() {
+    let secret = json!({"secret": "root"});
+    let inline = json!({"inlineString": "PEM"});
+    for (cert, key) in [(&inline, &inline), (&secret, &inline), (&inline, &secret)] {
+        let mut mesh = mesh(true);
+        mesh["mtls"]["backends"][0] =
+            json!({"name": "ca", "type": "provided", "conf": {"cert": cert, "key": key}});
+
+        let planned = plan_of(mesh, &proxies());
+
+        assert!(planned.steps.is_empty());
+        let mut reasons = planned.obstacles.iter().map(|it| &it.reason);
+        assert!(reasons.any(|reason| reason.contains("`conf.key.secret`")));
+        let is_about_mesh = planned.obstacles.iter().all(|it| it.id.kind == "Mesh");
+        assert!(is_about_mesh, "{:?}", planned.obstacles);
+    }
+}
+
+#[test]
+fn an_imposed_module_does_not_join_the_program_of_a_team() {
+    let opa = |name: &str, target: &Value, rule: &str| {
+        let modules = json!([{"rego": {"inlineString": format!("package authz\n{rule}")}}]);
+        let spec = json!({"targetRef": target, "default": {"appendPolicies": modules}});
+        policy("MeshOPA", name, spec)
+    };
+    let by_tag = json!({"kind": "MeshSubset", "tags": {"kuma.io/service": "web"}});
+    let by_label = json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: "web"}});
+    let imposed = opa("imposed", &by_tag, "allow if count(input.parsed_path) < 3");
+    let own = opa("own", &by_label, "allow := true");
+    let mut all = Vec::from_iter(proxies().into_iter().map(with_workload));
+    all.push(imposed);
+    let alone = plan_with(mesh(true), &all, true);
+    assert_eq!(last_spec(&alone, "imposed")["targetRef"], by_label);
+
+    all.push(own);
+    let planned = plan_with(mesh(true), &all, true);
+
+    assert!(!planned.steps.is_empty(), "{planned:?}");
+    let mut changes = planned.steps.iter().flat_map(|step| &step.changes);
+    assert!(changes.all(|change| change.id.kind != "MeshOPA"));
+    assert!(planned.kept.iter().any(|it| it.id.name == "imposed"));
 }
