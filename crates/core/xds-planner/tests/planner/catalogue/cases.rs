@@ -37,7 +37,7 @@ pub(super) fn with_address(operation: Op, number: u8) -> Op {
     Op::Put(Put { status, ..put })
 }
 
-fn service(name: &str, number: u8) -> Op {
+pub(super) fn service(name: &str, number: u8) -> Op {
     let spec = json!({
         "selector": {"dataplaneTags": {"kuma.io/service": name}},
         "ports": [{"port": 80, "targetPort": 80, "appProtocol": "http"}],

@@ -5,6 +5,7 @@ mod cases;
 mod changes;
 mod kubernetes;
 mod multi_zone;
+mod shares;
 mod sidecar;
 
 use crate::{
