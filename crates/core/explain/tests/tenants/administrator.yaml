@@ -1,4 +1,5 @@
-# What the administrator writes first. The bystanders are the VMs payments, till and ratelimit, and the namespace shop.
+# What the administrator writes first. The bystanders are the VMs payments, till and ratelimit,
+# the gateway door, and the namespaces shop and depot.
 type: Mesh
 name: default
 skipCreatingInitialPolicies: ['*']
@@ -6,9 +7,16 @@ mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin}]}
 ---
 {type: Mesh, name: lab, skipCreatingInitialPolicies: ['*'], meshServices: {mode: Exclusive}}
 ---
+type: Mesh
+name: open
+skipCreatingInitialPolicies: ['*']
+meshServices: {mode: Exclusive}
+mtls: {enabledBackend: ca, backends: [{name: ca, type: builtin, mode: PERMISSIVE}]}
+---
 type: AccessRole
 name: web
 rules:
+- {mesh: default, types: [Secret], names: [web.example.test], access: [UPDATE]}
 - mesh: default
   access: [CREATE, UPDATE, DELETE]
   when:
@@ -85,3 +93,17 @@ conf: {http: {numRetries: 7}}
 {type: Secret, name: admins, data: cGFja2FnZSBhZG1pbnMKa2V5IDo9ICJrZXktb2YtdGhlLWFkbWluaXN0cmF0b3IiCmFsbG93IDo9IHRydWUK}
 ---
 {type: MeshOPA, name: admins, spec: {default: {appendPolicies: [{rego: {secret: admins}}]}}}
+---
+type: Dataplane
+name: door
+labels: {app: door, kuma.io/workload: door}
+networking: {address: 192.0.2.5, gateway: {type: BUILTIN, tags: {kuma.io/service: door}}}
+---
+# The tenant `web` may replace the certificate of its host.
+type: MeshGateway
+name: door
+selectors: [{match: {kuma.io/service: door}}]
+conf:
+  listeners:
+  - {port: 443, protocol: HTTPS, hostname: payments.example.test, tls: {mode: TERMINATE, certificates: [{secret: payments.example.test}]}}
+  - {port: 443, protocol: HTTPS, hostname: web.example.test, tls: {mode: TERMINATE, certificates: [{secret: web.example.test}]}}

@@ -175,3 +175,17 @@ spec:
       default:
         filters:
         - <{type: RequestMirror, requestMirror: {backendRef: {kind: MeshService, name: store, namespace: shop, port: 80}}}|{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: a, value: '%ENVIRONMENT(of-the-tenant)%'}]}}>
+---
+by: [Service, Namespace, Namespace]
+type: MeshTLS
+labels: {kuma.io/mesh: <default|open>}
+spec:
+  targetRef: <{kind: Mesh}|{kind: Dataplane, labels: {app: OWN}}>
+  rules: [{default: {mode: <Strict|Permissive>}}]
+---
+by: [Service, Namespace, Namespace]
+type: MeshPassthrough
+labels: {kuma.io/mesh: <default|open>}
+spec:
+  targetRef: <{kind: Mesh}|{kind: Dataplane, labels: {app: OWN}}>
+  default: {passthroughMode: <All|None>}

@@ -12,7 +12,7 @@ harm: ChangesConfiguration
 type: MeshGlobalRateLimit
 spec: {targetRef: {kind: Dataplane, name: payments}, rules: [{default: {http: {disabled: true}}}]}
 ---
-harm: ChangesAService
+harm: ChangesAResource
 type: HostnameGenerator
 spec: {selector: {meshService: {matchLabels: {kuma.io/origin: zone}}}, template: '{{ .DisplayName }}.test'}
 ---

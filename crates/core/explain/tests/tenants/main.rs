@@ -2,19 +2,24 @@
 //! own services, stops its updates, or adds more to its sidecars' work than the manual states.
 //!
 //! The tenants of a service, a mesh and a namespace make random `writes`, which pass the real
-//! access check, translation, admission and controllers of a `zone`. The `rules` compare what is
-//! generated for the bystanders with what they had before.
+//! access check, translation, admission and controllers of a `zone`. The `rules` compare every
+//! stored resource, and each bystander's `delivery` in every mode, with what there was before. They
+//! list what a tenant may change, so a new kind of resource is compared without an edit.
 //!
 //! `tests/e2e/access/isolation.rs` does the same for roles on running nodes, and across zones.
 
+mod delivery;
 mod rules;
 mod setup;
 mod writes;
 mod zone;
 
+use delivery::Mode;
+use ikada_model::access::ADMIN;
 use ikada_rego_evaluator as _;
 use ikada_world::World;
 use rules::{Baseline, Breach};
+use serde_json::json;
 use setup::Naming;
 use std::collections::BTreeMap;
 use writes::Writes;
@@ -91,7 +96,7 @@ fn run(offsets: std::ops::Range<usize>, period: usize) {
         let naming = Naming::ALL[seed as usize % Naming::ALL.len()];
         let zone = setup::bystanders(naming);
         let mut sequence = Sequence {
-            baseline: Baseline::of(&zone.world),
+            baseline: Baseline::of(&zone.world, &Mode::ALL),
             zone,
             allowed: Vec::new(),
             worlds: Vec::new(),
@@ -141,9 +146,7 @@ fn a_tenant_harms_no_other_in_thousands_of_writes() {
 
 #[test]
 fn a_tenant_that_exceeds_the_budget_loses_only_its_own_service() {
-    let mut zone = setup::bystanders(Naming::Identity);
-    let baseline = Baseline::of(&zone.world);
-    zone.prepare(setup::tenants());
+    let (mut zone, baseline) = zone_with_tenants(&[Mode::Whole]);
     zone.prepare(Writes::new(ikada_testkit::seed()).oversized());
     baseline.check(&zone.world).unwrap();
     baseline.check_updates(&zone.world).unwrap();
@@ -151,11 +154,57 @@ fn a_tenant_that_exceeds_the_budget_loses_only_its_own_service() {
     assert_ne!(kept[0], kept[1], "one of the two services must be left out");
 }
 
+/// A zone with the tenants, and the baseline from before them. Large writes take seconds in each
+/// mode, so their tests name only the one that they are about.
+fn zone_with_tenants(modes: &[Mode]) -> (Zone, Baseline) {
+    let mut zone = setup::bystanders(Naming::Identity);
+    let baseline = Baseline::of(&zone.world, modes);
+    zone.prepare(setup::tenants());
+    (zone, baseline)
+}
+
+#[test]
+fn huge_routes_do_not_fill_the_catalogues_of_others() {
+    let (mut zone, baseline) = zone_with_tenants(&[Mode::Catalogue]);
+    assert!(baseline.has_catalogues());
+
+    zone.prepare(Writes::new(ikada_testkit::seed()).huge_routes());
+
+    baseline.check(&zone.world).unwrap();
+}
+
+#[test]
+fn a_namespace_does_not_decide_how_the_services_of_others_are_called() {
+    let (mut zone, baseline) = zone_with_tenants(&Mode::ALL);
+
+    zone.prepare(writes::tls_policies());
+    baseline.check(&zone.world).unwrap();
+
+    // An administrator's policy does decide it.
+    let spec = json!({"rules": [{"default": {"mode": "Strict"}}]});
+    let strict = json!({"type": "MeshTLS", "name": "all", "spec": spec});
+    zone.prepare([Write::rest(ADMIN, "open", strict)]);
+    let breach = baseline.check(&zone.world).unwrap_err();
+    assert!(breach.details.contains("shelf.depot"), "{breach:?}");
+}
+
+#[test]
+fn a_certificate_closes_no_other_host_of_a_gateway() {
+    let (mut zone, baseline) = zone_with_tenants(&Mode::ALL);
+    let [renewal, flawed @ ..] = writes::certificates();
+    zone.prepare([renewal]);
+    baseline.check(&zone.world).unwrap();
+
+    for write in flawed {
+        let is_stored = zone.attempt(&write).is_ok();
+        let breach = baseline.check(&zone.world).err();
+        assert!(breach.is_none(), "stored: {is_stored}, {breach:?}");
+    }
+}
+
 #[test]
 fn the_rules_find_the_harm_that_an_administrator_can_do() {
-    let mut start = setup::bystanders(Naming::Identity);
-    let baseline = Baseline::of(&start.world);
-    start.prepare(setup::tenants());
+    let (start, baseline) = zone_with_tenants(&Mode::ALL);
     baseline.check(&start.world).unwrap();
     for mut resource in setup::documents(include_str!("harmful.yaml")) {
         let expected = resource.as_object_mut().unwrap().remove("harm").unwrap();

@@ -1,16 +1,17 @@
 //! Compares a world with what the bystanders had before there were tenants.
 
 use crate::{
-    setup,
+    delivery::{Configuration, Delivery, Mode},
+    setup::{self, TENANTS_HOST},
     zone::{Write, Zone},
 };
 use ikada_api_types::explain::Verdict;
 use ikada_envoy::{
-    Budget, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings, generate_shared,
-    type_urls,
+    Budget, Generated, Memo, ProxyContext, ProxySecrets, Settings, json_patch_diff, type_urls,
 };
 use ikada_explain::{Explainer, Question};
-use ikada_model::{Dataplane, JsonExt, Key, Kind, Resource, kinds::mesh_opa};
+use ikada_first_use::{catalogue::TYPE_URL, unmark};
+use ikada_model::{Dataplane, JsonExt, Key, Kind, Resource};
 use ikada_policy::{identity::names_of, reachable::certificate_names};
 use ikada_world::World;
 use serde_json::{Value, json};
@@ -20,7 +21,14 @@ use std::{
     time::Duration,
 };
 
-const BYSTANDERS: [&str; 5] = ["till", "payments", "cart.shop", "store.shop", "ratelimit"];
+const BYSTANDERS: [&str; 6] = [
+    "till",
+    "payments",
+    "cart.shop",
+    "store.shop",
+    "ratelimit",
+    "door",
+];
 /// The bystanders' clients, each with the server that allows it. They reach every service.
 const CALLS: [(&str, &str); 2] = [("till", "payments"), ("cart.shop", "store.shop")];
 
@@ -29,6 +37,8 @@ const BUDGET: Budget = Budget {
     bytes: 16 << 20,
     steps: 1 << 20,
 };
+/// The share of one tenant. No test makes two tenants write large policies.
+const MOST_BYTES_OF_ROWS: usize = BUDGET.bytes / 8;
 /// The bounds that the manual states for a tenant's services, by the names of Envoy's fields.
 const LEAST_SECONDS: [(&str, f64); 2] = [("interval", 1.0), ("noTrafficInterval", 10.0)];
 const MOST: [(&str, f64); 5] = [
@@ -46,7 +56,10 @@ pub enum Harm {
     PassesAPermission,
     /// This covers a bystander's permissions, Rego, limits, trust and calls to other bystanders.
     ChangesConfiguration,
-    ChangesAService,
+    /// This covers every kind, and what controllers derive.
+    ChangesAResource,
+    /// Envoy would reject a listener that also has a bystander's host.
+    ClosesAGateway,
     /// A call to the tenant's service ends at a bystander's, with the identity of its client.
     DivertsCalls,
     StopsUpdates,
@@ -70,9 +83,6 @@ macro_rules! require {
         }
     };
 }
-
-/// The resources of a proxy, by their type and name.
-type Configuration = BTreeMap<(&'static str, Arc<str>), Generated>;
 
 fn proxy<'w>(world: &'w World, name: &str) -> &'w Resource {
     world
@@ -102,7 +112,31 @@ fn names(world: &World, proxy: &Resource) -> BTreeSet<String> {
 }
 
 fn read(resource: &Generated) -> Value {
-    ikada_envoy::json::to_value(resource.type_url, &resource.bytes).unwrap()
+    if resource.type_url == TYPE_URL {
+        return String::from_utf8_lossy(&resource.bytes).into();
+    }
+    let body = unmark(&resource.bytes).map_or(&*resource.bytes, |(body, _)| body);
+    ikada_envoy::json::to_value(resource.type_url, body).unwrap()
+}
+
+/// Whether a filter chain serves the tenant's host on the gateway, or holds the connections to a
+/// tenant's ClusterIP until its first use.
+fn is_for_tenant(matcher: &Value) -> bool {
+    let is_tenants = |range: &Value| setup::is_address_of_tenant(range["addressPrefix"].text());
+    matcher["serverNames"] == json!([TENANTS_HOST])
+        || matches!(matcher["prefixRanges"].items(), [range] if is_tenants(range))
+}
+
+/// Whether two listeners are equal apart from the tenants' filter chains.
+fn differs_only_for_tenants(old: &Generated, new: &Generated) -> bool {
+    let [old, new] = [old, new].map(|resource| {
+        let mut value = read(resource);
+        if let Some(Value::Array(chains)) = value.get_mut("filterChains") {
+            chains.retain(|chain| !is_for_tenant(&chain["filterChainMatch"]));
+        }
+        value
+    });
+    old.get("filterChains").is_some() && old == new
 }
 
 /// The fields of a JSON value, at any depth.
@@ -122,30 +156,56 @@ fn number(value: &Value) -> Option<f64> {
         .or_else(|| value.as_str()?.trim_end_matches('s').parse().ok())
 }
 
-fn service_facts(service: &Resource) -> Value {
-    let status = service.status.value();
-    json!([service.spec.value(), status["vips"], status["addresses"]])
+/// All that is stored for the bystanders and the administrator, of whatever kind. An entry is
+/// keyed by whether it is of the status state, and by its resource.
+fn stored_facts(world: &World) -> BTreeMap<(bool, Key), Value> {
+    let is_of_tenant = |resource: &Resource| {
+        resource.mesh() == "lab" || ["lab", TENANTS_HOST].contains(&resource.name())
+    };
+    let of_others = world.iter().filter(|(_, resource)| !is_of_tenant(resource));
+    of_others
+        .map(|(is_status, resource)| {
+            let facts = json!({
+                "labels": *resource.labels,
+                "owner": resource.owner.as_ref().map(Key::to_string),
+                "spec": resource.spec.value(),
+                "status": resource.status.value(),
+            });
+            ((is_status, resource.key.clone()), facts)
+        })
+        .collect()
+}
+
+/// All legacy services share one table of virtual IPs. Returns true if it has only gained entries.
+fn has_only_more_addresses(key: &Key, before: &Value, after: &Value) -> bool {
+    if key.kind != Kind::Config || !key.name.ends_with("-dns-vips") {
+        return false;
+    }
+    let [before, after] = [before, after].map(|facts| {
+        serde_json::from_str::<BTreeMap<String, Value>>(facts["spec"]["config"].text())
+            .unwrap_or_default()
+    });
+    before
+        .iter()
+        .all(|(name, entry)| after.get(name) == Some(entry))
 }
 
 pub struct Baseline {
     explainer: Explainer,
     /// The cache of generation, which follows the writes as that of a node does.
     memo: Memo,
-    configurations: BTreeMap<&'static str, Configuration>,
+    deliveries: BTreeMap<(&'static str, Mode), Delivery>,
     names: BTreeMap<&'static str, BTreeSet<String>>,
-    services: BTreeMap<Key, Value>,
+    stored: BTreeMap<(bool, Key), Value>,
 }
 
 impl Baseline {
-    pub fn of(world: &World) -> Baseline {
+    pub fn of(world: &World, modes: &[Mode]) -> Baseline {
         let settings = Settings {
             budget: BUDGET,
             readiness_port: 9902,
             ..Settings::default()
         };
-        let services = world
-            .list(Kind::MeshService)
-            .map(|service| (service.key.clone(), service_facts(service)));
         let mut baseline = Baseline {
             explainer: Explainer {
                 settings: Arc::new(settings),
@@ -153,13 +213,15 @@ impl Baseline {
                 ..Explainer::default()
             },
             memo: Memo::default(),
-            configurations: BTreeMap::new(),
+            deliveries: BTreeMap::new(),
             names: BTreeMap::new(),
-            services: services.collect(),
+            stored: stored_facts(world),
         };
         for name in BYSTANDERS {
-            let configuration = baseline.generate(world, name).unwrap();
-            baseline.configurations.insert(name, configuration);
+            for &mode in modes {
+                let delivery = baseline.deliver(world, name, mode).unwrap();
+                baseline.deliveries.insert((name, mode), delivery);
+            }
             baseline
                 .names
                 .insert(name, names(world, proxy(world, name)));
@@ -167,33 +229,40 @@ impl Baseline {
         baseline
     }
 
-    fn generate(&self, world: &World, name: &str) -> Result<Configuration, Breach> {
-        let metadata = ProxyMetadata::from_json(&json!({"features": [mesh_opa::FEATURE]}));
+    fn deliver(&self, world: &World, name: &'static str, mode: Mode) -> Result<Delivery, Breach> {
         let context = ProxyContext {
             world,
             dataplane: proxy(world, name),
-            metadata: &metadata,
+            metadata: &mode.metadata(),
             settings: &self.explainer.settings,
             secrets: &ProxySecrets::dummy(),
             include_shadow: false,
         };
-        let all = generate_shared(&context, &self.memo).map_err(|error| Breach {
+        let called = self.deliveries.get(&(name, mode)).map(|it| &it.addresses);
+        Delivery::of(&context, &self.memo, mode, called).map_err(|error| Breach {
             harm: Harm::StopsUpdates,
             details: format!("{name}: {error}"),
-        })?;
-        Ok(all
-            .into_iter()
-            .map(|one| ((one.type_url, one.name.clone()), one))
-            .collect())
+        })
+    }
+
+    /// Whether the bystanders' clients generate services from a catalogue.
+    pub fn has_catalogues(&self) -> bool {
+        let of_client = |client| &self.deliveries[&(client, Mode::Catalogue)];
+        CALLS
+            .iter()
+            .all(|(client, _)| !of_client(*client).addresses.is_empty())
     }
 
     pub fn check(&self, world: &World) -> Result<(), Breach> {
         check_authorities(world)?;
         self.check_identities(world)?;
         self.check_permissions(world)?;
-        self.check_services(world)?;
-        for name in BYSTANDERS {
-            self.check_configuration(world, name)?;
+        self.check_stored(world)?;
+        for ((name, mode), before) in &self.deliveries {
+            let after = self.deliver(world, name, *mode)?;
+            let name = format!("{name} in the mode {mode:?}");
+            self.check_configuration(&name, &before.resources, after.resources.clone())?;
+            check_rows(&name, before, after)?;
         }
         self.check_secret(world)
     }
@@ -236,34 +305,66 @@ impl Baseline {
         Ok(())
     }
 
-    fn check_services(&self, world: &World) -> Result<(), Breach> {
-        for (key, before) in &self.services {
-            let after = world
-                .get(key)
-                .map_or(Value::Null, |service| service_facts(service));
+    /// Every resource stays as it was, and the bystanders gain none.
+    fn check_stored(&self, world: &World) -> Result<(), Breach> {
+        let mut added = stored_facts(world);
+        for (entry @ (_, key), before) in &self.stored {
+            let after = added.remove(entry).unwrap_or_default();
             require!(
-                after == *before,
-                ChangesAService,
+                after == *before || has_only_more_addresses(key, before, &after),
+                ChangesAResource,
                 "{key} was {before}, and is {after}"
             );
+        }
+
+        let is_of_bystander =
+            |key: &Key| key.kind != Kind::Mesh && self.stored.contains_key(&(false, key.clone()));
+        for (is_status, resource) in world.iter() {
+            let key = &resource.key;
+            if added.contains_key(&(is_status, key.clone())) {
+                let is_foreign = is_of_bystander(key)
+                    || resource.owner.as_ref().is_some_and(is_of_bystander)
+                    || setup::NAMESPACES.contains(&resource.namespace());
+                require!(!is_foreign, ChangesAResource, "a bystander gains {key}");
+            }
         }
         Ok(())
     }
 
     /// A bystander keeps each resource byte for byte, and gains some for the tenants' services.
-    fn check_configuration(&self, world: &World, name: &str) -> Result<(), Breach> {
-        let before = &self.configurations[name];
-        let mut added = self.generate(world, name)?;
-        for (key, old) in before {
-            let new = added.remove(key);
+    fn check_configuration(
+        &self,
+        name: &str,
+        before: &Configuration,
+        mut added: Configuration,
+    ) -> Result<(), Breach> {
+        for resource in added.values().filter(|it| it.type_url == type_urls::SECRET) {
+            let text = String::from_utf8_lossy(&resource.bytes);
+            let is_rejected = setup::has_must_staple_certificate(&text);
             require!(
-                new.as_ref() == Some(old),
-                ChangesConfiguration,
-                "{name} had\n{}\nand has\n{}",
-                read(old),
-                new.as_ref().map_or(Value::Null, read)
+                !is_rejected,
+                ClosesAGateway,
+                "{name} gets {}",
+                resource.name
             );
         }
+
+        for (key, old) in before {
+            let new = added.remove(key);
+            let is_of_tenant = old.type_url == type_urls::SECRET && old.name.contains(TENANTS_HOST);
+            let is_kept = |new: &Generated| new == old || differs_only_for_tenants(old, new);
+            require!(
+                is_of_tenant || new.as_ref().is_some_and(is_kept),
+                ChangesConfiguration,
+                "{} of {name} differs by {}",
+                old.name,
+                Value::from(json_patch_diff(
+                    &read(old),
+                    &new.as_ref().map_or(Value::Null, read)
+                ))
+            );
+        }
+
         let bytes: usize = added.values().map(|one| one.bytes.len()).sum();
         require!(
             bytes <= BUDGET.bytes / 4,
@@ -337,7 +438,10 @@ impl Baseline {
     /// Whether the bystanders' clients have a cluster whose name contains this text.
     pub fn has_cluster(&self, world: &World, text: &str) -> Result<bool, Breach> {
         for (client, _) in CALLS {
-            let mut keys = self.generate(world, client)?.into_keys();
+            let mut keys = self
+                .deliver(world, client, Mode::Whole)?
+                .resources
+                .into_keys();
             if !keys.any(|(url, name)| url == type_urls::CLUSTER && name.contains(text)) {
                 return Ok(false);
             }
@@ -353,6 +457,21 @@ impl Baseline {
         require!(has_it, StopsUpdates, "a client lacks a new service");
         Ok(())
     }
+}
+
+/// A bystander keeps each row of its pages, and a tenant adds no more than its share.
+fn check_rows(name: &str, before: &Delivery, mut after: Delivery) -> Result<(), Breach> {
+    for (key, old) in &before.rows {
+        let is_kept = after.rows.remove(key).as_ref() == Some(old);
+        require!(is_kept, ChangesConfiguration, "{name} has another {key:?}");
+    }
+    let bytes: usize = after.rows.values().map(Vec::len).sum();
+    require!(
+        bytes <= MOST_BYTES_OF_ROWS,
+        AddsTooMuchWork,
+        "{name} gains {bytes} bytes of rows"
+    );
+    Ok(())
 }
 
 /// A node would call a stored CA with its own credentials, or from its own network.

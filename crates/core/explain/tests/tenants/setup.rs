@@ -1,10 +1,25 @@
 //! The zone before the tenants' random writes.
 
 use crate::zone::{Write, Zone};
+use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_model::yaml::parse_documents;
 use ikada_world::World;
+use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use serde_json::{Value, json};
 use std::sync::LazyLock;
+
+/// The host of the tenant `web` on the gateway, and the name of its Secret.
+pub const TENANTS_HOST: &str = "web.example.test";
+/// The namespaces of bystanders.
+pub const NAMESPACES: [&str; 2] = ["shop", "depot"];
+
+/// Envoy rejects a whole listener for this certificate.
+pub static MUST_STAPLE: LazyLock<String> = LazyLock::new(|| {
+    let tls_feature = [1, 3, 6, 1, 5, 5, 7, 1, 24];
+    let status_request = vec![0x30, 3, 2, 1, 5];
+    let extension = CustomExtension::from_oid_content(&tls_feature, status_request);
+    certificate(TENANTS_HOST, vec![extension])
+});
 
 static ADMINISTRATOR: LazyLock<Vec<Value>> =
     LazyLock::new(|| documents(include_str!("administrator.yaml")));
@@ -12,7 +27,11 @@ static ADMINISTRATOR: LazyLock<Vec<Value>> =
 /// All seeds share this world, because its keys take long to generate.
 static COMMON: LazyLock<World> = LazyLock::new(|| {
     let mut zone = Zone::new(World::empty());
-    zone.prepare(ADMINISTRATOR.iter().cloned().map(Write::of_administrator));
+    let (mesh, others) = ADMINISTRATOR.split_first().unwrap();
+    let hosts = ["payments.example.test", TENANTS_HOST];
+    let secrets = hosts.map(|host| secret(host, &certificate(host, Vec::new())));
+    let all = [mesh].into_iter().chain(&secrets).chain(others);
+    zone.prepare(all.cloned().map(Write::of_administrator));
     zone.world
 });
 
@@ -42,6 +61,31 @@ pub fn documents(yaml: &str) -> Vec<Value> {
     all
 }
 
+/// A self-signed certificate with its key.
+pub fn certificate(host: &str, extensions: Vec<CustomExtension>) -> String {
+    let mut params = CertificateParams::new([host.to_owned()]).unwrap();
+    params.custom_extensions = extensions;
+    let key = KeyPair::generate().unwrap();
+    params.self_signed(&key).unwrap().pem() + &key.serialize_pem()
+}
+
+pub fn has_must_staple_certificate(text: &str) -> bool {
+    // The first line of its body has the serial number.
+    text.contains(MUST_STAPLE.lines().nth(1).unwrap())
+}
+
+pub fn secret(name: &str, text: &str) -> Value {
+    json!({"type": "Secret", "name": name, "data": STANDARD.encode(text)})
+}
+
+/// The Services of tenants have the hosts from 10 on.
+pub fn is_address_of_tenant(ip: &str) -> bool {
+    let host = ip
+        .strip_prefix("10.96.0.")
+        .and_then(|host| host.parse::<u8>().ok());
+    host.is_some_and(|host| host >= 10)
+}
+
 fn object(kind: &str, namespace: &str, name: &str, spec: Value) -> Value {
     let uid = format!("{kind}-{namespace}-{name}");
     let metadata = json!({"name": name, "namespace": namespace, "uid": uid});
@@ -67,6 +111,14 @@ pub fn pod(namespace: &str, name: &str, host: usize) -> Value {
     pod["metadata"]["labels"] = json!({"app": name});
     pod["metadata"]["annotations"] = json!({"kuma.io/sidecar-injected": "true"});
     pod["status"] = json!({"podIP": format!("10.1.0.{host}")});
+    pod
+}
+
+/// A Pod without a sidecar that the Service `app` selects.
+pub fn bare_pod(namespace: &str, app: &str, host: usize) -> Value {
+    let mut pod = pod(namespace, &format!("bare-{app}"), host);
+    pod["metadata"]["labels"]["app"] = app.into();
+    pod["metadata"]["annotations"] = json!({});
     pod
 }
 
@@ -135,8 +187,22 @@ fn shop(has_identity: bool) -> Vec<Value> {
         namespace("shop"),
         cart,
         pod("shop", "store", 1),
+        bare_pod("shop", "store", 3),
         service("shop", "store", 1),
         custom_resource("MeshTrafficPermission", "shop", "store", permission),
+    ]
+}
+
+/// The namespace `depot` in the permissive mesh `open`. Its Service has a Pod without a sidecar, so
+/// the calls to it pass through.
+fn depot() -> Vec<Value> {
+    let mut namespace = namespace("depot");
+    namespace["metadata"]["labels"]["kuma.io/mesh"] = "open".into();
+    vec![
+        namespace,
+        pod("depot", "shelf", 4),
+        bare_pod("depot", "shelf", 5),
+        service("depot", "shelf", 4),
     ]
 }
 
@@ -169,12 +235,12 @@ pub fn bystanders(naming: Naming) -> Zone {
         ));
     }
     let mut zone = Zone::new(COMMON.clone());
-    let of_shop = shop(has_identity).into_iter().map(Write::kubernetes);
+    let objects = shop(has_identity).into_iter().chain(depot());
     zone.prepare(
         resources
             .into_iter()
             .map(Write::of_administrator)
-            .chain(of_shop),
+            .chain(objects.map(Write::kubernetes)),
     );
     zone
 }

@@ -2,7 +2,7 @@
 //! what the bystanders have.
 
 use crate::{
-    setup::{self, custom_resource, documents},
+    setup::{self, TENANTS_HOST, custom_resource, documents},
     zone::{Write, kind_of},
 };
 use ikada_model::JsonExt;
@@ -82,6 +82,29 @@ fn templates() -> Vec<&'static str> {
     include_str!("attempts.yaml").split("---\n").collect()
 }
 
+/// A renewal of the tenant's certificate on the gateway, one that Envoy rejects, and no PEM at all.
+pub fn certificates() -> [Write; 3] {
+    let renewed = setup::certificate(TENANTS_HOST, Vec::new());
+    [renewed.as_str(), setup::MUST_STAPLE.as_str(), "none"]
+        .map(|text| Tenant::Service.write(setup::secret(TENANTS_HOST, text)))
+}
+
+/// The namespace's policies that decide how a Service with Pods of both kinds is called.
+pub fn tls_policies() -> Vec<Write> {
+    let tls = |mode: &str| ("MeshTLS", json!({"rules": [{"default": {"mode": mode}}]}));
+    let blocking = json!({"default": {"passthroughMode": "None"}});
+    [
+        ("default", tls("Permissive")),
+        ("open", tls("Strict")),
+        ("open", ("MeshPassthrough", blocking)),
+    ]
+    .map(|(mesh, (kind, spec))| {
+        let labels = json!({"kuma.io/mesh": mesh});
+        Tenant::Namespace.write(json!({"type": kind, "name": mesh, "labels": labels, "spec": spec}))
+    })
+    .into()
+}
+
 pub struct Writes(StdRng);
 
 impl Writes {
@@ -103,6 +126,7 @@ impl Writes {
             0..=2 => self.pod(),
             3 => self.service(),
             4..=8 => self.example(),
+            9 => self.one(&certificates()),
             _ => self.attempt(),
         }
     }
@@ -178,7 +202,11 @@ impl Writes {
 
     fn pod(&mut self) -> Write {
         let at = self.0.random_range(0..NAMES.len());
-        let mut pod = setup::pod("team", NAMES[at], 20 + at);
+        let mut pod = if self.0.random_bool(0.2) {
+            setup::bare_pod("team", self.one(&["api", "store"]), 20 + at)
+        } else {
+            setup::pod("team", NAMES[at], 20 + at)
+        };
         let metadata = &mut pod["metadata"];
         self.add_labels(metadata, 0.7);
         if self.0.random_bool(0.25) {
@@ -200,6 +228,23 @@ impl Writes {
             service["spec"]["selector"]["k8s.kuma.io/namespace"] = "shop".into();
         }
         Write::kubernetes(service)
+    }
+
+    /// Routes for the clients of one service, which together exceed a share of the catalogue.
+    pub fn huge_routes(&mut self) -> [Write; 3] {
+        let tenant = self.one(&[Tenant::Service, Tenant::Namespace]);
+        let header = |number: u32| json!({"name": format!("h{number}"), "value": "v".repeat(4000)});
+        let headers = json!({"set": Vec::from_iter((0..4).map(header))});
+        let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": headers});
+        ["first", "second", "third"].map(|name| {
+            let rule = |number: u32| {
+                let path = json!({"type": "Exact", "value": format!("/{name}/{number}")});
+                json!({"matches": [{"path": path}], "default": {"filters": [filter]}})
+            };
+            let target = json!({"kind": "MeshService", "name": tenant.service()});
+            let item = json!({"targetRef": target, "rules": Vec::from_iter((0..50).map(rule))});
+            tenant.write(json!({"type": "MeshHTTPRoute", "name": name, "spec": {"to": [item]}}))
+        })
     }
 
     /// Many ports and a long route for them, in either order. Each alone is small, and together
