@@ -3,7 +3,10 @@
 //! The rows of each policy are charged to accounts. The policies of an account that exceeds its
 //! share get no rows, and the node generates their services within each proxy's budget.
 
-use super::units::{Output, Unit};
+use super::{
+    names,
+    units::{Output, Unit},
+};
 use ikada_first_use::catalogue::EVERY_SERVICE;
 use ikada_model::Resource;
 use ikada_policy::{budget::Limits, writer::Writer};
@@ -51,7 +54,11 @@ impl Charge {
             return Charge::default();
         };
 
-        let of_targets = notes.targets.iter().map(|service| match service.as_str() {
+        // A name without its namespace is shared with the services of other teams.
+        let targets = || notes.targets.iter();
+        let shared = BTreeSet::from_iter(targets().filter_map(|it| names::without_namespace(it)));
+        let own = targets().filter(|service| !shared.contains(service.as_str()));
+        let of_targets = own.map(|service| match service.as_str() {
             EVERY_SERVICE => Account::Audience(notes.audience),
             _ => Account::Service(service.clone()),
         });

@@ -392,22 +392,25 @@ impl Output {
         self.rows.clear();
         notes.is_reserving = true;
 
-        let everything = || BTreeSet::from([EVERY_SERVICE.to_owned()]);
-        let mut references = spec
-            .to
-            .iter()
-            .map(|item| &item.target_ref)
-            .chain([&spec.target_ref]);
-        if references.any(|it| it.kind == TargetRefKind::MeshHTTPRoute) {
-            notes.targets = everything();
-            return;
-        }
+        let services =
+            |policy: &Resource, target: &TargetRef| targets(mesh_view, policy, target, true);
+        let behind_routes = |reference: &TargetRef| {
+            let mut all = Vec::new();
+            for route in routes_of(mesh_view, policy, reference) {
+                let items = route.view::<PolicySpec>().into_iter().flat_map(|it| &it.to);
+                all.extend(items.flat_map(|item| services(route, &item.target_ref)));
+            }
+            all
+        };
         let exact = budget::run(mesh_view.world.settings().budget, || {
-            let items = spec.to.iter();
-            let all = items.flat_map(|item| targets(mesh_view, policy, &item.target_ref, true));
+            let references = spec.to.iter().map(|item| &item.target_ref);
+            let all = references.flat_map(|reference| match reference.kind {
+                TargetRefKind::MeshHTTPRoute => behind_routes(reference),
+                _ => services(policy, reference),
+            });
             all.collect()
         });
-        notes.targets = exact.unwrap_or_else(|_| everything());
+        notes.targets = exact.unwrap_or_else(|_| BTreeSet::from([EVERY_SERVICE.to_owned()]));
     }
 
     /// Returns where a reference may lead, and notes what a sidecar needs to resolve it.
@@ -486,6 +489,28 @@ fn targets(
     }
     all.retain(|name| !name.is_empty());
     all
+}
+
+/// The MeshHTTPRoutes that a reference in a policy may mean.
+fn routes_of<'a>(
+    mesh_view: &MeshView<'a>,
+    policy: &Resource,
+    reference: &TargetRef,
+) -> Vec<&'a Arc<Resource>> {
+    if !reference.labels.is_empty() {
+        return resource::with_labels(mesh_view, Kind::MeshHTTPRoute, &reference.labels);
+    }
+
+    let namespace = Some(reference.namespace.as_str()).filter(|given| !given.is_empty());
+    let namespace = namespace.unwrap_or(policy.namespace());
+    let routes = mesh_view
+        .world
+        .list_in(Kind::MeshHTTPRoute, mesh_view.mesh_name);
+    let is_meant = |route: &&Arc<Resource>| {
+        route.name() == reference.name
+            || route.display_name() == reference.name && route.namespace() == namespace
+    };
+    routes.filter(is_meant).collect()
 }
 
 /// Visits the references of a route's conf at any depth, so that no filter has to declare its own.
