@@ -63,8 +63,8 @@ pub struct Convert {
     /// Create the new policies and delete the converted ones, in one atomic write
     #[arg(long)]
     apply: bool,
-    /// With --apply or --steps, go on even if a call would be allowed or denied differently, or if
-    /// that is not known
+    /// With --apply or --steps, go on even if a call or a write would be allowed or denied
+    /// differently, or if that is not known
     #[arg(long, requires = "writes")]
     accept_permission_changes: bool,
     /// Also convert the kinds whose successors change routes, timeouts, retries or limits
