@@ -145,3 +145,9 @@ def test_the_command_names_a_proxy_that_is_off(mesh: Mesh) -> None:
         return re.search("these proxies are not connected.*: server", output) is not None
 
     wait_until(warns, "the command says that the server lacks the denial")
+
+    # Another writer's later change must not hide that.
+    revision = mesh.node.fetch("/_batch", "POST", {"resources": [next(denials)]})
+    mesh.node.apply_batch(at_server("MeshTimeout", "later", {"idleTimeout": "3h"}))
+    path = f"/_rollout?revision={json.loads(revision)['revision']}"
+    wait_until(lambda: mesh.node.get(path).get("warnings"), "the rollout has the warning")

@@ -16,7 +16,7 @@ const MAX_COMPARED: usize = 16;
 /// The policies that a revision has changed, before and after it.
 fn changed_policies(world: &World, revision: u64) -> Vec<Arc<Resource>> {
     let edits = world.versions().edits_after(revision.saturating_sub(1));
-    let edits = edits.take_while(|edit| edit.revision == revision);
+    let edits = edits.filter(|edit| edit.revision == revision);
     let versions = edits.flat_map(|edit| {
         let after = world.version_at(&edit.key, revision).ok().flatten();
         edit.before.clone().into_iter().chain(after)
