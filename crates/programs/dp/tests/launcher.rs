@@ -133,14 +133,17 @@ fn free_port() -> u16 {
     ikada_testkit::free_port().unwrap()
 }
 
+/// A script is no Envoy that could pass the trial of the library.
+const FAIL_TRIAL: &str = "[ -z \"$IKADA_HOLD_TRIAL\" ] || exit 1";
+
 /// Writes its arguments and process id, and stays, or exits with 7 when told so.
 fn fake_envoy(dir: &Path, stays: bool) -> PathBuf {
     let path = dir.join("envoy");
     let end = if stays { "exec sleep 60" } else { "exit 7" };
     let script = format!(
         "#!/bin/sh\nif [ \"$1\" = --version ]; then echo \"envoy  version: \
-         abc/1.40.0/Clean/RELEASE/BoringSSL\"; exit 0; fi\necho \"$$ $*\" > {0}/started.new && mv \
-         {0}/started.new {0}/started\n{end}\n",
+         abc/1.40.0/Clean/RELEASE/BoringSSL\"; exit 0; fi\n{FAIL_TRIAL}\necho \"$$ $*\" > \
+         {0}/started.new && mv {0}/started.new {0}/started\n{end}\n",
         dir.display()
     );
     fs::write(&path, script).unwrap();
@@ -351,7 +354,8 @@ fn waits_starts_and_stops() {
         args,
         format!(
             "--config-path {config} --drain-time-s 0 --drain-strategy immediate \
-             --disable-hot-restart --log-format-escaped --log-level info --concurrency 2"
+             --file-flush-interval-msec 1000 --disable-hot-restart --log-format-escaped \
+             --log-level info --concurrency 2"
         )
     );
     assert!(http(readiness, "/ready").contains("NOT_READY"));
