@@ -92,7 +92,9 @@ fn the_first_and_the_last_policy_of_a_kind_drain_nothing() {
 }
 
 #[test]
-fn only_a_narrower_permission_drains() {
+fn a_narrower_permission_drains_only_in_the_last_release() {
+    let metadata = json!({"features": [ikada_listeners::FEATURE]});
+    let released = json!({"type": "DataplaneInsight", "name": "backend-1", "metadata": metadata});
     let mut by_path = client("cron");
     by_path["path"] = json!({"type": "PathPrefix", "value": "/jobs"});
     let but_cron = json!({"allow": [everybody()], "deny": [client("cron")]});
@@ -115,7 +117,12 @@ fn only_a_narrower_permission_drains() {
             permission("p", &[("", "Allow")]),
         ),
     ] {
-        check(&[narrow], &wide, [None, Some(DrainReason::Denial)]);
+        check(std::slice::from_ref(&narrow), &wide, [None, None]);
+        check(
+            &[released.clone(), narrow],
+            &wide,
+            [None, Some(DrainReason::Denial)],
+        );
     }
     check(
         &[allow(&[everybody()])],
