@@ -143,7 +143,8 @@ def test_permissions_of_others_close_nothing_and_leave_nothing_behind(
         assert not any(peer.closed(SAMPLE) for peer in clients.values()), f"after change {number}"
 
     assert not any(peer.closed() for peer in clients.values())
-    (replaced_first, chains_first), (replaced_last, chains_last) = footprints[0], footprints[-1]
+    replaced_first, chains_first = footprints[0]
+    replaced_last, chains_last = footprints[-1]
     # The sidecar may still remove what the start and the first change have left in each listener.
     assert replaced_last - replaced_first < changes
     assert 0 < chains_last <= chains_first

@@ -88,7 +88,8 @@ def test_neither_a_denied_client_nor_a_port_check_reaches_the_application(
 def test_only_the_denied_client_loses_its_connections_of_every_age(
     mesh: Mesh, reports: Client
 ) -> None:
-    kept, lost = mesh.client.streams(), reports.streams()
+    kept = mesh.client.streams()
+    lost = reports.streams()
     slower = {"idleTimeout": "2h", "http": {"requestHeadersTimeout": "1m", "requestTimeout": "1m"}}
     mesh.apply(at_server("MeshTimeout", "slower", slower))
     kept += mesh.client.streams()
@@ -107,7 +108,8 @@ def test_only_the_denied_client_loses_its_connections_of_every_age(
 
 
 def test_a_denial_reaches_a_listener_that_envoy_rejects(mesh: Mesh, reports: Client) -> None:
-    kept, lost = mesh.client.streams(), reports.streams()
+    kept = mesh.client.streams()
+    lost = reports.streams()
     log = {"backends": [{"type": "File", "file": {"path": "/absent/access.log"}}]}
     rejected = at_server("MeshAccessLog", "absent", log)
     mesh.node.apply_batch(rejected)

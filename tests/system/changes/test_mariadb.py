@@ -40,7 +40,8 @@ def test_mariadb_counts_no_connection_of_a_denied_client_or_a_port_check(
     database = inbound("db", PORTS["db"], "tcp")
     database |= {"serviceAddress": "127.0.0.1", "servicePort": MARIADB_PORT}
     server = HubSidecar(node, dataplane("server", HUB, [database]))
-    allowed, denied = Client(node, "shop", "shop", 0), Client(node, "reports", "reports", 1)
+    allowed = Client(node, "shop", "shop", 0)
+    denied = Client(node, "reports", "reports", 1)
     node.apply_batch(
         server.dataplane, allowed.dataplane, denied.dataplane, permission("allow", "shop")
     )

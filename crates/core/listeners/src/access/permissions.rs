@@ -67,8 +67,8 @@ impl Permissions {
     }
 
     /// It is true if Envoy would deny the call, whatever is unknown about it. A chain that is older
-    /// than the first rule about paths reports them as they came, so it is also true if the decision
-    /// depends on a path that is not normal.
+    /// than the first rule about paths reports them as they came, so it is also true if the
+    /// decision depends on a path that is not normal.
     pub fn deny(&self, call: &Call) -> bool {
         let reads_path = |condition: &Condition| matches!(condition, Condition::Path(_));
         if call.path.as_deref().is_some_and(paths::is_not_normal)

@@ -125,8 +125,8 @@ impl Chain {
         }
     }
 
-    /// Changes the `configs` of this HTTP chain, which have the permissions of `enforced`, so that a
-    /// request needs that of the `successor` too. That never allows what one of them denies.
+    /// Changes the `configs` of this HTTP chain, which have the permissions of `enforced`, so that
+    /// a request needs that of the `successor` too. That never allows what one of them denies.
     pub fn restrict(&self, enforced: &Chain, successor: &Chain, configs: &mut FilterConfigs) {
         if !self.abilities.has_successor_slots {
             return;

@@ -2,7 +2,8 @@
 //! open.
 //!
 //! The `stage` is the last step before Envoy's delta stream, and serves the `routes` of that form.
-//! `following` takes new permissions to the chains that can no longer change. `sweep` finds the retired filter chains whose connections have ended.
+//! `following` takes new permissions to the chains that can no longer change. `sweep` finds the
+//! retired filter chains whose connections have ended.
 
 mod build;
 mod following;

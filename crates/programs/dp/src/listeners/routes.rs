@@ -1,5 +1,5 @@
-//! Serves the route configurations of layouts by delta RDS, and the filters of TCP inbounds by ECDS.
-//! Each has a response of its own, so a NACK is about one listener.
+//! Serves the route configurations of layouts by delta RDS, and the filters of TCP inbounds by
+//! ECDS. Each has a response of its own, so a NACK is about one listener.
 
 use crate::first_use::wire::{Any, Request, Resource, Response, Status};
 use ikada_listeners::{ROUTES_PREFIX, Routes};
