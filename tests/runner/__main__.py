@@ -44,6 +44,7 @@ BENCHMARKS = [
     for name in (
         "xds",
         "scale",
+        "answers",
         "policies",
         "store",
         "zones",

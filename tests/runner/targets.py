@@ -91,6 +91,7 @@ def table() -> dict[str, Target]:
         **dict.fromkeys(
             ("bench-xds", "bench-policies", "bench-scale", "bench-planner", "bench-zones"), ()
         ),
+        "bench-answers": (),
         "bench-store": (tools.ETCD,),
         "bench-kubernetes": suites.GATEWAY_API,
         "bench-ca": (tools.VAULT, *NAMESPACES),
