@@ -203,6 +203,14 @@ async fn any_node_takes_writes_and_the_leader_may_be_killed(c: &mut Cluster) {
     ] {
         assert!(metrics.contains(wanted), "{wanted}: {metrics}");
     }
+
+    // The cluster counts as degraded once all of its proxies have been gone for 20 s.
+    drop(open);
+    for name in ["dp-0", "dp-1"] {
+        let path = format!("/meshes/default/dataplanes/{name}");
+        let status = left[0].request("DELETE", &path, None).await.unwrap().status;
+        assert!(matches!(status, 200 | 404), "{name}: {status}");
+    }
 }
 
 async fn a_rolling_restart_loses_no_write(c: &mut Cluster) {

@@ -155,14 +155,15 @@ async fn a_proxy_that_moves_keeps_its_certificates() {
         "{there:?} {here:?}"
     );
 
-    // It turns out not to have them.
-    moved.on_missing(type_url::SECRET, &[IDENTITY.into()]);
-    moved.on_missing(type_url::LISTENER, &[ADMIN.into()]);
-    eventually("others", LIMIT, || {
-        find(&moved, type_url::SECRET, IDENTITY).is_some_and(|e| !e.is_held())
-            && find(&moved, type_url::LISTENER, ADMIN).is_some_and(|e| !e.is_held())
-    })
-    .await;
+    // It turns out not to have them. One report at a time leaves no generation pending, which would
+    // issue a certificate for this stream after the next one has taken over.
+    for (type_url, name) in [(type_url::SECRET, IDENTITY), (type_url::LISTENER, ADMIN)] {
+        moved.on_missing(type_url, &[name.into()]);
+        eventually(name, LIMIT, || {
+            find(&moved, type_url, name).is_some_and(|e| !e.is_held())
+        })
+        .await;
+    }
     let (identity, admin_again) = own(&moved).await;
     assert!(identity.version_text() != mark && admin_again.version() == admin.version());
     assert_eq!(two.counts(), (1, 1));
