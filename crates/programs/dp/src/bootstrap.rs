@@ -3,8 +3,8 @@
 use crate::{
     cli::Run,
     control_plane::{self, Nodes},
+    delta_relay,
     envoy::EnvoyVersion,
-    first_use,
     metrics::Application,
     proxy::Proxy,
     token::Token,
@@ -257,7 +257,7 @@ fn features(args: &Run, proxy: &Proxy) -> Vec<&'static str> {
             ikada_model::kinds::mesh_opa::FEATURE,
         ),
         (
-            first_use::is_asked_for(args, proxy),
+            delta_relay::asks_for_first_use(args, proxy),
             ikada_first_use::FEATURE,
         ),
     ];

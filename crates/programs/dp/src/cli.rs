@@ -2,7 +2,7 @@
 //! takes precedence. Flags override both.
 
 use crate::{
-    first_use::LoadServices,
+    delta_relay::LoadServices,
     join::args::{Join, Leave},
     login::Auth,
     pod::Pod,

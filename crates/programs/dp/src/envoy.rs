@@ -1,9 +1,8 @@
 //! Finds, starts and stops the Envoy process.
 
 use crate::{
-    envoy_output,
-    first_use::{Library, check_library},
-    handover,
+    delta_relay::{Library, check_library},
+    envoy_output, handover,
 };
 use anyhow::{Context, anyhow, bail};
 use nix::{

@@ -12,7 +12,7 @@
 
 use crate::{
     cli::{Reload, ReloadStep},
-    first_use::{Loader, Saved},
+    delta_relay::{Saved, ServiceLoader},
     plan::Plan,
     workdir::write_secret,
 };
@@ -256,7 +256,7 @@ impl Handover {
         &self,
         envoy: Pid,
         serving: &Plan,
-        loader: &Loader,
+        loader: &ServiceLoader,
     ) -> anyhow::Result<std::convert::Infallible> {
         self.write_state(envoy, serving)?;
         let reads_catalogue = self.dir.join(READS_CATALOGUE);

@@ -6,8 +6,8 @@ use crate::{
     cli::Run,
     clone,
     control_plane::Nodes,
+    delta_relay::{self, LoadServices},
     envoy::EnvoyBinary,
-    first_use::{self, LoadServices},
     login::Login,
     outage::{Inputs, Reuse},
     proxy::Proxy,
@@ -117,11 +117,11 @@ impl Plan {
         proxy.identity.may_be_copy =
             clone::settle(args, &mut proxy.identity, token.as_ref(), serving).await?;
         let has_ipv6 = host::has_ipv6();
-        let obstacle = first_use::obstacle(args, &proxy, binary, dir.path()).await;
+        let obstacle = delta_relay::first_use_obstacle(args, &proxy, binary, dir.path()).await;
         if let Some(reason) = &obstacle {
             tracing::warn!("all services are loaded at once: {reason}");
         }
-        let has_library = first_use::is_asked_for(args, &proxy)
+        let has_library = delta_relay::asks_for_first_use(args, &proxy)
             && binary.library_error(dir.path()).await.is_none();
         let load_services = if has_library {
             LoadServices::OnFirstUse

@@ -4,9 +4,9 @@ use crate::{
     bootstrap::Bootstrap,
     cli::Run,
     control_plane::{self, Nodes, ReceivedRevision, Relay, check_in},
+    delta_relay::{self, ConnectionHolder, Fallback, Library, LoadServices, Saved},
     denials::{self, Closer},
     envoy::{self, EnvoyBinary},
-    first_use::{self, Fallback, Holder, Library, LoadServices, Saved},
     handover,
     login::Login,
     outage::{self, Reuse},
@@ -75,8 +75,8 @@ fn relay_socket(dir: &WorkDir, epoch: u32) -> PathBuf {
 }
 
 fn with_detour(config: String, dir: &WorkDir) -> anyhow::Result<String> {
-    if first_use::applies_to(&config) {
-        first_use::add_detour(
+    if delta_relay::has_first_use(&config) {
+        delta_relay::add_detour(
             &config,
             &dir.socket(HOLD_SOCKET),
             &dir.socket(RETURN_SOCKET),
@@ -96,7 +96,7 @@ pub async fn check_reload(
     let installed = EnvoyBinary::new(binary);
     // An Envoy that loads a large mesh beside the running one could exhaust the memory.
     if let Some(serving) = state.serving()
-        && first_use::applies_to(&serving.bootstrap()?.yaml)
+        && delta_relay::has_first_use(&serving.bootstrap()?.yaml)
         && let Some(error) = installed.library_error(dir.path()).await
     {
         bail!("the new Envoy would load all services: restart the proxy to accept that: {error}");
@@ -110,7 +110,7 @@ pub async fn check_reload(
     );
     let plan = outage::reload_plan(args, &installed, dir, state.serving().as_ref()).await?;
     validate(&plan, binary, dir).await?;
-    if first_use::applies_to(&plan.bootstrap()?.yaml) {
+    if delta_relay::has_first_use(&plan.bootstrap()?.yaml) {
         dir.write_secret(handover::READS_CATALOGUE, &[])?;
     }
     dir.write_secret(CHECKED_PLAN, &serde_json::to_vec(&plan)?)
@@ -198,8 +198,8 @@ fn start_relays(
     let earlier = |by: u32| epoch.checked_sub(by).map(|epoch| relay_socket(dir, epoch));
     let mut session = None;
     let mut previous_session = None;
-    if first_use::has_session(&bootstrap.yaml) {
-        let mode = if first_use::applies_to(&bootstrap.yaml) {
+    if delta_relay::has_session(&bootstrap.yaml) {
+        let mode = if delta_relay::has_first_use(&bootstrap.yaml) {
             LoadServices::OnFirstUse
         } else {
             LoadServices::All
@@ -230,7 +230,7 @@ fn start_relays(
         services
             .tasks
             .spawn(services.loader.clone().watch_warming(admins, epoch));
-        services.tasks.spawn(first_use::serve_detour(
+        services.tasks.spawn(delta_relay::serve_detour(
             listen_for_questions(dir, HOLD_SOCKET)?,
             services.loader.clone(),
         ));
@@ -239,7 +239,7 @@ fn start_relays(
     let own = relay.clone();
     services
         .tasks
-        .spawn(async move { first_use::serve(&listener, own, session).await });
+        .spawn(async move { delta_relay::serve(&listener, own, session).await });
     if let Some(socket) = earlier(1) {
         let listener = listen_privately(&socket)?;
         let previous = Arc::new(new_relay()?.yielding_to(relay.clone()));
@@ -249,13 +249,15 @@ fn start_relays(
             let earlier_envoys = tokio::select! {
                 biased;
                 pids = replaced => pids.unwrap_or_default(),
-                () = first_use::serve(&listener, previous, previous_session.clone()) => Vec::new(),
+                () = delta_relay::serve(&listener, previous, previous_session.clone()) => {
+                    Vec::new()
+                }
             };
             if let Some((confirmer, session)) = confirmer.zip(loader.lingering(previous_session)) {
                 confirmer.set_predecessor(Some(session.clone()));
                 tokio::select! {
                     () = handover::until_exited(earlier_envoys) => {}
-                    () = first_use::serve_lingering(&listener, session) => {}
+                    () = delta_relay::serve_lingering(&listener, session) => {}
                 }
                 confirmer.set_predecessor(None);
             }
@@ -278,7 +280,7 @@ fn start_relays(
 
 /// Returns the library that passes the connections of this epoch's Envoy to the holder.
 fn start_holder(dir: &WorkDir, epoch: u32, services: &mut Services) -> anyhow::Result<Library> {
-    let holder = Holder::new(listen_for_questions(dir, LIBRARY_SOCKET)?)?;
+    let holder = ConnectionHolder::new(listen_for_questions(dir, LIBRARY_SOCKET)?)?;
     let library = Library::new(&holder, &dir.socket(LIBRARY_SOCKET), dir.path(), epoch)?;
     services.tasks.spawn(holder.run(services.loader.clone()));
     let loader = services.loader.clone();
@@ -336,7 +338,7 @@ pub async fn prepare(
         || is_in_pod
         || args.hot_restart
         || has_several_nodes
-        || first_use::has_session(&bootstrap.yaml);
+        || delta_relay::has_session(&bootstrap.yaml);
     if let Some(token) = token
         .clone()
         .filter(|_| needs_relay || bootstrap.yaml.contains("file_based_metadata"))
@@ -368,7 +370,7 @@ pub async fn prepare(
         }
         _ => {}
     }
-    let has_library = plan.has_library && first_use::applies_to(&bootstrap.yaml);
+    let has_library = plan.has_library && delta_relay::has_first_use(&bootstrap.yaml);
     services
         .loader
         .keep_lists(dir.path(), epoch, has_library)

@@ -1,8 +1,8 @@
 //! Serves `/ready` on a port of its own. Each request is answered by asking Envoy.
 
 use crate::{
+    delta_relay::{RelaySession, ServiceLoader},
     dns::Records,
-    first_use::{Loader, Session},
     listeners::{Stage, Start},
 };
 use anyhow::Context;
@@ -59,7 +59,7 @@ pub struct Readiness {
     /// `None`: nobody needs them.
     records: Option<Latest<Records>>,
     authorizer: OnceLock<Arc<Authorizer>>,
-    session: OnceLock<Weak<Session>>,
+    session: OnceLock<Weak<RelaySession>>,
     /// The proxy has had no OPA policy, or a compiled one. A later policy never takes it out of
     /// service.
     has_policy: AtomicBool,
@@ -160,7 +160,7 @@ impl Readiness {
         self.authorizer.get_or_init(|| authorizer);
     }
     /// A new proxy is not ready before Envoy has accepted the routes of this session's listeners.
-    pub fn wait_for_routes(&self, session: &Arc<Session>) {
+    pub fn wait_for_routes(&self, session: &Arc<RelaySession>) {
         self.session.get_or_init(|| Arc::downgrade(session));
     }
     fn start(&self) -> Option<Start> {
@@ -272,7 +272,7 @@ pub async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
 
 /// Serves until dropped. The port may be reachable from outside, so it has only `/ready`,
 /// [`LAST_RESORT_PATH`], [`ANSWERS_PATH`] and the counts of `/services`.
-pub async fn serve(listener: TcpListener, readiness: Arc<Readiness>, loader: Arc<Loader>) {
+pub async fn serve(listener: TcpListener, readiness: Arc<Readiness>, loader: Arc<ServiceLoader>) {
     let serve = |stream| {
         let readiness = readiness.clone();
         let loader = loader.clone();
@@ -286,7 +286,7 @@ pub async fn serve(listener: TcpListener, readiness: Arc<Readiness>, loader: Arc
 async fn answer(
     uri: http::Uri,
     readiness: Arc<Readiness>,
-    loader: Arc<Loader>,
+    loader: Arc<ServiceLoader>,
 ) -> Response<Full<Bytes>> {
     if uri.path() == "/services" {
         let mut response =

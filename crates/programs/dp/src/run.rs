@@ -2,8 +2,8 @@
 
 use crate::{
     cli::{ReloadStep, Run},
+    delta_relay::Saved,
     envoy::{self, Envoy, HotRestart, Launch},
-    first_use::Saved,
     handover::{self, Handover},
     listeners,
     outage::{self, Writer},

@@ -5,9 +5,9 @@ use crate::{
     bootstrap::Bootstrap,
     cli::Run,
     control_plane::Relay,
+    delta_relay::ServiceLoader,
     denials::Confirmer,
     dns::{self, Records, Upstream},
-    first_use::Loader,
     metrics::{self, Metrics, Scraper},
     otel::{self, Environment, Exporter, Signal},
     proxy::Proxy,
@@ -36,7 +36,7 @@ pub struct Services {
     pub tasks: TaskSet,
     /// The names of the mesh, where applications cannot do without them.
     pub needed_records: Option<Latest<Records>>,
-    pub loader: Arc<Loader>,
+    pub loader: Arc<ServiceLoader>,
     /// It is `None` if Envoy connects to the control plane itself.
     pub relay: Option<Arc<Relay>>,
     /// Only a sidecar with delta xDS has one.

@@ -1,6 +1,6 @@
 //! Has the library in one Envoy close single connections.
 
-use crate::{first_use::Library, handover};
+use crate::{delta_relay::Library, handover};
 use ikada_dp_hold::protocol::{self, Connection};
 use nix::{
     fcntl::{FcntlArg, fcntl},

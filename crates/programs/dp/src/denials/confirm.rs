@@ -1,7 +1,7 @@
 //! Delays the ACK of new permissions until nothing can bring the old ones back: neither the old
 //! Envoy of a reload, nor a start from the saved configuration.
 
-use crate::{first_use::Session, listeners::Stage, outage::Writer};
+use crate::{delta_relay::RelaySession, listeners::Stage, outage::Writer};
 use parking_lot::Mutex;
 use std::{
     sync::{Arc, Weak},
@@ -13,13 +13,13 @@ use tokio::time::timeout;
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct Confirmer {
-    own: Arc<Session>,
-    predecessor: Mutex<Option<Arc<Session>>>,
+    own: Arc<RelaySession>,
+    predecessor: Mutex<Option<Arc<RelaySession>>>,
     writer: Mutex<Weak<Writer>>,
 }
 
 impl Confirmer {
-    pub fn new(own: Arc<Session>, predecessor: Option<Arc<Session>>) -> Arc<Confirmer> {
+    pub fn new(own: Arc<RelaySession>, predecessor: Option<Arc<RelaySession>>) -> Arc<Confirmer> {
         own.step_stage(Stage::require_confirmations);
         Arc::new(Confirmer {
             own,
@@ -29,7 +29,7 @@ impl Confirmer {
     }
 
     /// Sets the session of the previous Envoy, or `None` once that has exited.
-    pub fn set_predecessor(&self, session: Option<Arc<Session>>) {
+    pub fn set_predecessor(&self, session: Option<Arc<RelaySession>>) {
         // It must never serve the permissions that it was saved with.
         if let Some(session) = &session {
             self.give_permissions_to(session);
@@ -62,7 +62,7 @@ impl Confirmer {
         }
     }
 
-    fn give_permissions_to(&self, predecessor: &Session) {
+    fn give_permissions_to(&self, predecessor: &RelaySession) {
         let inbounds = self.own.read_stage(Stage::newest_inbounds);
         predecessor.step_stage(|stage| stage.follow(inbounds));
     }

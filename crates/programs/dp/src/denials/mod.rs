@@ -16,7 +16,7 @@ pub use closer::Closer;
 pub use confirm::Confirmer;
 pub use sink::{add_sink, serve_sink};
 
-use crate::first_use::Session;
+use crate::delta_relay::RelaySession;
 use ikada_dp_common::tasks::TaskSet;
 use reports::Reports;
 use std::{io, path::Path, sync::Arc};
@@ -26,7 +26,7 @@ pub const SINK_SOCKET: &str = "kuma-denied";
 
 /// Starts the tasks for the Envoy of this restart epoch, and for its predecessor.
 pub fn start(
-    (own, predecessor): (Arc<Session>, Option<Arc<Session>>),
+    (own, predecessor): (Arc<RelaySession>, Option<Arc<RelaySession>>),
     work_dir: &Path,
     epoch: u32,
     tasks: &mut TaskSet,

@@ -1,7 +1,7 @@
 //! Reads the reports of one Envoy's open streams, and closes the connections of denied ones.
 
 use super::Closer;
-use crate::{access_log::open_fifo, first_use::Session, listeners::Stage};
+use crate::{access_log::open_fifo, delta_relay::RelaySession, listeners::Stage};
 use ikada_dp_common::logging::ThrottledWarning;
 use ikada_dp_hold::protocol::{Connection, encode};
 use ikada_listeners::{Call, Permissions, StreamReport};
@@ -70,7 +70,7 @@ impl Reports {
     }
 
     /// Applies the permissions of the `session`, until dropped.
-    pub async fn run(self, session: Arc<Session>) {
+    pub async fn run(self, session: Arc<RelaySession>) {
         let mut reader = BufReader::with_capacity(64 << 10, self.fifo);
         let mut decisions = Decisions::default();
         let mut denied = BTreeSet::<Connection>::new();

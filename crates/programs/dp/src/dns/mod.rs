@@ -10,7 +10,7 @@ pub use records::Records;
 pub use sockets::fallback;
 pub use upstream::Upstream;
 
-use crate::first_use::Loader;
+use crate::delta_relay::ServiceLoader;
 use hickory_proto::op::{Message, ResponseCode};
 use ikada_dp_common::{dynamic::Latest, logging::ThrottledWarning, net::accept_all};
 use parking_lot::Mutex;
@@ -56,7 +56,7 @@ pub struct Server {
     records: Latest<Records>,
     upstream: Upstream,
     counters: Arc<Counters>,
-    loader: Arc<Loader>,
+    loader: Arc<ServiceLoader>,
     logs_questions: bool,
     handed_on: Semaphore,
 }
@@ -67,7 +67,7 @@ impl Server {
         records: Latest<Records>,
         upstream: Upstream,
         counters: Arc<Counters>,
-        loader: Arc<Loader>,
+        loader: Arc<ServiceLoader>,
         logs_questions: bool,
     ) -> Arc<Server> {
         Arc::new(Server {

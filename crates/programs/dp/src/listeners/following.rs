@@ -3,7 +3,7 @@
 //! reload.
 
 use super::stage::{Entry, Stage};
-use crate::first_use::wire::{Request, Status};
+use crate::delta_relay::wire::{Request, Status};
 use bytes::Bytes;
 use ikada_listeners::{Layout, Permissions};
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,7 +105,7 @@ impl Stage {
         self.confirmations.confirmed = Some(self.confirmations.revision);
     }
 
-    /// Returns the answers for the machine that have waited for this revision. An `error` makes
+    /// Returns the answers for the relay that have waited for this revision. An `error` makes
     /// them NACKs of listeners that Envoy has applied.
     pub fn on_confirmed(&mut self, revision: u64, error: Option<&str>) -> Vec<Request> {
         let before = self.confirmations.confirmed.replace(revision);

@@ -1,7 +1,7 @@
 //! Serves the route configurations of layouts by delta RDS, and the filters of TCP inbounds by
 //! ECDS. Each has a response of its own, so a NACK is about one listener.
 
-use crate::first_use::wire::{Any, Request, Resource, Response, Status};
+use crate::delta_relay::wire::{Any, Request, Resource, Response, Status};
 use ikada_listeners::{ROUTES_PREFIX, Routes};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
 //! Rewrites the listeners of one Envoy's delta stream, without clock, socket or task. To the
-//! machine before it, the stage looks like an Envoy that has Kuma's form.
+//! relay before it, the stage looks like an Envoy that has Kuma's form.
 //!
 //! Invariants:
 //! - Envoy has at most one unanswered update of listeners.
@@ -10,7 +10,7 @@
 //! - An ACK is passed on when Envoy has also ACKed the routes. If it rejects those, it gets the
 //!   listener in Kuma's form, and its answer to that counts.
 //! - On a new stream, Envoy also claims a listener that still waits for its first routes. The
-//!   machine must not take that one for loaded.
+//!   relay must not take that one for loaded.
 //! - A listener keeps the control plane's version, so that a program without this stage can serve
 //!   the same Envoy.
 
@@ -19,7 +19,7 @@ use super::{
     following::{Confirmations, Successor},
     routes::{Rejection, RouteServer},
 };
-use crate::first_use::wire::{
+use crate::delta_relay::wire::{
     Any, CLUSTER, LISTENER, ROUTES, Request, Resource, Response, Status, UNKNOWN_VERSION,
     WARMING_VERSION,
 };
@@ -84,7 +84,7 @@ pub enum Start {
 }
 
 enum Purpose {
-    /// It passes on the machine's response with this nonce.
+    /// It passes on the relay's response with this nonce.
     Forward(String),
     /// It has one listener in Kuma's form.
     Fallback,
@@ -100,7 +100,7 @@ struct Unanswered {
     revision: Option<u64>,
 }
 
-/// An answer to the machine that waits for the routes of these listeners.
+/// An answer to the relay that waits for the routes of these listeners.
 pub(super) struct Pending {
     nonce: String,
     names: BTreeSet<String>,
@@ -117,7 +117,7 @@ pub(super) struct Stream {
     node: Bytes,
     /// It is `None` until Envoy has sent its `Node`.
     build: Option<Build>,
-    /// The machine's last response without its resources.
+    /// The relay's last response without its resources.
     template: Response,
     queue: VecDeque<Response>,
     unanswered: Option<Unanswered>,
@@ -201,7 +201,7 @@ impl Stage {
         self.routes = RouteServer::default();
     }
 
-    /// Takes a request of Envoy, and returns those for the machine.
+    /// Takes a request of Envoy, and returns those for the relay.
     pub fn on_request(&mut self, mut request: Request) -> Vec<Request> {
         if !request.node.is_empty() && self.stream.build.is_none() {
             self.stream.build = Some(Build::of(&request.node));
@@ -245,7 +245,7 @@ impl Stage {
         is_first
     }
 
-    /// Keeps what fits the versions that Envoy claims. The machine repeats what lacks an ACK.
+    /// Keeps what fits the versions that Envoy claims. The relay repeats what lacks an ACK.
     fn resume(&mut self, claimed: &mut BTreeMap<String, String>) {
         let mut known = take(&mut self.entries);
         for (name, version) in claimed {
@@ -269,7 +269,7 @@ impl Stage {
             self.serve_routes(name);
         }
         self.note_other_permissions();
-        // The answer may have been lost with the stream, and the machine has nothing to repeat.
+        // The answer may have been lost with the stream, and the relay has nothing to repeat.
         let is_certain = |entry: &Entry| entry.sent.is_none() && !entry.is_warming;
         if self.start == Start::Pending
             && !self.entries.is_empty()
@@ -338,7 +338,7 @@ impl Stage {
             }
             (Purpose::Fallback, Some(Status { code, message })) => {
                 for pending in &mut self.stream.pending {
-                    // The machine looks for the names of the rejected listeners in the message.
+                    // The relay looks for the names of the rejected listeners in the message.
                     for name in pending.names.intersection(&names) {
                         let error = pending.error.get_or_insert_default();
                         error.code = code;
@@ -386,7 +386,7 @@ impl Stage {
         }
     }
 
-    /// Takes the responses of the machine, and returns all that Envoy can be sent now.
+    /// Takes the responses of the relay, and returns all that Envoy can be sent now.
     pub fn forward(&mut self, mut responses: Vec<Response>) -> Vec<Response> {
         let listeners = responses.extract_if(.., |response| response.type_url == LISTENER);
         self.stream.queue.extend(listeners);

@@ -1,7 +1,7 @@
 //! Asks Envoy which retired filter chains still have connections.
 
 use super::Stage;
-use crate::first_use::Session;
+use crate::delta_relay::RelaySession;
 use ikada_dp_common::{
     admin::{self, AdminAddress},
     logging::ThrottledWarning,
@@ -19,7 +19,7 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sweeps the listeners of a session until dropped. The `admin` API must be that of its Envoy,
 /// which is not so during a takeover.
-pub async fn sweep(session: Arc<Session>, admin: Option<AdminAddress>) {
+pub async fn sweep(session: Arc<RelaySession>, admin: Option<AdminAddress>) {
     let mut interval = INTERVAL;
     let warning = ThrottledWarning::default();
     loop {

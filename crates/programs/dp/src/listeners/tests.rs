@@ -2,7 +2,7 @@ use super::{
     SavedListeners, Stage, Start,
     build::{Extension, Node},
 };
-use crate::first_use::wire::{
+use crate::delta_relay::wire::{
     Any, LISTENER, ROUTES, Request, Resource, Response, Status, UNKNOWN_VERSION, WARMING_VERSION,
 };
 use ikada_envoy::json;

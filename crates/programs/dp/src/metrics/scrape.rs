@@ -6,8 +6,8 @@ use super::{
     text::{self, Families, Family, Kind, Sample},
 };
 use crate::{
+    delta_relay::{LoadServices, ServiceLoader},
     dns,
-    first_use::{LoadServices, Loader},
 };
 use anyhow::{Context, anyhow, ensure};
 use ikada_dp_common::{
@@ -103,7 +103,7 @@ pub struct Scraper {
     /// `networking.address`.
     pub address: String,
     pub dns: Arc<dns::Counters>,
-    pub loader: Arc<Loader>,
+    pub loader: Arc<ServiceLoader>,
     pub limiter: Option<Arc<ikada_rate_limit::Limiter>>,
     pub warning: ThrottledWarning,
 }

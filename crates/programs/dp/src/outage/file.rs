@@ -1,7 +1,7 @@
 //! The file with the last good configuration: a line that names the format, a SHA-256 of the rest,
 //! and a protobuf message.
 
-use crate::{cli::Run, first_use::Saved, plan::Plan};
+use crate::{cli::Run, delta_relay::Saved, plan::Plan};
 use bytes::Bytes;
 use ikada_pki::sha256;
 use nix::{libc, unistd::geteuid};

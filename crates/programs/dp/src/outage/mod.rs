@@ -16,8 +16,8 @@ use crate::{
     bootstrap::{self, NoBootstrap},
     cli::Run,
     control_plane::call,
+    delta_relay::{self, Fallback, ServiceLoader},
     envoy::EnvoyBinary,
-    first_use::{self, Fallback, Loader},
     login,
     plan::Plan,
     prepare,
@@ -100,7 +100,7 @@ pub async fn first_plan(
     }
 
     // On a busy machine, the trial could use up the time that the control plane has to answer.
-    if first_use::is_asked_for(args, proxy) || last.plan.closes_connections {
+    if delta_relay::asks_for_first_use(args, proxy) || last.plan.closes_connections {
         binary.library_error(dir.path()).await;
     }
 
@@ -148,7 +148,7 @@ async fn adapt_to_envoy(
     if plan.closes_connections {
         plan.closes_connections = binary.library_error(dir.path()).await.is_none();
     }
-    if first_use::applies_to(&plan.bootstrap()?.yaml)
+    if delta_relay::has_first_use(&plan.bootstrap()?.yaml)
         && let Some(error) = binary.library_error(dir.path()).await
     {
         tracing::warn!("connections to new services pass Envoy twice until a restart: {error}");
@@ -204,7 +204,9 @@ pub async fn reload_plan(
         Err(error) => error,
     };
     let may_be_outage = error.is::<NoBootstrap>() || args.auth.auth_type.is_some();
-    if !may_be_outage || is_rejection(&error) || !first_use::has_session(&serving.bootstrap()?.yaml)
+    if !may_be_outage
+        || is_rejection(&error)
+        || !delta_relay::has_session(&serving.bootstrap()?.yaml)
     {
         return Err(error);
     }
@@ -225,7 +227,7 @@ pub async fn reload_plan(
 }
 
 /// Tells the log and systemd while the configuration is stale, until dropped.
-pub async fn report_staleness(loader: Arc<Loader>) {
+pub async fn report_staleness(loader: Arc<ServiceLoader>) {
     // The previous Envoy may have left a status.
     notify(NotifyState::Status(""));
     loader.until(|| loader.is_stale()).await;

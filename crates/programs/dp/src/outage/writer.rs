@@ -7,7 +7,7 @@ use super::{
 use crate::{
     cli::Run,
     clone,
-    first_use::{Loader, Saved, Unsaved},
+    delta_relay::{Saved, ServiceLoader, Unsaved},
     plan::Plan,
     prepare::Prepared,
     token::Token,
@@ -35,7 +35,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Writer {
     /// It is locked from reading the configuration until that is on disk, which orders the writes.
     file: Arc<Mutex<StateFile>>,
-    loader: Arc<Loader>,
+    loader: Arc<ServiceLoader>,
     plan: Plan,
     token: Option<Token>,
     own_address: Option<IpAddr>,

@@ -9,7 +9,7 @@ mod outbound;
 
 pub use entrance::add_to_bootstrap;
 
-use crate::{first_use::Loader, workdir::WorkDir};
+use crate::{delta_relay::ServiceLoader, workdir::WorkDir};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
@@ -50,7 +50,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Carries out orders.
 pub struct Sender {
     admin: AdminAddress,
-    loader: Arc<Loader>,
+    loader: Arc<ServiceLoader>,
     /// The socket that leads to the listeners of a transparent proxy.
     entrance: PathBuf,
     /// The address from which the application calls.
@@ -69,7 +69,7 @@ async fn page(admin: &AdminAddress, path: &str) -> Result<Bytes> {
 impl Sender {
     pub fn new(
         admin: AdminAddress,
-        loader: Arc<Loader>,
+        loader: Arc<ServiceLoader>,
         dir: &WorkDir,
         own_address: Option<IpAddr>,
     ) -> Arc<Sender> {

@@ -7,7 +7,7 @@
 
 use super::{TakeoverError, gate};
 use crate::{
-    first_use::Loader,
+    delta_relay::ServiceLoader,
     listeners::{Stage, Start},
 };
 use ikada_dp_common::admin::{self, AdminAddress};
@@ -271,7 +271,7 @@ pub async fn wait(
     admin: &AdminAddress,
     epoch: u32,
     old: Option<&ActiveConfig>,
-    loader: &Loader,
+    loader: &ServiceLoader,
     awaited: &Cell<String>,
 ) -> Result<(), TakeoverError> {
     let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));

@@ -16,8 +16,8 @@ mod channel;
 mod gate;
 
 use crate::{
+    delta_relay::ServiceLoader,
     envoy::{Envoy, HotRestart, Launch},
-    first_use::Loader,
     watchdog,
     workdir::WorkDir,
 };
@@ -63,7 +63,7 @@ pub struct Takeover<'a> {
     /// `None` if the old Envoy cannot tell. The new one must then reject nothing.
     pub served: Option<ActiveConfig>,
     /// It knows what the new Envoy does not get before its first use.
-    pub loader: &'a Loader,
+    pub loader: &'a ServiceLoader,
     pub timeout: Duration,
     pub hang_timeout: Duration,
     /// The new Envoy only has to accept its configuration. It is returned dead, and has accepted no
