@@ -264,10 +264,11 @@ impl World {
         } else {
             &mut self.policy
         };
-        let key = after.key.clone();
-        if map.insert(key.clone(), after).is_none() {
-            self.stripes.add(&key, map);
+        let replaced = map.insert(after.key.clone(), after.clone());
+        if replaced.is_none() {
+            self.stripes.add(&after.key, map);
         }
+        self.reindex(replaced.as_ref(), Some(&after));
     }
 
     fn unindex(&mut self, r: &Arc<Resource>) {
@@ -310,6 +311,7 @@ impl World {
             };
             self.digest.leave_out(insight, &before);
             self.unindex(&before);
+            self.reindex(Some(&before), None);
             self.stripes.remove(&key);
             todo.extend(self.owned_by(&key).cloned().collect::<Vec<_>>());
             let change = Change {

@@ -11,7 +11,7 @@ use ikada_model::{Resource, kri::fnv1a64};
 pub(crate) struct Digest(pub u64);
 
 /// Spreads the bits, so that sums of similar things differ (the finalizer of SplitMix64).
-fn mixed(mut x: u64) -> u64 {
+pub(crate) fn mixed(mut x: u64) -> u64 {
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     x ^ (x >> 31)

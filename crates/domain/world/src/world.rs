@@ -3,15 +3,18 @@
 use crate::{
     change::{Change, ChangeSet},
     command::CommandId,
+    derived::{record_subset, record_unstamped},
     digest::Digest,
     outcome::Remembered,
+    selectors::SelectorTerm,
     size::StoreSize,
     stripes::Stripes,
+    subsets::{Subset, SubsetIndex},
     versions::Versions,
 };
 use ikada_model::{
     Dataplane, Json, Key, Kind, Labels, Resource,
-    labels::{DISPLAY_NAME, WORKLOAD},
+    labels::{DISPLAY_NAME, TAG_SERVICE, WORKLOAD},
     mesh::{MeshDefaults, asks_for_v3, lacks_display_name},
 };
 use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
@@ -42,6 +45,7 @@ pub struct World {
     pub(crate) by_namespaced_tag: OrdSet<crate::namespaces::IndexKey>,
     /// See [`display_name_key`].
     pub(crate) by_display_name: OrdSet<(Key, Arc<str>)>,
+    pub(crate) subsets: Arc<SubsetIndex>,
     pub(crate) stripes: Stripes,
     pub(crate) outcomes: OrdMap<CommandId, Remembered>,
     /// (index, id): oldest first, to forget in order.
@@ -94,6 +98,7 @@ impl World {
     }
     /// By key.
     pub fn get(&self, key: &Key) -> Option<&Arc<Resource>> {
+        record_subset(key.kind, &key.mesh, Subset::Named(&key.name));
         self.map(key.kind).get(key)
     }
     /// By kind, mesh ("" for global kinds) and name.
@@ -123,6 +128,7 @@ impl World {
     }
     /// All resources of a kind, ordered by mesh, then name.
     pub fn list(&self, kind: Kind) -> impl Iterator<Item = &Arc<Resource>> {
+        record_subset(kind, "", Subset::All);
         let from = Key {
             kind,
             mesh: "".into(),
@@ -136,6 +142,15 @@ impl World {
     }
     /// All resources of a kind in one mesh, ordered by name. Global kinds: pass "".
     pub fn list_in<'a>(
+        &'a self,
+        kind: Kind,
+        mesh: &str,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+        record_subset(kind, mesh, Subset::All);
+        self.range(kind, mesh)
+    }
+    /// [`World::list_in`] for a caller that records what it reads.
+    pub(crate) fn range<'a>(
         &'a self,
         kind: Kind,
         mesh: &str,
@@ -180,6 +195,7 @@ impl World {
         offset: usize,
         size: usize,
     ) -> (usize, Vec<&Arc<Resource>>) {
+        record_subset(kind, mesh.unwrap_or_default(), Subset::All);
         let least = Key {
             kind,
             mesh: mesh.unwrap_or_default().into(),
@@ -212,11 +228,10 @@ impl World {
         mesh: &str,
         service: &str,
     ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
-        self.indexed(&self.by_service, mesh, service)
+        self.indexed(&self.by_service, mesh, TAG_SERVICE, service)
     }
 
-    /// Dataplanes of a mesh that have all these labels, ordered by name. Without a workload or a
-    /// namespace among them it reads every one.
+    /// Dataplanes of a mesh that have all these labels, ordered by name.
     pub fn dataplanes_with_labels<'a, 'b>(
         &'a self,
         mesh: &str,
@@ -237,15 +252,15 @@ impl World {
     ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
         let of_workload = wanted
             .get(WORKLOAD)
-            .map(|workload| self.indexed(&self.by_workload, mesh, workload));
+            .map(|workload| self.indexed(&self.by_workload, mesh, WORKLOAD, workload));
         let tag = if of_workload.is_none() {
             self.rarest_tag(mesh, wanted)
         } else {
             None
         };
         let of_namespace = tag.map(|tag| self.dataplanes_with_tag(mesh, tag));
-        let all =
-            (of_workload.is_none() && tag.is_none()).then(|| self.list_in(Kind::Dataplane, mesh));
+        let all = (of_workload.is_none() && tag.is_none())
+            .then(|| self.candidates(Kind::Dataplane, mesh, wanted));
         of_workload
             .into_iter()
             .flatten()
@@ -257,8 +272,12 @@ impl World {
         &'a self,
         index: &'a DataplaneIndex,
         mesh: &str,
+        key: &str,
         value: &str,
     ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+        let term = SelectorTerm::new(key, value);
+        record_subset(Kind::Dataplane, mesh, Subset::WithTerm(term));
+
         let m: Arc<str> = mesh.into();
         let s: Arc<str> = value.into();
         let from = (m.clone(), s.clone(), Arc::<str>::from(""));
@@ -275,6 +294,7 @@ impl World {
     }
     /// Distinct `kuma.io/service` values of a mesh, in order. Costs as much as there are services.
     pub fn services<'a>(&'a self, mesh: &str) -> impl Iterator<Item = &'a Arc<str>> + use<'a> {
+        record_subset(Kind::Dataplane, mesh, Subset::All);
         let mesh: Arc<str> = mesh.into();
         let next = move |from: String| {
             let first = self
@@ -292,6 +312,7 @@ impl World {
     /// Status of a resource as readers see it: the stored one with the fast-changing part laid over
     /// it.
     pub fn status_of(&self, r: &Resource) -> Value {
+        record_unstamped();
         let stored = r.status.value();
         let Some(over) = self
             .status
@@ -311,10 +332,12 @@ impl World {
     }
     /// Fast-changing part of the status alone.
     pub fn status_overlay(&self, key: &Key) -> Option<&Json> {
+        record_unstamped();
         self.status.get(key).map(|r| &r.status)
     }
     /// What a resource owns, directly.
     pub fn owned_by<'a>(&'a self, owner: &Key) -> impl Iterator<Item = &'a Key> {
+        record_unstamped();
         let owner = owner.clone();
         let least = Key {
             kind: Kind::Mesh,
@@ -370,6 +393,7 @@ impl World {
     }
     /// Every resource of policy state, then of status state (overlays included).
     pub fn iter(&self) -> impl Iterator<Item = (bool, &Arc<Resource>)> {
+        record_unstamped();
         self.policy
             .values()
             .map(|r| (false, r))
