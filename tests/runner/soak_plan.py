@@ -20,12 +20,14 @@ SYNC = {"IKADA_SYNC_SEEDS": "{seed}..{end}"}
 # chance. Other seeded tests are found in the sources.
 RUST_TESTS: dict[str, tuple[int, dict[str, str]]] = {
     "predictions_hold_for_thousands_of_meshes": (20, ORACLE),
+    "predictions_hold_with_transparent_proxies": (20, ORACLE),
     "protections_hold_in_thousands_of_meshes_or_are_reported": (20, ORACLE),
     "answers_of_a_global_hold_for_thousands_of_meshes": (40, ORACLE),
     "steps_keep_the_traffic_of_hundreds_of_meshes": (20, ORACLE),
     "no_call_is_cut_off_in_thousands_of_meshes": (60, COUNT),
     # The seed selects one of four namings.
     "a_tenant_harms_no_other_in_thousands_of_writes": (4, COUNT),
+    "many_seeds_of_diffs": (4, COUNT),
     "many_seeds_of_the_catalogue": (6, COUNT),
     "many_seeds_with_automatic_services": (6, COUNT),
     "many_seeds_exercise_every_kind_of_policy": (6, COUNT),

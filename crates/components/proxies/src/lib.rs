@@ -27,7 +27,7 @@ pub use connect::evacuation::OtherNodes;
 pub use connect::{liveness::Liveness, open::ProxySource};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use ikada_envoy::{Assignments, FirstUse, Settings};
+use ikada_envoy::{Assignments, FirstUse, Settings, catalogue::NoCatalogue};
 use ikada_metrics::Metrics;
 #[cfg(test)]
 use ikada_model::now;
@@ -156,6 +156,8 @@ struct State {
     loaded: Option<Box<configure::batches::Loaded>>,
     /// It is set if the proxy has asked for the catalogue.
     usage: Option<configure::catalogues::Usage>,
+    /// Why it cannot use the catalogue even so.
+    no_catalogue: Option<NoCatalogue>,
     /// Why the last generation failed.
     error: Option<String>,
     /// The policies that select it and need a newer Envoy.

@@ -335,7 +335,11 @@ pub(crate) fn of_modules(world: &World, policy: &Resource, conf: &Conf) -> Vec<S
         .iter()
         .any(|module| module.decides);
     match trials_of(policy.kind(), conf, find).and_then(compile) {
-        Err(violation) => vec![format!("proxies cannot use this policy: {violation}")],
+        Err(violation) => {
+            // The worker that compiles may have failed, and not the module.
+            ikada_world::record_unstamped();
+            vec![format!("proxies cannot use this policy: {violation}")]
+        }
         Ok(_) if policy.kind() == Kind::OPAPolicy && !decides => {
             vec!["no module has the package envoy.authz, so every request is denied".to_owned()]
         }

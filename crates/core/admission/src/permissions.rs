@@ -1,13 +1,13 @@
 //! Finds the permissions that a Pod of any namespace can pass, by giving itself a label.
 
 use ikada_model::{
-    Kind, Resource, Tags, TargetRefKind,
+    Key, Kind, Resource, Tags, TargetRefKind,
     labels::{ENV, MESH, NAMESPACE, TAG_SERVICE, ZONE},
 };
 use ikada_policy::{PolicySpec, legacy, permission::denies};
 use ikada_world::World;
 
-/// The search for a Pod ends after this many Dataplanes, because it runs for each permission.
+/// The search for a Pod ends after this many Dataplanes, because a write waits for it.
 const MAX_SEARCHED: usize = 1000;
 
 /// Returns a warning if a permission allows clients by tags that any namespace can choose. It
@@ -52,14 +52,24 @@ fn chosen_tag(tags: &Tags) -> Option<&str> {
         .filter(|_| !names_owner)
 }
 
+#[derive(Clone)]
+struct HasPods(bool);
+
 fn may_have_pods(world: &World, permission: &Resource) -> bool {
     let is_of_kubernetes = |resource: &Resource| {
         resource.kubernetes_uid().is_some()
             || !resource.namespace().is_empty()
             || resource.label(ENV) == Some("kubernetes")
     };
+    if is_of_kubernetes(permission) {
+        return true;
+    }
+
     let mesh = permission.mesh();
-    let dataplanes = world.list_in(Kind::Dataplane, mesh).take(MAX_SEARCHED);
-    let mut others = world.mesh(mesh).into_iter().chain(dataplanes);
-    is_of_kubernetes(permission) || others.any(|resource| is_of_kubernetes(resource))
+    let found = world.derived(&Key::new(Kind::Mesh, "", mesh), || {
+        let dataplanes = world.search(Kind::Dataplane, mesh).take(MAX_SEARCHED);
+        let mut others = world.mesh(mesh).into_iter().chain(dataplanes);
+        HasPods(others.any(|resource| is_of_kubernetes(resource)))
+    });
+    found.0
 }

@@ -16,17 +16,14 @@ use ikada_policy::{
     no_effect::{self, Finding},
     permission,
 };
-use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
+use ikada_world::{Command, EntryMeta, Expect, Op, Put, ResourceTrait, World};
 use ikada_zone_state::{
     kuma,
-    sync::{
-        export::{Exporter, is_kept_local},
-        view,
-    },
+    sync::{export::Exporter, view},
     trust,
 };
 use serde_json::Value;
-use std::borrow::Cow;
+use std::{borrow::Cow, cell::RefCell, collections::HashMap};
 
 /// What a warning is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -191,24 +188,76 @@ impl Warning {
 
 /// What does not work about a stored resource now.
 pub fn stored_warnings(world: &World, mode: Mode, resource: &Resource) -> Vec<Warning> {
-    let settings = Settings {
-        mode,
-        ..Settings::default()
-    };
-    let cx = Context {
-        settings: &settings,
-        world,
-        ..Context::offline()
-    };
-    Subject {
-        cx,
-        origin: Origin::Stored,
-        resource,
-        given: &resource.spec,
-        body: None,
-        after: None,
+    StoredWarnings::new(world, mode).evaluate(resource)
+}
+
+/// The warnings of one resource, as they are kept with the world.
+#[derive(Clone)]
+struct CachedWarnings {
+    mode: Mode,
+    warnings: Box<[Warning]>,
+}
+
+/// The views of all zones that the policies of one world share, by mesh and by the adapted kinds.
+type ZoneViews = RefCell<HashMap<(Key, Vec<Kind>), World>>;
+
+/// [`stored_warnings`] for many resources of one world. Those of a resource are kept with the world
+/// until something changes that was read for them.
+pub struct StoredWarnings<'w> {
+    world: &'w World,
+    settings: Settings,
+    views: ZoneViews,
+}
+
+impl<'w> StoredWarnings<'w> {
+    pub fn new(world: &'w World, mode: Mode) -> Self {
+        let settings = Settings {
+            mode,
+            ..Settings::default()
+        };
+        StoredWarnings {
+            world,
+            settings,
+            views: ZoneViews::default(),
+        }
     }
-    .warnings()
+
+    /// The warnings of a resource that is in the world. It is `None` if they are not known and
+    /// `may_evaluate` returns false, so a pass that runs out of time continues in the next one.
+    pub fn of(
+        &self,
+        resource: &Resource,
+        may_evaluate: impl FnOnce() -> bool,
+    ) -> Option<Vec<Warning>> {
+        let mode = self.settings.mode;
+        let cached = match self.world.cached::<CachedWarnings>(&resource.key) {
+            Some(cached) if cached.mode == mode => cached,
+            _ if may_evaluate() => self.world.derive(&resource.key, || CachedWarnings {
+                mode,
+                warnings: self.evaluate(resource).into(),
+            }),
+            _ => return None,
+        };
+        Some(cached.warnings.into())
+    }
+
+    fn evaluate(&self, resource: &Resource) -> Vec<Warning> {
+        let cx = Context {
+            settings: &self.settings,
+            world: self.world,
+            ..Context::offline()
+        };
+        let subject = Subject {
+            cx,
+            origin: Origin::Stored,
+            resource,
+            given: &resource.spec,
+            body: None,
+            after: None,
+            views: Some(&self.views),
+        };
+        subject.warnings()
+    }
 }
 
 /// The resource that the warnings are about.
@@ -222,6 +271,7 @@ pub(crate) struct Subject<'a> {
     body: Option<&'a Decoded>,
     /// The world after the whole batch that it is part of.
     after: Option<&'a World>,
+    views: Option<&'a ZoneViews>,
 }
 
 impl<'a> Subject<'a> {
@@ -238,6 +288,7 @@ impl<'a> Subject<'a> {
             given: request.encoded.unwrap_or(&resource.spec),
             body: request.body,
             after,
+            views: None,
         }
     }
 
@@ -277,17 +328,43 @@ impl<'a> Subject<'a> {
             return world;
         }
         let Resource { key, spec, .. } = self.resource;
-        let has_local_rivals = || {
-            let mut rivals = world.list_in(key.kind, &key.mesh);
-            key.kind.is_target_ref_policy() && rivals.any(|rival| is_kept_local(rival))
-        };
+        let is_policy = key.kind.is_target_ref_policy();
+        let has_local_rivals =
+            is_policy && world.has_any_with(key.kind, &key.mesh, ResourceTrait::KeptLocal);
+
         // A reference names the kind of its target, so the other kinds need no work.
-        let kinds = Kind::all().filter(|kind| {
-            let is_named = || spec.text().contains(&format!("\"{kind}\""));
+        let mut kinds: Vec<Kind> = spec
+            .text()
+            .split('"')
+            .filter(|word| word.starts_with(|first: char| first.is_ascii_uppercase()))
+            .filter_map(Kind::by_name)
+            .chain(has_local_rivals.then_some(key.kind))
+            .collect();
+        kinds.sort_unstable();
+        kinds.dedup();
+        kinds.retain(|kind| {
             kind.descriptor().has(kds::PROVIDED_BY_GLOBAL)
-                && (is_named() || (*kind == key.kind && has_local_rivals()))
+                && world.has_any_with(*kind, &key.mesh, ResourceTrait::NotOfZone)
         });
-        Cow::Owned(view::all_zones(&world, key, kinds, &[]))
+        if kinds.is_empty() {
+            return world;
+        }
+
+        // The checks of a policy do not look it up, so its view need not spare it.
+        let (Some(views), true) = (self.views, is_policy) else {
+            return Cow::Owned(view::all_zones(&world, key, kinds, &[]));
+        };
+        // Reading the stamps makes these kinds inputs of the warnings, also if the view is reused.
+        for kind in &kinds {
+            world.stamp(*kind, &key.mesh);
+        }
+        let mut views = views.borrow_mut();
+        let view = views
+            .entry((Key::new(key.kind, &key.mesh, ""), kinds))
+            .or_insert_with_key(|(nobody, kinds)| {
+                view::all_zones(&world, nobody, kinds.iter().copied(), &[])
+            });
+        Cow::Owned(view.clone())
     }
 
     /// The spec with defaults. Most kinds have none, and their given spec is parsed already.
@@ -438,6 +515,11 @@ pub(crate) fn opa_modules(s: &Subject<'_>) -> Vec<Warning> {
         of_secrets,
         opa::of_modules(s.world(), s.resource, &conf),
     );
+    // Only a writer is told of conflicts.
+    if s.origin == Origin::Stored {
+        return all;
+    }
+
     all.extend(WarningKind::Conflict.about(
         mesh,
         &[Kind::Dataplane, Kind::MeshOPA],

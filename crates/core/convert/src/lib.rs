@@ -52,7 +52,7 @@ pub async fn verified<E>(
     let mut compared = async |held: &BTreeMap<Kind, String>| {
         let mut plan = Plan::without(mesh, all, held);
         let impact = if plan.deleted.is_empty() {
-            Impact::default().concluded()
+            Impact::unchanged()
         } else {
             preview(plan.batch()).await?
         };

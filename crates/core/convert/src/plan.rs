@@ -35,6 +35,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     fmt,
+    sync::Arc,
 };
 
 /// Each legacy kind with its successor. TrafficRoute is last, because it must stay if a kind that
@@ -79,11 +80,14 @@ pub struct Kept {
 
 /// Something that proxies would do differently after the conversion.
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Difference {
     /// Envoy's type and name of the resource.
     pub resource: String,
     /// The proxies that have it.
-    pub proxies: Vec<String>,
+    pub proxies: Arc<[String]>,
+    /// The number of further services whose resources differ in the same way.
+    pub similar_services: usize,
     /// What changes.
     #[serde(flatten)]
     pub change: TrafficChange,
@@ -170,8 +174,14 @@ impl Plan {
             );
             return;
         }
+        let affected = impact.changed_proxies();
+        if !affected.is_complete() {
+            let note = "The comparison is incomplete, so there may be further differences.";
+            self.notes.insert(note.to_owned());
+        }
+
         let mut proxies = vec![Vec::new(); impact.changes.len()];
-        for proxy in &impact.proxies {
+        for proxy in affected.at_least() {
             proxy.changes.iter().for_each(|at| {
                 proxies
                     .get_mut(*at)
@@ -187,10 +197,13 @@ impl Plan {
                 }]
             };
             let resource = format!("{} {}", change.kind, change.name);
+            let proxies = Arc::<[String]>::from(proxies);
+            let similar_services = change.similar_services;
             let all = change.traffic.clone().unwrap_or_else(unknown).into_iter();
             self.differences.extend(all.map(|change| Difference {
                 resource: resource.clone(),
                 proxies: proxies.clone(),
+                similar_services,
                 change,
             }));
         }
@@ -370,6 +383,9 @@ impl fmt::Display for Difference {
             self.proxies.first().map_or("", String::as_str),
             self.resource
         )?;
+        if self.similar_services > 0 {
+            write!(f, " and {} more like it", self.similar_services)?;
+        }
         write!(
             f,
             "{}{request}: {path}",

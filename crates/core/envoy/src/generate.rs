@@ -11,7 +11,7 @@ use crate::{
     parts::identity,
     policies::matching,
     shares::{self, Suspended},
-    sidecar,
+    sidecar::{self, Services},
     view::{MeshView, ProxyView},
     wire::{naming::Naming, tls::Membership},
     zone_proxy,
@@ -88,7 +88,7 @@ pub struct Generation {
 }
 
 /// The last step for every type of proxy.
-fn finish(
+pub(crate) fn finish(
     context: &ProxyContext<'_>,
     memo: &Memo,
     mut resources: Vec<Generated>,
@@ -166,7 +166,14 @@ pub(crate) fn generate_sidecar(
             dataplane: proxy.dataplane,
         });
         let view = again.as_ref().unwrap_or(&proxy);
-        let all = sidecar::generate(view, only, &mut protocols, &mut assigned, &mut first_use);
+        let services = only.map_or(Services::All, Services::Reserved);
+        let all = sidecar::generate(
+            view,
+            services,
+            &mut protocols,
+            &mut assigned,
+            &mut first_use,
+        );
         if let Some(again) = &again {
             proxy.world.note_all(again.world.trace(proxy.tick));
         }
@@ -247,7 +254,7 @@ impl<'a> MeshOfProxy<'a> {
     }
 }
 
-fn view<'a>(
+pub(crate) fn view<'a>(
     context: &'a ProxyContext<'a>,
     memo: &'a Memo,
     own_mesh: &'a MeshOfProxy<'a>,

@@ -20,6 +20,7 @@
 //!   people.
 //! - `first_use`: marks what a sidecar can load at its first use.
 //! - `catalogue`: lets a sidecar generate its outbounds itself, from rows that all proxies share.
+//! - `partial`: generates a proxy's own resources or single services, for answers.
 //! - `last_known`: what a sidecar needs to call earlier instances during an outage.
 //! - `extensions`: fits finished resources to the extensions that an Envoy has.
 //! - `scrape`: the addresses at which Prometheus finds the metrics of proxies.
@@ -45,12 +46,14 @@ mod inspect;
 pub mod last_known;
 mod memo;
 pub mod native;
+pub mod partial;
 mod parts;
 mod policies;
 pub mod ports;
 pub mod scrape;
 mod shares;
 mod sidecar;
+mod steps;
 pub mod trial;
 mod versions;
 mod view;
@@ -58,6 +61,7 @@ mod wire;
 mod zone_listeners;
 mod zone_proxy;
 
+pub use catalogue::names::of as service_name;
 pub use context::{
     GenerateError, Generated, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
     TransparentProxyMetadata, type_urls,
@@ -85,6 +89,7 @@ pub use memo::{
 };
 pub use parts::{
     admin::{SEND_CLUSTER, SEND_FEATURE, SEND_PATH},
+    delivery::{IDEMPOTENT_METHODS, RETRY_ON_UNDELIVERED},
     http10::{HTTP10_ENABLED, HTTP10_LABEL},
     resilience::{DRAIN_AFTER_FAILURE, RESILIENCE_FEATURE, RETRY_PRIORITY_FEATURE},
 };
@@ -95,6 +100,7 @@ pub use policies::{
         ChangeError, JsonPatchError, PatchError, apply_modifications, is_copy_for_methods,
     },
 };
+pub use steps::generation_steps;
 pub use versions::version_warnings;
 pub use wire::{encode, json};
 pub use zone_proxy::subsets::ROUTE_KINDS;

@@ -89,7 +89,13 @@ pub fn check(kind: Kind, spec: &Value) -> Result<(), Limit> {
     };
     // A real proxy would leave the outbound out, and so hide the excess.
     let whole = with_view(&context, &Memo::default(), |proxy| {
-        let resources = sidecar::generate(proxy, None, &mut None, &mut None, &mut None)?;
+        let resources = sidecar::generate(
+            proxy,
+            sidecar::Services::All,
+            &mut None,
+            &mut None,
+            &mut None,
+        )?;
         crate::budget::deliver(&resources);
         Ok(())
     });

@@ -2,10 +2,14 @@
 
 use crate::{
     Explainer,
-    envoy_names::Configuration,
+    reader::{self, ProxyConfig},
     zone::{Zone, service_name},
 };
-use ikada_api_types::explain::{AffectedProxy, Impact, Verdict};
+use ikada_api_types::explain::{AffectedProxy, EnvoyChange, Impact, Verdict};
+use ikada_envoy::{
+    catalogue::Edition,
+    partial::{ServiceNames, service_names},
+};
 use ikada_model::{Key, Kind};
 use ikada_traffic::{Affected, Destination, Directory, Loss, Unexamined};
 use ikada_world::World;
@@ -14,66 +18,77 @@ use std::{
     time::Instant,
 };
 
-/// What changes on one proxy.
-struct Parts {
-    inbounds: bool,
-    /// `None` stands for all.
-    destinations: Option<BTreeSet<Destination>>,
+/// A zone before or after the change.
+struct ZoneSide {
+    zone: Zone,
+    names: HashMap<Edition, Option<ServiceNames>>,
 }
 
-const EVERYTHING: Parts = Parts {
-    inbounds: true,
-    destinations: None,
-};
+impl ZoneSide {
+    /// The clusters that some listeners of a proxy lead to.
+    fn clusters(&mut self, key: &Key, listeners: &[&EnvoyChange]) -> Option<Vec<String>> {
+        let proxy = self.zone.world.get(key)?;
 
-fn parts(
-    zones: &[Zone; 2],
-    key: &Key,
-    proxy: &AffectedProxy,
-    impact: &Impact,
-    directory: &Directory,
-) -> Parts {
-    let mut inbounds = false;
-    let mut clusters = BTreeSet::new();
-    let mut listeners = Vec::new();
-    for change in proxy.changes.iter().map(|index| &impact.changes[*index]) {
-        match change.kind.as_str() {
-            _ if ["inbound:", "self_inbound", "localhost:"]
+        let resources = if let Some(class) = self.zone.client_class(proxy) {
+            let entry = self.names.entry(class.edition);
+            let names = entry
+                .or_insert_with(|| self.zone.in_parts(proxy, service_names))
+                .as_ref()?;
+            let services = listeners
                 .iter()
-                .any(|prefix| change.name.starts_with(prefix)) =>
-            {
-                inbounds = true
-            }
-            "Cluster" | "ClusterLoadAssignment" => drop(clusters.insert(change.name.clone())),
-            "Listener" => listeners.push(change.name.as_str()),
-            _ => return EVERYTHING,
+                .filter_map(|it| names.by_resource.get(&it.name));
+            self.zone.generate_with(proxy, &services.cloned().collect())
+        } else {
+            self.zone.generate(proxy)
+        };
+
+        let config = ProxyConfig::new(resources.ok()?);
+        let clusters = listeners
+            .iter()
+            .flat_map(|it| config.names_of_listener(&it.name).clusters);
+        Some(clusters.collect())
+    }
+}
+
+fn is_inbound(change: &EnvoyChange) -> bool {
+    reader::is_inbound(&change.name) || change.name.starts_with("localhost:")
+}
+
+/// The destinations whose calls pass these changes of a proxy. It is `None` for all.
+fn destinations(
+    sides: &mut [ZoneSide; 2],
+    key: &Key,
+    changes: &[&EnvoyChange],
+    directory: &Directory,
+) -> Option<BTreeSet<Destination>> {
+    if changes
+        .iter()
+        .any(|change| change.similar_services > 0 || is_shared(change))
+    {
+        return None;
+    }
+
+    let (listeners, others): (Vec<&EnvoyChange>, Vec<&EnvoyChange>) =
+        changes.iter().partition(|change| change.kind == "Listener");
+    let mut clusters: BTreeSet<String> = others.iter().map(|it| it.name.clone()).collect();
+    if !listeners.is_empty() {
+        for side in sides {
+            clusters.extend(side.clusters(key, &listeners)?);
         }
     }
-    for zone in zones.iter().filter(|_| !listeners.is_empty()) {
-        let Some(resources) = zone
-            .world
-            .get(key)
-            .and_then(|proxy| zone.generate(proxy).ok())
-        else {
-            return EVERYTHING;
-        };
-        let configuration = Configuration::new(&resources);
-        clusters.extend(
-            listeners
-                .iter()
-                .flat_map(|listener| configuration.of_listener(listener).clusters),
-        );
-    }
-    Parts {
-        inbounds,
-        destinations: Some(
-            clusters
-                .iter()
-                .flat_map(|cluster| directory.destinations(cluster))
-                .cloned()
-                .collect(),
-        ),
-    }
+
+    let all = clusters
+        .iter()
+        .flat_map(|cluster| directory.destinations(cluster));
+    Some(all.cloned().collect())
+}
+
+/// Whether all inbounds and outbounds may use the resource, as they do a secret.
+fn is_shared(change: &EnvoyChange) -> bool {
+    !matches!(
+        change.kind.as_str(),
+        "Listener" | "Cluster" | "ClusterLoadAssignment"
+    )
 }
 
 /// The destinations that clients would no longer reach, by the zone and the service of the clients.
@@ -104,7 +119,7 @@ fn losses<'i>(
 }
 
 fn unexamined([before, after]: [&World; 2], impact: &Impact) -> Option<Unexamined> {
-    if impact.incomplete.is_empty() {
+    if impact.is_complete() {
         return None;
     }
 
@@ -112,10 +127,12 @@ fn unexamined([before, after]: [&World; 2], impact: &Impact) -> Option<Unexamine
     let mut kinds = changes.iter().filter_map(|change| Some(change.key()?.kind));
     let is_permission =
         |kind| matches!(kind, Kind::MeshTrafficPermission | Kind::TrafficPermission);
-    Some(match kinds.any(is_permission) {
-        true => Unexamined::MayBeDenied,
-        false => Unexamined::MayFail,
-    })
+    Some(
+        match kinds.any(is_permission) && !impact.changed_permissions().is_complete() {
+            true => Unexamined::MayBeDenied,
+            false => Unexamined::MayFail,
+        },
+    )
 }
 
 impl Explainer {
@@ -158,7 +175,7 @@ impl Explainer {
             .collect();
         let losses = losses(impact, mesh, directory);
         let mut zones = HashMap::new();
-        let mut groups = HashMap::new();
+        let mut by_changes = HashMap::new();
         let deadline = Instant::now() + self.time_limit;
         for (index, stored) in directory.proxies.iter().enumerate() {
             let zone = self.zone_of(&stored.resource);
@@ -170,24 +187,29 @@ impl Explainer {
             let Some(proxy) = changed.get(&(zone, &*key.name)).copied() else {
                 continue;
             };
-            let parts = groups
-                .entry((zone, proxy.same_as.as_ref().unwrap_or(&proxy.id.name)))
-                .or_insert_with(|| {
-                    if Instant::now() >= deadline {
-                        return EVERYTHING;
-                    }
-                    parts(
-                        zones
-                            .entry(zone)
-                            .or_insert_with(|| [self.zone(before, zone), self.zone(after, zone)]),
-                        &key,
-                        proxy,
-                        impact,
-                        directory,
-                    )
+
+            let (inbound, outbound): (Vec<usize>, Vec<usize>) = proxy
+                .changes
+                .iter()
+                .partition(|at| is_inbound(&impact.changes[**at]));
+            let changes: Vec<_> = outbound.iter().map(|at| &impact.changes[*at]).collect();
+            if !inbound.is_empty() || changes.iter().any(|change| is_shared(change)) {
+                affected.servers.insert(index);
+            }
+
+            let found = by_changes.entry((zone, outbound)).or_insert_with(|| {
+                if Instant::now() >= deadline {
+                    return None;
+                }
+                let sides = zones.entry(zone).or_insert_with(|| {
+                    [before, after].map(|world| ZoneSide {
+                        zone: self.zone(world, zone),
+                        names: HashMap::new(),
+                    })
                 });
-            affected.servers.extend(parts.inbounds.then_some(index));
-            affected.clients.insert(index, parts.destinations.clone());
+                destinations(sides, &key, &changes, directory)
+            });
+            affected.clients.insert(index, found.clone());
         }
         affected
     }

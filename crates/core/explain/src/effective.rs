@@ -1,13 +1,13 @@
 //! The ports of a proxy, and the source of each value that configures them.
 
-use crate::{Explainer, envoy_names::Configuration, zone::Zone};
+use crate::{Explainer, reader::ProxyConfig, zone::Zone};
 use ikada_api_types::effective::{
     EffectiveConfig, EffectiveSection, EffectiveSetting, NamedResource, OverriddenSetting,
     PortRole, ProxyPort, ProxyPorts, TrafficCondition,
 };
 use ikada_envoy::{
     GenerateError,
-    ports::{self, Condition, Port, Role, Section},
+    ports::{self, Condition, Port, PortQuery, Role, Section},
 };
 use ikada_model::{Kind, Kri, Resource};
 use ikada_policy::{
@@ -47,11 +47,11 @@ pub(crate) fn named(resource: &Resource) -> NamedResource {
 
 /// Names a zone's resources as this control plane stores them. On a global those are other names.
 #[derive(Clone, Copy)]
-struct Names<'w> {
+struct StoredNames<'w> {
     global: Option<&'w World>,
 }
 
-impl Names<'_> {
+impl StoredNames<'_> {
     fn of(self, resource: &Resource) -> NamedResource {
         let stored = self
             .global
@@ -124,7 +124,7 @@ impl Names<'_> {
         }
     }
 
-    fn port(self, port: Port, configuration: &Configuration<'_>) -> ProxyPort {
+    fn port(self, port: Port, configuration: &ProxyConfig) -> ProxyPort {
         let role = match port.role {
             Role::Inbound => PortRole::Inbound,
             Role::ZoneIngress => PortRole::ZoneIngress,
@@ -134,9 +134,9 @@ impl Names<'_> {
             Role::GatewayBackend => PortRole::GatewayBackend,
         };
         let names = if role == PortRole::GatewayBackend {
-            configuration.of_cluster(&port.name)
+            configuration.names_of_cluster(&port.name)
         } else {
-            configuration.of_listener(&port.name)
+            configuration.names_of_listener(&port.name)
         };
         ProxyPort {
             role,
@@ -181,22 +181,42 @@ impl Explainer {
 
     /// Lists the inbounds and outbounds of a Dataplane, with the names that Envoy has for them.
     pub fn ports(&self, world: &World, proxy: &Resource) -> Result<ProxyPorts, EffectiveError> {
+        self.port_page(world, proxy, &PortQuery::default())
+    }
+
+    /// Lists the ports that a query selects, and generates only their services.
+    pub fn port_page(
+        &self,
+        world: &World,
+        proxy: &Resource,
+        query: &PortQuery,
+    ) -> Result<ProxyPorts, EffectiveError> {
         let (zone, proxy) = self.locate(world, proxy)?;
-        let names = Names {
+        let names = StoredNames {
             global: self.is_global.then_some(world),
         };
-        let found = zone.with_context(&proxy, ports::ports)?;
-        let generated = zone.generate(&proxy);
-        let configuration = Configuration::new(generated.as_deref().unwrap_or_default());
-        let ports = found
-            .all
+        let page = zone.with_context(&proxy, |context, memo| ports::page(context, memo, query))?;
+
+        let is_selection = *query != PortQuery::default();
+        let generated = if is_selection {
+            let services = page.ports.iter().filter_map(Port::generated_service);
+            zone.generate_with(&proxy, &services.collect())
+        } else {
+            zone.generate(&proxy)
+        };
+
+        let error = generated.as_ref().err().map(ToString::to_string);
+        let configuration = ProxyConfig::new(generated.unwrap_or_default());
+        let ports = page
+            .ports
             .into_iter()
             .map(|port| names.port(port, &configuration))
             .collect();
         Ok(ProxyPorts {
-            transparent: found.is_transparent,
+            transparent: page.is_transparent,
             ports,
-            error: generated.as_ref().err().map(ToString::to_string),
+            total: is_selection.then_some(page.total),
+            error,
         })
     }
 
@@ -208,7 +228,7 @@ impl Explainer {
         port: Option<&str>,
     ) -> Result<EffectiveConfig, EffectiveError> {
         let (zone, proxy) = self.locate(world, proxy)?;
-        let names = Names {
+        let names = StoredNames {
             global: self.is_global.then_some(world),
         };
         let sections_of = |port: Option<&str>| -> Result<Vec<Section>, EffectiveError> {

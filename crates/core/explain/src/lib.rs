@@ -6,6 +6,7 @@
 //! is responsible.
 
 mod affected;
+mod cache;
 mod effective;
 mod envoy_names;
 mod gateway;
@@ -18,20 +19,27 @@ mod permission;
 mod protection;
 mod rbac;
 mod reachable;
+mod reader;
 mod route;
+mod site;
 mod verdicts;
 mod why;
 mod zone;
+mod zone_view;
 
+pub use cache::AnswerCache;
 pub use effective::EffectiveError;
 pub use gateway::gateway_routes;
-pub use ikada_envoy::Settings;
+pub use ikada_envoy::{
+    Settings,
+    ports::{PortDirection, PortQuery},
+};
 pub use ikada_health::Visibility;
 pub use impact::Scope;
 pub use matchers::Request;
 pub use protection::{may_change_protection, protects};
 pub use verdicts::Permissions;
-pub use why::{Inquiry, Question, WhyError};
+pub use why::{CallExplainer, Question, WhyError};
 
 use ikada_world::World;
 use std::{sync::Arc, time::Duration};
@@ -56,6 +64,13 @@ pub struct Explainer {
     /// What the node knows about proxies and zones. Without it, the stored insights are taken as
     /// current.
     pub visibility: Option<Visibility>,
+    /// What earlier answers have derived. Those that share it must have the same `settle`.
+    pub cache: Arc<AnswerCache>,
+    /// `diff` lists the changes of this many pairs of a client and a service. Beyond that, one
+    /// client and one service stand for each class.
+    pub max_listed_pairs: usize,
+    /// Generates all services of each proxy. Tests compare the ordinary answers with these.
+    pub generates_whole: bool,
 }
 
 impl Default for Explainer {
@@ -67,6 +82,9 @@ impl Default for Explainer {
             skip_prefixes: Vec::new(),
             time_limit: Duration::from_secs(20),
             visibility: None,
+            cache: Arc::default(),
+            max_listed_pairs: 2500,
+            generates_whole: false,
         }
     }
 }

@@ -1,9 +1,13 @@
-//! Evaluates Envoy's string and header matchers, in their JSON form.
+//! Evaluates Envoy's matchers of strings, headers and query parameters.
 
-use crate::path::{self, Normalized};
-use ikada_model::JsonExt;
+use crate::{
+    path::{self, Normalized},
+    reader::{ChainView, TextComparison, TextMatcher},
+};
+use envoy_types::pb::envoy::config::route::v3::{
+    HeaderMatcher, QueryParameterMatcher, header_matcher::HeaderMatchSpecifier,
+};
 use regex::{Regex, RegexBuilder};
-use serde_json::Value;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
@@ -66,13 +70,9 @@ impl Request {
 
     /// The request as the HTTP filters of a filter chain see it. Where Envoy redirects an escaped
     /// slash, it is the request that follows.
-    pub(crate) fn normalized_by(&self, chain: &Value) -> Request {
-        let manager = chain["filters"]
-            .items()
-            .iter()
-            .map(|filter| &filter["typedConfig"])
-            .find(|config| config["normalizePath"] == true);
-        match manager.map(|manager| path::normalized(manager, &self.path)) {
+    pub(crate) fn normalized_by(&self, chain: &ChainView) -> Request {
+        let manager = chain.manager().filter(|it| it.paths.normalizes);
+        match manager.map(|manager| path::normalized(manager.paths, &self.path)) {
             Some(Normalized::Path(path) | Normalized::Redirect(path)) => Request {
                 path,
                 ..self.clone()
@@ -160,41 +160,39 @@ pub(crate) fn compiled(pattern: &str) -> Option<Arc<Regex>> {
     Some(new)
 }
 
-/// A `RegexMatcher`, which must match the whole text.
-pub(crate) fn regex(matcher: &Value, text: &str) -> Holds {
-    Some(compiled(&format!("^(?:{})$", matcher["regex"].as_str()?))?.is_match(text))
+impl TextComparison {
+    /// A regular expression must match the whole text.
+    pub(crate) fn holds(self, wanted: &str, text: &str) -> Holds {
+        Some(match self {
+            Self::Exact => text == wanted,
+            Self::Prefix => text.starts_with(wanted),
+            Self::Suffix => text.ends_with(wanted),
+            Self::Contains => text.contains(wanted),
+            Self::Regex => compiled(&format!("^(?:{wanted})$"))?.is_match(text),
+            Self::Unknown => return None,
+        })
+    }
 }
 
-/// A `StringMatcher`.
-pub(crate) fn string(matcher: &Value, text: &str) -> Holds {
-    let fold = |text: &str| {
-        if matcher["ignoreCase"] == true {
-            text.to_ascii_lowercase()
-        } else {
-            text.to_owned()
+impl TextMatcher {
+    pub(crate) fn matches(&self, text: &str) -> Holds {
+        if self.ignores_case && self.comparison != TextComparison::Regex {
+            let wanted = self.text.to_ascii_lowercase();
+            return self.comparison.holds(&wanted, &text.to_ascii_lowercase());
         }
-    };
-    let (kind, wanted) = matcher
-        .as_object()?
-        .iter()
-        .find(|(kind, _)| *kind != "ignoreCase")?;
-    if kind == "safeRegex" {
-        return regex(wanted, text);
-    }
-    let text = fold(text);
-    let wanted = fold(wanted.as_str()?);
-    match kind.as_str() {
-        "exact" => Some(text == wanted),
-        "prefix" => Some(text.starts_with(&wanted)),
-        "suffix" => Some(text.ends_with(&wanted)),
-        "contains" => Some(text.contains(&wanted)),
-        _ => None,
+        self.comparison.holds(&self.text, text)
     }
 }
 
-/// A `HeaderMatcher`.
-pub(crate) fn header(matcher: &Value, request: &Request) -> Holds {
-    let name = matcher["name"].as_str()?.to_ascii_lowercase();
+pub(crate) fn parameter(matcher: &QueryParameterMatcher, request: &Request) -> Holds {
+    let Some(value) = request.parameter(&matcher.name) else {
+        return Some(false);
+    };
+    TextMatcher::of_parameter(matcher).map_or(Some(true), |it| it.matches(value))
+}
+
+pub(crate) fn header(matcher: &HeaderMatcher, request: &Request) -> Holds {
+    let name = matcher.name.to_ascii_lowercase();
     // Every request has a host, and proxies add or remove the other headers with values of their
     // own.
     let is_implied = [
@@ -223,34 +221,20 @@ pub(crate) fn header(matcher: &Value, request: &Request) -> Holds {
     let each = values
         .iter()
         .map(|value| header_value(matcher, Some(value)));
-    joined.filter(|_| {
-        joined
-            == if matcher["invertMatch"] == true {
-                all(each)
-            } else {
-                any(each)
-            }
-    })
+    let separate = if matcher.invert_match {
+        all(each)
+    } else {
+        any(each)
+    };
+    if joined == separate { joined } else { None }
 }
 
-fn header_value(matcher: &Value, value: Option<&str>) -> Holds {
-    let inverted = matcher["invertMatch"] == true;
-    let value = value.or((matcher["treatMissingHeaderAsEmpty"] == true).then_some(""));
-    if let Some(present) = matcher["presentMatch"].as_bool() {
-        return Some((value.is_some() == present) != inverted);
-    }
-    let Some(value) = value else {
-        return Some(false);
+fn header_value(matcher: &HeaderMatcher, value: Option<&str>) -> Holds {
+    let value = value.or(matcher.treat_missing_header_as_empty.then_some(""));
+    let holds = match (&matcher.header_match_specifier, value) {
+        (Some(HeaderMatchSpecifier::PresentMatch(present)), _) => value.is_some() == *present,
+        (_, Some(value)) => TextMatcher::of_header(matcher)?.matches(value)?,
+        (_, None) => return Some(false),
     };
-    let holds = match (
-        matcher["exactMatch"].as_str(),
-        matcher["prefixMatch"].as_str(),
-        matcher.get("safeRegexMatch"),
-    ) {
-        (Some(exact), ..) => value == exact,
-        (_, Some(prefix), _) => value.starts_with(prefix),
-        (.., Some(pattern)) => regex(pattern, value)?,
-        _ => string(&matcher["stringMatch"], value)?,
-    };
-    Some(holds != inverted)
+    Some(holds != matcher.invert_match)
 }

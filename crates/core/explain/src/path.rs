@@ -1,7 +1,9 @@
 //! What an HTTP connection manager does to the path of a request before any filter sees it.
 
+use crate::reader::PathSettings;
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3 as hcm;
+use hcm::http_connection_manager::PathWithEscapedSlashesAction as SlashAction;
 use ikada_model::request_path::{self, is_unreserved};
-use serde_json::Value;
 
 /// The result of normalization. The paths include the query.
 pub(crate) enum Normalized {
@@ -19,31 +21,33 @@ pub(crate) fn split_query(target: &str) -> (&str, &str) {
 
 /// Applies the settings of a connection manager in Envoy's order: escaped slashes,
 /// `normalize_path`, `merge_slashes`.
-pub(crate) fn normalized(manager: &Value, target: &str) -> Normalized {
+pub(crate) fn normalized(settings: PathSettings, target: &str) -> Normalized {
     let (given, query) = split_query(target);
     let unescaped = given
         .replace("%2f", "/")
         .replace("%2F", "/")
         .replace("%5c", "\\")
         .replace("%5C", "\\");
-    let on_slashes = manager["pathWithEscapedSlashesAction"]
-        .as_str()
-        .filter(|_| unescaped != given)
-        .unwrap_or_default();
-    let normalizes = manager["normalizePath"] == true;
-    if target.contains('#') || on_slashes == "REJECT_REQUEST" || normalizes && given.contains("%00")
+    let on_slashes = if unescaped == given {
+        SlashAction::KeepUnchanged
+    } else {
+        settings.on_escaped_slashes
+    };
+    if target.contains('#')
+        || on_slashes == SlashAction::RejectRequest
+        || settings.normalizes && given.contains("%00")
     {
         return Normalized::Rejected;
     }
-    let mut path = if on_slashes.starts_with("UNESCAPE") {
-        unescaped
-    } else {
-        given.to_owned()
+
+    let mut path = match on_slashes {
+        SlashAction::UnescapeAndForward | SlashAction::UnescapeAndRedirect => unescaped,
+        _ => given.to_owned(),
     };
-    if normalizes {
+    if settings.normalizes {
         path = resolve_dots(&recode(&without_dot_parameters(&path)));
     }
-    if manager["mergeSlashes"] == true && path.contains("//") {
+    if settings.merges_slashes && path.contains("//") {
         let segments: Vec<&str> = path
             .split('/')
             .filter(|segment| !segment.is_empty())
@@ -54,7 +58,8 @@ pub(crate) fn normalized(manager: &Value, target: &str) -> Normalized {
             if path.ends_with('/') { "/" } else { "" }
         );
     }
-    if on_slashes == "UNESCAPE_AND_REDIRECT" {
+
+    if on_slashes == SlashAction::UnescapeAndRedirect {
         Normalized::Redirect(path + query)
     } else {
         Normalized::Path(path + query)

@@ -2,91 +2,67 @@
 
 use crate::{
     rbac::{self, Caller, Decision},
-    zone::{Zone, listeners, read},
+    reader::{ChainView, ListenerView, ProxyConfig, is_inbound, listener_at},
+    zone::Zone,
 };
 use ikada_api_types::{
     batch::ResourceId,
     explain::{CallEnd, PermissionDecision, Verdict},
 };
-use ikada_envoy::Generated;
-use ikada_model::{
-    Dataplane, JsonExt, Key, Kind, Kri, Resource, dataplane::Inbound, labels::TAG_SERVICE,
-};
+use ikada_model::{Dataplane, Key, Kind, Kri, Resource, dataplane::Inbound, labels::TAG_SERVICE};
 use ikada_policy::{
-    ClientRules, InboundKey, MatchOptions, Proxy, TypedMatch, legacy::best_for_inbound, match_kind,
+    ClientRules, InboundKey, MatchOptions, Proxy, TypedMatch, index::candidate_policies,
+    legacy::best_for_inbound, match_kind,
 };
-use serde_json::Value;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 const MAX_CANDIDATES: usize = 10;
 pub(crate) const NO_CERTIFICATE: &str =
     "The service requires mTLS, and the client has no certificate.";
 
-/// The listeners that may belong to inbounds. Reading all the others would take long.
-pub(crate) fn inbound_listeners(resources: &[Generated]) -> impl Iterator<Item = &Generated> {
-    listeners(resources).filter(|listener| {
-        listener.name.starts_with("inbound:") || listener.name.starts_with("self_inbound")
-    })
-}
-
-/// The port that a listener binds.
-pub(crate) fn port_of(listener: &Value) -> u64 {
-    listener["address"]["socketAddress"]["portValue"].number()
-}
-
 /// The listener of an inbound.
-pub(crate) fn listener_of(resources: &[Generated], inbound: &Inbound) -> Option<Value> {
-    let on_port: Vec<Value> = inbound_listeners(resources)
-        .filter_map(read)
-        .filter(|l| port_of(l) == u64::from(inbound.port))
-        .collect();
-    let at = on_port
-        .iter()
-        .position(|l| l["address"]["socketAddress"]["address"] == *inbound.address)
-        .unwrap_or(0);
-    on_port.into_iter().nth(at)
+pub(crate) fn listener_of<'c>(
+    config: &'c ProxyConfig,
+    inbound: &Inbound,
+) -> Option<&'c ListenerView> {
+    let listeners = config.listeners(|it| is_inbound(&it.name));
+    listener_at(listeners, &inbound.address, inbound.port)
 }
 
 /// The filter chain that a client gets. There is none if only one side uses mTLS.
-fn chain_for<'a>(listener: &'a Value, caller: Caller<'_>) -> Option<&'a Value> {
-    let with_tls = |wanted: bool| {
-        listener["filterChains"]
-            .items()
-            .iter()
-            .find(|chain| chain.get("transportSocket").is_some() == wanted)
-    };
-    with_tls(true)
-        .filter(|_| !caller.identities.is_empty())
-        .or_else(|| with_tls(false))
+fn chain_for<'a>(listener: &'a ListenerView, caller: Caller<'_>) -> Option<&'a ChainView> {
+    match listener.tls_chain() {
+        Some(chain) if !caller.identities.is_empty() => Some(chain),
+        _ => listener.plain_chain(),
+    }
 }
 
 /// What an inbound's listener decides about a client.
-pub(crate) fn verdict(listener: &Value, caller: Caller<'_>) -> Verdict {
+pub(crate) fn verdict(listener: &ListenerView, caller: Caller<'_>) -> Verdict {
     chain_for(listener, caller).map_or(Verdict::Denied, |chain| rbac::decide(chain, caller).verdict)
 }
 
-/// What the permissions of an inbound decide, with the reason. `resources` is the configuration of
-/// the server.
+/// What the permissions of an inbound decide, with the reason. `config` is the server's.
 pub(crate) fn of_inbound(
     zone: &Zone,
     server: &Resource,
-    resources: &[Generated],
+    config: &ProxyConfig,
     inbound: &Inbound,
     caller: Caller<'_>,
 ) -> PermissionDecision {
-    let Some(listener) = listener_of(resources, inbound) else {
+    let Some(listener) = listener_of(config, inbound) else {
         return plain(
             server,
             Verdict::Unreachable,
             format!("The proxy has no listener on port {}.", inbound.port),
         );
     };
-    match chain_for(&listener, caller) {
+    match chain_for(listener, caller) {
         Some(chain) => explained(
             zone,
             server,
             Some(inbound),
-            chain,
+            chain.tls.is_some(),
             rbac::decide(chain, caller),
             caller,
         ),
@@ -111,11 +87,11 @@ pub(crate) fn explained(
     zone: &Zone,
     server: &Resource,
     inbound: Option<&Inbound>,
-    chain: &Value,
+    terminates_tls: bool,
     decision: Decision<'_>,
     caller: Caller<'_>,
 ) -> PermissionDecision {
-    if chain.get("transportSocket").is_none() && decision.verdict == Verdict::Allowed {
+    if !terminates_tls && decision.verdict == Verdict::Allowed {
         return plain(
             server,
             Verdict::Allowed,
@@ -169,15 +145,10 @@ fn permissions_of(
     server: &Resource,
     inbound: &Inbound,
 ) -> Option<(TypedMatch, InboundKey)> {
-    let policies = zone
-        .world
-        .list_in(Kind::MeshTrafficPermission, server.mesh());
-    let matched = match_kind(
-        &zone.world,
-        &Proxy::new(&zone.world, server)?,
-        policies,
-        &MatchOptions::default(),
-    );
+    let proxy = Proxy::new(&zone.world, server)?;
+    let policies = candidate_policies(&zone.world, Kind::MeshTrafficPermission, &proxy);
+    let matched = match_kind(&zone.world, &proxy, policies, &MatchOptions::default());
+
     let address = server
         .view::<Dataplane>()?
         .networking
@@ -275,6 +246,17 @@ fn candidates(zone: &Zone, server: &Resource, inbound: &Inbound) -> Option<Vec<R
     )
 }
 
+/// The MeshTrafficPermission with this KRI.
+fn permission_by_kri<'z>(zone: &'z Zone, text: &str) -> Option<&'z Arc<Resource>> {
+    let kind = Kind::MeshTrafficPermission;
+    let kri: Kri = text.parse().ok()?;
+    let likely = zone.world.with_display_name(kind, &kri.mesh, &kri.name);
+
+    // A KRI whose parts have underscores is parsed wrongly.
+    let mut all = likely.chain(zone.world.list(kind));
+    all.find(|policy| text.contains(policy.display_name()) && Kri::of(policy).to_string() == text)
+}
+
 /// Envoy's rules are named after a policy's KRI, after a TrafficPermission, or, for all `from`
 /// items together, after the kind.
 pub(crate) fn responsible(
@@ -285,10 +267,7 @@ pub(crate) fn responsible(
     caller: Caller<'_>,
 ) -> Option<Key> {
     if let Some(rule) = decision.rule {
-        let by_kri = zone
-            .world
-            .list(Kind::MeshTrafficPermission)
-            .find(|policy| Kri::of(policy).to_string() == rule);
+        let by_kri = permission_by_kri(zone, rule);
         if let Some(policy) = by_kri.or_else(|| {
             zone.world
                 .find(Kind::TrafficPermission, server.mesh(), rule)

@@ -5,7 +5,9 @@
 
 use crate::{
     Explainer,
-    zone::{Zone, listeners, read},
+    reader::ListenerView,
+    why::outbound::OutboundTarget,
+    zone::{Zone, listeners},
 };
 use ikada_api_types::reachable::{
     ConfigSize, ObservedWorkload, ProposedBackend, ProposedBackends, ReachableLists,
@@ -14,10 +16,9 @@ use ikada_api_types::reachable::{
 use ikada_envoy::{Generated, type_urls};
 use ikada_model::{
     Dataplane, Json, Kind, Kri, Mesh, Resource,
-    labels::{DISPLAY_NAME, NAMESPACE, TAG_SERVICE, ZONE},
+    labels::{DISPLAY_NAME, NAMESPACE, ZONE},
     mesh::MeshServicesMode,
 };
-use ikada_policy::find_by_kri;
 use ikada_traffic::stat_name;
 use ikada_world::World;
 use memchr::memmem::Finder;
@@ -224,7 +225,6 @@ impl Called {
             .into_iter()
             .map(|name| Finder::new(&encoded(name)).into_owned())
             .collect();
-        let exists = |kri: &Kri| find_by_kri(&zone.world, kri).is_some();
         for listener in listeners(resources) {
             if !self.searched.insert(listener.version)
                 || finders
@@ -233,17 +233,11 @@ impl Called {
             {
                 continue;
             }
-            let listener = read(listener)?;
-            let tags = &listener["metadata"]["filterMetadata"]["io.kuma.tags"];
-            match tags["kuma.io/unified-name"]
-                .as_str()
-                .and_then(|name| Kri::parse_existing(name, exists).ok())
-            {
-                _ if listener["trafficDirection"] != "OUTBOUND" => {}
-                Some(kri) => drop(self.backends.insert(backend(&kri, zone.name()))),
-                None => self
-                    .services
-                    .extend(tags[TAG_SERVICE].as_str().map(str::to_owned)),
+            let listener = ListenerView::read(listener)?;
+            match OutboundTarget::of(&zone.world, &listener).map(|target| target.kri) {
+                Some(Some(kri)) => self.backends.extend([backend(&kri, zone.name())]),
+                Some(None) => self.services.extend(listener.service),
+                None => {}
             }
         }
         Some(())

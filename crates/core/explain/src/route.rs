@@ -1,19 +1,28 @@
-//! Evaluates Envoy's route configurations, in their JSON form.
+//! Evaluates Envoy's route configurations.
 
 use crate::{
-    matchers::{Holds, Request, all, compiled, header, regex, string},
+    matchers::{Holds, Request, all, compiled, header, parameter},
     path::split_query,
+    reader::{HttpManager, TextComparison, TextMatcher, duration_text, match_of, to_json},
+};
+use envoy_types::pb::envoy::{
+    config::{
+        core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction},
+        route::v3::{
+            RedirectAction, Route, RouteAction, RouteConfiguration, RouteMatch, VirtualHost,
+            redirect_action::{PathRewriteSpecifier, RedirectResponseCode, SchemeRewriteSpecifier},
+            route::Action,
+            route_action::HostRewriteSpecifier,
+            route_match::PathSpecifier,
+            weighted_cluster::ClusterWeight,
+        },
+    },
+    r#type::matcher::v3::{FilterStateMatcher, RegexMatchAndSubstitute},
 };
 use ikada_api_types::explain::CallRoute;
-use ikada_model::JsonExt;
-use serde_json::Value;
 
 /// The timeout of a route that has none.
 const ENVOY_TIMEOUT: &str = "15s";
-
-pub(crate) fn text(value: &Value) -> Option<String> {
-    value.as_str().map(str::to_owned)
-}
 
 /// The seconds of a duration that is not 0.
 pub(crate) fn seconds(duration: &str) -> Option<f64> {
@@ -32,19 +41,22 @@ pub(crate) fn without_port(host: &str) -> &str {
 
 /// The virtual host of a request. An exact domain comes first, then the longest suffix, the longest
 /// prefix, and `*`.
-pub(crate) fn virtual_host<'r>(routes: &'r Value, request: &Request) -> Option<&'r Value> {
+pub(crate) fn virtual_host<'r>(
+    routes: &'r RouteConfiguration,
+    request: &Request,
+) -> Option<&'r VirtualHost> {
     let given = request
         .header("host")
         .unwrap_or_default()
         .to_ascii_lowercase();
-    let name = if routes["ignorePortInHostMatching"] == true {
+    let name = if routes.ignore_port_in_host_matching {
         without_port(&given)
     } else {
         given.as_str()
     };
     let rank =
-        |domain: &Value| {
-            let domain = domain.as_str()?.to_ascii_lowercase();
+        |domain: &String| {
+            let domain = domain.to_ascii_lowercase();
             match (domain.strip_prefix('*'), domain.strip_suffix('*')) {
                 (Some(""), _) => Some((0, 0)),
                 (Some(suffix), _) => (name.len() > suffix.len() && name.ends_with(suffix))
@@ -54,144 +66,136 @@ pub(crate) fn virtual_host<'r>(routes: &'r Value, request: &Request) -> Option<&
                 _ => (domain == name).then_some((3, 0)),
             }
         };
-    let ranked = routes["virtualHosts"]
-        .items()
+    let ranked = routes
+        .virtual_hosts
         .iter()
-        .filter_map(|host| Some((host["domains"].items().iter().filter_map(rank).max()?, host)));
+        .filter_map(|host| Some((host.domains.iter().filter_map(rank).max()?, host)));
     ranked.max_by_key(|(rank, _)| *rank).map(|(_, host)| host)
 }
 
 /// Whether a path begins with these whole segments.
-pub(crate) fn has_segments(path: &str, segments: &str) -> bool {
+fn has_segments(path: &str, segments: &str) -> bool {
     path.strip_prefix(segments)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// The path or the prefix of a `RouteMatch`.
-pub(crate) fn literal_path(matcher: &Value) -> Option<&str> {
-    let fields = ["path", "prefix", "pathSeparatedPrefix"];
-    fields.into_iter().find_map(|field| matcher[field].as_str())
+pub(crate) fn literal_path(matcher: &RouteMatch) -> Option<&str> {
+    match matcher.path_specifier.as_ref()? {
+        PathSpecifier::Path(path)
+        | PathSpecifier::Prefix(path)
+        | PathSpecifier::PathSeparatedPrefix(path) => Some(path),
+        _ => None,
+    }
 }
 
-/// A `RouteMatch`. `state` evaluates a `FilterStateMatcher`.
+pub(crate) fn matches_path(matcher: &RouteMatch, path: &str) -> Holds {
+    match matcher.path_specifier.as_ref()? {
+        PathSpecifier::Prefix(prefix) => Some(path.starts_with(prefix)),
+        PathSpecifier::PathSeparatedPrefix(segments) => Some(has_segments(path, segments)),
+        PathSpecifier::Path(wanted) => Some(wanted == path),
+        PathSpecifier::SafeRegex(pattern) => TextComparison::Regex.holds(&pattern.regex, path),
+        _ => None,
+    }
+}
+
+/// The caller divides the requests among the routes that have a `runtime_fraction`.
 pub(crate) fn matches(
-    matcher: &Value,
+    matcher: &RouteMatch,
     request: &Request,
-    state: &dyn Fn(&Value) -> Holds,
+    has_state: &dyn Fn(&FilterStateMatcher) -> Holds,
 ) -> Holds {
-    let path = request.path_without_query();
-    let parameter = |wanted: &Value| match request.parameter(wanted["name"].as_str()?) {
-        Some(value) => wanted
-            .get("stringMatch")
-            .map_or(Some(true), |matcher| string(matcher, value)),
-        None => Some(false),
-    };
-    all(matcher
-        .as_object()?
-        .iter()
-        .map(|(field, wanted)| match field.as_str() {
-            "prefix" => Some(path.starts_with(wanted.as_str()?)),
-            "pathSeparatedPrefix" => Some(has_segments(path, wanted.as_str()?)),
-            "path" => Some(wanted == path),
-            "safeRegex" => regex(wanted, path),
-            "headers" => all(wanted.items().iter().map(|wanted| header(wanted, request))),
-            "queryParameters" => all(wanted.items().iter().map(parameter)),
-            "filterState" => all(wanted.items().iter().map(state)),
-            // The caller divides the requests among such routes. A key lets the runtime decide.
-            "runtimeFraction" => wanted["runtimeKey"].is_null().then_some(true),
-            _ => None,
-        }))
+    // The pattern names every field, so that a new one cannot be overlooked.
+    let RouteMatch {
+        path_specifier: _,
+        headers,
+        query_parameters,
+        filter_state,
+        runtime_fraction,
+        case_sensitive,
+        cookies,
+        grpc,
+        tls_context,
+        dynamic_metadata,
+    } = matcher;
+    let is_understood = runtime_fraction.iter().all(|it| it.runtime_key.is_empty())
+        && case_sensitive.is_none()
+        && cookies.is_empty()
+        && grpc.is_none()
+        && tls_context.is_none()
+        && dynamic_metadata.is_empty();
+
+    let path = matches_path(matcher, request.path_without_query());
+    all([path, is_understood.then_some(true)]
+        .into_iter()
+        .chain(headers.iter().map(|it| header(it, request)))
+        .chain(query_parameters.iter().map(|it| parameter(it, request)))
+        .chain(filter_state.iter().map(has_state)))
 }
 
 /// The request `base` with a path and a query that a `RouteMatch` accepts. Expressions are not
 /// solved.
-pub(crate) fn example(matcher: &Value, base: &Request) -> Option<Request> {
-    let mut request = Request {
-        path: literal_path(matcher)?.to_owned(),
-        ..base.clone()
-    };
-    let parameters = matcher["queryParameters"]
-        .items()
-        .iter()
-        .filter_map(|p| Some((p["name"].as_str()?, p["stringMatch"]["exact"].as_str()?)));
-    for (at, (name, value)) in parameters.enumerate() {
-        request.path += &format!("{}{name}={value}", if at == 0 { '?' } else { '&' });
+pub(crate) fn example(matcher: &RouteMatch, base: &Request) -> Option<Request> {
+    let mut path = literal_path(matcher)?.to_owned();
+    let mut separator = '?';
+    for parameter in &matcher.query_parameters {
+        if let Some(value) = TextMatcher::of_parameter(parameter)
+            && value.comparison == TextComparison::Exact
+        {
+            path += &format!("{separator}{}={}", parameter.name, value.text);
+            separator = '&';
+        }
     }
-    Some(request)
-}
-
-/// The clusters of a route's action or of a TCP proxy, each with its weight and its entry in the
-/// list of weighted clusters.
-pub(crate) fn clusters(action: &Value) -> impl Iterator<Item = (&str, u64, &Value)> {
-    let weighted = action["weightedClusters"]["clusters"].items().iter();
-    let weighted = weighted.filter_map(|entry| {
-        Some((
-            entry["name"].as_str()?,
-            entry["weight"].as_u64().filter(|weight| *weight > 0)?,
-            entry,
-        ))
-    });
-    action["cluster"]
-        .as_str()
-        .map(|name| (name, 1, &Value::Null))
-        .into_iter()
-        .chain(weighted)
+    Some(Request {
+        path,
+        ..base.clone()
+    })
 }
 
 /// The timeouts and retries that a request gets on a route.
 pub(crate) fn describe(
-    manager: &Value,
-    host: &Value,
-    route: &Value,
+    manager: &HttpManager,
+    host: &VirtualHost,
+    route: &Route,
     request: &Request,
 ) -> CallRoute {
-    let action = &route["route"];
-    let response = route
-        .get("redirect")
-        .or(route.get("directResponse"))
-        .cloned();
-    let described = CallRoute {
-        matches: Some(route["match"].clone()),
-        response,
+    let mut described = CallRoute {
+        matches: Some(to_json(match_of(route))),
+        response: match &route.action {
+            Some(Action::Redirect(redirect)) => Some(to_json(redirect)),
+            Some(Action::DirectResponse(response)) => Some(to_json(response)),
+            _ => None,
+        },
         ..CallRoute::default()
     };
-    if action.is_null() {
+    let Some(Action::Route(action)) = &route.action else {
         return described;
+    };
+
+    let timeout = action.timeout.map(duration_text);
+    let idle_timeout = action.idle_timeout.map(duration_text);
+    described.timeout = timeout.or_else(|| Some(ENVOY_TIMEOUT.to_owned()));
+    described.idle_timeout = idle_timeout.or_else(|| manager.stream_idle_timeout.clone());
+
+    let Some(retry) = action.retry_policy.as_ref().or(host.retry_policy.as_ref()) else {
+        return described;
+    };
+    described.per_try_timeout = retry.per_try_timeout.map(duration_text);
+    let only = &retry.retriable_request_headers;
+    if only.is_empty() || only.iter().any(|it| header(it, request) != Some(false)) {
+        let statuses = Vec::from_iter(retry.retriable_status_codes.iter().map(u32::to_string));
+        let on = &retry.retry_on;
+        described.retries = retry.num_retries.map_or(1, |it| it.value.into());
+        described.retry_on =
+            (!on.is_empty()).then(|| on.replace("retriable-status-codes", &statuses.join(",")));
     }
-    let retry = action.get("retryPolicy").unwrap_or(&host["retryPolicy"]);
-    let only = &retry["retriableRequestHeaders"];
-    let is_retried = retry.is_object()
-        && (only.is_null()
-            || only
-                .items()
-                .iter()
-                .any(|wanted| header(wanted, request) != Some(false)));
-    let statuses: Vec<String> = retry["retriableStatusCodes"]
-        .items()
-        .iter()
-        .map(Value::to_string)
-        .collect();
-    CallRoute {
-        timeout: text(&action["timeout"]).or_else(|| Some(ENVOY_TIMEOUT.to_owned())),
-        idle_timeout: text(&action["idleTimeout"]).or_else(|| text(&manager["streamIdleTimeout"])),
-        retries: if is_retried {
-            retry["numRetries"].as_u64().unwrap_or(1)
-        } else {
-            0
-        },
-        retry_on: retry["retryOn"]
-            .as_str()
-            .filter(|_| is_retried)
-            .map(|on| on.replace("retriable-status-codes", &statuses.join(","))),
-        per_try_timeout: text(&retry["perTryTimeout"]),
-        ..described
-    }
+    described
 }
 
-/// A `RegexMatchAndSubstitute`.
-fn substituted(rewrite: &Value, subject: &str) -> Option<String> {
+/// It is `None` if the expression cannot be evaluated.
+fn substituted(rewrite: &RegexMatchAndSubstitute, subject: &str) -> Option<String> {
     let mut replacement = String::new();
-    let mut given = rewrite["substitution"].text().chars();
+    let mut given = rewrite.substitution.chars();
     while let Some(character) = given.next() {
         match character {
             '$' => replacement.push_str("$$"),
@@ -206,123 +210,145 @@ fn substituted(rewrite: &Value, subject: &str) -> Option<String> {
         }
     }
     Some(
-        compiled(rewrite["pattern"]["regex"].as_str()?)?
+        compiled(&rewrite.pattern.as_ref()?.regex)?
             .replace_all(subject, replacement.as_str())
             .into_owned(),
     )
 }
 
-/// The path and query after the rewrite of a route's action or redirect. It is `None` if an
-/// expression cannot be evaluated.
-fn rewritten(route: &Value, action: &Value, target: &str) -> Option<String> {
-    let (path, query) = split_query(target);
-    let new = match (action["prefixRewrite"].as_str(), action.get("regexRewrite")) {
-        (Some(by), _) => format!(
-            "{by}{}",
-            route["match"]["prefix"]
-                .as_str()
-                .and_then(|prefix| path.strip_prefix(prefix))
-                .unwrap_or_default()
-        ),
-        (None, Some(rewrite)) => substituted(rewrite, path)?,
-        (None, None) => path.to_owned(),
+/// Replaces the part of a path that a route has matched.
+fn with_prefix(route: &Route, path: &str, prefix: &str) -> String {
+    let rest = match &match_of(route).path_specifier {
+        Some(PathSpecifier::Prefix(matched)) => path.strip_prefix(matched),
+        _ => None,
     };
-    Some(new + query)
+    format!("{prefix}{}", rest.unwrap_or_default())
 }
 
-/// The request that a route sends on. `levels` are the weighted cluster, the route, its virtual
-/// host and its configuration, which change the headers in that order.
-pub(crate) fn forwarded(route: &Value, levels: [&Value; 4], request: &Request) -> Option<Request> {
-    let action = &route["route"];
-    let mut sent = request.clone();
-    for level in levels {
-        level["requestHeadersToRemove"]
-            .texts()
-            .for_each(|name| sent.remove(name));
-        for option in level["requestHeadersToAdd"].items() {
-            let name = option["header"]["key"].as_str()?;
-            let value = option["header"]["value"].text().replace("%%", "%");
-            if option["appendAction"].is_null() && option["append"] != false {
-                sent.headers.push((name.to_owned(), value))
-            } else {
-                sent.set(name, &value)
-            }
+#[expect(deprecated, reason = "Envoy still reads `append`")]
+fn edit_headers(request: &mut Request, removed: &[String], added: &[HeaderValueOption]) {
+    removed.iter().for_each(|name| request.remove(name));
+
+    for option in added {
+        let Some(header) = &option.header else {
+            continue;
+        };
+        let appends = option.append_action() == HeaderAppendAction::AppendIfExistsOrAdd
+            && option.append.is_none_or(|it| it.value);
+        if !appends {
+            request.remove(&header.key);
         }
+        let value = header.value.replace("%%", "%");
+        request.headers.push((header.key.clone(), value));
     }
-    match (
-        action["hostRewriteLiteral"].as_str(),
-        action.get("hostRewritePathRegex"),
-    ) {
-        (Some(host), _) => sent.set("host", host),
-        (None, Some(rewrite)) => {
+}
+
+/// A route with the levels around it.
+#[derive(Clone, Copy)]
+pub(crate) struct ChosenRoute<'r> {
+    pub(crate) table: &'r RouteConfiguration,
+    pub(crate) host: &'r VirtualHost,
+    pub(crate) route: &'r Route,
+}
+
+/// The request that a route sends on. `entry` is its weighted cluster, if it has any.
+pub(crate) fn forwarded(
+    ChosenRoute { table, host, route }: ChosenRoute<'_>,
+    action: &RouteAction,
+    entry: Option<&ClusterWeight>,
+    request: &Request,
+) -> Option<Request> {
+    let mut sent = request.clone();
+    if let Some(entry) = entry {
+        edit_headers(
+            &mut sent,
+            &entry.request_headers_to_remove,
+            &entry.request_headers_to_add,
+        );
+    }
+    edit_headers(
+        &mut sent,
+        &route.request_headers_to_remove,
+        &route.request_headers_to_add,
+    );
+    edit_headers(
+        &mut sent,
+        &host.request_headers_to_remove,
+        &host.request_headers_to_add,
+    );
+    edit_headers(
+        &mut sent,
+        &table.request_headers_to_remove,
+        &table.request_headers_to_add,
+    );
+
+    match &action.host_rewrite_specifier {
+        Some(HostRewriteSpecifier::HostRewriteLiteral(host)) => sent.set("host", host),
+        Some(HostRewriteSpecifier::HostRewritePathRegex(rewrite)) => {
             sent.set("host", &substituted(rewrite, request.path_without_query())?)
         }
         // The host then depends on the endpoint.
-        (None, None) if action["autoHostRewrite"] == true => sent.remove("host"),
-        (None, None) => {}
+        Some(HostRewriteSpecifier::AutoHostRewrite(it)) if it.value => sent.remove("host"),
+        _ => {}
     }
-    Some(Request {
-        path: rewritten(route, action, &request.path)?,
-        ..sent
-    })
+
+    let (path, query) = split_query(&request.path);
+    if !action.prefix_rewrite.is_empty() {
+        sent.path = with_prefix(route, path, &action.prefix_rewrite) + query;
+    } else if let Some(rewrite) = &action.regex_rewrite {
+        sent.path = substituted(rewrite, path)? + query;
+    }
+    Some(sent)
 }
 
 /// The status and the location of a route that redirects. A request without a host gets the
 /// placeholder `HOST`.
-pub(crate) fn redirect(route: &Value, request: &Request) -> Option<(u16, String)> {
-    let action = &route["redirect"];
-    let status = match action["responseCode"].as_str() {
-        Some("FOUND") => 302,
-        Some("SEE_OTHER") => 303,
-        Some("TEMPORARY_REDIRECT") => 307,
-        Some("PERMANENT_REDIRECT") => 308,
-        _ => 301,
+pub(crate) fn redirect(
+    route: &Route,
+    action: &RedirectAction,
+    request: &Request,
+) -> Option<(u16, String)> {
+    let status = match action.response_code() {
+        RedirectResponseCode::MovedPermanently => 301,
+        RedirectResponseCode::Found => 302,
+        RedirectResponseCode::SeeOther => 303,
+        RedirectResponseCode::TemporaryRedirect => 307,
+        RedirectResponseCode::PermanentRedirect => 308,
     };
+
     let old_scheme = request.header("x-forwarded-proto").unwrap_or("http");
-    let scheme = action["schemeRedirect"]
-        .as_str()
-        .unwrap_or(if action["httpsRedirect"] == true {
-            "https"
-        } else {
-            old_scheme
-        });
-    let port = action["portRedirect"]
-        .as_u64()
-        .map(|port| format!(":{port}"))
-        .unwrap_or_default();
+    let scheme = match &action.scheme_rewrite_specifier {
+        Some(SchemeRewriteSpecifier::SchemeRedirect(scheme)) => scheme.as_str(),
+        Some(SchemeRewriteSpecifier::HttpsRedirect(true)) => "https",
+        _ => old_scheme,
+    };
+
+    let port = match action.port_redirect {
+        0 => String::new(),
+        port => format!(":{port}"),
+    };
     let given = request.header("host").unwrap_or("HOST");
     let had_default_port = given.ends_with(if old_scheme == "https" { ":443" } else { ":80" });
-    let kept = if !port.is_empty() || scheme != old_scheme && had_default_port {
+    let host = if !action.host_redirect.is_empty() {
+        action.host_redirect.as_str()
+    } else if !port.is_empty() || scheme != old_scheme && had_default_port {
         without_port(given)
     } else {
         given
     };
-    let target = rewritten(route, action, &request.path)?;
-    let path = if action["stripQuery"] == true {
-        split_query(&target).0
-    } else {
-        target.as_str()
+
+    let (path, query) = split_query(&request.path);
+    let mut target = match &action.path_rewrite_specifier {
+        None => path.to_owned(),
+        Some(PathRewriteSpecifier::PrefixRewrite(prefix)) => with_prefix(route, path, prefix),
+        Some(PathRewriteSpecifier::RegexRewrite(rewrite)) => substituted(rewrite, path)?,
+        Some(_) => return None,
     };
-    let host = action["hostRedirect"].as_str().unwrap_or(kept);
-    Some((
-        status,
-        format!(
-            "{scheme}://{host}{port}{}{path}",
-            if path.starts_with('/') { "" } else { "/" }
-        ),
-    ))
-}
-
-/// An Envoy `Address` as `host:port`.
-pub(crate) fn address(address: &Value) -> String {
-    let socket = &address["socketAddress"];
-    host_and_port(socket["address"].text(), socket["portValue"].number())
-}
-
-pub(crate) fn host_and_port(host: &str, port: u64) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
+    target.push_str(query);
+    if action.strip_query {
+        target.truncate(split_query(&target).0.len());
     }
+
+    let slash = if target.starts_with('/') { "" } else { "/" };
+    Some((status, format!("{scheme}://{host}{port}{slash}{target}")))
 }

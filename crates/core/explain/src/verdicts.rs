@@ -5,12 +5,12 @@ use crate::{
     Explainer, Question,
     permission::{self, Form, listener_of},
     rbac::Caller,
+    reader::{ProxyConfig, is_inbound},
     zone::Zone,
 };
 use ikada_api_types::{batch::ResourceId, explain::Verdict};
 use ikada_model::{Dataplane, Key, Resource};
 use ikada_world::World;
-use serde_json::Value;
 use std::{
     collections::{BTreeSet, HashMap},
     rc::Rc,
@@ -23,9 +23,8 @@ pub struct Permissions<'a> {
     world: &'a World,
     zones: HashMap<String, Rc<Zone>>,
     identities: HashMap<Key, Rc<[String]>>,
-    /// The listeners of inbounds, by their proxy and position. It is `None` if the proxy's
-    /// configuration cannot be generated.
-    listeners: HashMap<(Key, usize), Option<Value>>,
+    /// The inbound listeners of each server. They are missing if it cannot be generated.
+    listeners: HashMap<Key, ProxyConfig>,
     setup_time: Duration,
 }
 
@@ -112,28 +111,23 @@ impl Permissions<'_> {
         server: &Resource,
         inbound: usize,
     ) -> Verdict {
-        let explainer = self.explainer;
-        let server_zone = self.zone_of(server);
-        let listener = self
-            .listeners
-            .entry((server.key.clone(), inbound))
-            .or_insert_with(|| {
-                let server = server_zone.world.get(&explainer.key_in_zone(server))?;
-                listener_of(
-                    &server_zone.generate(server).ok()?,
-                    server
-                        .view::<Dataplane>()?
-                        .networking
-                        .inbound
-                        .get(inbound)?,
-                )
-            });
+        let zone = self.zone_of(server);
+        let config = self.listeners.entry(server.key.clone()).or_insert_with(|| {
+            let in_zone = zone.world.get(&self.explainer.key_in_zone(server));
+            let generated = in_zone.and_then(|server| zone.generate_own(server).ok());
+            let resources = generated.into_iter().flatten();
+            ProxyConfig::new(resources.filter(|it| is_inbound(&it.name)).collect())
+        });
+        let listener = server
+            .view::<Dataplane>()
+            .and_then(|it| listener_of(config, it.networking.inbound.get(inbound)?));
+
         let caller = Caller {
             identities,
             server_name: None,
             request: None,
         };
-        listener.as_ref().map_or(Verdict::Unknown, |listener| {
+        listener.map_or(Verdict::Unknown, |listener| {
             permission::verdict(listener, caller)
         })
     }

@@ -1,10 +1,12 @@
 //! One zone's resources, and the configuration that its proxies get from them.
 
-use crate::{Explainer, Settle, host_names};
+use crate::{Explainer, Settle, cache::CacheLoan, host_names, zone_view};
 use ikada_api_types::batch::ResourceId;
 use ikada_envoy::{
     GenerateError, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
-    generate_shared, json, type_urls,
+    generate_shared, json,
+    partial::{self, ClientClass, DnsTable},
+    type_urls,
 };
 use ikada_model::{
     Dataplane, Key, Kind, Mesh, ProxyId, Resource, labels::ORIGIN, release::Release,
@@ -13,13 +15,14 @@ use ikada_policy::{
     identity::{Selected, shown_identity},
     reachable::certificate_names,
 };
-use ikada_world::{Command, EntryMeta, Op, World};
+use ikada_world::{Op, World};
 use ikada_zone_state::{
     kuma,
     sync::view::{ZoneView, original_key},
 };
 use serde_json::Value;
 use std::{
+    any::Any,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -32,7 +35,8 @@ const MAX_READ_BYTES: usize = 4 << 20;
 pub(crate) struct Zone {
     pub(crate) world: World,
     pub(crate) settings: Settings,
-    memo: Memo,
+    cache: CacheLoan,
+    generates_whole: bool,
     /// See [`ZoneView::stored_keys`].
     stored_keys: Arc<BTreeMap<Key, Key>>,
     /// This control plane is its global, and it runs Kuma.
@@ -75,12 +79,18 @@ impl Explainer {
     }
 
     pub(crate) fn zone(&self, world: &World, name: &str) -> Zone {
-        let zone = self.viewed(world, name, world.iter());
+        let mut zone = self.zone_without_view(world, name);
+        zone.cache = self.cache.lend(name);
+
         if self.is_global {
-            zone.settled(&self.settle)
-        } else {
-            zone
+            let view = self.settled_view(world, name);
+            zone.settings.hosts = view.hosts;
+            zone.world = view.world;
+            zone.stored_keys = view.stored_keys;
+            zone.release = view.release;
+            zone.notes = view.notes;
         }
+        zone
     }
 
     /// A zone whose proxies are generated without services. A global gives it only `resources`, and
@@ -91,41 +101,41 @@ impl Explainer {
         name: &str,
         resources: impl Iterator<Item = &'w Arc<Resource>>,
     ) -> Zone {
-        let mut zone = self.viewed(world, name, resources.map(|resource| (false, resource)));
+        let mut zone = self.zone_without_view(world, name);
         zone.settings.auto_reachable_services = false;
+
+        if self.is_global {
+            let entries = resources.map(|resource| (false, resource));
+            let view = ZoneView::of(world, entries, name, &self.skip_prefixes);
+            zone.settings.hosts = Arc::new(host_names::placeholders(&view.world));
+            zone.world = view.world;
+            zone.stored_keys = Arc::new(view.stored_keys);
+            zone.release = view.release;
+            zone.notes = Arc::new(view.notes);
+        }
         zone
     }
 
-    /// This zone, or on a global its view of a zone with these of its resources.
-    fn viewed<'w>(
-        &self,
-        world: &World,
-        name: &str,
-        entries: impl Iterator<Item = (bool, &'w Arc<Resource>)>,
-    ) -> Zone {
+    /// This zone. On a global it has the settings of the named one, and still needs its view.
+    fn zone_without_view(&self, world: &World, name: &str) -> Zone {
         let mut zone = Zone {
             world: world.clone(),
             settings: Settings {
                 zone: name.to_owned(),
                 ..(*self.settings).clone()
             },
-            memo: Memo::default(),
+            cache: CacheLoan::default(),
+            generates_whole: self.generates_whole,
             stored_keys: Arc::default(),
             runs_kuma: false,
             release: Release::default(),
             notes: Arc::default(),
         };
         if self.is_global {
-            let view = ZoneView::of(world, entries, name, &self.skip_prefixes);
             let reported = kuma::settings_of(world, name).unwrap_or_default();
             if let Some(is_on) = reported["experimental"]["autoReachableServices"].as_bool() {
                 zone.settings.auto_reachable_services = is_on;
             }
-            zone.settings.hosts = Arc::new(host_names::placeholders(world));
-            zone.world = view.world;
-            zone.stored_keys = Arc::new(view.stored_keys);
-            zone.release = view.release;
-            zone.notes = Arc::new(view.notes);
             zone.runs_kuma = kuma::runs_kuma(world, name);
         }
         zone
@@ -174,21 +184,15 @@ impl Zone {
 
     /// The same zone after some writes that have no preconditions.
     pub(crate) fn edited(&self, ops: Vec<Op>) -> Zone {
-        let entry = EntryMeta {
-            index: self.world.index() + 1,
-            time: ikada_model::now(),
-        };
-        let (world, ..) = self.world.apply(
-            entry,
-            &Command {
-                id: u128::from(entry.index).to_be_bytes(),
-                ops,
-            },
-        );
+        self.with_world(zone_view::edited(&self.world, ops))
+    }
+
+    fn with_world(&self, world: World) -> Zone {
         Zone {
             world,
             settings: self.settings.clone(),
-            memo: Memo::default(),
+            cache: self.cache.another(),
+            generates_whole: self.generates_whole,
             stored_keys: self.stored_keys.clone(),
             runs_kuma: self.runs_kuma,
             release: self.release,
@@ -203,13 +207,8 @@ impl Zone {
             ..self.settings.clone()
         };
         self.settings.auto_reachable_services.then(|| Zone {
-            world: self.world.clone(),
             settings,
-            memo: Memo::default(),
-            stored_keys: self.stored_keys.clone(),
-            runs_kuma: self.runs_kuma,
-            release: self.release,
-            notes: self.notes.clone(),
+            ..self.with_world(self.world.clone())
         })
     }
 
@@ -240,6 +239,71 @@ impl Zone {
         self.with_context(proxy, generate_shared)
     }
 
+    /// A proxy without the outbounds of virtual IPs, or all of it if it has no such part.
+    pub(crate) fn generate_own(&self, proxy: &Resource) -> Result<Vec<Generated>, GenerateError> {
+        self.in_parts(proxy, partial::own_resources)
+            .map_or_else(|| self.generate(proxy), Ok)
+    }
+
+    /// A proxy with at least the outbounds of these services. It may lack the DNS table.
+    pub(crate) fn generate_with(
+        &self,
+        proxy: &Resource,
+        services: &BTreeSet<String>,
+    ) -> Result<Vec<Generated>, GenerateError> {
+        self.generate_part(proxy, services, DnsTable::Omitted)
+            .map_or_else(|| self.generate(proxy), Ok)
+    }
+
+    /// A proxy with exactly these services. It is `None` if it must be generated whole.
+    pub(crate) fn generate_part(
+        &self,
+        proxy: &Resource,
+        services: &BTreeSet<String>,
+        dns: DnsTable,
+    ) -> Option<Vec<Generated>> {
+        self.in_parts(proxy, |context, memo| match dns {
+            DnsTable::Omitted if services.is_empty() => partial::own_resources(context, memo),
+            _ => partial::with_services(context, memo, services, dns),
+        })
+    }
+
+    pub(crate) fn client_class(&self, proxy: &Resource) -> Option<ClientClass> {
+        self.in_parts(proxy, ClientClass::of)
+    }
+
+    /// Calls a function of [`partial`], unless the proxy gets all its services at once. One
+    /// service can then spend the budget of the others.
+    pub(crate) fn in_parts<T>(
+        &self,
+        proxy: &Resource,
+        work: impl FnOnce(&ProxyContext<'_>, &Memo) -> Option<T>,
+    ) -> Option<T> {
+        let insight = self.insight(proxy);
+        let has_catalogue = insight.map(|it| it.spec.text()).is_none_or(|text| {
+            text.contains(ikada_first_use::FEATURE) && !text.contains("\"noCatalogue\"")
+        });
+        if self.generates_whole || !has_catalogue {
+            return None;
+        }
+        self.with_context(proxy, work)
+    }
+
+    /// An index of a mesh, which later answers share until a resource of these kinds changes.
+    pub(crate) fn derived<T: Any + Send + Sync>(
+        &self,
+        mesh: &str,
+        kinds: &[Kind],
+        make: impl FnOnce() -> T,
+    ) -> Arc<T> {
+        self.cache.follow(&self.world, &self.settings);
+        self.cache.index(mesh, kinds, make)
+    }
+
+    fn insight(&self, proxy: &Resource) -> Option<&Arc<Resource>> {
+        self.world.get(&ProxyId::of(&proxy.key)?.insight())
+    }
+
     /// What a proxy with this insight has said about itself.
     pub(crate) fn metadata(&self, insight: Option<&Arc<Resource>>) -> ProxyMetadata {
         let mut metadata = ProxyMetadata::from_json(
@@ -268,8 +332,7 @@ impl Zone {
         proxy: &Resource,
         work: impl FnOnce(&ProxyContext<'_>, &Memo) -> T,
     ) -> T {
-        let insight = ProxyId::of(&proxy.key).and_then(|id| self.world.get(&id.insight()));
-        let metadata = self.metadata(insight);
+        let metadata = self.metadata(self.insight(proxy));
         let mut secrets = ProxySecrets {
             redacted: true,
             ..ProxySecrets::dummy()
@@ -292,7 +355,7 @@ impl Zone {
                 secrets: &secrets,
                 include_shadow: false,
             },
-            &self.memo,
+            &self.cache.memo,
         )
     }
 

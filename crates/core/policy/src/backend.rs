@@ -95,7 +95,7 @@ pub fn resolve_backend_ref_at(
     let kri = if t.labels.is_empty() {
         kri_of_ref(origin, kind, &t.name, &t.namespace)
     } else {
-        let all = world.list_in(kind, origin.mesh());
+        let all = world.candidates(kind, origin.mesh(), &t.labels);
         Kri::of(nearest_with_labels(all, &t.labels, &section, site)?)
     };
     Some(Backend::Real(kri.with_section(section)))

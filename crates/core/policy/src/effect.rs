@@ -5,24 +5,26 @@
 //! policy counts as having an effect.
 
 use crate::{
-    InboundRule, MatchOptions, PolicyIndex, PolicySpec, Proxy, SubsetRule, SubsetTag, TypedMatch,
+    InboundRule, MatchOptions, PolicyIndex, PolicySpec, Proxy, Selection, SubsetRule, SubsetTag,
+    TypedMatch,
     identity::issues_certificates,
-    match_egress, match_kind,
+    index::{by_name, candidate_proxies, named_destinations},
+    match_egress, match_kind, resolve_target_ref,
     select::tags_match,
     spec::{is_shadow, tags_of},
 };
 use ikada_model::{
-    Dataplane, Json, Kind, Mesh, Resource, Tags,
+    Dataplane, Json, Key, Kind, Mesh, Resource, Tags,
     kind::EgressRole,
     kinds::{external_service::ExternalService, zone_ingress::ZoneIngress},
     labels::TAG_SERVICE,
     mesh::MeshServicesMode,
 };
-use ikada_world::World;
+use ikada_world::{SelectorTerm, World};
 use serde_json::{Value, json};
 use std::{
-    cell::LazyCell,
-    collections::{BTreeSet, HashSet},
+    cell::OnceCell,
+    collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -35,6 +37,11 @@ const ADDING: [Kind; 3] = [
     Kind::MeshFaultInjection,
     Kind::MeshAccessLog,
 ];
+
+const WITH_SHADOW: MatchOptions = MatchOptions {
+    include_shadow: true,
+    disable_cliques: false,
+};
 
 /// Why a policy does nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,102 +67,206 @@ pub fn idle(world: &World, policy: &Resource) -> Option<Idle> {
     {
         return Some(Idle::NoMtls);
     }
-    let marked = Arc::new(marked(policy));
-    let all = world.list_in(kind, policy.mesh()).filter_map(|p| {
-        if p.key == policy.key {
-            Some(&marked)
-        } else {
-            Some(p).filter(|p| !is_shadow(p))
-        }
-    });
-    let all: Vec<_> = all.collect();
-    let index = PolicyIndex::new(all.iter().copied());
-    let options = MatchOptions {
-        include_shadow: true,
-        ..Default::default()
+
+    let search = EffectSearch {
+        world,
+        mesh,
+        policy,
+        spec,
+        marked: OnceCell::new(),
     };
-    if world.list(Kind::ZoneEgress).next().is_some()
-        && acts_on_egress(world, policy, spec, &all, &options)
-    {
+
+    // Policies for other destinations cannot take its effect away.
+    let names = named_destinations(spec);
+    let verdict = search.evaluate(names.as_deref())?;
+    if world.has_any(Kind::ZoneEgress, "") && acts_on_egress(&search) {
         return None;
     }
-    let services = LazyCell::new(|| service_tags(world, policy.mesh()));
-    // Traffic that passes through, and listeners of gateways of any mesh, have tags of their own.
-    let any_tag = kind == Kind::MeshAccessLog || world.list(Kind::MeshGateway).next().is_some();
-    let is_known = |service: &str| {
-        world
-            .dataplanes_of_service(policy.mesh(), service)
-            .next()
-            .is_some()
-            || services.contains(service)
+    let Some(names) = names else {
+        return Some(verdict);
     };
-    let exists =
-        |tag: &SubsetTag| any_tag || tag.not || tag.key != TAG_SERVICE || is_known(&tag.value);
-    let mut seen = HashSet::new();
-    let mut stronger = BTreeSet::new();
-    let mut budget = BUDGET;
-    let proxies = world
-        .list_in(Kind::Dataplane, policy.mesh())
-        .filter_map(|r| Proxy::new(world, r));
-    for proxy in proxies.filter(|proxy| {
-        proxy
-            .select(world, policy, spec)
-            .is_ok_and(|s| !s.is_empty())
-    }) {
-        if proxy.gateway.is_some() {
-            return None;
-        }
-        // Logs of traffic that passes through are found by a tag too.
-        let by_tags = mesh.mesh_services.mode != MeshServicesMode::Exclusive
-            || kind == Kind::MeshAccessLog
-            || proxy
-                .dataplane
-                .networking
-                .outbound
-                .iter()
-                .any(|o| o.backend_ref.is_none());
-        let ports = index
-            .selections(world, &proxy)
-            .into_iter()
-            .map(|(class, s)| (class, s.inbounds.iter().map(|i| i.port).collect::<Vec<_>>()));
-        if seen.insert((by_tags, ports.collect::<Vec<_>>())) {
-            let matched = match_kind(world, &proxy, index.candidates(&proxy), &options);
-            budget = budget.checked_sub(matched.policies.len())?;
-            stronger.extend(winners(&matched, &marked, by_tags, exists)?);
-        }
+
+    // They may be among the stronger ones, if they refine an item for the mesh or inherit one.
+    let may_meet_others =
+        names.len() < spec.to.len() || world.has_any(Kind::MeshMultiZoneService, policy.mesh());
+    if may_meet_others && matches!(verdict, Idle::Overridden(_)) {
+        return search.evaluate(None);
     }
-    match (seen.is_empty(), stronger.is_empty()) {
-        (true, _) => Some(Idle::SelectsNobody),
-        (false, true) => (!spec.to.is_empty()).then_some(Idle::NoDestination),
-        (false, false) => Some(Idle::Overridden(stronger)),
+    Some(verdict)
+}
+
+/// The search for a proxy on which one policy has an effect.
+struct EffectSearch<'a> {
+    world: &'a World,
+    mesh: &'a Mesh,
+    policy: &'a Resource,
+    spec: &'a PolicySpec,
+    marked: OnceCell<Arc<Resource>>,
+}
+
+impl EffectSearch<'_> {
+    fn marked(&self) -> &Arc<Resource> {
+        self.marked.get_or_init(|| Arc::new(marked(self.policy)))
+    }
+
+    fn is_rival(&self, other: &Resource) -> bool {
+        other.key != self.policy.key && !is_shadow(other)
+    }
+
+    /// The other policies that select by a term, without those for other destinations.
+    fn rivals(&self, term: SelectorTerm, destinations: Option<&[&str]>) -> PolicyIndex {
+        let Key { kind, mesh, .. } = &self.policy.key;
+        let all = match destinations {
+            Some(names) => self.world.selecting_for(*kind, mesh, term, names),
+            None => self.world.selecting(*kind, mesh, term),
+        };
+        PolicyIndex::new(all.filter(|other| self.is_rival(other)))
+    }
+
+    /// Whether some traffic may have this `kuma.io/service`.
+    fn is_known_service(&self, service: &str) -> bool {
+        let world = self.world;
+        let mesh = self.policy.mesh();
+
+        // Traffic that passes through, and the gateways of any mesh, have tags of their own.
+        self.policy.kind() == Kind::MeshAccessLog
+            || world.has_any(Kind::MeshGateway, "")
+            || world.dataplanes_of_service(mesh, service).next().is_some()
+            || world
+                .list(Kind::ZoneIngress)
+                .filter_map(|ingress| ingress.view::<ZoneIngress>())
+                .any(|ingress| ingress.offers(mesh, service).next().is_some())
+            || world
+                .derived(&Key::new(Kind::Mesh, "", mesh), || {
+                    ExternalTags::of(world, mesh)
+                })
+                .0
+                .contains(service)
+            || is_called_by_tag(world, mesh, service)
+    }
+
+    /// Whether the policy has only `to` items, and these name nothing on any proxy.
+    fn lacks_destinations(&self) -> bool {
+        let spec = self.spec;
+        let mut targets = spec.to.iter().map(|item| &item.target_ref);
+        !spec.to.is_empty()
+            && spec.from.is_empty()
+            && spec.rules.is_empty()
+            && named_destinations(spec).is_some_and(|names| names.len() == spec.to.len())
+            && targets.all(|target| {
+                resolve_target_ref(self.world, self.policy, target).is_empty()
+                    && !self.is_known_service(&target.name)
+            })
+    }
+
+    fn calls_by_tags(&self, proxy: &Proxy<'_>) -> bool {
+        let mut outbounds = proxy.dataplane.networking.outbound.iter();
+        // Logs of traffic that passes through are found by a tag too.
+        self.mesh.mesh_services.mode != MeshServicesMode::Exclusive
+            || self.policy.kind() == Kind::MeshAccessLog
+            || outbounds.any(|outbound| outbound.backend_ref.is_none())
+    }
+
+    /// Merges the policy with its rivals for these destinations, or for all, on each class of the
+    /// proxies that it selects.
+    fn evaluate(&self, destinations: Option<&[&str]>) -> Option<Idle> {
+        let EffectSearch {
+            world,
+            policy,
+            spec,
+            ..
+        } = *self;
+        let adds_rules = ADDING.contains(&policy.kind()) && !spec.rules.is_empty();
+        let mut rivals = HashMap::new();
+        let mut seen = HashSet::new();
+        let mut stronger = BTreeSet::new();
+        let mut budget = BUDGET;
+
+        for proxy in candidate_proxies(world, policy).filter_map(|it| Proxy::new(world, it)) {
+            let selection = proxy.select(world, policy, spec).unwrap_or_default();
+            if selection.is_empty() {
+                continue;
+            }
+            if proxy.gateway.is_some() || (adds_rules && !selection.inbounds.is_empty()) {
+                return None;
+            }
+
+            let terms = proxy.terms();
+            let mut classes = Vec::new();
+            for &term in &terms {
+                let index = rivals
+                    .entry(term)
+                    .or_insert_with(|| self.rivals(term, destinations));
+                let selections = index.selections(world, &proxy).into_iter();
+                classes.extend(selections.map(|(class, it)| (term, class, ports(&it))));
+            }
+            let by_tags = self.calls_by_tags(&proxy);
+            if !seen.insert((by_tags, ports(&selection), classes)) {
+                continue;
+            }
+
+            let others = terms
+                .iter()
+                .filter_map(|term| rivals.get(term))
+                .flat_map(|index| index.candidates(&proxy));
+            let matched = match_kind(
+                world,
+                &proxy,
+                by_name(others.chain([self.marked()])),
+                &WITH_SHADOW,
+            );
+            budget = budget.checked_sub(matched.policies.len())?;
+            stronger.extend(winners(&matched, self.marked(), by_tags, |tag| {
+                tag.not || tag.key != TAG_SERVICE || self.is_known_service(&tag.value)
+            })?);
+            if seen.len() == 1 && self.lacks_destinations() {
+                break;
+            }
+        }
+
+        match (seen.is_empty(), stronger.is_empty()) {
+            (true, _) => Some(Idle::SelectsNobody),
+            (false, true) => (!spec.to.is_empty()).then_some(Idle::NoDestination),
+            (false, false) => Some(Idle::Overridden(stronger)),
+        }
     }
 }
 
-/// A zone egress finds policies by the service that is called, whichever proxies they select. `all`
-/// has the marked policy.
-fn acts_on_egress(
-    world: &World,
-    policy: &Resource,
-    spec: &PolicySpec,
-    all: &[&Arc<Resource>],
-    options: &MatchOptions,
-) -> bool {
+fn ports(selection: &Selection) -> Vec<u32> {
+    selection.inbounds.iter().map(|key| key.port).collect()
+}
+
+/// A zone egress finds policies by the service that is called, whichever proxies they select.
+fn acts_on_egress(search: &EffectSearch<'_>) -> bool {
+    let EffectSearch {
+        world,
+        policy,
+        spec,
+        ..
+    } = *search;
     let mesh = policy.mesh();
     let selects =
         |target, tags: &Tags| tags_of(target).is_some_and(|wanted| tags_match(&wanted, tags));
     let to_external = || {
-        world
-            .list_in(Kind::MeshExternalService, mesh)
-            .next()
-            .is_some()
-            && match_egress(world, &Tags::new(), all.iter().copied(), options)
-                .to
-                .resource
-                .iter()
-                .any(|(key, rule)| {
-                    matches!(key.kind, Kind::Mesh | Kind::MeshExternalService)
-                        && rule.conf.iter().any(|conf| has_mark(conf))
-                })
+        let mut kinds = spec.to.iter().map(|item| item.target_ref.kind.resource());
+        if !kinds.any(|kind| matches!(kind, Some(Kind::Mesh | Kind::MeshExternalService)))
+            || !world.has_any(Kind::MeshExternalService, mesh)
+        {
+            return false;
+        }
+
+        let rivals = world
+            .list_in(policy.kind(), mesh)
+            .filter(|other| search.is_rival(other));
+        let all = by_name(rivals.chain([search.marked()]));
+        match_egress(world, &Tags::new(), all, &WITH_SHADOW)
+            .to
+            .resource
+            .iter()
+            .any(|(key, rule)| {
+                matches!(key.kind, Kind::Mesh | Kind::MeshExternalService)
+                    && rule.conf.iter().any(|conf| has_mark(conf))
+            })
     };
     let to_other_zones = || {
         selects(&spec.target_ref, &Tags::new())
@@ -191,25 +302,35 @@ fn offered_tags<'a>(world: &'a World, mesh: &'a str) -> impl Iterator<Item = &'a
         .map(|offer| &offer.tags)
 }
 
-/// Every `kuma.io/service` that is offered or called in a mesh.
-fn service_tags<'a>(world: &'a World, mesh: &'a str) -> HashSet<&'a str> {
-    let of_proxies = world
-        .list_in(Kind::Dataplane, mesh)
-        .filter_map(|r| r.view::<Dataplane>())
-        .map(|d| &d.networking)
-        .flat_map(|n| {
-            n.inbound
-                .iter()
-                .map(|i| &i.tags)
-                .chain(n.outbound.iter().map(|o| &*o.tags))
-                .chain(n.gateway.iter().map(|g| &g.tags))
-        });
-    of_proxies
-        .chain(external_tags(world, mesh))
-        .chain(offered_tags(world, mesh))
-        .filter_map(|tags| tags.get(TAG_SERVICE))
-        .map(String::as_str)
-        .collect()
+/// The `kuma.io/service` tags of a mesh's ExternalServices.
+#[derive(Clone)]
+struct ExternalTags(Arc<HashSet<String>>);
+
+impl ExternalTags {
+    fn of(world: &World, mesh: &str) -> Self {
+        ExternalTags(services_in(external_tags(world, mesh)))
+    }
+}
+
+/// The `kuma.io/service` tags of the outbounds in a mesh.
+#[derive(Clone)]
+struct CalledTags(Arc<HashSet<String>>);
+
+fn services_in<'a>(tags: impl Iterator<Item = &'a Tags>) -> Arc<HashSet<String>> {
+    let distinct: HashSet<&String> = tags.filter_map(|tags| tags.get(TAG_SERVICE)).collect();
+    Arc::new(distinct.into_iter().cloned().collect())
+}
+
+/// Whether a Dataplane has an outbound with this `kuma.io/service`.
+pub(crate) fn is_called_by_tag(world: &World, mesh: &str, service: &str) -> bool {
+    let called = world.derived(&Key::new(Kind::Mesh, "", mesh), || {
+        let outbounds = world
+            .list_in(Kind::Dataplane, mesh)
+            .filter_map(|resource| resource.view::<Dataplane>())
+            .flat_map(|dataplane| dataplane.networking.outbound.iter());
+        CalledTags(services_in(outbounds.map(|outbound| &*outbound.tags)))
+    });
+    called.0.contains(service)
 }
 
 /// A merged conf and the policies that it comes from, weakest first.
@@ -328,7 +449,6 @@ fn has_mark(conf: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ikada_model::Key;
 
     /// Of policy `b` beside policy `a`, in a mesh of the services web and db.
     fn judge(kind: Kind, a: &Value, b: &Value) -> Option<Idle> {

@@ -6,28 +6,56 @@ use crate::{
     select::Selection,
     spec::{PolicySpec, is_shadow, role},
 };
-use ikada_model::{
-    Resource, TargetRefKind,
-    labels::{self, TAG_SERVICE},
-};
-use ikada_world::World;
+use ikada_model::{Kind, Resource, TargetRefKind, labels};
+use ikada_world::{ResourceIter, SelectorTerm, World, destination_name};
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
 };
 
-/// A policy is compared with so many classes of its condition; one that finds none begins its own.
+/// A policy is compared with so many classes of its term; one that finds none begins its own.
 const COMPARED: usize = 16;
 
-/// What one part of a proxy must be like; the strongest single condition of a reference.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Condition {
-    /// Some inbound, gateway or gateway listener has this tag with this value.
-    Tag(String, String),
-    /// The dataplane has this label with this value.
-    Label(String, String),
-    /// The dataplane's display name.
-    Name(String),
+/// At least the Dataplanes that a targetRef policy selects.
+pub fn candidate_proxies<'w>(world: &'w World, policy: &Resource) -> ResourceIter<'w> {
+    match policy.view::<PolicySpec>() {
+        Some(spec) => world.candidates_of_target(policy, &spec.target_ref),
+        None => Box::new(std::iter::empty()),
+    }
+}
+
+/// At least the targetRef policies of a kind, or the TrafficPermissions, that select a proxy. They
+/// are in the order of their names.
+pub fn candidate_policies<'w>(
+    world: &'w World,
+    kind: Kind,
+    proxy: &Proxy<'_>,
+) -> Vec<&'w Arc<Resource>> {
+    let mesh = proxy.resource.mesh();
+    let terms = proxy.terms().into_iter();
+    by_name(terms.flat_map(|term| world.selecting(kind, mesh, term)))
+}
+
+/// Sorts resources of one kind and mesh as their list is, and removes duplicates.
+pub(crate) fn by_name<'w>(
+    resources: impl Iterator<Item = &'w Arc<Resource>>,
+) -> Vec<&'w Arc<Resource>> {
+    let mut all = Vec::from_iter(resources);
+    all.sort_by(|a, b| a.name().cmp(b.name()));
+    all.dedup_by(|a, b| a.name() == b.name());
+    all
+}
+
+/// The names of a policy's destinations, if each `to` item has one or is for the whole mesh.
+pub(crate) fn named_destinations(spec: &PolicySpec) -> Option<Vec<&str>> {
+    if spec.target_ref.kind == TargetRefKind::MeshHTTPRoute {
+        return None;
+    }
+    let targets = spec.to.iter().map(|item| &item.target_ref);
+    targets
+        .filter(|target| target.kind != TargetRefKind::Mesh)
+        .map(destination_name)
+        .collect()
 }
 
 /// Policies of one kind and mesh, in the order of their list.
@@ -38,7 +66,7 @@ pub struct PolicyIndex {
     classes: Vec<Vec<usize>>,
     /// Classes that may select any proxy, or that nothing is known of.
     wide: Vec<usize>,
-    by: HashMap<Condition, Vec<usize>>,
+    by: HashMap<SelectorTerm, Vec<usize>>,
 }
 
 impl PolicyIndex {
@@ -48,9 +76,10 @@ impl PolicyIndex {
         for policy in policies {
             let at = index.policies.len();
             index.policies.push(policy.clone());
-            let near = match policy.view::<PolicySpec>().and_then(condition) {
-                Some(c) => index.by.entry(c).or_default(),
-                None => &mut index.wide,
+            let spec = policy.view::<PolicySpec>();
+            let near = match spec.map(|spec| SelectorTerm::of_target(policy, &spec.target_ref)) {
+                None | Some(SelectorTerm::ANY) => &mut index.wide,
+                Some(term) => index.by.entry(term).or_default(),
             };
             match near
                 .iter()
@@ -112,14 +141,9 @@ impl PolicyIndex {
     fn candidate_classes(&self, proxy: &Proxy<'_>) -> BTreeSet<usize> {
         let mut all: BTreeSet<usize> = self.wide.iter().copied().collect();
         if !self.by.is_empty() {
-            let mut add = |c: Condition| all.extend(self.by.get(&c).into_iter().flatten());
-            for (k, v) in proxy.tags() {
-                add(Condition::Tag(k.clone(), v.clone()));
+            for term in proxy.terms() {
+                all.extend(self.by.get(&term).into_iter().flatten());
             }
-            for (k, v) in &proxy.resource.labels {
-                add(Condition::Label(k.clone(), v.clone()));
-            }
-            add(Condition::Name(proxy.resource.display_name().to_owned()));
         }
         all
     }
@@ -132,26 +156,4 @@ fn select_alike(a: &Resource, b: &Resource) -> bool {
         && [labels::ORIGIN, labels::ZONE]
             .iter()
             .all(|label| a.label(label) == b.label(label))
-}
-
-fn condition(spec: &PolicySpec) -> Option<Condition> {
-    let t = &spec.target_ref;
-    let concrete = || {
-        t.tags
-            .iter()
-            .find(|(_, v)| *v != "*")
-            .map(|(k, v)| Condition::Tag(k.clone(), v.clone()))
-    };
-    match t.kind {
-        TargetRefKind::MeshSubset => concrete(),
-        // A service's name may be the wildcard of tags.
-        TargetRefKind::MeshService | TargetRefKind::MeshServiceSubset if t.name != "*" => {
-            Some(Condition::Tag(TAG_SERVICE.to_owned(), t.name.clone()))
-        }
-        TargetRefKind::Dataplane => match t.labels.iter().next() {
-            Some((k, v)) => Some(Condition::Label(k.clone(), v.clone())),
-            None => Some(Condition::Name(t.name.clone())).filter(|_| !t.name.is_empty()),
-        },
-        _ => None,
-    }
 }

@@ -7,7 +7,8 @@
 use crate::{
     backend::{resolve_port, section_of_ref},
     budget,
-    resource::{ToEntry, scan},
+    index::by_name,
+    resource::{ToEntry, charged},
     select::{kri_of_ref, labels_match},
     spec::role,
 };
@@ -18,11 +19,10 @@ use ikada_model::{
     mesh::MeshDefaults,
     protocol,
 };
-use ikada_world::World;
+use ikada_world::{SelectorTerm, World};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{
-    cell::OnceCell,
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
@@ -40,70 +40,47 @@ pub fn can_inherit(spec: &MeshMultiZoneService, members: usize) -> bool {
     !spec.selector.mesh_service.match_labels.is_empty() && members <= MAX_MEMBERS
 }
 
-type ServicesByLabel<'w> = HashMap<(&'w str, &'w str), Vec<&'w Arc<Resource>>>;
-
-/// Finds the members of any number of services with at most one pass over the mesh.
-pub(crate) struct MemberIndex<'w> {
+/// At least the MeshMultiZoneServices that select a MeshService among these resources.
+pub(crate) fn services_of<'w, 'm>(
     world: &'w World,
-    by_label: OnceCell<ServicesByLabel<'w>>,
+    mesh: &str,
+    members: impl Iterator<Item = &'m Resource>,
+) -> Vec<&'w Arc<Resource>> {
+    let kind = Kind::MeshMultiZoneService;
+    if !world.has_any(kind, mesh) {
+        return Vec::new();
+    }
+
+    let terms: BTreeSet<SelectorTerm> = members
+        .filter(|member| member.kind() == Kind::MeshService)
+        .flat_map(SelectorTerm::of_selected)
+        .collect();
+    by_name(
+        terms
+            .into_iter()
+            .flat_map(|term| world.selecting(kind, mesh, term)),
+    )
 }
 
-impl<'w> MemberIndex<'w> {
-    pub(crate) fn new(world: &'w World) -> Self {
-        MemberIndex {
-            world,
-            by_label: OnceCell::new(),
-        }
+/// The search ends at one member more than [`MAX_MEMBERS`].
+pub(crate) fn members_of<'w>(world: &'w World, service: &'w Resource) -> Option<MemberSet<'w>> {
+    let spec = service.view::<MeshMultiZoneService>()?;
+    let wanted = &spec.selector.mesh_service.match_labels;
+    budget::steps(1 + wanted.len());
+
+    let mut members: Vec<_> = charged(world.candidates(Kind::MeshService, service.mesh(), wanted))
+        .filter(|one| labels_match(wanted, &one.labels) && one.view::<MeshService>().is_some())
+        .take(MAX_MEMBERS + 1)
+        .collect();
+    if let Some(name) = wanted.get(DISPLAY_NAME) {
+        // The zone's own service comes before the synced ones.
+        members.sort_by_key(|member| member.name() != name);
     }
-
-    /// All services must be of one mesh. The search ends at one member more than [`MAX_MEMBERS`].
-    pub(crate) fn members_of(&self, service: &'w Resource) -> Option<MemberSet<'w>> {
-        let spec = service.view::<MeshMultiZoneService>()?;
-        let wanted = &spec.selector.mesh_service.match_labels;
-        let mesh = service.mesh();
-
-        let candidates: Vec<&'w Arc<Resource>> = match wanted.get(DISPLAY_NAME) {
-            Some(name) => self
-                .world
-                .with_display_name(Kind::MeshService, mesh, name)
-                .collect(),
-            None if wanted.is_empty() => scan(self.world, Kind::MeshService, mesh)
-                .take(MAX_MEMBERS + 1)
-                .collect(),
-            None => {
-                let by_label = self.by_label.get_or_init(|| self.index_labels(mesh));
-                let lists = wanted
-                    .iter()
-                    .map(|(key, value)| by_label.get(&(key.as_str(), value.as_str())));
-                let rarest = lists.min_by_key(|list| list.map_or(0, Vec::len));
-                rarest.flatten().cloned().unwrap_or_default()
-            }
-        };
-        budget::steps(1 + wanted.len() + candidates.len() / 4);
-
-        let members = candidates
-            .into_iter()
-            .filter(|one| labels_match(wanted, &one.labels) && one.view::<MeshService>().is_some())
-            .take(MAX_MEMBERS + 1)
-            .collect();
-        Some(MemberSet {
-            service,
-            spec,
-            members,
-        })
-    }
-
-    fn index_labels(&self, mesh: &str) -> ServicesByLabel<'w> {
-        let mut by_label = ServicesByLabel::new();
-        for service in self.world.list_in(Kind::MeshService, mesh) {
-            budget::steps(service.labels.len());
-            for (key, value) in service.labels.iter() {
-                let label = (key.as_str(), value.as_str());
-                by_label.entry(label).or_default().push(service);
-            }
-        }
-        by_label
-    }
+    Some(MemberSet {
+        service,
+        spec,
+        members,
+    })
 }
 
 /// A MeshMultiZoneService with its members.

@@ -6,7 +6,7 @@ use crate::{
     spec::{PolicySpec, is_shadow},
 };
 use ikada_model::{Kind, Resource};
-use ikada_world::World;
+use ikada_world::{ResourceTrait, World};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Names that a text lists before it only counts.
@@ -57,6 +57,15 @@ pub fn with_other_form(world: &World, policy: &Resource) -> Option<String> {
     let spec = policy
         .view::<PolicySpec>()
         .filter(|_| policy.kind() == Kind::MeshTrafficPermission && !is_shadow(policy))?;
+    let other_form = if spec.rules.is_empty() {
+        ResourceTrait::PermitsByRules
+    } else {
+        ResourceTrait::PermitsByFrom
+    };
+    if !world.has_any_with(policy.kind(), policy.mesh(), other_form) {
+        return None;
+    }
+
     let others = world
         .list_in(Kind::MeshTrafficPermission, policy.mesh())
         .filter(|p| p.key != policy.key && !is_shadow(p));

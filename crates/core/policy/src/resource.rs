@@ -4,7 +4,7 @@ use crate::{
     budget,
     http_route::conf_list,
     http_route::{hashes, item_conf},
-    inheritance::{self, MemberIndex, MemberItem},
+    inheritance::{self, MemberItem},
     order,
     rules::{ResourceRule, RuleOrigin},
     select::{kri_of_ref, labels_match},
@@ -49,7 +49,7 @@ pub fn find_by_kri<'a>(world: &'a World, kri: &Kri) -> Option<&'a Arc<Resource>>
     };
     direct
         .or_else(synced)
-        .or_else(|| scan(world, kri.kind, &kri.mesh).find(is_it))
+        .or_else(|| charged(world.with_display_name(kri.kind, &kri.mesh, &kri.name)).find(is_it))
 }
 
 /// All resources of a kind in a mesh, for a search that is charged to the budget.
@@ -58,7 +58,12 @@ pub fn scan<'a>(
     kind: Kind,
     mesh: &str,
 ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
-    world.list_in(kind, mesh).enumerate().map(|(i, resource)| {
+    charged(world.list_in(kind, mesh))
+}
+
+/// Charges the budget for the resources that a search reads.
+pub(crate) fn charged<I: Iterator>(resources: I) -> impl Iterator<Item = I::Item> {
+    resources.enumerate().map(|(i, resource)| {
         if i % 64 == 63 {
             budget::steps(16);
         }
@@ -201,7 +206,7 @@ fn resolve_in_any_zone(world: &World, policy: &Resource, target: &TargetRef) -> 
         .into_iter()
         .collect()
     } else {
-        scan(world, kind, policy.mesh())
+        charged(world.candidates(kind, policy.mesh(), &wanted))
             .filter(|r| labels_match(&wanted, &r.labels))
             .collect()
     };
@@ -301,10 +306,9 @@ fn add_inherited(
         return routes;
     };
 
-    let index = MemberIndex::new(world);
-    for service in world.list_in(Kind::MeshMultiZoneService, mesh) {
-        let Some(set) = index
-            .members_of(service)
+    let named = keys.values().map(|resolved| &*resolved.resource);
+    for service in inheritance::services_of(world, mesh, named) {
+        let Some(set) = inheritance::members_of(world, service)
             .filter(|set| inheritance::can_inherit(set.spec, set.members.len()))
         else {
             continue;

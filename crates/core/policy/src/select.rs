@@ -11,7 +11,7 @@ use ikada_model::{
     labels,
     policy::target_ref::ProxyType,
 };
-use ikada_world::World;
+use ikada_world::{SelectorTerm, World};
 use std::sync::Arc;
 
 /// How many MeshHTTPRoutes may refer to one another before the chain is given up.
@@ -133,15 +133,15 @@ impl<'a> Proxy<'a> {
         })
     }
 
-    /// Tags of inbounds, of the gateway and of its listeners: everything that references by tags
-    /// are compared with.
-    pub(crate) fn tags(&self) -> impl Iterator<Item = (&String, &String)> {
-        let net = &self.dataplane.networking;
-        let inbounds = net.inbound.iter().map(|i| &i.tags);
-        inbounds
-            .chain(net.gateway.iter().map(|g| &g.tags))
-            .chain(self.listeners.iter().map(|l| &l.tags))
-            .flatten()
+    /// The terms of all policies that may select it, in order.
+    pub fn terms(&self) -> Vec<SelectorTerm> {
+        let mut terms = SelectorTerm::of_selected(self.resource);
+        for listener in &self.listeners {
+            terms.extend(SelectorTerm::of_tags(&listener.tags));
+        }
+        terms.sort_unstable();
+        terms.dedup();
+        terms
     }
 
     fn is_delegated(&self) -> bool {
@@ -370,8 +370,7 @@ pub fn route_by_display_name<'a>(
     // name of this one.
     direct.or_else(|| {
         world
-            .list_in(Kind::MeshHTTPRoute, mesh)
-            .filter(|r| r.display_name() == name)
+            .with_display_name(Kind::MeshHTTPRoute, mesh, name)
             .min_by_key(|r| is_of_tenant(r) || producer_zone(r).is_some())
     })
 }

@@ -29,6 +29,9 @@ pub struct ProxyPorts {
     pub transparent: bool,
     /// The inbounds, then the outbounds.
     pub ports: Vec<ProxyPort>,
+    /// The number of matching ports on all pages. It is present if the request selects ports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total: Option<usize>,
     /// Why the proxy's configuration cannot be generated. The ports then lack their clusters and
     /// statistics.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -119,7 +119,7 @@ pub struct AffectedProxy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The equal proxy whose configuration was generated in its place. The changes have that
-    /// proxy's name and address.
+    /// proxy's name and address. Among many proxies, only the changed parts need to be equal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub same_as: Option<String>,
     /// Why the change closes connections of this proxy after the drain time.
@@ -168,6 +168,14 @@ pub struct EnvoyChange {
     /// deletes a legacy policy, unless there are too many routes to compare.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Vec<TrafficChange>>,
+    /// The number of further services that this one stands for, in an answer that is too large to
+    /// list them. They have the same protocols, and the same confs of the changed policies.
+    #[serde(rename = "similarServices", default, skip_serializing_if = "is_zero")]
+    pub similar_services: usize,
+}
+
+fn is_zero(number: &usize) -> bool {
+    *number == 0
 }
 
 /// A setting that traffic meets, and that differs between two versions of an Envoy resource.

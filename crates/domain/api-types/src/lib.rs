@@ -16,6 +16,7 @@ pub mod effective;
 pub mod enrollment;
 pub mod events;
 pub mod explain;
+pub mod findings;
 pub mod health;
 pub mod history;
 pub mod import;

@@ -10,6 +10,14 @@ pub struct UnreachableCalls {
     pub calls: Vec<UnreachableCall>,
     /// Why other calls may become unreachable too. The list is complete if this is empty.
     pub incomplete: Vec<String>,
+    /// Some calls were not followed at all. The reasons can also name calls that were followed up
+    /// to something unpredictable, such as a patch.
+    #[serde(
+        default,
+        rename = "cutShort",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub is_cut_short: bool,
 }
 
 impl UnreachableCalls {

@@ -9,7 +9,7 @@ use ikada_api_types::health::{HealthState, HealthStatus};
 use ikada_model::{Kind, Resource, labels::ORIGIN};
 use ikada_world::World;
 use ikada_zone_state::kuma;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The Dataplanes of a mesh, by what is known about their configuration.
 pub struct Rollout<'w> {
@@ -24,12 +24,21 @@ pub struct Rollout<'w> {
 impl<'w> Rollout<'w> {
     /// It reads every proxy of the mesh, so call it off the async runtime.
     pub fn of(world: &'w World, visibility: &'w Visibility, mesh: &str) -> Self {
+        Rollout::among(world, visibility, world.list_in(Kind::Dataplane, mesh))
+    }
+
+    /// The same for the policies that select no other proxies than these.
+    pub fn among(
+        world: &'w World,
+        visibility: &'w Visibility,
+        proxies: impl Iterator<Item = &'w Arc<Resource>>,
+    ) -> Self {
         let mut rollout = Rollout {
             in_sync: BTreeMap::new(),
             in_doubt: Vec::new(),
             global: visibility.zone.is_none().then_some(world),
         };
-        for proxy in world.list_in(Kind::Dataplane, mesh) {
+        for proxy in proxies {
             let health = visibility.proxy(world, proxy);
             if !health.is_connected() {
                 rollout.in_doubt.extend(

@@ -97,6 +97,10 @@ pub fn unenforced(global: &World, permission: &Resource) -> Option<String> {
         return None;
     }
     // Most permissions deny nobody, and need no look at the settings of each zone.
+    let text = permission.spec.text();
+    if !text.contains("Deny") && !text.contains("deny") {
+        return None;
+    }
     let spec = permission.spec.value();
     if denials(spec) == 0 && !any(spec, &|conf| !conf["deny"].items().is_empty()) {
         return None;

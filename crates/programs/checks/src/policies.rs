@@ -1,6 +1,6 @@
 //! Policies, and parts of resources, that have no effect.
 
-use ikada_admission::{WarningKind, stored_warnings};
+use ikada_admission::{StoredWarnings, WarningKind};
 use ikada_api_types::{
     cause::Cause,
     check::{Finding, Severity::Warning},
@@ -11,10 +11,11 @@ use ikada_world::World;
 use ikada_zone_state::kuma;
 use std::{
     collections::HashSet,
+    sync::LazyLock,
     time::{Duration, Instant},
 };
 
-/// Each policy is matched against all proxies, so the search stops after this time and says so.
+/// After this time a check reports only the findings that are known. The next one continues.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// The start of the finding about a policy that does nothing at all.
 pub(super) const WHOLLY_IDLE: &str = "it has no effect";
@@ -55,14 +56,22 @@ pub(super) fn is_intended(resource: &Resource, mode: Mode) -> bool {
         } else {
             "global"
         });
-    let is_default = || {
-        ikada_admission::default_policies(resource.mesh(), &labels::Labels::new(), true)
-            .iter()
-            .any(|(kind, name, _)| *kind == resource.kind() && name == resource.display_name())
-    };
-    !is_synced
-        && resource.label(labels::EFFECT) != Some("shadow")
-        && (resource.kind().descriptor().policy.is_none() || !is_default())
+    !is_synced && resource.label(labels::EFFECT) != Some("shadow") && !is_default(resource)
+}
+
+/// Whether a policy has the kind and the name of one that is created with its mesh.
+fn is_default(resource: &Resource) -> bool {
+    /// Each name ends with that of the mesh.
+    static STEMS: LazyLock<Vec<(Kind, String)>> = LazyLock::new(|| {
+        let all = ikada_admission::default_policies("", &labels::Labels::new(), true);
+        all.into_iter()
+            .map(|(kind, name, _)| (kind, name))
+            .collect()
+    });
+    let stem = resource.display_name().strip_suffix(resource.mesh());
+    STEMS
+        .iter()
+        .any(|(kind, name)| *kind == resource.kind() && stem == Some(name.as_str()))
 }
 
 /// What the instances of a workload have in common: everything but their names and addresses.
@@ -98,6 +107,8 @@ fn unenforced_denials(world: &World, mode: Mode) -> Vec<Finding> {
 pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
     let mut all = unenforced_denials(world, mode);
     let mut faultless = HashSet::new();
+    let stored = StoredWarnings::new(world, mode);
+    let mut unchecked = 0_usize;
     let start = Instant::now();
     let checked = Kind::all().filter(|kind| {
         kind.descriptor().policy.is_some()
@@ -108,23 +119,6 @@ pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
         .flat_map(|kind| world.list(kind))
         .filter(|resource| is_intended(resource, mode))
     {
-        if start.elapsed() > TIME_LIMIT {
-            let message = format!(
-                "the search for policies without effect stopped at {} after {} s",
-                resource.key,
-                TIME_LIMIT.as_secs()
-            );
-            all.insert(
-                0,
-                Cause::PoliciesUnknown.finding(
-                    Warning,
-                    "cluster",
-                    message,
-                    "Run `ikadactl inspect idle-policies` for each mesh.",
-                ),
-            );
-            break;
-        }
         let workload = workload(resource);
         if workload
             .as_ref()
@@ -132,7 +126,10 @@ pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
         {
             continue;
         }
-        let warnings = stored_warnings(world, mode, resource);
+        let Some(warnings) = stored.of(resource, || start.elapsed() < TIME_LIMIT) else {
+            unchecked += 1;
+            continue;
+        };
         faultless.extend(workload.filter(|_| warnings.is_empty()));
         let unproven = warnings
             .iter()
@@ -169,6 +166,19 @@ pub(super) fn findings(world: &World, mode: Mode) -> Vec<Finding> {
                 .filter(|warning| warning.kind == WarningKind::NoEffect);
             parts.for_each(|warning| add(warning.message, "Correct that part, or remove it."));
         }
+    }
+
+    if unchecked > 0 {
+        let message = format!(
+            "the search for policies without effect stopped after {} s, with {unchecked} resources \
+             left",
+            TIME_LIMIT.as_secs()
+        );
+        let fix = "Run the check again. It continues where it stopped.";
+        all.insert(
+            0,
+            Cause::PoliciesUnknown.finding(Warning, "cluster", message, fix),
+        );
     }
     all
 }

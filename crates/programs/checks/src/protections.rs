@@ -22,7 +22,8 @@ pub(super) fn findings(
             Warning,
             format!("Mesh {:?}", unknown.mesh),
             format!("not all protections were examined: {}", unknown.reason),
-            "Run the check in each zone, or test the calls that matter with `ikadactl why`.",
+            "If the time ran out, run the check again: it continues where it stopped. Otherwise \
+             run it in each zone, or test the calls that matter with `ikadactl why`.",
         )
     }));
     let idle_subjects = subjects(&idle);

@@ -23,6 +23,7 @@ use folder::{Folder, Move};
 use ikada_api_types::{
     batch::BatchRequest,
     explain::{Impact, PreviewRequest},
+    findings::PreviewFindings,
 };
 use ikada_convert::Plan;
 use ikada_k8s_resources::{Zone, from_rest};
@@ -147,26 +148,36 @@ async fn compare(
 
 /// Fails if the successors have an impact that the flags do not accept.
 fn ensure_harmless(impact: &Impact, args: &Convert) -> Result<()> {
+    let proxies = impact.changed_proxies();
     ensure!(
-        impact.proxies.iter().all(|proxy| proxy.error.is_none()),
+        proxies.at_least().iter().all(|proxy| proxy.error.is_none()),
         "nothing was written, because some proxies could not be configured"
     );
     ensure!(
         args.accept_permission_changes
-            || (impact.permissions.is_empty() && impact.incomplete.is_empty()),
+            || matches!(impact.changed_permissions(), PreviewFindings::Complete([])),
         "nothing was written, because permissions would change, or that is unknown. Add \
          --accept-permission-changes to write anyway"
     );
+
+    let is_cut_short = impact.unreachable.iter().any(|search| search.is_cut_short);
+    let objection = match impact.lost_calls() {
+        _ if !proxies.is_complete() => "it is unknown whether the traffic stays the same",
+        PreviewFindings::Complete([]) => return Ok(()),
+        // No call is followed past a patch, but the patched resources were compared field by field.
+        PreviewFindings::Incomplete { found: [], .. } if !is_cut_short => return Ok(()),
+        PreviewFindings::Incomplete { found: [], .. } | PreviewFindings::Skipped => {
+            "it is unknown whether calls would become unreachable"
+        }
+        PreviewFindings::Complete(_) | PreviewFindings::Incomplete { .. } => {
+            "some calls would become unreachable"
+        }
+    };
     ensure!(
-        args.accept_traffic_changes || impact.incomplete.is_empty(),
-        "nothing was written, because it is unknown whether the traffic stays the same. Add \
-         --accept-traffic-changes to write anyway"
-    );
-    let mut lost = impact.unreachable.iter().flat_map(|found| &found.calls);
-    ensure!(
-        args.accept_traffic_changes || lost.next().is_none(),
-        "nothing was written, because some calls would become unreachable. Add \
-         --accept-traffic-changes to write anyway"
+        args.accept_traffic_changes,
+        "nothing was written, because {objection}. Add --accept-traffic-changes to write anyway. \
+         That also converts the policies that were held back. To write only the others, run \
+         `convert` without --apply, and follow its report"
     );
     Ok(())
 }
@@ -348,4 +359,41 @@ pub async fn run(root: &Root, args: &Convert) -> Result<()> {
         &args.write,
     )
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{Command, FromArgMatches};
+    use ikada_api_types::unreachable::UnreachableCalls;
+
+    fn apply_with(flag: &str) -> Convert {
+        let command = Convert::augment_args(Command::new("convert"));
+        let matches = command.get_matches_from(["convert", "--apply", flag]);
+        Convert::from_arg_matches(&matches).unwrap()
+    }
+
+    #[test]
+    fn an_unfinished_search_for_unreachable_calls_stops_the_write() {
+        let strict = apply_with("--accept-permission-changes");
+        let lenient = apply_with("--accept-traffic-changes");
+        let cut_short = UnreachableCalls {
+            calls: Vec::new(),
+            incomplete: vec!["The time ran out.".to_owned()],
+            is_cut_short: true,
+        };
+
+        ensure_harmless(&Impact::unchanged(), &strict).unwrap();
+        for unreachable in [Some(cut_short), None] {
+            let impact = Impact {
+                unreachable,
+                ..Impact::unchanged()
+            };
+
+            let error = ensure_harmless(&impact, &strict).unwrap_err();
+            assert!(error.to_string().contains("unknown whether calls"));
+            assert!(!impact.is_complete());
+            ensure_harmless(&impact, &lenient).unwrap();
+        }
+    }
 }

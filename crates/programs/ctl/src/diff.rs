@@ -15,6 +15,7 @@ use clap::Args;
 use ikada_api_types::{
     batch::{ItemOutcome, ResourceId, RollbackRequest},
     explain::{PreviewRequest, PreviewedResource},
+    findings::PreviewFindings,
 };
 use ikada_cli::Pairs;
 use ikada_model::Key;
@@ -156,12 +157,7 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
                 impact_text(&preview.impact, args.full)?
             };
             let impact = if args.proxy.is_some() {
-                impact
-                    .replace(
-                        "No permission would change.",
-                        "No permission would change at these proxies.",
-                    )
-                    .replace("No call would", "No call of these proxies would")
+                impact.replace("No call would", "No call of these proxies would")
             } else {
                 impact
             };
@@ -172,13 +168,16 @@ pub async fn run(root: &Root, args: &Diff) -> anyhow::Result<ExitCode> {
         }
     };
     output::write(text.as_bytes())?;
-    Ok(
-        match (changed.is_empty(), preview.impact.incomplete.is_empty()) {
-            (false, false) => ExitCode::from(exit::UNKNOWN),
-            (false, true) if args.exit_code => ExitCode::from(exit::NO),
-            _ => ExitCode::SUCCESS,
-        },
-    )
+
+    Ok(match preview.impact.changed_permissions() {
+        _ if changed.is_empty() => ExitCode::SUCCESS,
+        PreviewFindings::Incomplete { .. } => ExitCode::from(exit::UNKNOWN),
+        // The permissions are skipped at the user's own request.
+        PreviewFindings::Complete(_) | PreviewFindings::Skipped if args.exit_code => {
+            ExitCode::from(exit::NO)
+        }
+        PreviewFindings::Complete(_) | PreviewFindings::Skipped => ExitCode::SUCCESS,
+    })
 }
 
 fn resource_diff(

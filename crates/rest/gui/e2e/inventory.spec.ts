@@ -105,6 +105,7 @@ test("Envoy's pages can be searched and downloaded", async ({ page, gui }) => {
   await gui.open(`${M}/data-planes`);
   await link(page, /^checkout/).click();
   await tab(page, "Envoy configuration").click();
+  await expect(row(page, "Envoy resources", "Bootstrap")).toBeVisible();
   await page.getByRole("searchbox").fill("spiffe://default/frontend");
   await expect(row(page, "Envoy resources", "Active")).toHaveText([/of inbound:.*Route/]);
   await page.getByRole("searchbox").clear();
@@ -276,9 +277,15 @@ test("a standalone zone says what to do while it is empty, and shows services th
     await expect(page.getByText("The proxy has never connected")).toBeVisible();
     await expect(page.getByText("1–50 of 120")).toBeVisible();
     await gui.check("proxy-offline");
+    await page.getByRole("button", { name: "Next page" }).click();
+    await expect(link(page, "service-50")).toBeVisible();
+    await expect(page.getByText("51–100 of 120")).toBeVisible();
     await page.getByRole("searchbox").fill("service-119");
     await link(page, "service-119").click();
     await expect(row(page, "MeshTimeout", "connectionTimeout")).toContainText("5s");
+    await expect(page.getByText("1–1 of 1")).toBeVisible();
+    await open(`${M}/data-planes/web-1?port=outbound:127.0.0.1:10118`);
+    await expect(page.getByRole("dialog")).toContainText("service-118");
 
     await open(`${M}/services`);
     await expect(row(page, "Services", "web-admin")).toContainText(/Down.*web-admin.mesh:80/);

@@ -5,7 +5,7 @@ use crate::{Node, Process, Wait, program, wait_until, workspace};
 use anyhow::{Context, Result, ensure};
 use std::{
     fs,
-    os::unix::fs::PermissionsExt,
+    os::{fd::AsRawFd, unix::fs::PermissionsExt},
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
@@ -88,6 +88,15 @@ pub fn shared_directory(envoy: &Path) -> Result<tempfile::TempDir> {
         "passwd: files\ngroup: files\nhosts: dns\n",
     )?;
     Ok(dir)
+}
+
+/// Moves this thread into a network namespace.
+fn enter_network(namespace: &fs::File) -> std::io::Result<()> {
+    // SAFETY: the call takes an open descriptor, and touches no memory.
+    #[allow(unsafe_code)]
+    let result = unsafe { nix::libc::setns(namespace.as_raw_fd(), nix::libc::CLONE_NEWNET) };
+    nix::errno::Errno::result(result)?;
+    Ok(())
 }
 
 /// A machine that runs `machine_app.py`. Dropping it removes its namespaces.
@@ -190,6 +199,16 @@ impl Machine {
             format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", self.dir.display()),
         );
         command
+    }
+
+    /// Runs `work` on this thread. The sockets and processes that it creates are in the machine's
+    /// network.
+    pub fn in_network<T>(&self, work: impl FnOnce() -> T) -> Result<T> {
+        let previous = fs::File::open("/proc/thread-self/ns/net")?;
+        enter_network(&fs::File::open(format!("/proc/{}/ns/net", self.app.id()))?)?;
+        let result = work();
+        enter_network(&previous)?;
+        Ok(result)
     }
 
     /// What a shell script prints that root runs there, in the shared directory.

@@ -525,7 +525,7 @@ impl Proxies {
             secrets: &secrets,
             include_shadow: false,
         };
-        let (generation, catalogue) = inputs.generate(proxy, turn, &context)?;
+        let generated = inputs.generate(proxy, turn, &context)?;
         let Generation {
             resources,
             reach,
@@ -533,25 +533,27 @@ impl Proxies {
             first_use,
             mut warnings,
             omissions,
-        } = generation;
+        } = generated.generation;
         outcome.reach = reach;
         warnings.extend(version_warnings(&context, &inputs.shared));
         self.set_warnings(proxy, warnings);
         let mut snapshot = self.assemble(world, proxy, dataplane, resources?)?;
         self.set_omissions(proxy, omissions);
-        if let Some(catalogue) = &catalogue {
+        if let Some(catalogue) = &generated.catalogue {
             snapshot = self.add_pages(proxy, &context, catalogue, snapshot);
         }
         let mut state = proxy.state.lock();
         // Its numbers are written with the response counters.
         if state.first_use.as_ref().map(|known| &known.obstacle)
             != first_use.as_ref().map(|new| &new.obstacle)
+            || state.no_catalogue != generated.no_catalogue
         {
             state.insight_dirty = true;
             self.progress.insight_wake.notify_one();
         }
         state.assignments = assignments;
         state.first_use = first_use;
+        state.no_catalogue = generated.no_catalogue;
         Ok(Some(snapshot))
     }
 }

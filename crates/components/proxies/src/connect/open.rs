@@ -398,6 +398,7 @@ impl Proxies {
             first_use: None,
             loaded: None,
             usage: report.as_ref().and_then(Usage::new),
+            no_catalogue: None,
             error: None,
             warnings: Vec::new(),
             omissions: Vec::new(),

@@ -467,10 +467,16 @@ impl Proxies {
                 .loaded
                 .as_ref()
                 .map_or(0, |loaded| loaded.listeners.min(*known));
+            // Without first use, the obstacle says it all.
+            let no_catalogue = match obstacle {
+                Some(_) => None,
+                None => state.no_catalogue.as_ref().map(ToString::to_string),
+            };
             spec["firstUse"] = json!(FirstUseInsight {
                 known: *known,
                 loaded,
-                reason: obstacle.clone()
+                reason: obstacle.clone(),
+                no_catalogue,
             });
         }
         let reported = &state.node_metadata.shared().metadata.dynamic;

@@ -346,6 +346,48 @@ async fn the_node_generates_the_reported_services_for_another_generator() {
 }
 
 #[tokio::test]
+async fn the_insight_says_why_a_proxy_has_no_catalogue() {
+    let (b, _running) = Bench::with_services(NEVER).await;
+    let _idle = b.sidecar("idle", &[]).await;
+    let until_reason = async |is_expected: fn(Option<&str>) -> bool| {
+        let poll = async {
+            loop {
+                b.proxies.flush_insights().await;
+                let world = b.store.world();
+                let insight = world.get(&b.id("idle").insight()).unwrap().spec.parsed();
+                if is_expected(insight["firstUse"]["noCatalogue"].as_str()) {
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(LIMIT, poll).await.unwrap();
+    };
+
+    let all = json!({"kuma.io/service": "*"});
+    let selectors = json!([{"match": all}]);
+    let spec = json!({
+        "sources": selectors,
+        "destinations": selectors,
+        "conf": {"destination": all},
+    });
+    b.apply(vec![Op::Put(put(Kind::TrafficRoute, "old", &[], &spec))])
+        .await;
+    until_reason(|it| it == Some(r#"the mesh has the TrafficRoute "old""#)).await;
+
+    b.apply(vec![Op::Delete {
+        key: Key::new(Kind::TrafficRoute, "default", "old"),
+        expect: Expect::Any,
+    }])
+    .await;
+    until_reason(|it| it.is_none()).await;
+
+    b.outbound_policy(Kind::MeshHealthCheck, None, json!({"tcp": {}}))
+        .await;
+    until_reason(|it| it.is_some_and(|text| text.contains("MeshHealthCheck"))).await;
+}
+
+#[tokio::test]
 async fn health_checks_move_services_to_the_node_and_back() {
     let (b, _running) = Bench::with_services(NEVER).await;
     let idle = b.sidecar("idle", &[]).await;

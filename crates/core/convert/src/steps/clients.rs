@@ -1,6 +1,9 @@
 //! The clients of a mesh with their old and new IDs, and the `rules` that name the old ones.
 
-use super::planner::{Planner, dns_label, items_mut, policy_kinds, proxies};
+use super::{
+    index::TagIndex,
+    planner::{Planner, dns_label, items_mut, policy_kinds, proxies},
+};
 use ikada_model::{
     Json, JsonExt, Key, Kind, MatchType, Resource, Tags, ValueMatch,
     kinds::mesh_identity::MeshIdentity,
@@ -9,7 +12,10 @@ use ikada_model::{
 use ikada_policy::PolicySpec;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 const ALLOW: &str = "/default/allow";
 const ALLOW_WITH_SHADOW: &str = "/default/allowWithShadowDeny";
@@ -40,8 +46,9 @@ pub(super) struct Client {
 pub(super) struct Clients {
     mesh: String,
     pub(super) zones: BTreeSet<String>,
-    pub(super) running: BTreeSet<Client>,
-    new_ids: BTreeSet<String>,
+    /// These are ordered by their new IDs.
+    pub(super) running: Vec<Client>,
+    by_tag: TagIndex,
 }
 
 /// Clients that a policy treats differently would get this one ID.
@@ -79,7 +86,7 @@ impl Clients {
         let mesh = planner.mesh_name;
         let identity = Resource::new(Key::new(Kind::MeshIdentity, mesh, "new"), Json::default());
         let world = planner.world.clone();
-        let mut running = BTreeSet::new();
+        let mut running = BTreeSet::<Client>::new();
         for (proxy, spec) in proxies(&world) {
             let zone = planner.zone_of(proxy);
             let services = spec.identities(&proxy.labels);
@@ -99,12 +106,42 @@ impl Clients {
                 Err(error) => planner.obstacle(&proxy.key, format!("it would get no ID: {error}")),
             }
         }
+
+        let mut by_tag = TagIndex::default();
+        for client in &running {
+            let tags = client.tags.iter();
+            by_tag.push(tags.flat_map(|(tag, values)| values.iter().map(move |it| (tag, it))));
+        }
         Clients {
             mesh: mesh.to_owned(),
-            zones: running.iter().map(|it: &Client| it.zone.clone()).collect(),
-            new_ids: running.iter().map(|it| it.new_id.clone()).collect(),
-            running,
+            zones: running.iter().map(|it| it.zone.clone()).collect(),
+            running: running.into_iter().collect(),
+            by_tag,
         }
+    }
+
+    /// The positions of the running clients whose new IDs match.
+    fn with_new_id(&self, kind: MatchType, id: &str) -> Range<usize> {
+        let start = self.running.partition_point(|it| it.new_id.as_str() < id);
+        let count = self.running[start..].partition_point(|it| match kind {
+            MatchType::Exact => it.new_id == id,
+            MatchType::Prefix => it.new_id.starts_with(id),
+        });
+        start..start + count
+    }
+
+    /// The running clients at these positions, and all that would share an ID with one of them.
+    fn sharing_ids(&self, positions: impl Iterator<Item = usize>) -> Vec<&Client> {
+        let ids = BTreeSet::from_iter(positions.map(|at| &self.running[at].new_id));
+        ids.into_iter()
+            .flat_map(|id| &self.running[self.with_new_id(MatchType::Exact, id)])
+            .collect()
+    }
+
+    /// The running clients that a selector may match, and all that would share an ID with one.
+    pub(super) fn candidates<'t>(&self, selectors: impl Iterator<Item = &'t Tags>) -> Vec<&Client> {
+        let positions = selectors.flat_map(|tags| self.by_tag.candidates(tags));
+        self.sharing_ids(positions.copied())
     }
 
     /// The start of all new IDs in a zone.
@@ -125,14 +162,18 @@ impl Clients {
                 (ZONE.to_owned(), [zone.clone()].into()),
             ]),
         };
-        let wanted = Tags::from([(TAG_SERVICE.to_owned(), service.to_owned())]);
         let mut all = Vec::new();
-        for known in self.running.iter().filter(|it| has_tags(&it.tags, &wanted)) {
-            all.extend(self.zones.iter().map(|zone| self.moved(known, zone)));
+        for at in self.by_tag.with_value(TAG_SERVICE, service) {
+            let known = &self.running[*at];
+            let others = self.zones.iter().filter(|zone| **zone != known.zone);
+            all.extend(others.map(|zone| self.moved(known, zone)));
         }
         all.extend(self.zones.iter().map(client));
         let mut seen = BTreeSet::new();
-        all.retain(|it| !self.new_ids.contains(&it.new_id) && seen.insert(it.new_id.clone()));
+        all.retain(|it| {
+            self.with_new_id(MatchType::Exact, &it.new_id).is_empty()
+                && seen.insert(it.new_id.clone())
+        });
         all
     }
 
@@ -157,14 +198,26 @@ impl Clients {
 
     /// The patterns for the new IDs of the clients whose old IDs a pattern matches.
     fn successors(&self, old: &ValueMatch, service: &str) -> Result<Vec<ValueMatch>, SharedId> {
-        let is_meant = |client: &Client| client.old_ids.iter().any(|id| fits(old, id));
-        let absent = self.absent(service);
-        let meant = by_new_id(self.running.iter().chain(&absent), is_meant)?;
         let of_zone = |zone: &String| ValueMatch {
             kind: old.kind,
             value: format!("{}/workload/{service}", self.prefix(zone)),
         };
         let mut all = Vec::from_iter(self.zones.iter().map(of_zone));
+
+        // Only the clients that the old pattern or a new one matches can change the result.
+        let mut matched = match old.kind {
+            MatchType::Exact => self.by_tag.with_value(TAG_SERVICE, service).to_vec(),
+            MatchType::Prefix => self.by_tag.with_prefix(TAG_SERVICE, service),
+        };
+        matched.extend(
+            all.iter()
+                .flat_map(|new| self.with_new_id(new.kind, &new.value)),
+        );
+        let absent = self.absent(service);
+        let running = self.sharing_ids(matched.into_iter());
+        let is_meant = |client: &Client| client.old_ids.iter().any(|id| fits(old, id));
+        let meant = by_new_id(running.into_iter().chain(&absent), is_meant)?;
+
         all.retain(|new| {
             meant
                 .iter()
@@ -190,7 +243,7 @@ impl Clients {
                 };
                 let Some(service) = self.old_service(&old.value) else {
                     let is_for_all = fits(&old, &format!("spiffe://{}/", self.mesh));
-                    if !is_for_all && self.new_ids.iter().any(|id| fits(&old, id)) {
+                    if !is_for_all && !self.with_new_id(old.kind, &old.value).is_empty() {
                         let reason = format!("{} matches no client now, and would then", old.value);
                         planner.obstacle(policy, reason);
                     }

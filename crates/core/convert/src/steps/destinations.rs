@@ -55,18 +55,31 @@ fn repeat_items(planner: &mut Planner<'_>, services: &Services, kind: Kind, with
 
 /// Finds a proxy and a service whose successor gets another conf than the service did `before`.
 fn difference(before: &World, after: &World, kind: Kind, called: Kind) -> Option<(Key, String)> {
-    let successors: Vec<(&str, Kri)> = after
-        .list(called)
-        .filter_map(|it| Some((it.label(SERVICE_LABEL)?, Kri::of(it))))
-        .collect();
+    let mut successors: BTreeMap<&str, Vec<Kri>> = BTreeMap::new();
+    for successor in after.list(called) {
+        if let Some(service) = successor.label(SERVICE_LABEL) {
+            successors
+                .entry(service)
+                .or_default()
+                .push(Kri::of(successor));
+        }
+    }
+    let services = BTreeSet::from_iter(successors.keys().copied());
+
     effects::first_failure(
         kind,
         [before, after],
         |old: &TypedMatch, new: &TypedMatch| {
-            let differing = successors.iter().find(|(service, kri)| {
-                effects::for_service(&old.to, service) != new.to.compute(kri).map(|it| it.first())
+            let rules = new.to.resource.values();
+            let named = rules.filter_map(|rule| rule.resource.label(SERVICE_LABEL));
+            let named = named.chain(effects::named_services(&old.to));
+            let mut sample = effects::sample_services(&services, named).into_iter();
+            let differing = sample.find(|service| {
+                let conf = effects::for_service(&old.to, service);
+                let mut kris = successors[service].iter();
+                kris.any(|kri| conf != new.to.compute(kri).map(|it| it.first()))
             });
-            differing.map(|(service, _)| (*service).to_owned())
+            differing.map(str::to_owned)
         },
     )
 }
@@ -74,14 +87,14 @@ fn difference(before: &World, after: &World, kind: Kind, called: Kind) -> Option
 /// Without a MeshTimeout, a call by tags has no request timeout, and one to a resource has 15 s.
 fn keep_without_timeout(planner: &mut Planner<'_>, services: &Services) {
     let world = planner.world.clone();
-    let names = Vec::from_iter(
+    let names = BTreeSet::from_iter(
         world
             .list(services.kind)
             .filter_map(|it| it.label(SERVICE_LABEL)),
     );
     let proxy_with = |test: fn(Option<&Value>) -> bool| {
         let found = effects::first_failure(Kind::MeshTimeout, [&world; 2], |matched, _| {
-            names
+            effects::sample_services(&names, effects::named_services(&matched.to))
                 .iter()
                 .any(|name| test(effects::for_service(&matched.to, name)))
                 .then_some(())
@@ -113,6 +126,10 @@ fn keep_without_timeout(planner: &mut Planner<'_>, services: &Services) {
 
 fn extend_policies(planner: &mut Planner<'_>, services: &Services) {
     for kind in policy_kinds() {
+        if planner.world.list(kind).next().is_none() {
+            continue;
+        }
+
         let before = planner.world.clone();
         for policy in before.list(kind) {
             let is_on_route = policy.view::<PolicySpec>().is_some_and(|spec| {
@@ -165,8 +182,11 @@ fn spread_over_zones(planner: &mut Planner<'_>, services: &Services) {
             continue;
         };
         for target in spec.to.iter().map(|item| &item.target_ref) {
-            spread
-                .retain(|it| target.kind != TargetRefKind::Mesh && service_of(target) != Some(*it));
+            if target.kind == TargetRefKind::Mesh {
+                spread.clear();
+            } else if let Some(service) = service_of(target) {
+                spread.remove(service);
+            }
         }
         let is_for_all = spec.target_ref.kind == TargetRefKind::Mesh
             && planner.place_of(policy) == planner.options.home;

@@ -2,10 +2,12 @@
 
 use super::planner::proxies;
 use ikada_model::{
-    Key, Kind, Match, Resource,
+    Key, Kind, Match,
     kinds::mesh_opa::{Conf, Document, Policies},
 };
-use ikada_policy::{InboundRule, MatchOptions, PolicySpec, Proxy, ToRules, TypedMatch, match_kind};
+use ikada_policy::{
+    InboundRule, MatchOptions, PolicyIndex, PolicySpec, Proxy, ToRules, TypedMatch, match_kind,
+};
 use ikada_world::World;
 use serde_json::Value;
 use std::{collections::BTreeSet, sync::Arc};
@@ -17,27 +19,44 @@ pub(super) fn first_failure<T>(
     worlds: [&World; 2],
     compare: impl Fn(&TypedMatch, &TypedMatch) -> Option<T>,
 ) -> Option<(Key, T)> {
+    let sides = worlds.map(|world| (world, PolicyIndex::new(world.list(kind))));
     let mut seen = BTreeSet::new();
     proxies(worlds[1]).find_map(|(resource, _)| {
         let proxy = Proxy::new(worlds[1], resource)?;
-        let signature = worlds.map(|world| {
-            let selected = |policy: &Arc<Resource>| {
-                let selection = proxy
-                    .select(world, policy, policy.view::<PolicySpec>()?)
-                    .ok()?;
-                let ports = Vec::from_iter(selection.inbounds.iter().map(|it| it.port));
-                (!selection.is_empty()).then(|| (policy.key.clone(), ports))
-            };
-            Vec::from_iter(world.list(kind).filter_map(selected))
+        let signature = sides.each_ref().map(|(world, index)| {
+            let selections = index.selections(world, &proxy).into_iter();
+            Vec::from_iter(selections.map(|(class, selection)| {
+                let ports = selection.inbounds.iter().map(|it| it.port);
+                (class, Vec::from_iter(ports))
+            }))
         });
         if !seen.insert(signature) {
             return None;
         }
+
         let options = MatchOptions::default();
-        let [before, after] =
-            worlds.map(|world| match_kind(world, &proxy, world.list(kind), &options));
+        let [before, after] = sides
+            .each_ref()
+            .map(|(world, index)| match_kind(world, &proxy, index.candidates(&proxy), &options));
         Some((resource.key.clone(), compare(&before, &after)?))
     })
+}
+
+/// The values by which rules tell one `kuma.io/service` from another.
+pub(super) fn named_services(rules: &ToRules) -> impl Iterator<Item = &str> {
+    let tags = rules.subset.iter().flat_map(|rule| &rule.subset);
+    tags.map(|tag| tag.value.as_str())
+}
+
+/// The `named` ones among `all` services, and one that stands for the others.
+pub(super) fn sample_services<'s, 'n>(
+    all: &BTreeSet<&'s str>,
+    named: impl Iterator<Item = &'n str>,
+) -> BTreeSet<&'s str> {
+    let mut sample: BTreeSet<&str> = named.filter_map(|name| all.get(name).copied()).collect();
+    let other = all.iter().copied().find(|name| !sample.contains(name));
+    sample.extend(other);
+    sample
 }
 
 /// The conf for calls to a `kuma.io/service`. A route has one for each host name.
@@ -75,6 +94,8 @@ pub(super) fn are_equal(kind: Kind, worlds: [&World; 2]) -> bool {
     let services: BTreeSet<&str> = items.map(|item| item.target_ref.name.as_str()).collect();
     let reads_from = kind.descriptor().policy.is_some_and(|it| !it.from_as_rules);
     let compare = |before: &TypedMatch, after: &TypedMatch| {
+        let named = named_services(&before.to).chain(named_services(&after.to));
+        let services = sample_services(&services, named);
         let [old, new] = [before, after].map(|matched| {
             let by_tag = services.iter().map(|name| for_service(&matched.to, name));
             let by_resource = matched

@@ -43,6 +43,16 @@ pub(super) fn of_workload(proxy: &Resource) -> Tags {
 /// apart by a tag, because all instances of a workload have one ID.
 fn name_workloads(planner: &Planner<'_>) -> BTreeMap<String, String> {
     let selectors = permissions::narrow_client_selectors(&planner.world);
+    let mut candidates: BTreeMap<&str, Vec<&Tags>> = BTreeMap::new();
+    for selector in &selectors {
+        for proxy in planner
+            .world
+            .candidates(Kind::Dataplane, planner.mesh_name, selector)
+        {
+            candidates.entry(proxy.name()).or_default().push(selector);
+        }
+    }
+
     let mut groups: BTreeMap<BTreeSet<String>, BTreeMap<Vec<&Tags>, Vec<&str>>> = BTreeMap::new();
     let mut taken = BTreeMap::new();
     for (proxy, spec) in proxies(&planner.world) {
@@ -51,12 +61,10 @@ fn name_workloads(planner: &Planner<'_>) -> BTreeMap<String, String> {
             continue;
         }
         let tags = spec.tag_set();
-        let matched = selectors.iter().filter(|it| clients::has_tags(&tags, it));
+        let mut matched = candidates.remove(proxy.name()).unwrap_or_default();
+        matched.retain(|it| clients::has_tags(&tags, it));
         let variants = groups.entry(spec.services()).or_default();
-        variants
-            .entry(matched.collect())
-            .or_default()
-            .push(proxy.name());
+        variants.entry(matched).or_default().push(proxy.name());
     }
     let mut names = BTreeMap::new();
     for (services, variants) in &groups {

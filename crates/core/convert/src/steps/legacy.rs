@@ -1,6 +1,6 @@
 //! Puts the successors of the legacy policies into the first step that rewrites policies.
 
-use super::planner::Planner;
+use super::{index::LegacyIndex, planner::Planner};
 use crate::{Plan, plan::SUCCESSORS};
 use ikada_model::{JsonExt, Kind, Resource, Tags};
 use ikada_policy::legacy::{Rank, destinations, rank, sources};
@@ -40,10 +40,13 @@ fn are_tied(a: &Resource, b: &Resource) -> bool {
 
 /// An undo creates all policies at one time. The first name then wins where the newer one did.
 fn check_ages(planner: &mut Planner<'_>, kind: Kind) {
-    let all = planner.list(kind);
-    for (at, later) in all.iter().enumerate() {
-        let mut older = all[..at]
-            .iter()
+    let world = planner.world.clone();
+    let index = LegacyIndex::of(&world, kind);
+    for later in world.list(kind) {
+        let mut older = index
+            .candidates(later)
+            .into_iter()
+            .take_while(|it| it.name() < later.name())
             .filter(|it| it.creation_time < later.creation_time);
         if let Some(other) = older.find(|other| are_tied(other, later)) {
             let reason = format!(

@@ -10,6 +10,7 @@ mod condition;
 mod destinations;
 mod effects;
 mod identity;
+mod index;
 mod labels;
 mod leftovers;
 mod legacy;

@@ -9,6 +9,7 @@
 
 use super::{
     clients::{Client, Clients, SharedId, TagSet, by_new_id, has_tags},
+    index::TagIndex,
     labels::of_workload,
     planner::{Planner, dns_label, proxies},
 };
@@ -19,6 +20,7 @@ use ikada_model::{
 };
 use ikada_policy::{
     PolicySpec, Proxy,
+    index::{candidate_policies, candidate_proxies},
     legacy::{best_for_inbound, destinations, sources},
     order,
     permission::denies,
@@ -115,9 +117,11 @@ pub(super) fn narrow_client_selectors(world: &World) -> BTreeSet<Tags> {
 fn servers<'w>(planner: &Planner<'_>, world: &'w World) -> Vec<Server<'w>> {
     let mut all = Vec::new();
     for proxy in proxies(world).filter_map(|(proxy, _)| Proxy::new(world, proxy)) {
-        let selecting = enforced(world).filter_map(|(policy, spec)| {
+        let candidates = candidate_policies(world, KIND, &proxy).into_iter();
+        let selecting = candidates.filter(|it| !is_shadow(it)).filter_map(|policy| {
+            let spec = policy.view::<PolicySpec>()?;
             let inbounds = proxy.select(world, policy, spec).ok()?.inbounds;
-            (!inbounds.is_empty()).then_some((policy, spec, inbounds))
+            (!inbounds.is_empty()).then_some((&**policy, spec, inbounds))
         });
         let selecting = order::stable_sort(selecting.collect(), |a, b| {
             order::policies((a.0, &a.1.target_ref), (b.0, &b.1.target_ref))
@@ -147,7 +151,8 @@ fn servers<'w>(planner: &Planner<'_>, world: &'w World) -> Vec<Server<'w>> {
                 // The items only deny here, and `check_denials` refuses those that matter.
                 access = Access::default();
             } else if access.items.is_empty() {
-                let legacy = world.list(Kind::TrafficPermission).map(|it| &**it);
+                let legacy = candidate_policies(world, Kind::TrafficPermission, &proxy);
+                let legacy = legacy.into_iter().map(|it| &**it);
                 for source in best_for_inbound(legacy, &inbound.tags)
                     .into_iter()
                     .flat_map(sources)
@@ -187,21 +192,28 @@ fn server_selectors(planner: &Planner<'_>) -> BTreeSet<Tags> {
         .collect()
 }
 
+/// The names of the tags and labels in selectors of servers, by the service that a selector names.
+type SelectorKeys<'s> = BTreeMap<Option<&'s String>, BTreeSet<&'s String>>;
+
+fn selector_keys(selectors: &BTreeSet<Tags>) -> SelectorKeys<'_> {
+    let mut keys = SelectorKeys::new();
+    for selector in selectors {
+        let of_service = keys.entry(selector.get(TAG_SERVICE)).or_default();
+        of_service.extend(selector.keys());
+    }
+    keys
+}
+
 /// The references that may select a server, from the widest to the narrowest. Each has the labels
 /// that the old permissions look at, so that it does not select a later version that they close.
-fn references(server: &Server<'_>, selectors: &BTreeSet<Tags>) -> Vec<TargetRef> {
+fn references(server: &Server<'_>, keys: &SelectorKeys<'_>) -> Vec<TargetRef> {
     let mut all_labels = Labels::clone(&server.proxy.labels);
     all_labels.remove(DISPLAY_NAME);
     let own = |name: &str| Some((name.to_owned(), all_labels.get(name)?.clone()));
     let mut labels = of_workload(server.proxy);
     let service = server.inbound.tags.get(TAG_SERVICE);
-    for selector in selectors {
-        if selector
-            .get(TAG_SERVICE)
-            .is_none_or(|named| Some(named) == service)
-        {
-            labels.extend(selector.keys().filter_map(|name| own(name)));
-        }
+    for names in [keys.get(&None), keys.get(&service)].into_iter().flatten() {
+        labels.extend(names.iter().filter_map(|name| own(name)));
     }
     let mut in_zone = labels.clone();
     in_zone.extend(own(ZONE));
@@ -256,13 +268,27 @@ fn rules(mesh: &str, access: &Access, clients: &Clients) -> Result<[Rule; 2], Sh
         .iter()
         .filter_map(|(tags, _)| tags.get(TAG_SERVICE));
     let absent: Vec<Client> = named.flat_map(|service| clients.absent(service)).collect();
-    let all = clients.running.iter().chain(&absent);
     let open: BTreeSet<&String> = clients
         .zones
         .iter()
         .filter(|zone| access.names_its_denials(zone))
         .collect();
     let is_open = open.len() == clients.zones.len();
+
+    // The clients that no item selects by a tag have one action, which mostly needs no entry.
+    let lists_others = match access.action(&TagSet::new()) {
+        Action::Deny => !open.is_empty(),
+        Action::Allow => !is_open,
+        Action::AllowWithShadowDeny => true,
+    };
+    let running: Vec<&Client> = if lists_others {
+        clients.running.iter().collect()
+    } else {
+        let selectors = access.items.iter().map(|(tags, _)| tags);
+        clients.candidates(selectors.filter(|tags| !tags.is_empty()))
+    };
+    let all = running.into_iter().chain(&absent);
+
     let mut new = Rule::default();
     for (id, (client, action)) in by_new_id(all.clone(), |it| access.action(&it.tags))? {
         let is_listed = match action {
@@ -331,6 +357,8 @@ fn check_denials(planner: &mut Planner<'_>) {
             .any(|rule| lists.iter().any(|list| rule.default[*list].is_array()))
     };
     let allowing = Vec::from_iter(enforced(&world).filter(|(_, spec)| allows(spec)));
+    let mut is_label_missing = BTreeMap::new();
+
     for (policy, spec) in enforced(&world) {
         if !spec.from.iter().any(|item| denies(&item.conf)) {
             continue;
@@ -349,11 +377,15 @@ fn check_denials(planner: &mut Planner<'_>) {
         }
         let mut names = target.tags.keys().chain(target.labels.keys());
         let is_unknown = |name: &String| {
-            name != TAG_SERVICE && proxies(&planner.world).any(|it| it.0.label(name).is_none())
+            name != TAG_SERVICE
+                && *is_label_missing
+                    .entry(name.clone())
+                    .or_insert_with(|| proxies(&planner.world).any(|it| it.0.label(name).is_none()))
         };
         let is_by_name = target.kind == TargetRefKind::Dataplane && !target.name.is_empty();
         if (is_by_name || names.any(is_unknown))
-            && proxies(&world).all(|(proxy, _)| selection(&world, proxy, policy).is_empty())
+            && candidate_proxies(&world, policy)
+                .all(|proxy| selection(&world, proxy, policy).is_empty())
         {
             let reason =
                 "it denies clients of proxies that do not run now. Start one, or delete it";
@@ -372,25 +404,38 @@ pub(super) fn add(planner: &mut Planner<'_>, clients: &Clients) -> Vec<(Key, Val
         && servers
             .iter()
             .all(|it| it.access == servers[0].access && !it.access.is_of_zone);
-    let mut pending = Vec::from_iter(servers.iter().filter(|it| !it.access.items.is_empty()));
+    let keys = selector_keys(&selectors);
+    let mut by_label = TagIndex::default();
+    for server in &servers {
+        by_label.push(server.proxy.labels.iter());
+    }
+
+    let mut is_pending = Vec::from_iter(servers.iter().map(|it| !it.access.items.is_empty()));
     let mut finals = Vec::new();
-    while let Some(&server) = pending.first() {
+    for (position, server) in servers.iter().enumerate() {
+        if !is_pending[position] {
+            continue;
+        }
+
         let access = &server.access;
         let is_exact = |target: &TargetRef| {
-            servers
-                .iter()
+            let others = by_label.candidates(&target.labels).iter();
+            others
+                .map(|at| &servers[*at])
                 .all(|other| !selects(target, other) || other.access == *access)
         };
         let whole_mesh = is_uniform.then(|| TargetRef::of(TargetRefKind::Mesh));
-        let mut candidates = whole_mesh.into_iter().chain(references(server, &selectors));
+        let mut candidates = whole_mesh.into_iter().chain(references(server, &keys));
         let Some(target) = candidates.find(is_exact) else {
             let reason = "it has other permissions than a proxy with the same labels. Give one \
                           of them another label";
             planner.obstacle(&server.proxy.key, reason);
-            pending.remove(0);
             continue;
         };
-        pending.retain(|other| !selects(&target, other));
+        for at in by_label.candidates(&target.labels) {
+            is_pending[*at] &= !selects(&target, &servers[*at]);
+        }
+
         let [new, both] = match rules(planner.mesh_name, access, clients) {
             Ok([new, _]) if new.0.is_empty() => continue,
             Ok(rules) => rules,

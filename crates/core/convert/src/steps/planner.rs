@@ -166,7 +166,17 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn is_taken(&self, kind: Kind, name: &str) -> bool {
-        self.world.list(kind).any(|it| it.display_name() == name)
+        let mut named = self.world.with_display_name(kind, self.mesh_of(kind), name);
+        named.next().is_some()
+    }
+
+    /// The mesh in the keys of a kind.
+    fn mesh_of(&self, kind: Kind) -> &str {
+        if kind.is_mesh_scoped() {
+            self.mesh_name
+        } else {
+            ""
+        }
     }
 
     /// Creates a resource on the Mesh's control plane, under a name that is free.
@@ -193,12 +203,7 @@ impl<'a> Planner<'a> {
                 stored_name = format!("{name}.{zone}");
             }
         }
-        let mesh = if kind.is_mesh_scoped() {
-            self.mesh_name
-        } else {
-            ""
-        };
-        let key = Key::new(kind, mesh, &stored_name);
+        let key = Key::new(kind, self.mesh_of(kind), &stored_name);
         self.update(
             &Resource::new(key.clone(), Json::default()).with_labels(own),
             spec,

@@ -8,12 +8,12 @@ use super::{
     planner::{Planner, free_name, policy_kinds, proxies, remove},
 };
 use ikada_model::{
-    Kind, Labels, Resource, TargetRef, TargetRefKind, policy::target_ref::ProxyType,
+    Dataplane, Key, Kind, Labels, Resource, TargetRef, TargetRefKind, policy::target_ref::ProxyType,
 };
 use ikada_policy::{PolicySpec, Proxy, Selection, spec::tags_of};
 use ikada_world::World;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether a top-level reference has a form that Kuma 3.0 keeps.
 pub(super) fn is_current(target: &TargetRef) -> bool {
@@ -22,15 +22,17 @@ pub(super) fn is_current(target: &TargetRef) -> bool {
         && target.name.is_empty()
 }
 
-/// What a policy would select of each proxy with this reference.
-fn selections(world: &World, policy: &Resource, target: &TargetRef) -> Vec<Selection> {
+/// The proxies that a policy would select with this reference, and what it would select of each.
+fn selections(world: &World, policy: &Resource, target: &TargetRef) -> BTreeMap<Key, Selection> {
     let spec = PolicySpec {
         target_ref: target.clone(),
         ..PolicySpec::default()
     };
     let select = |proxy: &Resource| Proxy::new(world, proxy)?.select(world, policy, &spec).ok();
-    proxies(world)
-        .map(|(proxy, _)| select(proxy).unwrap_or_default())
+    world
+        .candidates_of_target(policy, target)
+        .filter_map(|proxy| Some((proxy.key.clone(), select(proxy)?)))
+        .filter(|(_, selection)| !selection.is_empty())
         .collect()
 }
 
@@ -53,25 +55,21 @@ fn successor(
     }
     let wanted = selections(world, policy, old);
     // Nothing shows which labels the proxies will have that it is meant for.
-    if !tags.is_empty() && wanted.iter().all(Selection::is_empty) {
+    if !tags.is_empty() && wanted.is_empty() {
         return None;
     }
     let found = selections(world, policy, &new);
     let is_inbound = !spec.from.is_empty() || !spec.rules.is_empty();
-    let has_same_proxies = wanted
-        .iter()
-        .map(Selection::is_empty)
-        .eq(found.iter().map(Selection::is_empty));
+    let has_same_proxies = wanted.keys().eq(found.keys());
     if found == wanted || !is_inbound && has_same_proxies {
         return Some(new);
     }
-    new.section_name = proxies(world)
-        .zip(&wanted)
-        .find_map(|((_, proxy), selection)| {
-            let port = selection.inbounds.first()?.port;
-            let inbound = proxy.networking.inbound.iter().find(|it| it.port == port)?;
-            Some(inbound.section())
-        })?;
+    new.section_name = wanted.iter().find_map(|(key, selection)| {
+        let proxy = world.get(key)?.view::<Dataplane>()?;
+        let port = selection.inbounds.first()?.port;
+        let inbound = proxy.networking.inbound.iter().find(|it| it.port == port)?;
+        Some(inbound.section())
+    })?;
     let is_same = is_inbound && spec.to.is_empty() && selections(world, policy, &new) == wanted;
     is_same.then_some(new)
 }

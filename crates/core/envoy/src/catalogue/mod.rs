@@ -17,7 +17,7 @@ mod directory;
 mod expander;
 pub(crate) mod manifest;
 pub(crate) mod names;
-mod patches;
+pub(crate) mod patches;
 mod rows;
 mod shares;
 mod units;
@@ -26,15 +26,16 @@ pub use audiences::{Changes, Effect};
 pub use builder::Builder;
 pub use directory::{Directory, Port};
 pub use expander::{ExpandError, Expander, Expansion};
+pub(crate) use units::each_backend_ref;
 
 use crate::{
-    Generation, Memo, ProxyContext,
+    Generation, Memo, ProxyContext, ProxyMetadata,
     generate::{MeshOfProxy, generate_sidecar},
     generate_traced,
 };
 use audiences::Audiences;
 use ikada_first_use::catalogue::{Page, TYPE_URL};
-use ikada_model::{Dataplane, Kind, Resource, mesh::MeshServicesMode};
+use ikada_model::{Dataplane, Key, Kind, Resource, mesh::MeshServicesMode};
 use ikada_world::World;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,44 +54,113 @@ pub struct Edition {
     has_bundle: bool,
 }
 
+/// Why a proxy cannot use a catalogue. Each text completes a sentence after "because".
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NoCatalogue {
+    #[error("its Dataplane or its Mesh is not valid")]
+    InvalidResource,
+    #[error("it does not load services at their first use")]
+    NoFirstUse,
+    #[error("it binds its outbounds")]
+    BoundOutbounds,
+    #[error("Envoy answers its DNS queries")]
+    EnvoyDns,
+    #[error("it is a builtin gateway")]
+    BuiltinGateway,
+    #[error("its Dataplane has zone listeners")]
+    ZoneListeners,
+    #[error("its Dataplane has reachableBackends")]
+    ReachableBackends,
+    #[error("its Dataplane has reachableServices")]
+    ReachableServices,
+    #[error("its Dataplane has directAccessServices")]
+    DirectAccess,
+    #[error("experimental.autoReachableServices is on")]
+    AutoReachableServices,
+    #[error("shadow policies are included")]
+    ShadowPolicies,
+    #[error("the mesh has the TrafficRoute {:?}", .0.name)]
+    TrafficRoute(Key),
+    #[error("meshServices.mode of the Mesh is ReachableBackends")]
+    ReachableBackendsMode,
+    #[error(
+        "it has a MeshHealthCheck for all services, the catalogue's policies or pages are too \
+         large, or its policies select Dataplanes by name, by labels and with neither"
+    )]
+    Policies,
+    #[error("a ProxyTemplate or a MeshProxyPatch needs all of its outbounds at once")]
+    Patches,
+}
+
+impl NoCatalogue {
+    /// The obstacle in what the proxy has reported about itself.
+    fn in_metadata(metadata: &ProxyMetadata) -> Option<Self> {
+        if !metadata.has_feature(ikada_first_use::FEATURE) {
+            Some(Self::NoFirstUse)
+        } else if metadata.has_feature("feature-bind-outbounds") {
+            Some(Self::BoundOutbounds)
+        } else if metadata.dns_port != 0 && !metadata.has_feature("feature-embedded-dns") {
+            Some(Self::EnvoyDns)
+        } else {
+            None
+        }
+    }
+
+    fn in_dataplane(dataplane: &Dataplane) -> Option<Self> {
+        if dataplane.is_builtin_gateway() {
+            return Some(Self::BuiltinGateway);
+        }
+        if !dataplane.networking.listeners.is_empty() {
+            return Some(Self::ZoneListeners);
+        }
+
+        let lists = dataplane.networking.transparent_proxying.as_ref()?;
+        if lists.reachable_backends.is_some() {
+            Some(Self::ReachableBackends)
+        } else if !lists.reachable_services.is_empty() {
+            Some(Self::ReachableServices)
+        } else if !lists.direct_access_services.is_empty() {
+            Some(Self::DirectAccess)
+        } else {
+            None
+        }
+    }
+
+    /// The obstacle that all proxies of the mesh have.
+    fn in_mesh(context: &ProxyContext<'_>) -> Option<Self> {
+        if context.settings.auto_reachable_services {
+            return Some(Self::AutoReachableServices);
+        }
+        if context.include_shadow {
+            return Some(Self::ShadowPolicies);
+        }
+
+        let mesh = context.dataplane.mesh();
+        let route = context.world.list_in(Kind::TrafficRoute, mesh).next()?;
+        Some(Self::TrafficRoute(route.key.clone()))
+    }
+}
+
 impl Edition {
-    /// It is `None` for a proxy that cannot use a catalogue, such as one that may not know every
-    /// service, or whose own resources depend on its outbounds.
-    pub fn of(context: &ProxyContext<'_>) -> Option<Edition> {
-        let dataplane = context.dataplane.view::<Dataplane>()?;
-        let mesh = &context.dataplane.key.mesh;
-        let metadata = context.metadata;
-        let has_lists = dataplane
-            .networking
-            .transparent_proxying
-            .iter()
-            .any(|lists| {
-                lists.reachable_backends.is_some()
-                    || !lists.reachable_services.is_empty()
-                    || !lists.direct_access_services.is_empty()
-            });
-        let has_obstacle = has_lists
-            || context.settings.auto_reachable_services
-            || context.include_shadow
-            || dataplane.is_builtin_gateway()
-            || !dataplane.networking.listeners.is_empty()
-            || !metadata.has_feature(ikada_first_use::FEATURE)
-            || metadata.has_feature("feature-bind-outbounds")
-            || (metadata.dns_port != 0 && !metadata.has_feature("feature-embedded-dns"))
-            || context
-                .world
-                .list_in(Kind::TrafficRoute, mesh)
-                .next()
-                .is_some();
-        if has_obstacle {
-            return None;
+    /// Fails for a proxy that may not know every service, or whose own resources depend on its
+    /// outbounds.
+    pub fn for_proxy(context: &ProxyContext<'_>) -> Result<Edition, NoCatalogue> {
+        let dataplane = context.dataplane.view::<Dataplane>();
+        let dataplane = dataplane.ok_or(NoCatalogue::InvalidResource)?;
+        let obstacle = NoCatalogue::in_metadata(context.metadata)
+            .or_else(|| NoCatalogue::in_dataplane(dataplane))
+            .or_else(|| NoCatalogue::in_mesh(context));
+        if let Some(obstacle) = obstacle {
+            return Err(obstacle);
         }
-        let own = MeshOfProxy::of(context).ok()?;
+
+        let own = MeshOfProxy::of(context).map_err(|_| NoCatalogue::InvalidResource)?;
         if own.mesh.mesh_services.mode == MeshServicesMode::ReachableBackends {
-            return None;
+            return Err(NoCatalogue::ReachableBackendsMode);
         }
-        Some(Edition {
-            mesh: mesh.clone(),
+
+        Ok(Edition {
+            mesh: context.dataplane.key.mesh.clone(),
             has_unified_naming: own.naming.unified,
             has_identity: own.membership.has_identity(),
             has_bundle: own.membership.has_bundle(),
@@ -147,16 +217,18 @@ impl Catalogue {
 
 /// Generates a proxy that has an [`Edition`], with only the reserved and the `pinned` services. The
 /// last resource is its manifest. If a policy keeps the proxy from using the catalogue, the result
-/// is that of [`generate_traced`].
+/// is that of [`generate_traced`], with the reason.
 pub fn generate(
     context: &ProxyContext<'_>,
     memo: &Memo,
     catalogue: &Catalogue,
     pinned: &BTreeSet<String>,
-) -> Generation {
+) -> (Generation, Option<NoCatalogue>) {
     memo.for_proxy(&context.dataplane.key, || {
-        with_manifest(context, memo, catalogue, pinned)
-            .unwrap_or_else(|| generate_traced(context, memo))
+        match with_manifest(context, memo, catalogue, pinned) {
+            Ok(generation) => (generation, None),
+            Err(reason) => (generate_traced(context, memo), Some(reason)),
+        }
     })
 }
 
@@ -165,19 +237,25 @@ fn with_manifest(
     memo: &Memo,
     catalogue: &Catalogue,
     pinned: &BTreeSet<String>,
-) -> Option<Generation> {
+) -> Result<Generation, NoCatalogue> {
     let mut services = catalogue
         .audiences
-        .reserved(context.world, context.dataplane)?;
+        .reserved(context.world, context.dataplane)
+        .ok_or(NoCatalogue::Policies)?;
     services.extend(pinned.iter().cloned());
     let mut generation = generate_sidecar(context, memo, Some(&services));
     if let Ok(resources) = &generation.resources
-        && resources.last()?.type_url != TYPE_URL
+        && resources
+            .last()
+            .is_none_or(|last| last.type_url != TYPE_URL)
     {
-        return None;
+        return Err(match generation.first_use.and_then(|it| it.obstacle) {
+            Some(_) => NoCatalogue::NoFirstUse,
+            None => NoCatalogue::Patches,
+        });
     }
     if let Some(first_use) = &mut generation.first_use {
         first_use.listeners = catalogue.outbounds;
     }
-    Some(generation)
+    Ok(generation)
 }

@@ -11,7 +11,8 @@ pub(super) fn qualified(kind: Kind, name: &str, namespace: &str) -> String {
     }
 }
 
-pub(crate) fn of(service: &Resource) -> String {
+/// The name by which the catalogue and [`crate::partial`] know a service.
+pub fn of(service: &Resource) -> String {
     qualified(service.kind(), service.display_name(), service.namespace())
 }
 

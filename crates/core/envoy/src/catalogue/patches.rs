@@ -30,7 +30,7 @@ const LOADING_FIELDS: [&str; 7] = [
 
 /// Returns the modifications that may change outbounds, with empty ones in place of the others.
 /// `own` has the proxy's finished resources.
-pub(super) fn for_sidecar(
+pub(crate) fn for_sidecar(
     mut modifications: Vec<Modification>,
     own: &[Generated],
 ) -> Option<Vec<Modification>> {

@@ -514,7 +514,7 @@ fn routes_of<'a>(
 }
 
 /// Visits the references of a route's conf at any depth, so that no filter has to declare its own.
-fn each_backend_ref(conf: &Value, visit: &mut dyn FnMut(&BackendRef)) {
+pub(crate) fn each_backend_ref(conf: &Value, visit: &mut dyn FnMut(&BackendRef)) {
     match conf {
         Value::Object(fields) if fields.contains_key("kind") => {
             BackendRef::deserialize(conf).iter().for_each(visit);

@@ -466,8 +466,9 @@ impl<'a> Tracked<'a> {
             self.reader.destination(kind, &target.name, &target.labels);
             if !target.labels.is_empty() {
                 self.note(Input::All(kind, origin.mesh().into()));
-                // The search below looks at all of them.
-                ikada_policy::resource::scan(self.world, kind, origin.mesh()).for_each(drop);
+                // The search below looks at these.
+                let candidates = self.world.candidates(kind, origin.mesh(), &target.labels);
+                ikada_policy::budget::steps(candidates.count() / 4);
             }
         }
         let backend = resolve_backend_ref_at(self.world, origin, r, site);

@@ -33,8 +33,8 @@ const UNDELIVERED_FLAGS: [&str; 3] = ["UF", "UH", "UO"];
 pub(crate) const RETRY_ON_FAILURE: &str =
     "retriable-headers,connect-failure,refused-stream,gateway-error";
 /// The default conditions for all but the [`IDEMPOTENT_METHODS`].
-pub(crate) const RETRY_ON_UNDELIVERED: &str = "retriable-headers,connect-failure,refused-stream";
-pub(crate) const IDEMPOTENT_METHODS: &str = "GET|HEAD|PUT|DELETE|OPTIONS|TRACE|QUERY";
+pub const RETRY_ON_UNDELIVERED: &str = "retriable-headers,connect-failure,refused-stream";
+pub const IDEMPOTENT_METHODS: &str = "GET|HEAD|PUT|DELETE|OPTIONS|TRACE|QUERY";
 /// A route with this filter has its own token bucket, so a copy would double the limit. All its
 /// requests get [`RETRY_ON_UNDELIVERED`] instead.
 pub(crate) const LOCAL_RATE_LIMIT: &str = "envoy.filters.http.local_ratelimit";

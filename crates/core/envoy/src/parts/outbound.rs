@@ -1,6 +1,7 @@
 //! An outbound: an address of the proxy, and the destination that it leads to.
 
 use crate::{
+    catalogue::names,
     destination::{Destination, Target, resource::has_cluster_ip},
     memo::inputs::Trace,
     view::MeshView,
@@ -15,6 +16,7 @@ use std::{
 };
 
 /// One outbound.
+#[derive(Clone)]
 pub(crate) struct Outbound {
     /// IP to bind (or to be redirected from).
     pub(crate) address: String,
@@ -34,6 +36,25 @@ pub(crate) struct Outbound {
 }
 
 impl Outbound {
+    /// The name that its service has in the catalogue.
+    pub(crate) fn service(&self) -> String {
+        match &self.destination.target {
+            Target::Resource { resource, .. } => names::of(resource),
+            Target::Legacy { .. } => self.destination.label().to_owned(),
+        }
+    }
+
+    pub(crate) fn listener_name(&self, mesh_view: &MeshView<'_>) -> String {
+        let named_by = if self.is_alias {
+            None
+        } else {
+            self.destination.kri.as_ref()
+        };
+        mesh_view
+            .naming
+            .outbound_listener(&self.address, self.port, named_by)
+    }
+
     /// Its address, if that is the ClusterIP of a Service.
     pub(crate) fn cluster_ip(&self) -> Option<SocketAddr> {
         let Target::Resource { resource, .. } = &self.destination.target else {
@@ -85,11 +106,8 @@ pub(crate) fn listener(mesh_view: &MeshView<'_>, outbound: &Outbound) -> Listene
             tags_metadata(&tags)
         }
     };
-    let named_by = kri.filter(|_| !outbound.is_alias);
     Listener {
-        name: mesh_view
-            .naming
-            .outbound_listener(&outbound.address, outbound.port, named_by),
+        name: outbound.listener_name(mesh_view),
         stat_prefix: kri
             .filter(|_| mesh_view.naming.unified)
             .map(Kri::to_string)

@@ -4,7 +4,7 @@ use crate::{
     memo::{ByPtr, Overrun, Remembered, inputs::Input, weight},
     policies::{POLICIES, Policy},
     shares::Suspended,
-    view::MeshView,
+    view::{MeshView, ProxyView},
 };
 use ikada_model::{Kind, Resource, TargetRefKind, labels, mesh::MeshDefaults};
 use ikada_policy::{
@@ -53,6 +53,20 @@ pub(crate) fn without_http_routes(
         .filter(|(_, index)| !index.is_empty())
         .collect();
     of_kinds(mesh_view, dataplane, options, true, &indices)
+}
+
+/// What the policies of some kinds say about a proxy, without shadow policies.
+pub(crate) fn of_some_kinds(proxy: &ProxyView<'_>, is_wanted: fn(&Policy) -> bool) -> Matched {
+    let mut wanted = indices(proxy).to_vec();
+    wanted.retain(|(kind, _)| Policy::of(*kind).is_some_and(is_wanted));
+
+    of_kinds(
+        proxy,
+        proxy.context.dataplane,
+        &MatchOptions::default(),
+        true,
+        &wanted,
+    )
 }
 
 fn of_kinds(

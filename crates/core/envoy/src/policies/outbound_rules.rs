@@ -229,6 +229,27 @@ impl Client {
         }
     }
 
+    /// What is left without its rules, and without the names of the proxy.
+    pub(crate) fn without_names(&self) -> impl Hash {
+        let collectors = self.reporter.iter().flat_map(|it| &it.collectors);
+        let clusters: Vec<_> = collectors
+            .map(|(name, (cluster, _))| (name, cluster))
+            .collect();
+
+        (
+            &self.whereabouts,
+            self.sender.is_empty(),
+            &self.tls,
+            &self.caller,
+            self.resilience,
+            clusters,
+        )
+    }
+
+    pub(crate) fn has_affinity(&self) -> bool {
+        !self.whereabouts.is_empty()
+    }
+
     /// No other proxy is the same.
     pub(crate) fn is_unique(&self) -> bool {
         self.reporter.is_some() || self.legacy.as_ref().is_some_and(LegacyClient::is_unique)

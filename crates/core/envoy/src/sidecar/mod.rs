@@ -2,7 +2,7 @@
 
 mod local;
 mod outbound;
-mod outbounds;
+pub(crate) mod outbounds;
 
 use crate::{
     catalogue::manifest,
@@ -10,6 +10,7 @@ use crate::{
     destination::assignments::MadeList,
     first_use::{self, FirstUse},
     gateway,
+    partial::DnsTable,
     parts::{
         admin, api_server, direct_access,
         dynamic_config::DynamicConfig,
@@ -18,7 +19,7 @@ use crate::{
         transparent::{Transparent, limit_wait_of_handoffs},
     },
     policies::{self, Added, legacy, matching, outbound_rules::OutboundPolicies, proxy_patch},
-    shares,
+    shares, steps,
     view::{MeshView, ProxyView, Refusal},
     wire::{
         resources::{ResourceSet, SharedResources},
@@ -31,11 +32,30 @@ use ikada_policy::MatchOptions;
 use outbounds::{Outbounds, Virtual};
 use std::{collections::BTreeSet, sync::Arc};
 
+/// The services whose outbounds a transparent proxy is generated with.
+#[derive(Clone, Copy)]
+pub(crate) enum Services<'a> {
+    All,
+    /// The others are left to the catalogue.
+    Reserved(&'a BTreeSet<String>),
+    /// An answer asks about these. They are generated as they would be among all others.
+    Chosen(&'a BTreeSet<String>, DnsTable),
+}
+
+impl<'a> Services<'a> {
+    fn only(self) -> Option<&'a BTreeSet<String>> {
+        match self {
+            Services::All => None,
+            Services::Reserved(names) | Services::Chosen(names, _) => Some(names),
+        }
+    }
+}
+
 /// `protocols` and `assigned`: what those of legacy outbounds and the endpoints are made from; to
-/// be noted, also after an error. With `only`, the other services are left to the catalogue.
+/// be noted, also after an error.
 pub(crate) fn generate(
     proxy: &ProxyView<'_>,
-    only: Option<&BTreeSet<String>>,
+    services: Services<'_>,
     protocols: &mut Option<MadeList>,
     assigned: &mut Option<MadeList>,
     deferred: &mut Option<FirstUse>,
@@ -46,7 +66,11 @@ pub(crate) fn generate(
         outbounds,
         mut dynamic,
         transparent,
-    } = base(proxy, only)?;
+        reachable,
+    } = base(proxy, services)?;
+    steps::count_proxy(outbounds.all.len());
+
+    let only = services.only();
     set.has_catalogue = only.is_some();
     set.uses_mesh_secrets |= set.has_catalogue && proxy.inbound_tls().is_some();
     identity::add_agent(proxy, &mut set);
@@ -75,7 +99,7 @@ pub(crate) fn generate(
     legacy::trace::add_cluster(proxy, &mut set);
     policies::edit_own(proxy, &mut set, &matched);
     limits::raise_own(proxy, &mut set);
-    limit_wait_of_handoffs(proxy, &mut set, &outbounds.all);
+    limit_wait_of_handoffs(proxy, &mut set, &reachable);
     local::add(proxy, &mut set, transparent, &matched)?;
     let said = OutboundPolicies::of(proxy, &matched).with_legacy(proxy, &matched);
     *assigned = Some(
@@ -150,7 +174,7 @@ pub(crate) fn base_only(proxy: &ProxyView<'_>) -> Result<Vec<Generated>, Generat
         mut set,
         transparent,
         ..
-    } = base(proxy, None)?;
+    } = base(proxy, Services::All)?;
     admin::generate(proxy, &mut set, false)?;
     local::generate(proxy, &mut set, transparent)?;
     set.finish()
@@ -160,22 +184,25 @@ pub(crate) fn base_only(proxy: &ProxyView<'_>) -> Result<Vec<Generated>, Generat
 pub(crate) fn outbounds_of(
     proxy: &ProxyView<'_>,
 ) -> Result<(Arc<[Outbound]>, bool), GenerateError> {
-    base(proxy, None).map(|base| (base.outbounds.all, base.transparent))
+    base(proxy, Services::All).map(|base| (base.outbounds.all, base.transparent))
 }
 
 struct Base {
     set: ResourceSet,
     outbounds: Outbounds,
+    /// The same with those that an answer has left out.
+    reachable: Arc<[Outbound]>,
     dynamic: DynamicConfig,
     /// Traffic is redirected to the proxy.
     transparent: bool,
 }
 
 /// Outbounds, and what redirected traffic needs.
-fn base(proxy: &ProxyView<'_>, only: Option<&BTreeSet<String>>) -> Result<Base, GenerateError> {
+fn base(proxy: &ProxyView<'_>, services: Services<'_>) -> Result<Base, GenerateError> {
     let mut set = ResourceSet::default();
     let mut dynamic = DynamicConfig::default();
     let transparent = Transparent::of(proxy)?;
+    let mut chosen = None;
     let outbounds = match transparent {
         // Virtual addresses are the machine's own, and nothing is redirected to get there.
         _ if proxy.context.metadata.has_feature("feature-bind-outbounds") => {
@@ -185,7 +212,17 @@ fn base(proxy: &ProxyView<'_>, only: Option<&BTreeSet<String>>) -> Result<Base, 
         Some(t) => {
             let Virtual {
                 outbounds, domains, ..
-            } = Virtual::of(proxy, false, only);
+            } = match services {
+                Services::Chosen(names, dns) => {
+                    let mut all = Virtual::of_edition(proxy);
+                    chosen = Some(all.of_services(proxy, names));
+                    if dns == DnsTable::Omitted {
+                        all.domains = Arc::default();
+                    }
+                    all
+                }
+                _ => Virtual::of(proxy, false, services.only()),
+            };
             t.generate(proxy, &mut set);
             api_server::add_bypass(proxy, &mut set);
             direct_access::generate(proxy, &mut set, &outbounds.all);
@@ -196,7 +233,8 @@ fn base(proxy: &ProxyView<'_>, only: Option<&BTreeSet<String>>) -> Result<Base, 
     };
     Ok(Base {
         set,
-        outbounds,
+        reachable: outbounds.all.clone(),
+        outbounds: chosen.unwrap_or(outbounds),
         dynamic,
         transparent: transparent.is_some(),
     })

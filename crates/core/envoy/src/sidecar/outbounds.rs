@@ -7,6 +7,7 @@ use crate::{
     destination::{
         Destination,
         assignments::{Made, MadeList},
+        virtual_services::pick,
     },
     memo::{
         ByPtr, Overrun, Remembered,
@@ -30,9 +31,9 @@ use crate::{
 use ikada_model::{dataplane, labels::TAG_SERVICE};
 use ikada_world::World;
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap},
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 /// Bytes that an outbound takes in a list, about.
@@ -52,9 +53,11 @@ pub(super) struct Outbounds {
 #[derive(Clone)]
 pub(crate) struct Virtual {
     pub(super) outbounds: Outbounds,
-    pub(super) domains: Arc<Domains>,
+    pub(crate) domains: Arc<Domains>,
     /// The addresses of the outbounds.
     addresses: Arc<BTreeSet<(IpAddr, u32)>>,
+    /// The positions of each service's outbounds. Only answers need them.
+    by_service: Arc<OnceLock<HashMap<String, Vec<usize>>>>,
 }
 
 impl Remembered for VirtualKey {
@@ -93,20 +96,77 @@ impl Virtual {
         if let Some(permissions) = Permissions::of(proxy, &key.lists) {
             return Virtual::new(proxy, &VirtualKey { taken: own, ..key }, Some(&permissions));
         }
-        let shared = |key: VirtualKey| {
-            proxy.derived(
-                key,
-                |known: &Virtual| known.outbounds.protocols.is_right(proxy),
-                |mesh_view, key| Virtual::new(mesh_view, key, None),
-            )
-        };
-        let all = shared(key.clone());
+        let all = Virtual::shared(proxy, key.clone());
         own.retain(|address| all.addresses.contains(address));
         if own.is_empty() {
             all
         } else {
-            shared(VirtualKey { taken: own, ..key })
+            Virtual::shared(proxy, VirtualKey { taken: own, ..key })
         }
+    }
+
+    fn shared(mesh_view: &MeshView<'_>, key: VirtualKey) -> Virtual {
+        mesh_view.derived(
+            key,
+            |known: &Virtual| known.outbounds.protocols.is_right(mesh_view),
+            |mesh_view, key| Virtual::new(mesh_view, key, None),
+        )
+    }
+
+    /// Those of all proxies without lists, whichever certificate and address each has.
+    pub(crate) fn of_edition(mesh_view: &MeshView<'_>) -> Virtual {
+        let own = mesh_view.membership;
+        let membership = Arc::new(Membership::of_kind(own.has_identity(), own.has_bundle()));
+        let of_edition = MeshView {
+            membership: &membership,
+            ipv6: true,
+            ..mesh_view.again()
+        };
+
+        let key = VirtualKey {
+            lists: Default::default(),
+            binds: false,
+            only: None,
+            taken: BTreeSet::new(),
+        };
+        Virtual::shared(&of_edition, key)
+    }
+
+    pub(crate) fn all(&self) -> &[Outbound] {
+        &self.outbounds.all
+    }
+
+    /// The addresses at which the proxy has an inbound in place of an outbound.
+    pub(crate) fn taken_by(&self, proxy: &ProxyView<'_>) -> BTreeSet<(IpAddr, u32)> {
+        let mut own = own_ports(proxy);
+        own.retain(|address| self.addresses.contains(address));
+        own
+    }
+
+    /// The outbounds that a proxy has for these services.
+    pub(super) fn of_services(
+        &self,
+        proxy: &ProxyView<'_>,
+        services: &BTreeSet<String>,
+    ) -> Outbounds {
+        let by_service = self.by_service.get_or_init(|| {
+            let mut all = HashMap::<_, Vec<_>>::new();
+            for (position, outbound) in self.all().iter().enumerate() {
+                all.entry(outbound.service()).or_default().push(position);
+            }
+            all
+        });
+
+        let names = services.iter().map(String::as_str).collect();
+        let mut chosen = pick(self.all(), by_service, Some(names));
+        let taken = self.taken_by(proxy);
+        chosen.retain(|one| {
+            !one.address
+                .parse()
+                .is_ok_and(|ip| taken.contains(&(ip, one.port)))
+        });
+
+        Outbounds::of(proxy, chosen.into_iter().cloned().collect())
     }
 
     fn new(
@@ -123,6 +183,7 @@ impl Virtual {
                     .filter_map(|o| Some((o.address.parse::<IpAddr>().ok()?, o.port)))
                     .collect(),
             ),
+            by_service: Arc::default(),
             outbounds: Outbounds::of(mesh_view, outbounds),
             domains: mesh_view.memo.intern(domains.clone(), || domains),
         }

@@ -129,6 +129,15 @@ impl Membership {
             shares_domain: false,
         }
     }
+    /// All its fields. Its own hash leaves most of them out.
+    pub(crate) fn identity(&self) -> impl Hash {
+        (
+            &self.certificate,
+            &self.authorities,
+            &self.domains,
+            self.shares_domain,
+        )
+    }
     /// Stands for all proxies that give these answers. It names no certificate.
     pub(crate) fn of_kind(has_identity: bool, has_bundle: bool) -> Self {
         Membership {

@@ -50,11 +50,14 @@ impl Drains {
             };
             let answer = || drain_reason(&old.bytes, new.map(|new| &new.bytes), support.as_ref());
             if let Some(reason) = *self.0.entry(question).or_insert_with(answer) {
-                let entry = drains.entry(reason).and_modify(|drain| drain.others += 1);
+                let similar = pair.similar_services;
+                let entry = drains
+                    .entry(reason)
+                    .and_modify(|drain| drain.others += 1 + similar);
                 entry.or_insert_with(|| Drain {
                     reason: reason.to_string(),
                     listener: pair.name.to_owned(),
-                    others: 0,
+                    others: similar,
                 });
             }
         }

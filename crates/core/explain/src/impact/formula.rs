@@ -4,47 +4,29 @@
 //! client may send. Equal formulas allow the same requests, whatever the policies are called and in
 //! whichever order they come.
 
-use crate::matchers::{Holds, regex};
-use ikada_model::JsonExt;
-use serde_json::{Value, json};
-use std::collections::BTreeSet;
+pub(super) use crate::reader::CallInput as Input;
+
+use crate::{
+    matchers::Holds,
+    reader::{CallCondition, ChainView, RbacAction, RbacRules, TextComparison},
+};
+use std::{collections::BTreeSet, fmt::Debug};
 
 /// A list of matchers whose action changes more often than this is not read. Only a patch can write
 /// one.
 const MAX_RUNS: usize = 64;
 
-/// What a test looks at.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Input {
-    /// Each name of the client's certificate.
-    Name,
-    /// All those names, joined by commas.
-    Names,
-    ServerName,
-    Header(String),
-    /// Something that Ikada does not generate.
-    Other,
-}
-
 /// A comparison of an input with a text.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Test {
     pub(super) input: Input,
-    /// The field of Envoy's `StringMatcher`.
-    comparison: String,
+    comparison: TextComparison,
     pub(super) text: String,
 }
 
 impl Test {
     pub(super) fn holds_for(&self, value: &str) -> Holds {
-        match self.comparison.as_str() {
-            "exact" => Some(value == self.text),
-            "prefix" => Some(value.starts_with(&self.text)),
-            "suffix" => Some(value.ends_with(&self.text)),
-            "contains" => Some(value.contains(&self.text)),
-            "safeRegex" => regex(&json!({"regex": self.text}), value),
-            _ => None,
-        }
+        self.comparison.holds(&self.text, value)
     }
 }
 
@@ -84,17 +66,9 @@ fn not(formula: Formula) -> Formula {
 }
 
 impl Formula {
-    /// When a request passes all of these RBAC filters.
-    pub(super) fn of<'a>(filters: impl Iterator<Item = &'a Value>) -> Formula {
-        join(
-            true,
-            filters.filter_map(|filter| {
-                filter
-                    .get("matcher")
-                    .map(of_matcher)
-                    .or_else(|| filter.get("rules").map(of_rules))
-            }),
-        )
+    /// When a request passes all RBAC filters of a chain.
+    pub(super) fn of(chain: &ChainView) -> Formula {
+        join(true, chain.rbac_rules().map(of_rules))
     }
 
     /// What is left when the results of some tests are known.
@@ -135,135 +109,54 @@ impl Formula {
     }
 }
 
-fn unread(condition: &Value) -> Formula {
+/// A test whose result is never known, and that equals only the test of an equal condition.
+fn opaque(condition: &dyn Debug) -> Formula {
     Formula::Test(Test {
         input: Input::Other,
-        comparison: String::new(),
-        text: condition.to_string(),
+        comparison: TextComparison::Unknown,
+        text: format!("{condition:?}"),
     })
 }
 
-/// The only field of an object.
-fn variant(value: &Value) -> Option<(&str, &Value)> {
-    value
-        .as_object()
-        .filter(|fields| fields.len() == 1)?
-        .iter()
-        .next()
-        .map(|(name, body)| (name.as_str(), body))
-}
-
-fn test(input: Input, matcher: &Value) -> Option<Formula> {
-    let (comparison, text) = variant(matcher)?;
-    Some(Formula::Test(Test {
-        input,
-        comparison: comparison.to_owned(),
-        text: text.as_str().or(text["regex"].as_str())?.to_owned(),
-    }))
-}
-
-fn of_rules(rules: &Value) -> Formula {
-    let of_policy = |policy: &Value| {
-        let parts = ["principals", "permissions"]
-            .map(|part| join(false, policy[part].items().iter().map(of_condition)));
-        join(
-            true,
-            parts.into_iter().chain(policy.get("condition").map(unread)),
-        )
-    };
-    let matches = join(
-        false,
-        rules["policies"]
-            .as_object()
-            .into_iter()
-            .flat_map(|policies| policies.values())
-            .map(of_policy),
-    );
-    match rules["action"].as_str() {
-        Some("DENY") => not(matches),
-        Some("LOG") => Formula::Known(true),
-        _ => matches,
+fn of_condition(condition: &CallCondition) -> Formula {
+    match condition {
+        CallCondition::All(parts) => join(true, parts.iter().map(of_condition)),
+        CallCondition::Any(parts) => join(false, parts.iter().map(of_condition)),
+        CallCondition::Not(inner) => not(of_condition(inner)),
+        CallCondition::Text(input, matcher)
+            if !matcher.ignores_case && matcher.comparison != TextComparison::Unknown =>
+        {
+            Formula::Test(Test {
+                input: input.clone(),
+                comparison: matcher.comparison,
+                text: matcher.text.clone(),
+            })
+        }
+        _ => opaque(condition),
     }
 }
 
-/// A `Principal` or a `Permission`.
-fn of_condition(condition: &Value) -> Formula {
-    let read = variant(condition).and_then(|(kind, body)| {
-        let parts = body["ids"]
-            .items()
-            .iter()
-            .chain(body["rules"].items())
-            .map(of_condition);
-        match kind {
-            "any" => Some(Formula::Known(true)),
-            "andIds" | "andRules" => Some(join(true, parts)),
-            "orIds" | "orRules" => Some(join(false, parts)),
-            "notId" | "notRule" => Some(not(of_condition(body))),
-            "authenticated" => test(
-                Input::Name,
-                body.get("principalName").unwrap_or(&json!({"prefix": ""})),
-            ),
-            "requestedServerName" => test(Input::ServerName, body),
-            _ => None,
-        }
-    });
-    read.unwrap_or_else(|| unread(condition))
+fn allows(action: &RbacAction) -> bool {
+    matches!(action, RbacAction::Allow(_))
 }
 
-/// The first matcher that holds decides.
-fn of_matcher(matcher: &Value) -> Formula {
-    let allows = |on_match: &Value| {
-        on_match["action"]["typedConfig"]
-            .as_object()
-            .is_some_and(|action| action.get("action").is_none_or(|a| a != "DENY"))
-    };
-    let list: Vec<&Value> = matcher["matcherList"]["matchers"].items().iter().collect();
-    let runs: Vec<&[&Value]> = list
-        .chunk_by(|a, b| allows(&a["onMatch"]) == allows(&b["onMatch"]))
-        .collect();
-    let is_nested = list
-        .iter()
-        .map(|entry| &entry["onMatch"])
-        .chain([&matcher["onNoMatch"]])
-        .any(|on_match| on_match.get("matcher").is_some());
-    if is_nested || runs.len() > MAX_RUNS || matcher.get("matcherTree").is_some() {
-        return unread(matcher);
+fn of_rules(rules: &RbacRules) -> Formula {
+    let runs = Vec::from_iter(rules.entries.chunk_by(|a, b| allows(&a.1) == allows(&b.1)));
+    let is_nested = rules
+        .actions()
+        .any(|it| matches!(it, RbacAction::Nested(_)));
+    if is_nested || runs.len() > MAX_RUNS {
+        return opaque(rules);
     }
-    runs.into_iter().rev().fold(
-        Formula::Known(allows(&matcher["onNoMatch"])),
-        |later, run| {
-            let holds = join(
-                false,
-                run.iter().map(|entry| of_predicate(&entry["predicate"])),
-            );
-            if allows(&run[0]["onMatch"]) {
-                join(false, [holds, later])
-            } else {
-                join(true, [not(holds), later])
-            }
-        },
-    )
-}
 
-fn of_predicate(predicate: &Value) -> Formula {
-    let read = variant(predicate).and_then(|(kind, body)| match kind {
-        "andMatcher" | "orMatcher" => Some(join(
-            kind == "andMatcher",
-            body["predicate"].items().iter().map(of_predicate),
-        )),
-        "notMatcher" => Some(not(of_predicate(body))),
-        _ => {
-            let config = &body["input"]["typedConfig"];
-            let input = match config["@type"].as_str()?.rsplit('.').next()? {
-                "UriSanInput" => Input::Names,
-                "ServerNameInput" => Input::ServerName,
-                "HttpRequestHeaderMatchInput" => {
-                    Input::Header(config["headerName"].as_str()?.to_owned())
-                }
-                _ => return None,
-            };
-            test(input, &body["valueMatch"])
-        }
-    });
-    read.unwrap_or_else(|| unread(predicate))
+    let mut formula = Formula::Known(allows(&rules.otherwise));
+    for run in runs.into_iter().rev() {
+        let holds = join(false, run.iter().map(|(it, _)| of_condition(it)));
+        formula = if allows(&run[0].1) {
+            join(false, [holds, formula])
+        } else {
+            join(true, [not(holds), formula])
+        };
+    }
+    formula
 }

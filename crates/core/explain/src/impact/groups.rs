@@ -41,12 +41,8 @@ pub(super) fn by_resource<'a>(
     // A policy can single a proxy out by its name, and a patch by the address in the names of its
     // listeners.
     let words: HashSet<&str> = policies()
-        .flat_map(|policy| {
-            policy
-                .spec
-                .text()
-                .split(|c: char| !c.is_alphanumeric() && !"._-".contains(c))
-        })
+        .flat_map(|policy| selecting_texts(policy))
+        .flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && !"._-".contains(c)))
         .collect();
     let has_patches = policies().any(|policy| is_patch(policy.kind()));
     split(proxies, |proxy| {
@@ -81,6 +77,18 @@ pub(super) fn by_resource<'a>(
     })
 }
 
+/// The parts of a policy that can name a proxy. Most of a permission only names clients.
+fn selecting_texts(policy: &Resource) -> Vec<&str> {
+    if policy.kind() == Kind::MeshTrafficPermission
+        && let Some(spec) = policy.view::<PolicySpec>()
+    {
+        let target = &spec.target_ref;
+        let values = target.labels.values().chain(target.tags.values());
+        return values.chain([&target.name]).map(String::as_str).collect();
+    }
+    vec![policy.spec.text()]
+}
+
 /// Divides a group by what its proxies reported when they connected, by their identities, and by
 /// `also`.
 pub(super) fn by_connection<'a>(
@@ -88,6 +96,10 @@ pub(super) fn by_connection<'a>(
     group: Group<'a>,
     also: &dyn Fn(&Key) -> bool,
 ) -> Vec<Group<'a>> {
+    if group.len() == 1 {
+        return vec![group];
+    }
+
     split(group, |proxy| {
         let reported = after.with_context(proxy, |context, _| {
             // Paths and the copy of the Dataplane contain the proxy's name.
@@ -112,12 +124,12 @@ pub(super) fn by_connection<'a>(
 }
 
 /// The groups come in the order of their first proxies.
-fn split<'a, K: Hash + Eq>(
-    proxies: Group<'a>,
-    key: impl Fn(&'a Arc<Resource>) -> K,
-) -> Vec<Group<'a>> {
+pub(super) fn split<T: Copy, K: Hash + Eq>(
+    proxies: Vec<T>,
+    mut key: impl FnMut(T) -> K,
+) -> Vec<Vec<T>> {
     let mut places = HashMap::new();
-    let mut groups = Vec::<Group<'a>>::new();
+    let mut groups = Vec::<Vec<T>>::new();
     for proxy in proxies {
         let at = *places.entry(key(proxy)).or_insert(groups.len());
         match groups.get_mut(at) {
@@ -142,24 +154,39 @@ fn reports_redirection(world: &World, proxy: &Resource) -> bool {
 /// connected proxies. In place of what a generation has read, it is told everything that a
 /// generation could read.
 pub(super) fn affected<'a>(
-    [before, after]: &[Zone; 2],
+    zones: &[Zone; 2],
     mut groups: Vec<Group<'a>>,
     follows_permissions: bool,
 ) -> Vec<Group<'a>> {
+    let [before, after] = zones;
     let routes = Routes::of([&before.world, &after.world]);
     let targeted = targeted_names(
         [&before.world, &after.world],
         &after.world.changes_since(&before.world).policy,
     );
+
+    let unaffected = unaffected(zones, &groups, &|proxy| {
+        routes.reads(&before.world, proxy, &targeted, follows_permissions)
+    });
+    groups.retain(|group| !unaffected.contains(&group[0].key));
+    groups
+}
+
+/// The first proxies of the groups that a node would not regenerate for the change, if
+/// they took all their outbounds from the catalogue.
+pub(super) fn with_same_own_resources(zones: &[Zone; 2], groups: &[Group<'_>]) -> HashSet<Key> {
+    unaffected(zones, groups, &|_| Some([Read::Catalogue].into()))
+}
+
+fn unaffected(
+    [before, after]: &[Zone; 2],
+    groups: &[Group<'_>],
+    reads: &dyn Fn(&Resource) -> Option<BTreeSet<Read>>,
+) -> HashSet<Key> {
     let mut planner = Planner::new(Arc::new(before.world.clone()));
     let mut unaffected = HashSet::new();
     for proxy in groups.iter().map(|group| group[0]) {
-        if let Some((id, reads)) = ProxyId::of(&proxy.key).zip(routes.reads(
-            &before.world,
-            proxy,
-            &targeted,
-            follows_permissions,
-        )) {
+        if let Some((id, reads)) = ProxyId::of(&proxy.key).zip(reads(proxy)) {
             planner.generated(
                 &id,
                 &Outcome {
@@ -173,6 +200,7 @@ pub(super) fn affected<'a>(
             unaffected.insert(proxy.key.clone());
         }
     }
+
     for id in planner
         .advance(Arc::new(after.world.clone()))
         .into_iter()
@@ -180,8 +208,7 @@ pub(super) fn affected<'a>(
     {
         unaffected.remove(&id.key());
     }
-    groups.retain(|group| !unaffected.contains(&group[0].key));
-    groups
+    unaffected
 }
 
 /// Where routes may lead, by the mesh and the name of the destination that they route.

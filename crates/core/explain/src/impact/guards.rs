@@ -3,11 +3,13 @@
 use super::formula::{Formula, Input};
 use crate::{
     path::{Normalized, normalized},
-    zone::{listeners, read},
+    reader::{
+        ChainView, FilterConfig, FilterView, ListenerView, PathSettings, ProxyConfig, forwards,
+    },
+    zone::listeners,
 };
 use ikada_envoy::{Generated, type_urls};
-use ikada_model::JsonExt;
-use serde_json::Value;
+use ikada_model::kinds::mesh_global_rate_limit;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The filters that Ikada generates, by the last part of their names. None of them but `rbac`
@@ -37,23 +39,14 @@ pub(super) const ODD_PATHS: [&str; 2] = ["/a%2Fb", "/a%00"];
 pub(super) struct Access {
     pub(super) allows: Formula,
     /// The settings that change a path before the formula sees it.
-    normalization: String,
+    normalization: PathSettings,
 }
 
 impl Access {
-    pub(super) fn of(chain: &Value) -> Access {
-        let configs = || filters(chain).map(|filter| &filter["typedConfig"]);
-        let settings = configs().flat_map(|config| {
-            [
-                "normalizePath",
-                "mergeSlashes",
-                "pathWithEscapedSlashesAction",
-            ]
-            .map(|field| config.get(field))
-        });
+    pub(super) fn of(chain: &ChainView) -> Access {
         Access {
-            allows: Formula::of(configs().filter(|config| is_rbac(config))),
-            normalization: settings.flatten().map(Value::to_string).collect(),
+            allows: Formula::of(chain),
+            normalization: path_settings(chain),
         }
     }
 
@@ -74,9 +67,9 @@ impl Access {
         Access {
             allows,
             normalization: if reads_paths {
-                self.normalization.clone()
+                self.normalization
             } else {
-                String::new()
+                PathSettings::default()
             },
         }
     }
@@ -92,60 +85,44 @@ pub(super) struct Guard {
     pub(super) passes: [bool; 2],
 }
 
-fn passes(chain: &Value) -> [bool; 2] {
-    ODD_PATHS.map(|path| {
-        chain["filters"].items().iter().all(|filter| {
-            matches!(
-                normalized(&filter["typedConfig"], path),
-                Normalized::Path(_)
-            )
-        })
-    })
+fn path_settings(chain: &ChainView) -> PathSettings {
+    chain.manager().map(|it| it.paths).unwrap_or_default()
+}
+
+fn passes(chain: &ChainView) -> [bool; 2] {
+    ODD_PATHS.map(|path| matches!(normalized(path_settings(chain), path), Normalized::Path(_)))
 }
 
 impl Guard {
-    pub(super) fn of_inbound(listener: &Value) -> Guard {
-        let [tls, plain] = [true, false].map(|has_tls| {
-            listener["filterChains"]
-                .items()
-                .iter()
-                .find(|it| it.get("transportSocket").is_some() == has_tls)
-        });
-        let passes = passes(tls.or(plain).unwrap_or(&Value::Null));
+    pub(super) fn of_inbound(listener: &ListenerView) -> Guard {
+        let tls = listener.tls_chain();
+        let plain = listener.plain_chain();
         Guard {
             with_certificate: tls.map(Access::of),
             without: plain.map(Access::of),
             server_name: None,
-            passes,
+            passes: tls.or(plain).map_or([true; 2], passes),
         }
     }
 
     /// The guards of the external services that a listener serves, by TLS server name, each with
     /// the name of its service.
-    pub(super) fn of_egress(listener: &Value) -> BTreeMap<&str, (&str, Guard)> {
-        let chains = listener["filterChains"]
-            .items()
-            .iter()
-            .filter(|chain| chain.get("transportSocket").is_some());
+    pub(super) fn of_egress(listener: &ListenerView) -> BTreeMap<&str, (&str, Guard)> {
+        let chains = listener.chains.iter().filter(|chain| chain.tls.is_some());
         let guards = chains.filter_map(|chain| {
-            let name = chain["filterChainMatch"]["serverNames"][0].as_str()?;
-            let service = chain["filters"]
-                .items()
-                .last()
-                .and_then(|filter| filter["typedConfig"]["statPrefix"].as_str())
-                .unwrap_or(name);
-            Some((
-                name,
-                (
-                    service,
-                    Guard {
-                        with_certificate: Some(Access::of(chain)),
-                        without: None,
-                        server_name: Some(name.to_owned()),
-                        passes: passes(chain),
-                    },
-                ),
-            ))
+            let name = chain.server_name()?;
+            let service = match chain.filters.last().map(|filter| &filter.config) {
+                Some(FilterConfig::Http(manager)) => manager.stat_prefix.as_str(),
+                Some(FilterConfig::Tcp(proxy)) => &proxy.stat_prefix,
+                _ => name,
+            };
+            let guard = Guard {
+                with_certificate: Some(Access::of(chain)),
+                without: None,
+                server_name: Some(name.to_owned()),
+                passes: passes(chain),
+            };
+            Some((name, (service, guard)))
         });
         guards.collect()
     }
@@ -161,80 +138,46 @@ impl Guard {
             Some(access) => access.of_client(names, self.server_name.as_deref()),
             None => Access {
                 allows: Formula::Known(false),
-                normalization: String::new(),
+                normalization: PathSettings::default(),
             },
         }
     }
 }
 
-pub(super) fn is_rbac(config: &Value) -> bool {
-    config["@type"]
-        .as_str()
-        .is_some_and(|url| url.ends_with(".rbac.v3.RBAC"))
-}
-
-/// The network and HTTP filters of a filter chain.
-fn filters(chain: &Value) -> impl Iterator<Item = &Value> {
-    chain["filters"].items().iter().flat_map(|filter| {
-        std::iter::once(filter).chain(filter["typedConfig"]["httpFilters"].items())
-    })
+fn is_own(filter: &FilterView) -> bool {
+    let name = match &filter.config {
+        FilterConfig::Opa(_) | FilterConfig::OwnMetadata => return true,
+        // A global rate limit that denies requests while its service fails is foreign too.
+        FilterConfig::GlobalRateLimit(limit) => {
+            return limit.cluster.starts_with(mesh_global_rate_limit::CLUSTER)
+                && !limit.denies_on_failure;
+        }
+        FilterConfig::Conditional(conditional) => &conditional.filter.name,
+        _ => &filter.name,
+    };
+    OWN_FILTERS.contains(&name.rsplit('.').next().unwrap_or_default())
 }
 
 /// The filters of a listener that only a patch adds, such as Lua. Any of them may allow or deny a
 /// call.
-pub(super) fn foreign_filters(listener: &Value) -> Vec<&Value> {
-    let is_own = |filter: &&Value| {
-        let name = filter["typedConfig"]["extensionConfig"]["name"]
-            .as_str()
-            .or(filter["name"].as_str())
-            .unwrap_or_default();
-        let script = filter["typedConfig"]["defaultSourceCode"]["inlineString"].as_str();
-        let is_opa = crate::why::opa::is_filter(&filter["typedConfig"]);
-        // A global rate limit that denies requests while its service fails is foreign too.
-        let config = &filter["typedConfig"];
-        let cluster = config["rateLimitService"]["grpcService"]["envoyGrpc"]["clusterName"].text();
-        let is_limit = cluster.starts_with(ikada_model::kinds::mesh_global_rate_limit::CLUSTER)
-            && config["failureModeDeny"] != true
-            || config["metadata"][0]["metadataNamespace"] == "ikada.global_rate_limit";
-        is_opa
-            || is_limit
-            || name
-                .rsplit('.')
-                .next()
-                .is_some_and(|name| OWN_FILTERS.contains(&name))
-            || script == Some(ikada_envoy::ROUTE_LOG_SCRIPT)
-    };
-    listener["filterChains"]
-        .items()
-        .iter()
-        .flat_map(filters)
-        .filter(|filter| !is_own(filter))
-        .collect()
+pub(super) fn foreign_filters(listener: &ListenerView) -> Vec<&FilterView> {
+    let all = listener.chains.iter().flat_map(ChainView::all_filters);
+    all.filter(|filter| !is_own(filter)).collect()
 }
 
 /// Whether a client has endpoints for an ExternalService. It has none if it calls the service
 /// itself and no TrafficPermission allows that. The result is `None` if the client does not call
 /// the service.
 pub(super) fn reaches(resources: &[Generated], service: &str) -> Option<bool> {
-    let clusters = resources.iter().filter(|resource| {
-        resource.type_url == type_urls::CLUSTER && service_of(&resource.name) == service
-    });
-    let has_endpoints = |cluster: &Generated| {
-        let discovered = resources.iter().find(|resource| {
-            resource.type_url == type_urls::ENDPOINT && resource.name == cluster.name
-        });
-        let assignment = read(cluster)?
-            .get("loadAssignment")
-            .cloned()
-            .or_else(|| discovered.and_then(read));
-        Some(
-            assignment.unwrap_or_default()["endpoints"]
-                .items()
-                .iter()
-                .any(|locality| locality.get("lbEndpoints").is_some()),
-        )
-    };
-    clusters.filter_map(has_endpoints).max()
+    let named = resources
+        .iter()
+        .filter(|it| service_of(&it.name) == service);
+    let config = ProxyConfig::new(named.clone().cloned().collect());
+
+    named
+        .filter(|it| config.cluster(&it.name).is_ok())
+        .map(|it| config.endpoints(&it.name).is_ok_and(|all| !all.is_empty()))
+        .max()
 }
 
 /// The name of a cluster without the hash of its subset.
@@ -251,44 +194,24 @@ pub(crate) fn is_passthrough(name: &str) -> bool {
 
 /// The addresses, ports and domains outside of the mesh that a transparent proxy passes calls to.
 pub(super) fn passed_through(resources: &[Generated]) -> BTreeSet<String> {
-    let has_cluster = |name: &Value| {
+    let has_cluster = |name: &str| {
         resources
             .iter()
-            .any(|resource| resource.type_url == type_urls::CLUSTER && *name == *resource.name)
+            .any(|it| it.type_url == type_urls::CLUSTER && *it.name == *name)
     };
+    let passthrough = listeners(resources).filter(|listener| is_passthrough(&listener.name));
+    let passthrough = Vec::from_iter(passthrough.filter_map(ListenerView::read));
+
     let mut open = BTreeSet::new();
-    for listener in listeners(resources)
-        .filter(|listener| is_passthrough(&listener.name))
-        .filter_map(read)
-    {
-        for chain in listener["filterChains"]
-            .items()
-            .iter()
-            .chain(listener.get("defaultFilterChain"))
+    for chain in passthrough.iter().flat_map(ListenerView::all_chains) {
+        if let Some(routes) = chain.manager().and_then(|it| it.inline_routes.as_ref()) {
+            let hosts = routes.virtual_hosts.iter().filter(|host| forwards(host));
+            open.extend(hosts.map(|host| format!("{:?} {:?}", chain.matcher, host.domains)));
+        }
+        if let Some(proxy) = chain.tcp_proxy()
+            && proxy.clusters.iter().any(|(name, _)| has_cluster(name))
         {
-            let configs = || {
-                chain["filters"]
-                    .items()
-                    .iter()
-                    .map(|filter| &filter["typedConfig"])
-            };
-            let hosts = configs().flat_map(|config| config["routeConfig"]["virtualHosts"].items());
-            let domains = hosts
-                .filter(|host| {
-                    host["routes"]
-                        .items()
-                        .iter()
-                        .any(|route| route.get("route").is_some())
-                })
-                .map(|host| &host["domains"]);
-            let any_domain = configs()
-                .filter(|config| has_cluster(&config["cluster"]))
-                .map(|_| &Value::Null);
-            open.extend(
-                domains
-                    .chain(any_domain)
-                    .map(|domains| format!("{} {domains}", chain["filterChainMatch"])),
-            );
+            open.insert(format!("{:?}", chain.matcher));
         }
     }
     open

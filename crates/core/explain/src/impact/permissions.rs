@@ -2,6 +2,7 @@
 
 use super::{
     Pair,
+    clients::MeshClients,
     formula::{Formula, Input, Test},
     guards::{self, Access, Guard, ODD_PATHS, foreign_filters},
     is_patch,
@@ -9,10 +10,11 @@ use super::{
 use crate::{
     matchers::Holds,
     path::example_path,
-    zone::{Zone, read, service_name},
+    reader::{ListenerView, is_inbound, listener_at},
+    zone::{Zone, service_name},
 };
 use ikada_api_types::explain::{ChangedRequest, PermissionChange, Verdict};
-use ikada_envoy::{Generated, type_urls};
+use ikada_envoy::{Generated, partial::fingerprint, type_urls};
 use ikada_model::{
     Dataplane, JsonExt, Kind, Resource, dataplane::Inbound,
     kinds::external_service::ExternalService, labels::TAG_SERVICE,
@@ -33,22 +35,9 @@ const MAX_PATHS: usize = 64;
 const UNNAMED: &str = "(any other client)";
 const WITHOUT_CERTIFICATE: &str = "(a client without a certificate)";
 const WITH_ODD_PATH: &str = "(any allowed client)";
+const LIMIT_REACHED: &str =
+    "Some clients were not compared, because the answer reached its limit of time or size.";
 const OUTSIDE: &str = "(addresses outside of the mesh)";
-
-/// The clients of one service that have the same names in their certificates.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Client {
-    service: String,
-    /// Before and after the change.
-    names: [Vec<String>; 2],
-}
-
-/// The clients of a mesh, each with one of its proxies.
-struct Clients {
-    all: BTreeMap<Client, String>,
-    /// Some client gets a certificate with other names.
-    are_renamed: bool,
-}
 
 /// A service behind a guard.
 struct Server<'a> {
@@ -68,9 +57,9 @@ pub(super) struct Permissions<'a> {
     keeps_names: bool,
     /// The paths that the changed permissions name.
     paths: Vec<String>,
-    clients: HashMap<String, Rc<Clients>>,
-    /// The mesh, the service and the guards of what has been compared.
-    compared: HashSet<(String, String, [Guard; 2])>,
+    clients: HashMap<String, Rc<MeshClients>>,
+    /// The fingerprints of the meshes, the services and the guards that have been compared.
+    compared: HashSet<u64>,
     examples: HashMap<[Formula; 2], Option<ChangedRequest>>,
     found: BTreeMap<Call, PermissionChange>,
     /// Why other permissions may change too.
@@ -125,28 +114,9 @@ impl<'a> Permissions<'a> {
         (self.found.into_values().collect(), self.unknown)
     }
 
-    fn clients(&mut self, mesh: &str) -> Rc<Clients> {
-        let zones = self.zones;
-        let clients = self.clients.entry(mesh.to_owned()).or_insert_with(|| {
-            let mut all = BTreeMap::new();
-            for [before, after] in zones {
-                for proxy in after.world.list_in(Kind::Dataplane, mesh) {
-                    let Some(stored) = before.world.get(&proxy.key) else {
-                        continue;
-                    };
-                    let client = Client {
-                        service: service_name(proxy),
-                        names: [before.identities(stored), after.identities(proxy)],
-                    };
-                    all.entry(client).or_insert_with(|| proxy.name().to_owned());
-                }
-            }
-            Rc::new(Clients {
-                are_renamed: all.keys().any(|client| client.names[0] != client.names[1]),
-                all,
-            })
-        });
-        Rc::clone(clients)
+    fn clients(&mut self, mesh: &str) -> Rc<MeshClients> {
+        let entry = self.clients.entry(mesh.to_owned());
+        Rc::clone(entry.or_insert_with(|| Rc::new(MeshClients::of(self.zones, mesh))))
     }
 
     /// Compares what one proxy allows. `sides` are its resource before and after the change, and
@@ -211,22 +181,23 @@ impl<'a> Permissions<'a> {
             else {
                 continue;
             };
-            let access = |listener: &Value| {
-                listener["filterChains"]
-                    .items()
+            let access = |listener: &ListenerView| {
+                listener
+                    .chains
                     .iter()
                     .map(|it| Access::of(it).allows)
                     .collect::<Vec<_>>()
             };
             let foreign = [foreign_filters(&old), foreign_filters(&new)];
-            let is_outbound = new["trafficDirection"] == "OUTBOUND";
+
             if foreign[0] != foreign[1]
-                || ((is_outbound || !foreign[1].is_empty()) && access(&old) != access(&new))
+                || ((new.is_outbound || !foreign[1].is_empty()) && access(&old) != access(&new))
             {
                 let name = foreign
                     .iter()
                     .flatten()
-                    .find_map(|filter| filter["name"].as_str())
+                    .map(|filter| filter.name.as_str())
+                    .find(|name| !name.is_empty())
                     .unwrap_or("RBAC");
                 self.unknown.insert(format!(
                     "A patch adds the filter {name} to a listener that changes. Ikada cannot tell \
@@ -237,8 +208,8 @@ impl<'a> Permissions<'a> {
         self.compare_outside(zones, proxy, configurations, changed);
     }
 
-    fn read(&mut self, proxy: &Resource, listener: &Generated) -> Value {
-        let read = read(listener);
+    fn read(&mut self, proxy: &Resource, listener: &Generated) -> ListenerView {
+        let read = ListenerView::read(listener);
         self.unknown.extend(
             read.is_none()
                 .then(|| format!("A listener of {} is too large to read.", proxy.name())),
@@ -264,21 +235,13 @@ impl<'a> Permissions<'a> {
                 .map(|listener| self.read(proxy, listener))
                 .collect::<Vec<_>>()
         });
-        let guard = |listeners: &[Value], of: &Dataplane, inbound: &Inbound| {
-            let on_port = || {
-                listeners.iter().filter(|listener| {
-                    listener["address"]["socketAddress"]["portValue"] == inbound.port
-                })
-            };
-            let at_address = on_port().find(|listener| {
-                listener["address"]["socketAddress"]["address"]
-                    == *of.networking.inbound_address(inbound)
-            });
-            Guard::of_inbound(
-                at_address
-                    .or_else(|| on_port().next())
-                    .unwrap_or(&Value::Null),
-            )
+        let guard = |listeners: &[ListenerView], of: &Dataplane, inbound: &Inbound| {
+            let found = listener_at(
+                listeners,
+                of.networking.inbound_address(inbound),
+                inbound.port,
+            );
+            Guard::of_inbound(found.unwrap_or(&ListenerView::default()))
         };
         for inbound in &dataplane.networking.inbound {
             let all = || earlier.networking.inbound.iter();
@@ -318,11 +281,7 @@ impl<'a> Permissions<'a> {
         });
         let mut old: BTreeMap<_, _> = old.iter().flat_map(Guard::of_egress).collect();
         for listener in &new {
-            let inbound = format!(
-                "{}:{}",
-                proxy.name(),
-                listener["address"]["socketAddress"]["portValue"]
-            );
+            let inbound = format!("{}:{}", proxy.name(), listener.port);
             for (server_name, (service, guard)) in Guard::of_egress(listener) {
                 let Some((_, former)) = old.remove(server_name) else {
                     continue;
@@ -355,7 +314,7 @@ impl<'a> Permissions<'a> {
     }
 
     /// A client's own proxy decides about the calls that leave the mesh without an egress.
-    fn compare_outside(
+    pub(super) fn compare_outside(
         &mut self,
         [before, after]: &[Zone; 2],
         proxy: &Resource,
@@ -414,38 +373,21 @@ impl<'a> Permissions<'a> {
     fn compare_guards(&mut self, server: &Server<'_>, guards: [Guard; 2]) {
         let is_same = guards[0] == guards[1];
         if (is_same && self.keeps_names)
-            || !self.compared.insert((
-                server.mesh.to_owned(),
-                server.service.to_owned(),
-                guards.clone(),
-            ))
+            || !self
+                .compared
+                .insert(fingerprint((server.mesh, server.service, &guards)))
         {
             return;
         }
         let clients = self.clients(server.mesh);
-        let mut is_changed = false;
-        for (client, proxy) in clients
-            .all
-            .iter()
-            .filter(|(client, _)| !is_same || client.names[0] != client.names[1])
-        {
-            is_changed |= self.compare_client(
-                server,
-                &guards,
-                (&client.service, proxy),
-                [&client.names[0], &client.names[1]],
-            );
-        }
+        let mut is_changed = self.compare_clients(server, &guards, &clients);
+
         // Clients of other zones, and those that have not started yet, have no Dataplane here.
         let unnamed = format!("spiffe://{}/{UNNAMED}", server.mesh);
-        let known: HashSet<&String> = clients
-            .all
-            .keys()
-            .flat_map(|client| client.names.iter().flatten())
-            .collect();
+
         let (absent, others): (Vec<_>, Vec<_>) = named_clients(&guards)
             .into_iter()
-            .partition(|names| !known.contains(&names[0]) && !names[0].ends_with('/'));
+            .partition(|names| !clients.names.contains(&names[0]) && !names[0].ends_with('/'));
         for (names, is_fallback) in absent.into_iter().map(|names| (names, false)).chain(
             others
                 .into_iter()
@@ -498,6 +440,39 @@ impl<'a> Permissions<'a> {
         }
     }
 
+    /// Whether any client with a Dataplane may send other requests after the change.
+    fn compare_clients(
+        &mut self,
+        server: &Server<'_>,
+        guards: &[Guard; 2],
+        clients: &MeshClients,
+    ) -> bool {
+        let is_same = guards[0] == guards[1];
+        if is_same && !clients.are_renamed {
+            return false;
+        }
+        let Some(classes) = clients.classes(guards, self.deadline) else {
+            self.unknown.insert(LIMIT_REACHED.to_owned());
+            return false;
+        };
+
+        let mut is_changed = false;
+        let mut is_unchanged = vec![false; classes.iter().max().map_or(0, |last| last + 1)];
+        for (client, class) in clients.all.iter().zip(classes) {
+            if is_unchanged[class] || (is_same && !client.is_renamed()) {
+                continue;
+            }
+
+            let names = client.names.each_ref().map(Vec::as_slice);
+            if self.compare_client(server, guards, (&client.service, &client.proxy), names) {
+                is_changed = true;
+            } else {
+                is_unchanged[class] = true;
+            }
+        }
+        is_changed
+    }
+
     /// Whether the client may send other requests after the change. `client` has the name of its
     /// service and of its proxy.
     fn compare_client(
@@ -508,11 +483,7 @@ impl<'a> Permissions<'a> {
         names: [&[String]; 2],
     ) -> bool {
         if self.found.len() >= MAX_PERMISSIONS || Instant::now() >= self.deadline {
-            self.unknown.insert(
-                "Some clients were not compared, because the answer reached its limit of time or \
-                 size."
-                    .to_owned(),
-            );
+            self.unknown.insert(LIMIT_REACHED.to_owned());
             return false;
         }
         let old = guards[0].access(names[0]);
@@ -563,10 +534,6 @@ impl<'a> Permissions<'a> {
             permissive: false,
         })
     }
-}
-
-pub(super) fn is_inbound(listener: &str) -> bool {
-    listener.starts_with("inbound:") || listener.starts_with("self_inbound")
 }
 
 fn verdict(allows: &Formula) -> Verdict {

@@ -2,13 +2,15 @@
 //! list gives them.
 
 use crate::{
-    matchers::{Request, header, string},
-    route::{has_segments, literal_path},
+    matchers::{self, Request, header, parameter},
+    path::split_query,
+    reader::{TextComparison, TextMatcher},
+    route::{literal_path, matches_path},
 };
-use ikada_model::JsonExt;
-use regex::{Regex, RegexBuilder};
+use envoy_types::pb::envoy::config::route::v3::{
+    HeaderMatcher, RouteMatch, header_matcher::HeaderMatchSpecifier, route_match::PathSpecifier,
+};
 use regex_syntax::hir::{Class, Hir, HirKind};
-use serde_json::Value;
 use std::{collections::BTreeSet, time::Instant};
 
 /// The header in which a proxy names its tags. Every client in the mesh sends it where a server
@@ -85,40 +87,33 @@ fn samples_of(hir: &Hir) -> Vec<String> {
     all
 }
 
-/// Texts that a `HeaderMatcher` or a `QueryParameterMatcher` accepts.
-pub(super) fn values(matcher: &Value) -> Option<Vec<String>> {
+/// Texts that a matcher accepts. Without one, any text will do.
+fn values(matcher: Option<TextMatcher>) -> Option<Vec<String>> {
+    match matcher.map(|it| (it.comparison, it.text)) {
+        Some((TextComparison::Regex, pattern)) => samples(&pattern),
+        Some((TextComparison::Exact | TextComparison::Prefix, text)) => Some(vec![text]),
+        _ => Some(vec!["x".to_owned()]),
+    }
+}
+
+/// Values of a header that a matcher accepts.
+pub(super) fn header_values(matcher: &HeaderMatcher) -> Option<Vec<String>> {
     // The default retries have a route for all methods that are not idempotent.
-    if matcher["name"] == ":method" && matcher["invertMatch"] == true {
+    if matcher.name == ":method" && matcher.invert_match {
         return Some(vec!["POST".to_owned()]);
     }
 
-    let texts = [
-        &matcher["exactMatch"],
-        &matcher["prefixMatch"],
-        &matcher["stringMatch"]["exact"],
-        &matcher["stringMatch"]["prefix"],
-    ];
-    match matcher["safeRegexMatch"]["regex"]
-        .as_str()
-        .or(matcher["stringMatch"]["safeRegex"]["regex"].as_str())
-    {
-        Some(pattern) => samples(pattern),
-        None if matcher["presentMatch"] == false => Some(Vec::new()),
-        None => Some(vec![
-            texts
-                .into_iter()
-                .find_map(Value::as_str)
-                .unwrap_or("x")
-                .to_owned(),
-        ]),
+    match matcher.header_match_specifier {
+        Some(HeaderMatchSpecifier::PresentMatch(false)) => Some(Vec::new()),
+        _ => values(TextMatcher::of_header(matcher)),
     }
 }
 
 /// The paths that a `RouteMatch` accepts, and their nearest neighbours. It accepts the first one.
-fn paths(matcher: &Value) -> Option<Vec<String>> {
-    let own = match matcher["safeRegex"]["regex"].as_str() {
-        Some(pattern) => samples(pattern)?,
-        None => vec![literal_path(matcher)?.to_owned()],
+fn paths(matcher: &RouteMatch) -> Option<Vec<String>> {
+    let own = match &matcher.path_specifier {
+        Some(PathSpecifier::SafeRegex(pattern)) => samples(&pattern.regex)?,
+        _ => vec![literal_path(matcher)?.to_owned()],
     };
     let near = own.iter().flat_map(|path| {
         [
@@ -136,17 +131,15 @@ fn paths(matcher: &Value) -> Option<Vec<String>> {
     )
 }
 
-fn conditions(matcher: &Value) -> Option<Conditions> {
+fn conditions(matcher: &RouteMatch) -> Option<Conditions> {
     let mut all = Conditions::new();
-    for (list, mark) in [("headers", ""), ("queryParameters", "?")] {
-        for wanted in matcher[list].items() {
-            all.extend(
-                values(wanted)?
-                    .pop()
-                    .zip(wanted["name"].as_str())
-                    .map(|(value, name)| (format!("{mark}{name}"), value)),
-            );
-        }
+    for wanted in &matcher.headers {
+        let value = header_values(wanted)?.pop();
+        all.extend(value.map(|value| (wanted.name.clone(), value)));
+    }
+    for wanted in &matcher.query_parameters {
+        let value = values(TextMatcher::of_parameter(wanted))?.pop();
+        all.extend(value.map(|value| (format!("?{}", wanted.name), value)));
     }
     Some(all)
 }
@@ -195,55 +188,30 @@ fn describe(path: &str, request: &Request) -> String {
     )
 }
 
-fn accepts_paths(matcher: &Value, paths: &BTreeSet<String>) -> Option<Vec<bool>> {
-    let compile = |pattern: &str| {
-        RegexBuilder::new(&format!("^(?:{pattern})$"))
-            .size_limit(1 << 20)
-            .build()
-    };
-    let pattern: Option<Regex> = matcher["safeRegex"]["regex"]
-        .as_str()
-        .map(compile)
-        .transpose()
-        .ok()?;
-    // Only a prefix is compared with the query too.
-    let accepts = |path: &String| match (
-        &pattern,
-        matcher["prefix"].as_str(),
-        path.split('?').next().unwrap_or_default(),
-    ) {
-        (_, Some(prefix), _) => path.starts_with(prefix),
-        (Some(pattern), _, bare) => pattern.is_match(bare),
-        (.., bare) => match matcher["pathSeparatedPrefix"].as_str() {
-            Some(segments) => has_segments(bare, segments),
-            None => matcher["path"] == bare,
-        },
-    };
-    Some(paths.iter().map(accepts).collect())
+fn accepts_paths(matcher: &RouteMatch, paths: &BTreeSet<String>) -> Option<Vec<bool>> {
+    let accepted = paths.iter().map(|path| match matcher.path_specifier {
+        // Only a prefix is compared with the query too.
+        Some(PathSpecifier::Prefix(_)) => matches_path(matcher, path),
+        _ => matches_path(matcher, split_query(path).0),
+    });
+    accepted.collect()
 }
 
-fn accepts_conditions(matcher: &Value, request: &Request) -> Option<bool> {
-    let parameters = matcher["queryParameters"].items().iter().map(|wanted| {
-        match request.parameter(wanted["name"].as_str()?) {
-            Some(value) => wanted
-                .get("stringMatch")
-                .map_or(Some(true), |matcher| string(matcher, value)),
-            None => Some(false),
-        }
-    });
+fn accepts_conditions(matcher: &RouteMatch, request: &Request) -> Option<bool> {
     // The value of a header that Envoy itself may set is unknown, so its presence decides.
-    let headers = matcher["headers"].items().iter().map(|wanted| {
-        header(wanted, request).or_else(|| Some(request.header(wanted["name"].as_str()?).is_some()))
-    });
-    crate::matchers::all(headers.chain(parameters))
+    let headers = matcher
+        .headers
+        .iter()
+        .map(|it| header(it, request).or_else(|| Some(request.header(&it.name).is_some())));
+    let parameters = matcher.query_parameters.iter();
+    matchers::all(headers.chain(parameters.map(|it| parameter(it, request))))
 }
 
 /// Each path of any route, with the conditions of no route, of each route and of each two routes.
-/// The lists have `RouteMatch`es. The result is `None` if a match cannot be read, or if there are
-/// too many.
-pub(super) fn probes(lists: [&[&Value]; 2], deadline: Instant) -> Option<Vec<Probe>> {
+/// The result is `None` if a match cannot be read, or if there are too many.
+pub(super) fn probes(lists: [&[&RouteMatch]; 2], deadline: Instant) -> Option<Vec<Probe>> {
     if lists[0] == lists[1] {
-        let probe = |(at, matcher): (usize, &&Value)| {
+        let probe = |(at, matcher): (usize, &&RouteMatch)| {
             let path = paths(matcher)
                 .unwrap_or_default()
                 .into_iter()

@@ -2,10 +2,12 @@
 //! pair of routes that a request can take there.
 
 use super::probes::{self, SENDER};
-use crate::{Request, why::outcome::Client};
-use ikada_envoy::type_urls;
-use ikada_model::JsonExt;
-use serde_json::Value;
+use crate::{
+    Request,
+    reader::{ListenerView, ReadError, is_copy_for_methods, match_of},
+    why::outcome::ClientProxy,
+};
+use envoy_types::pb::envoy::config::route::v3::{RouteConfiguration, RouteMatch};
 use std::{
     collections::{BTreeSet, HashSet},
     time::Instant,
@@ -19,24 +21,21 @@ pub(super) struct Sample {
 }
 
 /// The route configurations of a listener, and the server names of its chains that have none.
-fn contents(client: &Client<'_>, listener: &Value) -> (Vec<Value>, Vec<String>) {
+/// It is `None` if a route configuration is too large to read.
+fn contents<'c>(
+    client: &'c ClientProxy<'_>,
+    listener: Option<&'c ListenerView>,
+) -> Option<(Vec<&'c RouteConfiguration>, Vec<String>)> {
     let mut tables = Vec::new();
     let mut names = Vec::new();
-    for chain in listener["filterChains"].items() {
-        let last = chain["filters"].items().last();
-        let config = last.map_or(&Value::Null, |filter| &filter["typedConfig"]);
-        let separate = config["rds"]["routeConfigName"]
-            .as_str()
-            .and_then(|name| client.read(type_urls::ROUTE, name));
-        match separate.as_deref().or(config.get("routeConfig")) {
-            Some(table) => tables.push(table.clone()),
-            None => {
-                let name = chain["filterChainMatch"]["serverNames"][0].as_str();
-                names.push(name.unwrap_or("*").to_owned());
-            }
+    for chain in listener.into_iter().flat_map(|it| &it.chains) {
+        match chain.manager().map(|it| client.config.routes(it)) {
+            Some(Ok(table)) => tables.push(table),
+            Some(Err(ReadError::TooLarge)) => return None,
+            _ => names.push(chain.server_name().unwrap_or("*").to_owned()),
         }
     }
-    (tables, names)
+    Some((tables, names))
 }
 
 /// A request to a host that a domain matches.
@@ -48,21 +47,26 @@ fn to_domain(domain: &str, mut request: Request) -> Request {
 }
 
 /// The `RouteMatch`es of the virtual host that gets a request. An exact domain comes first.
-fn matches<'t>(tables: &'t [Value], request: &Request) -> Vec<&'t Value> {
+fn matches<'t>(tables: &[&'t RouteConfiguration], request: &Request) -> Vec<&'t RouteMatch> {
     let hosts = tables
         .iter()
         .filter_map(|table| crate::route::virtual_host(table, request));
-    let host = hosts.min_by_key(|host| host["domains"][0].text().contains('*'));
-    let routes = host.into_iter().flat_map(|host| host["routes"].items());
-    let routes = routes.filter(|route| !ikada_envoy::is_copy_for_methods(route));
-    routes.map(|route| &route["match"]).collect()
+    let host = hosts.min_by_key(|host| host.domains.first().is_some_and(|it| it.contains('*')));
+    let routes = host.into_iter().flat_map(|host| &host.routes);
+    let routes = routes.filter(|route| !is_copy_for_methods(route));
+    routes.map(match_of).collect()
 }
 
 /// `sides` are the client and its listener before and after the change. A listener that is gone is
-/// null. The result is `None` if there are too many routes to compare.
-pub(super) fn samples(sides: [(&Client<'_>, &Value); 2], deadline: Instant) -> Option<Vec<Sample>> {
-    let [(old, server_names), (new, _)] =
-        sides.map(|(client, listener)| contents(client, listener));
+/// `None`. The result is `None` if there are too many routes to compare.
+pub(super) fn samples(
+    sides: [(&ClientProxy<'_>, Option<&ListenerView>); 2],
+    deadline: Instant,
+) -> Option<Vec<Sample>> {
+    let [old, new] = sides.map(|(client, listener)| contents(client, listener));
+    let (old, server_names) = old?;
+    let (new, _) = new?;
+
     let of_connection = |name: &String| Sample {
         request: to_domain(name, Request::default()),
         description: Some(format!("TLS for {name}")).filter(|_| name != "*"),
@@ -71,9 +75,9 @@ pub(super) fn samples(sides: [(&Client<'_>, &Value); 2], deadline: Instant) -> O
     let hosts = old
         .iter()
         .chain(&new)
-        .flat_map(|table| table["virtualHosts"].items());
+        .flat_map(|table| &table.virtual_hosts);
     let domains: BTreeSet<&str> = hosts
-        .filter_map(|host| host["domains"][0].as_str())
+        .filter_map(|host| host.domains.first().map(String::as_str))
         .collect();
     for domain in domains.into_iter().filter(|_| !old.is_empty()) {
         let base = to_domain(domain, Request::default());

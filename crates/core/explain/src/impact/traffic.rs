@@ -7,10 +7,11 @@
 
 use super::{
     Pair,
-    guards::{is_rbac, service_of},
+    guards::service_of,
     probes::{self, ANY_SENDER, SENDER},
 };
-use crate::{matchers::header, zone::read};
+use crate::{matchers::header, reader::from_json, zone::read};
+use envoy_types::pb::envoy::config::route::v3::{HeaderMatcher, RouteMatch};
 use ikada_api_types::explain::TrafficChange;
 use ikada_envoy::type_urls;
 use ikada_model::{JsonExt, labels::TAG_SERVICE};
@@ -181,25 +182,21 @@ impl Differences {
     /// Fault filters choose their clients by a header. Each client that one of them names must meet
     /// the same faults.
     fn of_faults(&mut self, sides: [&Vec<Value>; 2]) -> Option<()> {
+        let [old, new] = sides.map(|faults| Option::from_iter(faults.iter().map(read_fault)));
+        let sides: [Vec<_>; 2] = [old?, new?];
+
         let mut senders = BTreeSet::from([ANY_SENDER.to_owned()]);
-        for matcher in sides
-            .into_iter()
-            .flatten()
-            .flat_map(|fault| fault["headers"].items())
-        {
-            senders.extend(probes::values(matcher)?);
+        for matcher in sides.iter().flatten().flat_map(|(headers, _)| headers) {
+            senders.extend(probes::header_values(matcher)?);
         }
+
         for sender in senders {
             let request = probes::request(&[(SENDER.to_owned(), sender.clone())]);
-            let [old, new] = sides.map(|faults| {
-                let met = faults.iter().filter(|fault| {
-                    fault["headers"]
-                        .items()
-                        .iter()
-                        .all(|matcher| header(matcher, &request) != Some(false))
+            let [old, new] = sides.each_ref().map(|faults| {
+                let met = faults.iter().filter(|(headers, _)| {
+                    headers.iter().all(|it| header(it, &request) != Some(false))
                 });
-                met.map(|fault| without(fault, &["headers", "@type"]))
-                    .collect::<Value>()
+                met.map(|(_, effect)| effect.clone()).collect::<Value>()
             });
             self.compare(&format!("a request from {sender}"), "/faults", &old, &new);
             (Instant::now() < self.deadline).then_some(())?;
@@ -222,13 +219,13 @@ impl Differences {
                     .min_by_key(|&(domain, _)| hostname::exactness(domain))
                     .map_or(&Value::Null, |(_, host)| host)
             });
-            let matches = hosts.map(|host| {
-                host["routes"]
-                    .items()
-                    .iter()
-                    .map(|route| &route["match"])
-                    .collect::<Vec<_>>()
+            let [old, new] = hosts.map(|host| {
+                let routes = host["routes"].items().iter();
+                Option::from_iter(routes.map(|route| from_json(&route["match"])))
             });
+            let matches: [Vec<RouteMatch>; 2] = [old?, new?];
+            let matches = matches.each_ref().map(Vec::from_iter);
+
             for probe in probes::probes([&matches[0], &matches[1]], self.deadline)? {
                 let [old, new] = [0, 1].map(|side| {
                     outcome(tables[side], hosts[side], probe.routes[side], &probe.path)
@@ -250,6 +247,16 @@ impl Differences {
         }
         Some(())
     }
+}
+
+/// The headers by which a fault filter chooses its requests, and what it does to them.
+fn read_fault(fault: &Value) -> Option<(Vec<HeaderMatcher>, Value)> {
+    let headers = Option::from_iter(fault["headers"].items().iter().map(from_json))?;
+    Some((headers, without(fault, &["headers", "@type"])))
+}
+
+fn is_rbac(config: &Value) -> bool {
+    config["@type"].text().ends_with(".rbac.v3.RBAC")
 }
 
 /// Who answers a request with this [`outcome`]: the proxy with a status or a redirect, or else a

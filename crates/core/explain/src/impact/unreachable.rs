@@ -2,30 +2,32 @@
 //!
 //! The comparison of proxies notes which clients and servers change. Then each route of each client
 //! that may be affected is followed in both worlds, as `why` follows it. A cluster that works for
-//! one client is not followed again for the others that have the same one.
+//! one client is not followed again for the others that have the same one. Of a class of clients,
+//! only the first is generated. The others repeat its failing calls with their own certificates.
 
 use super::{
     Pair,
     guards::{is_passthrough, service_of},
-    permissions::is_inbound,
+    plan::ClassComparison,
     requests::{self, Sample},
+    servers::ChangedServers,
+    services::{ChangedServices, ClassChange},
 };
 use crate::{
     Explainer,
-    permission::port_of,
-    route,
-    why::outcome::{Callee, Client, Network, Outcome},
+    reader::{ListenerView, is_inbound},
+    why::outcome::{CallOutcome, CalledService, ClientProxy, MeshNetwork},
     zone::{Zone, listeners, service_name},
 };
 use ikada_api_types::{
     explain::Verdict,
     unreachable::{UnreachableCall, UnreachableCalls},
 };
-use ikada_envoy::{Generated, type_urls};
-use ikada_model::{Dataplane, JsonExt, Key, Kind, Resource};
+use ikada_envoy::{Generated, partial::fingerprint, type_urls};
+use ikada_model::{Dataplane, Key, Kind, Resource};
 use ikada_traffic::{Directory, permissions::trust_domain};
 use ikada_world::World;
-use serde_json::Value;
+
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     net::IpAddr,
@@ -34,8 +36,10 @@ use std::{
 };
 
 const MAX_CALLS: usize = 10_000;
+/// With more doubtful clusters, following each listener is cheaper than searching it for them.
+const MAX_SEARCHED_CLUSTERS: usize = 500;
 /// These kinds leave every call its way. What permissions deny is listed elsewhere.
-const KEEP_THE_WAY: [Kind; 17] = [
+const KEEP_THE_PATH: [Kind; 17] = [
     Kind::MeshAccessLog,
     Kind::MeshCircuitBreaker,
     Kind::MeshHealthCheck,
@@ -57,7 +61,7 @@ const KEEP_THE_WAY: [Kind; 17] = [
 
 /// What the comparison of proxies has found that may cut off a call.
 #[derive(Default)]
-pub(super) struct Suspects {
+pub(super) struct ChangedCallPaths {
     is_possible: bool,
     /// A fault can be injected for single clients, so no client stands for another.
     differs_by_client: bool,
@@ -65,18 +69,33 @@ pub(super) struct Suspects {
     clients: BTreeSet<(usize, Key)>,
     /// Those whose own configuration changes.
     changed: HashSet<(usize, Key)>,
+    /// The classes of those that the comparison has found one for.
+    classes: HashMap<(usize, Key), PathClass>,
     /// The meshes in which an inbound or a zone proxy changes. An empty name stands for all.
-    servers: BTreeSet<String>,
+    servers: HashMap<String, ChangedServers>,
 }
 
-impl Suspects {
-    pub(super) fn new(changed: &[&Key]) -> Suspects {
+/// What the clients of one class share.
+struct PathClass {
+    /// See [`path_fingerprint`].
+    fingerprint: [u64; 2],
+    /// The only services whose outbounds can change.
+    services: Rc<ChangedServices>,
+}
+
+/// Equal for clients that differ only by policies which leave every call its way.
+fn path_fingerprint(class: &ClassChange) -> [u64; 2] {
+    class.fingerprint(|kind| !KEEP_THE_PATH.contains(&kind))
+}
+
+impl ChangedCallPaths {
+    pub(super) fn new(changed: &[&Key]) -> ChangedCallPaths {
         let is_fault =
             |key: &&Key| matches!(key.kind, Kind::FaultInjection | Kind::MeshFaultInjection);
-        Suspects {
-            is_possible: changed.iter().any(|key| !KEEP_THE_WAY.contains(&key.kind)),
+        ChangedCallPaths {
+            is_possible: changed.iter().any(|key| !KEEP_THE_PATH.contains(&key.kind)),
             differs_by_client: changed.iter().any(is_fault),
-            ..Suspects::default()
+            ..ChangedCallPaths::default()
         }
     }
 
@@ -107,15 +126,89 @@ impl Suspects {
             self.add_client(zone, proxy);
             self.changed.insert((zone, proxy.key.clone()));
         }
-        if existing.any(|pair| is_zone_proxy || is_inbound(pair.name))
-            || before.identities(stored) != after.identities(proxy)
-        {
-            self.servers.insert(proxy.mesh().to_owned());
+
+        let affects_all =
+            (is_zone_proxy && is_changed) || before.identities(stored) != after.identities(proxy);
+        if affects_all || existing.any(|pair| is_inbound(pair.name)) {
+            let servers = self.servers.entry(proxy.mesh().to_owned()).or_default();
+            if affects_all {
+                servers.add_all();
+            } else {
+                servers.add(&after.world, proxy);
+            }
         }
     }
 
+    pub(super) fn set_class(&mut self, zone: usize, proxy: &Resource, of: &ClassComparison<'_>) {
+        if self.is_possible {
+            let class = PathClass {
+                fingerprint: path_fingerprint(&of.class),
+                services: Rc::clone(&of.changed),
+            };
+            self.classes.insert((zone, proxy.key.clone()), class);
+        }
+    }
+
+    fn servers_change(&self, mesh: &str) -> bool {
+        self.servers.contains_key("") || self.servers.contains_key(mesh)
+    }
+
+    /// The services whose outbounds can change for a client. It is `None` for all.
+    fn changed_outbounds(&self, client: &(usize, Key)) -> Option<&BTreeSet<String>> {
+        static NONE: BTreeSet<String> = BTreeSet::new();
+        if !self.changed.contains(client) {
+            return Some(&NONE);
+        }
+
+        match &*self.classes.get(client)?.services {
+            ChangedServices::Named(names) => Some(names),
+            ChangedServices::All => None,
+        }
+    }
+
+    /// The services that are followed for a client. It is `None` for all.
+    fn services_of(
+        &self,
+        [before, after]: &[Rc<Zone>; 2],
+        client: &(usize, Key),
+    ) -> Option<BTreeSet<String>> {
+        if self.servers.contains_key("") {
+            return None;
+        }
+
+        let mut services = self.changed_outbounds(client)?.clone();
+        if let Some(servers) = self.servers.get(&*client.1.mesh) {
+            let served = servers.services()?;
+            let class = ClassChange::of([before, after], after.world.get(&client.1)?)?;
+            services.extend(class.routed_to(served, |_| false)?);
+            services.extend(served.iter().cloned());
+        }
+        Some(services)
+    }
+
+    /// Equal for clients whose calls take the same paths. It is `None` for one without a class.
+    fn class_of(&self, zones: &[Rc<Zone>; 2], client: &(usize, Key)) -> Option<u64> {
+        if self.differs_by_client {
+            return None;
+        }
+
+        let [before, after] = zones;
+        let proxy = after.world.get(&client.1)?;
+        let class = match self.classes.get(client) {
+            Some(known) => known.fingerprint,
+            None => path_fingerprint(&ClassChange::of([before, after], proxy)?),
+        };
+        let identities = after.identities(proxy);
+        Some(fingerprint((
+            client.0,
+            class,
+            identities.first().and_then(|id| trust_domain(id)),
+            self.changed_outbounds(client),
+        )))
+    }
+
     /// Follows the calls that may be affected, until the deadline.
-    pub(super) fn examine(
+    pub(super) fn follow(
         &self,
         explainer: &Explainer,
         worlds: [&World; 2],
@@ -123,49 +216,116 @@ impl Suspects {
         deadline: Instant,
     ) -> UnreachableCalls {
         let zones: Vec<[Rc<Zone>; 2]> = zones.into_iter().map(|pair| pair.map(Rc::new)).collect();
-        let servers_change = |mesh: &str| self.servers.contains("") || self.servers.contains(mesh);
+
         let mut meshes = BTreeMap::<&str, Vec<&(usize, Key)>>::new();
         for client in &self.clients {
-            if self.changed.contains(client) || servers_change(&client.1.mesh) {
+            if self.changed.contains(client) || self.servers_change(&client.1.mesh) {
                 meshes.entry(&client.1.mesh).or_default().push(client);
             }
         }
-        let mut search = Search {
+
+        let mut search = CallSearch {
             deadline,
             working: HashSet::new(),
             found: BTreeMap::new(),
             incomplete: BTreeSet::new(),
+            unpredictable: BTreeSet::new(),
         };
         for (mesh, mut clients) in meshes {
             // If the time runs out, the clients that change themselves have been examined.
             clients.sort_by_key(|client| !self.changed.contains(client));
             let networks = [0, 1].map(|side| {
                 let known = zones.iter().map(|pair| &pair[side]);
-                Network::new(explainer, worlds[side], mesh, known)
+                MeshNetwork::new(explainer, worlds[side], mesh, known)
             });
-            for (at, key) in clients {
-                if !search.has_room() {
-                    break;
-                }
-                let zone = &zones[*at][0];
-                // The comparison of proxies has reported one that cannot be generated.
-                if let [Some(old), Some(new)] =
-                    networks.each_ref().map(|it| it.client(zone.name(), key))
-                {
-                    let subject = Subject::new(zone, [&old, &new], self, servers_change(mesh));
-                    search.of_client(&subject);
-                }
+
+            let classes = super::groups::split(clients, |client| {
+                let class = search
+                    .has_room()
+                    .then(|| self.class_of(&zones[client.0], client));
+                class.flatten().ok_or(client)
+            });
+            for class in classes {
+                self.follow_class(&mut search, &networks, &zones[class[0].0], &class);
             }
         }
+
         UnreachableCalls {
             calls: search.found.into_values().collect(),
+            is_cut_short: !search.incomplete.is_empty(),
             incomplete: search
                 .incomplete
                 .into_iter()
+                .chain(search.unpredictable)
                 .take(super::MAX_REASONS)
                 .collect(),
         }
     }
+
+    fn follow_class(
+        &self,
+        search: &mut CallSearch,
+        networks: &[MeshNetwork<'_>; 2],
+        zones: &[Rc<Zone>; 2],
+        clients: &[&(usize, Key)],
+    ) {
+        let zone = &zones[0];
+        let mut clients = clients.iter();
+
+        let Some(first) = clients.next() else { return };
+        if !search.has_room() {
+            return;
+        }
+
+        let services = self.services_of(zones, first);
+        let [Some(old), Some(new)] = networks
+            .each_ref()
+            .map(|it| it.client(zone.name(), &first.1, services.as_ref()))
+        else {
+            // A new proxy has no calls to lose.
+            if zone.world.get(&first.1).is_some() {
+                search.incomplete.insert(format!(
+                    "The calls of {} were not followed, because its configuration cannot be \
+                     generated.",
+                    first.1.name
+                ));
+            }
+            return;
+        };
+        let mut sides = [old, new];
+
+        let configs = sides.each_ref().map(|side| Rc::clone(&side.config));
+        let versions = configs
+            .each_ref()
+            .map(|config| versions_of(config.resources()));
+        let failing = search.of_client(&ComparedClient::new(zone, &sides, &versions, self));
+        if failing.is_empty() {
+            return;
+        }
+
+        for (_, key) in clients {
+            if !search.has_room() {
+                return;
+            }
+            for (side, zone) in sides.iter_mut().zip(zones) {
+                if let Some(proxy) = zone.world.get(key) {
+                    side.identities = zone.identities(proxy);
+                    side.proxy = proxy.clone();
+                }
+            }
+
+            let client = ComparedClient::new(zone, &sides, &versions, self);
+            for listener in &failing {
+                search.of_listener(&client, listener);
+            }
+        }
+    }
+}
+
+fn versions_of(resources: &[Generated]) -> Versions<'_> {
+    let all = resources.iter();
+    all.map(|it| ((it.type_url, &*it.name), it.version))
+        .collect()
 }
 
 /// The versions of a proxy's resources, by their type and name.
@@ -181,35 +341,35 @@ struct ClusterUse {
 }
 
 /// A client before and after the change.
-struct Subject<'a> {
+struct ComparedClient<'a> {
     /// Its zone before the change.
     zone: &'a Zone,
-    sides: [&'a Client<'a>; 2],
-    versions: [Versions<'a>; 2],
+    sides: [&'a ClientProxy<'a>; 2],
+    versions: &'a [Versions<'a>; 2],
     class: Rc<str>,
     servers_change: bool,
 }
 
-impl<'a> Subject<'a> {
+impl<'a> ComparedClient<'a> {
     fn new(
         zone: &'a Zone,
-        sides: [&'a Client<'a>; 2],
-        suspects: &Suspects,
-        servers_change: bool,
+        sides: &'a [ClientProxy<'a>; 2],
+        versions: &'a [Versions<'a>; 2],
+        paths: &ChangedCallPaths,
     ) -> Self {
-        let new = sides[1];
-        let known_as = if suspects.differs_by_client {
+        let new = &sides[1];
+        let known_as = if paths.differs_by_client {
             Some(new.proxy.name())
         } else {
             new.identities.first().and_then(|id| trust_domain(id))
         };
-        let version = |it: &'a Generated| ((it.type_url, &*it.name), it.version);
-        Subject {
+
+        ComparedClient {
             zone,
-            sides,
-            versions: sides.map(|side| side.resources().iter().map(version).collect()),
+            sides: sides.each_ref(),
+            versions,
             class: format!("{} {} {known_as:?}", zone.name(), new.proxy.mesh()).into(),
-            servers_change,
+            servers_change: paths.servers_change(new.proxy.mesh()),
         }
     }
 
@@ -230,36 +390,40 @@ impl<'a> Subject<'a> {
 
     /// The listener that takes the calls of `old` after the change. A virtual IP belongs to its
     /// service, so an application follows that service to another one.
-    fn successor(&self, old: &Value, callee: Option<&Callee>) -> Option<Rc<Value>> {
+    fn successor(
+        &self,
+        old: &ListenerView,
+        callee: Option<&CalledService>,
+    ) -> Option<&'a ListenerView> {
         let new = self.sides[1];
-        let same_name = new.read(type_urls::LISTENER, old["name"].text());
-        let is_same = |other: &Rc<Value>| {
-            port_of(other) == port_of(old) && new.callee(other).as_ref() == callee
-        };
-        if same_name.as_ref().is_some_and(is_same) {
-            return same_name;
+        let is_same =
+            |other: &&ListenerView| other.port == old.port && new.callee(other).as_ref() == callee;
+        if let Some(same) = new.config.listener(&old.name).ok().filter(is_same) {
+            return Some(same);
         }
-        let containing = |text: &str| {
-            let has_text =
-                |it: &&Generated| memchr::memmem::find(&it.bytes, text.as_bytes()).is_some();
-            let found = listeners(new.resources()).filter(has_text);
-            found.map(|listener| new.json(listener)).collect::<Vec<_>>()
-        };
-        let ip = old["address"]["socketAddress"]["address"].text();
+
         match callee {
-            Some(callee) if is_virtual(ip) => containing(&callee.service).into_iter().find(is_same),
-            _ => containing(ip)
-                .into_iter()
-                .find(|other| other["address"] == old["address"]),
+            Some(callee) if is_virtual(&old.host) => new
+                .config
+                .listeners(|it| contains(it, &callee.service))
+                .find(is_same),
+            _ => new
+                .config
+                .listeners(|it| contains(it, &old.host))
+                .find(|other| other.address() == old.address()),
         }
     }
 }
 
+fn contains(resource: &Generated, text: &str) -> bool {
+    memchr::memmem::find(&resource.bytes, text.as_bytes()).is_some()
+}
+
 /// The service of a gateway's cluster.
-fn backend(cluster: &str, directory: &Directory) -> Callee {
+fn backend(cluster: &str, directory: &Directory) -> CalledService {
     let destination = directory.destinations(cluster).first();
     let service = destination.map_or(service_of(cluster), |it| it.name());
-    Callee {
+    CalledService {
         service: service.to_owned(),
         description: service.to_owned(),
     }
@@ -277,15 +441,18 @@ fn is_virtual(ip: &str) -> bool {
 /// The mesh, the zone, the client, the destination and the request.
 type CallKey = (String, String, String, String, Option<String>);
 
-struct Search {
+struct CallSearch {
     deadline: Instant,
     /// The clusters through which no call is unreachable after the change.
     working: HashSet<ClusterUse>,
     found: BTreeMap<CallKey, UnreachableCall>,
+    /// Why some calls were not followed.
     incomplete: BTreeSet<String>,
+    /// Why the ends of some followed calls are unknown.
+    unpredictable: BTreeSet<String>,
 }
 
-impl Search {
+impl CallSearch {
     fn has_room(&mut self) -> bool {
         let has_room = self.found.len() < MAX_CALLS && Instant::now() < self.deadline;
         if !has_room {
@@ -296,13 +463,13 @@ impl Search {
         has_room
     }
 
-    fn works(&self, subject: &Subject<'_>, cluster: &str) -> bool {
+    fn works(&self, subject: &ComparedClient<'_>, cluster: &str) -> bool {
         let used = subject.use_of(cluster);
         used.is_some_and(|used| self.working.contains(&used))
     }
 
     /// The clusters of a client that may fail after the change.
-    fn doubtful_clusters<'a>(&self, subject: &Subject<'a>) -> Vec<&'a str> {
+    fn doubtful_clusters<'a>(&self, subject: &ComparedClient<'a>) -> Vec<&'a str> {
         let may_fail = |name: &&str| {
             let leads_to_proxies = subject.versions[0].contains_key(&(type_urls::ENDPOINT, *name));
             let is_affected = (subject.servers_change && leads_to_proxies)
@@ -310,57 +477,64 @@ impl Search {
                 || subject.is_changed(type_urls::ENDPOINT, name);
             is_affected && !self.works(subject, name)
         };
-        let resources = subject.sides[0].resources().iter();
+        let resources = subject.sides[0].config.resources().iter();
         let clusters = resources.filter(|it| it.type_url == type_urls::CLUSTER);
         clusters.map(|it| &*it.name).filter(may_fail).collect()
     }
 
-    fn of_client(&mut self, subject: &Subject<'_>) {
+    /// Returns the listeners whose calls may be lost for the other clients of its class.
+    fn of_client(&mut self, subject: &ComparedClient<'_>) -> Vec<Generated> {
         let old = subject.sides[0];
         let doubtful = self.doubtful_clusters(subject);
-        let routes_change = old
-            .resources()
-            .iter()
-            .any(|it| it.type_url == type_urls::ROUTE && subject.is_changed(it.type_url, &it.name));
-        for listener in listeners(old.resources()) {
-            let names = |cluster: &&str| {
-                memchr::memmem::find(&listener.bytes, cluster.as_bytes()).is_some()
-            };
+        let routes_change =
+            old.config.resources().iter().any(|it| {
+                it.type_url == type_urls::ROUTE && subject.is_changed(it.type_url, &it.name)
+            });
+
+        let mut failing = Vec::new();
+        for listener in listeners(old.config.resources()) {
             // The routes of a gateway are resources of their own.
             let is_affected = subject.is_changed(type_urls::LISTENER, &listener.name)
                 || routes_change
                 || (old.is_gateway() && !doubtful.is_empty())
-                || doubtful.iter().any(names);
+                || doubtful.len() > MAX_SEARCHED_CLUSTERS
+                || doubtful.iter().any(|cluster| contains(listener, cluster));
             if is_affected && !is_inbound(&listener.name) && !is_passthrough(&listener.name) {
                 if !self.has_room() {
-                    return;
+                    break;
                 }
-                self.of_listener(subject, listener);
+                if self.of_listener(subject, listener) {
+                    failing.push(listener.clone());
+                }
             }
         }
+        failing
     }
 
-    fn of_listener(&mut self, subject: &Subject<'_>, resource: &Generated) {
+    /// Returns whether a call is lost, or would be if this client were allowed to make it.
+    fn of_listener(&mut self, subject: &ComparedClient<'_>, resource: &Generated) -> bool {
         let [old, new] = subject.sides;
-        let listener = old.json(resource);
-        let callee = old.callee(&listener);
+        let Ok(listener) = old.config.listener(&resource.name) else {
+            self.note_too_large(old, resource);
+            return false;
+        };
+
+        let callee = old.callee(listener);
         let protocol = resource.name.rsplit(':').nth(1);
         let is_of_gateway =
             old.is_gateway() && matches!(protocol, Some("HTTP" | "HTTPS" | "TCP" | "TLS"));
-        if callee.is_none() && !is_of_gateway && !listener.is_null() {
-            return;
+        if callee.is_none() && !is_of_gateway {
+            return false;
         }
-        let successor = subject.successor(&listener, callee.as_ref());
-        let after = (new, successor.as_deref().unwrap_or(&Value::Null));
-        let samples = requests::samples([(old, &listener), after], self.deadline);
-        let Some(samples) = samples.filter(|_| !listener.is_null()) else {
-            self.incomplete.insert(format!(
-                "The listener {} of {} has too many routes to compare.",
-                resource.name,
-                old.proxy.name()
-            ));
-            return;
+
+        let successor = subject.successor(listener, callee.as_ref());
+        let sides = [(old, Some(listener)), (new, successor)];
+        let Some(samples) = requests::samples(sides, self.deadline) else {
+            self.note_too_large(old, resource);
+            return false;
         };
+
+        let mut is_failing = false;
         let mut directory = None;
         for Sample {
             request,
@@ -368,9 +542,10 @@ impl Search {
         } in samples
         {
             if !self.has_room() {
-                return;
+                break;
             }
-            let after = successor.as_ref().map(|successor| {
+
+            let after = successor.map(|successor| {
                 let clusters = new.clusters(successor, &request);
                 let works = |all: Vec<String>| all.iter().all(|name| self.works(subject, name));
                 (!clusters.is_some_and(works)).then(|| new.follow(successor, &request))
@@ -380,12 +555,16 @@ impl Search {
                 Some(_) => continue,
                 None => None,
             };
-            let before = old.follow(&listener, &request);
+
+            let before = old.follow(listener, &request);
+            is_failing |= before.end(Verdict::Denied).is_some();
             let (Some(failure), Some(cluster)) =
                 (failure(&before, after.as_ref()), before.clusters.first())
             else {
                 continue;
             };
+            is_failing = true;
+
             let callee = callee.clone().unwrap_or_else(|| {
                 let zone = subject.zone;
                 let read = || Directory::of(&zone.world, old.proxy.mesh(), Some(zone.name()));
@@ -398,19 +577,26 @@ impl Search {
                 client_proxy: new.proxy.name().to_owned(),
                 service: callee.service,
                 destination: callee.description,
-                listener: subject
-                    .zone
-                    .shown_address(&route::address(&listener["address"])),
+                listener: subject.zone.shown_address(&listener.address()),
                 request: description,
                 clusters: before.clusters,
                 ..failure
             });
         }
+        is_failing
+    }
+
+    fn note_too_large(&mut self, client: &ClientProxy<'_>, listener: &Generated) {
+        self.incomplete.insert(format!(
+            "The listener {} of {} has too many routes to compare.",
+            listener.name,
+            client.proxy.name()
+        ));
     }
 
     /// Whether some calls are unreachable. Otherwise it notes their clusters as working, or why
     /// that is unknown.
-    fn has_failure(&mut self, subject: &Subject<'_>, after: &Outcome) -> bool {
+    fn has_failure(&mut self, subject: &ComparedClient<'_>, after: &CallOutcome) -> bool {
         if after.end(Verdict::Unreachable).is_some() {
             return true;
         }
@@ -418,7 +604,8 @@ impl Search {
         let doubt = after
             .end(Verdict::Unknown)
             .filter(|end| !end.proxies.is_empty());
-        self.incomplete.extend(doubt.map(|end| end.reason.clone()));
+        self.unpredictable
+            .extend(doubt.map(|end| end.reason.clone()));
         let used = after
             .clusters
             .iter()
@@ -440,7 +627,7 @@ impl Search {
 }
 
 /// How a call fails, if it gets worse. `after` is `None` if its listener is gone.
-fn failure(before: &Outcome, after: Option<&Outcome>) -> Option<UnreachableCall> {
+fn failure(before: &CallOutcome, after: Option<&CallOutcome>) -> Option<UnreachableCall> {
     if !before.may_get_through() {
         return None;
     }

@@ -2,11 +2,12 @@
 
 use super::{
     flaw::{Flaw, Outcome},
+    generation::Certificate,
     inspection::{Inspection, Port},
     intent::{confs, read},
-    site::{Certificate, Site},
     survey::Survey,
 };
+use crate::site::MeshSite;
 use ikada_model::{
     Key, Kind, Resource,
     kinds::{
@@ -41,7 +42,7 @@ pub(super) fn why_unusable(survey: &Survey<'_>, resource: &Resource) -> Option<F
 /// Whether a proxy gets its certificate from each MeshIdentity that selects it.
 pub(super) fn of_identities(
     survey: &Survey<'_>,
-    site: &Site,
+    site: &MeshSite,
     proxy: &Resource,
 ) -> Vec<(Key, Outcome)> {
     let selecting: Vec<(&Resource, &MeshIdentity)> = site
@@ -58,7 +59,7 @@ pub(super) fn of_identities(
         return Vec::new();
     };
     let has_provider = selecting.iter().any(|(_, spec)| spec.provider.is_some());
-    let certificate = site.certificate(survey, proxy);
+    let certificate = survey.certificate(proxy);
     let outcome = |resource: &Resource, spec: &MeshIdentity| match &certificate {
         Certificate::OfIdentity { identity, .. } if *identity == resource.key => Outcome::Holds,
         _ if resource.key != strongest.key => Outcome::Exempt(Flaw::Overridden),
@@ -90,7 +91,7 @@ pub(super) fn is_made_permissive(inspection: &Inspection<'_, '_>, port: &Port<'_
 pub(super) fn of_issuer(inspection: &Inspection<'_, '_>) -> Option<(Key, Outcome)> {
     let survey = inspection.survey;
     let site = inspection.site;
-    let (issuer, mode) = match site.certificate(survey, inspection.proxy) {
+    let (issuer, mode) = match survey.certificate(inspection.proxy) {
         Certificate::OfMesh => (
             survey.resource.key.clone(),
             survey.mesh.enabled_backend()?.mode,

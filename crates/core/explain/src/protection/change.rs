@@ -10,13 +10,16 @@ use super::{
 use crate::Explainer;
 use ikada_api_types::protection::ProtectionChange;
 use ikada_model::{Dataplane, Key, Kind, Mesh, Resource};
-use ikada_policy::{PolicyIndex, PolicySpec, Proxy, identity::has_identities, spec::is_shadow};
-use ikada_world::{Change, World};
+use ikada_policy::{PolicyIndex, Proxy, identity::has_identities, spec::is_shadow};
+use ikada_world::{Change, ResourceTrait, World};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Instant,
 };
+
+/// The proxies of more changed policies are found in one pass over the mesh.
+const MAX_LOOKUPS: usize = 8;
 
 /// Whether [`Explainer::protection_change`] has any work for a write of this kind.
 pub fn may_change_protection(kind: Kind) -> bool {
@@ -129,7 +132,7 @@ fn new_findings<'w>(old: Option<&Survey<'w>>, new: &Survey<'w>, extent: &Extent)
     let is_covered = |key: &Key| extent.is_whole_mesh || covered.contains(key);
     let examine = |survey: &Survey<'w>| {
         let mut tally = Tally::default();
-        tally.add_resources(survey, is_covered);
+        tally.add_resources(survey, &extent.covered(survey));
         tally.add_proxies(survey, extent.proxies(survey).into_iter(), |_| false);
         tally
     };
@@ -141,7 +144,7 @@ fn new_findings<'w>(old: Option<&Survey<'w>>, new: &Survey<'w>, extent: &Extent)
     let after = examine(new);
     new.deadline.set(deadline);
     let before = old.map(examine).unwrap_or_default();
-    let mut findings = after.findings(new, is_covered);
+    let mut findings = after.findings(new, &extent.covered(new));
 
     // A resource that has lost its effect on these proxies may still hold on others.
     let doubtful: BTreeSet<&Key> = before
@@ -160,12 +163,13 @@ fn new_findings<'w>(old: Option<&Survey<'w>>, new: &Survey<'w>, extent: &Extent)
         let mut tally = Tally::default();
         tally.add_proxies(new, elsewhere.proxies(new).into_iter(), is_done);
         let is_lost = |key: &Key| doubtful.contains(key) && !tally.is_decided(key);
-        let lost = tally.findings(new, is_lost).into_iter();
+        let resources = protective(new, doubtful.iter().copied());
+        let lost = tally.findings(new, &resources).into_iter();
         findings.extend(lost.filter(|((key, _), _)| is_lost(key)));
     }
 
     let known = old
-        .map(|old| before.findings(old, is_covered))
+        .map(|old| before.findings(old, &extent.covered(old)))
         .unwrap_or_default();
     findings.retain(|finding, proxies| {
         let (key, flaw) = finding;
@@ -181,7 +185,27 @@ fn new_findings<'w>(old: Option<&Survey<'w>>, new: &Survey<'w>, extent: &Extent)
     findings
 }
 
+/// Those of a mesh's protective resources that have these keys.
+fn protective<'w, 'k>(
+    survey: &Survey<'w>,
+    keys: impl Iterator<Item = &'k Key>,
+) -> Vec<&'w Arc<Resource>> {
+    BTreeSet::from_iter(keys)
+        .into_iter()
+        .filter(|key| protects(key.kind) && key.kind.is_mesh_scoped())
+        .filter_map(|key| survey.world.get(key))
+        .collect()
+}
+
 impl Extent {
+    /// The protective resources that select no proxy outside of it.
+    fn covered<'w>(&self, survey: &Survey<'w>) -> Vec<&'w Arc<Resource>> {
+        if self.is_whole_mesh {
+            return survey.protective().collect();
+        }
+        protective(survey, self.policies.iter().map(|policy| &policy.key))
+    }
+
     fn is_empty(&self) -> bool {
         !self.is_whole_mesh
             && !self.has_gateways
@@ -190,7 +214,9 @@ impl Extent {
     }
 
     fn add_selected(&mut self, resource: &Arc<Resource>) {
-        if !resource.kind().is_target_ref_policy() {
+        if resource.kind() == Kind::TrafficPermission && !is_wide(resource) {
+            self.policies.push(resource.clone());
+        } else if !resource.kind().is_target_ref_policy() {
             self.is_whole_mesh = true;
         } else if !is_shadow(resource) {
             self.policies.push(resource.clone());
@@ -243,11 +269,13 @@ impl Extent {
     fn add_dataplane(&mut self, survey: &Survey<'_>, change: &Change) {
         let Some(new) = &change.after else { return };
         if let Some(old) = &change.before {
-            if survey.class(old) == survey.class(new) {
+            if survey.class(old) == survey.class(new)
+                && survey.client_class(old) == survey.client_class(new)
+            {
                 return;
             }
-            let names =
-                |proxy: &Resource| survey.site(proxy).certificate(survey, proxy).names(proxy);
+
+            let names = |proxy: &Resource| survey.certificate(proxy).names(proxy);
             // As a client with other names, it may get into any service.
             self.is_whole_mesh |= names(old) != names(new);
             self.may_open_calls = true;
@@ -281,33 +309,52 @@ impl Extent {
         if self.is_whole_mesh {
             return survey.dataplanes().collect();
         }
-        if self.policies.is_empty() && !self.has_gateways {
-            return self
-                .dataplanes
-                .iter()
-                .filter_map(|key| world.get(key))
-                .collect();
+
+        let mut all = Vec::from_iter(self.dataplanes.iter().filter_map(|key| world.get(key)));
+        if self.has_gateways {
+            all.extend(survey.dataplanes().filter(|it| {
+                it.view::<Dataplane>()
+                    .is_some_and(Dataplane::is_builtin_gateway)
+            }));
         }
-        let index = PolicyIndex::new(&self.policies);
-        let is_affected = |resource: &Resource| {
-            self.dataplanes.contains(&resource.key)
-                || (self.has_gateways
-                    && resource
-                        .view::<Dataplane>()
-                        .is_some_and(Dataplane::is_builtin_gateway))
-                || Proxy::new(world, resource)
-                    .is_some_and(|proxy| !index.selections(world, &proxy).is_empty())
+
+        let (newer, older): (Vec<_>, Vec<_>) = self
+            .policies
+            .iter()
+            .partition(|it| it.kind().is_target_ref_policy());
+        for permission in older {
+            all.extend(survey.candidates(permission));
+        }
+
+        let candidates: Vec<_> = if newer.len() > MAX_LOOKUPS {
+            survey.dataplanes().collect()
+        } else {
+            newer.iter().flat_map(|it| survey.candidates(it)).collect()
         };
-        let all = survey.dataplanes().take_while(|_| survey.has_time());
-        all.filter(|resource| is_affected(resource)).collect()
+        let index = PolicyIndex::new(newer);
+        all.extend(
+            candidates
+                .into_iter()
+                .take_while(|_| survey.has_time())
+                .filter(|resource| {
+                    Proxy::new(world, resource)
+                        .is_some_and(|proxy| !index.selections(world, &proxy).is_empty())
+                }),
+        );
+
+        all.sort_by(|a, b| a.name().cmp(b.name()));
+        all.dedup_by(|a, b| a.name() == b.name());
+        all
     }
 }
 
 /// Whether the mesh has permissions that others can displace. These allow their clients again when
 /// the others go.
 fn has_from_or_legacy(survey: &Survey<'_>) -> bool {
-    let mut specs = survey
-        .all(Kind::MeshTrafficPermission)
-        .filter_map(|it| it.view::<PolicySpec>());
-    survey.has(Kind::TrafficPermission) || specs.any(|spec| !spec.from.is_empty())
+    survey.has(Kind::TrafficPermission)
+        || survey.world.has_any_with(
+            Kind::MeshTrafficPermission,
+            survey.name(),
+            ResourceTrait::PermitsByFrom,
+        )
 }

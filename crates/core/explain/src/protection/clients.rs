@@ -1,14 +1,14 @@
 //! The clients of a mesh, by the names in their certificates.
 
 use super::{
-    configuration::Chain,
     flaw::Flaw,
+    generation::{Certificate, mesh_names},
     intent::{SPIFFE, TAG, Target, Who},
-    site::{Certificate, mesh_names},
     survey::Survey,
 };
+use crate::reader::ChainView;
 use ikada_model::{
-    JsonExt, Kind, Resource,
+    Kind, Resource,
     kinds::{
         mesh_identity::{MeshIdentity, ProviderType},
         mesh_trust::MeshTrustStatus,
@@ -16,9 +16,9 @@ use ikada_model::{
     labels::TRUST_OF_ZONE,
 };
 use ikada_policy::identity::trusts;
-use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
+    hash::{Hash, Hasher},
     sync::Arc,
 };
 
@@ -79,6 +79,10 @@ impl<'w> Clients<'w> {
         if survey.only_clients.is_none() {
             return Clients::default();
         }
+        Clients::sample_of(survey, who)
+    }
+
+    fn sample_of(survey: &Survey<'w>, who: &Who) -> Self {
         let prefix = format!("{SPIFFE}{}/", survey.name());
         let mut names = who.texts().iter();
         let proxies = match names.find_map(|name| name.strip_prefix(prefix.as_str())) {
@@ -96,14 +100,12 @@ impl<'w> Clients<'w> {
         let mut classes = HashSet::new();
         let has_identities = survey.has(Kind::MeshIdentity);
         for proxy in proxies.into_iter().take_while(|_| survey.has_time()) {
-            if !classes.insert(survey.class(proxy)) {
+            if !classes.insert(survey.client_class(proxy)) {
                 continue;
             }
             let mut names = mesh_names(proxy);
             let mut former_names = Vec::new();
-            if has_identities
-                && let Certificate::OfIdentity { id, .. } =
-                    survey.site(proxy).certificate(survey, proxy)
+            if has_identities && let Certificate::OfIdentity { id, .. } = survey.certificate(proxy)
             {
                 former_names = std::mem::replace(&mut names, vec![id]);
             }
@@ -116,6 +118,12 @@ impl<'w> Clients<'w> {
             });
         }
         clients
+    }
+
+    pub(super) fn hash_names(&self, hasher: &mut impl Hasher) {
+        for client in &self.all {
+            (&client.names, &client.former_names).hash(hasher);
+        }
     }
 
     fn has(&self, who: &Who) -> bool {
@@ -135,9 +143,10 @@ impl<'w> Clients<'w> {
 
     /// Some clients for each name that the permissions of a filter chain mention, and some others.
     /// Their number does not grow with the mesh.
-    pub(super) fn sample_for(&self, chain: Chain<'_>) -> Vec<&Client<'w>> {
+    pub(super) fn sample_for(&self, chain: &ChainView) -> Vec<&Client<'w>> {
         let mut names = BTreeSet::from([SPIFFE]);
-        add_names(&mut names, &chain.0["filters"]);
+        let mentioned = chain.client_names().into_iter();
+        names.extend(mentioned.filter(|name| name.starts_with(SPIFFE) || name.starts_with(TAG)));
         // A prefix must also yield clients that no other name singles out.
         let count = SAMPLE + names.len();
         let positions: BTreeSet<usize> = names
@@ -145,14 +154,6 @@ impl<'w> Clients<'w> {
             .flat_map(|name| self.by_name.with_prefix(name).take(count))
             .collect();
         positions.into_iter().map(|at| &self.all[at]).collect()
-    }
-}
-
-fn add_names<'c>(names: &mut BTreeSet<&'c str>, config: &'c Value) {
-    let text = config.as_str();
-    names.extend(text.filter(|text| text.starts_with(SPIFFE) || text.starts_with(TAG)));
-    for part in config.entries().map(|(_, part)| part).chain(config.items()) {
-        add_names(names, part);
     }
 }
 
@@ -166,6 +167,11 @@ pub(super) fn why_unmatched(
     if who.texts().is_empty() || survey.only_clients.is_some() {
         return None;
     }
+    // Most items name a service, and need no pass over all proxies.
+    if !survey.knows_clients() && Clients::sample_of(survey, &who).has(&who) {
+        return None;
+    }
+
     let clients = survey.clients();
     if clients.all.is_empty() || survey.has_timed_out() || clients.has(&who) {
         return None;

@@ -3,6 +3,7 @@
 use ikada_api_types::protection::GapCause;
 
 /// What a resource does on one port or proxy.
+#[derive(Clone, PartialEq)]
 pub(super) enum Outcome {
     Holds,
     /// No call arrives there.

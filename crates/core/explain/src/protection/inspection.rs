@@ -1,22 +1,31 @@
 //! Holds the resources that select one proxy against its configuration.
 
 use super::{
+    cache::ExtraInput,
     certificates,
-    configuration::{Chain, Configuration, Failure},
+    chains::IncomingListeners,
     flaw::{Flaw, Obstacle, Outcome},
-    intent::{Means, confs, is_wide, means, passes_all, restricts},
+    generation::ConfigFailure,
+    intent::{Means, confs, is_wide, means, passes_all, protects, restricts},
     limits, opa, permissions,
-    site::Site,
     survey::Survey,
 };
-use crate::{impact::is_passthrough, zone::listeners};
-use ikada_envoy::type_urls;
+use crate::{
+    impact::is_passthrough,
+    reader::{ChainView, ProxyConfig},
+    site::MeshSite,
+    zone::listeners,
+};
+use ikada_envoy::{ProxyMetadata, type_urls};
 use ikada_model::{
     Dataplane, Key, Kind, Resource,
     dataplane::Inbound,
     kinds::{mesh_global_rate_limit, mesh_opa::Document},
 };
-use ikada_policy::{InboundKey, PolicySpec, Proxy, Selection, legacy, merge, order};
+use ikada_policy::{
+    InboundKey, PolicySpec, Proxy, Selection, index::candidate_policies, legacy, merge, order,
+    spec::is_shadow,
+};
 use serde_json::Value;
 use std::{
     cell::OnceCell,
@@ -46,7 +55,7 @@ pub(super) struct Port<'a> {
     pub(super) key: InboundKey,
     /// It is `None` on a gateway.
     pub(super) inbound: Option<&'a Inbound>,
-    pub(super) chains: Vec<Chain<'a>>,
+    pub(super) chains: Vec<&'a ChainView>,
     /// Whether its permissions fail to deny a client that none of them names.
     pub(super) lets_strangers_in: OnceCell<bool>,
 }
@@ -67,9 +76,11 @@ impl Port<'_> {
 
 pub(super) struct Inspection<'a, 'w> {
     pub(super) survey: &'a Survey<'w>,
-    pub(super) site: &'a Site,
+    pub(super) site: &'a MeshSite,
     pub(super) proxy: &'a Resource,
-    pub(super) configuration: &'a Configuration,
+    pub(super) config: &'a ProxyConfig,
+    /// What the proxy has said about itself, if it has ever connected.
+    reported: Option<ProxyMetadata>,
     /// Within each kind, the weakest comes first.
     pub(super) applied: &'a [Applied<'a>],
     pub(super) ports: BTreeMap<InboundKey, Port<'a>>,
@@ -83,11 +94,22 @@ pub(super) fn inspect(survey: &Survey<'_>, proxy: &Resource) -> Vec<(Key, Outcom
     let Some(matched) = Proxy::new(&site.zone.world, proxy) else {
         return Vec::new();
     };
+    if survey.depends_on_routes(&matched) {
+        survey.depend_on(ExtraInput::Everything);
+    }
+
     let mut all = certificates::of_identities(survey, site, proxy);
     let mut add = |policy: &Resource, outcome: Outcome| {
         all.push((site.zone.stored_key(&policy.key).clone(), outcome));
     };
     let applied = applied(site, &matched);
+    if applied
+        .iter()
+        .any(|it| means(it.policy.kind()) == Some(Means::Opa))
+    {
+        survey.depend_on(ExtraInput::Secrets);
+    }
+
     let is_gateway = matched.dataplane.is_gateway();
     let mut subjects = Vec::new();
     for subject in applied.iter().filter(|it| restricts(it.policy)) {
@@ -105,16 +127,27 @@ pub(super) fn inspect(survey: &Survey<'_>, proxy: &Resource) -> Vec<(Key, Outcom
     if subjects.is_empty() && (is_gateway || !survey.has_patches()) {
         return all;
     }
+
     let unknown = |obstacle| {
         survey.note(obstacle);
         Outcome::Holds
     };
-    let configuration = match site.generate(survey, proxy) {
-        Ok(configuration) => configuration,
+    let generated = survey.generate(proxy).map(ProxyConfig::new);
+    let read = generated
+        .as_ref()
+        .map_err(|failure| *failure)
+        .and_then(|config| {
+            let incoming = survey
+                .incoming(proxy, config)
+                .map_err(ConfigFailure::Unknown)?;
+            Ok((config, incoming))
+        });
+    let (config, incoming) = match read {
+        Ok(read) => read,
         Err(failure) => {
             let outcome = || match failure {
-                Failure::NotGenerated => Outcome::Fails(Flaw::NotGenerated),
-                Failure::Unknown(obstacle) => unknown(obstacle),
+                ConfigFailure::NotGenerated => Outcome::Fails(Flaw::NotGenerated),
+                ConfigFailure::Unknown(obstacle) => unknown(obstacle),
             };
             for subject in subjects {
                 add(subject.policy, outcome());
@@ -122,13 +155,15 @@ pub(super) fn inspect(survey: &Survey<'_>, proxy: &Resource) -> Vec<(Key, Outcom
             return all;
         }
     };
+
     let inspection = Inspection {
         survey,
         site,
         proxy,
-        configuration: &configuration,
+        config,
+        reported: survey.reported(site, proxy),
         applied: &applied,
-        ports: ports(matched.dataplane, &applied, &configuration),
+        ports: ports(matched.dataplane, &applied, &incoming),
         opa_document: OnceCell::new(),
     };
     for subject in subjects.into_iter().take_while(|_| survey.has_time()) {
@@ -157,11 +192,14 @@ pub(super) fn key_of(dataplane: &Dataplane, inbound: &Inbound) -> InboundKey {
     }
 }
 
-fn applied<'a>(site: &'a Site, proxy: &Proxy<'_>) -> Vec<Applied<'a>> {
+fn applied<'a>(site: &'a MeshSite, proxy: &Proxy<'_>) -> Vec<Applied<'a>> {
     let world = &site.zone.world;
     let mesh = proxy.resource.mesh();
     let mut by_kind: BTreeMap<Kind, Vec<(Applied<'a>, &PolicySpec)>> = BTreeMap::new();
-    for policy in site.policies(mesh).candidates(proxy) {
+    let candidates = Kind::all()
+        .filter(|kind| protects(*kind) && kind.is_target_ref_policy() && world.has_any(*kind, mesh))
+        .flat_map(|kind| candidate_policies(world, kind, proxy));
+    for policy in candidates.filter(|policy| !is_shadow(policy)) {
         if let Some(spec) = policy.view::<PolicySpec>()
             && let Ok(selection) = proxy.select(world, policy, spec)
             && !selection.is_empty()
@@ -177,10 +215,15 @@ fn applied<'a>(site: &'a Site, proxy: &Proxy<'_>) -> Vec<Applied<'a>> {
         });
         all.extend(sorted.into_iter().map(|(applied, _)| applied));
     }
-    let older = |kind| world.list_in(kind, mesh).map(|policy| &**policy);
+
+    let permissions = candidate_policies(world, Kind::TrafficPermission, proxy);
     for inbound in &proxy.dataplane.networking.inbound {
-        let permission = legacy::best_for_inbound(older(Kind::TrafficPermission), &inbound.tags);
-        let limits = legacy::all_for_inbound(older(Kind::RateLimit), &inbound.tags);
+        let permission =
+            legacy::best_for_inbound(permissions.iter().copied().map(Arc::as_ref), &inbound.tags);
+        let limits = legacy::all_for_inbound(
+            world.list_in(Kind::RateLimit, mesh).map(Arc::as_ref),
+            &inbound.tags,
+        );
         all.extend(permission.into_iter().chain(limits).map(|policy| Applied {
             policy,
             selection: Selection {
@@ -203,7 +246,7 @@ fn applied<'a>(site: &'a Site, proxy: &Proxy<'_>) -> Vec<Applied<'a>> {
 fn ports<'a>(
     dataplane: &'a Dataplane,
     applied: &[Applied<'_>],
-    configuration: &'a Configuration,
+    incoming: &IncomingListeners<'a>,
 ) -> BTreeMap<InboundKey, Port<'a>> {
     let listeners = applied
         .iter()
@@ -214,7 +257,7 @@ fn ports<'a>(
         .map(|inbound| (key_of(dataplane, inbound), Some(inbound)))
         .chain(of_gateway.into_iter().map(|key| (key.clone(), None)))
         .map(|(key, inbound)| Port {
-            chains: configuration.chains(&key),
+            chains: incoming.chains(&key),
             key,
             inbound,
             lets_strangers_in: OnceCell::new(),
@@ -234,14 +277,15 @@ impl Inspection<'_, '_> {
         // The rate limit service is exempt from these by design.
         if matches!(means, Some(Means::Opa | Means::GlobalLimit))
             && self
-                .configuration
-                .has_feature(mesh_global_rate_limit::FEATURE)
+                .reported
+                .as_ref()
+                .is_some_and(|it| it.has_feature(mesh_global_rate_limit::FEATURE))
         {
             return Ok(vec![Outcome::Unused]);
         }
         let keys: BTreeSet<&InboundKey> = subject.keys().collect();
         let ports = keys.into_iter().filter_map(|key| self.ports.get(key));
-        let mut all = vec![Outcome::Unused];
+        let mut all = Vec::new();
         for port in ports.take_while(|_| self.survey.has_time()) {
             match means {
                 Some(Means::Tls) => all.push(certificates::of_tls(self, policy, port)),
@@ -256,6 +300,9 @@ impl Inspection<'_, '_> {
         let dataplane = self.proxy.view::<Dataplane>();
         if dataplane.is_some_and(|it| !it.networking.listeners.is_empty()) {
             all.push(Outcome::Holds);
+        }
+        if all.is_empty() {
+            all.push(Outcome::Unused);
         }
         Ok(all)
     }
@@ -299,10 +346,10 @@ impl Inspection<'_, '_> {
     }
 
     fn passthrough(&self, policy: &Resource) -> Outcome {
-        let resources = &self.configuration.resources;
+        let resources = self.config.resources();
         if !listeners(resources).any(|listener| is_passthrough(&listener.name)) {
             // A proxy may declare that it is transparent when it connects.
-            return match self.configuration.reported {
+            return match self.reported {
                 Some(_) => unless_wide(policy, Flaw::NotTransparent),
                 None => Outcome::Holds,
             };

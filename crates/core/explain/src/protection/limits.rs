@@ -1,13 +1,17 @@
 //! Examines local and global rate limits.
 
 use super::{
+    cache::ExtraInput,
+    chains::{verdict, virtual_hosts},
     flaw::{Flaw, Obstacle, Outcome},
     inspection::{Applied, Inspection, Port, for_all_traffic, key_of, unless_wide},
     intent::{confs, is_switched_off, read, targets},
 };
+use crate::reader::{FilterConfig, forwards, route_rates};
+use envoy_types::pb::envoy::config::route::v3::Route;
 use ikada_api_types::explain::Verdict;
 use ikada_model::{
-    Dataplane, GoDuration, JsonExt, Kind, Resource, TargetRefKind,
+    Dataplane, Kind, Resource, TargetRefKind,
     kinds::{
         mesh_global_rate_limit::{self, Server},
         mesh_rate_limit::{self, Local, Rate},
@@ -15,13 +19,8 @@ use ikada_model::{
     },
 };
 use ikada_policy::{PolicySpec, matching::is_per_host, merge};
-use serde::Deserialize;
 use serde_json::Value;
-use std::{collections::BTreeSet, rc::Rc, sync::Arc};
-
-const HTTP_FILTER: &str = ".http.local_ratelimit.v3.LocalRateLimit";
-const TCP_FILTER: &str = ".network.local_ratelimit.v3.LocalRateLimit";
-const GLOBAL_FILTER: &str = ".http.ratelimit.v3.RateLimit";
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Whether a MeshGlobalRateLimit has a limit for a header value that no request can have.
 pub(super) fn has_odd_value(policy: &Resource) -> bool {
@@ -131,24 +130,14 @@ fn merged(inspection: &Inspection<'_, '_>, subject: &Applied<'_>, port: &Port<'_
     merge(&confs)
 }
 
-/// Whether a virtual host passes any request on. One that answers all itself needs no limit.
-fn forwards(host: &Value) -> bool {
-    let mut routes = host["routes"].items().iter();
-    routes.any(|route| route.get("route").is_some())
-}
-
-/// Whether a token bucket lets no more pass than a rate.
-fn is_within(bucket: &Value, rate: Option<&Rate>) -> bool {
-    let interval = GoDuration::deserialize(&bucket["fillInterval"]);
-    interval.is_ok_and(|interval| {
-        let num = u32::try_from(bucket["tokensPerFill"].number()).unwrap_or(u32::MAX);
-        rate.is_none_or(|rate| !is_looser(&Rate { num, interval }, rate))
-    })
+/// Whether this many requests in this many nanoseconds are more than a rate allows.
+fn exceeds(requests: u32, nanos: i64, rate: &Rate) -> bool {
+    i128::from(requests) * i128::from(rate.interval.nanos())
+        > i128::from(rate.num) * i128::from(nanos)
 }
 
 fn is_looser(rate: &Rate, other: &Rate) -> bool {
-    let scaled = |a: &Rate, b: &Rate| i128::from(a.num) * i128::from(b.interval.nanos());
-    scaled(rate, other) > scaled(other, rate)
+    exceeds(rate.num, rate.interval.nanos(), other)
 }
 
 /// The lowest rate that a policy sets for certain clients.
@@ -171,21 +160,24 @@ fn limits_requests(
     rate: Option<&Rate>,
     is_for_all: bool,
 ) -> Result<bool, Obstacle> {
-    let is_limited = |route: &Value| {
-        let mut configs = route["typedPerFilterConfig"].entries();
-        configs.any(|(_, config)| is_within(&config["tokenBucket"], rate))
+    let is_limited = |route: &Route| {
+        route_rates(route).any(|(tokens, nanos)| rate.is_none_or(|it| !exceeds(tokens, nanos, it)))
     };
     let mut needs_limit = false;
     for chain in &port.chains {
-        for host in inspection.configuration.hosts(*chain)? {
-            let routes = host["routes"].items();
+        for host in virtual_hosts(inspection.config, chain)? {
+            let routes = &host.routes;
             needs_limit |= forwards(host);
             let has_limit = if is_for_all && port.inbound.is_some() {
                 routes.last().is_some_and(is_limited)
             } else {
                 routes.iter().any(is_limited)
             };
-            if has_limit && chain.filter(HTTP_FILTER).is_some() {
+            if has_limit
+                && chain
+                    .enabled_filters()
+                    .any(|it| matches!(it, FilterConfig::HttpLocalRateLimit))
+            {
                 return Ok(true);
             }
         }
@@ -225,8 +217,12 @@ pub(super) fn local(
         let mut used = port
             .chains
             .iter()
-            .filter(|chain| chain.filters().next().is_some());
-        let has_filter = used.all(|chain| chain.filter(TCP_FILTER).is_some());
+            .filter(|chain| chain.enabled_filters().next().is_some());
+        let has_filter = used.all(|chain| {
+            chain
+                .enabled_filters()
+                .any(|it| matches!(it, FilterConfig::TcpLocalRateLimit))
+        });
         let merged = Limit::of_connections(&merged).unwrap_or_default();
         all.push(limit.outcome(policy, &merged, has_filter));
     }
@@ -256,14 +252,14 @@ pub(super) fn global(
         return Ok(inspection.not_http(subject, port));
     }
     let mut has_filter = false;
-    for chain in port
-        .chains
-        .iter()
-        .filter(|chain| chain.filter(GLOBAL_FILTER).is_some())
-    {
-        let hosts = inspection.configuration.hosts(*chain)?;
-        has_filter |= !hosts.iter().any(forwards)
-            || hosts.iter().any(|host| host.get("rateLimits").is_some());
+    for chain in port.chains.iter().filter(|chain| {
+        chain
+            .enabled_filters()
+            .any(|it| matches!(it, FilterConfig::GlobalRateLimit(..)))
+    }) {
+        let hosts = virtual_hosts(inspection.config, chain)?;
+        has_filter |=
+            !hosts.iter().any(forwards) || hosts.iter().any(|host| !host.rate_limits.is_empty());
     }
     let merged: mesh_global_rate_limit::Conf = read(&merged(inspection, subject, port));
     let service = merged.service();
@@ -289,37 +285,39 @@ pub(super) fn global(
 fn why_uncounted(inspection: &Inspection<'_, '_>, service: &str) -> Option<Flaw> {
     let survey = inspection.survey;
     let site = inspection.site;
-    let mut instances = survey.world.dataplanes_of_service(survey.name(), service);
-    let Some(instance) = instances.find(|it| survey.explainer.zone_of(it) == site.zone.name())
-    else {
+    survey.depend_on(ExtraInput::Limiter {
+        zone: site.zone.name().to_owned(),
+        service: service.to_owned(),
+    });
+
+    let Some(instance) = survey.first_instance(site.zone.name(), service) else {
         return Some(Flaw::NoLimiter);
     };
-    let names = site
-        .certificate(survey, inspection.proxy)
-        .names(inspection.proxy);
+    let names = survey.certificate(inspection.proxy).names(inspection.proxy);
     if names.is_empty() {
         return Some(Flaw::NoCertificate);
     }
-    let configuration = site
-        .limiters
-        .borrow_mut()
-        .entry(instance.key.clone())
-        .or_insert_with(|| site.generate(survey, instance).ok().map(Rc::new))
-        .clone()?;
+
+    let config = site
+        .cached_config(&instance.key, || survey.generate(instance))
+        .ok()?;
+    let incoming = survey.incoming(instance, &config).ok()?;
     let dataplane = instance.view::<Dataplane>()?;
     let inbound = dataplane
         .networking
         .inbound
         .iter()
         .find(|it| it.service() == Some(service))?;
-    let is_other_program = configuration.reported.is_some()
-        && !configuration.has_feature(mesh_global_rate_limit::FEATURE);
+    let is_other_program = survey
+        .reported(site, instance)
+        .is_some_and(|it| !it.has_feature(mesh_global_rate_limit::FEATURE));
     if is_other_program || inbound.protocol() != Some("grpc") {
         return Some(Flaw::NoLimiter);
     }
-    let chains = configuration.chains(&key_of(dataplane, inbound));
+
+    let chains = incoming.chains(&key_of(dataplane, inbound));
     let is_allowed = chains
         .iter()
-        .any(|it| it.has_mtls() && it.verdict(&names) != Verdict::Denied);
+        .any(|it| it.has_mtls() && verdict(it, &names) != Verdict::Denied);
     (!is_allowed).then_some(Flaw::LimiterDenies)
 }

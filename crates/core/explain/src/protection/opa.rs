@@ -7,8 +7,9 @@ use super::{
     intent::opa_conf,
 };
 use crate::{
-    why::opa::{is_dynamic, is_filter, served},
-    zone::{listeners, read},
+    reader::FilterConfig,
+    why::opa::{is_dynamic, served},
+    zone::listeners,
 };
 use ikada_model::{
     Kind, Resource,
@@ -30,10 +31,11 @@ pub(super) fn examine(
     port: &Port<'_>,
 ) -> Result<Outcome, Obstacle> {
     let policy = subject.policy;
-    let has_filter = port
-        .chains
-        .iter()
-        .all(|chain| chain.filters().any(is_filter));
+    let has_filter = port.chains.iter().all(|chain| {
+        chain
+            .enabled_filters()
+            .any(|it| matches!(it, FilterConfig::Opa(_)))
+    });
     let is_replaced = policy.kind() == Kind::OPAPolicy
         && inspection
             .on_port(Kind::MeshOPA, port)
@@ -51,11 +53,16 @@ pub(super) fn examine(
 
 /// The modules that a proxy is sent. One without an evaluator gets none, and denies every request.
 fn document(inspection: &Inspection<'_, '_>) -> Result<Option<Document>, Obstacle> {
-    let dynamic = listeners(&inspection.configuration.resources).find(|it| is_dynamic(&it.name));
+    let dynamic = listeners(inspection.config.resources()).find(|it| is_dynamic(&it.name));
     let listener = dynamic
-        .map(|it| read(it).ok_or(Obstacle::TooLarge))
+        .map(|it| {
+            inspection
+                .config
+                .listener(&it.name)
+                .or(Err(Obstacle::TooLarge))
+        })
         .transpose()?;
-    let text = listener.as_ref().and_then(served);
+    let text = listener.and_then(served);
     Ok(text.and_then(|text| serde_json::from_str(text).ok()))
 }
 

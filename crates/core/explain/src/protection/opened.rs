@@ -1,12 +1,18 @@
 //! Finds the denied calls that a write allows, although no written permission says so.
 
 use super::{
-    configuration::{Chain, Configuration, Failure, caller},
+    chains::{caller, verdict},
     flaw::Obstacle,
+    generation::{BATCH_SIZE, ConfigFailure},
     inspection::key_of,
     survey::Survey,
 };
-use crate::{permission::responsible, rbac, zone::service_name};
+use crate::{
+    permission::responsible,
+    rbac,
+    reader::{ChainView, ProxyConfig},
+    zone::service_name,
+};
 use ikada_api_types::{batch::ResourceId, explain::Verdict, protection::OpenedCall};
 use ikada_model::{Dataplane, Key, Resource, dataplane::Inbound};
 use ikada_policy::budget;
@@ -23,21 +29,24 @@ struct Side<'a, 'w> {
     survey: &'a Survey<'w>,
     server: &'a Resource,
     inbound: &'a Inbound,
-    secured: Option<Chain<'a>>,
+    secured: Option<&'a ChainView>,
     accepts_plain_text: bool,
 }
 
 impl<'a, 'w> Side<'a, 'w> {
-    fn all(
-        survey: &'a Survey<'w>,
-        server: &'a Resource,
-        configuration: &'a Configuration,
-    ) -> Vec<Self> {
+    fn all(survey: &'a Survey<'w>, server: &'a Resource, config: &'a ProxyConfig) -> Vec<Self> {
         let Some(dataplane) = server.view::<Dataplane>() else {
             return Vec::new();
         };
+        let Ok(incoming) = survey
+            .incoming(server, config)
+            .inspect_err(|obstacle| survey.note(*obstacle))
+        else {
+            return Vec::new();
+        };
+
         let side = |inbound: &'a Inbound| {
-            let chains = configuration.chains(&key_of(dataplane, inbound));
+            let chains = incoming.chains(&key_of(dataplane, inbound));
             Side {
                 survey,
                 server,
@@ -52,18 +61,14 @@ impl<'a, 'w> Side<'a, 'w> {
     /// The names in a client's certificate, if it has one.
     fn names(&self, client: &Key) -> Option<Vec<String>> {
         let client = self.survey.world.get(client)?;
-        let names = self
-            .survey
-            .site(client)
-            .certificate(self.survey, client)
-            .names(client);
+        let names = self.survey.certificate(client).names(client);
         (!names.is_empty()).then_some(names)
     }
 
     /// The stored permission that decides about a client.
     fn responsible(&self, names: &[String]) -> Option<Key> {
         let site = self.survey.site(self.server);
-        let decision = rbac::decide(self.secured?.0, caller(names));
+        let decision = rbac::decide(self.secured?, caller(names));
         let find = || {
             responsible(
                 &site.zone,
@@ -78,9 +83,9 @@ impl<'a, 'w> Side<'a, 'w> {
     }
 }
 
-fn generate(survey: &Survey<'_>, server: &Resource) -> Option<Configuration> {
-    let generated = survey.site(server).generate(survey, server);
-    if let Err(Failure::Unknown(obstacle)) = &generated {
+fn generate(survey: &Survey<'_>, server: &Resource) -> Option<ProxyConfig> {
+    let generated = survey.generate(server).map(ProxyConfig::new);
+    if let Err(ConfigFailure::Unknown(obstacle)) = &generated {
         survey.note(*obstacle);
     }
     generated.ok()
@@ -94,7 +99,12 @@ pub(super) fn calls<'w>(
 ) -> Vec<OpenedCall> {
     let mut found = BTreeSet::new();
     let mut classes = HashSet::new();
-    for server in servers.iter().take_while(|_| new.has_time()) {
+    let batches = servers.chunks(BATCH_SIZE).inspect(|batch| {
+        old.begin_batch(batch.iter().filter_map(|it| old.world.get(&it.key)));
+        new.begin_batch(batch.iter().copied());
+    });
+
+    for server in batches.flatten().take_while(|_| new.has_time()) {
         if let Some(stored) = old.world.get(&server.key)
             && !server
                 .view::<Dataplane>()
@@ -167,7 +177,7 @@ fn compare(before: &Side<'_, '_>, after: &Side<'_, '_>, found: &mut BTreeSet<Ope
             continue;
         };
         let is_opened = matches!(
-            (earlier.verdict(&old_names), later.verdict(&new_names)),
+            (verdict(earlier, &old_names), verdict(later, &new_names)),
             (Verdict::Denied, Verdict::Allowed | Verdict::Depends)
                 | (Verdict::Depends, Verdict::Allowed)
         );

@@ -1,14 +1,18 @@
 //! Examines permissions, by asking the generated RBAC filters about the clients that they deny.
 
 use super::{
+    cache::ExtraInput,
     certificates::is_made_permissive,
+    chains::verdict,
     clients::Clients,
-    configuration::Chain,
     flaw::{Flaw, Outcome},
     inspection::{Inspection, Port, unless_wide},
     intent::{SPIFFE, TAG, Target, Who, allows_everyone, targets},
 };
-use crate::rbac::{self, Caller};
+use crate::{
+    rbac::{self, Caller},
+    reader::ChainView,
+};
 use ikada_api_types::explain::Verdict;
 use ikada_model::{Kind, Resource};
 use ikada_policy::{PolicySpec, permission::denies, spec::tags_of};
@@ -37,7 +41,7 @@ pub(super) fn examine(
     let mut all = Vec::new();
     for denial in denials.iter().take_while(|_| inspection.survey.has_time()) {
         let chains = port.chains.iter();
-        all.extend(chains.map(|chain| of_denial(inspection, policy, port, *chain, denial)));
+        all.extend(chains.map(|chain| of_denial(inspection, policy, port, chain, denial)));
     }
     all
 }
@@ -52,7 +56,7 @@ fn of_allow_list(inspection: &Inspection<'_, '_>, policy: &Resource, port: &Port
         let stranger = [format!("{SPIFFE}{UNNAMED}")];
         port.chains
             .iter()
-            .any(|chain| chain.verdict(&stranger) == Verdict::Allowed)
+            .any(|chain| verdict(chain, &stranger) == Verdict::Allowed)
             && !newer().into_iter().any(allows_everyone)
     });
     if *lets_strangers_in {
@@ -66,7 +70,7 @@ fn of_denial(
     inspection: &Inspection<'_, '_>,
     policy: &Resource,
     port: &Port<'_>,
-    chain: Chain<'_>,
+    chain: &ChainView,
     denial: &Target,
 ) -> Outcome {
     let survey = inspection.survey;
@@ -77,7 +81,7 @@ fn of_denial(
             server_name: denial.server_name.as_deref(),
             request: denial.request.as_ref(),
         };
-        match rbac::decide(chain.0, caller).verdict {
+        match rbac::decide(chain, caller).verdict {
             Verdict::Denied => false,
             Verdict::Allowed => true,
             _ => denial.request.is_none(),
@@ -99,6 +103,8 @@ fn of_denial(
     if !survey.has(Kind::MeshIdentity) {
         return Outcome::Holds;
     }
+
+    survey.depend_on(ExtraInput::Clients);
     let others = Clients::outside_of(survey, &denial.who);
     let mut renamed = survey.clients().renamed(&denial.who);
     renamed.extend(others.renamed(&denial.who));

@@ -1,25 +1,37 @@
 //! One mesh in one world, with what all its proxies share. Each part is computed at its first use.
 
 use super::{
-    classes::Vocabulary,
+    cache::ExtraInput,
+    classes::ClassInputs,
     clients::Clients,
     flaw::Obstacle,
+    generation::ZoneSites,
     intent::{protects, restricts},
-    site::Site,
 };
 use crate::Explainer;
 use ikada_api_types::protection::Unexamined;
 use ikada_model::{Key, Kind, Mesh, Resource, labels::ORIGIN};
-use ikada_world::World;
+use ikada_policy::{index::candidate_proxies, legacy};
+use ikada_world::{ResourceIter, World};
+use ikada_zone_state::sync::reader::Reader;
 use std::{
     cell::{Cell, OnceCell, RefCell},
-    collections::{BTreeSet, HashMap},
-    rc::Rc,
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
     time::Instant,
 };
 
 const PATCHES: [Kind; 2] = [Kind::MeshProxyPatch, Kind::ProxyTemplate];
+
+/// The kinds of which each resource may change the protection of any proxy.
+const SHARED_KINDS: [Kind; 6] = [
+    Kind::MeshIdentity,
+    Kind::MeshTrust,
+    Kind::MeshGateway,
+    Kind::ProxyTemplate,
+    Kind::RateLimit,
+    Kind::OPAPolicy,
+];
 
 pub(super) struct Survey<'w> {
     pub(super) explainer: &'w Explainer,
@@ -31,10 +43,20 @@ pub(super) struct Survey<'w> {
     pub(super) written: BTreeSet<Key>,
     /// The only Dataplanes that count as clients, if not all do.
     pub(super) only_clients: Option<Vec<&'w Arc<Resource>>>,
-    sites: RefCell<HashMap<String, Rc<Site>>>,
-    vocabulary: OnceCell<Vocabulary<'w>>,
+    /// The findings of a world that is only a preview must not displace those of the stored one.
+    pub(super) keeps_findings: bool,
+    pub(super) inspections_left: Cell<usize>,
+    /// The other kinds that protect or patch, if the mesh has any. The world finds their resources
+    /// by the proxy.
+    pub(super) indexed_kinds: Vec<Kind>,
+    pub(super) sites: RefCell<ZoneSites>,
+    pub(super) class_inputs: ClassInputs<'w>,
+    pub(super) obstacles: RefCell<BTreeSet<Obstacle>>,
+    pub(super) extra_inputs: RefCell<BTreeSet<ExtraInput>>,
+    pub(super) input_digests: RefCell<HashMap<ExtraInput, u64>>,
+    pub(super) zone_digests: RefCell<HashMap<String, u64>>,
+    rewrites_targets: OnceCell<bool>,
     clients: OnceCell<Clients<'w>>,
-    obstacles: RefCell<BTreeSet<Obstacle>>,
 }
 
 impl<'w> Survey<'w> {
@@ -46,6 +68,10 @@ impl<'w> Survey<'w> {
         deadline: Instant,
     ) -> Option<Self> {
         let resource = world.mesh(mesh)?;
+        let indexed_kinds = Kind::all()
+            .filter(|kind| protects(*kind) || PATCHES.contains(kind))
+            .filter(|kind| !SHARED_KINDS.contains(kind) && world.has_any(*kind, mesh));
+
         Some(Survey {
             explainer,
             world,
@@ -55,7 +81,14 @@ impl<'w> Survey<'w> {
             written: BTreeSet::new(),
             only_clients: None,
             sites: RefCell::default(),
-            vocabulary: OnceCell::new(),
+            keeps_findings: false,
+            inspections_left: Cell::new(usize::MAX),
+            indexed_kinds: indexed_kinds.collect(),
+            class_inputs: ClassInputs::default(),
+            extra_inputs: RefCell::default(),
+            input_digests: RefCell::default(),
+            zone_digests: RefCell::default(),
+            rewrites_targets: OnceCell::new(),
             clients: OnceCell::new(),
             obstacles: RefCell::default(),
         })
@@ -70,7 +103,7 @@ impl<'w> Survey<'w> {
     }
 
     pub(super) fn has(&self, kind: Kind) -> bool {
-        self.all(kind).next().is_some()
+        self.world.has_any(kind, self.name())
     }
 
     pub(super) fn dataplanes(&self) -> impl Iterator<Item = &'w Arc<Resource>> + use<'w> {
@@ -105,28 +138,59 @@ impl<'w> Survey<'w> {
         })
     }
 
-    /// A hash that alike proxies share.
-    pub(super) fn class(&self, proxy: &Resource) -> u64 {
-        let vocabulary = self.vocabulary.get_or_init(|| {
-            let others = PATCHES.into_iter().chain([Kind::MeshGateway]);
-            Vocabulary::of(
-                self.protective()
-                    .chain(others.flat_map(|kind| self.all(kind))),
-            )
-        });
-        vocabulary.class(proxy, self.insight(proxy))
+    /// Whether this is a global that may send a zone policies with wider targets, because the zone
+    /// cannot read the written ones.
+    pub(super) fn rewrites_targets(&self) -> bool {
+        *self.rewrites_targets.get_or_init(|| {
+            let mut readers = self
+                .world
+                .list(Kind::ZoneInsight)
+                .filter_map(|insight| Reader::of_insight(insight));
+            self.explainer.is_global
+                && readers.any(|reader| {
+                    reader.release.traits().has_workloads_only
+                        || (self.mesh.is_v3() && !reader.knows_v3())
+                })
+        })
     }
 
-    /// The zone in which a proxy runs.
-    pub(super) fn site(&self, proxy: &Resource) -> Rc<Site> {
-        let zone = self.explainer.zone_of(proxy);
-        let mut sites = self.sites.borrow_mut();
-        let site = sites.entry(zone.to_owned());
-        Rc::clone(site.or_insert_with(|| Rc::new(Site::new(self, zone))))
+    /// The kinds of which all resources count for every proxy.
+    pub(super) fn shared_kinds(&self) -> Vec<Kind> {
+        let mut kinds = SHARED_KINDS.to_vec();
+        if self.rewrites_targets() {
+            kinds.extend(&self.indexed_kinds);
+        }
+        kinds
+    }
+
+    /// At least the proxies on which a protective resource or a patch acts.
+    pub(super) fn candidates(&self, resource: &Resource) -> ResourceIter<'w> {
+        match resource.kind() {
+            _ if self.rewrites_targets() => Box::new(self.dataplanes()),
+            kind if kind.is_target_ref_policy() => candidate_proxies(self.world, resource),
+            Kind::TrafficPermission | Kind::RateLimit => {
+                let all: BTreeMap<_, _> = legacy::destinations(resource)
+                    .take_while(|_| self.has_time())
+                    .flat_map(|tags| self.world.candidates(Kind::Dataplane, self.name(), tags))
+                    .map(|proxy| (proxy.name(), proxy))
+                    .collect();
+                Box::new(all.into_values())
+            }
+            _ => Box::new(self.dataplanes()),
+        }
+    }
+
+    pub(super) fn first_instance(&self, zone: &str, service: &str) -> Option<&'w Arc<Resource>> {
+        let mut instances = self.world.dataplanes_of_service(self.name(), service);
+        instances.find(|it| self.explainer.zone_of(it) == zone)
     }
 
     pub(super) fn clients(&self) -> &Clients<'w> {
         self.clients.get_or_init(|| Clients::of(self))
+    }
+
+    pub(super) fn knows_clients(&self) -> bool {
+        self.clients.get().is_some()
     }
 
     /// Whether more work may begin. If not, the answer is marked as incomplete.
@@ -136,6 +200,16 @@ impl<'w> Survey<'w> {
             self.note(Obstacle::Deadline);
         }
         has_time
+    }
+
+    /// The same for the inspection of one more proxy.
+    pub(super) fn may_inspect(&self) -> bool {
+        let Some(left) = self.inspections_left.get().checked_sub(1) else {
+            self.note(Obstacle::Deadline);
+            return false;
+        };
+        self.inspections_left.set(left);
+        self.has_time()
     }
 
     pub(super) fn has_timed_out(&self) -> bool {

@@ -3,7 +3,7 @@
 use super::{
     certificates, clients,
     flaw::{Flaw, Obstacle, Outcome},
-    inspection::inspect,
+    generation::BATCH_SIZE,
     intent::{is_wide, restricts, targets},
     limits,
     survey::Survey,
@@ -78,14 +78,19 @@ impl Tally {
         }
     }
 
-    /// Adds the flaws that the wanted resources have on every proxy.
-    pub(super) fn add_resources(&mut self, survey: &Survey<'_>, wanted: impl Fn(&Key) -> bool) {
+    /// Adds the flaws that these resources have on every proxy.
+    pub(super) fn add_resources(&mut self, survey: &Survey<'_>, resources: &[&Arc<Resource>]) {
         let has_certificates = issues_certificates(survey.world, survey.name(), survey.mesh);
-        let resources = survey
-            .protective()
-            .filter(|it| wanted(&it.key) && restricts(it));
-        for resource in resources.take_while(|_| survey.has_time()) {
-            let unmatched = targets(resource)
+        for resource in resources.iter().take_while(|_| survey.has_time()) {
+            let targets = targets(resource);
+            // Most resources are permissions that only allow, and their lists are long.
+            if (targets.is_empty() && resource.kind() == Kind::MeshTrafficPermission)
+                || !restricts(resource)
+            {
+                continue;
+            }
+
+            let unmatched = targets
                 .into_iter()
                 .take_while(|_| has_certificates && survey.has_time())
                 .filter_map(|target| clients::why_unmatched(survey, resource, target));
@@ -110,24 +115,55 @@ impl Tally {
         if is_done(self) || !survey.may_have_gaps() {
             return;
         }
-        for proxy in proxies.take_while(|_| survey.has_time()) {
-            let next = self.classes.len();
-            let position = *self.positions.entry(survey.class(proxy)).or_insert(next);
-            if position == next {
-                self.classes.push(Proxies::default());
-                for (key, outcome) in inspect(survey, proxy) {
-                    self.add(key, outcome, Some(position));
+
+        let mut proxies = proxies.take_while(|_| survey.has_time()).peekable();
+        while proxies.peek().is_some() {
+            let mut firsts = Vec::new();
+            for proxy in proxies.by_ref().take(BATCH_SIZE) {
+                let class = survey.class(proxy);
+                if self.count(class, proxy) {
+                    firsts.push((class, proxy, survey.known_findings(class, proxy)));
                 }
             }
-            let class = &mut self.classes[position];
-            class.total += 1;
-            if class.names.len() < NAMED {
-                class.names.push(proxy.key.name.clone());
-            }
-            if position == next && is_done(self) {
-                return;
+            let unknown = firsts.iter().filter(|(.., known)| known.is_none());
+            survey.begin_batch(unknown.map(|(_, proxy, _)| *proxy));
+
+            for (class, proxy, known) in firsts {
+                let found = match known {
+                    Some(known) => known,
+                    None if survey.may_inspect() => survey.new_findings(class, proxy),
+                    None => return,
+                };
+                survey.obstacles.borrow_mut().extend(&found.obstacles);
+                let position = self.positions.get(&class).copied();
+                for (key, outcome) in &found.outcomes {
+                    self.add(key.clone(), outcome.clone(), position);
+                }
+                if is_done(self) {
+                    return;
+                }
             }
         }
+    }
+
+    /// Adds a proxy to its class. Returns true if it is the first.
+    fn count(&mut self, class: u64, proxy: &Resource) -> bool {
+        let next = self.classes.len();
+        let position = *self.positions.entry(class).or_insert(next);
+        if position == next {
+            self.classes.push(Proxies::default());
+        }
+
+        let members = &mut self.classes[position];
+        members.total += 1;
+        if members.names.len() < NAMED {
+            members.names.push(proxy.key.name.clone());
+        }
+        position == next
+    }
+
+    pub(super) fn has_class(&self, class: u64) -> bool {
+        self.positions.contains_key(&class)
     }
 
     /// The resources that select an inspected proxy, or have a flaw of their own.
@@ -158,13 +194,9 @@ impl Tally {
         }
     }
 
-    /// `is_covered` says whether all proxies that a resource selects have been added. Only then can
-    /// it be said to hold nowhere.
-    pub(super) fn findings(
-        &self,
-        survey: &Survey<'_>,
-        is_covered: impl Fn(&Key) -> bool,
-    ) -> Findings {
+    /// All proxies that the `covered` resources select have been added. Only these resources can be
+    /// said to hold nowhere.
+    pub(super) fn findings(&self, survey: &Survey<'_>, covered: &[&Arc<Resource>]) -> Findings {
         let mut all = Findings::new();
         let mut add = |key: &Key, places: &Places| {
             for (flaw, positions) in places {
@@ -174,9 +206,9 @@ impl Tally {
         for (key, record) in &self.records {
             add(key, &record.failures);
         }
-        let undecided = survey.protective().filter(|it| {
-            is_covered(&it.key) && !self.is_decided(&it.key) && !survey.is_from_global(it)
-        });
+        let undecided = covered
+            .iter()
+            .filter(|it| !self.is_decided(&it.key) && !survey.is_from_global(it));
         for resource in undecided.take_while(|_| !survey.has_timed_out()) {
             match self.records.get(&resource.key) {
                 _ if !restricts(resource) || is_for_egress(survey, resource) => {}
@@ -215,7 +247,7 @@ fn why_never_applied(survey: &Survey<'_>, resource: &Resource) -> Option<Flaw> {
         return None;
     }
     let has_inbound = survey
-        .dataplanes()
+        .candidates(resource)
         .take_while(|_| survey.has_time())
         .filter_map(|it| it.view::<Dataplane>())
         .flat_map(|it| &it.networking.inbound)

@@ -1,17 +1,56 @@
-//! Why a global cannot tell what a proxy does, although the proxy is healthy and its zone is in
-//! sync.
+//! Why a proxy may not behave as its generated configuration says: it is unhealthy, or a global
+//! does not know all that its zone does.
 
-use super::{journey::Hop, site::Site};
-use crate::zone::Zone;
+use super::journey::PathProxy;
+use crate::{Explainer, site::MeshSite, zone::Zone};
 use ikada_api_types::explain::CallBackend;
+use ikada_health::{ProxyHealth, Visibility};
 use ikada_model::{DataplaneInsight, Kind, Resource};
 use ikada_policy::{PolicySpec, selection};
+use ikada_world::World;
 use ikada_zone_state::{
     kuma,
     sync::{forms::mesh_of, withheld},
 };
 
-impl Hop<'_> {
+impl Explainer {
+    /// The health of a proxy of `zone`, or why it may not behave as its generated configuration
+    /// says. One that has never connected is taken as it will be. `stored` has this control plane's
+    /// resources, and `own` the proxy and its insight.
+    pub(super) fn reliable(
+        &self,
+        stored: &World,
+        (zone, mesh): (&str, &str),
+        own: &World,
+        proxy: &Resource,
+    ) -> Result<ProxyHealth, String> {
+        let health = match &self.visibility {
+            Some(visibility) => match (
+                visibility.unknown_reason(stored, zone),
+                visibility.out_of_sync(stored, zone, mesh),
+            ) {
+                (Some(unknown_reason), _) => ProxyHealth::Unknown(unknown_reason),
+                (None, Some(why)) => return Err(why.to_owned()),
+                (None, None) => visibility.last_report(own, proxy),
+            },
+            None => Visibility {
+                zone: None,
+                is_current: true,
+                has_insights: true,
+                instances: None,
+            }
+            .last_report(own, proxy),
+        };
+        match health {
+            ProxyHealth::Healthy | ProxyHealth::NeverConnected | ProxyHealth::NotReady { .. } => {
+                Ok(health)
+            }
+            _ => Err(health.status().reason),
+        }
+    }
+}
+
+impl PathProxy<'_> {
     /// The reason, as a clause.
     pub(super) fn doubt_about_zone(&self) -> Option<String> {
         if !self.inquiry.explainer.is_global || self.proxy.kind() == Kind::ZoneIngress {
@@ -36,7 +75,7 @@ impl Hop<'_> {
     /// A sentence about what the zone was sent in place of the mesh's resources. It names first
     /// those that decide who may call.
     pub(super) fn note_about_translations(&self) -> Option<String> {
-        let Site { zone, mesh, .. } = &**self.site;
+        let MeshSite { zone, mesh, .. } = &**self.site;
         if self.inquiry.is_survey {
             return None;
         }
@@ -53,7 +92,7 @@ impl Hop<'_> {
 
     /// Why a client may have a listener that the global does not find, as a sentence.
     pub(super) fn doubt_about_client(&self) -> Option<String> {
-        let Site { zone, mesh, .. } = &**self.site;
+        let MeshSite { zone, mesh, .. } = &**self.site;
         let visibility = self.inquiry.explainer.visibility.as_ref()?;
         let world = self.inquiry.world;
         let doubt = visibility
@@ -73,7 +112,7 @@ impl Hop<'_> {
     }
 
     fn local_policies(&self) -> Option<String> {
-        let Site { zone, mesh, .. } = &**self.site;
+        let MeshSite { zone, mesh, .. } = &**self.site;
         let insight = zone.world.list_in(Kind::DataplaneInsight, mesh).next()?;
         let kind = withheld::kinds(insight)
             .into_iter()
@@ -86,7 +125,7 @@ impl Hop<'_> {
     }
 
     fn difference_of_kuma(&self) -> Option<String> {
-        let Site { zone, mesh, .. } = &**self.site;
+        let MeshSite { zone, mesh, .. } = &**self.site;
         if !zone.runs_kuma {
             return None;
         }
@@ -120,12 +159,6 @@ impl Hop<'_> {
             key.name
         ))
     }
-
-    fn is_gateway(&self) -> bool {
-        self.proxy
-            .view::<ikada_model::Dataplane>()
-            .is_some_and(ikada_model::Dataplane::is_builtin_gateway)
-    }
 }
 
 /// The view of a zone has each MeshIdentity in use, while the zone may still wait for its
@@ -149,7 +182,7 @@ fn other_certificate(zone: &Zone, proxy: &Resource) -> Option<String> {
 }
 
 /// The sentence that follows the reason of a call to a name that the global has not resolved.
-pub(super) fn note_about_names(site: &Site, backends: &[CallBackend]) -> Option<String> {
+pub(super) fn note_about_names(site: &MeshSite, backends: &[CallBackend]) -> Option<String> {
     let name = backends
         .iter()
         .flat_map(|backend| &backend.endpoints)

@@ -1,40 +1,44 @@
 //! Follows a call from proxy to proxy, until it reaches an application or stops.
 
 use super::{
-    Inquiry,
-    chain::{Passage, ProxiedCall, Stop, Tls, Upstream},
-    site::{Configuration, Port, Site},
+    CallExplainer,
+    chain::{CallStop, ClientTls, ListenerMatch, ProxiedCall, UpstreamCluster},
+    ports::{PortIndex, ProxyPort},
     sources, zone_proxies,
 };
 use crate::{
-    matchers::string,
+    Request,
     permission::{self, NO_CERTIFICATE, plain},
-    route::{self, seconds, text},
+    reader::{
+        ChainView, ClusterView, EndpointView, MetadataTags, ProxyConfig, ReadError, TlsSettings,
+    },
+    route::seconds,
+    site::MeshSite,
     zone::listeners,
 };
 use ikada_api_types::{
     batch::ResourceId,
     explain::{CallBackend, CallEnd, CallEndpoint, PermissionDecision, Verdict},
 };
-use ikada_envoy::{DIRECT_BACKEND_METADATA, type_urls};
+use ikada_envoy::type_urls;
 use ikada_health::ProxyHealth;
-use ikada_model::{JsonExt, Kind, Resource, dataplane::Inbound};
-use serde_json::Value;
+use ikada_model::{Dataplane, Kind, Resource, dataplane::Inbound};
 use std::rc::Rc;
 
 /// The most endpoints of a cluster, and proxies of a decision, that an answer lists.
 pub(super) const MAX_LISTED: usize = 100;
 /// The longest way is from a client through an egress and an ingress to another egress.
 const MAX_HOPS: usize = 4;
+const NO_ENDPOINT: &str = "The destination has no healthy endpoint";
 const TOO_LATE: &str = "The time ran out before all endpoints were examined.";
 
 /// A proxy on the way of a call.
 #[derive(Clone, Copy)]
-pub(super) struct Hop<'a> {
-    pub(super) inquiry: &'a Inquiry<'a>,
-    pub(super) site: &'a Rc<Site>,
+pub(super) struct PathProxy<'a> {
+    pub(super) inquiry: &'a CallExplainer<'a>,
+    pub(super) site: &'a Rc<MeshSite>,
     pub(super) proxy: &'a Resource,
-    pub(super) configuration: &'a Configuration,
+    pub(super) config: &'a ProxyConfig,
     pub(super) inbound: Option<&'a Inbound>,
     /// The number of proxies before it.
     pub(super) number: usize,
@@ -44,9 +48,6 @@ pub(super) struct Hop<'a> {
     /// have connected.
     pub(super) is_planned: bool,
 }
-
-/// An endpoint with the metadata that selects it and its transport socket.
-type Endpoint<'a> = (CallEndpoint, &'a Value);
 
 /// Adds a decision to an equal one, or else to the list.
 pub(super) fn combine(all: &mut Vec<PermissionDecision>, new: PermissionDecision) {
@@ -65,63 +66,62 @@ pub(super) fn combine(all: &mut Vec<PermissionDecision>, new: PermissionDecision
     }
 }
 
-/// Whether a `CommonTlsContext` accepts a certificate with these names.
-fn accepts(context: &Value, names: &[String]) -> bool {
-    let matchers = &context["combinedValidationContext"]["defaultValidationContext"]["matchTypedSubjectAltNames"];
-    matchers.is_null()
-        || matchers.items().iter().any(|wanted| {
-            names
-                .iter()
-                .any(|name| string(&wanted["matcher"], name) == Some(true))
-        })
-}
-
-fn has_all(tags: &Value, wanted: &Value) -> bool {
-    wanted
-        .entries()
-        .all(|(tag, value)| tags[tag.as_str()] == *value)
-}
-
-fn endpoints(assignment: &Value) -> Vec<Endpoint<'_>> {
-    let mut all = Vec::new();
-    for locality in assignment["endpoints"].items() {
-        for endpoint in locality["lbEndpoints"].items() {
-            let zone = text(&locality["locality"]["zone"]).unwrap_or_default();
-            let priority = locality["priority"].number();
-            let address = route::address(&endpoint["endpoint"]["address"]);
-            all.push((
-                CallEndpoint {
-                    address,
-                    zone,
-                    priority,
-                    proxy: None,
-                },
-                &endpoint["metadata"]["filterMetadata"],
-            ));
-        }
-    }
-    all
-}
-
-fn is_last_resort((_, metadata): &Endpoint<'_>) -> bool {
-    metadata[ikada_envoy::LAST_RESORT_METADATA].is_object()
+/// Whether one side of a handshake accepts a certificate with these names.
+fn accepts(tls: &TlsSettings, names: &[String]) -> bool {
+    tls.peer_names.is_empty()
+        || tls
+            .peer_names
+            .iter()
+            .any(|wanted| names.iter().any(|name| wanted.matches(name) == Some(true)))
 }
 
 /// The endpoints that can get calls, the preferred ones first: those of the subset, unless it is
 /// empty.
-fn in_use<'a, 'e>(all: &'a [Endpoint<'e>], subset: &Value) -> Vec<&'a Endpoint<'e>> {
-    let mut chosen: Vec<&Endpoint<'e>> = all
-        .iter()
-        .filter(|(_, metadata)| has_all(&metadata["envoy.lb"], subset))
-        .collect();
+fn in_use<'a>(all: &'a [EndpointView], subset: &MetadataTags) -> Vec<&'a EndpointView> {
+    let mut chosen = Vec::from_iter(all.iter().filter(|it| it.is_in(subset)));
     if chosen.is_empty() {
         chosen.extend(all);
     }
-    chosen.sort_by_key(|(endpoint, _)| endpoint.priority);
+    chosen.sort_by_key(|endpoint| endpoint.priority);
     chosen
 }
 
-impl Hop<'_> {
+/// The call that a listener hands to a cluster.
+fn passed_on(
+    received: &ProxiedCall,
+    entered: &ListenerMatch<'_>,
+    cluster: &ClusterView,
+    request: &Request,
+) -> ProxiedCall {
+    let timeouts = entered
+        .route
+        .iter()
+        .flat_map(|route| [&route.timeout, &route.per_try_timeout])
+        .filter_map(|timeout| seconds(timeout.as_ref()?));
+
+    ProxiedCall {
+        request: request.clone(),
+        tls: if entered.terminates_tls() {
+            None
+        } else {
+            received.tls.clone()
+        },
+        is_http: received.is_http || entered.is_http,
+        is_http2: if entered.is_http {
+            cluster.is_http2
+        } else {
+            received.is_http2
+        },
+        time_limit: timeouts.chain(received.time_limit).reduce(f64::min),
+    }
+}
+
+impl PathProxy<'_> {
+    pub(super) fn is_gateway(&self) -> bool {
+        let dataplane = self.proxy.view::<Dataplane>();
+        dataplane.is_some_and(Dataplane::is_builtin_gateway)
+    }
+
     fn unknown(&self, reason: String) -> PermissionDecision {
         plain(self.proxy, Verdict::Unknown, reason)
     }
@@ -130,35 +130,35 @@ impl Hop<'_> {
     /// answer for it.
     fn stopped(
         &self,
-        stop: Stop,
+        stop: CallStop,
         proxied: &ProxiedCall,
-        passage: &Passage<'_>,
+        entered: &ListenerMatch<'_>,
     ) -> PermissionDecision {
         let closed = proxied.is_http.then_some(503);
         let (decision, status, location) = match stop {
-            Stop::Unknown(reason) => return self.unknown(reason),
-            Stop::Permission if passage.permission.verdict != Verdict::Denied => {
-                return self.permission(proxied, passage);
+            CallStop::Unknown(reason) => return self.unknown(reason),
+            CallStop::Permission if entered.permission.verdict != Verdict::Denied => {
+                return self.permission(proxied, entered);
             }
-            Stop::Permission => (
-                self.permission(proxied, passage),
-                if passage.is_http { Some(403) } else { closed },
+            CallStop::Permission => (
+                self.permission(proxied, entered),
+                if entered.is_http { Some(403) } else { closed },
                 None,
             ),
-            Stop::NoCertificate => (
+            CallStop::NoCertificate => (
                 plain(self.proxy, Verdict::Denied, NO_CERTIFICATE.to_owned()),
                 closed,
                 None,
             ),
-            Stop::Refused { status, reason } => {
+            CallStop::Refused { status, reason } => {
                 (plain(self.proxy, Verdict::Denied, reason), status, None)
             }
-            Stop::Closed(reason) => (
+            CallStop::Closed(reason) => (
                 plain(self.proxy, Verdict::Unreachable, reason),
                 closed,
                 None,
             ),
-            Stop::Answer {
+            CallStop::Answer {
                 status,
                 location,
                 reason,
@@ -178,14 +178,14 @@ impl Hop<'_> {
         }
     }
 
-    fn permission(&self, proxied: &ProxiedCall, passage: &Passage<'_>) -> PermissionDecision {
+    fn permission(&self, proxied: &ProxiedCall, entered: &ListenerMatch<'_>) -> PermissionDecision {
         permission::explained(
             &self.site.zone,
             self.proxy,
             self.inbound,
-            passage.chain,
-            passage.permission,
-            passage.caller(proxied),
+            entered.terminates_tls(),
+            entered.permission,
+            entered.caller(proxied),
         )
     }
 
@@ -194,26 +194,30 @@ impl Hop<'_> {
     pub(super) fn leave(
         &self,
         proxied: &ProxiedCall,
-        mut passage: Passage<'_>,
-        upstreams: Result<Vec<Upstream>, Stop>,
+        mut entered: ListenerMatch<'_>,
+        upstreams: Result<Vec<UpstreamCluster>, CallStop>,
     ) -> (Vec<CallBackend>, Vec<PermissionDecision>) {
         let mut backends = Vec::new();
         let mut decisions = Vec::new();
         match upstreams {
-            Err(stop) => decisions.push(self.stopped(stop, proxied, &passage)),
+            Err(stop) => decisions.push(self.stopped(stop, proxied, &entered)),
             Ok(all) => {
                 for upstream in all {
-                    passage.used.extend(
+                    entered.used.extend(
                         [type_urls::CLUSTER, type_urls::ENDPOINT]
                             .map(|type_url| (type_url, upstream.cluster.clone())),
                     );
-                    backends.push(self.forward(proxied, &passage, upstream, &mut decisions));
+                    backends.push(self.describe(&upstream));
+                    for end in self.forward(proxied, &entered, &upstream) {
+                        combine(&mut decisions, end);
+                    }
                 }
             }
         }
-        for fault in std::mem::take(&mut passage.faults) {
-            combine(&mut decisions, self.stopped(fault, proxied, &passage));
+        for fault in std::mem::take(&mut entered.faults) {
+            combine(&mut decisions, self.stopped(fault, proxied, &entered));
         }
+
         let mut health = self.inquiry.health(self.site, self.proxy);
         if health == Ok(ProxyHealth::NeverConnected) && !self.is_planned {
             health = Err(ProxyHealth::NeverConnected.status().reason);
@@ -231,10 +235,8 @@ impl Hop<'_> {
             (!self.inquiry.is_survey).then(doubt).flatten()
         };
         let health = health.and_then(|_| of_zone().map_or(Ok(()), Err));
-        if let Some(reason) = self
-            .site
-            .patch_of(self.proxy, self.configuration, &passage.used)
-        {
+
+        if let Some(reason) = self.site.patch_of(self.proxy, self.config, &entered.used) {
             decisions = vec![self.unknown(reason)];
         } else if let Err(doubt) = health {
             for decision in decisions
@@ -250,6 +252,7 @@ impl Hop<'_> {
                 decision.reason = reason;
             }
         }
+
         if let Some(note) = self.note_about_translations() {
             for decision in decisions.iter_mut().filter(|it| !it.reason.contains(&note)) {
                 decision.reason.push_str(&note);
@@ -258,192 +261,163 @@ impl Hop<'_> {
         (backends, decisions)
     }
 
-    /// Sends a call to each endpoint of a cluster.
+    /// Whether the endpoints of a cluster come by EDS. Only those can be proxies of the mesh.
+    fn uses_eds(&self, cluster: &str) -> bool {
+        self.config.get(type_urls::ENDPOINT, cluster).is_some()
+    }
+
+    fn describe(&self, upstream: &UpstreamCluster) -> CallBackend {
+        let zone = &self.site.zone;
+        let name = &upstream.cluster;
+        let all = self.config.endpoints(name).unwrap_or_default();
+        let ports = self.uses_eds(name).then(|| PortIndex::of(self.site));
+
+        let listed = all.iter().take(MAX_LISTED).map(|endpoint| {
+            let address = endpoint.address();
+            let port = ports.as_ref().and_then(|it| it.by_address.get(&address));
+            CallEndpoint {
+                address: zone.shown_address(&address),
+                zone: endpoint.zone.clone(),
+                priority: endpoint.priority.into(),
+                proxy: port.map(|port| ResourceId::from(zone.shown_key(&port.proxy.key))),
+            }
+        });
+
+        let cluster = self.config.cluster(name).ok();
+        CallBackend {
+            cluster: name.clone(),
+            weight: upstream.weight,
+            connect_timeout: cluster.and_then(|it| it.connect_timeout.clone()),
+            total_endpoints: all.len(),
+            endpoints: listed.collect(),
+        }
+    }
+
+    /// All ways in which a call through a cluster can end.
     fn forward(
         &self,
         received: &ProxiedCall,
-        passage: &Passage<'_>,
-        upstream: Upstream,
-        decisions: &mut Vec<PermissionDecision>,
-    ) -> CallBackend {
-        let Upstream {
-            cluster: name,
-            weight,
-            request,
-            subset,
-            status_if_missing,
-        } = upstream;
+        entered: &ListenerMatch<'_>,
+        upstream: &UpstreamCluster,
+    ) -> Vec<PermissionDecision> {
         let fails = |status: u16, reason: &str| {
-            let stop = if passage.is_http {
-                Stop::answer(status, reason)
+            let stop = if entered.is_http {
+                CallStop::answer(status, reason)
             } else {
-                Stop::Closed(format!("{reason}, so the connection is closed."))
+                CallStop::Closed(format!("{reason}, so the connection is closed."))
             };
-            self.stopped(stop, received, passage)
+            vec![self.stopped(stop, received, entered)]
         };
-        let mut backend = CallBackend {
-            cluster: name,
-            weight,
-            connect_timeout: None,
-            total_endpoints: 0,
-            endpoints: Vec::new(),
-        };
-        let Some(cluster) = self
-            .configuration
-            .read(type_urls::CLUSTER, &backend.cluster)
-        else {
-            combine(
-                decisions,
-                fails(status_if_missing, "A backend of the route does not exist"),
-            );
-            return backend;
-        };
-        let separate = self
-            .configuration
-            .read(type_urls::ENDPOINT, &backend.cluster);
-        let assignment = separate.as_deref().unwrap_or(&cluster["loadAssignment"]);
-        let all = endpoints(assignment);
-        let zone = &self.site.zone;
-        let listed = all.iter().take(MAX_LISTED).map(|(endpoint, _)| {
-            let port = self
-                .site
-                .ports()
-                .get(&endpoint.address)
-                .filter(|_| separate.is_some());
-            CallEndpoint {
-                address: zone.shown_address(&endpoint.address),
-                proxy: port.map(|port| ResourceId::from(zone.shown_key(&port.proxy.key))),
-                ..endpoint.clone()
-            }
-        });
-        backend.connect_timeout = text(&cluster["connectTimeout"]);
-        backend.total_endpoints = all.len();
-        backend.endpoints = listed.collect();
 
-        let options = &cluster["typedExtensionProtocolOptions"]["envoy.extensions.upstreams.http.v3.HttpProtocolOptions"];
-        let timeouts = passage
-            .route
-            .iter()
-            .flat_map(|route| [&route.timeout, &route.per_try_timeout])
-            .flatten();
-        let sent = ProxiedCall {
-            request,
-            tls: received
-                .tls
-                .clone()
-                .filter(|_| passage.chain.get("transportSocket").is_none()),
-            is_http: received.is_http || passage.is_http,
-            is_http2: if passage.is_http {
-                options["explicitHttpConfig"]["http2ProtocolOptions"].is_object()
-            } else {
-                received.is_http2
-            },
-            time_limit: timeouts
-                .filter_map(|timeout| seconds(timeout))
-                .chain(received.time_limit)
-                .reduce(f64::min),
+        let name = &upstream.cluster;
+        let (cluster, all) = match (self.config.cluster(name), self.config.endpoints(name)) {
+            (Ok(cluster), Ok(all)) => (cluster, all),
+            (Err(ReadError::Missing), _) => {
+                let reason = "A backend of the route does not exist";
+                return fails(upstream.status_if_missing, reason);
+            }
+            _ => return vec![self.stopped(CallStop::too_large(), received, entered)],
         };
-        let direct = &cluster["metadata"]["filterMetadata"][DIRECT_BACKEND_METADATA];
-        if assignment.is_null() {
-            combine(
-                decisions,
-                self.stopped(Stop::too_large(), received, passage),
-            );
-        } else if all.is_empty() {
-            let missing = match direct {
-                Value::Null => zone_proxies::missing(self, &backend.cluster),
-                direct => text(&direct["flaw"]),
+
+        if all.is_empty() {
+            let reason = if cluster.is_direct {
+                cluster.direct_flaw.clone()
+            } else {
+                zone_proxies::missing(self, name)
             };
-            let reason = missing
-                .as_deref()
-                .unwrap_or("The destination has no healthy endpoint");
-            combine(decisions, fails(503, reason));
-        } else if all.iter().all(is_last_resort) {
-            let reason = "The destination has no healthy endpoint, only last resorts";
-            combine(decisions, fails(503, reason));
-        } else if direct.is_object() {
-            for (endpoint, _) in &all {
-                let ends = self.call_directly(endpoint, &cluster, passage, &sent);
-                ends.into_iter().for_each(|end| combine(decisions, end));
-            }
-        } else if separate.is_none() {
-            combine(decisions, self.delivered(received, passage, &sent));
-        } else {
-            let identities = self.site.zone.identities(self.proxy);
-            let mut ends = Vec::new();
-            let chosen = in_use(&all, &subset);
-            let best = chosen.first().map(|(endpoint, _)| endpoint.priority);
-            for (endpoint, metadata) in chosen {
-                if self.inquiry.is_late() {
-                    combine(decisions, self.unknown(TOO_LATE.to_owned()));
-                    break;
-                }
-                let matching = cluster["transportSocketMatches"]
-                    .items()
-                    .iter()
-                    .find(|of| has_all(&metadata["envoy.transport_socket_match"], &of["match"]));
-                let own = matching
-                    .unwrap_or(&*cluster)
-                    .get("transportSocket")
-                    .map(|socket| &socket["typedConfig"])
-                    .map(|context| Tls {
-                        server_name: text(&context["sni"]).unwrap_or_default(),
-                        identities: identities.clone(),
-                        context: context["commonTlsContext"].clone(),
-                    });
-                let proxied = ProxiedCall {
-                    tls: own.or_else(|| sent.tls.clone()),
-                    ..sent.clone()
-                };
-                let is_standby = Some(endpoint.priority) != best;
-                if self.inquiry.is_survey && is_standby {
-                    break;
-                }
-                let found = self.connect(endpoint, &proxied);
-                let is_taken = found.iter().any(|end| end.verdict != Verdict::Unreachable);
-                if self.inquiry.is_survey && is_taken {
-                    ends = found;
-                    break;
-                }
-                for mut end in found {
-                    end.standby |= is_standby;
-                    combine(&mut ends, end);
-                }
-            }
-            ends.into_iter().for_each(|end| combine(decisions, end));
+            return fails(503, reason.as_deref().unwrap_or(NO_ENDPOINT));
         }
-        backend
+        if all.iter().all(|endpoint| endpoint.is_last_resort) {
+            return fails(503, &format!("{NO_ENDPOINT}, only last resorts"));
+        }
+
+        let sent = passed_on(received, entered, cluster, &upstream.request);
+        if cluster.is_direct {
+            all.iter()
+                .flat_map(|it| self.call_directly(it, cluster, entered, &sent))
+                .collect()
+        } else if self.uses_eds(name) {
+            self.call_proxies(cluster, &in_use(all, &upstream.subset), &sent)
+        } else {
+            vec![self.delivered(received, entered, &sent)]
+        }
+    }
+
+    /// Sends a call to each of these endpoints, which are ordered by priority.
+    fn call_proxies(
+        &self,
+        cluster: &ClusterView,
+        endpoints: &[&EndpointView],
+        sent: &ProxiedCall,
+    ) -> Vec<PermissionDecision> {
+        let identities = self.site.zone.identities(self.proxy);
+        let mut ends = Vec::new();
+
+        for endpoint in endpoints {
+            if self.inquiry.is_late() {
+                ends.insert(0, self.unknown(TOO_LATE.to_owned()));
+                break;
+            }
+            let is_standby = endpoint.priority != endpoints[0].priority;
+            if self.inquiry.is_survey && is_standby {
+                break;
+            }
+
+            let mut proxied = sent.clone();
+            if let Some(settings) = cluster.tls_for(endpoint) {
+                proxied.tls = Some(ClientTls {
+                    settings: settings.clone(),
+                    identities: identities.clone(),
+                });
+            }
+
+            let found = self.connect(endpoint, &proxied);
+            let is_taken = found.iter().any(|end| end.verdict != Verdict::Unreachable);
+            if self.inquiry.is_survey && is_taken {
+                return found;
+            }
+            for mut end in found {
+                end.standby |= is_standby;
+                combine(&mut ends, end);
+            }
+        }
+        ends
     }
 
     /// All ways in which a gateway's call to an endpoint of a direct backend can end. A sidecar at
     /// that address sees a client outside of the mesh.
     fn call_directly(
         &self,
-        endpoint: &CallEndpoint,
-        cluster: &Value,
-        passage: &Passage<'_>,
+        endpoint: &EndpointView,
+        cluster: &ClusterView,
+        entered: &ListenerMatch<'_>,
         sent: &ProxiedCall,
     ) -> Vec<PermissionDecision> {
         if self.inquiry.is_late() {
             return vec![self.unknown(TOO_LATE.to_owned())];
         }
-        let tls = cluster.get("transportSocket").map(|socket| Tls {
-            server_name: text(&socket["typedConfig"]["sni"]).unwrap_or_default(),
+
+        let tls = cluster.tls.as_ref().map(|tls| ClientTls {
+            settings: TlsSettings {
+                server_name: tls.server_name.clone(),
+                ..TlsSettings::default()
+            },
             identities: Vec::new(),
-            context: Value::Null,
         });
         let sent = ProxiedCall {
             tls,
             ..sent.clone()
         };
-        let mut ends = if self.site.ports().contains_key(&endpoint.address) {
-            let outsider = Hop {
+
+        let ports = PortIndex::of(self.site);
+        let mut ends = if ports.by_address.contains_key(&endpoint.address()) {
+            let outsider = PathProxy {
                 has_identity: false,
                 ..*self
             };
             outsider.connect(endpoint, &sent)
         } else {
-            vec![self.delivered(&sent, passage, &sent)]
+            vec![self.delivered(&sent, entered, &sent)]
         };
         for end in &mut ends {
             if sent.tls.is_some() && end.verdict == Verdict::Allowed {
@@ -461,17 +435,17 @@ impl Hop<'_> {
     fn delivered(
         &self,
         received: &ProxiedCall,
-        passage: &Passage<'_>,
+        entered: &ListenerMatch<'_>,
         sent: &ProxiedCall,
     ) -> PermissionDecision {
-        if self.inbound.is_some() && sent.is_http2 && !passage.is_http {
+        if self.inbound.is_some() && sent.is_http2 && !entered.is_http {
             return self.unknown(
                 "The client's proxy speaks HTTP/2, and the inbound passes it on as TCP. Set the \
                  inbound's protocol."
                     .to_owned(),
             );
         }
-        let timeout = passage
+        let timeout = entered
             .route
             .as_ref()
             .and_then(|route| route.timeout.clone())
@@ -498,24 +472,26 @@ impl Hop<'_> {
         let decision = if self.number == 0 {
             direct()
         } else {
-            self.permission(received, passage)
+            self.permission(received, entered)
         };
         let limits = self
             .inbound
-            .map(|inbound| sources::rate_limits(self.site, self.proxy, inbound, passage))
+            .and_then(|inbound| sources::rate_limits(self.site, self.proxy, inbound, entered))
             .unwrap_or_default();
         PermissionDecision {
             end,
-            reason: format!("{}{}{limits}", decision.reason, passage.remark),
+            reason: format!("{}{}{limits}", decision.reason, entered.remark),
             ..decision
         }
     }
 
     /// Finds the proxy behind an endpoint. That of another zone is its ingress, which only a global
     /// knows.
-    fn locate(&self, endpoint: &CallEndpoint) -> Result<(Rc<Site>, Port), String> {
+    fn locate(&self, endpoint: &EndpointView) -> Result<(Rc<MeshSite>, ProxyPort), String> {
         let here = self.site.zone.name();
-        let found = self.site.ports().get(&endpoint.address);
+        let address = endpoint.address();
+        let ports = PortIndex::of(self.site);
+        let found = ports.by_address.get(&address);
         let zone = match found.map(|port| (port, port.other_zone(here))) {
             Some((port, None)) => return Ok((Rc::clone(self.site), port.clone())),
             Some((_, Some(zone))) => zone,
@@ -524,7 +500,7 @@ impl Hop<'_> {
                 return Err(format!(
                     "No inbound of this mesh has the address {}. It may be a gateway of another \
                      mesh.",
-                    endpoint.address
+                    address
                 ));
             }
         };
@@ -534,19 +510,13 @@ impl Hop<'_> {
             ));
         }
         let site = self.inquiry.site(zone, &self.site.mesh);
-        let ingresses = site
-            .ports()
-            .iter()
-            .filter(|(_, port)| port.is_ingress && port.other_zone(zone).is_none());
-        let port = ingresses
-            .min_by_key(|(address, _)| **address != endpoint.address)
-            .map(|(_, port)| port.clone());
+        let port = PortIndex::of(&site).ingress(&address).cloned();
         port.map(|port| (Rc::clone(&site), port))
             .ok_or_else(|| format!("Zone {zone} decides, and has synced no ingress."))
     }
 
     /// All ways in which a call to an endpoint can end.
-    fn connect(&self, endpoint: &CallEndpoint, proxied: &ProxiedCall) -> Vec<PermissionDecision> {
+    fn connect(&self, endpoint: &EndpointView, proxied: &ProxiedCall) -> Vec<PermissionDecision> {
         let (site, port) = match self.locate(endpoint) {
             Ok(_) if self.number >= MAX_HOPS => {
                 return vec![
@@ -561,8 +531,9 @@ impl Hop<'_> {
                 }];
             }
         };
-        let configuration = match site.configuration(&port.proxy) {
-            Ok(configuration) => configuration,
+
+        let config = match site.own_config(&port.proxy) {
+            Ok(config) => config,
             Err(e) => {
                 return vec![plain(
                     &port.proxy,
@@ -571,17 +542,18 @@ impl Hop<'_> {
                 )];
             }
         };
-        let next = Hop {
+        let next = PathProxy {
             inquiry: self.inquiry,
             site: &site,
             proxy: &port.proxy,
-            configuration: &configuration,
+            config: &config,
             inbound: port.inbound(),
             number: self.number + 1,
             has_identity: self.has_identity,
             is_planned: self.is_planned,
         };
-        let Some(listener) = configuration.listener_of(&port) else {
+
+        let Some(listener) = port.listener(&config) else {
             let reason = format!("The proxy has no listener on port {}.", port.number);
             let end = CallEnd {
                 status: proxied.is_http.then_some(503),
@@ -592,46 +564,47 @@ impl Hop<'_> {
                 ..plain(&port.proxy, Verdict::Unreachable, reason)
             })];
         };
-        let (passage, upstreams) = Passage::of(&configuration, &listener, proxied, |chain| {
-            next.handshake(chain, proxied)
-        });
-        next.leave(proxied, passage, upstreams).1
+        let (entered, upstreams) = ListenerMatch::of(&next, listener, proxied);
+        next.leave(proxied, entered, upstreams).1
     }
 
     /// Why a listener or route that was not found may exist all the same, or may be missing only
     /// because of a patch.
     pub(super) fn doubt_about_listeners(&self) -> Option<PermissionDecision> {
-        if self.configuration.has_unreadable() {
+        if self.config.has_unreadable() {
             return Some(self.unknown("A listener of the proxy is too large to read.".to_owned()));
         }
-        let unpatched = self.site.unpatched(self.proxy)?;
-        let removed = unpatched.resources.iter().filter(|resource| {
-            self.configuration
-                .get(resource.type_url, &resource.name)
-                .is_none()
-        });
-        let all = listeners(&self.configuration.resources).chain(removed);
+
+        let unpatched = self.site.unpatched(self.proxy, None)?;
+        let patched = self.site.config(self.proxy, None).ok()?;
+        let removed = unpatched
+            .resources()
+            .iter()
+            .filter(|it| patched.get(it.type_url, &it.name).is_none());
+        let all = listeners(patched.resources()).chain(removed);
         let names: Vec<_> = all
             .map(|resource| (resource.type_url, resource.name.to_string()))
             .collect();
         self.site
-            .patch_of(self.proxy, self.configuration, &names)
+            .patch_of(self.proxy, &patched, &names)
             .map(|reason| self.unknown(reason))
     }
 
     /// Checks that both sides use TLS or neither does, and that each accepts the other's
-    /// certificate.
-    fn handshake(&self, chain: &Value, proxied: &ProxiedCall) -> Result<(), Stop> {
+    /// certificate. The handshake of a client outside of the mesh is not known.
+    pub(super) fn handshake(
+        &self,
+        chain: &ChainView,
+        proxied: &ProxiedCall,
+    ) -> Result<(), CallStop> {
+        if self.number == 0 {
+            return Ok(());
+        }
+
         let own = self.site.zone.identities(self.proxy);
-        let mut filters = chain["filters"].items().iter();
-        let expects_http = filters.any(|filter| filter["typedConfig"]["httpFilters"].is_array());
-        let reason = match (
-            chain
-                .get("transportSocket")
-                .map(|socket| &socket["typedConfig"]["commonTlsContext"]),
-            &proxied.tls,
-        ) {
-            (Some(_), _) if !self.has_identity => return Err(Stop::NoCertificate),
+        let expects_http = chain.manager().is_some();
+        let reason = match (&chain.tls, &proxied.tls) {
+            (Some(_), _) if !self.has_identity => return Err(CallStop::NoCertificate),
             (None, Some(_)) if !self.has_identity && expects_http => {
                 "The gateway uses TLS, and the inbound expects HTTP. Set its protocol to tcp."
             }
@@ -642,7 +615,7 @@ impl Hop<'_> {
                 "The service requires mTLS, and the client's cluster does not use it."
             }
             (Some(_), Some(tls))
-                if self.proxy.kind() == Kind::Dataplane && !accepts(&tls.context, &own) =>
+                if self.proxy.kind() == Kind::Dataplane && !accepts(&tls.settings, &own) =>
             {
                 "The client's proxy does not accept the names in the server's certificate."
             }
@@ -651,6 +624,6 @@ impl Hop<'_> {
             }
             _ => return Ok(()),
         };
-        Err(Stop::Closed(reason.to_owned()))
+        Err(CallStop::Closed(reason.to_owned()))
     }
 }

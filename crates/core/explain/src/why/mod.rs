@@ -3,38 +3,42 @@
 //! The call is followed through the generated configuration of each proxy on its way, as Envoy
 //! would handle it. `chain` evaluates one listener, and `journey` goes from proxy to proxy. The
 //! oracle in `tests/explain/oracle` compares the answers with real Envoys.
+//!
+//! The client is generated with only the outbounds that `outbound` finds for the question, and each
+//! later proxy with none.
 
 mod chain;
 mod doubts;
 mod journey;
 mod namesakes;
 pub(crate) mod opa;
+pub(crate) mod outbound;
 pub(crate) mod outcome;
+mod ports;
 mod search;
-mod site;
 mod sources;
 mod zone_proxies;
 
 use crate::{
     Explainer, Request,
-    permission::{self, plain, port_of},
+    permission::{self, plain},
     rbac::Caller,
-    route,
-    zone::{Zone, listeners},
+    reader::{ListenerView, ProxyConfig},
+    site::MeshSite,
+    zone::Zone,
 };
-use chain::{Passage, ProxiedCall};
+use chain::{ListenerMatch, ProxiedCall};
 use ikada_api_types::explain::{CallPath, PermissionDecision, Verdict, Why};
 use ikada_envoy::GenerateError;
 use ikada_health::ProxyHealth;
 use ikada_model::{
-    Dataplane, JsonExt, Kind, Kri, MeshService, Resource, dataplane::Inbound, labels::TAG_SERVICE,
+    Dataplane, Kind, Kri, MeshService, Resource, dataplane::Inbound, labels::WORKLOAD,
 };
 use ikada_policy::resource::ports;
 use ikada_world::World;
-use journey::{Hop, MAX_LISTED, combine};
-use serde_json::Value;
-use site::Site;
-use sources::Tracer;
+use journey::{MAX_LISTED, PathProxy, combine};
+use outbound::{OutboundTarget, resources_named, services_leading_to, services_named};
+use sources::SettingTracer;
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
@@ -140,39 +144,30 @@ impl WhyError {
     }
 }
 
-/// What an outbound of the client leads to.
-struct Outbound {
-    /// The destination, unless it is known only by its `kuma.io/service` tag.
-    kri: Option<Kri>,
-    /// The value of that tag.
-    service: String,
-}
-
-/// Something for each zone and mesh.
-type BySite<T> = RefCell<BTreeMap<(String, String), Rc<T>>>;
-
 /// Answers questions about one world, and caches the configurations that it generates for them.
-pub struct Inquiry<'a> {
+pub struct CallExplainer<'a> {
     explainer: &'a Explainer,
     /// All resources of this control plane.
     world: &'a World,
     /// When the current question was asked.
     started: Cell<Instant>,
-    sites: BySite<Site>,
-    tracers: BySite<Tracer>,
+    /// These are keyed by zone and mesh.
+    sites: RefCell<BTreeMap<(String, String), Rc<MeshSite>>>,
+    last_tracer: Cell<Option<Rc<SettingTracer>>>,
     /// The proxies on the way of the current call that have never connected.
     never_connected: RefCell<BTreeSet<String>>,
     /// Only whether calls get through is of interest, as [`outcome`] describes.
     is_survey: bool,
 }
 
-struct Investigation<'a> {
+/// A question whose client has been found and generated.
+struct ClientQuestion<'a> {
     question: &'a Question,
     /// The request of the question, as a client sends it.
     request: &'a Request,
     identities: &'a [String],
     /// The client.
-    hop: Hop<'a>,
+    hop: PathProxy<'a>,
 }
 
 impl Explainer {
@@ -182,14 +177,14 @@ impl Explainer {
     }
 
     /// Prepares to follow several calls.
-    pub fn inquiry<'a>(&'a self, world: &'a World) -> Inquiry<'a> {
-        let (sites, tracers, never_connected) = Default::default();
-        Inquiry {
+    pub fn inquiry<'a>(&'a self, world: &'a World) -> CallExplainer<'a> {
+        let (sites, last_tracer, never_connected) = Default::default();
+        CallExplainer {
             explainer: self,
             world,
             started: Cell::new(Instant::now()),
             sites,
-            tracers,
+            last_tracer,
             never_connected,
             is_survey: false,
         }
@@ -204,7 +199,7 @@ impl Explainer {
         question: &Question,
     ) -> Result<Why, WhyError> {
         let inquiry = self.inquiry(world);
-        let site = Site::new(Rc::clone(zone), &question.mesh);
+        let site = MeshSite::new(Rc::clone(zone), &question.mesh);
         inquiry.sites.borrow_mut().insert(
             (zone.name().to_owned(), question.mesh.clone()),
             Rc::new(site),
@@ -213,35 +208,40 @@ impl Explainer {
     }
 
     fn client<'w>(&self, world: &'w World, question: &Question) -> Option<&'w Arc<Resource>> {
-        let all = || {
-            world
-                .list_in(Kind::Dataplane, &question.mesh)
-                .filter(|r| question.zone.is_empty() || self.zone_of(r) == question.zone)
-        };
-        let by_name = all()
-            .find(|r| r.name() == question.client)
-            .or_else(|| all().find(|r| r.display_name() == question.client));
-        let instances = || {
-            all().filter(|r| {
-                r.view::<Dataplane>()
-                    .is_some_and(|d| d.identities(&r.labels).contains(&question.client))
-            })
-        };
-        let health = |proxy: &Resource| {
-            self.reliable(world, (self.zone_of(proxy), &question.mesh), world, proxy)
-        };
+        let Question {
+            mesh, client, zone, ..
+        } = question;
+        let is_in_zone = |it: &&Arc<Resource>| zone.is_empty() || self.zone_of(it) == zone;
+
+        let by_name = world.find(Kind::Dataplane, mesh, client).filter(is_in_zone);
+        let displayed = world.with_display_name(Kind::Dataplane, mesh, client);
+        if let Some(named) = by_name.or(displayed.filter(is_in_zone).min_by_key(|it| it.name())) {
+            return Some(named);
+        }
+
+        let workload = [(WORKLOAD.to_owned(), client.clone())].into();
+        let instances = world
+            .dataplanes_of_service(mesh, client)
+            .chain(world.dataplanes_with_labels(mesh, &workload))
+            .filter(is_in_zone)
+            .filter(|it| {
+                it.view::<Dataplane>()
+                    .is_some_and(|spec| spec.identities(&it.labels).contains(client))
+            });
+
         // The call is taken as planned only if no instance has ever connected.
-        by_name.or_else(|| {
-            instances().min_by_key(|proxy| match health(proxy) {
+        instances.min_by_key(|proxy| {
+            let rank = match self.reliable(world, (self.zone_of(proxy), mesh), world, proxy) {
                 Ok(health) if health.is_connected() => 0,
                 Err(_) => 1,
                 Ok(_) => 2,
-            })
+            };
+            (rank, proxy.name())
         })
     }
 }
 
-impl Inquiry<'_> {
+impl CallExplainer<'_> {
     /// Follows a call from a client to a service.
     pub fn why(&self, question: &Question) -> Result<Why, WhyError> {
         self.started.set(Instant::now());
@@ -274,27 +274,31 @@ impl Inquiry<'_> {
             .world
             .get(&self.explainer.key_in_zone(stored))
             .ok_or_else(|| question.no_client())?;
-        let configuration = site.configuration(client)?;
+        let services = services_named(&site, &question.service);
+        let config = site.config(client, Some(&services))?;
+
         let identities = site.zone.identities(client);
         let request = question.request.as_sent();
         let has_identity = !identities.is_empty();
         let is_planned = !self
             .health(&site, client)
             .is_ok_and(|health| health.is_connected());
-        let hop = Hop {
+        let hop = PathProxy {
             inquiry: self,
             site: &site,
             proxy: client,
-            configuration: &configuration,
+            config: &config,
             inbound: None,
             number: 0,
             has_identity,
             is_planned,
         };
-        let calls = Investigation {
+
+        let calls = ClientQuestion {
             question,
             request: &request,
             identities: &identities,
+
             hop,
         }
         .calls()?;
@@ -306,7 +310,7 @@ impl Inquiry<'_> {
         })
     }
 
-    fn health(&self, site: &Site, proxy: &Resource) -> Result<ProxyHealth, String> {
+    fn health(&self, site: &MeshSite, proxy: &Resource) -> Result<ProxyHealth, String> {
         if self.is_survey {
             return Ok(ProxyHealth::Healthy);
         }
@@ -322,9 +326,9 @@ impl Inquiry<'_> {
         self.started.get().elapsed() >= self.explainer.time_limit
     }
 
-    fn site(&self, zone: &str, mesh: &str) -> Rc<Site> {
+    fn site(&self, zone: &str, mesh: &str) -> Rc<MeshSite> {
         let new = || {
-            Rc::new(Site::new(
+            Rc::new(MeshSite::new(
                 Rc::new(self.explainer.zone(self.world, zone)),
                 mesh,
             ))
@@ -336,36 +340,25 @@ impl Inquiry<'_> {
                 .or_insert_with(new),
         )
     }
-
-    fn tracer(&self, site: &Site) -> Rc<Tracer> {
-        Rc::clone(
-            self.tracers
-                .borrow_mut()
-                .entry((site.zone.name().to_owned(), site.mesh.clone()))
-                .or_insert_with(|| Rc::new(Tracer::new(site))),
-        )
-    }
 }
 
-impl Investigation<'_> {
+impl ClientQuestion<'_> {
     fn calls(&self) -> Result<Vec<CallPath>, WhyError> {
         let proxied = ProxiedCall {
             request: self.request.clone(),
             ..ProxiedCall::default()
         };
         let outbounds = self
-            .outbounds(self.hop.configuration)
+            .outbounds(self.hop.config)
             .into_iter()
             .take(MAX_CALLS + 1);
         let mut calls: Vec<CallPath> = outbounds
-            .map(|(destination, listener)| self.follow(destination, &listener, &proxied))
+            .map(|(destination, listener)| self.follow(destination, listener, &proxied))
             .collect();
         if calls.is_empty() {
-            calls = self.behind_routes();
+            calls = self.indirect_calls()?;
         }
-        if calls.is_empty() {
-            calls.push(self.without_outbound()?);
-        }
+
         if calls.len() > MAX_CALLS || self.hop.inquiry.is_late() {
             calls.truncate(MAX_CALLS);
             let reason = "The answer reached its limit of time or size. Ask about one port, \
@@ -378,122 +371,72 @@ impl Investigation<'_> {
         Ok(calls)
     }
 
-    fn is_gateway(&self) -> bool {
-        self.hop
-            .proxy
-            .view::<Dataplane>()
-            .is_some_and(Dataplane::is_builtin_gateway)
-    }
+    /// The calls of a client that has no outbound for the service.
+    fn indirect_calls(&self) -> Result<Vec<CallPath>, WhyError> {
+        let wider;
+        let mut hop = self.hop;
+        if hop.config.only_services.is_some() && !hop.config.has_unreadable() {
+            let services = services_leading_to(hop.site, hop.proxy, &self.question.service);
+            wider = hop.site.config(hop.proxy, services.as_ref())?;
+            hop.config = &wider;
+        }
 
-    /// What a listener is the outbound of, if it is one.
-    fn outbound(&self, listener: &Value) -> Option<Outbound> {
-        let tags = &listener["metadata"]["filterMetadata"]["io.kuma.tags"];
-        let exists =
-            |kri: &Kri| ikada_policy::find_by_kri(&self.hop.site.zone.world, kri).is_some();
-        let kri = tags["kuma.io/unified-name"]
-            .as_str()
-            .and_then(|name| Kri::parse_existing(name, exists).ok());
-        (listener["trafficDirection"] == "OUTBOUND").then(|| Outbound {
-            kri,
-            service: route::text(&tags[TAG_SERVICE]).unwrap_or_default(),
-        })
+        let question = ClientQuestion { hop, ..*self };
+        let mut calls = question.behind_routes();
+        if calls.is_empty() {
+            calls.push(question.without_outbound()?);
+        }
+        Ok(calls)
     }
 
     /// The listeners of the outbounds to the service, each with a description of its destination.
-    fn outbounds(&self, configuration: &site::Configuration) -> Vec<(String, Rc<Value>)> {
-        let Question {
-            service,
-            port,
-            listener: own_port,
-            ..
-        } = self.question;
-        let named = listeners(&configuration.resources)
-            .filter(|listener| memchr::memmem::find(&listener.bytes, service.as_bytes()).is_some());
-        let found = named
-            .map(|listener| configuration.json(listener))
-            .filter_map(|listener| {
-                let Outbound { kri, service: tag } = self.outbound(&listener)?;
-                let is_named = kri
-                    .as_ref()
-                    .map_or(tag == *service, |kri| self.question.names(kri));
-                let is_on = |port: u32| u64::from(port) == port_of(&listener);
-                let has_port = port.is_none_or(|port| {
-                    is_on(port) || kri.as_ref().is_some_and(|kri| self.port(kri) == Some(port))
-                });
-                let is_wanted = is_named && has_port && own_port.is_none_or(is_on);
-                is_wanted.then(|| {
-                    (
-                        kri.as_ref().map_or(tag, |kri| self.describe(kri)),
-                        Rc::clone(&listener),
-                    )
-                })
+    fn outbounds<'c>(&self, config: &'c ProxyConfig) -> Vec<(String, &'c ListenerView)> {
+        let question = self.question;
+        let world = &self.hop.site.zone.world;
+        let name = question.service.as_bytes();
+
+        let named = config.listeners(|it| memchr::memmem::find(&it.bytes, name).is_some());
+        let found = named.filter_map(|listener| {
+            let target = OutboundTarget::of(world, listener)?;
+            let kri = target.kri.as_ref();
+            let is_named = kri.map_or(target.service == question.service, |it| question.names(it));
+            let has_port = question.port.is_none_or(|port| {
+                port == listener.port
+                    || kri.and_then(|it| outbound::port_of(world, it)) == Some(port)
             });
+            let is_on_port = question.listener.is_none_or(|port| port == listener.port);
+            (is_named && has_port && is_on_port).then(|| (target.description(world), listener))
+        });
         found.collect()
     }
 
-    /// The number of the port that a KRI's section names.
-    fn port(&self, kri: &Kri) -> Option<u32> {
-        let ports = ports(ikada_policy::find_by_kri(
-            &self.hop.site.zone.world,
-            &kri.without_section(),
-        )?);
-        ports
-            .into_iter()
-            .find(|(port, section)| *section == kri.section || port.to_string() == kri.section)
-            .map(|(port, _)| port)
-    }
-
-    fn describe(&self, kri: &Kri) -> String {
-        let zone = if kri.zone.is_empty() {
-            String::new()
-        } else {
-            format!(" in zone {}", kri.zone)
-        };
-        format!(
-            "{} {}:{}{zone}",
-            kri.kind,
-            kri.name,
-            self.port(kri)
-                .map_or(kri.section.clone(), |port| port.to_string())
-        )
-    }
-
     /// Follows a call that arrives at a listener of the client.
-    fn follow(&self, destination: String, listener: &Value, proxied: &ProxiedCall) -> CallPath {
-        let Hop {
-            inquiry,
-            site,
-            proxy,
-            configuration,
-            ..
-        } = self.hop;
-        let (passage, upstreams) = Passage::of(configuration, listener, proxied, |_| Ok(()));
-        let mut route = passage.route.clone();
-        let mut policies = Vec::new();
-        if let Some(route) = &mut route {
-            (route.policy, policies) = sources::policies(
-                site,
-                proxy,
-                (listener, self.outbound(listener).as_ref()),
-                &passage,
-            );
-            inquiry
-                .tracer(site)
-                .complete(site, route, proxy, listener, proxied);
-        }
-        let server = &passage.chain["transportSocket"]["typedConfig"];
-        let cas = &server["commonTlsContext"]["validationContextSdsSecretConfig"]["name"];
-        let needs_certificate = server["requireClientCertificate"] == true
-            && cas
-                .as_str()
-                .is_some_and(|name| name.starts_with(ikada_envoy::CLIENT_CA_PREFIX));
+    fn follow(
+        &self,
+        destination: String,
+        listener: &ListenerView,
+        proxied: &ProxiedCall,
+    ) -> CallPath {
+        let PathProxy { inquiry, site, .. } = self.hop;
+        let (entered, upstreams) = ListenerMatch::of(&self.hop, listener, proxied);
+        let mut route = entered.route.clone();
+        let policies = match &mut route {
+            Some(route) => self.hop.name_policies(route, listener, &entered, proxied),
+            None => Vec::new(),
+        };
+
+        let tls = entered.chain.and_then(|chain| chain.tls.as_ref());
+        let needs_certificate = tls.is_some_and(|tls| {
+            tls.requires_client_certificate
+                && tls.ca_secret.starts_with(ikada_envoy::CLIENT_CA_PREFIX)
+        });
         // A gateway that passes the client's TLS through sends it inside its own.
         let (backends, mut permissions) = self.hop.leave(
             &ProxiedCall {
                 tls: None,
                 ..proxied.clone()
             },
-            passage,
+            entered,
             upstreams,
         );
         for decision in permissions
@@ -508,12 +451,9 @@ impl Investigation<'_> {
             decision.verdict = Verdict::Unknown;
             decision.reason = reason;
         }
+
         let (verdict, mut reason) = conclusion(&permissions);
-        if listener["listenerFilters"]
-            .items()
-            .iter()
-            .any(|filter| filter["name"] == "envoy.filters.listener.proxy_protocol")
-        {
+        if listener.expects_proxy_protocol {
             reason.push_str(
                 " The listener closes a connection that does not begin with the PROXY protocol.",
             );
@@ -527,10 +467,7 @@ impl Investigation<'_> {
             destination,
             verdict,
             reason,
-            listener: Some(
-                site.zone
-                    .shown_address(&route::address(&listener["address"])),
-            ),
+            listener: Some(site.zone.shown_address(&listener.address())),
             request: None,
             route,
             policies,
@@ -548,17 +485,12 @@ impl Investigation<'_> {
             port,
             ..
         } = self.question;
-        let resources = DESTINATION_KINDS
+        resources_named(world, mesh, service)
             .into_iter()
-            .flat_map(|kind| world.list_in(kind, mesh))
-            .filter(|r| r.display_name() == service);
-        let is_external =
-            |external: &Arc<Resource>| external.spec.value()["tags"][TAG_SERVICE] == **service;
-        resources
-            .flat_map(|r| ports(r))
+            .flat_map(ports)
             .any(|(number, _)| port.is_none_or(|port| port == number))
             || world.dataplanes_of_service(mesh, service).next().is_some()
-            || world.list_in(Kind::ExternalService, mesh).any(is_external)
+            || outbound::is_external(world, mesh, service)
             || !self.direct_services().is_empty()
     }
 
@@ -566,10 +498,11 @@ impl Investigation<'_> {
     /// `experimental.autoReachableServices`.
     fn is_left_out_by_permissions(&self) -> bool {
         let site = self.hop.site;
+        let services = services_named(site, &self.question.service);
         let Some(Ok(unpruned)) = site
             .zone
             .with_all_services()
-            .map(|zone| site.with(zone).configuration(self.hop.proxy))
+            .map(|zone| site.with(zone).config(self.hop.proxy, Some(&services)))
         else {
             return false;
         };
@@ -628,7 +561,7 @@ impl Investigation<'_> {
             )
         } else {
             let reason = match self.hop.proxy.view::<Dataplane>() {
-                _ if self.is_gateway() => "No route of the gateway leads to the service.",
+                _ if self.hop.is_gateway() => "No route of the gateway leads to the service.",
                 Some(dataplane) if dataplane.networking.transparent_proxying.is_some() => {
                     "The client has no listener for the service. Check its reachableBackends or \
                      reachableServices, and the mesh's meshServices.mode."
@@ -648,7 +581,7 @@ impl Investigation<'_> {
     }
 
     /// What the permissions of the service's first instances in one zone would decide.
-    fn of_instances(&self, site: &Site) -> Vec<PermissionDecision> {
+    fn of_instances(&self, site: &MeshSite) -> Vec<PermissionDecision> {
         let zone = &site.zone;
         let Question {
             mesh,
@@ -656,31 +589,32 @@ impl Investigation<'_> {
             port,
             ..
         } = self.question;
-        let mut named = zone
+        let selecting = zone
             .world
-            .list_in(Kind::MeshService, mesh)
-            .filter(|r| r.display_name() == service.as_str());
-        let selecting = named
-            .find(|r| r.zone().is_empty() || r.zone() == zone.name())
-            .and_then(|r| r.view::<MeshService>());
-        let servers = zone
-            .world
-            .list_in(Kind::Dataplane, mesh)
-            .flat_map(|server| {
-                let inbounds: Vec<&Inbound> = match selecting {
-                    Some(selecting) => selecting
-                        .selector
-                        .inbounds(server)
-                        .unwrap_or_default()
-                        .into_iter()
-                        .filter(|i| serves(selecting, *port, i))
-                        .collect(),
-                    None => inbounds(server)
-                        .filter(|inbound| inbound.service() == Some(service))
-                        .collect(),
-                };
-                inbounds.into_iter().map(move |inbound| (server, inbound))
-            });
+            .with_display_name(Kind::MeshService, mesh, service)
+            .filter(|it| it.zone().is_empty() || it.zone() == zone.name())
+            .min_by_key(|it| it.name())
+            .and_then(|it| it.view::<MeshService>());
+        let candidates = match selecting {
+            Some(selecting) => candidates_of(&zone.world, mesh, selecting),
+            None => zone.world.dataplanes_of_service(mesh, service).collect(),
+        };
+
+        let servers = candidates.into_iter().flat_map(|server| {
+            let inbounds: Vec<&Inbound> = match selecting {
+                Some(selecting) => selecting
+                    .selector
+                    .inbounds(server)
+                    .unwrap_or_default()
+                    .into_iter()
+                    .filter(|i| serves(selecting, *port, i))
+                    .collect(),
+                None => inbounds(server)
+                    .filter(|inbound| inbound.service() == Some(service))
+                    .collect(),
+            };
+            inbounds.into_iter().map(move |inbound| (server, inbound))
+        });
         let caller = Caller {
             identities: self.identities,
             server_name: None,
@@ -689,14 +623,8 @@ impl Investigation<'_> {
         let decisions =
             servers
                 .take(MAX_LISTED)
-                .map(|(server, inbound)| match site.configuration(server) {
-                    Ok(configuration) => permission::of_inbound(
-                        zone,
-                        server,
-                        &configuration.resources,
-                        inbound,
-                        caller,
-                    ),
+                .map(|(server, inbound)| match site.own_config(server) {
+                    Ok(config) => permission::of_inbound(zone, server, &config, inbound, caller),
                     Err(e) => plain(
                         server,
                         Verdict::Unknown,
@@ -789,6 +717,26 @@ fn note_about(never_connected: &BTreeSet<String>) -> Option<String> {
              until they do."
         )),
     }
+}
+
+/// At least the Dataplanes that a MeshService selects, ordered by name.
+fn candidates_of<'w>(
+    world: &'w World,
+    mesh: &str,
+    service: &MeshService,
+) -> Vec<&'w Arc<Resource>> {
+    let selector = &service.selector;
+    let labels = match (
+        &selector.dataplane_tags,
+        &selector.dataplane_ref,
+        &selector.dataplane_labels,
+    ) {
+        (Some(tags), ..) => tags,
+        (_, Some(one), _) => return Vec::from_iter(world.find(Kind::Dataplane, mesh, &one.name)),
+        (.., Some(labels)) => &labels.match_labels,
+        _ => return Vec::new(),
+    };
+    world.candidates(Kind::Dataplane, mesh, labels).collect()
 }
 
 fn inbounds(proxy: &Resource) -> impl Iterator<Item = &Inbound> {

@@ -1,10 +1,14 @@
 //! Evaluates a proxy's OPA policy for a request, as its `ikada-dp` would.
 
-use super::{chain::Stop, site::Configuration};
-use crate::{matchers::Request, zone::read};
-use ikada_envoy::{Generated, type_urls};
+use super::{chain::CallStop, journey::PathProxy};
+use crate::{
+    matchers::Request,
+    reader::{ChainView, FilterConfig, ListenerView, OpaFilter, direct_body, match_of},
+    route::literal_path,
+};
+use ikada_envoy::Generated;
 use ikada_model::{
-    JsonExt, Kind,
+    Kind,
     kinds::mesh_opa::{Document, PATH, Source},
 };
 use ikada_rego::{Decision, DocumentError, Peer};
@@ -31,75 +35,56 @@ pub(super) struct Passed {
     pub(super) remark: String,
 }
 
-/// Whether a filter is the one of OPA policies.
-pub(crate) fn is_filter(config: &Value) -> bool {
-    config["grpcService"]["envoyGrpc"]["clusterName"] == ikada_envoy::OPA_CLUSTER
-}
-
 pub(crate) fn is_dynamic(listener: &str) -> bool {
     listener.ends_with("dynamicconfig")
 }
 
 /// The document in the listener of the dynamic configuration.
-pub(crate) fn served(listener: &Value) -> Option<&str> {
-    let mut routes =
-        listener["filterChains"][0]["filters"][0]["typedConfig"]["routeConfig"]["virtualHosts"][0]
-            ["routes"]
-            .items()
-            .iter();
-    routes.find_map(|route| {
-        route["directResponse"]["body"]["inlineString"]
-            .as_str()
-            .filter(|_| route["match"]["path"] == PATH)
-    })
+pub(crate) fn served(listener: &ListenerView) -> Option<&str> {
+    let table = listener.chains.first()?.manager()?.inline_routes.as_ref()?;
+    let routes = table.virtual_hosts.first()?.routes.iter();
+    routes
+        .filter(|route| literal_path(match_of(route)) == Some(PATH))
+        .find_map(direct_body)
 }
 
 /// The parts of a listener that decide what OPA policies allow, if it has any.
 pub(crate) fn fingerprint(listener: &Generated) -> Option<Value> {
     if is_dynamic(&listener.name) {
-        let Some(json) = read(listener) else {
+        let Some(view) = ListenerView::read(listener) else {
             return Some(listener.version.into());
         };
-        let document: Document = serde_json::from_str(served(&json)?).ok()?;
+        let document: Document = serde_json::from_str(served(&view)?).ok()?;
         let programs = document
             .groups_of(false)
             .into_iter()
             .map(|group| serde_json::json!([document.modules_of(&group), group.error]));
         return (!document.only_observes).then(|| programs.collect());
     }
-    let json = memchr::memmem::find(&listener.bytes, ikada_envoy::OPA_CLUSTER.as_bytes())
-        .and_then(|_| read(listener))?;
-    let managers = json["filterChains"]
-        .items()
-        .iter()
-        .flat_map(|chain| chain["filters"].items());
-    let mut configs = managers
-        .flat_map(|manager| manager["typedConfig"]["httpFilters"].items())
-        .map(|filter| &filter["typedConfig"]);
-    configs
-        .find(|config| is_filter(config) && config["failureModeAllow"] != true)
-        .cloned()
+
+    memchr::memmem::find(&listener.bytes, ikada_envoy::OPA_CLUSTER.as_bytes())?;
+    let view = ListenerView::read(listener)?;
+    let mut filters = view.chains.iter().flat_map(ChainView::all_filters);
+    let enforcing = filters
+        .find(|it| matches!(&it.config, FilterConfig::Opa(opa) if !opa.allows_on_failure))?;
+    Some(ikada_envoy::encode::version(&enforcing.packed.value).into())
 }
 
 /// The modules that a proxy is sent, with the texts of Secrets, which its generated configuration
 /// hides here.
-fn document(configuration: &Configuration) -> Option<Document> {
-    let listener = configuration
-        .resources
-        .iter()
-        .find(|resource| resource.type_url == type_urls::LISTENER && is_dynamic(&resource.name))?;
-    let mut document: Document =
-        serde_json::from_str(served(&configuration.json(listener))?).ok()?;
+fn document(hop: &PathProxy<'_>) -> Option<Document> {
+    let listener = hop.config.listeners(|it| is_dynamic(&it.name)).next()?;
+    let mut document: Document = serde_json::from_str(served(listener)?).ok()?;
     for secret in document
         .modules
         .iter_mut()
         .filter_map(|module| module.secret.as_mut())
     {
         let find = |name: &str| {
-            configuration
+            hop.site
                 .zone
                 .world
-                .find(Kind::Secret, &configuration.mesh, name)
+                .find(Kind::Secret, &hop.site.mesh, name)
                 .map(|secret| &**secret)
         };
         secret.inline_string = Source {
@@ -171,20 +156,20 @@ fn who(decision: &Decision) -> String {
 
 /// Decides about a request without a body. `client` is the first name in the client's certificate.
 pub(super) fn decide(
-    configuration: &Configuration,
-    filter: &Value,
+    hop: &PathProxy<'_>,
+    filter: &OpaFilter,
     request: &Request,
     client: Option<&String>,
     is_http2: bool,
-) -> Result<Passed, Stop> {
-    let document = match document(configuration) {
+) -> Result<Passed, CallStop> {
+    let document = match document(hop) {
         Some(document) => document,
-        None if configuration.has_unreadable() => return Err(Stop::too_large()),
+        None if hop.config.has_unreadable() => return Err(CallStop::too_large()),
         None => {
             let reason = "An OPA policy selects the proxy, which has no evaluator and so denies \
                           every request. Run it with ikada-dp.";
-            return Err(Stop::Refused {
-                status: filter["statusOnError"].is_null().then_some(403),
+            return Err(CallStop::Refused {
+                status: filter.default_failure_status,
                 reason: reason.to_owned(),
             });
         }
@@ -196,23 +181,21 @@ pub(super) fn decide(
     // The caller chooses the names of headers, and must not search a Secret for them.
     if has_secret && !unknown.is_empty() {
         let reason = "The OPA policy may read a header that comes from a Secret.";
-        return Err(Stop::Unknown(reason.to_owned()));
+        return Err(CallStop::Unknown(reason.to_owned()));
     }
     unknown.extend(UNKNOWN_INPUTS);
     if let Some(part) =
         enforced.find_map(|module| unknown.iter().find(|part| module.source().contains(**part)))
     {
-        return Err(Stop::Unknown(format!(
+        return Err(CallStop::Unknown(format!(
             "The OPA policy reads {part}, which only a real request has."
         )));
     }
-    let input = input(
-        request,
-        [client, client.and(configuration.identity.as_ref())],
-        is_http2,
-    );
+
+    let own = hop.site.zone.identities(hop.proxy);
+    let input = input(request, [client, client.and(own.first())], is_http2);
     let enforced = ikada_rego::decide(&document, false, input.clone()).map_err(|why| {
-        Stop::Unknown(match why {
+        CallStop::Unknown(match why {
             DocumentError::Worker(why) => format!("The OPA policy was not evaluated: {why}."),
             why => format!(
                 "The OPA policy cannot be used, so the proxy has an earlier one or none: {why}."
@@ -233,7 +216,7 @@ pub(super) fn decide(
         ),
         Err(why) => format!(" The OPA policy in shadow mode fails: {why}."),
     };
-    let subject = if filter.get("withRequestBody").is_some() {
+    let subject = if filter.reads_body {
         "the request without a body"
     } else {
         "the request"
@@ -269,7 +252,7 @@ pub(super) fn decide(
                 format!(" The OPA policy allows {subject}{edits}."),
             )
         }
-        Some(Ok(denial)) => Err(Stop::Refused {
+        Some(Ok(denial)) => Err(CallStop::Refused {
             status: Some(denial.status),
             reason: format!(
                 "{} denies {subject} with status {}.{shadow}",
@@ -277,12 +260,12 @@ pub(super) fn decide(
                 denial.status
             ),
         }),
-        Some(Err(why)) if filter["failureModeAllow"] == true => passes(
+        Some(Err(why)) if filter.allows_on_failure => passes(
             Decision::default(),
             format!(" The OPA policy fails, and onAgentFailure lets the request pass: {why}."),
         ),
-        Some(Err(why)) => Err(Stop::Refused {
-            status: filter["statusOnError"].is_null().then_some(403),
+        Some(Err(why)) => Err(CallStop::Refused {
+            status: filter.default_failure_status,
             reason: format!("The OPA policy fails: {why}.{shadow}"),
         }),
     }

@@ -2,22 +2,22 @@
 //! those of another service do.
 
 use super::{
-    DESTINATION_KINDS, Investigation, MAX_CALLS,
-    chain::{Passage, ProxiedCall, Tls},
+    ClientQuestion, MAX_CALLS,
+    chain::{ClientTls, ListenerMatch, ProxiedCall},
+    outbound::{describe, resources_named},
 };
 use crate::{
     matchers::Request,
-    permission::port_of,
+    reader::{ListenerView, TlsSettings, match_of, targets_of},
     route::{self, without_port},
     zone::{listeners, service_name},
 };
 use ikada_api_types::explain::{CallPath, Verdict};
 use ikada_envoy::type_urls;
-use ikada_model::{Dataplane, JsonExt, Kri, kinds::mesh_gateway::MeshGateway};
+use ikada_model::{Dataplane, Kri, kinds::mesh_gateway::MeshGateway};
 use ikada_policy::select::selected_gateway;
 use ikada_traffic::{Destination, Destinations};
-use serde_json::{Value, json};
-use std::{collections::BTreeMap, rc::Rc};
+use std::collections::BTreeMap;
 
 /// The most routes of one host from which a request is derived.
 const MAX_EXAMPLES: usize = 8;
@@ -26,13 +26,18 @@ const MAX_EXAMPLES: usize = 8;
 type Wanted = BTreeMap<String, String>;
 
 /// The call of a client outside of the mesh. It uses TLS if the listener expects that.
-pub(super) fn arriving(listener: &Value, request: &Request) -> ProxiedCall {
-    let expected = &listener["filterChains"][0]["filterChainMatch"];
-    let tls = (expected["transportProtocol"] == "tls").then(|| Tls {
-        server_name: without_port(request.header("host").unwrap_or_default()).to_owned(),
-        identities: Vec::new(),
-        context: json!({"alpnProtocols": expected["applicationProtocols"]}),
-    });
+pub(super) fn arriving(listener: &ListenerView, request: &Request) -> ProxiedCall {
+    let expected = listener.chains.first().map(|chain| &chain.matcher);
+    let tls = expected
+        .filter(|it| it.transport_protocol == "tls")
+        .map(|expected| ClientTls {
+            settings: TlsSettings {
+                server_name: without_port(request.header("host").unwrap_or_default()).to_owned(),
+                alpn_protocols: expected.application_protocols.clone(),
+                ..TlsSettings::default()
+            },
+            identities: Vec::new(),
+        });
     ProxiedCall {
         request: request.clone(),
         tls,
@@ -40,7 +45,7 @@ pub(super) fn arriving(listener: &Value, request: &Request) -> ProxiedCall {
     }
 }
 
-impl Investigation<'_> {
+impl ClientQuestion<'_> {
     /// The `kuma.io/service` of each direct backend of the gateway that the question names.
     pub(super) fn direct_services(&self) -> Vec<String> {
         let question = self.question;
@@ -61,17 +66,14 @@ impl Investigation<'_> {
     pub(super) fn asks_about_udp(&self) -> bool {
         self.question.listener.is_some_and(|port| {
             let suffix = format!(":UDP:{port}");
-            listeners(&self.hop.configuration.resources).any(|it| it.name.ends_with(&suffix))
+            listeners(self.hop.config.resources()).any(|it| it.name.ends_with(&suffix))
         })
     }
 
     fn wanted(&self) -> Wanted {
         let question = self.question;
         let world = &self.hop.site.zone.world;
-        let resources = DESTINATION_KINDS
-            .into_iter()
-            .flat_map(|kind| world.list_in(kind, &question.mesh))
-            .map(|resource| &**resource);
+        let resources = resources_named(world, &question.mesh, &question.service).into_iter();
         let direct = self.direct_services();
         let destinations = Destinations::new(
             direct.iter().chain([&question.service]).map(String::as_str),
@@ -79,13 +81,13 @@ impl Investigation<'_> {
         );
         let clusters = self
             .hop
-            .configuration
-            .resources
+            .config
+            .resources()
             .iter()
             .filter(|resource| resource.type_url == type_urls::CLUSTER);
         // The name of the gateway's own service stands for whatever the gateway routes the request
         // to.
-        let is_own = self.is_gateway() && service_name(self.hop.proxy) == question.service;
+        let is_own = self.hop.is_gateway() && service_name(self.hop.proxy) == question.service;
         let wanted = clusters.filter_map(|cluster| {
             if is_own {
                 return Some((cluster.name.to_string(), question.service.clone()));
@@ -98,7 +100,7 @@ impl Investigation<'_> {
                     return None;
                 }
                 Destination::Resource { kri, port } => {
-                    self.describe(&kri.clone().with_section(port.to_string()))
+                    describe(world, &kri.clone().with_section(port.to_string()))
                 }
             };
             Some((cluster.name.to_string(), description))
@@ -107,80 +109,74 @@ impl Investigation<'_> {
     }
 
     /// The listeners whose routes may lead to the wanted clusters.
-    fn candidates(&self, wanted: &Wanted) -> Vec<Rc<Value>> {
-        let configuration = self.hop.configuration;
-        let all = listeners(&configuration.resources).filter(|listener| match self.is_gateway() {
-            true => matches!(
-                listener.name.rsplit(':').nth(1),
-                Some("HTTP" | "HTTPS" | "TCP" | "TLS")
-            ),
-            false => wanted
-                .keys()
-                .any(|cluster| memchr::memmem::find(&listener.bytes, cluster.as_bytes()).is_some()),
-        });
-        let all = all
-            .map(|listener| configuration.json(listener))
-            .filter(|json| self.is_gateway() || json["trafficDirection"] == "OUTBOUND");
-        all.filter(|listener| {
-            self.question
-                .listener
-                .is_none_or(|port| u64::from(port) == port_of(listener))
-        })
-        .collect()
+    fn candidates(&self, wanted: &Wanted) -> Vec<&ListenerView> {
+        let all = self
+            .hop
+            .config
+            .listeners(|listener| match self.hop.is_gateway() {
+                true => matches!(
+                    listener.name.rsplit(':').nth(1),
+                    Some("HTTP" | "HTTPS" | "TCP" | "TLS")
+                ),
+                false => wanted.keys().any(|cluster| {
+                    memchr::memmem::find(&listener.bytes, cluster.as_bytes()).is_some()
+                }),
+            });
+        all.filter(|it| self.hop.is_gateway() || it.is_outbound)
+            .filter(|it| self.question.listener.is_none_or(|port| port == it.port))
+            .collect()
     }
 
     /// For each host of a listener that has a route to the wanted clusters, the requests to try
     /// there. The first is the one that was asked about.
-    fn requests(&self, listener: &Value, wanted: &Wanted) -> Vec<Vec<Request>> {
-        let leads = |action: &Value| {
-            route::clusters(action).any(|(cluster, ..)| wanted.contains_key(cluster))
-        };
+    fn requests(&self, listener: &ListenerView, wanted: &Wanted) -> Vec<Vec<Request>> {
+        let leads = |cluster: &str, weight: u32| weight > 0 && wanted.contains_key(cluster);
         let at = |host: Option<&str>| {
             let mut request = self.request.clone();
             if let Some(host) =
-                host.filter(|_| self.is_gateway() && self.request.header("host").is_none())
+                host.filter(|_| self.hop.is_gateway() && self.request.header("host").is_none())
             {
                 request.set("host", host);
             }
             request
         };
+
         let mut groups = Vec::new();
-        for chain in listener["filterChains"].items() {
-            let Some(filter) = chain["filters"]
-                .items()
-                .last()
-                .map(|filter| &filter["typedConfig"])
-            else {
+        for chain in &listener.chains {
+            if let Some(proxy) = chain.tcp_proxy()
+                && proxy
+                    .clusters
+                    .iter()
+                    .any(|(name, weight)| leads(name, *weight))
+            {
+                groups.push(vec![at(chain.server_name())]);
+            }
+
+            let Some(Ok(table)) = chain.manager().map(|it| self.hop.config.routes(it)) else {
                 continue;
             };
-            if leads(filter) {
-                groups.push(vec![at(
-                    chain["filterChainMatch"]["serverNames"][0].as_str()
-                )]);
-            }
-            let separate = filter["rds"]["routeConfigName"]
-                .as_str()
-                .and_then(|name| self.hop.configuration.read(type_urls::ROUTE, name));
-            for host in
-                separate.as_deref().unwrap_or(&filter["routeConfig"])["virtualHosts"].items()
-            {
-                let routes: Vec<&Value> = host["routes"]
-                    .items()
-                    .iter()
-                    .filter(|candidate| leads(&candidate["route"]))
-                    .take(MAX_EXAMPLES)
-                    .collect();
-                let asked = at(host["domains"][0].as_str());
-                let examples = routes
-                    .iter()
-                    .filter(|_| self.question.any_path)
-                    .filter_map(|found| route::example(&found["match"], &asked));
-                let group: Vec<Request> = std::iter::once(asked.clone()).chain(examples).collect();
-                groups.extend((!routes.is_empty()).then_some(group));
+            for host in &table.virtual_hosts {
+                let routes = host.routes.iter().filter(|route| {
+                    targets_of(route)
+                        .iter()
+                        .any(|it| leads(it.cluster, it.weight))
+                });
+                let matchers = Vec::from_iter(routes.take(MAX_EXAMPLES).map(match_of));
+                if matchers.is_empty() {
+                    continue;
+                }
+
+                let asked = at(host.domains.first().map(String::as_str));
+                let mut group = vec![asked.clone()];
+                if self.question.any_path {
+                    group.extend(matchers.iter().filter_map(|it| route::example(it, &asked)));
+                }
+                groups.push(group);
             }
         }
-        let is_named = self.is_gateway() && self.question.listener.is_some();
-        if self.is_gateway() && self.request.header("host").is_some()
+
+        let is_named = self.hop.is_gateway() && self.question.listener.is_some();
+        if self.hop.is_gateway() && self.request.header("host").is_some()
             || is_named && groups.is_empty()
         {
             return vec![
@@ -200,30 +196,26 @@ impl Investigation<'_> {
         let mut others = Vec::new();
         for listener in self.candidates(&wanted) {
             let destination_of = |request: &Request| {
-                let (_, upstreams) = Passage::of(
-                    self.hop.configuration,
-                    &listener,
-                    &arriving(&listener, request),
-                    |_| Ok(()),
-                );
+                let (_, upstreams) =
+                    ListenerMatch::of(&self.hop, listener, &arriving(listener, request));
                 upstreams
                     .ok()?
                     .iter()
                     .find_map(|upstream| wanted.get(&upstream.cluster))
                     .cloned()
             };
-            for group in self.requests(&listener, &wanted) {
+            for group in self.requests(listener, &wanted) {
                 match group
                     .iter()
                     .find_map(|request| Some((destination_of(request)?, request)))
                 {
                     Some((destination, request)) => {
-                        leading.push((Some(destination), Rc::clone(&listener), request.clone()))
+                        leading.push((Some(destination), listener, request.clone()))
                     }
                     None => others.extend(
                         group
                             .first()
-                            .map(|request| (None, Rc::clone(&listener), request.clone())),
+                            .map(|request| (None, listener, request.clone())),
                     ),
                 }
                 if leading.len() > MAX_CALLS || self.hop.inquiry.is_late() {
@@ -231,30 +223,32 @@ impl Investigation<'_> {
                 }
             }
         }
-        let follow = |(destination, listener, request): (Option<String>, Rc<Value>, Request)| {
-            let is_elsewhere = destination.is_none();
-            let service = &self.question.service;
-            let mut call = self.follow(
-                destination.unwrap_or_else(|| service.clone()),
-                &listener,
-                &arriving(&listener, &request),
-            );
-            let target = format!(
-                "{}{}",
-                request.header("host").unwrap_or_default(),
-                request.path
-            );
-            call.request = call
-                .route
-                .as_ref()
-                .is_none_or(|route| route.matches.is_some())
-                .then(|| format!("{} {target}", request.method));
-            if is_elsewhere && !call.backends.is_empty() && call.verdict != Verdict::Unknown {
-                call.verdict = Verdict::Unreachable;
-                call.reason = format!("The route of this request does not lead to {service}.");
-            }
-            call
-        };
+
+        let follow =
+            |(destination, listener, request): (Option<String>, &ListenerView, Request)| {
+                let is_elsewhere = destination.is_none();
+                let service = &self.question.service;
+                let mut call = self.follow(
+                    destination.unwrap_or_else(|| service.clone()),
+                    listener,
+                    &arriving(listener, &request),
+                );
+                let target = format!(
+                    "{}{}",
+                    request.header("host").unwrap_or_default(),
+                    request.path
+                );
+                call.request = call
+                    .route
+                    .as_ref()
+                    .is_none_or(|route| route.matches.is_some())
+                    .then(|| format!("{} {target}", request.method));
+                if is_elsewhere && !call.backends.is_empty() && call.verdict != Verdict::Unknown {
+                    call.verdict = Verdict::Unreachable;
+                    call.reason = format!("The route of this request does not lead to {service}.");
+                }
+                call
+            };
         let calls = if leading.is_empty() && self.exists() {
             others
         } else {

@@ -1,19 +1,23 @@
 //! Names the policies behind a client's route, and behind a server's rate limit.
 
 use super::{
-    Outbound,
-    chain::{Passage, ProxiedCall},
-    site::Site,
+    chain::{ListenerMatch, ProxiedCall, RoutePlace},
+    journey::PathProxy,
+    outbound::OutboundTarget,
 };
-use crate::{permission::port_of, route::seconds};
+use crate::{
+    reader::{ChainView, FilterConfig, ListenerView},
+    route::seconds,
+    site::MeshSite,
+};
 use ikada_api_types::{batch::ResourceId, explain::CallRoute};
-use ikada_envoy::{match_shared, route_kind, type_urls, virtual_hosts};
+use ikada_envoy::{match_shared, route_kind, virtual_hosts};
 use ikada_model::{
-    Dataplane, Json, JsonExt, Key, Kind, Kri, Resource, Tags, dataplane::Inbound,
+    Dataplane, Json, Key, Kind, Kri, Resource, Tags, TargetRefKind, dataplane::Inbound,
     kinds::mesh_gateway::MeshGateway,
 };
 use ikada_policy::{
-    InboundKey, Matched, ToRules,
+    InboundKey, Matched, PolicySpec, ToRules,
     gateway::{ordered, ports},
     http_route::RULE_MATCHES_HASH_TAG,
     legacy,
@@ -21,21 +25,38 @@ use ikada_policy::{
 };
 use ikada_world::{Op, Put};
 use serde_json::Value;
-use std::{cell::OnceCell, collections::BTreeSet, sync::Arc};
+use std::{cell::OnceCell, collections::BTreeSet, rc::Rc, sync::Arc};
 
 /// The first value that stands for a setting. It is above any that a user would write.
 const FIRST_MARK: usize = 1_000_000;
+/// The kinds that set timeouts and retries.
+const TRACED_KINDS: [Kind; 5] = [
+    Kind::MeshHTTPRoute,
+    Kind::MeshTimeout,
+    Kind::Timeout,
+    Kind::MeshRetry,
+    Kind::Retry,
+];
+/// The name of each setting that gets a mark has one of these parts.
+const SETTING_NAMES: [&str; 5] = [
+    "requestTimeout",
+    "\"request\"",
+    "backendRequest",
+    "numRetries",
+    "ttempt",
+];
 
 /// Finds the policy that decides a timeout or a number of retries, without repeating the rules of
-/// precedence. It replaces each such setting in the mesh with a value of its own, generates the
-/// configuration again, and looks which value has arrived on the route.
-pub(super) struct Tracer {
-    site: Site,
+/// precedence. It replaces each such setting of some policies with a value of its own, generates
+/// the configuration again, and looks which value has arrived on the route.
+pub(super) struct SettingTracer {
+    site: Rc<MeshSite>,
+    policies: Vec<Arc<Resource>>,
     /// For each mark, the policy that has the setting, and whether it turns the feature off.
     settings: Vec<(Key, bool)>,
     /// A setting that turns its feature off can give way to a legacy policy, which its mark does
     /// not. This tracer leaves those as they are.
-    fallback: OnceCell<Box<Tracer>>,
+    fallback: OnceCell<Box<SettingTracer>>,
 }
 
 fn mark(value: &mut Value, policy: &Key, marks_off: bool, settings: &mut Vec<(Key, bool)>) {
@@ -78,25 +99,11 @@ fn mark(value: &mut Value, policy: &Key, marks_off: bool, settings: &mut Vec<(Ke
     }
 }
 
-impl Tracer {
-    pub(super) fn new(site: &Site) -> Tracer {
-        Tracer::marking(site, true)
-    }
-
-    fn marking(site: &Site, marks_off: bool) -> Tracer {
+impl SettingTracer {
+    fn new(site: &MeshSite, policies: Vec<Arc<Resource>>, marks_off: bool) -> SettingTracer {
         let mut ops = Vec::new();
         let mut settings = Vec::new();
-        let kinds = [
-            Kind::MeshHTTPRoute,
-            Kind::MeshTimeout,
-            Kind::Timeout,
-            Kind::MeshRetry,
-            Kind::Retry,
-        ];
-        for policy in kinds
-            .into_iter()
-            .flat_map(|kind| site.zone.world.list_in(kind, &site.mesh))
-        {
+        for policy in &policies {
             let mut spec = policy.spec.parsed();
             let known = settings.len();
             mark(&mut spec, &policy.key, marks_off, &mut settings);
@@ -113,23 +120,23 @@ impl Tracer {
                 )
             }));
         }
-        Tracer {
-            site: site.with(site.zone.edited(ops)),
+        SettingTracer {
+            site: Rc::new(site.with(site.zone.edited(ops))),
+            policies,
             settings,
             fallback: OnceCell::new(),
         }
     }
 
     /// Adds the deciding policies to the route that a call takes through a listener of the client.
-    /// `site` is the one without marks.
-    pub(super) fn complete(
+    fn complete(
         &self,
-        site: &Site,
+        client: &PathProxy<'_>,
         route: &mut CallRoute,
-        client: &Resource,
-        listener: &Value,
+        listener: &ListenerView,
         proxied: &ProxiedCall,
     ) {
+        let site = client.site;
         let are_off = [
             route.timeout.as_deref().and_then(seconds).is_none(),
             route.retries == 0,
@@ -142,7 +149,7 @@ impl Tracer {
         {
             let others = self
                 .fallback
-                .get_or_init(|| Box::new(Tracer::marking(site, false)))
+                .get_or_init(|| Box::new(SettingTracer::new(site, self.policies.clone(), false)))
                 .deciding(client, listener, proxied);
             found = [0, 1].map(|at| if are_off[at] { found[at] } else { others[at] });
         }
@@ -156,8 +163,8 @@ impl Tracer {
     /// The settings whose marks arrive as the timeout and as the retries of the route.
     fn deciding(
         &self,
-        client: &Resource,
-        listener: &Value,
+        client: &PathProxy<'_>,
+        listener: &ListenerView,
         proxied: &ProxiedCall,
     ) -> [Option<&(Key, bool)>; 2] {
         let marked = self.route(client, listener, proxied).unwrap_or_default();
@@ -171,56 +178,131 @@ impl Tracer {
 
     fn route(
         &self,
-        client: &Resource,
-        listener: &Value,
+        client: &PathProxy<'_>,
+        listener: &ListenerView,
         proxied: &ProxiedCall,
     ) -> Option<CallRoute> {
         if self.settings.is_empty() {
             return None;
         }
-        let configuration = self.site.configuration(client).ok()?;
-        let listener = configuration.read(type_urls::LISTENER, listener["name"].as_str()?)?;
-        let (passage, _) = Passage::of(&configuration, &listener, proxied, |_| Ok(()));
-        passage.route
+
+        let services = client.config.only_services.as_ref();
+        let config = self.site.config(client.proxy, services).ok()?;
+        let hop = PathProxy {
+            site: &self.site,
+            config: &config,
+            ..*client
+        };
+        let (entered, _) = ListenerMatch::of(&hop, config.listener(&listener.name).ok()?, proxied);
+        entered.route
     }
 }
 
 /// The policy that defines a route, and all that configure the client's side of the call.
-type Found = (Option<Arc<Resource>>, Vec<Arc<Resource>>);
+type RoutePolicies = (Option<Arc<Resource>>, Vec<Arc<Resource>>);
 
-/// The policy that defines the route of a passage, and all policies of the client's side.
-/// `outbound` is `None` for a gateway's listener.
-pub(super) fn policies(
-    site: &Site,
-    client: &Resource,
-    (listener, outbound): (&Value, Option<&Outbound>),
-    passage: &Passage<'_>,
-) -> (Option<ResourceId>, Vec<ResourceId>) {
-    let Ok(matched) = site.zone.with_context(client, match_shared) else {
-        return Default::default();
-    };
-    let (route, mut all) = match outbound {
-        Some(outbound) => of_outbound(site, client, &matched, outbound, passage),
-        None => of_gateway(site, client, &matched, listener, passage).unwrap_or_default(),
-    };
-    let mut seen = BTreeSet::new();
-    all.retain(|policy| seen.insert(policy.key.clone()));
-    (
-        route.map(|policy| site.zone.stored_id(&policy.key)),
-        all.iter()
-            .map(|policy| site.zone.stored_id(&policy.key))
-            .collect(),
-    )
+/// Whether each item of a policy is for a service, and none names this one.
+fn is_for_other_services(policy: &Resource, service: &str) -> bool {
+    use TargetRefKind::{MeshExternalService, MeshMultiZoneService, MeshService};
+
+    let mut items = policy
+        .view::<PolicySpec>()
+        .into_iter()
+        .flat_map(|it| &it.to);
+    items.all(|item| {
+        matches!(
+            item.target_ref.kind,
+            MeshService | MeshMultiZoneService | MeshExternalService
+        ) && item.target_ref.name != service
+    })
+}
+
+impl PathProxy<'_> {
+    /// Adds the deciding policies to the route that a call has taken through a listener. Returns
+    /// all policies of the client's side.
+    pub(super) fn name_policies(
+        &self,
+        route: &mut CallRoute,
+        listener: &ListenerView,
+        entered: &ListenerMatch<'_>,
+        proxied: &ProxiedCall,
+    ) -> Vec<ResourceId> {
+        let PathProxy { site, proxy, .. } = *self;
+        let zone = &site.zone;
+        let matched = zone.with_context(proxy, match_shared).ok();
+        let target = OutboundTarget::of(&zone.world, listener);
+
+        let (defining, mut all) = match (&matched, &target) {
+            (Some(matched), Some(target)) => of_outbound(site, proxy, matched, target, entered),
+            (Some(matched), None) => {
+                of_gateway(site, proxy, matched, listener, entered).unwrap_or_default()
+            }
+            (None, _) => RoutePolicies::default(),
+        };
+        let mut origins = BTreeSet::new();
+        all.retain(|policy| origins.insert(policy.key.clone()));
+        route.policy = defining.map(|policy| zone.stored_id(&policy.key));
+
+        let traced = self.traced_policies(matched.as_ref().zip(target.as_ref()), &origins);
+        if !traced.is_empty() {
+            self.tracer(traced).complete(self, route, listener, proxied);
+        }
+        all.iter().map(|it| zone.stored_id(&it.key)).collect()
+    }
+
+    /// The policies that may set the timeout or the retries of a call. `origins` are those that
+    /// are known to apply to it.
+    fn traced_policies(
+        &self,
+        outbound: Option<(&Matched, &OutboundTarget)>,
+        origins: &BTreeSet<Key>,
+    ) -> Vec<Arc<Resource>> {
+        let MeshSite { zone, mesh, .. } = &**self.site;
+        let is_whole = self.inquiry.explainer.generates_whole;
+
+        let mut all = Vec::new();
+        for kind in TRACED_KINDS {
+            match outbound {
+                Some((matched, target)) if kind.is_target_ref_policy() && !is_whole => {
+                    all.extend(matched.of(kind).policies.iter().filter(|it| {
+                        origins.contains(&it.key) || !is_for_other_services(it, target.name())
+                    }));
+                }
+                _ => all.extend(zone.world.list_in(kind, mesh)),
+            }
+        }
+
+        all.retain(|it| {
+            SETTING_NAMES
+                .iter()
+                .any(|name| it.spec.text().contains(name))
+        });
+        all.into_iter().cloned().collect()
+    }
+
+    /// The calls of one answer mostly have the same policies, so the last tracer is cached.
+    fn tracer(&self, policies: Vec<Arc<Resource>>) -> Rc<SettingTracer> {
+        let site = self.site;
+        let cache = &self.inquiry.last_tracer;
+        let known = cache.take().filter(|last| {
+            let keys = last.policies.iter().map(|it| &it.key);
+            last.site.zone.name() == site.zone.name() && keys.eq(policies.iter().map(|it| &it.key))
+        });
+
+        let tracer = known.unwrap_or_else(|| Rc::new(SettingTracer::new(site, policies, true)));
+        cache.set(Some(Rc::clone(&tracer)));
+        tracer
+    }
 }
 
 fn of_outbound(
-    site: &Site,
+    site: &MeshSite,
     client: &Resource,
     matched: &Matched,
-    Outbound { kri, service }: &Outbound,
-    passage: &Passage<'_>,
-) -> Found {
-    let route_name = passage.place.0.as_str();
+    OutboundTarget { kri, service }: &OutboundTarget,
+    entered: &ListenerMatch<'_>,
+) -> RoutePolicies {
+    let route_name = entered.place.name.as_str();
     let mesh = site.mesh.as_str();
     let origins = |rules: &ToRules, route: Option<&Kri>| -> Vec<Arc<Resource>> {
         match kri {
@@ -245,7 +327,7 @@ fn of_outbound(
     };
     let routes = &matched.of(Kind::MeshHTTPRoute).to;
     let mut route = match kri {
-        _ if !passage.is_http => origins(&matched.of(Kind::MeshTCPRoute).to, None).pop(),
+        _ if !entered.is_http => origins(&matched.of(Kind::MeshTCPRoute).to, None).pop(),
         Some(_) => origins(routes, None).into_iter().find(|policy| {
             let name = Kri::of(policy).to_string();
             route_name
@@ -259,7 +341,7 @@ fn of_outbound(
     };
     let route_kri = route
         .as_ref()
-        .filter(|_| passage.is_http)
+        .filter(|_| entered.is_http)
         .map(|policy| Kri::of(policy));
     let mut all: Vec<Arc<Resource>> = matched
         .iter()
@@ -291,7 +373,7 @@ fn of_outbound(
         );
         // Only the routes of a TrafficRoute have no name.
         if route_name.is_empty()
-            && (passage.is_http || matched.of(Kind::MeshTCPRoute).to.subset.is_empty())
+            && (entered.is_http || matched.of(Kind::MeshTCPRoute).to.subset.is_empty())
         {
             route = connections.winner(Kind::TrafficRoute, service).cloned();
         }
@@ -300,24 +382,29 @@ fn of_outbound(
 }
 
 fn of_gateway(
-    site: &Site,
+    site: &MeshSite,
     client: &Resource,
     matched: &Matched,
-    listener: &Value,
-    passage: &Passage<'_>,
-) -> Option<Found> {
+    listener: &ListenerView,
+    entered: &ListenerMatch<'_>,
+) -> Option<RoutePolicies> {
     let world = &site.zone.world;
     let dataplane = client.view::<Dataplane>()?;
-    let (name, host_name, position) = &passage.place;
+    let RoutePlace {
+        name,
+        host: host_name,
+        position,
+    } = &entered.place;
     let gateway = selected_gateway(world, client, dataplane)?.view::<MeshGateway>()?;
     let ports = ports(gateway, dataplane);
     let older: Vec<&Arc<Resource>> = world.list_in(Kind::MeshGatewayRoute, &site.mesh).collect();
-    let server_name = passage.chain["filterChainMatch"]["serverNames"][0]
-        .as_str()
+    let server_name = entered
+        .chain
+        .and_then(ChainView::server_name)
         .unwrap_or("*");
     let (port, listeners) = ports
         .iter()
-        .filter(|port| u64::from(port.key.port) == port_of(listener))
+        .filter(|port| port.key.port == listener.port)
         .flat_map(|port| port.chains().map(move |listeners| (port, listeners)))
         .find(|(port, listeners)| {
             !port.has_server_names() || listeners.iter().any(|one| one.key.hostname == server_name)
@@ -325,15 +412,15 @@ fn of_gateway(
     let hosts = virtual_hosts(route_kind(port, matched), port, listeners, matched, &older);
     let host = hosts
         .iter()
-        .find(|host| !passage.is_http || host.name == *host_name);
+        .find(|host| !entered.is_http || host.name == *host_name);
     let route = match host {
         // A rule with CORS has further routes, which shift the positions. Of the rules with one
         // name, the first wins.
-        Some(host) if passage.is_http && !name.is_empty() => ordered(&host.rules)
+        Some(host) if entered.is_http && !name.is_empty() => ordered(&host.rules)
             .iter()
             .find(|entry| entry.rule.name == *name)
             .map(|entry| entry.rule.route.clone()),
-        Some(host) if passage.is_http => ordered(&host.rules)
+        Some(host) if entered.is_http => ordered(&host.rules)
             .get(*position)
             .filter(|entry| entry.rule.name == *name)
             .map(|e| e.rule.route.clone()),
@@ -365,39 +452,38 @@ fn of_gateway(
 /// A sentence about the MeshGlobalRateLimits that count the requests of an inbound, or nothing if
 /// its chain asks no rate limit service.
 pub(super) fn rate_limits(
-    site: &Site,
+    site: &MeshSite,
     server: &Resource,
     inbound: &Inbound,
-    passage: &Passage<'_>,
-) -> String {
-    let mut filters = passage.chain["filters"]
-        .items()
-        .iter()
-        .flat_map(|filter| filter["typedConfig"]["httpFilters"].items());
-    let sentence = filters
-        .find(|filter| filter["name"] == "envoy.filters.http.ratelimit")
-        .and_then(|filter| {
-            let key = InboundKey {
-                address: server
-                    .view::<Dataplane>()?
-                    .networking
-                    .inbound_address(inbound)
-                    .to_owned(),
-                port: inbound.port,
-            };
-            let matched = site.zone.with_context(server, match_shared).ok()?;
-            let rules = matched.of(Kind::MeshGlobalRateLimit).inbound.get(&key)?;
-            let names =
-                BTreeSet::from_iter(rules.iter().map(|rule| rule.origin.policy.display_name()));
-            let effect = if filter["typedConfig"]["filterEnforced"].is_null() {
-                "limits"
-            } else {
-                "only counts"
-            };
-            Some(format!(
-                " MeshGlobalRateLimit {} {effect} the requests.",
-                Vec::from_iter(names).join(" with ")
-            ))
-        });
-    sentence.unwrap_or_default()
+    entered: &ListenerMatch<'_>,
+) -> Option<String> {
+    let limit = entered
+        .chain?
+        .all_filters()
+        .find_map(|it| match &it.config {
+            FilterConfig::GlobalRateLimit(limit) => Some(limit),
+            _ => None,
+        })?;
+
+    let key = InboundKey {
+        address: server
+            .view::<Dataplane>()?
+            .networking
+            .inbound_address(inbound)
+            .to_owned(),
+        port: inbound.port,
+    };
+    let matched = site.zone.with_context(server, match_shared).ok()?;
+    let rules = matched.of(Kind::MeshGlobalRateLimit).inbound.get(&key)?;
+    let names = BTreeSet::from_iter(rules.iter().map(|rule| rule.origin.policy.display_name()));
+
+    let effect = if limit.only_counts {
+        "only counts"
+    } else {
+        "limits"
+    };
+    Some(format!(
+        " MeshGlobalRateLimit {} {effect} the requests.",
+        Vec::from_iter(names).join(" with ")
+    ))
 }

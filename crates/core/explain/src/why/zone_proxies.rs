@@ -1,17 +1,21 @@
 //! Finds the missing ingress or egress that leaves a cluster without endpoints.
 
-use super::{DESTINATION_KINDS, journey::Hop, site::Site};
+use super::{DESTINATION_KINDS, journey::PathProxy, outbound::is_external, ports::PortIndex};
+use crate::site::MeshSite;
 use ikada_model::{
-    Dataplane, Kind, Kri, Mesh, Resource,
+    Kind, Kri, Mesh, Resource,
     kinds::{
         mesh_external_service::MeshExternalService, mesh_multi_zone_service::MeshMultiZoneService,
         zone_ingress::ZoneIngress,
     },
-    labels::{ORIGIN, TAG_SERVICE},
+    labels::ORIGIN,
 };
 use ikada_policy::{find_by_kri, identity::issues_certificates};
 use ikada_traffic::{Destination, Destinations};
 use std::collections::BTreeSet;
+
+/// The service resources of a mesh, by the names of their clusters.
+struct ResourceClusters(Destinations);
 
 /// The zone proxies that a call to a destination passes.
 #[derive(Default)]
@@ -22,7 +26,7 @@ struct Needs<'a> {
     ingresses: BTreeSet<&'a str>,
 }
 
-fn of_resource<'a>(site: &'a Site, kri: &Kri) -> Option<Needs<'a>> {
+fn of_resource<'a>(site: &'a MeshSite, kri: &Kri) -> Option<Needs<'a>> {
     let world = &site.zone.world;
     let resource = find_by_kri(world, kri)?;
     let remote_zone = |service: &'a Resource| {
@@ -32,7 +36,11 @@ fn of_resource<'a>(site: &'a Site, kri: &Kri) -> Option<Needs<'a>> {
     let mut needs = Needs::default();
     if let Some(spec) = resource.view::<MeshMultiZoneService>() {
         let members = world
-            .list_in(Kind::MeshService, &site.mesh)
+            .candidates(
+                Kind::MeshService,
+                &site.mesh,
+                &spec.selector.mesh_service.match_labels,
+            )
             .filter(|service| spec.selector.mesh_service.selects(&service.labels));
         needs.ingresses = members.filter_map(|it| remote_zone(it)).collect();
     } else {
@@ -45,8 +53,8 @@ fn of_resource<'a>(site: &'a Site, kri: &Kri) -> Option<Needs<'a>> {
 }
 
 /// Only a global knows the zones of a `kuma.io/service` that no ingress offers.
-fn of_service<'a>(hop: &Hop<'a>, mesh: &Mesh, service: &'a str) -> Needs<'a> {
-    let Site {
+fn of_service<'a>(hop: &PathProxy<'a>, mesh: &Mesh, service: &'a str) -> Needs<'a> {
+    let MeshSite {
         zone, mesh: name, ..
     } = &**hop.site;
     let instances = hop.inquiry.world.dataplanes_of_service(name, service);
@@ -54,10 +62,7 @@ fn of_service<'a>(hop: &Hop<'a>, mesh: &Mesh, service: &'a str) -> Needs<'a> {
         .map(|instance| hop.inquiry.explainer.zone_of(instance))
         .filter(|other| *other != zone.name())
         .collect();
-    let is_external = zone
-        .world
-        .list_in(Kind::ExternalService, name)
-        .any(|external| external.spec.value()["tags"][TAG_SERVICE] == service);
+    let is_external = is_external(&zone.world, name, service);
     let is_offered = zone
         .world
         .list(Kind::ZoneIngress)
@@ -69,7 +74,7 @@ fn of_service<'a>(hop: &Hop<'a>, mesh: &Mesh, service: &'a str) -> Needs<'a> {
     }
 }
 
-fn has_ingress(site: &Site, zone: &str) -> bool {
+fn has_ingress(site: &MeshSite, zone: &str) -> bool {
     let world = &site.zone.world;
     let mut addresses = world.list_in(Kind::MeshZoneAddress, &site.mesh);
     let mut ingresses = world
@@ -79,19 +84,9 @@ fn has_ingress(site: &Site, zone: &str) -> bool {
         || ingresses.any(|ingress| ingress.zone == zone && ingress.advertised().is_some())
 }
 
-fn has_egress(site: &Site) -> bool {
-    let world = &site.zone.world;
-    let mut listeners = world
-        .list_in(Kind::Dataplane, &site.mesh)
-        .filter_map(|it| it.view::<Dataplane>())
-        .flat_map(|dataplane| &dataplane.networking.listeners);
-    world.list(Kind::ZoneEgress).next().is_some()
-        || listeners.any(|listener| listener.kind == Kind::ZoneEgress.name())
-}
-
 /// Why a cluster of this proxy has no endpoint, if a zone proxy is the reason. The text has no full
 /// stop.
-pub(super) fn missing(hop: &Hop<'_>, cluster: &str) -> Option<String> {
+pub(super) fn missing(hop: &PathProxy<'_>, cluster: &str) -> Option<String> {
     let site = &**hop.site;
     let world = &site.zone.world;
     let mesh = world.mesh(&site.mesh)?.view::<Mesh>()?;
@@ -100,12 +95,13 @@ pub(super) fn missing(hop: &Hop<'_>, cluster: &str) -> Option<String> {
         Some(cluster),
         cluster.rsplit_once('-').map(|(name, _)| name),
     ];
-    let resources = DESTINATION_KINDS
-        .into_iter()
-        .flat_map(|kind| world.list_in(kind, &site.mesh))
-        .map(|resource| &**resource);
-    let known = Destinations::new([], resources);
-    let needs = match known.of_cluster(cluster).first() {
+    let known = site.zone.derived(&site.mesh, &DESTINATION_KINDS, || {
+        let resources = DESTINATION_KINDS
+            .into_iter()
+            .flat_map(|kind| world.list_in(kind, &site.mesh));
+        ResourceClusters(Destinations::new([], resources.map(|it| &**it)))
+    });
+    let needs = match known.0.of_cluster(cluster).first() {
         Some(Destination::Resource { kri, .. }) => of_resource(site, kri)?,
         _ => services
             .into_iter()
@@ -126,7 +122,7 @@ pub(super) fn missing(hop: &Hop<'_>, cluster: &str) -> Option<String> {
         Some(format!(
             "The destination is in zone {zone}, which has no ingress with an advertised address"
         ))
-    } else if needs.egress && !has_egress(site) {
+    } else if needs.egress && !PortIndex::of(site).has_egress {
         let zone = site.zone.name();
         Some(format!(
             "The call needs an egress, and zone {zone} has none"

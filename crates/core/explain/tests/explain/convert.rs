@@ -1,5 +1,5 @@
 use crate::{mesh, sidecar, with};
-use ikada_api_types::batch::BatchRequest;
+use ikada_api_types::{batch::BatchRequest, explain::Impact};
 use ikada_convert::Plan;
 use ikada_explain::{Explainer, Scope};
 use ikada_model::{Key, Kind, Mesh, Resource, Timestamp, rest};
@@ -619,4 +619,33 @@ fn the_routes_of_a_gateway_are_converted() {
             json!({"tcp": {"rules": [{"backends": backends(&["web"])}]}}),
         ),
     ]);
+}
+
+#[test]
+fn a_difference_that_stands_for_many_services_keeps_its_kind() {
+    let all = [rest::from_value_verbatim(&route_all()).unwrap()];
+    let traffic = json!([{"service": "web", "request": "", "path": "/timeout", "minor": false}]);
+    let changes = json!([{
+        "type": "Listener",
+        "name": "web",
+        "outcome": "changed",
+        "traffic": traffic,
+        "similarServices": 99,
+    }]);
+    let impact = Impact {
+        evaluated: 1,
+        changes: serde_json::from_value(changes).unwrap(),
+        ..Impact::unchanged()
+    };
+    let preview = async |_: BatchRequest| Ok::<_, ()>(impact.clone());
+
+    let mesh = Mesh::default();
+    let conversion = pin!(ikada_convert::verified(&mesh, &all, false, preview));
+    let Poll::Ready(Ok((plan, _))) = conversion.poll(&mut Context::from_waker(Waker::noop()))
+    else {
+        panic!("the conversion waits for nothing");
+    };
+
+    assert!(plan.deleted.is_empty());
+    assert!(plan.kept[0].reason.contains("web and 99 more like it"));
 }

@@ -1,6 +1,7 @@
-use crate::{permission, policy, shop, synced, two_zones, with};
+use crate::{mesh, permission, policy, shop, sidecar, synced, two_zones, with};
 use ikada_api_types::effective::{EffectiveConfig, EffectiveSection, PortRole, ProxyPort};
 use ikada_controllers::{ServiceOptions, settle};
+use ikada_envoy::ports::{PortDirection, PortQuery};
 use ikada_explain::{EffectiveError, Explainer, Question, gateway_routes};
 use ikada_model::Kind;
 use ikada_world::World;
@@ -327,4 +328,83 @@ fn a_gateway_lists_its_routes_in_the_order_in_which_they_match() {
         (backends, ports[0].clusters.len()),
         (vec!["backend", "web"], 2)
     );
+}
+
+/// Five transparent services, each with a legacy address and a MeshService.
+fn transparent_mesh() -> World {
+    let mut mesh = mesh(true);
+    mesh["meshServices"] = json!({"mode": "Everywhere"});
+    let proxies = (1..=5).map(|n| {
+        let mut proxy = sidecar(&format!("app-{n}"), &format!("app-{n}"), n);
+        proxy["networking"]["outbound"] = json!([]);
+        proxy["networking"]["transparentProxying"] =
+            json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001});
+        proxy
+    });
+    settle(
+        with(&World::empty(), proxies.chain([mesh])),
+        &ServiceOptions::default(),
+    )
+}
+
+fn page(world: &World, query: PortQuery) -> (Vec<ProxyPort>, usize) {
+    let proxy = world.find(Kind::Dataplane, "default", "app-1").unwrap();
+    let page = Explainer::default()
+        .port_page(world, proxy, &query)
+        .unwrap();
+    (page.ports, page.total.unwrap())
+}
+
+#[test]
+fn the_pages_of_ports_add_up_to_the_whole_list() {
+    let world = transparent_mesh();
+    let all = ports(&Explainer::default(), &world, "app-1");
+
+    let mut paged = Vec::new();
+    for offset in [0, 4, 8, usize::MAX] {
+        let query = PortQuery {
+            offset,
+            size: Some(4),
+            ..PortQuery::default()
+        };
+        let (ports, total) = page(&world, query);
+        assert_eq!(total, 11);
+        paged.extend(ports);
+    }
+
+    assert_eq!(paged, all);
+    assert!(all.iter().all(|port| !port.clusters.is_empty()));
+}
+
+#[test]
+fn ports_are_selected_by_direction_name_and_words() {
+    let world = transparent_mesh();
+    let all = ports(&Explainer::default(), &world, "app-1");
+    let last = all.last().unwrap().clone();
+
+    let inbounds = PortQuery {
+        direction: Some(PortDirection::Inbound),
+        ..PortQuery::default()
+    };
+    assert_eq!(page(&world, inbounds), (vec![all[0].clone()], 1));
+
+    let named = PortQuery {
+        name: Some(last.name.clone()),
+        ..PortQuery::default()
+    };
+    assert_eq!(page(&world, named), (vec![last.clone()], 1));
+
+    let searched = PortQuery {
+        search: ":8080 APP-3".to_owned(),
+        ..PortQuery::default()
+    };
+    assert_eq!(page(&world, searched), (vec![all[3].clone()], 1));
+
+    let reordered = PortQuery {
+        direction: Some(PortDirection::Outbound),
+        first: [last.name.clone()].into(),
+        size: Some(2),
+        ..PortQuery::default()
+    };
+    assert_eq!(page(&world, reordered), (vec![last, all[1].clone()], 10));
 }

@@ -1,8 +1,10 @@
 //! Questions about small meshes. The oracle compares the answers with real Envoys.
 
+mod classes;
 mod convert;
 mod drains;
 mod effective;
+mod findings;
 mod impact;
 mod opa;
 mod oracle;
@@ -11,6 +13,7 @@ mod reachable;
 mod steps;
 mod unreachable;
 mod why;
+mod why_parts;
 mod zones;
 
 use ikada_controllers::{ServiceOptions, settle};

@@ -303,3 +303,47 @@ fn an_imposed_module_does_not_join_the_program_of_a_team() {
     assert!(changes.all(|change| change.id.kind != "MeshOPA"));
     assert!(planned.kept.iter().any(|it| it.id.name == "imposed"));
 }
+
+fn allowing_old_id(form: &str, service: &str) -> Value {
+    let id = json!({"type": form, "value": format!("spiffe://default/{service}")});
+    let spec = json!({"rules": [{"default": {"allow": [{"spiffeID": id}]}}]});
+    policy("MeshTrafficPermission", "allow", spec)
+}
+
+fn in_workload(service: &str, workload: &str, host: u8) -> Value {
+    let mut proxy = sidecar(&format!("{service}-{host}"), service, host);
+    proxy["labels"][labels::WORKLOAD] = workload.into();
+    proxy
+}
+
+#[test]
+fn a_new_prefix_allows_no_workload_of_another_service() {
+    let planned = plan(&[
+        allowing_old_id("Prefix", "web"),
+        in_workload("web-admin", "console", 4),
+        in_workload("crawler", "web-crawler", 5),
+    ]);
+
+    assert_eq!(
+        last_spec(&planned, "allow")["rules"][0]["default"]["allow"],
+        json!([
+            id("Exact", "/workload/console"),
+            id("Exact", "/workload/web")
+        ])
+    );
+}
+
+#[test]
+fn a_client_that_no_policy_names_must_not_share_an_allowed_id() {
+    let by_tag = permission("backend", &[("shop", "Allow")]);
+    for policy in [allowing_old_id("Exact", "shop"), by_tag] {
+        let planned = plan(&[
+            policy,
+            in_workload("shop", "shared", 4),
+            in_workload("crawler", "shared", 5),
+        ]);
+
+        let mut reasons = planned.obstacles.iter().map(|it| &it.reason);
+        assert!(reasons.any(|it| it.contains("/workload/shared")));
+    }
+}

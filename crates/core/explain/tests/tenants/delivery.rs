@@ -61,7 +61,7 @@ impl Delivery {
         called: Option<&BTreeSet<IpAddr>>,
     ) -> Result<Delivery, GenerateError> {
         let mut delivery = Delivery::default();
-        let Some(edition) = Edition::of(context).filter(|_| mode == Mode::Catalogue) else {
+        let (Ok(edition), Mode::Catalogue) = (Edition::for_proxy(context), mode) else {
             delivery.add(generate_shared(context, memo)?);
             return Ok(delivery);
         };
@@ -69,7 +69,8 @@ impl Delivery {
         let mut builder = Builder::new(edition);
         builder.follow(context.world, context.settings);
         let catalogue = builder.catalogue();
-        let own = catalogue::generate(context, memo, &catalogue, &BTreeSet::new()).resources?;
+        let (generation, _) = catalogue::generate(context, memo, &catalogue, &BTreeSet::new());
+        let own = generation.resources?;
         let manifest = own.last().filter(|last| last.type_url == TYPE_URL);
         let manifest = manifest.map(|manifest| Manifest::decode(&*manifest.bytes).unwrap());
         delivery.add(own);

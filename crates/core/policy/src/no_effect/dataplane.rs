@@ -122,18 +122,23 @@ fn resolve(check: &Check<'_>, r: &OutboundBackendRef) -> Result<(), String> {
         let own = check
             .find(kind, &r.name)
             .filter(|service| service.display_name() == r.name);
-        own.or_else(|| of_global(check.all(kind), &r.name))
+        own.or_else(|| of_global(check.named(kind, &r.name), &r.name))
     } else {
         let defaults = check.world.mesh_defaults(check.mesh_name);
         let site = CallSite::of_outbound(defaults, check.resource.zone());
-        nearest_with_labels(check.all(kind), &r.labels, &r.port.to_string(), site)
+        nearest_with_labels(
+            check.labelled(kind, &r.labels),
+            &r.labels,
+            &r.port.to_string(),
+            site,
+        )
     };
     let target = || ikada_model::TargetRef {
         name: r.name.clone(),
         labels: r.labels.clone(),
         ..Default::default()
     };
-    let service = match found.or_else(|| of_any_zone(check.all(kind), &r.name)) {
+    let service = match found.or_else(|| of_any_zone(check.named(kind, &r.name), &r.name)) {
         Some(service) if found.is_some() || check.mesh.is_v3() => service,
         Some(_) => {
             let why = check.why_not_found(kind, &target());
@@ -162,7 +167,7 @@ fn reachable(check: &Check<'_>, r: &ReachableRef) -> Result<(), String> {
     let direct = check.find(kind, &r.name);
     for service in direct
         .into_iter()
-        .chain(check.all(kind))
+        .chain(check.referenced(kind, &r.name, &r.labels))
         .filter(|service| any_port.selects(service, 0))
     {
         if ports(service)

@@ -2,7 +2,7 @@
 //! settings apply.
 
 use super::{Check, no_port, not_found, pairs};
-use crate::{PolicySpec, resolve_target_ref, select::tags_match, spec::is_shadow};
+use crate::{PolicySpec, effect, resolve_target_ref, select::tags_match, spec::is_shadow};
 use ikada_model::{
     Dataplane, JsonExt, Kind, MeshService, Mode, Resource, Tags, TargetRef, TargetRefKind,
     kinds::{
@@ -66,7 +66,7 @@ pub(super) fn field<'v>(value: &'v Value, path: &str) -> Option<&'v Value> {
 
 pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
     let kind = check.resource.kind();
-    let written = check.resource.spec.value()["to"].items().iter();
+    let written = check.written.value()["to"].items().iter();
     for (i, (item, written)) in spec.to.iter().zip(written).enumerate() {
         if matches!(
             kind,
@@ -223,16 +223,8 @@ fn is_passthrough_log(policy: &Resource, target: &TargetRef) -> bool {
 }
 
 fn is_called_by_tag(check: &Check<'_>, service: &str) -> bool {
-    let outbounds = check
-        .all(Kind::Dataplane)
-        .filter_map(|r| r.view::<Dataplane>())
-        .flat_map(|dp| dp.networking.outbound.iter());
-    check.bounded(outbounds).any(|outbound| {
-        outbound
-            .tags
-            .get(TAG_SERVICE)
-            .is_some_and(|name| name == service)
-    })
+    check.note(Kind::Dataplane);
+    effect::is_called_by_tag(check.world, check.mesh_name, service)
 }
 
 pub(super) fn service_tag(service: &str) -> Tags {
@@ -281,25 +273,18 @@ pub(super) fn port_protocols<'r>(service: &'r Resource, section: &str) -> Vec<&'
 }
 
 impl<'a> Check<'a> {
-    /// Takes the steps of a lookup that reads every resource of the kind. Returns false if there
-    /// are not enough left.
+    /// Takes the steps of resolving a reference. Returns false if there are not enough left.
     pub(super) fn pay_for_lookup(&self, kind: Kind, target: &TargetRef) -> bool {
-        let direct = self
-            .find(kind, &target.name)
-            .filter(|r| r.zone() == self.resource.zone());
-        if direct.is_none() {
-            self.all(kind).for_each(drop);
-        }
-        self.steps.get() > 0
+        self.referenced(kind, &target.name, &target.labels)
+            .for_each(drop);
+        self.pay(1)
     }
 
     /// A name means a resource of the policy's own zone. If the resource is somewhere else, the
     /// message says what to write.
     pub(super) fn why_not_found(&self, kind: Kind, target: &TargetRef) -> String {
-        let elsewhere = self
-            .all(kind)
-            .find(|r| target.labels.is_empty() && r.display_name() == target.name);
-        let Some(other) = elsewhere else {
+        let elsewhere = self.named(kind, &target.name).next();
+        let (Some(other), true) = (elsewhere, target.labels.is_empty()) else {
             return not_found(kind.name(), &target.name, &target.labels);
         };
         let here = if self.mode == Mode::Global {
@@ -325,7 +310,7 @@ impl<'a> Check<'a> {
     fn tagged(&self, wanted: &Tags) -> impl Iterator<Item = &'a str> {
         let mesh = self.resource.mesh();
         let local = self
-            .dataplanes_for(wanted)
+            .labelled(Kind::Dataplane, wanted)
             .filter_map(|r| r.view::<Dataplane>())
             .flat_map(|dp| {
                 let inbounds = dp
@@ -344,11 +329,15 @@ impl<'a> Check<'a> {
             .all(Kind::ExternalService)
             .filter_map(|r| r.view::<ExternalService>())
             .map(|service| &service.tags);
-        let offers = self
-            .world
-            .list(Kind::ZoneIngress)
+        // Ingresses change often, so a search that ends before them does not read them.
+        let world = self.world;
+        let offers = std::iter::once_with(move || world.list(Kind::ZoneIngress))
+            .flatten()
             .filter_map(|r| r.view::<ZoneIngress>())
-            .flat_map(|ingress| &ingress.available_services);
+            .flat_map(move |ingress| match wanted.get(TAG_SERVICE) {
+                Some(service) if service != "*" => Vec::from_iter(ingress.offers(mesh, service)),
+                _ => Vec::from_iter(&ingress.available_services),
+            });
         let remote = self
             .bounded(offers)
             .filter(move |offer| offer.mesh == mesh)

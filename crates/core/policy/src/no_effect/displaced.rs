@@ -162,7 +162,15 @@ fn switches_off<'r>(
 /// The gateways, and then the sidecars that the written policy selects.
 fn proxies<'a>(check: &Check<'a>, with_sidecars: bool) -> impl Iterator<Item = Proxy<'a>> {
     let all = with_sidecars
-        .then(|| check.all(Kind::Dataplane))
+        .then(|| {
+            let all = match check.resource.view::<PolicySpec>() {
+                Some(spec) => check
+                    .world
+                    .candidates_of_target(check.resource, &spec.target_ref),
+                None => check.world.search(Kind::Dataplane, check.mesh_name),
+            };
+            check.paid(Kind::Dataplane, all)
+        })
         .into_iter()
         .flatten()
         .filter_map(|r| Proxy::served_by(r, None));

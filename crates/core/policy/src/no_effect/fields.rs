@@ -58,7 +58,7 @@ pub const PATCH_ORIGINS: &[&str] = &[
 const FREE_FORM: &[&str] = &["labels", "tags", "body", "jsonPatches"];
 
 pub(super) fn check(check: &Check<'_>) {
-    walk(check, "spec", "spec", check.resource.spec.value());
+    walk(check, "spec", "spec", check.written.value());
 }
 
 /// Visits every object of the spec. `name` is the field that holds it, or that holds its list.

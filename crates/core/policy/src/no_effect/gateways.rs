@@ -52,7 +52,7 @@ impl<'a> Check<'a> {
             .into_iter()
             .flat_map(|spec| &spec.selectors)
         {
-            for resource in self.dataplanes_for(&selector.tags) {
+            for resource in self.labelled(Kind::Dataplane, &selector.tags) {
                 let own = resource
                     .view::<Dataplane>()
                     .filter(|dp| dp.is_builtin_gateway())
@@ -208,7 +208,7 @@ pub(super) fn gateway_route(check: &Check<'_>) {
     hostnames(
         check,
         "conf.http.hostnames",
-        &check.resource.spec.value()["conf"]["http"]["hostnames"],
+        &check.written.value()["conf"]["http"]["hostnames"],
     );
     if !check
         .gateways()

@@ -24,9 +24,9 @@ mod zones;
 
 pub use fields::PATCH_ORIGINS;
 
-use crate::{PolicySpec, identity::issues_certificates, legacy::OlderPolicies};
-use ikada_model::{Kind, Mesh, Mode, Resource, Tags, labels::TAG_SERVICE};
-use ikada_world::World;
+use crate::{PolicySpec, identity::issues_certificates, index::by_name, legacy::OlderPolicies};
+use ikada_model::{Json, Kind, Mesh, Mode, Resource, Tags};
+use ikada_world::{ResourceIter, World};
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeSet,
@@ -128,6 +128,8 @@ struct Check<'a> {
     mesh: &'a Mesh,
     mesh_name: &'a str,
     resource: &'a Resource,
+    /// A copy of its spec, so that the parsed tree does not stay with a stored resource.
+    written: Json,
     /// What is left of [`MAX_STEPS`].
     steps: Cell<usize>,
     /// What the current check has read. See [`Finding::sources`].
@@ -151,6 +153,7 @@ impl<'a> Check<'a> {
             mesh: mesh.view::<Mesh>()?,
             mesh_name: mesh.name(),
             resource,
+            written: resource.spec.clone(),
             steps,
             sources,
             warnings,
@@ -165,7 +168,7 @@ impl<'a> Check<'a> {
 
     /// Records that the check reads the resources of a kind.
     fn note(&self, kind: Kind) {
-        if self.world.list_in(kind, self.mesh_name).next().is_some() {
+        if self.world.has_any(kind, self.mesh_name) {
             self.sources
                 .borrow_mut()
                 .insert((kind, self.mesh_name.to_owned()));
@@ -208,10 +211,50 @@ impl<'a> Check<'a> {
 
     /// The resources of a kind in the mesh.
     fn all(&self, kind: Kind) -> impl Iterator<Item = &'a Arc<Resource>> {
+        self.paid(kind, self.world.search(kind, self.mesh_name))
+    }
+
+    /// Takes steps for each resource of a kind that is read.
+    fn paid(
+        &self,
+        kind: Kind,
+        resources: ResourceIter<'a>,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> {
         self.note(kind);
-        self.world
-            .list_in(kind, self.mesh_name)
-            .take_while(|r| self.pay_for(r))
+        resources.take_while(|r| self.pay_for(r))
+    }
+
+    /// The resources of a kind that may have these labels, or as Dataplanes these tags.
+    fn labelled<'c>(
+        &'c self,
+        kind: Kind,
+        wanted: &Tags,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a, 'c> {
+        self.paid(kind, self.world.candidates(kind, self.mesh_name, wanted))
+    }
+
+    /// The resources of a kind that have this display name.
+    fn named<'c>(
+        &'c self,
+        kind: Kind,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a, 'c> {
+        let all = by_name(self.world.with_display_name(kind, self.mesh_name, name));
+        self.paid(kind, Box::new(all.into_iter()))
+    }
+
+    /// The resources that a reference may mean by its labels, or without any by its name.
+    fn referenced(
+        &self,
+        kind: Kind,
+        name: &str,
+        labels: &Tags,
+    ) -> Box<dyn Iterator<Item = &'a Arc<Resource>> + '_> {
+        if labels.is_empty() {
+            Box::new(self.named(kind, name))
+        } else {
+            Box::new(self.labelled(kind, labels))
+        }
     }
 
     /// A resource of the mesh by its stored name.
@@ -220,19 +263,6 @@ impl<'a> Check<'a> {
         self.world
             .find(kind, self.mesh_name, name)
             .filter(|r| self.pay_for(r))
-    }
-
-    /// The Dataplanes that may have these tags.
-    fn dataplanes_for(&self, tags: &Tags) -> Box<dyn Iterator<Item = &'a Arc<Resource>> + '_> {
-        self.note(Kind::Dataplane);
-        match tags.get(TAG_SERVICE).filter(|service| *service != "*") {
-            Some(service) => Box::new(
-                self.world
-                    .dataplanes_of_service(self.mesh_name, service)
-                    .take_while(|r| self.pay_for(r)),
-            ),
-            None => Box::new(self.all(Kind::Dataplane)),
-        }
     }
 
     /// The Dataplanes that a MeshService may select.
@@ -246,20 +276,11 @@ impl<'a> Check<'a> {
             &selector.dataplane_ref,
             &selector.dataplane_labels,
         ) {
-            (Some(tags), ..) => match self.world.rarest_tag(self.mesh_name, tags) {
-                Some(tag) => Box::new(
-                    self.world
-                        .dataplanes_with_tag(self.mesh_name, tag)
-                        .take_while(|r| self.pay_for(r)),
-                ),
-                None => self.dataplanes_for(tags),
-            },
+            (Some(tags), ..) => Box::new(self.labelled(Kind::Dataplane, tags)),
             (None, Some(named), _) => Box::new(self.find(Kind::Dataplane, &named.name).into_iter()),
-            (None, None, Some(labels)) => Box::new(
-                self.world
-                    .dataplane_candidates(self.mesh_name, &labels.match_labels)
-                    .take_while(|r| self.pay_for(r)),
-            ),
+            (None, None, Some(labels)) => {
+                Box::new(self.labelled(Kind::Dataplane, &labels.match_labels))
+            }
             (None, None, None) => Box::new(std::iter::empty()),
         }
     }

@@ -5,7 +5,8 @@ use super::Check;
 use crate::{
     PolicySpec,
     http_route::item_conf,
-    inheritance::{self, MAX_MEMBERS, MemberIndex, MemberItem, MemberSet, NotInherited},
+    index::by_name,
+    inheritance::{self, MAX_MEMBERS, MemberItem, MemberSet, NotInherited},
     resolve_target_ref,
     resource::section_meant,
     spec::{Role, is_shadow, role},
@@ -14,6 +15,7 @@ use ikada_model::{
     Kind, Resource, TargetRef, TargetRefKind, kinds::mesh_multi_zone_service::MeshMultiZoneService,
     labels::DEFAULTS, mesh::MeshDefaults,
 };
+use ikada_world::{ResourceIter, SelectorTerm};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -32,7 +34,12 @@ struct RelatedItem<'a> {
 /// Checks the items of a policy.
 pub(super) fn policy(check: &Check<'_>, spec: &PolicySpec) {
     let policy = check.resource;
-    if is_shadow(policy) || check.all(Kind::MeshMultiZoneService).next().is_none() {
+    if is_shadow(policy)
+        || spec.to.is_empty()
+        || !check
+            .world
+            .has_any(Kind::MeshMultiZoneService, check.mesh_name)
+    {
         return;
     }
     let references = spec.to.iter().map(|item| &item.target_ref);
@@ -45,16 +52,21 @@ pub(super) fn policy(check: &Check<'_>, spec: &PolicySpec) {
         return;
     }
 
-    let index = MemberIndex::new(check.world);
-    let selecting = check.all(Kind::MeshMultiZoneService).filter(|service| {
-        service.view::<MeshMultiZoneService>().is_some_and(|spec| {
-            check
-                .bounded(targets.iter())
-                .any(|target| spec.selector.mesh_service.selects(&target.resource.labels))
-        })
-    });
-    for set in selecting.filter_map(|service| index.members_of(service)) {
-        let others = check.all(policy.kind()).map(|other| &**other);
+    let members = targets.iter().map(|target| &*target.resource);
+    let candidates = inheritance::services_of(check.world, check.mesh_name, members);
+    let selecting = check
+        .paid(Kind::MeshMultiZoneService, Box::new(candidates.into_iter()))
+        .filter(|service| {
+            service.view::<MeshMultiZoneService>().is_some_and(|spec| {
+                check
+                    .bounded(targets.iter())
+                    .any(|target| spec.selector.mesh_service.selects(&target.resource.labels))
+            })
+        });
+    for set in selecting.filter_map(|service| inheritance::members_of(check.world, service)) {
+        let others = check
+            .paid(policy.kind(), peers_of(check, spec, &set))
+            .map(|other| &**other);
         let policies = others.filter(|other| other.key != policy.key);
         let related = related_items(check, &set, policies.chain([policy]));
         for item in related.iter().filter(|item| item.policy.key == policy.key) {
@@ -69,9 +81,28 @@ pub(super) fn policy(check: &Check<'_>, spec: &PolicySpec) {
     }
 }
 
+/// At least the policies that reach the clients of the checked one, and have an item for a service
+/// or one of its members.
+fn peers_of<'a>(check: &Check<'a>, spec: &PolicySpec, set: &MemberSet<'_>) -> ResourceIter<'a> {
+    let policy = check.resource;
+    let members = set.members.iter().map(|member| member.display_name());
+    let names = Vec::from_iter(members.chain([set.service.display_name()]));
+    let terms = [
+        SelectorTerm::ANY,
+        SelectorTerm::of_target(policy, &TargetRef::default()),
+        SelectorTerm::of_target(policy, &spec.target_ref),
+    ];
+
+    let world = check.world;
+    let all = terms
+        .into_iter()
+        .flat_map(|term| world.selecting_for(policy.kind(), policy.mesh(), term, &names));
+    Box::new(by_name(all).into_iter())
+}
+
 /// Checks all policies for the write of a MeshMultiZoneService.
 pub(super) fn service(check: &Check<'_>) {
-    let Some(set) = MemberIndex::new(check.world).members_of(check.resource) else {
+    let Some(set) = inheritance::members_of(check.world, check.resource) else {
         return;
     };
     for kind in Kind::all().filter(|kind| kind.is_target_ref_policy()) {

@@ -142,13 +142,16 @@ fn candidates<'a>(
     check: &Check<'a>,
     target: &TargetRef,
 ) -> impl Iterator<Item = &'a Arc<Resource>> {
-    check.all(Kind::Dataplane).filter(|r| match target.kind {
-        TargetRefKind::Dataplane if !target.labels.is_empty() => {
-            labels_match(&target.labels, &r.labels)
-        }
-        TargetRefKind::Dataplane => target.name.is_empty() || r.display_name() == target.name,
-        _ => true,
-    })
+    let indexed = check.world.candidates_of_target(check.resource, target);
+    check
+        .paid(Kind::Dataplane, indexed)
+        .filter(|r| match target.kind {
+            TargetRefKind::Dataplane if !target.labels.is_empty() => {
+                labels_match(&target.labels, &r.labels)
+            }
+            TargetRefKind::Dataplane => target.name.is_empty() || r.display_name() == target.name,
+            _ => true,
+        })
 }
 
 fn why_none_is_selected(check: &Check<'_>, spec: &PolicySpec) -> String {
@@ -208,7 +211,7 @@ fn why_none_is_selected(check: &Check<'_>, spec: &PolicySpec) -> String {
 
 fn inbound_items(check: &Check<'_>, spec: &PolicySpec) {
     let kind = check.resource.kind();
-    let written = check.resource.spec.value();
+    let written = check.written.value();
     let is_zone_proxy = |proxy: &Proxy<'_>| !proxy.dataplane.networking.listeners.is_empty();
     let has_http = std::cell::LazyCell::new(|| {
         selected(check, spec, |proxy, ports| {
@@ -308,12 +311,12 @@ pub(super) fn legacy_policy(check: &Check<'_>) {
 /// Checks the selector of a MeshIdentity.
 pub(super) fn identity(check: &Check<'_>) {
     let path = "selector.dataplane.matchLabels";
-    let labels = field(check.resource.spec.value(), path)
+    let labels = field(check.written.value(), path)
         .and_then(|labels| Tags::deserialize(labels).ok())
         .unwrap_or_default();
     if !labels.is_empty()
         && !check
-            .all(Kind::Dataplane)
+            .labelled(Kind::Dataplane, &labels)
             .any(|dataplane| labels_match(&labels, &dataplane.labels))
     {
         check.warn(

@@ -27,7 +27,7 @@ use serde::Deserialize;
 use std::{collections::BTreeSet, net::IpAddr};
 
 pub(super) fn check(check: &Check<'_>) {
-    let spec = check.resource.spec.value();
+    let spec = check.written.value();
     match check.resource.kind() {
         Kind::MeshHTTPRoute => {
             for (i, to) in MeshHTTPRoute::deserialize(spec)
@@ -168,7 +168,7 @@ fn is_external(
         }
     };
     let mut services = check
-        .all(Kind::MeshExternalService)
+        .referenced(Kind::MeshExternalService, &target.name, &target.labels)
         .filter(|r| is_meant(r))
         .filter_map(|r| r.view::<MeshExternalService>());
     target.kind == TargetRefKind::MeshExternalService && services.any(holds)
@@ -235,7 +235,8 @@ fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), St
     let protocols: Vec<&str> = match resolve_backend_ref_at(world, policy, r, site) {
         None => return Err(check.why_not_found(kind, target)),
         Some(Backend::Real(kri)) => {
-            let found = find_by_kri(world, &kri).or_else(|| of_global(check.all(kind), &kri.name));
+            let found = find_by_kri(world, &kri)
+                .or_else(|| of_global(check.named(kind, &kri.name), &kri.name));
             let service = found.ok_or_else(|| check.why_not_found(kind, target))?;
             match resolve_port(service, &kri.section) {
                 Some((_, section)) => port_protocols(service, &section),
@@ -254,10 +255,8 @@ fn resolve(check: &Check<'_>, r: &BackendRef, needs_http: bool) -> Result<(), St
             }
             let protocols = check.protocols_of_tags(&tags);
             if protocols.is_empty() {
-                let is_service = tags.len() == 1
-                    && check
-                        .all(kind)
-                        .any(|service| service.display_name() == target.name);
+                let is_service =
+                    tags.len() == 1 && check.named(kind, &target.name).next().is_some();
                 let hint = if is_service {
                     ". To refer to the MeshService of this name, add `port`"
                 } else {

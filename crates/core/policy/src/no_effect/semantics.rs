@@ -100,7 +100,7 @@ fn inbounds_without_tags(check: &Check<'_>) {
     let is_selected = check
         .find(Kind::MeshService, workload)
         .into_iter()
-        .chain(check.all(Kind::MeshService))
+        .chain(std::iter::once_with(|| check.all(Kind::MeshService)).flatten())
         .filter_map(|service| service.view::<MeshService>())
         .any(|service| service.selector.inbounds(resource).is_some());
     if !is_selected {

@@ -3,7 +3,7 @@
 use super::{Check, pairs};
 use crate::resource::ports;
 use ikada_model::{
-    Kind, MeshService, Mode,
+    Key, Kind, MeshService, Mode,
     kinds::{
         mesh_external_service::{MeshExternalService, Tls, VerificationMode},
         mesh_multi_zone_service::MeshMultiZoneService,
@@ -58,7 +58,7 @@ pub(super) fn multi_zone_service(check: &Check<'_>) {
     };
     let selector = &spec.selector.mesh_service;
     let members: Vec<_> = check
-        .all(Kind::MeshService)
+        .labelled(Kind::MeshService, &selector.match_labels)
         .filter(|service| selector.selects(&service.labels))
         .collect();
     if members.is_empty() {
@@ -112,8 +112,7 @@ pub(super) fn external_service(check: &Check<'_>) {
             ),
         );
     }
-    let has_zone_egress =
-        check.mesh.mtls_enabled() && check.world.list(Kind::ZoneEgress).next().is_some();
+    let has_zone_egress = check.mesh.mtls_enabled() && check.world.has_any(Kind::ZoneEgress, "");
     if spec.direct == Some(true) {
         if check
             .mesh
@@ -131,11 +130,7 @@ pub(super) fn external_service(check: &Check<'_>) {
             "clients reach an external service through an egress, which needs mtls or a \
              MeshIdentity in the mesh",
         );
-    } else if !has_zone_egress
-        && !check
-            .all(Kind::Dataplane)
-            .any(|dataplane| dataplane.label(labels::LISTENER_ZONE_EGRESS).is_some())
-    {
+    } else if !has_zone_egress && !has_egress_listener(check) {
         let scope = if check.mode == Mode::Global {
             "no zone has one"
         } else {
@@ -162,6 +157,19 @@ pub(super) fn external_service(check: &Check<'_>) {
         );
     }
     spec.tls.iter().for_each(|settings| tls(check, settings));
+}
+
+#[derive(Clone)]
+struct HasEgressListener(bool);
+
+fn has_egress_listener(check: &Check<'_>) -> bool {
+    check.note(Kind::Dataplane);
+    let mesh = Key::new(Kind::Mesh, "", check.mesh_name);
+    let found = check.world.derived(&mesh, || {
+        let mut all = check.world.list_in(Kind::Dataplane, check.mesh_name);
+        HasEgressListener(all.any(|it| it.label(labels::LISTENER_ZONE_EGRESS).is_some()))
+    });
+    found.0
 }
 
 fn tls(check: &Check<'_>, tls: &Tls) {

@@ -603,7 +603,7 @@ fn a_search_that_is_cut_short_reports_nothing() {
     }));
     let outbound = json!({
         "port": 1,
-        "backendRef": {"kind": "MeshService", "labels": {"app": "s0999"}, "port": 80},
+        "backendRef": {"kind": "MeshService", "labels": {"kuma.io/zone": "east"}, "port": 80},
     });
     let dataplane = of_east(
         Kind::Dataplane,

@@ -8,22 +8,23 @@ use super::{Check, destinations::port_protocols};
 use crate::{
     MatchOptions, PolicySpec, Proxy, ToRules, TypedMatch,
     budget::{self, Limits},
-    match_kind,
+    index::{by_name, named_destinations},
+    inheritance, match_kind,
     provenance::{Layer, Source, attribute},
+    resolve_target_ref,
     spec::is_shadow,
 };
 use ikada_model::{
     GoDuration, Kind, Resource, Tags, TargetRefKind, labels::TAG_SERVICE, mesh::MeshServicesMode,
 };
+use ikada_world::{ResourceIter, SelectorTerm};
 use serde_json::Value;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// The most sidecars, and the most gateways, whose rules are merged.
 const PROXIES: usize = 3;
 /// The most destinations that are compared for one proxy.
 const DESTINATIONS: usize = 16;
-/// A comparison reads all policies of its kinds, so a mesh with more of one kind gets none.
-const MAX_POLICIES: usize = 10_000;
 /// What the merging may take for one check.
 const LIMITS: Limits = Limits {
     bytes: 16 << 20,
@@ -168,18 +169,14 @@ impl<'a> Search<'_, 'a> {
     fn proxies(&self, kind: Kind, test: impl Fn(&PolicySpec) -> bool) -> Vec<Proxy<'a>> {
         let check = self.check;
         let world = self.check.world;
-        let count = |kind| world.page(kind, Some(check.mesh_name), 0, 0).0;
-        if count(kind).max(count(self.own.kind())) > MAX_POLICIES {
+        // A comparison may read all policies of its kinds.
+        if world.has_many(kind, check.mesh_name)
+            || world.has_many(self.own.kind(), check.mesh_name)
+            || !world.has_any(kind, check.mesh_name)
+        {
             return Vec::new();
         }
-        let rivals = check
-            .all(kind)
-            .filter(|policy| self.is_rival(policy))
-            .filter_map(|policy| Some((policy, policy.view::<PolicySpec>()?)));
-        let rivals: Vec<_> = rivals.filter(|(_, spec)| test(spec)).collect();
-        if rivals.is_empty() {
-            return Vec::new();
-        }
+
         let selects = |proxy: &Proxy<'_>, policy: &Resource, spec: &PolicySpec| {
             proxy
                 .select(world, policy, spec)
@@ -191,14 +188,23 @@ impl<'a> Search<'_, 'a> {
             .filter(|proxy| selects(proxy, &self.own, self.spec))
             .take(PROXIES);
         let sidecars = super::proxies::sidecars(check, self.spec).take(PROXIES);
-        gateways
-            .chain(sidecars)
-            .filter(|proxy| {
-                check
-                    .bounded(rivals.iter())
-                    .any(|(policy, spec)| selects(proxy, policy, spec))
-            })
-            .collect()
+        let mut proxies = Vec::from_iter(gateways.chain(sidecars));
+
+        let terms = proxies.iter().flat_map(Proxy::terms).collect();
+        let rivals: Vec<_> = self
+            .candidates(terms, kind)
+            .into_iter()
+            .flat_map(|policies| check.paid(kind, policies))
+            .filter(|policy| self.is_rival(policy))
+            .filter_map(|policy| Some((policy, policy.view::<PolicySpec>()?)))
+            .filter(|(_, spec)| test(spec))
+            .collect();
+        proxies.retain(|proxy| {
+            check
+                .bounded(rivals.iter())
+                .any(|(policy, spec)| selects(proxy, policy, spec))
+        });
+        proxies
     }
 
     /// The same for the rivals that set a timeout below `longest` at one of these places.
@@ -219,11 +225,53 @@ impl<'a> Search<'_, 'a> {
         }
     }
 
+    /// The policies of a kind that may be merged with this one on proxies with these terms.
+    fn candidates(&self, terms: BTreeSet<SelectorTerm>, kind: Kind) -> Vec<ResourceIter<'a>> {
+        let world = self.check.world;
+        let mesh = self.check.mesh_name;
+        let mut kinds = self.spec.to.iter().map(|item| item.target_ref.kind);
+        let meets_other_names =
+            kinds.any(|kind| matches!(kind, TargetRefKind::Mesh | TargetRefKind::MeshHTTPRoute));
+
+        let names = named_destinations(self.spec)
+            .filter(|_| !meets_other_names)
+            .map(|own| [own, self.multi_zone_names()].concat());
+        let lists = terms.into_iter().map(|term| match &names {
+            Some(names) => world.selecting_for(kind, mesh, term, names),
+            None => world.selecting(kind, mesh, term),
+        });
+        lists.collect()
+    }
+
+    /// The MeshMultiZoneServices that may share policies with a destination, and their members.
+    fn multi_zone_names(&self) -> Vec<&'a str> {
+        let world = self.check.world;
+        let mesh = self.check.mesh_name;
+        if !world.has_any(Kind::MeshMultiZoneService, mesh) {
+            return Vec::new();
+        }
+
+        let items = self.spec.to.iter();
+        let targets: Vec<_> = items
+            .flat_map(|item| resolve_target_ref(world, &self.own, &item.target_ref))
+            .filter_map(|target| world.get(&target.resource.key))
+            .collect();
+        let selecting = inheritance::services_of(world, mesh, targets.iter().map(|it| &***it));
+
+        let mut names = Vec::new();
+        for service in self.check.bounded(selecting.into_iter().chain(targets)) {
+            if let Some(set) = inheritance::members_of(world, service) {
+                names.push(service.display_name());
+                names.extend(set.members.into_iter().map(|it| it.display_name()));
+            }
+        }
+        names
+    }
+
     fn matched(&self, proxy: &Proxy<'_>, kind: Kind) -> TypedMatch {
-        let stored = self
-            .check
-            .world
-            .list_in(kind, self.check.mesh_name)
+        let lists = self.candidates(BTreeSet::from_iter(proxy.terms()), kind);
+        let stored = by_name(lists.into_iter().flatten())
+            .into_iter()
             .filter(|policy| !self.is_own(policy))
             .inspect(|_| budget::steps(8));
         match_kind(

@@ -92,7 +92,7 @@ pub(super) fn ambiguous_labels(check: &Check<'_>, kind: &str, wanted: &Tags) -> 
     }
 
     let mut zones = check
-        .all(Kind::MeshService)
+        .labelled(Kind::MeshService, wanted)
         .filter(|service| labels_match(wanted, &service.labels))
         .map(|service| service.zone());
     let first = zones.next()?;
@@ -187,7 +187,7 @@ fn why_in_one_zone(check: &Check<'_>, target: &TargetRef) -> Option<&'static str
                 .filter_map(|found| found.resource.view::<MeshMultiZoneService>());
             let spans_zones = |spec: &MeshMultiZoneService| {
                 let members = check
-                    .all(Kind::MeshService)
+                    .labelled(Kind::MeshService, &spec.selector.mesh_service.match_labels)
                     .filter(|service| spec.selector.mesh_service.selects(&service.labels));
                 members
                     .map(|service| service.zone())

@@ -1,6 +1,7 @@
 //! Whom a change wakes: exactly, for single changes, and never too few, for thousands of random
 //! ones.
 
+mod answers;
 mod authorities;
 mod cases;
 mod catalogue;

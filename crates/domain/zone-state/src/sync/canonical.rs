@@ -44,11 +44,12 @@ fn keep_problems(insight: &Value, canonical: &mut Map<String, Value>) {
         ))
     };
     if let Some((known, loaded)) = count("known").zip(count("loaded")) {
-        let reason =
-            shortened(&insight["firstUse"]["reason"]).map(|reason| ("reason".to_owned(), reason));
+        let reasons = ["reason", "noCatalogue"]
+            .into_iter()
+            .filter_map(|field| Some((field.to_owned(), shortened(&insight["firstUse"][field])?)));
         canonical.insert(
             "firstUse".to_owned(),
-            Value::Object([known, loaded].into_iter().chain(reason).collect()),
+            Value::Object([known, loaded].into_iter().chain(reasons).collect()),
         );
     }
 }
@@ -101,7 +102,7 @@ mod tests {
             "lastError": "cannot bind",
             "staleAddress": "192.0.2.1",
             "warnings": ["Envoy is too old"],
-            "firstUse": {"known": 9, "loaded": 2, "reason": "a patch"},
+            "firstUse": {"known": 9, "loaded": 2, "reason": "a patch", "noCatalogue": "a list"},
         });
         assert_eq!(sync(insight.clone()), insight);
         assert_eq!(

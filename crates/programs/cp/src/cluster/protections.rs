@@ -2,6 +2,7 @@
 //! conditions of custom resources.
 //!
 //! A round runs only if somebody asks and the store has changed, so an idle node does no work.
+//! It generates only the proxies whose findings the world does not have.
 
 use ikada_api_types::protection::{Protection, Unexamined};
 use ikada_explain::Explainer;
@@ -96,15 +97,22 @@ fn keep(latest: &Mutex<Option<Round>>, round: Round) {
 pub struct Protections {
     proxies: Arc<Proxies>,
     is_global: bool,
+    /// See [`Explainer::skip_prefixes`]. The API has the same, so both share their findings.
+    skip_prefixes: Vec<String>,
     latest: Arc<Mutex<Option<Round>>>,
     background: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Protections {
-    pub fn new(proxies: Arc<Proxies>, is_global: bool) -> Arc<Protections> {
+    pub fn new(
+        proxies: Arc<Proxies>,
+        is_global: bool,
+        skip_prefixes: Vec<String>,
+    ) -> Arc<Protections> {
         Arc::new(Protections {
             proxies,
             is_global,
+            skip_prefixes,
             latest: Arc::default(),
             background: Mutex::default(),
         })
@@ -115,6 +123,7 @@ impl Protections {
         Explainer {
             settings: self.proxies.generation_settings(),
             is_global: self.is_global,
+            skip_prefixes: self.skip_prefixes.clone(),
             ..Explainer::default()
         }
     }

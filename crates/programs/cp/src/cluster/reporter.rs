@@ -84,8 +84,9 @@ impl Reporter {
     ) -> Arc<Reporter> {
         let (servers, stored, running) = Default::default();
         let is_global = agreement.current().mode == Mode::Global;
+        let skip_prefixes = agreement.current().multizone.skip_prefixes.clone();
         let reporter = Arc::new(Reporter {
-            protections: Protections::new(proxies.clone(), is_global),
+            protections: Protections::new(proxies.clone(), is_global, skip_prefixes),
             zone_paths: ZonePaths::new(monitor.clone()),
             cluster,
             agreement,

@@ -10,7 +10,8 @@ use nix::{
 };
 use std::{
     collections::{HashMap, HashSet},
-    fs, io,
+    fs,
+    io::{self, Read},
     net::{IpAddr, SocketAddr},
     os::fd::AsRawFd,
     sync::Arc,
@@ -135,6 +136,8 @@ fn is_rego_worker(pid: u32) -> bool {
     name_and_parent(pid).is_some_and(|(name, _)| name == ikada_rego::WORKER_NAME)
 }
 
+/// The kernel does not say which processes hold a socket, and any process can become a proxy by
+/// `exec`. So no part of this list can be kept for a later connection.
 fn proxy_processes() -> Vec<u32> {
     let pids = fs::read_dir("/proc")
         .into_iter()
@@ -152,8 +155,12 @@ fn proxy_processes() -> Vec<u32> {
 
 /// It is `None` for a process that has ended.
 fn name_and_parent(pid: u32) -> Option<(String, u32)> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    let stat = String::from_utf8_lossy(&stat);
+    // One read returns the first fields. Reading to the end takes several more system calls.
+    let mut start = [0; 256];
+    let mut file = fs::File::open(format!("/proc/{pid}/stat")).ok()?;
+    let len = file.read(&mut start).ok()?;
+
+    let stat = String::from_utf8_lossy(&start[..len]);
     let (name, fields) = stat.split_once('(')?.1.rsplit_once(") ")?;
     Some((
         name.to_owned(),

@@ -16,16 +16,18 @@ const NAMED: usize = 10;
 /// One line for each reason, with up to `limit` proxies.
 pub fn lines(impact: &Impact, limit: usize) -> Vec<String> {
     let has_zones = impact.proxies.windows(2).any(|it| it[0].zone != it[1].zone);
-    let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for proxy in &impact.proxies {
+    let mut by_reason: BTreeMap<&str, Vec<(&AffectedProxy, &Drain)>> = BTreeMap::new();
+    for proxy in impact.changed_proxies().at_least() {
         for drain in &proxy.drains {
-            let names = by_reason.entry(&drain.reason).or_default();
-            names.push(name(proxy, drain, has_zones));
+            let drained = by_reason.entry(&drain.reason).or_default();
+            drained.push((proxy, drain));
         }
     }
-    let line = |(reason, mut names): (&str, Vec<String>)| {
-        let others = more(names.len().saturating_sub(limit));
-        names.truncate(limit);
+
+    let line = |(reason, drained): (&str, Vec<(&AffectedProxy, &Drain)>)| {
+        let named = drained.iter().take(limit);
+        let names = Vec::from_iter(named.map(|(proxy, drain)| name(proxy, drain, has_zones)));
+        let others = more(drained.len() - names.len());
         format!("{}{others}: {reason}", names.join(", "))
     };
     by_reason.into_iter().map(line).collect()
@@ -92,7 +94,7 @@ impl Forecast {
         if self
             .0
             .as_ref()
-            .is_none_or(|impact| !impact.incomplete.is_empty())
+            .is_none_or(|impact| !impact.changed_proxies().is_complete())
         {
             warn(
                 "for some proxies it is unknown whether this change closes connections; run \

@@ -6,7 +6,7 @@ use ikada_api_types::explain::{
     AffectedProxy, EnvoyChange, EnvoyOutcome, Impact, PermissionChange, Preview, PreviewRequest,
     Verdict,
 };
-use ikada_api_types::unreachable::{UnreachableCall, UnreachableCalls};
+use ikada_api_types::{findings::PreviewFindings, unreachable::UnreachableCall};
 use reqwest::Method;
 use serde_json::Value;
 use std::{collections::BTreeMap, fmt::Write};
@@ -124,60 +124,94 @@ pub fn impact_text(impact: &Impact, full: bool) -> Result<String, std::fmt::Erro
             .iter()
             .try_for_each(|line| writeln!(out, "  {line}"))?;
     }
-    if let Some(unreachable) = &impact.unreachable {
-        write_unreachable(&mut out, unreachable, limit)?;
+
+    // An outage or a denial matters more than the fields of a change, so more of them are shown.
+    let limit = limit.saturating_mul(SHOWN);
+    match impact.lost_calls() {
+        PreviewFindings::Complete([]) => writeln!(out, "\nNo call would become unreachable.")?,
+        calls => {
+            let claim = "calls would become unreachable";
+            let lines = calls.at_least().iter().map(unreachable_text);
+            write_calls(&mut out, claim, lines, limit)?;
+            write_unknown(&mut out, claim, &calls)?;
+        }
     }
-    match (impact.permissions.is_empty(), impact.incomplete.is_empty()) {
-        (true, true) => writeln!(out, "\nNo permission would change.")?,
-        (true, false) => {}
-        (false, _) => writeln!(out, "\nThese permissions would change:")?,
+    match impact.changed_permissions() {
+        PreviewFindings::Complete([]) => writeln!(out, "\nNo permission would change.")?,
+        PreviewFindings::Skipped => {
+            writeln!(out, "\nNo permission would change at these proxies.")?;
+        }
+        calls => {
+            let claim = "permissions would change";
+            write_permissions(&mut out, claim, calls.at_least(), limit)?;
+            write_unknown(&mut out, claim, &calls)?;
+        }
     }
-    impact
-        .permissions
-        .iter()
-        .try_for_each(|change| writeln!(out, "  {}", permission_text(change)))?;
-    if !impact.incomplete.is_empty() {
-        writeln!(
-            out,
-            "\nIt is unknown whether {}permissions would change:",
-            if impact.permissions.is_empty() {
-                ""
-            } else {
-                "other "
-            }
-        )?;
-    }
-    impact
-        .incomplete
-        .iter()
-        .try_for_each(|reason| writeln!(out, "  {reason}"))?;
     Ok(out)
 }
 
-fn write_unreachable(out: &mut String, found: &UnreachableCalls, limit: usize) -> std::fmt::Result {
-    if found.is_none() {
-        return writeln!(out, "\nNo call would become unreachable.");
+fn write_calls(
+    out: &mut String,
+    claim: &str,
+    lines: impl ExactSizeIterator<Item = String>,
+    limit: usize,
+) -> std::fmt::Result {
+    let total = lines.len();
+    if total > 0 {
+        writeln!(out, "\nThese {claim}:")?;
     }
-    if !found.calls.is_empty() {
-        writeln!(out, "\nThese calls would become unreachable:")?;
+    for line in lines.take(limit) {
+        writeln!(out, "  {line}")?;
     }
-    // An outage matters more than the fields of a change, so more of it is shown.
-    let limit = limit.saturating_mul(SHOWN);
-    for call in found.calls.iter().take(limit) {
-        writeln!(out, "  {}", unreachable_text(call))?;
+    write_rest(out, "  ", total, limit, "calls")
+}
+
+/// A list that is cut begins with the calls that may become allowed, as nobody notices those later.
+fn write_permissions(
+    out: &mut String,
+    claim: &str,
+    changes: &[PermissionChange],
+    limit: usize,
+) -> std::fmt::Result {
+    if changes.len() <= limit {
+        return write_calls(out, claim, changes.iter().map(permission_text), limit);
     }
-    write_rest(out, "  ", found.calls.len(), limit, "calls")?;
-    if !found.incomplete.is_empty() {
-        let other = if found.calls.is_empty() { "" } else { "other " };
-        writeln!(
-            out,
-            "\nIt is unknown whether {other}calls would become unreachable:"
-        )?;
+
+    let mut sorted = Vec::from_iter(changes);
+    sorted.sort_by_key(|it| (it.after == Verdict::Denied, it.after));
+    write_calls(
+        out,
+        claim,
+        sorted.iter().copied().map(permission_text),
+        limit,
+    )?;
+
+    let groups = sorted.chunk_by(|a, b| a.after == b.after);
+    let counts = groups.map(|all| format!("{} {}", all.len(), verdict_text(all[0].after)));
+    writeln!(out, "  In all: {}.", Vec::from_iter(counts).join(", "))
+}
+
+fn verdict_text(verdict: Verdict) -> String {
+    match verdict {
+        Verdict::Depends => "conditional".to_owned(),
+        other => format!("{other:?}").to_lowercase(),
     }
-    found
-        .incomplete
-        .iter()
-        .try_for_each(|reason| writeln!(out, "  {reason}"))
+}
+
+/// Says why a claim may hold for more calls than were found.
+fn write_unknown<T>(
+    out: &mut String,
+    claim: &str,
+    findings: &PreviewFindings<'_, T>,
+) -> std::fmt::Result {
+    let found = findings.at_least();
+    let reasons = match findings {
+        PreviewFindings::Complete(_) => return Ok(()),
+        PreviewFindings::Incomplete { reasons, .. } => reasons.join("\n  "),
+        PreviewFindings::Skipped => "The control plane has not looked for them.".to_owned(),
+    };
+    let other = if found.is_empty() { "" } else { "other " };
+    writeln!(out, "\nIt is unknown whether {other}{claim}:\n  {reasons}")
 }
 
 fn unreachable_text(call: &UnreachableCall) -> String {
@@ -200,9 +234,7 @@ fn unreachable_text(call: &UnreachableCall) -> String {
 fn permission_text(p: &PermissionChange) -> String {
     let verdicts = match (p.before, p.after) {
         (Verdict::Depends, Verdict::Depends) => "the conditions change".to_owned(),
-        (before, after) => format!("{before:?} now, then {after:?}")
-            .to_lowercase()
-            .replace("depends", "conditional"),
+        (before, after) => format!("{} now, then {}", verdict_text(before), verdict_text(after)),
     };
     let example = p.example.as_ref().map(|it| {
         format!(
@@ -241,7 +273,13 @@ fn write_change(out: &mut String, change: &EnvoyChange, limit: usize) -> std::fm
         EnvoyOutcome::Changed => '~',
         EnvoyOutcome::Removed => '-',
     };
-    writeln!(out, "  {sign} {} {}", change.kind, change.name)?;
+    let similar = match change.similar_services {
+        0 => String::new(),
+        1 => " (and likewise for 1 more service)".to_owned(),
+        count => format!(" (and likewise for {count} more services)"),
+    };
+    writeln!(out, "  {sign} {} {}{similar}", change.kind, change.name)?;
+
     let value = |value: &Option<Value>| {
         let text = value.as_ref().map_or("(none)".to_owned(), Value::to_string);
         let cut = text
@@ -278,5 +316,39 @@ fn write_rest(
         )
     } else {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_change_of_a_large_mesh_has_a_short_text() {
+        let proxy = json!({"type": "Dataplane", "mesh": "m", "name": "web", "zone": "east",
+            "changes": [0]});
+        let change = json!({"type": "Cluster", "name": "api", "outcome": "changed",
+            "similarServices": 9999});
+        let denial = json!({"mesh": "m", "client": "web", "service": "api", "before": "allowed",
+            "after": "denied", "clientProxy": "web", "inbound": "api:80"});
+        let mut impact = Impact {
+            proxies: vec![serde_json::from_value(proxy).unwrap(); 30_000],
+            changes: vec![serde_json::from_value(change).unwrap()],
+            permissions: vec![serde_json::from_value(denial).unwrap(); 1000],
+            ..Impact::default()
+        };
+        impact.permissions[999].before = Verdict::Denied;
+        impact.permissions[999].after = Verdict::Allowed;
+
+        let text = impact_text(&impact.concluded(), false).unwrap();
+
+        assert!(text.contains("web and 29990 more:"));
+        assert!(text.contains("~ Cluster api (and likewise for 9999 more services)"));
+        assert!(text.contains("denied now, then allowed"));
+        assert!(text.contains("In all: 1 allowed, 999 denied."));
+        assert!(text.contains("... and 900 more calls."));
+        assert!(text.contains("It is unknown whether calls would become unreachable"));
+        assert!(text.lines().count() < 120);
     }
 }

@@ -2,11 +2,13 @@
 
 use crate::base::output;
 use anyhow::{Context, Result, ensure};
-use ikada_convert::steps::{Step, Writer};
+use ikada_convert::steps::{Change, Step, Writer};
 use ikada_k8s_resources::{Zone, from_rest};
 use ikada_model::Kind;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::Value;
 use std::{
+    collections::HashMap,
     fs,
     path::{Path, PathBuf},
 };
@@ -64,6 +66,25 @@ impl Progress {
     }
 }
 
+/// Renders the resources of a plan. A step mostly begins with what an earlier one has written, so
+/// the last text of each resource is cached.
+#[derive(Default)]
+struct ResourceTexts<'p>(HashMap<(Kind, &'p str), (&'p Value, String)>);
+
+impl<'p> ResourceTexts<'p> {
+    fn render(&mut self, kind: Kind, name: &'p str, body: &'p Value) -> Result<String> {
+        if let Some((last, text)) = self.0.get(&(kind, name))
+            && *last == body
+        {
+            return Ok(text.clone());
+        }
+
+        let text = output::resource_yaml(body)?;
+        self.0.insert((kind, name), (body, text.clone()));
+        Ok(text)
+    }
+}
+
 pub struct Folder<'a>(pub &'a Path);
 
 impl Folder<'_> {
@@ -85,37 +106,46 @@ impl Folder<'_> {
     }
 
     pub fn create(&self, plan: &SavedPlan) -> Result<()> {
+        let mut texts = ResourceTexts::default();
         for (number, step) in (1..).zip(&plan.steps) {
-            self.write_files(Move::Step(number), step)?;
-            self.write_files(Move::Undo(number), &step.reversed())?;
+            for change in &step.changes {
+                self.write_file(Move::Undo(number), step.writer, change, &mut texts)?;
+                self.write_file(Move::Step(number), step.writer, change, &mut texts)?;
+            }
         }
+
         write(&self.0.join(PLAN), &serde_json::to_string_pretty(plan)?)?;
         self.record(Progress::Done(0))
     }
 
-    fn write_files(&self, of: Move, step: &Step) -> Result<()> {
-        for change in &step.changes {
-            let mut folder = self.files(of);
-            if change.after.is_none() {
-                folder.push("deleted");
-            }
-            let body = change.after.as_ref().or(change.before.as_ref());
-            let Some((body, kind)) = body.zip(Kind::by_name(&change.id.kind)) else {
-                continue;
-            };
-            let text = if step.writer == Writer::Kubernetes {
-                output::yaml(&from_rest(
-                    kind,
-                    body.clone(),
-                    &Zone::default().system_namespace,
-                ))?
-            } else {
-                output::resource_yaml(body)?
-            };
-            let name = change.id.name.replace(['/', '\\'], "_");
-            write(&folder.join(format!("{kind}-{name}.yaml")), &text)?;
+    fn write_file<'p>(
+        &self,
+        of: Move,
+        writer: Writer,
+        change: &'p Change,
+        texts: &mut ResourceTexts<'p>,
+    ) -> Result<()> {
+        let (old, new) = match of {
+            Move::Step(_) => (change.before.as_ref(), change.after.as_ref()),
+            Move::Undo(_) => (change.after.as_ref(), change.before.as_ref()),
+        };
+        let Some((body, kind)) = new.or(old).zip(Kind::by_name(&change.id.kind)) else {
+            return Ok(());
+        };
+
+        let text = if writer == Writer::Kubernetes {
+            let namespace = Zone::default().system_namespace;
+            output::yaml(&from_rest(kind, body.clone(), &namespace))?
+        } else {
+            texts.render(kind, &change.id.name, body)?
+        };
+
+        let mut folder = self.files(of);
+        if new.is_none() {
+            folder.push("deleted");
         }
-        Ok(())
+        let name = change.id.name.replace(['/', '\\'], "_");
+        write(&folder.join(format!("{kind}-{name}.yaml")), &text)
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> Result<T> {

@@ -29,7 +29,15 @@ pub struct ChangedRights {
 /// The roles and their bindings.
 pub struct Roles {
     world: World,
+    /// Those that are no administrators.
     subjects: Vec<Subject>,
+}
+
+fn user_and_groups(subject: &Subject) -> (&str, &[String]) {
+    match subject.is_group() {
+        true => ("", std::slice::from_ref(&subject.name)),
+        false => (&subject.name, &[]),
+    }
 }
 
 impl Roles {
@@ -45,12 +53,16 @@ impl Roles {
         let mut subjects = Vec::from_iter(bindings.flat_map(|it| it.subjects.iter().cloned()));
         subjects.sort_by_key(|subject| (subject.is_group(), subject.name.clone()));
         subjects.dedup();
-        Roles {
-            world: resources
-                .into_iter()
-                .fold(World::empty(), World::with_resource),
-            subjects,
-        }
+        let world = resources
+            .into_iter()
+            .fold(World::empty(), World::with_resource);
+        subjects.retain(|subject| {
+            let (user, groups) = user_and_groups(subject);
+            !Rbac::default()
+                .rights(&world, user, groups)
+                .is_administrator()
+        });
+        Roles { world, subjects }
     }
 
     /// The users and groups that may update or delete one side of a change.
@@ -61,14 +73,12 @@ impl Roles {
 
         let writer = |subject: &Subject| {
             let name = &subject.name;
-            let (kind, user, groups) = match subject.is_group() {
-                true => ("group", "", std::slice::from_ref(name)),
-                false => ("user", name.as_str(), &[][..]),
-            };
+            let kind = if subject.is_group() { "group" } else { "user" };
+            let (user, groups) = user_and_groups(subject);
             let rights = Rbac::default().rights(&self.world, user, groups);
             let mut accesses = [Access::Update, Access::Delete].into_iter();
             let may_write = accesses.any(|access| rights.allows(access, &resource));
-            (may_write && !rights.is_administrator()).then(|| format!("{kind} {name:?}"))
+            may_write.then(|| format!("{kind} {name:?}"))
         };
         Some(self.subjects.iter().filter_map(writer).collect())
     }
@@ -93,6 +103,10 @@ impl Roles {
     }
 
     fn compare(&self, change: &Change, changed: &mut ChangedRights) {
+        if self.subjects.is_empty() {
+            return;
+        }
+
         let before = self.writers(change, change.before.as_ref());
         let Some(after) = self.writers(change, change.after.as_ref()) else {
             return;

@@ -191,8 +191,8 @@ impl Runner<'_> {
         Ok(batch)
     }
 
-    /// Names each call whose permission the write would change, as `diff` finds it.
-    async fn warn_of_permissions(&self, request: &BatchRequest) {
+    /// Names each call that the write would allow, deny or cut off, as `diff` finds it.
+    async fn warn_of_changed_calls(&self, request: &BatchRequest) {
         let request = PreviewRequest {
             batch: Some(request.clone()),
             ..PreviewRequest::default()
@@ -202,7 +202,8 @@ impl Runner<'_> {
             Err(error) => return output::warn(&format!("the step has no preview: {error:#}")),
         };
 
-        let changes = impact.permissions.iter().map(|it| {
+        let permissions = impact.changed_permissions();
+        let changes = permissions.at_least().iter().map(|it| {
             format!(
                 "{} to {}: {:?}, and then {:?}",
                 it.client, it.service, it.before, it.after
@@ -212,8 +213,19 @@ impl Runner<'_> {
         if !changes.is_empty() {
             output::warn(&format!("this step changes who may call:{changes}"));
         }
-        if !impact.incomplete.is_empty() {
+        if !permissions.is_complete() {
             output::warn("the preview is incomplete, so this step may change further permissions");
+        }
+
+        let lost = impact.lost_calls();
+        let calls = lost.at_least().iter();
+        let calls = calls.map(|it| format!("{} to {}", it.client, it.destination));
+        let calls = listed(&Vec::from_iter(calls));
+        if !calls.is_empty() {
+            output::warn(&format!("this step makes calls unreachable:{calls}"));
+        }
+        if !lost.is_complete() {
+            output::warn("the preview is incomplete, so this step may make calls unreachable");
         }
     }
 
@@ -358,7 +370,7 @@ pub async fn run(client: &Client, args: &Convert, folder: &Folder<'_>, next: Mov
     } else {
         let request = runner.batch().await?;
         if !request.preconditions.is_empty() {
-            runner.warn_of_permissions(&request).await;
+            runner.warn_of_changed_calls(&request).await;
         }
         folder.record(Progress::Begun(number))?;
         if !request.preconditions.is_empty() {

@@ -30,7 +30,7 @@ pub fn outbounds(ports: &ProxyPorts, loaded: &LoadedListeners) -> String {
         .map(row)
         .collect();
     rows.sort();
-    let mode = match &loaded.reason {
+    let mut mode = match &loaded.reason {
         Some(reason) => format!(
             "The proxy loads all services at once, because {}.",
             escape(reason)
@@ -38,6 +38,14 @@ pub fn outbounds(ports: &ProxyPorts, loaded: &LoadedListeners) -> String {
         None if loaded.on_first_use => "The proxy loads each service at its first use.".to_owned(),
         None => "The proxy loads all services at once.".to_owned(),
     };
+    if let Some(reason) = &loaded.no_catalogue {
+        mode += &format!(
+            "\nIt cannot use the catalogue, because {}. So the control plane generates all of its \
+             outbounds.",
+            escape(reason)
+        );
+    }
+
     let table = table::render(&["SERVICE", "PORT", "PROTOCOL", "LISTENER"], &rows);
     format!(
         "{table}\nEnvoy has {} of {} outbounds. {mode}\n",

@@ -9,13 +9,32 @@ use crate::base::{
 };
 use http::Extensions;
 use ikada_access::audit::Audit;
+use ikada_explain::AnswerCache;
 use ikada_health::{Survey, Visibility};
 use ikada_model::Mode;
 use ikada_request_budget::Load;
 use ikada_world::Replicator;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 use tokio_util::sync::CancellationToken;
+
+/// The cache of answers is dropped after at least this time without one, and at most twice that.
+const ANSWER_CACHE_EXPIRY: Duration = Duration::from_secs(60);
+
+async fn clear_when_idle(cache: Weak<AnswerCache>) {
+    loop {
+        tokio::time::sleep(ANSWER_CACHE_EXPIRY).await;
+        let Some(cache) = cache.upgrade() else { return };
+        if !cache.is_empty() {
+            ikada_shares::spawn_blocking(move || cache.clear_if_idle())
+                .await
+                .ok();
+        }
+    }
+}
 
 /// Everything a request needs. Cheap to clone.
 #[derive(Clone)]
@@ -44,6 +63,7 @@ pub struct ApiState {
     pub settle: ikada_explain::Settle,
     /// Shared by everything of the process that takes bodies.
     pub load: Load,
+    pub(crate) answer_cache: Arc<AnswerCache>,
     pub(crate) turns: Arc<Turns>,
     handler_state: Arc<Mutex<Extensions>>,
     pub(crate) feed: Arc<Feed>,
@@ -60,6 +80,9 @@ impl ApiState {
         let feed = Feed::start(replicator.clone(), options.waiters);
         let turns = Arc::new(Turns::new());
         let stop = CancellationToken::new();
+        let answer_cache = Arc::default();
+        tokio::spawn(clear_when_idle(Arc::downgrade(&answer_cache)));
+
         ApiState {
             replicator,
             inspector,
@@ -73,6 +96,7 @@ impl ApiState {
             checker: None,
             rollouts: None,
             load: Load::default(),
+            answer_cache,
             turns,
             handler_state: Arc::default(),
             feed,

@@ -250,6 +250,29 @@ pub(super) fn rows() -> Vec<Endpoint> {
             effective::ports,
         )
         .watching(Watches::Mesh)
+        .query(&[
+            Param::new(
+                "direction",
+                Values::OneOf(&["inbound", "outbound"]),
+                "Lists only the ports that take calls, or only those that lead to services.",
+            ),
+            Param::text("name", "Lists only the port with this name."),
+            Param::text(
+                "search",
+                "Words that must all occur in a port's service, name, zone or tags.",
+            ),
+            Param::new(
+                "first",
+                Values::Texts,
+                "The name of a port that comes before the others.",
+            ),
+            Param::new(
+                "size",
+                Values::Number(1, 1000),
+                "The most ports to list. The default is all of them.",
+            ),
+            Param::number("offset", "The number of ports to skip."),
+        ])
         .doc(
             "getProxyPorts",
             "Lists the inbounds and outbounds of a proxy, with their Envoy clusters and the \

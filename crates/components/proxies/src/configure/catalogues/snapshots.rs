@@ -7,7 +7,7 @@ use crate::{
 };
 use ikada_envoy::{
     Generation, ProxyContext,
-    catalogue::{self, Catalogue, Edition},
+    catalogue::{self, Catalogue, Edition, NoCatalogue},
     generate_traced,
 };
 use ikada_model::Resource;
@@ -20,6 +20,25 @@ use std::{
     time::Instant,
 };
 
+/// The resources that the node has generated for a proxy.
+pub(crate) struct ProxyGeneration {
+    pub(crate) generation: Generation,
+    /// The catalogue of its edition.
+    pub(crate) catalogue: Option<Arc<Catalogue>>,
+    /// Why it cannot use the catalogue that it has asked for.
+    pub(crate) no_catalogue: Option<NoCatalogue>,
+}
+
+impl ProxyGeneration {
+    fn whole(generation: Generation, no_catalogue: Option<NoCatalogue>) -> Self {
+        ProxyGeneration {
+            generation,
+            catalogue: None,
+            no_catalogue,
+        }
+    }
+}
+
 impl Inputs {
     /// Generates a proxy's own resources, and returns the catalogue that has the others, if any.
     pub(crate) fn generate(
@@ -27,21 +46,32 @@ impl Inputs {
         proxy: &Proxy,
         turn: Option<&Turn>,
         context: &ProxyContext<'_>,
-    ) -> Result<(Generation, Option<Arc<Catalogue>>), GenerationError> {
+    ) -> Result<ProxyGeneration, GenerationError> {
         let Some((turn, catalogues)) = turn.zip(self.catalogues.as_ref()) else {
-            return Ok((generate_traced(context, &self.shared), None));
+            let generation = generate_traced(context, &self.shared);
+            return Ok(ProxyGeneration::whole(generation, None));
         };
-        let Some(edition) = Edition::of(context) else {
-            catalogues.lock().leave(proxy);
-            proxy.sync.lock().has_pages = false;
-            return Ok((generate_traced(context, &self.shared), None));
+        let edition = match Edition::for_proxy(context) {
+            Ok(edition) => edition,
+            Err(reason) => {
+                catalogues.lock().leave(proxy);
+                proxy.sync.lock().has_pages = false;
+                let generation = generate_traced(context, &self.shared);
+                return Ok(ProxyGeneration::whole(generation, Some(reason)));
+            }
         };
+
         let catalogue = catalogues.lock().join(proxy, &edition, turn, self);
         let catalogue = catalogue.ok_or(GenerationError::Panicked)?;
         let none = BTreeSet::new();
         let pinned = turn.pinned.as_deref().unwrap_or(&none);
-        let generation = catalogue::generate(context, &self.shared, &catalogue, pinned);
-        Ok((generation, Some(catalogue)))
+        let (generation, no_catalogue) =
+            catalogue::generate(context, &self.shared, &catalogue, pinned);
+        Ok(ProxyGeneration {
+            generation,
+            catalogue: Some(catalogue),
+            no_catalogue,
+        })
     }
 }
 

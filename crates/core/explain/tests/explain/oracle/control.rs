@@ -7,10 +7,13 @@ use ikada_api_types::{batch::BatchRequest, explain::Impact};
 use ikada_controllers::{ServiceOptions, settle};
 use ikada_convert::Plan;
 use ikada_envoy::{
-    EGRESS_SERVICE, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
+    EGRESS_SERVICE, GenerateError, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets,
+    Settings,
+    catalogue::{self, Edition},
     generate_shared,
 };
 use ikada_explain::{Explainer, Scope};
+use ikada_first_use::catalogue::Page;
 use ikada_model::{
     Dataplane, Json, Key, Kind, Labels, Mesh, Resource, Timestamp, decode,
     mesh::{builtin_ca_cert_secret, builtin_ca_key_secret},
@@ -29,8 +32,38 @@ use std::{
 };
 use tokio::runtime::{Builder, Runtime};
 
+const ALL_PROXIES: Scope<'static> = Scope {
+    includes: &|_| true,
+    shows_content: &|_| true,
+};
+
 /// The configuration of each proxy of a run. That of a proxy which the mesh lacks is empty.
 pub type Configurations = Vec<Vec<Generated>>;
+
+/// What a node sends to one proxy.
+#[derive(Clone, Default)]
+pub struct ProxyDelivery {
+    pub resources: Vec<Generated>,
+    /// The pages of the catalogue. They are sent only if the resources have a manifest.
+    pub pages: Vec<Arc<Page>>,
+}
+
+impl From<Vec<Generated>> for ProxyDelivery {
+    fn from(resources: Vec<Generated>) -> Self {
+        ProxyDelivery {
+            resources,
+            pages: Vec::new(),
+        }
+    }
+}
+
+impl PartialEq for ProxyDelivery {
+    fn eq(&self, other: &Self) -> bool {
+        let id = |page: &Arc<Page>| (page.name().clone(), page.version());
+        self.resources == other.resources
+            && self.pages.iter().map(id).eq(other.pages.iter().map(id))
+    }
+}
 
 pub struct Control {
     runtime: Runtime,
@@ -42,6 +75,10 @@ pub struct Control {
     /// The certificates and keys that were issued, by their names.
     issued: HashMap<String, (String, String)>,
     cases: u32,
+    /// The first byte of all virtual IPs.
+    virtual_network: u8,
+    /// They follow a case from one state to the next, as those of a node do.
+    catalogues: BTreeMap<Edition, catalogue::Builder>,
 }
 
 /// What `convert` says, and the mesh after it.
@@ -80,7 +117,12 @@ pub fn key_of(body: &Value) -> Key {
 }
 
 impl Control {
+    /// Its virtual IPs are loopback addresses, so that no request can leave this machine.
     pub fn new() -> Control {
+        Control::with_virtual_network(127)
+    }
+
+    pub fn with_virtual_network(virtual_network: u8) -> Control {
         let now = SystemTime::now();
         let mesh = ikada_pki::builtin_ca("default", 0, DEFAULT_CA_EXPIRY, now).unwrap();
         let identity = ikada_pki::identity_ca(TRUST_DOMAIN, now).unwrap();
@@ -111,7 +153,7 @@ impl Control {
         // addresses.
         let settings = Settings {
             known_internal_cidrs: vec!["0.0.0.0/1".into(), "128.0.0.0/1".into()],
-            virtual_ip_pools: vec!["127.64.0.0/10".into()],
+            virtual_ip_pools: vec![format!("{virtual_network}.64.0.0/10")],
             ..Settings::default()
         };
         Control {
@@ -126,15 +168,23 @@ impl Control {
             identity_ca: Ca::from_pair(&identity).unwrap(),
             issued: HashMap::new(),
             cases: 0,
+            virtual_network,
+            catalogues: BTreeMap::new(),
         }
     }
 
-    /// Gives the next case virtual IPs of its own, so that none of its services is in use yet. They
-    /// are loopback addresses.
+    /// Gives the next case virtual IPs of its own, so that none of its services is in use yet.
     pub fn begin(&mut self) {
+        self.catalogues.clear();
         self.cases = (self.cases + 1) % 4096;
-        let [legacy, cidr, external_cidr] = [64, 80, 96]
-            .map(|first| format!("127.{}.{}.0/24", first + self.cases / 256, self.cases % 256));
+        let [legacy, cidr, external_cidr] = [64, 80, 96].map(|first| {
+            format!(
+                "{}.{}.{}.0/24",
+                self.virtual_network,
+                first + self.cases / 256,
+                self.cases % 256
+            )
+        });
         let options = ServiceOptions {
             legacy_cidr: Some(legacy),
             cidr,
@@ -245,6 +295,45 @@ impl Control {
         world: &World,
         memo: &Memo,
     ) -> Result<Configurations, String> {
+        self.generate_each(names, world, |context| generate_shared(context, memo))
+    }
+
+    /// What a node sends to these proxies if each one that can use the catalogue asks for it.
+    pub(crate) fn deliveries(
+        &mut self,
+        names: &[&str],
+        world: &World,
+        memo: &Memo,
+    ) -> Result<Vec<ProxyDelivery>, String> {
+        let mut builders = std::mem::take(&mut self.catalogues);
+        let all = self.generate_each(names, world, |context| {
+            let Ok(edition) = Edition::for_proxy(context) else {
+                return generate_shared(context, memo).map(ProxyDelivery::from);
+            };
+            let builder = builders
+                .entry(edition.clone())
+                .or_insert_with(|| catalogue::Builder::new(edition));
+            builder.follow(world, context.settings);
+
+            let current = builder.catalogue();
+            let (generation, _) = catalogue::generate(context, memo, &current, &BTreeSet::new());
+            let policies = current.policy_pages(world, context.dataplane);
+            Ok(ProxyDelivery {
+                resources: generation.resources?,
+                pages: [current.pages(), &policies[..]].concat(),
+            })
+        });
+        self.catalogues = builders;
+        all
+    }
+
+    /// A proxy that the mesh lacks gets the default value.
+    fn generate_each<T: Default>(
+        &mut self,
+        names: &[&str],
+        world: &World,
+        mut generate: impl FnMut(&ProxyContext<'_>) -> Result<T, GenerateError>,
+    ) -> Result<Vec<T>, String> {
         let mesh = world
             .mesh("default")
             .and_then(|mesh| mesh.view::<Mesh>())
@@ -256,7 +345,7 @@ impl Control {
                 world.find(Kind::Dataplane, "default", name)
             };
             let Some(dataplane) = found else {
-                return Ok(Vec::new());
+                return Ok(T::default());
             };
             let insight = world.find(Kind::DataplaneInsight, "default", name);
             let metadata = ProxyMetadata::from_json(
@@ -280,21 +369,22 @@ impl Control {
                 secrets: &secrets,
                 include_shadow: false,
             };
-            generate_shared(&context, memo)
-                .map_err(|error| format!("{name} cannot be configured: {error}"))
+            generate(&context).map_err(|error| format!("{name} cannot be configured: {error}"))
         };
         names.iter().map(of_proxy).collect()
     }
 
     pub fn impact(&self, before: &World, after: &World) -> Impact {
-        self.explainer.impact(
-            before,
-            after,
-            &Scope {
-                includes: &|_| true,
-                shows_content: &|_| true,
-            },
-        )
+        self.explainer.impact(before, after, &ALL_PROXIES)
+    }
+
+    /// The impact as a large mesh gets it, where one proxy or service stands for its class.
+    pub fn impact_by_classes(&self, before: &World, after: &World) -> Impact {
+        let explainer = Explainer {
+            max_listed_pairs: 0,
+            ..self.explainer.clone()
+        };
+        explainer.impact(before, after, &ALL_PROXIES)
     }
 
     /// Converts the legacy policies as `ikadactl convert --apply` does. The error says why a new

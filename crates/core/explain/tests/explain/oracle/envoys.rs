@@ -1,19 +1,28 @@
 //! The Envoys of a run, and the xDS server that gives them their configurations. Nothing else in
 //! the oracle knows how they are started.
 
-use super::{control::Configurations, meshes::Mode, sidecar};
+use super::{
+    control::{Configurations, ProxyDelivery},
+    machines::{SidecarMachines, has_machine},
+    meshes::Mode,
+    sidecar,
+    traffic::ClientEntrance,
+};
 use async_trait::async_trait;
 use axum::{Router, serve::ListenerExt};
 use ikada_envoy::{Generated, type_urls};
+use ikada_harness::machines::PROXY_USER;
 use ikada_testkit::free_port;
 use ikada_xds::{
     Interner, Nack, Options, Resource, Session, Snapshot, SnapshotBuilder, Source, StreamOpen,
 };
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{
     collections::HashMap,
     io::{Read, Write},
     net::TcpStream,
+    os::unix::process::CommandExt,
     path::PathBuf,
     process::{Child, Command, Stdio},
     sync::{Arc, Condvar, Mutex},
@@ -64,11 +73,25 @@ impl Session for Stream {
     }
 }
 
+/// What `ikada-dp` says about its services.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SidecarStatus {
+    /// It generates them from a catalogue.
+    pub catalogue: bool,
+    /// How many it has loaded while a connection waited.
+    pub loads_by_connection: u64,
+}
+
 struct Envoy {
     process: Child,
     admin_port: u16,
     feed: Arc<Feed>,
-    loaded: Vec<Generated>,
+    loaded: ProxyDelivery,
+    /// The port with the [`SidecarStatus`], if `ikada-dp` runs this Envoy.
+    status_port: Option<u16>,
+    /// The machines, and the name of the one that it runs on.
+    machine: Option<(Arc<SidecarMachines>, &'static str)>,
 }
 
 impl Drop for Envoy {
@@ -145,9 +168,11 @@ impl Envoy {
             process: command.stdin(Stdio::null()).spawn().unwrap(),
             admin_port,
             feed,
-            loaded: Vec::new(),
+            loaded: ProxyDelivery::default(),
+            status_port: None,
+            machine: None,
         };
-        envoy.publish(&[]);
+        envoy.publish(&ProxyDelivery::default());
         envoy
     }
 
@@ -171,7 +196,14 @@ impl Envoy {
         Envoy::spawn(command, admin_port, feed)
     }
 
-    fn publish(&mut self, resources: &[Generated]) {
+    fn get(&self, port: u16, path: &str, end: &[u8]) -> Option<String> {
+        match &self.machine {
+            Some((machines, name)) => machines.on(name, || get(port, path, end)),
+            None => get(port, path, end),
+        }
+    }
+
+    fn publish(&mut self, delivery: &ProxyDelivery) {
         let interner = Interner::default();
         let mut builder = SnapshotBuilder::new(&interner);
         for Generated {
@@ -179,7 +211,7 @@ impl Envoy {
             type_url,
             version,
             bytes,
-        } in resources.iter().cloned()
+        } in delivery.resources.iter().cloned()
         {
             builder.insert(Resource {
                 name,
@@ -188,17 +220,20 @@ impl Envoy {
                 body: bytes,
             });
         }
+        let mut snapshot = builder.build().unwrap();
+        if let Some(paged) = snapshot.with_pages(&interner, delivery.pages.clone()) {
+            snapshot = paged.snapshot;
+        }
+
         *self.feed.answer.lock().unwrap() = None;
-        self.feed
-            .snapshot
-            .send_replace(Some(Arc::new(builder.build().unwrap())));
-        self.loaded = resources.to_vec();
+        self.feed.snapshot.send_replace(Some(Arc::new(snapshot)));
+        self.loaded = delivery.clone();
     }
 
     /// Whether the worker has all listeners and clusters, and none that they replace. An ACK says
     /// only that the main thread has them.
     fn is_quiet(&self) -> bool {
-        let Some(page) = get(self.admin_port, "/stats", b"\r\n0") else {
+        let Some(page) = self.get(self.admin_port, "/stats", b"\r\n0") else {
             return false;
         };
         let idle = [
@@ -252,8 +287,6 @@ struct Modes {
     current: Mode,
     /// The client of the other mode, which has no configuration.
     spare: Envoy,
-    /// The port on which `ikada-dp` says what it has loaded.
-    status_port: u16,
 }
 
 pub struct Envoys {
@@ -265,11 +298,20 @@ pub struct Envoys {
     /// It runs the xDS server.
     runtime: Runtime,
     router: Router,
-    sidecar_feed: Arc<Feed>,
+    feeds: HashMap<&'static str, Arc<Feed>>,
+    machines: Option<Arc<SidecarMachines>>,
 }
 
 impl Envoys {
     pub fn start(names: &'static [&'static str]) -> Envoys {
+        Envoys::start_on(names, None)
+    }
+
+    /// `ikada-dp` runs the Envoy of each proxy that has one of these machines.
+    pub fn start_on(
+        names: &'static [&'static str],
+        machines: Option<Arc<SidecarMachines>>,
+    ) -> Envoys {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -307,63 +349,107 @@ impl Envoys {
             });
             (port, router)
         });
-        let mut all: Vec<Envoy> = names
-            .iter()
-            .map(|name| Envoy::start(name, port, feeds[*name].clone()))
-            .collect();
-        all.iter_mut().try_for_each(Envoy::settle).unwrap();
-        Envoys {
+
+        let mut envoys = Envoys {
             names,
-            all,
+            all: Vec::new(),
             modes: None,
             dir: TempDir::new().unwrap(),
             runtime,
             router,
-            sidecar_feed: feeds[SIDECAR].clone(),
+            feeds,
+            machines,
+        };
+        for &name in names {
+            let envoy = match &envoys.machines {
+                Some(machines) if has_machine(name) => {
+                    machines.on(name, || envoys.start_sidecar(name))
+                }
+                _ => Envoy::start(name, port, envoys.feeds[name].clone()),
+            };
+            envoys.all.push(envoy);
         }
+        envoys.all.iter_mut().try_for_each(Envoy::settle).unwrap();
+        envoys
+    }
+
+    /// Starts an `ikada-dp`, and its port of the xDS server, in the network of this thread.
+    fn start_sidecar(&self, name: &'static str) -> Envoy {
+        let admin_port = free_port().unwrap();
+        let status_port = free_port().unwrap();
+        let [program, binary, work_dir] = match &self.machines {
+            Some(machines) => ["ikada-dp", "envoy", name].map(|file| machines.dir().join(file)),
+            None => [
+                ikada_testkit::program("ikada-dp").unwrap(),
+                ikada_testkit::envoy(),
+                self.dir.path().join("work"),
+            ],
+        };
+
+        let mut command = Command::new(program);
+        self.runtime.block_on(sidecar::serve(
+            self.router.clone(),
+            |port| bootstrap(name, port, admin_port),
+            status_port,
+            &mut command,
+        ));
+        command.arg("--binary-path").arg(binary);
+        command.arg("--work-dir").arg(work_dir);
+        if let Some(machines) = &self.machines {
+            command.uid(PROXY_USER).gid(PROXY_USER);
+            command.current_dir(machines.dir());
+            command.env("TMPDIR", machines.dir());
+        }
+
+        let mut envoy = Envoy::spawn(command, admin_port, self.feeds[name].clone());
+        envoy.status_port = Some(status_port);
+        envoy.machine = self.machines.clone().map(|machines| (machines, name));
+        envoy
     }
 
     /// Also starts the `ikada-dp` that is the client in the mode `on-first-use`.
     pub fn with_both_modes(mut self) -> Envoys {
-        let admin_port = free_port().unwrap();
-        let status_port = free_port().unwrap();
-        let command = self.runtime.block_on(sidecar::serve(
-            self.router.clone(),
-            |port| bootstrap(SIDECAR, port, admin_port),
-            &self.dir.path().join("work"),
-            status_port,
-        ));
-        let mut spare = Envoy::spawn(command, admin_port, self.sidecar_feed.clone());
+        let mut spare = self.start_sidecar(SIDECAR);
         spare.settle().unwrap();
         self.modes = Some(Modes {
             current: Mode::All,
             spare,
-            status_port,
         });
         self
     }
 
     /// The socket that takes the requests of the client in the mode `on-first-use`.
-    pub fn entrance(&self) -> PathBuf {
+    fn socket(&self) -> PathBuf {
         self.dir.path().join("outbound")
     }
 
-    /// How many services `ikada-dp` has loaded while a connection waited.
-    pub fn first_uses(&self) -> u64 {
-        let port = self.modes.as_ref().unwrap().status_port;
-        let page = get(port, "/services", b"}").unwrap();
-        serde_json::from_str::<Value>(page.split_once("\r\n\r\n").unwrap().1).unwrap()
-            ["loadsByConnection"]
-            .as_u64()
-            .unwrap()
+    pub fn entrance(&self) -> ClientEntrance {
+        match &self.machines {
+            Some(machines) => ClientEntrance::Firewall(machines.clone()),
+            None => ClientEntrance::Socket(self.socket()),
+        }
     }
 
-    /// Prepares the client for a case. `ikada-dp` evicts nothing, so it must first lose the
+    /// The status of the current client. It is empty for a plain Envoy.
+    pub fn client_status(&self) -> SidecarStatus {
+        let client = &self.all[0];
+        let Some(port) = client.status_port else {
+            return SidecarStatus::default();
+        };
+        let page = client.get(port, "/services", b"}").unwrap();
+        serde_json::from_str(page.split_once("\r\n\r\n").unwrap().1).unwrap()
+    }
+
+    /// Prepares the sidecars for a case. `ikada-dp` evicts nothing, so it must first lose the
     /// clusters of the previous one.
     pub fn begin(&mut self, mode: Mode) {
+        if mode == Mode::Transparent {
+            return self.empty().unwrap();
+        }
+
         let previous = self.modes.as_ref().unwrap().current;
         if (previous, mode) != (Mode::All, Mode::All) {
-            self.update(|at, _| (at == 0).then_some(&[][..])).unwrap();
+            self.empty_where(|at, _| at == 0).unwrap();
         }
         if previous != mode {
             let modes = self.modes.as_mut().unwrap();
@@ -376,14 +462,14 @@ impl Envoys {
     /// changes.
     fn update<'a>(
         &mut self,
-        wanted: impl Fn(usize, &Envoy) -> Option<&'a [Generated]>,
+        wanted: impl Fn(usize, &Envoy) -> Option<&'a ProxyDelivery>,
     ) -> Result<(), String> {
         let mut changed = Vec::new();
         for (at, envoy) in self.all.iter_mut().enumerate() {
-            if let Some(resources) =
-                wanted(at, envoy).filter(|resources| **resources != *envoy.loaded)
+            if let Some(delivery) = wanted(at, envoy)
+                && *delivery != envoy.loaded
             {
-                envoy.publish(resources);
+                envoy.publish(delivery);
                 changed.push((self.names[at], envoy));
             }
         }
@@ -398,30 +484,33 @@ impl Envoys {
         answers.into_iter().collect()
     }
 
-    pub(crate) fn empty(&mut self) -> Result<(), String> {
-        self.update(|_, _| Some(&[]))
+    fn empty_where(&mut self, is_chosen: impl Fn(usize, &Envoy) -> bool) -> Result<(), String> {
+        let nothing = ProxyDelivery::default();
+        self.update(|at, envoy| is_chosen(at, envoy).then_some(&nothing))
     }
 
+    pub(crate) fn empty(&mut self) -> Result<(), String> {
+        self.empty_where(|_, _| true)
+    }
+
+    /// Loads whole configurations into proxies that have no machines.
     pub(crate) fn load(&mut self, configurations: &Configurations) -> Result<(), String> {
+        let mut all = Vec::from_iter(configurations.iter().cloned().map(ProxyDelivery::from));
+        all[0].resources = sidecar::redirected(&configurations[0], &self.socket());
+        self.deliver(&all)
+    }
+
+    pub(crate) fn deliver(&mut self, all: &[ProxyDelivery]) -> Result<(), String> {
         // A connection keeps the certificates with which it was opened, so an Envoy whose secrets
         // change closes all first.
         let replaces = |old: &Generated, new: &Generated| {
             old.type_url == type_urls::SECRET && old.name == new.name && old.version != new.version
         };
-        self.update(|at, envoy| {
-            envoy
-                .loaded
-                .iter()
-                .any(|old| configurations[at].iter().any(|new| replaces(old, new)))
-                .then_some(&[][..])
+        self.empty_where(|at, envoy| {
+            let mut loaded = envoy.loaded.resources.iter();
+            loaded.any(|old| all[at].resources.iter().any(|new| replaces(old, new)))
         })?;
-        let client = sidecar::redirected(&configurations[0], &self.entrance());
-        self.update(|at, _| {
-            Some(if at == 0 {
-                &client[..]
-            } else {
-                &configurations[at][..]
-            })
-        })
+
+        self.update(|at, _| Some(&all[at]))
     }
 }

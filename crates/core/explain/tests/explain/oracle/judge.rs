@@ -3,6 +3,7 @@
 use super::{
     control::{Configurations, Control, Conversion},
     envoys::Envoys,
+    machines::SidecarMachines,
     meshes::{CLIENT, Case, EGRESS, GATEWAY, Mode, PROXIES, Ports, Probe},
     traffic::{Seen, Traffic},
 };
@@ -12,12 +13,18 @@ use ikada_explain::{Question, Request};
 use ikada_model::{Kind, Resource};
 use ikada_world::World;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// A request is repeated until each predicted end has occurred. The rarest has a share of 1 in 24,
 /// so chance misses it once in 10^9 calls.
 const MAX_SENDS: usize = 500;
 const PERMISSIONS: [&str; 2] = ["MeshTrafficPermission", "TrafficPermission"];
+/// The names of the counts of services that the client has loaded while a connection waited.
+pub const MARKED_USES: &str = "first uses of marked resources";
+pub const CATALOGUE_USES: &str = "first uses of the catalogue";
 
 /// A prediction that is false.
 pub struct Difference {
@@ -96,7 +103,7 @@ pub struct Oracle {
     pub ports: Ports,
     pub counts: BTreeMap<String, u64>,
     control: Control,
-    pub envoys: Envoys,
+    envoys: Envoys,
     traffic: Traffic,
     /// The cache of generation, which follows a case from one state to the next as that of a node
     /// does.
@@ -210,9 +217,22 @@ impl Oracle {
     pub fn start() -> Oracle {
         let ports = Ports::claim();
         let envoys = Envoys::start(&PROXIES).with_both_modes();
+        Oracle::of(ports, envoys, Control::new())
+    }
+
+    /// An oracle for the cases of [`Mode::Transparent`].
+    pub fn start_on_machines() -> Oracle {
+        let ports = Ports::claim();
+        let machines = Arc::new(SidecarMachines::start(&ports));
+        let envoys = Envoys::start_on(&PROXIES, Some(machines));
+        // The firewall does not redirect loopback addresses.
+        Oracle::of(ports, envoys, Control::with_virtual_network(240))
+    }
+
+    fn of(ports: Ports, envoys: Envoys, control: Control) -> Oracle {
         Oracle {
             counts: BTreeMap::new(),
-            control: Control::new(),
+            control,
             traffic: Traffic::start(&ports, envoys.entrance()),
             envoys,
             memo: Memo::default(),
@@ -266,22 +286,48 @@ impl Oracle {
                     self.control.delete(&world, policy)
                 });
             let impact = self.control.impact(&world, &changed);
-            let after = self.observe(&self.control.settled(changed), case)?;
+            let after = self.observe(&self.control.settled(changed.clone()), case)?;
             self.check_diff(case, [&before, &after], &impact)?;
+            if case.mode == Mode::Transparent {
+                let impact = self.control.impact_by_classes(&world, &changed);
+                self.check_diff(case, [&before, &after], &impact)?;
+            }
         }
         Ok(())
     }
 
+    /// Configures the proxies, and returns what each has once it uses all services.
+    fn load(&mut self, world: &World, mode: Mode) -> Result<Configurations, String> {
+        let whole = self.control.configurations(&PROXIES, world, &self.memo)?;
+        if mode == Mode::Transparent {
+            let deliveries = self.control.deliveries(&PROXIES, world, &self.memo)?;
+            self.envoys.deliver(&deliveries)?;
+        } else {
+            self.envoys.load(&whole)?;
+        }
+        Ok(whole)
+    }
+
+    fn count_first_uses(&mut self, earlier_loads: u64) {
+        let status = self.envoys.client_status();
+        let name = if status.catalogue {
+            CATALOGUE_USES
+        } else {
+            MARKED_USES
+        };
+        *self.counts.entry(name.to_owned()).or_default() +=
+            status.loads_by_connection - earlier_loads;
+    }
+
     /// Loads a mesh, and checks `why` for each probe.
     fn observe(&mut self, world: &World, case: &Case) -> Result<Phase, Difference> {
-        let loaded = self
-            .control
-            .configurations(&PROXIES, world, &self.memo)
-            .and_then(|all| self.envoys.load(&all).map(|()| all));
+        let loaded = self.load(world, case.mode);
         let configurations = loaded.map_err(|text| Difference {
             check: "an accepted mesh does not load",
             text,
         })?;
+        let earlier_loads = self.envoys.client_status().loads_by_connection;
+
         let explainer = self.control.explainer.clone();
         let inquiry = explainer.inquiry(world);
         let mut observed = Vec::new();
@@ -291,7 +337,7 @@ impl Oracle {
                 path: probe.path.clone(),
                 headers: probe.headers.clone(),
             };
-            let is_redirected = case.mode == Mode::OnFirstUse && probe.client == CLIENT;
+            let is_redirected = case.mode.redirects(probe.client);
             let client = probe.client.to_owned();
             let service = probe.service.to_owned();
             let listener = (!is_redirected).then_some(probe.port.into());
@@ -336,6 +382,8 @@ impl Oracle {
             };
             observed.push(self.check_why(world, probe, call).map_err(with_context)?);
         }
+
+        self.count_first_uses(earlier_loads);
         Ok(Phase {
             configurations,
             observed,

@@ -3,7 +3,7 @@
 //! `client` and the gateway `edge` call `web`, which has two versions, and `api`, whose proxy also
 //! has the TCP inbound `db`. The server `outside` is called directly or through an egress.
 
-use super::policies::Policies;
+use super::{machines, policies::Policies};
 use ikada_testkit::free_port;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
@@ -18,22 +18,45 @@ pub const APPLICATIONS: [&str; 4] = ["web-1", "web-2", "api-1", "outside"];
 pub const TRUST_DOMAIN: &str = "apps.test";
 const PROBES: usize = 10;
 
-/// How the client gets its services. A seed has the same policies and requests in both modes.
+/// How the client gets its services. A seed has the same policies and requests in all modes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Mode {
     /// The client lists its outbounds.
     All,
-    /// The client is a transparent proxy.
+    /// The client gets marked resources, and a Unix socket replaces its firewall.
     OnFirstUse,
+    /// Every sidecar is a transparent proxy on a machine of its own, and generates its services
+    /// from the catalogue where a node would send one. It needs root.
+    Transparent,
 }
 
-/// The ports that all cases of a run share. Each proxy has a loopback address of its own.
+impl Mode {
+    /// Whether a proxy is transparent, and loads services on first use.
+    pub fn redirects(self, proxy: &str) -> bool {
+        match self {
+            Mode::All => false,
+            Mode::OnFirstUse => proxy == CLIENT,
+            Mode::Transparent => machines::has_machine(proxy),
+        }
+    }
+
+    /// The address of a proxy, or of the server outside. Only the test calls the gateway.
+    fn address_of(self, name: &str) -> String {
+        match self {
+            Mode::Transparent if name != GATEWAY => machines::address_of(name),
+            _ if name == "outside" => "127.0.0.1".to_owned(),
+            _ => address_of(name),
+        }
+    }
+}
+
+/// The ports that all cases of a run share. Each proxy has an address of its own.
 pub struct Ports {
     pub http: u16,
     pub tcp: u16,
     pub outbounds: [u16; 10],
-    /// Those of a transparent client, for inbound and outbound traffic.
-    redirects: [u16; 2],
+    /// Those of a transparent proxy, for inbound and outbound traffic.
+    pub redirects: [u16; 2],
     /// Those of the gateway's listeners for HTTP, HTTPS and TCP.
     gateway: [u16; 3],
     pub applications: [u16; APPLICATIONS.len()],
@@ -193,8 +216,16 @@ pub fn address_of(proxy: &str) -> String {
     )
 }
 
-fn dataplane(name: &str, mut networking: Value) -> Value {
-    networking["address"] = address_of(name).into();
+fn dataplane(name: &str, mode: Mode, ports: &Ports, mut networking: Value) -> Value {
+    networking["address"] = mode.address_of(name).into();
+    if mode.redirects(name) {
+        networking["transparentProxying"] = json!({
+            "redirectPortInbound": ports.redirects[0],
+            "redirectPortOutbound": ports.redirects[1],
+            "ipFamilyMode": "IPv4",
+        });
+    }
+
     json!({
         "type": "Dataplane",
         "mesh": "default",
@@ -512,14 +543,14 @@ pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
             "type": external,
             "mesh": "default",
             "name": "outside",
-            "networking": {"address": format!("127.0.0.1:{outside}")},
+            "networking": {"address": format!("{}:{outside}", mode.address_of("outside"))},
             "tags": tags,
         }));
     } else if !external.is_empty() {
         let spec = json!({
             "match": {"type": "HostnameGenerator", "port": 80, "protocol": "http"},
             "direct": dice.percent(25),
-            "endpoints": [{"address": "127.0.0.1", "port": outside}],
+            "endpoints": [{"address": mode.address_of("outside"), "port": outside}],
         });
         base.push(json!({"type": external, "mesh": "default", "name": "outside", "spec": spec}));
     }
@@ -527,7 +558,7 @@ pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
         base.push(json!({
             "type": "ZoneEgress",
             "name": EGRESS,
-            "networking": {"address": address_of(EGRESS), "port": ports.http},
+            "networking": {"address": mode.address_of(EGRESS), "port": ports.http},
         }));
     }
     let outbounds = outbounds(&mut dice, shape, ports);
@@ -549,24 +580,23 @@ pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
     if dice.percent(10) {
         second["health"] = json!({"ready": false});
     }
-    let redirects = json!({
-        "redirectPortInbound": ports.redirects[0],
-        "redirectPortOutbound": ports.redirects[1],
-        "ipFamilyMode": "IPv4",
-    });
     let client = match mode {
         Mode::All => json!({"inbound": [own], "outbound": listed}),
-        Mode::OnFirstUse => json!({"inbound": [own], "transparentProxying": redirects}),
+        Mode::OnFirstUse | Mode::Transparent => json!({"inbound": [own]}),
     };
     base.extend([
-        dataplane(CLIENT, client),
+        dataplane(CLIENT, mode, ports, client),
         dataplane(
             "web-1",
+            mode,
+            ports,
             json!({"inbound": [inbound(ports.http, web_1, "web", "http", "v1")]}),
         ),
-        dataplane("web-2", json!({"inbound": [second]})),
+        dataplane("web-2", mode, ports, json!({"inbound": [second]})),
         dataplane(
             "api-1",
+            mode,
+            ports,
             json!({
                 "inbound": [
                     inbound(ports.http, api, "api", "http", "v1"),
@@ -577,15 +607,17 @@ pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
     ]);
     let mut open = Vec::new();
     if shape.has_gateway {
-        let (resource, ports) = gateway(&mut dice, ports);
+        let (resource, listeners) = gateway(&mut dice, ports);
         base.extend([
             resource,
             dataplane(
                 GATEWAY,
+                mode,
+                ports,
                 json!({"gateway": {"type": "BUILTIN", "tags": {"kuma.io/service": "edge"}}}),
             ),
         ]);
-        open = ports;
+        open = listeners;
     }
     let naming = dice
         .percent(50)
@@ -597,9 +629,11 @@ pub fn case(seed: u64, mode: Mode, ports: &Ports) -> Case {
     {
         // Clients in a permissive mesh use mTLS once all instances have reported a certificate.
         let mtls = json!({"issuedBackend": if dice.percent(85) { "ca" } else { "" }});
-        let features = Vec::from_iter(naming.into_iter().chain(
-            (name == CLIENT && mode == Mode::OnFirstUse).then_some(ikada_first_use::FEATURE),
-        ));
+        let features = Vec::from_iter(
+            naming
+                .into_iter()
+                .chain(mode.redirects(name).then_some(ikada_first_use::FEATURE)),
+        );
         let spec = json!({
             "subscriptions": subscriptions,
             "mTLS": mtls,

@@ -5,7 +5,8 @@
 //! through the real `ikada-dp` of `sidecar`. `traffic` sends the requests and knows nothing of
 //! policies. `judge` compares what it has seen with the predictions. `shrink` reduces a case that
 //! fails. `protection` has meshes and a rule of its own, about the findings of `check`. `zones`
-//! has those with a global and two zones.
+//! has those with a global and two zones. With root, `machines` gives each sidecar a network
+//! namespace and a firewall.
 //!
 //! `IKADA_ORACLE_SEEDS=7,500..2000 cargo test -p ikada-explain predictions_hold_on --
 //! --nocapture` runs these seeds, and `IKADA_ORACLE_GO_ON=1` lists every one that fails.
@@ -13,6 +14,7 @@
 mod control;
 mod envoys;
 mod judge;
+mod machines;
 mod meshes;
 mod policies;
 mod protection;
@@ -21,7 +23,8 @@ mod sidecar;
 mod traffic;
 mod zones;
 
-use judge::Oracle;
+use ikada_harness::machines::in_own_network;
+use judge::{CATALOGUE_USES, MARKED_USES, Oracle};
 use meshes::Mode;
 use std::{env, time::Instant};
 
@@ -64,7 +67,30 @@ fn mode(seed: u64) -> Mode {
 }
 
 fn run(seeds: &[u64]) {
-    let mut oracle = Oracle::start();
+    examine(&mut Oracle::start(), seeds, mode);
+}
+
+/// Repeats the current test in a network of its own, and runs the seeds there.
+fn run_on_machines(seeds: &[u64]) {
+    if !in_own_network().unwrap() {
+        return;
+    }
+
+    let mut oracle = Oracle::start_on_machines();
+    examine(&mut oracle, seeds, |_| Mode::Transparent);
+
+    let uses = oracle
+        .counts
+        .get(CATALOGUE_USES)
+        .copied()
+        .unwrap_or_default();
+    assert!(
+        uses >= seeds.len() as u64 / 12,
+        "services are not generated from the catalogue"
+    );
+}
+
+fn examine(oracle: &mut Oracle, seeds: &[u64], mode: fn(u64) -> Mode) {
     let started = Instant::now();
     let mut failed = Vec::new();
     let goes_on = env::var_os("IKADA_ORACLE_GO_ON").is_some();
@@ -77,7 +103,7 @@ fn run(seeds: &[u64]) {
                     failed.push(seed);
                 }
                 Some(difference) => {
-                    let (small, difference) = shrink::shrink(&mut oracle, case, difference);
+                    let (small, difference) = shrink::shrink(oracle, case, difference);
                     panic!(
                         "{}\n\n{small}\nRepeat it with IKADA_ORACLE_SEEDS={seed}",
                         difference.text
@@ -99,9 +125,9 @@ fn run(seeds: &[u64]) {
             );
         }
     }
-    let first_uses = oracle.envoys.first_uses();
+
     eprintln!(
-        "{} seeds with {first_uses} first uses took {:.0?}: {:#?}",
+        "{} seeds took {:.0?}: {:#?}",
         seeds.len(),
         started.elapsed(),
         oracle.counts
@@ -119,10 +145,10 @@ fn run(seeds: &[u64]) {
     assert!(is_varied || seeds.len() < 10, "the meshes are one-sided");
     let lazy = seeds
         .iter()
-        .filter(|seed| mode(**seed) == Mode::OnFirstUse)
+        .filter(|seed| mode(**seed) != Mode::All)
         .count() as u64;
     assert!(
-        first_uses >= lazy / 4,
+        count(MARKED_USES) + count(CATALOGUE_USES) >= lazy / 4,
         "services are not loaded at their first use"
     );
 }
@@ -136,6 +162,12 @@ fn predictions_hold_on_real_envoys() {
 #[ignore = "long"]
 fn predictions_hold_for_more_meshes() {
     run(&seeds_after(3, 17));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn predictions_hold_with_transparent_proxies() {
+    run_on_machines(&seeds(12));
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! The client of the mode `on-first-use`: a real `ikada-dp`, which gives its Envoy only what the
-//! control plane has named for a service in use.
+//! A real `ikada-dp`, which gives its Envoy only the services that are in use.
 //!
-//! Only the firewall is replaced, because it needs root. A request enters the outbound passthrough
-//! listener through a Unix socket, and names its virtual IP in a PROXY protocol header.
+//! The mode `on-first-use` replaces the firewall, because that needs root. A request enters the
+//! outbound passthrough listener through a Unix socket, and names its virtual IP in a PROXY
+//! protocol header.
 
 use axum::{Json, Router, routing::post, serve::Listener};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -35,13 +35,13 @@ impl Listener for TlsListener {
 }
 
 /// Serves `xds` over TLS, with the bootstrap configuration that `bootstrap` makes for the server's
-/// port. Returns the command that starts the sidecar.
+/// port. Adds the arguments with which the `command` of `ikada-dp` starts the sidecar.
 pub async fn serve(
     xds: Router,
     bootstrap: impl FnOnce(u16) -> Value,
-    work_dir: &Path,
     status_port: u16,
-) -> Command {
+    command: &mut Command,
+) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let pair = self_signed_server(&[], &[[127, 0, 0, 1].into()], SystemTime::now()).unwrap();
@@ -73,7 +73,6 @@ pub async fn serve(
         async move { axum::serve(TlsListener(listener, Arc::new(tls).into()), router).await },
     );
 
-    let mut command = Command::new(ikada_testkit::program("ikada-dp").unwrap());
     command.args([
         "run",
         "--load-services=on-first-use",
@@ -91,13 +90,7 @@ pub async fn serve(
     command
         .arg(format!("--cp-address=https://127.0.0.1:{port}"))
         .env("KUMA_CONTROL_PLANE_CA_CERT", &pair.cert_pem);
-    command
-        .arg(format!("--readiness-port={status_port}"))
-        .arg("--binary-path")
-        .arg(ikada_testkit::envoy())
-        .arg("--work-dir")
-        .arg(work_dir);
-    command
+    command.arg(format!("--readiness-port={status_port}"));
 }
 
 /// Moves the outbound passthrough listener to the socket. Protobuf merges concatenated messages.

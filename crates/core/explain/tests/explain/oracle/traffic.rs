@@ -1,12 +1,15 @@
 //! Sends real requests, and runs the applications that receive them. Both work on raw bytes,
 //! because HTTP libraries change odd paths.
 
-use super::meshes::{APPLICATIONS, GATEWAY, Ports, Probe, address_of};
+use super::{
+    machines::{self, SidecarMachines},
+    meshes::{APPLICATIONS, GATEWAY, Ports, Probe, address_of},
+};
 use ikada_pki::tls::{Trust, client_config};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::{
     io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
+    net::{SocketAddr, TcpListener, TcpStream},
     os::unix::net::UnixStream,
     path::PathBuf,
     sync::{
@@ -37,12 +40,53 @@ pub enum Seen {
     },
 }
 
+/// How a connection to a virtual IP gets into the client's Envoy.
+pub enum ClientEntrance {
+    /// It names its destination to this socket, in a PROXY protocol header.
+    Socket(PathBuf),
+    /// The firewall of the client's machine redirects it.
+    Firewall(Arc<SidecarMachines>),
+}
+
+impl ClientEntrance {
+    /// Opens the port of an application where its proxy expects it.
+    fn listen(&self, application: &str, port: u16) -> TcpListener {
+        let listener = match self {
+            ClientEntrance::Socket(_) => TcpListener::bind(("127.0.0.1", port)),
+            ClientEntrance::Firewall(all) if machines::has_machine(application) => {
+                all.on(application, || TcpListener::bind(("127.0.0.1", port)))
+            }
+            ClientEntrance::Firewall(_) => {
+                TcpListener::bind((machines::address_of(application), port))
+            }
+        };
+        listener.unwrap()
+    }
+
+    fn exchange(&self, client: &str, address: SocketAddr, request: &str) -> Vec<String> {
+        match self {
+            ClientEntrance::Socket(path) => {
+                let connection = UnixStream::connect(path).unwrap();
+                connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+                let header = format!("PROXY TCP4 127.0.0.1 {} 1 {}", address.ip(), address.port());
+                exchange(connection, &format!("{header}\r\n{request}"))
+            }
+            ClientEntrance::Firewall(all) => {
+                let Ok(connection) = all.on(client, || TcpStream::connect(address)) else {
+                    return Vec::new();
+                };
+                connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+                exchange(connection, request)
+            }
+        }
+    }
+}
+
 pub struct Traffic {
     /// The number of requests that applications have received.
     received: Arc<AtomicU64>,
     tls: Arc<ClientConfig>,
-    /// The socket that takes the connections to virtual IPs.
-    entrance: PathBuf,
+    entrance: ClientEntrance,
 }
 
 /// The lines of a request or a response up to its body. There are none if the connection closes
@@ -109,18 +153,18 @@ fn exchange(mut connection: impl Read + Write, request: &str) -> Vec<String> {
 }
 
 impl Traffic {
-    pub fn start(ports: &Ports, entrance: PathBuf) -> Traffic {
+    pub fn start(ports: &Ports, entrance: ClientEntrance) -> Traffic {
         Traffic::with_applications(APPLICATIONS.into_iter().zip(ports.applications), entrance)
     }
 
     /// Starts an application for each name and port.
     pub fn with_applications(
         applications: impl Iterator<Item = (&'static str, u16)>,
-        entrance: PathBuf,
+        entrance: ClientEntrance,
     ) -> Traffic {
         let received = Arc::new(AtomicU64::new(0));
         for (name, port) in applications {
-            let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
+            let listener = entrance.listen(name, port);
             let received = received.clone();
             thread::spawn(move || {
                 for connection in listener.incoming().flatten() {
@@ -157,16 +201,7 @@ impl Traffic {
             probe.method, probe.path
         );
         if let Some(address) = probe.virtual_ip {
-            let connection = UnixStream::connect(&self.entrance).unwrap();
-            connection.set_read_timeout(Some(TIMEOUT)).unwrap();
-            return exchange(
-                connection,
-                &format!(
-                    "PROXY TCP4 127.0.0.1 {} 1 {}\r\n{request}",
-                    address.ip(),
-                    address.port()
-                ),
-            );
+            return self.entrance.exchange(probe.client, address, &request);
         }
         let address = if probe.client == GATEWAY {
             address_of(GATEWAY)

@@ -101,7 +101,7 @@ impl Bed {
     fn generate(&mut self, id: &ProxyId) {
         let proxy = self.proxies.get_mut(id).unwrap();
         let generation = in_context(&self.node, id, &proxy.metadata, |context| {
-            proxy.edition = Edition::of(context);
+            proxy.edition = Edition::for_proxy(context).ok();
             let Some(edition) = &proxy.edition else {
                 return generate_traced(context, &self.memo);
             };
@@ -112,7 +112,7 @@ impl Bed {
             });
             let mut pinned = proxy.sidecar.services();
             pinned.retain(|_| proxy.is_of_other_release);
-            catalogue::generate(context, &self.memo, &builder.catalogue(), &pinned)
+            catalogue::generate(context, &self.memo, &builder.catalogue(), &pinned).0
         });
         let mut outcome = Outcome::failed(false);
         proxy.is_generated = false;

@@ -11,20 +11,23 @@ use crate::{
     },
     handlers::inspection::{gaps, inspect::find},
 };
-use ikada_admission::{Warning, WarningKind, stored_warnings};
+use ikada_admission::{StoredWarnings, Warning, WarningKind, stored_warnings};
 use ikada_api_types::{
     batch::ResourceId,
     inspection::{Effect, IneffectivePolicies, IneffectivePolicy, ResourceMeta},
-    protection::{GapCause, Protection},
+    protection::{Gap, GapCause, Protection, Unexamined},
     zone::AboutZones,
 };
 use ikada_explain::protects;
-use ikada_model::{Kind, Labels, Resource};
+use ikada_model::{Kind, Labels};
 use ikada_policy::{effect::Idle, no_effect};
 use ikada_world::World;
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
-/// How long a list checks further policies. Each check may go through all proxies of the mesh.
+/// How long a list checks further policies. The next list continues there.
 const LIST_TIME: Duration = Duration::from_secs(3);
 
 /// One list is computed at a time.
@@ -38,10 +41,13 @@ pub fn is_checked(kind: Kind) -> bool {
 /// The verdict on the whole resource, with `warnings` about its parts if there are any.
 pub fn of_policy(call: &Call, world: &World) -> Result<Json<AboutZones<Effect>>, ApiError> {
     let resource = find(call, world)?;
-    let mut effect = effect(call, world, resource);
+    let mut effect = effect(
+        call,
+        stored_warnings(world, call.state.options.mode, resource),
+    );
     if protects(resource.kind()) {
-        let protection = gaps::of_mesh(&call.state, world, resource.mesh(), resource.version);
-        add_gaps(call, &mut effect, resource, &protection);
+        let protection = gaps::of_resource(&call.state, world, resource);
+        add_gaps(call, &mut effect, protection.gaps, &protection.unknown);
     }
     Ok(with_stale_zones(call, effect))
 }
@@ -72,14 +78,24 @@ fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectiveP
     kinds.retain(|kind| is_checked(*kind));
     kinds.sort_by_key(|kind| kind.name());
     let mesh = call.target.mesh();
-    let protection = kinds
+
+    let has_protections = kinds
         .iter()
-        .filter(|kind| protects(**kind))
-        .flat_map(|kind| world.list_in(*kind, mesh))
-        .map(|resource| resource.version)
-        .max()
-        .map(|newest| gaps::of_mesh(&call.state, world, mesh, newest))
-        .unwrap_or_default();
+        .any(|kind| protects(*kind) && world.has_any(*kind, mesh));
+    let protection = if has_protections {
+        gaps::of_mesh(&call.state, world, mesh)
+    } else {
+        Protection::default()
+    };
+    let mut gaps_by_policy: BTreeMap<ResourceId, Vec<Gap>> = BTreeMap::new();
+    for gap in protection.gaps {
+        gaps_by_policy
+            .entry(gap.resource.clone())
+            .or_default()
+            .push(gap);
+    }
+
+    let stored = StoredWarnings::new(world, call.state.options.mode);
     let start = Instant::now();
     let mut list = IneffectivePolicies::default();
     for policy in kinds
@@ -87,14 +103,21 @@ fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectiveP
         .flat_map(|kind| world.list_in(kind, mesh))
         .filter(|policy| call.caller.sees(policy))
     {
-        if start.elapsed() > LIST_TIME {
+        let Some(warnings) = stored.of(policy, || start.elapsed() < LIST_TIME) else {
             list.unchecked += 1;
             continue;
-        }
+        };
         list.checked += 1;
-        let mut effect = effect(call, world, policy);
+
+        let mut effect = effect(call, warnings);
         if protects(policy.kind()) {
-            add_gaps(call, &mut effect, policy, &protection);
+            let own = gaps_by_policy.remove(&ResourceId::from(&policy.key));
+            add_gaps(
+                call,
+                &mut effect,
+                own.unwrap_or_default(),
+                &protection.unknown,
+            );
         }
         if effect != Effect::default() {
             let kind = policy.kind().name().to_owned();
@@ -114,12 +137,9 @@ fn ineffective(call: &Call, world: &World, mut kinds: Vec<Kind>) -> IneffectiveP
     list
 }
 
-fn effect(call: &Call, world: &World, resource: &Resource) -> Effect {
+fn effect(call: &Call, warnings: Vec<Warning>) -> Effect {
     let mut effect = Effect::default();
-    for Warning { kind, message, .. } in shown_to(
-        &call.caller,
-        stored_warnings(world, call.state.options.mode, resource),
-    ) {
+    for Warning { kind, message, .. } in shown_to(&call.caller, warnings) {
         match kind {
             WarningKind::NoEffect => effect.warnings.push(message),
             WarningKind::Idle(idle) => {
@@ -136,18 +156,16 @@ fn effect(call: &Call, world: &World, resource: &Resource) -> Effect {
     effect
 }
 
-fn add_gaps(call: &Call, effect: &mut Effect, resource: &Resource, protection: &Protection) {
-    let id = ResourceId::from(&resource.key);
+fn add_gaps(call: &Call, effect: &mut Effect, own: Vec<Gap>, unknown: &[Unexamined]) {
     // An idle policy has its reason already.
     let is_idle = effect.idle;
-    effect.gaps = protection
-        .gaps
-        .iter()
-        .filter(|gap| gap.resource == id && !(is_idle && gap.cause == GapCause::SelectsNoProxy))
-        .filter_map(|gap| gaps::shown_to(&call.caller, gap.clone()))
+    effect.gaps = own
+        .into_iter()
+        .filter(|gap| !(is_idle && gap.cause == GapCause::SelectsNoProxy))
+        .filter_map(|gap| gaps::shown_to(&call.caller, gap))
         .collect();
     if !is_idle {
-        effect.unexamined = protection.unknown.first().map(|unknown| unknown.warning());
+        effect.unexamined = unknown.first().map(|unknown| unknown.warning());
         let of_gaps = effect.gaps.iter().map(|gap| gap.warning());
         effect.warnings = of_gaps
             .chain(effect.unexamined.clone())

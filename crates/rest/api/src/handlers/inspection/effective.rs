@@ -5,6 +5,7 @@ use crate::{
     base::{
         call::Call,
         error::{ApiError, title},
+        list::{Page, Query},
         reply::Json,
     },
     handlers::inspection::{explain::compute, inspect::find, rules::proxy_of},
@@ -14,8 +15,11 @@ use ikada_api_types::{
     effective::{EffectiveConfig, GatewayRoutes, ProxyPorts},
     zone::AboutZones,
 };
-use ikada_explain::EffectiveError;
+use ikada_explain::{EffectiveError, PortDirection, PortQuery};
 use ikada_world::World;
+
+/// Each word of a search is compared with every port.
+const MAX_SEARCH_BYTES: usize = 512;
 
 fn error(e: EffectiveError) -> ApiError {
     let status = match e {
@@ -26,12 +30,44 @@ fn error(e: EffectiveError) -> ApiError {
     ApiError::new(status, "Could not inspect the proxy", e.to_string())
 }
 
+fn port_query(query: &Query) -> Result<PortQuery, ApiError> {
+    let given = |name: &str| query.get(name).filter(|value| !value.is_empty());
+    let direction = match given("direction") {
+        None => None,
+        Some("inbound") => Some(PortDirection::Inbound),
+        Some("outbound") => Some(PortDirection::Outbound),
+        Some(_) => {
+            return Err(ApiError::bad_request(
+                "bad request: direction must be inbound or outbound",
+            ));
+        }
+    };
+
+    let search = given("search").unwrap_or_default();
+    if search.len() > MAX_SEARCH_BYTES {
+        return Err(ApiError::bad_request(format!(
+            "bad request: search must have at most {MAX_SEARCH_BYTES} bytes"
+        )));
+    }
+
+    let page = Page::parse(query)?;
+    Ok(PortQuery {
+        direction,
+        name: given("name").map(str::to_owned),
+        search: search.to_owned(),
+        first: query.all("first").map(str::to_owned).collect(),
+        offset: page.offset,
+        size: given("size").map(|_| page.size),
+    })
+}
+
 /// `GET …/dataplanes/{name}/_ports`
 pub async fn ports(call: Call) -> Result<Json<AboutZones<ProxyPorts>>, ApiError> {
+    let query = port_query(&call.query)?;
     let world = call.world();
     let proxy = find(&call, &world)?.clone();
     compute(call, move |_, explainer| {
-        explainer.ports(&world, &proxy).map_err(error)
+        explainer.port_page(&world, &proxy, &query).map_err(error)
     })
     .await
 }

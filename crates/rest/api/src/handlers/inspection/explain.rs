@@ -14,7 +14,6 @@ use crate::{
         write_examiner,
     },
     handlers::{
-        inspection::health,
         writes::{
             batch::{self, Checked},
             exports, protection, rollback,
@@ -51,6 +50,7 @@ pub(crate) fn explainer(state: &ApiState) -> Explainer {
         settle: state.settle.clone(),
         is_global,
         skip_prefixes: skip_prefixes(state),
+        cache: state.answer_cache.clone(),
         ..Explainer::default()
     }
 }
@@ -268,7 +268,7 @@ pub async fn why(call: Call) -> Result<Json<AboutZones<Why>>, ApiError> {
 pub(super) async fn predict(call: &Call, question: Question) -> Result<Why, ApiError> {
     let world = call.world();
     require_mesh(&world, Kind::Dataplane, &question.mesh)?;
-    let visibility = Some(health::survey(call).await?.visibility.clone());
+    let visibility = Some(call.state.visibility().await);
     let why = move |explainer: &Explainer| {
         Explainer {
             visibility,

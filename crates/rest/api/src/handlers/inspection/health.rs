@@ -17,9 +17,10 @@ use ikada_api_types::{
 };
 use ikada_health::{Survey, policy::Rollout};
 use ikada_model::{Dataplane, Key, Kind, Resource};
-use ikada_policy::{legacy::OlderPolicies, selection};
-use ikada_world::World;
+use ikada_policy::{PolicySpec, index::candidate_proxies, legacy::OlderPolicies, selection};
+use ikada_world::{SelectorTerm, World};
 use std::{
+    cell::LazyCell,
     cmp::Reverse,
     sync::Arc,
     time::{Duration, Instant},
@@ -85,6 +86,13 @@ async fn surveyed(call: Call, mesh: String) -> Result<Json<AboutZones<MeshHealth
     answer.await
 }
 
+/// Whether the world finds the proxies of a policy without reading the others.
+fn has_narrow_target(policy: &Resource) -> bool {
+    policy
+        .view::<PolicySpec>()
+        .is_some_and(|spec| SelectorTerm::of_target(policy, &spec.target_ref) != SelectorTerm::ANY)
+}
+
 fn selects(world: &World, older: &OlderPolicies<'_>, policy: &Resource, proxy: &Resource) -> bool {
     if policy.kind().is_target_ref_policy() {
         return !selection(world, proxy, policy).is_empty();
@@ -102,7 +110,7 @@ fn selects(world: &World, older: &OlderPolicies<'_>, policy: &Resource, proxy: &
 /// `GET /meshes/{mesh}/_policy-health`
 pub async fn of_policies(call: Call) -> Result<Json<AboutZones<PolicyHealth>>, ApiError> {
     require_mesh(&call.world(), Kind::Dataplane, call.target.mesh())?;
-    let survey = survey(&call).await?;
+    let visibility = call.state.visibility().await;
     let answer = QUEUE.run(call.caller.holder(), move |abandoned| {
         let world = call.world();
         let mesh = call.target.mesh();
@@ -112,7 +120,7 @@ pub async fn of_policies(call: Call) -> Result<Json<AboutZones<PolicyHealth>>, A
                 .get(parameter)
                 .is_none_or(|wanted| wanted.is_empty() || wanted == value)
         };
-        let rollout = Rollout::of(&world, &survey.visibility, mesh);
+        let of_mesh = LazyCell::new(|| Rollout::of(&world, &visibility, mesh));
         let older = OlderPolicies::of(&world, mesh, call.state.options.service_names.1);
         let kinds = Kind::all()
             .filter(|kind| kind.descriptor().policy.is_some() && is_wanted("type", kind.name()));
@@ -123,6 +131,10 @@ pub async fn of_policies(call: Call) -> Result<Json<AboutZones<PolicyHealth>>, A
             .filter(|policy| is_wanted("name", policy.name()) && call.caller.sees(policy))
         {
             let health = (!is_late()).then(|| {
+                let own = has_narrow_target(policy).then(|| {
+                    Rollout::among(&world, &visibility, candidate_proxies(&world, policy))
+                });
+                let rollout = own.as_ref().unwrap_or_else(|| &of_mesh);
                 rollout.policy(policy, |proxy| {
                     !is_late() && selects(&world, &older, policy, proxy)
                 })

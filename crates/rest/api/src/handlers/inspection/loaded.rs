@@ -123,6 +123,7 @@ pub async fn answer(call: Call) -> Result<Json<LoadedListeners>, ApiError> {
     Ok(Json(LoadedListeners {
         on_first_use: first_use.is_object(),
         reason: first_use["reason"].as_str().map(str::to_owned),
+        no_catalogue: first_use["noCatalogue"].as_str().map(str::to_owned),
         listeners,
     }))
 }

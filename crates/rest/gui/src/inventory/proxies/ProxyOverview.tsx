@@ -1,6 +1,6 @@
-import { Lock } from "lucide-react";
+import { Lock, SearchX } from "lucide-react";
 import { useMemo } from "react";
-import { Link } from "react-router";
+import { Link, useSearchParams } from "react-router";
 import type { ResourceRef } from "../../api/kinds";
 import { count } from "../../format";
 import { listLink } from "../../links";
@@ -15,29 +15,23 @@ import {
   Labels,
   Loaded,
   Notice,
+  Pager,
+  SearchBox,
   Table,
   Time,
 } from "../../ui";
-import { useParam } from "../../url";
+import { type ListParams, useListParams, useParam } from "../../url";
 import { metaFacts } from "../common/DetailPage";
 import { at, textOf } from "../common/describe";
-import { LocalTable } from "../common/LocalTable";
 import { Chips, ownLabels, SERVICE, WORKLOAD } from "../common/names";
 import { type Stats, useStats } from "../envoy/hooks";
 import { recentTraffic, type Traffic, WINDOW } from "../envoy/stats";
 import { isHttp, trafficColumns } from "../envoy/Traffic";
 import { PortDrawer } from "./PortDrawer";
-import {
-  isOutbound,
-  type Port,
-  portText,
-  portTitle,
-  trafficPrefixes,
-  useLoaded,
-  usePorts,
-} from "./ports";
+import { isOutbound, type Port, portTitle, trafficPrefixes, useLoaded, usePorts } from "./ports";
 import { connectionFacts } from "./shared";
 import { type Dataplane, isConnected, isHealthy } from "./status";
+import { portsInUse } from "./usage";
 
 /**
  * From this many outbounds on, a transparent proxy without a list of reachable services gets a
@@ -81,6 +75,7 @@ function Summary({ proxy, transparent }: { proxy: Dataplane; transparent?: boole
             ],
             ["Outgoing traffic", transparent !== undefined && reach],
             ["Loads services", loading],
+            ["Catalogue", firstUse?.noCatalogue && `Not used, because ${firstUse.noCatalogue}`],
             [
               "Gateway tags",
               networking?.gateway && <Labels key="tags" labels={networking.gateway.tags} />,
@@ -123,6 +118,7 @@ function portColumns(
   header: string,
   traffic: ReadonlyMap<string, Traffic | undefined>,
   hasStats: boolean,
+  linkTo: (port: Port) => string,
 ): Column<Port>[] {
   const isUnready = ({ role, port }: Port) =>
     role === "inbound" &&
@@ -136,11 +132,7 @@ function portColumns(
       header,
       cell: (port) => (
         <span className="row inv-port">
-          <Link
-            to={`?port=${encodeURIComponent(port.name)}`}
-            preventScrollReset
-            onClick={(event) => event.stopPropagation()}
-          >
+          <Link to={linkTo(port)} preventScrollReset onClick={(event) => event.stopPropagation()}>
             {portTitle(port)}
           </Link>
           {port.destination?.zone && <span className="muted">in {port.destination.zone}</span>}
@@ -169,41 +161,32 @@ function portColumns(
 
 interface PortsProps {
   proxy: Dataplane;
-  ports: readonly Port[];
+  inbounds: readonly Port[];
+  /** The page that `list` describes. */
+  outbounds: ReturnType<typeof usePorts>;
+  list: ListParams;
   stats?: Stats;
   hasStats: boolean;
   /** The listeners that Envoy has, if the proxy loads services at their first use. */
   loaded?: ReadonlySet<string>;
 }
 
-function Ports({ proxy, ports, stats, hasStats, loaded }: PortsProps) {
+function Ports({ proxy, inbounds, outbounds, list, stats, hasStats, loaded }: PortsProps) {
   const [shown, show] = useParam("port");
+  const [params] = useSearchParams();
+  const linkTo = ({ name }: Port) =>
+    `?${new URLSearchParams({ ...Object.fromEntries(params), port: name })}`;
   const traffic = useMemo(
     () =>
       new Map(
-        ports.map((port) => [
+        [...inbounds, ...(outbounds.data?.ports ?? [])].map((port) => [
           port.name,
           recentTraffic(stats?.history ?? [], trafficPrefixes(port)),
         ]),
       ),
-    [ports, stats],
+    [inbounds, outbounds.data, stats],
   );
-  const outbounds = useMemo(() => {
-    // Among many outbounds, those in use come first. The order does not follow the rates, so rows
-    // stay where they are.
-    const isUsed = (port: Port) =>
-      Number(
-        trafficPrefixes(port).some((prefix) => stats?.history.at(-1)?.scopes.get(prefix)?.cx_total),
-      );
-    const all = ports.filter(isOutbound).map((port) => ({
-      port,
-      used: Number(loaded?.has(port.name) ?? 0) + (isUsed(port) ? 2 : 0),
-      title: portTitle(port),
-    }));
-    return all
-      .sort((a, b) => b.used - a.used || a.title.localeCompare(b.title))
-      .map(({ port }) => port);
-  }, [ports, stats, loaded]);
+  const total = outbounds.data?.total ?? 0;
   const inEnvoy: Column<Port> = {
     header: "In Envoy",
     hidden: !loaded,
@@ -239,8 +222,14 @@ function Ports({ proxy, ports, stats, hasStats, loaded }: PortsProps) {
         <Table
           {...table}
           label="Inbounds"
-          rows={ports.filter((port) => !isOutbound(port))}
-          columns={portColumns(proxy, isGateway ? "Listener" : "Inbound", traffic, hasStats)}
+          rows={inbounds}
+          columns={portColumns(
+            proxy,
+            isGateway ? "Listener" : "Inbound",
+            traffic,
+            hasStats,
+            linkTo,
+          )}
           empty={
             <Empty title={isGateway ? "It has no listeners" : "It has no inbounds"}>
               {noInbounds}
@@ -248,20 +237,34 @@ function Ports({ proxy, ports, stats, hasStats, loaded }: PortsProps) {
           }
         />
       </Card>
-      <LocalTable
-        {...table}
+      <Card
+        flush
         title={isGateway ? "Backends" : "Outbounds"}
-        label="Outbounds"
-        rows={outbounds}
-        columns={[...portColumns(proxy, "Destination", traffic, hasStats), inEnvoy]}
-        searchText={portText}
-        searchLabel="Filter by service or zone"
-        empty={
-          <Empty title={isGateway ? "It has no backends" : "It has no outbounds"}>
-            {noOutbounds}
-          </Empty>
-        }
-      />
+        actions={<SearchBox label="Filter by service or zone" />}
+      >
+        <Loaded query={outbounds}>
+          {({ ports }) => (
+            <Table
+              {...table}
+              label="Outbounds"
+              rows={ports}
+              columns={[...portColumns(proxy, "Destination", traffic, hasStats, linkTo), inEnvoy]}
+              empty={
+                list.search || total ? (
+                  <Empty title="Nothing matches" icon={<SearchX />}>
+                    Change the filter, or go back to the first page.
+                  </Empty>
+                ) : (
+                  <Empty title={isGateway ? "It has no backends" : "It has no outbounds"}>
+                    {noOutbounds}
+                  </Empty>
+                )
+              }
+            />
+          )}
+        </Loaded>
+        <Pager list={list} total={total} />
+      </Card>
     </>
   );
 }
@@ -270,30 +273,51 @@ export function ProxyOverview({ proxy, reference }: { proxy: Dataplane; referenc
   const can = useCan(proxy.mesh);
   const connected = isConnected(proxy.dataplaneInsight);
   const hasStats = connected && can.action("VIEW_STATS");
-  const [query, stats] = [
-    usePorts(reference, can.action("INSPECT")),
-    useStats(reference, hasStats),
-  ];
+  const stats = useStats(reference, hasStats);
   const firstUse = proxy.dataplaneInsight?.firstUse;
   const isOnFirstUse = Boolean(firstUse?.known);
   const loaded = useLoaded(reference, firstUse?.loaded, hasStats && isOnFirstUse);
+
+  const mayInspect = can.action("INSPECT");
+  const list = useListParams();
+  const isGateway = proxy.dataplane.networking?.gateway?.type === "BUILTIN";
+  const inbounds = usePorts(reference, { direction: "inbound" }, mayInspect);
+  const outbounds = usePorts(
+    reference,
+    {
+      direction: "outbound",
+      search: list.search,
+      first: portsInUse(stats.data?.history.at(-1), loaded, isGateway),
+      size: list.size,
+      offset: list.query.offset,
+    },
+    mayInspect,
+  );
+
+  // A link can name a port that is on another page.
   const [shown] = useParam("port");
-  const selected = query.data?.ports.find(({ name }) => name === shown);
+  const listed = [inbounds, outbounds]
+    .flatMap(({ data }) => data?.ports ?? [])
+    .find(({ name }) => name === shown);
+  const named = usePorts(reference, { name: shown }, mayInspect && !!shown && !listed);
+  const selected = listed ?? named.data?.ports[0];
+
   const limits = proxy.dataplane.networking?.transparentProxying;
-  const outbounds = query.data?.ports.filter(isOutbound).length ?? 0;
+  const reachable = list.search ? 0 : (outbounds.data?.total ?? 0);
+  const error = inbounds.data?.error ?? outbounds.data?.error;
   return (
     <>
-      {query.data?.error && query.data.error !== proxy.dataplaneInsight?.lastError && (
+      {error && error !== proxy.dataplaneInsight?.lastError && (
         <Notice tone="bad" title="Its configuration cannot be generated">
-          {query.data.error}
+          {error}
         </Notice>
       )}
-      {query.data?.transparent &&
+      {inbounds.data?.transparent &&
         !isOnFirstUse &&
-        outbounds >= MANY_OUTBOUNDS &&
+        reachable >= MANY_OUTBOUNDS &&
         !limits?.reachableBackends &&
         !limits?.reachableServices?.length && (
-          <Notice title={`It can reach ${count(outbounds)} ports of other services`}>
+          <Notice title={`It can reach ${count(reachable)} ports of other services`}>
             Each costs memory in Envoy. Start it with <code>--load-services on-first-use</code>, or
             list those that it calls in <code>reachableBackends</code>.
           </Notice>
@@ -303,17 +327,19 @@ export function ProxyOverview({ proxy, reference }: { proxy: Dataplane; referenc
           {stats.error.message}
         </Notice>
       )}
-      <Summary proxy={proxy} transparent={query.data?.transparent} />
-      {can.ready && !can.action("INSPECT") ? (
+      <Summary proxy={proxy} transparent={inbounds.data?.transparent} />
+      {can.ready && !mayInspect ? (
         <Forbidden>
           The inbounds and outbounds of a proxy need the permission to inspect its mesh.
         </Forbidden>
       ) : (
-        <Loaded query={query}>
+        <Loaded query={inbounds}>
           {({ ports }) => (
             <Ports
               proxy={proxy}
-              ports={ports}
+              inbounds={ports}
+              outbounds={outbounds}
+              list={list}
               stats={stats.error ? undefined : stats.data}
               hasStats={hasStats}
               loaded={loaded}

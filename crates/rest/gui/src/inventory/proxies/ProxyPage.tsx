@@ -43,13 +43,13 @@ export function ProxyPage() {
           {
             path: "",
             label: "Overview",
-            content: <ProxyOverview proxy={proxy} reference={resource} />,
+            content: <ProxyOverview key={name} proxy={proxy} reference={resource} />,
           },
           {
             path: "policies",
             label: "Policies",
             hidden: !can.action("INSPECT"),
-            content: <ProxyPolicies proxy={resource} />,
+            content: <ProxyPolicies key={name} proxy={resource} />,
           },
           ...envoyTabs(resource, isConnected(proxy.dataplaneInsight), can),
           connectionsTab(proxy.dataplaneInsight),

@@ -4,15 +4,16 @@ import { count } from "../../format";
 import { Loaded, SearchBox } from "../../ui";
 import { useParam } from "../../url";
 import { Effective } from "./Effective";
-import { isOutbound, type Port, portText, portTitle, usePorts } from "./ports";
+import { portTitle, usePorts } from "./ports";
 
 /** The most ports of a group that are listed. The search box finds the others. */
 const LISTED = 40;
 
-function Choices({ ports }: { ports: readonly Port[] }) {
+function Choices({ proxy }: { proxy: ResourceRef }) {
   const [params] = useSearchParams();
   const [[shown], [search]] = [useParam("port"), useParam("q")];
-  const found = ports.filter((port) => portText(port).includes(search.toLowerCase()));
+  const inbounds = usePorts(proxy, { direction: "inbound", search, size: LISTED });
+  const outbounds = usePorts(proxy, { direction: "outbound", search, size: LISTED });
   const choice = (name: string, text: string, note?: string | null) => {
     const next = new URLSearchParams(params);
     name ? next.set("port", name) : next.delete("port");
@@ -28,27 +29,27 @@ function Choices({ ports }: { ports: readonly Port[] }) {
       </Link>
     );
   };
-  const group = (title: string, members: readonly Port[]) =>
-    members.length > 0 && (
-      <>
-        <div className="inv-choices-group">{title}</div>
-        {members
-          .slice(0, LISTED)
-          .map((port) => choice(port.name, portTitle(port), port.destination?.zone))}
-        {members.length > LISTED && (
-          <div className="inv-choices-group">and {count(members.length - LISTED)} more</div>
-        )}
-      </>
-    );
+  const group = (title: string, query: typeof inbounds) => (
+    <Loaded query={query}>
+      {({ ports, total }) =>
+        ports.length > 0 && (
+          <>
+            <div className="inv-choices-group">{title}</div>
+            {ports.map((port) => choice(port.name, portTitle(port), port.destination?.zone))}
+            {!!total && total > LISTED && (
+              <div className="inv-choices-group">and {count(total - LISTED)} more</div>
+            )}
+          </>
+        )
+      }
+    </Loaded>
+  );
   return (
     <nav className="card inv-choices" aria-label="Parts of the proxy">
-      {(ports.length > 10 || search) && <SearchBox label="Filter by service" />}
+      <SearchBox label="Filter by service" />
       {choice("", "The proxy as a whole")}
-      {group(
-        "Inbounds",
-        found.filter((port) => !isOutbound(port)),
-      )}
-      {group("Outbounds", found.filter(isOutbound))}
+      {group("Inbounds", inbounds)}
+      {!inbounds.error && group("Outbounds", outbounds)}
     </nav>
   );
 }
@@ -57,7 +58,7 @@ export function ProxyPolicies({ proxy }: { proxy: ResourceRef }) {
   const [port] = useParam("port");
   return (
     <div className="inv-split">
-      <Loaded query={usePorts(proxy, true)}>{({ ports }) => <Choices ports={ports} />}</Loaded>
+      <Choices proxy={proxy} />
       <div className="stack">
         <Effective proxy={proxy} port={port || undefined} />
       </div>

@@ -1,6 +1,7 @@
 import { useQuery } from "@tanstack/react-query";
 import { getJson, type Schemas } from "../../api/client";
 import { type ResourceRef, resourcePath } from "../../api/kinds";
+import type { operations } from "../../api/schema";
 import { useGet } from "../../live/hooks";
 
 export type Port = Schemas["ProxyPort"];
@@ -21,9 +22,6 @@ export function portTitle(port: Port): string {
   const number = isOutbound(port) ? port.destinationPort : port.port;
   return (port.service || ROLES[port.role]) + (number ? `:${number}` : "");
 }
-
-export const portText = (port: Port) =>
-  `${portTitle(port)} ${port.name} ${port.destination?.zone ?? ""} ${Object.values(port.tags).join(" ")}`.toLowerCase();
 
 /**
  * Traffic is measured at the listener, where it includes what the proxy answers itself. A gateway's
@@ -54,11 +52,14 @@ export function useLoaded(
   return enabled && !error ? data : undefined;
 }
 
-export function usePorts({ mesh, name }: ResourceRef, enabled: boolean) {
+type PortQuery = NonNullable<operations["getProxyPorts"]["parameters"]["query"]>;
+
+/** The control plane generates each port that it lists, so a query for outbounds needs a `size`. */
+export function usePorts({ mesh, name }: ResourceRef, query: PortQuery, enabled = true) {
   const path = { mesh: mesh ?? "", name };
   return useGet(
     "/meshes/{mesh}/dataplanes/{name}/_ports",
-    { path },
-    { watch: ["*"], mesh: path.mesh, enabled },
+    { path, query },
+    { watch: ["*"], mesh: path.mesh, enabled, keepPrevious: query.size !== undefined },
   );
 }

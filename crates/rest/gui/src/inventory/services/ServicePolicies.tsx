@@ -57,7 +57,10 @@ function useSample({ service, proxies }: Props) {
     if (!proxy) return null;
     const path = { mesh, name: proxy.name };
     const { ports } = await ok(
-      api.GET("/meshes/{mesh}/dataplanes/{name}/_ports", { params: { path }, signal }),
+      api.GET("/meshes/{mesh}/dataplanes/{name}/_ports", {
+        params: { path, query: { direction: "inbound" } },
+        signal,
+      }),
     );
     const all = ports.filter(({ role }) => role === "inbound");
     const own = all.filter((port) => [service.name, displayName(service)].includes(port.service));

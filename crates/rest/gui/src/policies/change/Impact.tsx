@@ -1,7 +1,7 @@
 // What a change would do, from `POST /_preview`.
 
 import { ArrowRight } from "lucide-react";
-import { type ReactNode, useState } from "react";
+import { memo, type ReactNode, useState } from "react";
 import type { Schemas } from "../../api/client";
 import { config } from "../../config";
 import { count, plural } from "../../format";
@@ -10,6 +10,7 @@ import { Badge, Button, Notice, Table, type Tone } from "../../ui";
 import { toYaml } from "../../ui/YamlView";
 import { ChangeBadge } from "../HistoryTable";
 import { Diff, ResourceDiff } from "./Diff";
+import { findingsOf, isKnownEmpty, type PreviewFindings } from "./findings";
 
 type Impact = Schemas["Impact"];
 
@@ -77,7 +78,7 @@ const exampleOf = ({ example }: Impact["permissions"][number]) =>
 const uncheckedOf = ({ permissive }: Impact["permissions"][number]) =>
   permissive ? "Not checked, as mTLS is permissive" : "";
 
-function Permissions({ changes }: { changes: Impact["permissions"] }) {
+function Permissions({ changes }: { changes: Readonly<Impact["permissions"]> }) {
   const deniedFirst = changes.toSorted(
     (a, b) => Number(a.after === "allowed") - Number(b.after === "allowed"),
   );
@@ -153,7 +154,7 @@ function Unreachable({ calls }: { calls: readonly Schemas["UnreachableCall"][] }
 }
 
 function EnvoyChange({
-  change: { type, name, outcome, fields },
+  change: { type, name, outcome, fields, similarServices },
 }: {
   change: Schemas["EnvoyChange"];
 }) {
@@ -161,7 +162,11 @@ function EnvoyChange({
   return (
     <div className="policy-envoy">
       <p>
-        {type} <code>{name}</code> <span className="muted">is {outcome}</span>
+        {type} <code>{name}</code>{" "}
+        <span className="muted">
+          is {outcome}
+          {!!similarServices && `, and likewise for ${plural(similarServices, "more service")}`}
+        </span>
       </p>
       <Some items={fields ?? []}>
         {(shown) =>
@@ -183,6 +188,9 @@ function EnvoyChange({
 }
 
 function Proxies({ impact: { proxies, changes } }: { impact: Impact }) {
+  const resources = (indexes: readonly number[]) =>
+    plural(indexes.length, "Envoy resource") +
+    (indexes.some((index) => changes[index]?.similarServices) ? " and similar ones" : "");
   const summary = ({ name, zone, changes, error, drains }: Impact["proxies"][number]) => (
     <>
       <span className="grow">
@@ -192,7 +200,7 @@ function Proxies({ impact: { proxies, changes } }: { impact: Impact }) {
       {error ? (
         <Badge tone="bad">Fails</Badge>
       ) : (
-        <span className="muted">{plural(changes.length, "Envoy resource")}</span>
+        <span className="muted">{resources(changes)}</span>
       )}
     </>
   );
@@ -206,6 +214,11 @@ function Proxies({ impact: { proxies, changes } }: { impact: Impact }) {
           >
             {() => (
               <>
+                {proxy.sameAs && (
+                  <p className="policy-envoy muted">
+                    Shown for {proxy.sameAs}, which changes in the same way.
+                  </p>
+                )}
                 {proxy.error && <p className="policy-envoy">{proxy.error}</p>}
                 {proxy.drains?.map(({ listener, others, reason }) => (
                   <p key={reason} className="policy-envoy">
@@ -275,27 +288,38 @@ export function Resources({ resources }: { resources: Schemas["Preview"]["resour
   );
 }
 
-export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
+const lines = (texts: readonly string[]) => (
+  <Some items={texts}>{(shown) => shown.map((text) => <div key={text}>{text}</div>)}</Some>
+);
+
+const atLeast = ({ state }: PreviewFindings<unknown>) => (state === "unknown" ? "At least " : "");
+
+function UnknownNotice({ findings, claim }: { findings: PreviewFindings<unknown>; claim: string }) {
+  if (findings.state === "complete") return null;
+  const other = findings.found.length ? "other " : "";
+  return (
+    <Notice tone="warn" title={`It is unknown whether ${other}${claim}`}>
+      {lines(findings.reasons)}
+    </Notice>
+  );
+}
+
+/** It sorts all affected proxies, so typing in the form around it must not render it again. */
+export const ImpactView = memo(function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
   const { resources, impact } = preview;
   if (!changesSomething(preview))
     return <Notice title="Nothing would change">What is stored is already as you ask.</Notice>;
-  const failing = impact.proxies.filter((proxy) => proxy.error);
-  const denied = impact.permissions.filter(
+  const { proxies, permissions, lost } = findingsOf(impact);
+  const failing = proxies.found.filter((proxy) => proxy.error);
+  const denied = permissions.found.filter(
     ({ after, example }) =>
       after === "denied" || after === "unreachable" || example?.allowed === false,
   ).length;
   const warnings = resources.flatMap(({ name, warnings = [] }) =>
     warnings.map((text) => (resources.length > 1 ? `${name}: ${text}` : text)),
   );
-  const lines = (texts: readonly string[]) => (
-    <Some items={texts}>{(shown) => shown.map((text) => <div key={text}>{text}</div>)}</Some>
-  );
-  // It is absent if the control plane did not look, which is not the same as none.
-  const { unreachable } = impact;
-  const lost = unreachable?.calls ?? [];
-  const doubts = unreachable?.incomplete ?? [];
-  const soFar = impact.incomplete.length ? " in what was compared" : "";
-  const proxies = `${count(impact.proxies.length)} of ${plural(impact.checked, "proxy", "proxies")}`;
+  const soFar = proxies.state === "unknown" ? " in what was compared" : "";
+  const share = `${count(proxies.found.length)} of ${plural(impact.checked, "proxy", "proxies")}`;
   return (
     <div className="stack">
       <StaleZones of={preview} />
@@ -310,52 +334,36 @@ export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
       {denied > 0 && (
         <Notice
           tone="bad"
-          title={`${soFar && "At least "}${plural(denied, "call")} would no longer get through`}
+          title={`${atLeast(permissions)}${plural(denied, "call")} would no longer get through`}
         />
       )}
-      {lost.length > 0 && (
+      {lost.found.length > 0 && (
         <>
           <Notice
             tone="bad"
-            title={`${doubts.length ? "At least " : ""}${plural(lost.length, "call")} would become unreachable`}
+            title={`${atLeast(lost)}${plural(lost.found.length, "call")} would become unreachable`}
           />
-          <Unreachable calls={lost} />
+          <Unreachable calls={lost.found} />
         </>
       )}
-      {doubts.length > 0 && (
-        <Notice
-          tone="warn"
-          title={`It is unknown whether ${lost.length ? "other " : ""}calls become unreachable`}
-        >
-          {lines(doubts)}
-        </Notice>
-      )}
-      {impact.incomplete.length > 0 && (
-        <Notice
-          tone="warn"
-          title={`It is unknown whether ${impact.permissions.length ? "other " : ""}permissions change`}
-        >
-          {lines(impact.incomplete)}
-        </Notice>
-      )}
+      <UnknownNotice findings={lost} claim="calls become unreachable" />
+      <UnknownNotice findings={permissions} claim="permissions change" />
       {warnings.length > 0 && (
         <Notice tone="warn" title={plural(warnings.length, "warning")}>
           {lines(warnings)}
         </Notice>
       )}
-      {impact.permissions.length > 0 && (
-        <Section title={`The permission of ${plural(impact.permissions.length, "call")} changes`}>
-          <Permissions changes={impact.permissions} />
+      {permissions.found.length > 0 && (
+        <Section title={`The permission of ${plural(permissions.found.length, "call")} changes`}>
+          <Permissions changes={permissions.found} />
         </Section>
       )}
-      {impact.permissionsOutcome === "unchanged" && <Section title="No permission changes" />}
-      {unreachable && !lost.length && !doubts.length && (
-        <Section title="No call becomes unreachable" />
-      )}
+      {isKnownEmpty(permissions) && <Section title="No permission changes" />}
+      {isKnownEmpty(lost) && <Section title="No call becomes unreachable" />}
       <Section
         title={
-          impact.proxies.length
-            ? `The configuration of ${proxies} changes`
+          proxies.found.length
+            ? `The configuration of ${share} changes`
             : `No proxy's configuration changes${soFar}`
         }
       >
@@ -364,4 +372,4 @@ export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
       <Resources resources={resources} />
     </div>
   );
-}
+});

@@ -9,7 +9,7 @@ use super::{
     layout::Call,
 };
 use ikada_api_types::explain::{CallPath, PermissionDecision, Verdict};
-use ikada_explain::{Inquiry, Question, Request, WhyError};
+use ikada_explain::{CallExplainer, Question, Request, WhyError};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -48,7 +48,7 @@ fn is_lost(status: Option<u16>) -> bool {
 }
 
 impl Trial {
-    pub fn ask(inquiry: &Inquiry<'_>, call: &Call) -> Result<Trial, Difference> {
+    pub fn ask(inquiry: &CallExplainer<'_>, call: &Call) -> Result<Trial, Difference> {
         let probe = &call.probe;
         let request = Request {
             method: probe.method.to_owned(),

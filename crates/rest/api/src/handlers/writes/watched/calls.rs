@@ -43,7 +43,7 @@ pub(super) struct Calls {
     meshes: BTreeMap<String, Mesh>,
     /// The meshes of the written resources. A resource outside of meshes has an empty name.
     written: BTreeSet<String>,
-    /// Whether the preview has compared all proxies and permissions.
+    /// Whether the preview has examined all proxies, permissions and calls.
     is_preview_complete: bool,
     /// Whether this is a zone, and other zones get what the write changes.
     is_exported: bool,
@@ -78,16 +78,17 @@ impl Calls {
                     shows_content: &|_| false,
                 },
             );
-            let lost = impact.unreachable.iter().flat_map(|found| &found.calls);
+            let lost = impact.lost_calls().at_least().iter();
             let mut names: BTreeSet<&str> = impact
-                .proxies
+                .changed_proxies()
+                .at_least()
                 .iter()
                 .map(|proxy| proxy.id.mesh.as_str())
                 .chain(lost.map(|call| call.mesh.as_str()))
                 .collect();
-            if names.remove("") || !impact.incomplete.is_empty() {
+            if names.remove("") || !impact.is_complete() {
                 // An ingress or an egress serves every mesh, but a policy changes only what it does
-                // for the policy's mesh. A proxy that was not compared may change too.
+                // for the policy's mesh. What was not examined may change too.
                 let is_written = |mesh: &&str| written.contains("") || written.contains(*mesh);
                 names.extend(
                     after
@@ -142,7 +143,7 @@ impl Calls {
                 envoys,
                 meshes,
                 written,
-                is_preview_complete: impact.incomplete.is_empty(),
+                is_preview_complete: impact.is_complete(),
                 is_exported: exports::affects_other_zones(&state, &before, &after),
             }
         };

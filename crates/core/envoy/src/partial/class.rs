@@ -1,0 +1,66 @@
+//! All that the outbounds of a sidecar depend on in the proxy itself.
+
+use super::{RuleSummary, fingerprint, with_sidecar};
+use crate::{
+    Memo, POLICIES, ProxyContext,
+    catalogue::Edition,
+    policies::{matching, outbound_rules::OutboundPolicies},
+    sidecar::outbounds::Virtual,
+};
+use ikada_model::Kind;
+use std::sync::Arc;
+
+/// Describes the proxies that get the same outbounds.
+pub struct ClientClass {
+    pub edition: Edition,
+    /// The fingerprint of what applies to every outbound, apart from `rules`.
+    pub settings: u64,
+    /// The `to` rules of each kind that edits outbounds, always in the same order.
+    pub rules: Vec<Arc<RuleSummary>>,
+    /// Whether the proxy may prefer the endpoints that share some of its tags.
+    pub has_affinity: bool,
+}
+
+impl ClientClass {
+    pub fn of(context: &ProxyContext<'_>, memo: &Memo) -> Option<ClientClass> {
+        with_sidecar(context, memo, "class", |proxy, edition| {
+            let matched = matching::of_some_kinds(proxy, |policy| {
+                policy.edits_outbounds()
+                    || matches!(policy.kind, Kind::MeshTLS | Kind::MeshProxyPatch)
+            });
+            let client = OutboundPolicies::of(proxy, &matched).client;
+
+            let confs = [Kind::MeshTrace, Kind::MeshProxyPatch]
+                .map(|kind| matched.of(kind).single.as_ref().map(|rule| &rule.conf));
+            let metadata = context.metadata;
+            let settings = fingerprint((
+                &edition,
+                client.without_names(),
+                confs,
+                proxy.membership.identity(),
+                Virtual::of_edition(proxy).taken_by(proxy),
+                &metadata.features,
+                metadata.missing_extensions.names(),
+                metadata.ipv6_enabled,
+                metadata.dns_port,
+            ));
+
+            let kinds = POLICIES.iter().filter(|policy| policy.edits_outbounds());
+            let rules = kinds.map(|policy| RuleSummary::of(proxy, policy, matched.of(policy.kind)));
+
+            Some(ClientClass {
+                edition,
+                settings,
+                rules: rules.collect(),
+                has_affinity: client.has_affinity(),
+            })
+        })
+    }
+
+    /// Equal for proxies whose outbounds differ only by policies of other kinds than these.
+    pub fn fingerprint(&self, has_kind: impl Fn(Kind) -> bool) -> u64 {
+        let rules = self.rules.iter().filter(|rules| has_kind(rules.kind));
+        let contents: Vec<u64> = rules.map(|rules| rules.content).collect();
+        fingerprint((self.settings, contents))
+    }
+}

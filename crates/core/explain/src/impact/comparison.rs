@@ -1,0 +1,341 @@
+//! Generates the planned parts of proxies in both worlds, and collects what differs.
+
+use super::{
+    Detail, Scope,
+    changes::{ChangeList, Pair, differing, short_type},
+    drains::Drains,
+    groups::Group,
+    permissions::Permissions,
+    plan::{ClassComparison, ClassMember, PlannedComparison},
+    unreachable::ChangedCallPaths,
+};
+use crate::zone::Zone;
+use ikada_api_types::{batch::ResourceId, explain::AffectedProxy};
+use ikada_envoy::{Generated, partial::DnsTable};
+use ikada_model::Resource;
+use std::{collections::BTreeSet, time::Instant};
+
+/// The most references from proxies to changes in one answer.
+const MAX_REFERENCES: usize = 1_000_000;
+
+/// One zone of a comparison.
+pub(super) struct ComparedZone<'a> {
+    /// Its position among all zones.
+    pub(super) at: usize,
+    pub(super) sides: &'a [Zone; 2],
+    /// The zone in which only the patches have changed, if any has.
+    pub(super) patched: Option<Zone>,
+}
+
+impl ComparedZone<'_> {
+    /// Generates an unchanged Dataplane with some services, before and after the change.
+    fn generate(
+        &self,
+        proxy: &Resource,
+        services: &BTreeSet<String>,
+        dns: DnsTable,
+    ) -> Option<[Vec<Generated>; 2]> {
+        let [before, after] = self.sides;
+        let stored = before.world.get(&proxy.key)?;
+        Some([
+            before.generate_part(stored, services, dns)?,
+            after.generate_part(proxy, services, dns)?,
+        ])
+    }
+}
+
+/// The proxies that a comparison has been through.
+#[derive(Default)]
+pub(super) struct ComparedProxies {
+    pub(super) affected: Vec<AffectedProxy>,
+    pub(super) evaluated: usize,
+    /// Those that were not compared in full.
+    pub(super) skipped: usize,
+    references: usize,
+}
+
+pub(super) struct ProxyComparison<'a> {
+    pub(super) scope: &'a Scope<'a>,
+    pub(super) detail: Detail,
+    pub(super) deadline: Instant,
+    pub(super) is_global: bool,
+    pub(super) proxies: ComparedProxies,
+    pub(super) changes: ChangeList,
+    pub(super) permissions: Permissions<'a>,
+    pub(super) drains: Drains,
+    pub(super) paths: ChangedCallPaths,
+}
+
+/// The changes that all proxies of a class have, as they were generated for its first one.
+struct SharedChanges<'a> {
+    class: &'a ClassComparison<'a>,
+    first: &'a Resource,
+    configurations: [&'a [Generated]; 2],
+    changed: Vec<Pair<'a>>,
+}
+
+impl ProxyComparison<'_> {
+    pub(super) fn run(&mut self, zone: &ComparedZone<'_>, planned: &PlannedComparison<'_>) {
+        match planned {
+            PlannedComparison::Whole(group) => self.compare_whole(zone, group),
+            PlannedComparison::Own(group) => self.compare_own(zone, group),
+            PlannedComparison::Class(class) => {
+                if self.compare_class(zone, class).is_none() {
+                    for member in &class.members {
+                        self.compare_whole(zone, &member.group);
+                    }
+                }
+            }
+        }
+    }
+
+    fn has_room(&self, group: &Group<'_>) -> bool {
+        // A caller who has left includes no proxy any more.
+        self.changes.has_room()
+            && self.proxies.references < MAX_REFERENCES
+            && Instant::now() < self.deadline
+            && (self.scope.includes)(&group[0].key)
+    }
+
+    fn compare_whole(&mut self, zone: &ComparedZone<'_>, group: &Group<'_>) {
+        if !self.has_room(group) {
+            self.proxies.skipped += group.len();
+            return;
+        }
+
+        let [before, after] = zone.sides;
+        let proxy = &**group[0];
+        let stored = before.world.get(&proxy.key);
+        let old = stored.map_or(Ok(Vec::new()), |stored| before.generate(stored));
+        let new = after.generate(proxy);
+        self.proxies.evaluated += 1;
+
+        if let Some(error) = new.as_ref().err().or(old.as_ref().err()) {
+            // The proxy runs a configuration that was generated from some earlier state.
+            self.permissions.unknown.insert(format!(
+                "The configuration of {} cannot be generated: {error}.",
+                proxy.name()
+            ));
+        }
+
+        match (&old, &new) {
+            (_, Err(_)) if self.detail == Detail::Drains || old == new => {}
+            (_, Err(error)) => {
+                let failed = AffectedProxy {
+                    error: Some(error.to_string()),
+                    ..unchanged(after, proxy)
+                };
+                self.add_proxies(group, &failed);
+            }
+            (_, Ok(new)) => {
+                let changed = differing(old.as_deref().unwrap_or_default(), new, self.is_global);
+                if let Ok(old) = &old {
+                    self.evaluate(zone, proxy, [old, new], &changed);
+                }
+                self.report(zone, group, proxy, &changed);
+            }
+        }
+    }
+
+    fn compare_own(&mut self, zone: &ComparedZone<'_>, group: &Group<'_>) {
+        let proxy = &**group[0];
+        if self.has_room(group)
+            && let Some([old, new]) = zone.generate(proxy, &BTreeSet::new(), DnsTable::Omitted)
+        {
+            let changed = differing(&old, &new, self.is_global);
+            self.proxies.evaluated += 1;
+            self.evaluate(zone, proxy, [&old, &new], &changed);
+            self.report(zone, group, proxy, &changed);
+        } else {
+            self.compare_whole(zone, group);
+        }
+    }
+
+    /// It is `None` if it has compared no proxy.
+    fn compare_class(
+        &mut self,
+        zone: &ComparedZone<'_>,
+        class: &ClassComparison<'_>,
+    ) -> Option<()> {
+        let (member, others) = class.members.split_first()?;
+        if !self.has_room(&member.group) {
+            return None;
+        }
+
+        let first = &**member.group[0];
+        let [old, new] = zone.generate(first, &class.services(), class.dns())?;
+        let mut changed = differing(&old, &new, self.is_global);
+        for pair in &mut changed {
+            pair.similar_services = class.similar_services(pair.name);
+        }
+
+        let mut shared = SharedChanges {
+            class,
+            first,
+            configurations: [&old, &new],
+            changed: changed.clone(),
+        };
+        if member.compares_own && !others.is_empty() {
+            let own = zone.generate(first, &BTreeSet::new(), class.dns())?;
+            shared
+                .changed
+                .retain(|pair| !own.iter().flatten().any(|resource| pair.is_of(resource)));
+        }
+
+        self.proxies.evaluated += 1;
+        self.evaluate(zone, first, [&old, &new], &changed);
+        self.paths.set_class(zone.at, first, class);
+        self.report(zone, &member.group, first, &changed);
+
+        for member in others {
+            if self.compare_member(zone, member, &shared).is_none() {
+                self.compare_whole(zone, &member.group);
+            }
+        }
+        Some(())
+    }
+
+    /// It is `None` if it has not compared the member.
+    fn compare_member(
+        &mut self,
+        zone: &ComparedZone<'_>,
+        member: &ClassMember<'_>,
+        shared: &SharedChanges<'_>,
+    ) -> Option<()> {
+        if !self.has_room(&member.group) {
+            return None;
+        }
+
+        let proxy = &**member.group[0];
+        let [old, new] = if member.compares_own {
+            zone.generate(proxy, &BTreeSet::new(), shared.class.dns())?
+        } else {
+            Default::default()
+        };
+        let mut changed = differing(&old, &new, self.is_global);
+        if member.compares_own {
+            self.proxies.evaluated += 1;
+            self.evaluate(zone, proxy, [&old, &new], &changed);
+        }
+
+        if self.detail == Detail::Everything {
+            self.permissions.compare_outside(
+                zone.sides,
+                proxy,
+                shared.configurations,
+                &shared.changed,
+            );
+            self.paths
+                .add_changes(zone.at, zone.sides, [proxy, proxy], &shared.changed);
+            self.paths.set_class(zone.at, proxy, shared.class);
+        }
+
+        let generated = if changed.is_empty() {
+            shared.first
+        } else {
+            proxy
+        };
+        changed.extend(&shared.changed);
+        changed.sort_by_key(|pair| (pair.type_url, pair.name));
+        self.report(zone, &member.group, generated, &changed);
+        Some(())
+    }
+
+    /// Notes what the changes of a proxy mean for permissions, and for the paths of calls.
+    fn evaluate(
+        &mut self,
+        zone: &ComparedZone<'_>,
+        proxy: &Resource,
+        configurations: [&[Generated]; 2],
+        changed: &[Pair<'_>],
+    ) {
+        let stored = zone.sides[0].world.get(&proxy.key);
+        let (Some(stored), Detail::Everything) = (stored, self.detail) else {
+            return;
+        };
+
+        self.permissions
+            .compare(zone.sides, [stored, proxy], configurations, changed);
+        self.paths
+            .add_changes(zone.at, zone.sides, [stored, proxy], changed);
+
+        if let Some(patched) = &zone.patched
+            && !changed.is_empty()
+        {
+            self.evaluate_patches(patched, stored, configurations[0]);
+        }
+    }
+
+    /// A patch can write any field, so the permissions are known only if it changes nothing but
+    /// harmless ones.
+    fn evaluate_patches(&mut self, patched: &Zone, proxy: &Resource, old: &[Generated]) {
+        let new = patched.generate(proxy).unwrap_or_default();
+        let changed = differing(old, &new, self.is_global);
+
+        if let Some(pair) = changed.iter().find(|pair| !pair.is_harmless()) {
+            self.permissions.unknown.insert(format!(
+                "A patch changes {} {} of {}. Ikada cannot tell which calls that allows or denies.",
+                short_type(pair.type_url),
+                pair.name,
+                proxy.name()
+            ));
+        }
+    }
+
+    /// Lists the proxies of a group with changes that were generated for one proxy.
+    fn report(
+        &mut self,
+        zone: &ComparedZone<'_>,
+        group: &Group<'_>,
+        generated: &Resource,
+        changed: &[Pair<'_>],
+    ) {
+        if changed.is_empty() {
+            return;
+        }
+        let [before, after] = zone.sides;
+        let Some(drains) = self.drains.of(before, group[0], changed, self.deadline) else {
+            self.proxies.skipped += group.len();
+            return;
+        };
+
+        let mut affected = AffectedProxy {
+            drains,
+            ..unchanged(after, generated)
+        };
+        if self.detail == Detail::Everything {
+            let shows_content = (self.scope.shows_content)(&group[0].key);
+            let indexes = changed
+                .iter()
+                .map(|pair| self.changes.add(pair, shows_content));
+            affected.changes = indexes.collect();
+        }
+
+        if !affected.changes.is_empty() || !affected.drains.is_empty() {
+            self.add_proxies(group, &affected);
+        }
+    }
+
+    fn add_proxies(&mut self, group: &Group<'_>, generated: &AffectedProxy) {
+        let name = &generated.id.name;
+        self.proxies.references += generated.changes.len() * group.len();
+        self.proxies
+            .affected
+            .extend(group.iter().map(|member| AffectedProxy {
+                id: ResourceId::from(&member.key),
+                same_as: (member.name() != name).then(|| name.clone()),
+                ..generated.clone()
+            }));
+    }
+}
+
+fn unchanged(zone: &Zone, proxy: &Resource) -> AffectedProxy {
+    AffectedProxy {
+        id: ResourceId::from(&proxy.key),
+        zone: zone.name().to_owned(),
+        changes: Vec::new(),
+        error: None,
+        same_as: None,
+        drains: Vec::new(),
+    }
+}
