@@ -26,7 +26,7 @@ const TEAM_SIZE: usize = 10;
 #[derive(Clone, Copy)]
 pub struct MeshLayout {
     pub services: usize,
-    /// The services alternate between these. Several zones have a global.
+    /// The last one has one service of each team, and the first one the others. Two have a global.
     pub zones: &'static [&'static str],
 }
 
@@ -131,7 +131,11 @@ impl MeshLayout {
     }
 
     fn zone_of(self, service: usize) -> &'static str {
-        self.zones[service % self.zones.len()]
+        // A zone with just too few workloads for classes can reach the time limit of a preview.
+        match service % TEAM_SIZE {
+            1 => self.zones[self.zones.len() - 1],
+            _ => self.zones[0],
+        }
     }
 
     pub fn cluster(self, service: usize) -> String {
@@ -210,7 +214,7 @@ impl MeshLayout {
     /// Stores the connected proxies of one zone, and what its controllers derive from them.
     async fn fill_zone(self, store: &FakeStore, position: usize) {
         let zone = self.zones[position];
-        let services = (position..self.services).step_by(self.zones.len());
+        let services = (0..self.services).filter(|service| self.zone_of(*service) == zone);
         let sidecars = services.map(|service| self.instance(service));
         let features = [ikada_first_use::FEATURE, "feature-unified-resource-naming"];
 
