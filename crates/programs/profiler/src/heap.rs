@@ -235,9 +235,40 @@ fn frame(address: u64) -> Frame {
     frame
 }
 
-/// Whether a frame belongs to the allocator.
-fn is_allocator(frame: &Frame) -> bool {
-    frame.iter().any(|s| s.name.starts_with("_rjem_"))
+/// Whether a function only passes a request for memory on. jemalloc's are the only ones in C that
+/// are below Rust's, and some of them have no prefix.
+fn is_allocator(symbol: &Symbol) -> bool {
+    const PREFIXES: [&str; 6] = [
+        "__rust",
+        "alloc::alloc::",
+        "<alloc::alloc::",
+        "alloc::raw_vec::",
+        "<alloc::raw_vec::",
+        "hashbrown::raw::",
+    ];
+    let name = &symbol.name;
+    let is_in_c = !name.contains("::") && !name.starts_with("0x");
+
+    is_in_c
+        || name.contains("GlobalAlloc")
+        || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Cuts the allocator off the end of a stack, so that the memory counts for its caller.
+fn remove_allocator(frames: &mut Vec<Frame>) {
+    let inner = frames
+        .iter()
+        .take_while(|frame| frame.iter().all(is_allocator))
+        .count();
+    frames.drain(..inner);
+
+    if let Some(frame) = frames.first_mut() {
+        let inlined = frame
+            .iter()
+            .take_while(|symbol| is_allocator(symbol))
+            .count();
+        frame.drain(..inlined);
+    }
 }
 
 fn to_profile(dump: &str, took: Duration) -> Result<Vec<u8>, HeapError> {
@@ -255,10 +286,7 @@ fn to_profile(dump: &str, took: Duration) -> Result<Vec<u8>, HeapError> {
             .iter()
             .map(|a| known.entry(*a).or_insert_with(|| frame(*a)).clone())
             .collect();
-        // The allocator's own frames are left out.
-        if let Some(last) = frames.iter().rposition(is_allocator) {
-            frames.drain(..=last);
-        }
+        remove_allocator(&mut frames);
         profile.sample(&frames, vec![objects, bytes], &[]);
     }
     Ok(profile.finish().map_err(ProfileError::Write)?)
@@ -306,6 +334,32 @@ mod tests {
             parse("heap_v2/512\n  t*: 1: 5 [0: 0]\n").unwrap(),
             [],
             "counts without a stack are the sum"
+        );
+    }
+
+    #[test]
+    fn memory_counts_for_the_caller_of_the_allocator() {
+        let frame = |names: &[&str]| -> Frame {
+            let symbol = |name: &&str| Symbol {
+                name: name.to_string(),
+                ..Symbol::default()
+            };
+            names.iter().map(symbol).collect()
+        };
+        let mut stack = vec![
+            frame(&["_rjem_je_prof_backtrace"]),
+            frame(&["do_rallocx"]),
+            frame(&["alloc::raw_vec::finish_grow", "ikada_world::World::store"]),
+            frame(&["start_thread"]),
+        ];
+
+        remove_allocator(&mut stack);
+        assert_eq!(
+            stack,
+            [
+                frame(&["ikada_world::World::store"]),
+                frame(&["start_thread"])
+            ]
         );
     }
 }

@@ -219,7 +219,8 @@ impl Builder {
         self.profile.function.push(Function {
             id,
             name,
-            system_name: name,
+            // pprof takes a name that equals its system name for C++, and cuts out `<Type as Trait>`.
+            system_name: 0,
             filename,
         });
         self.functions.insert(key, id);

@@ -21,6 +21,7 @@ use std::{
     task::{Context, Poll},
     time::{Duration, Instant},
 };
+use tokio::runtime::Handle;
 
 /// What is known of a task.
 #[derive(Debug)]
@@ -42,6 +43,8 @@ pub struct Task {
 pub struct Tasks {
     all: Mutex<Vec<Weak<Task>>>,
     ids: AtomicU64,
+    /// The runtimes beside the one that serves profiles.
+    runtimes: Mutex<Vec<(&'static str, Handle)>>,
 }
 
 /// A future whose task is known. It is boxed, so that tokio's code for a task is compiled once.
@@ -99,10 +102,22 @@ impl Tasks {
             inner: Box::pin(future),
         }
     }
-    /// The named tasks that have not ended.
+    /// Lists the counters of another runtime.
+    pub fn add_runtime(&self, name: &'static str, runtime: Handle) {
+        self.runtimes.lock().push((name, runtime));
+    }
+
+    /// The named tasks that have not ended, and the added runtimes.
     pub fn lines(&self) -> Vec<Line> {
         let all: Vec<_> = self.all.lock().iter().filter_map(Weak::upgrade).collect();
-        all.iter().map(|task| task.line()).collect()
+        let mut lines: Vec<Line> = all.iter().map(|task| task.line()).collect();
+
+        lines.extend(self.runtimes.lock().iter().map(|(name, runtime)| Line {
+            path: vec!["runtime".into(), (*name).into()],
+            state: "runs".into(),
+            detail: counters(runtime),
+        }));
+        lines
     }
 }
 
@@ -132,14 +147,18 @@ impl Task {
     }
 }
 
-/// The runtime's own counters.
 fn runtime() -> String {
-    let Ok(handle) = tokio::runtime::Handle::try_current() else {
-        return String::new();
-    };
-    let m = handle.metrics();
+    Handle::try_current().map_or_else(
+        |_| String::new(),
+        |it| format!("runtime: {}\n", counters(&it)),
+    )
+}
+
+/// A runtime's own counters.
+fn counters(runtime: &Handle) -> String {
+    let m = runtime.metrics();
     format!(
-        "runtime: {} workers, {} tasks, {} of them in the common queue\n",
+        "{} workers, {} tasks, {} of them in the common queue",
         m.num_workers(),
         m.num_alive_tasks(),
         m.global_queue_depth()
