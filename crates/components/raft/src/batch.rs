@@ -13,7 +13,7 @@ use futures::StreamExt;
 use openraft::raft::WriteOption;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{runtime::Handle, sync::oneshot, time::timeout};
 
 /// The longest time for which a batch holds up the next. With slow disks or a long round trip,
 /// several batches are under way.
@@ -32,6 +32,7 @@ impl Batcher {
     /// `limit` bounds the time for which a batch's outcomes are awaited.
     pub(crate) async fn write(
         self: &Arc<Self>,
+        runtime: &Handle,
         raft: &RaftNode,
         proposal: Proposal,
         limit: Duration,
@@ -46,7 +47,7 @@ impl Batcher {
             is_first
         };
         if is_first {
-            tokio::spawn(self.clone().run(raft.clone(), limit));
+            runtime.spawn(self.clone().run(raft.clone(), limit));
         }
         outcome.await.unwrap_or(Written::Unknown)
     }

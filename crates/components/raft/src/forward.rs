@@ -182,7 +182,7 @@ impl Forwarder {
             start
         };
         if start {
-            tokio::spawn(self.clone().run(leader));
+            self.peers.runtime.spawn(self.clone().run(leader));
         }
         result
             .await
@@ -376,7 +376,7 @@ impl RaftStore {
         };
         Ok(self
             .batcher
-            .write(&self.raft, proposal, self.deadline)
+            .write(&self.peers.runtime, &self.raft, proposal, self.deadline)
             .await)
     }
 

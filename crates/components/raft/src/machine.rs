@@ -201,7 +201,7 @@ impl Step {
                     time,
                     command,
                     stamp,
-                } = match decoded {
+                } = match decoded.and_then(|shared| shared.lock().take()) {
                     Some(decoded) => decoded,
                     None => record::decode_command(&bytes)?,
                 };

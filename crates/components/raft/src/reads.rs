@@ -21,10 +21,15 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
-use tokio::sync::{oneshot, watch};
+use tokio::{
+    runtime::Handle,
+    sync::{oneshot, watch},
+};
 
 /// Pause before a round that failed is tried again, unless a new leader is heard of.
 const RETRY: Duration = Duration::from_millis(25);
+/// The pause grows to this, because thousands of a dead leader's proxies can wait for one election.
+const LONGEST_RETRY: Duration = Duration::from_secs(1);
 
 /// Why a round has given no read index.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -55,9 +60,19 @@ pub(crate) enum ReadIndexError {
 type Round = Result<u64, ReadIndexError>;
 
 /// Shares rounds among those who wait.
-#[derive(Default)]
 struct ReadRounds {
     waiting: Mutex<Waiting>,
+    /// See [`Peers::runtime`].
+    runtime: Handle,
+}
+
+impl Default for ReadRounds {
+    fn default() -> Self {
+        ReadRounds {
+            waiting: Mutex::default(),
+            runtime: Handle::current(),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -80,7 +95,7 @@ impl ReadRounds {
         };
         if start {
             let shared = self.clone();
-            tokio::spawn(async move {
+            self.runtime.spawn(async move {
                 while let Some(answers) = shared.take() {
                     let result = round().await;
                     for answer in answers {
@@ -210,11 +225,15 @@ impl Reads {
         let deadline = tokio::time::Instant::now() + store.deadline;
         let mut leader = self.leader.subscribe();
         let mut why = "no quorum answered in time".to_owned();
+        let mut asked = *leader.borrow();
+        let mut asked_since = tokio::time::Instant::now();
         loop {
-            leader.borrow_and_update();
-            let round = tokio::select! {
-                biased;
-                round = self.index(store.identity.node) => round,
+            let current = *leader.borrow_and_update();
+            if std::mem::replace(&mut asked, current) != current {
+                asked_since = tokio::time::Instant::now();
+            }
+
+            let round = tokio::select! { biased; round = self.index(store.identity.node) => round,
                 () = changed(&mut leader) => Err(ReadIndexError::LeaderChanged),
                 () = tokio::time::sleep_until(deadline) => return Err(store.unavailable(why)),
             };
@@ -232,7 +251,8 @@ impl Reads {
             if let Some(refusal) = store.refusal() {
                 return Err(refusal);
             }
-            let pause = tokio::time::timeout(RETRY, changed(&mut leader));
+            let delay = (asked_since.elapsed() / 4).clamp(RETRY, LONGEST_RETRY);
+            let pause = tokio::time::timeout(delay, changed(&mut leader));
             if tokio::time::timeout_at(deadline, pause).await.is_err() {
                 return Err(store.unavailable(why));
             }

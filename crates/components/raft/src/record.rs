@@ -523,8 +523,8 @@ pub(crate) fn encode_world(
 /// A proposal from an encoded command.
 pub(crate) fn proposal(bytes: Vec<u8>, command: Stamped) -> Proposal {
     Proposal {
-        bytes: Bytes::from(bytes),
-        decoded: Some(command),
+        bytes: Bytes::from(bytes.into_boxed_slice()),
+        decoded: Some(Arc::new(Some(command).into())),
         promise: None,
     }
 }
@@ -601,7 +601,10 @@ mod tests {
     fn entries_round_trip() {
         let at = |index| log_id(Mark { index, term: 2 });
         let plain = plain_proposal(Timestamp(5), command());
-        assert_eq!(decode_command(&plain.bytes).ok(), plain.decoded);
+        assert_eq!(
+            decode_command(&plain.bytes).ok(),
+            plain.decoded.as_ref().unwrap().lock().clone()
+        );
         let bytes = encode_command(&stamped()).unwrap();
         assert_eq!(decode_command(&bytes).unwrap(), stamped());
         let members = configuration();

@@ -67,7 +67,8 @@ pub(crate) struct Stamped {
 #[derive(Clone)]
 pub(crate) struct Proposal {
     pub bytes: Bytes,
-    pub decoded: Option<Stamped>,
+    /// It is taken when the entry is applied, because the log keeps its latest entries in memory.
+    pub decoded: Option<Arc<parking_lot::Mutex<Option<Stamped>>>>,
     /// Room in the log, until it is written.
     pub promise: Option<Arc<Promise>>,
 }

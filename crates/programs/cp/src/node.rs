@@ -10,6 +10,7 @@ mod identity;
 mod kubernetes;
 mod mads;
 mod outside;
+mod proxy_runtime;
 mod tasks;
 /// The address at which Pods call the API server. The kubelet gives it to every Pod in these
 /// variables.
@@ -179,6 +180,7 @@ async fn with_store(
     diagnostics: &Arc<Diagnostics>,
     signals: &mut StopSignals,
 ) -> Result<()> {
+    let proxy_runtime = proxy_runtime::ProxyRuntime::start()?;
     let audit = access::open_audit(&config, &hostname)?;
     let cluster = tokio::select! {
         started = cluster::start(&config, &hostname) => started?,
@@ -231,6 +233,7 @@ async fn with_store(
         tracker: TaskTracker::new(),
         stop: CancellationToken::new(),
         lost: CancellationToken::new(),
+        proxy_runtime: proxy_runtime.handle.clone(),
         load: Load::default(),
         cloud_failures: Arc::default(),
         audit,
@@ -261,6 +264,7 @@ struct Node {
     stop: CancellationToken,
     /// A task that the node cannot do without has ended.
     lost: CancellationToken,
+    proxy_runtime: tokio::runtime::Handle,
     /// The memory budget that the requests of REST, xDS, HDS and KDS share.
     load: Load,
     cloud_failures: Arc<ikada_cloud::Failures>,

@@ -38,6 +38,10 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Envoy's initial fetch timeout: how long clusters wait for endpoints.
 const WARMING: Duration = Duration::from_secs(15);
 
+/// The reasons for lost streams that are counted, and those that are shown.
+const MAX_REASONS: usize = 1000;
+const SHOWN_REASONS: usize = 8;
+
 /// What all proxies share.
 pub struct FleetState {
     /// Where to.
@@ -172,8 +176,8 @@ pub struct Counters {
     pub cold: AtomicU64,
     /// Streams that ended although they should not have.
     pub lost: AtomicU64,
-    /// Why, the last time.
-    pub reason: Mutex<String>,
+    /// How often each reason has occurred.
+    reasons: Mutex<BTreeMap<String, usize>>,
     /// Those of them that had been open, by node.
     pub lost_by_node: Mutex<BTreeMap<SocketAddr, usize>>,
     /// Pings whose answer came later than `ikada-dp` waits.
@@ -182,6 +186,17 @@ pub struct Counters {
     pub churned: AtomicU64,
     /// Writes of such instances that have failed.
     pub failed_writes: AtomicU64,
+}
+
+impl Counters {
+    pub(crate) fn note_loss(&self, reason: String) {
+        self.lost.fetch_add(1, Ordering::Relaxed);
+
+        let mut reasons = self.reasons.lock();
+        if reasons.len() < MAX_REASONS || reasons.contains_key(&reason) {
+            *reasons.entry(reason).or_default() += 1;
+        }
+    }
 }
 
 /// What the proxy is told.
@@ -273,8 +288,7 @@ pub async fn run(shared: Arc<FleetState>, proxy: Arc<Proxy>, n: usize) {
             continue;
         }
         if let Err(e) = ended {
-            shared.counters.lost.fetch_add(1, Ordering::Relaxed);
-            *shared.counters.reason.lock() = format!("{e:#}");
+            shared.counters.note_loss(format!("{e:#}"));
         }
         // Envoy keeps what it has when it loses its connection, however many attempts fail.
         proxy.resume.fetch_or(
@@ -631,13 +645,20 @@ fn grpc_status(headers: &http::HeaderMap) -> Result<()> {
     }
 }
 
-/// Reads the reason why streams were lost.
+/// The most frequent reasons why streams were lost.
 pub fn lost(counters: &Counters) -> Option<String> {
     let n = counters.lost.load(Ordering::Relaxed);
+    let mut reasons = Vec::from_iter(counters.reasons.lock().clone());
+    reasons.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+
+    let shown = reasons
+        .iter()
+        .take(SHOWN_REASONS)
+        .map(|(reason, count)| format!("{reason} ({count})"));
     (n > 0).then(|| {
         format!(
-            "{n} streams were lost, the last one: {}",
-            counters.reason.lock()
+            "{n} streams were lost: {}",
+            Vec::from_iter(shown).join(", ")
         )
     })
 }

@@ -29,8 +29,19 @@ const STORM_WINDOW: Duration = Duration::from_secs(3);
 /// A storm ends when no proxy has arrived for this long.
 const CALM: Duration = Duration::from_millis(500);
 
+/// A node that is overloaded takes new proxies more slowly than in a storm. These are its window
+/// and its calm.
+const INFLUX_WINDOW: Duration = Duration::from_secs(30);
+const INFLUX_CALM: Duration = Duration::from_secs(3);
+/// While proxies arrive, each core sends 2 MB a second of what can wait, ...
+const DEFERRABLE_BYTE_TIME: Duration = Duration::from_nanos(500);
+/// ... or as much as reaches every proxy in this time.
+const LONGEST_CIRCLE: Duration = Duration::from_secs(60);
+
 #[derive(Default)]
 pub(crate) struct Pace {
+    /// The moving average of the bytes in a push.
+    usual_bytes: Mutex<u32>,
     /// When the latest new proxies were generated, oldest first.
     arrivals: Mutex<VecDeque<Instant>>,
     /// When the pushes so far are paid for.
@@ -49,15 +60,37 @@ impl Pace {
 
     /// Whether many proxies are connecting.
     pub(super) fn is_storm(&self, now: Instant) -> bool {
+        self.has_arrivals(now, STORM_WINDOW, CALM)
+    }
+
+    /// The pause after a push that can wait, in a mesh of which the node has this many proxies.
+    ///
+    /// Each new proxy is a new instance. When thousands arrive, every push has most of the catalogue,
+    /// and sending those without a pause would leave no time for the proxies that still wait.
+    pub(super) fn deferrable_pause(&self, proxies: usize, now: Instant) -> Duration {
+        if !self.has_arrivals(now, INFLUX_WINDOW, INFLUX_CALM) {
+            return Duration::ZERO;
+        }
+
+        let for_bytes = (DEFERRABLE_BYTE_TIME * *self.usual_bytes.lock()).div_f64(*CORES as f64);
+        for_bytes.min(LONGEST_CIRCLE.div_f64(proxies.max(1) as f64))
+    }
+
+    fn has_arrivals(&self, now: Instant, window: Duration, calm: Duration) -> bool {
         let arrivals = self.arrivals.lock();
         arrivals.len() == STORM_ARRIVALS
-            && arrivals.front().is_some_and(|at| now < *at + STORM_WINDOW)
-            && arrivals.back().is_some_and(|at| now < *at + CALM)
+            && arrivals.front().is_some_and(|at| now < *at + window)
+            && arrivals.back().is_some_and(|at| now < *at + calm)
     }
 
     /// Charges a push of this many bytes.
     pub(crate) fn pushed(&self, bytes: usize, now: Instant) {
-        let cost = PUSH_COST + BYTE_COST * u32::try_from(bytes).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let mut usual = self.usual_bytes.lock();
+        *usual = (*usual - *usual / 16).saturating_add(bytes / 16);
+        drop(usual);
+
+        let cost = PUSH_COST + BYTE_COST * bytes;
         let share = if self.is_storm(now) {
             STORM_SHARE
         } else {
@@ -104,6 +137,22 @@ mod tests {
         (0..STORM_ARRIVALS).for_each(|_| pace.arrived(now));
         assert!(pushes_at_once(&pace, 100, now) < small / 3);
         assert_eq!(pushes_at_once(&pace, 100, now + CALM), small);
+    }
+
+    #[test]
+    fn only_large_pushes_pause_and_only_while_proxies_arrive() {
+        let now = Instant::now();
+        let pace = Pace::default();
+        (0..200).for_each(|_| pace.pushed(1 << 20, now));
+        assert!(pace.deferrable_pause(1000, now).is_zero());
+
+        (0..STORM_ARRIVALS).for_each(|_| pace.arrived(now));
+        assert!(pace.deferrable_pause(1000, now) > Duration::from_millis(1));
+        assert!(pace.deferrable_pause(10_000, now) * 10_000 <= LONGEST_CIRCLE);
+        assert!(pace.deferrable_pause(1000, now + INFLUX_CALM).is_zero());
+
+        (0..200).for_each(|_| pace.pushed(1000, now));
+        assert!(pace.deferrable_pause(1000, now) < Duration::from_millis(1));
     }
 
     #[test]

@@ -31,8 +31,10 @@ const MAX_ABSENCE: Duration = Duration::from_secs(30);
 const REJECTIONS: u32 = 3;
 /// How often the health streams of proxies that this node does not serve are ended.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(20);
-/// How long a stream waits for the read that proves this node's resources to be current.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a stream waits for the read that proves this node's resources to be current, unless
+/// `raft.proposalDeadline` is shorter. It covers an election with the profile `wan`, which takes
+/// up to 16 s: no other node could answer sooner.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What this node knows of the other members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

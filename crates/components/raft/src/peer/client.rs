@@ -141,6 +141,9 @@ pub(crate) struct Peers {
     /// The nodes to which the last attempt to connect has failed.
     unreachable: Mutex<BTreeSet<u64>>,
     pub reports: PeerReports,
+    /// The store's runtime. A task that callers share must not run on that of its first caller,
+    /// which may be overloaded.
+    pub runtime: tokio::runtime::Handle,
     stop: CancellationToken,
 }
 
@@ -156,6 +159,7 @@ impl Peers {
             slots: Mutex::default(),
             unreachable: Mutex::default(),
             reports: PeerReports::default(),
+            runtime: tokio::runtime::Handle::current(),
             stop: CancellationToken::new(),
         })
     }
@@ -277,7 +281,9 @@ impl Peers {
         // In a task of its own: a heartbeat is given up sooner than a slow handshake ends, and the
         // next one would begin it anew.
         let peers = self.clone();
-        let made = tokio::spawn(async move { peers.fill(&mut slot, node, lane).await });
+        let made = self
+            .runtime
+            .spawn(async move { peers.fill(&mut slot, node, lane).await });
         let conn = made
             .await
             .map_err(|e| PeerError::Unreachable(e.to_string()))??;

@@ -179,7 +179,7 @@ fn from_entry(mark: Mark, payload: bytes::Bytes) -> Result<Entry, Malformed> {
     if let EntryPayload::Normal(proposal) = &mut entry.payload {
         let command =
             record::decode_command(&proposal.bytes).map_err(|e| format!("entry {mark}: {e}"))?;
-        proposal.decoded = Some(command);
+        proposal.decoded = Some(std::sync::Arc::new(Some(command).into()));
     }
     Ok(entry)
 }

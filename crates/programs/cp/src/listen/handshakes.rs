@@ -1,7 +1,8 @@
 //! Queues the TLS handshakes of a listener, and refuses those that would wait too long.
 //!
 //! When thousands come at once, each is quick when it is its turn, instead of all being slow
-//! together and giving up.
+//! together and giving up. They begin only as fast as the runtime works them off, so that the
+//! pings of connected proxies do not wait behind them.
 
 use ikada_net::connection_limiter::origin;
 use parking_lot::Mutex;
@@ -21,7 +22,28 @@ const CONCURRENT: usize = 256;
 const MAX_WAIT: Duration = Duration::from_secs(10);
 const MAX_WAITING: usize = 16_384;
 
+/// The runtime is behind while more tasks than this wait in its common queue.
+const MAX_BACKLOG: usize = 32;
+/// A handshake looks this often whether the runtime has caught up, and then begins anyway.
+const BACKLOG_CHECKS: usize = 10;
+const BACKLOG_PAUSE: Duration = Duration::from_millis(5);
+
+/// Lets the tasks of open connections run first. On an idle runtime it returns at once.
+async fn yield_to_open_connections() {
+    tokio::task::yield_now().await;
+
+    let runtime = tokio::runtime::Handle::current().metrics();
+    for _ in 0..BACKLOG_CHECKS {
+        if runtime.global_queue_depth() <= MAX_BACKLOG {
+            break;
+        }
+        tokio::time::sleep(BACKLOG_PAUSE).await;
+    }
+}
+
 pub struct HandshakeQueue {
+    /// The next connection holds it while it yields.
+    next: tokio::sync::Mutex<()>,
     turns: Semaphore,
     waiting: Mutex<Waiting>,
 }
@@ -65,6 +87,7 @@ impl Drop for Place<'_> {
 impl HandshakeQueue {
     pub fn new() -> HandshakeQueue {
         HandshakeQueue {
+            next: tokio::sync::Mutex::default(),
             turns: Semaphore::new(CONCURRENT),
             waiting: Mutex::default(),
         }
@@ -73,6 +96,8 @@ impl HandshakeQueue {
     /// Returns `None` at once if the connection is refused.
     pub async fn wait_for_turn(&self, client: IpAddr) -> Option<SemaphorePermit<'_>> {
         let _place = self.enter(origin(client))?;
+        let _next = self.next.lock().await;
+        yield_to_open_connections().await;
         self.turns.acquire().await.ok()
     }
 
@@ -111,6 +136,30 @@ mod tests {
 
         places.remove(0);
         assert!(queue.enter(client(200)).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_runtime_delays_no_handshake() {
+        let queue = HandshakeQueue::new();
+        let start = tokio::time::Instant::now();
+        for _ in 0..1000 {
+            assert!(queue.wait_for_turn(client(1)).await.is_some());
+        }
+        assert!(start.elapsed().is_zero());
+    }
+
+    #[tokio::test]
+    async fn an_open_connection_runs_between_waiting_handshakes() {
+        let queue = std::sync::Arc::new(HandshakeQueue::new());
+        let mut handshakes = tokio::task::JoinSet::new();
+        for _ in 0..200 {
+            let queue = queue.clone();
+            handshakes.spawn(async move { queue.wait_for_turn(client(1)).await.is_some() });
+        }
+
+        let ping = tokio::spawn(async move { queue.waiting.lock().arrivals.len() });
+        assert!(ping.await.unwrap() > 190);
+        assert_eq!(handshakes.join_all().await, [true; 200]);
     }
 
     #[test]

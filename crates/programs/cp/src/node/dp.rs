@@ -108,6 +108,13 @@ impl Node {
             options.limiter.clone(),
             dp.rebalance_interval,
         );
+
+        services
+            .tasks()
+            .add_runtime("proxies", self.proxy_runtime.clone());
+        // The sockets and tasks of all connections belong to the runtime of their listener.
+        let _runtime = self.proxy_runtime.enter();
+        let listener = TcpListener::from_std(listener.into_std()?)?;
         let served = listen::serve(listener, options, handler, self.stop.clone());
         self.tracker.spawn(services.tasks().named(
             "listener dp-server",

@@ -48,13 +48,15 @@ impl Node {
         let has_proxies = self.config.mode != Mode::Global;
         let waiting = proxies.clone();
         let stop = self.stop.clone();
-        self.tracker.spawn(tasks.named("reconcile", async move {
+        let task = tasks.named("reconcile", async move {
             if has_proxies {
                 stop.run_until_cancelled(waiting.first_lookups()).await;
             }
             reconcile.await;
             drop(lost);
-        }));
+        });
+        // It shares the threads of the streams, so it publishes no faster than they send.
+        self.tracker.spawn_on(task, &self.proxy_runtime);
         if has_proxies {
             self.tracker.spawn(
                 tasks.named(

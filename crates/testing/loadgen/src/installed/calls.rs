@@ -76,8 +76,7 @@ impl Dialer for SidecarDialer<'_> {
     }
 
     fn report(&self, reasons: String) {
-        self.counters.lost.fetch_add(1, Ordering::Relaxed);
-        *self.counters.reason.lock() = reasons;
+        self.counters.note_loss(reasons);
     }
 }
 

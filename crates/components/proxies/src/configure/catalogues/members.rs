@@ -35,6 +35,13 @@ impl Line {
     }
 }
 
+#[derive(Clone, Copy)]
+pub(super) enum PushUrgency {
+    Prompt,
+    /// The proxy only lacks new instances, or changes of services that it does not use.
+    Deferrable,
+}
+
 /// A batch that has begun.
 struct Batch {
     next: StreamId,
@@ -195,11 +202,13 @@ impl Members {
         self.batch.is_some()
     }
 
-    pub(super) fn are_waiting(&self) -> bool {
-        self.is_in_batch()
-            || !self.pressing.streams.is_empty()
-            || !self.gaining.streams.is_empty()
-            || !self.many.streams.is_empty()
+    pub(super) fn are_waiting(&self, urgency: PushUrgency) -> bool {
+        match urgency {
+            PushUrgency::Prompt => {
+                !self.pressing.streams.is_empty() || !self.many.streams.is_empty()
+            }
+            PushUrgency::Deferrable => self.is_in_batch() || !self.gaining.streams.is_empty(),
+        }
     }
 
     fn pop_batch(&mut self) -> Option<StreamId> {
@@ -214,16 +223,14 @@ impl Members {
         Some(*stream)
     }
 
-    /// Takes about `count` waiting proxies. The lines and the batch get equal shares.
-    pub(super) fn take(&mut self, count: usize) -> Vec<ProxyId> {
+    /// Takes about `count` waiting proxies. The two sources of an urgency get equal shares.
+    pub(super) fn take(&mut self, urgency: PushUrgency, count: usize) -> Vec<ProxyId> {
         let mut taken = Vec::new();
-        while taken.len() < count && self.are_waiting() {
-            let streams = [
-                self.pressing.pop(),
-                self.gaining.pop(),
-                self.many.pop(),
-                self.pop_batch(),
-            ];
+        while taken.len() < count && self.are_waiting(urgency) {
+            let streams = match urgency {
+                PushUrgency::Prompt => [self.pressing.pop(), self.many.pop()],
+                PushUrgency::Deferrable => [self.gaining.pop(), self.pop_batch()],
+            };
             let members = streams
                 .iter()
                 .flatten()

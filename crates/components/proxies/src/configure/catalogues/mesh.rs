@@ -1,6 +1,9 @@
 //! Keeps one catalogue current for each edition that the proxies of a mesh use.
 
-use super::{Turn, members::Members};
+use super::{
+    Turn,
+    members::{Members, PushUrgency},
+};
 use crate::{
     Proxies, Proxy, ProxyId,
     configure::{deferred::Schedule, reconcile::Inputs},
@@ -87,6 +90,10 @@ pub(crate) struct MeshCatalogues {
     index: u64,
     settings: Arc<Settings>,
     schedule: Schedule,
+    /// The end of the pause between deferrable pushes.
+    deferrable_at: Instant,
+    /// The last finished batch has covered this revision.
+    delivered: u64,
     /// What the catalogues have added to the metric of their size.
     bytes: usize,
 }
@@ -104,6 +111,8 @@ impl MeshCatalogues {
             index,
             settings: inputs.settings.clone(),
             schedule: Schedule::default(),
+            deferrable_at: Instant::now(),
+            delivered: index,
             bytes: 0,
         }
     }
@@ -242,11 +251,23 @@ impl MeshCatalogues {
 
     /// When [`MeshCatalogues::next_pushes`] has work next.
     pub(super) fn push_due(&self, now: Instant) -> Option<Instant> {
-        if self.members.are_waiting() {
+        if self.members.are_waiting(PushUrgency::Prompt) {
             return Some(now);
+        }
+        if self.members.are_waiting(PushUrgency::Deferrable) {
+            return Some(self.deferrable_due(now));
         }
         self.schedule
             .due(self.proxies.configure.deferred_pages.awaited(&self.mesh))
+    }
+
+    /// No push pauses while somebody waits for a revision that it may bring.
+    fn deferrable_due(&self, now: Instant) -> Instant {
+        if self.proxies.configure.deferred_pages.awaited(&self.mesh) > self.delivered {
+            now
+        } else {
+            self.deferrable_at.max(now)
+        }
     }
 
     /// Begins a batch if one is due, and takes about `count` waiting proxies.
@@ -258,6 +279,29 @@ impl MeshCatalogues {
         } else if self.schedule.begin(deferred, &self.mesh, now) {
             self.members.begin_batch();
         }
-        self.members.take(count)
+
+        let mut taken = Vec::new();
+        if self.deferrable_due(now) <= now {
+            let has_prompt = self.members.are_waiting(PushUrgency::Prompt);
+            let share = if has_prompt { count.div_ceil(2) } else { count };
+            taken = self.members.take(PushUrgency::Deferrable, share);
+
+            let pause = self
+                .proxies
+                .configure
+                .pace
+                .deferrable_pause(self.members.count(), now);
+            self.deferrable_at = now + pause.mul_f64(taken.len() as f64);
+        }
+        if !self.members.is_in_batch() {
+            self.delivered = self.delivered.max(self.schedule.covered);
+        }
+
+        let mut prompt = self.members.take(
+            PushUrgency::Prompt,
+            count.saturating_sub(taken.len()).max(1),
+        );
+        prompt.append(&mut taken);
+        prompt
     }
 }
