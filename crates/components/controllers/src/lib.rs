@@ -52,6 +52,8 @@ use vips::Allocator;
 
 /// How often a mesh whose services lack virtual IPs looks for addresses that have become free.
 const VIP_RETRY: Duration = Duration::from_secs(10);
+/// The search for such addresses reads all services, so it runs at most this often.
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes within this time after a plan are worked on together. One that comes alone does not
 /// wait.
 const GATHER: Duration = Duration::from_millis(20);
@@ -287,7 +289,13 @@ impl Dirty {
                 _ => match (&change.before, &change.after) {
                     // Counts that the controller itself wrote.
                     (_, Some(after)) if after.spec.is_empty() => {}
-                    (Some(before), Some(after)) if before.labels == after.labels => {
+                    (Some(before), Some(after))
+                        if mesh_services::scope::keeps_host_names(
+                            world,
+                            &before.labels,
+                            &after.labels,
+                        ) =>
+                    {
                         self.services(&key.mesh, [key.name.to_string()])
                     }
                     // The plan that has created it has given out all host names. Identities publish
@@ -561,6 +569,7 @@ pub async fn run_services(
         ..options.clone()
     });
     let options = Arc::new(options);
+    let mut reclaim_at = Instant::now();
     let mut gathered = tokio::time::Instant::now();
     let mut dirty = Dirty {
         all: true,
@@ -640,8 +649,11 @@ pub async fn run_services(
                 .list(Kind::Mesh)
                 .for_each(|mesh| dirty.whole(mesh.key.name.clone()));
         }
-        for (kind, allocator) in memory.allocators() {
-            allocator.reclaim(vips::stored(&world, kind), Instant::now());
+        if reclaim_at <= Instant::now() {
+            reclaim_at = Instant::now() + RECLAIM_INTERVAL;
+            for (kind, allocator) in memory.allocators() {
+                allocator.reclaim(vips::stored(&world, kind), Instant::now());
+            }
         }
         let mut failed = Dirty::default();
         let mut took = Duration::ZERO;

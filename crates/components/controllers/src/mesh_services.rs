@@ -4,7 +4,7 @@
 //! should be.
 
 mod grouping;
-mod scope;
+pub(crate) mod scope;
 #[cfg(test)]
 mod tests;
 
@@ -762,7 +762,7 @@ fn write(
         let before = w
             .existing
             .as_ref()
-            .map(|r| r.status.value().clone())
+            .map(|r| r.status.parsed())
             .unwrap_or(Value::Null);
 
         let (addresses, conditions) = if gets_names(&w) {
@@ -773,7 +773,7 @@ fn write(
             );
             (json!(addresses), json!(conditions))
         } else {
-            // Its labels are the same, and so are the host names of the others.
+            // No generator sees other labels, and the host names of the others are the same.
             let stored = |field: &str| before.get(field).cloned().unwrap_or_else(|| json!([]));
             (stored("addresses"), stored("hostnameGenerators"))
         };

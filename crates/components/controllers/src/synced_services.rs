@@ -54,7 +54,7 @@ pub fn plan(
             status[field] = list;
         }
     }
-    (*service.status.value() != status).then(|| {
+    (service.status.parsed() != status).then(|| {
         let unchanged = Put::new(
             service.key.clone(),
             service.labels.clone(),

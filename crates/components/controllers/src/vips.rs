@@ -2,6 +2,7 @@
 
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_world::{Put, World};
+use serde::Deserialize;
 use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -87,16 +88,30 @@ pub fn allocators<const N: usize>(
     })
 }
 
+/// The virtual IPs in the status of any kind of service.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StatusVips {
+    vip: Option<StoredVip>,
+    vips: Option<Vec<StoredVip>>,
+}
+
+#[derive(Deserialize)]
+struct StoredVip {
+    ip: Option<String>,
+}
+
 /// The addresses that the services of a kind have.
-pub fn stored(world: &World, kind: Kind) -> impl Iterator<Item = &str> {
-    let path = match kind {
-        Kind::MeshExternalService => "/vip/ip",
-        _ => "/vips/0/ip",
+pub fn stored(world: &World, kind: Kind) -> impl Iterator<Item = String> {
+    let address = move |status: &Json| {
+        let status: StatusVips = serde_json::from_str(status.text()).ok()?;
+        match kind {
+            Kind::MeshExternalService => status.vip?.ip,
+            _ => status.vips?.into_iter().next()?.ip,
+        }
     };
     world.list(kind).filter_map(move |service| {
-        let address = service.status.value().pointer(path);
-        let overlaid = || world.status_overlay(&service.key)?.value().pointer(path);
-        address.or_else(overlaid)?.as_str()
+        address(&service.status).or_else(|| address(world.status_overlay(&service.key)?))
     })
 }
 
@@ -164,12 +179,12 @@ impl Allocator {
     }
     /// Another node may have handed out addresses meanwhile: what was given here and is not stored
     /// is not given again.
-    pub fn start_over<'a>(&mut self, stored: impl Iterator<Item = &'a str>) {
+    pub fn start_over(&mut self, stored: impl Iterator<Item = impl AsRef<str>>) {
         self.given.clear();
         self.released.clear();
         self.reusable.clear();
         for address in stored {
-            self.reserve(address);
+            self.reserve(address.as_ref());
         }
     }
     /// Goes on above every address that is reserved, or that the record of this range knows of.

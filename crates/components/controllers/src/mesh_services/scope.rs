@@ -2,7 +2,7 @@
 
 use super::{Dataplane, Grouping, NO_PORT, Wanted, is_dns_label, is_local};
 use crate::hostnames;
-use ikada_model::{Kind, Resource, Timestamp, labels};
+use ikada_model::{Kind, Labels, Resource, Timestamp, labels};
 use ikada_policy::budget;
 use ikada_world::World;
 use std::collections::BTreeSet;
@@ -38,8 +38,8 @@ fn is_steady(world: &World, mesh: &str, zone: &str, grouping: Grouping, service:
     }
 }
 
-/// Whether each of these services is steady or new. MeshIdentities publish the name of a new
-/// service only in a plan of the whole mesh.
+/// Whether the others need no plan when these services gain or lose instances. MeshIdentities
+/// publish the name of a new service only in a plan of the whole mesh.
 pub(super) fn may_stand_alone(
     world: &World,
     mesh: &str,
@@ -48,10 +48,31 @@ pub(super) fn may_stand_alone(
     services: &BTreeSet<String>,
 ) -> bool {
     let has_identities = world.list_in(Kind::MeshIdentity, mesh).next().is_some();
+    let is_foreign = |service: &str| {
+        world
+            .find(Kind::MeshService, mesh, service)
+            .is_some_and(|stored| !is_local(stored, zone))
+    };
+
     services.iter().all(|service| {
-        let is_new = world.find(Kind::MeshService, mesh, service).is_none();
-        is_new && !has_identities || is_steady(world, mesh, zone, grouping, service)
+        !has_identities && !is_foreign(service) || is_steady(world, mesh, zone, grouping, service)
     })
+}
+
+/// Whether no HostnameGenerator can tell these labels of a service apart. They may differ in the
+/// mark that a service has from its last instance to its next one.
+pub(crate) fn keeps_host_names(world: &World, before: &Labels, after: &Labels) -> bool {
+    let is_other = |(key, _): &(&String, &String)| *key != labels::GRACE_PERIOD;
+    let reads_mark = |generator: &Resource| generator.spec.text().contains(labels::GRACE_PERIOD);
+
+    before == after
+        || before
+            .iter()
+            .filter(is_other)
+            .eq(after.iter().filter(is_other))
+            && !world
+                .list(Kind::HostnameGenerator)
+                .any(|generator| reads_mark(generator))
 }
 
 /// Whether another service may get or lose a host name when these are written.
@@ -64,7 +85,7 @@ pub(super) fn may_rename_others(
     let mut new_names = Vec::new();
     for service in wanted {
         match &service.existing {
-            Some(stored) if stored.labels == service.labels => {}
+            Some(stored) if keeps_host_names(world, &stored.labels, &service.labels) => {}
             Some(_) => return true,
             None => {
                 let request = service.name_request(mesh, &hostnames::generators(world), now);

@@ -406,6 +406,48 @@ fn adds_a_service_as_a_whole_plan_would(template: &str) -> bool {
     planned.whole
 }
 
+/// Removes the only instance of `web` and adds it again, and returns which took a whole plan.
+fn loses_and_regains_its_instance(template: &str) -> [bool; 2] {
+    let generator = json!({"selector": {"meshService": {"matchLabels": {}}}, "template": template});
+    let mesh = json!({"meshServices": {"mode": "Exclusive"}});
+    let instance = dataplane("web", 80, "http");
+    let resources = vec![
+        put(Kind::Mesh, "", "m", mesh),
+        put(Kind::HostnameGenerator, "", "names", generator),
+        instance.clone(),
+    ];
+    let mut vips = Allocator::new("241.0.0.0/8").unwrap();
+    let context = cx(4_000_000_000_000);
+    let world = apply(&World::empty(), resources);
+    let mut world = apply(&world, whole(&world, &context, &mut vips).ops);
+
+    let removal = Op::Delete {
+        key: instance.key().clone(),
+        expect: Expect::Any,
+    };
+    [(removal, true), (instance, false)].map(|(op, is_empty)| {
+        world = apply(&world, vec![op]);
+        let touched = Touched::Services(["web".to_owned()].into());
+        let planned = plan(&world, "m", &touched, &context, &mut vips);
+        world = apply(&world, planned.ops);
+
+        assert_eq!(planned.next.is_some(), is_empty);
+        assert!(whole(&world, &context, &mut vips).ops.is_empty());
+        planned.whole
+    })
+}
+
+#[test]
+fn the_last_and_first_instance_concern_the_others_only_if_a_host_name_shows_them() {
+    assert_eq!(
+        loses_and_regains_its_instance("{{ .DisplayName }}.mesh.local"),
+        [false; 2]
+    );
+
+    let template = format!("{{{{ label {:?} }}}}.mesh.local", labels::GRACE_PERIOD);
+    assert_eq!(loses_and_regains_its_instance(&template), [true; 2]);
+}
+
 #[test]
 fn a_new_service_concerns_the_others_only_if_it_wants_one_of_their_names() {
     assert!(!adds_a_service_as_a_whole_plan_would(
