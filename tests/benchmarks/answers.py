@@ -97,6 +97,11 @@ class MeshUser:
     def diff_mesh(self) -> None:
         self.diff(resource("MeshTimeout", "all", {"to": to_mesh({"connectionTimeout": "3s"})}))
 
+    def diff_permission(self) -> None:
+        client = {"type": "Exact", "value": f"spiffe://default/{service_name(SERVICE)}"}
+        rules = [{"default": {"deny": [{"spiffeID": client}]}}]
+        self.diff(resource("MeshTrafficPermission", "deny-one", {"rules": rules}))
+
     def apply(self) -> None:
         done = self.ctl("apply", "-f", self.node.write_resources(self.changed_permission(SERVICE)))
         if done.returncode:
@@ -158,6 +163,7 @@ class MeshUser:
 QUESTIONS: dict[str, tuple[str, Callable[[MeshUser], None]]] = {
     "diff-route": ("`diff` of a route to one service", MeshUser.diff_route),
     "diff-mesh": ("`diff` of a mesh-wide policy", MeshUser.diff_mesh),
+    "diff-permission": ("`diff` of a mesh-wide denial", MeshUser.diff_permission),
     "apply": ("`apply` of one permission", MeshUser.apply),
     "why": ("`why`", MeshUser.why),
     "proxy": ("A proxy's page", MeshUser.proxy_page),

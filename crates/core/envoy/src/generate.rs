@@ -11,7 +11,7 @@ use crate::{
     parts::identity,
     policies::matching,
     shares::{self, Suspended},
-    sidecar::{self, Services},
+    sidecar::{self, ServiceChoice},
     view::{MeshView, ProxyView},
     wire::{naming::Naming, tls::Membership},
     zone_proxy,
@@ -166,7 +166,7 @@ pub(crate) fn generate_sidecar(
             dataplane: proxy.dataplane,
         });
         let view = again.as_ref().unwrap_or(&proxy);
-        let services = only.map_or(Services::All, Services::Reserved);
+        let services = only.map_or(ServiceChoice::All, ServiceChoice::Reserved);
         let all = sidecar::generate(
             view,
             services,

@@ -91,7 +91,7 @@ pub fn check(kind: Kind, spec: &Value) -> Result<(), Limit> {
     let whole = with_view(&context, &Memo::default(), |proxy| {
         let resources = sidecar::generate(
             proxy,
-            sidecar::Services::All,
+            sidecar::ServiceChoice::All,
             &mut None,
             &mut None,
             &mut None,

@@ -19,7 +19,7 @@ const MAX_ZONES: usize = 8;
 /// Whole generation can fill a memo with much more than this. It is then dropped with its answer.
 const MAX_MEMO_BYTES: usize = 64 << 20;
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -1,6 +1,10 @@
 //! One zone's resources, and the configuration that its proxies get from them.
 
-use crate::{Explainer, Settle, cache::CacheLoan, host_names, zone_view};
+use crate::{
+    Explainer, Settle,
+    cache::{CacheLoan, lock},
+    host_names, zone_view,
+};
 use ikada_api_types::batch::ResourceId;
 use ikada_envoy::{
     GenerateError, Generated, Memo, ProxyContext, ProxyMetadata, ProxySecrets, Settings,
@@ -20,11 +24,12 @@ use ikada_zone_state::{
     kuma,
     sync::view::{ZoneView, original_key},
 };
+use serde::Deserialize;
 use serde_json::Value;
 use std::{
     any::Any,
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Mutex},
 };
 
 /// The readiness port that is assumed for a proxy that has never connected.
@@ -37,6 +42,8 @@ pub(crate) struct Zone {
     pub(crate) settings: Settings,
     cache: CacheLoan,
     generates_whole: bool,
+    /// The steps of an answer ask about the same proxy several times in a row.
+    last_metadata: Mutex<Option<ReadMetadata>>,
     /// See [`ZoneView::stored_keys`].
     stored_keys: Arc<BTreeMap<Key, Key>>,
     /// This control plane is its global, and it runs Kuma.
@@ -45,6 +52,17 @@ pub(crate) struct Zone {
     pub(crate) release: Release,
     /// See [`ZoneView::notes`].
     pub(crate) notes: Arc<BTreeMap<Key, String>>,
+}
+
+struct ReadMetadata {
+    insight: Option<Arc<Resource>>,
+    metadata: Arc<ProxyMetadata>,
+}
+
+/// Reading it skips the rest of an insight.
+#[derive(Deserialize)]
+struct InsightMetadata {
+    metadata: Value,
 }
 
 impl Explainer {
@@ -126,6 +144,7 @@ impl Explainer {
             },
             cache: CacheLoan::default(),
             generates_whole: self.generates_whole,
+            last_metadata: Mutex::default(),
             stored_keys: Arc::default(),
             runs_kuma: false,
             release: Release::default(),
@@ -193,6 +212,7 @@ impl Zone {
             settings: self.settings.clone(),
             cache: self.cache.another(),
             generates_whole: self.generates_whole,
+            last_metadata: Mutex::default(),
             stored_keys: self.stored_keys.clone(),
             runs_kuma: self.runs_kuma,
             release: self.release,
@@ -306,9 +326,10 @@ impl Zone {
 
     /// What a proxy with this insight has said about itself.
     pub(crate) fn metadata(&self, insight: Option<&Arc<Resource>>) -> ProxyMetadata {
-        let mut metadata = ProxyMetadata::from_json(
-            &insight.map_or(Value::Null, |i| i.spec.parsed()["metadata"].take()),
-        );
+        let read: Option<InsightMetadata> =
+            insight.and_then(|insight| serde_json::from_str(insight.spec.text()).ok());
+        let mut metadata =
+            ProxyMetadata::from_json(&read.map_or(Value::Null, |read| read.metadata));
         // A service that is loaded at its first use takes the same calls in the same way.
         metadata.features.remove(ikada_first_use::FEATURE);
         // A proxy that has never connected is taken to run ikada-dp.
@@ -326,13 +347,25 @@ impl Zone {
         metadata
     }
 
+    pub(crate) fn metadata_of(&self, proxy: &Resource) -> Arc<ProxyMetadata> {
+        let insight = self.insight(proxy);
+        let mut last = lock(&self.last_metadata);
+        last.take_if(|last| last.insight.as_ref() != insight);
+
+        let read = last.get_or_insert_with(|| ReadMetadata {
+            insight: insight.cloned(),
+            metadata: Arc::new(self.metadata(insight)),
+        });
+        read.metadata.clone()
+    }
+
     /// Does some work with the inputs of a proxy's generation.
     pub(crate) fn with_context<T>(
         &self,
         proxy: &Resource,
         work: impl FnOnce(&ProxyContext<'_>, &Memo) -> T,
     ) -> T {
-        let metadata = self.metadata(self.insight(proxy));
+        let metadata = self.metadata_of(proxy);
         let mut secrets = ProxySecrets {
             redacted: true,
             ..ProxySecrets::dummy()

@@ -282,6 +282,11 @@ impl Memo {
         retention.end_sweep(Memo::budget(settings));
     }
 
+    /// The estimated memory of all caches.
+    pub(crate) fn bytes(&self) -> usize {
+        self.retention.account.bytes()
+    }
+
     /// The size of each cache that has been used, by name.
     pub fn sizes(&self) -> Vec<CacheSize> {
         let caches = self.retention.caches();

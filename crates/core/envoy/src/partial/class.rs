@@ -4,11 +4,17 @@ use super::{RuleSummary, fingerprint, with_sidecar};
 use crate::{
     Memo, POLICIES, ProxyContext,
     catalogue::Edition,
+    memo::Receipt,
     policies::{matching, outbound_rules::OutboundPolicies},
     sidecar::outbounds::Virtual,
+    view::ProxyView,
 };
 use ikada_model::Kind;
+use ikada_policy::Matched;
 use std::sync::Arc;
+
+/// In a larger memo, a class no longer keeps its rules.
+const MAX_MEMO_BYTES: usize = 48 << 20;
 
 /// Describes the proxies that get the same outbounds.
 pub struct ClientClass {
@@ -19,15 +25,31 @@ pub struct ClientClass {
     pub rules: Vec<Arc<RuleSummary>>,
     /// Whether the proxy may prefer the endpoints that share some of its tags.
     pub has_affinity: bool,
+    /// Keeps the merged rules in the memo for the other proxies of the class.
+    _rules_in_memo: Option<Receipt>,
+}
+
+fn matched_rules(proxy: &ProxyView<'_>) -> (Matched, Vec<Arc<RuleSummary>>) {
+    let matched = matching::of_some_kinds(proxy, |policy| {
+        policy.edits_outbounds() || matches!(policy.kind, Kind::MeshTLS | Kind::MeshProxyPatch)
+    });
+
+    let kinds = POLICIES.iter().filter(|policy| policy.edits_outbounds());
+    let rules = kinds
+        .map(|policy| RuleSummary::of(proxy, policy, matched.of(policy.kind)))
+        .collect();
+    (matched, rules)
 }
 
 impl ClientClass {
     pub fn of(context: &ProxyContext<'_>, memo: &Memo) -> Option<ClientClass> {
         with_sidecar(context, memo, "class", |proxy, edition| {
-            let matched = matching::of_some_kinds(proxy, |policy| {
-                policy.edits_outbounds()
-                    || matches!(policy.kind, Kind::MeshTLS | Kind::MeshProxyPatch)
-            });
+            let ((matched, rules), receipt) = if memo.bytes() < MAX_MEMO_BYTES {
+                let (found, receipt) = Receipt::of(|| matched_rules(proxy));
+                (found, Some(receipt))
+            } else {
+                (matched_rules(proxy), None)
+            };
             let client = OutboundPolicies::of(proxy, &matched).client;
 
             let confs = [Kind::MeshTrace, Kind::MeshProxyPatch]
@@ -45,13 +67,11 @@ impl ClientClass {
                 metadata.dns_port,
             ));
 
-            let kinds = POLICIES.iter().filter(|policy| policy.edits_outbounds());
-            let rules = kinds.map(|policy| RuleSummary::of(proxy, policy, matched.of(policy.kind)));
-
             Some(ClientClass {
                 edition,
                 settings,
-                rules: rules.collect(),
+                rules,
+                _rules_in_memo: receipt,
                 has_affinity: client.has_affinity(),
             })
         })

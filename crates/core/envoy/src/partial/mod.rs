@@ -22,7 +22,7 @@ use crate::{
     generate::{finish, with_view},
     parts::transparent::Transparent,
     policies::{conf, matching, proxy_patch},
-    sidecar::{self, Services},
+    sidecar::{self, ServiceChoice},
     view::ProxyView,
 };
 use ikada_model::{Key, Kind, kinds::mesh_proxy_patch::Conf};
@@ -51,7 +51,7 @@ pub fn own_resources(context: &ProxyContext<'_>, memo: &Memo) -> Option<Vec<Gene
     }
 
     with_sidecar(context, memo, "own", |proxy, _| {
-        generate(proxy, Services::Reserved(&none))
+        generate(proxy, ServiceChoice::Reserved(&none))
     })
 }
 
@@ -63,11 +63,47 @@ pub fn with_services(
     dns: DnsTable,
 ) -> Option<Vec<Generated>> {
     with_sidecar(context, memo, "services", |proxy, _| {
-        generate(proxy, Services::Chosen(services, dns))
+        generate(proxy, ServiceChoice::Chosen(services, dns))
     })
 }
 
-fn generate(proxy: &ProxyView<'_>, services: Services<'_>) -> Option<Vec<Generated>> {
+/// One side of a proxy, for an answer which knows that nothing else changes.
+#[derive(Clone, Copy)]
+pub enum ProxySide<'a> {
+    Inbounds,
+    /// The outbounds of these services.
+    Outbounds(&'a BTreeSet<String>),
+}
+
+/// At least the resources of one side.
+pub fn one_side(
+    context: &ProxyContext<'_>,
+    memo: &Memo,
+    side: ProxySide<'_>,
+) -> Option<Vec<Generated>> {
+    // A patch is applied to both sides together.
+    let mut patches = context
+        .world
+        .list_in(Kind::MeshProxyPatch, context.dataplane.mesh());
+    if patches.next().is_some() {
+        return match side {
+            ProxySide::Inbounds => own_resources(context, memo),
+            ProxySide::Outbounds(services) => {
+                with_services(context, memo, services, DnsTable::Omitted)
+            }
+        };
+    }
+
+    with_sidecar(context, memo, "side", |proxy, _| {
+        let resources = match side {
+            ProxySide::Inbounds => sidecar::only_inbounds(proxy),
+            ProxySide::Outbounds(services) => sidecar::only_outbounds(proxy, services),
+        };
+        finish(context, memo, resources.ok()?, &mut Vec::new()).ok()
+    })
+}
+
+fn generate(proxy: &ProxyView<'_>, services: ServiceChoice<'_>) -> Option<Vec<Generated>> {
     let resources = sidecar::generate(proxy, services, &mut None, &mut None, &mut None).ok()?;
 
     let matched = matching::of_some_kinds(proxy, |policy| policy.kind == Kind::MeshProxyPatch);

@@ -34,7 +34,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 /// The services whose outbounds a transparent proxy is generated with.
 #[derive(Clone, Copy)]
-pub(crate) enum Services<'a> {
+pub(crate) enum ServiceChoice<'a> {
     All,
     /// The others are left to the catalogue.
     Reserved(&'a BTreeSet<String>),
@@ -42,11 +42,11 @@ pub(crate) enum Services<'a> {
     Chosen(&'a BTreeSet<String>, DnsTable),
 }
 
-impl<'a> Services<'a> {
+impl<'a> ServiceChoice<'a> {
     fn only(self) -> Option<&'a BTreeSet<String>> {
         match self {
-            Services::All => None,
-            Services::Reserved(names) | Services::Chosen(names, _) => Some(names),
+            ServiceChoice::All => None,
+            ServiceChoice::Reserved(names) | ServiceChoice::Chosen(names, _) => Some(names),
         }
     }
 }
@@ -55,7 +55,7 @@ impl<'a> Services<'a> {
 /// be noted, also after an error.
 pub(crate) fn generate(
     proxy: &ProxyView<'_>,
-    services: Services<'_>,
+    services: ServiceChoice<'_>,
     protocols: &mut Option<MadeList>,
     assigned: &mut Option<MadeList>,
     deferred: &mut Option<FirstUse>,
@@ -88,11 +88,7 @@ pub(crate) fn generate(
     } else {
         matching::matched_for(proxy, context.dataplane, &options, has_outbounds)
     };
-    // Matching leaves out what it cannot read.
-    let namespace = context.dataplane.namespace();
-    if let Some(lost) = matching::unreadable(proxy, namespace, context.include_shadow) {
-        return Err(GenerateError::unreadable(&lost));
-    }
+    ensure_readable(proxy)?;
     if proxy.shares.is_some() {
         shares::policies::merge_deferred(&matched);
     }
@@ -150,6 +146,50 @@ pub(crate) fn generate(
     Ok(resources)
 }
 
+/// Matching leaves out the policies that it cannot read.
+fn ensure_readable(proxy: &ProxyView<'_>) -> Result<(), GenerateError> {
+    let context = proxy.context;
+    match matching::unreadable(proxy, context.dataplane.namespace(), context.include_shadow) {
+        Some(lost) => Err(GenerateError::unreadable(&lost)),
+        None => Ok(()),
+    }
+}
+
+/// The admin listener and the inbounds of a transparent proxy, before any patch.
+pub(crate) fn only_inbounds(proxy: &ProxyView<'_>) -> Result<Vec<Generated>, GenerateError> {
+    steps::count_proxy(0);
+    ensure_readable(proxy)?;
+    let matched = matching::matched_for(
+        proxy,
+        proxy.context.dataplane,
+        &MatchOptions::default(),
+        false,
+    );
+
+    let mut set = ResourceSet::default();
+    local::add(proxy, &mut set, true, &matched)?;
+    set.finish()
+}
+
+/// The outbounds of a transparent proxy to these services, before any patch.
+pub(crate) fn only_outbounds(
+    proxy: &ProxyView<'_>,
+    services: &BTreeSet<String>,
+) -> Result<Vec<Generated>, GenerateError> {
+    let outbounds = Virtual::of_edition(proxy).of_services(proxy, services);
+    steps::count_proxy(outbounds.all.len());
+    ensure_readable(proxy)?;
+    let matched = matching::matched(proxy, proxy.context.dataplane, &MatchOptions::default());
+
+    let mut set = ResourceSet::default();
+    let said = OutboundPolicies::of(proxy, &matched).with_legacy(proxy, &matched);
+    let assigned = outbounds
+        .add(proxy, &mut set, &said)
+        .map_err(|r| proxy.refused(r))?;
+    identity::trust_other_meshes(proxy, &mut set, assigned.named_meshes.iter());
+    set.finish()
+}
+
 /// The listeners of some outbounds with their clusters and endpoints, before any patch.
 pub(crate) fn some_outbounds(
     mesh_view: &MeshView<'_>,
@@ -174,7 +214,7 @@ pub(crate) fn base_only(proxy: &ProxyView<'_>) -> Result<Vec<Generated>, Generat
         mut set,
         transparent,
         ..
-    } = base(proxy, Services::All)?;
+    } = base(proxy, ServiceChoice::All)?;
     admin::generate(proxy, &mut set, false)?;
     local::generate(proxy, &mut set, transparent)?;
     set.finish()
@@ -184,7 +224,7 @@ pub(crate) fn base_only(proxy: &ProxyView<'_>) -> Result<Vec<Generated>, Generat
 pub(crate) fn outbounds_of(
     proxy: &ProxyView<'_>,
 ) -> Result<(Arc<[Outbound]>, bool), GenerateError> {
-    base(proxy, Services::All).map(|base| (base.outbounds.all, base.transparent))
+    base(proxy, ServiceChoice::All).map(|base| (base.outbounds.all, base.transparent))
 }
 
 struct Base {
@@ -198,7 +238,7 @@ struct Base {
 }
 
 /// Outbounds, and what redirected traffic needs.
-fn base(proxy: &ProxyView<'_>, services: Services<'_>) -> Result<Base, GenerateError> {
+fn base(proxy: &ProxyView<'_>, services: ServiceChoice<'_>) -> Result<Base, GenerateError> {
     let mut set = ResourceSet::default();
     let mut dynamic = DynamicConfig::default();
     let transparent = Transparent::of(proxy)?;
@@ -213,7 +253,7 @@ fn base(proxy: &ProxyView<'_>, services: Services<'_>) -> Result<Base, GenerateE
             let Virtual {
                 outbounds, domains, ..
             } = match services {
-                Services::Chosen(names, dns) => {
+                ServiceChoice::Chosen(names, dns) => {
                     let mut all = Virtual::of_edition(proxy);
                     chosen = Some(all.of_services(proxy, names));
                     if dns == DnsTable::Omitted {

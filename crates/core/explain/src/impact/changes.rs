@@ -30,7 +30,7 @@ const HARMLESS: [&str; 7] = [
 
 /// An Envoy resource before and after the change.
 #[derive(Clone, Copy)]
-pub(super) struct Pair<'a> {
+pub(super) struct ResourcePair<'a> {
     pub(super) type_url: &'a str,
     pub(super) name: &'a str,
     pub(super) sides: [Option<&'a Generated>; 2],
@@ -38,7 +38,7 @@ pub(super) struct Pair<'a> {
     pub(super) similar_services: usize,
 }
 
-impl Pair<'_> {
+impl ResourcePair<'_> {
     pub(super) fn is_of(&self, resource: &Generated) -> bool {
         self.type_url == resource.type_url && *self.name == *resource.name
     }
@@ -64,7 +64,7 @@ pub(super) fn differing<'r>(
     old: &'r [Generated],
     new: &'r [Generated],
     is_global: bool,
-) -> Vec<Pair<'r>> {
+) -> Vec<ResourcePair<'r>> {
     let mut all: BTreeMap<(&str, &str), [Option<&Generated>; 2]> = BTreeMap::new();
     // Most resources keep their place in the list.
     let has_stayed = |at: usize| {
@@ -92,7 +92,7 @@ pub(super) fn differing<'r>(
 
     all.retain(|_, [old, new]| old.map(|r| r.version) != new.map(|r| r.version));
     all.into_iter()
-        .map(|((type_url, name), sides)| Pair {
+        .map(|((type_url, name), sides)| ResourcePair {
             type_url,
             name,
             sides,
@@ -130,7 +130,7 @@ impl ChangeList {
     }
 
     /// Returns the index of a change, which is added if no other proxy has it.
-    pub(super) fn add(&mut self, pair: &Pair<'_>, shows_content: bool) -> usize {
+    pub(super) fn add(&mut self, pair: &ResourcePair<'_>, shows_content: bool) -> usize {
         let versions = pair.sides.map(|resource| resource.map(|it| it.version));
         let index = *self.known.entry(versions).or_insert(self.all.len());
         if index == self.all.len() {
@@ -173,7 +173,7 @@ impl ChangeList {
 
     fn compare_traffic(
         &mut self,
-        pair: &Pair<'_>,
+        pair: &ResourcePair<'_>,
         shows_content: bool,
     ) -> Option<Vec<TrafficChange>> {
         if !self.compares_traffic {

@@ -57,6 +57,10 @@ pub(super) struct MeshClients {
     pub(super) names: HashSet<String>,
     /// Some client gets a certificate with other names.
     pub(super) are_renamed: bool,
+    /// The positions of the clients by each item of their joined names.
+    by_item: HashMap<String, Vec<usize>>,
+    /// For each client, a number below 4 for the worlds in which it has a certificate.
+    certificate_classes: Vec<usize>,
     matches: RefCell<MatchCache>,
 }
 
@@ -83,7 +87,22 @@ impl MeshClients {
                 proxy: proxy.to_owned(),
             })
             .collect();
+        let mut by_item = HashMap::<String, Vec<usize>>::new();
+        for (at, client) in all.iter().enumerate() {
+            let items: HashSet<&str> = client.joined.iter().flat_map(|it| it.split(',')).collect();
+            for item in items {
+                by_item.entry(item.to_owned()).or_default().push(at);
+            }
+        }
+
         MeshClients {
+            by_item,
+            certificate_classes: all
+                .iter()
+                .map(|it| {
+                    usize::from(it.names[0].is_empty()) + 2 * usize::from(it.names[1].is_empty())
+                })
+                .collect(),
             names: all
                 .iter()
                 .flat_map(|it| it.names.iter().flatten())
@@ -95,15 +114,21 @@ impl MeshClients {
         }
     }
 
+    fn matches_of(&self, test: &Test) -> Vec<ClientMatch> {
+        let candidates = match test.required_item() {
+            Some(item) => self.by_item.get(item).cloned().unwrap_or_default(),
+            None => (0..self.all.len()).collect(),
+        };
+        let results = candidates
+            .into_iter()
+            .map(|at| (at, self.all[at].results(test)));
+        results.filter(|(_, it)| *it != [Some(false); 2]).collect()
+    }
+
     /// A number for each client. The guards decide alike about clients with the same one. It is
     /// `None` if the time runs out.
     pub(super) fn classes(&self, guards: &[Guard; 2], deadline: Instant) -> Option<Vec<usize>> {
-        // The first classes say in which of the worlds a client has a certificate.
-        let mut classes: Vec<usize> = self
-            .all
-            .iter()
-            .map(|it| usize::from(it.names[0].is_empty()) + 2 * usize::from(it.names[1].is_empty()))
-            .collect();
+        let mut classes = self.certificate_classes.clone();
         let mut unused = 4;
 
         let MatchCache { by_test, size } = &mut *self.matches.borrow_mut();
@@ -117,8 +142,7 @@ impl MeshClients {
             }
 
             let matches = by_test.entry(test).or_insert_with_key(|test| {
-                let results = self.all.iter().map(|it| it.results(test)).enumerate();
-                let found: Vec<_> = results.filter(|(_, it)| *it != [Some(false); 2]).collect();
+                let found = self.matches_of(test);
                 *size += 1 + found.len();
                 found
             });

@@ -2,7 +2,7 @@
 
 use super::{
     Detail, Scope,
-    changes::{ChangeList, Pair, differing, short_type},
+    changes::{ChangeList, ResourcePair, differing, short_type},
     drains::Drains,
     groups::Group,
     permissions::Permissions,
@@ -11,7 +11,10 @@ use super::{
 };
 use crate::zone::Zone;
 use ikada_api_types::{batch::ResourceId, explain::AffectedProxy};
-use ikada_envoy::{Generated, partial::DnsTable};
+use ikada_envoy::{
+    Generated,
+    partial::{self, DnsTable, ProxySide},
+};
 use ikada_model::Resource;
 use std::{collections::BTreeSet, time::Instant};
 
@@ -42,6 +45,16 @@ impl ComparedZone<'_> {
             after.generate_part(proxy, services, dns)?,
         ])
     }
+
+    /// The same for one side of it.
+    fn generate_side(&self, proxy: &Resource, side: ProxySide<'_>) -> Option<[Vec<Generated>; 2]> {
+        let [old, new] = self.sides.each_ref().map(|zone| {
+            zone.in_parts(zone.world.get(&proxy.key)?, |context, memo| {
+                partial::one_side(context, memo, side)
+            })
+        });
+        Some([old?, new?])
+    }
 }
 
 /// The proxies that a comparison has been through.
@@ -71,14 +84,19 @@ struct SharedChanges<'a> {
     class: &'a ClassComparison<'a>,
     first: &'a Resource,
     configurations: [&'a [Generated]; 2],
-    changed: Vec<Pair<'a>>,
+    changed: Vec<ResourcePair<'a>>,
 }
 
 impl ProxyComparison<'_> {
     pub(super) fn run(&mut self, zone: &ComparedZone<'_>, planned: &PlannedComparison<'_>) {
         match planned {
             PlannedComparison::Whole(group) => self.compare_whole(zone, group),
-            PlannedComparison::Own(group) => self.compare_own(zone, group),
+            PlannedComparison::Own(group) => self.compare_part(zone, group, |proxy| {
+                zone.generate(proxy, &BTreeSet::new(), DnsTable::Omitted)
+            }),
+            PlannedComparison::Inbounds(group) => self.compare_part(zone, group, |proxy| {
+                zone.generate_side(proxy, ProxySide::Inbounds)
+            }),
             PlannedComparison::Class(class) => {
                 if self.compare_class(zone, class).is_none() {
                     for member in &class.members {
@@ -137,10 +155,15 @@ impl ProxyComparison<'_> {
         }
     }
 
-    fn compare_own(&mut self, zone: &ComparedZone<'_>, group: &Group<'_>) {
+    fn compare_part(
+        &mut self,
+        zone: &ComparedZone<'_>,
+        group: &Group<'_>,
+        generate: impl Fn(&Resource) -> Option<[Vec<Generated>; 2]>,
+    ) {
         let proxy = &**group[0];
         if self.has_room(group)
-            && let Some([old, new]) = zone.generate(proxy, &BTreeSet::new(), DnsTable::Omitted)
+            && let Some([old, new]) = generate(proxy)
         {
             let changed = differing(&old, &new, self.is_global);
             self.proxies.evaluated += 1;
@@ -163,7 +186,12 @@ impl ProxyComparison<'_> {
         }
 
         let first = &**member.group[0];
-        let [old, new] = zone.generate(first, &class.services(), class.dns())?;
+        let services = class.services();
+        let [old, new] = if class.has_only_outbounds {
+            zone.generate_side(first, ProxySide::Outbounds(&services))?
+        } else {
+            zone.generate(first, &services, class.dns())?
+        };
         let mut changed = differing(&old, &new, self.is_global);
         for pair in &mut changed {
             pair.similar_services = class.similar_services(pair.name);
@@ -247,7 +275,7 @@ impl ProxyComparison<'_> {
         zone: &ComparedZone<'_>,
         proxy: &Resource,
         configurations: [&[Generated]; 2],
-        changed: &[Pair<'_>],
+        changed: &[ResourcePair<'_>],
     ) {
         let stored = zone.sides[0].world.get(&proxy.key);
         let (Some(stored), Detail::Everything) = (stored, self.detail) else {
@@ -288,13 +316,13 @@ impl ProxyComparison<'_> {
         zone: &ComparedZone<'_>,
         group: &Group<'_>,
         generated: &Resource,
-        changed: &[Pair<'_>],
+        changed: &[ResourcePair<'_>],
     ) {
         if changed.is_empty() {
             return;
         }
         let [before, after] = zone.sides;
-        let Some(drains) = self.drains.of(before, group[0], changed, self.deadline) else {
+        let Some(drains) = self.drains.of(before, generated, changed, self.deadline) else {
             self.proxies.skipped += group.len();
             return;
         };

@@ -1,6 +1,6 @@
 //! Which listeners of a proxy a change drains. `ikada-dp` decides with the same code.
 
-use super::Pair;
+use super::ResourcePair;
 use crate::zone::Zone;
 use ikada_api_types::explain::Drain;
 use ikada_envoy::type_urls;
@@ -27,12 +27,11 @@ impl Drains {
         &mut self,
         zone: &Zone,
         proxy: &Resource,
-        changed: &[Pair<'_>],
+        changed: &[ResourcePair<'_>],
         deadline: Instant,
     ) -> Option<Vec<Drain>> {
-        let support = zone.with_context(proxy, |context, _| {
-            Support::of_features(|feature| context.metadata.has_feature(feature))
-        });
+        let metadata = zone.metadata_of(proxy);
+        let support = Support::of_features(|feature| metadata.has_feature(feature));
         let mut drains: BTreeMap<DrainReason, Drain> = BTreeMap::new();
         for pair in changed
             .iter()

@@ -28,6 +28,17 @@ impl Test {
     pub(super) fn holds_for(&self, value: &str) -> Holds {
         self.comparison.holds(&self.text, value)
     }
+
+    /// An item that every list with commas has for which the test holds.
+    pub(super) fn required_item(&self) -> Option<&str> {
+        match self.comparison {
+            TextComparison::Exact => self.text.split(',').next(),
+            TextComparison::Prefix => Some(self.text.split_once(',')?.0),
+            TextComparison::Suffix => Some(self.text.rsplit_once(',')?.1),
+            TextComparison::Contains => Some(self.text.split_once(',')?.1.split_once(',')?.0),
+            TextComparison::Regex | TextComparison::Unknown => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -159,4 +170,41 @@ fn of_rules(rules: &RbacRules) -> Formula {
         };
     }
     formula
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_that_passes_a_test_has_its_required_item() {
+        use TextComparison::{Contains, Exact, Prefix, Suffix};
+        let mut texts = vec![String::new()];
+        for shorter in 0..40 {
+            let longer = ["a", "b", ","].map(|letter| format!("{}{letter}", texts[shorter]));
+            texts.extend(longer);
+        }
+
+        for comparison in [Contains, Exact, Prefix, Suffix] {
+            let mut checked = 0;
+            for text in texts.iter().cloned() {
+                let test = Test {
+                    input: Input::Names,
+                    comparison,
+                    text,
+                };
+                let Some(item) = test.required_item() else {
+                    continue;
+                };
+                for list in texts
+                    .iter()
+                    .filter(|list| test.holds_for(list) != Some(false))
+                {
+                    assert!(list.split(',').any(|it| it == item), "{test:?}: {list}");
+                    checked += 1;
+                }
+            }
+            assert!(checked > 0);
+        }
+    }
 }

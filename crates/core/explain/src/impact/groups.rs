@@ -101,19 +101,15 @@ pub(super) fn by_connection<'a>(
     }
 
     split(group, |proxy| {
-        let reported = after.with_context(proxy, |context, _| {
-            // Paths and the copy of the Dataplane contain the proxy's name.
-            let admin_socket_path = context.metadata.admin_socket_path.is_empty().to_string();
-            format!(
-                "{:?}",
-                ProxyMetadata {
-                    workdir: String::new(),
-                    dataplane_resource: None,
-                    admin_socket_path,
-                    ..context.metadata.clone()
-                }
-            )
-        });
+        let metadata = after.metadata_of(proxy);
+        // Paths and the copy of the Dataplane contain the proxy's name.
+        let without_name = ProxyMetadata {
+            workdir: String::new(),
+            dataplane_resource: None,
+            admin_socket_path: metadata.admin_socket_path.is_empty().to_string(),
+            ..ProxyMetadata::clone(&metadata)
+        };
+        let reported = format!("{without_name:?}");
         (
             reported,
             before.identities(proxy),

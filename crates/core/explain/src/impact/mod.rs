@@ -26,7 +26,7 @@ mod zones;
 pub(crate) use guards::is_passthrough;
 
 use crate::{Explainer, zone::Zone};
-use changes::{ChangeList, Pair};
+use changes::{ChangeList, ResourcePair};
 use comparison::{ComparedProxies, ComparedZone, ProxyComparison};
 use drains::Drains;
 use groups::Group;

@@ -1,7 +1,7 @@
 //! Compares who may call what.
 
 use super::{
-    Pair,
+    ResourcePair,
     clients::MeshClients,
     formula::{Formula, Input, Test},
     guards::{self, Access, Guard, ODD_PATHS, foreign_filters},
@@ -82,11 +82,11 @@ impl<'a> Permissions<'a> {
             change
                 .before
                 .iter()
-                .for_each(|policy| add_paths(&mut old, policy.spec.value()));
+                .for_each(|policy| add_paths(&mut old, &policy.spec.parsed()));
             change
                 .after
                 .iter()
-                .for_each(|policy| add_paths(&mut new, policy.spec.value()));
+                .for_each(|policy| add_paths(&mut new, &policy.spec.parsed()));
         }
         let named = old
             .symmetric_difference(&new)
@@ -126,7 +126,7 @@ impl<'a> Permissions<'a> {
         zones: &[Zone; 2],
         sides: [&Resource; 2],
         configurations: [&[Generated]; 2],
-        changed: &[Pair<'_>],
+        changed: &[ResourcePair<'_>],
     ) {
         let [stored, proxy] = sides;
         let is_egress = proxy.kind() == Kind::ZoneEgress
@@ -138,8 +138,8 @@ impl<'a> Permissions<'a> {
                 .filter(|kind| is_patch(*kind))
                 .any(|kind| zone.world.list(kind).next().is_some())
         });
-        let is_changed_listener = |pair: &&Pair<'_>| pair.type_url == type_urls::LISTENER;
-        let asks_opa = |pair: &Pair<'_>| {
+        let is_changed_listener = |pair: &&ResourcePair<'_>| pair.type_url == type_urls::LISTENER;
+        let asks_opa = |pair: &ResourcePair<'_>| {
             pair.sides
                 .map(|side| side.and_then(crate::why::opa::fingerprint))
         };
@@ -319,7 +319,7 @@ impl<'a> Permissions<'a> {
         [before, after]: &[Zone; 2],
         proxy: &Resource,
         configurations: [&[Generated]; 2],
-        changed: &[Pair<'_>],
+        changed: &[ResourcePair<'_>],
     ) {
         let mut add = |service: &str, verdicts: [Verdict; 2]| {
             self.add(

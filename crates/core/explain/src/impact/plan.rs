@@ -50,7 +50,9 @@ pub(super) enum PlannedComparison<'a> {
     Whole(Group<'a>),
     /// None of their outbounds changes.
     Own(Group<'a>),
-    Class(ClassComparison<'a>),
+    /// Only their inbounds change.
+    Inbounds(Group<'a>),
+    Class(Box<ClassComparison<'a>>),
 }
 
 /// Proxies whose outbounds change alike. Those of the first are generated.
@@ -59,6 +61,8 @@ pub(super) struct ClassComparison<'a> {
     pub(super) changed: Rc<ChangedServices>,
     /// If classes stand for the changed services: one of each, with the number of the others.
     samples: Option<BTreeMap<String, usize>>,
+    /// No own resource changes, and no name in a certificate.
+    pub(super) has_only_outbounds: bool,
     pub(super) class: ClassChange,
     list: Rc<ServiceList>,
 }
@@ -167,12 +171,19 @@ impl<'a> PlanInputs<'a> {
         if self.keys.iter().any(|key| is_patch(key.kind)) {
             return groups.into_iter().map(PlannedComparison::Whole).collect();
         }
+
+        let shares_clients = groups.len() > self.max_listed_pairs / PAIRS_PER_GROUP;
+        if shares_clients && self.changes_only(|kind| kind == Kind::MeshTrafficPermission) {
+            return groups
+                .into_iter()
+                .map(PlannedComparison::Inbounds)
+                .collect();
+        }
         if self.changes_only(|kind| INBOUND_KINDS.contains(&kind)) {
             return groups.into_iter().map(PlannedComparison::Own).collect();
         }
 
         let mut services = EditionServices::default();
-        let shares_clients = groups.len() > self.max_listed_pairs / PAIRS_PER_GROUP;
         let mut plan = self.by_class(groups, shares_clients, &mut services);
         if self.is_too_large(&plan) {
             self.choose_samples(&mut plan, &mut services);
@@ -276,13 +287,16 @@ impl<'a> PlanInputs<'a> {
             ChangedServices::All
         };
 
-        PlannedComparison::Class(ClassComparison {
+        PlannedComparison::Class(Box::new(ClassComparison {
+            has_only_outbounds: !member.compares_own
+                && !list.changes_dns
+                && self.changes_only(is_policy),
             members: vec![member],
             changed: Rc::new(changed),
             samples: None,
             class,
             list,
-        })
+        }))
     }
 
     fn is_too_large(&self, plan: &[PlannedComparison<'a>]) -> bool {

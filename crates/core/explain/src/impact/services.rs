@@ -211,7 +211,8 @@ impl ClassChange {
         let backends: HashSet<&str> = backends.iter().map(|name| display_name(name)).collect();
 
         let mut routed = Vec::new();
-        for summary in self.kinds().flatten() {
+        let before = self.kinds().map(|[old, _]| old);
+        for summary in before.chain(self.changed_kinds().map(|[_, new]| new)) {
             if !summary.for_mesh.routes.is_empty() {
                 return None;
             }

@@ -6,7 +6,7 @@
 //! know cannot change unnoticed. Permissions are compared elsewhere.
 
 use super::{
-    Pair,
+    ResourcePair,
     guards::service_of,
     probes::{self, ANY_SENDER, SENDER},
 };
@@ -57,7 +57,10 @@ struct Differences {
 
 /// The differences, with the minor ones last. The result is `None` if the resource is too large to
 /// compare.
-pub(super) fn differences(pair: &Pair<'_>, deadline: Instant) -> Option<Vec<TrafficChange>> {
+pub(super) fn differences(
+    pair: &ResourcePair<'_>,
+    deadline: Instant,
+) -> Option<Vec<TrafficChange>> {
     let mut found = Differences {
         service: String::new(),
         deadline,

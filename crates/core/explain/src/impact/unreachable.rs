@@ -6,7 +6,7 @@
 //! only the first is generated. The others repeat its failing calls with their own certificates.
 
 use super::{
-    Pair,
+    ResourcePair,
     guards::{is_passthrough, service_of},
     plan::ClassComparison,
     requests::{self, Sample},
@@ -112,7 +112,7 @@ impl ChangedCallPaths {
         zone: usize,
         [before, after]: &[Zone; 2],
         [stored, proxy]: [&Resource; 2],
-        changed: &[Pair<'_>],
+        changed: &[ResourcePair<'_>],
     ) {
         if !self.is_possible {
             return;

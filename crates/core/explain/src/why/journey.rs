@@ -230,7 +230,7 @@ impl PathProxy<'_> {
         let of_zone = || {
             let doubt = || {
                 self.doubt_about_zone()
-                    .or_else(|| self.doubt_about_namesakes(&backends))
+                    .or_else(|| self.doubt_about_label_references(&backends))
             };
             (!self.inquiry.is_survey).then(doubt).flatten()
         };

@@ -10,7 +10,7 @@
 mod chain;
 mod doubts;
 mod journey;
-mod namesakes;
+mod label_references;
 pub(crate) mod opa;
 pub(crate) mod outbound;
 pub(crate) mod outcome;

@@ -1,6 +1,6 @@
 //! Which service an outbound leads to, and which outbounds a question needs.
 
-use super::{DESTINATION_KINDS, namesakes};
+use super::{DESTINATION_KINDS, label_references};
 use crate::{reader::ListenerView, site::MeshSite};
 use ikada_envoy::{match_shared, service_name};
 use ikada_model::{
@@ -101,7 +101,7 @@ pub(super) fn services_leading_to(
     let mut services = services_named(site, name);
     for routes in [Kind::MeshHTTPRoute, Kind::MeshTCPRoute].map(|kind| matched.of(kind)) {
         let leading = routes.policies.iter().filter(|route| {
-            route.spec.text().contains(name) || namesakes::refers_by_labels(route, &backends)
+            route.spec.text().contains(name) || label_references::refers_by_labels(route, &backends)
         });
         let leading = BTreeMap::from_iter(leading.map(|route| (&route.key, route)));
 

@@ -1,7 +1,7 @@
 //! Counts the generation steps of every endpoint among 100 and 400 services. A new endpoint needs a
 //! class in `requests`. `--nocapture` shows the counts.
 //!
-//! The counter belongs to the process, so these tests have their own program, and take turns.
+//! The counter belongs to the process, so these tests have their own program, and run one by one.
 
 mod backends;
 mod mesh;

@@ -42,6 +42,18 @@ const DRAINS_TIME_LIMIT: Duration = Duration::from_secs(1);
 /// How long `diff` examines the protections, before it compares the proxies.
 const PROTECTION_TIME_LIMIT: Duration = Duration::from_secs(5);
 
+/// A change can affect every proxy, so a large store gets this much time for each Dataplane.
+const IMPACT_TIME_PER_PROXY: Duration = Duration::from_micros(1500);
+/// With the protections, this stays below the minute for which `ikadactl` waits.
+const MAX_IMPACT_TIME: Duration = Duration::from_secs(45);
+
+fn impact_time_limit(usual: Duration, dataplanes: usize) -> Duration {
+    let dataplanes = u32::try_from(dataplanes).unwrap_or(u32::MAX);
+    (IMPACT_TIME_PER_PROXY * dataplanes)
+        .min(MAX_IMPACT_TIME)
+        .max(usual)
+}
+
 /// An explainer with the settings of this node.
 pub(crate) fn explainer(state: &ApiState) -> Explainer {
     let is_global = state.options.mode == Mode::Global;
@@ -192,7 +204,12 @@ fn impact(
         };
         return explainer.drains(before, after, &scope);
     }
-    let mut impact = explainer(&call.state).impact(before, after, &scope);
+
+    let mut for_all = explainer(&call.state);
+    let (dataplanes, _) = before.page(ikada_model::Kind::Dataplane, None, 0, 0);
+    for_all.time_limit = impact_time_limit(for_all.time_limit, dataplanes);
+    let started = std::time::Instant::now();
+    let mut impact = for_all.impact(before, after, &scope);
     let hidden_change = Cell::new(false);
     // Zone proxies serve every mesh, so a user of one mesh is told only whether a permission
     // changes on them.
@@ -201,7 +218,11 @@ fn impact(
             includes: &|proxy| proxy.mesh.is_empty() && !abandoned.is_cancelled(),
             shows_content: &|_| false,
         };
-        let hidden = explainer(&call.state).impact(before, after, &scope);
+        let mut for_hidden = explainer(&call.state);
+        for_hidden.time_limit = for_hidden
+            .time_limit
+            .min(MAX_IMPACT_TIME.saturating_sub(started.elapsed()));
+        let hidden = for_hidden.impact(before, after, &scope);
         hidden_change.set(!hidden.proxies.is_empty());
         hidden.permissions_outcome != PermissionsOutcome::Unchanged
     };

@@ -29,7 +29,7 @@ impl LabelReference {
     fn all_in(source: &Resource) -> Vec<LabelReference> {
         let mut found = Vec::new();
         if source.spec.text().contains("\"labels\"") {
-            collect(source.spec.value(), &mut found);
+            collect(&source.spec.parsed(), &mut found);
         }
         found.retain(|reference| !reference.labels.is_empty());
         found
@@ -109,7 +109,7 @@ impl AmbiguousSource {
 
 impl PathProxy<'_> {
     /// Says, as a clause, that the client's zone may choose another service than these backends.
-    pub(super) fn doubt_about_namesakes(&self, backends: &[CallBackend]) -> Option<String> {
+    pub(super) fn doubt_about_label_references(&self, backends: &[CallBackend]) -> Option<String> {
         if !self.inquiry.explainer.is_global || self.number > 0 {
             return None;
         }
