@@ -378,7 +378,7 @@ fn winners(
         let (alone, merged): (Vec<_>, Vec<_>) = rules
             .iter()
             .partition(|r| r.r#match.is_some() || ADDING.contains(&marked.kind()));
-        all.extend(alone.iter().map(|r| (r.conf.clone(), Vec::new())));
+        all.extend(alone.iter().map(|r| (r.conf.tree(), Vec::new())));
         all.extend(
             InboundRule::all_traffic(rules)
                 .map(|conf| (conf, merged.iter().map(|r| &r.origin.policy).collect())),

@@ -1,12 +1,11 @@
 //! Rules for incoming traffic, from `rules` lists and `from` lists read as such.
 
 use crate::{
-    budget, order,
+    InboundConf, budget, order,
     rules::{InboundRule, RuleOrigin},
     spec::PolicySpec,
 };
 use ikada_model::{Match, MatchType, Resource, ValueMatch};
-use serde_json::Value;
 use std::sync::Arc;
 
 struct Entry<'a> {
@@ -14,7 +13,7 @@ struct Entry<'a> {
     spec: &'a PolicySpec,
     index: usize,
     matches: &'a [Match],
-    conf: Arc<Value>,
+    conf: InboundConf,
 }
 
 /// How specific a match is; greater is more specific: identity exact, identity prefix, no identity,
@@ -61,7 +60,7 @@ pub fn inbound_rules<'a>(
                     spec,
                     index,
                     matches: &[],
-                    conf: item.conf.clone(),
+                    conf: item.conf.clone().into(),
                 });
             }
         }

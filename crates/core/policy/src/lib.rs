@@ -13,6 +13,7 @@ mod groups;
 pub mod http_route;
 pub mod identity;
 pub mod inbound;
+mod inbound_conf;
 pub mod index;
 pub mod inheritance;
 pub mod legacy;
@@ -34,6 +35,7 @@ mod testing;
 pub mod writer;
 
 pub use backend::{Backend, cluster_of_tags, resolve_backend_ref, resolve_port};
+pub use inbound_conf::InboundConf;
 pub use index::PolicyIndex;
 pub use matching::{
     Build, Built, MatchOptions, Outgoing, RuleSource, match_egress, match_kind, match_policies,

@@ -134,7 +134,7 @@ fn charge_display(rules: &TypedMatch) {
     distinct(&rules.from).for_each(|from| by_tags(&from.subsets));
     distinct(&rules.inbound)
         .flatten()
-        .for_each(|rule| budget::copy(&rule.conf));
+        .for_each(|rule| budget::copy(&rule.conf.tree()));
 }
 
 /// The rules of the inbounds. Shared ones come once.

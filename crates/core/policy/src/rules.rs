@@ -166,7 +166,7 @@ pub struct InboundRule {
     /// Which traffic; `None` = all.
     pub r#match: Option<Match>,
     /// Conf of the one rule (not merged; see [`InboundRule::all_traffic`]).
-    pub conf: Arc<Value>,
+    pub conf: crate::InboundConf,
     /// Where it comes from.
     pub origin: RuleOrigin,
 }
@@ -365,7 +365,7 @@ impl InboundRule {
         let confs: Vec<_> = rules
             .iter()
             .filter(|r| r.r#match.is_none())
-            .map(|r| r.conf.clone())
+            .map(|r| r.conf.tree())
             .collect();
         if confs.is_empty() {
             None

@@ -1,6 +1,7 @@
 //! What all targetRef policies have in common: the parsed form is cached with the
 //! stored version, confs stay JSON and are shared.
 
+use crate::InboundConf;
 use ikada_model::{
     Kind, Resource, Tags, TargetRefKind, View, Violation, envoy_rules, labels,
     labels::TAG_SERVICE,
@@ -10,8 +11,9 @@ use ikada_model::{
         target_ref::{TargetRef, or_default},
     },
 };
+use ikada_world::SelectorTerm;
 use serde::{Deserialize, Deserializer};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, value::RawValue};
 use std::sync::Arc;
 
 /// `to[]` or `from[]`.
@@ -49,7 +51,7 @@ pub struct RuleItem {
     #[serde(deserialize_with = "or_default")]
     pub matches: Vec<Match>,
     /// Conf.
-    pub default: Arc<Value>,
+    pub default: InboundConf,
 }
 
 /// Spec of a targetRef policy.
@@ -78,6 +80,56 @@ pub struct PolicySpec {
     pub confined: Vec<Violation>,
 }
 
+/// A MeshTrafficPermission that has only `rules`. It has nothing that Envoy rejects, so it is read
+/// without a tree.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct PermissionText<'a> {
+    #[serde(default, deserialize_with = "or_default")]
+    target_ref: TargetRef,
+    #[serde(borrow)]
+    rules: Vec<RuleText<'a>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RuleText<'a> {
+    #[serde(borrow)]
+    default: &'a RawValue,
+}
+
+impl PolicySpec {
+    fn of_permission(policy: &Resource) -> Option<PolicySpec> {
+        let text: PermissionText<'_> = serde_json::from_str(policy.spec.text()).ok()?;
+        // Few permissions are for all proxies, and each generation reads them.
+        if SelectorTerm::of_target(policy, &text.target_ref) == SelectorTerm::ANY {
+            return None;
+        }
+
+        let mut rules = Vec::with_capacity(text.rules.len());
+        for rule in text.rules {
+            rules.push(RuleItem {
+                matches: Vec::new(),
+                default: InboundConf::within(&policy.spec, rule.default)?,
+            });
+        }
+        Some(PolicySpec {
+            target_ref: text.target_ref,
+            rules,
+            ..PolicySpec::default()
+        })
+    }
+
+    /// Most items of a permission's `from` have the same action as the one before.
+    fn share_equal_confs(&mut self) {
+        for at in 1..self.from.len() {
+            if self.from[at].conf == self.from[at - 1].conf {
+                self.from[at].conf = self.from[at - 1].conf.clone();
+            }
+        }
+    }
+}
+
 impl View for PolicySpec {
     const KIND: Kind = Kind::MeshHTTPRoute;
     fn reads(kind: Kind) -> bool {
@@ -85,16 +137,25 @@ impl View for PolicySpec {
     }
     fn parse(policy: &Resource) -> Option<Self> {
         let kind = policy.kind();
+        if kind == Kind::MeshTrafficPermission
+            && role(policy) != Role::Producer
+            && let Some(spec) = PolicySpec::of_permission(policy)
+        {
+            return Some(spec);
+        }
+
         let mut spec: Value = serde_json::from_str(policy.spec.text()).ok()?;
         let confined = Owned::by_producer(kind, &policy.labels)
             .map(|owned| reach::confine(kind, &mut spec, owned))
             .unwrap_or_default();
         let flaws = envoy_rules::repair(kind, &mut spec);
-        Some(PolicySpec {
+        let mut spec = PolicySpec {
             flaws,
             confined,
             ..PolicySpec::deserialize(spec).ok()?
-        })
+        };
+        spec.share_equal_confs();
+        Some(spec)
     }
 }
 

@@ -63,7 +63,7 @@ impl fmt::Debug for Key {
 /// typed view.
 pub struct Json {
     text: Arc<str>,
-    value: OnceLock<Value>,
+    value: OnceLock<Box<Value>>,
 }
 
 /// Not by `Display`, which takes every piece through a formatter. A tree has nothing that cannot be
@@ -100,12 +100,12 @@ impl Json {
     /// The tree, parsed once and kept. Not for what exists once for each proxy.
     pub fn value(&self) -> &Value {
         self.value
-            .get_or_init(|| serde_json::from_str(&self.text).unwrap_or(Value::Null))
+            .get_or_init(|| serde_json::from_str(&self.text).unwrap_or_default())
     }
     /// The tree, for who looks once: it takes many times the memory of the text, and is not kept.
     pub fn parsed(&self) -> Value {
         match self.value.get() {
-            Some(value) => value.clone(),
+            Some(value) => Value::clone(value),
             None => serde_json::from_str(&self.text).unwrap_or(Value::Null),
         }
     }
@@ -127,7 +127,7 @@ impl From<Value> for Json {
     fn from(value: Value) -> Self {
         Json {
             text: text_of(&value),
-            value: value.into(),
+            value: Box::new(value).into(),
         }
     }
 }

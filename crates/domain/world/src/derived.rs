@@ -10,7 +10,7 @@
 use crate::{
     World,
     digest::mixed,
-    subsets::{GROUP_SHIFT, Subset, SubsetState, covering_ids},
+    subsets::{GROUP_SHIFT, ResourceSubset, SubsetState, covering_ids},
 };
 use ikada_model::{Key, Kind};
 use std::{
@@ -29,7 +29,7 @@ const MIN_SWEPT_LEN: usize = 64;
 
 /// What a lookup has learnt about a subset. It takes the lowest bits of the subset's id.
 #[derive(Clone, Copy)]
-pub(crate) enum Aspect {
+pub(crate) enum SubsetAspect {
     Content,
     HasAny,
     HasMany,
@@ -37,14 +37,14 @@ pub(crate) enum Aspect {
     Unstamped,
 }
 
-impl Aspect {
+impl SubsetAspect {
     pub(crate) const MASK: u64 = 3;
 
     pub(crate) fn of(self, state: SubsetState) -> u64 {
         match self {
-            Aspect::Content | Aspect::Unstamped => state.stamp,
-            Aspect::HasAny => u64::from(state.len > 0),
-            Aspect::HasMany => u64::from(state.len > World::MANY),
+            SubsetAspect::Content | SubsetAspect::Unstamped => state.stamp,
+            SubsetAspect::HasAny => u64::from(state.len > 0),
+            SubsetAspect::HasMany => u64::from(state.len > World::MANY),
         }
     }
 }
@@ -54,7 +54,7 @@ thread_local! {
     static INPUTS: RefCell<Option<Vec<u64>>> = const { RefCell::new(None) };
 }
 
-pub(crate) fn record(aspect: Aspect, id: impl FnOnce() -> u64) {
+pub(crate) fn record(aspect: SubsetAspect, id: impl FnOnce() -> u64) {
     INPUTS.with_borrow_mut(|inputs| {
         let Some(inputs) = inputs else { return };
         if inputs.len() >= MAX_RECORDED {
@@ -65,10 +65,10 @@ pub(crate) fn record(aspect: Aspect, id: impl FnOnce() -> u64) {
 }
 
 /// Insights change so often that each kind has only one stamp.
-pub(crate) fn record_subset(kind: Kind, mesh: &str, subset: Subset<'_>) {
-    record(Aspect::Content, || {
+pub(crate) fn record_subset(kind: Kind, mesh: &str, subset: ResourceSubset<'_>) {
+    record(SubsetAspect::Content, || {
         if kind.descriptor().insight {
-            Subset::All.id(kind, "")
+            ResourceSubset::All.id(kind, "")
         } else {
             subset.id(kind, mesh)
         }
@@ -78,7 +78,7 @@ pub(crate) fn record_subset(kind: Kind, mesh: &str, subset: Subset<'_>) {
 /// Keeps the value that this thread derives from being cached, because it has an input without a
 /// stamp.
 pub fn record_unstamped() {
-    record(Aspect::Unstamped, || 0);
+    record(SubsetAspect::Unstamped, || 0);
 }
 
 /// Makes the inputs of one value inputs of the value that uses it.
@@ -98,7 +98,7 @@ fn compact(inputs: &mut Vec<u64>) {
     for group in all.chunk_by(|a, b| a >> GROUP_SHIFT == b >> GROUP_SHIFT) {
         if group.len() > MAX_INPUTS_PER_KIND {
             let ids = covering_ids(group[0] >> GROUP_SHIFT);
-            inputs.extend(ids.map(|id| id | Aspect::Content as u64));
+            inputs.extend(ids.map(|id| id | SubsetAspect::Content as u64));
         } else {
             inputs.extend(group);
         }
@@ -175,7 +175,7 @@ impl World {
     /// only this world and worlds that it builds from it, on this thread and past no other cache.
     pub fn derive<V: Clone + Send + 'static>(&self, key: &Key, make: impl FnOnce() -> V) -> V {
         let outer = OuterInputs(INPUTS.replace(Some(Vec::new())));
-        record_subset(key.kind, &key.mesh, Subset::Named(&key.name));
+        record_subset(key.kind, &key.mesh, ResourceSubset::Named(&key.name));
         let value = make();
         let mut inputs = INPUTS.take().unwrap_or_default();
         drop(outer);
@@ -210,10 +210,14 @@ impl World {
 
     /// A hash of what these inputs are in this world. It is `None` if one has no stamp.
     fn digest_of(&self, inputs: &[u64]) -> Option<u64> {
-        const STAMPED: [Aspect; 3] = [Aspect::Content, Aspect::HasAny, Aspect::HasMany];
+        const STAMPED: [SubsetAspect; 3] = [
+            SubsetAspect::Content,
+            SubsetAspect::HasAny,
+            SubsetAspect::HasMany,
+        ];
         inputs.iter().try_fold(0, |digest, input| {
-            let aspect = STAMPED.get((input & Aspect::MASK) as usize)?;
-            let state = self.subsets.state(input & !Aspect::MASK);
+            let aspect = STAMPED.get((input & SubsetAspect::MASK) as usize)?;
+            let state = self.subsets.state(input & !SubsetAspect::MASK);
             Some(mixed(digest ^ input ^ aspect.of(state)))
         })
     }

@@ -4,7 +4,7 @@
 //! Such a selector has a namespace and any labels, so each label and tag of a Dataplane in a
 //! namespace is indexed.
 
-use crate::{World, derived::record_subset, subsets::Subset};
+use crate::{World, derived::record_subset, subsets::ResourceSubset};
 use ikada_model::{Dataplane, Kind, Labels, Resource, kri::fnv1a64, labels::NAMESPACE};
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -83,7 +83,7 @@ impl World {
         mesh: &str,
         tag: NamespacedTag,
     ) -> impl Iterator<Item = &'a IndexKey> + use<'a> {
-        record_subset(Kind::Dataplane, mesh, Subset::All);
+        record_subset(Kind::Dataplane, mesh, ResourceSubset::All);
         let mesh: Arc<str> = mesh.into();
         let from: IndexKey = (mesh.clone(), tag, "".into());
         self.by_namespaced_tag

@@ -5,7 +5,7 @@
 
 use crate::{
     World,
-    derived::{Aspect, SharedState, record},
+    derived::{SharedState, SubsetAspect, record},
     selectors::{self, HASH_KEY, PolicyOutline, SelectorTerm},
 };
 use ikada_model::{Kind, Resource, Tags, TargetRef, TargetRefKind, labels};
@@ -18,7 +18,7 @@ use std::{
     },
 };
 
-/// The length of [`Subset::FirstDataplanes`].
+/// The length of [`ResourceSubset::FirstDataplanes`].
 const FIRST_DATAPLANES: usize = 16;
 
 static NEXT_STAMP: AtomicU64 = AtomicU64::new(1);
@@ -41,7 +41,7 @@ pub enum ResourceTrait {
 
 /// Some of the resources of one kind in one mesh.
 #[derive(Clone, Copy, Hash)]
-pub(crate) enum Subset<'a> {
+pub(crate) enum ResourceSubset<'a> {
     /// Under the empty mesh, those of all meshes.
     All,
     /// Most searches for a proxy that a mesh-wide policy selects end among these.
@@ -59,15 +59,15 @@ pub(crate) enum Subset<'a> {
     Configuring(SelectorTerm),
 }
 
-impl Subset<'_> {
+impl ResourceSubset<'_> {
     /// Its highest byte is the [`group_of`] its kind, and its lowest bits are free for an aspect.
     pub(crate) fn id(self, kind: Kind, mesh: &str) -> u64 {
         let group = match self {
-            Subset::Configuring(_) => POLICIES_GROUP,
+            ResourceSubset::Configuring(_) => POLICIES_GROUP,
             _ => group_of(kind),
         };
         let hash = HASH_KEY.hash_one((mesh, self)) >> u8::BITS;
-        (group << GROUP_SHIFT) | (hash & !Aspect::MASK)
+        (group << GROUP_SHIFT) | (hash & !SubsetAspect::MASK)
     }
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn covering_ids(group: u64) -> impl Iterator<Item = u64> {
     };
     Kind::all()
         .filter(is_covering)
-        .map(|kind| Subset::All.id(kind, ""))
+        .map(|kind| ResourceSubset::All.id(kind, ""))
 }
 
 #[derive(Clone, Copy, Default)]
@@ -134,41 +134,43 @@ fn is_indexed_by_labels(kind: Kind) -> bool {
 /// The ids of the subsets that a resource is in, in order, and whether each can be listed.
 fn subsets_of(resource: &Resource) -> Vec<(u64, bool)> {
     let kind = resource.kind();
-    let mut all = vec![(Subset::All.id(kind, ""), false)];
+    let mut all = vec![(ResourceSubset::All.id(kind, ""), false)];
     if kind.descriptor().insight {
         return all;
     }
 
-    let mut add = |subset: Subset<'_>| {
+    let mut add = |subset: ResourceSubset<'_>| {
         let (kind, is_listed) = match subset {
-            Subset::Configuring(_) => (Kind::Mesh, false),
-            Subset::WithTerm(_) | Subset::Selecting(_) | Subset::SelectingFor(..) => (kind, true),
+            ResourceSubset::Configuring(_) => (Kind::Mesh, false),
+            ResourceSubset::WithTerm(_)
+            | ResourceSubset::Selecting(_)
+            | ResourceSubset::SelectingFor(..) => (kind, true),
             _ => (kind, false),
         };
         all.push((subset.id(kind, resource.mesh()), is_listed));
     };
-    add(Subset::All);
-    add(Subset::Named(resource.name()));
-    add(Subset::Named(resource.display_name()));
+    add(ResourceSubset::All);
+    add(ResourceSubset::Named(resource.name()));
+    add(ResourceSubset::Named(resource.display_name()));
     if resource.label(labels::KDS_SYNC) == Some("disabled") {
-        add(Subset::WithTrait(ResourceTrait::KeptLocal));
+        add(ResourceSubset::WithTrait(ResourceTrait::KeptLocal));
     }
     if resource.label(labels::ORIGIN) != Some("zone") {
-        add(Subset::WithTrait(ResourceTrait::NotOfZone));
+        add(ResourceSubset::WithTrait(ResourceTrait::NotOfZone));
     }
 
     if is_indexed_by_labels(kind) {
         for term in selectors::indexed_terms(resource) {
-            add(Subset::WithTerm(term));
+            add(ResourceSubset::WithTerm(term));
         }
     }
     if kind.is_target_ref_policy() {
         add_subsets_of_policy(resource, &mut add);
     }
     for term in selectors::other_selectors(resource) {
-        add(Subset::Selecting(term));
+        add(ResourceSubset::Selecting(term));
         if kind == Kind::TrafficPermission {
-            add(Subset::Configuring(term));
+            add(ResourceSubset::Configuring(term));
         }
     }
 
@@ -177,18 +179,18 @@ fn subsets_of(resource: &Resource) -> Vec<(u64, bool)> {
     all
 }
 
-fn add_subsets_of_policy(policy: &Resource, add: &mut impl FnMut(Subset<'_>)) {
+fn add_subsets_of_policy(policy: &Resource, add: &mut impl FnMut(ResourceSubset<'_>)) {
     let kind = policy.kind();
     let outline = PolicyOutline::of(policy);
     let term = SelectorTerm::of_target(policy, &outline.target_ref);
-    add(Subset::Selecting(term));
+    add(ResourceSubset::Selecting(term));
 
     let destinations = outline.destinations();
     for name in destinations.iter().flatten() {
-        add(Subset::SelectingFor(term, Some(*name)));
+        add(ResourceSubset::SelectingFor(term, Some(*name)));
     }
     if destinations.is_none() && has_destinations(kind) {
-        add(Subset::SelectingFor(term, None));
+        add(ResourceSubset::SelectingFor(term, None));
     }
 
     let configures_sidecar = match kind {
@@ -197,14 +199,14 @@ fn add_subsets_of_policy(policy: &Resource, add: &mut impl FnMut(Subset<'_>)) {
         _ => destinations.is_none(),
     };
     if configures_sidecar {
-        add(Subset::Configuring(term));
+        add(ResourceSubset::Configuring(term));
     }
 
     if kind == Kind::MeshTrafficPermission && !outline.from.is_empty() {
-        add(Subset::WithTrait(ResourceTrait::PermitsByFrom));
+        add(ResourceSubset::WithTrait(ResourceTrait::PermitsByFrom));
     }
     if kind == Kind::MeshTrafficPermission && !outline.rules.is_empty() {
-        add(Subset::WithTrait(ResourceTrait::PermitsByRules));
+        add(ResourceSubset::WithTrait(ResourceTrait::PermitsByRules));
     }
 }
 
@@ -247,7 +249,7 @@ impl World {
         if key.kind == Kind::Dataplane {
             let last = self.range(key.kind, &key.mesh).nth(FIRST_DATAPLANES - 1);
             let is_among_first = last.is_none_or(|last| *key <= last.key);
-            let id = Subset::FirstDataplanes.id(key.kind, &key.mesh);
+            let id = ResourceSubset::FirstDataplanes.id(key.kind, &key.mesh);
             let growth = isize::from(after.is_some()) - isize::from(before.is_some());
             let stamp = if is_among_first { stamp } else { None };
             Arc::make_mut(&mut self.subsets).update(id, growth, stamp);
@@ -276,13 +278,13 @@ impl World {
         }
     }
 
-    fn read(&self, id: u64, aspect: Aspect) -> u64 {
+    fn read(&self, id: u64, aspect: SubsetAspect) -> u64 {
         record(aspect, || id);
         aspect.of(self.subsets.state(id))
     }
 
     fn members(&self, id: u64) -> impl Iterator<Item = &Arc<Resource>> {
-        record(Aspect::Content, || id);
+        record(SubsetAspect::Content, || id);
         let rest = self.subsets.members.range((id, None)..);
         rest.take_while(move |(key, _)| key.0 == id)
             .map(|(_, resource)| resource)
@@ -293,36 +295,39 @@ impl World {
         if kind.descriptor().insight && !mesh.is_empty() {
             return self.list_in(kind, mesh).next().is_some();
         }
-        self.read(Subset::All.id(kind, mesh), Aspect::HasAny) > 0
+        self.read(ResourceSubset::All.id(kind, mesh), SubsetAspect::HasAny) > 0
     }
 
     /// Whether a mesh has more than [`World::MANY`] resources of a kind that is no insight.
     pub fn has_many(&self, kind: Kind, mesh: &str) -> bool {
-        self.read(Subset::All.id(kind, mesh), Aspect::HasMany) > 0
+        self.read(ResourceSubset::All.id(kind, mesh), SubsetAspect::HasMany) > 0
     }
 
     pub fn has_any_with(&self, kind: Kind, mesh: &str, wanted: ResourceTrait) -> bool {
-        self.read(Subset::WithTrait(wanted).id(kind, mesh), Aspect::HasAny) > 0
+        self.read(
+            ResourceSubset::WithTrait(wanted).id(kind, mesh),
+            SubsetAspect::HasAny,
+        ) > 0
     }
 
     /// A number that changes whenever a resource of this kind does in a mesh. The empty mesh stands
     /// for all.
     pub fn stamp(&self, kind: Kind, mesh: &str) -> u64 {
         let mesh = if kind.descriptor().insight { "" } else { mesh };
-        self.read(Subset::All.id(kind, mesh), Aspect::Content)
+        self.read(ResourceSubset::All.id(kind, mesh), SubsetAspect::Content)
     }
 
     /// The same for the targetRef policies and TrafficPermissions that select by a term, without
     /// those that edit only outbounds on a sidecar. It is 0 if there are none.
     pub fn stamp_of_policies(&self, mesh: &str, term: SelectorTerm) -> u64 {
-        let id = Subset::Configuring(term).id(Kind::Mesh, mesh);
-        self.read(id, Aspect::Content)
+        let id = ResourceSubset::Configuring(term).id(Kind::Mesh, mesh);
+        self.read(id, SubsetAspect::Content)
     }
 
     /// The targetRef policies, TrafficPermissions or MeshMultiZoneServices whose selector has this
     /// term.
     pub fn selecting(&self, kind: Kind, mesh: &str, term: SelectorTerm) -> ResourceIter<'_> {
-        Box::new(self.members(Subset::Selecting(term).id(kind, mesh)))
+        Box::new(self.members(ResourceSubset::Selecting(term).id(kind, mesh)))
     }
 
     /// The same without the policies that are only about destinations with other names.
@@ -340,7 +345,11 @@ impl World {
             .iter()
             .map(|name| Some(selectors::without_namespace(name)))
             .chain([None]);
-        sorted(names.flat_map(|name| self.members(Subset::SelectingFor(term, name).id(kind, mesh))))
+        sorted(
+            names.flat_map(|name| {
+                self.members(ResourceSubset::SelectingFor(term, name).id(kind, mesh))
+            }),
+        )
     }
 
     /// At least the resources that have all these labels, or as Dataplanes these tags.
@@ -354,7 +363,7 @@ impl World {
     pub fn candidates_of_target(&self, policy: &Resource, target: &TargetRef) -> ResourceIter<'_> {
         let kind = Kind::Dataplane;
         let mesh = policy.mesh();
-        let gateways = Subset::WithTerm(SelectorTerm::BUILTIN_GATEWAY).id(kind, mesh);
+        let gateways = ResourceSubset::WithTerm(SelectorTerm::BUILTIN_GATEWAY).id(kind, mesh);
         let indexed = self.with_rarest(kind, mesh, selectors::required_pairs(policy, target));
 
         match (target.kind, indexed) {
@@ -378,7 +387,7 @@ impl World {
 
         let mut ids = Vec::new();
         for (key, value) in pairs {
-            let id = Subset::WithTerm(SelectorTerm::new(key, value)).id(kind, mesh);
+            let id = ResourceSubset::WithTerm(SelectorTerm::new(key, value)).id(kind, mesh);
             if key == labels::DISPLAY_NAME {
                 let named = self.with_display_name(kind, mesh, value);
                 return Some(sorted(named.chain(self.members(id))));
@@ -399,14 +408,16 @@ impl World {
             return Box::new(self.list_in(kind, mesh));
         }
 
-        record(Aspect::Content, || Subset::FirstDataplanes.id(kind, mesh));
-        let all = Subset::All.id(kind, mesh);
+        record(SubsetAspect::Content, || {
+            ResourceSubset::FirstDataplanes.id(kind, mesh)
+        });
+        let all = ResourceSubset::All.id(kind, mesh);
         Box::new(
             self.range(kind, mesh)
                 .enumerate()
                 .map(move |(at, resource)| {
                     if at + 1 == FIRST_DATAPLANES {
-                        record(Aspect::Content, || all);
+                        record(SubsetAspect::Content, || all);
                     }
                     resource
                 }),

@@ -9,7 +9,7 @@ use crate::{
     selectors::SelectorTerm,
     size::StoreSize,
     stripes::Stripes,
-    subsets::{Subset, SubsetIndex},
+    subsets::{ResourceSubset, SubsetIndex},
     versions::Versions,
 };
 use ikada_model::{
@@ -98,7 +98,7 @@ impl World {
     }
     /// By key.
     pub fn get(&self, key: &Key) -> Option<&Arc<Resource>> {
-        record_subset(key.kind, &key.mesh, Subset::Named(&key.name));
+        record_subset(key.kind, &key.mesh, ResourceSubset::Named(&key.name));
         self.map(key.kind).get(key)
     }
     /// By kind, mesh ("" for global kinds) and name.
@@ -128,7 +128,7 @@ impl World {
     }
     /// All resources of a kind, ordered by mesh, then name.
     pub fn list(&self, kind: Kind) -> impl Iterator<Item = &Arc<Resource>> {
-        record_subset(kind, "", Subset::All);
+        record_subset(kind, "", ResourceSubset::All);
         let from = Key {
             kind,
             mesh: "".into(),
@@ -146,7 +146,7 @@ impl World {
         kind: Kind,
         mesh: &str,
     ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
-        record_subset(kind, mesh, Subset::All);
+        record_subset(kind, mesh, ResourceSubset::All);
         self.range(kind, mesh)
     }
     /// [`World::list_in`] for a caller that records what it reads.
@@ -195,7 +195,7 @@ impl World {
         offset: usize,
         size: usize,
     ) -> (usize, Vec<&Arc<Resource>>) {
-        record_subset(kind, mesh.unwrap_or_default(), Subset::All);
+        record_subset(kind, mesh.unwrap_or_default(), ResourceSubset::All);
         let least = Key {
             kind,
             mesh: mesh.unwrap_or_default().into(),
@@ -276,7 +276,7 @@ impl World {
         value: &str,
     ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
         let term = SelectorTerm::new(key, value);
-        record_subset(Kind::Dataplane, mesh, Subset::WithTerm(term));
+        record_subset(Kind::Dataplane, mesh, ResourceSubset::WithTerm(term));
 
         let m: Arc<str> = mesh.into();
         let s: Arc<str> = value.into();
@@ -294,7 +294,7 @@ impl World {
     }
     /// Distinct `kuma.io/service` values of a mesh, in order. Costs as much as there are services.
     pub fn services<'a>(&'a self, mesh: &str) -> impl Iterator<Item = &'a Arc<str>> + use<'a> {
-        record_subset(Kind::Dataplane, mesh, Subset::All);
+        record_subset(Kind::Dataplane, mesh, ResourceSubset::All);
         let mesh: Arc<str> = mesh.into();
         let next = move |from: String| {
             let first = self
@@ -313,21 +313,20 @@ impl World {
     /// it.
     pub fn status_of(&self, r: &Resource) -> Value {
         record_unstamped();
-        let stored = r.status.value();
+        let stored = r.status.parsed();
         let Some(over) = self
             .status
             .get(&r.key)
             .filter(|_| !r.kind().descriptor().insight)
         else {
-            return stored.clone();
+            return stored;
         };
-        match (stored, over.status.value()) {
-            (Value::Object(a), Value::Object(b)) => {
-                let mut all = a.clone();
-                all.extend(b.iter().map(|(k, v)| (k.clone(), v.clone())));
+        match (stored, over.status.parsed()) {
+            (Value::Object(mut all), Value::Object(overlay)) => {
+                all.extend(overlay);
                 Value::Object(all)
             }
-            (_, b) => b.clone(),
+            (_, overlay) => overlay,
         }
     }
     /// Fast-changing part of the status alone.

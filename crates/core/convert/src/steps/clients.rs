@@ -266,10 +266,11 @@ impl Clients {
     pub(super) fn narrow_prefixes(&self, planner: &mut Planner<'_>) {
         let permissions = planner.list(Kind::MeshTrafficPermission);
         let specs = permissions.iter().filter_map(|it| it.view::<PolicySpec>());
-        if specs
-            .flat_map(|spec| &spec.rules)
-            .all(|rule| rule.default["deny"].is_null())
-        {
+        if specs.flat_map(|spec| &spec.rules).all(|rule| {
+            rule.default
+                .tree_if_mentions("deny")
+                .is_none_or(|conf| conf["deny"].is_null())
+        }) {
             return;
         }
         let any_id = format!("spiffe://{}/", self.mesh);

@@ -71,7 +71,7 @@ fn of_inbounds(matched: &TypedMatch) -> Vec<(u32, Option<&Match>, Arc<Value>)> {
     for (inbound, rules) in &matched.inbound {
         all.extend(InboundRule::all_traffic(rules).map(|conf| (inbound.port, None, conf)));
         for rule in rules.iter().filter(|rule| rule.r#match.is_some()) {
-            all.push((inbound.port, rule.r#match.as_ref(), rule.conf.clone()));
+            all.push((inbound.port, rule.r#match.as_ref(), rule.conf.tree()));
         }
     }
     all

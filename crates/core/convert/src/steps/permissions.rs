@@ -354,7 +354,8 @@ fn check_denials(planner: &mut Planner<'_>) {
         let lists = [Action::Allow, Action::AllowWithShadowDeny].map(Action::list);
         spec.rules
             .iter()
-            .any(|rule| lists.iter().any(|list| rule.default[*list].is_array()))
+            .map(|rule| rule.default.tree())
+            .any(|conf| lists.iter().any(|list| conf[*list].is_array()))
     };
     let allowing = Vec::from_iter(enforced(&world).filter(|(_, spec)| allows(spec)));
     let mut is_label_missing = BTreeMap::new();

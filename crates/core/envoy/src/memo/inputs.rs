@@ -152,7 +152,7 @@ impl Input {
 fn has_only_counts(change: &Change) -> bool {
     let is_counts = |r: &Arc<Resource>| {
         r.status
-            .value()
+            .parsed()
             .as_object()
             .is_some_and(|fields| fields.keys().all(|name| name == "dataplaneProxies"))
     };

@@ -106,7 +106,8 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
             .iter()
             .filter_map(|r| {
                 let m = r.r#match.as_ref()?;
-                Some((m.spiffe_id.as_ref()?, m, r)).filter(|_| (self.speaks)(&conf::read(&r.conf)))
+                Some((m.spiffe_id.as_ref()?, m, r))
+                    .filter(|_| (self.speaks)(&conf::read(&r.conf.tree())))
             })
             .collect();
         // By specificity as all inbound rules; where that is equal, the longer prefix is the more
@@ -131,7 +132,7 @@ impl<C: DeserializeOwned + Default> ByClient<C> {
                 .iter()
                 .rev()
                 .filter(|(_, other, _)| subsumes(other, m))
-                .map(|(_, _, rule)| rule.conf.clone());
+                .map(|(_, _, rule)| rule.conf.tree());
             let confs: Vec<Arc<Value>> = common.cloned().into_iter().chain(of_clients).collect();
             out.push(Effective {
                 id,
@@ -311,7 +312,7 @@ mod tests {
                 spiffe_id: Some(value(id.0, id.1)),
                 sni: sni.map(|s| value(MatchType::Exact, s)),
             }),
-            conf: Arc::new(json!({ "http": conf })),
+            conf: json!({ "http": conf }).into(),
             origin: RuleOrigin { policy, index: 0 },
         }
     }

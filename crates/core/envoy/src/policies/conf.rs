@@ -76,7 +76,7 @@ impl<C: Send + Sync + 'static> Remembered for AllTraffic<C> {
         let merged = self.rules.0.iter().filter(|rule| rule.r#match.is_none());
         size_of::<C>()
             + merged
-                .map(|rule| weight::of_hashed(&rule.conf))
+                .map(|rule| weight::of_hashed(&rule.conf.tree()))
                 .sum::<usize>()
     }
 }

@@ -172,7 +172,7 @@ fn of_rules<'r>(mesh: &str, rules: impl Iterator<Item = &'r InboundRule>) -> Vec
             continue;
         };
         let name = Kri::of(&rule.origin.policy).to_string();
-        out.extend(faults(&rule.conf).iter().map(|fault| {
+        out.extend(faults(&rule.conf.tree()).iter().map(|fault| {
             let extension = TypedExtensionConfig {
                 name: FILTER.to_owned(),
                 typed_config: Some(pack(fault)),

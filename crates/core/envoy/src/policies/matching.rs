@@ -298,7 +298,7 @@ impl Remembered for InboundRulesKey {
     type Value = Built<Vec<InboundRule>>;
     const NAME: &'static str = "inbound_rules";
     fn weight(&self, built: &Self::Value) -> usize {
-        let confs = built.rules.iter().map(|rule| weight::of_conf(&rule.conf));
+        let confs = built.rules.iter().map(|rule| rule.conf.weight());
         confs.sum::<usize>() + weight::of_slice(&built.rules) + weight::of_hashed(&built.warnings)
     }
 }

@@ -110,13 +110,13 @@ fn collectors(proxy: &ProxyView<'_>, logs: &TypedMatch) -> BTreeMap<String, (Str
         let inbound = spec
             .from
             .iter()
-            .map(|item| &item.conf)
-            .chain(spec.rules.iter().map(|rule| &rule.default));
+            .map(|item| item.conf.clone())
+            .chain(spec.rules.iter().map(|rule| rule.default.tree()));
         for conf in inbound
             .filter(|_| has_inbounds)
-            .chain(spec.to.iter().map(|item| &item.conf))
+            .chain(spec.to.iter().map(|item| item.conf.clone()))
         {
-            let conf: mesh_access_log::Conf = super::conf::read(conf);
+            let conf: mesh_access_log::Conf = super::conf::read(&conf);
             for given in conf
                 .backends
                 .iter()

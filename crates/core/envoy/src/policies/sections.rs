@@ -222,7 +222,7 @@ fn inbound_sections(kind: Kind, rules: &[InboundRule]) -> Vec<Section> {
     let mut groups: Vec<(Option<&Match>, Vec<Layer>)> = Vec::new();
     for rule in rules {
         budget::steps(1 + if is_merged { groups.len() / 8 } else { 0 });
-        let layer = Layer::of(&rule.origin.policy, rule.conf.clone());
+        let layer = Layer::of(&rule.origin.policy, rule.conf.tree());
         let group = if is_merged {
             groups
                 .iter()

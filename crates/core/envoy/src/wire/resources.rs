@@ -668,7 +668,7 @@ pub(crate) fn of_bytes(type_url: &'static str, name: &str, bytes: Vec<u8>) -> Ge
         name: name.into(),
         type_url,
         version: version(&bytes),
-        bytes: bytes.into(),
+        bytes: bytes.into_boxed_slice().into(),
     }
 }
 

@@ -135,7 +135,7 @@ impl Explainer {
         if groups.is_empty() {
             return Err(AllowError::NoServers);
         }
-        let has_rules = |permission: &Resource| !permission.spec.value()["rules"][0].is_null();
+        let has_rules = |permission: &Resource| !permission.spec.parsed()["rules"][0].is_null();
         let in_force = || {
             subject
                 .world

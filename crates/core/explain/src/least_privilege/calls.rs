@@ -99,7 +99,7 @@ fn selected(
         .keys()
         .filter_map(|key| subject.world.get(key))
         .any(|permission| {
-            let target = &permission.spec.value()["targetRef"];
+            let target = &permission.spec.parsed()["targetRef"];
             target["kind"] == "Dataplane"
                 && (target["name"].is_string() || target["labels"][DISPLAY_NAME].is_string())
         });
@@ -268,7 +268,7 @@ impl Calls {
             subject
                 .world
                 .find(Kind::MeshTrafficPermission, &id.mesh, &id.name)
-                .is_some_and(|policy| allows_some_by_from(policy.spec.value()))
+                .is_some_and(|policy| allows_some_by_from(&policy.spec.parsed()))
         };
         calls.displaced = by_from
             .flat_map(|(_, policies)| policies)

@@ -119,7 +119,7 @@ pub(super) fn of_tls(
     policy: &Resource,
     port: &Port<'_>,
 ) -> Outcome {
-    let is_strict = confs(policy).any(|conf| read::<Conf>(conf).mode == Some(Mode::Strict));
+    let is_strict = confs(policy).any(|conf| read::<Conf>(&conf).mode == Some(Mode::Strict));
     match port.why_open() {
         None => Outcome::Holds,
         Some(Flaw::AcceptsPlainText) if !is_strict => Outcome::Holds,

@@ -364,7 +364,7 @@ impl Inspection<'_, '_> {
             .applied
             .iter()
             .filter(|it| it.policy.kind() == policy.kind());
-        let all: Vec<_> = of_kind.flat_map(|it| confs(it.policy)).cloned().collect();
+        let all: Vec<_> = of_kind.flat_map(|it| confs(it.policy)).collect();
         if passes_all(&merge(&all)) {
             Outcome::Exempt(Flaw::Overridden)
         } else {
@@ -382,8 +382,6 @@ pub(super) fn for_all_traffic(policy: &Resource, port: &Port<'_>) -> Vec<Arc<Val
         return spec.to.iter().map(|item| item.conf.clone()).collect();
     }
     let rules = spec.rules.iter().filter(|rule| rule.matches.is_empty());
-    let from = spec.from.iter().map(|item| &item.conf);
-    from.chain(rules.map(|rule| &rule.default))
-        .cloned()
-        .collect()
+    let from = spec.from.iter().map(|item| item.conf.clone());
+    from.chain(rules.map(|rule| rule.default.tree())).collect()
 }

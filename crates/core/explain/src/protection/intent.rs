@@ -105,17 +105,21 @@ pub(super) fn read<C: DeserializeOwned + Default>(conf: &Value) -> C {
 }
 
 /// All confs of a targetRef policy.
-pub(super) fn confs(policy: &Resource) -> impl Iterator<Item = &Arc<Value>> {
+pub(super) fn confs(policy: &Resource) -> impl Iterator<Item = Arc<Value>> {
     policy.view::<PolicySpec>().into_iter().flat_map(|spec| {
-        let items = spec.to.iter().chain(&spec.from).map(|item| &item.conf);
-        let rules = spec.rules.iter().map(|rule| &rule.default);
-        items.chain(rules).chain(&spec.default)
+        let items = spec
+            .to
+            .iter()
+            .chain(&spec.from)
+            .map(|item| item.conf.clone());
+        let rules = spec.rules.iter().map(|rule| rule.default.tree());
+        items.chain(rules).chain(spec.default.clone())
     })
 }
 
 /// Whether a resource is meant to stop something. One that only allows, exempts or observes is not.
 pub(super) fn restricts(resource: &Resource) -> bool {
-    let any = |test: fn(&Value) -> bool| confs(resource).any(|conf| test(conf));
+    let any = |test: fn(&Value) -> bool| confs(resource).any(|conf| test(&conf));
     match means(resource.kind()) {
         None => false,
         Some(_) if resource.kind().is_target_ref_policy() && is_shadow(resource) => false,
@@ -131,7 +135,7 @@ pub(super) fn restricts(resource: &Resource) -> bool {
         Some(Means::LocalLimit) => resource.kind() == Kind::RateLimit || any(limits_locally),
         // A policy for the whole mesh may only name the service for the others.
         Some(Means::GlobalLimit) => confs(resource).any(|conf| {
-            let conf: mesh_global_rate_limit::Conf = read(conf);
+            let conf: mesh_global_rate_limit::Conf = read(&conf);
             !is_switched_off(&conf) && (conf.http.is_some() || !is_wide(resource))
         }),
         Some(Means::Passthrough) => any(|conf| !passes_all(conf)),
@@ -190,8 +194,12 @@ pub(super) fn allows_everyone(policy: &Resource) -> bool {
         id.kind == MatchType::Prefix && !name.contains('/')
     };
     let mut from = spec.from.iter().filter(|item| !denies(&item.conf));
-    let mut rules = spec.rules.iter().flat_map(|rule| {
-        let conf: RuleConf = read(&rule.default);
+    let with_prefixes = spec
+        .rules
+        .iter()
+        .filter_map(|rule| rule.default.tree_if_mentions("Prefix"));
+    let mut rules = with_prefixes.flat_map(|conf| {
+        let conf: RuleConf = read(&conf);
         conf.allow
             .into_iter()
             .chain(conf.allow_with_shadow_deny)
@@ -270,7 +278,7 @@ pub(super) fn targets(policy: &Resource) -> Vec<Target> {
     };
     if policy.kind() == Kind::MeshRateLimit {
         let rules = spec.rules.iter().enumerate();
-        for (i, rule) in rules.filter(|(_, rule)| limits_locally(&rule.default)) {
+        for (i, rule) in rules.filter(|(_, rule)| limits_locally(&rule.default.tree())) {
             all.extend(rule.matches.iter().enumerate().filter_map(|(j, item)| {
                 let who = Who::of_id(item.spiffe_id.as_ref()?);
                 Some(target(format!("spec.rules[{i}].matches[{j}]"), who))
@@ -292,8 +300,12 @@ pub(super) fn targets(policy: &Resource) -> Vec<Target> {
         }
     }
     for (i, rule) in spec.rules.iter().enumerate() {
+        let Some(conf) = rule.default.tree_if_mentions("deny") else {
+            continue;
+        };
+
         // Each item is read alone, because one that cannot be read denies everyone.
-        for (j, item) in rule.default["deny"].items().iter().enumerate() {
+        for (j, item) in conf["deny"].items().iter().enumerate() {
             let item: RequestMatch = read(item);
             let id = item.client.spiffe_id.as_ref();
             let who = id.map_or(Who::Named(Vec::new()), Who::of_id);

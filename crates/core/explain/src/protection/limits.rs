@@ -27,7 +27,7 @@ pub(super) fn has_odd_value(policy: &Resource) -> bool {
     let is_odd = |value: &str| value.trim_ascii() != value || value.contains(['\r', '\n', '\0']);
     policy.kind() == Kind::MeshGlobalRateLimit
         && confs(policy).any(|conf| {
-            header_values(&read(conf))
+            header_values(&read(&conf))
                 .iter()
                 .any(|(_, value)| is_odd(value))
         })
@@ -148,7 +148,7 @@ fn rate_of_clients(policy: &Resource) -> Option<Rate> {
     let rules = policy.view::<PolicySpec>()?.rules.iter();
     rules
         .filter(|rule| !rule.matches.is_empty())
-        .filter_map(|rule| Limit::of_requests(&rule.default)?.rate)
+        .filter_map(|rule| Limit::of_requests(&rule.default.tree())?.rate)
         .reduce(|a, b| if is_looser(&a, &b) { b } else { a })
 }
 

@@ -206,10 +206,10 @@ fn other_policy_sets(check: &Check<'_>, test: impl Fn(&Value) -> bool) -> bool {
         spec.to
             .iter()
             .chain(&spec.from)
-            .map(|item| &item.conf)
-            .chain(spec.rules.iter().map(|rule| &rule.default))
+            .map(|item| item.conf.clone())
+            .chain(spec.rules.iter().map(|rule| rule.default.tree()))
     });
-    check.bounded(confs).any(|conf| test(conf))
+    check.bounded(confs).any(|conf| test(&conf))
 }
 
 fn failover(check: &Check<'_>, path: &str, rule: &Value) {

@@ -17,7 +17,6 @@ use ikada_model::{
     policy::target_ref::ProxyType,
 };
 use serde::Deserialize;
-use serde_json::Value;
 use std::sync::Arc;
 
 /// Parts of a `rules` or `from` item that apply only to HTTP inbounds.
@@ -69,16 +68,14 @@ pub(super) fn check(check: &Check<'_>, spec: &PolicySpec) {
 /// A proxy may declare transparent proxying when it connects, so one that has never connected
 /// counts.
 pub(super) fn may_be_transparent(check: &Check<'_>, proxy: &Proxy<'_>) -> bool {
-    let features = check
-        .find(Kind::DataplaneInsight, proxy.resource.name())
-        .and_then(|insight| field(insight.spec.value(), "metadata.features"));
-    let declares_it = |features: &Vec<Value>| {
-        features
-            .iter()
-            .any(|feature| feature == "feature-transparent-proxy-in-dataplane-metadata")
+    let may_declare_it = |insight: &str| {
+        insight.contains("\"feature-transparent-proxy-in-dataplane-metadata\"")
+            || !insight.contains("\"features\":[")
     };
+    let insight = check.find(Kind::DataplaneInsight, proxy.resource.name());
+
     proxy.dataplane.networking.transparent_proxying.is_some()
-        || features.and_then(Value::as_array).is_none_or(declares_it)
+        || insight.is_none_or(|insight| may_declare_it(insight.spec.text()))
 }
 
 /// A ZoneEgress applies some kinds by the tags of the ExternalService that is called.
@@ -165,8 +162,10 @@ fn why_none_is_selected(check: &Check<'_>, spec: &PolicySpec) -> String {
                 },
                 ..PolicySpec::default()
             };
-            let has_no_ports =
-                |r: &Arc<Resource>| field(r.spec.value(), "networking.inbound").is_none();
+            let has_no_ports = |r: &Arc<Resource>| {
+                r.view::<ikada_model::Dataplane>()
+                    .is_none_or(|it| it.networking.inbound.is_empty())
+            };
             if selected(check, &whole, |_, _| true) {
                 format!(
                     "no selected Dataplane has an inbound named {:?}",

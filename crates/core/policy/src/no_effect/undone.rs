@@ -370,7 +370,7 @@ impl<'a> Search<'_, 'a> {
         let of_rules = spec
             .rules
             .iter()
-            .position(|rule| *rule.default == *conf)
+            .position(|rule| *rule.default.tree() == *conf)
             .map(|i| ("rules", i));
         if let Some((list, i)) = of_items.into_iter().chain([of_rules]).flatten().next() {
             self.check.tell(
@@ -440,8 +440,8 @@ impl<'a> Search<'_, 'a> {
             .spec
             .from
             .iter()
-            .map(|item| &item.conf)
-            .chain(self.spec.rules.iter().map(|rule| &rule.default));
+            .map(|item| item.conf.clone())
+            .chain(self.spec.rules.iter().map(|rule| rule.default.tree()));
         let longest = of_listeners
             .filter_map(|conf| limit(conf.pointer(STREAM_IDLE)?))
             .fold(longest, Duration::max);
@@ -570,6 +570,6 @@ fn incoming(rules: &[crate::InboundRule]) -> Vec<Layer> {
     rules
         .iter()
         .filter(|rule| rule.r#match.is_none())
-        .map(|rule| Layer::of(&rule.origin.policy, rule.conf.clone()))
+        .map(|rule| Layer::of(&rule.origin.policy, rule.conf.tree()))
         .collect()
 }

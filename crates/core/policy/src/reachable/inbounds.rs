@@ -279,8 +279,7 @@ impl InboundPolicies {
                     .iter()
                     .rev()
                     .filter(|rule| rule.r#match.is_none())
-                    .find_map(|rule| rule.conf.get("mode"))
-                    .map(|mode| mode == "Strict")
+                    .find_map(|rule| rule.conf.tree().get("mode").map(|mode| mode == "Strict"))
             });
             // Inbounds with one address and port share a listener, which has the tags of the last.
             let last = networking

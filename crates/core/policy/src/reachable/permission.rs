@@ -77,7 +77,8 @@ impl Permission {
             }
         }
         for rule in spec.into_iter().flat_map(|spec| &spec.rules) {
-            let list = |field: &'static str| rule.default[field].items().iter();
+            let conf = rule.default.tree();
+            let list = |field: &'static str| conf[field].items().iter();
             let allowed = list("allow")
                 .chain(list("allowWithShadowDeny"))
                 .map(|item| by_id(item).unwrap_or(Clients::Named(Vec::new())));

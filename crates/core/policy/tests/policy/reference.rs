@@ -184,7 +184,7 @@ fn inbound_rules_are_ordered_by_how_specific_they_are() {
     let rules = &matched.of(Kind::MeshTimeout).inbound[&key];
     let order: Vec<_> = rules
         .iter()
-        .map(|r| r.conf.get("n").and_then(Value::as_i64).unwrap_or(5))
+        .map(|r| r.conf.tree().get("n").and_then(Value::as_i64).unwrap_or(5))
         .collect();
     assert_eq!(order, [3, 4, 1, 4, 2, 5]);
     assert_eq!(

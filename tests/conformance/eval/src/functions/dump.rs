@@ -93,7 +93,7 @@ pub fn inbound_rules(rules: &[InboundRule]) -> Value {
         .map(|r| {
             json!({
                 "match": r.r#match,
-                "conf": *r.conf,
+                "conf": *r.conf.tree(),
                 "origin": rule_origin(&r.origin, MetaForm::Rest),
             })
         })

@@ -88,7 +88,7 @@ pub(super) fn own(proxy: &ProxyView<'_>, set: &mut ResourceSet, rules: &TypedMat
             let entries: Vec<AccessLog> = rules
                 .iter()
                 .flat_map(|rule| {
-                    entries(&conf::read(&rule.conf), &traffic, || {
+                    entries(&conf::read(&rule.conf.tree()), &traffic, || {
                         rule.r#match.as_ref().and_then(of_client)
                     })
                 })
@@ -147,7 +147,7 @@ pub(super) fn zone_listener(
     let all: Vec<_> = rules
         .iter()
         .flat_map(|rule| {
-            entries(&conf::read(&rule.conf), &traffic, || {
+            entries(&conf::read(&rule.conf.tree()), &traffic, || {
                 rule.r#match.as_ref().and_then(of_client)
             })
         })
@@ -416,7 +416,7 @@ pub(super) fn gateway(item: &mut ListenerItem, port: &Listening<'_>) {
         .map(|conf| entries(&conf::read(conf), &forwarded, || None))
         .unwrap_or_default();
     for rule in port.inbound().into_iter().flat_map(|rules| rules.iter()) {
-        all.extend(entries(&conf::read(&rule.conf), &incoming, || {
+        all.extend(entries(&conf::read(&rule.conf.tree()), &incoming, || {
             rule.r#match.as_ref().and_then(of_client)
         }));
     }

@@ -64,11 +64,14 @@ pub(super) fn by_matches(
     is_http: bool,
     defaults: MeshDefaults,
 ) -> Access {
+    let trees: Vec<_> = rules.iter().map(|rule| rule.conf.tree()).collect();
+    let confs = || trees.iter().map(|tree| Conf(tree));
+
     let entries = |fields: &[&str], action: Action| -> Vec<FieldMatcher> {
         rules
             .iter()
-            .filter_map(|r| {
-                let conf = Conf(&r.conf);
+            .zip(confs())
+            .filter_map(|(r, conf)| {
                 let matches: Vec<Conf<'_>> =
                     fields.iter().flat_map(|f| conf.at(f).items()).collect();
                 Some(FieldMatcher {
@@ -88,27 +91,22 @@ pub(super) fn by_matches(
     };
     let mut all = Vec::new();
     // A denial of everyone leaves nothing to tell apart.
-    if !rules
-        .iter()
-        .flat_map(|r| Conf(&r.conf).at("deny").items())
+    if !confs()
+        .flat_map(|conf| conf.at("deny").items())
         .any(|m| all_of(mesh, m).is_none())
     {
         all.extend(entries(&["deny"], Action::Deny));
         all.extend(entries(&["allow", "allowWithShadowDeny"], Action::Allow));
     }
     let shadow = entries(&["allowWithShadowDeny"], Action::Deny);
-    let needs_sni = rules
-        .iter()
-        .flat_map(|r| ["deny", "allow", "allowWithShadowDeny"].map(|f| Conf(&r.conf).at(f)))
-        .flat_map(Conf::items)
-        .any(|m| m.at("sni").is_set());
-    let lists = rules
-        .iter()
-        .flat_map(|r| ["deny", "allow", "allowWithShadowDeny"].map(|f| Conf(&r.conf).at(f)));
-    let reads_paths = lists.flat_map(Conf::items).any(|m| m.at("path").is_set());
-    let rejects_slashes = rules
-        .iter()
-        .any(|r| Conf(&r.conf).at("ambiguousSlashes").text() == Some("Reject"));
+    let items = || {
+        confs()
+            .flat_map(|conf| ["deny", "allow", "allowWithShadowDeny"].map(|field| conf.at(field)))
+            .flat_map(Conf::items)
+    };
+    let needs_sni = items().any(|m| m.at("sni").is_set());
+    let reads_paths = items().any(|m| m.at("path").is_set());
+    let rejects_slashes = confs().any(|conf| conf.at("ambiguousSlashes").text() == Some("Reject"));
     Access {
         matcher: Some(matcher(all)),
         shadow_matcher: (!shadow.is_empty()).then(|| matcher(shadow)),

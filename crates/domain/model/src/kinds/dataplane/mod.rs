@@ -447,7 +447,10 @@ impl View for Dataplane {
     const KIND: Kind = Kind::Dataplane;
 
     fn parse(resource: &Resource) -> Option<Self> {
-        resource.parse_spec()
+        let mut dataplane: Dataplane = resource.parse_spec()?;
+        // A list with one item has room for four.
+        dataplane.networking.inbound.shrink_to_fit();
+        Some(dataplane)
     }
 }
 

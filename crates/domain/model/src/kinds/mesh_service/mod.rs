@@ -178,7 +178,11 @@ impl View for MeshService {
     const KIND: Kind = Kind::MeshService;
 
     fn parse(resource: &Resource) -> Option<Self> {
-        resource.parse_spec()
+        let mut service: MeshService = resource.parse_spec()?;
+        // A list with one item has room for four.
+        service.ports.shrink_to_fit();
+        service.identities.shrink_to_fit();
+        Some(service)
     }
 }
 

@@ -196,7 +196,7 @@ pub fn of_inbound(call: &Call, world: &World) -> Result<Json<InboundPolicies>, A
         rules: rules
             .iter()
             .map(|r| InboundPolicyRule {
-                conf: (*r.conf).clone(),
+                conf: std::sync::Arc::unwrap_or_clone(r.conf.tree()),
                 kri: Kri::of(&r.origin.policy).to_string(),
             })
             .collect(),

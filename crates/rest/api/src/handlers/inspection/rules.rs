@@ -49,7 +49,8 @@ fn subset_rule(r: &SubsetRule) -> Value {
 }
 
 fn inbound_rule(r: &InboundRule) -> Value {
-    let mut v = json!({"conf": [*r.conf], "origin": origins(std::slice::from_ref(&r.origin))});
+    let mut v =
+        json!({"conf": [*r.conf.tree()], "origin": origins(std::slice::from_ref(&r.origin))});
     if let Some(m) = r
         .r#match
         .as_ref()
