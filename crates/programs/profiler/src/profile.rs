@@ -219,7 +219,7 @@ impl Builder {
         self.profile.function.push(Function {
             id,
             name,
-            // pprof takes a name that equals its system name for C++, and cuts out `<Type as Trait>`.
+            // If both names are equal, pprof takes them for C++, and cuts out `<Type as Trait>`.
             system_name: 0,
             filename,
         });

@@ -65,8 +65,8 @@ impl Pace {
 
     /// The pause after a push that can wait, in a mesh of which the node has this many proxies.
     ///
-    /// Each new proxy is a new instance. When thousands arrive, every push has most of the catalogue,
-    /// and sending those without a pause would leave no time for the proxies that still wait.
+    /// Each new proxy is a new instance. When thousands arrive, every push has most of the
+    /// catalogue. Without a pause, those would leave no time for the proxies that still wait.
     pub(super) fn deferrable_pause(&self, proxies: usize, now: Instant) -> Duration {
         if !self.has_arrivals(now, INFLUX_WINDOW, INFLUX_CALM) {
             return Duration::ZERO;
