@@ -4,6 +4,10 @@
 //! Nodes have the names of [`crate::bed::net::name`], and clusters those of their
 //! [`crate::topology::Site`].
 
+mod incidents;
+
+pub use incidents::*;
+
 use crate::{
     edn::Edn,
     history::{Event, Process},
@@ -36,6 +40,10 @@ pub enum MeshEvent {
     Reading(ToolReading),
     Alerts(ActiveAlerts),
     Trial(ToleranceTrial),
+    /// A step of a run with `--incidents` begins. It is recorded before the injection.
+    Incident(InjectedIncident),
+    IncidentEnd(IncidentEnd),
+    Diagnosis(ToolDiagnosis),
 }
 
 /// The mesh at the start of a run.

@@ -2,7 +2,7 @@
 
 use crate::{
     check::{
-        Verdict, calls, denials, duplicates, failover,
+        Verdict, calls, denials, duplicates, failover, incidents,
         linear::Bounds,
         order, recovery, register, set, sync, verdicts,
         watch::{self, Written},
@@ -38,17 +38,20 @@ pub enum Checker {
     Failover,
     /// [`duplicates`]
     Duplicates,
+    /// [`incidents`]
+    Incidents,
 }
 
 impl Checker {
     /// All, in the order of the report.
-    pub const ALL: [Checker; 11] = [
+    pub const ALL: [Checker; 12] = [
         Checker::Calls,
         Checker::Denials,
         Checker::Verdicts,
         Checker::Recovery,
         Checker::Failover,
         Checker::Duplicates,
+        Checker::Incidents,
         Checker::Register,
         Checker::Set,
         Checker::Watch,
@@ -69,6 +72,7 @@ impl Checker {
             Checker::Recovery => "recovery",
             Checker::Failover => "failover",
             Checker::Duplicates => "duplicates",
+            Checker::Incidents => "incidents",
         }
     }
     /// By name.
@@ -135,6 +139,7 @@ fn judge(
         Checker::Recovery => mesh.map_or_else(without_mesh, recovery::check),
         Checker::Failover => mesh.map_or_else(without_mesh, failover::check),
         Checker::Duplicates => mesh.map_or_else(without_mesh, duplicates::check),
+        Checker::Incidents => mesh.map_or_else(without_mesh, incidents::check),
         Checker::Register => {
             let linearizable = ops
                 .iter()
@@ -205,7 +210,11 @@ pub fn judge_all(events: &[Event], checkers: &[Checker], bounds: Bounds) -> Resu
     let has_mesh = has_mesh(events);
     let mesh = has_mesh.then(|| MeshTimeline::of(events)).transpose()?;
 
+    let has_incidents = mesh.as_ref().is_some_and(|mesh| !mesh.incidents.is_empty());
     let has = |c: Checker| match c {
+        Checker::Incidents => has_incidents,
+        // Incidents fail calls on purpose, and no failover need hide them.
+        _ if has_incidents => false,
         Checker::Calls | Checker::Denials | Checker::Duplicates => mesh
             .as_ref()
             .is_some_and(|mesh| !mesh.permissions.is_empty()),

@@ -31,6 +31,7 @@ const RUN_EXAMPLES: &str = "Examples:
   ikada-chaos run --time 60                     # only the store; needs no root
   ikada-chaos run --mesh --zones --time 1800
   ikada-chaos run --mesh --failover
+  ikada-chaos run --mesh --failover --incidents 60
   ikada-chaos run --mesh --faults none:10,hung-disk,broken-link+slow-disk:120";
 const CHECK_EXAMPLES: &str = "Examples:
   ikada-chaos check history.edn
@@ -62,7 +63,7 @@ enum Command {
         /// File in Jepsen's form.
         history: PathBuf,
         /// Only these checkers: register, set, watch, order, sync, calls, denials, verdicts,
-        /// recovery, failover, duplicates.
+        /// recovery, failover, duplicates, incidents.
         #[arg(long)]
         checker: Vec<String>,
     },
@@ -86,6 +87,11 @@ struct RunArgs {
     /// calls fail over. The mesh has a global and three zones, and the store is not checked.
     #[arg(long, requires = "mesh", conflicts_with_all = ["zones", "stale_reads"])]
     failover: bool,
+    /// Inject this many faults in two zones, and check only that `ikadactl top` and `check` name
+    /// their causes and count the calls [default: 60, or one pass through --faults].
+    #[arg(long, requires = "failover", conflicts_with = "time")]
+    #[arg(value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+    incidents: Option<Option<u16>>,
     /// How long things are broken, in seconds [default: 300, or one pass through --faults or the
     /// faults of --failover].
     #[arg(long)]
@@ -161,7 +167,7 @@ impl RunArgs {
             ikada_dp: self.find_program("ikada-dp")?,
             ikadactl: self.find_program("ikadactl")?,
             envoy: absolute(&envoy)?,
-            prometheus: find_prometheus()?,
+            prometheus: self.incidents.is_none().then(find_prometheus).transpose()?,
             speedup: self.speedup,
             heartbeat_millis: self.heartbeat,
         })
@@ -222,7 +228,9 @@ fn start(args: RunArgs) -> Result<ExitCode> {
         .preload
         .map(|p| std::fs::canonicalize(&p).with_context(|| p.display().to_string()))
         .transpose()?;
-    let topology = if args.failover {
+    let topology = if args.incidents.is_some() {
+        Topology::for_incidents(args.nodes.into())
+    } else if args.failover {
         Topology::for_failover(args.nodes.into())
     } else if args.zones {
         Topology::with_zones(args.nodes.into())
@@ -238,6 +246,7 @@ fn start(args: RunArgs) -> Result<ExitCode> {
         preload,
         stale_reads: args.stale_reads,
         faults: args.faults,
+        incident_count: args.incidents.flatten().map(usize::from),
         mesh,
     })?;
     let code = show(&report);

@@ -2,10 +2,12 @@
 
 mod carry_out;
 mod failover;
+mod incidents;
 mod request;
 
 pub use carry_out::PlanExecutor;
 pub use failover::failover_plan;
+pub use incidents::{IncidentExecutor, incident_plan};
 pub use request::StepRequest;
 
 use crate::{
@@ -42,6 +44,10 @@ impl fmt::Display for Step {
         if faults.is_empty() {
             faults.push("no fault".to_owned());
         }
+        // The step of an incident has no fixed times.
+        if self.quiet.is_zero() {
+            return f.write_str(&faults.join(" and "));
+        }
         write!(
             f,
             "{} for {:.1} s, then quiet for {:.1} s",
@@ -63,6 +69,7 @@ fn sites_for<'a>(kind: &dyn FaultKind, topology: &'a Topology) -> Vec<&'a Site> 
         FaultRequirement::Failover => {
             topology.tests_failover && *site == topology.zones[PRIMARY_ZONE]
         }
+        FaultRequirement::Incidents => topology.tests_incidents,
         FaultRequirement::Mesh | FaultRequirement::FakeClock | FaultRequirement::Alone => true,
     };
     topology
@@ -237,7 +244,9 @@ pub fn listed(
     is_mesh: bool,
 ) -> Result<Vec<Step>> {
     for kind in requests.iter().flat_map(|request| &request.kinds) {
-        let remedy = if kind.needs().contains(&FaultRequirement::Failover) {
+        let remedy = if kind.needs().contains(&FaultRequirement::Incidents) {
+            "--mesh --failover --incidents"
+        } else if kind.needs().contains(&FaultRequirement::Failover) {
             "--mesh --failover"
         } else if kind.needs().contains(&FaultRequirement::Balancer)
             || kind

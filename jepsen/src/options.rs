@@ -22,6 +22,8 @@ pub struct Options {
     pub stale_reads: bool,
     /// The steps of the plan. If there are none, the seed chooses them.
     pub faults: Vec<StepRequest>,
+    /// The number of faults that `--incidents` was given.
+    pub incident_count: Option<usize>,
     /// Without it, only the store is tested.
     pub mesh: Option<MeshOptions>,
 }
@@ -32,7 +34,8 @@ pub struct MeshOptions {
     pub ikada_dp: PathBuf,
     pub ikadactl: PathBuf,
     pub envoy: PathBuf,
-    pub prometheus: PathBuf,
+    /// A run with `--incidents` evaluates no alerts.
+    pub prometheus: Option<PathBuf>,
     /// The factor by which [`crate::mesh::timeouts`] are shortened.
     pub speedup: u32,
     /// Replaces the heartbeat of the Raft profile that `init` chooses.

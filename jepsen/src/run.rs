@@ -13,7 +13,7 @@ use crate::{
     http::Route,
     judge::{has_mesh, judge_all},
     mesh::{RunningMesh, layout, timeouts},
-    nemesis::{self, PlanExecutor, Step},
+    nemesis::{self, IncidentExecutor, PlanExecutor, Step},
     options::Options,
     record::Actor,
     rng::Rng,
@@ -176,6 +176,10 @@ fn choose_plan(options: &Options, rng: Rng) -> Result<Vec<Step>> {
     } = options;
     let has_fake_clock = Path::new(bed::FAKETIME).is_file();
 
+    if topology.tests_incidents {
+        return nemesis::incident_plan(rng, topology, &options.faults, options.incident_count);
+    }
+
     if !options.faults.is_empty() {
         let plan = nemesis::listed(rng, topology, &options.faults, *time, mesh.is_some())?;
         for (_, fault) in plan.iter().flat_map(|step| &step.faults) {
@@ -290,6 +294,9 @@ pub fn run(options: &Options) -> Result<Report> {
                 &interrupted,
                 &mut rows,
             )
+        } else if options.topology.tests_incidents {
+            IncidentExecutor::new(&mut cluster, &interrupted)
+                .and_then(|executor| executor.carry_out(&plan))
         } else {
             carry_out_failover(&mut cluster, &shared, &plan, &interrupted)
         };

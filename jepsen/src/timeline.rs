@@ -4,8 +4,9 @@
 use crate::{
     facts::{
         ActiveAlerts, ActiveFaults, ApiWrite, BareConnection, CallArrival, CallPath, ClientCall,
-        DenialRollout, HeldConnection, MeshEvent, MeshLayout, ProxyInterruption, RolloutOutcome,
-        Seconds, ToleranceTrial, ToolReading, TrafficLoss, WriteOutcome,
+        DenialRollout, DiagnosisCommand, HeldConnection, InjectedIncident, MeshEvent, MeshLayout,
+        ProxyInterruption, RolloutOutcome, Seconds, ToleranceTrial, ToolDiagnosis, ToolReading,
+        TrafficLoss, WriteOutcome,
     },
     history::Event,
 };
@@ -74,6 +75,13 @@ impl TrafficFaultPeriod<'_> {
     }
 }
 
+/// A step of a run with `--incidents`, until its repair began.
+pub struct IncidentPeriod {
+    pub from: Seconds,
+    pub until: Seconds,
+    pub truth: InjectedIncident,
+}
+
 /// A time in which the stored permission of a path is certain.
 pub struct PermissionPeriod {
     pub allows: bool,
@@ -104,6 +112,8 @@ pub struct MeshTimeline {
     pub readings: Vec<TimedEvent<ToolReading>>,
     pub alerts: Vec<TimedEvent<ActiveAlerts>>,
     pub trials: Vec<TimedEvent<ToleranceTrial>>,
+    pub incidents: Vec<IncidentPeriod>,
+    pub diagnoses: Vec<TimedEvent<ToolDiagnosis>>,
     pub periods: Vec<FaultPeriod>,
     pub permissions: BTreeMap<CallPath, Vec<PermissionPeriod>>,
 }
@@ -142,6 +152,17 @@ impl MeshTimeline {
         Ok(())
     }
 
+    /// Returns the last answer that a tool had given by this time.
+    pub fn last_diagnosis(
+        &self,
+        tool: DiagnosisCommand,
+        at: Seconds,
+    ) -> Option<&TimedEvent<ToolDiagnosis>> {
+        self.diagnoses
+            .iter()
+            .rfind(|answer| answer.tool == tool && answer.at <= at)
+    }
+
     fn starting(layout: TimedEvent<MeshLayout>) -> MeshTimeline {
         MeshTimeline {
             layout,
@@ -157,6 +178,8 @@ impl MeshTimeline {
             readings: Vec::new(),
             alerts: Vec::new(),
             trials: Vec::new(),
+            incidents: Vec::new(),
+            diagnoses: Vec::new(),
             periods: vec![FaultPeriod {
                 from: Seconds::NEG_INFINITY,
                 until: Seconds::INFINITY,
@@ -189,6 +212,17 @@ impl MeshTimeline {
             MeshEvent::Reading(fact) => self.readings.push(TimedEvent { at, fact }),
             MeshEvent::Alerts(fact) => self.alerts.push(TimedEvent { at, fact }),
             MeshEvent::Trial(fact) => self.trials.push(TimedEvent { at, fact }),
+            MeshEvent::Diagnosis(fact) => self.diagnoses.push(TimedEvent { at, fact }),
+            MeshEvent::Incident(truth) => self.incidents.push(IncidentPeriod {
+                from: at,
+                until: Seconds::INFINITY,
+                truth,
+            }),
+            MeshEvent::IncidentEnd(_) => {
+                if let Some(last) = self.incidents.last_mut() {
+                    last.until = at;
+                }
+            }
             MeshEvent::Faults(faults) => {
                 if let Some(last) = self.periods.last_mut()
                     && last.faults != faults

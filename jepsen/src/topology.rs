@@ -44,6 +44,8 @@ pub struct Topology {
     pub zones: Vec<Site>,
     /// The mesh has the replicated services that faults on the path of calls need.
     pub tests_failover: bool,
+    /// It also has a database, and clients whose tally can be compared with the tools'.
+    pub tests_incidents: bool,
 }
 
 impl Topology {
@@ -56,6 +58,7 @@ impl Topology {
             },
             zones: Vec::new(),
             tests_failover: false,
+            tests_incidents: false,
         }
     }
     /// A global and a zone of so many nodes each, and a zone of one.
@@ -77,6 +80,7 @@ impl Topology {
             },
             zones,
             tests_failover: false,
+            tests_incidents: false,
         }
     }
     /// Adds a third zone of one node. Its client has no local instance, so it uses both others.
@@ -89,6 +93,14 @@ impl Topology {
         });
         topology.tests_failover = true;
         topology
+    }
+    /// Two zones. No call enters the second one until the first has a fault.
+    pub fn for_incidents(nodes: usize) -> Topology {
+        Topology {
+            tests_failover: true,
+            tests_incidents: true,
+            ..Topology::with_zones(nodes)
+        }
     }
     /// All clusters, the main one first.
     pub fn sites(&self) -> impl Iterator<Item = &Site> {

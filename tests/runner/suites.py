@@ -70,9 +70,12 @@ def chaos(seconds: int, zones: bool) -> Job:
     )
 
 
-def mesh_chaos(name: str, *options: str, seconds: int, seed: str = "{seed}") -> Job:
+def mesh_chaos(
+    name: str, *options: str, seconds: int, seed: str = "{seed}", incidents: int = 0
+) -> Job:
     """The faults take `seconds`. Raft is slowed down, because all nodes share one machine."""
-    command = ["{programs}/ikada-chaos", "run", "--mesh", "--heartbeat=500", f"--time={seconds}"]
+    length = f"--incidents={incidents}" if incidents else f"--time={seconds}"
+    command = ["{programs}/ikada-chaos", "run", "--mesh", "--heartbeat=500", length]
     return Job(
         f"chaos of the mesh, {name}",
         [*command, f"--seed={seed}", "--out={target}/chaos", *options],
@@ -180,6 +183,7 @@ SUITES = {
             mesh_chaos("one zone", seconds=1800),
             mesh_chaos("zones", "--zones", seconds=1800),
             mesh_chaos("failover", "--failover", seconds=2400),
+            mesh_chaos("incidents", "--failover", seconds=3000, incidents=60),
         ),
         short=(
             # With this seed all nodes lose their power, and a node with sidecars is cut off.

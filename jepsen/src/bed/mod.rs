@@ -10,6 +10,7 @@ pub mod disk_delay;
 pub mod machine;
 pub mod net;
 pub mod node;
+pub mod proxy_clock;
 pub mod sys;
 
 use anyhow::{Context, Result, bail, ensure};

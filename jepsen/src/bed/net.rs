@@ -133,13 +133,17 @@ impl Net {
     }
     /// Sends a datagram over each of these links (from, to), and returns true if any arrives.
     pub fn delivers_any(&self, links: &[(usize, usize)]) -> Result<bool> {
+        self.delivers_any_of_size(links, 1)
+    }
+    /// Like [`Net::delivers_any`], with so many bytes of payload.
+    pub fn delivers_any_of_size(&self, links: &[(usize, usize)], bytes: usize) -> Result<bool> {
         let mut receivers = Vec::new();
         for &(from, to) in links {
             let receiver = self.host(to)?.udp_socket()?;
             let port = receiver.local_addr()?.port();
             self.host(from)?
                 .udp_socket()?
-                .send_to(b"?", (address(to), port))?;
+                .send_to(&vec![0; bytes], (address(to), port))?;
             receivers.push(receiver);
         }
 

@@ -4,6 +4,7 @@ pub mod calls;
 pub mod denials;
 pub mod duplicates;
 pub mod failover;
+pub mod incidents;
 pub mod linear;
 pub mod order;
 pub mod recovery;

@@ -75,6 +75,8 @@ pub enum FaultRequirement {
     FakeClock,
     /// The primary zone of a failover run.
     Failover,
+    /// The mesh of a run with `--incidents`.
+    Incidents,
     /// No other fault at the same time.
     Alone,
 }
@@ -241,7 +243,12 @@ impl fmt::Display for PlacedFault {
 
 /// Lists the faults of the control plane, and then those on the path of calls.
 pub fn kinds() -> impl Iterator<Item = &'static dyn FaultKind> {
-    let on_path = traffic::all().map(|fault| fault as &dyn FaultKind);
+    let incidents = traffic::incidents::groups()
+        .flatten()
+        .filter(|fault| fault.needs().contains(&FaultRequirement::Incidents));
+    let on_path = traffic::all()
+        .chain(incidents)
+        .map(|fault| fault as &dyn FaultKind);
     ALL.iter().copied().chain(on_path)
 }
 

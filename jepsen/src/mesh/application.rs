@@ -62,7 +62,7 @@ impl Drop for OpenStream {
     }
 }
 
-/// How an HTTP application treats all requests, including probes.
+/// How an HTTP application treats all requests, including probes. A TCP application can close too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApplicationState {
     Healthy,
@@ -146,6 +146,11 @@ impl EchoApplication {
     }
 
     async fn echo_lines(self: Arc<Self>, mut stream: TcpStream) -> Result<()> {
+        let state = *self.state.borrow();
+        if state == ApplicationState::ClosingAtAccept {
+            return Ok(());
+        }
+
         let accepted = self.shared.recorder.seconds();
         let (reader, mut writer) = stream.split();
         let mut lines = BufReader::new(reader).lines();
@@ -159,6 +164,10 @@ impl EchoApplication {
                 }));
             return Ok(());
         };
+
+        if state == ApplicationState::ClosingAfterRequest {
+            return Ok(());
+        }
 
         let _open = self.open_stream(&first);
         let mut next = Some(first);

@@ -2,6 +2,7 @@
 //! the connections.
 
 mod concurrent;
+mod steady;
 
 use super::{
     application::{CLIENT_HEADER, DELAY_HEADER, STREAM_HEADER},
@@ -52,6 +53,7 @@ pub struct FlowClient {
     network: Arc<NetNs>,
     flow: CallFlow,
     host_name: String,
+    port: u16,
 }
 
 /// The default is a POST that is answered at once.
@@ -61,6 +63,8 @@ struct CallOptions {
     /// The response never ends.
     is_stream: bool,
     delay: Option<Duration>,
+    /// The spaces that follow the word in a POST, and so in its answer.
+    padding_bytes: usize,
 }
 
 enum ClientConnection {
@@ -78,7 +82,7 @@ struct ClientStream {
 impl FlowClient {
     pub fn new(shared: Arc<Shared>, network: Arc<NetNs>, flow: CallFlow) -> FlowClient {
         let service = flow.service;
-        let host_name = if flow.load.is_some() {
+        let host_name = if flow.is_multi_zone {
             format!("{}.mzsvc.mesh.local", service.name)
         } else if service.zone == flow.client.zone {
             format!("{}.svc.mesh.local", service.name)
@@ -91,6 +95,7 @@ impl FlowClient {
             network,
             flow,
             host_name,
+            port: PORT,
         }
     }
 
@@ -231,7 +236,7 @@ impl FlowClient {
         let address = self.resolve().await.context("lookup")?;
         let stream = self
             .network
-            .connect(address, PORT)
+            .connect(address, self.port)
             .await
             .context("connect")?;
         Ok(match self.flow.service.protocol {
@@ -282,7 +287,7 @@ impl FlowClient {
     }
 
     fn request(&self, word: &str, options: CallOptions) -> Result<Request<Full<Bytes>>> {
-        let authority = format!("{}:{PORT}", self.host_name);
+        let authority = format!("{}:{}", self.host_name, self.port);
         let mut request = Request::builder();
         if options.is_stream {
             request = request.header(STREAM_HEADER, "true");
@@ -301,9 +306,9 @@ impl FlowClient {
         Ok(if options.is_get {
             request.body(Full::default())?
         } else {
-            request
-                .method(Method::POST)
-                .body(Full::from(word.to_owned()))?
+            request.method(Method::POST).body(Full::from(
+                word.to_owned() + &" ".repeat(options.padding_bytes),
+            ))?
         })
     }
 

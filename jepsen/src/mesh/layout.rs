@@ -23,8 +23,11 @@ const CLIENT_ZONE: usize = 2;
 pub const FAILOVER_SERVICE: &str = "orders";
 /// Its busy client in the primary zone.
 pub const LOCAL_CLIENT: &str = "reports";
-/// Its busy client in a zone without an instance.
+/// Its busy client in another zone.
 pub const REMOTE_CLIENT: &str = "shop";
+/// The TCP service of a run with `--incidents`.
+pub const DATABASE: &str = "stock";
+pub const STANDBY_INGRESS: &str = "ingress-west";
 
 /// An application and its sidecar, on a host of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +91,11 @@ pub struct CallFlow {
     pub client: ServiceInstance,
     pub service: ServiceInstance,
     pub access: AccessSchedule,
-    /// Without it, the client makes one call at a time to the MeshService of that instance.
+    /// The client calls the MeshMultiZoneService, and not the MeshService of that instance.
+    pub is_multi_zone: bool,
+    /// The client begins calls at a fixed rate.
+    pub is_steady: bool,
+    /// Without it, a client that is not steady makes one call at a time.
     pub load: Option<ConcurrentLoad>,
 }
 
@@ -159,23 +166,41 @@ const FAILOVER_FLOWS: [(&str, &str, AccessSchedule); 2] = [
     ("orders-3", "orders-1", AccessSchedule::Never),
 ];
 
+/// The steady flows of a run with `--incidents`, and whether each can fail over. They replace all
+/// flows but the slow and the long-polling one.
+const STEADY_FLOWS: [(&str, &str, bool); 3] = [
+    (LOCAL_CLIENT, "orders-1", true),
+    (REMOTE_CLIENT, "orders-1", false),
+    (LOCAL_CLIENT, DATABASE, false),
+];
+
 /// Only a failover run has the last one.
 const INGRESSES: [(&str, usize); 3] = [
     ("ingress-east", PRIMARY_ZONE),
-    ("ingress-west", STANDBY_ZONE),
+    (STANDBY_INGRESS, STANDBY_ZONE),
     ("ingress-east-2", PRIMARY_ZONE),
 ];
 
 /// Their hosts follow those of the nodes.
 pub fn services(topology: &Topology) -> Vec<ServiceInstance> {
     if topology.tests_failover {
-        return FAILOVER_INSTANCES
+        let mut instances = FAILOVER_INSTANCES.to_vec();
+        if topology.tests_incidents {
+            instances.retain(|&(_, _, zone)| zone != CLIENT_ZONE);
+            instances.push((REMOTE_CLIENT, REMOTE_CLIENT, STANDBY_ZONE));
+            instances.push((DATABASE, DATABASE, PRIMARY_ZONE));
+        }
+        return instances
             .into_iter()
             .zip(topology.hosts()..)
             .map(|((dataplane, name, zone), host)| ServiceInstance {
                 name,
                 dataplane,
-                protocol: ServiceProtocol::Http,
+                protocol: if name == DATABASE {
+                    ServiceProtocol::Tcp
+                } else {
+                    ServiceProtocol::Http
+                },
                 zone,
                 uses_balancer: false,
                 host,
@@ -217,17 +242,36 @@ pub fn flows(topology: &Topology) -> Vec<CallFlow> {
         .into_iter()
         .chain(FAILOVER_FLOWS)
         .map(|(client, service, access)| (client, service, access, None));
-    concurrent
+    let flows = concurrent
         .chain(sequential)
         .filter_map(|(client, service, access, load)| {
             Some(CallFlow {
                 client: named(client)?,
                 service: named(service)?,
                 access,
+                is_multi_zone: load.is_some() && !topology.tests_incidents,
+                is_steady: false,
                 load,
             })
-        })
-        .collect()
+        });
+    if !topology.tests_incidents {
+        return flows.collect();
+    }
+
+    let steady = STEADY_FLOWS
+        .into_iter()
+        .filter_map(|(client, service, is_multi_zone)| {
+            Some(CallFlow {
+                client: named(client)?,
+                service: named(service)?,
+                access: AccessSchedule::Always,
+                is_multi_zone,
+                is_steady: true,
+                load: None,
+            })
+        });
+    let slow = flows.filter(|flow| flow.load.is_some_and(|load| load != ConcurrentLoad::Busy));
+    steady.chain(slow).collect()
 }
 
 /// Lists the services whose permissions change.
@@ -277,6 +321,38 @@ pub fn ingresses(topology: &Topology) -> Vec<IngressInstance> {
         .zip(topology.hosts() + services(topology).len()..)
         .map(|((name, zone), host)| IngressInstance { name, zone, host })
         .collect()
+}
+
+/// Lists the hosts of a zone's nodes, services and ingresses.
+pub fn zone_hosts(topology: &Topology, zone: usize) -> Vec<usize> {
+    let mut hosts: Vec<usize> = topology.zones[zone].hosts.clone().collect();
+    hosts.extend(
+        services(topology)
+            .iter()
+            .filter(|service| service.zone == zone)
+            .map(|service| service.host),
+    );
+    hosts.extend(
+        ingresses(topology)
+            .iter()
+            .filter(|ingress| ingress.zone == zone)
+            .map(|ingress| ingress.host),
+    );
+    hosts
+}
+
+/// Finds the host of a sidecar or an ingress.
+pub fn proxy_host(topology: &Topology, name: &str) -> Option<usize> {
+    if let Some(service) = services(topology)
+        .iter()
+        .find(|service| service.dataplane == name)
+    {
+        return Some(service.host);
+    }
+    ingresses(topology)
+        .iter()
+        .find(|ingress| ingress.name == name)
+        .map(|ingress| ingress.host)
 }
 
 /// Counts the hosts of nodes, services and ingresses.

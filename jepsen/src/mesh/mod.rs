@@ -7,6 +7,7 @@ mod client;
 mod grpc;
 pub mod layout;
 mod multi_zone;
+mod name_server;
 mod permissions;
 mod proxy;
 pub mod rollout;
@@ -28,12 +29,15 @@ use balancer::LoadBalancer;
 use client::FlowClient;
 use ikada_harness::{WAIT_LIMIT, Wait};
 use layout::{
-    AccessSchedule, CallFlow, FAILOVER_SERVICE, LOCAL_CLIENT, PRIMARY_ZONE, REMOTE_CLIENT,
-    ServiceProtocol,
+    AccessSchedule, CallFlow, DATABASE, FAILOVER_SERVICE, LOCAL_CLIENT, PRIMARY_ZONE,
+    REMOTE_CLIENT, ServiceProtocol,
 };
 use permissions::PermissionRounds;
 use proxy::ProxyInstaller;
-use std::{path::Path, sync::Arc};
+use std::{
+    path::Path,
+    sync::{Arc, atomic::AtomicU64},
+};
 use tokio::{runtime::Handle, task::JoinSet};
 
 /// A mesh with traffic.
@@ -42,6 +46,8 @@ pub struct RunningMesh {
     pub(crate) tools: OperatorTools,
     pub(crate) proxies: Vec<ProxyProcess>,
     pub(crate) rounds: Arc<PermissionRounds>,
+    /// Counts the failed calls of the steady clients.
+    pub(crate) steady_failures: Arc<AtomicU64>,
     /// They end when the run stops.
     clients: JoinSet<()>,
     applications: Vec<Arc<EchoApplication>>,
@@ -79,6 +85,9 @@ impl RunningMesh {
         let mut balancer = LoadBalancer::new(cluster.net.switch.clone(), zone, runtime.clone());
         balancer.start()?;
         let mut listeners = JoinSet::new();
+        if topology.tests_incidents {
+            name_server::start(&cluster.net.switch, &mut listeners, &runtime)?;
+        }
         let applications = start_applications(cluster, &mut listeners)?;
         let proxies = start_proxies(cluster, options, dir)?;
 
@@ -101,9 +110,17 @@ impl RunningMesh {
         }));
 
         let rounds = Arc::new(PermissionRounds::default());
+        let steady_failures = Arc::new(AtomicU64::new(0));
         let mut clients = JoinSet::new();
         for flow in &flows {
             let client = flow_client(cluster, flow)?;
+            if flow.is_steady {
+                clients.spawn_on(
+                    client.keep_calling_steadily(steady_failures.clone()),
+                    &runtime,
+                );
+                continue;
+            }
             if let Some(load) = flow.load {
                 clients.spawn_on(client.keep_calling_concurrently(load), &runtime);
                 continue;
@@ -125,6 +142,7 @@ impl RunningMesh {
             tools,
             proxies,
             rounds,
+            steady_failures,
             clients,
             applications,
             _listeners: listeners,
@@ -182,7 +200,7 @@ impl RunningMesh {
     }
 }
 
-fn flow_client(cluster: &Cluster, flow: &CallFlow) -> Result<FlowClient> {
+pub(crate) fn flow_client(cluster: &Cluster, flow: &CallFlow) -> Result<FlowClient> {
     let network = cluster.net.host(flow.client.host)?.clone();
     Ok(FlowClient::new(cluster.shared.clone(), network, *flow))
 }
@@ -223,7 +241,9 @@ fn start_proxies(
     }
     for service in layout::services(topology) {
         let zone = &topology.mesh_zones()[service.zone];
-        proxies.push(ProxyInstaller { options, dir, zone }.sidecar(&service)?);
+        let has_own_clock =
+            topology.tests_incidents && [DATABASE, REMOTE_CLIENT].contains(&service.name);
+        proxies.push(ProxyInstaller { options, dir, zone }.sidecar(&service, has_own_clock)?);
     }
     Ok(proxies)
 }
@@ -237,7 +257,7 @@ fn start_tools(cluster: &Cluster, options: &MeshOptions, dir: &Path) -> Result<O
             command.args(args);
             command.into()
         }),
-        prometheus: Some(options.prometheus.clone()),
+        prometheus: options.prometheus.clone(),
         metrics_port: DIAGNOSTICS_PORT,
         dir: dir.to_owned(),
 

@@ -18,7 +18,7 @@ pub fn write_services(cluster: &mut Cluster) -> Result<()> {
     let topology = cluster.shared.topology.clone();
     let names: BTreeSet<&str> = layout::flows(&topology)
         .iter()
-        .filter(|flow| flow.load.is_some())
+        .filter(|flow| flow.is_multi_zone)
         .map(|flow| flow.service.name)
         .collect();
 
@@ -36,12 +36,12 @@ pub fn write_services(cluster: &mut Cluster) -> Result<()> {
 
 /// For a flow to a MeshMultiZoneService, returns one to each of its MeshServices.
 pub fn member_flows(flow: &CallFlow) -> Vec<CallFlow> {
-    if flow.load.is_none() {
+    if !flow.is_multi_zone {
         return Vec::new();
     }
 
     let primary = CallFlow {
-        load: None,
+        is_multi_zone: false,
         ..*flow
     };
     let mut standby = primary;

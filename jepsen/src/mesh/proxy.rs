@@ -5,7 +5,7 @@
 
 use super::layout::{IngressInstance, PORT, ServiceInstance, ServiceProtocol};
 use crate::{
-    bed::{self, machine, net},
+    bed::{self, machine, net, proxy_clock},
     options::MeshOptions,
     topology::{PROXY_PORT, Site},
 };
@@ -69,8 +69,12 @@ pub struct ProxyInstaller<'a> {
 }
 
 impl ProxyInstaller<'_> {
-    pub fn sidecar(&self, service: &ServiceInstance) -> Result<ProxyProcess> {
+    pub fn sidecar(&self, service: &ServiceInstance, has_own_clock: bool) -> Result<ProxyProcess> {
         let mut launch = self.launcher(service.host)?;
+        if has_own_clock {
+            proxy_clock::install(service.host, &mut launch)?;
+        }
+
         let file = machine::root(service.host).join("redirect.yaml");
         let redirection = json!({
             "kumaDPUser": USER.to_string(),

@@ -110,9 +110,13 @@ impl ToolAnswer {
     }
 }
 
-fn parse_check(output: &Output, standing: &BTreeSet<String>) -> serde_json::Result<ToolAnswer> {
+/// Lists the findings of `check` about the mesh, without the standing warnings.
+pub fn new_findings(
+    output: &Output,
+    standing: &BTreeSet<String>,
+) -> serde_json::Result<Vec<CheckFinding>> {
     let report: CheckReport = serde_json::from_slice(&output.stdout)?;
-    let findings: Vec<CheckFinding> = report
+    Ok(report
         .checks
         .into_iter()
         .flat_map(|topic| topic.findings)
@@ -122,7 +126,13 @@ fn parse_check(output: &Output, standing: &BTreeSet<String>) -> serde_json::Resu
             HealthLevel::Warning => !standing.contains(&finding.key()),
             HealthLevel::Critical | HealthLevel::NoAnswer => true,
         })
-        .collect();
+        .collect())
+}
+
+fn parse_check(output: &Output, standing: &BTreeSet<String>) -> serde_json::Result<ToolAnswer> {
+    let mut findings = new_findings(output, standing)?;
+    // Clients make denied calls on purpose, and which of them are denied changes during a run.
+    findings.retain(|found| found.id != "calls-rejected" || found.severity != HealthLevel::Warning);
 
     let level = match output.status.code() {
         Some(0) => HealthLevel::Ok,
@@ -211,6 +221,25 @@ mod tests {
         assert_eq!(
             level(HealthCommand::Check, 2, &report("n1", "critical")),
             HealthLevel::Critical
+        );
+    }
+
+    #[test]
+    fn the_warning_about_denied_calls_is_no_finding() {
+        let level_of = |id: &str, severity, code| {
+            let mut report = report("web", severity);
+            report["checks"][0]["findings"][0]["id"] = json!(id);
+            level(HealthCommand::Check, code, &report)
+        };
+
+        assert_eq!(level_of("calls-rejected", "warning", 1), HealthLevel::Ok);
+        assert_eq!(
+            level_of("calls-rejected", "critical", 2),
+            HealthLevel::Critical
+        );
+        assert_eq!(
+            level_of("calls-failing", "warning", 1),
+            HealthLevel::Warning
         );
     }
 

@@ -1,7 +1,9 @@
 //! Asks an operator's tools throughout a run, and records what they say: `ikadactl check` and
 //! `cluster status --check` on every node, and the shipped alerts. It also tries a write on each.
+//! A run with `--incidents` asks only `top` and `check` on the global.
 
 mod commands;
+mod diagnoses;
 mod prometheus;
 
 pub use prometheus::find_prometheus;
@@ -10,7 +12,8 @@ use crate::{
     bed::net,
     check::recovery,
     facts::{
-        ApiWrite, HealthCommand, HealthLevel, MeshEvent, ToleranceTrial, ToolReading, WriteOutcome,
+        ApiWrite, DiagnosisCommand, HealthCommand, HealthLevel, MeshEvent, ToleranceTrial,
+        ToolReading, WriteOutcome,
     },
     http::{Ask, Client, Reply},
     timeline::{MeshTimeline, REACTION_SECONDS, RECOVERY_SECONDS},
@@ -27,7 +30,7 @@ use std::{
     path::PathBuf,
     process::Stdio,
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -76,6 +79,8 @@ struct Observer {
     prometheus: Option<PrometheusServer>,
     /// The warnings that preceded all faults: keys of findings, and names of alerts.
     standing: BTreeSet<String>,
+    /// Where the answers about the current incident are saved.
+    answer_folder: Mutex<PathBuf>,
 }
 
 impl OperatorTools {
@@ -89,23 +94,39 @@ impl OperatorTools {
         let hosts = shared.topology.hosts();
 
         let mut tasks = JoinSet::new();
-        for host in 0..hosts {
-            let observer = observer.clone();
-            let keep_asking = async move {
-                sleep(ASK_INTERVAL.mul_f64(host as f64 / hosts as f64)).await;
-                loop {
-                    tokio::join!(observer.ask_node(host), sleep(ASK_INTERVAL));
-                }
-            };
-            tasks.spawn_on(keep_asking, runtime);
+        if shared.topology.tests_incidents {
+            for tool in DiagnosisCommand::ALL {
+                tasks.spawn_on(observer.clone().keep_diagnosing(tool), runtime);
+            }
+        } else {
+            for host in 0..hosts {
+                let observer = observer.clone();
+                let keep_asking = async move {
+                    sleep(ASK_INTERVAL.mul_f64(host as f64 / hosts as f64)).await;
+                    loop {
+                        tokio::join!(observer.ask_node(host), sleep(ASK_INTERVAL));
+                    }
+                };
+                tasks.spawn_on(keep_asking, runtime);
+            }
+            tasks.spawn_on(observer.clone().watch_alerts(), runtime);
         }
-        tasks.spawn_on(observer.clone().watch_alerts(), runtime);
 
         Ok(OperatorTools {
             observer,
             runtime: runtime.clone(),
             _tasks: tasks,
         })
+    }
+
+    /// Saves the next answers of `top` and `check` in this folder of the run's `incidents`.
+    pub fn save_answers_in(&self, name: &str) {
+        let folder = self.observer.options.dir.join("incidents").join(name);
+        *self
+            .observer
+            .answer_folder
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = folder;
     }
 
     /// Asks every node of a cluster now. Returns a status which says that one more node may fail.
@@ -177,6 +198,7 @@ impl Observer {
             prometheus = Some(PrometheusServer::start(program, &options.dir, routes, port).await?);
         }
         let mut observer = Observer {
+            answer_folder: Mutex::new(options.dir.join("incidents/00-start")),
             shared,
             options,
             prometheus,

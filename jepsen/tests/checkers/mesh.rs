@@ -5,6 +5,7 @@
 
 mod denials;
 mod failover;
+mod incidents;
 
 use ikada_jepsen::{
     check::{Verdict, linear::Bounds},

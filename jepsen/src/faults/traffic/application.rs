@@ -1,13 +1,16 @@
 //! An application dies, while its sidecar and its machine are healthy.
 
 use super::{
-    FaultScope::{AllInstances, OneInstance},
-    TrafficFault,
+    FaultScope::{AllInstances, OneInstance, Proxy},
+    TrafficFault, expecting_failures,
 };
 use crate::{
     cluster::Cluster,
     faults::{FaultEvidence, FaultRepair, PlacedFault},
-    mesh::{ApplicationState, layout::LOCAL_CLIENT},
+    mesh::{
+        ApplicationState,
+        layout::{self, LOCAL_CLIENT},
+    },
 };
 use anyhow::Result;
 
@@ -81,6 +84,14 @@ pub static CLOSING: [TrafficFault; 2] = [
     .with_variants(CLOSES),
 ];
 
+pub static DATABASE: [TrafficFault; 1] = [TrafficFault::incident(
+    "closing-database",
+    "A TCP application accepts and closes",
+    Proxy(layout::DATABASE),
+    close_database,
+)
+.with_variants(CLOSES)];
+
 fn exit(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
     set_state(cluster, hit, ApplicationState::Exited)
 }
@@ -101,6 +112,12 @@ fn close(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
         ApplicationState::ClosingAfterRequest,
     ];
     set_state(cluster, hit, states[hit.fault.variant])
+}
+
+fn close_database(cluster: &mut Cluster, hit: &PlacedFault) -> Result<FaultRepair> {
+    // A TCP application cannot tell which clients it serves, so the evidence is the client's.
+    let repair = close(cluster, hit)?;
+    expecting_failures(cluster, |cluster| repair(cluster).map(drop))
 }
 
 fn set_state(cluster: &Cluster, hit: &PlacedFault, state: ApplicationState) -> Result<FaultRepair> {

@@ -1,12 +1,18 @@
-//! The faults on the path of calls. All of them hit the primary zone of a failover run, so each
-//! busy client can always reach the healthy instance in the standby zone.
+//! The faults on the path of calls. Those of [`GROUPS`] hit the primary zone of a failover run, so
+//! each busy client can always reach the healthy instance in the standby zone. [`incidents`] adds
+//! faults that no failover hides.
 
 mod application;
 mod drained_zone;
+mod firewall;
+mod harmful_policy;
 mod hung_proxy;
+pub mod incidents;
 mod isolation;
 mod killed_ingress;
+mod misdirected_calls;
 mod rolling_restart;
+mod sidecar;
 
 use super::{Fault, FaultEvidence, FaultKind, FaultRepair, FaultRequirement, PlacedFault, Target};
 use crate::{
@@ -17,6 +23,7 @@ use crate::{
     topology::{INGRESS_PORT, Site, Topology},
 };
 use anyhow::Result;
+use std::sync::atomic::Ordering;
 
 /// Each way of dying with its forms, such as one instance and all instances of the zone.
 pub static GROUPS: &[&[TrafficFault]] = &[
@@ -50,6 +57,10 @@ enum FaultScope {
     ZoneLinks,
     /// Its Zone on the global. Nothing breaks, so no call may fail.
     ZoneResource,
+    /// The host of the proxy with this name, in any zone.
+    Proxy(&'static str),
+    /// A policy on the global.
+    Policy,
 }
 
 /// One form of a way of dying.
@@ -60,8 +71,7 @@ pub struct TrafficFault {
     scope: FaultScope,
     /// The seed chooses one of these, if there are any.
     variants: &'static [&'static str],
-    /// Its injection or its repair needs the control plane.
-    needs_nodes: bool,
+    needs: &'static [FaultRequirement],
     apply: FaultInjection,
 }
 
@@ -79,9 +89,21 @@ impl TrafficFault {
             description,
             scope,
             variants: &[],
-            needs_nodes: false,
+            needs: &[FaultRequirement::Failover],
             apply,
         }
+    }
+
+    /// A fault that only a run with `--incidents` has.
+    const fn incident(
+        name: &'static str,
+        description: &'static str,
+        scope: FaultScope,
+        apply: FaultInjection,
+    ) -> Self {
+        let mut fault = TrafficFault::new(name, description, scope, apply);
+        fault.needs = &[FaultRequirement::Failover, FaultRequirement::Incidents];
+        fault
     }
 
     const fn with_variants(mut self, variants: &'static [&'static str]) -> Self {
@@ -89,8 +111,9 @@ impl TrafficFault {
         self
     }
 
+    /// Its injection or its repair needs the control plane.
     const fn needing_nodes(mut self) -> Self {
-        self.needs_nodes = true;
+        self.needs = &[FaultRequirement::Failover, FaultRequirement::Alone];
         self
     }
 
@@ -112,10 +135,10 @@ impl TrafficFault {
             FaultScope::OneIngress => ingresses.take(1).collect(),
             FaultScope::AllIngresses => ingresses.collect(),
             FaultScope::ZoneLinks | FaultScope::ZoneResource => {
-                let nodes = topology.zones[PRIMARY_ZONE].hosts.clone();
-                let sidecars = services.iter().map(|service| service.host);
-                nodes.chain(sidecars).chain(ingresses).collect()
+                layout::zone_hosts(topology, PRIMARY_ZONE)
             }
+            FaultScope::Proxy(name) => Vec::from_iter(layout::proxy_host(topology, name)),
+            FaultScope::Policy => vec![topology.main.hosts.start],
         }
     }
 
@@ -130,11 +153,15 @@ impl TrafficFault {
             FaultScope::OneIngress | FaultScope::AllIngresses => is_to_zone && !is_from_zone,
             FaultScope::ZoneLinks => is_to_zone != is_from_zone,
             FaultScope::ZoneResource => false,
+            FaultScope::Proxy(name) => {
+                [flow.client.dataplane, flow.service.dataplane].contains(&name)
+            }
+            FaultScope::Policy => flow.is_steady,
         }
     }
 
     /// Returns true if calls currently use all that it would hit.
-    fn is_in_use(&self, cluster: &Cluster, hit: &PlacedFault) -> Result<bool> {
+    pub(crate) fn is_in_use(&self, cluster: &Cluster, hit: &PlacedFault) -> Result<bool> {
         let mesh = cluster.running_mesh()?;
         let hosts = &hit.hosts;
         Ok(match self.scope {
@@ -147,8 +174,27 @@ impl TrafficFault {
             FaultScope::ZoneLinks | FaultScope::ZoneResource => {
                 mesh.is_serving(hosts, REMOTE_CLIENT)
             }
+            FaultScope::Proxy(_) | FaultScope::Policy => true,
         })
     }
+}
+
+/// Returns the repair of a fault that has taken effect if steady calls have failed.
+fn expecting_failures(
+    cluster: &Cluster,
+    repair: impl FnOnce(&mut Cluster) -> Result<()> + 'static,
+) -> Result<FaultRepair> {
+    let failures = cluster.running_mesh()?.steady_failures.clone();
+    let before = failures.load(Ordering::Relaxed);
+
+    Ok(Box::new(move |cluster| {
+        let failed = failures.load(Ordering::Relaxed) - before;
+        repair(cluster)?;
+        Ok(FaultEvidence::of(
+            failed > 0,
+            format!("{failed} calls failed"),
+        ))
+    }))
 }
 
 impl FaultKind for TrafficFault {
@@ -157,11 +203,7 @@ impl FaultKind for TrafficFault {
     }
 
     fn needs(&self) -> &'static [FaultRequirement] {
-        if self.needs_nodes {
-            &[FaultRequirement::Failover, FaultRequirement::Alone]
-        } else {
-            &[FaultRequirement::Failover]
-        }
+        self.needs
     }
 
     fn as_traffic_fault(&self) -> Option<&TrafficFault> {

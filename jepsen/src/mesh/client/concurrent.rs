@@ -80,6 +80,7 @@ impl FlowClient {
                 is_get,
                 is_stream: false,
                 delay: Some(load.delay(began)),
+                padding_bytes: 0,
             };
 
             let call = self.call_reusing(&mut idle, id, options);
@@ -96,7 +97,7 @@ impl FlowClient {
     }
 
     /// Leaves the connection in `idle` only if the call succeeds.
-    async fn call_reusing(
+    pub(super) async fn call_reusing(
         &self,
         idle: &mut Option<ClientConnection>,
         id: u64,
