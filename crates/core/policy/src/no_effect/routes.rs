@@ -61,6 +61,7 @@ pub(super) fn check(check: &Check<'_>) {
                 backends(
                     check,
                     &format!("spec.to[{i}].rules[0].default.backendRefs"),
+                    &to.target_ref,
                     refs,
                     false,
                 );
@@ -103,6 +104,7 @@ fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule
         _ => backends(
             check,
             &format!("{path}.default.backendRefs"),
+            destination,
             refs,
             destination.kind != TargetRefKind::Mesh && !has_http2,
         ),
@@ -127,7 +129,7 @@ fn http_rule(check: &Check<'_>, path: &str, destination: &TargetRef, rule: &Rule
                 .networking
                 .as_ref()
                 .is_some_and(|networking| networking.web_sockets)
-            && refs.iter().any(|r| !is_direct(check, &r.target_ref))
+            && refs.iter().any(|r| has_http_proxy(check, r))
         {
             check.warn(
                 &format!("{path}.webSocket"),
@@ -188,9 +190,28 @@ fn is_direct(check: &Check<'_>, target: &TargetRef) -> bool {
     is_external(check, target, |service| service.direct == Some(true))
 }
 
-fn backends(check: &Check<'_>, path: &str, refs: &[BackendRef], needs_http: bool) {
+/// Whether a proxy in front of the backend parses HTTP. It forwards any other protocol as TCP,
+/// including `kubernetes.io/ws`.
+fn has_http_proxy(check: &Check<'_>, backend: &BackendRef) -> bool {
+    !is_direct(check, &backend.target_ref)
+        && !is_direct_backend(check, backend)
+        && resolve(check, backend, true).is_ok()
+}
+
+fn backends(
+    check: &Check<'_>,
+    path: &str,
+    destination: &TargetRef,
+    refs: &[BackendRef],
+    needs_http: bool,
+) {
     if !refs.is_empty() && refs.iter().all(|r| r.weight() == 0) {
-        check.warn(path, "every weight is 0, so all traffic of this rule fails");
+        let effect = if destination.kind == TargetRefKind::Mesh {
+            "the gateway gives each backend the same share"
+        } else {
+            "all traffic of this rule fails"
+        };
+        check.warn(path, &format!("every weight is 0, so {effect}"));
     }
     for (i, r) in refs.iter().enumerate() {
         if let Err(why) = resolve(check, r, needs_http) {

@@ -229,6 +229,51 @@ fn each_backend_that_leads_nowhere_is_named() {
     );
 }
 
+/// The warnings about the one rule of a gateway's route.
+fn warnings_of_gateway_rule(world: &World, conf: Value) -> Vec<String> {
+    let spec = json!({
+        "targetRef": {"kind": "MeshGateway", "name": "edge"},
+        "to": [{"targetRef": {"kind": "Mesh"}, "rules": [{"matches": [{}], "default": conf}]}],
+    });
+    let mut found = warnings(
+        world,
+        STANDALONE,
+        &of_east(Kind::MeshHTTPRoute, "new", spec),
+    );
+    found.retain(|text| text.contains("rules[0]"));
+    found
+}
+
+#[test]
+fn weights_of_0_on_a_gateway_are_said_to_share_the_traffic() {
+    let backend = json!({"kind": "MeshService", "name": "web", "port": 80, "weight": 0});
+
+    let found = warnings_of_gateway_rule(&secured(), json!({"backendRefs": [backend]}));
+
+    assert_warns(&found, &["gives each backend the same share"]);
+}
+
+#[test]
+fn only_an_http_port_is_said_to_reject_web_sockets() {
+    for (protocol, expected) in [
+        ("http", Some("rejects WebSockets")),
+        ("kubernetes.io/ws", None),
+        ("tcp", None),
+    ] {
+        let ports = json!({"ports": [{"port": 80, "appProtocol": protocol}]});
+        let world = crate::testing::world(vec![
+            resource(Kind::Mesh, "m", json!({}), json!({})),
+            of_east(Kind::MeshService, "chat", ports),
+        ]);
+        let conf = json!({
+            "filters": [{"type": "WebSocket", "webSocket": {"enabled": true}}],
+            "backendRefs": [{"kind": "MeshService", "name": "chat", "port": 80}],
+        });
+
+        assert_warns(&warnings_of_gateway_rule(&world, conf), expected.as_slice());
+    }
+}
+
 #[test]
 fn a_tcp_route_that_an_http_route_overrides_is_named() {
     let tcp = of_east(Kind::MeshTCPRoute, "new", route(json!({})));
