@@ -135,3 +135,44 @@ def test_events_survive_the_loss_of_the_node_that_recorded_them(folder):
     leader.kill()
     wait_until(lambda: len(events(other, "--kind=leader-changed")) > len(before), "an election")
     assert events(other, "--kind=leader-changed")[0] == before[0]
+
+
+def instance(service: str, state: str) -> Json:
+    inbound = {"port": 8080, "state": state, "tags": {"kuma.io/service": service}}
+    networking = {"address": "192.0.2.1", "inbound": [inbound]}
+    return {"type": "Dataplane", "mesh": "first", "name": f"{service}-1", "networking": networking}
+
+
+def test_global_has_an_outage_of_its_zone_and_the_drain(zones, west):
+    global_cp = zones.global_cp
+    west.apply(instance("web", "Ready"))
+    west.ctl("delete", "dataplane", "web-1", "--mesh=first")
+    wait_until_equal(lambda: kinds(global_cp, "--name=web"), ["service-down"], "it is down")
+
+    for enabled, kind in [(False, "zone-drained"), (True, "zone-enabled")]:
+        global_cp.apply({"type": "Zone", "name": "west", "enabled": enabled})
+        wait_until_equal(lambda kind=kind: kinds(global_cp, f"--kind={kind}"), [kind], kind)
+
+
+def test_outages_that_a_killed_leader_has_not_stored_are_recorded_once(folder):
+    (folder / "outages").mkdir()
+    cluster = Cluster.of_size(folder / "outages", 3)
+    cluster.start()
+    leader = next(node for node in cluster.nodes if node.is_leader())
+    other = next(node for node in cluster.nodes if node is not leader)
+    leader.apply({"type": "Mesh", "name": "first", "meshServices": {"mode": "Disabled"}})
+    # The leader stores ten changes at once, and delays the others.
+    services = [f"web{number}" for number in range(15)]
+    for state in ("Ready", "NotReady"):
+        for service in services:
+            leader.apply(instance(service, state))
+
+    leader.kill()
+
+    def names(kind: str) -> list[str]:
+        return [event["resource"]["name"] for event in events(other, f"--kind={kind}")]
+
+    wait_until_equal(lambda: names("service-down"), services, "each outage is recorded")
+    other.apply(instance("web0", "Ready"))
+    wait_until_equal(lambda: names("service-up"), ["web0"], "its end is recorded")
+    assert names("service-down") == services

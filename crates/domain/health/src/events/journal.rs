@@ -4,7 +4,7 @@ use super::Class;
 use ikada_api_types::events::{Event, EventKind};
 use ikada_model::{Timestamp, escape::escape};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest message, and the longest name of a resource, in bytes.
 const MAX_MESSAGE: usize = 400;
@@ -15,6 +15,8 @@ const MAX_WORD: usize = 64;
 const OLD_SECONDS: i64 = 7 * 24 * 3600;
 /// How many seconds the clock of a zone may be ahead before its times are corrected.
 const AHEAD_SECONDS: i64 = 60;
+/// A service with more events than this is flapping. One outage has two to four.
+const FLAPPING_EVENTS: usize = 10;
 
 /// The events of one class and one writer, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,7 +73,34 @@ fn keep_largest(events: &mut Vec<(usize, &Event)>, group: fn(&Event) -> &str) {
     events.retain(|(_, event)| sizes.get(group(event)) == largest);
 }
 
+/// Whether the origin of the first event has many of them.
+fn is_flapping(events: &[(usize, &Event)]) -> bool {
+    let mut origins = events.iter().map(|(_, event)| origin(event));
+    let first = origins.next();
+    origins.filter(|other| Some(*other) == first).count() >= FLAPPING_EVENTS
+}
+
 impl Journal {
+    /// Adds the events of one change. The work is bounded by the capacity of the class.
+    pub fn add_all(&mut self, class: Class, mut events: Vec<Event>) {
+        let excess = events.len().saturating_sub(class.capacity());
+        let dropped = events
+            .drain(..excess)
+            .map(|event| event.time.seconds())
+            .max();
+        self.dropped_until = self.dropped_until.max(dropped);
+        for event in events {
+            self.add(class, event);
+        }
+    }
+
+    /// Orders the events of several writers. Two leaders may both have recorded one of them.
+    pub fn sort(&mut self) {
+        self.events.sort_by_key(|event| event.time);
+        let mut ids = BTreeSet::new();
+        self.events.retain(|event| ids.insert(event.id.clone()));
+    }
+
     /// Adds an event, or counts it with the same ongoing one. Returns whether it is new.
     pub fn add(&mut self, class: Class, mut event: Event) -> bool {
         clean_event(&mut event);
@@ -101,7 +130,12 @@ impl Journal {
             let is_old = |event: &Event| now.seconds() - event.last_time.seconds() > OLD_SECONDS;
             if !self.events.iter().any(is_old) {
                 keep_largest(&mut candidates, mesh);
-                keep_largest(&mut candidates, origin);
+                let mut noisiest = candidates.clone();
+                keep_largest(&mut noisiest, origin);
+                // Otherwise the end of an outage would evict its own beginning.
+                if class != Class::Services || is_flapping(&noisiest) {
+                    candidates = noisiest;
+                }
             }
             let oldest = candidates.iter().min_by_key(|(_, event)| event.last_time);
             let position = oldest.map_or(0, |(position, _)| *position);
@@ -121,10 +155,16 @@ impl Journal {
                 | EventKind::ZoneProxyLeft
                 | EventKind::ZoneProxyDeleted
                 | EventKind::LeaderChanged => Class::Topology,
+                EventKind::ServiceDown
+                | EventKind::ServiceUp
+                | EventKind::FailoverBegan
+                | EventKind::FailoverEnded => Class::Services,
                 EventKind::Unknown => class,
                 EventKind::ZoneOnline
                 | EventKind::ZoneOffline
                 | EventKind::ZoneDeleted
+                | EventKind::ZoneDrained
+                | EventKind::ZoneEnabled
                 | EventKind::Revision => return false,
             };
             class_of_kind == class

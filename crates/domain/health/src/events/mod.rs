@@ -5,11 +5,13 @@
 //! with a precondition, so each journal has one writer: a node has its own, and a global has a copy
 //! of each zone's. Each [`Class`] of events has separate journals, and cannot evict another.
 
+mod availability;
 mod journal;
 mod presence;
 #[cfg(test)]
 mod tests;
 
+pub use availability::{AvailabilityTracker, TAGGED_SERVICE, unrecorded_events};
 pub use journal::Journal;
 pub use presence::{Presence, Roster, connected_since};
 
@@ -34,15 +36,23 @@ pub enum Class {
     Proxies,
     /// All other rejections, which anybody can cause.
     Clients,
+    /// Services that go down or fail over, and on a global the drained zones. Ikada 0.4.0 ignores
+    /// the records and the reports of this class.
+    Services,
 }
 
 impl Class {
-    pub const ALL: [Class; 3] = [Class::Topology, Class::Proxies, Class::Clients];
+    pub const ALL: [Class; 4] = [
+        Class::Topology,
+        Class::Proxies,
+        Class::Clients,
+        Class::Services,
+    ];
 
     /// The most events in a journal.
     pub fn capacity(self) -> usize {
         match self {
-            Class::Topology => 200,
+            Class::Topology | Class::Services => 200,
             Class::Proxies => 100,
             Class::Clients => 20,
         }
@@ -53,6 +63,7 @@ impl Class {
             Class::Topology => "topology",
             Class::Proxies => "proxies",
             Class::Clients => "clients",
+            Class::Services => "services",
         }
     }
 }
@@ -162,7 +173,7 @@ pub fn of_nodes(world: &World, class: Class, now: Timestamp) -> Journal {
             all.dropped_until = all.dropped_until.max(journal.dropped_until);
         }
     }
-    all.events.sort_by_key(|event| event.time);
+    all.sort();
     all.trim(class, now);
     all
 }

@@ -2,11 +2,13 @@
 //!
 //! Every task here sleeps until something happens.
 
+mod availability;
 mod recorder;
 mod rejections;
 mod topology;
 mod zones;
 
+pub use availability::record_availability;
 pub use rejections::record_rejections;
 pub use topology::record_topology;
 pub use zones::{ZoneCopies, send_to_global};

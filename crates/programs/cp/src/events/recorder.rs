@@ -27,7 +27,7 @@ struct Pace {
 impl Pace {
     fn of(class: Class) -> Pace {
         let (seconds, burst) = match class {
-            Class::Topology => (5, 10),
+            Class::Topology | Class::Services => (5, 10),
             Class::Proxies => (10, 5),
             Class::Clients => (60, 3),
         };
@@ -81,6 +81,10 @@ impl Recorder {
         }
     }
 
+    pub fn journal(&self) -> Journal {
+        self.journal.lock().clone()
+    }
+
     pub fn has_ongoing(&self) -> bool {
         self.journal.lock().events.iter().any(|event| event.ongoing)
     }
@@ -114,7 +118,7 @@ impl Recorder {
                 "it has no zone {zone:?}"
             )));
         }
-        let journal = self.journal.lock().clone();
+        let journal = self.journal();
         let ops = self.record.write(&self.store.world(), &journal);
         if !ops.is_empty() {
             let id = self.store.new_id();

@@ -5,11 +5,11 @@ use ikada_api_types::events::{Event, EventKind};
 use ikada_health::events::{Class, Record, Roster, Source, of_nodes};
 use ikada_model::{Kind, now};
 use ikada_raft::RaftStore;
-use ikada_world::{Change, Command, Expect, Op, Replicator};
+use ikada_world::{Change, Command, Expect, Op, Replicator, World};
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 use tokio::sync::broadcast::error::RecvError;
 
-/// How many journals of removed nodes are kept. A node has up to three.
+/// How many journals of removed nodes are kept. A node has up to four.
 const FORMER_JOURNALS: usize = 15;
 /// The pause while a new leader cannot read yet.
 const RETRY: Duration = Duration::from_millis(500);
@@ -44,15 +44,20 @@ pub async fn record_topology(store: Arc<RaftStore>, is_global: bool) {
     }
 }
 
+/// Waits until this node has applied all committed entries.
+pub(super) async fn current_world(store: &RaftStore) -> Arc<World> {
+    loop {
+        match store.linearizable().await {
+            Ok(world) => return world,
+            Err(_) => tokio::time::sleep(RETRY).await,
+        }
+    }
+}
+
 /// Returns when the store closes.
 async fn watch(store: &RaftStore, recorder: &Recorder, is_global: bool) {
     let mut changes = store.subscribe();
-    let world = loop {
-        match store.linearizable().await {
-            Ok(world) => break world,
-            Err(_) => tokio::time::sleep(RETRY).await,
-        }
-    };
+    let world = current_world(store).await;
     let journal = of_nodes(&world, Class::Topology, now());
     let mut roster = Roster::resume(&world, &journal, is_global);
     let mut news = roster.update_all(&world);

@@ -50,7 +50,7 @@ pub async fn send_to_global<F: Future<Output = bool>>(
 
 /// Stores what one zone reports on one stream.
 pub struct ZoneCopies {
-    recorders: [(Class, Recorder); 3],
+    recorders: [(Class, Recorder); Class::ALL.len()],
     /// When the stream opened, in seconds since 1970.
     opened: i64,
 }
@@ -92,7 +92,7 @@ impl ZoneCopies {
 
     /// Writes the copies. It never returns.
     pub async fn run(&self) {
-        let [(_, first), (_, second), (_, third)] = &self.recorders;
-        tokio::join!(first.run(), second.run(), third.run());
+        let [(_, first), (_, second), (_, third), (_, fourth)] = &self.recorders;
+        tokio::join!(first.run(), second.run(), third.run(), fourth.run());
     }
 }

@@ -203,7 +203,8 @@ impl Node {
         let rejections = events::record_rejections(self.store.clone(), proxies);
         let is_global = self.config.mode == Mode::Global;
         let topology = events::record_topology(self.store.clone(), is_global);
-        let recording = async move { tokio::join!(rejections, topology) };
+        let availability = events::record_availability(self.store.clone(), is_global);
+        let recording = async move { tokio::join!(rejections, topology, availability) };
         let recording = self.stop.clone().run_until_cancelled_owned(recording);
         self.tracker.spawn(tasks.named("events", recording));
     }

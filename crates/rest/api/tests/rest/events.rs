@@ -58,6 +58,34 @@ async fn a_team_sees_only_the_events_of_what_it_may_read() {
 }
 
 #[tokio::test]
+async fn a_team_does_not_see_the_outages_of_another_mesh() {
+    let team = Team::start().await;
+    let events = ["MeshService", "MeshMultiZoneService", "Service"].map(|kind| {
+        let resource = json!({"type": kind, "mesh": "canary-mesh", "name": "web"});
+        Event {
+            resource: serde_json::from_value(resource).unwrap(),
+            ..event(kind, EventKind::ServiceDown, None, 1)
+        }
+    });
+    // Two leaders have stored the same events.
+    for node in [1, 2] {
+        store(
+            &team.app,
+            Class::Services,
+            Source::Node(node),
+            &journal(events.to_vec()),
+        );
+    }
+
+    let path = "/_events?kind=service-down";
+    let own = team.send("GET", path, Value::Null).await.json();
+    let all = team.app.send("GET", path, None).await.json();
+
+    assert_eq!(own["items"], json!([]));
+    assert_eq!(column(&all["items"], "id").len(), 3);
+}
+
+#[tokio::test]
 async fn a_global_filters_the_events_of_its_zones_and_says_what_is_missing() {
     let app = App::new(ApiOptions {
         mode: Mode::Global,

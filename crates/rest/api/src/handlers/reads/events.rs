@@ -7,12 +7,12 @@ use ikada_api_types::{
     history::{HistoryChange, HistoryEntry, HistorySource},
 };
 use ikada_health::{
-    events::{Class, Record, Source, stored_proxy},
+    events::{Class, Record, Source, TAGGED_SERVICE, stored_proxy},
     zone::ZoneHealth,
 };
 use ikada_model::{Kind, Timestamp, escape::escape, go::parse_duration, now};
 use ikada_world::{World, versions::is_versioned_kind};
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 /// A zone opens the stream for its events at most so many seconds before that of the sync.
 const OPENING_SECONDS: i64 = 10;
@@ -87,7 +87,10 @@ impl<'a> Filter<'a> {
     fn require_access(&self, call: &Call) -> Result<(), ApiError> {
         let list = |kind: Kind| Action::list(kind, self.mesh.filter(|_| kind.is_mesh_scoped()));
         let has_events = |kind: &Kind| {
-            is_versioned_kind(*kind) || kind.descriptor().is_proxy() || *kind == Kind::Zone
+            is_versioned_kind(*kind)
+                || kind.descriptor().is_proxy()
+                || kind.descriptor().is_destination()
+                || *kind == Kind::Zone
         };
         let listable = Kind::all()
             .filter(has_events)
@@ -99,9 +102,26 @@ impl<'a> Filter<'a> {
 
 /// An event is for those who may read its resource. One without a resource is for administrators.
 fn is_visible(call: &Call, world: &World, event: &Event, is_global: bool) -> bool {
+    if let Some(id) = event
+        .resource
+        .as_ref()
+        .filter(|id| id.kind == TAGGED_SERVICE)
+    {
+        let mut instances = world.dataplanes_of_service(&id.mesh, &id.name);
+        return call.caller.reads_all(Kind::Dataplane, Some(&id.mesh))
+            || instances.any(|it| (!is_global || it.zone() == event.zone) && call.caller.sees(it));
+    }
     let Some(key) = event.resource.as_ref().and_then(|id| id.key()) else {
         return call.caller.may(Action::Cluster);
     };
+    // The event has the name that the service has on the global.
+    if key.kind == Kind::MeshMultiZoneService {
+        let mut named = world.with_display_name(key.kind, &key.mesh, &key.name);
+        return call.caller.reads_all(key.kind, Some(&key.mesh))
+            || named
+                .next()
+                .is_some_and(|service| call.caller.sees(service));
+    }
     if !is_global || key.kind == Kind::Zone {
         return call.caller.reads(&key);
     }
@@ -249,6 +269,9 @@ pub fn list(call: &Call, world: &World) -> Result<Json<Timeline>, ApiError> {
             filter.accepts(event) && is_visible(call, world, event, own_zone.is_none())
         }));
     }
+    // A former leader may store an event after its successor has recorded it too.
+    let mut ids = BTreeSet::new();
+    items.retain(|event| ids.insert((event.zone.clone(), event.id.clone())));
     if filter.accepts_kind(EventKind::Revision) {
         items.extend(revisions(call, world, &filter, own_zone).take(size + 1));
     }
