@@ -71,6 +71,58 @@ pub fn impact_text(impact: &Impact, full: bool) -> Result<String, std::fmt::Erro
         impact.proxies.len(),
         impact.checked
     )?;
+    let failing = impact
+        .proxies
+        .iter()
+        .filter(|it| it.error.is_some())
+        .count();
+    if failing > 0 {
+        writeln!(out, "For {failing} of them it could not be generated.")?;
+    }
+
+    // An outage or a denial matters more than the fields of a change, so they come first, and more
+    // of them are shown.
+    write_affected_calls(&mut out, impact, limit.saturating_mul(SHOWN))?;
+    let drains = drains::lines(impact, limit);
+    if !drains.is_empty() {
+        writeln!(
+            out,
+            "\nThese proxies would drain connections, and then close them:"
+        )?;
+        drains
+            .iter()
+            .try_for_each(|line| writeln!(out, "  {line}"))?;
+    }
+
+    write_envoy_changes(&mut out, impact, limit)?;
+    Ok(out)
+}
+
+fn write_affected_calls(out: &mut String, impact: &Impact, limit: usize) -> std::fmt::Result {
+    match impact.lost_calls() {
+        PreviewFindings::Complete([]) => writeln!(out, "\nNo call would become unreachable.")?,
+        calls => {
+            let claim = "calls would become unreachable";
+            let lines = calls.at_least().iter().map(unreachable_text);
+            write_calls(out, claim, lines, limit)?;
+            write_unknown(out, claim, &calls)?;
+        }
+    }
+    match impact.changed_permissions() {
+        PreviewFindings::Complete([]) => writeln!(out, "\nNo permission would change.")?,
+        PreviewFindings::Skipped => {
+            writeln!(out, "\nNo permission would change at these proxies.")?;
+        }
+        calls => {
+            let claim = "permissions would change";
+            write_permissions(out, claim, calls.at_least(), limit)?;
+            write_unknown(out, claim, &calls)?;
+        }
+    }
+    Ok(())
+}
+
+fn write_envoy_changes(out: &mut String, impact: &Impact, limit: usize) -> std::fmt::Result {
     // Failures come first, so that the limit does not hide them.
     let mut groups: BTreeMap<_, Vec<&AffectedProxy>> = BTreeMap::new();
     impact.proxies.iter().for_each(|p| {
@@ -110,44 +162,10 @@ pub fn impact_text(impact: &Impact, full: bool) -> Result<String, std::fmt::Erro
             .iter()
             .take(limit)
             .filter_map(|index| impact.changes.get(*index))
-            .try_for_each(|change| write_change(&mut out, change, limit))?;
-        write_rest(&mut out, "  ", changes.len(), limit, "Envoy resources")?;
+            .try_for_each(|change| write_change(out, change, limit))?;
+        write_rest(out, "  ", changes.len(), limit, "Envoy resources")?;
     }
-    write_rest(&mut out, "\n", groups.len(), limit, "groups of proxies")?;
-    let drains = drains::lines(impact, limit);
-    if !drains.is_empty() {
-        writeln!(
-            out,
-            "\nThese proxies would drain connections, and then close them:"
-        )?;
-        drains
-            .iter()
-            .try_for_each(|line| writeln!(out, "  {line}"))?;
-    }
-
-    // An outage or a denial matters more than the fields of a change, so more of them are shown.
-    let limit = limit.saturating_mul(SHOWN);
-    match impact.lost_calls() {
-        PreviewFindings::Complete([]) => writeln!(out, "\nNo call would become unreachable.")?,
-        calls => {
-            let claim = "calls would become unreachable";
-            let lines = calls.at_least().iter().map(unreachable_text);
-            write_calls(&mut out, claim, lines, limit)?;
-            write_unknown(&mut out, claim, &calls)?;
-        }
-    }
-    match impact.changed_permissions() {
-        PreviewFindings::Complete([]) => writeln!(out, "\nNo permission would change.")?,
-        PreviewFindings::Skipped => {
-            writeln!(out, "\nNo permission would change at these proxies.")?;
-        }
-        calls => {
-            let claim = "permissions would change";
-            write_permissions(&mut out, claim, calls.at_least(), limit)?;
-            write_unknown(&mut out, claim, &calls)?;
-        }
-    }
-    Ok(out)
+    write_rest(out, "\n", groups.len(), limit, "groups of proxies")
 }
 
 fn write_calls(
@@ -349,6 +367,8 @@ mod tests {
         assert!(text.contains("In all: 1 allowed, 999 denied."));
         assert!(text.contains("... and 900 more calls."));
         assert!(text.contains("It is unknown whether calls would become unreachable"));
+        assert!(text.find("become unreachable") < text.find("~ Cluster"));
+        assert!(text.find("In all:") < text.find("~ Cluster"));
         assert!(text.lines().count() < 120);
     }
 }
