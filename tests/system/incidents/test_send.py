@@ -1,10 +1,11 @@
 """Each test injects one fault, asks where the call fails, and takes the fault away."""
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from tests.system.harness import Server, free_port, request, resource
+from tests.system.harness import Server, free_port, request, resource, wait_until
 
 from .mesh import EGRESS, INGRESS, Mesh, dropped, ends, send
 from .mesh import mesh as mesh_resource
@@ -75,6 +76,33 @@ def test_an_application_is_told_from_its_sidecar(mesh):
     ends(mesh.east, "near", "--path=/relayed", cause="errorStatus", role="application")
     ends(mesh.east, "near", "--path=/crash", cause="connectionClosed", role="application")
     ends(mesh.east, "near", "--path=/slow", "--send-timeout=1", outcome="unknown", role=None)
+
+
+def test_a_service_is_called_by_its_kind_its_id_or_its_host_name(mesh):
+    for node in (mesh.global_cp, mesh.east):
+        for form in ("MeshService/web", "service/west/web", "web.svc.west.mesh.local"):
+            [call] = ends(node, form, outcome="reached")["prediction"]["calls"]
+            assert call["destination"].startswith("MeshService web:")
+        assert 'no zone named "north"' in node.ctl_exiting(1, "why", "client", "north/web")
+
+
+def test_a_multi_zone_service_is_found_by_its_host_name(mesh):
+    selector = {"meshService": {"matchLabels": {"kuma.io/display-name": "web"}}}
+    spec = {"selector": selector, "ports": [{"port": 80}]}
+    path = "/meshes/default/_why?client=client&service=all.mzsvc.mesh.local"
+    with mesh.applied(resource("MeshMultiZoneService", "all", spec)):
+        for node in (mesh.global_cp, mesh.east):
+            wait_until(lambda node=node: request(node.api + path).status == 200, "it is found")
+
+
+def test_a_busy_sidecar_is_answered_with_429_through_the_global(mesh):
+    app = mesh.apps["near"]
+    app.requests.clear()
+    with ThreadPoolExecutor() as pool:
+        pool.submit(send, mesh.east, "near", "--path=/slow")
+        wait_until(lambda: app.requests, "the first call has arrived")
+        body = {"client": "client", "service": "near"}
+        assert request(f"{mesh.global_cp.api}/meshes/default/_send", "POST", body).status == 429
 
 
 def test_a_short_timeout_is_named_with_its_policy(mesh):

@@ -6,9 +6,11 @@
 //! client's statistics do not say which of them got a call.
 
 mod earlier;
+mod find;
 
 use crate::{
     destinations::{Destination, Destinations},
+    reference::ServiceAliases,
     zone_proxies::{ZoneProxies, host_port},
 };
 use ikada_api_types::{
@@ -92,6 +94,8 @@ pub struct Directory {
     pub(crate) passthrough: usize,
     targets: HashMap<Destination, Target>,
     by_id: HashMap<String, usize>,
+    aliases: ServiceAliases,
+    own_zone: Option<String>,
 }
 
 /// The inbounds that a MeshService selects, as the index of a proxy and of its inbound.
@@ -247,6 +251,8 @@ impl Directory {
     pub fn of(world: &World, mesh: &str, own_zone: Option<&str>) -> Directory {
         let mut directory = Directory {
             zone_proxies: ZoneProxies::of(world, mesh, own_zone),
+            aliases: ServiceAliases::of(world, mesh, own_zone.is_none()),
+            own_zone: own_zone.map(str::to_owned),
             ..Directory::default()
         };
         let place = Place(own_zone);

@@ -26,13 +26,15 @@ Examples:
   ikadactl why web backend
   ikadactl why web-1 backend:8080 --method POST --path /orders -H x-canary:true
   ikadactl why east/web west/backend
+  ikadactl why web MeshMultiZoneService/backend
+  ikadactl why web backend.svc.mesh.local
   ikadactl why edge-1 web --listener 443 -H host:shop.example --path /cart
   ikadactl why web backend --send --path /health"
 )]
 pub struct Why {
     /// Name of a Dataplane, or of a service or workload. On a global it can be ZONE/NAME
     pub client: String,
-    /// Name of the destination, optionally with its zone and one of its ports
+    /// Name or host name of the destination. Put KIND/ first to choose among services of one name
     #[arg(value_name = "[ZONE/]SERVICE[:PORT]")]
     pub service: String,
     /// Mesh of the client
@@ -65,7 +67,8 @@ pub struct Why {
     pub output: Format,
 }
 
-/// Splits `ZONE/NAME`.
+/// Splits `ZONE/NAME`, as Ikada 0.4.0 needs it. Later nodes join the parts of a service again, so
+/// the first may also be a kind.
 pub fn with_zone(name: &str) -> (Option<&str>, &str) {
     name.split_once('/')
         .map_or((None, name), |(zone, name)| (Some(zone), name))

@@ -15,6 +15,7 @@ pub(crate) mod opa;
 pub(crate) mod outbound;
 pub(crate) mod outcome;
 mod ports;
+mod reference;
 mod search;
 mod sources;
 mod zone_proxies;
@@ -35,6 +36,7 @@ use ikada_model::{
     Dataplane, Kind, Kri, MeshService, Resource, dataplane::Inbound, labels::WORKLOAD,
 };
 use ikada_policy::resource::ports;
+use ikada_traffic::{ServiceKind, ServiceReference};
 use ikada_world::World;
 use journey::{MAX_LISTED, PathProxy, combine};
 use outbound::{OutboundTarget, resources_named, services_leading_to, services_named};
@@ -64,10 +66,12 @@ pub struct Question {
     pub client: String,
     /// On a global, the zone in which to look for the client. Any zone will do if it is empty.
     pub zone: String,
-    /// The name of the destination.
+    /// The name of the destination. [`CallExplainer::resolve`] accepts all forms of a reference.
     pub service: String,
     /// The zone of the destination, if it is a MeshService. Any zone will do if it is empty.
     pub service_zone: String,
+    /// Which of the services with that name is meant. It takes the place of `service_zone`.
+    pub reference: Option<ServiceReference>,
     /// One of the destination's ports.
     pub port: Option<u32>,
     /// The request, for HTTP services.
@@ -86,15 +90,6 @@ impl Question {
             name: self.client.clone(),
         }
     }
-
-    /// Whether a resource is the destination. That of a zone without a global may lack the zone's
-    /// label.
-    fn names(&self, kri: &Kri) -> bool {
-        kri.name == self.service
-            && (self.service_zone.is_empty()
-                || kri.zone.is_empty()
-                || kri.zone == self.service_zone)
-    }
 }
 
 /// Why a question has no answer.
@@ -108,6 +103,18 @@ pub enum WhyError {
         /// The name that was asked for.
         name: String,
     },
+    /// Only the MeshService of the client exists.
+    #[error(
+        "the client {0:?} has a MeshService but no Dataplane, so its sidecar has stopped or has \
+         never started"
+    )]
+    StoppedClient(String),
+    /// The zone of the client or of the service does not exist.
+    #[error("this control plane knows no zone named {0:?}")]
+    NoZone(String),
+    /// One destination is needed, and each of these texts selects one that the name fits.
+    #[error("the name fits several destinations, so write one of these: {}", .0.join(", "))]
+    Ambiguous(Vec<String>),
     /// The service does not exist.
     #[error("mesh {mesh:?} has no service named {name:?}{}", .port.map(|port| format!(" with port {port}")).unwrap_or_default())]
     NoService {
@@ -130,7 +137,7 @@ impl WhyError {
         let (mesh, name, kinds) = match self {
             WhyError::NoClient { mesh, name } => (mesh, name, &[Kind::Dataplane][..]),
             WhyError::NoService { mesh, name, .. } => (mesh, name, &DESTINATION_KINDS[..]),
-            WhyError::Generation(_) => return String::new(),
+            _ => return String::new(),
         };
         let named = kinds
             .iter()
@@ -248,7 +255,7 @@ impl CallExplainer<'_> {
         let explainer = self.explainer;
         let client = explainer
             .client(self.world, question)
-            .ok_or_else(|| question.no_client())?;
+            .ok_or_else(|| self.missing_client(question))?;
         let too_late = || {
             let reason = "The answer reached its limit of time, because autoReachableServices has \
                           too many services and permissions to evaluate.";
@@ -394,12 +401,16 @@ impl ClientQuestion<'_> {
         let question = self.question;
         let world = &self.hop.site.zone.world;
         let name = question.service.as_bytes();
+        let reference = question.destination();
 
         let named = config.listeners(|it| memchr::memmem::find(&it.bytes, name).is_some());
         let found = named.filter_map(|listener| {
             let target = OutboundTarget::of(world, listener)?;
             let kri = target.kri.as_ref();
-            let is_named = kri.map_or(target.service == question.service, |it| question.names(it));
+            let is_named = match kri {
+                Some(kri) => reference.matches(kri, self.hop.site.zone.name()),
+                None => reference.accepts_tag() && target.service == question.service,
+            };
             let has_port = question.port.is_none_or(|port| {
                 port == listener.port
                     || kri.and_then(|it| outbound::port_of(world, it)) == Some(port)
@@ -407,7 +418,53 @@ impl ClientQuestion<'_> {
             let is_on_port = question.listener.is_none_or(|port| port == listener.port);
             (is_named && has_port && is_on_port).then(|| (target.description(world), listener))
         });
-        found.collect()
+        let mut found = Vec::from_iter(found);
+
+        // The outbound of a tag leads to all zones, so it only stands in for a MeshService.
+        if reference.kind == ServiceKind::Zonal
+            && found.iter().any(|(it, _)| *it != question.service)
+        {
+            found.retain(|(it, _)| *it != question.service);
+        }
+        found
+    }
+
+    /// The reason, if the question has a port on which the service cannot be called.
+    fn wrong_port(&self) -> Option<String> {
+        let asked = self.question.port?;
+        let site = self.hop.site;
+        let reference = self.question.destination();
+        let resources = resources_named(&site.zone.world, &site.mesh, &self.question.service);
+        let resources = resources
+            .into_iter()
+            .filter(|it| reference.matches(&Kri::of(it), site.zone.name()));
+        let mut known = BTreeSet::from_iter(resources.flat_map(ports).map(|(port, _)| port));
+
+        let mut problem = format!("The service has no port {asked}");
+        if known.is_empty() {
+            let question = &Question {
+                port: None,
+                ..self.question.clone()
+            };
+            let outbounds = ClientQuestion { question, ..*self }.outbounds(self.hop.config);
+            known.extend(outbounds.iter().map(|(_, listener)| listener.port));
+            problem = format!("The client has no listener for the service on port {asked}");
+        }
+        if known.is_empty() || known.contains(&asked) {
+            return None;
+        }
+
+        let listed = Vec::from_iter(known.iter().take(MAX_LISTED).map(u32::to_string));
+        Some(format!(
+            "{problem}. Call it on port {}.",
+            listed.join(" or ")
+        ))
+    }
+
+    /// A proxy says so in its Dataplane, or in its metadata when it connects.
+    fn is_transparent(&self, dataplane: &Dataplane) -> bool {
+        let metadata = self.hop.site.zone.metadata_of(self.hop.proxy);
+        dataplane.networking.transparent_proxying.is_some() || metadata.transparent_proxy.is_some()
     }
 
     /// Follows a call that arrives at a listener of the client.
@@ -559,10 +616,12 @@ impl ClientQuestion<'_> {
                      for the service once it is allowed."
                 ),
             )
+        } else if let Some(reason) = self.wrong_port() {
+            (Verdict::Unreachable, reason)
         } else {
             let reason = match self.hop.proxy.view::<Dataplane>() {
                 _ if self.hop.is_gateway() => "No route of the gateway leads to the service.",
-                Some(dataplane) if dataplane.networking.transparent_proxying.is_some() => {
+                Some(dataplane) if self.is_transparent(dataplane) => {
                     "The client has no listener for the service. Check its reachableBackends or \
                      reachableServices, and the mesh's meshServices.mode."
                 }

@@ -74,10 +74,15 @@ impl ClientQuestion<'_> {
         let question = self.question;
         let world = &self.hop.site.zone.world;
         let resources = resources_named(world, &question.mesh, &question.service).into_iter();
-        let direct = self.direct_services();
+        let reference = question.destination();
+        let mut tags = Vec::new();
+        if reference.accepts_tag() {
+            tags = self.direct_services();
+            tags.push(question.service.clone());
+        }
         let destinations = Destinations::new(
-            direct.iter().chain([&question.service]).map(String::as_str),
-            resources.filter(|resource| question.names(&Kri::of(resource))),
+            tags.iter().map(String::as_str),
+            resources.filter(|it| reference.matches(&Kri::of(it), self.hop.site.zone.name())),
         );
         let clusters = self
             .hop

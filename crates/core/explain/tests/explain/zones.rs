@@ -8,9 +8,10 @@ use ikada_api_types::{
     zone::StaleCause,
 };
 use ikada_controllers::{ServiceOptions, settle};
-use ikada_explain::{Explainer, Question, Request, Scope};
+use ikada_explain::{Explainer, Question, Request, Scope, WhyError};
 use ikada_health::zone::stale_zones;
-use ikada_model::{Json, Key, Kind, Labels, Mode, Timestamp};
+use ikada_model::{Json, Key, Kind, Kri, Labels, Mode, Timestamp};
+use ikada_traffic::Destination;
 use ikada_world::{Command, EntryMeta, Expect, Op, Put, World};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -445,5 +446,130 @@ fn an_answer_names_what_a_zone_of_another_release_was_sent() {
         "backend",
         Verdict::Unknown,
         "does not know mtls",
+    );
+}
+
+const OF_WEST: &str = "MeshService backend:8080 in zone west";
+const MULTI_ZONE: &str = "MeshMultiZoneService backend:8080";
+
+/// `web` also calls a MeshMultiZoneService that is named like its member.
+fn with_equal_names() -> World {
+    let world = zones();
+    let spec = world
+        .find(Kind::MeshMultiZoneService, "default", "anywhere")
+        .unwrap()
+        .spec
+        .parsed();
+    let mut web = world
+        .find(Kind::Dataplane, "default", "web-1-of-east")
+        .unwrap()
+        .spec
+        .parsed();
+    web["networking"]["outbound"][0]["backendRef"]["name"] = "backend".into();
+    let web = json!({"type": "Dataplane", "name": "web-1", "networking": web["networking"]});
+    let generator = json!({
+        "selector": {"meshService": {"matchLabels": {"kuma.io/origin": "global"}}},
+        "template": "{{ .DisplayName }}.corp",
+    });
+    with(
+        &world,
+        [
+            synced(web, "east"),
+            policy("MeshMultiZoneService", "backend", spec),
+            policy("HostnameGenerator", "corp", generator),
+        ],
+    )
+}
+
+fn written(client: &str, service: &str) -> Question {
+    Question {
+        mesh: "default".into(),
+        client: client.into(),
+        service: service.into(),
+        ..Question::default()
+    }
+}
+
+fn destinations(world: &World, question: Question) -> Result<Vec<String>, WhyError> {
+    let explainer = global();
+    let inquiry = explainer.inquiry(world);
+    let why = inquiry.why(&inquiry.resolve(question)?)?;
+    Ok(why.calls.into_iter().map(|call| call.destination).collect())
+}
+
+#[test]
+fn each_form_of_a_reference_selects_one_of_two_services_with_the_same_name() {
+    let world = with_equal_names();
+    for (service, expected) in [
+        ("west/backend", OF_WEST),
+        ("MeshService/backend", OF_WEST),
+        ("MeshService/west/backend.shop", OF_WEST),
+        ("service/west/backend.shop", OF_WEST),
+        ("backend-of-west", OF_WEST),
+        ("MeshMultiZoneService/backend", MULTI_ZONE),
+        ("multi-zone//backend", MULTI_ZONE),
+        ("backend.corp", OF_WEST),
+    ] {
+        assert_eq!(
+            destinations(&world, written("web", service)).unwrap(),
+            [expected],
+            "{service}"
+        );
+    }
+}
+
+#[test]
+fn a_question_about_a_destination_keeps_its_kind() {
+    let world = with_equal_names();
+    let client = world
+        .find(Kind::Dataplane, "default", "web-1-of-east")
+        .unwrap();
+    let kri = Kri::of(
+        world
+            .find(Kind::MeshMultiZoneService, "default", "backend")
+            .unwrap(),
+    );
+
+    let why = global().why(
+        &world,
+        &Question::to(client, &Destination::Resource { kri, port: 8080 }),
+    );
+
+    let calls = why.unwrap().calls;
+    assert_eq!(
+        Vec::from_iter(calls.iter().map(|call| &call.destination)),
+        [MULTI_ZONE]
+    );
+}
+
+#[test]
+fn a_wrong_zone_and_a_stopped_client_are_errors_that_say_so() {
+    let spec = json!({"selector": {"dataplaneTags": {"kuma.io/service": "cron"}}});
+    let world = with(
+        &with_equal_names(),
+        [synced(policy("MeshService", "cron", spec), "east")],
+    );
+    for (client, service, expected) in [
+        ("web", "north/backend", "no zone named \"north\""),
+        ("web", "east/backend", "no service named \"east/backend\""),
+        ("cron", "backend", "its sidecar has stopped"),
+    ] {
+        let error = destinations(&world, written(client, service)).unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn a_wrong_port_is_answered_with_the_right_one() {
+    let question = Question {
+        port: Some(81),
+        ..written("web", "backend")
+    };
+
+    let why = global().why(&zones(), &question).unwrap();
+
+    assert_eq!(
+        why.calls[0].reason,
+        "The service has no port 81. Call it on port 8080."
     );
 }

@@ -5,7 +5,7 @@
 
 use super::{Answer, Counts, EndpointCounts, EnvoyReply, Observation, Station, Way, wording};
 use ikada_api_types::{
-    explain::CallPath,
+    explain::{CallPath, Verdict},
     send::{
         Diagnosis,
         FailureCause::{self, *},
@@ -89,6 +89,7 @@ fn leads_to(endpoint: &Hop, station: &Hop) -> bool {
 
 /// Explains what a sidecar has observed, with the counters of the proxies behind it.
 pub fn diagnose(way: &Way, call: &CallPath, seen: &Observation) -> Diagnosis {
+    let way = &way.with_resolved_endpoints(&seen.counts);
     let endpoints = seen.counts.endpoints.keys();
     let used: Vec<&Hop> = endpoints
         .filter_map(|address| way.addresses.get(&address.to_string()))
@@ -240,8 +241,7 @@ impl Case<'_> {
             Some(hop) => End::Failed(hop, cause),
             None => End::FailedSomewhere(
                 cause,
-                "The client's sidecar could not connect to its endpoint, and its counters do not \
-                 say what that endpoint is.",
+                "The client's sidecar could not connect to its endpoint.",
             ),
         }
     }
@@ -368,10 +368,17 @@ impl Case<'_> {
         match has_passed.filter(|_| self.is_read(last) && !self.seen.is_http) {
             Some(hop) => End::Failed(application(&hop), ConnectionClosed),
             None if last == Application => self.at_endpoint(ConnectionClosed),
+            None if self.call.verdict == Verdict::Denied && !self.is_read(last) => {
+                End::FailedSomewhere(
+                    ConnectionClosed,
+                    "The connection was closed behind the client's sidecar. The configuration \
+                     denies the call, but the counters that would confirm that were not read.",
+                )
+            }
             None => End::FailedSomewhere(
                 ConnectionClosed,
                 "The connection was closed behind the client's sidecar, and no counter says by \
-                 whom. A denial by the server's sidecar looks like this.",
+                 whom.",
             ),
         }
     }

@@ -148,6 +148,24 @@ impl Way {
         finder.way
     }
 
+    /// The prediction has the DNS name of an external endpoint, and Envoy counts by IP address. If
+    /// no proxy is in between, every address that the client has dialled is the application.
+    pub(super) fn with_resolved_endpoints(&self, client: &Counts) -> Way {
+        let mut way = self.clone();
+        let first_role = self.addresses.values().map(|hop| hop.role).min();
+        if self.is_external && first_role == Some(HopRole::Application) {
+            for address in client.endpoints.keys() {
+                way.addresses.entry(address.to_string()).or_insert(Hop {
+                    role: HopRole::Application,
+                    name: None,
+                    zone: None,
+                    address: Some(address.to_string()),
+                });
+            }
+        }
+        way
+    }
+
     /// Adds the endpoints of the client that no stored proxy has.
     pub fn add_endpoints<'e>(&mut self, endpoints: impl IntoIterator<Item = &'e CallEndpoint>) {
         for endpoint in endpoints {

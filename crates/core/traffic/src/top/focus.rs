@@ -4,6 +4,7 @@ use crate::{
     destinations::Destination,
     directory::{Directory, Proxy},
     graph::nodes_of,
+    reference::ServiceReference,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,28 +37,13 @@ pub struct Focus {
     zone: Option<String>,
 }
 
-/// The nodes with this id or name. `ZONE/NAME` selects one zone.
-fn named(directory: &Directory, name: &str) -> BTreeSet<usize> {
-    let qualified = name.split_once('/');
-    let is_named = |index: &usize| {
-        let node = &directory.nodes[*index];
-        let short = node.name.strip_suffix(&node.namespace);
-        let short = short.and_then(|rest| rest.strip_suffix('.'));
-        node.id == name
-            || node.name == name
-            || short == Some(name)
-            || qualified == Some((&node.zone, &node.name))
-    };
-    (0..directory.nodes.len()).filter(is_named).collect()
-}
-
 fn is_in(set: &Option<BTreeSet<usize>>, index: usize) -> bool {
     set.as_ref().is_none_or(|set| set.contains(&index))
 }
 
 impl Focus {
-    /// A service or a client is given by its name or by its id on the map, and a client also by
-    /// the name of its Dataplane. A zone limits the proxies that are read.
+    /// A service or a client is given as for [`Directory::find`], and a client also by the name of
+    /// its Dataplane. A zone limits the proxies that are read.
     pub fn new(
         directory: &Directory,
         service: Option<&str>,
@@ -75,9 +61,14 @@ impl Focus {
             return Err(FocusError::Zone(zone.to_owned()));
         }
         if let Some(service) = service {
-            let mut called = named(directory, service);
+            let mut called = directory.find(service);
             if called.is_empty() {
-                return Err(FocusError::Service(service.to_owned()));
+                return Err(match ServiceReference::parse(service).zone {
+                    Some(zone) if directory.nodes.iter().all(|node| node.zone != zone) => {
+                        FocusError::Zone(zone)
+                    }
+                    _ => FocusError::Service(service.to_owned()),
+                });
             }
             let members = |node: &usize| directory.with_members(*node);
             focus.serving = Some(called.iter().flat_map(members).collect());
@@ -90,7 +81,7 @@ impl Focus {
             focus.called = Some(called);
         }
         if let Some(client) = client {
-            let nodes = named(directory, client);
+            let nodes = directory.find(client);
             let is_client = |(_, proxy): &(usize, &Proxy)| {
                 let names = [proxy.resource.name(), proxy.resource.display_name()];
                 nodes.contains(&proxy.node) || names.contains(&client)
@@ -105,25 +96,34 @@ impl Focus {
         Ok(focus)
     }
 
-    pub(super) fn has_service(&self) -> bool {
+    /// Whether a service was named.
+    pub fn has_service(&self) -> bool {
         self.called.is_some()
     }
 
-    pub(super) fn has_client(&self) -> bool {
+    /// Whether a client was named.
+    pub fn has_client(&self) -> bool {
         self.clients.is_some()
     }
 
-    pub(super) fn is_called(&self, node: usize) -> bool {
+    /// Whether the calls to a node are selected.
+    pub fn is_called(&self, node: usize) -> bool {
         is_in(&self.called, node)
     }
 
-    pub(super) fn is_serving(&self, node: usize) -> bool {
+    /// Whether the instances of a node get selected calls.
+    pub fn is_serving(&self, node: usize) -> bool {
         is_in(&self.serving, node)
     }
 
     /// Whether the calls of the proxy with this index are selected.
     pub fn is_client(&self, proxy: usize) -> bool {
         is_in(&self.clients, proxy)
+    }
+
+    /// Whether the rates of a service include all its clients.
+    pub fn has_all_clients(&self) -> bool {
+        self.clients.is_none() && self.zone.is_none()
     }
 
     /// Whether the proxies of a zone are read.

@@ -105,6 +105,51 @@ fn a_closed_connection_is_a_denial_only_if_a_counter_says_so() {
 }
 
 #[test]
+fn no_denial_is_suggested_for_a_call_that_the_configuration_allows() {
+    for pages in [[None; 3], [Some(PASSED), Some(SERVED), Some("")]] {
+        let summary = diagnosis(reset(), pages).summary;
+
+        assert!(summary.ends_with("no counter says by whom."), "{summary}");
+    }
+}
+
+#[test]
+fn an_external_endpoint_with_a_dns_name_is_named_by_the_dialled_address() {
+    let endpoints = json!([{"address": "pay.example:443", "zone": "", "priority": 0}]);
+    let call = json!({
+        "destination": "MeshExternalService pay:443",
+        "verdict": "allowed",
+        "reason": "",
+        "policies": [],
+        "backends": [{"cluster": "pay", "weight": 1, "totalEndpoints": 1, "endpoints": endpoints}],
+        "permissions": [],
+    });
+    let why = json!({"client": "client", "zone": "east", "identities": [], "calls": [call]});
+    let why: Why = serde_json::from_value(why).unwrap();
+    let way = Way::of(&world([]), ("default", "pay"), (&why, &why.calls[0]), false);
+    let seen = Observation {
+        listener: "127.0.0.1:80".parse().unwrap(),
+        endpoints: Vec::new(),
+        is_http: false,
+        is_transparent: false,
+        answer: Answer::Closed,
+        milliseconds: 1,
+        counts: Counts::parse(
+            "cluster.pay.upstream_cx_connect_fail: 1",
+            "pay::192.0.2.7:443::cx_connect_fail::1",
+            |_| true,
+        ),
+    };
+
+    let found = diagnose(&way, &why.calls[0], &seen);
+
+    assert_eq!(
+        found.summary,
+        "The application at 192.0.2.7:443 did not accept the connection."
+    );
+}
+
+#[test]
 fn other_traffic_in_the_counters_makes_the_answer_less_precise() {
     let both = diagnosis(reset(), [Some(PASSED), Some(DENIED), Some(DENIED)]);
     assert_eq!(place(&both), Some((HopRole::ServerSidecar, None)));

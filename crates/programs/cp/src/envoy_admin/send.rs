@@ -11,7 +11,7 @@ use ikada_envoy::{SEND_FEATURE, SEND_PATH};
 use ikada_explain::{Explainer, Question, Request};
 use ikada_model::{Kind, Resource};
 use ikada_pki::Ca;
-use ikada_traffic::send::{MAX_DURATION, Observation, Order};
+use ikada_traffic::send::{MAX_DURATION, Observation, Order, ZONE_BUSY};
 use std::{net::SocketAddr, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -39,9 +39,7 @@ impl LocalEnvoys {
         proxy: &Resource,
         mut order: Order,
     ) -> Result<Observation> {
-        let _turn = ORDERS
-            .try_acquire()
-            .context("too many calls are in progress in this zone; try again")?;
+        let _turn = ORDERS.try_acquire().context(ZONE_BUSY)?;
         order.validate()?;
         let explainer = Explainer {
             settings: self.proxies.generation_settings(),
@@ -66,7 +64,11 @@ impl LocalEnvoys {
         let (listener, call) = calls
             .filter(|call| call.destination == order.destination)
             .filter_map(|call| Some((call.listener.as_ref()?.parse::<SocketAddr>().ok()?, call)))
-            .min_by_key(|(listener, _)| *listener != order.listener)
+            .min_by_key(|(listener, call)| {
+                // Only the clusters tell apart the services of one name in two namespaces.
+                let clusters = call.backends.iter().map(|backend| &backend.cluster);
+                (clusters.ne(&order.clusters), *listener != order.listener)
+            })
             .with_context(|| {
                 format!(
                     "nothing was sent, because the client has no listener for {} there",

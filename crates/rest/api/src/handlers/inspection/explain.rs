@@ -28,7 +28,7 @@ use ikada_api_types::{
     reachable::{ReachableProposals, ReachableRequest},
     zone::AboutZones,
 };
-use ikada_explain::{Explainer, Question, Request, Scope, WhyError};
+use ikada_explain::{CallExplainer, Explainer, Question, Request, Scope, WhyError};
 use ikada_model::{Key, Kind, Mode, rest};
 use ikada_world::World;
 use serde_json::Value;
@@ -55,7 +55,7 @@ fn impact_time_limit(usual: Duration, dataplanes: usize) -> Duration {
 }
 
 /// An explainer with the settings of this node.
-pub(crate) fn explainer(state: &ApiState) -> Explainer {
+pub fn explainer(state: &ApiState) -> Explainer {
     let is_global = state.options.mode == Mode::Global;
     Explainer {
         settings: state.inspector.settings(),
@@ -281,36 +281,46 @@ pub fn permission(target: &Target) -> Vec<Action<'_>> {
 
 /// `GET /meshes/{mesh}/_why`
 pub async fn why(call: Call) -> Result<Json<AboutZones<Why>>, ApiError> {
-    let answer = predict(&call, question(&call)?).await?;
+    let answer = predict(&call, question(&call)?, |_, _, why| why).await?;
     Ok(with_stale_zones(&call, answer))
 }
 
-/// Follows a call through the proxies' configuration.
-pub(super) async fn predict(call: &Call, question: Question) -> Result<Why, ApiError> {
+/// Follows a call through the proxies' configuration. `finish` gets the resolved question and its
+/// answer, and runs in the same queue.
+pub(super) async fn predict<T: Send + 'static>(
+    call: &Call,
+    question: Question,
+    finish: fn(&CallExplainer<'_>, Question, Why) -> T,
+) -> Result<T, ApiError> {
     let world = call.world();
     require_mesh(&world, Kind::Dataplane, &question.mesh)?;
     let visibility = Some(call.state.visibility().await);
+
     let why = move |explainer: &Explainer| {
-        Explainer {
+        let explainer = Explainer {
             visibility,
             ..explainer.clone()
-        }
-        .why(&world, &question)
-        .map_err(|e| {
-            let suggestion = e.suggestion(&world);
-            let status = if matches!(e, WhyError::Generation(_)) {
-                StatusCode::CONFLICT
-            } else {
-                StatusCode::NOT_FOUND
-            };
-            ApiError::new(
-                status,
-                "Could not explain the call",
-                format!("{e}{suggestion}"),
-            )
-        })
+        };
+        let inquiry = explainer.inquiry(&world);
+        let question = inquiry
+            .resolve(question)
+            .map_err(|e| unexplained(&world, &e))?;
+        let why = inquiry
+            .why(&question)
+            .map_err(|e| unexplained(&world, &e))?;
+        Ok(finish(&inquiry, question, why))
     };
     queued(call, why).await?
+}
+
+fn unexplained(world: &World, error: &WhyError) -> ApiError {
+    let status = match error {
+        WhyError::Generation(_) => StatusCode::CONFLICT,
+        WhyError::Ambiguous(_) => StatusCode::BAD_REQUEST,
+        _ => StatusCode::NOT_FOUND,
+    };
+    let detail = format!("{error}{}", error.suggestion(world));
+    ApiError::new(status, "Could not explain the call", detail)
 }
 
 /// `POST /meshes/{mesh}/_reachable`
@@ -380,6 +390,7 @@ fn question(call: &Call) -> Result<Question, ApiError> {
         client: required("client")?,
         service: required("service")?,
         service_zone,
+        reference: None,
         port,
         request,
         any_path,

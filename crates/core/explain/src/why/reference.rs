@@ -1,0 +1,230 @@
+//! Finds the service that a question names, and says why a client or a service was not found.
+
+use super::{
+    CallExplainer, Question, WhyError, candidates_of,
+    outbound::{describe, is_external, resources_named},
+};
+use ikada_api_types::explain::CallPath;
+use ikada_model::{Kind, Kri, MeshService, Resource, kinds::zone_ingress::ZoneIngress};
+use ikada_policy::resource::ports;
+use ikada_traffic::{Destination, ServiceAliases, ServiceKind, ServiceReference};
+use std::collections::BTreeSet;
+
+impl Question {
+    /// Asks about the calls of a stored Dataplane to exactly this destination, on any path.
+    pub fn to(client: &Resource, destination: &Destination) -> Question {
+        Question {
+            mesh: client.mesh().to_owned(),
+            client: client.name().to_owned(),
+            service: destination.name().to_owned(),
+            reference: Some(ServiceReference::of_destination(destination)),
+            port: match destination {
+                Destination::Service(_) => None,
+                Destination::Resource { port, .. } => Some(*port),
+            },
+            any_path: true,
+            ..Question::default()
+        }
+    }
+
+    /// The destination as it is written in `service_zone` and `service`. `ikadactl` splits it at
+    /// the first slash, so the zone may also be a kind.
+    pub fn written_reference(&self) -> ServiceReference {
+        match self.service_zone.as_str() {
+            "" => ServiceReference::parse(&self.service),
+            zone => ServiceReference::parse(&format!("{zone}/{}", self.service)),
+        }
+    }
+
+    pub(super) fn destination(&self) -> ServiceReference {
+        self.reference
+            .clone()
+            .unwrap_or_else(|| self.written_reference())
+    }
+}
+
+impl CallExplainer<'_> {
+    /// Returns a user's question with its `reference`, and with the plain name as its `service`. A
+    /// host name has the meaning that it has in the client's zone.
+    pub fn resolve(&self, question: Question) -> Result<Question, WhyError> {
+        let client = self.explainer.client(self.world, &question);
+        let client = client.ok_or_else(|| self.missing_client(&question))?;
+        let client_zone = self.explainer.zone_of(client);
+
+        let written = question.destination();
+        let reference = match self.find_by_name(&question.mesh, &written) {
+            Some(reference) => reference,
+            None => self.find_by_alias(&question.mesh, client_zone, written)?,
+        };
+        Ok(Question {
+            service: reference.name.clone(),
+            reference: Some(reference),
+            ..question
+        })
+    }
+
+    /// For each port of a service resource that one of these calls may go to, the text that selects
+    /// only it. `zone` is that of the client.
+    pub fn forms(&self, question: &Question, zone: &str, calls: &[CallPath]) -> BTreeSet<String> {
+        let site = self.site(zone, &question.mesh);
+        let world = &site.zone.world;
+        let reference = question.destination();
+
+        let mut forms = BTreeSet::new();
+        for resource in resources_named(world, &question.mesh, &question.service) {
+            let kri = Kri::of(resource);
+            for (port, section) in ports(resource) {
+                let description = describe(world, &kri.clone().with_section(section));
+                if reference.matches(&kri, zone)
+                    && calls.iter().any(|call| call.destination == description)
+                {
+                    forms.insert(format!("{}:{port}", ServiceReference::of_resource(&kri)));
+                }
+            }
+        }
+        forms
+    }
+
+    fn find_by_name(&self, mesh: &str, written: &ServiceReference) -> Option<ServiceReference> {
+        let own_zone = &self.explainer.settings.zone;
+        let named = resources_named(self.world, mesh, &written.name);
+        let named = Vec::from_iter(named.into_iter().map(Kri::of));
+
+        // The full form of a resource without a zone or namespace also fits those that have one.
+        let text = written.to_string();
+        let mut exact = named.iter().map(ServiceReference::of_resource);
+        if let Some(exact) = exact.find(|exact| exact.to_string() == text) {
+            return Some(exact);
+        }
+        if named.iter().any(|kri| written.matches(kri, own_zone)) || self.has_tag(mesh, written) {
+            return Some(written.clone());
+        }
+
+        // `ZONE/NAME` also selects an external service, if nothing of that name runs in the zone.
+        let external = ServiceReference {
+            kind: ServiceKind::Resource(Kind::MeshExternalService),
+            ..written.clone()
+        };
+        let exists = named.iter().any(|kri| external.matches(kri, own_zone));
+        (written.kind == ServiceKind::Zonal && exists).then_some(external)
+    }
+
+    fn find_by_alias(
+        &self,
+        mesh: &str,
+        client_zone: &str,
+        written: ServiceReference,
+    ) -> Result<ServiceReference, WhyError> {
+        let site = self.site(client_zone, mesh);
+        let aliases = ServiceAliases::of(&site.zone.world, mesh, false);
+        let stored = super::DESTINATION_KINDS
+            .into_iter()
+            .filter_map(|kind| self.world.find(kind, mesh, &written.name));
+        let resources = aliases
+            .resources(&written.name)
+            .into_iter()
+            .chain(stored.map(|it| &**it));
+        let resources = resources
+            .map(Kri::of)
+            .filter(|kri| written.accepts(kri, client_zone));
+        let mut found =
+            BTreeSet::from_iter(resources.map(|kri| ServiceReference::of_resource(&kri)));
+
+        if found.is_empty() && written.kind == ServiceKind::Any {
+            let tags = aliases.tags(&written.name, &site.zone.settings.dns_domain);
+            found.extend(
+                tags.iter()
+                    .map(|tag| ServiceReference::of_tag(tag))
+                    .filter(|tag| self.has_tag(mesh, tag)),
+            );
+        }
+        let is_local = |it: &ServiceReference| it.zone.as_deref() == Some(client_zone);
+        if found.iter().any(is_local) {
+            found.retain(is_local);
+        }
+        if found.len() > 1 {
+            return Err(WhyError::Ambiguous(
+                found.iter().map(ToString::to_string).collect(),
+            ));
+        }
+
+        match (found.pop_first(), written.zone.as_deref()) {
+            (Some(only), _) => Ok(only),
+            (None, Some(zone)) if !zone.is_empty() && !self.has_zone(mesh, zone) => {
+                Err(WhyError::NoZone(zone.to_owned()))
+            }
+            // Only the client may know the name, from an outbound or as a direct backend.
+            (None, None) if written.accepts_tag() => Ok(written),
+            (None, _) => Err(WhyError::NoService {
+                mesh: mesh.to_owned(),
+                name: written.to_string(),
+                port: None,
+            }),
+        }
+    }
+
+    fn ingresses(&self) -> impl Iterator<Item = &ZoneIngress> {
+        self.world
+            .list(Kind::ZoneIngress)
+            .filter_map(|it| it.view::<ZoneIngress>())
+    }
+
+    /// Whether the reference fits a `kuma.io/service`.
+    fn has_tag(&self, mesh: &str, reference: &ServiceReference) -> bool {
+        let name = &reference.name;
+        let is_in_zone = |zone: &str| reference.zone.as_ref().is_none_or(|own| own == zone);
+        let mut instances = self.world.dataplanes_of_service(mesh, name);
+
+        reference.accepts_tag()
+            && (instances.any(|proxy| is_in_zone(self.explainer.zone_of(proxy)))
+                || self
+                    .ingresses()
+                    .any(|it| is_in_zone(&it.zone) && it.offers(mesh, name).next().is_some())
+                || reference.zone.is_none() && is_external(self.world, mesh, name))
+    }
+
+    fn has_zone(&self, mesh: &str, zone: &str) -> bool {
+        self.world.find(Kind::Zone, "", zone).is_some()
+            || self.explainer.zone_names(self.world).contains(zone)
+            || self.ingresses().any(|ingress| ingress.zone == zone)
+            || self
+                .world
+                .list_in(Kind::MeshService, mesh)
+                .any(|service| service.zone() == zone)
+    }
+
+    /// The error for a client without a Dataplane. A sidecar deletes its Dataplane when it stops,
+    /// while its MeshService stays for a grace period.
+    pub(super) fn missing_client(&self, question: &Question) -> WhyError {
+        let Question {
+            mesh, client, zone, ..
+        } = question;
+        if !zone.is_empty() && !self.has_zone(mesh, zone) {
+            return WhyError::NoZone(zone.clone());
+        }
+
+        let mut services = self
+            .world
+            .with_display_name(Kind::MeshService, mesh, client);
+        if services.any(|it| {
+            (zone.is_empty() || self.explainer.zone_of(it) == zone) && self.selects_no_proxy(it)
+        }) {
+            WhyError::StoppedClient(client.clone())
+        } else {
+            question.no_client()
+        }
+    }
+
+    /// It is false for a MeshService whose Dataplanes this control plane does not have.
+    fn selects_no_proxy(&self, service: &Resource) -> bool {
+        let zone = self.explainer.zone_of(service);
+        let is_visible = service.zone().is_empty() || service.zone() == zone;
+        is_visible
+            && service.view::<MeshService>().is_some_and(|spec| {
+                let mut candidates = candidates_of(self.world, service.mesh(), spec).into_iter();
+                !candidates.any(|it| {
+                    self.explainer.zone_of(it) == zone && spec.selector.inbounds(it).is_some()
+                })
+            })
+    }
+}
