@@ -34,7 +34,8 @@ test("a short timeout is found from the map, with its policy, and a real request
     await expect(page.getByRole("button", { name: /^Ingress of west/ })).toBeVisible();
     await page.getByRole("button", { name: /^checkout to inventory, .*% errors/ }).click();
     const panel = page.getByRole("region", { name: "checkout → inventory" });
-    await expect(reasons(page)).toContainText(/Timeout: \d+%/);
+    await expect(reasons(page)).toContainText(`MeshTimeout ${name}`);
+    await expect(panel).toContainText(/Timeout: \d+%/);
     await expect(panel).toContainText("The configuration allows this call");
     await expect(panel.locator(".notice.tone-ok")).toHaveCount(0);
     await expect(panel.getByRole("link", { name: /^Ingress of west/ })).toBeVisible();
@@ -48,6 +49,9 @@ test("a short timeout is found from the map, with its policy, and a real request
     await expect(result).toContainText("The call failed");
     await expect(result).toContainText(/Ended atThe client's sidecar/);
     await expect(result).toContainText("This differs from the prediction");
+    await expect(result.getByRole("list", { name: "Why the call failed" })).toContainText(
+      "Timeout",
+    );
     await result.scrollIntoViewIfNeeded();
     await gui.check("send-result");
 
@@ -61,16 +65,57 @@ test("a short timeout is found from the map, with its policy, and a real request
       .first()
       .click();
     await expect(page.getByRole("heading", { level: 1 })).toHaveText(name);
+    // An open page would read the policy again after its deletion.
+    await page.goto("about:blank");
   } finally {
     await shop.api("DELETE", policy);
   }
   await expect.poll(() => shop.call("checkout", "inventory")).toBe(200);
 });
 
+test("the open Overview leads with a new incident, its cause and the change before it", async ({
+  gui,
+  page,
+  shop,
+}) => {
+  const name = "drill";
+  const policy = `${MESH}/meshfaultinjections/${name}`;
+  const spec = {
+    targetRef: { kind: "Dataplane", labels: { app: "checkout" } },
+    rules: [{ default: { http: [{ abort: { httpStatus: 500, percentage: 100 } }] } }],
+  };
+  const incident = page
+    .getByRole("list", { name: "What is broken" })
+    .getByRole("listitem")
+    .filter({ hasText: "Injected fault" })
+    .filter({ hasText: /^checkout east/ });
+  await gui.open("/");
+  await expect(page.getByRole("list", { name: "Findings" })).toBeVisible();
+
+  await shop.api("PUT", policy, { type: "MeshFaultInjection", mesh: "default", name, spec });
+  try {
+    await expect(incident).toBeInViewport();
+    await expect(incident).toContainText(/[Ss]ince \d\d:\d\d:\d\d/);
+    await expect(incident).toContainText(/Revision \d+: MeshFaultInjection drill was created/);
+    await gui.check("overview-incident");
+
+    await incident.getByRole("link", { name: "checkout", exact: true }).click();
+    await expect(row(page, "Calls by client", /^frontend east checkout/)).toContainText("500: ");
+    await expect(page.getByRole("img", { name: "Failed calls/s of checkout" })).toBeVisible();
+    await gui.check("top-charts");
+    await page.goBack();
+    await expect(incident).toBeVisible();
+  } finally {
+    await shop.api("DELETE", policy);
+  }
+  await expect(incident).toHaveCount(0);
+});
+
 test("live traffic has the calls by service, client, instance and zone", async ({ gui, page }) => {
   await gui.open(`${MESH}/top`);
   await expect(row(page, "Calls by service", /^catalog/)).toContainText("Denied");
   await expect(reasons(page)).toContainText("No permission allows the client");
+  await expect(row(page, "Calls by service", /^catalog/)).toContainText(/403: [\d.]+%/);
   await gui.check("top");
   await page.getByRole("link", { name: "By zone" }).click();
   await expect(row(page, "Calls by zone", /^west Sends/)).toContainText("Denied");

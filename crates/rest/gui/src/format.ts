@@ -30,3 +30,6 @@ export function relative(time: number, now: number): string {
   if (distance < 10_000) return "just now";
   return time < now ? `${duration(distance)} ago` : `in ${duration(distance)}`;
 }
+
+/** The local time of day: "14:05:09". */
+export const clockTime = (time: number) => new Date(time).toLocaleTimeString("en-GB");

@@ -1,6 +1,7 @@
 import { ApiError } from "../api/client";
 import { Loaded, Notice } from "../ui";
-import { hasReasons, NotRead, Reasons } from "./Reasons";
+import { NotRead, Reasons } from "./Reasons";
+import { Failures } from "./TopTables";
 import { coverageText, type Focus } from "./top";
 import { useTop } from "./useTop";
 
@@ -20,12 +21,18 @@ export function CallFailures({ mesh, focus }: { mesh: string; focus: Focus }) {
       <Loaded query={query}>
         {(top) => (
           <>
-            {hasReasons(top) ? (
+            {top.incidents.length > 0 ? (
               <div className="incident-frame">
-                <Reasons top={top} />
+                <Reasons incidents={top.incidents} />
               </div>
             ) : (
-              <p>No failure was counted in this measurement.</p>
+              <p>This measurement shows no incident.</p>
+            )}
+            {top.clients.map(
+              ({ client, service, rates }) =>
+                rates.failures.length > 0 && (
+                  <Failures key={`${client.id} ${service.id}`} rates={rates} />
+                ),
             )}
             <p className="muted">{query.isError ? "Stale" : coverageText(top)}</p>
             <NotRead top={top} />

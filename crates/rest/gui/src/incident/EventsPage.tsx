@@ -134,7 +134,7 @@ function Filters() {
   ];
   return (
     <>
-      <SearchBox label="Whole name of a proxy, zone or policy" param="name" />
+      <SearchBox label="Whole name of a resource" param="name" />
       {select("Period", "since", PERIODS)}
       {select("Kind", "kind", KIND_OPTIONS)}
       {config.mode === "global" && select("Zone", "zone", named("All zones", zones))}
@@ -200,7 +200,7 @@ export function EventsPage() {
   return (
     <Page
       title="Events"
-      description="Rejected proxies, ingresses and zones that came or went, elections and revisions. The newest come first."
+      description="What happened to proxies, services, zones and policies. The newest come first."
     >
       {!can.ready ? <Loading /> : can.readable ? <Timeline /> : <Forbidden />}
     </Page>

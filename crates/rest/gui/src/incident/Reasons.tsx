@@ -1,23 +1,35 @@
-// Why calls fail, and what was not read. The page of `top` and a failing line of the map share it.
+// Why calls fail, and what was not read. Every page that shows an incident uses these.
 
 import { type ReactNode, useState } from "react";
 import { Link } from "react-router";
 import type { List } from "../api/client";
 import { listPath, type ResourceRef } from "../api/kinds";
-import { count } from "../format";
+import { clockTime, count, duration, plural } from "../format";
 import { displayName, type Named, zoneOf } from "../inventory/common/names";
 import { resourceLink } from "../links";
 import { useJson } from "../live/hooks";
+import { mapLink } from "../map/links";
+import { revisionLink } from "../policies/links";
+import { useRecentWrites, type Write } from "../policies/recent";
 import { useCan } from "../session/permissions";
-import { Badge, Button, Notice } from "../ui";
-import { causeText, endpointText, gapsOf, qualified, reasonsOf, type Top, toneOf } from "./top";
+import { Badge, Button, Facts, MarkedText, Notice, Time } from "../ui";
+import {
+  causeName,
+  hopText,
+  type Incident,
+  incidentTone,
+  isUnresolved,
+  lastWriteBefore,
+} from "./incidents";
+import { ServiceName } from "./ServiceName";
+import { gapsOf, impactText, type Top, topLink } from "./top";
 import "./incident.css";
 
 /**
- * `_top` may give a policy the name that it has in its zone. A policy from another control plane is
- * stored under that name with a hash, so the link needs a search.
+ * An incident may give a policy the name that it has in its zone. A policy from another control
+ * plane is stored under that name with a hash, so the link needs a search.
  */
-function PolicyLink({ policy, zone }: { policy: ResourceRef; zone: string }) {
+function PolicyLink({ policy, zone }: { policy: ResourceRef; zone?: string }) {
   const { type, name } = policy;
   const mesh = policy.mesh ?? undefined;
   const { data } = useJson<List<Named>>(
@@ -36,7 +48,15 @@ function PolicyLink({ policy, zone }: { policy: ResourceRef; zone: string }) {
 }
 
 /** The first items of a list, and a button for the rest. */
-function Few({ label, max, children }: { label: string; max: number; children: ReactNode[] }) {
+export function Few({
+  label,
+  max,
+  children,
+}: {
+  label: string;
+  max: number;
+  children: ReactNode[];
+}) {
   const [showsAll, setShowsAll] = useState(false);
   return (
     <>
@@ -52,41 +72,125 @@ function Few({ label, max, children }: { label: string; max: number; children: R
   );
 }
 
-export const hasReasons = (top: Top) => top.endpoints.length > 0 || reasonsOf(top).length > 0;
+const SEARCHED_WRITES = 50;
 
-/** An address that cannot be reached is the most specific reason, so those come first. */
-export function Reasons({ top }: { top: Top }) {
-  const endpoints = top.endpoints.map((endpoint) => (
-    <li key={`${endpoint.fromZone} ${endpoint.address} ${endpoint.service.id}`}>
-      <div className="row">
-        <Badge tone="bad">Unreachable address</Badge>
-        <strong>{qualified(endpoint.service)}</strong>
-      </div>
-      <p>{endpointText(endpoint)}</p>
-    </li>
+/** The incidents and the charts of a mesh share this read. */
+export const useMeshWrites = (mesh: string) => useRecentWrites(SEARCHED_WRITES, mesh);
+
+export function WriteSummary({ mesh, entry, others }: Write & { mesh: string }) {
+  return (
+    <>
+      <Link to={revisionLink(entry.revision, mesh)}>Revision {entry.revision}</Link>: {entry.type}{" "}
+      {entry.name} was {entry.change === "earlier" ? "written" : entry.change}
+      {entry.author && ` by ${entry.author}`}
+      {others > 0 && `, with ${plural(others, "other change")}`}
+      {entry.message && ` (${entry.message})`}
+    </>
+  );
+}
+
+function LastChange({ incident: { mesh, since, hasKnownStart } }: { incident: Incident }) {
+  const { data, isError } = useMeshWrites(mesh);
+  if (!data) return <span className="muted">{isError ? "The history cannot be read." : "…"}</span>;
+  const write = lastWriteBefore(data, since);
+  if (!write) return <span className="muted">The recent history has no earlier change.</span>;
+  const seconds = Math.ceil((since - Date.parse(write.entry.time)) / 1000);
+  return (
+    <p>
+      <WriteSummary mesh={mesh} {...write} />, {duration(seconds * 1000)} before this was first
+      seen.{!hasKnownStart && " The incident may be older than that change."}
+    </p>
+  );
+}
+
+const joined = (items: ReactNode[], separator: string) =>
+  items.flatMap((item, index) => (index ? [separator, item] : [item]));
+
+function IncidentHeading({ incident, namesMesh }: { incident: Incident; namesMesh?: boolean }) {
+  const { mesh, services, places, since } = incident;
+  const names = services.map((service) => (
+    <ServiceName
+      key={service.id}
+      service={service}
+      to={topLink(mesh, { service: service.id, by: "client" })}
+    />
   ));
-  const reasons = reasonsOf(top).map(({ subject, zone, failure, rates }, index) => (
-    <li key={`${subject} ${failure.cause} ${index}`}>
-      <div className="row">
-        <Badge tone={toneOf(failure, rates)}>{causeText(failure, rates)}</Badge>
-        <strong>{subject}</strong>
-      </div>
-      {(failure.detail || !!failure.policies?.length) && (
-        <p>
-          {failure.detail}
-          {failure.policies?.map((policy, position) => (
-            <span key={`${policy.type} ${policy.name} ${position}`}>
-              {position ? " or " : " Decided by "}
-              <PolicyLink policy={policy} zone={zone} />
-            </span>
-          ))}
-        </p>
+  const only = services.length === 1 ? services.find((one) => !isUnresolved(one)) : undefined;
+  return (
+    <div className="row">
+      <strong className="incident-subject">
+        {names.length ? joined(names, ", ") : places[0] && hopText(places[0])}
+      </strong>
+      <Badge tone={incidentTone(incident)}>
+        <span className="sr-only">{incident.severity}: </span>
+        {causeName(incident.cause)}
+      </Badge>
+      <span className="incident-since">
+        {incident.hasKnownStart ? "Since" : "At least since"} {clockTime(since)}{" "}
+        <span className="muted">
+          (<Time value={since} />)
+        </span>
+      </span>
+      {namesMesh && (
+        <Link to={mapLink(mesh, only && { service: only.name, zone: only.zone })}>
+          Map of mesh {mesh}
+        </Link>
       )}
-    </li>
+    </div>
+  );
+}
+
+function IncidentFacts({ incident }: { incident: Incident }) {
+  const zone = incident.places[0]?.zone ?? incident.clients[0]?.zone;
+  const policies = incident.policies.map((policy, index) => (
+    <PolicyLink key={`${policy.name} ${index}`} policy={policy} zone={zone} />
+  ));
+  const evidence = [...new Set(incident.evidence)].map((text) => (
+    <p key={text}>
+      <MarkedText text={text} />
+    </p>
   ));
   return (
-    <Few label="Why calls fail" max={6}>
-      {[...endpoints, ...reasons]}
+    <Facts
+      items={[
+        ["Calls", impactText(incident)],
+        ["Still possible", incident.possible.map(causeName).join(", ")],
+        ["Evidence", evidence.length > 0 && evidence],
+        ["Policy", policies.length > 0 && <p key="policies">{joined(policies, " or ")}</p>],
+        ["Fix", incident.fix && <MarkedText key="fix" text={incident.fix} />],
+        ["Last change", <LastChange key="change" incident={incident} />],
+      ]}
+    />
+  );
+}
+
+/** Later incidents are folded, so that the first screen names several. */
+const UNFOLDED = 2;
+
+interface ReasonsProps {
+  incidents: readonly Incident[];
+  label?: string;
+  /** The page is not about one mesh. */
+  namesMesh?: boolean;
+}
+
+export function Reasons({ incidents, label = "Why calls fail", namesMesh }: ReasonsProps) {
+  return (
+    <Few label={label} max={6}>
+      {incidents.map((incident, index) => (
+        <li
+          key={`${incident.mesh} ${incident.id}`}
+          className={`incident tone-${incidentTone(incident)}`}
+        >
+          <IncidentHeading incident={incident} namesMesh={namesMesh} />
+          <details open={index < UNFOLDED}>
+            <summary>
+              <MarkedText text={incident.summary} />
+            </summary>
+            <IncidentFacts incident={incident} />
+          </details>
+        </li>
+      ))}
     </Few>
   );
 }

@@ -20,7 +20,8 @@ import {
   Status,
 } from "../ui";
 import { useParam, usePathParam, useSetParams } from "../url";
-import { hasReasons, NotRead, Reasons } from "./Reasons";
+import { HistoryCharts } from "./HistoryCharts";
+import { NotRead, Reasons } from "./Reasons";
 import { ByClient, ByInstance, ByService, ByZone } from "./TopTables";
 import { coverageText, type Focus, type Top, topLink } from "./top";
 import { maySeeRates, useTop } from "./useTop";
@@ -77,12 +78,13 @@ function Tables({ mesh, top, focus }: { mesh: string; top: Top; focus: Focus }) 
   const { Rows } = VIEWS.find(({ value }) => value === by) ?? VIEWS[0];
   return (
     <>
-      <NotRead top={top} />
-      {hasReasons(top) && (
+      {top.incidents.length > 0 && (
         <Card flush title="Why calls fail">
-          <Reasons top={top} />
+          <Reasons incidents={top.incidents} />
         </Card>
       )}
+      <NotRead top={top} />
+      <HistoryCharts mesh={mesh} history={top.history ?? []} />
       <ParamTabs label="How the calls are grouped" param="by" tabs={VIEWS} />
       <Card flush>
         <Rows mesh={mesh} top={top} focus={focus} />
@@ -109,7 +111,7 @@ function Traffic({ mesh }: { mesh: string }) {
     FIELDS.map(([name]) => [name, params.get(name) ?? undefined]),
   );
   const limit = params.get("rows") === "all" ? MAX_ROWS : undefined;
-  const query = useTop(mesh, { ...focus, limit });
+  const query = useTop(mesh, { ...focus, limit, history: true });
   const { data, error } = query;
   const isLive = data?.zones.some(({ coverage }) => coverage.read > 0);
   const status = error ? (

@@ -1,16 +1,15 @@
 import { Activity } from "lucide-react";
-import { Link } from "react-router";
-import type { Schemas } from "../api/client";
 import { count } from "../format";
 import { None } from "../inventory/common/names";
 import { millis, percent, perSecond } from "../map/model";
 import { Badge, type Column, Empty, ResourceLink, Table } from "../ui";
+import { ServiceName } from "./ServiceName";
 import {
-  causeText,
   type Focus,
-  qualified,
+  failureText,
   type Rates,
   shareOf,
+  statusTexts,
   type Top,
   toneOf,
   topLink,
@@ -24,17 +23,31 @@ const quantile = (name: "p50" | "p95" | "p99"): Column<Measured> => ({
   cell: ({ rates: { latency } }) => (latency ? millis(latency[name]) : <None />),
 });
 
-function Causes({ rates }: Measured) {
+export function Failures({ rates }: Measured) {
   if (!rates.failures.length) return <None />;
   return (
     <span className="row">
       {rates.failures.map((failure) => (
-        <Badge key={failure.cause} tone={toneOf(failure, rates)}>
-          {causeText(failure, rates)}
+        <Badge
+          key={`${failure.cause} ${failure.symptom}`}
+          title={failure.detail ?? undefined}
+          tone={toneOf(failure, rates)}
+        >
+          {failureText(failure, rates)}
         </Badge>
       ))}
     </span>
   );
+}
+
+function Statuses({ rates }: Measured) {
+  const texts = statusTexts(rates);
+  if (!texts.length) return <None />;
+  return texts.map((text) => (
+    <div key={text} className="nowrap">
+      {text}
+    </div>
+  ));
 }
 
 const RATES: Column<Measured>[] = [
@@ -45,6 +58,11 @@ const RATES: Column<Measured>[] = [
     cell: ({ rates }) => (rates.calls ? percent(shareOf(rates.failed, rates)) : <None />),
   },
   {
+    header: "Waiting",
+    numeric: true,
+    cell: ({ rates }) => (rates.waiting ? count(Math.ceil(rates.waiting)) : <None />),
+  },
+  {
     header: "Retries/s",
     numeric: true,
     cell: ({ rates }) => (rates.retries ? perSecond(rates.retries) : <None />),
@@ -52,7 +70,8 @@ const RATES: Column<Measured>[] = [
   quantile("p50"),
   quantile("p95"),
   quantile("p99"),
-  { header: "Causes", cell: ({ rates }) => <Causes rates={rates} /> },
+  { header: "Status codes", cell: ({ rates }) => <Statuses rates={rates} /> },
+  { header: "Failures", cell: ({ rates }) => <Failures rates={rates} /> },
 ];
 
 interface Props {
@@ -69,19 +88,11 @@ function NoCalls({ top }: { top: Top }) {
   );
 }
 
-function Name({ service, to }: { service: Schemas["ServiceRef"]; to: string }) {
-  return (
-    <>
-      <Link to={to}>{service.name}</Link> <span className="muted">{service.zone}</span>
-    </>
-  );
-}
-
 export function ByService({ mesh, top, focus }: Props) {
   const name = ({ service }: Top["services"][number]) => (
-    <Name
+    <ServiceName
       service={service}
-      to={topLink(mesh, { ...focus, service: qualified(service), by: "client" })}
+      to={topLink(mesh, { ...focus, service: service.id, by: "client" })}
     />
   );
   return (
@@ -105,7 +116,7 @@ export function ByService({ mesh, top, focus }: Props) {
 
 export function ByClient({ mesh, top, focus }: Props) {
   const end = (side: "client" | "service", by: string) => (row: Top["clients"][number]) => (
-    <Name service={row[side]} to={topLink(mesh, { ...focus, [side]: qualified(row[side]), by })} />
+    <ServiceName service={row[side]} to={topLink(mesh, { ...focus, [side]: row[side].id, by })} />
   );
   return (
     <Table
@@ -127,9 +138,9 @@ export function ByInstance({ mesh, top, focus }: Props) {
     <ResourceLink to={{ type: "Dataplane", mesh, name: proxy }}>{name}</ResourceLink>
   );
   const service = ({ service }: Top["instances"][number]) => (
-    <Name
+    <ServiceName
       service={service}
-      to={topLink(mesh, { ...focus, service: qualified(service), by: "instance" })}
+      to={topLink(mesh, { ...focus, service: service.id, by: "instance" })}
     />
   );
   const noFailures = (

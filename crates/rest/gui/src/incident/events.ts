@@ -2,6 +2,7 @@
 
 import { queryString, type Schemas } from "../api/client";
 import { listLink, resourceLink } from "../links";
+import { mapLink } from "../map/links";
 import { revisionLink } from "../policies/links";
 import type { Tone } from "../ui";
 
@@ -17,6 +18,12 @@ export const KINDS: Record<Event["kind"], readonly [string, Tone]> = {
   "zone-online": ["Zone online", "ok"],
   "zone-offline": ["Zone offline", "bad"],
   "zone-deleted": ["Zone deleted", "warn"],
+  "zone-drained": ["Zone drained", "warn"],
+  "zone-enabled": ["Zone enabled", "ok"],
+  "service-down": ["Service down", "bad"],
+  "service-up": ["Service up", "ok"],
+  "failover-began": ["Failover began", "warn"],
+  "failover-ended": ["Failover ended", "ok"],
   "leader-changed": ["Leader changed", "info"],
   revision: ["Revision", "neutral"],
   unknown: ["Other", "neutral"],
@@ -30,6 +37,9 @@ export function subjectLink({ kind, resource, revision, zone }: Event): string |
   if (typeof revision === "number") return revisionLink(revision, resource?.mesh);
   if (!resource || kind === "zone-deleted" || kind === "zone-proxy-deleted") return undefined;
   if (resource.type === "Zone") return resourceLink(resource);
+  // The map has every kind of service, and shows where its calls go instead.
+  if (/^(service|failover)-/.test(kind) && resource.mesh)
+    return mapLink(resource.mesh, { service: resource.name });
   const q = [resource.name, zone && `zone:${zone}`].filter(Boolean).join(" ");
   return listLink(resource.type, resource.mesh) + queryString({ q });
 }

@@ -1,9 +1,20 @@
 import { describe, expect, test } from "vitest";
+import type { Write } from "../policies/recent";
 import { type Event, subjectLink, withCurrent } from "./events";
-import { causeText, coverageText, gapsOf, type Rates, reasonsOf, type Top, toneOf } from "./top";
+import { seriesOf, writesSince } from "./history";
+import { lastWriteBefore, qualifierOf } from "./incidents";
+import {
+  coverageText,
+  failureText,
+  gapsOf,
+  type Rates,
+  statusTexts,
+  type Top,
+  toneOf,
+} from "./top";
 
 const EMPTY: Top = {
-  ...{ time: 0, windowSeconds: 14.6, pending: 0, omitted: 0 },
+  ...{ time: 0, windowSeconds: 14.6, pending: 0, omitted: 0, incidents: [], history: [] },
   ...{ services: [], clients: [], instances: [], zones: [], endpoints: [], silent: [] },
 };
 
@@ -24,7 +35,7 @@ describe("top", () => {
     const rates = { ...NONE, calls: 200 };
     const looks = [100, 4, 1].map((rate) => {
       const failure = { cause: "timeout", rate } as const;
-      return `${causeText(failure, rates)} ${toneOf(failure, rates)}`;
+      return `${failureText(failure, rates)} ${toneOf(failure, rates)}`;
     });
     expect(looks).toEqual(["Timeout: 50% bad", "Timeout: 2.0% warn", "Timeout: 0.5% neutral"]);
   });
@@ -32,31 +43,27 @@ describe("top", () => {
   test("calls that wait for a blocked port are failing, although none has failed yet", () => {
     const failure = { cause: "connectionFailed", rate: 0 } as const;
     const rates = { ...NONE, waiting: 3 };
-    expect(causeText(failure, rates)).toBe("Connection failed: 3 waiting");
+    expect(failureText(failure, rates)).toBe("Connection failed: 3 waiting");
     expect(toneOf(failure, rates)).toBe("bad");
   });
 
-  test("each cause of a client or an instance is a reason, with the zone that counted it", () => {
-    const client = { id: "a", name: "shop", zone: "east" };
-    const service = { id: "b", name: "db", zone: "west" };
-    const failures = [
-      { cause: "timeout", rate: 2 } as const,
-      { cause: "application", rate: 1 } as const,
-    ];
-    const instance = { proxy: "db-1-hash", address: "192.0.2.1:80", service };
-    const reasons = reasonsOf({
-      ...EMPTY,
-      clients: [{ client, service, proxy: "shop-1", rates: { ...NONE, calls: 9, failures } }],
-      instances: [
-        { ...instance, name: "db-1", rates: { ...NONE, calls: 4, failures: failures.slice(1) } },
-        { ...instance, name: "db-2", rates: { ...NONE, calls: 5 } },
-      ],
-    });
-    expect(reasons.map(({ subject, zone, failure }) => [subject, zone, failure.cause])).toEqual([
-      ["east/shop → west/db", "east", "timeout"],
-      ["east/shop → west/db", "east", "application"],
-      ["Instance db-1 of west/db", "west", "application"],
-    ]);
+  test("a symptom replaces the cause, unless it is of a later version", () => {
+    const rates = { ...NONE, calls: 4 };
+    const failure = { cause: "timeout", rate: 2 } as const;
+    expect(failureText({ ...failure, symptom: "unanswered" }, rates)).toBe("Unanswered: 50%");
+    expect(failureText({ ...failure, symptom: "other" }, rates)).toBe("Timeout: 50%");
+  });
+
+  test("a status has its share of all calls, including the unanswered ones", () => {
+    const statuses = { 200: 2, 404: 0, 503: 5 };
+    expect(statusTexts({ ...NONE, calls: 10, statuses })).toEqual(["503: 50%", "200: 20%"]);
+  });
+
+  test("services of one name differ by their zone or kind", () => {
+    const web = { id: "", name: "web", zone: "", kind: "service" } as const;
+    expect(qualifierOf({ ...web, zone: "east" })).toBe("east");
+    expect(qualifierOf({ ...web, kind: "multiZone" })).toBe("multi-zone");
+    expect(qualifierOf({ ...web, id: "unresolved//web" })).toBe("unresolved name");
   });
 
   test("zones and proxies that were not read are named", () => {
@@ -82,6 +89,41 @@ describe("top", () => {
   });
 });
 
+describe("history", () => {
+  const writes = [30, 20, 10].map(
+    (revision): Write => ({
+      entry: {
+        revision,
+        time: new Date(revision * 1000).toISOString(),
+        type: "MeshRetry",
+        name: "web",
+        change: "updated",
+        source: "api",
+      },
+      others: 0,
+    }),
+  );
+
+  test("a change made during an incident is not the last one before it", () => {
+    expect(lastWriteBefore(writes, 25_000)?.entry.revision).toBe(20);
+    expect(lastWriteBefore(writes, 5000)).toBeUndefined();
+  });
+
+  test("the charts list only the revisions since their first point", () => {
+    expect(writesSince(writes, 15_000).map(({ entry }) => entry.revision)).toEqual([30, 20]);
+  });
+
+  test("what was not measured is a gap in a chart", () => {
+    const series = seriesOf([
+      { time: 0, calls: 5, failed: 0, p99: 3 },
+      { time: 5000, calls: 5, failed: 5 },
+      { time: 300_000, calls: 4, failed: 0, p99: 2 },
+    ]);
+    expect(series.failed).toEqual([0, 5, null, 0]);
+    expect(series.p99).toEqual([3, null, null, 2]);
+  });
+});
+
 describe("events", () => {
   const event = (kind: Event["kind"], rest: Partial<Event>): Event => ({
     ...{ id: "1", kind, time: "", lastTime: "", count: 1, message: "" },
@@ -95,6 +137,13 @@ describe("events", () => {
     );
     expect(subjectLink(event("zone-proxy-deleted", { resource }))).toBeUndefined();
     expect(subjectLink(event("leader-changed", {}))).toBeUndefined();
+  });
+
+  test("a failover leads to its service on the map", () => {
+    const service = { type: "MeshMultiZoneService", mesh: "shop", name: "web" };
+    expect(subjectLink(event("failover-began", { resource: service, zone: "east" }))).toBe(
+      "/meshes/shop/map?focus=web",
+    );
   });
 
   test("a revision leads to its changes", () => {

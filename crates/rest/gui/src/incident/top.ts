@@ -4,8 +4,9 @@ import { queryString, type Schemas } from "../api/client";
 import type { ResourceRef } from "../api/kinds";
 import { count, plural } from "../format";
 import { meshLink } from "../links";
-import { DEGRADED, FAILING, percent } from "../map/model";
+import { DEGRADED, FAILING, percent, perSecond } from "../map/model";
 import type { Tone } from "../ui";
+import type { Incident } from "./incidents";
 
 export type Top = Schemas["Top"];
 export type Rates = Schemas["Rates"];
@@ -17,8 +18,8 @@ export type Focus = { service?: string; client?: string; zone?: string };
 export const topLink = (mesh: string, focus: Focus & { by?: string } = {}) =>
   meshLink(mesh, "top") + queryString(focus);
 
-/** A service as the API takes it, and as `ikadactl top` prints it. */
-export const qualified = ({ name, zone }: { name: string; zone: string }) =>
+/** A service as `ikadactl top` prints it. */
+const qualified = ({ name, zone }: { name: string; zone: string }) =>
   zone ? `${zone}/${name}` : name;
 
 const CAUSES: Record<Failure["cause"], string> = {
@@ -29,58 +30,50 @@ const CAUSES: Record<Failure["cause"], string> = {
   circuitBreaker: "Circuit breaker",
   rateLimit: "Rate limit",
   application: "Application",
-  unknown: "Unknown cause",
+  unknown: "Failed",
 };
 
-export const shareOf = (part: number, { calls }: Rates) =>
+const SYMPTOMS: Partial<Record<Schemas["FailureSymptom"], string>> = {
+  unanswered: "Unanswered",
+  closed: "Closed without an answer",
+  injectedFault: "Injected fault",
+  noRoute: "No route",
+};
+
+export const shareOf = (part: number, { calls }: Pick<Rates, "calls">) =>
   calls > 0 ? Math.min(1, part / calls) : 0;
 
-/** Calls that still wait for their connection have no rate, and yet none of them gets through. */
+/** Calls that still wait have no rate, and yet none of them gets through. */
 export function toneOf(failure: Failure, rates: Rates): Tone {
   const share = failure.rate > 0 ? shareOf(failure.rate, rates) : 1;
   if (share >= FAILING) return "bad";
   return share >= DEGRADED ? "warn" : "neutral";
 }
 
-export function causeText({ cause, rate }: Failure, rates: Rates): string {
+/** How calls fail, as one proxy sees it. */
+export function failureText({ cause, symptom, rate }: Failure, rates: Rates): string {
   const amount =
     rate > 0 ? percent(shareOf(rate, rates)) : `${count(Math.ceil(rates.waiting))} waiting`;
-  return `${CAUSES[cause] ?? cause}: ${amount}`;
+  return `${(symptom && SYMPTOMS[symptom]) ?? CAUSES[cause] ?? cause}: ${amount}`;
 }
 
-/** One cause of the failures of a client's calls, or of those that reach an instance. */
-export interface Reason {
-  subject: string;
-  /** The zone whose proxy has counted it. */
-  zone: string;
-  failure: Failure;
-  rates: Rates;
-}
+/** The share of the calls that got each HTTP status, the most frequent first. */
+export const statusTexts = (rates: Rates) =>
+  Object.entries(rates.statuses ?? {})
+    .filter(([, rate]) => rate > 0)
+    .sort(([, a], [, b]) => b - a)
+    .map(([status, rate]) => `${status}: ${percent(shareOf(rate, rates))}`);
 
-export function reasonsOf({ clients, instances }: Top): Reason[] {
-  const rows = [
-    ...clients.map(({ client, service, rates }) => ({
-      subject: `${qualified(client)} → ${qualified(service)}`,
-      zone: client.zone,
-      rates,
-    })),
-    ...instances.map(({ name, service, rates }) => ({
-      subject: `Instance ${name} of ${qualified(service)}`,
-      zone: service.zone,
-      rates,
-    })),
-  ];
-  return rows.flatMap((row) => row.rates.failures.map((failure) => ({ ...row, failure })));
+/** Whose calls an incident affects. It is undefined if no client is known to notice it. */
+export function impactText({ clients, calls, failed }: Incident): string | undefined {
+  if (!clients.length) return undefined;
+  const names = clients.map(qualified).join(", ");
+  if (!failed || !calls) return `Those from ${names} are affected.`;
+  const share = percent(shareOf(failed, { calls }));
+  return `${share} of ${perSecond(calls)} calls per second from ${names} fail.`;
 }
 
 const kindAndName = ({ type, name }: ResourceRef) => `${type} ${name}`;
-
-export function endpointText(endpoint: Top["endpoints"][number]): string {
-  const { address, proxy, from, fromZone, timedOut } = endpoint;
-  const at = proxy ? `${kindAndName(proxy)} at ${address}` : address;
-  const how = timedOut ? "does not answer" : "refuses or closes";
-  return `${at} ${how} the connections of ${kindAndName(from)} in zone ${fromZone}.`;
-}
 
 const proxies = (n: number) => plural(n, "proxy", "proxies");
 

@@ -2,8 +2,7 @@ import { Ban, Split } from "lucide-react";
 import { useCallback, useMemo, useState } from "react";
 import { Link } from "react-router";
 import { plural } from "../format";
-import type { Shape } from "./cells";
-import { CARD, directPath, layOut } from "./layout";
+import { CARD, directPath, layOut, type Shape } from "./layout";
 import { amount, errorShare, type Index, isBusy, isProblem, millis, percent } from "./model";
 import { load, ranked, useChoice } from "./ranking";
 import { ServiceCard } from "./ServiceCard";
@@ -11,9 +10,8 @@ import type { Card, Line, Scene } from "./scene";
 import { useSelectionLink } from "./selection";
 import { Viewport } from "./Viewport";
 import { ZoneProxyCard } from "./ZoneProxyViews";
-import { legsOf } from "./zoneProxies";
 
-const TONES = ["neutral", "ok", "warn", "bad", "info"];
+const TONES = ["neutral", "ok", "warn", "bad"];
 
 interface Props {
   index: Index;
@@ -43,6 +41,8 @@ function thickness({ traffic }: Line): number {
   return isBusy(traffic) ? Math.min(4, 1.4 + 0.6 * Math.log10(1 + load(traffic))) : 1.2;
 }
 
+const isQuiet = ({ traffic, health }: Line) => !isBusy(traffic) && !isProblem(health);
+
 const classes = (all: Record<string, unknown>) =>
   Object.keys(all)
     .filter((name) => all[name])
@@ -51,7 +51,7 @@ const classes = (all: Record<string, unknown>) =>
 const shapeOf = (cards: Shape["cards"], lines: readonly Line[]) =>
   JSON.stringify({
     cards: cards.map(({ id, zone }) => ({ id, zone })),
-    lines: lines.map(({ id, from, to, hasLabel }) => ({ id, from, to, hasLabel })),
+    lines: lines.map(({ id, paths, hasLabel }) => ({ id, paths, hasLabel })),
   } satisfies Shape);
 
 /** The lines that are drawn of a graph that has too many. */
@@ -100,41 +100,26 @@ export function MapCanvas({
     (id) => id && (layout.cards.has(id) || lines.some((line) => line.id === id)),
   );
   const placesOf = (line: Line) => [
-    line.from,
-    line.to,
+    ...line.paths.flat(),
     ...line.calls.flatMap(({ via }) => via ?? []),
   ];
   const touches = (line: Line, id?: string) =>
     !!id && (line.id === id || placesOf(line).includes(id));
-  const related = new Set([
-    current,
-    ...lines.filter((line) => touches(line, current)).flatMap(placesOf),
-  ]);
-  // A line joins client and service. Only the current one also shows its way through zone proxies.
-  const way = lines
-    .filter(({ id, calls }) => id === current && calls.length === 1)
-    .flatMap(({ from, to, calls }) =>
-      calls.flatMap((call) =>
-        legsOf({ ...call, from, to }, zoneProxies, index.services.get(call.to)?.zone ?? ""),
-      ),
-    )
-    .flatMap((leg) => {
-      const [from, to] = leg.map((id) => layout.cards.get(id));
-      return from && to ? [directPath(from, to)] : [];
-    });
+  // The calls of a line to a multi-zone service continue to its members.
+  const destination = lines.find(({ id }) => id === current)?.to;
+  const isLit = (line: Line) =>
+    touches(line, current) || (!line.calls.length && line.from === destination);
+  const related = new Set([current, ...lines.filter(isLit).flatMap(placesOf)]);
   const drawn = lines.flatMap((line) => {
-    const [from, to, route] = [
-      layout.cards.get(line.from),
-      layout.cards.get(line.to),
-      layout.routes?.get(line.id),
-    ];
-    const path = route?.path ?? (from && to && touches(line, current) && directPath(from, to));
+    const route = layout.routes?.get(line.id);
+    if (!route && !isLit(line)) return [];
+    const paths = route?.paths ?? line.paths.map((path) => directPath(path, layout.cards));
     const state = classes({
       [`tone-${line.health.tone}`]: true,
-      faded: current && !touches(line, current),
+      faded: current && !isLit(line),
       selected: line.id === selected,
     });
-    return path ? [{ line, state, path, label: line.hasLabel ? route?.label : undefined }] : [];
+    return [{ line, state, paths, label: line.hasLabel ? route?.label : undefined }];
   });
   const pointer = (id: string) => {
     const [enter, leave] = [() => setPointed(id), () => setPointed(undefined)];
@@ -180,22 +165,22 @@ export function MapCanvas({
               </marker>
             ))}
           </defs>
-          {drawn.map(({ line, state, path, label }) => (
+          {drawn.map(({ line, state, paths, label }) => (
             <g
               key={line.id}
-              className={`map-line ${state} ${classes({ denied: line.isDenied, quiet: !isBusy(line.traffic), member: !line.calls.length })}`}
+              className={`map-line ${state} ${classes({ denied: line.isDenied, quiet: isQuiet(line), member: !line.calls.length })}`}
             >
-              <path
-                d={path}
-                strokeWidth={thickness(line)}
-                markerEnd={`url(#map-arrow-${line.health.tone})`}
-              />
-              {label && <path className="map-hit" d={path} onPointerUp={() => onLine(line)} />}
-            </g>
-          ))}
-          {way.map((path) => (
-            <g key={path} className="map-line tone-info">
-              <path d={path} strokeWidth={1.2} markerEnd="url(#map-arrow-info)" />
+              {paths.map((path) => (
+                <path
+                  key={path}
+                  d={path}
+                  strokeWidth={thickness(line)}
+                  markerEnd={`url(#map-arrow-${line.health.tone})`}
+                />
+              ))}
+              {label && (
+                <path className="map-hit" d={paths.join("")} onPointerUp={() => onLine(line)} />
+              )}
             </g>
           ))}
         </svg>
@@ -276,7 +261,6 @@ const LEGEND = [
   ["tone-bad denied", "Denied"],
   ["tone-neutral quiet", "No traffic"],
   ["tone-neutral member", "Member"],
-  ["tone-info", "Way of a call"],
 ];
 
 function Legend() {

@@ -9,7 +9,7 @@ import {
   type Call,
   callHealth,
   callId,
-  errorShare,
+  failedShare,
   type Health,
   type Index,
   isBusy,
@@ -19,7 +19,6 @@ import {
   rateOf,
   type Service,
   severity,
-  type Traffic,
 } from "./model";
 import { KINDS } from "./ServiceCard";
 import { byText } from "./scene";
@@ -34,9 +33,7 @@ export const ORDERS = [
   ["latency", "Slowest first"],
 ] as const;
 
-interface Measured {
-  traffic?: Traffic | null;
-}
+type Measured = Pick<Call, "traffic" | "rates">;
 
 interface Props {
   index: Index;
@@ -62,7 +59,7 @@ const TRAFFIC: readonly Column<Measured>[] = [
   {
     header: "Errors",
     numeric: true,
-    cell: ({ traffic }) => (isBusy(traffic) ? percent(errorShare(traffic)) : NONE),
+    cell: (row) => (row.rates?.calls || isBusy(row.traffic) ? percent(failedShare(row)) : NONE),
   },
   quantile("p50"),
   quantile("p95"),
@@ -85,7 +82,7 @@ function SortedTable<T extends Measured>({ rows, columns, health, ...table }: So
   const [order] = useParam("sort");
   const weight = (row: T) => {
     if (order === "rate") return rateOf(row.traffic);
-    if (order === "errors") return errorShare(row.traffic);
+    if (order === "errors") return failedShare(row);
     if (order === "latency") return row.traffic?.http?.latency?.p95 ?? -1;
     return isProblem(health(row)) ? severity(health(row)) : 0;
   };

@@ -3,7 +3,7 @@ import { lazy, Suspense, useState } from "react";
 import { Link, useSearchParams } from "react-router";
 import { count, plural } from "../format";
 import { CallFailures } from "../incident/CallFailures";
-import { qualified, topLink } from "../incident/top";
+import { topLink } from "../incident/top";
 import { maySeeRates } from "../incident/useTop";
 import { useAccess } from "../policies/ownership";
 import type { CallEnds } from "../policies/permissions/AllowDialog";
@@ -26,7 +26,7 @@ import { Panel } from "./Panel";
 import { KINDS } from "./ServiceCard";
 import type { Scene } from "./scene";
 import { useSelectionLink } from "./selection";
-import { Charts, Figures } from "./TrafficView";
+import { Charts, FailureFigures, Figures } from "./TrafficView";
 import { Why } from "./Why";
 import { WhyForm } from "./WhyForm";
 import { Passes, ZoneProxyPanel } from "./ZoneProxyViews";
@@ -178,7 +178,11 @@ function CallPanel({ mesh, index, call, onClose }: Props & { call: Call }) {
   if (isFailing && !hasFailed) setHasFailed(true);
   const [from, to] = [index.services.get(call.from), index.services.get(call.to)];
   if (!from || !to) return null;
-  const [{ traffic, client }, service] = [call, call.service ?? to.name];
+  const { traffic, client } = call;
+  const sharesName = index.map.nodes.some(({ name, kind }) => name === to.name && kind !== to.kind);
+  const service = call.service ?? (sharesName ? to.id : to.name);
+  // An id already has the zone.
+  const serviceZone = service === to.id ? undefined : to.zone || undefined;
   const end = ({ id, name }: Service) => <Link to={link({ node: id })}>{name}</Link>;
   const zones = !to.zone
     ? `From ${from.zone}`
@@ -207,8 +211,12 @@ function CallPanel({ mesh, index, call, onClose }: Props & { call: Call }) {
           call={{ client, service: to.id }}
         />
       )}
-      {traffic && <Figures traffic={traffic} />}
-      {call.state === "declared" && (
+      {call.rates ? (
+        <FailureFigures rates={call.rates} />
+      ) : (
+        traffic && <Figures traffic={traffic} />
+      )}
+      {call.state === "declared" && !call.rates && (
         <p className="muted">The client lists this outbound, but no call was seen.</p>
       )}
       {traffic && <Estimate service={from} />}
@@ -216,7 +224,7 @@ function CallPanel({ mesh, index, call, onClose }: Props & { call: Call }) {
         <CallFailures mesh={mesh} focus={{ client: from.id, service: to.id }} />
       )}
       {seesRates && client && (
-        <Link to={topLink(mesh, { client: qualified(from), service: qualified(to), by: "client" })}>
+        <Link to={topLink(mesh, { client: from.id, service: to.id, by: "client" })}>
           Show these calls in the live traffic
         </Link>
       )}
@@ -224,7 +232,7 @@ function CallPanel({ mesh, index, call, onClose }: Props & { call: Call }) {
       {client ? (
         <Why
           mesh={mesh}
-          question={{ client, service, serviceZone: to.zone || undefined }}
+          question={{ client, service, serviceZone }}
           isFailing={hasFailed}
           isGateway={from.kind === "gateway"}
         />

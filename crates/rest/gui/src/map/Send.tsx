@@ -4,6 +4,8 @@ import { useMutation } from "@tanstack/react-query";
 import { Send as SendIcon } from "lucide-react";
 import { type SyntheticEvent, useId, useState } from "react";
 import { api, ok, type Schemas } from "../api/client";
+import { hopText } from "../incident/incidents";
+import { Reasons } from "../incident/Reasons";
 import { sentence } from "../policies/summary";
 import { useCan } from "../session/permissions";
 import { Button, Dialog, Facts, Notice, type Tone } from "../ui";
@@ -17,21 +19,6 @@ const OUTCOMES: Record<Sent["outcome"], [string, Tone]> = {
   failed: ["The call failed", "bad"],
   unknown: ["It is unknown whether the call got through", "neutral"],
 };
-
-const HOPS: Record<Schemas["HopRole"], string> = {
-  clientSidecar: "The client's sidecar",
-  egress: "The egress",
-  ingress: "The ingress",
-  serverSidecar: "The server's sidecar",
-  application: "The application",
-};
-
-function hopText({ role, name, zone, address }: Schemas["Hop"]): string {
-  const proxy = name && (role === "application" ? `behind ${name}` : name);
-  return [HOPS[role], proxy, zone && `in ${zone}`, address && `at ${address}`]
-    .filter(Boolean)
-    .join(" ");
-}
 
 function Result({ sent }: { sent: Sent }) {
   const [title, tone] = OUTCOMES[sent.outcome];
@@ -51,6 +38,11 @@ function Result({ sent }: { sent: Sent }) {
       <Notice tone={tone} title={title}>
         {sent.summary}
       </Notice>
+      {!!sent.incidents?.length && (
+        <div className="incident-frame">
+          <Reasons label="Why the call failed" incidents={sent.incidents} />
+        </div>
+      )}
       {sent.difference && (
         <Notice tone="warn" title="This differs from the prediction">
           {sent.difference}

@@ -1,4 +1,5 @@
 import { count } from "../format";
+import { type Rates, shareOf } from "../incident/top";
 import { Chart, type Series } from "../ui/Chart";
 import { historyOf } from "./history";
 import {
@@ -87,11 +88,10 @@ function figuresOf(traffic: Traffic): [string, string][] {
   ];
 }
 
-/** The current rates. */
-export function Figures({ traffic }: { traffic: Traffic }) {
+function FigureList({ figures }: { figures: [string, string][] }) {
   return (
     <dl className="map-figures">
-      {figuresOf(traffic).map(([name, value]) => (
+      {figures.map(([name, value]) => (
         <div key={name}>
           <dt>{name}</dt>
           <dd>{value}</dd>
@@ -99,6 +99,23 @@ export function Figures({ traffic }: { traffic: Traffic }) {
       ))}
     </dl>
   );
+}
+
+/** The current rates. */
+export function Figures({ traffic }: { traffic: Traffic }) {
+  return <FigureList figures={figuresOf(traffic)} />;
+}
+
+/** The current rates of a failing line, which include the calls without an answer. */
+export function FailureFigures({ rates }: { rates: Rates }) {
+  const figures: [string, string][] = [
+    ["Calls", `${perSecond(rates.calls)}/s`],
+    ["Failed", rates.calls ? percent(shareOf(rates.failed, rates)) : "–"],
+    rates.waiting
+      ? ["Waiting", count(Math.ceil(rates.waiting))]
+      : ["Latency, p95", rates.latency ? millis(rates.latency.p95) : "–"],
+  ];
+  return <FigureList figures={figures} />;
 }
 
 /** The rates of a service or a call since this tab opened the map. */

@@ -4,6 +4,7 @@ import { LogIn, LogOut } from "lucide-react";
 import type { ComponentProps } from "react";
 import { Link } from "react-router";
 import { plural } from "../format";
+import { causeName } from "../incident/incidents";
 import { Badge, Notice, ResourceLink, Status } from "../ui";
 import { CallList } from "./CallList";
 import { amount, type Call, type Index, isBusy, isProblem } from "./model";
@@ -99,13 +100,14 @@ export function ZoneProxyPanel({ index, group, onClose }: Props & { onClose(): v
       {isBusy(traffic) && <Figures traffic={traffic} />}
       {proxies.length > 0 && (
         <ul className="map-policies" aria-label="Proxies">
-          {proxies.map(({ resource, name, address, online }) => (
+          {proxies.map(({ resource, name, address, online, fault }) => (
             <li key={`${resource.type} ${resource.name} ${address}`}>
               <span className="grow">
                 <ResourceLink to={resource}>{name}</ResourceLink>
                 <span className="muted">{address}</span>
               </span>
-              {typeof online === "boolean" && (
+              {fault && <Status tone="bad">{causeName(fault)}</Status>}
+              {!fault && typeof online === "boolean" && (
                 <Status tone={online ? "ok" : "bad"}>{online ? "Online" : "Offline"}</Status>
               )}
             </li>

@@ -12,9 +12,15 @@ export interface Cell {
   row: number;
 }
 
-export interface Shape {
+/** A part of a line, from one card to the next. */
+export interface Leg {
+  from: string;
+  to: string;
+}
+
+export interface CardGraph {
   cards: readonly { id: string; zone: string }[];
-  lines: readonly { id: string; from: string; to: string; hasLabel: boolean }[];
+  lines: readonly Leg[];
 }
 
 /** What a drawing's flaws cost, in units of a line that is one row longer. */
@@ -52,7 +58,7 @@ export const bounds = (cells: readonly Cell[]) => {
   return box;
 };
 
-function lanes({ cards, lines }: Shape): Map<string, Slot> {
+function lanes({ cards, lines }: CardGraph): Map<string, Slot> {
   const graph = new Graph<GraphLabel, NodeLabel, EdgeLabel>().setGraph({ rankdir: "LR" });
   for (const { id } of cards) graph.setNode(id, { width: 1, height: 1 });
   for (const { from, to } of lines) if (from !== to) graph.setEdge(from, to, {});
@@ -220,7 +226,7 @@ function improve(slots: readonly Slot[], links: readonly Link[]) {
  * The cells begin at column and row 0. The result is undefined if too many lines would pass behind
  * cards, unless it `mustDraw`.
  */
-export function cellsOf(shape: Shape, mustDraw = false): Map<string, Cell> | undefined {
+export function cellsOf(shape: CardGraph, mustDraw = false): Map<string, Cell> | undefined {
   const byId = lanes(shape);
   const slots = [...byId.values()];
   const links = shape.lines.flatMap(({ from, to }): Link[] => {

@@ -1,7 +1,7 @@
 // Places the cards, zones, lines and labels. It reads only which ones exist, so new numbers never
 // move anything.
 
-import { bounds, type Cell, cellsOf, type Shape } from "./cells";
+import { bounds, type CardGraph, type Cell, cellsOf, type Leg } from "./cells";
 
 export const CARD = { width: 188, height: 54 };
 /** The room that a label usually takes. */
@@ -17,6 +17,15 @@ const ARROW = 8;
 /** A graph with more lines is drawn as tiles. */
 const MAX_LINES = 70;
 
+/** The distance between lines that share a leg, and the most that all of them take. */
+const LANES = { gap: 7, width: 18 };
+
+export interface Shape {
+  cards: CardGraph["cards"];
+  /** A path is the ids of the cards that it joins. */
+  lines: readonly { id: string; paths: readonly (readonly string[])[]; hasLabel: boolean }[];
+}
+
 export interface Point {
   x: number;
   y: number;
@@ -28,7 +37,8 @@ export interface Box extends Point {
 }
 
 export interface Route {
-  path: string;
+  /** The SVG data of each of the line's paths. */
+  paths: string[];
   label: Point;
 }
 
@@ -94,46 +104,107 @@ function pointOn([a, b, c, d]: Curve, t: number): Point {
   return { x: along("x"), y: along("y") };
 }
 
-/** A line that the layout has no route for. */
-export const directPath = (from: Point, to: Point) => pathOf(curveOf(from, to, false));
+const legsOf = (path: readonly string[]): Leg[] =>
+  path.slice(1).map((to, index) => ({ from: path[index] ?? to, to }));
+
+const legId = ({ from, to }: Leg) => `${from}>${to}`;
+
+/** A leg with the ids of the lines that take it. */
+type SharedLeg = Leg & { lines: string[]; hasLabel: boolean };
+
+function sharedLegs({ lines }: Shape): Map<string, SharedLeg> {
+  const legs = new Map<string, SharedLeg>();
+  for (const { id, paths, hasLabel } of lines) {
+    for (const leg of paths.flatMap(legsOf)) {
+      const shared = legs.get(legId(leg)) ?? { ...leg, lines: [], hasLabel };
+      if (!shared.lines.includes(id)) shared.lines.push(id);
+      shared.hasLabel ||= hasLabel;
+      legs.set(legId(leg), shared);
+    }
+  }
+  return legs;
+}
+
+/** A path that the layout has no route for. */
+export function directPath(path: readonly string[], cards: Layout["cards"]): string {
+  return legsOf(path)
+    .map(({ from, to }) => {
+      const [start, end] = [cards.get(from), cards.get(to)];
+      return start && end ? pathOf(curveOf(start, end, false)) : "";
+    })
+    .join("");
+}
+
+/** Lines that share a leg run side by side, so that a healthy one never covers a failing one. */
+function laneOf(
+  line: string,
+  leg: Leg,
+  legs: ReadonlyMap<string, SharedLeg>,
+  cards: Layout["cards"],
+) {
+  const [start, end] = [cards.get(leg.from), cards.get(leg.to)];
+  if (!start || !end) return undefined;
+  const lines = legs.get(legId(leg))?.lines ?? [line];
+  const gap = Math.min(LANES.gap, LANES.width / lines.length);
+  const offset = gap * (lines.indexOf(line) - (lines.length - 1) / 2);
+  const shifted = ({ x, y }: Point) =>
+    start.x === end.x ? { x: x + offset, y } : { x, y: y + offset };
+  const hasReverse = legs.has(legId({ from: leg.to, to: leg.from }));
+  return {
+    curve: curveOf(shifted(start), shifted(end), hasReverse),
+    length: Math.hypot(end.x - start.x, end.y - start.y),
+  };
+}
+
+/** The points of each leg at which a label may be. */
+const SAMPLES = 25;
 
 /**
- * Each label takes the place on its line that covers least, as near to the middle as it can. Short
- * lines have less choice, and go first.
+ * Each label takes the place on its line that covers least, as near to the middle of a leg as it
+ * can. Short lines have less choice, and go first.
  */
-function routesOf({ lines }: Shape, cards: ReadonlyMap<string, Point>): Map<string, Route> {
-  const curves = lines.flatMap(({ id, from, to, hasLabel }) => {
-    const [start, end] = [cards.get(from), cards.get(to)];
-    const hasReverse = lines.some((line) => line.from === to && line.to === from);
-    if (!start || !end) return [];
-    const curve = curveOf(start, end, hasReverse);
-    const samples = Array.from({ length: 25 }, (_, i) => pointOn(curve, i / 24));
-    return [
-      {
-        id,
-        curve,
-        samples,
-        length: hasLabel ? Math.hypot(end.x - start.x, end.y - start.y) : Number.MAX_VALUE,
-      },
-    ];
+function routesOf(
+  { lines }: Shape,
+  legs: ReadonlyMap<string, SharedLeg>,
+  cards: Layout["cards"],
+): Map<string, Route> {
+  const sum = (values: readonly number[]) => values.reduce((a, b) => a + b, 0);
+  const curves = lines.flatMap(({ id, paths, hasLabel }) => {
+    const lanes = paths.map((path) =>
+      legsOf(path).flatMap((leg) => laneOf(id, leg, legs, cards) ?? []),
+    );
+    const all = lanes.flat();
+    if (!all.length) return [];
+    return {
+      id,
+      hasLabel,
+      paths: lanes.map((path) => path.map(({ curve }) => pathOf(curve)).join("")),
+      samples: all.flatMap(({ curve }) =>
+        Array.from({ length: SAMPLES }, (_, i) => pointOn(curve, i / (SAMPLES - 1))),
+      ),
+      length: hasLabel ? sum(all.map(({ length }) => length)) : Number.MAX_VALUE,
+    };
   });
+
   const overlap = (a: Point, b: Point, other: typeof CARD) =>
     Math.max(0, (LABEL.width + other.width) / 2 - Math.abs(a.x - b.x)) *
     Math.max(0, (LABEL.height + other.height) / 2 - Math.abs(a.y - b.y));
-  const sum = (values: readonly number[]) => values.reduce((a, b) => a + b, 0);
   const routes = new Map<string, Route>();
-  for (const { id, curve, samples } of curves.toSorted((a, b) => a.length - b.length)) {
-    const otherLines = curves.flatMap((other) => (other.id === id ? [] : other.samples));
+  for (const { id, paths, samples } of curves.toSorted((a, b) => a.length - b.length)) {
+    const otherLines = curves.flatMap((other) =>
+      other.id === id || !other.hasLabel ? [] : other.samples,
+    );
     const places = samples.map((label, i) => {
       const onCards = sum([...cards.values()].map((card) => overlap(label, centre(card), CARD)));
       const onLabels = sum([...routes.values()].map((route) => overlap(label, route.label, LABEL)));
       const onLines = sum(
         otherLines.map((point) => overlap(label, point, { width: 0, height: 0 })),
       );
-      return { label, cost: onCards + 3 * onLabels + onLines / 3 + 8 * Math.abs(i - 12) };
+      const offCentre = Math.abs((i % SAMPLES) - (SAMPLES - 1) / 2);
+      return { label, cost: onCards + 3 * onLabels + onLines / 3 + 8 * offCentre };
     });
     routes.set(id, {
-      path: pathOf(curve),
+      paths,
       label: places.reduce((a, b) => (b.cost < a.cost ? b : a)).label,
     });
   }
@@ -156,7 +227,11 @@ function tiles({ cards }: Shape): Map<string, Cell> {
   return cells;
 }
 
-function placeCells(shape: Shape, cells: ReadonlyMap<string, Cell>, lines: Shape["lines"]): Layout {
+function placeCells(
+  shape: Shape,
+  cells: ReadonlyMap<string, Cell>,
+  lines: readonly SharedLeg[],
+): Layout {
   const cellsIn = (zone: string) =>
     shape.cards.flatMap((card) => (card.zone === zone && cells.get(card.id)) || []);
   const areas = [...new Set(shape.cards.map((card) => card.zone))]
@@ -204,8 +279,10 @@ export function layOut(shape: Shape, mustDraw = false): Layout {
   const isSparse =
     shape.lines.length > 0 &&
     shape.lines.length <= Math.min(MAX_LINES, 2 * shape.cards.length + 10);
-  const cells = isSparse ? cellsOf(shape, mustDraw) : undefined;
+  const legs = sharedLegs(shape);
+  const lines = [...legs.values()];
+  const cells = isSparse ? cellsOf({ cards: shape.cards, lines }, mustDraw) : undefined;
   if (!cells) return placeCells(shape, tiles(shape), []);
-  const layout = placeCells(shape, cells, shape.lines);
-  return { ...layout, routes: routesOf(shape, layout.cards) };
+  const layout = placeCells(shape, cells, lines);
+  return { ...layout, routes: routesOf(shape, legs, layout.cards) };
 }

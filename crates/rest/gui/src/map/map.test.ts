@@ -14,7 +14,7 @@ import {
 import { topScope } from "./ranking";
 import { type Scene, sceneOf } from "./scene";
 import { type Filters, MAX_CARDS, scopeOf, sortKey } from "./scope";
-import { legsOf, MAX_ZONE_PROXIES, type ZoneProxies, zoneProxyHealth } from "./zoneProxies";
+import { MAX_ZONE_PROXIES, type ZoneProxies, zoneProxyHealth } from "./zoneProxies";
 
 const ALL: Filters = { search: "", zone: "", problems: false };
 
@@ -104,6 +104,34 @@ test("a call's health says why it fails", () => {
   expect(health({ client: "a-1", state: "idle", traffic: http(0) })).toBe(
     "neutral checking permission",
   );
+});
+
+describe("calls without an answer", () => {
+  const rates = { calls: 0, failed: 0, retries: 0, waiting: 0, failures: [] };
+
+  test.each<[string, Partial<Call>]>([
+    ["bad 100% errors", { rates: { ...rates, calls: 5, failed: 5 } }],
+    ["bad 100% errors", { rates: { ...rates, calls: 5, failed: 5 }, state: "declared" }],
+    ["bad 7 waiting", { rates: { ...rates, waiting: 7 } }],
+    ["neutral 0.5% errors", { rates: { ...rates, calls: 200, failed: 1 } }],
+    ["warn wrong clock", { fault: "wrong-clock" }],
+    ["neutral measuring", { traffic: undefined }],
+    ["neutral idle", { traffic: http(0) }],
+  ])("make a line %s, and not healthy", (expected, rest) => {
+    expect(Object.values(callHealth(call("a", "b", rest))).join(" ")).toBe(expected);
+  });
+
+  test("mark the service's card only if the fault is its own", () => {
+    const api = service("api", "east", { traffic: http(5) });
+    const card = (fault: Call["fault"]) =>
+      indexOf(
+        mapOf([api], [call("web", "api", { fault, rates: { ...rates, waiting: 7 } })]),
+      ).health(api);
+
+    expect(card("application-hangs")).toEqual({ tone: "bad", text: "application hangs" });
+    expect(card("fault-injection").text).toBe("injected fault");
+    expect(card("circuit-breaker").tone).toBe("ok");
+  });
 });
 
 test("a service has a problem if its proxies or the calls to it fail", () => {
@@ -348,12 +376,47 @@ describe("ingresses and egresses", () => {
     expect(scene.zoneProxies.hidden).toBe(20 - MAX_ZONE_PROXIES);
   });
 
-  test("a call's way leads through the egress and then the ingress", () => {
-    expect(legsOf(across, groups, "west")).toEqual([
-      ["web", "egress/east"],
-      ["egress/east", "ingress/west"],
-      ["ingress/west", "api"],
+  test("one with a fault is not healthy, although it is online and has traffic", () => {
+    const withFault = (online: boolean[]) => {
+      const ingresses = group("ingress/west", online);
+      Object.assign(ingresses.proxies[0] ?? {}, { fault: "proxy-unreachable" });
+      return zoneProxyHealth(map, ingresses);
+    };
+    expect(withFault([true])).toEqual({ tone: "bad", text: "proxy unreachable" });
+    expect(withFault([true, true]).tone).toBe("warn");
+  });
+
+  const paths = ({ lines }: Scene) =>
+    lines.flatMap((line) => line.paths.map((path) => path.join(" ")));
+
+  test("a line leads through the egress and then the ingress", () => {
+    expect(paths(draw(map))).toEqual(["web egress/east ingress/west api"]);
+  });
+
+  test("a multi-zone service reaches only its remote members through them", () => {
+    const nodes = [
+      ...map.nodes,
+      service("all", "", { kind: "multiZone", members: ["api", "job"] }),
+    ];
+    const failover = { ...map, nodes, edges: [{ ...across, to: "all", traffic: http(1, 1) }] };
+
+    expect(paths(draw(failover))).toEqual([
+      "all egress/east ingress/west api",
+      "all job",
+      "web all",
     ]);
-    expect(legsOf(call("web", "job"), groups, "east")).toEqual([]);
+    expect(paths(draw(failover, { problems: true })), "without the members").toEqual([
+      "all egress/east ingress/west",
+      "web all",
+    ]);
+  });
+
+  test("lines through the same ingress do not cover each other", () => {
+    const { cards, lines } = draw({ ...map, edges: [across, { ...across, from: "job" }] });
+
+    const { routes = [] } = layOut({ cards: [...cards, ...groups], lines });
+
+    const legs = [...routes.values()].flatMap(({ paths }) => paths.join("").split("M").slice(1));
+    expect(new Set(legs).size).toBe(6);
   });
 });

@@ -2,6 +2,7 @@
 
 import type { Schemas } from "../api/client";
 import { bytes, count, duration } from "../format";
+import { causeName, type IncidentCause } from "../incident/incidents";
 import type { Tone } from "../ui";
 
 export type ServiceMap = Schemas["ServiceMap"];
@@ -77,28 +78,74 @@ export function failures(traffic?: Traffic | null): Health | undefined {
   };
 }
 
+export const faultText = (fault: IncidentCause) => causeName(fault).toLowerCase();
+
+/** The share of failed calls. Only `rates` has those that got no answer. */
+export const failedShare = ({ rates, traffic }: Pick<Call, "rates" | "traffic">) =>
+  rates?.calls ? Math.min(1, rates.failed / rates.calls) : errorShare(traffic);
+
+/** The state of a line whose calls fail or wait, or that has a fault. It is never "ok". */
+function callTrouble(call: Call): Health | undefined {
+  const { rates, fault } = call;
+  const failed = rates?.failed ? failedShare(call) : 0;
+  const errors = `${percent(failed)} errors`;
+  const waiting = `${count(Math.ceil(rates?.waiting ?? 0))} waiting`;
+  if (failed >= FAILING) return { tone: "bad", text: errors };
+  if (rates?.waiting && (!rates.calls || rates.failures.some(({ rate }) => !rate)))
+    return { tone: "bad", text: waiting };
+  if (failed >= DEGRADED) return { tone: "warn", text: errors };
+
+  const answered = call.state === "active" ? failures(call.traffic) : undefined;
+  if (answered) return answered;
+  if (fault) return { tone: "warn", text: faultText(fault) };
+  if (failed) return { tone: "neutral", text: errors };
+  return rates?.waiting ? { tone: "neutral", text: waiting } : undefined;
+}
+
 /** A denied outbound that nobody calls is marked, but it is not a problem. */
 export function callHealth(call: Call): Health {
+  const trouble = callTrouble(call);
   if (call.verdict === "denied")
-    return { tone: call.state === "declared" ? "neutral" : "bad", text: "denied" };
+    return { tone: call.state === "declared" && !trouble ? "neutral" : "bad", text: "denied" };
+  if (trouble) return trouble;
   if (call.state === "declared") return { tone: "neutral", text: "declared" };
-  const failing = call.state === "active" ? failures(call.traffic) : undefined;
-  if (failing) return failing;
   // A denied connection is closed without an error, so the statistics alone can show it as idle or
   // healthy.
   if (call.client && !call.verdict) return { tone: "neutral", text: "checking permission" };
-  if (call.state === "active") return { tone: "ok", text: "healthy" };
+  if (call.state === "active" && isBusy(call.traffic)) return { tone: "ok", text: "healthy" };
   return { tone: "neutral", text: call.traffic ? "idle" : "measuring" };
 }
 
-function serviceHealth(service: Service, isCutOff: boolean): Health {
+/**
+ * The worst fault of the calls to each service, where its card would otherwise hide it. An
+ * application that gives no answer has no errors, and a card without proxies has only the answers
+ * that its callers got.
+ */
+function faultsByService({ edges }: ServiceMap, services: Index["services"]) {
+  const faults = new Map<string, Health>();
+  for (const call of edges) {
+    const { fault, to } = call;
+    if (!fault) continue;
+    const isOwn =
+      fault.startsWith("application-") || fault === "no-instance" || fault === "fault-injection";
+    if (!isOwn && services.get(to)?.proxies.total) continue;
+    if (faults.get(to)?.tone !== "bad")
+      faults.set(to, {
+        tone: callHealth(call).tone,
+        text: isOwn ? faultText(fault) : "calls affected",
+      });
+  }
+  return faults;
+}
+
+function serviceHealth(service: Service, isCutOff: boolean, fault?: Health): Health {
   const { total, online, read } = service.proxies;
   if (isCutOff) return { tone: "neutral", text: "zone offline" };
   const { state, reason = "" } = service.health ?? {};
   if (state === "unknown") return { tone: "neutral", text: "unknown" };
   if (state === "failing")
     return { tone: "bad", text: total > 0 && online === 0 ? "offline" : "down" };
-  const failing = failures(service.traffic);
+  const failing = failures(service.traffic) ?? fault;
   if (failing) return failing;
   if (state === "degraded")
     return {
@@ -130,10 +177,12 @@ export interface Index {
 
 export function indexOf(map: ServiceMap): Index {
   const cutOff = new Set(map.zones.filter((zone) => !zone.connected).map((zone) => zone.name));
+  const services = new Map(map.nodes.map((node) => [node.id, node]));
+  const faults = faultsByService(map, services);
   return {
     map,
-    services: new Map(map.nodes.map((node) => [node.id, node])),
-    health: (service) => serviceHealth(service, cutOff.has(service.zone)),
+    services,
+    health: (service) => serviceHealth(service, cutOff.has(service.zone), faults.get(service.id)),
   };
 }
 

@@ -13,7 +13,7 @@ import {
   type Traffic,
 } from "./model";
 import { MAX_CARDS, type Scope, sortKey } from "./scope";
-import { type ZoneProxies, zoneProxiesOf } from "./zoneProxies";
+import { stopsOf, type ZoneProxies, zoneProxiesOf } from "./zoneProxies";
 
 /** The number of groups that a large map aims at. */
 const GROUPS = 24;
@@ -37,6 +37,8 @@ export interface Line {
    * The calls that it stands for. There are none if it leads from a multi-zone service to a member.
    */
   calls: readonly Call[];
+  /** The cards that it joins, with the egresses and ingresses on each of its paths. */
+  paths: string[][];
   traffic?: Traffic | null;
   health: Health;
   isDenied: boolean;
@@ -156,7 +158,7 @@ function lineOf(
   to: string,
   calls: Call[],
   isBetweenServices: boolean,
-): Omit<Line, "hasLabel"> {
+): Omit<Line, "hasLabel" | "paths"> {
   const [id, only] = [callId({ from, to }), calls[0]];
   if (!only)
     return { id, from, to, calls, health: { tone: "neutral", text: "member" }, isDenied: false };
@@ -177,7 +179,7 @@ function lineOf(
         text: plural(problems.length, "problem"),
       }
     : {
-        tone: calls.some(({ state }) => state === "active") ? "ok" : "neutral",
+        tone: calls.some((call) => callHealth(call).tone === "ok") ? "ok" : "neutral",
         text: plural(calls.length, "call"),
       };
   return {
@@ -189,6 +191,39 @@ function lineOf(
     health,
     isDenied: false,
   };
+}
+
+/**
+ * The paths of each line, by its id. A call to a multi-zone service goes straight to that card, and
+ * passes the zone proxies on the lines from there to the members.
+ */
+function pathsByLine(
+  calls: readonly Call[],
+  services: Index["services"],
+  cardOf: ReadonlyMap<string, Card>,
+  groups: readonly ZoneProxies[],
+) {
+  const paths = new Map<string, Map<string, string[]>>();
+  const add = (from: Card, to: Card, path: string[]) => {
+    const id = callId({ from: from.id, to: to.id });
+    paths.set(id, (paths.get(id) ?? new Map()).set(path.join(), path));
+  };
+
+  for (const call of calls) {
+    const [from, to] = [cardOf.get(call.from), cardOf.get(call.to)];
+    if (!from || !to) continue;
+    const members = services.get(call.to)?.members ?? [];
+    add(from, to, [from.id, ...(members.length ? [] : stopsOf(call, groups, to.zone)), to.id]);
+
+    for (const id of members) {
+      const zone = services.get(id)?.zone ?? "";
+      const stops = zone === from.zone ? [] : stopsOf(call, groups, zone);
+      const member = cardOf.get(id);
+      if (member) add(to, member, [to.id, ...stops, member.id]);
+      else if (stops.length) add(from, to, [to.id, ...stops]);
+    }
+  }
+  return new Map([...paths].map(([id, distinct]) => [id, [...distinct.values()].sort()]));
 }
 
 /**
@@ -211,10 +246,16 @@ export function sceneOf({ map, services }: Index, scope: Scope, whole = scope): 
   for (const call of scope.calls) pair(call.from, call.to)?.calls.push(call);
   for (const id of cardOf.keys())
     for (const member of services.get(id)?.members ?? []) pair(id, member);
-  const lines = [...pairs.values()].map(({ from, to, calls }) => ({
+
+  const drawnCalls = [...pairs.values()].flatMap(({ calls }) => calls);
+  const zoneProxies = zoneProxiesOf(map, drawnCalls, scope.services.length === map.nodes.length);
+  const paths = pathsByLine(drawnCalls, services, cardOf, zoneProxies.drawn);
+  const lines = [...pairs].map(([id, { from, to, calls }]) => ({
     ...lineOf(from.id, to.id, calls, !from.isGroup && !to.isGroup),
     hasLabel: calls.length > 0,
+    paths: paths.get(id) ?? [[from.id, to.id]],
   }));
+
   const hiddenCalls =
     whole.calls.length -
     scope.calls.filter(({ from, to }) => cardOf.has(from) && cardOf.has(to)).length;
@@ -225,11 +266,7 @@ export function sceneOf({ map, services }: Index, scope: Scope, whole = scope): 
   return {
     cards,
     lines: lines.sort((a, b) => byText(a.id, b.id)),
-    zoneProxies: zoneProxiesOf(
-      map,
-      lines.flatMap((line) => line.calls),
-      scope.services.length === map.nodes.length,
-    ),
+    zoneProxies,
     hiddenCalls,
     groupedCalls,
     hiddenServices,

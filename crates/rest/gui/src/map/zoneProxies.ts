@@ -1,7 +1,16 @@
 // The ingresses and egresses of a map. Those of one role in one zone share a card.
 
 import type { Schemas } from "../api/client";
-import { type Call, failures, type Health, isBusy, isProblem, type ServiceMap, sum } from "./model";
+import {
+  type Call,
+  failures,
+  faultText,
+  type Health,
+  isBusy,
+  isProblem,
+  type ServiceMap,
+  sum,
+} from "./model";
 
 export type ZoneProxies = Schemas["MapZoneProxies"];
 
@@ -14,6 +23,9 @@ export const forwarded = ({ proxies }: ZoneProxies) => sum(proxies.map(({ traffi
 
 export function zoneProxyHealth(map: ServiceMap, group: ZoneProxies): Health {
   const { zone, total, proxies } = group;
+  const faults = proxies.flatMap(({ fault }) => fault ?? []);
+  if (faults[0])
+    return { tone: faults.length < total ? "warn" : "bad", text: faultText(faults[0]) };
   if (map.zones.some(({ name, connected }) => name === zone && !connected))
     return { tone: "neutral", text: "zone offline" };
   if (!total) return { tone: "bad", text: "missing" };
@@ -49,23 +61,12 @@ export function zoneProxiesOf(map: ServiceMap, calls: readonly Call[], isWhole: 
 }
 
 /**
- * The pairs of cards between which a call travels. It takes one of its ingresses, and a multi-zone
- * service's card has no zone, so that way ends at the ingresses.
+ * The cards that a call passes on its path into a zone: the egress, and then that zone's ingress.
+ * An external service has no zone, so its calls pass only the egress.
  */
-export function legsOf(
-  call: Call,
-  groups: readonly ZoneProxies[],
-  toZone: string,
-): [from: string, to: string][] {
-  const passed = groups.filter(({ id }) => call.via?.includes(id));
-  const egress = passed.find(({ role }) => role === "egress");
-  const ingresses = passed.filter(({ role }) => role === "ingress");
-  const start = egress?.id ?? call.from;
-  const legs: [string, string][] = egress ? [[call.from, egress.id]] : [];
-  for (const { id, zone } of ingresses) {
-    legs.push([start, id]);
-    if (zone === toZone) legs.push([id, call.to]);
-  }
-  if (egress && !ingresses.length) legs.push([egress.id, call.to]);
-  return legs;
+export function stopsOf({ via = [] }: Call, groups: readonly ZoneProxies[], toZone: string) {
+  const passed = via.flatMap((id) => groups.find((group) => group.id === id) ?? []);
+  return passed
+    .filter(({ role, zone }) => role === "egress" || zone === toZone)
+    .map(({ id }) => id);
 }

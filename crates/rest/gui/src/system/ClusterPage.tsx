@@ -9,12 +9,12 @@ import {
   Loaded,
   Notice,
   Page,
+  Sentence,
   Stat,
   Status,
   Table,
   Time,
 } from "../ui";
-import { Sentence } from "./Findings";
 import { KdsConnections } from "./KdsConnections";
 import { Propagation } from "./Propagation";
 import { useCluster } from "./reads";

@@ -6,18 +6,12 @@ import { config } from "../config";
 import { plural } from "../format";
 import { displayName, zoneOf } from "../inventory/common/names";
 import { useJson } from "../live/hooks";
-import { Badge, Button, Card, Loaded, ResourceLink, Time, type Tone } from "../ui";
+import { Badge, Button, Card, Loaded, ResourceLink, Sentence, Time, type Tone } from "../ui";
 import type { Dismissed } from "./dismissed";
 import type { Finding, Report } from "./report";
 import { subjectResource } from "./subject";
 
 const TONES: Record<Schemas["Severity"], Tone> = { ok: "ok", warning: "warn", critical: "bad" };
-
-/** A sentence of the control plane, in which backticks mark commands. */
-export function Sentence({ text }: { text: string }) {
-  const parts = (text.charAt(0).toUpperCase() + text.slice(1)).split("`");
-  return parts.map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part));
-}
 
 /**
  * A resource from another control plane is stored under a name with a hash. Lists show the name

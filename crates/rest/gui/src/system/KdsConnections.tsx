@@ -1,7 +1,17 @@
 import { config } from "../config";
 import { count, plural } from "../format";
-import { Card, type Column, Empty, Loaded, Notice, ResourceLink, Status, Table, Time } from "../ui";
-import { Sentence } from "./Findings";
+import {
+  Card,
+  type Column,
+  Empty,
+  Loaded,
+  Notice,
+  ResourceLink,
+  Sentence,
+  Status,
+  Table,
+  Time,
+} from "../ui";
 import { type Link, linkOf, linksOf, type ZoneInsight } from "./kds";
 import { useOwnZone, useZones } from "./reads";
 

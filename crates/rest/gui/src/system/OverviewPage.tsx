@@ -22,11 +22,12 @@ import {
 } from "../ui";
 import { useDismissed } from "./dismissed";
 import { Findings, Verdict } from "./Findings";
+import { IncidentCount, Incidents, useMeshIncidents } from "./Incidents";
 import { globalLinkOf, type Link as KdsLink, linksOf } from "./kds";
 import { Meter } from "./Meter";
 import { RecentChanges } from "./RecentChanges";
 import { paceOf, useChecks, useCluster, useOwnZone, useZoneChecks, useZones } from "./reads";
-import { withZones } from "./report";
+import { withoutIncidentFindings, withZones } from "./report";
 import { ServiceProblems, useServiceProblems } from "./Services";
 import { ZonePaths } from "./ZonePaths";
 import "./system.css";
@@ -54,21 +55,23 @@ export function OverviewPage() {
     connected.map(({ name }) => name),
     pace,
   );
-  const report = checks.data && withZones(checks.data, reports);
+  const report = checks.data && withoutIncidentFindings(withZones(checks.data, reports));
   const dismissed = useDismissed();
   const seesMeshes = can.type("read", "Mesh");
   const seesChanges = can.readable !== "";
   const meshes = useMeshes(seesMeshes);
-  const mapped = can.action("INSPECT")
-    ? (meshes.data?.items ?? [])
-        .filter(({ dataplanes }) => dataplanes?.total)
-        .map(({ name }) => name)
-    : [];
+  const populated = (meshes.data?.items ?? [])
+    .filter(({ dataplanes }) => dataplanes?.total)
+    .map(({ name }) => name);
+  const meshIncidents = useMeshIncidents(isAdmin ? [] : populated, pace);
+  const incidentReads = isAdmin ? [checks] : meshIncidents;
+  const mapped = can.action("INSPECT") ? populated : [];
   const problems = useServiceProblems(mapped, pace);
   const [worst] = problems.rows;
   const badges = (
     <>
-      {report && (report.status !== "ok" || (!worst && !unchecked.length)) && (
+      <IncidentCount reads={incidentReads} />
+      {report && (report.status !== "ok" || (!worst && !unchecked.length && !checks.isError)) && (
         <Verdict report={report} dismissed={dismissed} />
       )}
       {worst && (
@@ -84,6 +87,7 @@ export function OverviewPage() {
       badges={badges}
       description={own && `This is the control plane of zone ${own.name}.`}
     >
+      <Incidents reads={incidentReads} />
       {(cluster.data || totals.data) && (
         <div className="stats">
           {cluster.data && <ClusterStat cluster={cluster.data} />}
@@ -107,6 +111,12 @@ export function OverviewPage() {
       <div className="columns">
         {(isAdmin || zones.enabled || seesMeshes) && (
           <div className="stack">
+            {mapped.length > 0 && (
+              <ServiceProblems
+                problems={problems}
+                otherMeshes={(meshes.data?.total ?? 0) - SHOWN}
+              />
+            )}
             {isAdmin && (
               <Findings
                 query={checks}
@@ -116,12 +126,6 @@ export function OverviewPage() {
               />
             )}
             <ZonePaths paths={report?.zonePaths} />
-            {mapped.length > 0 && (
-              <ServiceProblems
-                problems={problems}
-                otherMeshes={(meshes.data?.total ?? 0) - SHOWN}
-              />
-            )}
             {zones.enabled && links.length > 0 && (
               <Card title="Zones" actions={<Link to="/zones">All zones</Link>} flush>
                 <Table

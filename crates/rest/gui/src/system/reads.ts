@@ -36,14 +36,17 @@ export function useZones() {
  */
 export const paceOf = (proxies: number) => Math.min(20, Math.max(1, Math.floor(proxies / 100)));
 
-const checkInterval = (pace: number) => Math.max(30_000, 6000 * pace);
+/** The milliseconds between two reads of the incidents. */
+export const incidentInterval = (pace: number) => Math.max(10_000, 6000 * pace);
+
+const zoneCheckInterval = (pace: number) => Math.max(30_000, 6000 * pace);
 
 /**
- * The checks read every policy and insight. They run seldom, and again whenever `states` changes,
+ * The checks read every policy and insight. They run at an interval and whenever `states` changes,
  * but never two at a time.
  */
 export function useChecks(states: string, enabled: boolean, pace: number) {
-  const report = useGet("/_check", {}, { poll: checkInterval(pace), enabled });
+  const report = useGet("/_check", {}, { poll: incidentInterval(pace), enabled });
   const { isFetching, refetch } = report;
   const checked = useRef<string>(undefined);
   useEffect(() => {
@@ -64,8 +67,8 @@ export function useZoneChecks(connected: readonly string[], pace: number) {
       queryKey: ["zone-check", zone],
       queryFn: ({ signal }: { signal: AbortSignal }) =>
         ok(api.GET("/_check", { params: { query: { zone } }, signal })),
-      refetchInterval: checkInterval(pace),
-      staleTime: checkInterval(pace),
+      refetchInterval: zoneCheckInterval(pace),
+      staleTime: zoneCheckInterval(pace),
     })),
   });
   const reports = connected.flatMap((zone, index) => {

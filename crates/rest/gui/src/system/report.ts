@@ -13,6 +13,8 @@ export type Report = Omit<Schemas["CheckReport"], "checks"> & {
 
 /** A global checks these topics for its zones too, from what they sync. */
 const SHARED: readonly Check["topic"][] = ["zones", "proxies", "policies"];
+/** A global ends a message with the name that a synced resource has in its zone. */
+const ORIGIN = / \(it is "[^"]*" in zone "[^"]*"\)$/;
 const SEVERITIES = ["ok", "warning", "critical"] as const;
 
 const worse = (a: Check["status"], b: Check["status"]) =>
@@ -25,7 +27,7 @@ export function withZones(own: Report, zones: readonly { zone: string; report: R
     SHARED.includes(topic) ? findings : [],
   );
   const isNew = ({ id, message }: Finding) =>
-    !known.some((finding) => finding.id === id && finding.message === message);
+    !known.some((finding) => finding.id === id && finding.message.replace(ORIGIN, "") === message);
   for (const { zone, report } of zones) {
     for (const { topic, status, findings, omitted } of report.checks) {
       const before = checks.get(topic);
@@ -40,4 +42,19 @@ export function withZones(own: Report, zones: readonly { zone: string; report: R
   }
   const all = [...checks.values()];
   return { ...own, checks: all, status: all.map(({ status }) => status).reduce(worse, own.status) };
+}
+
+const INCIDENT_FINDINGS = ["calls-failing", "calls-rejected", "calls-unknown", "proxy-clock"];
+
+/** Drops the findings that repeat the report's incidents. Their topics keep their status. */
+export function withoutIncidentFindings(report: Report): Report {
+  const { incidents = [] } = report;
+  if (!incidents.length) return report;
+  const isRepeated = ({ id, message }: Finding) =>
+    INCIDENT_FINDINGS.includes(id) || incidents.some(({ summary }) => message.startsWith(summary));
+  const checks = report.checks.map((check) => ({
+    ...check,
+    findings: check.findings.filter((finding) => !isRepeated(finding)),
+  }));
+  return { ...report, checks };
 }

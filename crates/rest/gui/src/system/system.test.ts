@@ -1,6 +1,7 @@
 import { expect, test } from "vitest";
+import type { Incident } from "../incident/incidents";
 import { globalLinkOf, linkOf } from "./kds";
-import { type Finding, type Report, withZones } from "./report";
+import { type Finding, type Report, withoutIncidentFindings, withZones } from "./report";
 import { flatten } from "./settings";
 import { subjectResource } from "./subject";
 
@@ -60,7 +61,8 @@ test("a global's report gains the findings of its zones, without repeating its o
   ): Finding => ({
     ...{ id: topic, topic, severity, subject: "x", message: "m", fix: "" },
   });
-  const own = report(finding("backups"), finding("policies"));
+  const synced = { ...finding("policies"), message: 'm (it is "x" in zone "west")' };
+  const own = report(finding("backups"), synced);
   const west = report(finding("backups"), finding("policies"), finding("disks", "critical"));
   const { status, checks } = withZones(own, [{ zone: "west", report: west }]);
   expect(status).toBe("critical");
@@ -70,6 +72,20 @@ test("a global's report gains the findings of its zones, without repeating its o
     ["policies", undefined],
     ["disks", "west"],
   ]);
+});
+
+test("a finding about calls is dropped only if incidents are shown in its place", () => {
+  const findings = ["calls-failing", "ingress-unreachable", "proxy-offline"].map(
+    (id) => ({ id, message: `About ${id}. Evidence.` }) as Finding,
+  );
+  const ids = (incidents: Incident[]) =>
+    withoutIncidentFindings({
+      ...{ status: "critical", time: "", stale: false, incidents },
+      checks: [{ topic: "proxies", status: "critical", findings, omitted: 0 }],
+    }).checks.flatMap((check) => check.findings.map(({ id }) => id));
+
+  expect(ids([{ summary: "About ingress-unreachable." } as Incident])).toEqual(["proxy-offline"]);
+  expect(ids([])).toHaveLength(3);
 });
 
 test("a zone's link to its global is online only while a stream is open", () => {

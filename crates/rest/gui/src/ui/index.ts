@@ -8,6 +8,7 @@ export * from "./Drawer";
 export * from "./Filters";
 export * from "./Page";
 export * from "./ResourceLink";
+export * from "./Sentence";
 export * from "./States";
 export * from "./Table";
 export * from "./Tabs";
