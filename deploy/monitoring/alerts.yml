@@ -244,6 +244,14 @@ groups:
           summary: The service {{ $labels.service }} of the mesh {{ $labels.mesh }} has no ready instance{{ with $labels.service_zone }} in {{ . }}{{ end }}.
           runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadaservicedown
 
+      - alert: IkadaCallsFailing
+        expr: max by (mesh, service, service_zone) (ikada_incident{job="kuma-control-plane", level="critical"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Calls to the service {{ $labels.service }} of the mesh {{ $labels.mesh }} fail{{ with $labels.service_zone }} in {{ . }}{{ end }}.{{ with printf "ikada_incident{mesh=%q,service=%q,service_zone=%q,level='critical'}" $labels.mesh $labels.service $labels.service_zone | query }} The cause is {{ . | first | label "cause" }}.{{ end }}
+          runbook_url: https://github.com/ikada/ikada/blob/main/docs/operate/runbook.md#ikadacallsfailing
+
       - alert: IkadaServiceVanished
         expr: max by (mesh, service, service_zone) (ikada_service_vanished{job="kuma-control-plane"}) > 0
         for: 5m

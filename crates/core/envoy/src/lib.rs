@@ -80,6 +80,7 @@ pub use generate::{
     generate_without_services, match_shared,
 };
 pub use ikada_policy::budget::Limits as Budget;
+pub use ingress::probes::IngressProbe;
 pub use inspect::{config_view, json_patch_diff};
 pub use memo::{
     CacheSize, Memo,
@@ -88,7 +89,7 @@ pub use memo::{
     zones::{changed_offers, moves_zone_proxy, zone_proxy_addresses},
 };
 pub use parts::{
-    admin::{SEND_CLUSTER, SEND_FEATURE, SEND_PATH},
+    admin::{REPORT_FEATURE, REPORT_PATH, SEND_CLUSTER, SEND_FEATURE, SEND_PATH},
     delivery::{IDEMPOTENT_METHODS, RETRY_ON_UNDELIVERED},
     http10::{HTTP10_ENABLED, HTTP10_LABEL},
     resilience::{DRAIN_AFTER_FAILURE, RESILIENCE_FEATURE, RETRY_PRIORITY_FEATURE},

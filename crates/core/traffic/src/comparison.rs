@@ -3,7 +3,9 @@
 use crate::{
     destinations::Destination,
     directory::{Directory, Target, inbounds},
+    meter::Recent,
     stats::{ClusterStats, ProxyStats},
+    top::tally::{self, Upstream},
     vanishing::{Loss, Rate},
 };
 use ikada_api_types::{
@@ -135,6 +137,8 @@ struct Reading {
     epoch: u64,
     uptime_seconds: u64,
     totals: BTreeMap<Edge, CallCounts>,
+    /// For each cluster that has had some, the calls that were given up, and its last reading.
+    abandoned: BTreeMap<String, (u64, ClusterStats)>,
     is_first: bool,
 }
 
@@ -324,6 +328,7 @@ impl Comparison {
         }
         let directory = &self.directory;
         let mut totals = BTreeMap::<Edge, CallCounts>::new();
+        let mut abandoned = BTreeMap::new();
         for (name, cluster) in &stats.clusters {
             let Some((destination, target)) = directory
                 .destinations(name)
@@ -340,6 +345,31 @@ impl Comparison {
                     loss: self.affected.loss(client, destination),
                 };
                 add(totals.entry(edge).or_default(), counts(cluster));
+
+                if cluster.counters.client_resets > 0 {
+                    let earlier = self
+                        .readings
+                        .get(&client)
+                        .and_then(|it| it.abandoned.get(name));
+                    let (known, before) = earlier.cloned().unwrap_or_default();
+                    let new = tally::abandoned(
+                        cluster,
+                        &Recent::between(&before, cluster),
+                        Upstream::External,
+                    );
+                    let count = known.saturating_add(new as u64);
+
+                    add(
+                        totals.entry(edge).or_default(),
+                        CallCounts {
+                            calls: count,
+                            errors: count,
+                            denials: 0,
+                        },
+                    );
+                    abandoned.insert(name.clone(), (count, cluster.clone()));
+                }
+
                 self.edges.entry(edge).or_default().may_be_rerouted |=
                     self.affected.changes_outbound(client, destination);
             }
@@ -363,6 +393,7 @@ impl Comparison {
                 epoch: stats.epoch,
                 uptime_seconds: stats.uptime_seconds,
                 totals,
+                abandoned,
                 is_first,
             },
         );

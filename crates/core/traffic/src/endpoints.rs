@@ -28,7 +28,7 @@ pub struct Endpoint {
 
 /// One reading of the endpoints to which a proxy has tried to connect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Endpoints(BTreeMap<(String, String), Endpoint>);
+pub struct Endpoints(pub(crate) BTreeMap<(String, String), Endpoint>);
 
 /// What happened at an endpoint between two readings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,24 +49,28 @@ pub struct EndpointChange<'a> {
 }
 
 impl Endpoints {
-    /// Reads lines such as `web::10.0.0.1:80::cx_total::2`, and skips all others.
-    pub fn parse(page: &str) -> Endpoints {
+    /// Reads lines such as `web::10.0.0.1:80::cx_total::2`, and skips all others. An endpoint
+    /// that was never tried is kept only if `is_wanted` accepts its address.
+    pub fn parse(page: &str, is_wanted: &dyn Fn(&str) -> bool) -> Endpoints {
         let mut all = BTreeMap::new();
         let mut current = ("", Endpoint::default());
         let lines = page.lines().filter(|line| line.len() <= MAX_LINE_BYTES);
         for (subject, field, value) in lines.filter_map(fields) {
             if subject != current.0 {
                 let finished = std::mem::replace(&mut current, (subject, Endpoint::default()));
-                keep(&mut all, finished);
+                keep(&mut all, finished, is_wanted);
             }
             current.1.read(field, value);
         }
-        keep(&mut all, current);
+        keep(&mut all, current, is_wanted);
         Endpoints(all)
     }
 
     /// Compares each endpoint with an earlier reading.
-    pub fn since<'a>(&'a self, earlier: &'a Endpoints) -> impl Iterator<Item = EndpointChange<'a>> {
+    pub(crate) fn since<'a>(
+        &'a self,
+        earlier: &'a Endpoints,
+    ) -> impl Iterator<Item = EndpointChange<'a>> {
         self.0.iter().map(|(key, now)| {
             let before = earlier.0.get(key);
             // A counter that has fallen was reset.
@@ -93,7 +97,11 @@ fn fields(line: &str) -> Option<(&str, &str, &str)> {
     Some((subject, field, value))
 }
 
-fn keep(all: &mut BTreeMap<(String, String), Endpoint>, (subject, endpoint): (&str, Endpoint)) {
+fn keep(
+    all: &mut BTreeMap<(String, String), Endpoint>,
+    (subject, endpoint): (&str, Endpoint),
+    is_wanted: &dyn Fn(&str) -> bool,
+) {
     let attempts = [
         endpoint.open_connections,
         endpoint.failed_connections,
@@ -101,7 +109,7 @@ fn keep(all: &mut BTreeMap<(String, String), Endpoint>, (subject, endpoint): (&s
     ];
     let was_tried = attempts != [0; 3] || endpoint.fails_health_check;
     if let Some((cluster, address)) = subject.split_once("::")
-        && was_tried
+        && (was_tried || is_wanted(address))
         && all.len() < MAX_ENDPOINTS
     {
         all.insert((stat_name(cluster), address.to_owned()), endpoint);

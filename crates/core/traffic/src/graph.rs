@@ -136,7 +136,11 @@ impl Graph {
                 sums[node].mark_measured();
                 own.entry(node).or_default().mark_measured();
             }
-            for (cluster, _) in meter.clusters() {
+            for (cluster, stats) in meter.clusters() {
+                if !stats.is_called() && stats.counters.unrouted() == 0 {
+                    continue;
+                }
+
                 if let Some(position) = inbounds.get(&stat_name(cluster)) {
                     let node = proxy.inbound_nodes[*position];
                     sums[node].add(meter, cluster, scale);
@@ -173,6 +177,7 @@ impl Graph {
                     name: proxy.resource.display_name().to_owned(),
                     address: proxy.address(node),
                     online: Some(is_online[index]),
+                    fault: None,
                     traffic: sum.traffic(),
                 });
             }

@@ -27,6 +27,14 @@ impl Quantiles {
         Some(Quantiles(values))
     }
 
+    /// Reads the time within which three quarters of all requests since Envoy's start have ended.
+    pub(crate) fn parse_usual(text: &str) -> Option<f32> {
+        let (pair, _) = text.split_once("P75(")?.1.split_once(')')?;
+        let millis: f32 = pair.split_once(',')?.1.parse().ok()?;
+
+        (millis.is_finite() && millis >= 0.0).then_some(millis)
+    }
+
     /// The percentage of requests that took at most so long. It is linear between the known
     /// quantiles.
     fn percent_within(&self, millis: f32) -> f32 {

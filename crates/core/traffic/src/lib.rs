@@ -6,10 +6,12 @@
 //! mesh, and [`Graph`] adds the calls between them. [`insights`] counts their instances.
 //! [`Observed`] has all calls since the Envoys started, from which [`permissions`] are written, and
 //! a [`Comparison`] says whether a change has made calls fail. [`top`] splits failures by their
-//! cause, and [`Endpoints`] says to which addresses a proxy cannot connect.
+//! symptom, and [`diagnosis`] finds the causes behind those.
 
 mod comparison;
+mod connections;
 mod destinations;
+pub mod diagnosis;
 mod directory;
 mod endpoints;
 mod graph;
@@ -18,21 +20,26 @@ mod latency;
 mod meter;
 mod observed;
 pub mod permissions;
+mod reference;
+pub mod report;
 mod sample;
 pub mod send;
+mod silence;
 mod stats;
 pub mod top;
 mod vanishing;
 mod zone_proxies;
 
 pub use comparison::{Affected, Comparison, MIN_CALLS, Unexamined};
+pub use connections::ConnectionLog;
 pub use destinations::{Destination, Destinations, stat_name};
 pub use directory::{Directory, Proxy, Target};
-pub use endpoints::{Endpoint, EndpointChange, Endpoints};
+pub use endpoints::Endpoints;
 pub use graph::{Graph, Route};
 pub use latency::Quantiles;
 pub use meter::Meter;
 pub use observed::{Coverage, Observed, StatsError, span};
+pub use reference::{ServiceAliases, ServiceKind, ServiceReference};
 pub use sample::sample;
 pub use stats::{ClusterStats, Counters, FILTER, ProxyStats, Rejection};
 pub use vanishing::Loss;

@@ -2,12 +2,15 @@
 
 use crate::{
     latency::{self, Quantiles},
+    report::SidecarReport,
+    silence::Silence,
     stats::{ClusterStats, Counters, ProxyStats, Rejection},
 };
 use ikada_api_types::service_map::{HttpTraffic, Latency, Traffic};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
     time::Instant,
 };
 
@@ -19,20 +22,96 @@ const WINDOW_SECONDS: f64 = 17.0;
 const HOT_RESTART_SECONDS: f64 = 10.0;
 
 /// What happened between two readings.
-#[derive(Clone)]
 struct Interval {
     seconds: f64,
     /// Only the clusters that had traffic.
-    clusters: BTreeMap<String, (Counters, Option<Quantiles>)>,
+    clusters: BTreeMap<String, Recent>,
     rejections: BTreeMap<Rejection, u64>,
 }
 
-/// What happened in one cluster during a meter's window.
-#[derive(Default)]
+/// What happened in one cluster during an interval or a window.
+#[derive(Default, PartialEq)]
 pub(crate) struct Recent {
     pub(crate) counters: Counters,
     /// Each distribution with its number of requests.
     pub(crate) latencies: Vec<(u64, Quantiles)>,
+    pub(crate) statuses: Vec<(u16, u64)>,
+    /// How many more requests are open at its end, in the cluster and in its listener.
+    pub(crate) opened_in_cluster: f64,
+    pub(crate) opened_at_listener: f64,
+    /// How many more calls wait for a connection.
+    pub(crate) newly_waiting: f64,
+}
+
+impl Recent {
+    pub(crate) fn between(before: &ClusterStats, now: &ClusterStats) -> Recent {
+        let counters = now.counters.since(&before.counters);
+        let rise = |of: fn(&ClusterStats) -> u64| of(now) as f64 - of(before) as f64;
+        let statuses = now.statuses.iter().map(|(status, count)| {
+            let earlier = before
+                .statuses
+                .iter()
+                .find(|it| it.0 == *status)
+                .map_or(0, |it| it.1);
+            (*status, count.checked_sub(earlier).unwrap_or(*count))
+        });
+
+        Recent {
+            counters,
+            // The flush interval lags behind the counters, so its requests may have been counted in
+            // the reading before.
+            latencies: Vec::from_iter(now.latency.map(|it| (counters.requests.max(1), it))),
+            statuses: statuses.filter(|(_, count)| *count > 0).collect(),
+            opened_in_cluster: rise(|it| it.open_requests),
+            opened_at_listener: rise(|it| it.open_at_listener),
+            newly_waiting: rise(|it| it.waiting),
+        }
+    }
+
+    fn add(&mut self, later: &Recent) {
+        self.counters = self
+            .counters
+            .combine(&later.counters, u64::checked_add)
+            .unwrap_or(self.counters);
+        self.latencies.extend(&later.latencies);
+        self.statuses.extend(&later.statuses);
+        self.opened_in_cluster += later.opened_in_cluster;
+        self.opened_at_listener += later.opened_at_listener;
+        self.newly_waiting += later.newly_waiting;
+    }
+}
+
+/// The latest intervals of a meter.
+#[derive(Clone, Copy)]
+pub(crate) struct Window<'a> {
+    pub(crate) meter: &'a Meter,
+    first: usize,
+}
+
+impl<'a> Window<'a> {
+    fn intervals(self) -> impl Iterator<Item = &'a Arc<Interval>> {
+        self.meter.intervals.range(self.first..)
+    }
+
+    pub(crate) fn seconds(self) -> f64 {
+        self.intervals().map(|interval| interval.seconds).sum()
+    }
+
+    pub(crate) fn recent(self, cluster: &str) -> Recent {
+        let mut sum = Recent::default();
+        for change in self.intervals().filter_map(|it| it.clusters.get(cluster)) {
+            sum.add(change);
+        }
+        sum
+    }
+
+    /// How often this was rejected.
+    pub(crate) fn rejected(self, rejection: &Rejection) -> u64 {
+        let counts = self
+            .intervals()
+            .filter_map(|it| it.rejections.get(rejection));
+        counts.fold(0, |sum, count| sum.saturating_add(*count))
+    }
 }
 
 /// The recent traffic of one proxy.
@@ -46,16 +125,21 @@ pub struct Meter {
     /// before.
     is_truncated: bool,
     hot_restart_at: Option<Instant>,
-    intervals: VecDeque<Interval>,
+    intervals: VecDeque<Arc<Interval>>,
+    /// For the clusters whose calls have no answer: when they had one, and their counters then.
+    silences: BTreeMap<String, (Instant, Counters)>,
+    /// When each cluster last failed to pass a call on.
+    failures: BTreeMap<String, Instant>,
 }
 
-/// Keeps the most called clusters, and returns whether there were more.
+/// Keeps the most called clusters and listeners, and returns whether there were more.
 fn truncate(stats: &mut ProxyStats, max_clusters: usize) -> bool {
+    stats.clusters.append(&mut stats.listeners);
     if stats.clusters.len() <= max_clusters {
         return false;
     }
     let mut all = Vec::from_iter(std::mem::take(&mut stats.clusters));
-    all.sort_by_key(|(_, cluster)| Reverse(cluster.counters.calls()));
+    all.sort_by_key(|(_, cluster)| Reverse(cluster.counters.calls().max(cluster.counters.entered)));
     stats.clusters = all.into_iter().take(max_clusters).collect();
     true
 }
@@ -71,6 +155,8 @@ impl Meter {
             is_truncated,
             hot_restart_at: None,
             intervals: VecDeque::new(),
+            silences: BTreeMap::new(),
+            failures: BTreeMap::new(),
         }
     }
 
@@ -88,16 +174,7 @@ impl Meter {
             .as_secs_f64();
         if is_settled && seconds > 0.0 {
             let has_restarted = stats.uptime_seconds < self.last.uptime_seconds;
-            let changes = stats.clusters.iter().filter_map(|(name, now)| {
-                let change = if has_restarted {
-                    now.counters
-                } else {
-                    self.change(name, &now.counters)?
-                };
-                (change != Counters::default() || now.latency.is_some())
-                    .then(|| (name.clone(), (change, now.latency)))
-            });
-            let clusters = changes.collect();
+            let clusters = self.compare_clusters(&stats, has_restarted, read_at);
             let rejections = stats.rejections.iter().map(|(rejection, now)| {
                 let before = self.last.rejections.get(rejection);
                 let change = before
@@ -106,14 +183,16 @@ impl Meter {
                 (rejection.clone(), change.unwrap_or(*now))
             });
             let rejections = rejections.collect();
-            self.intervals.push_back(Interval {
+            self.intervals.push_back(Arc::new(Interval {
                 seconds,
                 clusters,
                 rejections,
-            });
+            }));
             while self.intervals.len() > 1 && self.seconds() > WINDOW_SECONDS {
                 self.intervals.pop_front();
             }
+        } else {
+            self.silences.clear();
         }
         let waiting = self.clusters().filter(|(_, cluster)| cluster.waiting > 0);
         self.waited = waiting.map(|(name, _)| name.clone()).collect();
@@ -122,16 +201,60 @@ impl Meter {
         self.is_truncated = is_truncated;
     }
 
-    fn change(&self, cluster: &str, now: &Counters) -> Option<Counters> {
-        match self.last.clusters.get(cluster) {
-            Some(before) => Some(now.since(&before.counters)),
-            None => (!self.is_truncated).then_some(*now),
+    /// Returns what has happened in each cluster, and follows its silence and its failures.
+    fn compare_clusters(
+        &mut self,
+        stats: &ProxyStats,
+        has_restarted: bool,
+        read_at: Instant,
+    ) -> BTreeMap<String, Recent> {
+        let unused = ClusterStats::default();
+        let mut earlier_silences = std::mem::take(&mut self.silences);
+        self.failures
+            .retain(|name, _| stats.clusters.contains_key(name));
+
+        let mut changes = BTreeMap::new();
+        for (name, now) in &stats.clusters {
+            let before = match self.last.clusters.get(name) {
+                Some(before) if !has_restarted => before,
+                None if self.is_truncated && !has_restarted => continue,
+                _ => &unused,
+            };
+            let change = Recent::between(before, now);
+            let counted = &change.counters;
+
+            let has_answer =
+                counted.received_bytes > 0 && (!now.is_http || counted.requests > counted.timeouts);
+            let earlier = earlier_silences.remove(name).filter(|_| !has_restarted);
+            let has_calls = counted.attempts > 0 || now.open_requests > 0 || now.waiting > 0;
+            let had_calls = earlier.is_some() && self.window().recent(name).counters.attempts > 0;
+            if !has_answer && (has_calls || had_calls) {
+                // Calls that are all still open may have begun just before this reading.
+                let since = if counted.attempts <= now.open_requests {
+                    read_at
+                } else {
+                    self.read_at
+                };
+                self.silences
+                    .insert(name.clone(), earlier.unwrap_or((since, before.counters)));
+            }
+
+            if counted.failed_connections > 0
+                || counted.no_endpoint > 0
+                || now.waiting.min(before.waiting) > 0
+            {
+                self.failures.insert(name.clone(), read_at);
+            }
+            if change != Recent::default() {
+                changes.insert(name.clone(), change);
+            }
         }
+        changes
     }
 
     /// The time that its rates cover.
     pub fn seconds(&self) -> f64 {
-        self.intervals.iter().map(|interval| interval.seconds).sum()
+        self.window().seconds()
     }
 
     /// When the proxy was last read.
@@ -165,26 +288,54 @@ impl Meter {
             .map_or(0, |stats| stats.waiting)
     }
 
-    pub(crate) fn recent(&self, cluster: &str) -> Recent {
-        let mut recent = Recent::default();
-        for interval in &self.intervals {
-            let Some((change, latency)) = interval.clusters.get(cluster) else {
-                continue;
-            };
-            let sum = recent.counters.combine(change, u64::checked_add);
-            recent.counters = sum.unwrap_or(recent.counters);
-            let weighted = latency.map(|quantiles| (change.requests.max(1), quantiles));
-            recent.latencies.extend(weighted);
+    pub(crate) fn window(&self) -> Window<'_> {
+        Window {
+            meter: self,
+            first: 0,
         }
-        recent
     }
 
-    /// How often this was rejected during the window.
-    pub(crate) fn rejected(&self, rejection: &Rejection) -> u64 {
-        let counts = self.intervals.iter();
-        counts
-            .filter_map(|interval| interval.rejections.get(rejection))
-            .fold(0, |sum, count| sum.saturating_add(*count))
+    /// The shortest window that covers this time, or else the whole.
+    pub(crate) fn latest(&self, seconds: f64) -> Window<'_> {
+        let mut windows = (0..self.intervals.len())
+            .rev()
+            .map(|first| Window { meter: self, first });
+        windows
+            .find(|window| window.seconds() + 0.001 >= seconds)
+            .unwrap_or(self.window())
+    }
+
+    pub(crate) fn silence<'a>(&'a self, name: &str, cluster: &'a ClusterStats) -> Silence<'a> {
+        let (since, before) = match self.silences.get(name) {
+            Some((since, before)) => (*since, before),
+            None => (self.read_at, &cluster.counters),
+        };
+
+        Silence {
+            cluster,
+            has_begun: self.silences.contains_key(name),
+            seconds: self.read_at.saturating_duration_since(since).as_secs_f64(),
+            before,
+        }
+    }
+
+    pub(crate) fn last_failed_to_connect(&self, cluster: &str) -> Option<Instant> {
+        self.failures.get(cluster).copied()
+    }
+
+    /// The last report of `ikada-dp`.
+    pub fn report(&self) -> Option<&SidecarReport> {
+        self.last.report.sidecar.as_ref()
+    }
+
+    pub(crate) fn unresolved_names(&self) -> impl Iterator<Item = &str> {
+        self.last
+            .rejections
+            .keys()
+            .filter_map(|rejection| match rejection {
+                Rejection::Lookup(name) => Some(name.as_str()),
+                _ => None,
+            })
     }
 }
 
@@ -241,11 +392,12 @@ impl Sum {
         self.open_connections += stats.open_connections as f64 * scale;
         let per_second = scale / meter.seconds();
         let rate = |count: u64| count as f64 * per_second;
-        for (change, latency) in meter
+        for recent in meter
             .intervals
             .iter()
             .filter_map(|interval| interval.clusters.get(cluster))
         {
+            let change = &recent.counters;
             self.requests += rate(change.requests);
             // Envoy counts its own answer to a failed gRPC call in both ways.
             self.errors += rate(
@@ -261,10 +413,12 @@ impl Sum {
                 rate(change.failed_connections.saturating_add(change.no_endpoint));
             self.sent_bytes += rate(change.sent_bytes);
             self.received_bytes += rate(change.received_bytes);
-            // The flush interval lags behind the counters, so its requests may have been counted in
-            // the reading before.
-            self.latencies
-                .extend(latency.map(|quantiles| (rate(change.requests.max(1)), quantiles)));
+            self.latencies.extend(
+                recent
+                    .latencies
+                    .iter()
+                    .map(|(count, quantiles)| (rate(*count), *quantiles)),
+            );
         }
     }
 

@@ -1,6 +1,10 @@
 //! Reads the text form of Envoy's `/stats` page.
 
-use crate::{destinations::stat_name, latency::Quantiles};
+use crate::{
+    destinations::stat_name,
+    latency::Quantiles,
+    report::{self, ProxyReport},
+};
 use std::collections::BTreeMap;
 
 /// The value of Envoy's `filter` parameter that leaves what [`ProxyStats::parse`] reads, and what
@@ -8,11 +12,15 @@ use std::collections::BTreeMap;
 pub const FILTER: &str = concat!(
     r"^cluster_manager\.(cluster_removed|cds\.update_time)$|",
     r"^server\.(uptime|hot_restart_epoch|concurrency|live)$|^cluster\..*\.(grpc\.[0-9]+|",
-    r"upstream_rq_(completed|4xx|5xx|403|429|time|(per_try_(idle_)?)?timeout|retry|rx_reset|",
+    r"ssl\.fail_verify_[a-z_]+|upstream_rq_(total|active|cancelled|tx_reset|pending_total|",
+    r"completed|4xx|5xx|[1-5][0-9][0-9]|time|(per_try_(idle_)?)?timeout|retry|rx_reset|",
     r"(pending|active)_overflow|pending_(active|failure_eject))|health_check\.network_failure|",
     r"upstream_cx_(total|active|connect_(fail|timeout)|none_healthy|http[123]_total|overflow|",
     r"destroy_(local|remote)_with_active_rq|[rt]x_bytes_total))$|",
-    r"\.rbac\.denied$|local_rate_limit\.(enforced|tcp_rate_limit\.rate_limited)$|",
+    r"^http\.[^.]*\.(downstream_rq_(total|completed|active|5xx|[rt]x_reset)|no_(route|cluster)|",
+    r"rq_(direct_response|redirect)|fault\.(aborts|delays)_injected)$|",
+    r"^tcp\.[^.]*\.downstream_cx_(total|no_route)$|^listener\..*\.ssl\.fail_verify_(error|san)$|",
+    r"\.(rbac|ext_authz)\.denied$|local_rate_limit\.(enforced|tcp_rate_limit\.rate_limited)$|",
     r"^cluster\.meshglobalratelimit_.*\.membership_(healthy|total)$|^cluster\..*\.ratelimit\.(ok|over_limit|error)$"
 );
 
@@ -22,6 +30,8 @@ const MAX_NAME_BYTES: usize = 1024;
 const MAX_CLUSTERS: usize = 50_000;
 /// So are further counters of rejections.
 const MAX_REJECTIONS: usize = 100;
+/// So are further statuses of one cluster.
+const MAX_STATUSES: usize = 32;
 
 /// What Envoy has counted for one cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,6 +80,34 @@ pub struct Counters {
     pub retries: u64,
     /// Active health checks that got no answer.
     pub unanswered_health_checks: u64,
+    /// Requests and TCP streams that got a connection, including retries.
+    pub attempts: u64,
+    /// Requests and TCP streams that had to wait for a connection.
+    pub queued: u64,
+    /// Those that ended while they waited.
+    pub cancelled: u64,
+    /// HTTP/2 requests that the proxy has ended.
+    pub sent_resets: u64,
+    /// Handshakes in which the proxy has rejected the server's certificate.
+    pub rejected_certificates: u64,
+    /// Calls that have entered the listener of the same name. The following are of that listener.
+    pub entered: u64,
+    /// Requests for which the listener has begun an answer.
+    pub answered: u64,
+    /// Those with a 5xx status.
+    pub answered_errors: u64,
+    /// Requests whose client has left before their end.
+    pub client_resets: u64,
+    /// Answers that the proxy could not complete.
+    pub cut_answers: u64,
+    /// Calls that found no route or no cluster.
+    pub no_route: u64,
+    /// Redirects, and the fixed answers of routes.
+    pub direct_answers: u64,
+    /// Requests that a fault injection has aborted.
+    pub injected_aborts: u64,
+    /// Requests that it has delayed.
+    pub injected_delays: u64,
 }
 
 /// What a proxy has rejected before it chose a cluster.
@@ -83,6 +121,10 @@ pub enum Rejection {
     LimitedRequest,
     /// The same for connections.
     LimitedConnection,
+    /// A listener has rejected a client's certificate.
+    Certificate,
+    /// This name has not resolved.
+    Lookup(String),
 }
 
 impl Rejection {
@@ -90,10 +132,13 @@ impl Rejection {
         match name {
             "rate_limit.http_local_rate_limit.enforced" => return Some(Self::LimitedRequest),
             "local_rate_limit.tcp_rate_limit.rate_limited" => return Some(Self::LimitedConnection),
+            _ if name.contains(".ssl.fail_verify_") => return Some(Self::Certificate),
             _ => {}
         }
+
         let scope = name
             .strip_suffix(".rbac.denied")
+            .or(name.strip_suffix(".ext_authz.denied"))
             .filter(|scope| scope.len() <= MAX_NAME_BYTES)?;
         Some(match scope.strip_prefix("http.") {
             Some(cluster) => Self::DeniedRequest(stat_name(cluster)),
@@ -131,6 +176,20 @@ impl Counters {
             abandoned_connections: with(self.abandoned_connections, other.abandoned_connections)?,
             request_overflows: with(self.request_overflows, other.request_overflows)?,
             connection_overflows: with(self.connection_overflows, other.connection_overflows)?,
+            attempts: with(self.attempts, other.attempts)?,
+            queued: with(self.queued, other.queued)?,
+            cancelled: with(self.cancelled, other.cancelled)?,
+            sent_resets: with(self.sent_resets, other.sent_resets)?,
+            rejected_certificates: with(self.rejected_certificates, other.rejected_certificates)?,
+            entered: with(self.entered, other.entered)?,
+            answered: with(self.answered, other.answered)?,
+            answered_errors: with(self.answered_errors, other.answered_errors)?,
+            client_resets: with(self.client_resets, other.client_resets)?,
+            cut_answers: with(self.cut_answers, other.cut_answers)?,
+            no_route: with(self.no_route, other.no_route)?,
+            direct_answers: with(self.direct_answers, other.direct_answers)?,
+            injected_aborts: with(self.injected_aborts, other.injected_aborts)?,
+            injected_delays: with(self.injected_delays, other.injected_delays)?,
             retries: with(self.retries, other.retries)?,
             unanswered_health_checks: with(
                 self.unanswered_health_checks,
@@ -143,6 +202,22 @@ impl Counters {
     /// counted from zero since.
     pub fn since(&self, earlier: &Counters) -> Counters {
         self.combine(earlier, u64::checked_sub).unwrap_or(*self)
+    }
+
+    /// The requests that the proxy has ended for their client. It resets an HTTP/2 request, and
+    /// closes the connection of an HTTP/1 request.
+    pub(crate) fn given_up(&self) -> u64 {
+        let ended = self.sent_resets.max(self.abandoned_connections);
+        ended
+            .saturating_add(self.cancelled)
+            .saturating_sub(self.timeouts)
+    }
+
+    /// The calls that the listener has ended with an error, without choosing a cluster.
+    pub(crate) fn unrouted(&self) -> u64 {
+        let own_errors = self.answered_errors.saturating_sub(self.server_errors);
+        self.no_route
+            .saturating_add(self.direct_answers.min(own_errors))
     }
 
     /// The requests of an HTTP cluster, or else the connections, whether or not they succeeded.
@@ -161,10 +236,24 @@ pub struct ClusterStats {
     pub open_connections: u64,
     /// The calls that wait for a connection now.
     pub waiting: u64,
+    /// The requests that have a connection now.
+    pub open_requests: u64,
+    /// The requests that are open in its listener now.
+    pub open_at_listener: u64,
+    /// The answers by their HTTP status.
+    pub statuses: Vec<(u16, u64)>,
+    /// Three quarters of all its requests have ended within this time.
+    pub usual_millis: f32,
     /// Whether it has carried HTTP.
     pub is_http: bool,
     /// The durations of the requests in Envoy's last flush interval, which is 5 seconds by default.
     pub latency: Option<Quantiles>,
+}
+
+impl ClusterStats {
+    pub(crate) fn is_called(&self) -> bool {
+        self.counters.calls() > 0 || self.open_connections > 0
+    }
 }
 
 /// One reading of one proxy.
@@ -184,6 +273,10 @@ pub struct ProxyStats {
     pub clusters_updated_at: Option<u64>,
     /// The clusters that were called, by their name in the statistics.
     pub clusters: BTreeMap<String, ClusterStats>,
+    /// The listeners that were called, while the cluster of their name was not.
+    pub listeners: BTreeMap<String, ClusterStats>,
+    /// What the node and `ikada-dp` have added to the page.
+    pub report: ProxyReport,
     /// How often the proxy has rejected a call.
     pub rejections: BTreeMap<Rejection, u64>,
     /// Whether the page has the counters that give the cause of a failure. The zones of earlier
@@ -209,23 +302,69 @@ impl ProxyStats {
                 }
                 "cluster_manager.cds.update_time" => stats.clusters_updated_at = value.parse().ok(),
                 "server.live" => stats.has_causes = true,
+                report::LINE_NAME => stats.report = ProxyReport::parse(value),
                 _ if name.starts_with("cluster.") => {
                     stats.read_cluster(name, value).unwrap_or_default()
                 }
-                _ => stats.read_rejection(name, value).unwrap_or_default(),
+                _ => stats
+                    .read_rejection(name, value)
+                    .or_else(|| stats.read_listener(name, value))
+                    .unwrap_or_default(),
             }
         }
+        (stats.clusters, stats.listeners) = std::mem::take(&mut stats.clusters)
+            .into_iter()
+            .partition(|(_, cluster)| cluster.is_called());
         stats
-            .clusters
-            .retain(|_, cluster| cluster.counters.calls() > 0 || cluster.open_connections > 0);
+            .listeners
+            .retain(|_, listener| listener.counters.entered > 0);
+
+        if let Some(sidecar) = &mut stats.report.sidecar {
+            let lookups = std::mem::take(&mut sidecar.failed_lookups)
+                .into_iter()
+                .take(report::MAX_ENTRIES);
+            stats
+                .rejections
+                .extend(lookups.map(|(name, count)| (Rejection::Lookup(name), count)));
+        }
         stats
+    }
+
+    /// The filter of a listener counts under the name of its destination's cluster.
+    fn read_listener(&mut self, name: &str, value: &str) -> Option<()> {
+        let (filter, name) = name.split_once('.')?;
+        let (scope, stat) = name.split_once('.')?;
+        let value = value.parse::<u64>().ok().filter(|value| *value > 0)?;
+
+        let counter: fn(&mut ClusterStats) -> &mut u64 = match (filter, stat) {
+            ("http", "downstream_rq_total") | ("tcp", "downstream_cx_total") => {
+                |c| &mut c.counters.entered
+            }
+            ("http", "no_route" | "no_cluster") | ("tcp", "downstream_cx_no_route") => {
+                |c| &mut c.counters.no_route
+            }
+            ("http", "downstream_rq_completed") => |c| &mut c.counters.answered,
+            ("http", "downstream_rq_5xx") => |c| &mut c.counters.answered_errors,
+            ("http", "downstream_rq_rx_reset") => |c| &mut c.counters.client_resets,
+            ("http", "downstream_rq_tx_reset") => |c| &mut c.counters.cut_answers,
+            ("http", "downstream_rq_active") => |c| &mut c.open_at_listener,
+            ("http", "rq_direct_response" | "rq_redirect") => |c| &mut c.counters.direct_answers,
+            ("http", "fault.aborts_injected") => |c| &mut c.counters.injected_aborts,
+            ("http", "fault.delays_injected") => |c| &mut c.counters.injected_delays,
+            _ => return None,
+        };
+
+        let cluster = self.cluster(scope)?;
+        cluster.is_http |= filter == "http";
+        add(counter(cluster), value);
+        Some(())
     }
 
     fn read_rejection(&mut self, name: &str, value: &str) -> Option<()> {
         let rejection = Rejection::parse(name)?;
         let count = value.parse::<u64>().ok().filter(|count| *count > 0)?;
         if self.rejections.len() < MAX_REJECTIONS {
-            self.rejections.insert(rejection, count);
+            add(self.rejections.entry(rejection).or_default(), count);
         }
         Some(())
     }
@@ -233,8 +372,9 @@ impl ProxyStats {
     fn read_cluster(&mut self, name: &str, value: &str) -> Option<()> {
         let (scope, stat) = name.strip_prefix("cluster.")?.rsplit_once('.')?;
         if stat == "upstream_rq_time" {
-            let latency = Quantiles::parse(value)?;
-            self.cluster(scope)?.latency = Some(latency);
+            let cluster = self.cluster(scope)?;
+            cluster.latency = Quantiles::parse(value);
+            cluster.usual_millis = Quantiles::parse_usual(value).unwrap_or_default();
             return Some(());
         }
         let value = value.parse::<u64>().ok().filter(|value| *value > 0)?;
@@ -260,6 +400,22 @@ impl ProxyStats {
             self.cluster(cluster)?.counters.unanswered_health_checks = value;
             return Some(());
         }
+        if let Some(cluster) = scope.strip_suffix(".ssl")
+            && stat.starts_with("fail_verify_")
+        {
+            add(
+                &mut self.cluster(cluster)?.counters.rejected_certificates,
+                value,
+            );
+            return Some(());
+        }
+        if let Some(Ok(status @ 100..600)) = stat.strip_prefix("upstream_rq_").map(str::parse) {
+            let statuses = &mut self.cluster(scope)?.statuses;
+            if statuses.len() < MAX_STATUSES {
+                statuses.push((status, value));
+            }
+        }
+
         let set: fn(&mut ClusterStats, u64) = match stat {
             "upstream_rq_completed" => |c, n| {
                 c.counters.requests = n;
@@ -282,6 +438,11 @@ impl ProxyStats {
             "upstream_cx_destroy_local_with_active_rq" => {
                 |c, n| c.counters.abandoned_connections = n
             }
+            "upstream_rq_total" => |c, n| c.counters.attempts = n,
+            "upstream_rq_pending_total" => |c, n| c.counters.queued = n,
+            "upstream_rq_cancelled" => |c, n| c.counters.cancelled = n,
+            "upstream_rq_tx_reset" => |c, n| c.counters.sent_resets = n,
+            "upstream_rq_active" => |c, n| c.open_requests = n,
             "upstream_rq_retry" => |c, n| c.counters.retries = n,
             "upstream_rq_pending_active" => |c, n| c.waiting = n,
             "upstream_cx_overflow" => |c, n| c.counters.connection_overflows = n,

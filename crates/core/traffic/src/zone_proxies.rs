@@ -90,6 +90,11 @@ impl ZoneProxy {
         }
     }
 
+    /// Identifies it by its zone and its name there.
+    pub(crate) fn id(&self) -> String {
+        format!("{}/{}", self.hop().id(), self.resource.display_name())
+    }
+
     /// Whether it has statistics.
     pub fn is_envoy(&self) -> bool {
         self.resource.kind() != Kind::MeshZoneAddress
@@ -184,6 +189,20 @@ impl ZoneProxies {
             direct,
             mesh: mesh.to_owned(),
             has_egress_routing: spec.is_some_and(|it| it.routing.zone_egress && it.mtls_enabled()),
+        }
+    }
+
+    /// Accepts at least the endpoints that lead to one of them, by their port.
+    pub fn address_filter(&self) -> impl Fn(&str) -> bool + use<> {
+        let ports: BTreeSet<u32> = self
+            .all
+            .iter()
+            .filter_map(|it| Some(it.dialled.as_ref()?.1))
+            .collect();
+
+        move |address| {
+            let port = address.rsplit(':').next().and_then(|it| it.parse().ok());
+            port.is_some_and(|port| ports.contains(&port))
         }
     }
 

@@ -50,6 +50,7 @@ causes! {
     }
     Clocks {
         ClockOffset = "clock-offset",
+        ProxyClock = "proxy-clock",
     }
     Versions {
         NodeUnknown = "node-unknown",
@@ -99,6 +100,7 @@ causes! {
         IngressMissing = "ingress-missing",
         IngressUnreachable = "ingress-unreachable",
         IngressMisadvertised = "ingress-misadvertised",
+        LargePacketsLost = "large-packets-lost",
         EgressMissing = "egress-missing",
         EgressUnreachable = "egress-unreachable",
     }
@@ -113,6 +115,9 @@ causes! {
         FirstUseOff = "first-use-off",
         ProxiesUnknown = "proxies-unknown",
         ServiceDown = "service-down",
+        CallsFailing = "calls-failing",
+        CallsRejected = "calls-rejected",
+        CallsUnknown = "calls-unknown",
         RateLimitUnreachable = "rate-limit-unreachable",
         RateLimitFailing = "rate-limit-failing",
         CloudFailing = "cloud-failing",

@@ -1,6 +1,6 @@
 //! `GET /_check`: what needs an operator's attention, and how to fix it.
 
-use crate::zone_paths::ZonePath;
+use crate::{incident::Incident, zone_paths::ZonePath};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -31,7 +31,7 @@ pub enum Topic {
     Quorum,
     /// Every node has room on its disk, and syncs it quickly.
     Disks,
-    /// The nodes' clocks agree.
+    /// The clocks of nodes and proxies agree.
     Clocks,
     /// Nodes, zones and proxies run versions that work together.
     Versions,
@@ -47,7 +47,8 @@ pub enum Topic {
     Backups,
     /// Zones are connected and in sync, and their proxies reach each other.
     Zones,
-    /// Every proxy is connected and has its configuration, and every service has a ready proxy.
+    /// Every proxy is connected and has its configuration, every service has a ready proxy, and
+    /// their calls succeed.
     Proxies,
     /// Every policy has an effect, and every protection holds.
     Policies,
@@ -117,7 +118,7 @@ pub struct Check {
 }
 
 /// The results of all checks.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CheckReport {
     /// The severity of the worst finding.
@@ -133,6 +134,9 @@ pub struct CheckReport {
     /// to 1,000 paths.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub zone_paths: Vec<ZonePath>,
+    /// Why calls fail, the worst 20 first. The findings report them too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub incidents: Vec<Incident>,
     /// Advice that does not affect the status, such as how a mesh adopts newer defaults.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
@@ -150,6 +154,7 @@ impl CheckReport {
             stale,
             checks: Vec::new(),
             zone_paths: Vec::new(),
+            incidents: Vec::new(),
             notes: Vec::new(),
         }
     }
@@ -197,6 +202,9 @@ impl CheckReport {
         self.checks.retain(|check| !topics.contains(&check.topic));
         if topics.contains(&Topic::Zones) {
             self.zone_paths.clear();
+        }
+        if topics.contains(&Topic::Proxies) {
+            self.incidents.clear();
         }
         self.status = self
             .checks

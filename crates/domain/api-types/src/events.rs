@@ -31,6 +31,18 @@ pub enum EventKind {
     LeaderChanged,
     /// A revision was written. `GET /_history` has its changes.
     Revision,
+    /// A service has lost its last ready instance in a zone.
+    ServiceDown,
+    /// Such a service has a ready instance again.
+    ServiceUp,
+    /// The calls of a zone to a service go to other zones, because it has no ready instance there.
+    FailoverBegan,
+    /// They no longer do.
+    FailoverEnded,
+    /// A zone was disabled on the global, so other zones no longer call it.
+    ZoneDrained,
+    /// It was enabled again.
+    ZoneEnabled,
     /// A later version has recorded a kind that this one does not know.
     #[serde(other)]
     Unknown,
@@ -38,7 +50,7 @@ pub enum EventKind {
 
 impl EventKind {
     /// The names of the kinds that a request can ask for.
-    pub const NAMES: [&str; 11] = [
+    pub const NAMES: [&str; 17] = [
         "proxy-rejected",
         "proxy-accepted",
         "client-rejected",
@@ -50,6 +62,12 @@ impl EventKind {
         "zone-deleted",
         "leader-changed",
         "revision",
+        "service-down",
+        "service-up",
+        "failover-began",
+        "failover-ended",
+        "zone-drained",
+        "zone-enabled",
     ];
 
     /// Its name in JSON.

@@ -21,6 +21,7 @@ pub mod health;
 pub mod history;
 pub mod import;
 pub mod incarnation;
+pub mod incident;
 pub mod insights;
 pub mod inspection;
 pub mod kubernetes;

@@ -1,6 +1,6 @@
 //! One real call from a client's sidecar, and where it failed.
 
-use crate::explain::Why;
+use crate::{explain::Why, incident::Incident};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ pub struct SendRequest {
     /// On a global, the zone of the client.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// The name of the destination.
+    /// The destination: its name, `KIND/NAME`, or the host name that the application uses.
     pub service: String,
     /// The zone of the MeshService, if several zones have one of that name.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -52,6 +52,9 @@ pub struct SentCall {
     /// Where and how the call ended.
     #[serde(flatten)]
     pub diagnosis: Diagnosis,
+    /// The causes behind a call that did not succeed, as `_top` and `_check` report them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub incidents: Vec<Incident>,
     /// What the configuration predicts. It has exactly one call, which is the one that was made.
     pub prediction: Why,
 }

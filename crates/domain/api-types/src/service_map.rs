@@ -1,6 +1,8 @@
 //! The services of a mesh, and the calls between them.
 
-use crate::{batch::ResourceId, explain::Verdict, health::HealthStatus};
+use crate::{
+    batch::ResourceId, explain::Verdict, health::HealthStatus, incident::IncidentCause, top::Rates,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +69,9 @@ pub struct MapProxy {
     /// of other zones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub online: Option<bool>,
+    /// For an ingress or an egress, the fault that it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<IncidentCause>,
     /// What it has passed on for this mesh or service. It is absent if nothing was measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Traffic>,
@@ -198,6 +203,12 @@ pub struct MapEdge {
     /// multi-zone service have the ingress of each other zone with a member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub via: Vec<String>,
+    /// Why its calls fail, if they do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<IncidentCause>,
+    /// If calls fail or wait, its row of `_top`. Unlike `traffic`, it has the unanswered calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rates: Option<Rates>,
     /// The traffic as the client's proxies see it. It is absent if nothing was measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<Traffic>,

@@ -2,11 +2,12 @@
 
 use crate::{
     batch::ResourceId,
-    service_map::{Latency, ZoneCoverage},
+    incident::{Incident, ServiceHistory},
+    service_map::{Latency, NodeKind, ZoneCoverage},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 /// The calls of a mesh, of one service, or between a client and a service. In each list the rows
 /// with the most failures come first, and then the busiest.
@@ -21,6 +22,11 @@ pub struct Top {
     /// The proxies that have no rates yet, because the time was too short. Ask again to include
     /// them.
     pub pending: usize,
+    /// Why calls fail, the worst first.
+    pub incidents: Vec<Incident>,
+    /// The recent rates of the first 10 services, if the question has `history=true`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub history: Vec<ServiceHistory>,
     /// The services that are called.
     pub services: Vec<TopService>,
     /// The calls from each client to each service, as the client's proxies see them after retries.
@@ -47,6 +53,9 @@ pub struct ServiceRef {
     pub name: String,
     /// Its zone. It is empty for multi-zone and external services.
     pub zone: String,
+    /// What it stands for. Two services of one zone can differ only in this.
+    #[serde(default)]
+    pub kind: NodeKind,
 }
 
 /// Which proxies have measured the rates of a service.
@@ -117,14 +126,17 @@ pub struct TopZone {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Rates {
-    /// Calls per second.
+    /// The calls that end per second, with an answer or without.
     pub calls: f64,
-    /// Failed calls per second.
+    /// Failed calls per second, including those that their client has given up.
     pub failed: f64,
     /// Retries per second.
     pub retries: f64,
-    /// The calls that wait for a connection now.
+    /// The calls that wait for a connection now, or for a service that has stopped answering.
     pub waiting: f64,
+    /// Answers per second by their HTTP status.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub statuses: BTreeMap<String, f64>,
     /// The durations of requests. They are absent for TCP, and if none has completed recently.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Latency>,
@@ -137,7 +149,10 @@ pub struct Rates {
 pub struct Failure {
     /// The reason.
     pub cause: FailureCause,
-    /// Failed calls per second. It is 0 if the calls still wait for their connection.
+    /// What the proxy has seen, where `cause` has no value for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub symptom: Option<FailureSymptom>,
+    /// Failed calls per second. It is 0 if the calls still wait.
     pub rate: f64,
     /// The policy that decides, or several if any of them may. Only the worst rows of `clients`
     /// and `instances` have them.
@@ -148,7 +163,26 @@ pub struct Failure {
     pub detail: Option<String>,
 }
 
-/// Why a call fails.
+/// Refines a [`FailureCause`], to which no value can be added without breaking its readers.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "camelCase")]
+pub enum FailureSymptom {
+    /// The calls wait for an answer, or their client has given up.
+    Unanswered,
+    /// A connection has ended without an answer.
+    Closed,
+    /// A fault injection has aborted the calls.
+    InjectedFault,
+    /// The client's sidecar has answered, because it has no route or no backend.
+    NoRoute,
+    /// A symptom of a later version.
+    #[serde(other)]
+    Other,
+}
+
+/// How a call fails, as one proxy sees it. An [`Incident`] has the cause behind that.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -168,7 +202,7 @@ pub enum FailureCause {
     RateLimit,
     /// The application answers with a 5xx, a 403, a 429 or a gRPC server error.
     Application,
-    /// The control plane of the proxy's zone is too old to pass on the counters that tell.
+    /// Only `symptom` can say it, or the counters that tell were not read.
     Unknown,
 }
 

@@ -4,8 +4,10 @@
 use super::{MOST_LABELS, OTHER, number};
 use ikada_api_types::{
     cause::Cause,
+    check::Severity,
     cluster_status::Health,
     health::{HealthState, ServiceHealth},
+    incident::Incident,
     protection::Protection,
     zone_paths::ZonePath,
 };
@@ -54,6 +56,7 @@ pub struct HealthMetrics {
     derivation_problems: Gauges<2>,
     protection_gaps: Gauges<2>,
     zone_paths: Gauges<4>,
+    incidents: Gauges<5>,
     /// When each service without a MeshService last had a Dataplane, by its mesh, zone and name.
     seen: Mutex<BTreeMap<[String; 3], Instant>>,
 }
@@ -164,6 +167,11 @@ impl HealthMetrics {
             "1 for the state of the calls from one zone to another",
             m.zone_paths.clone(),
         );
+        registry.register(
+            "ikada_incident",
+            "1 for each service and each cause for which its calls fail",
+            m.incidents.clone(),
+        );
         m
     }
 
@@ -193,6 +201,36 @@ impl HealthMetrics {
             }
             let label = if named.contains(mesh) { mesh } else { OTHER };
             add(&self.protection_gaps, label, ("cause", cause.as_str()), 1);
+        }
+    }
+
+    /// Sets one series for each service of each incident. The worst must come first.
+    pub fn observe_incidents(&self, incidents: &[Incident]) {
+        self.incidents.clear();
+
+        let all = incidents.iter().flat_map(|incident| {
+            let none = incident.services.is_empty().then(Default::default);
+            incident
+                .services
+                .iter()
+                .cloned()
+                .chain(none)
+                .map(move |service| (incident, service))
+        });
+        for (incident, service) in all.take(MOST_LABELS) {
+            let level = if incident.severity == Severity::Critical {
+                "critical"
+            } else {
+                "warning"
+            };
+            let labels = [
+                ("mesh", incident.mesh.clone()),
+                ("service", service.name),
+                ("service_zone", service.zone),
+                ("cause", incident.cause.to_string()),
+                ("level", level.to_owned()),
+            ];
+            self.incidents.get_or_create(&labels).set(1);
         }
     }
 

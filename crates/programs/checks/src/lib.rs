@@ -4,6 +4,7 @@
 //! those reports in [`of_cluster`], reads the rest from its own copy of the replicated state in
 //! [`of_state`], and groups the findings with [`report`].
 
+mod calls;
 mod certificates;
 mod cluster;
 mod credentials;
@@ -19,12 +20,13 @@ mod proxies;
 mod rate_limits;
 mod rejections;
 mod signing_keys;
+mod synced_names;
 #[cfg(test)]
 mod tests;
 mod validity;
-mod zone_paths;
 mod zones;
 
+pub use calls::CallReport;
 pub use cluster::{ClusterFacts, MemberReport, of_cluster};
 pub use credentials::{Credential, Purpose, of_chain, stored_credentials};
 pub use denials::notes_on_denials;
@@ -37,7 +39,6 @@ pub use rate_limits::{
     RateLimitCalls, limited_proxies, of_rate_limit_stats, of_unread_rate_limits,
 };
 pub use validity::Validity;
-pub use zone_paths::{PathObserver, PathReading, PathReport, Testimony, Topology, Witness};
 pub use zones::{of_silent_zone, of_zone_cluster};
 
 use ikada_api_types::{
@@ -80,7 +81,7 @@ pub fn of_state(
             .collect(),
         protections::findings(world, mode, protection, policies::findings(world, mode)),
     ];
-    all.concat()
+    synced_names::add_to(world, mode, all.concat())
 }
 
 /// Groups findings by their topic. `is_stale` says that the node has no recent contact with a

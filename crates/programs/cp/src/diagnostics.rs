@@ -195,9 +195,9 @@ impl Diagnostics {
             self.metrics
                 .credentials
                 .observe_cas(reporter.external_cas());
-            self.metrics
-                .health
-                .observe_zone_paths(reporter.zone_paths());
+            let calls = reporter.latest_calls();
+            self.metrics.health.observe_zone_paths(calls.paths.clone());
+            self.metrics.health.observe_incidents(&calls.incidents);
             if let Some(store) = self.store.get()
                 && let Some(round) = reporter.protections.poll(&store.world())
             {

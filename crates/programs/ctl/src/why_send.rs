@@ -93,6 +93,16 @@ fn text(sent: &SentCall) -> anyhow::Result<String> {
     for evidence in &diagnosis.evidence {
         row("Evidence", evidence)?;
     }
+    for incident in &sent.incidents {
+        row(
+            "Cause",
+            &format!("{}: {}", incident.cause, incident.summary),
+        )?;
+        for sentence in ikada_traffic::diagnosis::explanation(incident) {
+            row("", &sentence)?;
+        }
+        row("Fix", &incident.fix)?;
+    }
     for doubt in &diagnosis.unknown {
         row("Unknown", doubt)?;
     }

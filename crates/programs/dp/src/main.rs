@@ -35,6 +35,7 @@ mod probes;
 mod proxy;
 mod rate_limit;
 mod readiness;
+mod report;
 mod resource;
 mod run;
 mod send;

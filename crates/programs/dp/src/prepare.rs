@@ -453,7 +453,11 @@ pub async fn prepare(
         match opened {
             Ok((listener, with_entrance)) => {
                 config = with_entrance;
-                let sender = Sender::new(admin, services.loader.clone(), dir, address);
+                let reporter = crate::report::SidecarReporter::new(
+                    readiness.clone(),
+                    services.dns_counters.clone(),
+                );
+                let sender = Sender::new(admin, services.loader.clone(), dir, address, reporter);
                 services.tasks.spawn(sender.serve(listener));
             }
             Err(e) => tracing::warn!("cannot send calls for `ikadactl why --send`: {e:#}"),

@@ -16,6 +16,7 @@ use ikada_dp_common::{
 };
 use ikada_dp_opa::Authorizer;
 use ikada_model::dataplane::{ANSWERS_PATH, LAST_RESORT_PATH, NEW_DEFAULTS_QUERY};
+use ikada_traffic::report::ApplicationState;
 use parking_lot::Mutex;
 use std::{
     net::SocketAddr,
@@ -79,6 +80,7 @@ pub struct Readiness {
     /// Whether that check had [`NEW_DEFAULTS_QUERY`].
     has_new_defaults: AtomicBool,
     is_application_failing: AtomicBool,
+    application_state: Mutex<Option<ApplicationState>>,
 }
 
 impl Readiness {
@@ -99,6 +101,7 @@ impl Readiness {
             last_resort_check: Mutex::new(None),
             has_new_defaults: AtomicBool::new(false),
             is_application_failing: AtomicBool::new(false),
+            application_state: Mutex::new(None),
         })
     }
     /// From now on the answer is 503 `TERMINATING`.
@@ -125,6 +128,12 @@ impl Readiness {
     pub fn set_application_failing(&self, is_failing: bool) {
         self.is_application_failing
             .store(is_failing, Ordering::Relaxed);
+    }
+    pub fn set_application_state(&self, state: Option<ApplicationState>) {
+        *self.application_state.lock() = state;
+    }
+    pub fn application_state(&self) -> Option<ApplicationState> {
+        *self.application_state.lock()
     }
     pub fn mesh_has_new_defaults(&self) -> bool {
         self.has_new_defaults.load(Ordering::Relaxed)

@@ -42,7 +42,7 @@ pub struct Services {
     /// Only a sidecar with delta xDS has one.
     pub confirmer: Option<Arc<Confirmer>>,
     source: Source,
-    dns_counters: Arc<dns::Counters>,
+    pub dns_counters: Arc<dns::Counters>,
 }
 
 impl Services {
@@ -90,10 +90,11 @@ impl Services {
                 .map(|ip| SocketAddr::new(ip, port))
                 .collect::<Vec<_>>()
         };
-        let upstream = Upstream::new(
-            args.dns.dns_upstream.clone(),
-            redirect.map_or(RESOLV_CONF.into(), |r| r.dns.resolv_config_path.clone()),
-        );
+        let resolv_conf = redirect.map_or(RESOLV_CONF.into(), |r| r.dns.resolv_config_path.clone());
+        let text = std::fs::read_to_string(&resolv_conf).unwrap_or_default();
+        *self.dns_counters.lookups.lock() = dns::RecentLookups::new(&text);
+
+        let upstream = Upstream::new(args.dns.dns_upstream.clone(), resolv_conf);
         let records = self.source.follow("/dns", &mut self.tasks);
         let mut first = records.clone();
         self.needed_records = proxy.is_transparent().then(|| records.clone());

@@ -24,6 +24,7 @@ pub use base::{
     call::Call,
     caller::Caller,
     cluster_admin as cluster,
+    collector::{Collector, SampleDepth, TrafficPage},
     consistency::{DEFAULT_WAIT, KNOWN_LEADER, LAST_CONTACT, MAX_WAIT, READ},
     endpoint,
     error::{ApiError, Parameter},
@@ -38,4 +39,5 @@ pub use base::{
     state::ApiState,
     write_examiner::WriteExaminer,
 };
+pub use handlers::inspection::explain::explainer;
 pub use router::{handle, redact::whole as redact_json, route};

@@ -16,7 +16,7 @@ const NODE: [&str; 8] = [
 ];
 
 /// The files that may create a plain semaphore, because no user's request holds it.
-const PLAIN_SEMAPHORES: [&str; 17] = [
+const PLAIN_SEMAPHORES: [&str; 16] = [
     // The caller is not known yet. Connections have a limit for each address.
     "io/net/src/connection_limiter.rs",
     "io/request-budget/src/load.rs",
@@ -33,8 +33,6 @@ const PLAIN_SEMAPHORES: [&str; 17] = [
     // Only a zone's global sends these requests, and it gives each of its users a share.
     "programs/cp/src/envoy_admin/send.rs",
     "programs/cp/src/envoy_admin/zone.rs",
-    // Each round of readings has its own.
-    "programs/cp/src/cluster/zone_paths.rs",
     // The node takes these for its own work, once for each export, proxy, revision or mesh.
     "io/otlp-client/src/client.rs",
     "components/proxies/src/connect/first_generation.rs",

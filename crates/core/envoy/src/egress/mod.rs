@@ -41,6 +41,7 @@ pub(crate) fn role<'a>(context: &ProxyContext<'a>) -> Option<Role<'a>> {
         port: networking.port,
         passages,
         idle: None,
+        probes: Vec::new,
     })
 }
 

@@ -2,6 +2,8 @@
 //! and reads nothing but the SNI, so no policy applies to it: mTLS and permissions are between
 //! client and server.
 
+pub(crate) mod probes;
+
 use crate::{
     context::ProxyContext,
     destination::{
@@ -25,27 +27,35 @@ use ikada_model::{Kind, Tags, kinds::zone_ingress::ZoneIngress, labels::TAG_SERV
 use serde_json::json;
 use std::sync::Arc;
 
+/// Sends a text, and closes the connection.
+fn direct_response(text: &str) -> Chain {
+    let filter = network_filter(
+        "envoy.filters.network.direct_response",
+        &DirectResponse {
+            response: inline(text),
+        },
+    );
+
+    Chain {
+        filters: vec![NetworkFilter::Other(Box::new(filter))],
+        ..Default::default()
+    }
+}
+
 /// `None`: the proxy is no ingress.
 pub(crate) fn role<'a>(context: &ProxyContext<'a>) -> Option<Role<'a>> {
     let networking = &context.dataplane.view::<ZoneIngress>()?.networking;
     // Probes of a load balancer connect before there is any service.
     let greeting =
         json!({"proxy": format!(".{}", context.dataplane.name()), "zone": context.settings.zone});
-    let filter = network_filter(
-        "envoy.filters.network.direct_response",
-        &DirectResponse {
-            response: inline(&greeting.to_string()),
-        },
-    );
-    let idle = Chain {
-        filters: vec![NetworkFilter::Other(Box::new(filter))],
-        ..Default::default()
-    };
+    let idle = direct_response(&greeting.to_string());
+
     Some(Role {
         address: &networking.address,
         port: networking.port,
         passages,
         idle: Some(idle),
+        probes: probes::chains,
     })
 }
 

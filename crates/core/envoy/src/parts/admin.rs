@@ -21,6 +21,10 @@ use envoy_types::pb::envoy::config::{
 pub const SEND_FEATURE: &str = "feature-send-via-ikada-dp";
 /// The path to which the control plane posts such an order, on the admin listener.
 pub const SEND_PATH: &str = "/ikada/send";
+/// With this feature, a sidecar reports what Envoy cannot count, and an ingress answers probes.
+pub const REPORT_FEATURE: &str = "feature-report-via-ikada-dp";
+/// The path of that report. It shares the route of [`SEND_PATH`].
+pub const REPORT_PATH: &str = "/ikada/send/report";
 /// The cluster that leads to `ikada-dp`, which adds it to the bootstrap configuration.
 pub const SEND_CLUSTER: &str = "system_send";
 

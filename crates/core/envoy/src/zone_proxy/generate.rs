@@ -32,6 +32,8 @@ pub(crate) struct Role<'a> {
     pub(crate) passages: fn(&ProxyView<'_>) -> Vec<Arc<Passage>>,
     /// What takes connections while it lets nothing through; without it there is no listener then.
     pub(crate) idle: Option<Chain>,
+    /// The chains that answer probes.
+    pub(crate) probes: fn() -> Vec<Chain>,
 }
 
 /// Everything that the proxy gets.
@@ -100,15 +102,20 @@ pub(crate) fn generate(
     }
     // Envoy would refuse the listener, for all meshes, if two chains had one name.
     let mut names = HashSet::new();
-    chains.retain(|chain| {
+    let mut has_new_names = |chain: &FilterChain| {
         chain
             .filter_chain_match
             .iter()
             .flat_map(|m| &m.server_names)
             .all(|name| names.insert(name.to_ascii_lowercase()))
-    });
+    };
+    chains.retain(&mut has_new_names);
     if chains.is_empty() {
         chains.extend(role.idle.clone().map(Chain::finish));
+    }
+    if context.metadata.has_feature(admin::REPORT_FEATURE) {
+        let probes = (role.probes)().into_iter().map(Chain::finish);
+        chains.extend(probes.filter(has_new_names));
     }
     if !chains.is_empty() {
         let mut listener = Listener {

@@ -138,7 +138,9 @@ pub(super) fn difference(
         Verdict::Denied if hop.is_some() && !is_denied => {
             ("denies the call", "it failed for another reason")
         }
-        Verdict::Unreachable if has_arrived => ("stops the call", "it passed all proxies"),
+        Verdict::Unreachable if outcome == SendOutcome::Reached => {
+            ("stops the call", "it passed all proxies")
+        }
         _ => return None,
     };
     Some(format!("The configuration {predicted}, but {real}."))

@@ -1,27 +1,25 @@
 //! Computes the rows of `ikadactl top` from the meters of a mesh's proxies.
 
-mod endpoints;
 mod focus;
-mod tally;
+pub(crate) mod tally;
 
-pub use endpoints::Dialler;
 pub use focus::{Focus, FocusError};
 
 use crate::{
     destinations::stat_name,
     directory::{Directory, Proxy},
     graph::{Route, inbound_clusters, is_passthrough, nodes_of},
-    meter::Meter,
+    meter::{Meter, Window},
     stats::Rejection,
 };
 use ikada_api_types::{
     batch::ResourceId,
     service_map::{NodeKind, ZoneCoverage},
-    top::{FailureCause, MeasuredAt, ServiceRef, TopClient, TopInstance, TopService, TopZone},
+    top::{MeasuredAt, ServiceRef, TopClient, TopInstance, TopService, TopZone},
 };
 use ikada_model::{Dataplane, Resource};
 use std::collections::{BTreeMap, BTreeSet};
-use tally::{Status, Tally, Upstream};
+use tally::{Status, Symptom, Tally, Upstream};
 
 /// The calls from a client to a service.
 pub struct Line {
@@ -64,23 +62,29 @@ pub fn name_in_zone(resource: &Resource) -> ResourceId {
     }
 }
 
-fn service_ref(directory: &Directory, node: usize) -> ServiceRef {
+pub(crate) fn service_ref(directory: &Directory, node: usize) -> ServiceRef {
     let node = &directory.nodes[node];
     ServiceRef {
         id: node.id.clone(),
         name: node.name.clone(),
         zone: node.zone.clone(),
+        kind: node.kind,
     }
 }
 
 /// What has reached a proxy, by the node of each inbound. A gateway has what it forwarded.
-fn received(directory: &Directory, proxy: &Proxy, meter: &Meter) -> BTreeMap<usize, Tally> {
+pub(crate) fn received(
+    directory: &Directory,
+    proxy: &Proxy,
+    window: Window<'_>,
+) -> BTreeMap<usize, Tally> {
     let nodes = nodes_of(proxy).into_iter();
     let mut all: BTreeMap<usize, Tally> = nodes.map(|node| (node, Tally::default())).collect();
     let inbounds = inbound_clusters(proxy);
     let is_gateway = directory.nodes[proxy.node].kind == NodeKind::Gateway;
     let unread = Tally::default();
-    for cluster in meter.clusters() {
+
+    for cluster in window.meter.clusters() {
         let (node, upstream) = match inbounds.get(&stat_name(cluster.0)) {
             Some(position) => (proxy.inbound_nodes[*position], Upstream::Application),
             None if is_gateway && !directory.destinations(cluster.0).is_empty() => {
@@ -88,17 +92,18 @@ fn received(directory: &Directory, proxy: &Proxy, meter: &Meter) -> BTreeMap<usi
             }
             None => continue,
         };
-        let tally = Tally::of(meter, cluster, upstream);
+        let tally = Tally::of(window, cluster, upstream);
         all.entry(node).or_default().add(&tally, 1.0);
     }
     let mut reject = |node: usize, rejection: Rejection| {
         let (status, cause) = match rejection {
-            Rejection::DeniedRequest(_) => (Status::Forbidden, FailureCause::Denied),
-            Rejection::DeniedConnection(_) => (Status::Closed, FailureCause::Denied),
-            Rejection::LimitedRequest => (Status::TooManyRequests, FailureCause::RateLimit),
-            Rejection::LimitedConnection => (Status::Closed, FailureCause::RateLimit),
+            Rejection::DeniedRequest(_) => (Status::Forbidden, Symptom::Denied),
+            Rejection::DeniedConnection(_) => (Status::Closed, Symptom::Denied),
+            Rejection::LimitedRequest => (Status::TooManyRequests, Symptom::RateLimit),
+            Rejection::LimitedConnection => (Status::Closed, Symptom::RateLimit),
+            Rejection::Certificate | Rejection::Lookup(_) => return,
         };
-        let rate = meter.rejected(&rejection) as f64 / meter.seconds();
+        let rate = window.rejected(&rejection) as f64 / window.seconds();
         all.entry(node).or_default().reject(status, cause, rate);
     };
     reject(proxy.node, Rejection::LimitedRequest);
@@ -117,6 +122,8 @@ fn received(directory: &Directory, proxy: &Proxy, meter: &Meter) -> BTreeMap<usi
             reject(*node, Rejection::DeniedConnection(listener));
         }
     }
+
+    all.values_mut().for_each(|tally| tally.is_read = true);
     all
 }
 
@@ -176,7 +183,15 @@ impl<'a> Sample<'a> {
                     continue;
                 };
                 let instances = behind.entry(to).or_insert_with(|| self.behind(to, served));
-                let tally = Tally::of(meter, cluster, Upstream::Instances(instances));
+                let tally = Tally::of(
+                    meter.window(),
+                    cluster,
+                    Upstream::of(&directory.nodes[to], instances),
+                );
+                if !cluster.1.is_called() && !tally.is_active() {
+                    continue;
+                }
+
                 let from = directory.proxies[index].node;
                 let calls = lines.entry((from, to)).or_default();
                 calls.tally.add(&tally, scale);
@@ -191,6 +206,36 @@ impl<'a> Sample<'a> {
             }
         }
         lines
+    }
+
+    /// One line for each client and each name that it cannot resolve.
+    fn failed_lookups(&self) -> Vec<Line> {
+        let mut sums: BTreeMap<(usize, &str), (usize, Tally)> = BTreeMap::new();
+        for (index, meter, scale) in self.proxies.iter().filter(|it| self.focus.is_client(it.0)) {
+            for name in meter.unresolved_names() {
+                let key = (self.directory.proxies[*index].node, name);
+                let (_, sum) = sums.entry(key).or_insert((*index, Tally::default()));
+                sum.add(&Tally::of_lookups(meter.window(), name), *scale);
+            }
+        }
+
+        sums.retain(|_, (_, tally)| tally.is_active());
+        let lines = sums.into_iter().map(|((from, name), (index, tally))| Line {
+            row: TopClient {
+                client: service_ref(self.directory, from),
+                service: ServiceRef {
+                    id: format!("unresolved//{name}"),
+                    name: name.to_owned(),
+                    zone: String::new(),
+                    kind: NodeKind::Passthrough,
+                },
+                proxy: self.directory.proxies[index].resource.name().to_owned(),
+                rates: tally.rates(),
+            },
+            route: None,
+            may_be_denied: false,
+        });
+        lines.collect()
     }
 
     /// What has reached the instances behind a node.
@@ -216,7 +261,7 @@ impl Rows {
         let mut served: BTreeMap<usize, Tally> = BTreeMap::new();
         let mut instances = Vec::new();
         for (index, meter, scale) in sample.proxies.iter().copied() {
-            for (node, tally) in received(directory, &directory.proxies[index], meter) {
+            for (node, tally) in received(directory, &directory.proxies[index], meter.window()) {
                 served.entry(node).or_default().add(&tally, scale);
                 if focus.has_service() || tally.has_failures() {
                     instances.push((index, node, tally));
@@ -263,7 +308,7 @@ impl Rows {
             let (proxy, _, route) = calls.worst?;
             let denies = || {
                 let instances = sample.behind(to, &served);
-                instances.has(Status::Closed, FailureCause::Denied)
+                instances.has(Status::Closed, Symptom::Denied)
             };
             Some(Line {
                 row: TopClient {
@@ -294,6 +339,15 @@ impl Rows {
             zones: BTreeMap::new(),
             omitted,
         };
+
+        if !focus.has_service() {
+            rows.lines.extend(sample.failed_lookups());
+            rows.lines
+                .sort_by(|a, b| b.row.rates.failed.total_cmp(&a.row.rates.failed));
+            rows.omitted += rows.lines.len().saturating_sub(limit);
+            rows.lines.truncate(limit);
+        }
+
         for (name, [sent, received]) in zones {
             let zone = rows.zone(name);
             zone.sent = sent.rates();

@@ -1,94 +1,294 @@
-//! Splits the failed calls of a cluster by their cause, and adds up the results.
+//! Splits the failed calls of a cluster by their symptom, and adds up the results.
 //!
 //! Envoy counts each request's final status, but the events behind it for each attempt. So the
-//! final failures are handed out to the causes in a fixed order, each up to its own counter. What
+//! final failures are handed out to the symptoms in a fixed order, each up to its own counter. What
 //! is left was answered by the other side, and is split as the service's instances have seen it.
 
 use crate::{
     latency::Quantiles,
-    meter::{Meter, latency_of, rounded},
-    stats::{ClusterStats, Counters},
+    meter::{Recent, Window, latency_of, rounded},
+    stats::{ClusterStats, Counters, Rejection},
 };
-use ikada_api_types::top::{Failure, FailureCause as Cause, Rates};
+use ikada_api_types::{
+    service_map::{MapNode, NodeKind},
+    top::{Failure, FailureCause, FailureSymptom, Rates},
+};
 use std::collections::BTreeMap;
+
+/// How a call has failed, as one proxy sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Symptom {
+    Denied,
+    Timeout,
+    NoEndpoint,
+    NotConnected,
+    Closed,
+    CircuitBreaker,
+    RateLimit,
+    Application,
+    InjectedFault,
+    NoRoute,
+    Unanswered,
+    Unknown,
+}
+
+impl Symptom {
+    fn failure(self, rate: f64) -> Failure {
+        let (cause, symptom) = match self {
+            Symptom::Denied => (FailureCause::Denied, None),
+            Symptom::Timeout => (FailureCause::Timeout, None),
+            Symptom::NoEndpoint => (FailureCause::NoHealthyEndpoint, None),
+            Symptom::NotConnected => (FailureCause::ConnectionFailed, None),
+            Symptom::Closed => (FailureCause::ConnectionFailed, Some(FailureSymptom::Closed)),
+            Symptom::CircuitBreaker => (FailureCause::CircuitBreaker, None),
+            Symptom::RateLimit => (FailureCause::RateLimit, None),
+            Symptom::Application => (FailureCause::Application, None),
+            Symptom::InjectedFault => (FailureCause::Unknown, Some(FailureSymptom::InjectedFault)),
+            Symptom::NoRoute => (FailureCause::Unknown, Some(FailureSymptom::NoRoute)),
+            Symptom::Unanswered => (FailureCause::Unknown, Some(FailureSymptom::Unanswered)),
+            Symptom::Unknown => (FailureCause::Unknown, None),
+        };
+
+        Failure {
+            cause,
+            symptom,
+            rate: rounded(rate),
+            policies: Vec::new(),
+            detail: None,
+        }
+    }
+}
 
 /// The status with which a call has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Status {
+pub(crate) enum Status {
     /// A 5xx or a gRPC server error.
     ServerError,
     Forbidden,
     TooManyRequests,
     /// The connection was closed without an answer.
     Closed,
+    /// The call waits, or its client has left.
+    Unanswered,
 }
 
 /// The sum of some clusters. Counts are per second.
 #[derive(Clone, Default)]
-pub(super) struct Tally {
-    pub(super) calls: f64,
+pub(crate) struct Tally {
+    pub(crate) calls: f64,
     retries: f64,
-    waiting: f64,
-    failures: BTreeMap<(Status, Cause), f64>,
+    pub(crate) waiting: f64,
+    /// The calls that a fault injection has delayed.
+    pub(crate) delayed: f64,
+    /// It has the counters of some proxy, so that a lack of failures means something.
+    pub(crate) is_read: bool,
+    statuses: BTreeMap<u16, f64>,
+    failures: BTreeMap<(Status, Symptom), f64>,
     latencies: Vec<(f64, Quantiles)>,
 }
 
 /// Who has answered the calls of a cluster.
 #[derive(Clone, Copy)]
-pub(super) enum Upstream<'a> {
+pub(crate) enum Upstream<'a> {
     /// The proxy's own application.
     Application,
     /// Other proxies, with what those that were read have counted.
     Instances(&'a Tally),
+    /// A server outside of the mesh.
+    External,
+}
+
+impl<'a> Upstream<'a> {
+    pub(crate) fn of(called: &MapNode, instances: &'a Tally) -> Upstream<'a> {
+        match called.kind {
+            NodeKind::External | NodeKind::Passthrough => Upstream::External,
+            _ => Upstream::Instances(instances),
+        }
+    }
+}
+
+/// Whether a cluster has got the calls of its listener. A route can send them elsewhere.
+fn serves_listener(cluster: &ClusterStats, counted: &Counters) -> bool {
+    let tried = counted.attempts as f64
+        + counted.queued as f64
+        + counted.calls() as f64
+        + counted.connection_overflows as f64;
+
+    cluster.counters.entered > 0 && tried >= counted.entered as f64 * 0.8
+}
+
+/// The requests whose client has left before their answer began. To leave a stream is no failure.
+pub(crate) fn abandoned(cluster: &ClusterStats, recent: &Recent, upstream: Upstream<'_>) -> f64 {
+    let counted = &recent.counters;
+    let total = &cluster.counters;
+
+    if !matches!(upstream, Upstream::Application) && serves_listener(cluster, counted) {
+        let unanswered =
+            counted.entered as f64 - recent.opened_at_listener - counted.answered as f64;
+        let limit = counted
+            .client_resets
+            .min(total.entered.saturating_sub(total.answered));
+        return unanswered.clamp(0.0, limit as f64);
+    }
+
+    let ended = counted.attempts as f64 + counted.cancelled as f64 - recent.opened_in_cluster;
+    let unanswered = ended - counted.requests as f64 - counted.retries as f64;
+    let limit = counted.given_up().min(
+        total
+            .attempts
+            .saturating_add(total.cancelled)
+            .saturating_sub(total.requests),
+    );
+    unanswered.clamp(0.0, limit as f64)
 }
 
 impl Tally {
     /// The recent calls of one cluster.
-    pub(super) fn of(
-        meter: &Meter,
+    pub(crate) fn of(
+        window: Window<'_>,
         (name, cluster): (&String, &ClusterStats),
         upstream: Upstream<'_>,
     ) -> Tally {
-        let recent = meter.recent(name);
+        let meter = window.meter;
+        let recent = window.recent(name);
         let counters = &recent.counters;
+        let silence = meter.silence(name, cluster);
+        let mut waiting = meter.waiting(name);
+        let is_cut_off = counters.received_bytes == 0;
+        let is_blocked = is_cut_off && (waiting > 0 || counters.connect_timeouts > 0);
+
         let mut counts = Tally {
             retries: counters.retries as f64,
+            delayed: counters.injected_delays as f64,
             ..Tally::default()
         };
-        let waiting = meter.waiting(name);
-        let is_cut_off = counters.received_bytes == 0;
-        if !cluster.is_http || (counters.requests == 0 && is_cut_off) {
-            counts.count_connections(counters, cluster.is_http);
+        if !cluster.is_http {
+            if serves_listener(cluster, counters) && !matches!(upstream, Upstream::Application) {
+                counts.count_streams(&recent);
+            } else {
+                counts.count_connections(counters, false);
+            }
+            let empty = silence.empty_connections().min(counters.attempts) as f64;
+            counts.add_answers(Status::Closed, Symptom::Closed, empty, upstream);
+        } else if counters.requests == 0 && is_cut_off && cluster.counters.queued == 0 {
+            counts.count_connections(counters, true);
         } else {
-            let is_blocked = is_cut_off && (waiting > 0 || counters.connect_timeouts > 0);
             counts.count_requests(counters, is_blocked, meter.has_causes(), upstream);
+            let symptom = if is_blocked {
+                Symptom::NotConnected
+            } else {
+                Symptom::Unanswered
+            };
+            counts.reject(
+                Status::Unanswered,
+                symptom,
+                abandoned(cluster, &recent, upstream),
+            );
         }
+        counts.count_own_answers(counters);
+
         if is_cut_off && waiting > 0 {
-            let stalled = (Status::Closed, Cause::ConnectionFailed);
-            counts.failures.entry(stalled).or_default();
+            counts
+                .failures
+                .entry((Status::Unanswered, Symptom::NotConnected))
+                .or_default();
+        } else if silence.is_hang() {
+            waiting = silence.waiting();
+            counts
+                .failures
+                .entry((Status::Unanswered, Symptom::Unanswered))
+                .or_default();
+        } else if silence.has_requests() {
+            waiting = silence.waiting();
         }
-        let latencies = recent.latencies.iter();
-        counts.latencies = latencies.map(|(n, all)| (*n as f64, *all)).collect();
+
+        counts.latencies = recent
+            .latencies
+            .iter()
+            .map(|(n, all)| (*n as f64, *all))
+            .collect();
+        for (status, count) in &recent.statuses {
+            *counts.statuses.entry(*status).or_default() += *count as f64;
+        }
+
         let mut rates = Tally::default();
-        rates.add(&counts, 1.0 / meter.seconds());
+        rates.add(&counts, 1.0 / window.seconds());
         rates.waiting = waiting as f64;
         rates
     }
 
-    /// This also counts for an HTTP client that gives up before its proxy does.
+    /// The failed lookups of a name, each of which has ended a call.
+    pub(crate) fn of_lookups(window: Window<'_>, name: &str) -> Tally {
+        let count = window.rejected(&Rejection::Lookup(name.to_owned()));
+
+        let mut rates = Tally::default();
+        rates.reject(
+            Status::Closed,
+            Symptom::NotConnected,
+            count as f64 / window.seconds(),
+        );
+        rates
+    }
+
+    /// Adds the calls that the listener has answered without the cluster.
+    fn count_own_answers(&mut self, counters: &Counters) {
+        self.calls += counters.no_route as f64 + counters.direct_answers as f64;
+        self.fail(
+            Status::ServerError,
+            Symptom::NoRoute,
+            counters.unrouted() as f64,
+        );
+        self.reject(
+            Status::ServerError,
+            Symptom::InjectedFault,
+            counters.injected_aborts as f64,
+        );
+    }
+
+    /// Counts TCP connections as the application has opened them, however often Envoy has tried.
+    fn count_streams(&mut self, recent: &Recent) {
+        let counters = &recent.counters;
+        self.calls = (counters.entered.saturating_sub(counters.no_route) as f64
+            - recent.newly_waiting)
+            .max(0.0);
+        self.retries = (counters.connections as f64 - counters.entered as f64).max(0.0);
+
+        let mut left = (self.calls - counters.attempts as f64).max(0.0);
+        for (symptom, count) in [
+            (Symptom::NoEndpoint, counters.no_endpoint),
+            (
+                Symptom::CircuitBreaker,
+                counters
+                    .connection_overflows
+                    .saturating_add(counters.request_overflows),
+            ),
+            (
+                Symptom::NotConnected,
+                counters
+                    .failed_connections
+                    .saturating_add(counters.cancelled),
+            ),
+        ] {
+            let taken = left.min(count as f64);
+            left -= taken;
+            self.fail(Status::Closed, symptom, taken);
+        }
+    }
+
+    /// Counts attempts, where no listener has counted the calls. A zone of 0.4.0 leaves those out.
     fn count_connections(&mut self, counters: &Counters, is_http: bool) {
         let overflows = if is_http {
             0
         } else {
             counters.connection_overflows
         };
-        let causes = [
-            (Cause::NoHealthyEndpoint, counters.no_endpoint),
-            (Cause::CircuitBreaker, overflows),
-            (Cause::ConnectionFailed, counters.failed_connections),
+        let symptoms = [
+            (Symptom::NoEndpoint, counters.no_endpoint),
+            (Symptom::CircuitBreaker, overflows),
+            (Symptom::NotConnected, counters.failed_connections),
         ];
-        for (cause, count) in causes {
-            self.fail(Status::Closed, cause, count as f64);
+        for (symptom, count) in symptoms {
+            self.fail(Status::Closed, symptom, count as f64);
         }
         let attempts = counters.calls().saturating_add(overflows);
         self.calls = self
@@ -114,22 +314,22 @@ impl Tally {
         };
         // A request that never gets a connection ends with its timeout, which is not at fault.
         let late = if is_blocked {
-            Cause::ConnectionFailed
+            Symptom::NotConnected
         } else {
-            Cause::Timeout
+            Symptom::Timeout
         };
         let unconnected = counters.unconnected_requests;
         let own = [
-            (Cause::NoHealthyEndpoint, counters.no_endpoint),
-            (Cause::CircuitBreaker, counters.request_overflows),
+            (Symptom::NoEndpoint, counters.no_endpoint),
+            (Symptom::CircuitBreaker, counters.request_overflows),
             (late, counters.timeouts),
             (
-                Cause::ConnectionFailed,
+                Symptom::NotConnected,
                 unconnected.max(counters.failed_connections),
             ),
         ];
-        for (cause, count) in own {
-            self.fail(Status::ServerError, cause, take(count));
+        for (symptom, count) in own {
+            self.fail(Status::ServerError, symptom, take(count));
         }
         let resets = take(counters.resets);
         // A connection between proxies carries many requests, and its loss is counted once.
@@ -137,60 +337,91 @@ impl Tally {
             && counters.timeouts == 0
             && (counters.resets > 0 || counters.abandoned_connections > 0);
         let rest = match () {
-            () if !has_causes => Cause::Unknown,
-            () if is_lost || is_blocked => Cause::ConnectionFailed,
-            () => Cause::Application,
+            () if !has_causes => Symptom::Unknown,
+            () if is_blocked => Symptom::NotConnected,
+            () if is_lost => Symptom::Closed,
+            () => Symptom::Application,
         };
         let forbidden = counters.forbidden.saturating_add(counters.grpc_denials);
         let limited = counters.over_limit.min(counters.too_many_requests);
-        self.fail(Status::TooManyRequests, Cause::RateLimit, limited as f64);
+        self.fail(Status::TooManyRequests, Symptom::RateLimit, limited as f64);
         let too_many = counters.too_many_requests - limited;
         let answers = [
-            (Status::Closed, Cause::ConnectionFailed, resets),
+            (Status::Closed, Symptom::Closed, resets),
             (Status::ServerError, rest, left as f64),
-            (Status::Forbidden, Cause::Denied, forbidden as f64),
-            (Status::TooManyRequests, Cause::RateLimit, too_many as f64),
+            (Status::Forbidden, Symptom::Denied, forbidden as f64),
+            (Status::TooManyRequests, Symptom::RateLimit, too_many as f64),
         ];
         for (status, usual, count) in answers {
-            match (upstream, status) {
-                (Upstream::Instances(instances), _) => self.split(status, usual, count, instances),
-                (Upstream::Application, Status::Closed | Status::ServerError) => {
-                    self.fail(Status::ServerError, usual, count)
-                }
-                (Upstream::Application, _) => self.fail(status, Cause::Application, count),
+            // A sidecar answers for the application that has closed its connection.
+            let is_answered = matches!(upstream, Upstream::Application) && status == Status::Closed;
+            self.add_answers(
+                if is_answered {
+                    Status::ServerError
+                } else {
+                    status
+                },
+                usual,
+                count,
+                upstream,
+            );
+        }
+        if is_lost {
+            self.fail(Status::Closed, Symptom::Closed, counters.cut_answers as f64);
+        }
+    }
+
+    fn add_answers(&mut self, status: Status, usual: Symptom, count: f64, upstream: Upstream<'_>) {
+        match (upstream, status) {
+            (Upstream::Instances(instances), _) if instances.is_read => {
+                self.split(status, usual, count, instances)
             }
+            _ if matches!(
+                usual,
+                Symptom::Closed | Symptom::NotConnected | Symptom::Unknown
+            ) =>
+            {
+                self.fail(status, usual, count)
+            }
+            (Upstream::Instances(_), _) => self.fail(status, Symptom::Unknown, count),
+            _ => self.fail(status, Symptom::Application, count),
         }
     }
 
     /// Splits answers in the proportions that the instances have seen for their status.
-    fn split(&mut self, status: Status, usual: Cause, count: f64, instances: &Tally) {
+    fn split(&mut self, status: Status, usual: Symptom, count: f64, instances: &Tally) {
         let seen = || instances.failures.iter().filter(|(key, _)| key.0 == status);
         let total: f64 = seen().map(|(_, rate)| rate).sum();
-        if total == 0.0 || usual == Cause::Unknown {
+        if total == 0.0 || usual == Symptom::Unknown {
             return self.fail(status, usual, count);
         }
-        for ((_, cause), rate) in seen() {
-            self.fail(status, *cause, count * rate / total);
+        for ((_, symptom), rate) in seen() {
+            self.fail(status, *symptom, count * rate / total);
         }
     }
 
-    fn fail(&mut self, status: Status, cause: Cause, count: f64) {
+    fn fail(&mut self, status: Status, symptom: Symptom, count: f64) {
         if count > 0.0 {
-            *self.failures.entry((status, cause)).or_default() += count;
+            *self.failures.entry((status, symptom)).or_default() += count;
         }
     }
 
     /// Adds calls that the proxy has rejected before it chose a cluster.
-    pub(super) fn reject(&mut self, status: Status, cause: Cause, rate: f64) {
+    pub(crate) fn reject(&mut self, status: Status, symptom: Symptom, rate: f64) {
         self.calls += rate;
-        self.fail(status, cause, rate);
+        self.fail(status, symptom, rate);
     }
 
     /// Adds what stands for `scale` times as much.
-    pub(super) fn add(&mut self, other: &Tally, scale: f64) {
+    pub(crate) fn add(&mut self, other: &Tally, scale: f64) {
         self.calls += other.calls * scale;
         self.retries += other.retries * scale;
         self.waiting += other.waiting * scale;
+        self.delayed += other.delayed * scale;
+        self.is_read |= other.is_read;
+        for (status, rate) in &other.statuses {
+            *self.statuses.entry(*status).or_default() += rate * scale;
+        }
         for (key, rate) in &other.failures {
             *self.failures.entry(*key).or_default() += rate * scale;
         }
@@ -199,48 +430,70 @@ impl Tally {
             .extend(latencies.map(|(weight, all)| (weight * scale, *all)));
     }
 
-    pub(super) fn failed(&self) -> f64 {
+    pub(crate) fn failed(&self) -> f64 {
         self.failures.values().fold(0.0, |sum, rate| sum + rate)
     }
 
-    pub(super) fn has_failures(&self) -> bool {
+    /// The rate of each symptom, the highest first. An application's own 403 or 429 is no fault.
+    pub(crate) fn symptoms(&self) -> Vec<(Symptom, f64)> {
+        let mut sums = BTreeMap::<Symptom, f64>::new();
+        for ((status, symptom), rate) in &self.failures {
+            if *symptom != Symptom::Application || *status == Status::ServerError {
+                *sums.entry(*symptom).or_default() += rate;
+            }
+        }
+
+        let mut all = Vec::from_iter(sums);
+        all.sort_by(|a, b| b.1.total_cmp(&a.1));
+        all
+    }
+
+    /// Whether most failures are a 403 or a 429.
+    pub(crate) fn is_mostly_rejected(&self) -> bool {
+        let rejected = self.failures.iter().filter(|((status, _), _)| {
+            matches!(status, Status::Forbidden | Status::TooManyRequests)
+        });
+        rejected.map(|(_, rate)| rate).sum::<f64>() > self.failed() / 2.0
+    }
+
+    pub(crate) fn has_failures(&self) -> bool {
         !self.failures.is_empty()
     }
 
-    pub(super) fn has(&self, status: Status, cause: Cause) -> bool {
-        self.failures.contains_key(&(status, cause))
+    pub(crate) fn has(&self, status: Status, symptom: Symptom) -> bool {
+        self.failures.contains_key(&(status, symptom))
     }
 
-    pub(super) fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.calls > 0.0 || self.has_failures()
     }
 
     /// Sorts those with the most failures first, and then the busiest.
-    pub(super) fn worst_first(&self, other: &Tally) -> std::cmp::Ordering {
+    pub(crate) fn worst_first(&self, other: &Tally) -> std::cmp::Ordering {
         let by_failures = other.has_failures().cmp(&self.has_failures());
         by_failures
             .then(other.failed().total_cmp(&self.failed()))
             .then(other.calls.total_cmp(&self.calls))
     }
 
-    pub(super) fn rates(&self) -> Rates {
-        let mut by_cause: BTreeMap<Cause, f64> = BTreeMap::new();
-        for ((_, cause), rate) in &self.failures {
-            *by_cause.entry(*cause).or_default() += rate;
+    pub(crate) fn rates(&self) -> Rates {
+        let mut by_symptom: BTreeMap<Symptom, f64> = BTreeMap::new();
+        for ((_, symptom), rate) in &self.failures {
+            *by_symptom.entry(*symptom).or_default() += rate;
         }
-        let failure = |(cause, rate)| Failure {
-            cause,
-            rate: rounded(rate),
-            policies: Vec::new(),
-            detail: None,
-        };
-        let mut failures: Vec<Failure> = by_cause.into_iter().map(failure).collect();
+        let failure = |(symptom, rate): (Symptom, f64)| symptom.failure(rate);
+        let mut failures: Vec<Failure> = by_symptom.into_iter().map(failure).collect();
         failures.sort_by(|a, b| b.rate.total_cmp(&a.rate));
         Rates {
             calls: rounded(self.calls),
             failed: rounded(self.failed().min(self.calls)),
             retries: rounded(self.retries),
             waiting: self.waiting.round(),
+            statuses: self
+                .statuses
+                .iter()
+                .map(|(status, rate)| (status.to_string(), rounded(*rate)))
+                .collect(),
             latency: latency_of(&self.latencies),
             failures,
         }

@@ -2,9 +2,11 @@
 //! the map against real Envoys.
 
 mod comparison;
+mod diagnosis;
 mod graph;
 mod observed;
 mod permissions;
+mod reference;
 mod send;
 mod stats;
 mod top;

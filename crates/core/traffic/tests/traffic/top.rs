@@ -3,15 +3,15 @@
 use crate::{synced, world};
 use ikada_api_types::top::{FailureCause as Cause, Rates};
 use ikada_traffic::{
-    Directory, Endpoints, Meter, ProxyStats,
-    top::{Dialler, Focus, FocusError, Rows},
+    Directory, Meter, ProxyStats,
+    top::{Focus, FocusError, Rows},
 };
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const LIVE: &str = "server.live: 1\n";
 
-fn sidecar(name: &str, service: &str, zone: &str, address: &str) -> Value {
+pub fn sidecar(name: &str, service: &str, zone: &str, address: &str) -> Value {
     let inbound = json!({"port": 80, "servicePort": 8080, "tags": {"kuma.io/service": service}});
     let networking = json!({"address": address, "inbound": [inbound]});
     let dataplane = json!({"type": "Dataplane", "name": name, "networking": networking});
@@ -169,31 +169,49 @@ fn a_page_of_an_earlier_release_blames_nobody() {
 }
 
 #[test]
-fn an_ingress_names_the_dead_instance_of_this_mesh_only() {
-    let directory = directory();
-    let failures = "cx_total=9 cx_connect_fail=4";
-    let meter = meter(&(cluster("default_web", failures) + &cluster("web", failures)));
-    let ingress = Dialler {
-        resource: &directory.zone_proxies.all[0].resource,
-        zone: "west",
-        meter: &meter,
+fn each_call_that_enters_the_sidecar_counts_once() {
+    let entered = |filter: &str, counters: &str| {
+        let line = |it: &str| format!("{filter}.web.{}\n", it.replace('=', ": "));
+        String::from_iter(counters.split_whitespace().map(line))
     };
-    let page = Endpoints::parse(
-        "default:web::10.1.0.1:80::rq_total::5\n\
-         default:web::10.1.0.2:80::cx_connect_fail::4\n\
-         web::[fd00::1]:80::cx_connect_fail::4\n",
-    );
-    let found = ingress.failing(
-        &directory,
-        &Focus::default(),
-        [&Endpoints::default(), &page],
-    );
-    let names = Vec::from_iter(found.iter().map(|it| it.proxy.clone().map(|it| it.name)));
-    assert_eq!(names, [Some("web-2".to_owned())]);
-    assert_eq!(
-        ingress.failing(&directory, &Focus::default(), [&page, &page]),
-        []
-    );
+
+    for (what, listener, upstream, expected) in [
+        (
+            "abandoned",
+            entered("http", "downstream_rq_total=5 downstream_rq_rx_reset=5"),
+            "cx_total=1 rq_total=5 rq_pending_total=1 rq_tx_reset=5",
+            (5.0, 5.0),
+        ),
+        (
+            "streams that their client leaves",
+            entered(
+                "http",
+                "downstream_rq_total=5 downstream_rq_completed=5 downstream_rq_rx_reset=5",
+            ),
+            "rq_total=5 rq_completed=5 rq_tx_reset=5 cx_rx_bytes_total=9",
+            (5.0, 0.0),
+        ),
+        (
+            "without a route",
+            entered(
+                "http",
+                "downstream_rq_total=4 downstream_rq_completed=4 no_route=4",
+            ),
+            "",
+            (4.0, 4.0),
+        ),
+        (
+            "retried TCP",
+            entered("tcp", "downstream_cx_total=3"),
+            "cx_total=11 cx_connect_fail=10 rq_total=1",
+            (3.0, 2.0),
+        ),
+    ] {
+        let rows = rows(&[format!("{LIVE}{listener}{}", cluster("web", upstream))]);
+
+        let rates = &rows.lines[0].row.rates;
+        assert_eq!((rates.calls, rates.failed), expected, "{what}");
+    }
 }
 
 #[test]

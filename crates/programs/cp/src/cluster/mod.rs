@@ -4,6 +4,7 @@
 mod absent_proxies;
 mod admin;
 mod agreement;
+mod calls;
 mod default_quota;
 mod disk_space;
 mod enrollment;
@@ -17,7 +18,6 @@ mod readiness;
 mod rebalance;
 mod reporter;
 mod rollout;
-mod zone_paths;
 
 pub use admin::Admin;
 pub use agreement::Agreement;

@@ -1,17 +1,14 @@
 //! Asks each proxy with a MeshGlobalRateLimit whether it reaches its rate limit service.
 
-use ikada_api::{EnvoyQuestion, Envoys};
+use futures::StreamExt;
+use ikada_api::Collector;
 use ikada_api_types::check::Finding;
 use ikada_checks::RateLimitCalls;
 use ikada_model::{Key, Resource};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep, timeout_at},
-};
+use tokio::time::sleep;
 
-/// The proxies that are asked at a time, and the time for all of them.
-const AT_ONCE: usize = 4;
+/// The time for reading all proxies.
 const TIME_LIMIT: Duration = Duration::from_secs(5);
 
 /// A proxy whose first reading has failures is read again after this time, because the failures may
@@ -20,42 +17,34 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) type Readings = BTreeMap<Key, RateLimitCalls>;
 
-/// The pages of the proxies that have answered by the deadline, and the reason why one has not.
+/// The pages of the proxies that have answered in time, and the reason why one has not.
 async fn read(
-    envoys: &Arc<dyn Envoys>,
+    collector: &Arc<Collector>,
     proxies: Vec<Arc<Resource>>,
-    deadline: Instant,
+    time_limit: Duration,
 ) -> (Vec<(Arc<Resource>, String)>, String) {
     let mut pages = Vec::new();
     let mut reason = format!("they were not read within {} s", TIME_LIMIT.as_secs());
-    let mut waiting = proxies.into_iter();
-    let mut questions = JoinSet::new();
-    loop {
-        for proxy in waiting.by_ref().take(AT_ONCE - questions.len()) {
-            let envoys = envoys.clone();
-            questions
-                .spawn(async move { (envoys.ask(&proxy, EnvoyQuestion::TRAFFIC).await, proxy) });
-        }
-        let Ok(Some(Ok((page, proxy)))) = timeout_at(deadline, questions.join_next()).await else {
-            return (pages, reason);
-        };
+    let mut readings = collector.read_each(
+        Vec::from_iter(proxies.iter().cloned().enumerate()),
+        time_limit,
+    );
+
+    while let Some((index, page)) = readings.next().await {
         match page {
-            Ok(page) => pages.push((
-                proxy,
-                String::from_utf8_lossy(&page)
-                    .lines()
-                    .filter(|line| line.contains("ratelimit"))
-                    .collect::<Vec<_>>()
-                    .join("\n"),
-            )),
-            Err(e) => reason = e.to_string(),
+            Ok(page) => {
+                let lines = page.text.lines().filter(|line| line.contains("ratelimit"));
+                pages.push((proxies[index].clone(), Vec::from_iter(lines).join("\n")));
+            }
+            Err(error) => reason = error.to_string(),
         }
     }
+    (pages, reason)
 }
 
 /// Proxies that have not answered in time are reported as unknown.
 pub(super) async fn findings(
-    envoys: &Arc<dyn Envoys>,
+    collector: &Arc<Collector>,
     readings: &mut Readings,
     proxies: Vec<Arc<Resource>>,
 ) -> Vec<Finding> {
@@ -68,7 +57,7 @@ pub(super) async fn findings(
             )
         })
         .collect();
-    let (pages, reason) = read(envoys, proxies, Instant::now() + TIME_LIMIT).await;
+    let (pages, reason) = read(collector, proxies, TIME_LIMIT).await;
     let mut all = Vec::from_iter(ikada_checks::of_unread_rate_limits(
         readings.len() - pages.len(),
         readings.len(),
@@ -86,10 +75,7 @@ pub(super) async fn findings(
     }
     if !failing.is_empty() {
         sleep(INTERVAL).await;
-        for (proxy, page) in read(envoys, failing.clone(), Instant::now() + INTERVAL)
-            .await
-            .0
-        {
+        for (proxy, page) in read(collector, failing.clone(), INTERVAL).await.0 {
             readings.entry(proxy.key.clone()).or_default().read(&page);
         }
     }

@@ -2,23 +2,22 @@
 //! `ikada-checks` computes the findings.
 
 use super::{
-    agreement::Agreement, disk_space::DiskSpace, monitor::Monitor, protections::Protections,
-    rate_limits, zone_paths::ZonePaths,
+    agreement::Agreement, calls::CallChecks, disk_space::DiskSpace, monitor::Monitor,
+    protections::Protections, rate_limits,
 };
 use crate::{envoy_admin::GlobalRollouts, tls::Identity};
 use async_trait::async_trait;
-use ikada_api::Envoys;
+use ikada_api::{ApiState, SampleDepth};
 use ikada_api_types::{
     cause::Cause,
     check::{CheckReport, Finding, Severity},
     kubernetes::KubernetesFacts,
     storage::{NodeBackups, NodeStorage},
-    zone_paths::ZonePath,
 };
 use ikada_backup::Backups;
 use ikada_checks::{
-    BackupFacts, ClusterFacts, Credential, FailingCa, MemberReport, NodeFacts, NodeReport,
-    OpenPort, PathReport, Purpose, Validity,
+    BackupFacts, CallReport, ClusterFacts, Credential, FailingCa, MemberReport, NodeFacts,
+    NodeReport, OpenPort, Purpose, Validity,
 };
 use ikada_cluster::{ClusterNode, Relay, RelayedAnswer};
 use ikada_health::{Survey, Visibility};
@@ -61,9 +60,8 @@ pub struct Reporter {
     running: tokio::sync::Mutex<rate_limits::Readings>,
     /// The gaps in the protective resources of all meshes.
     pub protections: Arc<Protections>,
-    zone_paths: Arc<ZonePaths>,
     /// The way to the proxies' statistics. The API sets it before it serves.
-    pub envoys: OnceLock<Arc<dyn Envoys>>,
+    calls: OnceLock<Arc<CallChecks>>,
     /// On a global, asks the zones. The API sets it before it serves.
     pub zones: OnceLock<Arc<GlobalRollouts>>,
     kubernetes: OnceLock<Arc<dyn Fn() -> KubernetesFacts + Send + Sync>>,
@@ -87,7 +85,6 @@ impl Reporter {
         let skip_prefixes = agreement.current().multizone.skip_prefixes.clone();
         let reporter = Arc::new(Reporter {
             protections: Protections::new(proxies.clone(), is_global, skip_prefixes),
-            zone_paths: ZonePaths::new(monitor.clone()),
             cluster,
             agreement,
             proxies,
@@ -97,7 +94,7 @@ impl Reporter {
             servers,
             stored,
             running,
-            envoys: OnceLock::new(),
+            calls: OnceLock::new(),
             zones: OnceLock::new(),
             kubernetes: OnceLock::new(),
         });
@@ -105,6 +102,20 @@ impl Reporter {
             .cluster
             .answer_with(Arc::<Reporter>::downgrade(&reporter));
         reporter
+    }
+
+    /// Includes the calls of proxies in the checks, as this API reads and explains them.
+    pub fn share_collector(&self, api: &ApiState) {
+        if let Some(collector) = &api.collector {
+            self.calls.get_or_init(|| {
+                CallChecks::new(
+                    collector.clone(),
+                    ikada_api::explainer(api),
+                    self.monitor.clone(),
+                    self.proxies.clone(),
+                )
+            });
+        }
     }
 
     /// Includes the certificate of a server in the checks.
@@ -278,23 +289,20 @@ impl Reporter {
         all.iter().chain(&stored.1).map(expiry).collect()
     }
 
-    /// Which zone reached which at the last round, for the metrics. Only the leader reads proxies
-    /// for them.
-    pub fn zone_paths(&self) -> Vec<ZonePath> {
+    /// The last diagnosis of the calls, for the metrics. Only the leader reads proxies for them.
+    pub fn latest_calls(&self) -> Arc<CallReport> {
         let store = self.cluster.store();
-        match self.envoys.get() {
-            Some(envoys) if *store.leadership().borrow() => {
-                self.zone_paths.poll(envoys, store.world())
-            }
-            _ => Vec::new(),
+        match self.calls.get() {
+            Some(calls) if *store.leadership().borrow() => calls.poll(store.world()),
+            _ => Arc::default(),
         }
     }
 
-    async fn read_zone_paths(&self) -> PathReport {
+    async fn check_calls(&self) -> Arc<CallReport> {
         let world = self.cluster.store().world();
-        match self.envoys.get() {
-            Some(envoys) => self.zone_paths.round(envoys, world).await,
-            None => PathReport::default(),
+        match self.calls.get() {
+            Some(calls) => calls.run(world, SampleDepth::Check).await,
+            None => Arc::default(),
         }
     }
 
@@ -388,14 +396,15 @@ impl Relay for Reporter {
 #[async_trait]
 impl ikada_api::Checker for Reporter {
     async fn check(&self) -> CheckReport {
-        let mut readings = self.running.lock().await;
-        let (status, answers, survey, paths, of_zones) = tokio::join!(
+        let (status, answers, calls, of_zones) = tokio::join!(
             self.cluster.status(),
             self.cluster.ask_each(CHECK, self.answer_timeout()),
-            self.survey(),
-            self.read_zone_paths(),
+            self.check_calls(),
             self.check_zone_clusters()
         );
+
+        let mut readings = self.running.lock().await;
+        let survey = self.survey().await;
         let mut findings = match status {
             Ok(status) => {
                 let others = answers
@@ -422,7 +431,7 @@ impl ikada_api::Checker for Reporter {
             ],
         };
         findings.extend(ikada_checks::of_settings(self.agreement.differences()));
-        findings.extend(paths.findings);
+        findings.extend(calls.findings.iter().cloned());
         findings.extend(of_zones);
 
         let world = self.cluster.store().world();
@@ -430,13 +439,18 @@ impl ikada_api::Checker for Reporter {
         let is_stale = survey
             .as_ref()
             .is_some_and(|survey| !survey.visibility.is_current);
-        if let Some((envoys, survey)) = self.envoys.get().zip(survey.clone()) {
+        if let Some((checks, survey)) = self.calls.get().zip(survey.clone()) {
             let world = world.clone();
             let limited =
                 tokio::task::spawn_blocking(move || ikada_checks::limited_proxies(&world, &survey))
                     .await;
             findings.extend(
-                rate_limits::findings(envoys, &mut readings, limited.unwrap_or_default()).await,
+                rate_limits::findings(
+                    &checks.collector,
+                    &mut readings,
+                    limited.unwrap_or_default(),
+                )
+                .await,
             );
         }
         let mut notes = ikada_checks::notes_on_defaults(&world, zones::mode(config.mode, &world));
@@ -474,8 +488,12 @@ impl ikada_api::Checker for Reporter {
                 .flatten()
                 .unwrap_or_else(failed),
         );
+        calls.correct(&mut findings);
+        notes.extend(calls.notes.iter().cloned());
+
         CheckReport {
-            zone_paths: paths.paths,
+            zone_paths: calls.paths.clone(),
+            incidents: calls.worst_incidents(),
             notes,
             ..ikada_checks::report(&findings, is_stale, self.kubernetes.get().is_some(), now())
         }

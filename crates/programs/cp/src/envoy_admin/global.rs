@@ -13,6 +13,7 @@ use ikada_cluster::{ClusterNode, Relay};
 use ikada_kds::Pipe;
 use ikada_model::{JsonExt, Kind, Resource};
 use ikada_send_sync::SendSync;
+use ikada_traffic::report::ReportRequest;
 use ikada_traffic::send::{Observation, Order};
 use ikada_world::Replicator;
 use parking_lot::Mutex;
@@ -187,6 +188,22 @@ impl Envoys for RemoteEnvoys {
     async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
         self.ask_zone(proxy, question.page, AdminRequest::of(question))
             .await
+    }
+
+    async fn read_traffic(
+        &self,
+        proxy: &Resource,
+        ingresses: &[std::net::SocketAddr],
+    ) -> Result<Vec<u8>, EnvoyError> {
+        let report = ReportRequest {
+            ingresses: ingresses.to_vec(),
+        };
+        let request = AdminRequest {
+            report: serde_json::to_vec(&report).unwrap_or_default(),
+            ..AdminRequest::of(EnvoyQuestion::TRAFFIC)
+        };
+
+        self.ask_zone(proxy, EnvoyPage::Stats, request).await
     }
 
     async fn send(&self, proxy: &Resource, order: &Order) -> Result<Observation, EnvoyError> {

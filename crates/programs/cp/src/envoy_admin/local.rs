@@ -1,9 +1,10 @@
 //! Calls to the Envoys of this zone.
 
+use super::report::{self, OnlyReport};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use ikada_api::{EnvoyError, EnvoyPage, EnvoyQuestion, Envoys};
@@ -13,7 +14,10 @@ use ikada_pki::{Ca, PemPair, certificates_der, parse_certificate, private_key_de
 use ikada_proxies::Proxies;
 use ikada_send_sync::SendSync;
 use ikada_shares::{Holder, Pool};
-use ikada_traffic::send::{Observation, Order};
+use ikada_traffic::{
+    report::{ProxyReport, ReportRequest},
+    send::{Observation, Order},
+};
 use ikada_world::{Replicator, World, secrets};
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -21,7 +25,7 @@ use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
 use serde::Deserialize;
 use std::{
     sync::{Arc, LazyLock},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -50,6 +54,10 @@ const MAX_SMALL_PAGE: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 #[error("its answer has more than {0} bytes")]
 struct TooLarge(usize);
+
+#[derive(Debug, thiserror::Error)]
+#[error("no answer within {ENVOY_TIMEOUT:?}")]
+struct NoAnswer;
 
 /// The Envoys of this zone.
 #[derive(SendSync)]
@@ -87,13 +95,31 @@ fn target(question: EnvoyQuestion) -> &'static str {
     }
 }
 
-async fn get(sender: &mut SendRequest<Empty<Bytes>>, target: &str, limit: usize) -> Result<Bytes> {
+pub(super) type AdminSender = SendRequest<Full<Bytes>>;
+
+/// What is asked on one connection.
+#[derive(Clone, Copy)]
+struct PageRequest<'a> {
+    question: EnvoyQuestion,
+    /// The largest answer, in bytes.
+    limit: usize,
+    /// What `ikada-dp` is asked too.
+    report: Option<&'a ReportRequest>,
+}
+
+struct AdminPage {
+    bytes: Bytes,
+    report: ProxyReport,
+}
+
+async fn get(sender: &mut AdminSender, target: &str, limit: usize) -> Result<AdminPage> {
+    let asked = SystemTime::now();
     sender.ready().await?;
     let response = sender
         .send_request(
             http::Request::get(target)
                 .header("host", "envoy")
-                .body(Empty::new())?,
+                .body(Full::default())?,
         )
         .await?;
     // Whoever writes a Dataplane chooses the port: what another program on this machine shows there
@@ -110,9 +136,17 @@ async fn get(sender: &mut SendRequest<Empty<Bytes>>, target: &str, limit: usize)
         "envoy response [{}]",
         response.status()
     );
+
+    let report = ProxyReport {
+        clock_offset: report::clock_offset(response.headers(), asked),
+        ..ProxyReport::default()
+    };
     let page = Limited::new(response.into_body(), limit).collect().await;
     match page {
-        Ok(page) => Ok(page.to_bytes()),
+        Ok(page) => Ok(AdminPage {
+            bytes: page.to_bytes(),
+            report,
+        }),
         Err(e) if e.is::<LengthLimitError>() => Err(TooLarge(limit).into()),
         Err(e) => Err(anyhow!("cannot read its answer: {e}")),
     }
@@ -139,13 +173,13 @@ async fn get_of(
     proxy: &Resource,
     identities: &[String],
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    (target, limit): (&str, usize),
-) -> Result<Bytes> {
+    request: PageRequest<'_>,
+) -> Result<AdminPage> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let is_proxy = if identities.is_empty() {
         let info = get(&mut sender, "/server_info", MAX_SERVER_INFO).await?;
-        let id = serde_json::from_slice::<ServerInfo>(&info)
+        let id = serde_json::from_slice::<ServerInfo>(&info.bytes)
             .context("the server at that address does not say which proxy it is")?
             .node
             .id;
@@ -162,7 +196,22 @@ async fn get_of(
             )]
     };
     ensure!(is_proxy, "the Envoy at that address is another proxy");
-    get(&mut sender, target, limit).await
+
+    let target = target(request.question);
+    let Some(asked) = request.report.filter(|_| !identities.is_empty()) else {
+        return get(&mut sender, target, request.limit).await;
+    };
+
+    // The statistics come last, because their reader dates them by their arrival.
+    let sidecar = report::of_sidecar(&mut sender, asked)
+        .await
+        .ok_or(OnlyReport(None))?;
+    let mut page = match get(&mut sender, target, request.limit).await {
+        Err(error) if error.is::<hyper::Error>() => bail!(OnlyReport(Some(sidecar))),
+        page => page?,
+    };
+    page.report.sidecar = Some(sidecar);
+    Ok(page)
 }
 
 /// What the proxy said about itself when it last connected.
@@ -273,11 +322,11 @@ impl LocalEnvoys {
         &self,
         proxy: &Resource,
         (host, port): (&str, u16),
-        target: (&str, usize),
-    ) -> Result<Bytes> {
+        request: PageRequest<'_>,
+    ) -> Result<AdminPage> {
         if host != "127.0.0.1" {
             let (tls, identities) = self.connect(host, port).await?;
-            return get_of(proxy, &identities, tls, target).await;
+            return get_of(proxy, &identities, tls, request).await;
         }
         if has_admin_socket(&self.store.world(), proxy) {
             bail!(
@@ -286,50 +335,106 @@ impl LocalEnvoys {
                  to false"
             );
         }
-        get_of(proxy, &[], TcpStream::connect((host, port)).await?, target).await
+        get_of(proxy, &[], TcpStream::connect((host, port)).await?, request).await
     }
 
-    async fn page(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>> {
+    async fn page(
+        &self,
+        proxy: &Resource,
+        question: EnvoyQuestion,
+        report: Option<&ReportRequest>,
+    ) -> Result<AdminPage> {
+        let request = PageRequest {
+            question,
+            limit: MAX_PAGE,
+            report,
+        };
         if question.traffic_only {
-            let small = self.page_within(proxy, question, &self.small_calls, MAX_SMALL_PAGE);
-            match small.await {
+            let small = PageRequest {
+                limit: MAX_SMALL_PAGE,
+                ..request
+            };
+            match self.page_within(proxy, small, &self.small_calls).await {
                 Err(error) if error.is::<TooLarge>() => {}
                 result => return result,
             }
         }
-        self.page_within(proxy, question, &self.calls, MAX_PAGE)
-            .await
+
+        self.page_within(proxy, request, &self.calls).await
+    }
+
+    /// A proxy that has rejected the node's certificate gives only its clock, if that is wrong.
+    async fn page_with_report(&self, proxy: &Resource, asked: &ReportRequest) -> Result<Vec<u8>> {
+        let asked = Some(asked).filter(|_| report::has_sidecar_report(&self.store.world(), proxy));
+        let mut page = self.page(proxy, EnvoyQuestion::TRAFFIC, asked).await;
+        if let Err(error) = &mut page
+            && let Some(OnlyReport(sidecar)) = error.downcast_mut()
+        {
+            let sidecar = sidecar.take();
+            page = self.page(proxy, EnvoyQuestion::TRAFFIC, None).await;
+            if let Ok(page) = &mut page {
+                page.report.sidecar = sidecar;
+            }
+        }
+
+        let mut page = match page {
+            Ok(page) => page,
+            Err(error) if error.is::<NoAnswer>() => return Err(error),
+            Err(error) => {
+                let (host, port) = self.address(proxy)?;
+                let clock_offset = report::clock_without_tls(&host, port).await;
+                if clock_offset.is_none_or(|offset| offset == 0) {
+                    return Err(error);
+                }
+
+                let report = ProxyReport {
+                    clock_offset,
+                    error: Some(format!("{error:#}")),
+                    sidecar: None,
+                };
+                AdminPage {
+                    bytes: Bytes::new(),
+                    report,
+                }
+            }
+        };
+
+        if self.store.fitness().doubtful_clock.is_some() {
+            page.report.clock_offset = None;
+        }
+        Ok([&page.bytes, page.report.line().as_bytes()].concat())
     }
 
     async fn page_within(
         &self,
         proxy: &Resource,
-        question: EnvoyQuestion,
+        request: PageRequest<'_>,
         calls: &Pool,
-        limit: usize,
-    ) -> Result<Vec<u8>> {
+    ) -> Result<AdminPage> {
         let (host, port) = self.address(proxy)?;
         let turn = tokio::time::timeout(ENVOY_TIMEOUT, calls.acquire(Holder::current()))
             .await
             .context("too many Envoy admin requests are in progress; try again")?;
-        let page = tokio::time::timeout(
-            ENVOY_TIMEOUT,
-            self.fetch(proxy, (&host, port), (target(question), limit)),
-        )
-        .await;
-        let page = page.unwrap_or_else(|_| Err(anyhow!("no answer within {ENVOY_TIMEOUT:?}")));
+        let page =
+            tokio::time::timeout(ENVOY_TIMEOUT, self.fetch(proxy, (&host, port), request)).await;
+        let page = page.unwrap_or_else(|_| Err(NoAnswer.into()));
         let page = page.with_context(|| {
             format!(
                 "cannot ask the Envoy of {:?} at {host}, port {port}",
                 proxy.name()
             )
         })?;
-        if question.page != EnvoyPage::ConfigDump {
-            return Ok(page.into());
+        if request.question.page != EnvoyPage::ConfigDump {
+            return Ok(page);
         }
         tokio::task::spawn_blocking(move || {
             let _turn = turn;
-            ikada_envoy::dump::redact(&page).context("Envoy's configuration dump cannot be read")
+            let redacted = ikada_envoy::dump::redact(&page.bytes)
+                .context("Envoy's configuration dump cannot be read")?;
+            Ok(AdminPage {
+                bytes: redacted.into(),
+                ..page
+            })
         })
         .await?
     }
@@ -338,7 +443,21 @@ impl LocalEnvoys {
 #[async_trait]
 impl Envoys for LocalEnvoys {
     async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
-        self.page(proxy, question)
+        self.page(proxy, question, None)
+            .await
+            .map(|page| page.bytes.into())
+            .map_err(|e| EnvoyError::Proxy(format!("{e:#}")))
+    }
+
+    async fn read_traffic(
+        &self,
+        proxy: &Resource,
+        ingresses: &[std::net::SocketAddr],
+    ) -> Result<Vec<u8>, EnvoyError> {
+        let asked = ReportRequest {
+            ingresses: ingresses.to_vec(),
+        };
+        self.page_with_report(proxy, &asked)
             .await
             .map_err(|e| EnvoyError::Proxy(format!("{e:#}")))
     }

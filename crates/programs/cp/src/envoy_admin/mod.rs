@@ -4,6 +4,7 @@
 mod error;
 mod global;
 mod local;
+mod report;
 mod rollout;
 mod send;
 mod streams;

@@ -68,6 +68,17 @@ impl Envoys for EnvoyAdmin {
         }
     }
 
+    async fn read_traffic(
+        &self,
+        proxy: &Resource,
+        ingresses: &[std::net::SocketAddr],
+    ) -> Result<Vec<u8>, EnvoyError> {
+        match self {
+            EnvoyAdmin::Zone(envoys, ..) => envoys.read_traffic(proxy, ingresses).await,
+            EnvoyAdmin::Global(envoys, _) => envoys.read_traffic(proxy, ingresses).await,
+        }
+    }
+
     async fn send(&self, proxy: &Resource, order: &Order) -> Result<Observation, EnvoyError> {
         match self {
             EnvoyAdmin::Zone(envoys, ..) => envoys.send(proxy, order).await,

@@ -37,6 +37,10 @@ pub struct AdminRequest {
     /// Kuma's message lacks this field, so its zones skip it.
     #[prost(bool, tag = "1000")]
     pub traffic_only: bool,
+    /// With `traffic_only`, the request for the proxy's report as JSON. Releases up to 0.4.0 skip
+    /// it.
+    #[prost(bytes = "vec", tag = "1003")]
+    pub report: Vec<u8>,
     /// On the stream for rollouts, the question as JSON.
     #[prost(bytes = "vec", tag = "1001")]
     pub rollout: Vec<u8>,

@@ -77,9 +77,14 @@ impl LocalEnvoys {
             let seen = seen.map_err(|error| AdminError::Remote(format!("{error:#}")))?;
             return Ok(serde_json::to_vec(&seen).unwrap_or_default());
         }
-        self.ask(&own, request.question(page))
-            .await
-            .map_err(|error| AdminError::Remote(error.to_string()))
+        let page =
+            match serde_json::from_slice::<ikada_traffic::report::ReportRequest>(&request.report) {
+                Ok(report) if request.traffic_only => {
+                    self.read_traffic(&own, &report.ingresses).await
+                }
+                _ => self.ask(&own, request.question(page)).await,
+            };
+        page.map_err(|error| AdminError::Remote(error.to_string()))
     }
 }
 

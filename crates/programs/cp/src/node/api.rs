@@ -128,7 +128,6 @@ impl Node {
         )
         .until(self.stop.clone())
         .with_load(proxies.load());
-        services.reporter.envoys.get_or_init(|| envoys.clone());
         if let EnvoyAdmin::Global(_, zones) = &**envoys {
             services.reporter.zones.get_or_init(|| zones.clone());
         }
@@ -154,6 +153,7 @@ impl Node {
                 },
             )
         });
+        services.reporter.share_collector(&state);
         state.enroller = Some(Arc::new(Enrollments {
             cluster: self.cluster.clone(),
             agreement: self.agreement.clone(),

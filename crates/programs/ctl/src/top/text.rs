@@ -4,9 +4,11 @@
 use crate::base::table;
 use ikada_api_types::{
     batch::ResourceId,
-    top::{FailingEndpoint, Failure, Rates, ServiceRef, Top, TopZone},
+    incident::Incident,
+    top::{FailingEndpoint, Failure, FailureSymptom, Rates, ServiceRef, Top, TopZone},
 };
 use ikada_model::escape::escape;
+use ikada_traffic::{diagnosis::explanation, span};
 
 const RATE_COLUMNS: [&str; 5] = ["CALLS/S", "FAILED", "P50", "P99", "CAUSES"];
 
@@ -38,11 +40,36 @@ fn duration(millis: f64) -> String {
     }
 }
 
+fn symptom(failure: &Failure) -> String {
+    match failure.symptom {
+        Some(FailureSymptom::Unanswered) => "unanswered".to_owned(),
+        Some(FailureSymptom::Closed) => "connection closed".to_owned(),
+        Some(FailureSymptom::InjectedFault) => "injected fault".to_owned(),
+        Some(FailureSymptom::NoRoute) => "no route".to_owned(),
+        Some(FailureSymptom::Other) | None => failure.cause.to_string(),
+    }
+}
+
+fn incident_lines(incident: &Incident, now: i64) -> impl Iterator<Item = String> {
+    let seconds = u64::try_from(now.saturating_sub(incident.since) / 1000).unwrap_or_default();
+    let start = match (incident.has_known_start, seconds) {
+        (true, _) => format!(" It began about {} ago.", span(seconds)),
+        (false, 0) => String::new(),
+        (false, _) => format!(" It began at least {} ago.", span(seconds)),
+    };
+
+    let details = explanation(incident)
+        .into_iter()
+        .chain([format!("Fix: {}", incident.fix)]);
+    std::iter::once(format!("{}{start}", incident.summary))
+        .chain(details.map(|line| format!("  {line}")))
+}
+
 fn row<const N: usize>(names: [String; N], rates: &Rates) -> Vec<String> {
     let none = || "-".to_owned();
     let cause = |failure: &Failure| match failure.rate {
-        0.0 => format!("{} ({} waiting)", failure.cause, rates.waiting),
-        rate => format!("{} {}", failure.cause, percent(rate, rates.calls)),
+        0.0 => format!("{} ({} waiting)", symptom(failure), rates.waiting),
+        rate => format!("{} {}", symptom(failure), percent(rate, rates.calls)),
     };
     let causes: Vec<String> = rates.failures.iter().map(cause).collect();
     let failed = (rates.calls > 0.0).then(|| percent(rates.failed, rates.calls));
@@ -156,16 +183,37 @@ pub(super) fn render(top: &Top, mesh: &str) -> String {
         let active = sides.filter(|(_, rates)| rates.calls > 0.0 || !rates.failures.is_empty());
         active.map(|(side, rates)| row([format!("{} {side}", zone.coverage.name)], rates))
     });
-    let of_clients = top.clients.iter().flat_map(|it| {
-        let subject = format!("{} to {}", named(&it.client), named(&it.service));
-        explained(subject, &it.rates)
-    });
-    let of_instances = top.instances.iter();
+
+    // The rows explain failures that are too rare for an incident, and all those of 0.4.0.
+    let lacks_incident = |service: &ServiceRef| {
+        top.incidents
+            .iter()
+            .all(|it| !it.services.contains(service))
+    };
+    let of_clients = top
+        .clients
+        .iter()
+        .filter(|it| lacks_incident(&it.service))
+        .flat_map(|it| {
+            let subject = format!("{} to {}", named(&it.client), named(&it.service));
+            explained(subject, &it.rates)
+        });
+    let of_instances = top
+        .instances
+        .iter()
+        .filter(|it| lacks_incident(&it.service));
     let of_instances =
         of_instances.flat_map(|it| explained(format!("instance {}", it.name), &it.rates));
-    let reasons = of_clients
-        .chain(of_instances)
-        .chain(top.endpoints.iter().map(unreachable));
+    let reasons = of_clients.chain(of_instances).chain(
+        top.endpoints
+            .iter()
+            .filter(|it| lacks_incident(&it.service))
+            .map(unreachable),
+    );
+    let incidents = top
+        .incidents
+        .iter()
+        .flat_map(|it| incident_lines(it, top.time));
     let silent = top.silent.iter().map(|it| {
         let proxy = kind_and_name(&it.proxy);
         format!("{proxy} in zone {}: {}", it.zone, it.reason)
@@ -179,6 +227,7 @@ pub(super) fn render(top: &Top, mesh: &str) -> String {
         section(&["ZONE"], zones),
         (top.omitted > 0).then(omitted),
         list("Why calls fail:", reasons),
+        list("What is wrong:", incidents),
         list(
             "Not read, or not ready:",
             top.zones.iter().filter_map(gap).chain(silent),

@@ -7,6 +7,7 @@ use super::{
     verdict::PortVerdict,
 };
 use ikada_dp_common::admin::AdminAddress;
+use ikada_traffic::report::ApplicationState;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
@@ -23,12 +24,18 @@ struct WatchedPort {
     verdict: PortVerdict,
     /// At most one probe runs.
     probe: JoinSet<ProbeResult>,
+    /// Its last errors were answers, and not closed connections.
+    answers_with_errors: bool,
 }
 
 impl WatchedPort {
     fn update(&mut self, earlier: &InboundCounters, counters: &InboundCounters, now: Instant) {
         let address = self.port.address;
         let calls = counters.calls_since(earlier, &self.port);
+        if calls.errors > 0 {
+            self.answers_with_errors =
+                2 * counters.closed_since(earlier, &self.port) < calls.errors;
+        }
         if calls.has_success {
             self.probe = JoinSet::new();
         }
@@ -63,6 +70,7 @@ impl AnswerWatch {
         let watched = ports.into_iter().map(|port| WatchedPort {
             verdict: PortVerdict::new(port.protocol, is_only_port, now),
             probe: JoinSet::new(),
+            answers_with_errors: false,
             port,
         });
         AnswerWatch {
@@ -103,6 +111,23 @@ impl AnswerWatch {
             port.verdict.forget_failures();
             port.probe = JoinSet::new();
         }
+    }
+
+    /// It is `None` if a port is never probed, so that its hang would not be found.
+    pub fn state(&self) -> Option<ApplicationState> {
+        if !self.is_failing() {
+            let is_watched = self.ports.iter().all(|it| !it.port.has_http_probe);
+            return is_watched.then_some(ApplicationState::InService);
+        }
+
+        let port = self.ports.iter().find(|it| it.verdict.is_failing())?;
+        Some(if port.verdict.is_hanging() {
+            ApplicationState::Hangs
+        } else if port.answers_with_errors {
+            ApplicationState::Errors
+        } else {
+            ApplicationState::Closes
+        })
     }
 
     pub fn is_failing(&self) -> bool {

@@ -50,6 +50,19 @@ impl InboundCounters {
             .sum()
     }
 
+    /// The calls that have lost their connection, or got none, since an earlier reading.
+    pub fn closed_since(&self, earlier: &InboundCounters, port: &ApplicationPort) -> u64 {
+        let names = [
+            "upstream_cx_destroy_remote_with_active_rq",
+            "upstream_rq_rx_reset",
+            "upstream_cx_connect_fail",
+        ];
+        names
+            .iter()
+            .map(|name| self.sum(port, name).saturating_sub(earlier.sum(port, name)))
+            .sum()
+    }
+
     /// The calls of a port between an earlier reading and this one.
     pub fn calls_since(&self, earlier: &InboundCounters, port: &ApplicationPort) -> CallCounts {
         let added = |name: &str| self.sum(port, name).saturating_sub(earlier.sum(port, name));

@@ -23,6 +23,7 @@ use ikada_dp_common::{
     admin::{self, AdminAddress},
     logging::ThrottledWarning,
 };
+use ikada_traffic::report::ApplicationState;
 use port::ApplicationPort;
 use std::{
     fs,
@@ -106,6 +107,11 @@ pub async fn watch(
         }
         let is_failing = answers.is_failing() || (is_closed && last_open.elapsed() >= RESTART_TIME);
         readiness.set_application_failing(is_failing);
+        readiness.set_application_state(if is_closed {
+            Some(ApplicationState::Down)
+        } else {
+            answers.state().filter(|_| may_guess)
+        });
         let is_stopped = is_closed || is_failing;
         // The watch must neither take over its owner's drain nor end it.
         if applied != Some(is_stopped)

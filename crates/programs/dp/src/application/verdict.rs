@@ -115,6 +115,11 @@ impl PortVerdict {
         self.failure.is_some()
     }
 
+    pub fn is_hanging(&self) -> bool {
+        self.failure
+            .is_some_and(|it| it.probe.handler == ProbeOutcome::TimedOut)
+    }
+
     pub fn last_success(&self) -> Option<Instant> {
         self.last_success
     }

@@ -1,11 +1,13 @@
 //! The DNS server. It answers queries for the addresses of mesh host names and forwards all others.
 
+mod lookups;
 mod records;
 mod sockets;
 #[cfg(test)]
 mod tests;
 mod upstream;
 
+pub use lookups::RecentLookups;
 pub use records::Records;
 pub use sockets::fallback;
 pub use upstream::Upstream;
@@ -48,6 +50,7 @@ pub struct Counters {
     pub local: AtomicU64,
     pub upstream: AtomicU64,
     pub failed: AtomicU64,
+    pub lookups: Mutex<RecentLookups>,
 }
 
 /// What all sockets share.
@@ -207,6 +210,8 @@ impl Server {
             },
         };
         counter.fetch_add(1, Ordering::Relaxed);
+        self.record_lookup(&question, &answer, addresses.as_deref().unwrap_or_default());
+
         if let Some(query) = question.query().filter(|_| self.logs_questions) {
             tracing::info!(
                 name = query.name().to_ascii(),
@@ -216,6 +221,21 @@ impl Server {
             );
         }
         Some(answer)
+    }
+
+    fn record_lookup(&self, question: &Message, answer: &[u8], virtual_ips: &[std::net::IpAddr]) {
+        let Some(name) = records::name_of_lookup(question) else {
+            return;
+        };
+
+        let mut lookups = self.counters.lookups.lock();
+        if records::is_failure(answer) {
+            lookups.add_failure(&name, std::time::Instant::now());
+        } else if let Some(std::net::IpAddr::V4(address)) = virtual_ips.first() {
+            lookups.add_success(&name, Some(*address));
+        } else {
+            lookups.add_success(&name, None);
+        }
     }
 
     async fn hand_on(&self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {

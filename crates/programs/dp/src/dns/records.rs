@@ -130,6 +130,19 @@ pub fn is_owned(question: &Message) -> bool {
     })
 }
 
+/// The name of an A query. A lookup has one of those, and may have an AAAA query beside it.
+pub fn name_of_lookup(question: &Message) -> Option<String> {
+    let query = question
+        .query()
+        .filter(|it| it.query_type() == RecordType::A)?;
+    Some(key(&query.name().to_ascii())).filter(|name| name.len() <= usize::from(u8::MAX))
+}
+
+/// Whether a response has any error code.
+pub fn is_failure(response: &[u8]) -> bool {
+    response.get(3).is_some_and(|flags| flags & 0x0f != 0)
+}
+
 /// Whether a response is NXDOMAIN.
 pub fn denies_name(response: &[u8]) -> bool {
     response

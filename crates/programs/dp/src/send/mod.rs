@@ -9,7 +9,7 @@ mod outbound;
 
 pub use entrance::add_to_bootstrap;
 
-use crate::{delta_relay::ServiceLoader, workdir::WorkDir};
+use crate::{delta_relay::ServiceLoader, report::SidecarReporter, workdir::WorkDir};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
@@ -20,7 +20,7 @@ use ikada_dp_common::{
     net::{Stream, accept_all, collect, serve_http, within},
 };
 use ikada_traffic::{
-    send::{Counts, MAX_DURATION, Observation, Order},
+    send::{Counts, MAX_DURATION, Observation, Order, SIDECAR_BUSY},
     stat_name,
 };
 use outbound::Outbound;
@@ -57,6 +57,8 @@ pub struct Sender {
     own_address: Option<IpAddr>,
     /// Two calls at a time would appear in each other's counters.
     turn: Semaphore,
+    /// Its requests come on the same socket.
+    reporter: SidecarReporter,
 }
 
 async fn page(admin: &AdminAddress, path: &str) -> Result<Bytes> {
@@ -72,6 +74,7 @@ impl Sender {
         loader: Arc<ServiceLoader>,
         dir: &WorkDir,
         own_address: Option<IpAddr>,
+        reporter: SidecarReporter,
     ) -> Arc<Sender> {
         Arc::new(Sender {
             admin,
@@ -79,6 +82,7 @@ impl Sender {
             entrance: dir.socket(entrance::SOCKET),
             own_address,
             turn: Semaphore::new(1),
+            reporter,
         })
     }
 
@@ -93,7 +97,13 @@ impl Sender {
 
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let report = async {
+            let wants_report = request.uri().path() == ikada_envoy::REPORT_PATH;
             let body = collect(request.into_body(), MAX_ORDER).await?.to_bytes();
+            if wants_report {
+                let report = self.reporter.report(serde_json::from_slice(&body)?).await;
+                return Ok(serde_json::to_vec(&report)?);
+            }
+
             let order: Order = serde_json::from_slice(&body).context("the order cannot be read")?;
             Ok(serde_json::to_vec(&self.carry_out(&order).await?)?)
         };
@@ -109,11 +119,7 @@ impl Sender {
 
     async fn carry_out(&self, order: &Order) -> Result<Observation> {
         order.validate()?;
-        let _turn = self
-            .turn
-            .try_acquire()
-            .ok()
-            .context("another call is in progress; try again")?;
+        let _turn = self.turn.try_acquire().ok().context(SIDECAR_BUSY)?;
         if self.loader.is_on_first_use() {
             // Envoy's listeners say below whether this has succeeded.
             let _ = timeout(

@@ -107,6 +107,16 @@ pub enum EnvoyError {
 pub trait Envoys: Send + Sync + 'static {
     /// The page of a Dataplane, ZoneIngress or ZoneEgress, without secrets.
     async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError>;
+    /// The statistics of traffic, and the proxy's report if its zone can get one. Its sidecar also
+    /// probes these ingresses.
+    async fn read_traffic(
+        &self,
+        proxy: &Resource,
+        _ingresses: &[std::net::SocketAddr],
+    ) -> Result<Vec<u8>, EnvoyError> {
+        self.ask(proxy, EnvoyQuestion::TRAFFIC).await
+    }
+
     /// Has the sidecar of a Dataplane make one real call.
     async fn send(&self, _proxy: &Resource, _order: &Order) -> Result<Observation, EnvoyError> {
         Err(EnvoyError::Proxy("this node cannot send calls".to_owned()))

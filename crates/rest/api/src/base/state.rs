@@ -3,6 +3,7 @@
 use crate::base::{
     backends::{Checker, ConfigInspector, Enroller, Envoys, GlobalProber, RolloutSource},
     cluster_admin::ClusterAdmin,
+    collector::Collector,
     feed::Feed,
     options::ApiOptions,
     turns::Turns,
@@ -49,6 +50,8 @@ pub struct ApiState {
     pub cluster: Option<Arc<dyn ClusterAdmin>>,
     /// `…/xds`, `…/stats`, `…/clusters`; without it those paths answer 501.
     pub envoys: Option<Arc<dyn Envoys>>,
+    /// Reads the traffic statistics of those Envoys.
+    pub collector: Option<Arc<Collector>>,
     /// `/zone/probe`; without it that path answers 501.
     pub prober: Option<Arc<dyn GlobalProber>>,
     /// Makes enrollment tokens.
@@ -89,6 +92,7 @@ impl ApiState {
             options: Arc::new(options),
             cluster: None,
             envoys: None,
+            collector: None,
             prober: None,
             settle: ikada_explain::Explainer::default().settle,
             enroller: None,
@@ -165,6 +169,7 @@ impl ApiState {
     #[must_use]
     pub fn with_envoys(self, envoys: Arc<dyn Envoys>) -> Self {
         ApiState {
+            collector: Some(Collector::new(envoys.clone())),
             envoys: Some(envoys),
             ..self
         }

@@ -202,6 +202,7 @@ pub(super) fn rows() -> Vec<Endpoint> {
                  name of a Dataplane.",
             ),
             Param::text("zone", "Reads only the proxies of this zone."),
+            Param::flag("history", "Adds the recent rates of the first 10 services."),
             Param::number(
                 "limit",
                 "The most rows of each list, up to 1,000. The default is 50.",

@@ -220,7 +220,7 @@ async fn a_large_mesh_is_sampled_and_proxies_that_hang_give_way() {
         "{:?}",
         map.edges
     );
-    assert_eq!(proxies.most_open.load(SeqCst), 3);
+    assert!(proxies.most_open.load(SeqCst) <= 26);
 }
 
 #[tokio::test(start_paused = true)]

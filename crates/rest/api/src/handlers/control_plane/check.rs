@@ -45,7 +45,10 @@ pub(crate) async fn answer(call: Call) -> Result<Json<CheckReport>, ApiError> {
         .checker
         .clone()
         .ok_or_else(|| ApiError::not_implemented(TITLE, "checking the cluster"))?;
-    Ok(Json(checker.check().await))
+
+    let report = checker.check().await;
+    crate::handlers::inspection::outages::follow(&call.state, &report.incidents);
+    Ok(Json(report))
 }
 
 pub(crate) async fn storage(call: Call) -> Result<Json<Items<NodeStorage>>, ApiError> {

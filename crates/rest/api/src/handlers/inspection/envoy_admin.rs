@@ -102,6 +102,15 @@ pub(super) async fn read(call: &Call, question: EnvoyQuestion) -> Result<Vec<u8>
         StatusCode::INTERNAL_SERVER_ERROR
     };
     let _turn = REQUESTS.acquire(call.caller.holder()).await;
+
+    if let Some(collector) = &state.collector
+        && question.traffic_only
+    {
+        let page = collector.read_now(&proxy).await;
+        return page
+            .map(|page| page.text.into_bytes())
+            .map_err(|e| ApiError::new(status, TITLE, e.to_string()));
+    }
     envoys
         .ask(&proxy, question)
         .await

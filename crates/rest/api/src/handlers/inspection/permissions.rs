@@ -9,7 +9,6 @@ use crate::{
         error::{ApiError, title},
         headers::etag,
         path::Target,
-        proxy_stats,
         reply::Json,
         require::require_mesh,
         state::ApiState,
@@ -156,9 +155,9 @@ async fn observe(
     directory: &Directory,
     time_limit: Duration,
 ) -> Result<Observed, ApiError> {
-    let envoys = call
+    let collector = call
         .state
-        .envoys
+        .collector
         .as_ref()
         .ok_or_else(|| ApiError::not_implemented(title::GET, "Envoy's statistics"))?;
     let survey = health::survey(call).await?;
@@ -170,7 +169,7 @@ async fn observe(
             .last_report(world, &proxy.resource)
             .is_connected()
         {
-            connected.push(index);
+            connected.push((index, proxy.resource.clone()));
         } else {
             observed.add(directory, index, Err(StatsError::NotConnected));
         }
@@ -187,9 +186,9 @@ async fn observe(
     let _turn = tokio::time::timeout(Duration::from_secs(READ_SECONDS), turn)
         .await
         .map_err(busy)?;
-    let mut readings = proxy_stats::read(envoys, directory, &connected, time_limit);
-    while let Some((index, stats)) = readings.next().await {
-        observed.add(directory, index, stats);
+    let mut readings = collector.read_each(connected, time_limit);
+    while let Some((index, page)) = readings.next().await {
+        observed.add(directory, index, page.map(|page| page.stats));
     }
     Ok(observed)
 }

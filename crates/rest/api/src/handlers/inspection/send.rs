@@ -18,15 +18,15 @@ use futures::{StreamExt, stream};
 use http::StatusCode;
 use ikada_access::audit::{Outcome, Record, ResourceId};
 use ikada_api_types::{
-    explain::{CallPath, Verdict},
+    explain::{CallPath, Verdict, Why},
     send::{HopRole, SendRequest, SentCall},
     zone::AboutZones,
 };
-use ikada_explain::{Question, Request};
+use ikada_explain::{CallExplainer, Question, Request, WhyError};
 use ikada_model::{Dataplane, Kind, Mode, Resource};
 use ikada_shares::Pool;
 use ikada_traffic::send::{
-    Answer, Counts, DEFAULT_SECONDS, Order, Station, Way, diagnose, find_client,
+    Answer, Counts, DEFAULT_SECONDS, Order, Station, Way, diagnose, find_client, is_busy,
 };
 use std::{net::Ipv4Addr, time::Duration};
 
@@ -63,6 +63,15 @@ fn not_sent(why: impl std::fmt::Display) -> ApiError {
     )
 }
 
+fn failed_order(error: String) -> ApiError {
+    let status = if is_busy(&error) {
+        StatusCode::TOO_MANY_REQUESTS
+    } else {
+        StatusCode::BAD_GATEWAY
+    };
+    ApiError::new(status, TITLE, error)
+}
+
 /// A valid order that still lacks what the prediction gives it.
 fn order(asked: &SendRequest) -> Result<Order, ApiError> {
     if asked.client.is_empty() || asked.service.is_empty() {
@@ -86,9 +95,8 @@ fn order(asked: &SendRequest) -> Result<Order, ApiError> {
         seconds: asked.timeout_seconds.unwrap_or(DEFAULT_SECONDS),
     };
     if !order.headers.iter().any(|(name, _)| name == "host") {
-        order
-            .headers
-            .push(("host".to_owned(), asked.service.clone()));
+        let name = asked.service.rsplit('/').next().unwrap_or_default();
+        order.headers.push(("host".to_owned(), name.to_owned()));
     }
     order.validate().map_err(invalid)?;
     Ok(order)
@@ -114,7 +122,13 @@ fn question(mesh: &str, asked: &SendRequest, order: &Order) -> Question {
 
 /// Picks the one call to make. A destination may have a listener for each address family, and
 /// another for its `kuma.io/service` tag.
-fn choose(mut calls: Vec<CallPath>, service: &str) -> Result<CallPath, ApiError> {
+fn choose(
+    inquiry: &CallExplainer<'_>,
+    question: &Question,
+    why: &Why,
+) -> Result<CallPath, ApiError> {
+    let service = question.service.as_str();
+    let mut calls = why.calls.clone();
     let reason = calls.first().map(|call| call.reason.clone());
     // Such a call enters the listener of another service, and is routed elsewhere.
     let goes_elsewhere =
@@ -123,14 +137,10 @@ fn choose(mut calls: Vec<CallPath>, service: &str) -> Result<CallPath, ApiError>
     if calls.iter().any(|call| call.destination != service) {
         calls.retain(|call| call.destination != service);
     }
-    let mut destinations: Vec<&str> = calls.iter().map(|call| call.destination.as_str()).collect();
-    destinations.sort_unstable();
-    destinations.dedup();
-    if destinations.len() > 1 {
-        return Err(invalid(format!(
-            "the name fits {}: choose one by its port, its zone or the client's listener",
-            destinations.join(", ")
-        )));
+
+    let forms = inquiry.forms(question, &why.zone, &calls);
+    if calls.len() > 1 && forms.len() > 1 {
+        return Err(invalid(WhyError::Ambiguous(Vec::from_iter(forms))));
     }
     let first = calls.into_iter().next();
     first.ok_or_else(|| not_sent(reason.unwrap_or_default()))
@@ -232,6 +242,7 @@ pub async fn answer(
     call: Call,
     Json(asked): Json<SendRequest>,
 ) -> Result<Json<AboutZones<SentCall>>, ApiError> {
+    let call = std::sync::Arc::new(call);
     let world = call.world();
     let mesh = call.target.mesh();
     let is_global = call.state.options.mode == Mode::Global;
@@ -241,7 +252,14 @@ pub async fn answer(
         let detail = format!("too many calls are in progress: {full}");
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, TITLE, detail)
     })?;
-    let mut prediction = explain::predict(&call, question(mesh, &asked, &order)).await?;
+
+    let asking = question(mesh, &asked, &order);
+    let predicted = explain::predict(&call, asking, |inquiry, question, why| {
+        (choose(inquiry, &question, &why), question.service, why)
+    });
+    let (chosen, service, mut prediction) = predicted.await?;
+    order.service = service;
+
     let client = find_client(&world, mesh, &prediction, is_global)
         .ok_or_else(|| not_sent("the client's Dataplane is gone"))?;
     let send = Action::Send {
@@ -257,7 +275,7 @@ pub async fn answer(
             "the client is a gateway, so send a request to its listener",
         ));
     }
-    let mut chosen = choose(std::mem::take(&mut prediction.calls), &asked.service)?;
+    let mut chosen = chosen?;
     let listener = chosen.listener.as_deref().and_then(|at| at.parse().ok());
     order.listener = listener.ok_or_else(|| not_sent("the listener has no IP address"))?;
     order.destination = chosen.destination.clone();
@@ -267,7 +285,7 @@ pub async fn answer(
 
     let mut way = Way::of(
         &world,
-        (mesh, &asked.service),
+        (mesh, &order.service),
         (&prediction, &chosen),
         is_global,
     );
@@ -275,7 +293,7 @@ pub async fn answer(
     let before = read_all(envoys, &mut way, places).await;
     record(&call, client, &chosen.destination, &order);
     let seen = envoys.send(client, &order).await;
-    let seen = seen.map_err(|e| ApiError::new(StatusCode::BAD_GATEWAY, TITLE, e.to_string()))?;
+    let seen = seen.map_err(|e| failed_order(e.to_string()))?;
     let places = before.iter().map(|(place, _)| *place).collect();
     for (place, after) in read_all(envoys, &mut way, places).await {
         let earlier = before.iter().find(|(known, _)| *known == place);
@@ -284,7 +302,14 @@ pub async fn answer(
 
     way.add_endpoints(&seen.endpoints);
     chosen.listener = Some(seen.listener.to_string());
-    let diagnosis = diagnose(&way, &chosen, &seen);
+    let mut diagnosis = diagnose(&way, &chosen, &seen);
+    let incidents = super::send_causes::find(&call, client, order.clusters, &diagnosis).await;
+    if let Some(first) = incidents.iter().flatten().next()
+        && first.summary != diagnosis.summary
+    {
+        diagnosis.summary = format!("{} {}", first.summary, diagnosis.summary);
+    }
+
     prediction.calls = vec![chosen];
     let sent = SentCall {
         request: seen
@@ -296,6 +321,7 @@ pub async fn answer(
         },
         milliseconds: seen.milliseconds,
         diagnosis,
+        incidents: incidents.unwrap_or_default(),
         prediction,
     };
     Ok(with_stale_zones(&call, sent))

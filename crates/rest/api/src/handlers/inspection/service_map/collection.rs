@@ -1,20 +1,24 @@
 //! The tasks that compute the maps of the meshes that somebody is looking at.
 
-use super::{readings::Readings, verdicts::Verdicts, zone_proxies};
+use super::{faults, verdicts::Verdicts, zone_proxies};
 use crate::{
-    base::{error::ApiError, state::ApiState},
+    base::{
+        collector::{MeshScope, ProxyReadings, ReadPace},
+        error::ApiError,
+        state::ApiState,
+    },
     handlers::inspection::permissions,
 };
 use http::StatusCode;
 use ikada_api_types::service_map::{MapStatistics, NodeKind, ServiceMap, ZoneCoverage};
-use ikada_health::{Survey, zone::ZoneHealth};
-use ikada_model::{Mode, now};
+use ikada_health::Survey;
+use ikada_model::now;
 use ikada_shares::{Holder, Permit, Pool};
-use ikada_traffic::{Directory, Graph, Proxy, ZoneProxy};
+use ikada_traffic::{Directory, Graph, Proxy, ZoneProxy, sample, top::Focus};
 use ikada_world::World;
 use parking_lot::Mutex;
 use std::{
-    collections::{BTreeMap, HashMap, HashSet, hash_map::Entry},
+    collections::{HashMap, HashSet, hash_map::Entry},
     sync::Arc,
     time::Duration,
 };
@@ -33,6 +37,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const READINGS_TIMEOUT: Duration = Duration::from_secs(2);
 const MAP_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_MESHES: usize = 32;
+/// The proxies that are read. A mesh with more services has one of each read, up to the limit.
+const SAMPLE: usize = 500;
+const MAX_SAMPLE: usize = 5000;
+/// How long a proxy that has failed gives way to the others of its service.
+const FAILURE_MEMORY: Duration = Duration::from_secs(120);
 const MAX_EDGES: usize = 25_000;
 /// The users of one collection that are remembered. Further ones are audited at each request.
 const MAX_USERS: usize = 1024;
@@ -195,10 +204,13 @@ struct Collection {
     is_online: Vec<bool>,
     /// The same for each zone proxy, where that is known.
     is_zone_proxy_online: Vec<Option<bool>>,
-    /// Whether each zone is connected to the global.
-    zones: BTreeMap<String, bool>,
+    scope: Option<Arc<MeshScope>>,
+    /// The positions in the scope of the proxies to read.
+    chosen: Vec<usize>,
+    /// How often they were read.
+    rounds: usize,
     survey: Option<Arc<Survey>>,
-    readings: Readings,
+    readings: ProxyReadings,
     verdicts: Verdicts,
 }
 
@@ -212,9 +224,11 @@ impl Collection {
             revision: None,
             is_online: Vec::new(),
             is_zone_proxy_online: Vec::new(),
-            zones: BTreeMap::new(),
+            scope: None,
+            chosen: Vec::new(),
+            rounds: 0,
             survey: None,
-            readings: Readings::default(),
+            readings: ProxyReadings::new(),
             verdicts: Verdicts::default(),
         }
     }
@@ -241,7 +255,12 @@ impl Collection {
             self = self.compute(&maps, prepare).await?;
             if wants_statistics {
                 let _turn = maps.reading.acquire().await;
-                self.readings.read(self.state.envoys.clone()).await;
+                self.rounds += 1;
+                if let Some((collector, scope)) =
+                    self.state.collector.as_ref().zip(self.scope.as_ref())
+                {
+                    self.readings = collector.read(scope, &self.chosen, ReadPace::MAP).await;
+                }
             }
             let publish = sender.clone();
             let finish = move |collection: &mut Collection| {
@@ -251,7 +270,7 @@ impl Collection {
                 });
             };
             self = self.compute(&maps, finish).await?;
-            let interval = if self.readings.rounds() == 1 {
+            let interval = if self.rounds == 1 {
                 FIRST_INTERVAL
             } else {
                 INTERVAL
@@ -275,16 +294,11 @@ impl Collection {
         ikada_shares::spawn_blocking(work).await.ok()
     }
 
-    fn zone_of(&self, proxy: &Proxy) -> &str {
-        &self.directory.nodes[proxy.node].zone
-    }
-
     /// Takes the current resources, and chooses the proxies to read.
     fn refresh(&mut self, wants_statistics: bool) {
         self.world = self.state.replicator.world();
         let world = &self.world;
-        let options = &self.state.options;
-        let is_global = options.mode == Mode::Global;
+
         if self.revision.replace(world.revision()) != Some(world.revision()) {
             self.directory = Arc::new(permissions::directory(&self.state, world, &self.mesh));
         }
@@ -310,39 +324,47 @@ impl Collection {
         };
         let zone_proxies = &self.directory.zone_proxies.all;
         self.is_zone_proxy_online = zone_proxies.iter().map(is_online).collect();
-        let names: HashSet<&str> = self
-            .directory
-            .proxies
-            .iter()
-            .map(|proxy| self.zone_of(proxy))
-            .collect();
-        let zones = names
-            .into_iter()
-            .map(|name| {
-                (
-                    name.to_owned(),
-                    !is_global || ZoneHealth::of(world, name).is_connected,
-                )
-            })
-            .collect();
-        self.zones = zones;
+        self.scope = self.survey.as_ref().map(|survey| {
+            Arc::new(MeshScope::new(
+                world.clone(),
+                &survey.visibility,
+                &self.mesh,
+                self.directory.clone(),
+                Focus::default(),
+                &|_| true,
+            ))
+        });
         if wants_statistics {
-            let is_readable =
-                |(proxy, is_online): (&Proxy, &bool)| *is_online && self.zones[self.zone_of(proxy)];
-            let is_readable: Vec<bool> = self
-                .directory
-                .proxies
-                .iter()
-                .zip(&self.is_online)
-                .map(is_readable)
-                .collect();
-            let zone_proxies = zone_proxies.iter().zip(&self.is_zone_proxy_online);
-            let online = zone_proxies.filter(|(_, is_online)| **is_online == Some(true));
-            let online = online.map(|(proxy, _)| proxy);
-            self.readings.choose(&self.directory, &is_readable, online);
+            self.chosen = self.choose().unwrap_or_default();
         } else {
-            self.readings = Readings::default();
+            self.readings.clear();
+            self.rounds = 0;
         }
+    }
+
+    /// A proxy stays in the sample while it answers, because a rate needs two readings. One that
+    /// fails gives way to another.
+    fn choose(&self) -> Option<Vec<usize>> {
+        let scope = self.scope.as_ref()?;
+        let known = self.state.collector.as_ref()?.cached(scope, FAILURE_MEMORY);
+        let rank = |proxy: &Proxy| match known.get(&proxy.resource.key) {
+            Some(reading) if reading.meter.is_some() => 0,
+            Some(reading) if reading.error.is_some() => 2,
+            _ => 1,
+        };
+
+        let mut is_readable = vec![false; self.directory.proxies.len()];
+        for proxy in &scope.proxies {
+            if let Some(index) = proxy.index {
+                is_readable[index] = proxy.is_readable();
+            }
+        }
+
+        let sample: HashSet<usize> =
+            sample(&self.directory, &is_readable, rank, SAMPLE, MAX_SAMPLE)
+                .into_iter()
+                .collect();
+        Some(scope.choose(|_, proxy| proxy.index.is_none_or(|index| sample.contains(&index))))
     }
 
     fn map(&mut self, with_verdicts: bool) -> ServiceMap {
@@ -350,7 +372,7 @@ impl Collection {
             .directory
             .proxies
             .iter()
-            .map(|proxy| self.readings.meter(&proxy.resource.key))
+            .map(|proxy| self.readings.get(&proxy.resource.key)?.meter.as_deref())
             .collect();
         let mut graph = Graph::new(&self.directory, &self.is_online, &meters, MAX_EDGES);
         if with_verdicts {
@@ -378,12 +400,27 @@ impl Collection {
                 .and_then(|mesh| mesh.service(&node.zone, &node.name))
                 .map(|service| service.health.clone());
         }
-        let edges: Vec<_> = graph.edges.into_iter().map(|(edge, _)| edge).collect();
+
+        let mut edges: Vec<_> = graph.edges.into_iter().map(|(edge, _)| edge).collect();
+        let mut found = Vec::new();
+        if let Some((collector, scope)) = self.state.collector.as_ref().zip(self.scope.as_ref())
+            && self.rounds > 0
+        {
+            found = collector.diagnose(scope, &self.readings).faults;
+            faults::annotate(scope, &self.readings, &found, &mut edges);
+        }
+
         let is_online = &self.is_zone_proxy_online;
         ServiceMap {
-            zone_proxies: zone_proxies::groups(&self.directory, is_online, &self.readings, &edges),
+            zone_proxies: zone_proxies::groups(
+                &self.directory,
+                is_online,
+                &self.readings,
+                &found,
+                &edges,
+            ),
             time: now().0 / 1_000_000,
-            statistics: if self.readings.rounds() < 2 {
+            statistics: if self.rounds < 2 {
                 MapStatistics::Starting
             } else {
                 MapStatistics::Live
@@ -395,19 +432,20 @@ impl Collection {
         }
     }
 
+    /// The failures include those of the proxies that have given way.
     fn coverage(&self) -> Vec<ZoneCoverage> {
-        let mut zones: BTreeMap<&str, ZoneCoverage> = BTreeMap::new();
-        for (proxy, is_online) in self.directory.proxies.iter().zip(&self.is_online) {
-            let name = self.zone_of(proxy);
-            let zone = zones.entry(name).or_insert_with(|| ZoneCoverage {
-                name: name.to_owned(),
-                connected: self.zones[name],
-                ..Default::default()
-            });
-            zone.proxies += 1;
-            zone.online += usize::from(*is_online);
-            self.readings.count(&proxy.resource.key, zone);
+        let Some(scope) = &self.scope else {
+            return Vec::new();
+        };
+        let mut zones = scope.coverage(&self.readings);
+
+        if let Some(collector) = &self.state.collector {
+            let asked = scope.coverage(&collector.cached(scope, FAILURE_MEMORY));
+            for (zone, asked) in zones.iter_mut().zip(asked) {
+                zone.failed = asked.failed;
+                zone.error = asked.error;
+            }
         }
-        zones.into_values().collect()
+        zones
     }
 }

@@ -5,7 +5,7 @@
 //! ends soon after the last request.
 
 mod collection;
-mod readings;
+mod faults;
 mod verdicts;
 mod zone_proxies;
 
@@ -188,6 +188,8 @@ fn without_statistics(map: ServiceMap) -> ServiceMap {
     };
     let edge = |edge: MapEdge| MapEdge {
         traffic: None,
+        fault: None,
+        rates: None,
         state: EdgeState::Declared,
         ..edge
     };

@@ -1,9 +1,8 @@
 //! The ingresses and egresses of a map.
 
-use super::readings::Readings;
-use crate::base::{auth::Action, backends::EnvoyPage, call::Call};
+use crate::base::{auth::Action, backends::EnvoyPage, call::Call, collector::ProxyReadings};
 use ikada_api_types::service_map::{MapEdge, MapProxy, MapZoneProxies};
-use ikada_traffic::{Directory, Hop, ZoneProxy};
+use ikada_traffic::{Directory, Hop, ZoneProxy, diagnosis::Fault};
 use std::collections::BTreeSet;
 
 /// The groups that exist, and those that an edge needs. `is_online` has one entry for each zone
@@ -11,25 +10,30 @@ use std::collections::BTreeSet;
 pub(super) fn groups(
     directory: &Directory,
     is_online: &[Option<bool>],
-    readings: &Readings,
+    readings: &ProxyReadings,
+    faults: &[Fault],
     edges: &[MapEdge],
 ) -> Vec<MapZoneProxies> {
     let all = &directory.zone_proxies.all;
     let needed = edges.iter().flat_map(|edge| &edge.via);
     let needed = needed.filter_map(|id| Hop::parse(id));
     let hops: BTreeSet<Hop<'_>> = all.iter().map(ZoneProxy::hop).chain(needed).collect();
-    let entry = |(proxy, online): (&ZoneProxy, &Option<bool>)| {
-        let meter = readings.meter(&proxy.resource.key);
+    let entry = |(index, proxy): (usize, &ZoneProxy)| {
+        let meter = readings
+            .get(&proxy.resource.key)
+            .and_then(|it| it.meter.as_deref());
+        let fault = faults.iter().find(|it| it.zone_proxies.contains(&index));
         MapProxy {
             resource: (&proxy.resource.key).into(),
             name: proxy.resource.display_name().to_owned(),
             address: proxy.address(),
-            online: *online,
+            online: is_online[index],
+            fault: fault.map(|it| it.incident.cause),
             traffic: meter.and_then(|meter| directory.forwarded(meter)),
         }
     };
     let group = |hop: Hop<'_>| {
-        let members = all.iter().zip(is_online).filter(|it| it.0.hop() == hop);
+        let members = all.iter().enumerate().filter(|it| it.1.hop() == hop);
         let proxies: Vec<MapProxy> = members.map(entry).collect();
         MapZoneProxies {
             id: hop.id(),
@@ -54,6 +58,7 @@ pub(super) fn visible(call: &Call, groups: &[MapZoneProxies]) -> Vec<MapZoneProx
         });
         Some(MapProxy {
             traffic: proxy.traffic.clone().filter(|_| has_statistics),
+            fault: proxy.fault.filter(|_| has_statistics),
             ..proxy.clone()
         })
     };

@@ -1,7 +1,12 @@
 //! Finds the calls that a write affects, and reads them from a sample of the proxies.
 
 use crate::{
-    base::{backends::Envoys, call::Call, error::ApiError, proxy_stats, state::ApiState},
+    base::{
+        call::Call,
+        collector::{Collector, MeshScope},
+        error::ApiError,
+        state::ApiState,
+    },
     handlers::{
         inspection::{explain, health, permissions},
         writes::{batch::Checked, exports},
@@ -11,7 +16,7 @@ use futures::StreamExt;
 use ikada_api_types::watched_write::WatchedCall;
 use ikada_explain::{Explainer, Scope};
 use ikada_model::{Kind, Mode};
-use ikada_traffic::{Comparison, Proxy, sample};
+use ikada_traffic::{Comparison, Proxy, diagnosis::describe, sample};
 use ikada_world::{World, versions::mesh_of};
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -39,7 +44,7 @@ struct Mesh {
 
 /// The affected calls of all meshes.
 pub(super) struct Calls {
-    envoys: Arc<dyn Envoys>,
+    collector: Arc<Collector>,
     meshes: BTreeMap<String, Mesh>,
     /// The meshes of the written resources. A resource outside of meshes has an empty name.
     written: BTreeSet<String>,
@@ -54,7 +59,7 @@ impl Calls {
     /// mesh.
     pub(super) async fn of(
         call: &Call,
-        envoys: Arc<dyn Envoys>,
+        collector: Arc<Collector>,
         before: Arc<World>,
         checked: Checked,
     ) -> Result<Calls, ApiError> {
@@ -140,7 +145,7 @@ impl Calls {
             };
             let meshes = names.iter().map(of_mesh).collect();
             Calls {
-                envoys,
+                collector,
                 meshes,
                 written,
                 is_preview_complete: impact.is_complete(),
@@ -174,20 +179,50 @@ impl Calls {
     /// Reads one round.
     pub(super) async fn read(&mut self) {
         for mesh in self.meshes.values_mut() {
-            let mut readings = proxy_stats::read(
-                &self.envoys,
-                mesh.comparison.directory(),
-                &mesh.sample,
-                ROUND_TIME,
+            let proxies = &mesh.comparison.directory().proxies;
+            let sample = Vec::from_iter(
+                mesh.sample
+                    .iter()
+                    .map(|index| (*index, proxies[*index].resource.clone())),
             );
+            let mut readings = self.collector.read_each(sample, ROUND_TIME);
             mesh.compared = 0;
-            while let Some((proxy, stats)) = readings.next().await {
-                let Ok(stats) = stats else { continue };
-                mesh.comparison.add(proxy, &stats);
+            while let Some((proxy, page)) = readings.next().await {
+                let Ok(page) = page else { continue };
+                mesh.comparison.add(proxy, &page.stats);
                 mesh.compared += usize::from(mesh.comparison.compares(proxy));
             }
             mesh.comparison.end_round(Instant::now());
         }
+    }
+
+    /// Says why a call has become worse. It reads no proxy, because the rollback must not wait.
+    pub(super) async fn causes(&self, state: &ApiState, call: &WatchedCall) -> Vec<String> {
+        let collector = self.collector.clone();
+        let world = state.replicator.world();
+        let visibility = state.own_visibility();
+        let call = call.clone();
+
+        let diagnose = move || {
+            let mut scope = MeshScope::whole(world, &visibility, &call.mesh);
+            scope.views_endpoints = false;
+            scope.proxies.retain(|proxy| proxy.index.is_some());
+            let mut readings = collector.cached(&scope, ROUND_TIME);
+            scope.restrict(&mut readings);
+
+            let nodes = &scope.directory.nodes;
+            let is_call = |(from, to): &(usize, usize)| {
+                nodes[*from].name == call.client && nodes[*to].name == call.service
+            };
+            let faults = collector.diagnose(&scope, &readings).faults.into_iter();
+            faults
+                .filter(|fault| fault.lines.iter().any(is_call))
+                .map(|fault| describe(&fault.incident))
+                .collect()
+        };
+        ikada_shares::spawn_blocking(diagnose)
+            .await
+            .unwrap_or_default()
     }
 
     pub(super) fn mark_change(&mut self) {

@@ -489,6 +489,10 @@ impl Watch {
         }
         let outcome = self.watch(revision).await;
         self.note(self.calls.notes(&self.call.state, revision));
+        if let Err(Harm::Worse(call)) = &outcome {
+            self.note(self.calls.causes(&self.call.state, call).await);
+        }
+
         match outcome {
             Ok(rollout) => self.conclusion(revision, &rollout, &undo),
             Err(harm) => self.react(revision, &harm, &undo).await,
@@ -537,8 +541,8 @@ pub async fn post(
         .work(&bytes, check)
         .await
         .map_err(ApiError::busy)??;
-    let envoys = state
-        .envoys
+    let collector = state
+        .collector
         .clone()
         .filter(|_| state.rollouts.is_some())
         .ok_or_else(|| ApiError::not_implemented(TITLE, "a watch"))?;
@@ -555,7 +559,7 @@ pub async fn post(
         .0
         .try_acquire(holder.clone())
         .map_err(busy)?;
-    let calls = Calls::of(&call, envoys, before, checked).await?;
+    let calls = Calls::of(&call, collector, before, checked).await?;
     let (sender, receiver) = watch::channel(WatchedWrite::default());
     let mut watch = Watch {
         call,

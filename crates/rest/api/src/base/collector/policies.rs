@@ -1,16 +1,19 @@
 //! Names the policies behind the worst failures. `why` explains a client's call, and the policies
 //! that select an instance explain what its own sidecar does.
 
+use super::MeshScope;
 use ikada_api_types::{
     batch::ResourceId,
     explain::{CallPath, Verdict},
+    incident::IncidentCause,
     top::{Failure, FailureCause as Cause, Rates},
 };
-use ikada_explain::{Explainer, Question};
+use ikada_explain::{CallExplainer, Explainer, Question};
 use ikada_model::{Dataplane, Kind, Resource};
 use ikada_policy::{selection, spec::is_shadow};
 use ikada_traffic::{
-    Destination, Directory, Route,
+    Directory, Route,
+    diagnosis::Fault,
     top::{Line, Rows, name_in_zone},
 };
 use ikada_world::World;
@@ -20,6 +23,8 @@ use std::time::{Duration, Instant};
 const TIME_LIMIT: Duration = Duration::from_millis(300);
 /// The first rows of each list are explained in any case.
 const MIN_ROWS: usize = 2;
+/// The longest that `why` may take for one row.
+const ROW_TIME_LIMIT: Duration = Duration::from_secs(2);
 const MAX_POLICIES: usize = 5;
 
 /// Whether the configuration can say more about a cause.
@@ -32,13 +37,14 @@ fn needs_explanation(rates: &Rates) -> bool {
     failures.any(|failure| is_configured(failure.cause))
 }
 
-/// Adds policies and details to the failures of the rows. It blocks.
-pub(super) fn explain(
-    explainer: &Explainer,
-    world: &World,
-    directory: &Directory,
-    rows: &mut Rows,
-) {
+/// Adds policies and details to the failures of the rows, and to the faults. It blocks.
+pub fn explain(explainer: &Explainer, scope: &MeshScope, rows: &mut Rows, faults: &mut [Fault]) {
+    let world = &*scope.world;
+    let directory = &*scope.directory;
+    let explainer = Explainer {
+        time_limit: ROW_TIME_LIMIT,
+        ..explainer.clone()
+    };
     let started = Instant::now();
     let has_time = |position: usize| position < MIN_ROWS || started.elapsed() < TIME_LIMIT;
     let instances = rows.instances.iter_mut();
@@ -53,9 +59,7 @@ pub(super) fn explain(
     let lines = lines.filter(|line| line.may_be_denied || needs_explanation(&line.row.rates));
     for (_, line) in lines.enumerate().take_while(|it| has_time(it.0)) {
         let Some(route) = &line.route else { continue };
-        let why = inquiry.why(&question(directory, route));
-        let mut calls = why.map(|why| why.calls).unwrap_or_default();
-        calls.sort_by_key(|call| call.verdict == Verdict::Allowed);
+        let call = worst_call(&inquiry, directory, route);
         let called = directory.node_by_id(&line.row.service.id);
         let behind = called.map(|node| directory.with_members(node));
         let instances = rows.instances.iter().map(|(_, row)| row).filter(|row| {
@@ -63,25 +67,96 @@ pub(super) fn explain(
             (behind.as_ref().zip(node)).is_some_and(|(behind, node)| behind.contains(&node))
         });
         let at_instances: Vec<&Failure> = instances.flat_map(|row| &row.rates.failures).collect();
-        explain_line(line, calls.first(), &at_instances);
+        explain_line(line, call.as_ref(), &at_instances);
+    }
+
+    let faults = faults
+        .iter_mut()
+        .filter(|it| is_of_policy(it.incident.cause));
+    for (_, fault) in faults.enumerate().take_while(|it| has_time(it.0)) {
+        explain_fault(&inquiry, scope, rows, fault);
     }
 }
 
-fn question(directory: &Directory, route: &Route) -> Question {
+fn worst_call(
+    inquiry: &CallExplainer<'_>,
+    directory: &Directory,
+    route: &Route,
+) -> Option<CallPath> {
     let client = &directory.proxies[route.client].resource;
-    let (service_zone, port) = match &route.destination {
-        Destination::Service(_) => (String::new(), None),
-        Destination::Resource { kri, port } => (kri.zone.clone(), Some(*port)),
+    let why = inquiry
+        .why(&Question::to(client, &route.destination))
+        .ok()?;
+
+    why.calls
+        .into_iter()
+        .min_by_key(|call| call.verdict == Verdict::Allowed)
+}
+
+fn is_of_policy(cause: IncidentCause) -> bool {
+    use IncidentCause::*;
+    matches!(
+        cause,
+        Denied | Timeout | CircuitBreaker | RateLimit | FaultInjection | NoRoute
+    )
+}
+
+fn explain_fault(inquiry: &CallExplainer<'_>, scope: &MeshScope, rows: &Rows, fault: &mut Fault) {
+    let directory = &*scope.directory;
+    let incident = &mut fault.incident;
+
+    let (cause, kinds): (Cause, &[Kind]) = match incident.cause {
+        IncidentCause::Denied => (Cause::Denied, &[]),
+        IncidentCause::Timeout => (Cause::Timeout, &[Kind::MeshTimeout]),
+        IncidentCause::CircuitBreaker => (Cause::CircuitBreaker, &[Kind::MeshCircuitBreaker]),
+        IncidentCause::RateLimit => (
+            Cause::RateLimit,
+            &[Kind::MeshRateLimit, Kind::MeshGlobalRateLimit],
+        ),
+        IncidentCause::FaultInjection => (Cause::Unknown, &[Kind::MeshFaultInjection]),
+        _ => (Cause::Unknown, &[]),
     };
-    Question {
-        mesh: client.mesh().to_owned(),
-        client: client.name().to_owned(),
-        service: route.destination.name().to_owned(),
-        service_zone,
-        port,
-        any_path: true,
-        ..Question::default()
+    if let Some(instance) = fault.instance
+        && !kinds.is_empty()
+    {
+        incident.policies = selecting(&scope.world, &directory.proxies[instance].resource, kinds);
+        return;
     }
+
+    // Only `why` can tell whose TCP connections are the denied ones.
+    let denied_line = rows.lines.iter().find(|line| {
+        incident.services.contains(&line.row.service)
+            && line
+                .row
+                .rates
+                .failures
+                .iter()
+                .any(|it| it.cause == Cause::Denied)
+    });
+    let route = fault
+        .route
+        .as_ref()
+        .or(denied_line.and_then(|line| line.route.as_ref()));
+    let Some(call) = route.and_then(|route| worst_call(inquiry, directory, route)) else {
+        return;
+    };
+
+    let mut failure = Failure {
+        cause,
+        symptom: None,
+        rate: 0.0,
+        policies: Vec::new(),
+        detail: None,
+    };
+    explain_call(&call, &mut failure);
+    if incident.cause == IncidentCause::NoRoute && call.verdict != Verdict::Allowed {
+        failure
+            .policies
+            .extend(call.route.and_then(|route| route.policy));
+        failure.detail = Some(call.reason);
+    }
+    incident.policies = failure.policies;
+    incident.evidence.extend(failure.detail);
 }
 
 /// The policies of these kinds that select a proxy and have rules for its inbounds, the most
@@ -144,6 +219,7 @@ fn explain_line(line: &mut Line, call: Option<&CallPath>, at_instances: &[&Failu
         rates.failed = rates.calls;
         rates.failures = vec![Failure {
             cause: Cause::Denied,
+            symptom: None,
             rate: rates.calls,
             policies: Vec::new(),
             detail: None,
@@ -171,7 +247,7 @@ fn explain_call(call: &CallPath, failure: &mut Failure) {
             failure.policies = denials.filter_map(|it| it.policy.clone()).collect();
             failure.policies.dedup();
             let allowed = "The permissions now allow `GET /`. They have changed, or deny another \
-                           request, or the application answers with 403.";
+                           request, or an OPA policy or the application does.";
             failure.detail = match call.verdict {
                 Verdict::Allowed => Some(allowed.to_owned()),
                 Verdict::Denied if !failure.policies.is_empty() => None,

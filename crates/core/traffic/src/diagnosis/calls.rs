@@ -1,0 +1,554 @@
+//! Gives the failures of each client to the faults on their path.
+
+use super::{
+    Analysis, CallingProxy, MIN_FAILURES, MIN_SHARE, ProxyReading, ProxyState, RECENT_SECONDS,
+    RecentCalls, ZonePair,
+    connections::symptom,
+    fault::{PLACES, place_in_zone},
+};
+use crate::{
+    Destination, Route,
+    graph::is_passthrough,
+    silence::Silence,
+    top::tally::{Symptom, Tally, Upstream},
+};
+use ikada_api_types::{
+    check::Severity, incident::IncidentCause as Cause, send::HopRole, service_map::NodeKind,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The calls of one proxy to one cluster.
+struct ClientCalls<'a> {
+    caller: CallingProxy<'a>,
+    reading: &'a ProxyReading,
+    client: usize,
+    /// Passthrough has none.
+    destination: Option<&'a Destination>,
+    node: usize,
+    recent: RecentCalls,
+    silence: Silence<'a>,
+}
+
+/// The calls of all proxies of one client to one service.
+#[derive(Clone, Copy, Default)]
+struct LineTotals {
+    calls_per_second: f64,
+    failed_per_second: f64,
+    failures: f64,
+}
+
+impl LineTotals {
+    fn has_failed_share(self, share: f64) -> bool {
+        self.failures >= MIN_FAILURES && self.failed_per_second >= share * self.calls_per_second
+    }
+}
+
+impl ClientCalls<'_> {
+    fn failed(&self) -> f64 {
+        self.recent
+            .tally
+            .symptoms()
+            .iter()
+            .fold(0.0, |sum, it| sum + it.1)
+    }
+
+    fn line(&self) -> (usize, usize) {
+        (self.caller.directory.proxies[self.client].node, self.node)
+    }
+}
+
+/// The nodes and instances behind a called node.
+pub(super) struct CalledService {
+    members: BTreeSet<usize>,
+    /// Each is a node and the index of a proxy.
+    instances: Vec<(usize, usize)>,
+    received: Tally,
+    /// The zones in which it has a ready instance without a fault.
+    healthy_zones: BTreeSet<String>,
+    /// A ready instance was asked, and has not answered.
+    has_doubtful_instance: bool,
+    /// Each instance's sidecar would report a hang.
+    is_watched: bool,
+    /// The symptoms that its instances have been searched for.
+    searched: BTreeSet<Symptom>,
+}
+
+/// The causes that can give a client this symptom.
+pub(super) fn causes_of(symptom: Symptom) -> &'static [Cause] {
+    use Cause::*;
+
+    match symptom {
+        Symptom::Denied => &[Denied],
+        Symptom::RateLimit => &[RateLimit],
+        Symptom::InjectedFault => &[FaultInjection],
+        Symptom::NoRoute => &[NoRoute, ZoneDrained],
+        Symptom::Application | Symptom::Unknown => &[
+            ApplicationErrors,
+            ApplicationCloses,
+            ApplicationDown,
+            FaultInjection,
+            Denied,
+            RateLimit,
+            ProxyUnreachable,
+            LargePacketsLost,
+        ],
+        Symptom::Timeout | Symptom::Unanswered => &[
+            ApplicationHangs,
+            ProxyUnreachable,
+            ZoneUnreachable,
+            LargePacketsLost,
+            FaultInjection,
+            Timeout,
+        ],
+        Symptom::CircuitBreaker => &[ApplicationHangs, ProxyUnreachable, CircuitBreaker],
+        Symptom::NoEndpoint | Symptom::NotConnected | Symptom::Closed => &[
+            ProxyUnreachable,
+            ApplicationDown,
+            ApplicationCloses,
+            ApplicationHangs,
+            LargePacketsLost,
+            CertificateRejected,
+            WrongClock,
+            NoInstance,
+            ProxyMissing,
+            WrongAddress,
+            ZoneUnreachable,
+            ZoneDrained,
+            UnknownName,
+            ApplicationErrors,
+        ],
+    }
+}
+
+impl<'a> Analysis<'a> {
+    pub(super) fn explain_calls(&mut self) {
+        let directory = self.evidence.directory;
+        let mut services = BTreeMap::new();
+        let mut lines = BTreeMap::<_, LineTotals>::new();
+        let mut failing = Vec::new();
+
+        for (caller, reading) in self.callers.clone() {
+            let Some(client) = caller.index else { continue };
+
+            for cluster in caller.meter.clusters() {
+                let destination = caller.destination(cluster.0);
+                let node = match destination.and_then(|it| directory.target(it)) {
+                    Some(target) => target.node,
+                    None if is_passthrough(cluster.0) => directory.passthrough,
+                    None => continue,
+                };
+
+                let service = services
+                    .entry(node)
+                    .or_insert_with(|| self.called_service(node));
+                let upstream = Upstream::of(&directory.nodes[node], &service.received);
+                let calls = ClientCalls {
+                    caller,
+                    reading,
+                    client,
+                    destination,
+                    node,
+                    recent: RecentCalls::of(caller.meter, |window| {
+                        Tally::of(window, cluster, upstream)
+                    }),
+                    silence: caller.meter.silence(cluster.0, cluster.1),
+                };
+                let line = lines.entry(calls.line()).or_default();
+                line.calls_per_second += calls.recent.tally.calls;
+                line.failed_per_second += calls.failed();
+                line.failures += calls.recent.count(calls.failed());
+                if calls.recent.tally.has_failures() || calls.silence.has_requests() {
+                    failing.push(calls);
+                }
+            }
+        }
+
+        for calls in failing {
+            if let Some(service) = services.get_mut(&calls.node) {
+                self.explain_client(&calls, lines[&calls.line()], service);
+            }
+        }
+    }
+
+    pub(super) fn called_service(&self, node: usize) -> CalledService {
+        let members = self.evidence.directory.with_members(node);
+        let mut instances = Vec::new();
+        let mut received = Tally::default();
+
+        for member in &members {
+            for index in self.instances.get(member).into_iter().flatten() {
+                instances.push((*member, *index));
+                if let Some(calls) = self.received.get(&(*member, *index)) {
+                    received.add(&calls.tally, 1.0);
+                }
+            }
+        }
+
+        let known = || {
+            instances
+                .iter()
+                .map(|(_, index)| self.evidence.proxies[*index])
+        };
+        let healthy = instances.iter().filter(|(_, index)| {
+            self.evidence.proxies[*index].state == ProxyState::Ready
+                && !self.of_proxy.contains_key(index)
+        });
+
+        CalledService {
+            healthy_zones: healthy
+                .map(|it| self.evidence.zone_of(it.1).to_owned())
+                .collect(),
+            has_doubtful_instance: known()
+                .any(|it| it.is_doubtful() && it.state == ProxyState::Ready),
+            is_watched: !instances.is_empty()
+                && known().all(|it| it.report().is_some_and(|it| it.application.is_some())),
+            members,
+            instances,
+            received,
+            searched: BTreeSet::new(),
+        }
+    }
+
+    fn explain_client(
+        &mut self,
+        calls: &ClientCalls<'a>,
+        line: LineTotals,
+        service: &mut CalledService,
+    ) {
+        let silence = calls.silence;
+        self.result.is_provisional |= silence.has_begun && silence.seconds < RECENT_SECONDS;
+
+        let symptoms = calls.recent.tally.symptoms();
+        let failed = calls.failed();
+        if !self.is_significant(&calls.recent, failed)
+            && !line.has_failed_share(MIN_SHARE)
+            && !silence.is_hang()
+        {
+            return;
+        }
+
+        // The rarer symptoms are those of a fault's first moments, or of single calls.
+        let mut faults = BTreeSet::new();
+        let mut unexplained = None;
+        for (symptom, _) in symptoms.into_iter().filter(|it| it.1 >= failed / 4.0) {
+            let found = self.faults_for(calls, service, symptom);
+            if found.is_empty() && !may_be_usual(calls, service, symptom) {
+                unexplained.get_or_insert(symptom);
+            }
+            faults.extend(found);
+        }
+
+        if let Some(symptom) = unexplained
+            && faults.is_empty()
+        {
+            faults.insert(self.add_unexplained(calls, service, symptom));
+        }
+        for position in faults {
+            self.add_calls(position, calls, line);
+        }
+    }
+
+    fn faults_for(
+        &mut self,
+        calls: &ClientCalls<'a>,
+        service: &mut CalledService,
+        symptom: Symptom,
+    ) -> BTreeSet<usize> {
+        if service.searched.insert(symptom) {
+            self.search_instances(service, symptom);
+        }
+
+        let mut found =
+            self.faults_on_path(calls.caller.zone, &service.members, causes_of(symptom));
+        found.retain(|it| self.is_met(*it, calls.client, service, symptom));
+
+        for position in self.of_proxy.get(&calls.client).into_iter().flatten() {
+            let fits = match self.cause(*position) {
+                Cause::WrongClock => calls
+                    .destination
+                    .is_some_and(|it| calls.caller.rejects_certificate(it)),
+                Cause::UnknownPort => calls.destination.is_none(),
+                _ => false,
+            };
+            if fits {
+                found.insert(*position);
+            }
+        }
+
+        if found.is_empty() {
+            found.extend(self.fault_at_client(calls, service, symptom));
+        }
+        found
+    }
+
+    /// The faults with one of these causes that calls from a zone to these nodes can meet.
+    pub(super) fn faults_on_path(
+        &self,
+        from: &str,
+        nodes: &BTreeSet<usize>,
+        causes: &[Cause],
+    ) -> BTreeSet<usize> {
+        let fits = |position: &usize| {
+            let fault = &self.result.faults[*position];
+            let is_on_path = fault.paths.is_empty() || fault.paths.iter().any(|it| it.from == from);
+            is_on_path && causes.contains(&fault.incident.cause)
+        };
+
+        nodes
+            .iter()
+            .filter_map(|it| self.of_node.get(it))
+            .flatten()
+            .copied()
+            .filter(fits)
+            .collect()
+    }
+
+    /// While healthy instances take a client's calls, those do not meet a standby zone, or an
+    /// instance that is out of service.
+    pub(super) fn is_met(
+        &self,
+        position: usize,
+        client: usize,
+        service: &CalledService,
+        symptom: Symptom,
+    ) -> bool {
+        let fault = &self.result.faults[position];
+
+        if !fault.paths.is_empty() {
+            let reading = self.evidence.proxies[client].reading;
+            let mut endpoints = reading.iter().flat_map(|it| it.connections.endpoints());
+            return !service
+                .healthy_zones
+                .contains(self.evidence.zone_of(client))
+                || endpoints.any(|it| {
+                    it.last.is_some() && fault.paths.iter().any(|path| path.to == it.zone)
+                });
+        }
+
+        let has_failures = |node: &usize| {
+            let calls = fault
+                .instance
+                .and_then(|it| self.received.get(&(*node, it)));
+            calls.is_some_and(|it| it.tally.has_failures())
+        };
+        !fault.is_in_health
+            || service.healthy_zones.is_empty()
+            || fault.nodes.iter().any(has_failures)
+            || (fault.incident.cause == Cause::ProxyUnreachable
+                && matches!(symptom, Symptom::NotConnected | Symptom::Closed))
+    }
+
+    /// The failures of one client can be too few to stand out among all calls of an instance.
+    fn search_instances(&mut self, service: &CalledService, symptom: Symptom) {
+        for (node, index) in &service.instances {
+            self.explain_at_instance(*node, *index, symptom);
+            if matches!(symptom, Symptom::Timeout | Symptom::Unanswered) {
+                self.explain_by_delay(*node, *index);
+            }
+        }
+
+        for node in &service.members {
+            if causes_of(symptom).contains(&Cause::NoInstance) && self.lacks_instances(*node) {
+                self.add_missing_instance(*node);
+            }
+        }
+    }
+
+    /// The faults for which the client's own counters are the evidence.
+    fn fault_at_client(
+        &mut self,
+        calls: &ClientCalls<'_>,
+        service: &CalledService,
+        symptom: Symptom,
+    ) -> Option<usize> {
+        let called = &self.evidence.directory.nodes[calls.node];
+        let name = self.service_name(calls.node);
+        // A limit is also reached when something further on hangs.
+        let may_hang = calls.silence.is_hang()
+            || service.has_doubtful_instance
+            || (calls.reading.has_pending_probe()
+                && !service.healthy_zones.contains(calls.caller.zone));
+
+        let (cause, what) = match symptom {
+            Symptom::NoRoute => (Cause::NoRoute, "has no route or backend for"),
+            Symptom::Timeout if !may_hang => (Cause::Timeout, "reaches its timeout for"),
+            Symptom::CircuitBreaker if !may_hang => (
+                Cause::CircuitBreaker,
+                "reaches a circuit breaker's limit for",
+            ),
+            Symptom::Application if called.kind == NodeKind::External => {
+                let summary = format!("The external service {name} answers with errors.");
+                let position = self.add(Cause::ApplicationErrors, &called.id, summary);
+                self.fault(position)
+                    .add_place(place_in_zone(HopRole::Application, ""));
+                return Some(position);
+            }
+            _ => return None,
+        };
+
+        let summary = format!("The sidecar {PLACES} {what} calls to {name}.");
+        let position = self.add(cause, &format!("to/{}", called.id), summary);
+        self.link_proxy(position, calls.client, HopRole::ClientSidecar);
+        Some(position)
+    }
+
+    fn add_unexplained(
+        &mut self,
+        calls: &ClientCalls<'_>,
+        service: &CalledService,
+        seen: Symptom,
+    ) -> usize {
+        let evidence = self.evidence;
+        let nodes = &evidence.directory.nodes;
+        let called = &nodes[calls.node];
+        let what = match seen {
+            Symptom::Timeout | Symptom::Unanswered => "get no answer in time",
+            Symptom::NoEndpoint => "find no healthy endpoint",
+            Symptom::NotConnected => "get no connection",
+            Symptom::Closed => "lose their connection",
+            _ => "fail",
+        };
+
+        let summary = format!(
+            "Calls to {} {what}, and the cause is not known.",
+            self.service_name(calls.node)
+        );
+        let is_new = !self
+            .positions
+            .contains_key(&format!("{}/{}", Cause::Unknown, called.id));
+        let position = self.add(Cause::Unknown, &called.id, summary);
+        self.result.is_provisional |= calls.recent.seconds < RECENT_SECONDS;
+
+        // Nothing shows that the path works for these calls, whatever it does for others.
+        let is_lost = causes_of(seen).contains(&Cause::ZoneUnreachable)
+            && calls.recent.tally.failed() >= calls.recent.tally.calls;
+        if is_lost && !["", calls.caller.zone].contains(&called.zone.as_str()) {
+            let path = ZonePair {
+                from: calls.caller.zone.to_owned(),
+                to: called.zone.clone(),
+            };
+            self.fault(position).paths.insert(path);
+        }
+        if !is_new {
+            return position;
+        }
+
+        let mut sentences = Vec::new();
+        for row in self
+            .result
+            .endpoints
+            .iter()
+            .filter(|row| row.service.id == called.id)
+        {
+            sentences.push(format!(
+                "{} {} the connections of {}.",
+                row.address,
+                symptom(row.timed_out),
+                row.from.name
+            ));
+        }
+        let states = service
+            .instances
+            .iter()
+            .map(|it| evidence.proxies[it.1].state);
+        let unready = states
+            .filter(|state| *state == ProxyState::NotReady)
+            .count();
+        if unready > 0 {
+            sentences.push(format!(
+                "{unready} of its {} instances are not ready.",
+                service.instances.len()
+            ));
+        }
+        if service.members.iter().any(|it| nodes[*it].remote) {
+            sentences.push("Only the global can read the instances in other zones.".to_owned());
+        }
+
+        let fault = self.fault(position);
+        fault.incident.possible = still_possible(seen, called.kind);
+        sentences.into_iter().for_each(|it| fault.add_evidence(it));
+        position
+    }
+
+    fn add_calls(&mut self, position: usize, calls: &ClientCalls<'_>, line: LineTotals) {
+        let failed = calls.failed();
+        let recent = &calls.recent;
+        let waiting = match recent.tally.waiting {
+            0.0 => String::new(),
+            1.0 => ", and 1 waits".to_owned(),
+            count => format!(", and {count} wait"),
+        };
+        let sentence = format!(
+            "From {} to {}, {} failed{waiting}.",
+            calls.caller.resource.display_name(),
+            self.service_name(calls.node),
+            recent.describe(failed)
+        );
+
+        let fault = self.fault(position);
+        fault.add_evidence(sentence);
+        fault.nodes.insert(calls.node);
+        fault.proxies.insert(calls.client);
+        fault.lines.insert(calls.line());
+        fault.incident.calls += recent.tally.calls;
+        fault.incident.failed += failed;
+
+        let Some(destination) = calls.destination else {
+            return;
+        };
+        fault.route.get_or_insert_with(|| Route {
+            client: calls.client,
+            destination: destination.clone(),
+        });
+
+        let is_unexplained = fault.incident.cause == Cause::Unknown;
+        let may_be_meant = fault.is_deliberate()
+            || (is_unexplained
+                && (recent.tally.is_mostly_rejected()
+                    || (calls.silence.has_requests() && calls.silence.may_be_long_polls())));
+        let is_outage = line.has_failed_share(0.5) || (calls.silence.is_hang() && !is_unexplained);
+        if is_outage && !may_be_meant {
+            fault.incident.severity = Severity::Critical;
+        }
+    }
+}
+
+/// Healthy clients give up calls too: long polls, hedged requests, and the pages that users leave.
+fn may_be_usual(calls: &ClientCalls<'_>, service: &CalledService, symptom: Symptom) -> bool {
+    let silence = calls.silence;
+    let tally = &calls.recent.tally;
+    let is_minority = tally.failed() < tally.calls / 2.0;
+
+    match symptom {
+        _ if calls.destination.is_none() => is_minority,
+        Symptom::Unanswered if silence.is_long() => {
+            service.is_watched && (silence.may_be_streams() || !silence.is_usually_quick())
+        }
+        Symptom::Unanswered => is_minority || silence.may_be_long_polls(),
+        _ => false,
+    }
+}
+
+/// Leaves out the causes that the stored resources would have shown.
+pub(super) fn still_possible(symptom: Symptom, called: NodeKind) -> Vec<Cause> {
+    use Cause::*;
+
+    if called == NodeKind::Passthrough {
+        return vec![ApplicationDown, UnknownPort];
+    }
+
+    let mut all = causes_of(symptom).to_vec();
+    all.retain(|it| {
+        !matches!(
+            it,
+            NoInstance | ProxyMissing | ZoneDrained | ZoneUnreachable | WrongAddress
+        )
+    });
+    all.retain(|it| *it != UnknownName || called == NodeKind::External);
+    match symptom {
+        Symptom::Denied | Symptom::RateLimit => all.push(ApplicationErrors),
+        Symptom::NotConnected | Symptom::Closed => all.retain(|it| *it != ApplicationErrors),
+        _ => {}
+    }
+    all
+}

@@ -1,0 +1,280 @@
+//! An incident with the parts of the directory that it is about.
+
+use super::{Analysis, ZonePair};
+use crate::{
+    Directory, Route, ZoneProxy,
+    meter::rounded,
+    top::{Focus, service_ref},
+};
+use ikada_api_types::{
+    check::Severity,
+    incident::{Incident, IncidentCause as Cause},
+    send::{Hop, HopRole},
+    service_map::ZoneProxyRole,
+};
+use std::collections::BTreeSet;
+
+const MAX_LISTED: usize = 10;
+const MAX_EVIDENCE: usize = 6;
+
+/// An incident, with the indexes of what it is about.
+pub struct Fault {
+    /// It lacks its policies and its start.
+    pub incident: Incident,
+    /// The nodes whose calls it affects.
+    pub nodes: BTreeSet<usize>,
+    /// The proxies that have it, or whose calls fail by it.
+    pub proxies: BTreeSet<usize>,
+    /// The zone proxies that have it.
+    pub zone_proxies: BTreeSet<usize>,
+    /// The nodes of each client and service whose calls fail by it.
+    pub lines: BTreeSet<(usize, usize)>,
+    /// The paths between zones that it is on.
+    pub paths: BTreeSet<ZonePair>,
+    /// One call that fails by it.
+    pub route: Option<Route>,
+    /// One instance whose sidecar has counted it.
+    pub instance: Option<usize>,
+    /// The stored health of a proxy, a service or a zone shows it too.
+    pub is_in_health: bool,
+    /// It is of interest whichever service the question is about.
+    pub(super) is_general: bool,
+}
+
+impl Fault {
+    pub(super) fn add_place(&mut self, place: Hop) {
+        let places = &mut self.incident.places;
+        if places.len() < MAX_LISTED && !places.contains(&place) {
+            places.push(place);
+        }
+    }
+
+    pub(super) fn add_evidence(&mut self, sentence: String) {
+        let evidence = &mut self.incident.evidence;
+        if evidence.len() < MAX_EVIDENCE && !evidence.contains(&sentence) {
+            evidence.push(sentence);
+        }
+    }
+
+    /// Whether somebody has configured these calls to fail.
+    pub fn is_deliberate(&self) -> bool {
+        matches!(
+            self.incident.cause,
+            Cause::Denied | Cause::RateLimit | Cause::FaultInjection | Cause::ZoneDrained
+        )
+    }
+
+    /// Whether a question about these calls should show it.
+    pub fn concerns(&self, focus: &Focus) -> bool {
+        let is_selected = |node: &usize| focus.is_called(*node) || focus.is_serving(*node);
+
+        self.is_general || !focus.has_service() || self.nodes.iter().any(is_selected)
+    }
+
+    pub(super) fn complete(&mut self, directory: &Directory) {
+        let named = |nodes: &BTreeSet<usize>| {
+            nodes
+                .iter()
+                .take(MAX_LISTED)
+                .map(|node| service_ref(directory, *node))
+                .collect()
+        };
+        let incident = &mut self.incident;
+
+        incident.services = named(&self.nodes);
+        incident.clients = named(&self.lines.iter().map(|(client, _)| *client).collect());
+        incident.calls = rounded(incident.calls);
+        incident.failed = rounded(incident.failed.min(incident.calls));
+
+        let mut names: Vec<&str> = incident
+            .places
+            .iter()
+            .filter_map(|it| it.name.as_deref())
+            .collect();
+        if names.len() == MAX_LISTED {
+            names.push("…");
+        }
+        incident.summary = incident.summary.replace(PLACES, &names.join(", "));
+    }
+}
+
+/// The sentences that follow an incident's summary: its policies, evidence and possible causes.
+pub fn explanation(incident: &Incident) -> Vec<String> {
+    let mut sentences = Vec::new();
+
+    if !incident.policies.is_empty() {
+        let policies = incident
+            .policies
+            .iter()
+            .map(|it| format!("{} {}", it.kind, it.name));
+        sentences.push(format!(
+            "Cause: {} by {}.",
+            incident.cause,
+            Vec::from_iter(policies).join(" or ")
+        ));
+    }
+    sentences.extend(incident.evidence.iter().cloned());
+    if !incident.possible.is_empty() {
+        let causes = incident.possible.iter().map(ToString::to_string);
+        sentences.push(format!(
+            "Still possible: {}.",
+            Vec::from_iter(causes).join(", ")
+        ));
+    }
+    sentences
+}
+
+/// An incident as one paragraph, without its fix.
+pub fn describe(incident: &Incident) -> String {
+    [vec![incident.summary.clone()], explanation(incident)]
+        .concat()
+        .join(" ")
+}
+
+/// Stands in a summary for the names of all places.
+pub(super) const PLACES: &str = "{places}";
+
+impl Analysis<'_> {
+    /// Finds or adds the fault with this cause and subject, and returns its position.
+    pub(super) fn add(&mut self, cause: Cause, subject: &str, summary: String) -> usize {
+        let faults = &mut self.result.faults;
+        let mesh = self.evidence.mesh;
+
+        *self
+            .positions
+            .entry(format!("{cause}/{subject}"))
+            .or_insert_with_key(|id| {
+                faults.push(Fault {
+                    incident: Incident {
+                        id: id.clone(),
+                        mesh: mesh.to_owned(),
+                        cause,
+                        possible: Vec::new(),
+                        severity: Severity::Warning,
+                        places: Vec::new(),
+                        services: Vec::new(),
+                        clients: Vec::new(),
+                        policies: Vec::new(),
+                        summary,
+                        evidence: Vec::new(),
+                        fix: usual_fix(cause).to_owned(),
+                        calls: 0.0,
+                        failed: 0.0,
+                        since: 0,
+                        has_known_start: false,
+                    },
+                    nodes: BTreeSet::new(),
+                    proxies: BTreeSet::new(),
+                    zone_proxies: BTreeSet::new(),
+                    lines: BTreeSet::new(),
+                    paths: BTreeSet::new(),
+                    route: None,
+                    instance: None,
+                    is_in_health: false,
+                    is_general: false,
+                });
+                faults.len() - 1
+            })
+    }
+
+    pub(super) fn fault(&mut self, position: usize) -> &mut Fault {
+        &mut self.result.faults[position]
+    }
+
+    pub(super) fn cause(&self, position: usize) -> Cause {
+        self.result.faults[position].incident.cause
+    }
+
+    /// Records that calls to a node can meet a fault.
+    pub(super) fn link_node(&mut self, position: usize, node: usize) {
+        self.of_node.entry(node).or_default().insert(position);
+        self.fault(position).nodes.insert(node);
+    }
+
+    /// Records that a proxy, or its application, has a fault.
+    pub(super) fn link_proxy(&mut self, position: usize, index: usize, role: HopRole) {
+        let proxy = &self.evidence.directory.proxies[index];
+        let place = Hop {
+            role,
+            name: Some(proxy.resource.display_name().to_owned()),
+            zone: Some(self.evidence.zone_of(index).to_owned()),
+            address: proxy.address(proxy.node),
+        };
+
+        self.of_proxy.entry(index).or_default().insert(position);
+        let fault = self.fault(position);
+        fault.proxies.insert(index);
+        fault.add_place(place);
+    }
+
+    /// A node within a sentence, such as `west/web`.
+    pub(super) fn service_name(&self, node: usize) -> String {
+        let node = &self.evidence.directory.nodes[node];
+        match node.zone.as_str() {
+            "" => node.name.clone(),
+            zone => format!("{zone}/{}", node.name),
+        }
+    }
+}
+
+pub(super) fn place_in_zone(role: HopRole, zone: &str) -> Hop {
+    Hop {
+        role,
+        name: None,
+        zone: Some(zone.to_owned()).filter(|it| !it.is_empty()),
+        address: None,
+    }
+}
+
+pub(super) fn hop_role(role: ZoneProxyRole) -> HopRole {
+    match role {
+        ZoneProxyRole::Ingress => HopRole::Ingress,
+        ZoneProxyRole::Egress => HopRole::Egress,
+    }
+}
+
+pub(super) fn place_of_zone_proxy(proxy: &ZoneProxy) -> Hop {
+    Hop {
+        name: Some(proxy.resource.display_name().to_owned()),
+        address: proxy.address(),
+        ..place_in_zone(hop_role(proxy.role), &proxy.zone)
+    }
+}
+
+fn usual_fix(cause: Cause) -> &'static str {
+    match cause {
+        Cause::Denied => "If the calls are wanted, change the permission or roll it back.",
+        Cause::Timeout => "Raise the timeout, or find out why the service has become slow.",
+        Cause::CircuitBreaker => "Raise the limit, or add instances.",
+        Cause::RateLimit => "If the calls are wanted, raise the limit.",
+        Cause::FaultInjection => "When the experiment is over, delete the policy.",
+        Cause::NoRoute => "Correct the route's matches and backends. `ikadactl why` shows them.",
+        Cause::ApplicationErrors | Cause::ApplicationHangs | Cause::ApplicationCloses => {
+            "Read the application's log, and repair or restart it."
+        }
+        Cause::ApplicationDown => "Start the application, or correct the port that leads to it.",
+        Cause::NoInstance => "Start an instance with its sidecar, unless the service is retired.",
+        Cause::ProxyUnreachable => "Check that the proxy and its machine run, and open its ports.",
+        Cause::ProxyMissing => {
+            "Start a ZoneIngress in the called zone. If it had one, read that proxy's log: its \
+             token may have expired."
+        }
+        Cause::WrongAddress => {
+            "Correct advertisedAddress and advertisedPort of the ZoneIngress, or forward that \
+             address to the one on which it listens."
+        }
+        Cause::LargePacketsLost => {
+            "Clamp the TCP MSS or lower the MTU on the link between the zones, or let ICMP's \
+             \"fragmentation needed\" through."
+        }
+        Cause::ZoneDrained => "When its maintenance is over, enable the Zone on the global.",
+        Cause::ZoneUnreachable => "Repair the zone's network. Run `ikadactl check` in the zone.",
+        Cause::WrongClock => "Synchronise the machine's clock with NTP.",
+        Cause::CertificateRejected => {
+            "Check that both proxies have a current certificate, and trust each other's CA."
+        }
+        Cause::UnknownName => "Correct the name, or add it to the mesh or to the name servers.",
+        Cause::UnknownPort => "Correct the port in the application, or add it to the service.",
+        Cause::Unknown => "Send one call with `ikadactl why CLIENT SERVICE --send` on the global.",
+    }
+}

@@ -1,0 +1,171 @@
+//! The one diagnosis of failing calls. It does no I/O.
+//!
+//! [`diagnose`] first finds the parts that have a fault, each by evidence about that part:
+//! `proxies`, `instances`, `connections` and `zones`. Then `calls` gives each client's failures to
+//! the faults on their path. Failures that no fault explains get the cause `unknown`, and so does a
+//! proxy that could not be read.
+
+mod calls;
+mod connections;
+mod evidence;
+mod fault;
+mod instances;
+mod proxies;
+mod sent;
+mod zones;
+
+pub use evidence::{CallingProxy, Evidence, ProxyEvidence, ProxyReading, ProxyState};
+pub use fault::{Fault, describe, explanation};
+pub use sent::FailedCall;
+pub use zones::ZonePair;
+
+use crate::{Directory, Meter, meter::Window, top::tally::Tally};
+use ikada_api_types::{incident::IncidentCause, service_map::ZoneCoverage, top::FailingEndpoint};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// The diagnosis looks at so many seconds, so that it follows a repair quickly. If those have too
+/// few calls, it takes the whole window of the rates.
+const RECENT_SECONDS: f64 = 5.0;
+const RECENT_CALLS: f64 = 8.0;
+/// Fewer failures, or a smaller share of the calls, are no incident.
+const MIN_FAILURES: f64 = 3.0;
+const MIN_SHARE: f64 = 0.05;
+
+/// The result for one mesh.
+#[derive(Default)]
+pub struct MeshDiagnosis {
+    /// The worst comes first.
+    pub faults: Vec<Fault>,
+    /// The addresses that are at fault for failed connections.
+    pub endpoints: Vec<FailingEndpoint>,
+    /// The addresses through which calls or probes between two zones have got answers.
+    pub reached: BTreeMap<ZonePair, BTreeSet<String>>,
+    /// The nodes whose instances have answered calls.
+    pub answering: BTreeSet<usize>,
+    /// Something looks wrong, and readings of the next few seconds may decide it.
+    pub is_provisional: bool,
+}
+
+/// The diagnosis of a mesh, and how many proxies it rests on.
+pub struct MeshCalls {
+    pub mesh: String,
+    pub directory: Arc<Directory>,
+    pub zones: Vec<ZoneCoverage>,
+    pub diagnosis: MeshDiagnosis,
+}
+
+/// The state of one diagnosis.
+struct Analysis<'a> {
+    evidence: &'a Evidence<'a>,
+    callers: Vec<(CallingProxy<'a>, &'a ProxyReading)>,
+    /// The proxies of each node.
+    instances: BTreeMap<usize, Vec<usize>>,
+    /// What has reached each proxy, by its node and its index.
+    received: BTreeMap<(usize, usize), RecentCalls>,
+    /// The position of each fault in the result, by its id.
+    positions: BTreeMap<String, usize>,
+    /// The faults of each node's instances, and of the paths to them.
+    of_node: BTreeMap<usize, BTreeSet<usize>>,
+    /// The faults of each proxy itself.
+    of_proxy: BTreeMap<usize, BTreeSet<usize>>,
+    result: MeshDiagnosis,
+}
+
+/// Rates, and the time over which they were measured.
+struct RecentCalls {
+    tally: Tally,
+    seconds: f64,
+}
+
+impl RecentCalls {
+    fn of(meter: &Meter, count: impl Fn(Window<'_>) -> Tally) -> RecentCalls {
+        let within = |window: Window<'_>| RecentCalls {
+            tally: count(window),
+            seconds: window.seconds(),
+        };
+
+        let recent = within(meter.latest(RECENT_SECONDS));
+        if recent.count(recent.tally.calls) >= RECENT_CALLS {
+            recent
+        } else {
+            within(meter.window())
+        }
+    }
+
+    fn count(&self, rate: f64) -> f64 {
+        (rate * self.seconds).round()
+    }
+
+    /// Such as "12 of 30 calls in 5 s".
+    fn describe(&self, rate: f64) -> String {
+        let all = self.count(self.tally.calls);
+        format!(
+            "{} of {all} calls in {:.0} s",
+            self.count(rate).min(all),
+            self.seconds
+        )
+    }
+}
+
+/// Finds why the calls of a mesh fail.
+pub fn diagnose(evidence: &Evidence<'_>) -> MeshDiagnosis {
+    let mut analysis = Analysis {
+        evidence,
+        callers: evidence.callers(),
+        instances: BTreeMap::new(),
+        received: BTreeMap::new(),
+        positions: BTreeMap::new(),
+        of_node: BTreeMap::new(),
+        of_proxy: BTreeMap::new(),
+        result: MeshDiagnosis::default(),
+    };
+
+    analysis.find_wrong_clocks();
+    analysis.find_stopped_proxies();
+    analysis.examine_instances();
+    analysis.examine_connections();
+    analysis.examine_zone_proxies();
+    analysis.explain_calls();
+    analysis.report_failed_lookups();
+    analysis.report_unread_proxies();
+
+    let of_sent_call = evidence.sent.map(|call| analysis.explain_sent_call(call));
+
+    let mut result = analysis.result;
+    if let Some(wanted) = of_sent_call {
+        result
+            .faults
+            .retain(|fault| wanted.contains(&analysis.positions[&fault.incident.id]));
+    }
+    for fault in &mut result.faults {
+        fault.complete(evidence.directory);
+    }
+    result.faults.sort_by_key(|Fault { incident, .. }| {
+        let is_unknown = incident.cause == IncidentCause::Unknown;
+        (
+            Reverse(incident.severity),
+            is_unknown,
+            Reverse(incident.failed.to_bits()),
+        )
+    });
+    result
+}
+
+impl Analysis<'_> {
+    /// Whether failures at this rate are an incident.
+    fn is_significant(&mut self, calls: &RecentCalls, rate: f64) -> bool {
+        let count = calls.count(rate);
+
+        if count == 0.0 || rate < MIN_SHARE * calls.tally.calls {
+            return false;
+        }
+
+        let is_significant = count >= MIN_FAILURES;
+        self.result.is_provisional |= !is_significant && calls.seconds < RECENT_SECONDS;
+        is_significant || (count > 1.0 && rate >= calls.tally.calls)
+    }
+}

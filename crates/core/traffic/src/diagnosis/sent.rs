@@ -1,0 +1,111 @@
+//! Names the cause of one call of `ikadactl why --send`. Envoy's answer says where that call ended,
+//! and the faults on its path say why.
+
+use super::{
+    Analysis,
+    calls::{causes_of, still_possible},
+};
+use crate::{Route, top::tally::Symptom};
+use ikada_api_types::{
+    incident::IncidentCause as Cause,
+    send::{Diagnosis, FailureCause, HopRole},
+};
+use std::collections::BTreeSet;
+
+/// A call that was sent, and did not succeed.
+pub struct FailedCall {
+    pub route: Route,
+    pub end: Diagnosis,
+}
+
+impl FailedCall {
+    /// The cause, if the end of the call shows it.
+    fn own_cause(&self) -> Option<Cause> {
+        let role = self.end.hop.as_ref()?.role;
+
+        Some(match (self.end.cause?, role) {
+            (FailureCause::Denied, _) => Cause::Denied,
+            (FailureCause::Timeout, _) => Cause::Timeout,
+            (FailureCause::RateLimit, _) => Cause::RateLimit,
+            (FailureCause::FaultInjection, _) => Cause::FaultInjection,
+            (FailureCause::CircuitBreaker, _) => Cause::CircuitBreaker,
+            (FailureCause::Missing, _) => Cause::ProxyMissing,
+            (FailureCause::ErrorStatus, _) => Cause::ApplicationErrors,
+            (FailureCause::NoRoute | FailureCause::ProxyAnswer, HopRole::ClientSidecar) => {
+                Cause::NoRoute
+            }
+            (FailureCause::ConnectionRefused, HopRole::Application) => Cause::ApplicationDown,
+            (FailureCause::ConnectionClosed, HopRole::Application) => Cause::ApplicationCloses,
+            (FailureCause::ConnectionRefused, _) => Cause::ProxyUnreachable,
+            _ => return None,
+        })
+    }
+
+    /// What its client has seen. It is `None` if no other fault can be behind its own cause.
+    fn symptom(&self) -> Option<Symptom> {
+        match self.end.cause {
+            None | Some(FailureCause::Timeout) => Some(Symptom::Timeout),
+            Some(FailureCause::CircuitBreaker) => Some(Symptom::CircuitBreaker),
+            Some(
+                FailureCause::Denied
+                | FailureCause::RateLimit
+                | FailureCause::FaultInjection
+                | FailureCause::ErrorStatus
+                | FailureCause::ProxyAnswer,
+            ) => None,
+            Some(_) => Some(Symptom::NotConnected),
+        }
+    }
+}
+
+impl Analysis<'_> {
+    /// Returns the faults that explain the call.
+    pub(super) fn explain_sent_call(&mut self, call: &FailedCall) -> BTreeSet<usize> {
+        let directory = self.evidence.directory;
+        let Some(node) = directory.target(&call.route.destination).map(|it| it.node) else {
+            return BTreeSet::new();
+        };
+        let members = directory.with_members(node);
+        let own_cause = call.own_cause();
+        let symptom = call.symptom();
+
+        for member in &members {
+            if symptom == Some(Symptom::NotConnected) && self.lacks_instances(*member) {
+                self.add_missing_instance(*member);
+            }
+        }
+
+        let causes = symptom.map_or(own_cause.as_slice(), |it| causes_of(it));
+        let mut found =
+            self.faults_on_path(self.evidence.zone_of(call.route.client), &members, causes);
+        let service = self.called_service(node);
+        found.retain(|it| {
+            symptom.is_none_or(|symptom| self.is_met(*it, call.route.client, &service, symptom))
+        });
+
+        // An unknown end may be that of a call which has succeeded.
+        if found.is_empty() && call.end.cause.is_some() {
+            let position = self.add(
+                own_cause.unwrap_or(Cause::Unknown),
+                "sent",
+                call.end.summary.clone(),
+            );
+            self.link_node(position, node);
+
+            let incident = &mut self.fault(position).incident;
+            incident.places.extend(call.end.hop.clone());
+            if let Some(symptom) = symptom
+                && own_cause.is_none()
+            {
+                incident.possible = still_possible(symptom, directory.nodes[node].kind);
+                incident.fix = "Run `ikadactl check` on the global.".to_owned();
+            }
+            found.insert(position);
+        }
+
+        for position in &found {
+            self.fault(*position).route = Some(call.route.clone());
+        }
+        found
+    }
+}
