@@ -12,12 +12,13 @@ from tests.system.harness import (
     free_port,
     ip,
     resource,
+    run,
     secret,
     wait_for_success,
     wait_until,
 )
 
-from .clocks import certificate, expiring_token
+from .clocks import certificate, expiring_token, shifted
 from .matrix import row
 from .mesh import APP_PORT, App, Mesh, new_sidecar
 from .monitoring import Monitor
@@ -27,6 +28,7 @@ pytestmark = pytest.mark.sandbox(renew_after_failure=True)
 # The requests that are under way fail when a service goes.
 DEAD = "service-down IkadaServiceDown"
 ERRORS = "IkadaServiceErrors"
+CALLS = "calls-failing IkadaCallsFailing"
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +40,7 @@ def for_web(kind: str, spec: Json) -> Json:
     return resource(kind, "for-web", {"targetRef": {"kind": "Dataplane", "name": "web"}} | spec)
 
 
-@row(f"proxy-not-ready {DEAD}", fix="Start the application", may_raise=ERRORS)
+@row(f"proxy-not-ready {DEAD} {CALLS}", fix="Start the application", may_raise=ERRORS)
 def test_application_dies(mesh, fault):
     """The probe takes it out of the endpoints, so its own proxy sees no request and no error."""
     mesh.app.stop()
@@ -67,7 +69,7 @@ def test_service_that_no_client_lists_leaves(mesh, fault):
     fault.wait_until_cleared()
 
 
-@row(f"proxy-offline IkadaProxyDown {DEAD}", fix="Start the proxy")
+@row(f"proxy-offline IkadaProxyDown {DEAD} {CALLS}", fix="Start the proxy")
 def test_sidecar_is_killed(mesh, fault):
     mesh.web.kill()
     fault.wait_until_reported()
@@ -84,6 +86,38 @@ def test_proxies_cannot_reach_the_node(mesh, fault):
     mesh.node.restart(DP_SERVER_PORT=free_port())
     fault.wait_until_reported()
     mesh.node.restart(DP_SERVER_PORT=mesh.node.dp_port)
+    fault.wait_until_cleared()
+
+
+@row("calls-rejected", fix="delete the policy", may_raise=ERRORS)
+def test_fault_injection_is_forgotten(mesh, fault):
+    abort = {"abort": {"httpStatus": 500, "percentage": 100}}
+    policy = for_web("MeshFaultInjection", {"rules": [{"default": {"http": [abort]}}]})
+    mesh.node.apply(policy)
+    fault.wait_until_reported()
+    assert "MeshFaultInjection for-web" in fault.findings[0]["message"]
+    mesh.node.delete(policy)
+    fault.wait_until_cleared()
+
+
+@row("calls-unknown", fix="reach its admin port")
+def test_admin_port_is_blocked(mesh, fault):
+    rule = ["INPUT", "-d", "127.0.0.3", "-p", "tcp", "!", "--dport", 5670, "-j", "REJECT"]
+    run("iptables", "-A", *rule)
+    fault.wait_until_reported()
+    run("iptables", "-D", *rule)
+    fault.wait_until_cleared()
+
+
+@row("proxy-clock", fix="NTP")
+def test_clock_of_a_sidecar_is_wrong(mesh, fault):
+    usual = dict(mesh.client.env)
+    mesh.client.env |= shifted("+2h")
+    mesh.client.restart()
+    fault.wait_until_reported()
+    assert "client" in fault.findings[0]["message"]
+    mesh.client.env = usual
+    mesh.client.restart()
     fault.wait_until_cleared()
 
 
@@ -145,7 +179,7 @@ def test_rate_limit_service_is_down(mesh, fault):
     service.stop()
 
 
-@row(ERRORS, fix="look at that instance")
+@row(f"{ERRORS} {CALLS}", fix="Read the application's log")
 def test_application_fails(mesh, fault):
     mesh.app.status = 500
     fault.wait_until_reported()

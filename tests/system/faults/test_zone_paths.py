@@ -33,6 +33,7 @@ from .monitoring import Monitor
 
 pytestmark = pytest.mark.sandbox(renew_after_failure=True)
 ALERT = "IkadaZoneUnreachable"
+CALLS = "IkadaCallsFailing"
 INGRESS = ("127.0.0.4", 10001)
 EGRESS = ("127.0.0.5", 10002)
 WEB_PORT = 8080
@@ -120,7 +121,7 @@ def test_only_a_path_with_traffic_is_reached(zones):
 @row(
     f"ingress-missing {ALERT}",
     fix="Start a ZoneIngress",
-    may_raise="service-down IkadaServiceDown policy-no-effect",
+    may_raise="service-down IkadaServiceDown policy-no-effect " + CALLS,
 )
 def test_ingress_is_missing(zones, fault):
     """`east` knows another zone's `kuma.io/service` only from its ingress, so it misses that."""
@@ -131,7 +132,7 @@ def test_ingress_is_missing(zones, fault):
     fault.wait_until_cleared()
 
 
-@row(f"egress-missing {ALERT}", fix="Start a ZoneEgress")
+@row(f"egress-missing {ALERT}", fix="Start a ZoneEgress", may_raise=CALLS)
 def test_egress_is_missing(zones, fault):
     zones.egress.stop()
     fault.wait_until_reported()
@@ -140,7 +141,7 @@ def test_egress_is_missing(zones, fault):
     fault.wait_until_cleared()
 
 
-@row(f"ingress-unreachable {ALERT}", fix="in each firewall")
+@row(f"ingress-unreachable {ALERT}", fix="in each firewall", may_raise=CALLS)
 def test_port_of_the_ingress_is_blocked(zones, fault):
     def blocked_in_top() -> set[str]:
         top = json.loads(zones.global_cp.ctl("top", "web", "-o", "json"))
@@ -153,7 +154,7 @@ def test_port_of_the_ingress_is_blocked(zones, fault):
     fault.wait_until_cleared()
 
 
-@row(f"ingress-misadvertised {ALERT}", fix="Correct advertisedAddress and advertisedPort")
+@row(f"ingress-misadvertised {ALERT}", fix="Correct advertisedAddress and advertisedPort", may_raise=CALLS)
 def test_ingress_advertises_another_port(zones, fault):
     networking = zones.ingress.dataplane["networking"]
     networking["advertisedPort"] = 10009
@@ -166,7 +167,14 @@ def test_ingress_advertises_another_port(zones, fault):
     fault.wait_until_cleared()
 
 
-@row(f"egress-unreachable {ALERT}", fix="open its port")
+@row(f"large-packets-lost {ALERT}", fix="Clamp the TCP MSS", may_raise=CALLS)
+def test_large_packets_are_lost(zones, fault):
+    with firewall(INGRESS[1], "DROP", "-m", "length", "--length", "1401:65535"):
+        fault.wait_until_reported()
+    fault.wait_until_cleared()
+
+
+@row(f"egress-unreachable {ALERT}", fix="open its port", may_raise=CALLS)
 def test_egress_cannot_be_reached(zones, fault):
     with firewall(EGRESS[1], "REJECT", "--reject-with=tcp-reset"):
         fault.wait_until_reported()

@@ -40,6 +40,7 @@ class App:
     def __init__(self) -> None:
         self.status = 200
         self.delay = 0.0
+        self.padding = 0
         self.requests: list[Request] = []
         self.port = Server(self.respond).port
 
@@ -50,7 +51,7 @@ class App:
             return 503, "no healthy upstream"
         if request.path == "/crash":
             raise ConnectionAbortedError
-        return self.status, SECRET
+        return self.status, SECRET + " " * self.padding
 
 
 def wait_for_bytes(_: str, stream: socket.socket) -> None:

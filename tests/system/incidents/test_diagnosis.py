@@ -1,0 +1,101 @@
+"""`top`, `check`, `why --send` and the map must name the same cause, and no other."""
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.system.harness import Json, Traffic, run, wait_until_equal
+
+from .mesh import Mesh, dropped, send
+
+pytestmark = pytest.mark.sandbox(renew_after_failure=True)
+
+
+def causes(answer: Json) -> list[str]:
+    """Each cause with the names of its places."""
+    return [
+        " ".join([one["cause"], *(place.get("name", "") for place in one["places"])])
+        for one in answer.get("incidents", [])
+    ]
+
+
+def wait_for_causes(mesh: Mesh, *expected: str) -> None:
+    def of_both_tools() -> list[list[str]]:
+        return [causes(mesh.global_cp.get(path)) for path in ("/meshes/default/_top", "/_check")]
+
+    wait_until_equal(of_both_tools, [list(expected)] * 2)
+
+
+def path_to_west(mesh: Mesh) -> str:
+    paths = mesh.global_cp.get("/_check")["zonePaths"]
+    return next(path["state"] for path in paths if path["to"] == "west")
+
+
+@contextlib.contextmanager
+def large_packets_dropped(port: int) -> Iterator[None]:
+    length = ["-m", "length", "--length", "1401:65535"]
+    rule = ["INPUT", "-p", "tcp", "--sport", port, *length, "-j", "DROP"]
+    run("iptables", "-A", *rule)
+    yield
+    run("iptables", "-D", *rule)
+
+
+@pytest.fixture(scope="module")
+def zones(folder: Path) -> Mesh:
+    """The client calls only `near`, so `west` is a standby."""
+    mesh = Mesh(folder)
+    outbound = mesh.east.get("/meshes/default/dataplanes/client")["networking"]["outbound"][2]
+    for _ in range(4):
+        Traffic(f"http://127.0.0.1:{outbound['port']}", pause=0.2).start()
+    return mesh
+
+
+@pytest.fixture
+def mesh(zones: Mesh) -> Mesh:
+    wait_until_equal(lambda: path_to_west(zones), "reached")
+    wait_for_causes(zones)
+    return zones
+
+
+@pytest.mark.short
+def test_a_blocked_standby_is_found_without_a_call(mesh):
+    with dropped(mesh.ingress_port):
+        wait_for_causes(mesh, "proxy-unreachable ingress")
+        assert path_to_west(mesh) == "failing"
+
+    assert not mesh.apps["web-1"].requests
+
+
+@pytest.mark.short
+def test_lost_large_packets_degrade_the_path(mesh):
+    with large_packets_dropped(mesh.ingress_port):
+        wait_for_causes(mesh, "large-packets-lost ingress")
+        assert path_to_west(mesh) == "degraded"
+
+
+def test_a_sent_call_names_lost_large_packets(mesh):
+    with large_packets_dropped(mesh.ingress_port):
+        mesh.apps["web-1"].padding = mesh.apps["web-2"].padding = 20_000
+        sent = send(mesh.global_cp, "west/web")
+
+    assert causes(sent) == ["large-packets-lost ingress"]
+    assert "denial" not in sent["summary"]
+
+
+def test_a_hung_application_is_named_by_every_tool(mesh):
+    def faults_on_map() -> set[str]:
+        edges = mesh.global_cp.get("/meshes/default/_service-map")["edges"]
+        return {edge["fault"] for edge in edges if "fault" in edge}
+
+    mesh.apps["near"].delay = 600
+
+    wait_for_causes(mesh, "application-hangs near-1")
+    wait_until_equal(faults_on_map, {"application-hangs"})
+    assert causes(send(mesh.global_cp, "near")) == ["application-hangs near-1"]
+
+    top = mesh.global_cp.get("/meshes/default/_top?service=near&history=true")
+    assert top["incidents"][0]["since"] < top["time"] - 10_000
+    assert top["history"][0]["points"][0]["failed"] == 0
+    assert top["history"][0]["points"][-1]["failed"] > 0
