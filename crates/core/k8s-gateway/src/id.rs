@@ -196,14 +196,22 @@ impl Id {
         }
     }
 
-    /// The value of [`OWNER`] for what is generated from this object.
-    pub(crate) fn as_label(&self) -> String {
-        hashed(
-            &format!("{}_{}", self.namespace, self.name),
-            63,
-            &[self.of.kind()],
-        )
+    /// The value of [`OWNER`] for what is generated from this object. Kuma finds generated objects
+    /// only by this value, so it must be Kuma's for the way back from a takeover.
+    fn as_label(&self) -> String {
+        let readable = format!("{}_{}", self.namespace, self.name);
+        let hash = fnv1_32(self.namespace.bytes().chain(self.name.bytes()));
+        format!("{readable:.54}-{hash:08x}")
     }
+}
+
+/// The 32-bit FNV-1 hash. Unlike FNV-1a, it multiplies first.
+fn fnv1_32(bytes: impl Iterator<Item = u8>) -> u32 {
+    const OFFSET_BASIS: u32 = 0x811c_9dc5;
+    const PRIME: u32 = 0x0100_0193;
+    bytes.fold(OFFSET_BASIS, |hash, byte| {
+        hash.wrapping_mul(PRIME) ^ u32::from(byte)
+    })
 }
 
 impl fmt::Display for Id {
@@ -230,4 +238,31 @@ pub(crate) fn hashed(readable: &str, limit: usize, parts: &[&str]) -> String {
         readable[..readable.floor_char_boundary(limit - 13)].trim_end_matches(['.', '-']),
         hash >> 16
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_owner_label_has_the_value_that_kuma_looks_for() {
+        for (of, namespace, name, expected) in [
+            (Type::Gateway, "shop", "gw", "shop_gw-607eea6b"),
+            (Type::HttpRoute, "shop", "inner", "shop_inner-e068e68f"),
+            (
+                Type::HttpRoute,
+                "legacy",
+                "public",
+                "legacy_public-b0764493",
+            ),
+        ] {
+            assert_eq!(Id::new(of, namespace, name).as_label(), expected);
+        }
+    }
+
+    #[test]
+    fn a_long_name_is_cut_to_fit_a_label() {
+        let route = Id::new(Type::HttpRoute, "shop", &"a".repeat(253));
+        assert_eq!(route.as_label().len(), 63);
+    }
 }

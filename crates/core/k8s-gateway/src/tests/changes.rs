@@ -5,7 +5,7 @@ use super::{
     example::{self, Cluster, id},
     object, route,
 };
-use crate::{Id, Type};
+use crate::{Id, Type, id::OWNER};
 use ikada_model::Timestamp;
 use ikada_world::{Capabilities, Capability};
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
@@ -156,5 +156,25 @@ fn a_new_leader_recognizes_the_routes_that_are_written() {
         let mut wanted = cluster.stored[id].clone();
         *wanted.pointer_mut(pointer).unwrap() = "other".into();
         assert!(!stored.is_route_like(&wanted));
+    }
+}
+
+#[test]
+fn objects_with_the_owner_label_of_0_4_0_are_relabelled_in_place() {
+    let mut cluster = Cluster::example();
+    let mut generated = cluster.stored.clone();
+    generated.retain(|_, object| object["metadata"]["labels"][OWNER].is_string());
+    assert!(generated.keys().any(|id| id.of == Type::MeshRoute));
+    for id in generated.keys() {
+        cluster.edit(id, |object| {
+            object["metadata"]["labels"][OWNER] = "shop_web-0123456789ab".into();
+        });
+    }
+
+    let plan = cluster.step();
+
+    assert!(plan.deleted.is_empty());
+    for (id, object) in &generated {
+        assert_eq!(&cluster.stored[id], object);
     }
 }
