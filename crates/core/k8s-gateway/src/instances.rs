@@ -34,6 +34,10 @@ use std::collections::BTreeSet;
 
 const CONTAINER: &str = "kuma-gateway";
 const TMP_VOLUME: &str = "tmp";
+/// The API server stores this for an instance without `replicas`, so it counts as unset.
+const DEFAULT_REPLICAS: i32 = 1;
+/// The annotation of a Deployment whose instance sets the number of its Pods.
+const FIXED_REPLICAS: &str = "ikada.io/fixed-replicas";
 pub(crate) const LOAD_BALANCER: &str = "LoadBalancer";
 /// The status of a Gateway can have this many addresses.
 const MAX_ADDRESSES: usize = 16;
@@ -260,7 +264,7 @@ impl<'a> Instance<'a> {
         }
     }
 
-    fn deployment(&self) -> Value {
+    fn deployment(&self, stored: Option<&Object>) -> Value {
         let given = &self.spec.pod_template.metadata;
         let mut metadata = self.metadata();
         // Gateway API puts a Gateway's labels on everything that is deployed for it.
@@ -268,10 +272,25 @@ impl<'a> Instance<'a> {
             metadata.labels = Some(given.labels.clone());
             metadata.annotations = Some(given.annotations.clone());
         }
+
+        let mut replicas = self
+            .spec
+            .replicas
+            .filter(|count| *count != DEFAULT_REPLICAS);
+        let annotations = metadata.annotations.get_or_insert_default();
+        annotations.remove(FIXED_REPLICAS);
+        if let Some(count) = replicas {
+            annotations.insert(FIXED_REPLICAS.to_owned(), count.to_string());
+        } else if stored.is_some_and(|it| it.metadata.annotation(FIXED_REPLICAS).is_some()) {
+            // Omitting the field would keep the old number if Kuma is one of its field managers.
+            replicas = Some(DEFAULT_REPLICAS);
+        }
+        metadata.annotations.take_if(|all| all.is_empty());
+
         let deployment = Deployment {
             metadata,
             spec: Some(DeploymentSpec {
-                replicas: self.spec.replicas.or(Some(1)),
+                replicas,
                 selector: LabelSelector {
                     match_labels: Some(string_map(&[("app", &self.id.name)])),
                     match_expressions: None,
@@ -373,9 +392,10 @@ pub(crate) fn deploy(input: Input<'_>, plan: &mut Plan) {
         };
         let problem = match Instance::read(input, id, object, spec) {
             Ok(instance) => {
+                let stored = input.objects.get(&id.with_type(Type::Deployment));
                 for (of, mut owned) in [
                     (Type::Service, json!(instance.service())),
-                    (Type::Deployment, instance.deployment()),
+                    (Type::Deployment, instance.deployment(stored)),
                 ] {
                     set_owner(&mut owned, &id.as_owner(object));
                     plan.wanted.insert(id.with_type(of), owned);
