@@ -300,6 +300,8 @@ SUITES = {
             pytest("kubernetes/test_addresses.py", seconds=30),
             pytest("kubernetes/test_cert_manager.py", seconds=30),
             pytest("kubernetes/test_findings.py", seconds=60),
+            pytest("kubernetes/test_gateway_replicas.py", seconds=30),
+            pytest("kubernetes/test_preflight.py", seconds=30),
             pytest("kubernetes/test_takeover.py", seconds=60),
         ),
     ),

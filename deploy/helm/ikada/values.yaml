@@ -29,6 +29,8 @@ controlPlane:
   externalService:
     enabled: false
     type: LoadBalancer
+    # The networks that the load balancer admits. If empty, it admits all.
+    loadBalancerSourceRanges: []
     annotations: {}
     # The DNS names and addresses at which they reach it. The control plane adds them to its certificate.
     names: []
@@ -78,6 +80,8 @@ controlPlane:
       memory: 256Mi
   nodeSelector: {}
   tolerations: []
+  nodeAffinity: {}
+  topologySpreadConstraints: []
   priorityClassName: ""
 
 # Replaces the Kuma in this namespace, whose proxies keep running. `ikadactl takeover preflight` prints these values.
@@ -115,6 +119,8 @@ ingress:
   replicas: 2
   service:
     type: LoadBalancer
+    # The networks that the load balancer admits. If empty, it admits all.
+    loadBalancerSourceRanges: []
     annotations: {}
   # For the Pods, such as kuma.io/ingress-public-address and kuma.io/ingress-public-port.
   annotations: {}
@@ -122,6 +128,11 @@ ingress:
     requests:
       cpu: 50m
       memory: 64Mi
+  nodeSelector: {}
+  tolerations: []
+  nodeAffinity: {}
+  topologySpreadConstraints: []
+  priorityClassName: ""
 
 # The zone egress carries calls that leave the zone.
 egress:
@@ -129,9 +140,15 @@ egress:
   replicas: 2
   service:
     type: ClusterIP
+    loadBalancerSourceRanges: []
     annotations: {}
   annotations: {}
   resources:
     requests:
       cpu: 50m
       memory: 64Mi
+  nodeSelector: {}
+  tolerations: []
+  nodeAffinity: {}
+  topologySpreadConstraints: []
+  priorityClassName: ""

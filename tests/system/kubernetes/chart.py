@@ -15,6 +15,11 @@ PROXY = {
     "replicas": 1,
     "service": {"type": "NodePort", "annotations": {"b": "<&>", "a": "1"}},
     "annotations": {"x/y": 1},
+    "nodeSelector": {"a": "b"},
+    "nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []},
+    "topologySpreadConstraints": [
+        {"maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "ScheduleAnyway"}
+    ],
 }
 EVERYTHING = {
     "global": {
@@ -32,6 +37,7 @@ EVERYTHING = {
         "externalService": {
             "enabled": True,
             "annotations": {"a": "b"},
+            "loadBalancerSourceRanges": ["192.0.2.0/24"],
             "names": ["cp.invalid", "192.0.2.1"],
         },
         "storage": {"className": "fast"},

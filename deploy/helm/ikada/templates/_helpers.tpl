@@ -13,7 +13,7 @@ name: {{ index . 1 | quote }}
   labels: {app.kubernetes.io/part-of: ikada}
 {{- end -}}
 
-{{/* What all Pods have. The argument is a list of the root, the name of the Pods and their user id. */}}
+{{/* What all Pods have. The argument is a list of the root and their name, user id and values. */}}
 {{- define "ikada.pod" -}}
 {{- $root := index . 0 -}}
 serviceAccountName: {{ index . 1 }}
@@ -34,7 +34,19 @@ serviceAccountName: {{ index . 1 }}
         {{- end }}
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      {{- $values := index . 3 }}
+      {{- range $key := list "nodeSelector" "tolerations" "topologySpreadConstraints" }}
+      {{- with index $values $key }}
+      {{ $key }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
+      {{- with $values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
       affinity:
+        {{- with $values.nodeAffinity }}
+        nodeAffinity: {{ toJson . }}
+        {{- end }}
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
           {{- $name := index . 1 }}

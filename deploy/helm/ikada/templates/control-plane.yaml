@@ -65,6 +65,9 @@ metadata:
   annotations: {{ toJson $cp.externalService.annotations }}
 spec:
   type: {{ $cp.externalService.type }}
+  {{- with $cp.externalService.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
   selector: {app: ikada-control-plane}
   ports:
   - {{ if $isZone }}{name: dp-server, port: 5678}{{ else }}{name: global-zone-sync, port: 5685}{{ end }}
@@ -88,10 +91,7 @@ spec:
       labels: {app: ikada-control-plane, app.kubernetes.io/part-of: ikada}
       annotations: {ikada.io/config-checksum: {{ toJson $cp.config | sha256sum | quote }} }
     spec:
-      {{ include "ikada.pod" (list $ "ikada-control-plane" 65532) }}
-      nodeSelector: {{ toJson $cp.nodeSelector }}
-      tolerations: {{ toJson $cp.tolerations }}
-      priorityClassName: {{ quote $cp.priorityClassName }}
+      {{ include "ikada.pod" (list $ "ikada-control-plane" 65532 $cp) }}
       containers:
       - name: control-plane
         image: {{ include "ikada.image" (list $ "ikada-cp") | quote }}

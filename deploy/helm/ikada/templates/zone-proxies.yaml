@@ -16,6 +16,9 @@ metadata:
   annotations: {{ toJson $values.service.annotations }}
 spec:
   type: {{ $values.service.type }}
+  {{- with $values.service.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
   selector: {app: {{ $name }} }
   ports:
   - port: {{ if eq $type "ingress" }}10001{{ else }}10002{{ end }}
@@ -41,7 +44,7 @@ spec:
         {{ quote $key }}: {{ quote $value }}
         {{- end }}
     spec:
-      {{ include "ikada.pod" (list $ $name 5678) }}
+      {{ include "ikada.pod" (list $ $name 5678 $values) }}
       # The proxy drains for 30 seconds.
       terminationGracePeriodSeconds: 40
       containers:

@@ -81,10 +81,23 @@ pub struct Service {
 }
 
 #[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct ServiceSpec {
     #[serde(rename = "type")]
     pub kind: String,
     pub selector: Labels,
+    pub load_balancer_source_ranges: Vec<String>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ServiceAccount {
+    pub image_pull_secrets: Vec<SecretReference>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct SecretReference {
+    pub name: String,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -121,6 +134,15 @@ pub struct PodSpec {
     pub node_selector: Labels,
     pub tolerations: Vec<Value>,
     pub priority_class_name: String,
+    pub affinity: Affinity,
+    pub service_account_name: String,
+    pub image_pull_secrets: Vec<SecretReference>,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Affinity {
+    pub node_affinity: Option<Value>,
 }
 
 #[derive(Clone, Default, Deserialize)]

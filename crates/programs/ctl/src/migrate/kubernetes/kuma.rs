@@ -1,6 +1,7 @@
 //! Kuma's installation, as its objects show it.
 
 use super::cluster::{Cluster, Container, Data, Deployment, Service, Volume};
+use crate::base::lenient;
 use anyhow::{Context, Result};
 use ikada_config::SETTINGS;
 use ikada_model::yaml;
@@ -21,7 +22,10 @@ pub struct Kuma {
     pub services: Vec<Service>,
     /// The DaemonSet that installs its CNI plugin.
     pub cni: Option<Deployment>,
-    pub has_autoscaler: bool,
+    /// The names of the workloads that have an autoscaler.
+    pub autoscaled: Vec<String>,
+    /// The Deployments, Services and ServiceAccounts of its namespace, with all their fields.
+    pub objects: Vec<Value>,
 }
 
 /// A key of a Secret.
@@ -30,9 +34,15 @@ pub struct SecretFile {
     pub key: String,
 }
 
+fn of_kind<'a>(objects: &'a [Value], kind: &'static str) -> impl Iterator<Item = &'a Value> {
+    objects.iter().filter(move |object| object["kind"] == kind)
+}
+
 impl Kuma {
     pub fn read(cluster: &Cluster, name: &str) -> Result<Kuma> {
-        let deployments: Vec<Deployment> = cluster.list(&["deployments"])?;
+        let objects: Vec<Value> = cluster.list(&["deployments,services,serviceaccounts"])?;
+        let deployments: Vec<Deployment> =
+            of_kind(&objects, "Deployment").map(lenient::read).collect();
         let deployment = deployments.iter().find(|it| it.metadata.name == name);
         let deployment = deployment.cloned().with_context(|| {
             format!(
@@ -47,10 +57,12 @@ impl Kuma {
             container: container
                 .cloned()
                 .with_context(|| format!("the Deployment {name} has no container control-plane"))?,
-            has_autoscaler: autoscalers
+            autoscaled: autoscalers
                 .iter()
-                .any(|it| it["spec"]["scaleTargetRef"]["name"] == name),
-            services: cluster.list(&["services"])?,
+                .map(|it| lenient::read(&it["spec"]["scaleTargetRef"]["name"]))
+                .collect(),
+            services: of_kind(&objects, "Service").map(lenient::read).collect(),
+            objects,
             deployment,
             deployments,
             ..Kuma::default()
@@ -77,6 +89,22 @@ impl Kuma {
         });
         let text = text.with_context(|| format!("no ConfigMap has Kuma's file {path}"))?;
         yaml::parse(text).with_context(|| format!("cannot read Kuma's file {path}"))
+    }
+
+    pub fn object(&self, kind: &'static str, name: &str) -> Option<&Value> {
+        of_kind(&self.objects, kind).find(|object| object["metadata"]["name"] == name)
+    }
+
+    /// The Deployment of its zone proxy. `kind` is `ingress` or `egress`.
+    pub fn zone_proxy(&self, kind: &str) -> Option<&Deployment> {
+        let annotation = format!("kuma.io/{kind}");
+        self.deployments.iter().find(|deployment| {
+            let annotations = &deployment.spec.template.metadata.annotations;
+            let is_on = annotations
+                .get(&annotation)
+                .is_some_and(|it| it == "enabled");
+            is_on && !deployment.metadata.name.starts_with("ikada-")
+        })
     }
 
     /// The start of the names in Kuma's chart, such as `kuma` or `kong-mesh`.

@@ -5,6 +5,7 @@ mod finish;
 mod kuma;
 mod release;
 mod resources;
+mod unused;
 mod values;
 
 use super::{differences::Difference, section};

@@ -2,8 +2,11 @@
 
 use super::{
     Findings,
+    cluster::{PodSpec, ServiceAccount},
     kuma::{CA_FILE, CERT_FILES, Kuma},
+    unused,
 };
+use crate::base::lenient;
 use ikada_config::{SETTINGS, Setting};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
@@ -182,7 +185,7 @@ fn examine_installation(kuma: &Kuma, findings: &mut Findings) {
         "dpServer.port must be 5678",
     );
     let name = &kuma.deployment.metadata.name;
-    if kuma.has_autoscaler {
+    if kuma.autoscaled.contains(name) {
         let message = "Ikada has a fixed number of members, and no autoscaler";
         findings.differs(message, format!("deployment/{name}"));
     }
@@ -202,16 +205,58 @@ fn examine_installation(kuma: &Kuma, findings: &mut Findings) {
     );
 }
 
+/// The port has no authentication, so the operator decides whether to open it.
+fn report_mads(kuma: &Kuma, findings: &mut Findings) {
+    if kuma
+        .setting("monitoringAssignmentServer.enabled")
+        .as_deref()
+        == Some("false")
+    {
+        return;
+    }
+    let port = kuma.setting("monitoringAssignmentServer.port");
+    findings.differs(
+        "Prometheus' discovery (MADS) is closed to other Pods. If you use it, set \
+         controlPlane.config.monitoringAssignmentServer.interface to 0.0.0.0, and point \
+         Prometheus at the Service ikada-peers before you uninstall Kuma",
+        format!(
+            "port {} of service/{}",
+            port.as_deref().unwrap_or("5676"),
+            kuma.service_name()
+        ),
+    );
+}
+
+/// Kuma's chart puts pull secrets on the ServiceAccounts, and a patch may put them on the Pods.
+fn pull_secrets(kuma: &Kuma) -> BTreeSet<String> {
+    let deployments = [
+        Some(&kuma.deployment),
+        kuma.zone_proxy("ingress"),
+        kuma.zone_proxy("egress"),
+    ];
+    let mut secrets = Vec::new();
+    for deployment in deployments.into_iter().flatten() {
+        let pod = &deployment.spec.template.spec;
+        secrets.extend_from_slice(&pod.image_pull_secrets);
+        if let Some(account) = kuma.object("ServiceAccount", &pod.service_account_name) {
+            secrets.extend(lenient::read::<ServiceAccount>(account).image_pull_secrets);
+        }
+    }
+    secrets.into_iter().map(|secret| secret.name).collect()
+}
+
+fn add_placement(section: &mut Value, pod: &PodSpec) {
+    section["nodeSelector"] = json!(pod.node_selector);
+    section["tolerations"] = json!(pod.tolerations);
+    section["priorityClassName"] = json!(pod.priority_class_name);
+    if let Some(affinity) = &pod.affinity.node_affinity {
+        section["nodeAffinity"] = affinity.clone();
+    }
+}
+
 /// `kind` is `ingress` or `egress`.
 fn zone_proxy(kuma: &Kuma, kind: &str, findings: &mut Findings) -> Option<Value> {
-    let annotation = format!("kuma.io/{kind}");
-    let deployment = kuma.deployments.iter().find(|deployment| {
-        let annotations = &deployment.spec.template.metadata.annotations;
-        let is_on = annotations
-            .get(&annotation)
-            .is_some_and(|it| it == "enabled");
-        is_on && !deployment.metadata.name.starts_with("ikada-")
-    })?;
+    let deployment = kuma.zone_proxy(kind)?;
     let pod = &deployment.spec.template.metadata;
     let service = kuma.services.iter().find(|service| {
         let selector = &service.spec.selector;
@@ -233,15 +278,27 @@ fn zone_proxy(kuma: &Kuma, kind: &str, findings: &mut Findings) -> Option<Value>
                        in ingress.annotations";
         findings.differs(message, &subject);
     }
+    if kuma.autoscaled.contains(&deployment.metadata.name) {
+        let message = "Ikada's zone proxies have a fixed number of Pods, and no autoscaler";
+        findings.differs(message, &subject);
+    }
+    unused::report_zone_proxy(kuma, deployment, service, findings);
+
     let mut annotations = service.metadata.annotations.clone();
     annotations.retain(|key, _| {
         !key.starts_with("meta.helm.sh/") && !key.starts_with("kubectl.kubernetes.io/")
     });
-    Some(json!({
+    let mut values = json!({
         "enabled": true,
         "replicas": deployment.spec.replicas.max(1),
         "service": {"type": service.spec.kind, "annotations": annotations},
-    }))
+    });
+    let ranges = &service.spec.load_balancer_source_ranges;
+    if !ranges.is_empty() {
+        values["service"]["loadBalancerSourceRanges"] = json!(ranges);
+    }
+    add_placement(&mut values, &deployment.spec.template.spec);
+    Some(values)
 }
 
 fn cni(kuma: &Kuma, findings: &mut Findings) -> Option<Value> {
@@ -269,6 +326,9 @@ fn cni(kuma: &Kuma, findings: &mut Findings) -> Option<Value> {
 
 pub fn of(kuma: &Kuma, findings: &mut Findings) -> Value {
     examine_installation(kuma, findings);
+    report_mads(kuma, findings);
+    unused::report_control_plane(kuma, findings);
+
     let mut settings = Settings {
         kuma,
         findings,
@@ -284,11 +344,14 @@ pub fn of(kuma: &Kuma, findings: &mut Findings) -> Value {
             "config": config,
             "envVars": variables,
             "secrets": settings.secrets,
-            "nodeSelector": pod.node_selector,
-            "tolerations": pod.tolerations,
-            "priorityClassName": pod.priority_class_name,
         },
     });
+    add_placement(&mut values["controlPlane"], pod);
+    let secrets = pull_secrets(kuma);
+    if !secrets.is_empty() {
+        values["global"] = json!({"imagePullSecrets": secrets});
+    }
+
     // Kuma's Service keeps its target port.
     let port = kuma.setting("runtime.kubernetes.admissionServer.port");
     if let Some(port) = port.and_then(|port| port.parse::<u16>().ok()) {
@@ -328,7 +391,6 @@ pub fn add_gateways(values: &mut Value, objects: &[Value], findings: &mut Findin
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::base::lenient;
 
     /// A zone with a global, an ingress and the CNI plugin, and with further variables.
     pub fn kuma(further: &[Value]) -> Kuma {
@@ -393,7 +455,7 @@ pub(super) mod tests {
                 "kuma-cni-node",
                 json!({"spec": {"volumes": binaries}}),
             )),
-            has_autoscaler: false,
+            ..Kuma::default()
         }
     }
 
