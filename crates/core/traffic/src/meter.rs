@@ -139,7 +139,14 @@ fn truncate(stats: &mut ProxyStats, max_clusters: usize) -> bool {
         return false;
     }
     let mut all = Vec::from_iter(std::mem::take(&mut stats.clusters));
-    all.sort_by_key(|(_, cluster)| Reverse(cluster.counters.calls().max(cluster.counters.entered)));
+    all.sort_by_key(|(_, cluster)| {
+        Reverse(
+            cluster
+                .counters
+                .calls()
+                .max(cluster.counters.entered_calls()),
+        )
+    });
     stats.clusters = all.into_iter().take(max_clusters).collect();
     true
 }

@@ -90,7 +90,9 @@ pub struct Counters {
     pub sent_resets: u64,
     /// Handshakes in which the proxy has rejected the server's certificate.
     pub rejected_certificates: u64,
-    /// Calls that have entered the listener of the same name. The following are of that listener.
+    /// Connections that have entered a TCP listener of the same name.
+    pub entered_streams: u64,
+    /// Requests that have entered an HTTP listener of that name. The rest are of that listener.
     pub entered: u64,
     /// Requests for which the listener has begun an answer.
     pub answered: u64,
@@ -181,6 +183,7 @@ impl Counters {
             cancelled: with(self.cancelled, other.cancelled)?,
             sent_resets: with(self.sent_resets, other.sent_resets)?,
             rejected_certificates: with(self.rejected_certificates, other.rejected_certificates)?,
+            entered_streams: with(self.entered_streams, other.entered_streams)?,
             entered: with(self.entered, other.entered)?,
             answered: with(self.answered, other.answered)?,
             answered_errors: with(self.answered_errors, other.answered_errors)?,
@@ -199,9 +202,11 @@ impl Counters {
     }
 
     /// What was counted since an earlier reading. Counters that have fallen were reset, and have
-    /// counted from zero since.
+    /// counted from zero since. Envoy drops those of a cluster, of its TLS and of its listener at
+    /// different times, so one that falls says nothing about the others.
     pub fn since(&self, earlier: &Counters) -> Counters {
-        self.combine(earlier, u64::checked_sub).unwrap_or(*self)
+        let rise = |now: u64, before| now.checked_sub(before).or(Some(now));
+        self.combine(earlier, rise).unwrap_or(*self)
     }
 
     /// The requests that the proxy has ended for their client. It resets an HTTP/2 request, and
@@ -211,6 +216,10 @@ impl Counters {
         ended
             .saturating_add(self.cancelled)
             .saturating_sub(self.timeouts)
+    }
+
+    pub(crate) fn entered_calls(&self) -> u64 {
+        self.entered.saturating_add(self.entered_streams)
     }
 
     /// The calls that the listener has ended with an error, without choosing a cluster.
@@ -317,7 +326,7 @@ impl ProxyStats {
             .partition(|(_, cluster)| cluster.is_called());
         stats
             .listeners
-            .retain(|_, listener| listener.counters.entered > 0);
+            .retain(|_, listener| listener.counters.entered_calls() > 0);
 
         if let Some(sidecar) = &mut stats.report.sidecar {
             let lookups = std::mem::take(&mut sidecar.failed_lookups)
@@ -337,9 +346,8 @@ impl ProxyStats {
         let value = value.parse::<u64>().ok().filter(|value| *value > 0)?;
 
         let counter: fn(&mut ClusterStats) -> &mut u64 = match (filter, stat) {
-            ("http", "downstream_rq_total") | ("tcp", "downstream_cx_total") => {
-                |c| &mut c.counters.entered
-            }
+            ("tcp", "downstream_cx_total") => |c| &mut c.counters.entered_streams,
+            ("http", "downstream_rq_total") => |c| &mut c.counters.entered,
             ("http", "no_route" | "no_cluster") | ("tcp", "downstream_cx_no_route") => {
                 |c| &mut c.counters.no_route
             }

@@ -89,11 +89,18 @@ impl RecentCalls {
         };
 
         let recent = within(meter.latest(RECENT_SECONDS));
-        if recent.count(recent.tally.calls) >= RECENT_CALLS {
-            recent
-        } else {
-            within(meter.window())
+        let count = recent.count(recent.tally.calls);
+        let is_recovered = count >= MIN_FAILURES && !recent.tally.has_failures();
+        if is_recovered || count + recent.tally.waiting >= RECENT_CALLS {
+            return recent;
         }
+
+        // The earlier calls only add weight to the symptoms that the latest have.
+        let mut all = within(meter.window());
+        if recent.tally.has_failures() {
+            all.tally.keep_symptoms_of(&recent.tally);
+        }
+        all
     }
 
     fn count(&self, rate: f64) -> f64 {

@@ -114,7 +114,7 @@ fn serves_listener(cluster: &ClusterStats, counted: &Counters) -> bool {
         + counted.calls() as f64
         + counted.connection_overflows as f64;
 
-    cluster.counters.entered > 0 && tried >= counted.entered as f64 * 0.8
+    cluster.counters.entered_calls() > 0 && tried >= counted.entered_calls() as f64 * 0.8
 }
 
 /// The requests whose client has left before their answer began. To leave a stream is no failure.
@@ -162,7 +162,8 @@ impl Tally {
             delayed: counters.injected_delays as f64,
             ..Tally::default()
         };
-        if !cluster.is_http {
+        // The listener of a `kuma.io/service` changes to TCP while no instance is ready.
+        if !cluster.is_http || counters.entered_streams > counters.requests {
             if serves_listener(cluster, counters) && !matches!(upstream, Upstream::Application) {
                 counts.count_streams(&recent);
             } else {
@@ -248,10 +249,10 @@ impl Tally {
     /// Counts TCP connections as the application has opened them, however often Envoy has tried.
     fn count_streams(&mut self, recent: &Recent) {
         let counters = &recent.counters;
-        self.calls = (counters.entered.saturating_sub(counters.no_route) as f64
-            - recent.newly_waiting)
-            .max(0.0);
-        self.retries = (counters.connections as f64 - counters.entered as f64).max(0.0);
+        let entered = counters.entered_streams.saturating_add(counters.requests);
+        self.calls =
+            (entered.saturating_sub(counters.no_route) as f64 - recent.newly_waiting).max(0.0);
+        self.retries = (counters.connections as f64 - entered as f64).max(0.0);
 
         let mut left = (self.calls - counters.attempts as f64).max(0.0);
         for (symptom, count) in [
@@ -446,6 +447,11 @@ impl Tally {
         let mut all = Vec::from_iter(sums);
         all.sort_by(|a, b| b.1.total_cmp(&a.1));
         all
+    }
+
+    pub(crate) fn keep_symptoms_of(&mut self, other: &Tally) {
+        self.failures
+            .retain(|key, _| other.failures.contains_key(key));
     }
 
     /// Whether most failures are a 403 or a 429.

@@ -223,7 +223,7 @@ fn calls_that_hang_name_their_instance() {
 #[test]
 fn long_polls_are_a_hang_only_if_the_sidecar_says_so() {
     let polls = counted(
-        "rq_total=N rq_pending_total=1 rq_completed=20 rq_active=10 rq_tx_reset=N",
+        "rq_total=N rq_pending_total=1 rq_completed=2 rq_active=10 rq_tx_reset=N",
         "",
     );
     let with = |state| case(polls.clone(), polls.clone().with_application(state)).causes();

@@ -45,6 +45,7 @@ fn only_called_clusters_are_read_and_each_request_counts_once() {
             grpc_errors: 2,
             connections: 1,
             received_bytes: 321,
+            attempts: 6,
             ..Counters::default()
         }
     );
@@ -118,4 +119,19 @@ fn clusters_are_recognized_in_every_style_of_name() {
             .into_iter()
             .all(|cluster| names(cluster).is_empty())
     );
+}
+
+#[test]
+fn a_counter_that_envoy_drops_does_not_reset_the_others() {
+    let before = Counters {
+        requests: 1000,
+        cut_answers: 2,
+        ..Counters::default()
+    };
+    let now = Counters {
+        requests: 1005,
+        ..Counters::default()
+    };
+
+    assert_eq!(now.since(&before).requests, 5);
 }

@@ -201,6 +201,12 @@ fn each_call_that_enters_the_sidecar_counts_once() {
             (4.0, 4.0),
         ),
         (
+            "an HTTP cluster behind a TCP listener",
+            entered("tcp", "downstream_cx_total=3"),
+            "cx_http2_total=1 rq_pending_total=1 cx_none_healthy=3",
+            (3.0, 3.0),
+        ),
+        (
             "retried TCP",
             entered("tcp", "downstream_cx_total=3"),
             "cx_total=11 cx_connect_fail=10 rq_total=1",

@@ -34,6 +34,9 @@ pub struct Proxies {
 #[async_trait]
 impl Envoys for Proxies {
     async fn ask(&self, proxy: &Resource, question: EnvoyQuestion) -> Result<Vec<u8>, EnvoyError> {
+        if question == EnvoyQuestion::ENDPOINTS {
+            return Ok(Vec::new());
+        }
         assert_eq!(question, EnvoyQuestion::TRAFFIC);
         let open = self.open.clone();
         self.asked.fetch_add(1, SeqCst);

@@ -89,7 +89,7 @@ async fn users_share_the_watches_and_an_administrator_always_gets_one() {
             ..ApiOptions::default()
         };
         let mut app = App::started(options).await;
-        app.state.envoys = Some(Arc::new(Silent));
+        app.state = app.state.clone().with_envoys(Arc::new(Silent));
         app.state.rollouts = Some(Arc::new(Silent));
         let mut all = Vec::new();
         for (method, path) in [("POST", "/_batch/watch"), ("GET", "/_watch")] {
