@@ -303,6 +303,7 @@ SUITES = {
             pytest("kubernetes/test_gateway_replicas.py", seconds=30),
             pytest("kubernetes/test_preflight.py", seconds=30),
             pytest("kubernetes/test_takeover.py", seconds=60),
+            pytest("kubernetes/test_complete_store.py", seconds=60),
         ),
     ),
     "kubelet": Suite(

@@ -180,11 +180,19 @@ class TestTakeover:
         assert selector(api) == KUMAS_SELECTOR
         assert not api.names(f"{KUMA}/dataplanes")
 
+    def test_it_sends_nothing_to_the_global_while_it_waits(self, node, global_cp):
+        wait_until(lambda: node.names("/meshes/default/dataplanes"))
+        assert any("sends nothing until" in one["message"] for one in node.findings())
+        assert not global_cp.get("/meshes/default/dataplanes")["items"]
+
     def test_it_takes_the_service_and_names_the_old_pods(self, api, node):
         api.delete(f"{KUMA}/namespaces/{SYSTEM}/meshretries/gone")
         wait_until_equal(lambda: selector(api), {"app": "ikada-control-plane"})
         wait_for_finding(node, "takeover-unfinished", "pod/web in old, pod/web in shop")
         wait_until_equal(lambda: api.names(f"{KUMA}/dataplanes"), {"web"})
+
+    def test_the_global_then_gets_its_proxies(self, global_cp):
+        wait_until(lambda: global_cp.get("/meshes/default/dataplanes")["items"])
 
     def test_clients_keep_mtls_before_the_server_has_reconnected(self, node):
         service = node.get("/meshes/default/meshservices/web.shop")

@@ -43,6 +43,8 @@ const HEAD_START_OF_ZONES: Duration = Duration::from_secs(5);
 const TRUST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Life of a certificate that nobody gets.
 const TRIAL: Duration = Duration::from_secs(3600);
+/// How often an identity that needs a CA checks whether the store is complete.
+const COMPLETENESS_POLL: Duration = Duration::from_secs(1);
 
 /// Why an identity is not ready: a word for programs and a text for people.
 type Failure = (&'static str, String);
@@ -51,6 +53,8 @@ type Failure = (&'static str, String);
 /// compared.
 #[derive(Default)]
 pub struct Memory {
+    /// The Secrets with Kuma's CA may still be on their way into the store.
+    pub is_store_incomplete: bool,
     /// Since when everybody can know the next terms of an identity.
     told: HashMap<Key, (String, Instant)>,
     /// Trusted certificates, and a CA whose certificates are accepted by them.
@@ -95,9 +99,10 @@ pub fn has_ca(world: &World, secret: &Key) -> bool {
         .list_in(Kind::MeshIdentity, &secret.mesh)
         .filter_map(|r| Some((r, r.view::<MeshIdentity>()?)));
     identities.any(|(r, spec)| {
-        spec.ca_secrets(r.name())
-            .iter()
-            .any(|name| **name == *secret.name)
+        [r.name(), r.display_name()]
+            .into_iter()
+            .flat_map(|name| spec.ca_secrets(name))
+            .any(|name| *name == *secret.name)
     })
 }
 
@@ -413,7 +418,7 @@ impl Subject<'_> {
         conditions: &mut Vec<Condition>,
         plan: &mut Plan,
     ) -> Result<String, CaError> {
-        let ca = self.ca(bundled, plan);
+        let ca = self.ca(bundled, memory, plan);
         conditions.push(condition(
             "Provider",
             ca.as_ref().map(|_| "ProviderInitialized"),
@@ -525,8 +530,50 @@ impl Subject<'_> {
         Ok(())
     }
 
+    /// The CA that Kuma has generated on Kubernetes. Kuma names its Secrets by the identity's
+    /// display name, which lacks the namespace or the hash of the stored name.
+    fn kumas_ca(&self, bundled: &Bundled) -> Result<Option<PemPair>, Failure> {
+        let mesh = self.identity.mesh();
+        let name = self.identity.display_name();
+        let names = self.spec.ca_secrets(name);
+        let mut stored = names
+            .iter()
+            .filter_map(|name| self.world.find(Kind::Secret, mesh, name));
+        if !stored.any(|secret| secret.kubernetes_uid().is_some()) {
+            return Ok(None);
+        }
+
+        let key = Key::new(Kind::MeshIdentity, mesh, name);
+        let as_in_kuma = Resource::new(key, self.identity.spec.clone());
+        identity_ca::load(self.world, &as_in_kuma, self.spec, bundled)
+            .and_then(|pair| identity_ca::check(&pair, bundled).map(|()| Some(pair)))
+            .map_err(|error| {
+                let why = format!("Kuma's CA cannot be used: {error}");
+                ("ProviderInitializationError", why)
+            })
+    }
+
+    /// Returns Kuma's CA if there is one, and otherwise generates one.
+    fn first_ca(
+        &self,
+        bundled: &Bundled,
+        memory: &Memory,
+        plan: &mut Plan,
+    ) -> Result<PemPair, Failure> {
+        if let Some(pair) = self.kumas_ca(bundled)? {
+            return Ok(pair);
+        }
+        if memory.is_store_incomplete {
+            look_again(plan, later(self.now.0, COMPLETENESS_POLL));
+            let why = "no CA is created until the zone has read its Kubernetes cluster";
+            return Err(("ProviderInitializationError", why.to_owned()));
+        }
+        identity_ca(&self.domain, self.now.0.system_time())
+            .map_err(|e| ("ProviderInitializationError", e.to_string()))
+    }
+
     /// The CA, made when it is to be made and is not there.
-    fn ca(&self, bundled: &Bundled, plan: &mut Plan) -> Result<PemPair, Failure> {
+    fn ca(&self, bundled: &Bundled, memory: &Memory, plan: &mut Plan) -> Result<PemPair, Failure> {
         let keys = identity_ca::secrets(self.identity, self.spec);
         if bundled.makes_ca() && keys.iter().any(|k| self.world.get(k).is_none()) {
             // Who may write an identity may not write Secrets.
@@ -539,8 +586,7 @@ impl Subject<'_> {
                 );
                 return Err(("ProviderInitializationError", why));
             }
-            let pair = identity_ca(&self.domain, self.now.0.system_time())
-                .map_err(|e| ("ProviderInitializationError", e.to_string()))?;
+            let pair = self.first_ca(bundled, memory, plan)?;
             for (key, pem) in keys.into_iter().zip([&pair.cert_pem, &pair.key_pem]) {
                 let expect = self
                     .world
@@ -595,6 +641,11 @@ impl Subject<'_> {
                     ));
                 }
             }
+        }
+        // A write would be undone from the custom resource, such as the one that Kuma has left.
+        // This zone's proxies also get the CA from the identity's status.
+        if stored.is_some_and(|r| r.kubernetes_uid().is_some()) {
+            return Ok(());
         }
         // What an earlier version copied along with the certificates does not stay.
         let is_clean = trust.pems().all(|pem| !pem.contains("PRIVATE KEY"));

@@ -549,9 +549,10 @@ impl Memory {
 }
 
 /// Keeps MeshServices, and what clients of legacy services need, as they should be in all meshes,
-/// while this node leads.
+/// while this node leads. A MeshIdentity gets no new CA until `is_store_complete`.
 pub async fn run_services(
     store: Arc<dyn Replicator>,
+    is_store_complete: impl Fn(&World) -> bool + Send,
     options: ServiceOptions,
     metrics: Arc<Metrics>,
     stop: CancellationToken,
@@ -674,6 +675,7 @@ pub async fn run_services(
             } else {
                 without_deletions.clone()
             };
+            memory.identities.is_store_incomplete = !is_store_complete(&world);
             let planned_in = world.clone();
             let planned = tokio::task::spawn_blocking(move || {
                 (memory.plan(&planned_in, &of, &part, &given), memory)

@@ -300,6 +300,7 @@ async fn services_are_kept_with_a_range_that_cannot_be_used() {
     let stop = CancellationToken::new();
     let controller = tokio::spawn(run_services(
         store.clone(),
+        |_| true,
         options,
         Arc::default(),
         stop.clone(),

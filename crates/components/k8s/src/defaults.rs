@@ -54,6 +54,8 @@ async fn create_mesh(leader: &Leader) -> Result<(), CreateMeshError> {
         });
         unless_it_exists(runtime.api.create(MESHES, "", &mesh).await)?;
     }
+    // The store may have been marked as complete meanwhile.
+    record = Record::of(&runtime.store.world()).unwrap_or(record);
     record.has_default_mesh = true;
     Ok(record.write(&*runtime.store).await?)
 }

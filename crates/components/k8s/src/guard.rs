@@ -28,6 +28,9 @@ pub struct Record {
     pub uid: String,
     /// The default Mesh was created in that cluster, or was not needed.
     pub has_default_mesh: bool,
+    /// The Raft cluster in which the store became complete, or an empty string until it has.
+    /// Releases up to 0.4.0 did not write it, and their stores count as complete.
+    pub complete_in: Option<String>,
     #[serde(skip)]
     version: Option<u64>,
 }
@@ -43,6 +46,12 @@ impl Record {
             version: Some(stored.version),
             ..serde_json::from_str(stored.spec.text()).unwrap_or_default()
         })
+    }
+
+    pub fn is_complete_in(&self, raft_cluster: &str) -> bool {
+        self.complete_in
+            .as_ref()
+            .is_none_or(|id| id == raft_cluster)
     }
 
     pub async fn write(&self, store: &dyn Replicator) -> Result<(), ProposeError> {
@@ -86,6 +95,10 @@ pub struct Guard {
     /// The custom resources have been taken in once. Proxies must not get Dataplanes before their
     /// policies.
     pub has_policies: bool,
+    /// Asks the source of policies to compare all its objects with the store. The source resets it.
+    pub awaits_policy_sweep: bool,
+    /// The same request to the source of Pods.
+    pub awaits_pod_sweep: bool,
 }
 
 impl Guard {
@@ -233,6 +246,9 @@ async fn decide(
             Record {
                 uid: listed.clone(),
                 has_default_mesh: false,
+                complete_in: former
+                    .as_ref()
+                    .map_or(Some(String::new()), |record| record.complete_in.clone()),
                 version: former.and_then(|record| record.version),
             }
             .write(store)
@@ -253,6 +269,19 @@ async fn decide(
 mod tests {
     use super::*;
     use crate::{api::PODS, object::MESHES};
+
+    #[test]
+    fn a_new_or_restored_store_is_incomplete_and_an_upgraded_one_is_complete() {
+        for (stored, is_complete) in [
+            (r#"{"uid": "a", "hasDefaultMesh": true}"#, true),
+            (r#"{"uid": "a", "completeIn": ""}"#, false),
+            (r#"{"uid": "a", "completeIn": "former"}"#, false),
+            (r#"{"uid": "a", "completeIn": "own"}"#, true),
+        ] {
+            let record: Record = serde_json::from_str(stored).unwrap();
+            assert_eq!(record.is_complete_in("own"), is_complete, "{stored}");
+        }
+    }
 
     #[test]
     fn only_complete_lists_of_the_known_cluster_open_it() {

@@ -2,7 +2,7 @@
 //! leader lists the cluster again.
 
 use crate::{
-    Runtime, defaults,
+    Runtime, completeness, defaults,
     events::Events,
     gateway,
     guard::{self, Guard},
@@ -158,6 +158,7 @@ pub async fn lead(runtime: &Arc<Runtime>) {
         () = source::run(leader.clone(), Box::new(pods), pod_updates) => {}
         () = guard::run(&leader) => {}
         () = when_serving(&leader, mirror::run(&leader)) => {}
+        () = when_serving(&leader, completeness::run(&leader)) => {}
         () = protection::run(&leader) => {}
         () = when_serving(&leader, defaults::run(&leader)) => {}
         () = when_serving(&leader, gateway::run(&leader)) => {}

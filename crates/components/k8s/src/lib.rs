@@ -3,6 +3,7 @@
 pub mod api;
 pub mod authentication;
 mod cert_manager;
+mod completeness;
 mod connection;
 mod defaults;
 mod events;

@@ -35,6 +35,8 @@ pub struct Options {
     pub api: Api,
     pub store: Arc<dyn Replicator>,
     pub cluster: Arc<ClusterNode>,
+    /// The id of the Raft cluster. A restore changes it.
+    pub raft_cluster: String,
     pub settings: ikada_config::Kubernetes,
     pub admission: ikada_admission::Settings,
     pub gaps: Box<dyn GapFinder>,
@@ -51,6 +53,7 @@ pub struct Runtime {
     pub(crate) api: Api,
     pub(crate) store: Arc<dyn Replicator>,
     pub(crate) cluster: Arc<ClusterNode>,
+    pub(crate) raft_cluster: String,
     /// It is held during the review of an eviction.
     pub(crate) census: tokio::sync::Mutex<Census>,
     pub(crate) settings: ikada_config::Kubernetes,
@@ -82,6 +85,7 @@ impl Runtime {
             api,
             store,
             cluster,
+            raft_cluster,
             settings,
             admission,
             gaps,
@@ -105,6 +109,7 @@ impl Runtime {
             api,
             store,
             cluster,
+            raft_cluster,
             settings,
             gaps,
             rollouts,

@@ -236,6 +236,7 @@ async fn with_store(
         proxy_runtime: proxy_runtime.handle.clone(),
         load: Load::default(),
         cloud_failures: Arc::default(),
+        completeness: Arc::default(),
         audit,
         telemetry,
     };
@@ -268,6 +269,8 @@ struct Node {
     /// The memory budget that the requests of REST, xDS, HDS and KDS share.
     load: Load,
     cloud_failures: Arc<ikada_cloud::Failures>,
+    /// It is set when the node has connected to Kubernetes.
+    completeness: Arc<std::sync::OnceLock<zones::CompletenessCheck>>,
     audit: Option<Arc<ikada_access::audit::Audit>>,
     telemetry: Arc<Telemetry>,
 }

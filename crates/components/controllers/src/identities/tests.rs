@@ -1,5 +1,5 @@
 use super::*;
-use crate::testing::{apply, changed, put};
+use crate::testing::{apply, changed, labelled, put};
 use serde_json::{Value, json};
 
 /// A leader with its clocks.
@@ -491,4 +491,67 @@ fn a_ca_that_ends_is_not_ready_any_more() {
         &mut found,
     );
     is(&apply(&w, found.ops), READY, Truth::False, FAILURE);
+}
+
+/// A world whose identity has the display name `main`.
+fn world_with_display_name() -> World {
+    let w = world(generated());
+    let spec = w.find(Kind::MeshIdentity, "m", "i").unwrap().spec.parsed();
+    let identity = put(Kind::MeshIdentity, "m", "i", spec);
+    apply(
+        &w,
+        vec![labelled(identity, &[(labels::DISPLAY_NAME, "main")])],
+    )
+}
+
+/// The certificate of a new CA, and the writes of its Secrets under Kuma's names.
+fn kumas_secrets(labels: &[(&str, &str)]) -> (String, Vec<Op>) {
+    let created = Timestamp::from_millis(1_000_000).system_time();
+    let pair = identity_ca("m.default.mesh.local", created).unwrap();
+    let parts = [
+        ("main-root-ca", &pair.cert_pem),
+        ("main-private-key", &pair.key_pem),
+    ];
+    let ops = parts.map(|(name, pem)| {
+        let spec = secrets::spec(pem.as_bytes()).parsed();
+        labelled(put(Kind::Secret, "m", name, spec), labels)
+    });
+    (certificates(&pair.cert_pem), ops.into())
+}
+
+const OF_KUBERNETES: &[(&str, &str)] = &[(labels::KUBERNETES_UID, "1")];
+
+#[test]
+fn an_identity_that_is_stored_before_kumas_secrets_gets_kumas_ca() {
+    let mut leader = Leader::new();
+    leader.memory.is_store_incomplete = true;
+    let w = leader.settled(world_with_display_name());
+    assert_eq!(w.list(Kind::Secret).count(), 0);
+    assert!(leader.look(&w).next.is_some());
+
+    let (ca, secrets) = kumas_secrets(OF_KUBERNETES);
+    assert!(has_ca(&w, secrets[0].key()));
+    let w = leader.ready(apply(&w, secrets));
+
+    assert_eq!(authorities(&w), ca);
+}
+
+#[test]
+fn half_of_kumas_ca_is_not_replaced_with_a_new_one() {
+    let (_, mut secrets) = kumas_secrets(OF_KUBERNETES);
+    secrets.pop();
+
+    let w = settled(apply(&world_with_display_name(), secrets));
+
+    is(&w, "Provider", Truth::False, "ProviderInitializationError");
+    assert_eq!(w.list(Kind::Secret).count(), 1);
+}
+
+#[test]
+fn a_display_name_gives_no_access_to_a_ca_from_outside_kubernetes() {
+    let (ca, secrets) = kumas_secrets(&[]);
+
+    let w = ready(apply(&world_with_display_name(), secrets));
+
+    assert_ne!(authorities(&w), ca);
 }

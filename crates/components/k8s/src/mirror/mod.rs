@@ -168,7 +168,8 @@ impl State {
                     set_resource_version(&mut object, version);
                     (wanted != *digest).then_some((Call::Replace(object), wanted))
                 }
-                None => is_ours.then(|| (Call::Delete, "deleted".to_owned())),
+                None => (*is_ours && leader.runtime.is_store_complete(world))
+                    .then(|| (Call::Delete, "deleted".to_owned())),
             },
             Some(Seen::Source { key, uid, status }) if id.collection != SECRETS => {
                 let stored = world
@@ -249,6 +250,11 @@ impl Mirror {
                     .cloned(),
             );
         });
+    }
+
+    /// Marks every object, so that the deletions that waited for a complete store are made.
+    pub fn compare_all(&self) {
+        self.edit(|state| state.dirty.extend(state.seen.keys().cloned()));
     }
 
     /// A resource or its refusal has changed.

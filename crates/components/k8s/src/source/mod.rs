@@ -130,12 +130,20 @@ impl Follower {
     async fn run(mut self, mut updates: Receiver<(Collection, Update)>) {
         let mut changes = self.leader.runtime.store.subscribe();
         let mut guard = self.leader.guard.subscribe();
+        let mut is_sweeping = false;
         loop {
             let may_write = {
                 let guard = guard.borrow_and_update();
                 guard.is_open() && (guard.has_policies || self.source.has_policies())
             };
+            if !is_sweeping && self.is_sweep_awaited() {
+                is_sweeping = true;
+                self.lagged();
+            }
             let is_stored = may_write && self.round().await;
+            if is_stored && std::mem::take(&mut is_sweeping) {
+                self.report_sweep();
+            }
             if is_stored {
                 self.source.on_stored();
             }
@@ -169,6 +177,22 @@ impl Follower {
                 }
             }
         }
+    }
+
+    fn is_sweep_awaited(&self) -> bool {
+        let guard = self.leader.guard.borrow();
+        match self.source.has_policies() {
+            true => guard.awaits_policy_sweep,
+            false => guard.awaits_pod_sweep,
+        }
+    }
+
+    fn report_sweep(&self) {
+        let guard = &self.leader.guard;
+        guard.send_modify(|guard| match self.source.has_policies() {
+            true => guard.awaits_policy_sweep = false,
+            false => guard.awaits_pod_sweep = false,
+        });
     }
 
     fn update(&mut self, collection: Collection, update: Update) {

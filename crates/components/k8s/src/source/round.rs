@@ -25,6 +25,8 @@ fn rank(kind: Kind) -> (u8, Kind) {
         Kind::Secret | Kind::GlobalSecret => 0,
         Kind::Mesh => 1,
         Kind::MeshService => 2,
+        // A MeshIdentity would create one of the same name, and Kuma's would then be rejected.
+        Kind::MeshTrust => 2,
         Kind::Dataplane => 3,
         _ => 4,
     };

@@ -2,7 +2,11 @@
 //! configuration with one that lacks endpoints or permissions.
 
 use super::Obstacle;
-use crate::{leader::Leader, object::collection};
+use crate::{
+    completeness::{settle, sweep_sources},
+    leader::Leader,
+    object::collection,
+};
 use ikada_config::Takeover;
 use ikada_k8s_resources::{Object, Scope, custom_kinds, join, scope};
 use ikada_model::{Key, Kind, Resource, labels};
@@ -10,10 +14,8 @@ use ikada_world::World;
 use std::{collections::HashSet, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 
-/// The controllers have caught up when no resource has changed for this long.
-const QUIET: Duration = Duration::from_secs(2);
-/// A busy cluster is never quiet.
-const MAX_SETTLING: Duration = Duration::from_secs(15);
+/// After this time the takeover checks again that Kuma has stopped.
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The resources of other zones come and go, so a missing one delays the takeover only this long.
 const OTHER_ZONES_TIMEOUT: Duration = Duration::from_secs(60);
 /// Any tenant can create a Pod that looks like a proxy and never gets a resource, so a missing one
@@ -97,13 +99,6 @@ fn check_proxies(leader: &Leader, takeover: &Takeover) -> Result<(), Obstacle> {
     }
 }
 
-/// Waits until the controllers have derived what follows from the last changes.
-pub(super) async fn settle(leader: &Leader) {
-    let mut changes = leader.runtime.store.subscribe();
-    let until_quiet = async { while timeout(QUIET, changes.recv()).await.is_ok() {} };
-    timeout(MAX_SETTLING, until_quiet).await.ok();
-}
-
 pub(super) async fn check(
     leader: &Leader,
     takeover: &Takeover,
@@ -119,6 +114,9 @@ pub(super) async fn check(
     if leader.zone.admission.mode.is_federated() {
         check_sync(leader, began).await?;
     }
+    timeout(SWEEP_TIMEOUT, sweep_sources(leader))
+        .await
+        .map_err(|_| Obstacle::NotListed)?;
     settle(leader).await;
     if began.elapsed() > PROXIES_TIMEOUT {
         return Ok(());

@@ -123,7 +123,7 @@ async fn advance(leader: &Leader, takeover: &Takeover, began: Instant) -> Result
     }
     completeness::check(leader, takeover, began).await?;
     if inheritance::adopt(leader).await? {
-        completeness::settle(leader).await;
+        crate::completeness::settle(leader).await;
     }
     let patch = redirection(&kumas, &selector, &own);
     let system = &leader.zone.system_namespace;

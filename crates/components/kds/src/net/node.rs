@@ -44,6 +44,8 @@ pub struct Options {
     pub cluster: String,
     /// The place of that cluster among those that have had its data.
     pub incarnation: Arc<dyn Fn() -> Option<Incarnation> + Send + Sync>,
+    /// Nothing is sent until this is true, because the peer deletes what a new stream leaves out.
+    pub is_store_complete: Arc<dyn Fn(&ikada_world::World) -> bool + Send + Sync>,
     /// This process.
     pub introduction: Introduction,
     /// Bytes of a message, unpacked.
@@ -207,6 +209,10 @@ impl Node {
             begin_history(&*self.options.store, &self.options.cluster).await?;
         }
         Err("the leader of this cluster changes again and again".into())
+    }
+
+    pub fn is_store_complete(&self) -> bool {
+        (self.options.is_store_complete)(&self.options.store.world())
     }
 
     /// Snapshots that have every write that was acknowledged before the call.

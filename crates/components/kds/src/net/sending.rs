@@ -9,7 +9,7 @@ use super::{
 use crate::{
     hold::CHOOSE,
     insight::{self, Counts, Insight},
-    machine::{End, Event, Introduction, LinkError, Progress, Report},
+    machine::{End, Event, Introduction, LinkError, Progress, Report, Sender},
     protocol::Protocol,
 };
 use ikada_model::{Timestamp, release::Release};
@@ -189,6 +189,7 @@ impl<'a> Sending<'a> {
         let first = tokio::time::timeout(options.patience, wire.message())
             .await
             .map_err(|_| node.stalled(zone, "a new stream"))??;
+        let was_complete = node.is_store_complete();
         let mut snapshots = node.snapshots().await?;
         let sender = Arc::new(Mutex::new(self.protocol.sender(self.end.clone())));
         let world = options.store.world();
@@ -211,6 +212,12 @@ impl<'a> Sending<'a> {
         .await?
         .map_err(|conflict| LinkError(conflict.to_string()))?;
         let exchange = async {
+            if !was_complete {
+                self.read_until_store_is_complete(&mut wire, &sender)
+                    .await?;
+                snapshots = node.snapshots().await?;
+            }
+
             let mut incoming = None::<bytes::Bytes>;
             let mut backoff = RETRY;
             let mut retry_at = tokio::time::Instant::now() + backoff.next_delay();
@@ -291,6 +298,24 @@ impl<'a> Sending<'a> {
             ended = exchange => ended,
             ended = self.watch() => ended,
         }
+    }
+
+    /// Accepts subscriptions, and answers none. Unread ones would use up the flow-control window of
+    /// the connection, on which the meshes arrive too.
+    async fn read_until_store_is_complete(
+        &self,
+        wire: &mut Wire,
+        sender: &Arc<Mutex<Box<dyn Sender>>>,
+    ) -> Result<(), LinkError> {
+        tracing::info!("nothing is sent to the global until the store is complete");
+        while !self.node.is_store_complete() {
+            if let Ok(message) = tokio::time::timeout(TICK, wire.message()).await {
+                let message = message?;
+                let world = self.node.options.store.world();
+                blocking(sender, move |s| s.receive(message, &world)).await??;
+            }
+        }
+        Ok(())
     }
 
     /// Tells how far the other side is, and ends a stream that does not get on.

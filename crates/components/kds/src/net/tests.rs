@@ -3,15 +3,18 @@
 use super::{
     Global, Options, ZoneTokens,
     activity::Activity,
+    node::Node,
     run_zone,
+    sending::{Caller, Sending},
     stream::{PROBE, RENEWED_TOKEN, Wire},
 };
-use crate::{protocol::Protocol, rules::Direction};
+use crate::{kuma::codec, proto::kuma::Response, protocol::Protocol, rules::Direction};
 use http_body_util::{BodyExt, StreamBody};
 use ikada_config_types::kds::Dialing;
 use ikada_fake_store::FakeStore;
 use ikada_model::{Json, Key, Kind, Labels};
 use ikada_world::{Command, Fitness, Op, Put, Replicator};
+use prost::Message;
 use serde_json::json;
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 use tokio::{
@@ -29,6 +32,7 @@ pub(super) fn options(store: &Arc<FakeStore>) -> Options {
         store: store.clone(),
         cluster: "cluster".to_owned(),
         incarnation: Arc::new(|| None),
+        is_store_complete: Arc::new(|_| true),
         introduction: Default::default(),
         max_message: 1 << 20,
         max_stored: Arc::new(|| usize::MAX),
@@ -179,4 +183,61 @@ async fn a_stream_waits_for_a_global_that_commits_slowly() {
         opened,
     );
     assert_eq!(wire.message().await.unwrap_err().0, "the answer");
+}
+
+/// A stream on which a Kuma global has subscribed to ZoneIngresses, and what it gets.
+fn subscribed_wire(options: &Options) -> (Wire, mpsc::Receiver<bytes::Bytes>) {
+    let subscription = json!({
+        "node": {"id": "global"},
+        "typeUrl": "ZoneIngress",
+        "resourceNamesSubscribe": ["*"],
+    });
+    let message = codec::encode_request(&subscription).unwrap();
+    let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+    let framed = bytes::Bytes::from([&[0][..], &length[..], &message[..]].concat());
+    let body = http_body_util::Full::new(framed).with_trailers(std::future::pending());
+    let request = http::Request::post("/").header("content-type", "application/grpc");
+    let accepted = options
+        .intake()
+        .accept(request.body(Body::new(body)).unwrap());
+    let Ok(request) = accepted else {
+        panic!("the stream was rejected")
+    };
+
+    let (tx, sent) = mpsc::channel(4);
+    let opened = std::future::ready(Ok(request.into_body()));
+    (
+        Wire::new(Protocol::Kuma, Activity::default(), tx, opened),
+        sent,
+    )
+}
+
+#[tokio::test]
+async fn a_zone_learns_kumas_release_at_once_and_answers_when_its_store_is_complete() {
+    let store = FakeStore::new();
+    let options = Options {
+        is_store_complete: Arc::new(|world| world.list(Kind::ZoneIngress).count() > 0),
+        ..options(&store)
+    };
+    let (wire, mut sent) = subscribed_wire(&options);
+    let node = Node::new(options, Direction::ToGlobal, "east");
+    let sending = Sending::new(&node, "east", Protocol::Kuma, Caller::default());
+
+    let first_response = async {
+        sending.release().wait_for(Option::is_some).await.unwrap();
+        assert!(timeout(Duration::from_secs(1), sent.recv()).await.is_err());
+
+        let key = Key::new(Kind::ZoneIngress, "", "ingress");
+        let spec = json!({"networking": {"address": "192.0.2.1", "port": 10001}});
+        let ops = vec![Op::Put(Put::new(key, Labels::new(), Json::from(spec)))];
+        let id = store.new_id();
+        store.propose(Command { id, ops }).await.unwrap();
+        Response::decode(sent.recv().await.unwrap()).unwrap()
+    };
+    let response = tokio::select! {
+        ended = sending.run(wire) => panic!("{ended:?}"),
+        response = timeout(WAIT, first_response) => response.unwrap(),
+    };
+
+    assert_eq!(response.resources.len(), 1);
 }

@@ -57,6 +57,8 @@ const NOT_JOINED: &str = "this zone has meshes of its own and does not sync with
 const NO_ADDRESS: &str = "this zone has synced with a global, but multizone.zone.globalAddress is \
                           not set on its leader, so sync has stopped: set it on every node, or \
                           run `ikadactl zone leave`";
+const INCOMPLETE: &str = "this zone receives from its global, but sends nothing until it has read \
+                          its Kubernetes cluster and, in a takeover, replaced Kuma";
 
 static HEALTH: Message = Message {
     name: "kuma.mesh.v1alpha1.ZoneHealthCheckResponse",
@@ -293,6 +295,17 @@ impl Zone<'_> {
         }
     }
 
+    async fn wait_for_complete_store(&self) {
+        if self.node.is_store_complete() {
+            return;
+        }
+        tracing::info!("{INCOMPLETE}");
+        self.note_offline(INCOMPLETE).await;
+        while !self.node.is_store_complete() {
+            sleep(TICK).await;
+        }
+    }
+
     async fn connect(
         &self,
         address: &str,
@@ -347,6 +360,11 @@ impl Zone<'_> {
         let giving = async {
             // Another global than this zone's own is given nothing.
             known.notified().await;
+            // An Ikada global ends a stream that stays unanswered. Kuma's stream has to open now,
+            // because its meshes cannot be read without the release that it names there.
+            if protocol == Protocol::Ikada {
+                self.wait_for_complete_store().await;
+            }
             let rpcs = AdminRpc::ALL
                 .into_iter()
                 .filter(|rpc| protocol == Protocol::Ikada || !matches!(rpc, AdminRpc::Rollout));

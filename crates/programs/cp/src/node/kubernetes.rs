@@ -223,6 +223,7 @@ impl Node {
             api: api.clone(),
             store: self.store.clone(),
             cluster: self.cluster.clone(),
+            raft_cluster: self.store.cluster_id().to_string(),
             settings: settings.clone(),
             admission: self.api_options("").admission(),
             gaps: Box::new(Gaps {
@@ -241,6 +242,10 @@ impl Node {
             ),
         };
         let runtime = Runtime::new(&self.config, options)?;
+        let weak = Arc::downgrade(&runtime);
+        let is_complete =
+            move |world: &World| weak.upgrade().is_some_and(|it| it.is_store_complete(world));
+        self.completeness.set(Box::new(is_complete)).ok();
 
         let accounts = ServiceAccounts::new(api.clone());
         let stop = self.stop.clone();

@@ -300,6 +300,7 @@ impl Node {
             "services",
             run_services(
                 self.store.clone(),
+                self.completeness_check(),
                 self.service_options(),
                 self.telemetry.metrics.clone(),
                 self.stop.clone(),

@@ -22,7 +22,7 @@ use ikada_config::{Config, KdsServer};
 use ikada_kds::{AdminStreams, Global, Introduction, Observer, Options, ZoneTokens};
 use ikada_model::{Mode, kinds::access::Access};
 use ikada_proxies::Proxies;
-use ikada_world::Replicator;
+use ikada_world::{Replicator, World};
 use ikada_zone_state::zones::{GlobalAccess, ProbeResult};
 use serde_json::json;
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
@@ -33,6 +33,8 @@ const HEAD: Duration = Duration::from_secs(10);
 const GRACE: Duration = Duration::from_secs(2);
 /// The zones of a node that the leader has not heard for so long count as offline.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) type CompletenessCheck = Box<dyn Fn(&World) -> bool + Send + Sync>;
 
 fn zone_tokens(config: &Config, server: &KdsServer) -> ZoneTokens {
     let longest_renewal = config.multizone.zone_token_issuer.then(|| {
@@ -95,6 +97,15 @@ impl Node {
         receiver
     }
 
+    /// Tells whether the store has all that the zone's Kubernetes cluster has.
+    pub(super) fn completeness_check(&self) -> CompletenessCheck {
+        if self.config.kubernetes.is_none() || self.config.mode == Mode::Global {
+            return Box::new(|_| true);
+        }
+        let check = self.completeness.clone();
+        Box::new(move |world| check.get().is_some_and(|check| check(world)))
+    }
+
     fn sync_options(&self, observer: Observer, admin: Option<Arc<dyn AdminStreams>>) -> Options {
         let c = &self.config;
         let agreement = self.agreement.clone();
@@ -103,6 +114,7 @@ impl Node {
             store: self.store.clone(),
             cluster: self.store.cluster_id().to_string(),
             incarnation: Arc::new(move || cluster.incarnation()),
+            is_store_complete: self.completeness_check().into(),
             introduction: self.introduction(self.agreement.instance()),
             max_message: c.multizone.max_message,
             max_stored: Arc::new(move || agreement.current().multizone.max_stored),
