@@ -253,6 +253,8 @@ class Run:
 
     def check(self) -> str:
         findings = self.nodes[0].findings("--ignore", "backups,ports,disks")
+        # Simulated proxies have no admin port.
+        findings = [finding for finding in findings if finding["id"] != "calls-unknown"]
         if self.is_installed:
             # Its stored instances never connect, which `check` reports.
             unknown = sum(finding["id"] == "policies-unknown" for finding in findings)

@@ -1,9 +1,20 @@
 """Wrong clocks, and credentials that were issued long ago."""
 
 import base64
+import struct
+from collections.abc import Callable
 from pathlib import Path
 
-from tests.system.harness import IS_CA, IS_NOT_CA, KeyPair, Node, new_certificate
+from tests.system.harness import (
+    IS_CA,
+    IS_NOT_CA,
+    ROOT,
+    KeyPair,
+    Node,
+    Sidecar,
+    new_certificate,
+    run,
+)
 
 
 def faketime() -> dict[str, str]:
@@ -14,6 +25,23 @@ def faketime() -> dict[str, str]:
 def shifted(offset: str) -> dict[str, str]:
     """Returns the environment of a program whose clock is wrong by an offset such as `-360d`."""
     return faketime() | {"FAKETIME": offset}
+
+
+def with_adjustable_clock(proxy: Sidecar) -> Callable[[int], None]:
+    """Restarts a proxy, and returns what sets its offset. Envoy hangs under libfaketime."""
+    library = proxy.home / "clock.so"
+    offset = proxy.home / "clock-offset"
+    run("cc", "-shared", "-fPIC", "-o", library, ROOT / "jepsen/src/bed/proxy_clock.c")
+    offset.write_bytes(struct.pack("q", 0))
+
+    proxy.env |= {"LD_PRELOAD": str(library), "PROXY_CLOCK_OFFSET": str(offset)}
+    proxy.restart()
+
+    def set_offset(seconds: int) -> None:
+        with offset.open("r+b") as file:
+            file.write(struct.pack("q", seconds))
+
+    return set_offset
 
 
 def expiring_token(node: Node, kind: str, key_path: str, *flags: str) -> str:

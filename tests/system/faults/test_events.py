@@ -2,6 +2,7 @@
 
 import json
 import ssl
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -151,7 +152,7 @@ def test_global_has_an_outage_of_its_zone_and_the_drain(zones, west):
 
     for enabled, kind in [(False, "zone-drained"), (True, "zone-enabled")]:
         global_cp.apply({"type": "Zone", "name": "west", "enabled": enabled})
-        wait_until_equal(lambda kind=kind: kinds(global_cp, f"--kind={kind}"), [kind], kind)
+        wait_until_equal(partial(kinds, global_cp, f"--kind={kind}"), [kind], kind)
 
 
 def test_outages_that_a_killed_leader_has_not_stored_are_recorded_once(folder):

@@ -18,7 +18,7 @@ from tests.system.harness import (
     wait_until,
 )
 
-from .clocks import certificate, expiring_token, shifted
+from .clocks import certificate, expiring_token, with_adjustable_clock
 from .matrix import row
 from .mesh import APP_PORT, App, Mesh, new_sidecar
 from .monitoring import Monitor
@@ -111,13 +111,11 @@ def test_admin_port_is_blocked(mesh, fault):
 
 @row("proxy-clock", fix="NTP")
 def test_clock_of_a_sidecar_is_wrong(mesh, fault):
-    usual = dict(mesh.client.env)
-    mesh.client.env |= shifted("+2h")
-    mesh.client.restart()
+    set_offset = with_adjustable_clock(mesh.client)
+    set_offset(-7200)
     fault.wait_until_reported()
     assert "client" in fault.findings[0]["message"]
-    mesh.client.env = usual
-    mesh.client.restart()
+    set_offset(0)
     fault.wait_until_cleared()
 
 
@@ -298,7 +296,7 @@ def test_two_machines_have_one_name(mesh, fault):
 @row(
     "proxy-address-stale IkadaProxyMisregistered",
     fix="networking.address",
-    may_raise="IkadaProxyDown",
+    may_raise="IkadaProxyDown calls-unknown",
 )
 def test_machine_gets_another_address(mesh, fault):
     ip(
@@ -343,7 +341,7 @@ def test_proxies_do_not_trust_the_node(mesh, folder, fault):
     "ca-unusable proxy-certificate-expiring "
     "IkadaCertificatesNotIssued IkadaProxyCertificateExpiring",
     fix="Store the CA's certificate and key",
-    may_raise="proxy-rejects IkadaConfigNotGenerated IkadaSlowPropagation",
+    may_raise=f"proxy-rejects IkadaConfigNotGenerated IkadaSlowPropagation calls-rejected {CALLS}",
 )
 def test_ca_has_the_wrong_key(mesh, folder, monitor, fault):
     """The certificates live for 20 seconds, which raises nothing while they are renewed."""

@@ -154,7 +154,11 @@ def test_port_of_the_ingress_is_blocked(zones, fault):
     fault.wait_until_cleared()
 
 
-@row(f"ingress-misadvertised {ALERT}", fix="Correct advertisedAddress and advertisedPort", may_raise=CALLS)
+@row(
+    f"ingress-misadvertised {ALERT}",
+    fix="Correct advertisedAddress and advertisedPort",
+    may_raise=CALLS,
+)
 def test_ingress_advertises_another_port(zones, fault):
     networking = zones.ingress.dataplane["networking"]
     networking["advertisedPort"] = 10009

@@ -30,7 +30,7 @@ def wait_for_causes(mesh: Mesh, *expected: str) -> None:
 
 def path_to_west(mesh: Mesh) -> str:
     paths = mesh.global_cp.get("/_check")["zonePaths"]
-    return next(path["state"] for path in paths if path["to"] == "west")
+    return next(str(path["state"]) for path in paths if path["to"] == "west")
 
 
 @contextlib.contextmanager

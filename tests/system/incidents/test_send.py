@@ -91,8 +91,10 @@ def test_a_multi_zone_service_is_found_by_its_host_name(mesh):
     spec = {"selector": selector, "ports": [{"port": 80}]}
     path = "/meshes/default/_why?client=client&service=all.mzsvc.mesh.local"
     with mesh.applied(resource("MeshMultiZoneService", "all", spec)):
-        for node in (mesh.global_cp, mesh.east):
-            wait_until(lambda node=node: request(node.api + path).status == 200, "it is found")
+        nodes = (mesh.global_cp, mesh.east)
+        wait_until(
+            lambda: all(request(node.api + path).status == 200 for node in nodes), "it is found"
+        )
 
 
 def test_a_busy_sidecar_is_answered_with_429_through_the_global(mesh):

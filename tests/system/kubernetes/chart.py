@@ -18,7 +18,12 @@ PROXY = {
     "nodeSelector": {"a": "b"},
     "nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []},
     "topologySpreadConstraints": [
-        {"maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "ScheduleAnyway"}
+        {
+            "maxSkew": 1,
+            "topologyKey": "rack",
+            "whenUnsatisfiable": "ScheduleAnyway",
+            "labelSelector": {"matchLabels": {"a": "b"}},
+        }
     ],
 }
 EVERYTHING = {

@@ -12,7 +12,7 @@ const LONG_POLL_SECONDS: f64 = 5.0;
 /// More requests than this do not begin without any answer in between.
 const MAX_STREAMS: u64 = 50;
 /// So many answers show what is usual.
-const MIN_ANSWERS: u64 = 10;
+pub(crate) const MIN_ANSWERS: u64 = 10;
 
 /// The time since a cluster's last answer, or since its first reading.
 #[derive(Clone, Copy)]

@@ -158,7 +158,20 @@ impl CallReport {
         self.answering
             .extend(calls.diagnosis.answering.iter().map(subject));
 
-        for fault in &calls.diagnosis.faults {
+        let (standing, faults): (Vec<_>, Vec<_>) = calls
+            .diagnosis
+            .faults
+            .iter()
+            .partition(|it| it.incident.severity == Severity::Ok);
+        if let Some(first) = standing.first() {
+            self.notes.push(format!(
+                "Mesh {mesh:?} rejects calls that are not known to have worked before, which \
+                 `ikadactl top` lists. {}",
+                first.incident.summary
+            ));
+        }
+
+        for fault in faults {
             let incident = &fault.incident;
             self.incidents.push(incident.clone());
             if incident.severity == Severity::Critical {

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     Destination, Route,
     graph::is_passthrough,
-    silence::Silence,
+    silence::{MIN_ANSWERS, Silence},
     top::tally::{Symptom, Tally, Upstream},
 };
 use ikada_api_types::{
@@ -50,6 +50,22 @@ impl ClientCalls<'_> {
             .symptoms()
             .iter()
             .fold(0.0, |sum, it| sum + it.1)
+    }
+
+    /// Whether more than a few calls have succeeded since the proxy's start.
+    fn has_worked(&self) -> bool {
+        let cluster = self.silence.cluster;
+        let total = &cluster.counters;
+        let failed = total
+            .client_errors
+            .saturating_add(total.server_errors)
+            .saturating_add(total.grpc_denials);
+
+        if cluster.is_http {
+            total.requests.saturating_sub(failed) >= MIN_ANSWERS
+        } else {
+            total.received_bytes > 0
+        }
     }
 
     fn line(&self) -> (usize, usize) {
@@ -492,6 +508,11 @@ impl<'a> Analysis<'a> {
         fault.lines.insert(calls.line());
         fault.incident.calls += recent.tally.calls;
         fault.incident.failed += failed;
+        fault.breaks_calls |= if fault.incident.cause == Cause::Denied {
+            calls.has_worked()
+        } else {
+            !recent.tally.is_mostly_rejected() || (calls.has_worked() && line.has_failed_share(0.5))
+        };
 
         let Some(destination) = calls.destination else {
             return;

@@ -39,6 +39,8 @@ pub struct Fault {
     pub is_in_health: bool,
     /// It is of interest whichever service the question is about.
     pub(super) is_general: bool,
+    /// It fails other calls than those that were always rejected.
+    pub(super) breaks_calls: bool,
 }
 
 impl Fault {
@@ -80,6 +82,13 @@ impl Fault {
                 .collect()
         };
         let incident = &mut self.incident;
+
+        // A client that was never allowed shows only that its permission works.
+        let may_be_denial = incident.cause == Cause::Denied
+            || (incident.cause == Cause::Unknown && !self.lines.is_empty());
+        if may_be_denial && !self.breaks_calls {
+            incident.severity = Severity::Ok;
+        }
 
         incident.services = named(&self.nodes);
         incident.clients = named(&self.lines.iter().map(|(client, _)| *client).collect());
@@ -172,6 +181,7 @@ impl Analysis<'_> {
                     instance: None,
                     is_in_health: false,
                     is_general: false,
+                    breaks_calls: false,
                 });
                 faults.len() - 1
             })

@@ -248,6 +248,25 @@ fn an_error_is_the_applications_only_if_its_sidecar_has_counted_it() {
 }
 
 #[test]
+fn a_denial_is_a_warning_only_for_calls_that_used_to_succeed() {
+    let severity = |client| {
+        let web = Counted {
+            other_lines: "http.localhost_8080.rbac.denied=N",
+            ..Counted::default()
+        };
+        case(counted(client, ""), web).diagnose().faults[0]
+            .incident
+            .severity
+    };
+
+    assert_eq!(
+        severity("rq_completed=N rq_4xx=M rq_403=M"),
+        Severity::Warning
+    );
+    assert_eq!(severity("rq_completed=N rq_4xx=N rq_403=N"), Severity::Ok);
+}
+
+#[test]
 fn a_database_that_closes_is_told_from_one_that_never_answers() {
     let closes = "cx_total=N rq_total=N cx_destroy_local_with_active_rq=M cx_rx_bytes_total=9";
     let sink = "cx_total=N rq_total=N cx_destroy_remote_with_active_rq=M cx_tx_bytes_total=N";

@@ -12,6 +12,7 @@ const NOT_OF_RESOURCES: &[&str] = &[
     "ikada.io/certificate-request",
     "ikada.io/defaults-namespace",
     "ikada.io/digest",
+    "ikada.io/fixed-replicas",
     "ikada.io/former-selector",
     "ikada.io/limit",
     "ikada.io/replace-proxies",
