@@ -3,7 +3,7 @@
 use crate::{
     latency::{self, Quantiles},
     report::SidecarReport,
-    silence::Silence,
+    silence::ClusterSilence,
     stats::{ClusterStats, Counters, ProxyStats, Rejection},
 };
 use ikada_api_types::service_map::{HttpTraffic, Latency, Traffic};
@@ -83,12 +83,12 @@ impl Recent {
 
 /// The latest intervals of a meter.
 #[derive(Clone, Copy)]
-pub(crate) struct Window<'a> {
+pub(crate) struct MeterWindow<'a> {
     pub(crate) meter: &'a Meter,
     first: usize,
 }
 
-impl<'a> Window<'a> {
+impl<'a> MeterWindow<'a> {
     fn intervals(self) -> impl Iterator<Item = &'a Arc<Interval>> {
         self.meter.intervals.range(self.first..)
     }
@@ -295,30 +295,34 @@ impl Meter {
             .map_or(0, |stats| stats.waiting)
     }
 
-    pub(crate) fn window(&self) -> Window<'_> {
-        Window {
+    pub(crate) fn window(&self) -> MeterWindow<'_> {
+        MeterWindow {
             meter: self,
             first: 0,
         }
     }
 
     /// The shortest window that covers this time, or else the whole.
-    pub(crate) fn latest(&self, seconds: f64) -> Window<'_> {
+    pub(crate) fn latest(&self, seconds: f64) -> MeterWindow<'_> {
         let mut windows = (0..self.intervals.len())
             .rev()
-            .map(|first| Window { meter: self, first });
+            .map(|first| MeterWindow { meter: self, first });
         windows
             .find(|window| window.seconds() + 0.001 >= seconds)
             .unwrap_or(self.window())
     }
 
-    pub(crate) fn silence<'a>(&'a self, name: &str, cluster: &'a ClusterStats) -> Silence<'a> {
+    pub(crate) fn silence<'a>(
+        &'a self,
+        name: &str,
+        cluster: &'a ClusterStats,
+    ) -> ClusterSilence<'a> {
         let (since, before) = match self.silences.get(name) {
             Some((since, before)) => (*since, before),
             None => (self.read_at, &cluster.counters),
         };
 
-        Silence {
+        ClusterSilence {
             cluster,
             has_begun: self.silences.contains_key(name),
             seconds: self.read_at.saturating_duration_since(since).as_secs_f64(),

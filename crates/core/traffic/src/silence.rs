@@ -16,7 +16,7 @@ pub(crate) const MIN_ANSWERS: u64 = 10;
 
 /// The time since a cluster's last answer, or since its first reading.
 #[derive(Clone, Copy)]
-pub(crate) struct Silence<'a> {
+pub(crate) struct ClusterSilence<'a> {
     pub(crate) cluster: &'a ClusterStats,
     /// It is false if the last interval had an answer, or no call.
     pub(crate) has_begun: bool,
@@ -25,7 +25,7 @@ pub(crate) struct Silence<'a> {
     pub(crate) before: &'a Counters,
 }
 
-impl Silence<'_> {
+impl ClusterSilence<'_> {
     fn counted(&self) -> Counters {
         self.cluster.counters.since(self.before)
     }

@@ -11,7 +11,7 @@ use ikada_api_types::{
 };
 use ikada_health::Visibility;
 use ikada_model::Kind;
-use ikada_traffic::diagnosis::{Fault, MeshCalls, ZonePair, describe};
+use ikada_traffic::diagnosis::{DiagnosedFault, MeshCalls, ZonePair, describe};
 use ikada_world::World;
 use std::{
     cmp::Reverse,
@@ -46,7 +46,7 @@ struct ZoneFacts<'a> {
 #[derive(Default)]
 struct PathFacts<'a> {
     /// By their ids, because several meshes can meet the same fault.
-    faults: BTreeMap<&'a str, &'a Fault>,
+    faults: BTreeMap<&'a str, &'a DiagnosedFault>,
     reached: BTreeSet<&'a str>,
 }
 
@@ -264,7 +264,7 @@ impl CallReport {
     }
 }
 
-fn cause(fault: &Fault) -> Cause {
+fn cause(fault: &DiagnosedFault) -> Cause {
     match fault.incident.cause {
         _ if fault.is_deliberate() => Cause::CallsRejected,
         IncidentCause::WrongClock => Cause::ProxyClock,
@@ -274,7 +274,7 @@ fn cause(fault: &Fault) -> Cause {
 }
 
 /// The finding for a fault of a path between zones.
-fn path_cause(fault: &Fault) -> Option<Cause> {
+fn path_cause(fault: &DiagnosedFault) -> Option<Cause> {
     fault.paths.first()?;
     let is_egress = fault.incident.places.first()?.role == HopRole::Egress;
 

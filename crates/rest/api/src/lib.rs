@@ -24,7 +24,7 @@ pub use base::{
     call::Call,
     caller::Caller,
     cluster_admin as cluster,
-    collector::{Collector, SampleDepth, TrafficPage},
+    collector::{SampleDepth, TrafficCollector, TrafficPage},
     consistency::{DEFAULT_WAIT, KNOWN_LEADER, LAST_CONTACT, MAX_WAIT, READ},
     endpoint,
     error::{ApiError, Parameter},

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     Destination, Route,
     graph::is_passthrough,
-    silence::{MIN_ANSWERS, Silence},
+    silence::{ClusterSilence, MIN_ANSWERS},
     top::tally::{Symptom, Tally, Upstream},
 };
 use ikada_api_types::{
@@ -26,7 +26,7 @@ struct ClientCalls<'a> {
     destination: Option<&'a Destination>,
     node: usize,
     recent: RecentCalls,
-    silence: Silence<'a>,
+    silence: ClusterSilence<'a>,
 }
 
 /// The calls of all proxies of one client to one service.

@@ -12,7 +12,7 @@ use ikada_world::World;
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Instant};
 
 /// All that is known about the calls of one mesh.
-pub struct Evidence<'a> {
+pub struct MeshEvidence<'a> {
     pub world: &'a World,
     pub mesh: &'a str,
     pub directory: &'a Directory,
@@ -234,7 +234,7 @@ impl<'a> CallingProxy<'a> {
     }
 }
 
-impl<'a> Evidence<'a> {
+impl<'a> MeshEvidence<'a> {
     pub(super) fn zone_of(&self, proxy: usize) -> &'a str {
         &self.directory.nodes[self.directory.proxies[proxy].node].zone
     }

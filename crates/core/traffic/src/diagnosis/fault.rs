@@ -18,7 +18,7 @@ const MAX_LISTED: usize = 10;
 const MAX_EVIDENCE: usize = 6;
 
 /// An incident, with the indexes of what it is about.
-pub struct Fault {
+pub struct DiagnosedFault {
     /// It lacks its policies and its start.
     pub incident: Incident,
     /// The nodes whose calls it affects.
@@ -43,7 +43,7 @@ pub struct Fault {
     pub(super) breaks_calls: bool,
 }
 
-impl Fault {
+impl DiagnosedFault {
     pub(super) fn add_place(&mut self, place: Hop) {
         let places = &mut self.incident.places;
         if places.len() < MAX_LISTED && !places.contains(&place) {
@@ -153,7 +153,7 @@ impl Analysis<'_> {
             .positions
             .entry(format!("{cause}/{subject}"))
             .or_insert_with_key(|id| {
-                faults.push(Fault {
+                faults.push(DiagnosedFault {
                     incident: Incident {
                         id: id.clone(),
                         mesh: mesh.to_owned(),
@@ -187,7 +187,7 @@ impl Analysis<'_> {
             })
     }
 
-    pub(super) fn fault(&mut self, position: usize) -> &mut Fault {
+    pub(super) fn fault(&mut self, position: usize) -> &mut DiagnosedFault {
         &mut self.result.faults[position]
     }
 

@@ -14,12 +14,12 @@ mod proxies;
 mod sent;
 mod zones;
 
-pub use evidence::{CallingProxy, Evidence, ProxyEvidence, ProxyReading, ProxyState};
-pub use fault::{Fault, describe, explanation};
+pub use evidence::{CallingProxy, MeshEvidence, ProxyEvidence, ProxyReading, ProxyState};
+pub use fault::{DiagnosedFault, describe, explanation};
 pub use sent::FailedCall;
 pub use zones::ZonePair;
 
-use crate::{Directory, Meter, meter::Window, top::tally::Tally};
+use crate::{Directory, Meter, meter::MeterWindow, top::tally::Tally};
 use ikada_api_types::{incident::IncidentCause, service_map::ZoneCoverage, top::FailingEndpoint};
 use std::{
     cmp::Reverse,
@@ -39,7 +39,7 @@ const MIN_SHARE: f64 = 0.05;
 #[derive(Default)]
 pub struct MeshDiagnosis {
     /// The worst comes first.
-    pub faults: Vec<Fault>,
+    pub faults: Vec<DiagnosedFault>,
     /// The addresses that are at fault for failed connections.
     pub endpoints: Vec<FailingEndpoint>,
     /// The addresses through which calls or probes between two zones have got answers.
@@ -60,7 +60,7 @@ pub struct MeshCalls {
 
 /// The state of one diagnosis.
 struct Analysis<'a> {
-    evidence: &'a Evidence<'a>,
+    evidence: &'a MeshEvidence<'a>,
     callers: Vec<(CallingProxy<'a>, &'a ProxyReading)>,
     /// The proxies of each node.
     instances: BTreeMap<usize, Vec<usize>>,
@@ -82,8 +82,8 @@ struct RecentCalls {
 }
 
 impl RecentCalls {
-    fn of(meter: &Meter, count: impl Fn(Window<'_>) -> Tally) -> RecentCalls {
-        let within = |window: Window<'_>| RecentCalls {
+    fn of(meter: &Meter, count: impl Fn(MeterWindow<'_>) -> Tally) -> RecentCalls {
+        let within = |window: MeterWindow<'_>| RecentCalls {
             tally: count(window),
             seconds: window.seconds(),
         };
@@ -119,7 +119,7 @@ impl RecentCalls {
 }
 
 /// Finds why the calls of a mesh fail.
-pub fn diagnose(evidence: &Evidence<'_>) -> MeshDiagnosis {
+pub fn diagnose(evidence: &MeshEvidence<'_>) -> MeshDiagnosis {
     let mut analysis = Analysis {
         evidence,
         callers: evidence.callers(),
@@ -151,14 +151,16 @@ pub fn diagnose(evidence: &Evidence<'_>) -> MeshDiagnosis {
     for fault in &mut result.faults {
         fault.complete(evidence.directory);
     }
-    result.faults.sort_by_key(|Fault { incident, .. }| {
-        let is_unknown = incident.cause == IncidentCause::Unknown;
-        (
-            Reverse(incident.severity),
-            is_unknown,
-            Reverse(incident.failed.to_bits()),
-        )
-    });
+    result
+        .faults
+        .sort_by_key(|DiagnosedFault { incident, .. }| {
+            let is_unknown = incident.cause == IncidentCause::Unknown;
+            (
+                Reverse(incident.severity),
+                is_unknown,
+                Reverse(incident.failed.to_bits()),
+            )
+        });
     result
 }
 

@@ -9,7 +9,7 @@ use crate::{
     destinations::stat_name,
     directory::{Directory, Proxy},
     graph::{Route, inbound_clusters, is_passthrough, nodes_of},
-    meter::{Meter, Window},
+    meter::{Meter, MeterWindow},
     stats::Rejection,
 };
 use ikada_api_types::{
@@ -76,7 +76,7 @@ pub(crate) fn service_ref(directory: &Directory, node: usize) -> ServiceRef {
 pub(crate) fn received(
     directory: &Directory,
     proxy: &Proxy,
-    window: Window<'_>,
+    window: MeterWindow<'_>,
 ) -> BTreeMap<usize, Tally> {
     let nodes = nodes_of(proxy).into_iter();
     let mut all: BTreeMap<usize, Tally> = nodes.map(|node| (node, Tally::default())).collect();

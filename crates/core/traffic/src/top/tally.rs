@@ -6,7 +6,7 @@
 
 use crate::{
     latency::Quantiles,
-    meter::{Recent, Window, latency_of, rounded},
+    meter::{MeterWindow, Recent, latency_of, rounded},
     stats::{ClusterStats, Counters, Rejection},
 };
 use ikada_api_types::{
@@ -145,7 +145,7 @@ pub(crate) fn abandoned(cluster: &ClusterStats, recent: &Recent, upstream: Upstr
 impl Tally {
     /// The recent calls of one cluster.
     pub(crate) fn of(
-        window: Window<'_>,
+        window: MeterWindow<'_>,
         (name, cluster): (&String, &ClusterStats),
         upstream: Upstream<'_>,
     ) -> Tally {
@@ -219,7 +219,7 @@ impl Tally {
     }
 
     /// The failed lookups of a name, each of which has ended a call.
-    pub(crate) fn of_lookups(window: Window<'_>, name: &str) -> Tally {
+    pub(crate) fn of_lookups(window: MeterWindow<'_>, name: &str) -> Tally {
         let count = window.rejected(&Rejection::Lookup(name.to_owned()));
 
         let mut rates = Tally::default();

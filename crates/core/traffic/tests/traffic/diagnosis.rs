@@ -6,7 +6,8 @@ use ikada_api_types::{check::Severity, incident::IncidentCause as Cause};
 use ikada_traffic::{
     Directory, Endpoints, Meter, ProxyStats,
     diagnosis::{
-        CallingProxy, Evidence, MeshDiagnosis, ProxyEvidence, ProxyReading, ProxyState, diagnose,
+        CallingProxy, MeshDiagnosis, MeshEvidence, ProxyEvidence, ProxyReading, ProxyState,
+        diagnose,
     },
     report::{ApplicationState, ProbeOutcome, ProxyReport, SidecarReport},
     top::Focus,
@@ -159,7 +160,7 @@ impl Case {
             state: counted.state,
             reading: Some(reading),
         };
-        diagnose(&Evidence {
+        diagnose(&MeshEvidence {
             world: &world,
             mesh: "default",
             directory: &directory,

@@ -1,7 +1,7 @@
 //! Has the collector diagnose the calls of all meshes, for a check or for the leader's metrics.
 
 use super::monitor::Monitor;
-use ikada_api::{Collector, SampleDepth};
+use ikada_api::{SampleDepth, TrafficCollector};
 use ikada_checks::CallReport;
 use ikada_explain::Explainer;
 use ikada_proxies::Proxies;
@@ -16,7 +16,7 @@ const RESULT_LIFE: Duration = Duration::from_secs(600);
 
 pub(super) struct CallChecks {
     monitor: Arc<Monitor>,
-    pub(super) collector: Arc<Collector>,
+    pub(super) collector: Arc<TrafficCollector>,
     explainer: Explainer,
     proxies: Arc<Proxies>,
     runtime: Handle,
@@ -27,7 +27,7 @@ pub(super) struct CallChecks {
 
 impl CallChecks {
     pub(super) fn new(
-        collector: Arc<Collector>,
+        collector: Arc<TrafficCollector>,
         explainer: Explainer,
         monitor: Arc<Monitor>,
         proxies: Arc<Proxies>,

@@ -1,7 +1,7 @@
 //! Asks each proxy with a MeshGlobalRateLimit whether it reaches its rate limit service.
 
 use futures::StreamExt;
-use ikada_api::Collector;
+use ikada_api::TrafficCollector;
 use ikada_api_types::check::Finding;
 use ikada_checks::RateLimitCalls;
 use ikada_model::{Key, Resource};
@@ -19,7 +19,7 @@ pub(super) type Readings = BTreeMap<Key, RateLimitCalls>;
 
 /// The pages of the proxies that have answered in time, and the reason why one has not.
 async fn read(
-    collector: &Arc<Collector>,
+    collector: &Arc<TrafficCollector>,
     proxies: Vec<Arc<Resource>>,
     time_limit: Duration,
 ) -> (Vec<(Arc<Resource>, String)>, String) {
@@ -44,7 +44,7 @@ async fn read(
 
 /// Proxies that have not answered in time are reported as unknown.
 pub(super) async fn findings(
-    collector: &Arc<Collector>,
+    collector: &Arc<TrafficCollector>,
     readings: &mut Readings,
     proxies: Vec<Arc<Resource>>,
 ) -> Vec<Finding> {

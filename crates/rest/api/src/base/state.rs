@@ -3,7 +3,7 @@
 use crate::base::{
     backends::{Checker, ConfigInspector, Enroller, Envoys, GlobalProber, RolloutSource},
     cluster_admin::ClusterAdmin,
-    collector::Collector,
+    collector::TrafficCollector,
     feed::Feed,
     options::ApiOptions,
     turns::Turns,
@@ -51,7 +51,7 @@ pub struct ApiState {
     /// `…/xds`, `…/stats`, `…/clusters`; without it those paths answer 501.
     pub envoys: Option<Arc<dyn Envoys>>,
     /// Reads the traffic statistics of those Envoys.
-    pub collector: Option<Arc<Collector>>,
+    pub collector: Option<Arc<TrafficCollector>>,
     /// `/zone/probe`; without it that path answers 501.
     pub prober: Option<Arc<dyn GlobalProber>>,
     /// Makes enrollment tokens.
@@ -169,7 +169,7 @@ impl ApiState {
     #[must_use]
     pub fn with_envoys(self, envoys: Arc<dyn Envoys>) -> Self {
         ApiState {
-            collector: Some(Collector::new(envoys.clone())),
+            collector: Some(TrafficCollector::new(envoys.clone())),
             envoys: Some(envoys),
             ..self
         }

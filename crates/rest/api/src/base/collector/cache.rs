@@ -1,11 +1,11 @@
 //! The last readings of the proxies that somebody has asked about lately.
 
-use super::{Collector, MeshScope, ProxyReadings, TrafficPage, now_millis};
+use super::{MeshScope, ProxyReadings, TrafficCollector, TrafficPage, now_millis};
 use ikada_model::{Key, Kind, Resource};
 use ikada_shares::Pool;
 use ikada_traffic::{
     Meter, StatsError,
-    diagnosis::{Fault, ProxyReading},
+    diagnosis::{DiagnosedFault, ProxyReading},
 };
 use parking_lot::Mutex;
 use std::{
@@ -137,7 +137,7 @@ impl SlotState {
 }
 
 /// Frees what is not wanted any more, and ends when nothing is left.
-async fn sweep(collector: Weak<Collector>) {
+async fn sweep(collector: Weak<TrafficCollector>) {
     loop {
         sleep(SWEEP_INTERVAL).await;
         let Some(collector) = collector.upgrade() else {
@@ -161,7 +161,7 @@ async fn sweep(collector: Weak<Collector>) {
     }
 }
 
-impl Collector {
+impl TrafficCollector {
     fn start_sweeping(self: &Arc<Self>, cache: &mut ReadingCache) {
         if !std::mem::replace(&mut cache.is_swept, true) {
             tokio::spawn(sweep(Arc::downgrade(self)));
@@ -254,7 +254,7 @@ impl Collector {
     }
 
     /// Marks the proxies of these faults, so that later samples include them.
-    pub(super) fn mark_affected(&self, scope: &MeshScope, faults: &[Fault]) {
+    pub(super) fn mark_affected(&self, scope: &MeshScope, faults: &[DiagnosedFault]) {
         let indexes: BTreeSet<&usize> = faults.iter().flat_map(|fault| &fault.proxies).collect();
 
         for index in indexes {

@@ -3,7 +3,7 @@
 
 use super::{MeshScope, ProxyReadings};
 use ikada_api_types::{incident::HistoryPoint, top::TopService};
-use ikada_traffic::diagnosis::Fault;
+use ikada_traffic::diagnosis::DiagnosedFault;
 use std::collections::{HashMap, VecDeque};
 
 const KEPT_MILLIS: i64 = 15 * 60_000;
@@ -49,7 +49,7 @@ impl CallHistory {
         &mut self,
         scope: &MeshScope,
         readings: &ProxyReadings,
-        faults: &mut [Fault],
+        faults: &mut [DiagnosedFault],
         now: i64,
     ) {
         let mesh = self.meshes.entry(scope.mesh.clone()).or_default();

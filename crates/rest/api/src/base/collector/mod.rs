@@ -38,12 +38,12 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(6);
-/// [`Collector::read_each`] may run for minutes, so it leaves most of a zone's reads to others.
+/// [`TrafficCollector::read_each`] may run for minutes, so it leaves most reads to others.
 const READS_OF_LIST: usize = 4;
 const ZONES_OF_LIST: usize = 8;
 
 /// Reads proxies, and keeps what they have said.
-pub struct Collector {
+pub struct TrafficCollector {
     pub(crate) envoys: Arc<dyn Envoys>,
     cache: Mutex<ReadingCache>,
     history: Mutex<CallHistory>,
@@ -68,9 +68,9 @@ async fn in_time(
     }
 }
 
-impl Collector {
-    pub(crate) fn new(envoys: Arc<dyn Envoys>) -> Arc<Collector> {
-        Arc::new(Collector {
+impl TrafficCollector {
+    pub(crate) fn new(envoys: Arc<dyn Envoys>) -> Arc<TrafficCollector> {
+        Arc::new(TrafficCollector {
             envoys,
             cache: Mutex::default(),
             history: Mutex::default(),

@@ -13,7 +13,7 @@ use ikada_model::{Dataplane, Kind, Resource};
 use ikada_policy::{selection, spec::is_shadow};
 use ikada_traffic::{
     Directory, Route,
-    diagnosis::Fault,
+    diagnosis::DiagnosedFault,
     top::{Line, Rows, name_in_zone},
 };
 use ikada_world::World;
@@ -38,7 +38,12 @@ fn needs_explanation(rates: &Rates) -> bool {
 }
 
 /// Adds policies and details to the failures of the rows, and to the faults. It blocks.
-pub fn explain(explainer: &Explainer, scope: &MeshScope, rows: &mut Rows, faults: &mut [Fault]) {
+pub fn explain(
+    explainer: &Explainer,
+    scope: &MeshScope,
+    rows: &mut Rows,
+    faults: &mut [DiagnosedFault],
+) {
     let world = &*scope.world;
     let directory = &*scope.directory;
     let explainer = Explainer {
@@ -101,7 +106,12 @@ fn is_of_policy(cause: IncidentCause) -> bool {
     )
 }
 
-fn explain_fault(inquiry: &CallExplainer<'_>, scope: &MeshScope, rows: &Rows, fault: &mut Fault) {
+fn explain_fault(
+    inquiry: &CallExplainer<'_>,
+    scope: &MeshScope,
+    rows: &Rows,
+    fault: &mut DiagnosedFault,
+) {
     let directory = &*scope.directory;
     let incident = &mut fault.incident;
 

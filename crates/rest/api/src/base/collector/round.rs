@@ -1,7 +1,7 @@
 //! One round of readings, within limits of time, concurrency and size.
 
 use super::{
-    Collector, MeshScope, ProxyReadings, ScopedProxy,
+    MeshScope, ProxyReadings, ScopedProxy, TrafficCollector,
     cache::{ProxySlot, SlotState, WatchedPath},
     in_time,
 };
@@ -60,7 +60,7 @@ impl ReadPace {
 }
 
 struct ReadRound {
-    collector: Arc<Collector>,
+    collector: Arc<TrafficCollector>,
     scope: Arc<MeshScope>,
     started: Instant,
     interval: Duration,
@@ -77,7 +77,7 @@ struct ProxyRead {
     slot: Arc<ProxySlot>,
 }
 
-impl Collector {
+impl TrafficCollector {
     /// Reads the proxies at these positions of a scope, and returns what is known about each.
     pub(crate) async fn read(
         self: &Arc<Self>,

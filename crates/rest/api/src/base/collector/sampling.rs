@@ -1,6 +1,6 @@
 //! Diagnoses whole meshes from a sample of their proxies, for the checks and the metrics.
 
-use super::{Collector, MeshScope, ProxyReadings, ReadPace, policies, round::MIN_INTERVAL};
+use super::{MeshScope, ProxyReadings, ReadPace, TrafficCollector, policies, round::MIN_INTERVAL};
 use futures::future::join_all;
 use ikada_explain::Explainer;
 use ikada_health::{ProxyHealth, Visibility};
@@ -66,7 +66,7 @@ fn called_instances(scope: &MeshScope, diagnosis: &MeshDiagnosis) -> Vec<usize> 
     })
 }
 
-impl Collector {
+impl TrafficCollector {
     /// Diagnoses each mesh that has proxies. The result is `None` if that has panicked.
     pub async fn sample_meshes(
         self: &Arc<Self>,

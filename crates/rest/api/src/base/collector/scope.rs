@@ -5,7 +5,7 @@ use ikada_health::{ProxyHealth, Visibility, zone::ZoneHealth};
 use ikada_model::{Key, Resource};
 use ikada_traffic::{
     Directory,
-    diagnosis::{Evidence, FailedCall, ProxyEvidence, ProxyReading, ProxyState},
+    diagnosis::{FailedCall, MeshEvidence, ProxyEvidence, ProxyReading, ProxyState},
     top::{Focus, Rows},
 };
 use ikada_world::World;
@@ -32,7 +32,7 @@ pub struct MeshScope {
     pub proxies: Vec<ScopedProxy>,
     /// The caller may view the page `/clusters`.
     pub views_endpoints: bool,
-    /// See [`Evidence::sent`].
+    /// See [`MeshEvidence::sent`].
     pub sent: Option<FailedCall>,
     /// The node has a quorum and insights, so the health of the proxies can be relied on.
     knows_health: bool,
@@ -170,9 +170,9 @@ impl MeshScope {
         }
     }
 
-    pub(super) fn evidence<'a>(&'a self, readings: &'a ProxyReadings) -> Evidence<'a> {
+    pub(super) fn evidence<'a>(&'a self, readings: &'a ProxyReadings) -> MeshEvidence<'a> {
         let directory = &*self.directory;
-        let mut evidence = Evidence {
+        let mut evidence = MeshEvidence {
             world: &self.world,
             mesh: &self.mesh,
             directory,

@@ -5,7 +5,7 @@ use crate::{
         auth::Action,
         backends::EnvoyPage,
         call::Call,
-        collector::{Collector, MeshScope, ProxyReadings, ReadPace, ScopedProxy, policies},
+        collector::{MeshScope, ProxyReadings, ReadPace, ScopedProxy, TrafficCollector, policies},
         error::ApiError,
         fair_queue::FairQueue,
         reply::Json,
@@ -160,7 +160,7 @@ pub(super) fn scope_of_caller(
 
 /// Turns the readings of a round into the answer.
 fn summarize(
-    collector: &Collector,
+    collector: &TrafficCollector,
     explainer: &Explainer,
     scope: &MeshScope,
     readings: &ProxyReadings,

@@ -2,7 +2,7 @@
 
 use crate::base::collector::{MeshScope, ProxyReadings};
 use ikada_api_types::service_map::{EdgeState, MapEdge};
-use ikada_traffic::diagnosis::Fault;
+use ikada_traffic::diagnosis::DiagnosedFault;
 use std::collections::HashMap;
 
 /// The edges that get their rates beside their cause.
@@ -11,7 +11,7 @@ const MAX_ROWS: usize = 1000;
 pub(super) fn annotate(
     scope: &MeshScope,
     readings: &ProxyReadings,
-    faults: &[Fault],
+    faults: &[DiagnosedFault],
     edges: &mut [MapEdge],
 ) {
     let nodes = &scope.directory.nodes;

@@ -2,7 +2,7 @@
 
 use crate::base::{auth::Action, backends::EnvoyPage, call::Call, collector::ProxyReadings};
 use ikada_api_types::service_map::{MapEdge, MapProxy, MapZoneProxies};
-use ikada_traffic::{Directory, Hop, ZoneProxy, diagnosis::Fault};
+use ikada_traffic::{Directory, Hop, ZoneProxy, diagnosis::DiagnosedFault};
 use std::collections::BTreeSet;
 
 /// The groups that exist, and those that an edge needs. `is_online` has one entry for each zone
@@ -11,7 +11,7 @@ pub(super) fn groups(
     directory: &Directory,
     is_online: &[Option<bool>],
     readings: &ProxyReadings,
-    faults: &[Fault],
+    faults: &[DiagnosedFault],
     edges: &[MapEdge],
 ) -> Vec<MapZoneProxies> {
     let all = &directory.zone_proxies.all;

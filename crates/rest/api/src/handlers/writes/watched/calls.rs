@@ -3,7 +3,7 @@
 use crate::{
     base::{
         call::Call,
-        collector::{Collector, MeshScope},
+        collector::{MeshScope, TrafficCollector},
         error::ApiError,
         state::ApiState,
     },
@@ -44,7 +44,7 @@ struct Mesh {
 
 /// The affected calls of all meshes.
 pub(super) struct Calls {
-    collector: Arc<Collector>,
+    collector: Arc<TrafficCollector>,
     meshes: BTreeMap<String, Mesh>,
     /// The meshes of the written resources. A resource outside of meshes has an empty name.
     written: BTreeSet<String>,
@@ -59,7 +59,7 @@ impl Calls {
     /// mesh.
     pub(super) async fn of(
         call: &Call,
-        collector: Arc<Collector>,
+        collector: Arc<TrafficCollector>,
         before: Arc<World>,
         checked: Checked,
     ) -> Result<Calls, ApiError> {
