@@ -88,6 +88,8 @@ controlPlane:
 takeover:
   # When Kuma has stopped, the control plane points Kuma's Service at itself. Meanwhile `cni.enabled` uses Kuma's plugin.
   enabled: false
+  # The control plane only reads until `ikadactl takeover switch`. It has no webhooks and no zone proxies, and `helm uninstall` deletes its volumes.
+  passive: false
   service: kuma-control-plane
   # The Secrets with Kuma's tls.crt and tls.key, and with its ca.crt.
   tlsSecret: kuma-tls-cert

@@ -75,14 +75,14 @@ class KubernetesNode(Node):
         **settings: object,
     ) -> None:
         super().__init__(kubernetes.folder, name)
-        webhook_port = free_port()
-        self.webhooks: str = f"https://{HOST}:{webhook_port}"
+        self.webhook_port: int = free_port()
+        self.webhooks: str = f"https://{HOST}:{self.webhook_port}"
         self.dp_server: str = f"https://{HOST}:{self.dp_port}"
         self.set(
             ENVIRONMENT="kubernetes",
             MONITORING_ASSIGNMENT_SERVER_ENABLED="false",
             RUNTIME_KUBERNETES_KUBECONFIG=kubernetes.kubeconfig_of(SYSTEM, ACCOUNT),
-            RUNTIME_KUBERNETES_ADMISSION_SERVER_PORT=webhook_port,
+            RUNTIME_KUBERNETES_ADMISSION_SERVER_PORT=self.webhook_port,
             RUNTIME_KUBERNETES_ADMISSION_SERVER_URL=(front or self).webhooks,
             RUNTIME_KUBERNETES_CONTROL_PLANE_URL=(front or self).dp_server,
             RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE="local.invalid/ikada-dp:1",

@@ -45,3 +45,18 @@ def test_ikadactl_prints_the_same_objects_as_helm(variant, folder):
 def test_helm_rejects_an_unknown_or_incomplete_value(value):
     with pytest.raises(Failure):
         chart.render(f"--set={value}")
+
+
+def test_a_passive_installation_has_only_the_members_of_an_active_one():
+    values = "--set=takeover.enabled=true,ingress.enabled=true"
+    passive = chart.render(f"{values},takeover.passive=true")
+    printed = run(
+        PROGRAMS / "ikadactl", "install", "control-plane", f"{values},takeover.passive=true"
+    )
+    assert documents(printed) == documents(passive)
+    assert not re.search(r"kind: (Deployment|Mutating|Validating)", passive)
+
+    (members,) = (text for text in documents(passive) if "kind: StatefulSet" in text)
+    retention = "  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}\n"
+    assert retention in members
+    assert members.replace(retention, "") in documents(chart.render(values))

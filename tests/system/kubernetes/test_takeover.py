@@ -121,14 +121,13 @@ def global_cp(kubernetes: Kubernetes) -> Node:
     )
 
 
-@pytest.fixture(scope="module")
-def node(kubernetes: Kubernetes, global_cp: Node, kumas_ca: Path) -> KubernetesNode:
+def node_beside_kuma(kubernetes: Kubernetes, global_cp: Node, kumas_ca: Path) -> KubernetesNode:
     install_crds_and_roles(kubernetes)
     add_kumas_objects(kubernetes)
     start_kuma(kubernetes.api)
     kds_port = free_port()
     global_cp.set(MULTIZONE_GLOBAL_KDS_GRPC_PORT=kds_port)
-    started = KubernetesNode(
+    created = KubernetesNode(
         kubernetes,
         MULTIZONE_ZONE_NAME="east",
         MULTIZONE_ZONE_GLOBAL_ADDRESS=f"grpc://127.0.0.1:{kds_port}",
@@ -137,7 +136,13 @@ def node(kubernetes: Kubernetes, global_cp: Node, kumas_ca: Path) -> KubernetesN
         RUNTIME_KUBERNETES_TAKEOVER_CERT_DIR=kumas_ca.parent,
     )
     # Without this, the node would register webhooks.
-    started.set(RUNTIME_KUBERNETES_ADMISSION_SERVER_URL="")
+    created.set(RUNTIME_KUBERNETES_ADMISSION_SERVER_URL="")
+    return created
+
+
+@pytest.fixture(scope="module")
+def node(kubernetes: Kubernetes, global_cp: Node, kumas_ca: Path) -> KubernetesNode:
+    started = node_beside_kuma(kubernetes, global_cp, kumas_ca)
     started.start()
     return started
 
@@ -220,9 +225,9 @@ class TestTakeover:
     def test_it_stops_writing_when_kuma_starts_again(self, api, node, global_cp):
         start_kuma(api)
         wait_for_finding(node, "takeover-blocked", "Kuma's control plane runs")
+        wait_until(lambda: "Offline" in global_cp.ctl("inspect", "zones"))
         spec = {"rules": [{"default": {"idleTimeout": "9s"}}]}
         global_cp.apply(resource("MeshTimeout", "late", spec))
-        wait_until(lambda: "late-" in node.fetch("/meshes/default/meshtimeouts"))
         timeouts = f"{KUMA}/namespaces/{SYSTEM}/meshtimeouts"
         wait_for_finding(node, "takeover-blocked", "Kuma's control plane runs")
         assert not any(name.startswith("late-") for name in api.names(timeouts))

@@ -2,8 +2,8 @@
 //! controllers derive from that.
 //!
 //! Until then, the absence of a resource means nothing. So the zone sends nothing to its global,
-//! deletes no mirrored object, and creates no CA for a MeshIdentity. It does receive from the
-//! global, because a Pod gets no Dataplane without its Mesh.
+//! updates no proxy and no gateway, deletes no mirrored object, and creates no CA for a
+//! MeshIdentity. It does receive from the global, because a Pod gets no Dataplane without its Mesh.
 //!
 //! The result is stored with the id of the Raft cluster. A later leader therefore needs neither the
 //! API server nor the global, whereas a restored store has to catch up again.
@@ -14,6 +14,7 @@ use crate::{
     leader::Leader,
     takeover::State,
 };
+use ikada_model::Kind;
 use ikada_world::World;
 use ikada_zone_state::zones::{Peer, may_sync};
 use std::time::Duration;
@@ -26,6 +27,15 @@ const MAX_SETTLING: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(250);
 
 impl Runtime {
+    /// Whether any node may replace a proxy's configuration with that of this state of the store.
+    pub fn may_configure_proxies(&self, world: &World) -> bool {
+        match Record::of(world) {
+            Some(record) => record.is_complete_in(&self.raft_cluster),
+            // A zone of VMs that has not yet reached its first cluster has lost nothing.
+            None => world.list(Kind::Dataplane).next().is_some(),
+        }
+    }
+
     /// Whether the leader may act on the absence of a resource from this state of the store.
     pub fn is_store_complete(&self, world: &World) -> bool {
         // The volumes may be those of an earlier takeover, after which Kuma has run again.
@@ -65,7 +75,7 @@ fn awaits_first_sync(leader: &Leader) -> bool {
 /// Records that the store is complete, once it is. It never returns.
 pub async fn run(leader: &Leader) {
     let store = &*leader.runtime.store;
-    let raft_cluster = &leader.runtime.raft_cluster;
+
     leader.until(Guard::is_open).await;
 
     if !leader.runtime.is_store_complete(&store.world()) {
@@ -77,8 +87,26 @@ pub async fn run(leader: &Leader) {
         if leader.zone.admission.mode.is_federated() {
             settle(leader).await;
         }
-        tracing::info!("the store is complete");
     }
+
+    mark_complete(leader).await;
+    leader.mirror.compare_all();
+    std::future::pending().await
+}
+
+/// Starts a task that acts on the absence of resources.
+pub async fn when_complete(leader: &Leader, task: impl Future<Output = ()>) {
+    let runtime = &leader.runtime;
+    while !runtime.is_store_complete(&runtime.store.world()) {
+        sleep(POLL).await;
+    }
+
+    task.await;
+}
+
+pub async fn mark_complete(leader: &Leader) {
+    let store = &*leader.runtime.store;
+    let raft_cluster = &leader.runtime.raft_cluster;
 
     while let Some(mut record) = Record::of(&store.world())
         && record.complete_in.as_ref() != Some(raft_cluster)
@@ -87,8 +115,8 @@ pub async fn run(leader: &Leader) {
         if let Err(error) = record.write(store).await {
             tracing::debug!(%error, "the store was not marked as complete, trying again");
             sleep(POLL).await;
+        } else {
+            tracing::info!("the store is complete");
         }
     }
-    leader.mirror.compare_all();
-    std::future::pending().await
 }

@@ -4,6 +4,7 @@
 use crate::{
     api::{Api, EVENTS},
     object::Reference,
+    takeover::State,
 };
 use ikada_k8s_resources::Metadata;
 use serde_json::{Value, json};
@@ -22,10 +23,12 @@ pub fn shortened(message: &str) -> &str {
 }
 
 impl Events {
-    /// Starts a task that ends after the returned value is dropped.
-    pub fn start(api: Api) -> Events {
+    /// Starts a task that ends after the returned value is dropped. It writes nothing beside Kuma.
+    pub fn start(api: Api, mut takeover: tokio::sync::watch::Receiver<State>) -> Events {
         let (sender, mut receiver) = channel::<Value>(QUEUE);
         tokio::spawn(async move {
+            takeover.wait_for(State::has_kuma_stopped).await.ok();
+
             while let Some(event) = receiver.recv().await.filter(|_| !receiver.is_closed()) {
                 if let Err(error) = api
                     .create(EVENTS, &Metadata::of(&event).namespace, &event)

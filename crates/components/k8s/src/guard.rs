@@ -18,6 +18,7 @@ use std::{collections::BTreeMap, time::Duration};
 /// An annotation of the system namespace. Its value is the uid of the cluster that this one may
 /// replace.
 pub const REPLACES_CLUSTER: &str = "ikada.io/replaces-cluster";
+pub const NO_DEFINITION: &str = "the cluster lacks its CustomResourceDefinition";
 const RETRY: Duration = Duration::from_secs(1);
 
 /// What the zone stores about its cluster.
@@ -124,10 +125,7 @@ impl Guard {
                     .insert(collection, List::Complete(cluster.clone()));
             }
             Update::Missing => {
-                self.errors.insert(
-                    collection,
-                    "the cluster lacks its CustomResourceDefinition".to_owned(),
-                );
+                self.errors.insert(collection, NO_DEFINITION.to_owned());
                 self.lists.insert(collection, List::Missing);
             }
             Update::Failed(error) => {

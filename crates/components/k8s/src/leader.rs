@@ -98,6 +98,10 @@ impl Leader {
         let gateways = self.gateways.lock().clone();
         let guard = self.guard.borrow();
         let mut incomplete = guard.incomplete();
+        // A passive installation does not add the kinds that Kuma lacks.
+        if matches!(*self.takeover.borrow(), takeover::State::Passive(_)) {
+            incomplete.retain(|why| !why.ends_with(guard::NO_DEFINITION));
+        }
         incomplete.extend(gateways.failed_watches.values().cloned());
         SourceFacts {
             incomplete,
@@ -128,6 +132,9 @@ impl Leader {
 pub async fn lead(runtime: &Arc<Runtime>) {
     let of_users = custom::watches(&runtime.settings.system_namespace);
     let of_pods = pods::watches(runtime);
+    let takeover = tokio::sync::watch::Sender::new(takeover::State::initial(
+        runtime.settings.takeover.as_ref(),
+    ));
     let leader = Arc::new(Leader {
         runtime: runtime.clone(),
         zone: runtime.zone(),
@@ -137,16 +144,14 @@ pub async fn lead(runtime: &Arc<Runtime>) {
                 .chain(&of_pods)
                 .map(|watch| watch.collection),
         )),
-        events: Events::start(runtime.api.clone()),
+        events: Events::start(runtime.api.clone(), takeover.subscribe()),
         mirror: Mirror::default(),
         refused: Mutex::default(),
         refused_changed: tokio::sync::Notify::new(),
         gateways: Mutex::default(),
         sidecars: Mutex::default(),
         plain_text: Mutex::default(),
-        takeover: tokio::sync::watch::Sender::new(takeover::State::initial(
-            runtime.settings.takeover.as_ref(),
-        )),
+        takeover,
     });
     *runtime.leader.lock() = Arc::downgrade(&leader);
     let users = custom::CustomResources::new(leader.clone());
@@ -161,7 +166,7 @@ pub async fn lead(runtime: &Arc<Runtime>) {
         () = when_serving(&leader, completeness::run(&leader)) => {}
         () = protection::run(&leader) => {}
         () = when_serving(&leader, defaults::run(&leader)) => {}
-        () = when_serving(&leader, gateway::run(&leader)) => {}
+        () = completeness::when_complete(&leader, gateway::run(&leader)) => {}
         () = registration::run(&leader) => {}
         () = takeover::run(&leader) => {}
         () = leader.mode_changed() => {}

@@ -77,6 +77,17 @@ impl Object {
         Some(Place::of(self.resource_kind()?, self).key())
     }
 
+    /// The key of the resource if the global has sent it. Its name then has no namespace.
+    pub fn synced_key(&self) -> Option<Key> {
+        let key = self.key()?;
+        Some(Key::new(key.kind, &key.mesh, &self.metadata.name))
+    }
+
+    /// The labels of the resource as they were written, including those in annotations.
+    pub fn resource_labels(&self) -> ikada_model::Labels {
+        crate::labels::given(self)
+    }
+
     /// Whether the object must not be stored, because its resource has another writer. Ikada's
     /// mirror or an earlier Kuma has written such an object.
     pub fn is_copy(&self, zone: &Zone) -> bool {
@@ -120,7 +131,7 @@ impl Object {
     }
 
     /// The spec of the resource that the object stands for.
-    pub(crate) fn resource_spec(&self, kind: Kind) -> Value {
+    pub fn resource_spec(&self, kind: Kind) -> Value {
         let spec = match kind {
             Kind::Secret | Kind::GlobalSecret => return json!({"data": self.secret_value()}),
             Kind::DataplaneInsight => &self.status,

@@ -50,9 +50,18 @@ pub struct TakeoverFacts {
     pub stage: TakeoverStage,
 }
 
+impl TakeoverFacts {
+    /// An annotation of Ikada's Service. The control plane does not take over until it is asked to.
+    pub const PASSIVE: &str = "ikada.io/passive";
+    /// An annotation of Ikada's Service. It asks the leader to take over Kuma's Service.
+    pub const SWITCH: &str = "ikada.io/switch";
+}
+
 /// A stage of a takeover. A list has workloads, such as `deployment/web in shop`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TakeoverStage {
+    /// Kuma serves its proxies. Ikada is ready for the switch, unless this says why not.
+    Passive(Option<String>),
     /// Kuma's control plane has Pods.
     KumaRuns,
     /// Kuma's Service does not lead to this control plane yet, for this reason.

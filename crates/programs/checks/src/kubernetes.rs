@@ -144,14 +144,22 @@ fn of_takeover(takeover: &TakeoverFacts) -> Finding {
         Cause::TakeoverUnfinished.finding(Warning, &subject, message, fix)
     };
     match stage {
+        TakeoverStage::Passive(None) => unfinished(
+            "Ikada is passive, has read the cluster and is ready for the switch",
+            "Run `ikadactl takeover compare` and `ikadactl takeover switch`, or uninstall Ikada.",
+        ),
+        TakeoverStage::Passive(Some(why)) => blocked(
+            &format!("Ikada is passive, and not ready for the switch, because {why}"),
+            "Wait if the node has just started. Otherwise correct that, or uninstall Ikada.",
+        ),
         TakeoverStage::KumaRuns => blocked(
             "Kuma's control plane runs, so Ikada writes no custom resource and no gateway",
             "Scale Kuma's Deployment to zero, or uninstall Ikada.",
         ),
         TakeoverStage::Waiting(why) => blocked(
             &format!(
-                "Kuma's proxies have no control plane, and Pods cannot be created. Ikada does \
-                 not take over yet, because {why}"
+                "Ikada does not take over yet, because {why}. If Kuma has stopped, its proxies \
+                 have no control plane, and Pods cannot be created"
             ),
             "Wait if the node has just started. Otherwise correct that, or go back to Kuma.",
         ),

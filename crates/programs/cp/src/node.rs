@@ -236,7 +236,7 @@ async fn with_store(
         proxy_runtime: proxy_runtime.handle.clone(),
         load: Load::default(),
         cloud_failures: Arc::default(),
-        completeness: Arc::default(),
+        kubernetes: Arc::default(),
         audit,
         telemetry,
     };
@@ -270,7 +270,7 @@ struct Node {
     load: Load,
     cloud_failures: Arc<ikada_cloud::Failures>,
     /// It is set when the node has connected to Kubernetes.
-    completeness: Arc<std::sync::OnceLock<zones::CompletenessCheck>>,
+    kubernetes: Arc<std::sync::OnceLock<std::sync::Weak<ikada_k8s::Runtime>>>,
     audit: Option<Arc<ikada_access::audit::Audit>>,
     telemetry: Arc<Telemetry>,
 }

@@ -3,6 +3,11 @@
 {{ with .Values.takeover }}{{ if .enabled }}true{{ end }}{{ end }}
 {{- end -}}
 
+{{/* Is not empty while Ikada only reads the cluster. It must not affect the members' Pods, which would restart. */}}
+{{- define "ikada.passive" -}}
+{{ with .Values.takeover }}{{ if and .enabled .passive }}true{{ end }}{{ end }}
+{{- end -}}
+
 {{/* The control plane's variables for a takeover. */}}
 {{- define "ikada.takeover.env" -}}
 {{- $takeover := .Values.takeover -}}

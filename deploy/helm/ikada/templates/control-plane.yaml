@@ -2,6 +2,8 @@
 {{- $webhookPort := toJson (default 5443 $cp.webhookPort) -}}
 {{- $isZone := eq $cp.mode "zone" -}}
 {{- $isTakeover := include "ikada.takeover" $ -}}
+{{- $isPassive := include "ikada.passive" $ -}}
+{{- with .Values.takeover }}{{ if and .passive (not .enabled) }}{{ fail "takeover.passive needs takeover.enabled." }}{{ end }}{{ end -}}
 {{- $metadata := include "ikada.metadata" (list $ "ikada-control-plane") -}}
 {{- if and $cp.kdsGlobalAddress (eq $cp.zone "default") }}{{ fail "A zone with a global needs a name. Set controlPlane.zone." }}{{ end -}}
 {{- if and $isZone $cp.externalService.enabled (eq $cp.externalService.type "NodePort") -}}
@@ -46,6 +48,9 @@ apiVersion: v1
 kind: Service
 metadata:
   {{ include "ikada.metadata" (list $ $cp.service.name) }}
+  {{- if $isPassive }}
+  annotations: {ikada.io/passive: "true"}
+  {{- end }}
 spec:
   selector: {app: ikada-control-plane}
   ports:
@@ -84,6 +89,9 @@ spec:
   serviceName: ikada-peers
   # One node alone has no quorum, so the others must not wait for it to be ready.
   podManagementPolicy: Parallel
+  {{- if $isPassive }}
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}
+  {{- end }}
   selector:
     matchLabels: {app: ikada-control-plane}
   template:

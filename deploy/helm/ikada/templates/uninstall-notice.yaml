@@ -1,4 +1,4 @@
-{{- if eq .Values.controlPlane.mode "zone" -}}
+{{- if and (eq .Values.controlPlane.mode "zone") (not (include "ikada.passive" $)) -}}
 # Helm has no notes for an uninstallation, but it prints the API server's warnings. This policy rejects nothing.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy

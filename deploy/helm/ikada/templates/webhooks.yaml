@@ -1,4 +1,4 @@
-{{- if eq .Values.controlPlane.mode "zone" -}}
+{{- if and (eq .Values.controlPlane.mode "zone") (not (include "ikada.passive" $)) -}}
 {{- $system := printf "{key: kubernetes.io/metadata.name, operator: In, values: [%s]}" (quote .Release.Namespace) -}}
 {{- $notSystem := printf "{key: kubernetes.io/metadata.name, operator: NotIn, values: [kube-system, %s]}" (quote .Release.Namespace) -}}
 {{- $newPods := `[{apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE]}]` -}}

@@ -1,6 +1,6 @@
 {{- range $type := list "ingress" "egress" }}
 {{- $values := index $.Values $type }}
-{{- if $values.enabled }}
+{{- if and $values.enabled (not (include "ikada.passive" $)) }}
 {{- $name := printf "ikada-%s" $type }}
 {{- $metadata := include "ikada.metadata" (list $ $name) }}
 ---

@@ -9,7 +9,7 @@ use crate::{
 };
 use ikada_config::Takeover;
 use ikada_k8s_resources::{Object, Scope, custom_kinds, join, scope};
-use ikada_model::{Key, Kind, Resource, labels};
+use ikada_model::{Kind, Resource, labels};
 use ikada_world::World;
 use std::{collections::HashSet, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
@@ -48,9 +48,8 @@ pub(super) async fn system_objects(leader: &Leader, kind: Kind) -> Result<Vec<Ob
 
 /// Returns the resource of an object. One that the global has sent has no namespace in its name.
 pub(super) fn stored<'a>(world: &'a World, object: &Object) -> Option<&'a Arc<Resource>> {
-    let key = object.key()?;
-    let synced = Key::new(key.kind, &key.mesh, &object.metadata.name);
-    world.get(&key).or_else(|| world.get(&synced))
+    let own = world.get(&object.key()?);
+    own.or_else(|| world.get(&object.synced_key()?))
 }
 
 /// Compares the store with Kuma's copies of what the global had sent.
@@ -99,18 +98,21 @@ fn check_proxies(leader: &Leader, takeover: &Takeover) -> Result<(), Obstacle> {
     }
 }
 
+pub(super) fn check_lists(leader: &Leader) -> Result<(), Obstacle> {
+    let guard = leader.guard.borrow();
+
+    (guard.is_open() && guard.has_policies)
+        .then_some(())
+        .ok_or(Obstacle::NotListed)
+}
+
 pub(super) async fn check(
     leader: &Leader,
     takeover: &Takeover,
     began: Instant,
 ) -> Result<(), Obstacle> {
-    let is_listed = {
-        let guard = leader.guard.borrow();
-        guard.is_open() && guard.has_policies
-    };
-    if !is_listed {
-        return Err(Obstacle::NotListed);
-    }
+    check_lists(leader)?;
+
     if leader.zone.admission.mode.is_federated() {
         check_sync(leader, began).await?;
     }

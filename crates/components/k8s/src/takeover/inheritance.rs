@@ -23,7 +23,7 @@ const BATCH: usize = 100;
 const MAX_INSIGHT_BYTES: usize = 4096;
 
 /// The part of a DataplaneInsight's `mTLS` that decides how clients call the proxy.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Backends {
     issued_backend: String,
@@ -114,6 +114,13 @@ async fn certificates(leader: &Leader) -> Result<Vec<Resource>, Obstacle> {
             }
         }
     }
+    let world = leader.runtime.store.world();
+    insights.retain(|insight| {
+        let certificate = |of: &Resource| lenient::read::<Backends>(&of.spec.parsed()["mTLS"]);
+        let stored = world.get(&insight.key);
+        stored.is_none_or(|stored| certificate(stored) != certificate(insight))
+    });
+
     Ok(insights)
 }
 

@@ -1,36 +1,38 @@
 //! Replaces a Kuma control plane under its running proxies, which know only its Service and its CA.
 //!
-//! When Kuma has stopped and the store is complete, the leader points Kuma's Service at this
-//! control plane. Kuma's webhook configurations stay. They fail closed while the Service has no
-//! endpoint, so no Pod is created without a sidecar, and the way back has nothing to recreate.
+//! The leader points Kuma's Service at this control plane when the store is complete, and either an
+//! operator has asked for the switch, or the installation is not passive and Kuma has stopped.
+//! Kuma's webhook configurations stay. They fail closed while the Service has no endpoint, so no
+//! Pod is created without a sidecar, and the way back has nothing to recreate.
 
 mod completeness;
+mod copies;
 mod inheritance;
+mod services;
 
-use crate::{
-    ApiError,
-    api::{PODS, SERVICES},
-    leader::Leader,
-};
+use crate::{ApiError, Runtime, leader::Leader};
+use copies::GlobalCopies;
 use ikada_api_types::kubernetes::{TakeoverFacts, TakeoverStage};
 use ikada_config::Takeover;
-use ikada_k8s_resources::lenient;
-use ikada_model::Labels;
-use k8s_openapi::api::core::v1::{Pod, Service};
-use serde_json::{Map, Value, json};
+use services::ServicePair;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// An annotation of Kuma's Service, with the selector of Kuma's Pods.
-const FORMER_SELECTOR: &str = "ikada.io/former-selector";
 /// An annotation of a gateway's Deployment that lets the leader replace Kuma's Pods.
 pub const REPLACE_GATEWAY: &str = "ikada.io/replace-proxies";
+/// How long a passive leader waits before it lists Kuma's state again.
+const PASSIVE_REFRESH: Duration = Duration::from_secs(10);
 const WAITING_POLL: Duration = Duration::from_secs(1);
 const SERVING_POLL: Duration = Duration::from_secs(10);
 
 /// Who serves Kuma's proxies.
 #[derive(Clone, Debug, PartialEq)]
 pub enum State {
+    /// The leader cannot tell, for this reason.
+    Unknown(String),
+    /// Kuma does until the switch. This is what prevents the switch, if anything.
+    Passive(Option<String>),
+    /// Kuma has Pods, and so may have proxies, also after the switch.
     KumaRuns,
     /// Nobody does, for this reason.
     Waiting(String),
@@ -40,9 +42,23 @@ pub enum State {
 impl State {
     pub fn initial(takeover: Option<&Takeover>) -> State {
         match takeover {
-            Some(_) => State::Waiting("the leader has just started".to_owned()),
+            Some(_) => State::Unknown("the leader has just started".to_owned()),
             None => State::Serving,
         }
+    }
+
+    pub fn has_kuma_stopped(&self) -> bool {
+        matches!(self, State::Waiting(_) | State::Serving)
+    }
+}
+
+impl Runtime {
+    /// Whether a Kuma may be connected to the global under the name of this zone.
+    pub fn may_kuma_run(&self) -> bool {
+        let leader = self.leader.lock().upgrade();
+
+        self.settings.takeover.is_some()
+            && leader.is_none_or(|leader| !leader.takeover.borrow().has_kuma_stopped())
     }
 }
 
@@ -52,6 +68,10 @@ enum Obstacle {
     Api(#[from] ApiError),
     #[error("the Service {0} has no selector")]
     NoSelector(String),
+    #[error("there is no Service {0}")]
+    NoService(String),
+    #[error("Kuma's copies of the global's resources were not stored: {0}")]
+    Copies(String),
     #[error("the cluster has not been listed")]
     NotListed,
     #[error("the global has not sent the {0}. If the global no longer has it, delete Kuma's copy")]
@@ -62,75 +82,87 @@ enum Obstacle {
     Inheritance(String),
 }
 
-async fn service(leader: &Leader, name: &str) -> Result<Option<Service>, ApiError> {
-    let system = &leader.zone.system_namespace;
-    let found = leader.runtime.api.get(SERVICES, system, name).await?;
-    Ok(found.as_ref().map(lenient::read))
+/// What the leader keeps between two steps.
+struct Progress<'a> {
+    leader: &'a Leader,
+    takeover: &'a Takeover,
+    began: Instant,
+    copies: GlobalCopies,
+    next_refresh: Instant,
 }
 
-fn selector_of(service: Option<&Service>, name: &str) -> Result<Labels, Obstacle> {
-    service
-        .and_then(|service| service.spec.as_ref()?.selector.clone())
-        .filter(|selector| !selector.is_empty())
-        .ok_or_else(|| Obstacle::NoSelector(name.to_owned()))
-}
+impl Progress<'_> {
+    /// Gives the store all that Kuma has.
+    async fn catch_up(&mut self, services: &ServicePair) -> Result<(), Obstacle> {
+        let leader = self.leader;
+        completeness::check_lists(leader)?;
 
-/// The form that lists and `kubectl set selector` take.
-fn as_text(selector: &Labels) -> String {
-    let pairs = selector.iter().map(|(key, value)| format!("{key}={value}"));
-    pairs.collect::<Vec<_>>().join(",")
-}
+        if services.is_passive && leader.zone.admission.mode.is_federated() {
+            self.copies.refresh(leader).await?;
+        }
+        completeness::check(leader, self.takeover, self.began).await?;
 
-async fn has_pods(leader: &Leader, selector: &str) -> Result<bool, ApiError> {
-    let system = &leader.zone.system_namespace;
-    let pods = leader.runtime.api.list(PODS, system, selector).await?;
-    Ok(pods.iter().map(lenient::read::<Pod>).any(|pod| {
-        let phase = pod.status.and_then(|status| status.phase);
-        !matches!(phase.as_deref(), Some("Succeeded" | "Failed"))
-    }))
-}
-
-/// The merge patch that replaces a Service's selector, unless the Service has changed meanwhile.
-fn redirection(service: &Service, former: &Labels, own: &Labels) -> Value {
-    let removed = former.keys().map(|key| (key.clone(), Value::Null));
-    let added = own.iter().map(|(key, value)| (key.clone(), json!(value)));
-    json!({
-        "metadata": {
-            "resourceVersion": service.metadata.resource_version,
-            "annotations": {FORMER_SELECTOR: as_text(former)},
-        },
-        "spec": {"selector": removed.chain(added).collect::<Map<_, _>>()},
-    })
-}
-
-async fn advance(leader: &Leader, takeover: &Takeover, began: Instant) -> Result<State, Obstacle> {
-    // Kuma has been uninstalled.
-    let Some(kumas) = service(leader, &takeover.service).await? else {
-        return Ok(State::Serving);
-    };
-    let own_name = &leader.runtime.settings.service_name;
-    let own = selector_of(service(leader, own_name).await?.as_ref(), own_name)?;
-    let selector = selector_of(Some(&kumas), &takeover.service)?;
-    if selector == own {
-        let annotations = kumas.metadata.annotations.unwrap_or_default();
-        return Ok(match annotations.get(FORMER_SELECTOR) {
-            Some(former) if has_pods(leader, former).await? => State::KumaRuns,
-            _ => State::Serving,
-        });
+        if inheritance::adopt(leader).await? {
+            crate::completeness::settle(leader).await;
+        }
+        Ok(())
     }
-    if has_pods(leader, &as_text(&selector)).await? {
-        return Ok(State::KumaRuns);
+
+    async fn switch(&mut self, services: &ServicePair) -> Result<(), Obstacle> {
+        self.catch_up(services).await?;
+        crate::completeness::mark_complete(self.leader).await;
+
+        // Meanwhile the request may have been withdrawn, or Kuma may have started.
+        let current = ServicePair::read(self.leader, self.takeover).await?;
+        if let Some(current) = current.filter(ServicePair::may_redirect) {
+            current.redirect(self.leader, self.takeover).await?;
+        }
+        Ok(())
     }
-    completeness::check(leader, takeover, began).await?;
-    if inheritance::adopt(leader).await? {
-        crate::completeness::settle(leader).await;
+
+    async fn stay_passive(&mut self, services: &ServicePair, before: &State) -> State {
+        // The writers and the sync must stop before Kuma's copies are read.
+        if !matches!(before, State::Passive(_)) {
+            return State::Passive(Some(Obstacle::NotListed.to_string()));
+        }
+        if !services.is_switch_requested && Instant::now() < self.next_refresh {
+            return before.clone();
+        }
+
+        let outcome = if services.is_switch_requested {
+            self.switch(services).await
+        } else {
+            self.catch_up(services).await
+        };
+        if !matches!(outcome, Err(Obstacle::NotListed)) {
+            self.next_refresh = Instant::now() + PASSIVE_REFRESH;
+        }
+
+        State::Passive(outcome.err().map(|obstacle| obstacle.to_string()))
     }
-    let patch = redirection(&kumas, &selector, &own);
-    let system = &leader.zone.system_namespace;
-    let api = &leader.runtime.api;
-    api.merge(SERVICES, system, &takeover.service, &patch)
-        .await?;
-    Ok(State::Serving)
+
+    async fn advance(&mut self, before: &State) -> Result<State, Obstacle> {
+        let Some(services) = ServicePair::read(self.leader, self.takeover).await? else {
+            return Ok(State::Serving);
+        };
+
+        if services.is_redirected() && services.is_switch_requested {
+            services::clear_switch_request(self.leader).await?;
+        }
+
+        Ok(if services.is_passive && !services.is_redirected() {
+            self.stay_passive(&services, before).await
+        } else if services.has_kumas_pods {
+            State::KumaRuns
+        } else if services.is_redirected() {
+            State::Serving
+        } else {
+            State::Waiting(match self.switch(&services).await {
+                Ok(()) => "Kuma's Service is being changed".to_owned(),
+                Err(obstacle) => obstacle.to_string(),
+            })
+        })
+    }
 }
 
 /// Returns if Kuma has started again, so that the tasks that write to the cluster stop.
@@ -139,19 +171,31 @@ pub async fn run(leader: &Leader) {
         return std::future::pending().await;
     };
     let service = &takeover.service;
-    let began = Instant::now();
+    let mut progress = Progress {
+        leader,
+        takeover,
+        began: Instant::now(),
+        copies: GlobalCopies::default(),
+        next_refresh: Instant::now(),
+    };
     loop {
         let before = leader.takeover.borrow().clone();
-        let state = match advance(leader, takeover, began).await {
+        let state = match progress.advance(&before).await {
             Ok(state) => state,
             Err(Obstacle::Api(_)) if before == State::Serving => State::Serving,
-            Err(obstacle) => State::Waiting(obstacle.to_string()),
+            Err(obstacle) if matches!(before, State::Passive(_)) => {
+                State::Passive(Some(obstacle.to_string()))
+            }
+            Err(obstacle) => State::Unknown(obstacle.to_string()),
         };
         match &state {
             _ if state == before => {}
             State::Serving => tracing::info!(service, "serving the proxies of Kuma"),
             State::KumaRuns => tracing::warn!(service, "takeover waits until Kuma has stopped"),
-            State::Waiting(why) => tracing::info!(service, "takeover waits, because {why}"),
+            State::Passive(None) => tracing::info!(service, "passive, and ready for the switch"),
+            State::Unknown(why) | State::Waiting(why) | State::Passive(Some(why)) => {
+                tracing::info!(service, "takeover waits, because {why}")
+            }
         }
         let is_serving = state == State::Serving;
         leader.takeover.send_replace(state);
@@ -198,7 +242,8 @@ pub fn facts(leader: &Leader) -> Option<TakeoverFacts> {
     let state = leader.takeover.borrow().clone();
     let stage = match state {
         State::KumaRuns => TakeoverStage::KumaRuns,
-        State::Waiting(why) => TakeoverStage::Waiting(why),
+        State::Passive(obstacle) => TakeoverStage::Passive(obstacle),
+        State::Unknown(why) | State::Waiting(why) => TakeoverStage::Waiting(why),
         // An empty list would say that nothing depends on Kuma. Another finding names the lists.
         State::Serving if !leader.guard.borrow().incomplete().is_empty() => return None,
         State::Serving if takeover.is_url(&settings.control_plane_url) => {

@@ -46,6 +46,8 @@ pub struct Options {
     pub incarnation: Arc<dyn Fn() -> Option<Incarnation> + Send + Sync>,
     /// Nothing is sent until this is true, because the peer deletes what a new stream leaves out.
     pub is_store_complete: Arc<dyn Fn(&ikada_world::World) -> bool + Send + Sync>,
+    /// A Kuma that this zone replaces may be connected under its name, so the zone does not dial.
+    pub may_kuma_run: Arc<dyn Fn() -> bool + Send + Sync>,
     /// This process.
     pub introduction: Introduction,
     /// Bytes of a message, unpacked.

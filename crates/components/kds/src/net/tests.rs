@@ -33,6 +33,7 @@ pub(super) fn options(store: &Arc<FakeStore>) -> Options {
         cluster: "cluster".to_owned(),
         incarnation: Arc::new(|| None),
         is_store_complete: Arc::new(|_| true),
+        may_kuma_run: Arc::new(|| false),
         introduction: Default::default(),
         max_message: 1 << 20,
         max_stored: Arc::new(|| usize::MAX),

@@ -57,6 +57,7 @@ const NOT_JOINED: &str = "this zone has meshes of its own and does not sync with
 const NO_ADDRESS: &str = "this zone has synced with a global, but multizone.zone.globalAddress is \
                           not set on its leader, so sync has stopped: set it on every node, or \
                           run `ikadactl zone leave`";
+const KUMA_RUNS: &str = "this zone connects to its global when Kuma has stopped";
 const INCOMPLETE: &str = "this zone receives from its global, but sends nothing until it has read \
                           its Kubernetes cluster and, in a takeover, replaced Kuma";
 
@@ -240,6 +241,7 @@ impl Zone<'_> {
         let mut reasons = Vec::new();
         let mut was_steady = false;
         loop {
+            self.wait_until_kuma_has_stopped().await;
             self.wait_until_able_to_sync().await;
             let access = match self.access() {
                 Ok(access) if access.addresses.is_empty() => {
@@ -293,6 +295,25 @@ impl Zone<'_> {
             }
             sleep(TICK).await;
         }
+    }
+
+    async fn wait_until_kuma_has_stopped(&self) {
+        let may_kuma_run = &self.node.options.may_kuma_run;
+        if may_kuma_run() {
+            self.note_offline(KUMA_RUNS).await;
+        }
+
+        while may_kuma_run() {
+            sleep(TICK).await;
+        }
+    }
+
+    async fn end_when_kuma_runs(&self) -> Result<Infallible, LinkError> {
+        while !(self.node.options.may_kuma_run)() {
+            sleep(LONGEST_PAUSE).await;
+        }
+
+        Err(KUMA_RUNS.into())
     }
 
     async fn wait_for_complete_store(&self) {
@@ -393,6 +414,7 @@ impl Zone<'_> {
         let Err(why) = tokio::select! {
             ended = taking => ended,
             ended = giving => ended,
+            ended = self.end_when_kuma_runs() => ended,
             ended = check_health(connection, health), if protocol == Protocol::Kuma => ended,
             ended = self.watch_token(connection, access.token.clone()), if !access.token.is_empty() => ended,
         };

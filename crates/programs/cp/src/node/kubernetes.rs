@@ -50,27 +50,36 @@ const TIMEOUTS: Timeouts = Timeouts {
     write: REVIEW_TIMEOUT,
 };
 
-/// The part of an AdmissionReview that tells whose share it takes.
+/// The part of an AdmissionReview that tells who writes, and whose share it takes.
 #[derive(Default, Deserialize)]
 struct Review {
     request: ReviewRequest,
 }
 
 #[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 struct ReviewRequest {
     namespace: String,
+    user_info: UserInfo,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct UserInfo {
+    username: String,
 }
 
 /// Anybody can name any namespace, so a namespace has its own share for each address. The objects
 /// without a namespace have one together.
-fn tenant_of(address: IpAddr, body: &[u8]) -> Holder {
-    let review: Review = serde_json::from_slice(body).unwrap_or_default();
+fn tenant_of(address: IpAddr, review: &Review) -> Holder {
     Holder::Tenant(format!("{address} {:.63}", review.request.namespace).into())
 }
 
 struct WebhookServer {
     runtime: Arc<Runtime>,
     takeover: Option<Takeover>,
+    /// How the names of the system namespace's service accounts begin.
+    system_accounts: String,
     load: Load,
     open: Pool,
     namespaces: Pool,
@@ -78,24 +87,20 @@ struct WebhookServer {
 }
 
 impl WebhookServer {
-    /// During a takeover, Kuma's webhook configurations lead here too. The chart's own review each
-    /// object, so Kuma's pass it. Only injection is repeated, which adds no second sidecar, and
-    /// goes on when the chart's configurations are being deleted.
-    fn webhook(&self, request: &Parts) -> Option<Webhook> {
+    /// During a takeover, Kuma's webhook configurations lead here too. They are the only ones until
+    /// the chart is no longer passive. A repeated injection adds no second sidecar.
+    fn is_for_kuma(&self, request: &Parts) -> bool {
         let host_header = || request.headers.get(header::HOST)?.to_str().ok();
         let authority = request.uri.host().or_else(host_header).unwrap_or_default();
         let host = authority.split(':').next().unwrap_or_default();
-        let is_kumas = self.takeover.as_ref().is_some_and(|it| it.is_host(host));
-        match Webhook::at(request.uri.path()) {
-            Some(Webhook::Inject) => Some(Webhook::Inject),
-            _ if is_kumas => Some(Webhook::Pass),
-            own => own,
-        }
+        self.takeover.as_ref().is_some_and(|it| it.is_host(host))
     }
 
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Reply {
         let (parts, body) = request.into_parts();
-        let Some(webhook) = self.webhook(&parts) else {
+        let is_kumas = self.is_for_kuma(&parts);
+        let webhook = Webhook::at(parts.uri.path()).or(is_kumas.then_some(Webhook::Pass));
+        let Some(mut webhook) = webhook else {
             return reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
         };
         if parts.method != Method::POST {
@@ -125,7 +130,18 @@ impl WebhookServer {
             Ok(received) => received,
             Err(error) => return reply(error.status(), TEXT, format!("{error}\n")),
         };
-        let tenant = tenant_of(address, &received.bytes);
+        let review: Review = serde_json::from_slice(&received.bytes).unwrap_or_default();
+        let tenant = tenant_of(address, &review);
+
+        // Kuma's configurations do not exempt the control planes, as the chart's do.
+        let is_of_system = review
+            .request
+            .user_info
+            .username
+            .starts_with(&self.system_accounts);
+        if is_kumas && is_of_system && webhook != Webhook::Inject {
+            webhook = Webhook::Pass;
+        }
         // A large body must not wait for its namespace, because it holds memory of its sender.
         let limit = if received.bytes.len() > SMALL {
             REVIEWS_PER_NAMESPACE
@@ -242,10 +258,12 @@ impl Node {
             ),
         };
         let runtime = Runtime::new(&self.config, options)?;
+        self.kubernetes.set(Arc::downgrade(&runtime)).ok();
         let weak = Arc::downgrade(&runtime);
-        let is_complete =
-            move |world: &World| weak.upgrade().is_some_and(|it| it.is_store_complete(world));
-        self.completeness.set(Box::new(is_complete)).ok();
+        services.proxies.require_complete_store(move |world| {
+            weak.upgrade()
+                .is_some_and(|it| it.may_configure_proxies(world))
+        });
 
         let accounts = ServiceAccounts::new(api.clone());
         let stop = self.stop.clone();
@@ -294,6 +312,7 @@ impl Node {
         let server = Arc::new(WebhookServer {
             runtime,
             takeover: settings.takeover.clone(),
+            system_accounts: format!("system:serviceaccount:{}:", settings.system_namespace),
             load: self.load.clone(),
             open: Pool::per_tenant(OPEN_PER_ADDRESS),
             namespaces: Pool::per_tenant(REVIEWS_PER_NAMESPACE),

@@ -102,8 +102,22 @@ impl Node {
         if self.config.kubernetes.is_none() || self.config.mode == Mode::Global {
             return Box::new(|_| true);
         }
-        let check = self.completeness.clone();
-        Box::new(move |world| check.get().is_some_and(|check| check(world)))
+        let kubernetes = self.kubernetes.clone();
+        Box::new(move |world| {
+            let runtime = kubernetes.get().and_then(std::sync::Weak::upgrade);
+            runtime.is_some_and(|runtime| runtime.is_store_complete(world))
+        })
+    }
+
+    fn kuma_check(&self) -> Arc<dyn Fn() -> bool + Send + Sync> {
+        let settings = self.config.kubernetes.as_ref();
+        let is_takeover = settings.is_some_and(|settings| settings.takeover.is_some());
+        let kubernetes = self.kubernetes.clone();
+
+        Arc::new(move || {
+            let runtime = kubernetes.get().and_then(std::sync::Weak::upgrade);
+            runtime.map_or(is_takeover, |runtime| runtime.may_kuma_run())
+        })
     }
 
     fn sync_options(&self, observer: Observer, admin: Option<Arc<dyn AdminStreams>>) -> Options {
@@ -115,6 +129,7 @@ impl Node {
             cluster: self.store.cluster_id().to_string(),
             incarnation: Arc::new(move || cluster.incarnation()),
             is_store_complete: self.completeness_check().into(),
+            may_kuma_run: self.kuma_check(),
             introduction: self.introduction(self.agreement.instance()),
             max_message: c.multizone.max_message,
             max_stored: Arc::new(move || agreement.current().multizone.max_stored),

@@ -110,6 +110,11 @@ impl ControlPlane {
             "apiVersion: v1\nkind: Namespace\nmetadata:\n  name: \"{namespace}\""
         )];
         parts.extend((all["controlPlane"]["mode"] == "zone").then(crds::yaml));
+        // The namespace and the CRDs are still Kuma's.
+        if all["takeover"]["passive"] == true {
+            parts.clear();
+        }
+
         let data = json!({
             "Values": all,
             "Release": {"Namespace": namespace},
