@@ -46,10 +46,14 @@ def standard_crds(module: str) -> str:
     return "\n---\n".join(file.read_text() for file in files)
 
 
+def download_oldest_crds() -> None:
+    OLDEST_CRDS.write_text(standard_crds(f"{UPSTREAM}@{OLDEST_VERSION}"))
+
+
 def build_backend_and_crds() -> None:
     go("build", *FLAGS, "-o", ECHO, f"{UPSTREAM}-conformance-images/echo-basic")
     CRDS.write_text(standard_crds(UPSTREAM))
-    OLDEST_CRDS.write_text(standard_crds(f"{UPSTREAM}@{OLDEST_VERSION}"))
+    download_oldest_crds()
 
 
 def build_suite() -> None:

@@ -31,17 +31,18 @@ def enter_network(network: Path) -> None:
 
 
 class Flow:
-    """Calls port 8080 of a host from a network namespace, during a `with` block.
+    """Calls a host from a network namespace, during a `with` block.
 
     One thread keeps its connection, and another opens one for each request. Neither retries. A
     response is a failure unless it has the status and contains the text.
     """
 
     def __init__(
-        self, network: Path, host: str, text: str, pause: float, status: int = 200
+        self, network: Path, host: str, text: str, pause: float, status: int = 200, port: int = 8080
     ) -> None:
         self.network = network
         self.host = host
+        self.port = port
         self.text = text
         self.pause = pause
         self.status = status
@@ -76,7 +77,7 @@ class Flow:
 
     def _send(self, keeps_connection: bool) -> None:
         enter_network(self.network)
-        connection = HTTPConnection(self.host, 8080, timeout=60)
+        connection = HTTPConnection(self.host, self.port, timeout=60)
         while not self.stopping.wait(self.pause):
             try:
                 connection.request("GET", "/")

@@ -1,0 +1,1 @@
+"""The Kuma installation that test_takeover.py takes over, and the calls that run meanwhile."""
