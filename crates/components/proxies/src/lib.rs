@@ -22,7 +22,7 @@ pub use authentication::{
     Attempt, AuthError, Authenticator, EnrollmentError, Pod, PodAuthenticator, Rejected, Rejection,
     RejectionObserver, RenewalRejection, Required, SigningError, Verified,
 };
-pub use certificates::ExternalCaState;
+pub use certificates::{ExternalCaState, PlannedCertificate};
 pub use connect::evacuation::OtherNodes;
 pub use connect::{liveness::Liveness, open::ProxySource};
 
@@ -119,6 +119,8 @@ pub struct Proxy {
     peer_port: u16,
     /// Its sidecar leaves an unfit node by itself.
     moves_itself: bool,
+    /// It has a configuration from an earlier stream, or from a complete store.
+    is_configured: AtomicBool,
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
     /// The proxy has registered its own Dataplane, which is therefore deleted after the stream
     /// closes.

@@ -5,6 +5,7 @@ mod batches;
 mod budget;
 mod catalogues;
 mod certificate_changes;
+mod completeness;
 mod evacuation;
 mod external;
 mod grants;

@@ -9,6 +9,7 @@ const DELTA_REQUEST_NODE: u32 = 1;
 const FULL_REQUEST_NODE: u32 = 2;
 const NODE_EXTENSIONS: u32 = 9;
 const EXTENSION_TYPE_URLS: u32 = 6;
+const TCP_PROXY_CONFIG: &[u8] = b"envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy";
 
 /// The extensions of an Envoy. It keeps the whole request in memory, so do not store it.
 #[derive(Debug, Default)]
@@ -28,6 +29,11 @@ impl Extensions {
             request,
             node_field,
         }
+    }
+
+    /// Whether the client is an Envoy, and not another program that speaks xDS.
+    pub fn is_envoy(&self) -> bool {
+        self.config_types().any(|config| config == TCP_PROXY_CONFIG)
     }
 
     /// The full names of their configuration messages. Envoy lists none for a disabled extension.

@@ -14,9 +14,11 @@
 //! For the same reason a newer set of clusters replaces an unanswered one. Clusters are removed
 //! last, when listeners and routes have settled (make before break). Secrets and runtime wait for
 //! nobody. Listeners are added and removed in one response: Envoy removes first, and a renamed
-//! listener keeps its port. The [`catalogue`] has rules of its own.
+//! listener keeps its port. The [`catalogue`] has rules of its own, and so have clusters that
+//! [`draining`] listeners use.
 
 mod catalogue;
+mod draining;
 mod names;
 mod order;
 mod request;
@@ -28,6 +30,7 @@ use crate::{
     snapshot::Snapshot,
     type_url::{CATALOGUE, CLUSTER, ENDPOINTS, LISTENER, ROUTE, rank},
 };
+use draining::DrainingClusters;
 use ikada_first_use::catalogue::MANIFEST;
 use order::Release;
 use request::Answer;
@@ -180,6 +183,8 @@ pub(crate) struct Machine {
     replace_clusters_at: Option<Instant>,
     /// The clusters of the snapshot have changed since that response.
     has_newer_clusters: bool,
+    /// It is `None` for a client whose routes change without a drain.
+    draining: Option<Box<DrainingClusters>>,
 }
 
 impl Machine {
@@ -198,6 +203,7 @@ impl Machine {
             settle_until: None,
             replace_clusters_at: None,
             has_newer_clusters: false,
+            draining: None,
         }
     }
 
@@ -218,6 +224,11 @@ impl Machine {
             }
         }
         self.has_newer_clusters |= changed(CLUSTER);
+        if let Some(draining) = &mut self.draining
+            && changed(CLUSTER)
+        {
+            draining.on_snapshot(&old, &snapshot);
+        }
         let same_names = || {
             old.typed(ENDPOINTS)
                 .zip(snapshot.typed(ENDPOINTS))
@@ -441,7 +452,7 @@ impl Machine {
             .iter()
             .flat_map(|t| [t.hold_until, t.retry_at()])
             .flatten();
-        let phases = [self.limits.warming_grace, self.limits.warming_limit];
+        let phases = [self.limits.warming_grace, self.warming_limit()];
         let waits = self
             .types
             .iter()
@@ -458,6 +469,8 @@ impl Machine {
             .chain(replacement)
             .chain(grace)
             .chain(self.settle_until)
+            .chain(self.first_requests_deadline())
+            .chain(self.draining.as_ref().and_then(|it| it.next_deadline()))
             .filter(|at| *at > now)
             .min()
     }
@@ -535,6 +548,7 @@ impl Machine {
                 };
             }
         }
+        self.keep_draining_clusters(&snapshot, now);
         self.release_pages();
         // While the client rejects a listener or route, what it has instead may refer to clusters
         // that are gone from the snapshot. A sidecar with the catalogue keeps those itself, and
@@ -546,9 +560,16 @@ impl Machine {
         let listeners_asked =
             self.state(LISTENER).is_some() || self.settle_until.is_none_or(|until| until <= now);
         let cluster_removals = listeners_asked && has_listeners && self.is_settled(ROUTE);
+        if cluster_removals
+            && self.knows(LISTENER)
+            && let Some(draining) = &mut self.draining
+        {
+            draining.start_drain(now);
+        }
         let (at, removals, release) = self.types.iter().enumerate().find_map(|(at, t)| {
             let diff = t.diff.as_ref().filter(|diff| !diff.is_empty())?;
             let removals = match &**t.type_url() {
+                CLUSTER if self.has_unknown_clusters() => return None,
                 CLUSTER => cluster_removals && self.has_sent_catalogue(),
                 CATALOGUE => self.may_remove_pages(t),
                 _ => true,

@@ -114,6 +114,11 @@ pub trait Session: Send + Sync + 'static {
     fn rejected_before(&self) -> bool {
         false
     }
+    /// For an Envoy that drains a listener when its routes change: how long it keeps the clusters
+    /// of its earlier routes, including those from another control plane. Called once.
+    fn drain_time(&self) -> Option<Duration> {
+        None
+    }
     /// The client needs resources of which the snapshot holds only the version
     /// ([`crate::Encoded::held`]). Nothing is sent of them until they are in a snapshot. May be
     /// told again.

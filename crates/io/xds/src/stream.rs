@@ -275,7 +275,8 @@ where
         responses: &Responses,
     ) -> Option<Status> {
         let first = self.first.take()?;
-        let machine = Machine::new(P::VARIANT, Limits::from(options));
+        let machine = Machine::new(P::VARIANT, Limits::from(options))
+            .with_drain_time(self.closing.session.drain_time());
         let mut stream = Stream {
             session: &self.closing.session,
             options,

@@ -9,12 +9,17 @@ use async_trait::async_trait;
 use ikada_model::ProxyId;
 use ikada_pki::token::unverified_claims;
 use ikada_world::World;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::sync::broadcast::error::RecvError;
 
 /// How long a request waits for the resource of its Pod. A proxy gives up a bootstrap request after
 /// 10 s.
 const LONGEST_WAIT: Duration = Duration::from_secs(8);
+/// How often a stream looks for its resource in an incomplete store.
+const LISTING_POLL: Duration = Duration::from_millis(500);
 /// The most requests that wait at a time. Further ones fail at once, and their proxies try again.
 pub(super) const MAX_WAITING: usize = 1024;
 
@@ -81,6 +86,23 @@ impl Proxies {
     /// Accepts the tokens of service accounts from now on. Only the first call has an effect.
     pub fn authenticate_pods(&self, authenticator: Arc<dyn PodAuthenticator>) {
         self.authentication.pods.set(authenticator).ok();
+    }
+
+    /// Waits while an incomplete store lacks the resource of an authenticated Pod. Each stream that
+    /// is closed instead doubles Envoy's backoff, up to 30 s.
+    pub(crate) async fn await_listing_of_pod(&self, id: &ProxyId) {
+        let Ok(_permit) = self.authentication.waiting.try_acquire() else {
+            return;
+        };
+        let key = id.key();
+        let may_appear = || {
+            let world = self.store.world();
+            world.get(&key).is_none() && !self.is_store_complete(&world)
+        };
+
+        while may_appear() && !self.stopping.load(Ordering::Relaxed) {
+            tokio::time::sleep(LISTING_POLL).await;
+        }
     }
 
     /// Waits a short time for a proxy's resource, because a sidecar can start before the kubelet

@@ -4,6 +4,7 @@ pub(crate) mod assemble;
 pub(crate) mod batches;
 mod caches;
 pub(crate) mod catalogues;
+mod completeness;
 pub(crate) mod deferred;
 pub(crate) mod hosts;
 pub(crate) mod inspect;
@@ -32,6 +33,8 @@ pub(crate) enum GenerationError {
     Snapshot(#[from] MissingEndpoints),
     #[error("generation panicked; this is a defect, please report it with the log")]
     Panicked,
+    #[error("the zone has not yet read all resources of its cluster and its global")]
+    IncompleteStore,
 }
 
 /// The inputs and caches of generation.
@@ -48,6 +51,7 @@ pub(crate) struct Configure {
     /// The revisions that have changed a catalogue.
     pub(super) deferred_pages: deferred::Deferred,
     pub(super) pace: pace::Pace,
+    completeness: completeness::CompletenessGuard,
     /// The size of all catalogues.
     pub(super) catalogue_bytes: AtomicUsize,
     #[cfg(test)]
@@ -74,6 +78,7 @@ impl Configure {
             deferred: deferred::Deferred::default(),
             deferred_pages: deferred::Deferred::default(),
             pace: pace::Pace::default(),
+            completeness: completeness::CompletenessGuard::default(),
             catalogue_bytes: AtomicUsize::new(0),
             #[cfg(test)]
             before_follow: Mutex::default(),

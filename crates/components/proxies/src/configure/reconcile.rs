@@ -72,6 +72,7 @@ impl Proxies {
         let mut running: JoinSet<Round> = JoinSet::new();
         // Large changes are merged until then.
         let mut merging = Instant::now();
+        let mut is_complete = true;
         while !stop.is_cancelled() {
             let (renewals, due) = self.certificates.take_due();
             if !renewals.is_empty() {
@@ -81,6 +82,7 @@ impl Proxies {
                 plan.end(done.ok());
             }
             plan.catch_up().await;
+            is_complete = self.follow_completeness(plan.planner.world(), is_complete);
             let now = Instant::now();
             let large = now >= merging && plan.queue.has_many();
             let round = self.next_round(&mut plan, now, now >= merging);
@@ -208,6 +210,7 @@ impl Proxies {
                 || start.elapsed() > INLINE_TIME
                 || proxy.depends_on_catalogue()
                 || proxy.awaits_turn()
+                || self.keeps_configuration(&inputs.world, proxy)
                 || !self.regenerate_endpoints(inputs, proxy)
         });
         if round.len() <= INLINE
@@ -349,6 +352,7 @@ impl Proxies {
     fn regenerate(&self, inputs: &Inputs, proxy: &Proxy, what: Changed) -> Option<Outcome> {
         let turn = proxy.begin_turn();
         let is_done = what != Changed::Anything
+            && !self.keeps_configuration(&inputs.world, proxy)
             && match &turn {
                 Some(turn) if turn.is_outdated => false,
                 Some(turn) if proxy.has_pages() => {
@@ -426,6 +430,9 @@ impl Proxies {
         });
         if sent {
             proxy.state.lock().pushed = Some(Instant::now());
+        }
+        if self.is_store_complete(&inputs.world) {
+            proxy.is_configured.store(true, Ordering::Relaxed);
         }
         proxy.answer_report(inputs.world.index());
         proxy.certificates.published(digest);
@@ -511,6 +518,10 @@ impl Proxies {
             outcome.reach = Default::default();
             return Ok(None);
         };
+        if self.keeps_configuration(world, proxy) {
+            return Err(GenerationError::IncompleteStore);
+        }
+
         let secrets = self.certificates.secrets(
             world,
             &proxy.certificates,

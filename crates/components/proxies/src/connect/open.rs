@@ -6,7 +6,7 @@ use crate::{
     CONFLICT_PAUSE, CONFLICT_RETRIES, Proxies, Proxy, ProxyId, State,
     authentication::{Grant, check_exists, is_of_service_account},
     certificates::Holder,
-    configure::catalogues::Usage,
+    configure::{GenerationError, catalogues::Usage},
     connect::{
         deregistration::PendingDeregistration, disconnect::deregistered, name_conflict,
         session::ProxySession,
@@ -115,8 +115,15 @@ impl Source for ProxySource {
             None => None,
         };
         if !credential.is_some_and(is_of_service_account) {
-            check_exists(&self.0.store.world(), &id, sent.as_ref())
-                .map_err(Status::from)
+            let world = self.0.store.world();
+            check_exists(&world, &id, sent.as_ref())
+                .map_err(|error| {
+                    if open.returns && !self.0.is_store_complete(&world) {
+                        Status::unavailable(GenerationError::IncompleteStore.to_string())
+                    } else {
+                        error.into()
+                    }
+                })
                 .inspect_err(refused)?;
         }
         let principal = match principal {
@@ -130,6 +137,7 @@ impl Source for ProxySource {
         let is_pod = principal.grant.pod.is_some();
         let refused = |status: &Status| report(status, is_pod);
         if let Some(uid) = principal.grant.pod.as_deref().filter(|_| sent.is_none()) {
+            self.0.await_listing_of_pod(&id).await;
             self.0.await_pod(&id, Some(uid)).await;
         }
         self.0
@@ -387,6 +395,11 @@ impl Proxies {
         let report = open
             .report
             .filter(|_| is_on_first_use && id.kind == ProxyKind::Dataplane);
+        let is_configured =
+            open.returns || report.as_ref().is_some_and(|it| !it.endpoints.is_empty());
+        // With deltas, `ikada-dp` applies new routes to open connections.
+        let drains_routes =
+            open.extensions.is_envoy() && !(open.delta && subscription.is_of_ikada_dp());
         let state = State {
             subscription,
             pushed: None,
@@ -414,6 +427,7 @@ impl Proxies {
             peer: open.peer.map(|p| p.ip().to_canonical()),
             peer_port: open.peer.map_or(0, |p| p.port()),
             moves_itself: open.revision.is_some(),
+            is_configured: is_configured.into(),
             snapshot: watch::channel(None).0,
             registered,
             certificates: Holder::new(
@@ -470,6 +484,6 @@ impl Proxies {
             self.queue_first_generation(&proxy);
         }
         self.progress.insight_wake.notify_one();
-        ProxySession::new(self.clone(), proxy)
+        ProxySession::new(self.clone(), proxy, drains_routes)
     }
 }

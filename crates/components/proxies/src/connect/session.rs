@@ -6,18 +6,27 @@ use crate::{
 };
 use ikada_first_use::Report;
 use ikada_xds::{CloseReason, Nack, Sent, Session, Snapshot, Unacknowledged, type_url};
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::sync::{oneshot, watch};
+
+/// The default of `kuma-dp --drain-time`, which a proxy does not report, and a margin of 5 s.
+const DRAIN_TIME: Duration = Duration::from_secs(35);
 
 /// One stream of one proxy.
 pub struct ProxySession {
     proxies: Arc<Proxies>,
     proxy: Arc<Proxy>,
+    /// Its open connections keep their routes until their listener has drained.
+    drains_routes: bool,
 }
 
 impl ProxySession {
-    pub(crate) fn new(proxies: Arc<Proxies>, proxy: Arc<Proxy>) -> Self {
-        ProxySession { proxies, proxy }
+    pub(crate) fn new(proxies: Arc<Proxies>, proxy: Arc<Proxy>, drains_routes: bool) -> Self {
+        ProxySession {
+            proxies,
+            proxy,
+            drains_routes,
+        }
     }
     fn count(&self, url: &str, event: Event) {
         // Every change of the mesh reaches every catalogue, which must not rewrite every insight.
@@ -38,6 +47,9 @@ impl Session for ProxySession {
     }
     fn rejected_before(&self) -> bool {
         self.proxies.rejected_before(&self.proxy)
+    }
+    fn drain_time(&self) -> Option<Duration> {
+        self.drains_routes.then_some(DRAIN_TIME)
     }
     fn on_missing(&self, type_url: &str, names: &[Arc<str>]) {
         tracing::debug!(

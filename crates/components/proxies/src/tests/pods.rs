@@ -154,3 +154,21 @@ async fn a_new_pod_waits_for_its_dataplane_and_the_stream_of_its_predecessor_end
     );
     assert!(new.is_ok() && old.handle.is_ended());
 }
+
+#[tokio::test]
+async fn a_stream_waits_for_its_dataplane_as_long_as_the_store_is_incomplete() {
+    let b = bench().await;
+    completeness::make_incomplete(&b);
+    tokio::time::pause();
+    let store_late = async {
+        tokio::time::sleep(Duration::from_secs(120)).await;
+        store(&b, "db.shop", Some("2")).await;
+    };
+
+    let (stream, ()) = tokio::join!(
+        open(&b, "db.shop", json!({}), pod_token("db.shop", "2")),
+        store_late
+    );
+
+    assert_eq!(stream.err(), None);
+}

@@ -62,7 +62,7 @@ impl Machine {
             return Release::Nothing;
         }
         if (clusters_quiet && (!is_route || self.is_quiet(LISTENER)))
-            || waited >= self.limits.warming_limit
+            || waited >= self.warming_limit()
         {
             return Release::Everything;
         }
@@ -115,14 +115,14 @@ impl Machine {
     }
 }
 
-struct ClusterNames<'a> {
+pub(super) struct ClusterNames<'a> {
     names: HashSet<&'a [u8]>,
     /// Indexed by length: whether any name is that long.
     lengths: Vec<bool>,
 }
 
 impl<'a> ClusterNames<'a> {
-    fn new(names: impl Iterator<Item = &'a str>) -> Self {
+    pub fn new(names: impl Iterator<Item = &'a str>) -> Self {
         let names: HashSet<&[u8]> = names.map(str::as_bytes).collect();
         let mut lengths = vec![false; names.iter().map(|name| name.len() + 1).max().unwrap_or(0)];
         for name in &names {
@@ -133,22 +133,24 @@ impl<'a> ClusterNames<'a> {
         ClusterNames { names, lengths }
     }
 
+    fn is_named_in(&self, message: &[u8]) -> bool {
+        self.find_in(message).next().is_some()
+    }
+
     /// Looks for a name as the whole value of a protobuf string, at any depth. This finds the
     /// clusters of every filter, logger and patch without knowing their types. A string that only
     /// equals the name of a cluster costs a bounded wait.
-    fn is_named_in(&self, message: &[u8]) -> bool {
-        (0..message.len()).any(|at| {
+    pub fn find_in<'m>(&self, message: &'m [u8]) -> impl Iterator<Item = &'m [u8]> {
+        (0..message.len()).filter_map(move |at| {
             let (length, rest) = match message.get(at..) {
                 Some([short @ 0..0x80, rest @ ..]) => (usize::from(*short), rest),
                 Some([low, high @ 0..0x80, rest @ ..]) => {
                     (usize::from(low & 0x7f) | usize::from(*high) << 7, rest)
                 }
-                _ => return false,
+                _ => return None,
             };
-            self.lengths.get(length) == Some(&true)
-                && rest
-                    .get(..length)
-                    .is_some_and(|text| self.names.contains(text))
+            let text = rest.get(..length)?;
+            (self.lengths.get(length) == Some(&true) && self.names.contains(text)).then_some(text)
         })
     }
 }

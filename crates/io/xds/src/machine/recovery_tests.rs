@@ -1,4 +1,5 @@
-//! Rejected responses and clusters that warm for long, in both variants and with a simulated clock.
+//! Rejected responses, reconnects, and clusters that warm or drain for long, in both variants and
+//! with a simulated clock.
 
 use super::*;
 use crate::{
@@ -306,5 +307,135 @@ fn a_warming_cluster_does_not_hold_back_other_clusters() {
         client.answer(&newer, None);
         client.settle();
         assert!(client.machine.synced().is_some());
+    }
+}
+
+const DRAIN_TIME: Duration = Duration::from_secs(30);
+const NEW_ROUTE: [Entry; 2] = [(CLUSTER, "new", "new"), (LISTENER, "out", "\x03new")];
+
+impl Client {
+    /// An Envoy that has the cluster `old` from another control plane.
+    fn reconnected(variant: Variant) -> Client {
+        let machine = Machine::new(variant, Limits::from(&Options::default()));
+        let mut client = Client {
+            machine: machine.with_drain_time(Some(DRAIN_TIME)),
+            now: Instant::now(),
+            has: BTreeMap::from([((CLUSTER.into(), "old".into()), Vec::new())]),
+        };
+        client.resume(CLUSTER, &[]);
+        client.request(LISTENER, String::new(), None, "foreign");
+        client
+    }
+
+    fn resume(&mut self, type_url: &str, names: &[&str]) {
+        let names = names.iter().map(ToString::to_string).collect();
+        let update = match self.machine.variant() {
+            Variant::Delta => Update::Difference {
+                subscribe: names,
+                unsubscribe: vec![],
+                initial: HashMap::from([("old".into(), "foreign".into())]),
+            },
+            Variant::StateOfTheWorld => Update::Full {
+                names,
+                version_info: "foreign".into(),
+            },
+        };
+        let request = Request {
+            type_url: type_url.into(),
+            response_nonce: String::new(),
+            error: None,
+            update,
+        };
+        self.machine.on_request(request, self.now).unwrap();
+    }
+
+    fn has_cluster(&self, name: &str) -> bool {
+        self.has.contains_key(&(CLUSTER.into(), name.into()))
+    }
+
+    fn time_until_removal(&mut self, cluster: &str) -> Duration {
+        let start = self.now;
+        self.accept_all();
+        while self.has_cluster(cluster) {
+            self.sleep();
+            self.accept_all();
+        }
+        self.now - start
+    }
+}
+
+#[test]
+fn a_cluster_of_an_earlier_stream_stays_until_its_listeners_have_drained() {
+    for variant in VARIANTS {
+        let mut client = Client::reconnected(variant);
+
+        client.publish(&NEW_ROUTE);
+        client.accept_all();
+        client.resume(ENDPOINTS, &["old"]);
+        client.accept_all();
+
+        assert!(client.machine.synced().is_some());
+        assert_eq!(client.time_until_removal("old"), DRAIN_TIME);
+    }
+}
+
+#[test]
+fn a_cluster_of_an_earlier_stream_stays_while_the_new_listener_is_rejected() {
+    for variant in VARIANTS {
+        let mut client = Client::reconnected(variant);
+        client.resume(ENDPOINTS, &["old"]);
+        client.publish(&NEW_ROUTE);
+        let clusters = client.receive("").unwrap();
+        client.answer(&clusters, None);
+
+        for _ in 0..3 {
+            client.reject("out", "out: invalid");
+            client.now += DRAIN_TIME;
+        }
+
+        assert!(client.has_cluster("old"));
+    }
+}
+
+#[test]
+fn the_listeners_of_an_earlier_stream_stay_while_a_busy_envoy_builds_its_clusters() {
+    for variant in VARIANTS {
+        let mut client = Client::reconnected(variant);
+        client.resume(ENDPOINTS, &["old"]);
+        client.publish(&NEW_ROUTE);
+        client.receive("").unwrap();
+
+        let waited = client.sleep() + client.sleep();
+
+        assert_eq!(waited, Duration::from_secs(20));
+        assert_eq!(&*client.receive("").unwrap().type_url, LISTENER);
+    }
+}
+
+#[test]
+fn an_envoy_that_asks_for_no_endpoints_gets_its_clusters() {
+    let mut client = Client::reconnected(Variant::StateOfTheWorld);
+
+    client.publish(&NEW_ROUTE);
+    client.settle();
+
+    assert_eq!(client.contents(CLUSTER), ["new"]);
+}
+
+#[test]
+fn only_the_clusters_of_a_changed_listener_stay_while_it_drains() {
+    for variant in VARIANTS {
+        let mut client = Client::reconnected(variant);
+        client.publish(&[
+            (CLUSTER, "unused", "unused"),
+            (CLUSTER, "web", "web"),
+            (LISTENER, "out", "\x03web"),
+        ]);
+        client.settle();
+
+        client.publish(&NEW_ROUTE);
+
+        assert_eq!(client.time_until_removal("unused"), Duration::ZERO);
+        assert_eq!(client.time_until_removal("web"), DRAIN_TIME);
     }
 }

@@ -114,8 +114,30 @@ impl TypeState {
     /// for the listeners of a new proxy: it counts as ready once it has ACKed listeners, so it must
     /// not get a set that is valid only because the rejected ones are missing.
     pub fn needs_complete_responses(&self) -> bool {
+        self.has_unknown_state() || (!self.has_accepted && &*self.type_url == LISTENER)
+    }
+
+    /// State of the world: whether the client has resources that it has not named.
+    pub fn has_unknown_state(&self) -> bool {
         self.rare.as_ref().is_some_and(|r| r.has_unknown_state)
-            || (!self.has_accepted && &*self.type_url == LISTENER)
+    }
+
+    /// State of the world: notes that the client has resources with these names. Responses repeat
+    /// each placeholder until its resource is replaced or removed.
+    pub fn inherit(&mut self, placeholders: Vec<Arc<Encoded>>) {
+        let names = placeholders.iter().map(|e| e.name().clone());
+        self.names
+            .each(names, |s| s.set_known(Some(UNKNOWN_VERSION)));
+        let by_name = placeholders.into_iter().map(|e| (e.name().clone(), e));
+        self.rare().kept.extend(by_name);
+        self.diff = None;
+    }
+
+    pub fn subscribed(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.names
+            .iter()
+            .filter(|s| s.is_subscribed())
+            .map(|s| &s.name)
     }
 
     /// Whether the client wants this version of a resource and has neither ACKed nor rejected it.

@@ -1,0 +1,55 @@
+//! Keeps a store that is still being filled from replacing the configuration of a proxy.
+//!
+//! Such a store may lack services and policies. A proxy that has a configuration stays connected
+//! and gets nothing. One that has none is served, and follows the store while it fills.
+
+use crate::{Proxies, Proxy};
+use ikada_world::World;
+use parking_lot::Mutex;
+use std::sync::{OnceLock, atomic::Ordering};
+
+type CompletenessCheck = Box<dyn Fn(&World) -> bool + Send + Sync>;
+
+#[derive(Default)]
+pub(crate) struct CompletenessGuard {
+    /// Without it, the store is always complete.
+    check: OnceLock<CompletenessCheck>,
+    /// The last result, with the index of its world.
+    cached: Mutex<Option<(u64, bool)>>,
+}
+
+impl Proxies {
+    /// Updates configured proxies only from worlds that pass the check. It must be called once,
+    /// before [`Proxies::run_reconcile`].
+    pub fn require_complete_store(&self, check: impl Fn(&World) -> bool + Send + Sync + 'static) {
+        self.configure.completeness.check.set(Box::new(check)).ok();
+    }
+
+    pub(crate) fn is_store_complete(&self, world: &World) -> bool {
+        let guard = &self.configure.completeness;
+        let Some(check) = guard.check.get() else {
+            return true;
+        };
+
+        let mut cached = guard.cached.lock();
+        cached.take_if(|(index, _)| *index != world.index());
+        cached
+            .get_or_insert_with(|| (world.index(), check(world)))
+            .1
+    }
+
+    /// Whether the proxy must get nothing from this world.
+    pub(super) fn keeps_configuration(&self, world: &World, proxy: &Proxy) -> bool {
+        proxy.is_configured.load(Ordering::Relaxed) && !self.is_store_complete(world)
+    }
+
+    /// Regenerates all proxies if the store has become complete. Returns whether it is complete.
+    pub(super) fn follow_completeness(&self, world: &World, was_complete: bool) -> bool {
+        let is_complete = self.is_store_complete(world);
+        if is_complete && !was_complete {
+            tracing::debug!("regenerating all proxies from the complete store");
+            self.mark(self.all().iter().map(|proxy| proxy.id.clone()));
+        }
+        is_complete
+    }
+}
