@@ -1,4 +1,4 @@
-"""A gateway's Deployment follows an autoscaler, unless its instance sets `replicas`."""
+"""A gateway's Deployment and Service have what its instance sets, and keep what others set."""
 
 import secrets
 from dataclasses import dataclass
@@ -10,11 +10,12 @@ from tests.system.harness.kubernetes import ApiClient
 
 from . import chart
 from .control_plane import KubernetesNode, install_crds_and_roles
-from .objects import KUMA, custom
+from .objects import CORE, KUMA, custom
 
 pytestmark = [pytest.mark.sandbox, pytest.mark.usefixtures("node")]
 
 INSTANCES = f"{KUMA}/namespaces/default/meshgatewayinstances"
+SERVICES = f"{CORE}/namespaces/default/services"
 DEPLOYMENTS = "/apis/apps/v1/namespaces/default/deployments"
 
 
@@ -88,3 +89,34 @@ def test_lowering_replicas_to_one_scales_down_once_although_another_manager_has_
     gateway.scale(4)
     gateway.edit()
     assert gateway.replicas() == 4
+
+
+def test_the_templates_place_the_pods_and_set_the_traffic_policy(api, gateway):
+    apart = {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "rack"}]}
+    placement = {
+        "nodeSelector": {"pool": "edge"},
+        "tolerations": [{"operator": "Exists"}],
+        "affinity": {"podAntiAffinity": apart},
+    }
+    api.patch(f"{INSTANCES}/{gateway.name}", {"spec": {"podTemplate": {"spec": placement}}})
+    local = {"spec": {"externalTrafficPolicy": "Local"}}
+    gateway.edit(serviceType="LoadBalancer", serviceTemplate=local)
+
+    pod = api.get(f"{DEPLOYMENTS}/{gateway.name}")["spec"]["template"]["spec"]
+    assert {field: pod[field] for field in placement} == placement
+    assert api.get(f"{SERVICES}/{gateway.name}")["spec"]["externalTrafficPolicy"] == "Local"
+
+
+def test_only_kumas_fields_go_when_the_instance_lacks_them(api, node, gateway):
+    path = f"{SERVICES}/{gateway.name}"
+    before = api.get(path)["spec"]
+    node.stop()
+    ports = [*before["ports"], {"name": "81", "port": 81}]
+    of_kuma = {"metadata": {"labels": {"kumas": "1"}}, "spec": {"ports": ports}}
+    api.patch(f"{path}?fieldManager=kuma-cp", of_kuma)
+    api.patch(path, {"metadata": {"labels": {"users": "1"}}})
+
+    node.start()
+
+    wait_until_equal(lambda: api.get(path)["spec"], before)
+    assert api.get(path)["metadata"]["labels"] == {"users": "1"}

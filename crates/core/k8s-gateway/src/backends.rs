@@ -37,6 +37,11 @@ impl Transport {
     }
 }
 
+/// The `kuma.io/service` of a Service's port.
+pub(crate) fn service_tag(service: &Id, port: i32) -> String {
+    format!("{}_{}_svc_{port}", service.name, service.namespace)
+}
+
 /// A port of a Service.
 #[derive(Clone)]
 pub(crate) struct Port<'a> {
@@ -141,12 +146,7 @@ impl<'a> Port<'a> {
     }
 
     fn service_tag(&self) -> String {
-        format!(
-            "{}_{}_svc_{}",
-            self.service.name,
-            self.service.namespace,
-            self.number()
-        )
+        service_tag(&self.service, self.number())
     }
 
     /// The mode of the mesh, as it applies to this Service. One without a ClusterIP or a selector

@@ -1,6 +1,12 @@
 //! Resolves references to certificates, and copies these into Secrets of the mesh.
 
-use crate::{Id, Input, Plan, Type, id::hashed, object::Content, spec::ObjectRef, status::Problem};
+use crate::{
+    Id, Input, Plan, Type,
+    id::{OWNER, has_hash, hashed},
+    object::Content,
+    spec::ObjectRef,
+    status::Problem,
+};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ikada_k8s_resources::{SECRET_TYPE, lenient};
 use ikada_pki::{BundleFlaw, ServerKey};
@@ -13,6 +19,8 @@ use std::sync::OnceLock;
 const MAX_CA_REFERENCES: usize = 8;
 /// The Secret with a copy must stay below the API server's limit.
 const MAX_PEM_BYTES: usize = 512 << 10;
+/// No Secret has this name. As a client certificate, it makes all TLS to backends fail.
+pub(crate) const MISSING_SECRET: &str = "gapi-invalid-client-certificate";
 const INVALID_CA: &str = "InvalidCACertificateRef";
 
 /// A text that is parsed only if something refers to it, and only once.
@@ -77,11 +85,55 @@ pub(crate) struct SecretRef {
 pub(crate) struct Credential<'a> {
     source: Id,
     pem: &'a str,
+    /// The mesh whose copy has Kuma's name. Kuma renews and deletes only such a copy.
+    kumas_mesh: Option<&'a str>,
+}
+
+fn kumas_name(source: &Id) -> String {
+    format!("gapi-{}-{}", source.namespace, source.name)
+}
+
+/// Whether another Secret's copy could have the same name, as those of `a-b/c` and `a/b-c` do.
+fn is_ambiguous(input: Input<'_>, source: &Id) -> bool {
+    let joined = format!("{}-{}", source.namespace, source.name);
+    has_hash(&joined)
+        || kumas_name(source) == MISSING_SECRET
+        || joined.match_indices('-').any(|(at, _)| {
+            let other = Id::new(Type::Certificate, &joined[..at], &joined[at + 1..]);
+            other != *source && input.objects.get(&other).is_some()
+        })
+}
+
+/// A copy gets Kuma's name during a takeover, and keeps it afterwards. Only one mesh can have it.
+fn mesh_with_kumas_name<'a>(input: Input<'a>, source: &Id) -> Option<&'a str> {
+    let id = Id::new(
+        Type::MeshSecret,
+        &input.zone.system_namespace,
+        &kumas_name(source),
+    );
+    let stored = input.objects.get(&id).map(|copy| &copy.metadata);
+    let is_usable = match stored.and_then(|copy| copy.label(OWNER)) {
+        Some(owner) => owner == source.as_label(),
+        None => input.takeover.is_on() && !is_ambiguous(input, source),
+    };
+    if !is_usable {
+        return None;
+    }
+    Some(
+        stored
+            .or_else(|| input.objects.namespace(&source.namespace))?
+            .mesh(None),
+    )
 }
 
 impl Credential<'_> {
     /// Returns the reference to its copy in a mesh.
     pub(crate) fn reference(&self, mesh: &str) -> SecretRef {
+        if self.kumas_mesh == Some(mesh) {
+            return SecretRef {
+                secret: kumas_name(&self.source),
+            };
+        }
         let Id {
             of,
             namespace,
@@ -159,6 +211,7 @@ pub(crate) fn key_pair<'a>(
     Ok((
         key,
         Credential {
+            kumas_mesh: mesh_with_kumas_name(input, &source),
             source,
             pem: &pair.text,
         },
@@ -190,7 +243,11 @@ impl<'a> Authorities<'a> {
                 let message = format!("the key ca.crt of the {source} is no usable PEM bundle");
                 Problem::new(INVALID_CA, message)
             })?;
-            Ok(Credential { source, pem })
+            Ok(Credential {
+                source,
+                pem,
+                kumas_mesh: None,
+            })
         };
         let mut all = Authorities::default();
         if references.len() > MAX_CA_REFERENCES {

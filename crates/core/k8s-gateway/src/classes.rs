@@ -10,6 +10,9 @@ use ikada_k8s_resources::lenient;
 use serde_json::json;
 use std::collections::BTreeMap;
 
+/// Kuma puts it on a class that has Gateways.
+const KUMAS_FINALIZER: &str = "gateway-exists-finalizer.gateway.networking.k8s.io";
+
 /// The features that pass Gateway API's conformance suite, which reads them from the class and
 /// tests each. They must be sorted, and the status holds at most 64.
 const FEATURES: &[&str] = &[
@@ -105,6 +108,21 @@ fn class_status(input: Input<'_>, class: &Object, problem: Option<&Problem>) -> 
     status
 }
 
+/// Removes Kuma's finalizer when Kuma would, or else when the takeover has ended.
+fn release_finalizer(input: Input<'_>, class: &Id, finalizers: &[String], plan: &mut Plan) {
+    if !finalizers.iter().any(|name| name == KUMAS_FINALIZER) {
+        return;
+    }
+    let is_used = input.objects.of(Type::Gateway).any(|(_, gateway)| {
+        matches!(&gateway.content, Content::Gateway(spec) if spec.gateway_class_name == class.name)
+    });
+    if !is_used || !input.takeover.is_on() {
+        let others = finalizers.iter().filter(|name| *name != KUMAS_FINALIZER);
+        plan.finalizers
+            .insert(class.clone(), others.cloned().collect());
+    }
+}
+
 pub(crate) fn read<'a>(input: Input<'a>, plan: &mut Plan) -> Classes<'a> {
     let invalid = || {
         Problem::new(
@@ -114,10 +132,14 @@ pub(crate) fn read<'a>(input: Input<'a>, plan: &mut Plan) -> Classes<'a> {
     };
     let mut all = Classes::new();
     for (id, class) in input.objects.of(Type::GatewayClass) {
-        let spec = match &class.content {
-            Content::Class(spec) if spec.controller_name == CONTROLLER => spec,
-            _ => continue,
+        let Content::Class { spec, finalizers } = &class.content else {
+            continue;
         };
+        if spec.controller_name != CONTROLLER {
+            continue;
+        }
+        release_finalizer(input, id, finalizers, plan);
+
         let config = match spec.parameters_ref.as_ref().map(Parsed::get) {
             None => Ok(None),
             Some(Ok(reference)) => find_config(input, reference).map(Some).ok_or_else(invalid),

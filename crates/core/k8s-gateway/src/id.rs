@@ -198,7 +198,7 @@ impl Id {
 
     /// The value of [`OWNER`] for what is generated from this object. Kuma finds generated objects
     /// only by this value, so it must be Kuma's for the way back from a takeover.
-    fn as_label(&self) -> String {
+    pub(crate) fn as_label(&self) -> String {
         let readable = format!("{}_{}", self.namespace, self.name);
         let hash = fnv1_32(self.namespace.bytes().chain(self.name.bytes()));
         format!("{readable:.54}-{hash:08x}")
@@ -238,6 +238,12 @@ pub(crate) fn hashed(readable: &str, limit: usize, parts: &[&str]) -> String {
         readable[..readable.floor_char_boundary(limit - 13)].trim_end_matches(['.', '-']),
         hash >> 16
     )
+}
+
+/// Whether [`hashed`] could have returned this name.
+pub(crate) fn has_hash(name: &str) -> bool {
+    name.rsplit_once('-')
+        .is_some_and(|(_, end)| end.len() == 12 && end.bytes().all(|it| it.is_ascii_hexdigit()))
 }
 
 #[cfg(test)]

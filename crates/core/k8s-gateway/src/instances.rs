@@ -80,7 +80,7 @@ struct Instance<'a> {
     spec: &'a InstanceSpec,
     mesh: &'a str,
     tags: Labels,
-    ports: BTreeSet<(i32, Transport)>,
+    ports: Vec<(i32, Transport)>,
     container: Container,
 }
 
@@ -138,7 +138,7 @@ impl<'a> Instance<'a> {
             spec,
             mesh,
             tags,
-            ports: tcp.chain(udp).collect(),
+            ports: ordered_ports(input, id, tcp.chain(udp)),
             container,
         })
     }
@@ -169,6 +169,10 @@ impl<'a> Instance<'a> {
         // An application's Pods may have the same `app`.
         let selector = string_map(&[("app", &self.id.name), (INJECTION.key, "disabled")]);
         let address = template.spec.load_balancer_ip.clone();
+        let external_traffic_policy = match kind {
+            "ClusterIP" => None,
+            _ => template.spec.external_traffic_policy.clone(),
+        };
         Service {
             metadata: ObjectMeta {
                 labels: Some(template.metadata.labels.clone()),
@@ -180,6 +184,7 @@ impl<'a> Instance<'a> {
                 selector: Some(selector),
                 ports: Some(self.ports.iter().map(port).collect()),
                 load_balancer_ip: address.filter(|_| kind == LOAD_BALANCER),
+                external_traffic_policy,
                 ..ServiceSpec::default()
             }),
             status: None,
@@ -282,7 +287,7 @@ impl<'a> Instance<'a> {
         if let Some(count) = replicas {
             annotations.insert(FIXED_REPLICAS.to_owned(), count.to_string());
         } else if stored.is_some_and(|it| it.metadata.annotation(FIXED_REPLICAS).is_some()) {
-            // Omitting the field would keep the old number if Kuma is one of its field managers.
+            // Omitting the field would keep the old number if it has a second field manager.
             replicas = Some(DEFAULT_REPLICAS);
         }
         metadata.annotations.take_if(|all| all.is_empty());
@@ -301,9 +306,20 @@ impl<'a> Instance<'a> {
             status: None,
         };
         let mut deployment = json!(deployment);
+        let pod = &mut deployment["spec"]["template"]["spec"];
+        let overrides = &self.spec.pod_template.spec;
+        for (field, value) in [
+            ("nodeSelector", &overrides.node_selector),
+            ("tolerations", &overrides.tolerations),
+            ("affinity", &overrides.affinity),
+        ] {
+            if let Some(value) = value {
+                pod[field] = value.clone();
+            }
+        }
         // The user's resources keep their unknown fields.
         if let Some(resources) = &self.spec.resources {
-            deployment["spec"]["template"]["spec"]["containers"][0]["resources"] = json!(resources);
+            pod["containers"][0]["resources"] = json!(resources);
         }
         deployment
     }
@@ -320,6 +336,33 @@ fn deployed_service<'a>(input: Input<'a>, instance: &Id) -> Option<&'a object::S
         Content::Service(service) => Some(service),
         _ => None,
     }
+}
+
+fn deployed_ports(input: Input<'_>, instance: &Id) -> Vec<(i32, Transport)> {
+    let ports = deployed_service(input, instance).and_then(|it| it.spec.ports.as_deref());
+    let ports = ports.unwrap_or_default().iter();
+    ports
+        .filter_map(|port| Some((port.port, Transport::of(port)?)))
+        .collect()
+}
+
+/// Kuma gives each listener the node port at the same position, so during a takeover the ports
+/// follow the listeners. Otherwise they keep their order, and new ones come last.
+fn ordered_ports(
+    input: Input<'_>,
+    instance: &Id,
+    of_listeners: impl Iterator<Item = (i32, Transport)>,
+) -> Vec<(i32, Transport)> {
+    let mut seen = BTreeSet::new();
+    let mut ports: Vec<_> = of_listeners.filter(|port| seen.insert(*port)).collect();
+    if !input.takeover.is_on() {
+        let deployed = deployed_ports(input, instance);
+        ports.sort_by_cached_key(|port| {
+            let position = deployed.iter().position(|it| it == port);
+            (position.unwrap_or(usize::MAX), *port)
+        });
+    }
+    ports
 }
 
 fn available_replicas(input: Input<'_>, instance: &Id) -> i32 {
@@ -349,14 +392,8 @@ pub(crate) fn addresses(input: Input<'_>, instance: &Id) -> Vec<Address> {
 }
 
 fn not_ready(input: Input<'_>, instance: &Instance<'_>) -> Option<Problem> {
-    let ports = deployed_service(input, instance.id)
-        .and_then(|service| service.spec.ports.as_deref())
-        .unwrap_or_default();
-    let ports: BTreeSet<_> = ports
-        .iter()
-        .filter_map(|port| Some((port.port, Transport::of(port)?)))
-        .collect();
-    if ports != instance.ports {
+    let ports = BTreeSet::from_iter(deployed_ports(input, instance.id));
+    if ports != instance.ports.iter().copied().collect() {
         Some(Problem::new(
             "ServiceNotReady",
             "its Service does not have the ports of the listeners yet: see its Events",

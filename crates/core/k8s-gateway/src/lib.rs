@@ -26,6 +26,7 @@ mod routes;
 mod rules;
 mod spec;
 mod status;
+mod takeover;
 #[cfg(test)]
 mod tests;
 
@@ -33,6 +34,7 @@ pub use endpoints::has_address;
 pub use id::{Id, Type};
 pub use object::Object;
 pub use objects::Objects;
+pub use takeover::{REPLACE_PROXIES, TakeoverMode};
 
 use ikada_k8s_resources::Zone;
 use ikada_model::Timestamp;
@@ -66,6 +68,8 @@ pub struct Input<'a> {
     pub members: &'a Capabilities,
     /// The injector's container.
     pub container: ProxyContainer<'a>,
+    /// It must be the same in all plans of one [`Planner`].
+    pub takeover: TakeoverMode,
     /// The time for conditions that change.
     pub now: Timestamp,
 }
@@ -80,6 +84,8 @@ pub struct Plan {
     pub deleted: Vec<Id>,
     /// Each status that differs from the one that its object has.
     pub statuses: BTreeMap<Id, Value>,
+    /// The finalizers that remain for each GatewayClass which loses Kuma's.
+    pub finalizers: BTreeMap<Id, Vec<String>>,
     /// The problem of each object that this plan has looked at, or `None` if it has none.
     pub problems: BTreeMap<Id, Option<String>>,
     /// Generated objects that stay as they are, although they are not wanted now.

@@ -23,6 +23,8 @@ use serde_json::Value;
 
 /// All rules of a generated MeshHTTPRoute have this field, or none.
 const REJECT_UNMATCHED: &str = "/to/0/rules/0/default/gatewayApi/rejectUnmatched";
+/// Kuma's MeshHTTPRoutes lack this field.
+const GATEWAY_API: &str = "/to/0/rules/0/default/gatewayApi";
 
 /// An object of the cluster. If its spec cannot be read, it has an empty one, which allows nothing.
 /// It still occupies its name.
@@ -41,7 +43,10 @@ pub struct Object {
 pub(crate) enum Content {
     /// A plan reads only the metadata.
     None,
-    Class(ClassSpec),
+    Class {
+        spec: ClassSpec,
+        finalizers: Vec<String>,
+    },
     Config(ConfigSpec),
     Gateway(Box<GatewaySpec>),
     ListenerSet(ListenerSetSpec),
@@ -54,6 +59,7 @@ pub(crate) enum Content {
     CaBundle(CaBundle),
     Slice(Slice),
     MeshRoute {
+        has_kumas_form: bool,
         rejects_unmatched: bool,
         spec: Json,
     },
@@ -102,7 +108,10 @@ impl Object {
         let status = &object["status"];
         let is_deployed = metadata.has_owner(Type::Instance.kind());
         let content = match of {
-            Type::GatewayClass => Content::Class(lenient::read(spec)),
+            Type::GatewayClass => Content::Class {
+                spec: lenient::read(spec),
+                finalizers: lenient::items(&object["metadata"]["finalizers"]).unwrap_or_default(),
+            },
             Type::Config => Content::Config(lenient::read(spec)),
             Type::Gateway => Content::Gateway(lenient::read(spec)),
             Type::ListenerSet => Content::ListenerSet(lenient::read(spec)),
@@ -117,6 +126,7 @@ impl Object {
             Type::ConfigMap => Content::CaBundle(CaBundle::read(&object["data"])),
             Type::EndpointSlice => Content::Slice(Slice::read(&metadata, object)),
             Type::MeshRoute => Content::MeshRoute {
+                has_kumas_form: spec.pointer(GATEWAY_API).is_none(),
                 rejects_unmatched: spec.pointer(REJECT_UNMATCHED).is_some(),
                 spec: Json::from_value(spec),
             },
@@ -139,7 +149,7 @@ impl Object {
             | Type::MeshTcpRoute => Content::None,
         };
         let status = match content {
-            Content::Class(_)
+            Content::Class { .. }
             | Content::Gateway(_)
             | Content::ListenerSet(_)
             | Content::BackendTls(_)
@@ -163,6 +173,17 @@ impl Object {
         let mut labels = Metadata::of(wanted).labels.into_iter();
         labels.all(|(name, value)| self.metadata.label(&name) == Some(&value))
             && spec.parsed() == wanted["spec"]
+    }
+
+    /// Returns the owner label of a MeshHTTPRoute that Kuma may have generated.
+    pub(crate) fn owner_in_kuma(&self) -> Option<&str> {
+        match self.content {
+            Content::MeshRoute {
+                has_kumas_form: true,
+                ..
+            } => self.metadata.label(OWNER),
+            _ => None,
+        }
     }
 
     /// Whether the object has an owner of this type and name.

@@ -28,6 +28,8 @@ pub(crate) enum Read {
     Endpoints(Id),
     /// What a Gateway or a ListenerSet offers to routes.
     Parent(Id),
+    /// Kuma's MeshHTTPRoutes with this owner label.
+    KumaRoutes(String),
 }
 
 /// What is known of a cluster.
@@ -37,6 +39,8 @@ pub struct Objects {
     listed: BTreeSet<Type>,
     /// The EndpointSlices of each Service.
     slices: BTreeMap<Id, BTreeSet<Id>>,
+    /// Kuma's MeshHTTPRoutes, by their owner label.
+    kuma_routes: BTreeMap<String, BTreeSet<Id>>,
     write_errors: BTreeMap<Id, String>,
     /// Why the store has not taken objects that the API server has.
     refusals: BTreeMap<Id, String>,
@@ -61,12 +65,29 @@ impl Objects {
                 .insert(Read::Endpoints(service.clone()));
             self.slices.entry(service).or_default().insert(id.clone());
         }
+        if let Some(owner) = object.owner_in_kuma() {
+            self.changes
+                .get_mut()
+                .insert(Read::KumaRoutes(owner.to_owned()));
+            self.kuma_routes
+                .entry(owner.to_owned())
+                .or_default()
+                .insert(id.clone());
+        }
         self.all.insert(id, object);
     }
 
     /// Removes an object.
     pub fn remove(&mut self, id: &Id) {
         self.touch(id);
+        if let Some(owner) = self.all.get(id).and_then(Object::owner_in_kuma)
+            && let Some(others) = self.kuma_routes.get_mut(owner)
+        {
+            others.remove(id);
+            if others.is_empty() {
+                self.kuma_routes.remove(owner);
+            }
+        }
         if let Some(Content::Slice(slice)) = self.all.remove(id).map(|object| object.content) {
             let others = self.slices.entry(slice.service.clone()).or_default();
             others.remove(id);
@@ -199,6 +220,25 @@ impl Objects {
             _ => None,
         })
         .collect()
+    }
+
+    /// Returns the MeshHTTPRoutes that Kuma has generated from a route.
+    pub(crate) fn kuma_routes(&self, route: &Id) -> BTreeSet<Id> {
+        if route.of != Type::HttpRoute {
+            return BTreeSet::new();
+        }
+        let owner = route.as_label();
+        let all = self.kuma_routes.get(&owner).cloned().unwrap_or_default();
+        self.record(|| Read::KumaRoutes(owner));
+        for id in &all {
+            self.record(|| Read::Object(id.clone()));
+        }
+        all
+    }
+
+    pub(crate) fn has_kuma_routes(&self) -> bool {
+        self.record(|| Read::All(Type::MeshRoute));
+        !self.kuma_routes.is_empty()
     }
 
     /// Whether an object may refer to one of the core group. Across namespaces that takes a

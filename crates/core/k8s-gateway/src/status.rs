@@ -251,6 +251,21 @@ pub(crate) fn problem(status: &Value) -> Option<String> {
     lenient::read::<Entry>(status).problem()
 }
 
+/// Whether the stored status accepts and resolves the route's current generation for a parent.
+pub(crate) fn is_route_in_force(route: &Object, parent_ref: &Value) -> bool {
+    let mut entries = lenient::read::<Entry>(&route.status).entries.into_iter();
+    let Some(entry) = entries.find(|it| it.is_ours() && it.reference == *parent_ref) else {
+        return false;
+    };
+    ["Accepted", "ResolvedRefs"].into_iter().all(|kind| {
+        entry.conditions.iter().any(|condition| {
+            condition.kind == kind
+                && condition.status == "True"
+                && condition.observed_generation == route.metadata.generation
+        })
+    })
+}
+
 /// A status that has one entry for each controller and Gateway.
 pub(crate) struct SharedStatus {
     list: &'static str,

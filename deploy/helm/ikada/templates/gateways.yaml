@@ -26,6 +26,8 @@ rules:
   - udproutes/status
   - backendtlspolicies/status
   verbs: [patch]
+# Kuma leaves a finalizer on its classes.
+- {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses], verbs: [patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -35,12 +37,12 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: ikada-gateways}
 subjects:
 - {kind: ServiceAccount, name: ikada-control-plane, namespace: {{ quote .Release.Namespace }} }
-{{- with .Values.gateways.className }}
+{{- if and .Values.gateways.className (not (include "ikada.passive" $)) }}
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: GatewayClass
 metadata:
-  name: {{ quote . }}
+  name: {{ quote .Values.gateways.className }}
   labels: {app.kubernetes.io/part-of: ikada}
 spec:
   controllerName: gateways.kuma.io/controller

@@ -1,6 +1,7 @@
 //! Deploys MeshGatewayInstances and serves Gateway API. It makes the cluster follow the plans of
 //! `ikada-k8s-gateway`.
 
+mod field_managers;
 mod writes;
 
 use crate::{
@@ -11,7 +12,7 @@ use crate::{
     watch::{self, Update, Watch},
 };
 use ikada_api_types::kubernetes::Refused;
-use ikada_k8s_gateway::{Id, Input, Objects, Plan, Planner, Type};
+use ikada_k8s_gateway::{Id, Input, Objects, Plan, Planner, TakeoverMode, Type};
 use ikada_k8s_resources::{Metadata, SECRET_TYPE};
 use ikada_model::{Json, Kind};
 use ikada_net::backoff::Backoff;
@@ -91,6 +92,15 @@ fn refusals(leader: &Leader) -> BTreeMap<Id, String> {
         Some((id, message))
     });
     of_gateways.collect()
+}
+
+fn takeover_mode(leader: &Leader) -> TakeoverMode {
+    let settings = &leader.runtime.settings;
+    match &settings.takeover {
+        None => TakeoverMode::Off,
+        Some(takeover) if takeover.is_url(&settings.control_plane_url) => TakeoverMode::Reverse,
+        Some(_) => TakeoverMode::Forward,
+    }
 }
 
 /// What `ikadactl check` says about gateways.
@@ -175,6 +185,7 @@ impl Controller {
         let members = leader.runtime.store.member_capabilities().common();
         self.waits_for_members = !members.missing().is_empty();
         let zone = leader.zone.clone();
+        let takeover = takeover_mode(leader);
         let injector = leader.runtime.injector()?;
         let known = Record::of(&world)?.uid;
         let is_own = self
@@ -197,6 +208,7 @@ impl Controller {
                 world: &world,
                 members: &members,
                 container: &container,
+                takeover,
                 now: ikada_model::now(),
             });
             (plan, planner, objects)

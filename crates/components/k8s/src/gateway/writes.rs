@@ -1,6 +1,6 @@
 //! Makes the cluster follow a plan.
 
-use super::collection;
+use super::{collection, field_managers::adopt_kumas_fields};
 use crate::{api::ApiError, leader::Leader, object::Reference, takeover};
 use futures::{StreamExt, stream};
 use ikada_k8s_gateway::{Id, Objects, Plan, Type};
@@ -116,6 +116,8 @@ impl Writer {
         } else {
             self.write_statuses(leader, objects, plan.statuses).await;
         }
+        self.write_finalizers(leader, objects, plan.finalizers)
+            .await;
         for (id, _) in self
             .errors
             .extract_if(.., |id, _| !self.unfinished.contains(id))
@@ -157,7 +159,17 @@ impl Writer {
         for batch in batches {
             let mut calls = Vec::new();
             for (id, wanted) in batch {
-                calls.push(api.apply(collection(id.of), &id.namespace, &id.name, wanted));
+                let may_be_kumas =
+                    matches!(id.of, Type::Instance | Type::Service | Type::Deployment)
+                        && objects.get(id).is_some()
+                        && !self.applied.contains_key(id);
+                calls.push(async move {
+                    if may_be_kumas {
+                        adopt_kumas_fields(api, id).await?;
+                    }
+                    api.apply(collection(id.of), &id.namespace, &id.name, wanted)
+                        .await
+                });
             }
             let results = futures::future::join_all(calls).await;
             for ((id, wanted), result) in batch.iter().zip(results) {
@@ -237,6 +249,32 @@ impl Writer {
                 // The watch brings the newer object, or its deletion.
                 Err(error) if error.is(409) || error.is(404) => {}
                 Err(error) => drop(self.fail(leader, objects, &id, &error)),
+            }
+        }
+    }
+
+    async fn write_finalizers(
+        &mut self,
+        leader: &Leader,
+        objects: &Objects,
+        all: BTreeMap<Id, Vec<String>>,
+    ) {
+        let api = &leader.runtime.api;
+        for (id, finalizers) in all {
+            if self.unfinished.contains(&id) {
+                continue;
+            }
+            let version = objects.get(&id).map(|it| &it.metadata.resource_version);
+            let patch = json!({"metadata": {"resourceVersion": version, "finalizers": finalizers}});
+            let written = api
+                .merge(collection(id.of), &id.namespace, &id.name, &patch)
+                .await;
+            // The watch brings the newer object, or its deletion.
+            if let Err(error) = written
+                && !error.is(409)
+                && !error.is(404)
+            {
+                self.fail(leader, objects, &id, &error);
             }
         }
     }

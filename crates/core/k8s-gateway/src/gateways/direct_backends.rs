@@ -9,13 +9,28 @@ use super::{
 };
 use crate::{
     Id, Input, Plan,
-    backends::{Port, Transport},
+    backends::{Port, Transport, service_tag},
     routes::Routes,
 };
 use ikada_model::kinds::mesh_gateway::MAX_DIRECT_BACKENDS;
 
 /// A backend counts as at least this many bytes, so that the budget also limits their number.
 const MIN_BYTES: usize = budget::DIRECT_BACKENDS.div_ceil(MAX_DIRECT_BACKENDS);
+
+/// Repeats the backend of a MeshService under the `kuma.io/service` that Kuma's routes name.
+fn with_kumas_name<'a, 'c>(
+    (service, backend): (&'a Id, DirectBackend<'c>),
+) -> impl Iterator<Item = (&'a Id, DirectBackend<'c>)> {
+    let alias = backend.port.map(|port| DirectBackend {
+        name: service_tag(service, port),
+        namespace: None,
+        port: None,
+        ..backend.clone()
+    });
+    std::iter::once(backend)
+        .chain(alias)
+        .map(move |it| (service, it))
+}
 
 /// Adds them to a MeshGateway. Returns the Services that do not fit.
 pub(super) fn add<'a: 'c, 'c>(
@@ -65,6 +80,9 @@ pub(super) fn add<'a: 'c, 'c>(
     // A namespace that exceeds its share loses its plain backends first.
     let mut all = with_policy;
     all.append(&mut plain);
+    if input.objects.has_kuma_routes() {
+        all = all.into_iter().flat_map(with_kumas_name).collect();
+    }
     let removed = budget::trim(&mut all, budget::DIRECT_BACKENDS, |(service, backend)| {
         (service, budget::size(backend).max(MIN_BYTES))
     });

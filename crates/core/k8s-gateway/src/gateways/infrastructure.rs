@@ -3,9 +3,11 @@
 
 use super::Gateway;
 use crate::{
+    Input, REPLACE_PROXIES,
     instances::{GATEWAY_NAME, LOAD_BALANCER},
     spec::gateway::{AddressType, GatewayConf},
     status::{Address, Problem},
+    takeover::keeps_kumas_templates,
 };
 use serde_json::{Map, Value, json};
 use std::net::IpAddr;
@@ -97,36 +99,51 @@ fn request_address(spec: &mut Value, conf: &GatewayConf) -> Result<Option<IpAddr
     Ok(Some(*first))
 }
 
+/// Adds the Gateway's labels and annotations to both templates. Returns what it has left out.
+fn add_metadata(spec: &mut Value, gateway: &Gateway<'_>, conf: &GatewayConf) -> Vec<String> {
+    let mut set = |map: &str, key: &str, value: &str| {
+        let is_set = |template| set_default(spec, &[template, "metadata", map, key], value);
+        !TEMPLATES.map(is_set).contains(&false)
+    };
+    set("labels", GATEWAY_NAME, &gateway.id.name);
+    if gateway.class_name.len() <= MAX_LABEL_VALUE {
+        set("labels", CLASS_NAME, gateway.class_name);
+    }
+    let mut ignored = Vec::new();
+    let given = &conf.infrastructure;
+    for (map, entries) in [
+        ("labels", &given.labels),
+        ("annotations", &given.annotations),
+    ] {
+        for (key, value) in entries {
+            if is_reserved(key) || !set(map, key, value) {
+                ignored.push(format!(
+                    "{key} in spec.infrastructure.{map} is reserved, or set by the class"
+                ));
+            }
+        }
+    }
+    ignored
+}
+
 impl Infrastructure {
-    pub(super) fn of(gateway: &Gateway<'_>, conf: &GatewayConf) -> Self {
+    pub(super) fn of(input: Input<'_>, gateway: &Gateway<'_>, conf: &GatewayConf) -> Self {
         let mut spec = gateway
             .config
             .map_or_else(|| json!({}), |config| json!(config.instance));
         if gateway.is_cross_mesh() {
             spec["serviceType"] = "ClusterIP".into();
         }
-        let mut set = |map: &str, key: &str, value: &str| {
-            let is_set =
-                |template| set_default(&mut spec, &[template, "metadata", map, key], value);
-            !TEMPLATES.map(is_set).contains(&false)
-        };
-        set("labels", GATEWAY_NAME, &gateway.id.name);
-        if gateway.class_name.len() <= MAX_LABEL_VALUE {
-            set("labels", CLASS_NAME, gateway.class_name);
-        }
-        let mut ignored = Vec::new();
+
         let given = &conf.infrastructure;
-        for (map, entries) in [
-            ("labels", &given.labels),
-            ("annotations", &given.annotations),
-        ] {
-            for (key, value) in entries {
-                if is_reserved(key) || !set(map, key, value) {
-                    ignored.push(format!(
-                        "{key} in spec.infrastructure.{map} is reserved, or set by the class"
-                    ));
-                }
-            }
+        let mut ignored = Vec::new();
+        if !keeps_kumas_templates(input, gateway.id) {
+            ignored = add_metadata(&mut spec, gateway, conf);
+        } else if !given.labels.is_empty() || !given.annotations.is_empty() {
+            ignored.push(format!(
+                "spec.infrastructure applies when the takeover ends, or when the Deployment has \
+                 the annotation {REPLACE_PROXIES}=true"
+            ));
         }
         if conf
             .addresses

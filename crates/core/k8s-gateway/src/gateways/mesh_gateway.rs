@@ -16,6 +16,39 @@ pub(super) struct Conf<'a> {
     pub backend_client_certificate: Option<SecretRef>,
 }
 
+impl Conf<'_> {
+    /// Names what Kuma's translation of the same Gateway would lack.
+    pub(super) fn features_beyond_kuma(&self) -> impl Iterator<Item = &'static str> {
+        let has_streams = !self.udp_listeners.is_empty()
+            || self
+                .listeners
+                .iter()
+                .any(|it| !matches!(it.protocol, Protocol::Http | Protocol::Https));
+        let validates_clients = self.listeners.iter().any(|listener| {
+            matches!(
+                listener.tls,
+                Some(ListenerTls::Terminate {
+                    frontend_validation: Some(_),
+                    ..
+                })
+            )
+        });
+        let backends = &self.direct_backends;
+        let has_tls = backends.iter().any(|it| it.tls.is_some());
+        let has_plain = backends
+            .iter()
+            .any(|it| it.tls.is_none() && !it.endpoints.is_empty());
+
+        let features = [
+            has_streams.then_some("TLS, TCP and UDP listeners"),
+            validates_clients.then_some("the CAs of spec.tls.frontend"),
+            has_tls.then_some("BackendTLSPolicies"),
+            has_plain.then_some("backends without a sidecar"),
+        ];
+        features.into_iter().flatten()
+    }
+}
+
 #[derive(Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct MeshListener<'a> {
@@ -80,7 +113,7 @@ pub(super) struct UdpBackend {
     pub endpoints: Vec<SocketAddr>,
 }
 
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub(super) struct DirectBackend<'a> {
     pub name: String,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -12,8 +12,8 @@ mod streams;
 pub(crate) use mesh_gateway::Tags;
 
 use crate::{
-    Id, Input, Plan, Type,
-    certificates::{self, Credential, SecretRef},
+    Id, Input, Plan, TakeoverMode, Type,
+    certificates::{self, Credential, MISSING_SECRET, SecretRef},
     classes::Classes,
     instances, members,
     object::{Content, Object},
@@ -37,8 +37,6 @@ use mesh_gateway::Conf;
 use serde_json::json;
 
 const SEE_LISTENERS: &str = "see the status of each listener";
-/// No Secret has this name. As a client certificate, it makes all TLS to backends fail.
-const MISSING_SECRET: &str = "gapi-invalid-client-certificate";
 
 /// A Gateway of a class of this controller.
 pub(crate) struct Gateway<'a> {
@@ -151,6 +149,7 @@ pub(crate) fn parents(gateways: &[Gateway<'_>]) -> Parents {
                 gateway: gateway.id.clone(),
                 mesh: gateway.mesh.to_owned(),
                 sections: gateway.listeners_of(owner).map(section).collect(),
+                is_shared: gateway.listeners.iter().any(|it| it.owner != owner),
             };
             all.insert(owner.clone(), parent);
         }
@@ -195,7 +194,7 @@ impl<'a> Gateway<'a> {
             self.client_certificate = Some(found.map(|(_, credential)| credential));
         }
         if self.rejected.is_none() {
-            let mut infrastructure = Infrastructure::of(self, conf);
+            let mut infrastructure = Infrastructure::of(input, self, conf);
             self.ignored.append(&mut infrastructure.ignored);
             self.infrastructure = Some(infrastructure);
         }
@@ -267,6 +266,16 @@ impl<'a> Gateway<'a> {
                 secret: MISSING_SECRET.to_owned(),
             }),
         };
+        if input.takeover == TakeoverMode::Reverse {
+            let has_sets = self.listeners.iter().any(|it| it.owner != self.id);
+            let features = conf
+                .features_beyond_kuma()
+                .chain(has_sets.then_some("ListenerSets"));
+            ignored.extend(
+                features.map(|it| format!("Kuma lacks {it}: remove them before you go back")),
+            );
+        }
+
         let id = mesh_gateway_of(self.id);
         let unusable = members::unusable_fields(input, &id, self.mesh);
         // The fallback of these fields would close a gateway that works without them.

@@ -33,6 +33,8 @@ pub(crate) struct Parent {
     pub(crate) gateway: Id,
     pub(crate) mesh: String,
     pub(crate) sections: Vec<Section>,
+    /// Whether the MeshGateway also has the listeners of other parents.
+    pub(crate) is_shared: bool,
 }
 
 pub(crate) type Parents = BTreeMap<Id, Parent>;
@@ -66,6 +68,8 @@ pub(super) struct Attachment {
     pub(super) rules: Rules,
     pub(super) shares: Vec<Share>,
     pub(super) placements: Vec<Placement>,
+    /// Whether Kuma's MeshHTTPRoute could apply to a listener that has not accepted the route.
+    pub(super) skips_listeners: bool,
     pub(super) rejected: Option<Problem>,
     pub(super) ignored: Vec<String>,
 }
@@ -263,6 +267,11 @@ impl Attachment {
             Placement::new(scope, target, hostnames(route, section))
         };
         let sections = request.accepting_sections(parent)?;
+        let selected = parent.sections.iter().filter(|section| {
+            request.reference.selects(Some(&section.name), section.port)
+                && !hostnames(route, section).is_empty()
+        });
+        self.skips_listeners = parent.is_shared || selected.count() > sections.len();
         let placements: Vec<Placement> = sections.into_iter().map(place).collect();
         if let Some(first) = placements.first().filter(|_| !id.of.is_stream_route()) {
             admit(scope, first, &self.rules.all)?;
@@ -315,7 +324,10 @@ impl Attachment {
             self.ignored
                 .push("spec.hostnames has no effect on a Service".to_owned());
         }
-        let clients = if is_producer {
+        let clients = if is_producer && input.takeover.is_on() {
+            // Kuma would apply a route of the kind Mesh to all requests of builtin gateways.
+            json!({"kind": "Dataplane"})
+        } else if is_producer {
             json!({"kind": "Mesh"})
         } else {
             json!({"kind": "Dataplane", "labels": {NAMESPACE: id.namespace}})

@@ -5,6 +5,7 @@
 //! and also when it wins or loses a match, or when one of its MeshHTTPRoutes changes.
 
 mod attach;
+mod kuma_routes;
 mod placement;
 mod render;
 
@@ -41,6 +42,8 @@ type Claims = HashMap<Claim, Ranks>;
 struct Route {
     rank: Arc<Rank>,
     attachments: Vec<Attachment>,
+    /// The MeshHTTPRoutes that Kuma has generated from it.
+    kuma_routes: BTreeSet<Id>,
     reads: BTreeSet<Read>,
 }
 
@@ -50,10 +53,21 @@ impl Route {
         let Content::Route(spec) = &object.content else {
             return None;
         };
-        let (attachments, reads) = input.objects.recording(|| {
+        let (attachments, mut reads) = input.objects.recording(|| {
             let attach = |parent_ref| Attachment::of(input, parents, id, spec, parent_ref);
-            spec.parent_refs.iter().filter_map(attach).collect()
+            spec.parent_refs
+                .iter()
+                .filter_map(attach)
+                .collect::<Vec<_>>()
         });
+
+        let (mut kuma_routes, of_kuma) = input.objects.recording(|| input.objects.kuma_routes(id));
+        reads.extend(of_kuma);
+        // Ikada's own have Kuma's form while a member lacks the field `gatewayApi`.
+        for placement in attachments.iter().flat_map(|it| &it.placements) {
+            kuma_routes.remove(&placement.generated);
+        }
+
         let rank = Arc::new(Rank {
             created: object.metadata.creation_timestamp.clone(),
             name: format!("{}/{}", id.namespace, id.name),
@@ -62,6 +76,7 @@ impl Route {
         Some(Route {
             rank,
             attachments,
+            kuma_routes,
             reads,
         })
     }
@@ -191,11 +206,14 @@ impl Routes {
             let generated = route
                 .placements()
                 .map(|(_, placement)| &placement.generated);
-            self.left_over.extend(generated.cloned());
+            self.left_over
+                .extend(generated.chain(&route.kuma_routes).cloned());
         }
         self.left_over.retain(|id| {
             let stored = input.objects.get(id);
-            !plan.wanted.contains_key(id) && stored.is_some_and(|object| object.is_generated(id))
+            !plan.wanted.contains_key(id)
+                && !plan.kept.contains(id)
+                && stored.is_some_and(|object| object.is_generated(id))
         });
         self.settle_backends(input.now);
     }
@@ -278,6 +296,7 @@ impl Routes {
 
     fn forget(&mut self, route: &Route, now: Timestamp, affected: &mut Ranks) {
         let rank = &route.rank;
+        self.left_over.extend(route.kuma_routes.iter().cloned());
         for read in &route.reads {
             remove_from(&mut self.readers, read, rank);
         }

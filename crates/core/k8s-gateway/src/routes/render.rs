@@ -2,17 +2,21 @@
 
 use super::{Claims, Route, Routes, attach::Attachment, placement::Placement};
 use crate::{
-    Input, Plan, members,
+    Input, Plan, TakeoverMode, Type, members,
     mesh_route::Rule,
     object::{Content, Object},
     spec::route::Match,
     status::{Conditions, Problem, SharedStatus},
 };
+use ikada_k8s_resources::metadata::set_label;
+use ikada_model::labels::ZONE;
 use std::collections::HashSet;
 
 const FALLS_THROUGH: &str = "a request that no rule matches goes to the Service, as it did when \
                              the route was created. It gets 404 if the route is recreated, so add \
                              a rule without matches";
+const UNKNOWN_TO_KUMA: &str = "Kuma does not support this kind, and would never update or delete \
+                               what is generated from it. Delete the route before you go back";
 
 /// What a status says beyond the attachment itself.
 #[derive(Default)]
@@ -21,19 +25,18 @@ struct Outcome {
     failed: Option<Problem>,
 }
 
-/// Ikada 0.3.0 sent unmatched requests to the Service, where Gateway API demands 404. A route from
-/// then keeps that until it matches all requests itself, so that an upgrade fails none.
-fn falls_through(input: Input<'_>, placement: &Placement, rules: &[Rule]) -> bool {
-    let stored = input.objects.content(&placement.generated);
+/// Kuma and Ikada 0.3.0 send unmatched requests to the Service, where Gateway API demands 404. A
+/// route from them keeps that until it matches all requests itself, so that the change fails none.
+fn falls_through(input: Input<'_>, route: &Route, placement: &Placement, rules: &[Rule]) -> bool {
+    let fell_through = match input.objects.content(&placement.generated) {
+        Some(Content::MeshRoute {
+            rejects_unmatched, ..
+        }) => !rejects_unmatched,
+        _ => !route.kuma_routes.is_empty(),
+    };
     let mut matches = rules.iter().flat_map(|rule| &rule.matches);
     placement.listener().is_none()
-        && matches!(
-            stored,
-            Some(Content::MeshRoute {
-                rejects_unmatched: false,
-                ..
-            })
-        )
+        && fell_through
         && !matches.any(|matcher| *matcher == Match::default())
 }
 
@@ -103,7 +106,7 @@ impl Route {
         }
         for placement in attachment.placements.iter().filter(|one| one.is_served()) {
             let mut rules = attachment.rules.all.clone();
-            if falls_through(input, placement, &rules) {
+            if falls_through(input, self, placement, &rules) {
                 for rule in &mut rules {
                     rule.default.gateway_api.reject_unmatched = None;
                 }
@@ -113,6 +116,10 @@ impl Route {
             let Some(mut object) = placement.object(&self.rank.id, rules_of) else {
                 continue;
             };
+            if input.takeover.is_on() {
+                // Kuma looks for a MeshService in the zone that this label names.
+                set_label(&mut object, ZONE, &input.zone.admission.zone);
+            }
             let unusable = members::unusable_fields(input, &placement.generated, &placement.mesh);
             if members::fall_back(&unusable, &mut object) {
                 outcome.ignored.push(members::UPGRADING.to_owned());
@@ -121,6 +128,9 @@ impl Route {
             if let Some(error) = input.objects.write_error(&placement.generated) {
                 outcome.failed = Some(Problem::new("Pending", error));
             }
+        }
+        if input.takeover == TakeoverMode::Reverse && self.rank.id.of != Type::HttpRoute {
+            outcome.ignored.push(UNKNOWN_TO_KUMA.to_owned());
         }
         outcome.ignored.sort();
         outcome.ignored.dedup();
@@ -148,5 +158,6 @@ impl Route {
             },
         );
         plan.set_status(&self.rank.id, object, &status);
+        self.keep_kuma_routes(input, &routes.claims, object, plan);
     }
 }

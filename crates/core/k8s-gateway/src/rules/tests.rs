@@ -19,6 +19,7 @@ fn translated(of: Type, rule: &str) -> Rules {
     let rule: route::Rule = serde_json::from_value(yaml::parse(rule).unwrap()).unwrap();
     let scope = Scope {
         input: Input {
+            takeover: crate::TakeoverMode::Off,
             zone: &Zone::default(),
             objects: &objects,
             world: &World::empty(),

@@ -47,8 +47,10 @@ pub(crate) struct ServiceTemplate {
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ServiceOverrides {
-    #[serde(rename = "loadBalancerIP")]
+    #[serde(rename = "loadBalancerIP", deserialize_with = "lenient::field")]
     pub load_balancer_ip: Option<String>,
+    #[serde(deserialize_with = "lenient::field")]
+    pub external_traffic_policy: Option<String>,
 }
 
 #[derive(Default, PartialEq, Deserialize)]
@@ -69,6 +71,10 @@ pub(crate) struct PodOverrides {
     pub security_context: PodSecurity,
     #[serde(deserialize_with = "lenient::field")]
     pub container: ContainerOverrides,
+    /// These three stay JSON, so that the API server rejects a mistake in them.
+    pub node_selector: Option<Value>,
+    pub tolerations: Option<Value>,
+    pub affinity: Option<Value>,
 }
 
 #[derive(Default, PartialEq, Deserialize)]

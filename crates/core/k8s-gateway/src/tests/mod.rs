@@ -4,8 +4,9 @@ mod changes;
 mod example;
 mod features;
 mod schemas;
+mod takeover;
 
-use crate::{Id, Input, Objects, Plan, Planner, Type};
+use crate::{Id, Input, Objects, Plan, Planner, TakeoverMode, Type};
 use ikada_k8s_resources::{Zone, read, webhooks::with_objects};
 use ikada_model::{Timestamp, yaml};
 use ikada_world::{Capabilities, World};
@@ -70,6 +71,7 @@ fn plan_with(
         world,
         members,
         container: &|_, _| Ok(serde_json::from_value(json!({"image": "ikada-dp"}))?),
+        takeover: TakeoverMode::Off,
         now,
     })
 }
