@@ -122,8 +122,14 @@ fn check_roles(source: &Side, target: &Side) -> Result<()> {
         source.index.instance_id != target.index.instance_id,
         "source and target are the same control plane: name the target with --address"
     );
+    let is_on_kubernetes = source.setting("environment") == "kubernetes";
     ensure!(
-        source.setting("environment") != "kubernetes",
+        !(is_on_kubernetes && source.is_global()),
+        "the source is a global that is stored in custom resources, which Ikada can neither copy \
+         nor take over: move its zones, and keep or replace it as docs/start/migrate-zones.md says"
+    );
+    ensure!(
+        !is_on_kubernetes,
         "the source runs on Kubernetes: replace it in place with `ikadactl takeover`"
     );
     let mode = |side: &Side| if side.is_global() { "global" } else { "zone" };

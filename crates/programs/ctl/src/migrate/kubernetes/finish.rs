@@ -1,9 +1,10 @@
-//! `takeover finish`: checks that nothing depends on Kuma's programs, and keeps the other objects
-//! of its release.
+//! `takeover finish`: checks that nothing depends on Kuma's programs, deletes its internal state,
+//! and keeps the other objects of its release.
 
 use super::{
     cluster::{Cluster, Pod},
     kuma::Kuma,
+    leftovers,
     release::Release,
 };
 use crate::{base::output, migrate::section};
@@ -23,7 +24,7 @@ fn dials(pod: &Pod, service: &str) -> bool {
             .any(|variable| RequestUri::parse(&variable.value).is_some_and(is_of_service))
 }
 
-pub fn run(cluster: &Cluster, kuma: &Kuma) -> Result<()> {
+pub async fn run(cluster: &Cluster, kuma: &Kuma) -> Result<()> {
     let service = kuma.service_name();
     let app = kuma.service().and_then(|it| it.spec.selector.get("app"));
     ensure!(
@@ -41,7 +42,12 @@ pub fn run(cluster: &Cluster, kuma: &Kuma) -> Result<()> {
         output::write(section(&title, &pods, usize::MAX).as_bytes())?;
         bail!("Kuma must stay installed until these Pods are gone");
     }
-    let Some(release) = Release::of(cluster, kuma)? else {
+
+    let release = Release::of(cluster, kuma)?;
+    let deleted = leftovers::delete(cluster).await?;
+    output::write(section("Deleted what only Kuma used", &deleted, usize::MAX).as_bytes())?;
+
+    let Some(release) = release else {
         return output::line(
             "No Pod dials Kuma's Service, and Kuma has no Helm release. Delete its webhook \
              configurations, and then its Deployments, Services and roles by name. Keep its \

@@ -4,14 +4,17 @@ use super::{
     Findings,
     cluster::{Cluster, Data},
     kuma::Kuma,
+    route_backends,
+    values::ENABLED_POLICIES,
 };
 use crate::migrate::differences;
 use anyhow::Result;
-use ikada_admission::{Context, WarningKind};
+use ikada_admission::{Context, WarningKind, default_policies};
 use ikada_k8s_resources::{
-    GLOBAL_SECRET_TYPE, GROUP, Object, Refusal, SECRET_TYPE, Zone, crds, webhooks::with_objects,
+    GLOBAL_SECRET_TYPE, GROUP, Object, Refusal, SECRET_TYPE, Zone, crds, plural,
+    webhooks::with_objects,
 };
-use ikada_model::{Mode, labels};
+use ikada_model::{Key, Kind, Labels, Mode, labels};
 use ikada_world::World;
 use serde_json::Value;
 
@@ -67,6 +70,20 @@ async fn admit(zone: &Zone, world: &World, object: &Value) -> Result<Vec<String>
     Ok(new.map(|it| it.message).collect())
 }
 
+/// Whether Kuma has created this policy with its mesh, and nobody has changed it.
+fn is_default_policy(key: &Key, object: &Object) -> bool {
+    let defaults = default_policies(&key.mesh, &Labels::new(), true);
+    defaults.iter().any(|(kind, name, spec)| {
+        *kind == key.kind && *name == object.metadata.name && *spec == object.spec
+    })
+}
+
+fn is_disabled_in_kuma(kuma: &Kuma, kind: Kind) -> bool {
+    let enabled = kuma.variable(ENABLED_POLICIES.trim_start_matches("KUMA_"));
+    kind.is_target_ref_policy()
+        && enabled.is_some_and(|list| !list.split(',').any(|name| name == plural(kind)))
+}
+
 pub async fn examine(kuma: &Kuma, objects: &[Value], findings: &mut Findings) {
     let zone = zone_of(kuma);
     let world = with_objects(&zone, &World::empty(), objects);
@@ -90,10 +107,17 @@ pub async fn examine(kuma: &Kuma, objects: &[Value], findings: &mut Findings) {
         {
             findings.differs(message, &subject);
         }
+        if is_disabled_in_kuma(kuma, key.kind) {
+            let message =
+                format!("Ikada applies these policies, although {ENABLED_POLICIES} omits them");
+            findings.differs(&message, &subject);
+        }
         if object.is_copy(&zone) {
             continue;
         }
+        route_backends::report(&object, &subject, findings);
         match admit(&zone, &world, json).await {
+            Ok(_) if is_default_policy(&key, &object) => {}
             Ok(warnings) => warnings
                 .iter()
                 .for_each(|it| findings.differs(it, &subject)),
@@ -120,6 +144,38 @@ pub async fn examine(kuma: &Kuma, objects: &[Value], findings: &mut Findings) {
 mod tests {
     use super::{super::values::tests::kuma, *};
     use serde_json::json;
+
+    #[tokio::test]
+    async fn a_default_policy_is_reported_only_if_kuma_has_its_kind_disabled() {
+        let mesh = (Kind::Mesh, "default".to_owned(), json!({}));
+        let all = default_policies("default", &Labels::new(), false)
+            .into_iter()
+            .chain([mesh]);
+        let objects = Vec::from_iter(all.map(|(kind, name, spec)| {
+            let namespace = if kind == Kind::Mesh {
+                ""
+            } else {
+                "kuma-system"
+            };
+            json!({
+                "apiVersion": "kuma.io/v1alpha1",
+                "kind": kind.name(),
+                "metadata": {"name": name, "namespace": namespace, "uid": name},
+                "spec": spec,
+            })
+        }));
+        let mut kuma = kuma(&[
+            json!({"name": ENABLED_POLICIES, "value": "meshcircuitbreakers,meshtimeouts"}),
+            json!({"name": "KUMA_MULTIZONE_ZONE_GLOBAL_ADDRESS", "value": ""}),
+        ]);
+        kuma.deployment.metadata.namespace = "kuma-system".to_owned();
+
+        let mut findings = Findings::default();
+        examine(&kuma, &objects, &mut findings).await;
+
+        let subjects = Vec::from_iter(findings.differences.into_iter().flat_map(|it| it.subjects));
+        assert_eq!(subjects, ["MeshRetry kuma-system/mesh-retry-all-default"]);
+    }
 
     #[tokio::test]
     async fn a_resource_that_would_be_lost_is_an_obstacle() {

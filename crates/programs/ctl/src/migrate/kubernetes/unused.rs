@@ -52,7 +52,9 @@ const OF_CONTROL_PLANE: &str = "
     spec.replicas spec.type spec.ports[*].port spec.ports[*].targetPort pod.hostNetwork
     pod.volumes[general-tls-cert*] pod.volumes[*-control-plane-config] main.args[--config-file]
     main.envFrom main.env[KUMA_*] main.env[KMESH_*] main.env[*_PROXY] main.env[*_proxy]
-    main.env[GOMEMLIMIT] main.env[GOMAXPROCS]";
+    main.env[GOMEMLIMIT] main.env[GOMAXPROCS] main.resources.*.memory=256Mi
+    main.resources.requests.cpu=500m metadata.annotations.prometheus.io/port=5680
+    metadata.annotations.prometheus.io/scrape=true";
 /// What the preflight carries or replaces of a zone proxy's Deployment.
 const OF_ZONE_PROXY: &str = "
     spec.replicas *.annotations.kuma.io/ingress *.annotations.kuma.io/egress
@@ -60,7 +62,9 @@ const OF_ZONE_PROXY: &str = "
     pod.volumes[control-plane-ca] main.env[POD_NAME] main.env[POD_NAMESPACE]
     main.env[KUMA_CONTROL_PLANE_URL] main.env[KUMA_CONTROL_PLANE_CA_CERT_FILE]
     main.env[KUMA_DATAPLANE_RUNTIME_TOKEN_PATH] main.env[KUMA_DATAPLANE_PROXY_TYPE]
-    main.env[KUMA_DATAPLANE_DRAIN_TIME]=30s main.env[KUMA_READINESS_PORT]=9902";
+    main.env[KUMA_DATAPLANE_DRAIN_TIME]=30s main.env[KUMA_READINESS_PORT]=9902
+    main.resources.requests.cpu=50m main.resources.requests.memory=64Mi
+    main.resources.limits.cpu=1 main.resources.limits.memory=512Mi";
 /// What the preflight carries or replaces of a zone proxy's Service.
 const OF_ZONE_PROXY_SERVICE: &str = "
     metadata.annotations spec.type spec.loadBalancerSourceRanges *.port=10001 *.port=10002

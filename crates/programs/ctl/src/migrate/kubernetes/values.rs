@@ -36,10 +36,15 @@ const OF_THE_CHART: [&str; 20] = [
     CA_FILE,
 ];
 /// The same for variables without a setting here.
-const VARIABLES_OF_THE_CHART: [&str; 2] = [
+const VARIABLES_OF_THE_CHART: [&str; 3] = [
+    ENABLED_POLICIES,
     "KUMA_RUNTIME_KUBERNETES_ADMISSION_SERVER_CERT_DIR",
     "KUMA_INTER_CP_CATALOG_INSTANCE_ADDRESS",
 ];
+/// Kuma's chart always sets this. The policies that it omits are reported one by one.
+pub const ENABLED_POLICIES: &str = "KUMA_PLUGIN_POLICIES_ENABLED";
+/// Ikada's sidecars are always native ones, as they are by default in Kuma's chart.
+const NATIVE_SIDECARS: &str = "KUMA_EXPERIMENTAL_SIDECAR_CONTAINERS";
 const NO_EFFECT: &str = "These settings of Kuma have no effect on Ikada";
 
 fn is_of_the_chart(key: &str) -> bool {
@@ -63,6 +68,7 @@ impl Settings<'_> {
         let is_default = |known: &Setting| known.default == text;
         if text.is_empty()
             || value.is_null()
+            || (name == NATIVE_SIDECARS && text == "true")
             || known.is_some_and(|known| is_of_the_chart(known.key) || is_default(known))
         {
             return None;
@@ -227,6 +233,19 @@ fn report_mads(kuma: &Kuma, findings: &mut Findings) {
     );
 }
 
+fn report_scraping(kuma: &Kuma, findings: &mut Findings) {
+    if let Some(service) = kuma.service()
+        && let Some(scrape) = service.metadata.annotations.get("prometheus.io/scrape")
+        && scrape == "true"
+    {
+        findings.differs(
+            "Ikada's Services lack the annotation prometheus.io/scrape. If you rely on it, scrape \
+             port 5680 of the Service ikada-peers",
+            format!("service/{}", service.metadata.name),
+        );
+    }
+}
+
 /// Kuma's chart puts pull secrets on the ServiceAccounts, and a patch may put them on the Pods.
 fn pull_secrets(kuma: &Kuma) -> BTreeSet<String> {
     let deployments = [
@@ -327,6 +346,7 @@ fn cni(kuma: &Kuma, findings: &mut Findings) -> Option<Value> {
 pub fn of(kuma: &Kuma, findings: &mut Findings) -> Value {
     examine_installation(kuma, findings);
     report_mads(kuma, findings);
+    report_scraping(kuma, findings);
     unused::report_control_plane(kuma, findings);
 
     let mut settings = Settings {
