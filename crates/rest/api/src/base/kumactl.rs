@@ -4,6 +4,7 @@
 use crate::base::{call::Call, error::ApiError};
 use http::{StatusCode, header};
 use ikada_model::{Json, JsonExt, Kind, Resource, release::Release};
+use ikada_world::{Capabilities, Capability};
 use ikada_zone_state::sync::{
     export::FEATURES,
     forms::{self, MeshFacts},
@@ -12,15 +13,37 @@ use ikada_zone_state::sync::{
 };
 use serde_json::Value;
 
-fn release(call: &Call) -> Option<Release> {
+fn caller_release(call: &Call) -> Option<Release> {
     let agent = call.parts.headers.get(header::USER_AGENT)?;
-    Release::of_kumactl(agent.to_str().ok()?).filter(|release| *release != Release::default())
+    Release::of_kumactl(agent.to_str().ok()?)
+}
+
+fn other_release(call: &Call) -> Option<Release> {
+    caller_release(call).filter(|release| *release != Release::default())
+}
+
+/// Returns the kinds that the calling `kumactl` does not know, and that have no resources.
+///
+/// `kumactl export` warns of every listed kind that it does not know, in a comment that makes
+/// `kumactl apply` reject the file. That warning is right only if the export lacks a resource.
+pub fn hidden_kinds(call: &Call) -> Vec<Kind> {
+    let Some(release) = caller_release(call) else {
+        return Vec::new();
+    };
+    let kuma = Capabilities::of_format(2);
+    let missing = release.traits().missing_kinds;
+    let world = call.world();
+
+    Kind::all()
+        .filter(|kind| !kuma.has(Capability::Kind(*kind)) || missing.contains(kind))
+        .filter(|kind| world.list(*kind).next().is_none())
+        .collect()
 }
 
 /// Leaves out of a resource what would make the caller reject the whole answer.
 pub fn make_readable(call: &Call, kind: Kind, resource: &mut Value) {
     if kind == Kind::MeshService
-        && release(call).is_some_and(|release| release.traits().has_workloads_only)
+        && other_release(call).is_some_and(|release| release.traits().has_workloads_only)
         && let Some(Value::Array(identities)) = resource.pointer_mut("/spec/identities")
     {
         identities.retain(|identity| identity["type"] != "ServiceTag");
@@ -62,7 +85,7 @@ pub fn check_update(
     stored: &Resource,
     new: &Json,
 ) -> Result<(), ApiError> {
-    if let Some(release) = release(call)
+    if let Some(release) = other_release(call)
         && let Some(part) = lost(release, stored, new)
     {
         let detail = format!(

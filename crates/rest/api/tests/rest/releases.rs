@@ -56,6 +56,48 @@ async fn kumactl_cannot_remove_what_it_does_not_know() {
     }
 }
 
+/// The kinds that `GET /_resources` lists for other callers, but not for this `kumactl`.
+async fn kinds_hidden_from(app: &App, version: &str) -> Vec<Value> {
+    let agent = format!("kumactl/{version} (linux; amd64; Kuma/unknown)");
+    let headers = [("user-agent", agent.as_str())];
+    let answer = app
+        .request("GET", "/_resources", &headers, Vec::new(), LOCAL)
+        .await;
+    let shown = answer.json()["resources"].as_array().unwrap().clone();
+
+    let all = app.get("/_resources").await.json();
+    all["resources"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|kind| !shown.contains(kind))
+        .map(|kind| kind["name"].clone())
+        .collect()
+}
+
+#[tokio::test]
+async fn kumactl_is_shown_a_kind_that_it_lacks_only_while_that_is_in_use() {
+    let app = App::started(ApiOptions::default()).await;
+    assert_eq!(
+        kinds_hidden_from(&app, "2.14.3").await,
+        ["MeshGlobalRateLimit", "MeshOPA", "OPAPolicy"]
+    );
+    assert!(
+        kinds_hidden_from(&app, "2.13.10")
+            .await
+            .contains(&json!("MeshZoneAddress"))
+    );
+
+    let policy = json!({"type": "MeshOPA", "mesh": "default", "name": "web", "spec": {}});
+    let stored = ikada_model::rest::from_value_verbatim(&policy).unwrap();
+    app.store.preload(vec![stored]).await;
+
+    assert_eq!(
+        kinds_hidden_from(&app, "2.14.3").await,
+        ["MeshGlobalRateLimit", "OPAPolicy"]
+    );
+}
+
 #[tokio::test]
 async fn kumactl_3_0_is_shown_no_service_tag() {
     let app = App::started(ApiOptions::default()).await;

@@ -5,6 +5,7 @@ use crate::base::{
     body,
     call::Call,
     error::{ApiError, title},
+    kumactl,
     reply::{Json, Prepared},
     state::ApiState,
 };
@@ -147,8 +148,14 @@ pub async fn resources(call: Call) -> Result<Json<KindList>, ApiError> {
         short_name: d.short.to_owned(),
         singular_display_name: d.display.to_owned(),
     };
+
+    let hidden = kumactl::hidden_kinds(&call);
     Ok(Json(KindList {
-        resources: named(&call.state).into_iter().map(info).collect(),
+        resources: named(&call.state)
+            .into_iter()
+            .filter(|d| !hidden.contains(&d.kind))
+            .map(info)
+            .collect(),
     }))
 }
 
