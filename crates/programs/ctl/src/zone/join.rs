@@ -2,6 +2,7 @@
 
 use super::{
     args::{GlobalApi, Join},
+    global_support::GlobalSupport,
     own_policies::OwnPolicies,
     plan::{Item, Plan},
     probe, unused_mesh,
@@ -28,7 +29,7 @@ use ikada_api_types::{
     tokens::ZoneTokenRequest,
     zone::{GlobalAccess, JoinRequest, ZoneExport, ZoneLink},
 };
-use ikada_model::{Kind, escape::escape, kind::kds, labels::ORIGIN, mesh::ca_rotation_secret};
+use ikada_model::{Kind, escape::escape, labels::ORIGIN, mesh::ca_rotation_secret};
 use reqwest::{Method, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -149,16 +150,12 @@ async fn compare(
     own: &[Item],
     without_keys: &[Item],
     global: &Client,
+    support: &GlobalSupport,
     has_other_zones: bool,
 ) -> Result<(Plan, OwnPolicies)> {
     let mut theirs = Vec::new();
     let mut in_use = BTreeSet::new();
-    let sent =
-        |kind: &Kind| kind.descriptor().has(kds::CONSUMED_BY_ZONE) && !kind.descriptor().read_only;
-    for kind in Kind::all()
-        .filter(sent)
-        .filter(|kind| !matches!(kind, Kind::Config | Kind::GlobalSecret))
-    {
+    for kind in support.kinds() {
         theirs.extend(
             list::<Value>(global, &format!("/{}", kind.descriptor().path))
                 .await?
@@ -202,7 +199,14 @@ async fn compare(
         );
     }
     plan.deletions = deletions;
-    Ok((plan, OwnPolicies::of(own, &theirs)))
+
+    for write in &plan.writes {
+        if let Some(why) = support.obstacle(write) {
+            plan.risks
+                .push(format!("{write} cannot move unchanged: {why}"));
+        }
+    }
+    Ok((plan, OwnPolicies::of(own, &theirs, support)))
 }
 
 /// What else a zone that is no member yet has to agree to.
@@ -234,8 +238,8 @@ async fn risks_of_a_newcomer(name: &str, zone: &Client, global: &Client) -> Resu
             })
         {
             risks.push(format!(
-                "{kind} {:?} needs a token from the global when it connects next, unless this \
-                 zone enrolled it",
+                "{kind} {:?} needs a token from the global when it connects next, unless it has \
+                 one or this zone enrolled it",
                 proxy.name
             ));
         }
@@ -384,7 +388,9 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
         .await?
         .iter()
         .any(|other| other.name != name);
-    let (mut plan, policies) = compare(&own, &without_keys, global, has_other_zones).await?;
+    let support = GlobalSupport::read(global, &config).await?;
+    let (mut plan, policies) =
+        compare(&own, &without_keys, global, &support, has_other_zones).await?;
     plan.notes.extend(notes.iter().cloned().chain(tested.notes));
     let reach = if has_other_zones {
         "They then apply to the other zones too."
@@ -453,7 +459,7 @@ pub async fn run(root: &Root, zone: &Client, args: &Join) -> Result<()> {
             .ok()
             .with_context(|| format!("the global does not take {write}; the zone is unchanged"))?;
     }
-    let (now, _) = compare(&own, &without_keys, global, has_other_zones).await?;
+    let (now, _) = compare(&own, &without_keys, global, &support, has_other_zones).await?;
     let keys_as_planned =
         now.overwritten.is_empty() && now.replaced_secrets == plan.replaced_secrets;
     ensure!(

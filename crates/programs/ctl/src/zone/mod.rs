@@ -3,6 +3,7 @@
 mod args;
 mod consent;
 mod diff;
+mod global_support;
 mod join;
 mod own_policies;
 mod plan;

@@ -1,7 +1,7 @@
 //! The zone's own policies outrank the global's after a join. `zone join` lists them, and can move
 //! them to the global.
 
-use super::plan::Item;
+use super::{global_support::GlobalSupport, plan::Item};
 use crate::base::{
     client::{Client, collection, encode, item},
     output,
@@ -58,7 +58,7 @@ fn local_reference(value: &Value, field: &str, within: &str) -> Option<String> {
 impl OwnPolicies {
     /// The policies of one kind and mesh move together or not at all, because one that stayed would
     /// outrank those that it yields to now.
-    pub fn of(zone: &[Item], global: &[Item]) -> OwnPolicies {
+    pub fn of(zone: &[Item], global: &[Item], support: &GlobalSupport) -> OwnPolicies {
         let mut groups: BTreeMap<(&str, Kind), Vec<&Item>> = BTreeMap::new();
         for policy in zone
             .iter()
@@ -89,8 +89,10 @@ impl OwnPolicies {
         for mut group in groups.into_values() {
             // Of two equal policies, the one whose name sorts first wins.
             group.sort_by(|a, b| b.name.cmp(&a.name));
-            let obstacles: Vec<Option<String>> =
-                group.iter().map(|policy| obstacle(policy)).collect();
+            let obstacles: Vec<Option<String>> = group
+                .iter()
+                .map(|policy| support.obstacle(policy).or_else(|| obstacle(policy)))
+                .collect();
             let can_move = obstacles.iter().all(Option::is_none);
             all.lines.extend(group.iter().zip(obstacles).map(
                 |(policy, obstacle)| match obstacle {
@@ -238,7 +240,7 @@ mod tests {
             policy("MeshTimeout", "taken", "global", json!({"to": []})),
             policy("MeshTrafficPermission", "b-allow", "global", json!({})),
         ];
-        let own = OwnPolicies::of(&zone, &global);
+        let own = OwnPolicies::of(&zone, &global, &GlobalSupport::default());
         assert_eq!(
             own.movable
                 .iter()
