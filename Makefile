@@ -37,7 +37,7 @@ ifneq ($(strip $(GOALS)),)
 ifneq ($(shell $(PYTHON) -c 'import sys; print(sys.version_info >= (3, 11))' 2>/dev/null),True)
 $(error $(PYTHON) is missing or older than 3.11. Install Python 3.11 or later, or name it, as in PYTHON=python3.11)
 endif
-ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' FULL='$(FULL)' MESH='$(MESH)' PACKAGES='$(PACKAGES)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)'
+ASKED := ARCH='$(ARCH)' CLUSTER='$(CLUSTER)' FORMATS='$(FORMATS)' FIPS='$(FIPS)' FULL='$(FULL)' MESH='$(MESH)' PACKAGES='$(PACKAGES)' SHORT='$(SHORT)' SUITES='$(SUITES)' IKADA_NO_SKIPS='$(IKADA_NO_SKIPS)' IKADA_SHARED_DIR='$(IKADA_SHARED_DIR)' KUMA_DIR='$(KUMA_DIR)'
 DRY_RUN := $(if $(findstring n,$(firstword -$(MAKEFLAGS))),--dry-run)
 ifneq ($(shell $(ASKED) $(PYTHON) -B -m tests.runner.targets $(DRY_RUN) $(GOALS) >&2 && echo met),met)
 $(error Nothing was built)

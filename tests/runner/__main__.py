@@ -36,9 +36,11 @@ TOOLS = Path(sys.executable).parent
 # `make check` leaves out tests that are recorded to take longer, in seconds.
 QUICK = 5
 # Settings of the caller's shell that would change what the programs under test do.
-FOREIGN_VARIABLE = re.compile(r"(?i:(http|https|all)_proxy)|(KUMA|IKADA_API|IKADACTL|OTEL)_.*")
+FOREIGN_VARIABLE = re.compile(
+    r"(?i:(http|https|all)_proxy)|(?!KUMA_DIR$)(KUMA|IKADA_API|IKADACTL|OTEL)_.*"
+)
 # A soak run continues only while these variables keep their values.
-SOAK_SETTING = re.compile(r"(IKADA|PROPTEST)_.*|SEEDS")
+SOAK_SETTING = re.compile(r"(IKADA|PROPTEST)_.*|SEEDS|KUMA_DIR")
 BENCHMARKS = [
     f"bench-{name}"
     for name in (

@@ -6,6 +6,8 @@ import os
 import sys
 from dataclasses import dataclass
 
+from tests.system.stock_kuma import programs as stock_kuma
+
 from . import tools
 from .jobs import Job
 from .prerequisites import (
@@ -29,6 +31,11 @@ GUI = ROOT / "crates/rest/gui"
 API_SERVER = (AS_ROOT, *NAMESPACES, program("openssl"), tools.KUBERNETES)
 KUBELET = (*API_SERVER, *FIREWALL, READELF, tools.CONTAINERS)
 GATEWAY_API = (*KUBELET, program("go", "golang-go"))
+STOCK_KUMA = Need(lambda: not stock_kuma.folder_problem(), stock_kuma.folder_problem() or "")
+POSTGRES = Need(
+    stock_kuma.postgres_programs,
+    "PostgreSQL, which is Kuma's store, is missing. Install the package postgresql.",
+)
 MESH_CHAOS = (*FIREWALL, *DISKS, FAKETIME, program("tc", "iproute2"), tools.PROMETHEUS)
 
 
@@ -303,6 +310,8 @@ SUITES = {
             pytest("kubernetes/test_gateway_replicas.py", seconds=30),
             pytest("kubernetes/test_preflight.py", seconds=30),
             pytest("kubernetes/test_takeover.py", seconds=60),
+            pytest("kubernetes/test_passive.py", seconds=120),
+            pytest("kubernetes/test_switch.py", seconds=120),
             pytest("kubernetes/test_complete_store.py", seconds=60),
         ),
     ),
@@ -316,6 +325,20 @@ SUITES = {
             pytest("kubernetes/test_cni.py", seconds=180, alone=True),
             pytest("kubernetes/test_multizone.py", seconds=90, alone=True),
             pytest("kubernetes/test_upgrade.py", "-rP", seconds=450, alone=True),
+        ),
+    ),
+    # It has no short form, so CI does not need Kuma.
+    "kuma": Suite(
+        (STOCK_KUMA, POSTGRES, *GATEWAY_API),
+        full=(
+            pytest("stock_kuma/test_kumactl.py", seconds=30),
+            pytest("stock_kuma/test_kuma_dp.py", seconds=60),
+            pytest("stock_kuma/test_zones.py", seconds=150),
+            pytest("stock_kuma/test_zone_join.py", seconds=30),
+            pytest("stock_kuma/test_migrate.py", "-rP", seconds=240, alone=True),
+            pytest("stock_kuma/test_migrate_zones.py", "-rP", seconds=240, alone=True),
+            pytest("stock_kuma/test_gateway_objects.py", seconds=240),
+            pytest("stock_kuma/test_takeover.py", "-rP", seconds=1200, alone=True),
         ),
     ),
     "comparison": Suite(

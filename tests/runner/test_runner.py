@@ -61,6 +61,19 @@ class Prerequisites(unittest.TestCase):
         self.assertIn("Chromium is missing", problems)
         self.assertNotIn("systemd-nspawn", problems)
 
+    def test_an_incomplete_folder_of_kuma_is_explained(self) -> None:
+        with tempfile.TemporaryDirectory() as folder:
+            Path(folder, "bin").mkdir()
+            Path(folder, "bin/kuma-cp").touch()
+            done = make("test-system", "SUITES=kuma", f"KUMA_DIR={folder}", programs=())
+
+        self.assertIn("lacks bin/kuma-dp, bin/kumactl, chart/Chart.yaml.", done.stderr)
+
+    def test_only_the_full_form_of_the_suites_needs_kuma(self) -> None:
+        strict = ("test-system", "IKADA_NO_SKIPS=1")
+        self.assertIn("KUMA_DIR", make(*strict, programs=()).stderr)
+        self.assertNotIn("KUMA_DIR", make(*strict, "SHORT=1", programs=()).stderr)
+
     def test_make_test_installs_no_package(self) -> None:
         with (
             mock.patch.object(targets, "install") as install,

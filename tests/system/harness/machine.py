@@ -76,8 +76,11 @@ class Machine(HubSidecar):
             answer = stream.recv(512)
         if answer[6:8] == b"\0\0":
             raise Failure(f"{self.name} gets no address for {name}: response code {answer[3] & 15}")
-        # The record's name is a pointer to the question. Its type, class, TTL and length follow.
-        start = len(query) + 12
+        # ikada-dp points to the question's name, and kuma-dp repeats it.
+        is_pointer = answer[len(query)] >= 0xC0
+        name_bytes = 2 if is_pointer else len(labels) + 1
+        # The record's type, class, TTL and length follow its name.
+        start = len(query) + name_bytes + 10
         return socket.inet_ntop(family, answer[start : start + answer[start - 1]])
 
 

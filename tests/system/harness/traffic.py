@@ -19,13 +19,17 @@ class Traffic:
 
     def start(self) -> None:
         """Waits for the first success. Failures before it do not count."""
-        wait_for_success(lambda: fetch(self.url), f"{self.url} answers")
+        wait_for_success(self.send_once, f"{self.url} answers")
         threading.Thread(target=self._send, daemon=True).start()
+
+    def send_once(self) -> None:
+        """Raises an error unless the request has the right outcome."""
+        fetch(self.url)
 
     def _send(self) -> None:
         while True:
             try:
-                fetch(self.url)
+                self.send_once()
                 self.successes += 1
             except (OSError, HTTPException, Failure) as error:
                 self.failures.append(f"{time.strftime('%T')} {error}")

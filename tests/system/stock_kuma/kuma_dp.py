@@ -1,0 +1,29 @@
+"""Runs the harness's proxies with kuma-dp in place of ikada-dp."""
+
+from tests.system.harness import Machine, Sidecar, run
+
+from .programs import KUMA_DP
+
+# Flags that only ikada-dp has.
+IKADA_FLAGS = ("--readiness-port=", "--state-dir=", "--dns-upstream=", "--load-services=")
+# The port to which a machine's firewall redirects DNS queries.
+DNS_PORT = 15053
+
+
+def use_kuma_dp(proxy: Sidecar) -> None:
+    """Applies from the next launch on."""
+    # A machine's proxy has its own user, who may be unable to enter KUMA_DIR.
+    program = proxy.folder / "kuma-dp"
+    if not program.exists():
+        program.touch()
+        run("mount", "--bind", KUMA_DP, program)
+
+    arguments = [word for word in proxy.command[1:] if not str(word).startswith(IKADA_FLAGS)]
+    proxy.command = [program, *arguments]
+    proxy.env |= {
+        "KUMA_READINESS_PORT": str(proxy.readiness_port),
+        "KUMA_DATAPLANE_DRAIN_TIME": "1s",
+        # The embedded DNS server needs no CoreDNS.
+        "KUMA_DNS_ENABLED": str(isinstance(proxy, Machine)).lower(),
+        "KUMA_DNS_PROXY_PORT": str(DNS_PORT),
+    }
