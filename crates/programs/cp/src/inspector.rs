@@ -1,9 +1,10 @@
 //! Gives the REST API the configuration of this node's proxies.
 
 use async_trait::async_trait;
-use ikada_api::{ConfigInspector, InspectError};
+use ikada_api::{ConfigInspector, InspectError, TrialCertificate, TrialConfig};
 use ikada_api_types::propagation::PropagationReport;
-use ikada_proxies::Proxies;
+use ikada_model::ProxyId;
+use ikada_proxies::{PlannedCertificate, Proxies};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -26,5 +27,19 @@ impl ConfigInspector for Inspector {
         include_diff: bool,
     ) -> Result<Value, InspectError> {
         self.0.inspect(mesh, name, shadow, include_diff).await
+    }
+    async fn trial_config(
+        &self,
+        id: ProxyId,
+        metadata: Value,
+    ) -> Result<TrialConfig, InspectError> {
+        let (config, planned) = self.0.trial_config(id, metadata).await?;
+        Ok(TrialConfig {
+            xds: config.xds,
+            certificates: planned
+                .into_iter()
+                .map(|PlannedCertificate { mesh, uris, ca }| TrialCertificate { mesh, uris, ca })
+                .collect(),
+        })
     }
 }

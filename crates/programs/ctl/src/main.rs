@@ -83,7 +83,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Tune(args) => return tune::run(root, &args).await,
         Command::SupportBundle(args) => support_bundle::run(root, &args).await,
         Command::Migrate(args) => migrate::run(root, &args).await,
-        Command::Takeover(args) => migrate::kubernetes::run(&args).await,
+        Command::Takeover(args) => migrate::kubernetes::run(root, &args).await,
         Command::History(args) => history::list(root, &args).await,
         Command::Events(args) => events::run(root, &args).await,
         Command::Rollback(args) => history::rollback(root, &args).await,

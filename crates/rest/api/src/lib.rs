@@ -19,7 +19,7 @@ pub use base::{
     backends::{
         ApprovedEnrollment, Checker, ConfigInspector, Credential, Enroller, EnvoyError, EnvoyPage,
         EnvoyQuestion, Envoys, GlobalProber, InspectError, ProbeError, PropagationError,
-        RolloutSource,
+        RolloutSource, TrialCertificate, TrialConfig,
     },
     call::Call,
     caller::Caller,

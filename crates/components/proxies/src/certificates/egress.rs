@@ -78,6 +78,19 @@ impl EgressCertificates {
     }
 }
 
+pub(super) fn has_external_services(world: &World, mesh: &str) -> bool {
+    [Kind::MeshExternalService, Kind::ExternalService]
+        .into_iter()
+        .any(|kind| world.list_in(kind, mesh).next().is_some())
+}
+
+/// What the certificate of an egress names.
+pub(super) fn services_and_tags() -> (BTreeSet<String>, BTreeMap<String, BTreeSet<String>>) {
+    let services = BTreeSet::from([EGRESS_SERVICE.to_owned()]);
+    let tags = BTreeMap::from([(TAG_SERVICE.to_owned(), services.clone())]);
+    (services, tags)
+}
+
 impl Certificates {
     /// In a mesh whose CA fails, the egress keeps its certificate. The other meshes are not held
     /// up.
@@ -86,11 +99,6 @@ impl Certificates {
         world: &World,
         holder: &Arc<Holder>,
     ) -> Result<ProxySecrets, CertificateError> {
-        let has_external = |mesh: &str| {
-            [Kind::MeshExternalService, Kind::ExternalService]
-                .into_iter()
-                .any(|k| world.list_in(k, mesh).next().is_some())
-        };
         let state = &mut *holder.state.lock();
         let mut before = std::mem::take(&mut state.egress);
         let mut secrets = ProxySecrets::default();
@@ -102,7 +110,7 @@ impl Certificates {
         {
             let bundle = self.cas.trust_bundle(world, mesh, backend).ok();
             let mut is_current = true;
-            if has_external(mesh) {
+            if has_external_services(world, mesh) {
                 let mut of_mesh = before.0.remove(mesh).unwrap_or_default();
                 let result = self.egress_certificate(world, holder, mesh, backend, &mut of_mesh);
                 of_mesh.retry_at = result.is_err().then(|| self.clock.now() + RENEWAL_RETRY);
@@ -178,8 +186,7 @@ impl Certificates {
     ) -> Result<(), CertificateError> {
         let ca = self.cas.of_mesh(world, mesh, backend)?;
         let lifetime = lifetime(backend);
-        let services = BTreeSet::from([EGRESS_SERVICE.to_owned()]);
-        let tags = BTreeMap::from([(TAG_SERVICE.to_owned(), services.clone())]);
+        let (services, tags) = services_and_tags();
         let subject = subject(
             &format!("{} {lifetime:?}", backend.name),
             &tags,

@@ -12,6 +12,7 @@ mod error;
 mod holder;
 mod links;
 mod obtain;
+mod planned;
 mod renewals;
 mod version;
 mod workload;
@@ -19,6 +20,7 @@ mod workload;
 pub(crate) use error::CertificateError;
 pub(crate) use holder::{Holder, MtlsInsight};
 pub use links::ExternalCaState;
+pub use planned::PlannedCertificate;
 
 use ikada_envoy::ProxySecrets;
 use ikada_metrics::Metrics;

@@ -2,10 +2,11 @@
 
 use super::{
     CertificateError, Certificates, Holder, MtlsInsight,
-    authorities::MeshCa,
+    authorities::{MeshCa, TrustBundle},
     error::IdentityError,
     holder::{PendingTrust, State, Trust},
     obtain::{Issued, Need},
+    planned::{PlannedCertificate, PlannedSecrets},
     version::{self, Subject, subject},
 };
 use ikada_ca::{external::External, mesh_ca::lifetime};
@@ -217,19 +218,21 @@ pub(super) fn identity_secret(holder: &Holder, generated: &ikada_xds::Resource) 
     encoded
 }
 
+fn mesh_of<'w>(world: &'w World, holder: &Holder) -> Result<&'w Mesh, CertificateError> {
+    let name = &holder.id.mesh;
+    let mesh = world.mesh(name).and_then(|mesh| mesh.view::<Mesh>());
+    mesh.ok_or_else(|| CertificateError::NoMesh(GenerateError::NoMesh(name.to_string())))
+}
+
 impl Certificates {
-    pub(super) fn workload_secrets(
+    /// Returns the secrets with the CAs that a proxy trusts, and the bundle of its own mesh.
+    fn trust_secrets(
         &self,
         world: &World,
-        holder: &Arc<Holder>,
+        holder: &Holder,
+        mesh: &Mesh,
         dataplane: &Resource,
-    ) -> Result<ProxySecrets, CertificateError> {
-        let no_mesh =
-            || CertificateError::NoMesh(GenerateError::NoMesh(holder.id.mesh.to_string()));
-        let mesh = world
-            .mesh(&holder.id.mesh)
-            .and_then(|mesh| mesh.view::<Mesh>())
-            .ok_or_else(no_mesh)?;
+    ) -> Result<(ProxySecrets, Option<Arc<TrustBundle>>), CertificateError> {
         // A proxy with a MeshIdentity trusts the mesh's CAs too, because other proxies may have
         // certificates from them.
         let bundle = mesh
@@ -257,6 +260,42 @@ impl Certificates {
                 },
             );
         }
+        Ok((secrets, bundle))
+    }
+
+    pub(super) fn plan_workload(
+        &self,
+        world: &World,
+        holder: &Arc<Holder>,
+        dataplane: &Resource,
+    ) -> Result<PlannedSecrets, CertificateError> {
+        let mesh = mesh_of(world, holder)?;
+        let (trust, _) = self.trust_secrets(world, holder, mesh, dataplane)?;
+        let secrets = ProxySecrets {
+            mesh_ca: trust.mesh_ca,
+            meshes: trust.meshes,
+            ..ProxySecrets::dummy()
+        };
+        let planned = match self.decide(world, holder, mesh, dataplane)? {
+            Some((_, Action::Issue(request))) => vec![PlannedCertificate {
+                mesh: dataplane.mesh().to_owned(),
+                uris: request.leaf(dataplane)?.uris,
+                ca: request.ca.cert_pem.clone(),
+            }],
+            Some((_, Action::Keep(error))) => return Err(error),
+            Some((_, Action::LeaveToAgent)) | None => Vec::new(),
+        };
+        Ok((secrets, planned))
+    }
+
+    pub(super) fn workload_secrets(
+        &self,
+        world: &World,
+        holder: &Arc<Holder>,
+        dataplane: &Resource,
+    ) -> Result<ProxySecrets, CertificateError> {
+        let mesh = mesh_of(world, holder)?;
+        let (mut secrets, bundle) = self.trust_secrets(world, holder, mesh, dataplane)?;
         let Some((mut trust, action)) = self.decide(world, holder, mesh, dataplane)? else {
             let state = &mut *holder.state.lock();
             state.insight_changed |= state.identity.is_some() || state.insight.is_some();

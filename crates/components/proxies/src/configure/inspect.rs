@@ -1,7 +1,7 @@
-//! What `GET …/_config` shows.
+//! What `GET …/_config` and `POST /_trial-config` show.
 
-use crate::{Proxies, ProxyId};
-use ikada_api_types::inspection::InspectError;
+use crate::{PlannedCertificate, Proxies, ProxyId};
+use ikada_api_types::inspection::{InspectError, ProxyConfig};
 use ikada_envoy::{
     Generated, ProxyContext, ProxyMetadata, ProxySecrets, config_view, generate, json_patch_diff,
 };
@@ -14,6 +14,10 @@ use std::sync::Arc;
 /// JSON takes many times the memory of an encoded configuration, so only one within this fraction
 /// of the generation budget is shown.
 const SHOWN_SHARE: usize = 16;
+
+fn failed(error: impl std::fmt::Display) -> InspectError {
+    InspectError::Failed(error.to_string())
+}
 
 impl Proxies {
     fn dry_run(
@@ -29,13 +33,23 @@ impl Proxies {
             redacted: true,
             ..ProxySecrets::dummy()
         };
+        self.generate_shown(world, dataplane, metadata, &secrets, shadow)
+    }
+    fn generate_shown(
+        &self,
+        world: &World,
+        dataplane: &Resource,
+        metadata: &ProxyMetadata,
+        secrets: &ProxySecrets,
+        shadow: bool,
+    ) -> Result<Vec<Generated>, InspectError> {
         let settings = self.configure.settings.load();
         let context = ProxyContext {
             world,
             dataplane,
             metadata,
             settings: &settings,
-            secrets: &secrets,
+            secrets,
             include_shadow: shadow,
         };
         let resources = generate(&context).map_err(|e| InspectError::Failed(e.to_string()))?;
@@ -81,12 +95,11 @@ impl Proxies {
         let metadata = self
             .metadata(&world, mesh, name)
             .ok_or(InspectError::NotFound)?;
-        let failed = |e: &dyn std::fmt::Display| InspectError::Failed(e.to_string());
-        let mut view = config_view(&self.dry_run(&world, dataplane, &metadata, shadow)?)
-            .map_err(|e| failed(&e))?;
+        let mut view =
+            config_view(&self.dry_run(&world, dataplane, &metadata, shadow)?).map_err(failed)?;
         if include_diff {
-            let current = config_view(&self.dry_run(&world, dataplane, &metadata, false)?)
-                .map_err(|e| failed(&e))?;
+            let current =
+                config_view(&self.dry_run(&world, dataplane, &metadata, false)?).map_err(failed)?;
             let none = Value::Null;
             let diff = json_patch_diff(
                 current.get("xds").unwrap_or(&none),
@@ -111,13 +124,44 @@ impl Proxies {
         shadow: bool,
         include_diff: bool,
     ) -> Result<Value, InspectError> {
-        let permit = self.configure.inspections.acquire(Holder::current()).await;
-        let proxies = self.clone();
         let mesh = mesh.to_owned();
         let name = name.to_owned();
+        self.run_inspection(move |proxies| proxies.view(&mesh, &name, shadow, include_diff))
+            .await
+    }
+    /// The resources and the certificates that a Pod's proxy with this node metadata would get. The
+    /// resources have the real CAs, and are redacted like a dump of Envoy.
+    pub async fn trial_config(
+        self: &Arc<Self>,
+        id: ProxyId,
+        metadata: Value,
+    ) -> Result<(ProxyConfig, Vec<PlannedCertificate>), InspectError> {
+        self.run_inspection(move |proxies| {
+            let world = proxies.store.world();
+            let resource = world.get(&id.key()).ok_or(InspectError::NotFound)?;
+            let planned = proxies.certificates.plan(&world, &id, resource);
+            let (secrets, certificates) = planned.map_err(failed)?;
+
+            let metadata = ProxyMetadata::from_json(&metadata);
+            let resources = proxies.generate_shown(&world, resource, &metadata, &secrets, false)?;
+            let text = config_view(&resources).map_err(failed)?.to_string();
+            let redacted = ikada_envoy::dump::redact(text.as_bytes()).map_err(failed)?;
+            Ok((
+                serde_json::from_slice(&redacted).map_err(failed)?,
+                certificates,
+            ))
+        })
+        .await
+    }
+    async fn run_inspection<T: Send + 'static>(
+        self: &Arc<Self>,
+        inspect: impl FnOnce(&Proxies) -> Result<T, InspectError> + Send + 'static,
+    ) -> Result<T, InspectError> {
+        let permit = self.configure.inspections.acquire(Holder::current()).await;
+        let proxies = self.clone();
         let view = move || {
             let _permit = permit;
-            proxies.view(&mesh, &name, shadow, include_diff)
+            inspect(&proxies)
         };
         tokio::task::spawn_blocking(view)
             .await

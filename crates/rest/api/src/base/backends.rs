@@ -11,9 +11,11 @@ use ikada_api_types::{
     zone::{GlobalAccess, ProbeResult},
 };
 use ikada_health::{Survey, Visibility};
-use ikada_model::Resource;
+use ikada_model::{ProxyId, Resource};
 use ikada_pki::token::{DataplaneClaims, ZoneClaims};
 use ikada_traffic::send::{Observation, Order};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::Value;
 use std::{sync::Arc, time::Duration};
 
@@ -43,6 +45,34 @@ pub trait ConfigInspector: Send + Sync + 'static {
         shadow: bool,
         include_diff: bool,
     ) -> Result<Value, InspectError>;
+    /// What a Pod's proxy with this node metadata would get if it connected.
+    async fn trial_config(
+        &self,
+        _id: ProxyId,
+        _metadata: Value,
+    ) -> Result<TrialConfig, InspectError> {
+        Err(InspectError::NotFound)
+    }
+}
+
+/// What a proxy would get if it connected.
+#[derive(Serialize, JsonSchema)]
+pub struct TrialConfig {
+    /// The Envoy resources, by type URL and name. They have the real CAs, and no private key.
+    pub xds: serde_json::Map<String, Value>,
+    /// The certificates that it would be issued.
+    pub certificates: Vec<TrialCertificate>,
+}
+
+/// A certificate that a proxy would be issued.
+#[derive(Serialize, JsonSchema)]
+pub struct TrialCertificate {
+    /// The mesh in which it identifies the proxy.
+    pub mesh: String,
+    /// Its URI names.
+    pub uris: Vec<String>,
+    /// The certificate of its CA, as PEM. Of an external CA that is the root.
+    pub ca: String,
 }
 
 /// What of Envoy's admin interface is passed on.

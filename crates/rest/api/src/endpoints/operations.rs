@@ -8,7 +8,7 @@ use crate::{
     },
     handlers::{
         control_plane::check,
-        inspection::{explain, health},
+        inspection::{explain, health, trial_config},
         writes::import,
     },
 };
@@ -72,6 +72,14 @@ pub(super) fn rows() -> Vec<Endpoint> {
             "Lists the disk and the backups of each member that answers. It works without a \
              quorum.",
         ),
+        Endpoint::post("/_trial-config", ADMIN, trial_config::answer)
+            .doc(
+                "getTrialConfig",
+                "Gets the Envoy configuration and the identities that a Pod's proxy would get if \
+                 it connected. It issues no certificate.",
+            )
+            .reading_only()
+            .title(trial_config::TITLE),
         Endpoint::post("/_import", ADMIN, import::answer)
             .doc(
                 "importResources",

@@ -32,10 +32,11 @@ const READS: &str = "
 
 /// These manage logins, keys, the cluster or its link to a global. They must generate nothing. The
 /// test has none of those parts, so most of its requests end in an error.
+/// `getTrialConfig` is here because it needs the CAs of a node. It grows like `getProxyConfig`.
 const ADMINISTRATION: &str = "
     startLogin finishLogin createSession deleteSession deleteSessionsOfUser canI
     createDataplaneToken createZoneToken createUserToken createEnrollment addEnrollmentKey
-    deleteOldEnrollmentKeys rotateMeshCa getPropagation
+    deleteOldEnrollmentKeys rotateMeshCa getPropagation getTrialConfig
     getCluster listMembers promoteMember removeMember listJoinTokens createJoinToken
     revokeJoinToken transferLeader getSnapshot tuneCluster untuneCluster adoptClusterCa
     getZoneLink exportZone probeGlobal joinGlobal leaveGlobal confirmSync listSynced restoreGlobal

@@ -8,7 +8,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::{
     io::{Seek, Write},
-    process::{Command, Stdio},
+    process::{Command, Output, Stdio},
 };
 
 pub struct Cluster {
@@ -23,21 +23,61 @@ fn kubectl(arguments: &[&str], input: Stdio) -> Result<Value> {
         .stdin(input)
         .output()
         .context("cannot run kubectl")?;
+    serde_json::from_str(&printed(arguments, done)?).context("kubectl did not print JSON")
+}
+
+fn printed(arguments: &[&str], done: Output) -> Result<String> {
     ensure!(
         done.status.success(),
         "`kubectl {}` failed: {}",
         arguments.join(" "),
         String::from_utf8_lossy(&done.stderr).trim()
     );
-    serde_json::from_slice(&done.stdout).context("kubectl did not print JSON")
+    String::from_utf8(done.stdout).context("kubectl did not print text")
+}
+
+fn items_of<T: DeserializeOwned + Default>(list: &Value) -> Result<Vec<T>> {
+    let items = list["items"].as_array();
+    let items = items.context("kubectl did not print a list")?;
+    Ok(items.iter().map(lenient::read).collect())
 }
 
 impl Cluster {
     fn items<T: DeserializeOwned + Default>(arguments: &[&str]) -> Result<Vec<T>> {
-        let list = kubectl(&[&["get"], arguments].concat(), Stdio::null())?;
-        let items = list["items"].as_array();
-        let items = items.context("kubectl did not print a list")?;
-        Ok(items.iter().map(lenient::read).collect())
+        items_of(&kubectl(&[&["get"], arguments].concat(), Stdio::null())?)
+    }
+
+    /// A `kubectl` in the system namespace, which ends when it is dropped.
+    pub fn command(&self, arguments: &[&str]) -> tokio::process::Command {
+        let mut command = tokio::process::Command::new("kubectl");
+        command.arg(format!("--namespace={}", self.namespace));
+        command
+            .args(arguments)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        command
+    }
+
+    /// Returns what `kubectl` prints.
+    pub async fn run(&self, arguments: &[&str]) -> Result<String> {
+        let done = self.command(arguments).output().await;
+        printed(arguments, done.context("cannot run kubectl")?)
+    }
+
+    /// [`Cluster::list`] for a wait, which a timeout or a signal may cancel.
+    pub async fn poll<T: DeserializeOwned + Default>(&self, arguments: &[&str]) -> Result<Vec<T>> {
+        let text = self
+            .run(&[&["get", "--output=json"], arguments].concat())
+            .await?;
+        items_of(&serde_json::from_str(&text)?)
+    }
+
+    /// Applies a merge patch to `KIND/NAME`.
+    pub async fn merge(&self, object: &str, patch: &Value) -> Result<()> {
+        let patch = format!("--patch={patch}");
+        self.run(&["patch", object, "--type=merge", &patch])
+            .await
+            .map(drop)
     }
 
     /// Lists objects of the system namespace. The arguments are those of `kubectl get`.
@@ -65,6 +105,8 @@ pub struct Metadata {
     pub namespace: String,
     pub labels: Labels,
     pub annotations: Labels,
+    #[serde(rename = "deletionTimestamp")]
+    pub deletion_timestamp: Option<String>,
 }
 
 /// A ConfigMap or a Secret.
@@ -109,7 +151,14 @@ pub struct Deployment {
 #[derive(Clone, Default, Deserialize)]
 pub struct DeploymentSpec {
     pub replicas: u64,
+    pub selector: LabelSelector,
     pub template: Pod,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LabelSelector {
+    pub match_labels: Labels,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -120,8 +169,38 @@ pub struct Pod {
 }
 
 #[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct PodStatus {
     pub phase: String,
+    pub conditions: Vec<PodCondition>,
+    pub container_statuses: Vec<ContainerStatus>,
+}
+
+impl PodStatus {
+    pub fn is_ready(&self) -> bool {
+        let mut conditions = self.conditions.iter();
+        conditions.any(|it| it.kind == "Ready" && it.status == "True")
+    }
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct PodCondition {
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub status: String,
+    pub reason: String,
+    pub message: String,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct ContainerStatus {
+    pub state: ContainerState,
+}
+
+#[derive(Clone, Default, Deserialize)]
+pub struct ContainerState {
+    /// It has only a reason and a message.
+    pub waiting: Option<PodCondition>,
 }
 
 #[derive(Clone, Default, Deserialize)]

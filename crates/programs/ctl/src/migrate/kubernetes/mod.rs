@@ -1,28 +1,41 @@
 //! `takeover`: replaces a Kuma on Kubernetes in place. It reaches the cluster through `kubectl`.
 
 mod cluster;
+mod compare;
 mod finish;
+mod ikada;
 mod kuma;
+mod leftovers;
+mod progress;
+mod proxies;
 mod release;
 mod resources;
+mod route_backends;
+mod switch;
+mod tunnel;
 mod unused;
 mod values;
 
 use super::{differences::Difference, section};
-use crate::base::output;
+use crate::base::{
+    args::{Output, Root},
+    output,
+};
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use cluster::Cluster;
 use kuma::Kuma;
 use release::Release;
+use std::{path::PathBuf, time::Duration};
 
 /// `takeover`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Both commands run kubectl with its current context, as an administrator.
+    after_help = "These commands run kubectl with its current context, as an administrator.
 
 Examples:
   ikadactl takeover preflight > ikada-values.yaml
+  ikadactl takeover compare && ikadactl takeover switch
   ikadactl takeover finish && helm uninstall kuma -n kuma-system --no-hooks"
 )]
 pub struct Takeover {
@@ -53,14 +66,65 @@ Examples:
   ikadactl takeover preflight -n kong-mesh-system --deployment kong-mesh-control-plane"
     )]
     Preflight,
+    /// Compare each proxy's configuration with what the passive Ikada would send it
+    #[command(
+        after_help = "The command waits until Ikada is ready, and changes nothing.
+It compares CAs, identities, permissions, clusters, endpoints, listeners, routes and host names.
+It ignores logs, traces, statistics, keepalives and private keys.
+The exit code is 1 if a difference can affect a call, or if a proxy could not be compared.
+
+Examples:
+  ikadactl takeover compare
+  ikadactl takeover compare -o json | jq .topics.permissions"
+    )]
+    Compare {
+        #[command(flatten)]
+        options: WaitOptions,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Point Kuma's Service at the passive Ikada, stop Kuma, and wait for the proxies
+    #[command(after_help = "The command changes nothing unless Ikada is ready.
+Until Ikada has the Service, a timeout or Ctrl-C withdraws the request, and Kuma keeps serving.
+Afterwards, run the command again to continue. It ends when each Pod's proxy that was online has
+acknowledged Ikada's configuration, Kuma's Pods are gone, and the zone has reached its global.
+Otherwise the exit code is 1, and it prints what is missing and the way back.
+
+Examples:
+  ikadactl takeover switch --dry-run
+  ikadactl takeover switch --timeout 10m")]
+    Switch {
+        #[command(flatten)]
+        options: WaitOptions,
+        /// Check that Ikada is ready and print the steps, but change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Pass the requests of `compare` and `switch` to the API; they run this in a member
+    #[command(
+        hide = true,
+        after_help = "Example:\n  ikadactl takeover relay < requests.jsonl"
+    )]
+    Relay,
     /// Make Kuma's Helm release safe to uninstall
     #[command(after_help = "The command fails while a Pod dials Kuma's Service.
 Otherwise it takes everything but Kuma's own programs out of the release.
 Those objects, such as Secrets and Meshes, then stay when you uninstall it.
+It also deletes Kuma's insights, its internal ConfigMaps and its unused copies of gateways' keys.
 
 Examples:
   ikadactl takeover finish && helm uninstall kuma -n kuma-system --no-hooks")]
     Finish,
+}
+
+#[derive(Debug, Args)]
+struct WaitOptions {
+    /// Longest wait for each step
+    #[arg(long, value_parser = ikada_cli::duration, default_value = "5m", value_name = "DURATION")]
+    timeout: Duration,
+    /// File with a token for Kuma's API, if that denies anonymous reads
+    #[arg(long, value_name = "FILE")]
+    kuma_token_file: Option<PathBuf>,
 }
 
 /// What the preflight tells its operator.
@@ -123,13 +187,20 @@ async fn preflight(cluster: &Cluster, kuma: &Kuma) -> Result<()> {
 ///
 /// # Errors
 /// The cluster cannot be read, or it is not ready for the step.
-pub async fn run(args: &Takeover) -> Result<()> {
+pub async fn run(root: &Root, args: &Takeover) -> Result<()> {
     let cluster = Cluster {
         namespace: args.namespace.clone(),
     };
-    let kuma = Kuma::read(&cluster, &args.deployment)?;
-    match args.step {
-        Step::Preflight => preflight(&cluster, &kuma).await,
-        Step::Finish => finish::run(&cluster, &kuma),
+    let kuma = || Kuma::read(&cluster, &args.deployment);
+    match &args.step {
+        Step::Preflight => preflight(&cluster, &kuma()?).await,
+        Step::Compare { options, output } => {
+            compare::run(root, &cluster, &kuma()?, options, output.output).await
+        }
+        Step::Switch { options, dry_run } => {
+            switch::run(root, &cluster, &kuma()?, options, *dry_run).await
+        }
+        Step::Relay => tunnel::relay(root).await,
+        Step::Finish => finish::run(&cluster, &kuma()?).await,
     }
 }

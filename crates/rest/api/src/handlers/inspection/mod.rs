@@ -20,3 +20,4 @@ pub mod send;
 mod send_causes;
 pub mod service_map;
 pub mod top;
+pub(crate) mod trial_config;
