@@ -29,6 +29,8 @@ pub(crate) struct Subject<'a> {
     pub mesh: &'a str,
     /// It is `None` if the mesh does not exist.
     pub mode: Option<MeshServicesMode>,
+    /// For a zone proxy, the ready Pods of its kind.
+    pub ready_peers: Vec<&'a Pod>,
 }
 
 impl Pod {
@@ -142,8 +144,16 @@ impl Subject<'_> {
                 namespace: namespace.clone(),
             });
         }
+
+        // Kuma will remove the namespace, which renames the gateway's clusters. Only Ikada can do
+        // that without failing calls.
+        let kumas = &self.settings.kumas_service;
+        let dials_kuma = kumas.is_some() && self.pod.dialed_service == *kumas;
+        let has_namespace = !dials_kuma || tags.contains_key(labels::NAMESPACE);
         tags.retain(|name, value| inbounds::is_free_tag(name, value));
-        tags.insert(labels::NAMESPACE.to_owned(), namespace.clone());
+        if has_namespace {
+            tags.insert(labels::NAMESPACE.to_owned(), namespace.clone());
+        }
         tags.insert(
             labels::ZONE.to_owned(),
             self.settings.zone_name().to_owned(),

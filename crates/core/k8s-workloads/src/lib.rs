@@ -41,6 +41,8 @@ pub struct Settings {
     pub ignored_service_selector_labels: Vec<String>,
     /// Inbounds have no tags, and MeshServices select by labels.
     pub inbound_tags_disabled: bool,
+    /// The name of Kuma's Service, while the way back from a takeover is prepared.
+    pub kumas_service: Option<String>,
 }
 
 impl Settings {

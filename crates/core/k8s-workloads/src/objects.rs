@@ -3,7 +3,8 @@
 
 use crate::{ObjectRef, service_spec::Balancing};
 use ikada_k8s_annotations::{StringMap, ZONE_PROXY_TYPE};
-use ikada_model::{Labels, labels, mesh_service::TargetPort};
+use ikada_k8s_resources::CONTROL_PLANE_URL;
+use ikada_model::{Labels, labels, mesh_service::TargetPort, url::RequestUri};
 use k8s_openapi::{
     api::{core::v1, discovery::v1 as discovery},
     apimachinery::pkg::{apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
@@ -11,6 +12,7 @@ use k8s_openapi::{
 use std::sync::Arc;
 
 const SIDECAR: &str = "kuma-sidecar";
+const GATEWAY: &str = "kuma-gateway";
 
 pub(crate) fn or_empty(text: &Option<String>) -> String {
     text.clone().unwrap_or_default()
@@ -174,6 +176,16 @@ pub(crate) struct Pod {
     pub is_terminating: bool,
     /// None of its containers will run again, and another Pod may have its address.
     pub has_ended: bool,
+    /// The name of the control plane's Service, if the Pod is a builtin gateway.
+    pub dialed_service: Option<String>,
+}
+
+fn dialed_service(spec: &v1::PodSpec) -> Option<String> {
+    let gateway = spec.containers.iter().find(|it| it.name == GATEWAY)?;
+    let mut variables = gateway.env.iter().flatten();
+    let variable = variables.find(|it| it.name == CONTROL_PLANE_URL)?;
+    let url = RequestUri::parse(variable.value.as_deref()?)?;
+    url.host.split('.').next().map(str::to_owned)
 }
 
 impl Pod {
@@ -210,6 +222,7 @@ impl Pod {
                 .flatten()
                 .any(|condition| condition.type_ == "Ready" && condition.status == "False"),
             is_terminating: pod.metadata.deletion_timestamp.is_some(),
+            dialed_service: dialed_service(spec),
             has_ended: matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")),
         }
     }

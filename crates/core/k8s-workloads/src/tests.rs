@@ -4,6 +4,7 @@ mod adoption;
 mod plain_text;
 mod service_fields;
 mod switches;
+mod zone_proxies;
 
 use super::*;
 use ikada_k8s_annotations::ZONE_PROXY_TYPE;
@@ -45,6 +46,7 @@ fn settings() -> Settings {
         workload_labels: vec!["app".to_owned()],
         node_labels_to_copy: node_labels.map(str::to_owned).into(),
         ignored_service_selector_labels: vec!["hash".to_owned()],
+        kumas_service: Some("former".to_owned()),
         ..Settings::default()
     }
 }
@@ -256,6 +258,23 @@ fn a_pod_chooses_no_interpreted_tag() {
             spec.contains(labels::NAMESPACE) && spec.contains(r#""app""#),
             "{spec}"
         );
+    }
+}
+
+#[test]
+fn a_builtin_gateway_keeps_kumas_tags_while_it_dials_kuma() {
+    for (service, has_namespace) in [("former", false), ("ikada-control-plane", true)] {
+        let mut gateway = pod("edge", json!({}));
+        let tags = json!({labels::TAG_SERVICE: "edge_kuma-system_svc"});
+        gateway["metadata"]["annotations"] =
+            json!({"kuma.io/gateway": "builtin", "kuma.io/tags": tags.to_string()});
+        let url = format!("https://{service}.kuma-system:5678");
+        let variable = json!({"name": "KUMA_CONTROL_PLANE_URL", "value": url});
+        gateway["spec"]["containers"] = json!([{"name": "kuma-gateway", "env": [variable]}]);
+
+        let spec = wanted(&[gateway], Kind::Dataplane, "edge").unwrap().spec;
+
+        assert_eq!(spec.text().contains(labels::NAMESPACE), has_namespace);
     }
 }
 

@@ -69,6 +69,13 @@ impl Subject<'_> {
             (None, None) => service.public_address(false, self.node_address),
             _ => return Err(ConversionError::IncompletePublicAddress),
         };
+
+        // Other zones must not dial a Service without a ready Pod while another Service has one.
+        let peers = &self.ready_peers;
+        let is_usable = peers.is_empty()
+            || service.selector.is_empty()
+            || peers.iter().any(|peer| service.matches(peer, &[]));
+        let advertised = advertised.filter(|_| is_usable);
         Ok(json!({
             "networking": {
                 "address": self.pod.address,

@@ -113,6 +113,10 @@ impl Pods {
             node_labels_to_copy: settings.node_labels_to_copy,
             ignored_service_selector_labels: settings.ignored_service_selector_labels,
             inbound_tags_disabled: settings.inbound_tags_disabled,
+            kumas_service: settings
+                .takeover
+                .filter(|takeover| takeover.is_url(&settings.control_plane_url))
+                .map(|takeover| takeover.service),
         });
         Pods {
             leader,

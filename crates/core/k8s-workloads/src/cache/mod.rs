@@ -121,6 +121,20 @@ impl Namespace {
         is_selected && service.kind != "ExternalName" && !IGNORE.is_on(&service.meta.annotations)
     }
 
+    /// If the Pod is a zone proxy, all Pods of its kind.
+    fn peers_of(&self, pod: &Pod, settings: &Settings) -> Vec<&Pod> {
+        let kind = pod.proxy_kind();
+        let is_zone_proxy = matches!(kind, Some(ProxyKind::Ingress | ProxyKind::Egress));
+        if !is_zone_proxy || pod.meta.namespace != settings.zone.system_namespace {
+            return Vec::new();
+        }
+
+        self.pods
+            .values()
+            .filter(|other| other.proxy_kind() == kind)
+            .collect()
+    }
+
     fn owner_of(&self, pod: &Pod) -> Owner {
         let Some(owner) = &pod.owner else {
             return Owner::new("Pod", &pod.meta.name);
@@ -417,6 +431,14 @@ impl Cache {
                     return BTreeMap::new();
                 };
                 let mut subject = self.pod_subject(namespace, pod, Vec::new());
+                // Sidecars must leave an egress while it still drains.
+                if kind == ProxyKind::Egress
+                    && pod.is_terminating
+                    && !subject.ready_peers.is_empty()
+                {
+                    return BTreeMap::new();
+                }
+
                 for service in namespace.services.values() {
                     let published = self.published(service);
                     if let Some(switched) = self.switched(service, pod) {
@@ -492,7 +514,11 @@ impl Cache {
         services: Vec<&'a Service>,
     ) -> dataplane::Subject<'a> {
         let mesh = membership::mesh_of(namespace.meta.as_ref(), &pod.meta);
+        let mut ready_peers = namespace.peers_of(pod, &self.settings);
+        ready_peers.retain(|peer| !peer.is_unready && !peer.is_terminating);
+
         dataplane::Subject {
+            ready_peers,
             settings: &self.settings,
             pod,
             services,

@@ -91,6 +91,9 @@ impl Cache {
                 .values()
                 .filter(|service| !service.selector.is_empty() && service.matches(pod, &[]));
             self.dirty.extend(selecting.map(service_source));
+
+            let peers = namespace.peers_of(pod, &self.settings);
+            self.dirty.extend(peers.into_iter().map(pod_source));
         }
         for slice in namespace.slices.values() {
             if slice.pods().any(|(pod, _)| pod == name) {

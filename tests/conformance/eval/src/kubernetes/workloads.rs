@@ -16,6 +16,7 @@ fn text(value: &Value) -> &str {
 fn cache<'a>(case: &Case, objects: impl IntoIterator<Item = &'a Value>) -> anyhow::Result<Cache> {
     let settings = case.config()?.kubernetes.context("not on Kubernetes")?;
     let mut cache = Cache::new(Settings {
+        kumas_service: None,
         zone: case.zone(),
         workload_labels: settings.workload_labels,
         node_labels_to_copy: settings.node_labels_to_copy,
